@@ -257,6 +257,23 @@ fn frames_with_different_headers_are_not_joined() {
 }
 
 #[test]
+fn big_tcp_packets_have_no_total_length() {
+    for (len, expected) in
+        [(1000, Coalescer::BIG_TCP_MAX_SEGMENTS), (8000, Coalescer::BIG_TCP_MAX_LEN / 8000)]
+    {
+        let mut coalescer = Coalescer::new(VerifiedChecksum::Inner).with_big_tcp();
+        let mut frame = tcp(len);
+        while coalescer.push(0, 0, &frame.bytes()) != PushOutcome::FlushFirst {
+            frame = frame.next(vec![1; len]);
+            frame.set_flags(TcpFlags::ACK | TcpFlags::PSH);
+        }
+        let joined = coalescer.take().unwrap();
+        assert_eq!((joined.payload.len(), &joined.headers[16..18]), (expected, &[0, 0][..]));
+        assert!(Checksum::new().add_bytes(&joined.headers[14..34]).is_valid());
+    }
+}
+
+#[test]
 fn other_packets_are_returned_unchanged() {
     let fragment = Frame { more_fragments: true, ..tcp(100) };
     let later = Frame { fragment_offset: 10, ..tcp(100) };

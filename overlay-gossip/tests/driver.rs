@@ -99,7 +99,7 @@ async fn an_agent_can_restart_at_the_same_address() {
     a.join_network(network.clone());
     b.publish(network.clone(), "t", "k", Phase::Draining, "old".into());
     wait_until("a has the old record", || a.records(&network, "t").len() == 1).await;
-    let old_version = a.records(&network, "t")[0].version;
+    let old_version = a.records(&network, "t").iter().next().unwrap().version;
     b.shutdown().await;
     let (b, _) = Agent::bind(config("b", &[]), addr, addr).await.unwrap();
     b.join(vec![a.local_addr()]);

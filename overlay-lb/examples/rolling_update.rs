@@ -29,7 +29,7 @@ fn show(step: &str, view: &View) {
     for (vip, tasks) in view.virtual_ip_table().vips {
         println!("  virtual IP {vip} -> {tasks:?}");
     }
-    for (PortKey { protocol, port }, table) in view.mesh_table("node-2").ports {
+    for (PortKey { protocol, port, .. }, table) in view.mesh_table("node-2").ports {
         println!("  port {port}/{protocol}: nodes {:?}, here {:?}", table.nodes, table.local);
     }
     println!("  tasks.web is {:?}", answer(&[view], Question::new("tasks.web", Kind::A)));

@@ -18,6 +18,7 @@ pub enum Protocol {
 /// A text that names no [`Protocol`].
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[error("{0:?} is none of tcp, udp, sctp")]
+#[non_exhaustive]
 pub struct UnknownProtocol(pub String);
 
 impl Protocol {

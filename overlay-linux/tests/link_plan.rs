@@ -473,6 +473,7 @@ fn route() -> impl Strategy<Value = Route> {
             via: via.map(addr),
             dev: on.map(dev),
             onlink: onlink && via.is_some(),
+            mtu: None,
             src: None,
         },
     )

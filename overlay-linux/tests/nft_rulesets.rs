@@ -129,6 +129,28 @@ fn elements_are_changed_without_reading_the_tables() {
 }
 
 #[test]
+fn chains_are_added_changed_and_deleted_without_reading_the_tables() {
+    in_namespace("update of chains", |nft| {
+        let mut from = vips(&[(1, "a")]);
+        nft.reconcile(&from).unwrap();
+        for chain in [Some((0, 80_u16)), Some((0, 81)), Some((10, 81)), None] {
+            let mut to = vips(&[(1, "a")]);
+            if let Some((priority, port)) = chain {
+                let closed = Rule::new().when(Field::TcpDestination, port).verdict(Verdict::Drop);
+                let input = Chain::base(BaseChain::filter(Hook::Input, priority)).rule(closed);
+                to.table(TableKey::ip("vips")).chain("input", input);
+            }
+            nft.update(&from, &to).unwrap();
+            assert_eq!(nft.reconcile(&to).unwrap().ops, Vec::<String>::new(), "{chain:?}");
+            from = to;
+        }
+        Nft::open().unwrap().clear().unwrap();
+        nft.accept_forwarding(&["eth0"]).unwrap();
+        assert!(!nft.is_unchanged().unwrap(), "it has not read the own tables");
+    });
+}
+
+#[test]
 fn elements_of_static_maps_are_added_and_deleted_one_by_one() {
     in_namespace("static_maps", |nft| {
         nft.reconcile(&vips(&[(1, "a"), (2, "b"), (3, "a")])).unwrap();

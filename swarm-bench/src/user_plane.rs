@@ -188,7 +188,9 @@ impl UserPlaneArgs {
         let dev = self.veth.as_deref().unwrap_or_default();
         let netlink = Netlink::open().context("open a netlink socket")?;
         let index = netlink.interface(dev)?.map(|veth| veth.index).unwrap_or_default();
-        Ok(PortDevice::Packet(PacketSocket::open(index).context("open a packet socket")?))
+        Ok(PortDevice::Packet(
+            PacketSocket::open(index).context("open a packet socket")?.with_big_tcp(&netlink),
+        ))
     }
 }
 

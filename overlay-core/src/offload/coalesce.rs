@@ -45,6 +45,7 @@ pub enum VerifiedChecksum {
 pub struct Coalescer {
     verified: VerifiedChecksum,
     joins_udp: bool,
+    big_tcp: bool,
     state: State,
     headers: [u8; MAX_HEADER_LEN],
     payload: Vec<BufferRange>,
@@ -88,17 +89,43 @@ pub struct BufferRange {
 }
 
 impl Coalescer {
+    /// The greatest length of an IP packet with [`with_big_tcp`](Self::with_big_tcp), in bytes.
+    pub const BIG_TCP_MAX_LEN: usize = 256 << 10;
+    /// The greatest number of frames in such a packet.
+    pub const BIG_TCP_MAX_SEGMENTS: usize = 192;
+
     /// An empty coalescer.
     #[must_use]
     pub fn new(verified: VerifiedChecksum) -> Self {
         let payload = Vec::with_capacity(MAX_SEGMENTS);
-        Self { verified, joins_udp: true, state: State::Empty, headers: [0; MAX_HEADER_LEN], payload }
+        Self {
+            verified,
+            joins_udp: true,
+            big_tcp: false,
+            state: State::Empty,
+            headers: [0; MAX_HEADER_LEN],
+            payload,
+        }
     }
 
     /// Does not join UDP datagrams. TAP devices accept super-frames of UDP only since Linux 6.2.
     #[must_use]
     pub fn without_udp(self) -> Self {
         Self { joins_udp: false, ..self }
+    }
+
+    /// Joins TCP over IPv4 up to [`BIG_TCP_MAX_LEN`](Self::BIG_TCP_MAX_LEN), also after `PSH`. A packet of more than 65535 bytes has the
+    /// total length 0. Linux accepts this since 6.3 ([BIG TCP]).
+    ///
+    /// [BIG TCP]: https://lwn.net/Articles/884104/
+    #[must_use]
+    pub fn with_big_tcp(self) -> Self {
+        Self {
+            big_tcp: true,
+            state: State::Empty,
+            payload: Vec::with_capacity(Self::BIG_TCP_MAX_SEGMENTS),
+            ..self
+        }
     }
 
     /// Adds a frame, which starts at `offset` in the caller's buffer with the number `buffer`.
@@ -145,13 +172,14 @@ impl Coalescer {
         if self.verified == VerifiedChecksum::Inner && !packet.has_valid_checksum(frame) {
             return PushOutcome::BadChecksum;
         }
-        let Layout { payload, end, .. } = packet.layout;
+        let Layout { payload, end, version, protocol, .. } = packet.layout;
         if let (Some(headers), Some(from)) = (self.headers.get_mut(..payload), frame.get(..payload)) {
             headers.copy_from_slice(from);
         }
         self.payload.push(BufferRange { buffer, offset: offset + payload, len: end - payload });
         self.state = State::Joining(Joined {
             layout: packet.layout,
+            big_tcp: self.big_tcp && (version, protocol) == (IpVersion::V4, protocol::TCP),
             is_complete: !packet.can_be_joined(self.joins_udp),
             segment_size: end - payload,
             packet_len: end - IP_HEADER,
@@ -179,9 +207,12 @@ impl Coalescer {
         joined.sequence = packet.next_sequence();
         joined.identification = packet.identification.wrapping_add(1);
         joined.flags = joined.flags | packet.flags;
-        joined.is_complete = len < joined.segment_size
-            || packet.flags.contains(TcpFlags::PSH)
-            || self.payload.len() == MAX_SEGMENTS;
+        let is_last = if joined.big_tcp {
+            self.payload.len() == Self::BIG_TCP_MAX_SEGMENTS
+        } else {
+            self.payload.len() == MAX_SEGMENTS || packet.flags.contains(TcpFlags::PSH)
+        };
+        joined.is_complete = is_last || len < joined.segment_size;
         PushOutcome::Joined
     }
 }
@@ -199,6 +230,7 @@ enum State {
 struct Joined {
     /// Of the first frame.
     layout: Layout,
+    big_tcp: bool,
     /// No further frame can be joined.
     is_complete: bool,
     /// Length of the payload of the first frame. Only the last may have a shorter one.
@@ -221,7 +253,8 @@ impl Joined {
         (transport, payload) == (self.layout.transport, self.layout.payload)
             && (version, protocol) == (self.layout.version, self.layout.protocol)
             && (1..=self.segment_size).contains(&len)
-            && self.packet_len + len <= usize::from(u16::MAX)
+            && self.packet_len + len
+                <= if self.big_tcp { Coalescer::BIG_TCP_MAX_LEN } else { u16::MAX.into() }
             && packet.sequence == self.sequence
             && (packet.dont_fragment || packet.identification == self.identification)
             && !packet.flags.intersects(UNJOINABLE | TcpFlags::CWR)
@@ -230,20 +263,21 @@ impl Joined {
     /// Changes the headers of the first frame to those of the super-frame.
     fn write_headers(&self, headers: &mut [u8], count: usize) -> Offload {
         let Layout { transport, version, protocol, .. } = self.layout;
-        let len = to_u16(self.packet_len - (transport - IP_HEADER));
+        let len = self.packet_len - (transport - IP_HEADER);
         if count > 1 {
             if version == IpVersion::V4 {
-                let (old, total) = (read_u16(headers, IP_HEADER + 2), to_u16(self.packet_len));
+                let (old, total) =
+                    (read_u16(headers, IP_HEADER + 2), u16::try_from(self.packet_len).unwrap_or(0));
                 let sum = Checksum::update_u16(read_u16(headers, IP_HEADER + 10), old, total);
                 put(headers, IP_HEADER + 2, total.to_be_bytes());
                 put(headers, IP_HEADER + 10, sum.to_be_bytes());
             } else {
-                put(headers, IP_HEADER + 4, len.to_be_bytes());
+                put(headers, IP_HEADER + 4, to_u16(len).to_be_bytes());
             }
         }
         let (offset, kind) = match (protocol, version) {
             (protocol::UDP, _) => {
-                put(headers, transport + 4, len.to_be_bytes());
+                put(headers, transport + 4, to_u16(len).to_be_bytes());
                 (UDP_CHECKSUM, SegmentKind::Udp)
             }
             (_, version) => {
@@ -252,7 +286,8 @@ impl Joined {
                 (TCP_CHECKSUM, kind)
             }
         };
-        let pseudo_sum = self.layout.pseudo_header(headers).add_u16(len).sum();
+        let pseudo_sum =
+            self.layout.pseudo_header(headers).add_u32(u32::try_from(len).unwrap_or_default()).sum();
         put(headers, transport + usize::from(offset), pseudo_sum.to_be_bytes());
         let segmentation = (count > 1).then(|| Segmentation {
             kind,

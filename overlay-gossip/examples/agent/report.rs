@@ -4,7 +4,7 @@
 use std::time::SystemTime;
 
 use overlay_gossip::serf::{QueryId, Tags};
-use overlay_gossip::{DialError, Event, Member, NetworkId, NodeName, Record, serf};
+use overlay_gossip::{DialError, Event, Member, NetworkId, NodeName, TableSnapshot, serf};
 use serde_json::{Map, Value, json};
 
 pub(crate) fn print_event(event: &Event) {
@@ -30,7 +30,7 @@ pub(crate) fn print_query(id: QueryId) {
     print_line(json!({ "event": "query-sent", "query": id.to_string() }));
 }
 
-pub(crate) fn print_records(network: &NetworkId, table: &str, records: &[Record]) {
+pub(crate) fn print_records(network: &NetworkId, table: &str, records: &TableSnapshot) {
     let records: Vec<Value> = records
         .iter()
         .map(|record| {

@@ -50,7 +50,7 @@ use crate::wire::packet::Envelope;
 use crate::wire::{Decoder, WireError};
 use crate::{
     Changes, Config, DialId, Event, Input, Key, Member, MemberState, Metadata, NetworkId, NodeName, Output,
-    Phase, PublishError, Record, RecordKey, Stats,
+    Phase, PublishError, Record, RecordKey, Stats, TableSnapshot,
 };
 
 /// Membership and tables of one node, without sockets, clock or threads.
@@ -347,6 +347,32 @@ impl Membership {
     #[must_use]
     pub fn records(&self, network: &NetworkId, table: &str) -> Vec<Record> {
         self.tables.records(network, table, &self.members)
+    }
+
+    /// One of [`records`](Self::records).
+    #[must_use]
+    pub fn record(&self, owner: &NodeName, key: RecordKey<'_>) -> Option<Record> {
+        self.tables.record(owner, key, &self.members)
+    }
+
+    /// Brings a snapshot of a table up to date. `changes` must be all changes since the snapshot; if they name single records, only these are read.
+    pub fn update_snapshot(
+        &self,
+        snapshot: &mut TableSnapshot,
+        network: &NetworkId,
+        table: &str,
+        changes: &Changes,
+    ) {
+        let Some(records) = changes.records(network, table) else {
+            *snapshot = self.records(network, table).into();
+            return;
+        };
+        for (owner, key) in records {
+            match self.record(owner, RecordKey { network, table, key }) {
+                Some(record) => snapshot.set(record),
+                None => snapshot.remove(owner, key),
+            }
+        }
     }
 
     /// The live nodes that are attached to a network, ordered by name; this node included if it is attached.

@@ -5,7 +5,7 @@ use std::fmt;
 use std::time::Duration;
 
 use super::World;
-use crate::{MemberState, NetworkId, NodeName, Phase, Record};
+use crate::{Changes, MemberState, NetworkId, NodeName, Phase, Record, TableSnapshot};
 
 /// A violated rule.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -21,6 +21,8 @@ pub struct Violation {
 /// What the checks remember of earlier steps.
 #[derive(Debug, Default)]
 pub(super) struct Checks {
+    /// The tables of each node and run, as a reader gets them from the reported changes.
+    snapshots: BTreeMap<(usize, u64, NetworkId, String), TableSnapshot>,
     violations: Vec<Violation>,
     incarnations: Vec<Incarnations>,
     /// Incarnations with which nodes were declared dead, by observer and subject.
@@ -116,8 +118,22 @@ impl World {
         if is_contradictory {
             self.add_violation(node, "queues several states of one member");
         }
-        for (network, table) in changes.tables {
-            self.check_table(node, &network, &table);
+        for (network, table) in &changes.tables {
+            self.check_table(node, network, table);
+            if self.views.len() <= MAX_NODES_FOR_SLOW_CHECKS {
+                self.check_changes(node, network, table, &changes);
+            }
+        }
+    }
+
+    /// The reported changes of a table lead to its content.
+    fn check_changes(&mut self, node: usize, network: &NetworkId, table: &str, changes: &Changes) {
+        let Some(membership) = &self.nodes[node].membership else { return };
+        let key = (node, self.nodes[node].runs, network.clone(), table.to_owned());
+        let snapshot = self.checks.snapshots.entry(key).or_default();
+        membership.update_snapshot(snapshot, network, table, changes);
+        if !snapshot.iter().eq(&membership.records(network, table)) {
+            self.add_violation(node, format!("does not report a change of table {table}"));
         }
     }
 

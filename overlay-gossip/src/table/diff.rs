@@ -1,9 +1,8 @@
 //! Changes between two snapshots of a table.
 
 use std::cmp::Ordering;
-use std::sync::Arc;
 
-use crate::{NetworkId, Record};
+use crate::{NetworkId, Record, TableSnapshot};
 
 /// Computes the changes between consecutive snapshots of one table. Applied in order, they give the last snapshot, even if
 /// intermediate states were missed. Only changed records are cloned.
@@ -27,7 +26,7 @@ use crate::{NetworkId, Record};
 pub struct TableDiff {
     network: NetworkId,
     table: String,
-    records: Arc<Vec<Record>>,
+    records: TableSnapshot,
 }
 
 /// A difference between two snapshots of a table.
@@ -51,24 +50,21 @@ impl TableDiff {
     /// Starts with an empty snapshot.
     #[must_use]
     pub fn new(network: &NetworkId, table: &str) -> Self {
-        Self { network: network.clone(), table: table.to_owned(), records: Arc::default() }
+        Self { network: network.clone(), table: table.to_owned(), records: TableSnapshot::default() }
     }
 
     /// The last snapshot.
-    pub fn records(&self) -> &[Record] {
+    pub fn records(&self) -> &TableSnapshot {
         &self.records
     }
 
     /// Takes a new snapshot, as returned by `records`, and returns the changes in order of owner and key. Records of other tables
     /// are ignored.
-    pub fn update(&mut self, snapshot: impl Into<Arc<Vec<Record>>>) -> Vec<RecordChange> {
+    pub fn update(&mut self, snapshot: impl Into<TableSnapshot>) -> Vec<RecordChange> {
         let old = std::mem::replace(&mut self.records, snapshot.into());
-        if Arc::ptr_eq(&old, &self.records) {
-            return Vec::new();
-        }
         let is_own = |record: &&Record| record.network == self.network && record.table == self.table;
-        let mut old = old.iter().filter(is_own).peekable();
-        let mut new = self.records.iter().filter(is_own).peekable();
+        let mut new = self.records.not_shared_with(&old).filter(is_own).peekable();
+        let mut old = old.not_shared_with(&self.records).filter(is_own).peekable();
         let mut changes = Vec::new();
         loop {
             let order = match (old.peek(), new.peek()) {

@@ -167,7 +167,7 @@ impl Tables {
             let records =
                 self.store.owner(&network, owner).into_iter().flat_map(|owner| owner.records.keys());
             let tables: BTreeSet<String> = records.map(|key| key.table.as_ref().to_owned()).collect();
-            self.changes.tables.extend(tables.into_iter().map(|table| (network.clone(), table)));
+            tables.into_iter().for_each(|table| self.changes.add_table(&network, table));
         }
     }
 }

@@ -7,6 +7,7 @@
 //!
 //! That a node is attached to a network is itself a record, in a network without a name that all nodes belong to.
 
+mod changes;
 mod diff;
 mod distribution;
 mod generations;
@@ -14,6 +15,7 @@ mod merge;
 mod message;
 mod queries;
 mod record;
+mod snapshot;
 mod store;
 mod sync;
 
@@ -23,9 +25,11 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use rand::rngs::StdRng;
 
+pub use self::changes::Changes;
 pub use self::diff::{RecordChange, TableDiff};
 pub(crate) use self::message::is_table_message;
 pub use self::record::{Phase, PhaseError, Record, RecordKey};
+pub use self::snapshot::TableSnapshot;
 
 use self::distribution::{DistributionQueue, RecordId};
 use self::generations::OwnerGenerations;
@@ -70,16 +74,6 @@ pub(crate) struct Tables {
 pub(crate) struct OutgoingMessage {
     pub(crate) to: NodeName,
     pub(crate) body: Bytes,
-}
-
-/// What has changed since the last call of [`Membership::take_changes`](crate::Membership::take_changes).
-#[derive(Clone, Debug, Default, Eq, PartialEq)]
-#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
-pub struct Changes {
-    /// Members, or the networks that they are attached to, have changed.
-    pub members: bool,
-    /// Changed tables by network and name.
-    pub tables: BTreeSet<(NetworkId, String)>,
 }
 
 /// Why a record was not published. The tables have not changed.
@@ -319,7 +313,7 @@ impl Tables {
         phase: Phase,
     ) -> bool {
         if !network.is_cluster() {
-            self.changes.tables.insert((network.clone(), key.table.as_ref().to_owned()));
+            self.changes.add_record(network, &key.table, owner, &key.key);
             return false;
         }
         self.changes.members = true;

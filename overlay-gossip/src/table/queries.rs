@@ -1,6 +1,7 @@
 //! What readers get from the tables.
 
-use super::{Changes, Phase, Record, Tables};
+use super::store::{StoredRecord, TableKey};
+use super::{Changes, Phase, Record, RecordKey, Tables};
 use crate::member_list::MemberList;
 use crate::{NetworkId, NodeName};
 
@@ -20,24 +21,43 @@ impl Tables {
 
     /// The records of a table that are not withdrawn.
     pub(crate) fn records(&self, network: &NetworkId, table: &str, members: &MemberList) -> Vec<Record> {
-        let mut result = Vec::new();
-        for (owner, records) in self.store.owners(network) {
-            let is_up = self.is_up(owner, members);
-            let generation = self.generation_of(owner);
-            for (key, record) in records.table(table).filter(|(_, record)| record.phase != Phase::Gone) {
-                result.push(Record {
-                    network: network.clone(),
-                    table: table.to_owned(),
-                    key: key.key.as_ref().to_owned(),
-                    owner: owner.clone(),
-                    version: record.version,
-                    phase: record.phase,
-                    value: record.value.clone(),
-                    stale: !is_up || record.generation < generation,
-                });
-            }
-        }
-        result
+        let owners = self.store.owners(network);
+        owners
+            .flat_map(|(owner, records)| self.visible(network, owner, records.table(table), members))
+            .collect()
+    }
+
+    /// One of [`records`](Self::records).
+    pub(crate) fn record(
+        &self,
+        owner: &NodeName,
+        key: RecordKey<'_>,
+        members: &MemberList,
+    ) -> Option<Record> {
+        let stored =
+            self.store.owner(key.network, owner)?.records.get_key_value(&TableKey::new(key.table, key.key));
+        self.visible(key.network, owner, stored.into_iter(), members).next()
+    }
+
+    /// Stored records as readers get them.
+    fn visible<'s>(
+        &self,
+        network: &NetworkId,
+        owner: &NodeName,
+        records: impl Iterator<Item = (&'s TableKey, &'s StoredRecord)>,
+        members: &MemberList,
+    ) -> impl Iterator<Item = Record> {
+        let (is_up, generation) = (self.is_up(owner, members), self.generation_of(owner));
+        records.filter(|(_, record)| record.phase != Phase::Gone).map(move |(key, record)| Record {
+            network: network.clone(),
+            table: key.table.as_ref().to_owned(),
+            key: key.key.as_ref().to_owned(),
+            owner: owner.clone(),
+            version: record.version,
+            phase: record.phase,
+            value: record.value.clone(),
+            stale: !is_up || record.generation < generation,
+        })
     }
 
     /// The live nodes that are attached to a network.

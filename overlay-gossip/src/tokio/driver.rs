@@ -205,15 +205,23 @@ impl Driver {
     /// Publishes what has changed to [`Agent`](super::Agent).
     fn update_snapshot(&mut self) {
         let changes = self.membership.take_changes();
-        self.outdated_tables.extend(changes.tables);
-        let start = now();
         let mut tables = Vec::new();
+        for name @ (network, table) in &changes.tables {
+            if changes.records(network, table).is_none() || self.outdated_tables.contains(name) {
+                self.outdated_tables.insert(name.clone());
+                continue;
+            }
+            let mut records = self.handles.snapshot.records(network, table);
+            self.membership.update_snapshot(&mut records, network, table, &changes);
+            tables.push((network.clone(), table.clone(), records));
+        }
+        let start = now();
         if start >= self.next_snapshot && !self.outdated_tables.is_empty() {
             for (network, table) in std::mem::take(&mut self.outdated_tables) {
                 let records = self.membership.records(&network, &table);
-                tables.push((network, table, records));
+                tables.push((network, table, records.into()));
             }
-            // At most a fifth of the time is spent on snapshots.
+            // At most a fifth of the time is spent on reading whole tables.
             self.next_snapshot = start + now().saturating_duration_since(start) * 4;
         }
         let has_changed = changes.members || !tables.is_empty();

@@ -33,8 +33,8 @@ use bytes::Bytes;
 use self::driver::{Driver, Handles};
 use self::snapshot::SharedSnapshot;
 use crate::{
-    Config, Event, Key, Member, Membership, Metadata, NetworkId, NodeName, Phase, PublishError, Record,
-    RecordKey, SendError, Stats,
+    Config, Event, Key, Member, Membership, Metadata, NetworkId, NodeName, Phase, PublishError, RecordKey,
+    SendError, Stats, TableSnapshot,
 };
 
 /// A running member: a task with a UDP and a TCP socket on one port.
@@ -201,7 +201,7 @@ impl Agent {
 
     /// The records of a table, ordered by owner and key: with stale ones, without withdrawn ones.
     #[must_use]
-    pub fn records(&self, network: &NetworkId, table: &str) -> Arc<Vec<Record>> {
+    pub fn records(&self, network: &NetworkId, table: &str) -> TableSnapshot {
         self.snapshot.records(network, table)
     }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError, RwLock, RwLockWriteGuard};
 
-use crate::{Member, NetworkId, NodeName, Record, Stats};
+use crate::{Member, NetworkId, NodeName, Stats, TableSnapshot};
 
 #[derive(Debug, Default)]
 pub(super) struct SharedSnapshot(RwLock<Snapshot>);
@@ -12,7 +12,7 @@ pub(super) struct SharedSnapshot(RwLock<Snapshot>);
 pub(super) struct Snapshot {
     pub(super) members: Arc<Vec<Member>>,
     pub(super) peers: BTreeMap<NetworkId, Vec<NodeName>>,
-    tables: BTreeMap<NetworkId, BTreeMap<String, Arc<Vec<Record>>>>,
+    tables: BTreeMap<NetworkId, BTreeMap<String, TableSnapshot>>,
     pub(super) stats: Stats,
 }
 
@@ -29,7 +29,7 @@ impl SharedSnapshot {
         self.read(|snapshot| snapshot.peers.get(network).cloned().unwrap_or_default())
     }
 
-    pub(super) fn records(&self, network: &NetworkId, table: &str) -> Arc<Vec<Record>> {
+    pub(super) fn records(&self, network: &NetworkId, table: &str) -> TableSnapshot {
         self.read(|snapshot| snapshot.tables.get(network)?.get(table).cloned()).unwrap_or_default()
     }
 
@@ -44,12 +44,12 @@ impl SharedSnapshot {
 
 impl Snapshot {
     /// Replaces the records of a table.
-    pub(super) fn set_table(&mut self, network: NetworkId, table: String, records: Vec<Record>) {
+    pub(super) fn set_table(&mut self, network: NetworkId, table: String, records: TableSnapshot) {
         let tables = self.tables.entry(network.clone()).or_default();
         if records.is_empty() {
             tables.remove(&table);
         } else {
-            tables.insert(table, Arc::new(records));
+            tables.insert(table, records);
         }
         if tables.is_empty() {
             self.tables.remove(&network);

@@ -64,6 +64,7 @@ pub struct PublishedPort {
 
 /// Identifies a published port among those of a swarm.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+#[non_exhaustive]
 pub struct PortKey {
     /// The transport protocol.
     pub protocol: Protocol,

@@ -20,7 +20,7 @@ use super::name::LinkName;
 use super::observed::ObservedKind;
 use super::op::{Change, Op};
 use super::ownership::Ownership;
-use super::plan::plan;
+use super::plan::{plan, plan_update};
 use super::sysctl;
 use crate::netlink::RequestError;
 
@@ -70,6 +70,19 @@ impl Netlink {
         #[cfg(feature = "tracing")]
         report.done.iter().for_each(|op| tracing::debug!(%op, "links changed"));
         Ok(report)
+    }
+
+    /// Changes the namespace from one desired state, which was applied without a failure, to another one. Reads nothing, so the kernel
+    /// does only the work of the differences, and changes by other programs are not repaired.
+    ///
+    /// Returns `None` and changes nothing if a link of both states differs. Then, and after failed steps, use [`reconcile`](Self::reconcile).
+    #[must_use = "the report has the failed steps"]
+    pub fn update(&self, from: &Desired, to: &Desired) -> Option<Report> {
+        let report = self.apply(&plan_update(from, to)?);
+        self.close_others(to);
+        #[cfg(feature = "tracing")]
+        report.done.iter().for_each(|op| tracing::debug!(%op, "links changed"));
+        Some(report)
     }
 
     /// Applies the steps in order. After a failure, the steps that do not depend on the failed one are still applied.

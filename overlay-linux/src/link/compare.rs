@@ -86,6 +86,7 @@ pub(super) fn is_same_route(observed: &Route, desired: &Route) -> bool {
         && (desired.dev.is_none() || observed.dev == desired.dev)
         && observed.onlink == (desired.onlink && desired.via.is_some())
         && observed.src == desired.src
+        && observed.mtu == desired.mtu
 }
 
 /// Whether this rule selects the local table and no desired one does. Without such a rule a host receives no packets.

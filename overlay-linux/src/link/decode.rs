@@ -173,7 +173,6 @@ pub(super) struct RawRoute {
     pub(super) index: Option<u32>,
     pub(super) protocol: RouteProtocol,
     pub(super) metric: u32,
-    pub(super) mtu: Option<u32>,
     /// Without the link.
     pub(super) route: Route,
 }
@@ -193,8 +192,8 @@ pub(super) fn route(message: &RouteMessage) -> Option<RawRoute> {
         index: first!(attributes, RouteAttribute::Oif(index) => Some(*index)),
         protocol: header.protocol,
         metric: first!(attributes, RouteAttribute::Priority(metric) => Some(*metric)).unwrap_or_default(),
-        mtu: first!(metrics, RouteMetric::Mtu(mtu) => Some(*mtu)),
         route: Route {
+            mtu: first!(metrics, RouteMetric::Mtu(mtu) => Some(*mtu)),
             table: first!(attributes, RouteAttribute::Table(table) => Some(*table))
                 .unwrap_or_else(|| header.table.into()),
             dest: IpNet::new(dest, header.destination_prefix_length).ok()?,

@@ -16,7 +16,7 @@ use netlink_packet_route::neighbour::{
 };
 use netlink_packet_route::nsid::{NsidAttribute, NsidMessage};
 use netlink_packet_route::route::{
-    RouteAttribute, RouteFlags, RouteMessage, RouteProtocol, RouteScope, RouteType,
+    RouteAttribute, RouteFlags, RouteMessage, RouteMetric, RouteProtocol, RouteScope, RouteType,
 };
 use netlink_packet_route::rule::{RuleAction, RuleAttribute, RuleMessage};
 use overlay_core::MacAddr;
@@ -223,6 +223,7 @@ pub(super) fn route(index: Option<u32>, route: &Route) -> RouteMessage {
     attributes.extend(route.via.map(|via| RouteAttribute::Gateway(via.into())));
     attributes.extend(index.map(RouteAttribute::Oif));
     attributes.extend(route.src.map(|src| RouteAttribute::PrefSource(src.into())));
+    attributes.extend(route.mtu.map(|mtu| RouteAttribute::Metrics(vec![RouteMetric::Mtu(mtu)])));
     attributes.push(RouteAttribute::Table(route.table));
     message
 }

@@ -1,14 +1,18 @@
-use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use netlink_packet_core::{NetlinkDeserializable, NetlinkHeader, NetlinkSerializable};
 use netlink_packet_route::RouteNetlinkMessage;
+use netlink_packet_route::link::{LinkAttribute, LinkMessage};
 use nix::errno::Errno;
 use nix::libc::NETLINK_ROUTE;
+use overlay_core::offload::Coalescer;
 
+use super::desired::Desired;
+use super::device::Link;
 use super::encode;
 use super::error::LinkError;
 use super::name::LinkName;
@@ -87,6 +91,20 @@ impl Netlink {
         }
     }
 
+    /// Lets the link with this index send the longest packets of a [`Coalescer`] without segmenting them. Returns whether it does.
+    pub(crate) fn enable_big_tcp(&self, index: u32) -> bool {
+        let max_frame_len = u32::try_from(Coalescer::BIG_TCP_MAX_LEN + 64).unwrap_or_default();
+        let mut query = LinkMessage::default();
+        query.header.index = index;
+        let mut change = query.clone();
+        let limit = LinkAttribute::GsoIpv4MaxSize(max_frame_len);
+        change.attributes = vec![LinkAttribute::GsoMaxSize(max_frame_len), limit.clone()];
+        // Older kernels ignore the limit of IPv4 without an error.
+        let _ = self.request(&RouteNetlinkMessage::SetLink(change), 0);
+        let reply = self.request(&RouteNetlinkMessage::GetLink(query), 0).unwrap_or_default();
+        matches!(reply.first(), Some(RouteNetlinkMessage::NewLink(link)) if link.attributes.contains(&limit))
+    }
+
     /// Another namespace. Its socket stays open until [`close_others`](Self::close_others).
     pub(super) fn other(&self, netns: &NetNs) -> io::Result<Arc<Self>> {
         Ok(match self.others.lock().unwrap_or_else(PoisonError::into_inner).entry(netns.inode()) {
@@ -96,8 +114,10 @@ impl Netlink {
     }
 
     /// Closes the sockets in other namespaces that are not in use any more. A namespace exists as long as a socket in it.
-    pub(super) fn close_others(&self, is_used: impl Fn(u64) -> bool) {
-        self.others.lock().unwrap_or_else(PoisonError::into_inner).retain(|inode, _| is_used(*inode));
+    pub(super) fn close_others(&self, desired: &Desired) {
+        let elsewhere = desired.links.values().filter_map(Link::in_other_namespace);
+        let in_use: BTreeSet<u64> = elsewhere.map(|link| link.netns.inode()).collect();
+        self.others.lock().unwrap_or_else(PoisonError::into_inner).retain(|inode, _| in_use.contains(inode));
     }
 
     /// Sends a request. Returns the messages of the reply.

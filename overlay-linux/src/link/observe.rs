@@ -3,7 +3,7 @@ use std::collections::BTreeSet;
 use netlink_packet_route::route::RouteProtocol;
 
 use super::desired::{Desired, FdbEntry, NeighbourKey};
-use super::device::{Link, LinkKind};
+use super::device::LinkKind;
 use super::error::LinkError;
 use super::handle::Netlink;
 use super::name::LinkName;
@@ -19,9 +19,7 @@ impl Netlink {
     ///
     /// [`LinkError`] if a list cannot be read, also one of another namespace with a desired link.
     pub fn observe(&self, ownership: &Ownership, desired: &Desired) -> Result<Observed, LinkError> {
-        let elsewhere = desired.links.values().filter_map(Link::in_other_namespace);
-        let in_use: BTreeSet<u64> = elsewhere.map(|link| link.netns.inode()).collect();
-        self.close_others(|inode| in_use.contains(&inode));
+        self.close_others(desired);
         let table = self.link_table()?;
         let mut other_namespaces = OtherNamespaces::new(self);
         let mut observed = Observed::default();

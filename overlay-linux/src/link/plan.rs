@@ -30,16 +30,41 @@ pub fn plan(observed: &Observed, desired: &Desired) -> Vec<Op> {
     for (name, link) in &desired.links {
         plan.link(observed.links.get(name), name, link);
     }
-    plan.neighbours(&observed, desired);
-    plan.fdb(&observed, desired);
-    plan.routes(None, &observed.routes, &desired.routes);
-    plan.rules(&observed, desired);
-    plan.sysctls(&observed, desired);
     for name in observed.links.keys().filter(|name| !desired.links.contains_key(*name)) {
         plan.push(Phase::DeleteLink, None, Change::DeleteLink { name: name.clone() });
     }
-    plan.steps.sort_by_key(|(phase, _)| *phase);
-    plan.steps.into_iter().map(|(_, op)| op).collect()
+    plan.finish(&observed, desired)
+}
+
+/// The steps from a state that was applied to another one; `None` if a link that both contain differs.
+pub(super) fn plan_update(from: &Desired, to: &Desired) -> Option<Vec<Op>> {
+    let mut plan = Plan::default();
+    for (name, link) in &to.links {
+        match from.links.get(name) {
+            None => plan.link(None, name, link),
+            Some(present) if present == link => {}
+            Some(_) => return None,
+        }
+    }
+    for (name, link) in from.links.iter().filter(|(name, _)| !to.links.contains_key(*name)) {
+        let (phase, netns, name) = match &link.kind {
+            LinkKind::Existing => return None,
+            LinkKind::Macvlan(Macvlan { link, .. }) => {
+                (Phase::DeleteConflicting, Some(&link.netns), &link.name)
+            }
+            LinkKind::Bridge | LinkKind::Vxlan(_) | LinkKind::Veth(_) => (Phase::DeleteLink, None, name),
+        };
+        plan.push(phase, netns, Change::DeleteLink { name: name.clone() });
+    }
+    let present = Observed {
+        neighbours: from.neighbours.clone(),
+        fdb: from.fdb.iter().map(|entry| as_listed(from, entry)).collect(),
+        routes: from.routes.iter().map(|route| Route { dest: route.dest.trunc(), ..route.clone() }).collect(),
+        rules: from.rules.iter().cloned().collect(),
+        sysctls: from.sysctls.clone(),
+        ..Observed::default()
+    };
+    Some(plan.finish(&present, to))
 }
 
 /// The order of the steps.
@@ -114,6 +139,17 @@ impl<'a> Settings<'a> {
 impl Plan {
     fn push(&mut self, phase: Phase, netns: Option<&Arc<NetNs>>, change: Change) {
         self.steps.push((phase, Op { netns: netns.cloned(), change }));
+    }
+
+    /// Adds the steps for everything but links, and returns all steps in order.
+    fn finish(mut self, observed: &Observed, desired: &Desired) -> Vec<Op> {
+        self.neighbours(observed, desired);
+        self.fdb(observed, desired);
+        self.routes(None, &observed.routes, &desired.routes);
+        self.rules(observed, desired);
+        self.sysctls(observed, desired);
+        self.steps.sort_by_key(|(phase, _)| *phase);
+        self.steps.into_iter().map(|(_, op)| op).collect()
     }
 
     /// Deletes what prevents other steps. Returns the names of the deleted links.

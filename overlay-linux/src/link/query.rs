@@ -105,7 +105,7 @@ impl Netlink {
             dev: link.name.clone(),
             src: route.route.src,
             via: route.route.via,
-            mtu: route.mtu.unwrap_or(link.mtu),
+            mtu: route.route.mtu.unwrap_or(link.mtu),
         }))
     }
 

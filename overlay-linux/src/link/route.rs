@@ -22,6 +22,8 @@ pub struct Route {
     pub onlink: bool,
     /// The source address of packets that this host sends.
     pub src: Option<IpAddr>,
+    /// The MTU of the path in bytes, which also limits the TCP segments of both sides; `None`: that of the interface.
+    pub mtu: Option<u32>,
 }
 
 /// A policy rule: selects packets, and the routing table for them.
@@ -69,13 +71,29 @@ impl Route {
     /// A route in the main table to a network behind a next hop.
     #[must_use]
     pub fn via(dest: IpNet, via: IpAddr) -> Self {
-        Self { table: Self::MAIN, dest: dest.trunc(), via: Some(via), dev: None, onlink: false, src: None }
+        Self {
+            table: Self::MAIN,
+            dest: dest.trunc(),
+            via: Some(via),
+            dev: None,
+            onlink: false,
+            src: None,
+            mtu: None,
+        }
     }
 
     /// A route in the main table to a network on the link `dev`. With `lo`, all addresses of the network belong to this host.
     #[must_use]
     pub fn on_link(dest: IpNet, dev: LinkName) -> Self {
-        Self { table: Self::MAIN, dest: dest.trunc(), via: None, dev: Some(dev), onlink: false, src: None }
+        Self {
+            table: Self::MAIN,
+            dest: dest.trunc(),
+            via: None,
+            dev: Some(dev),
+            onlink: false,
+            src: None,
+            mtu: None,
+        }
     }
 
     /// The default route of the next hop's IP version.

@@ -27,9 +27,10 @@ impl Nft {
     /// Those of [`Nft::reconcile`], after all other tables were changed. Tables that belong to a running process (`flags owner`)
     /// cannot be changed.
     pub fn accept_forwarding(&mut self, devices: &[&str]) -> Result<Report, NftError> {
-        let mut report = Report::default();
+        let (mut report, mut is_unchanged) = (Report::default(), true);
         for _ in 0..MAX_ATTEMPTS {
             let mut generation = Some(self.generation()?);
+            is_unchanged &= generation == self.known_generation;
             let mut tables: BTreeMap<TableKey, Vec<Op>> = BTreeMap::new();
             for (chain, rules) in self.foreign_forward_chains()? {
                 let ops = plan_chain(&chain, &rules, devices)?;
@@ -47,8 +48,9 @@ impl Nft {
                     Err(error) => errors.push(error),
                 }
             }
+            // Our own tables were not read: an earlier change by another program may have affected them.
+            self.known_generation = generation.filter(|_| is_unchanged);
             if !errors.iter().any(|error| matches!(error, NftError::Busy { .. })) {
-                self.known_generation = generation;
                 return errors.into_iter().next().map_or(Ok(report), Err);
             }
         }

@@ -107,10 +107,10 @@ impl Nft {
         Err(NftError::Busy { operation: APPLY.to_owned() })
     }
 
-    /// Changes elements of static sets and rules of chains without reading the tables: the cost depends only on the arguments.
+    /// Changes chains and elements of static sets without reading the tables: the cost depends only on the arguments.
     ///
     /// Both rulesets contain only the elements and chains that may differ. Those of `from` are in the kernel, as an earlier call has left
-    /// them. No table, set or chain is created or deleted.
+    /// them. No table or set is created or deleted.
     ///
     /// # Errors
     /// [`NftError::Busy`] if any program has changed rules since the last call: then use [`reconcile`](Self::reconcile), which

@@ -8,7 +8,7 @@ use super::fingerprint::Fingerprint;
 use super::observed::{Observed, ObservedBaseChain, ObservedChain, ObservedRule, ObservedTable};
 use super::program::{CompileError, EncodedData, EncodedElement, Program};
 use super::rule::{Statement, Verdict, VerdictMapRef};
-use super::ruleset::{BaseChain, ElementData, Family, Ruleset, Set, SetData, Table, TableKey};
+use super::ruleset::{BaseChain, Chain, ElementData, Family, Ruleset, Set, SetData, Table, TableKey};
 
 /// Why the desired state is invalid.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
@@ -65,7 +65,7 @@ pub fn plan(observed: &Observed, desired: &Ruleset) -> Result<Batch, PlanError> 
     Ok(Batch { ops: phases.in_order(), generation: observed.generation })
 }
 
-/// The operations that change the elements of existing static sets and the rules of existing chains, without an observation of the tables.
+/// The operations that change the elements of existing static sets and the chains of existing tables, without an observation of the tables.
 ///
 /// Both rulesets contain only the elements and chains that may differ: those of `from` are in the kernel, those of `to` shall be.
 pub(super) fn plan_update(from: &Ruleset, to: &Ruleset) -> Result<Vec<Op>, PlanError> {
@@ -96,13 +96,7 @@ pub(super) fn plan_update(from: &Ruleset, to: &Ruleset) -> Result<Vec<Op>, PlanE
     let mut phases = Phases { remove_references: deleted, add_elements: added, ..Phases::default() };
     for (key, table) in &to.tables {
         let mut plan = TablePlan { key, table, current: &ObservedTable::default(), phases: &mut phases };
-        for (name, chain) in &table.chains {
-            if from.tables.get(key).and_then(|table| table.chains.get(name)) != Some(chain) {
-                let flush = plan.op(Action::FlushChain { chain: name.clone() });
-                plan.phases.remove_references.push(flush);
-                plan.add_rules(name, 0, plan.compile_chain(name)?, None);
-            }
-        }
+        plan.update_chains(from.tables.get(key).map_or(&BTreeMap::new(), |table| &table.chains))?;
     }
     Ok(phases.in_order())
 }
@@ -159,6 +153,28 @@ impl TablePlan<'_> {
             check_name(name)?;
             let programs = self.compile_chain(name)?;
             self.plan_chain(name, chain.base.as_ref(), programs, &replaced);
+        }
+        Ok(())
+    }
+
+    /// Replaces the chains that differ from those in the kernel.
+    fn update_chains(&mut self, present: &BTreeMap<String, Chain>) -> Result<(), PlanError> {
+        let desired = &self.table.chains;
+        for (name, chain) in present.iter().filter(|(name, chain)| desired.get(*name) != Some(chain)) {
+            let flush = self.op(Action::FlushChain { chain: name.clone() });
+            self.phases.remove_references.push(flush);
+            if desired.get(name).is_none_or(|desired| desired.base != chain.base) {
+                let delete = self.op(Action::DeleteChain { chain: name.clone() });
+                self.phases.delete.push(delete);
+            }
+        }
+        for (name, chain) in desired.iter().filter(|(name, chain)| present.get(*name) != Some(chain)) {
+            if present.get(name).is_none_or(|present| present.base != chain.base) {
+                check_name(name)?;
+                let add = self.op(Action::AddChain { chain: name.clone(), base: chain.base.clone() });
+                self.phases.create.push(add);
+            }
+            self.add_rules(name, 0, self.compile_chain(name)?, None);
         }
         Ok(())
     }

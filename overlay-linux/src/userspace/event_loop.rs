@@ -104,7 +104,11 @@ impl EventLoop {
         self.stats.scheduling_error = self.set_scheduling().err();
         let mut events = [EpollEvent::empty(); MAX_EVENTS];
         let mut busy_poll = BusyPoll::new(self.busy_poll_duration(), now());
+        let mut expected = None;
         loop {
+            if let Some(source) = expected {
+                expected = self.poll_for_answers(source, &mut busy_poll);
+            }
             let polling = busy_poll.should_poll(now());
             let timeout = if polling { EpollTimeout::ZERO } else { self.sleep_timeout() };
             let ready = match self.epoll.wait(&mut events, timeout) {
@@ -115,8 +119,9 @@ impl EventLoop {
             };
             if polling && ready == 0 {
                 self.stats.spins += 1;
-                // The programs that will send something need the processor.
-                let _ = sched_yield();
+                if expected.is_none() {
+                    let _ = sched_yield(); // the programs that will send something need the processor
+                }
                 continue;
             }
             self.stats.sleeps += u64::from(!polling);
@@ -127,15 +132,65 @@ impl EventLoop {
             if self.vtep.poll_timeout().is_some_and(|deadline| deadline <= now) {
                 self.vtep.handle_timeout(now);
             }
-            for event in events.iter().take(ready) {
-                match Source::of(event) {
-                    Source::Commands if self.handle_commands() => return,
-                    Source::Commands => {}
-                    Source::Underlay => self.receive_from_underlay(now),
-                    Source::Port(port) => self.receive_from_port(now, port),
+            expected = None;
+            for source in events.iter().take(ready).map(Source::of) {
+                if source == Source::Commands && self.handle_commands() {
+                    return;
+                }
+                if self.receive(now, source) == 1 && ready == 1 {
+                    expected = self.answer_to(source);
                 }
             }
             self.check_ports(now);
+        }
+    }
+
+    /// After a single packet, reads from where its answer is expected, which saves the call of epoll. Returns what is expected next.
+    fn poll_for_answers(&mut self, mut expected: Source, busy_poll: &mut BusyPoll) -> Option<Source> {
+        for _ in 0..MAX_DIRECT_READS {
+            if !busy_poll.should_poll(now()) {
+                return None;
+            }
+            let _ = sched_yield();
+            loop {
+                let now = now();
+                let count = self.receive(now, expected);
+                self.check_ports(now);
+                if count == 0 {
+                    break;
+                }
+                let is_message = expected == Source::Underlay;
+                busy_poll.record_work(
+                    now,
+                    if is_message { WorkSource::Messages } else { WorkSource::Frames },
+                    true,
+                );
+                expected = self.answer_to(expected).filter(|_| count == 1)?;
+                if !is_message {
+                    return Some(expected); // the other node needs longer than epoll
+                }
+                let _ = sched_yield();
+            }
+            self.stats.spins += 1;
+        }
+        Some(expected)
+    }
+
+    /// Forwards a batch. Returns the number of frames or messages.
+    fn receive(&mut self, now: Instant, source: Source) -> usize {
+        match source {
+            Source::Commands => 0,
+            Source::Underlay => self.receive_from_underlay(now),
+            Source::Port(port) => self.receive_from_port(now, port),
+        }
+    }
+
+    /// Where the answer to the packet that was just received from this source probably comes from.
+    fn answer_to(&self, source: Source) -> Option<Source> {
+        match source {
+            Source::Commands => None,
+            Source::Underlay => self.receiving_ports.first().copied().map(Source::Port),
+            Source::Port(_) => Some(Source::Underlay),
         }
     }
 
@@ -280,6 +335,8 @@ fn now() -> Instant {
 /// Data of epoll events. Ports have 32-bit numbers.
 const COMMANDS: u64 = u64::MAX;
 const UNDERLAY: u64 = u64::MAX - 1;
+/// The number of reads from the expected source between two calls of epoll, which serves the other sources.
+const MAX_DIRECT_READS: usize = 4;
 /// The maximum number of events that one call returns.
 const MAX_EVENTS: usize = 64;
 /// The maximum number of frames or messages that one call receives.

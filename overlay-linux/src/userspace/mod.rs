@@ -15,7 +15,8 @@
 //! A packet socket needs no `/dev/net/tun` and works in a user namespace. The network stack of its namespace sees the packets,
 //! too: give this end of the veth pair no address, disable IPv6 on it and set `arp_ignore` to 8.
 //!
-//! Set `gso_max_size` of the task's interface to [`GSO_MAX_SIZE`]: then one system call sends a complete super-frame.
+//! Set `gso_max_size` of the task's interface to [`GSO_MAX_SIZE`]: then one system call sends a complete super-frame. On a veth pair,
+//! use [`PacketSocket::with_big_tcp`].
 //!
 //! [RFC 7348]: https://www.rfc-editor.org/rfc/rfc7348
 

@@ -8,7 +8,7 @@ use std::rc::Rc;
 use nix::errno::Errno;
 use nix::sys::uio::writev;
 use nix::unistd::read;
-use overlay_core::offload::{Coalescer, Offload, PushOutcome, SegmentKind, VerifiedChecksum};
+use overlay_core::offload::{BufferRange, Coalescer, Offload, PushOutcome, SegmentKind, VerifiedChecksum};
 
 use super::device::PortDevice;
 use super::stats::PortStats;
@@ -23,6 +23,8 @@ pub(super) struct Port {
     verify: VerifiedChecksum,
     /// Whether the kernel accepts super-frames of UDP (Linux 6.2 and later).
     coalesces_udp: bool,
+    /// The number of frames until TCP packets may be longer than 64 KiB again; `None`: they never may.
+    big_tcp_pause: Option<u32>,
     /// Whether all frames of the last batch were large.
     receives_large_frames: bool,
     large_frame_batch: usize,
@@ -40,22 +42,25 @@ impl Port {
         large_frame_batch: usize,
         needs_check: Rc<Cell<bool>>,
     ) -> Self {
-        let (coalesces_udp, interface_index, fd) = match device {
-            PortDevice::Tap(tap) => (tap.has_udp_segmentation(), None, tap.fd),
-            PortDevice::Packet(socket) => (true, Some(socket.interface_index), socket.fd),
+        let (coalesces_udp, big_tcp, interface_index, fd) = match device {
+            PortDevice::Tap(tap) => (tap.has_udp_segmentation(), false, None, tap.fd),
+            PortDevice::Packet(socket) => (true, socket.big_tcp, Some(socket.interface_index), socket.fd),
         };
-        Self {
+        let mut port = Self {
             fd,
             interface_index,
-            coalescer: coalescer(verify, coalesces_udp),
+            coalescer: Coalescer::new(verify),
             verify,
             coalesces_udp,
+            big_tcp_pause: big_tcp.then_some(0),
             receives_large_frames: false,
             large_frame_batch,
             is_down: false,
             needs_check,
             stats: PortStats::default(),
-        }
+        };
+        port.reset_coalescer();
+        port
     }
 
     pub(super) fn fd(&self) -> BorrowedFd<'_> {
@@ -95,8 +100,8 @@ impl Port {
         let frame = storage.get(offset..offset + len).unwrap_or_default();
         if verify != self.verify {
             self.flush(storage);
-            self.coalescer = coalescer(verify, self.coalesces_udp);
             self.verify = verify;
+            self.reset_coalescer();
         }
         let mut outcome = self.coalescer.push(0, offset, frame);
         if matches!(outcome, PushOutcome::FlushFirst) {
@@ -126,12 +131,39 @@ impl Port {
         let packets = frame.payload.len();
         let written = writev(self.fd.as_fd(), slices.get(..count).unwrap_or_default());
         let is_udp = offload.segmentation.is_some_and(|segmentation| segmentation.kind == SegmentKind::Udp);
-        let rejected = written == Err(Errno::EINVAL);
-        self.record_write(written, packets);
-        if rejected && is_udp {
-            self.coalesces_udp = false;
-            self.coalescer = coalescer(self.verify, false);
+        let len = frame.headers.len() + frame.payload.iter().map(|range| range.len).sum::<usize>();
+        if written.is_err() && self.big_tcp_pause == Some(0) && len > u16::MAX.into() {
+            let (payload, header_len) = (frame.payload.to_vec(), frame.headers.len());
+            return self.send_without_big_tcp(storage, &payload, header_len);
         }
+        self.record_write(written, packets);
+        if written == Err(Errno::EINVAL) && is_udp {
+            self.coalesces_udp = false;
+            self.reset_coalescer();
+        }
+        if let Some(pause @ 1..) = &mut self.big_tcp_pause {
+            *pause -= 1;
+            if *pause == 0 {
+                self.reset_coalescer();
+            }
+        }
+    }
+
+    /// Sends the frames of a refused packet again. The kernel needs contiguous pages for a long packet, and may not have them.
+    fn send_without_big_tcp(&mut self, storage: &[u8], payload: &[BufferRange], header_len: usize) {
+        self.big_tcp_pause = Some(BIG_TCP_PAUSE);
+        self.reset_coalescer();
+        for range in payload {
+            self.push(storage, range.offset - header_len, header_len + range.len, self.verify);
+        }
+        self.flush(storage);
+    }
+
+    /// Replaces the coalescer, which must be empty, after a change of its settings.
+    fn reset_coalescer(&mut self) {
+        let coalescer = Coalescer::new(self.verify);
+        let coalescer = if self.coalesces_udp { coalescer } else { coalescer.without_udp() };
+        self.coalescer = if self.big_tcp_pause == Some(0) { coalescer.with_big_tcp() } else { coalescer };
     }
 
     /// Sends one frame without coalescing.
@@ -182,16 +214,49 @@ impl Port {
     }
 }
 
-fn coalescer(verify: VerifiedChecksum, coalesces_udp: bool) -> Coalescer {
-    let coalescer = Coalescer::new(verify);
-    if coalesces_udp { coalescer } else { coalescer.without_udp() }
-}
-
 fn errno_of(error: &io::Error) -> Errno {
     Errno::from_raw(error.raw_os_error().unwrap_or(0))
 }
 
 /// Longer frames are read in smaller batches.
 const LARGE_FRAME_LEN: usize = 16 << 10;
-/// More than a coalesced frame has: two headers and at most 64 payloads.
-const MAX_SLICES: usize = 128;
+/// Two headers and the payloads of a coalesced frame.
+const MAX_SLICES: usize = 2 + Coalescer::BIG_TCP_MAX_SEGMENTS;
+/// The number of frames without BIG TCP after the kernel has refused such a packet.
+const BIG_TCP_PAUSE: u32 = 10_000;
+
+#[cfg(test)]
+mod tests {
+    use nix::sys::socket::{AddressFamily, SockFlag, SockType, setsockopt, socketpair, sockopt::SndBuf};
+
+    use super::*;
+    use crate::userspace::PacketSocket;
+
+    /// A Unix socket refuses datagrams that are longer than its buffer, which is twice the set value.
+    #[test]
+    fn a_refused_big_packet_is_sent_in_parts() {
+        for (buffer, expected) in [(200_000, &[100_000][..]), (45_000, &[64_000, 36_000])] {
+            let (fd, task) =
+                socketpair(AddressFamily::Unix, SockType::Datagram, None, SockFlag::SOCK_NONBLOCK).unwrap();
+            setsockopt(&fd, SndBuf, &buffer).unwrap();
+            let device = PortDevice::Packet(PacketSocket { fd, interface_index: 1, big_tcp: true });
+            let mut port = Port::new(device, VerifiedChecksum::Outer, 1, Rc::default());
+            let storage: Vec<u8> = (0..100).flat_map(segment).collect();
+            (0..100).for_each(|number| port.push(&storage, number * 1054, 1054, VerifiedChecksum::Outer));
+            port.flush(&storage);
+            let (mut frame, mut payload) = (vec![0; 200_000], Vec::new());
+            for len in expected {
+                assert_eq!(read(&task, &mut frame), Ok(Offload::LEN + 54 + len));
+                payload.extend_from_slice(&frame[Offload::LEN + 54..][..*len]);
+            }
+            assert!(payload.into_iter().eq((0..100).flat_map(|number| [number; 1000])));
+        }
+    }
+
+    /// 54 bytes of headers, and 1,000 of payload.
+    fn segment(number: u8) -> Vec<u8> {
+        let ip = [8, 0, 0x45, 0, 4, 16, 0, 0, 0x40, 0, 64, 6, 0x22, 0xe6, 10, 0, 0, 1, 10, 0, 0, 2];
+        let sequence = (u32::from(number) * 1000).to_be_bytes();
+        [&[2; 12][..], &ip, &[1; 4], &sequence, &[0; 4], &[0x50, 0x10], &[0; 6], &[number; 1000]].concat()
+    }
+}

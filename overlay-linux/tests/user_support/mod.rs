@@ -132,7 +132,9 @@ fn set_up(own: &mut Side, other: &Side, plan: &Plan, end: End) {
         }
         apply(&own.netlink, &desired);
         let index = own.netlink.interface("ve1").unwrap().unwrap().index;
-        PortDevice::Packet(own.host.run(|| PacketSocket::open(index)).unwrap().unwrap())
+        PortDevice::Packet(
+            own.host.run(|| PacketSocket::open(index)).unwrap().unwrap().with_big_tcp(&own.netlink),
+        )
     } else {
         let tap = own.task.run(|| Tap::open(&name("eth0"))).unwrap().unwrap();
         let mut link = Link::existing().with_mac(own.mac).with_mtu(inner).with_gso_max_size(GSO_MAX_SIZE);

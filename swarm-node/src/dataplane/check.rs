@@ -116,7 +116,10 @@ pub(super) fn example_state(netns: &Arc<NetNs>, ipv6: HostIpv6, peer_has_ipv6: b
     for (number, data_plane) in (1_u8..).zip(kinds) {
         let network = NetworkId::from_random([number; 16]);
         let remote = addresses(number, 9).map(|ip| RemoteEndpoint { ip, mac: mac(number, 9), vtep }).into();
-        overlays.insert(network, OverlayNetwork { vni: vni(number), remote, data_plane, max_mtu: None });
+        overlays.insert(
+            network,
+            OverlayNetwork { vni: vni(number), remote: Arc::new(remote), data_plane, max_mtu: None },
+        );
         interfaces.push(TaskInterface {
             network,
             addresses: vec![parse(&format!("10.0.{number}.5/24")), parse(&format!("fd00:{number}::5/64"))],
@@ -131,6 +134,7 @@ pub(super) fn example_state(netns: &Arc<NetNs>, ipv6: HostIpv6, peer_has_ipv6: b
         netns: Arc::clone(netns),
         bridge_addr: parse("172.18.0.2"),
         ingress_addr: Some(parse("10.0.0.5")),
+        has_non_tcp_ports: true,
         interfaces,
         host_ports: vec![HostPort { protocol: Protocol::Tcp, published: 9001, target: 80 }],
         has_default_route: true,
@@ -175,80 +179,4 @@ fn parse<T: FromStr<Err: Debug>>(text: &str) -> T {
 }
 
 #[cfg(test)]
-mod tests {
-    use ipnet::IpNet;
-    use overlay_linux::link::IpVersion;
-
-    use super::{
-        super::{direct_tasks, links, published_ports::PortChanges},
-        *,
-    };
-
-    #[test]
-    #[expect(clippy::disallowed_types, reason = "the kernel is tested")]
-    fn ingress_nodes_with_the_last_byte_255_reach_a_task() {
-        use std::net::{SocketAddr, TcpListener, TcpStream};
-
-        if !nix::unistd::geteuid().is_root() {
-            println!("skipped: needs root");
-            return;
-        }
-        let netns = create_netns().unwrap();
-        let state = example_state(&netns, HostIpv6::Missing, false);
-        let task = state.tasks.values().next().unwrap();
-        let by_node = state.mesh_subnets(IpVersion::V4)[&task.bridge_addr];
-        let direct = IpNet::V4(direct_tasks::subnet(&state, task).unwrap());
-        let _ = links::prepare_task(&state, task); // the route needs the uplink, which is missing
-        Netlink::open_in(&netns).unwrap().set_up(&LinkName::new("lo").unwrap()).unwrap();
-        let connect = || {
-            let _listener = TcpListener::bind("0.0.0.0:80").unwrap();
-            [by_node, direct].map(|subnet| {
-                let to = SocketAddr::new(subnet.broadcast(), 80);
-                TcpStream::connect(to).map(drop).map_err(|error| format!("{to}: {error}"))
-            })
-        };
-        assert_eq!(netns.run(connect).unwrap(), [Ok(()), Ok(())]);
-    }
-
-    #[test]
-    fn this_kernel_accepts_everything_that_a_node_programs() {
-        if !nix::unistd::geteuid().is_root() {
-            println!("skipped: needs root; the end-to-end tests check it as an ordinary user");
-            return;
-        }
-        assert_eq!(check_kernel(), Ok(()));
-    }
-    #[test]
-    fn a_changed_port_needs_no_pass_and_leaves_nothing_to_do() {
-        if !nix::unistd::geteuid().is_root() {
-            println!("skipped: needs root");
-            return;
-        }
-        let (node, task, neighbour) =
-            (create_netns().unwrap(), create_netns().unwrap(), create_netns().unwrap());
-        create_uplink(&node, &neighbour).unwrap();
-        let checked = node.run(move || {
-            let mut state = example_state(&task, HostIpv6::Disabled, false);
-            let mut reconciler = Reconciler::new(UserPlaneHandle::default(), watch::Sender::default());
-            assert_eq!(reconciler.sync(state.clone()).failures, []);
-            while reconciler.sync(state.clone()).steps > 0 {} // until nothing is left to do
-            let web = PortKey::new(Protocol::Tcp, 8080);
-            let mut backends = PortBackends::clone(&state.published_ports[&web]);
-            backends.nodes.pop_first();
-            let backends = Arc::new(backends);
-            assert!(reconciler.update_ports(PortChanges([(web, Some(Arc::clone(&backends)))].into())));
-            state.published_ports.insert(web, Arc::clone(&backends));
-            assert_eq!(reconciler.sync(state.clone()).steps, 0, "the kernel is as desired");
-
-            assert!(reconciler.update_ports(PortChanges([(web, None)].into())));
-            state.published_ports.remove(&web);
-            assert_eq!(reconciler.sync(state.clone()).steps, 0, "the kernel is as desired");
-            assert!(
-                !reconciler.update_ports(PortChanges([(web, Some(backends))].into())),
-                "a new port must be reserved"
-            );
-            assert_eq!(reconciler.sync_changes(state).steps, 0);
-        });
-        checked.unwrap();
-    }
-}
+mod tests;

@@ -77,6 +77,11 @@ impl DesiredState {
             })
     }
 
+    /// The MTU inside of the ingress network.
+    pub(crate) fn ingress_mtu(&self) -> Option<u32> {
+        Some(self.underlay.as_ref()?.inner_mtu(self.ingress.as_ref()?.max_mtu).into())
+    }
+
     /// The overlay interfaces of a task.
     pub(crate) fn interfaces<'s>(
         &'s self,
@@ -116,7 +121,7 @@ impl DesiredState {
     /// Removes all IPv6 addresses, for kernels without IPv6.
     pub(crate) fn without_ipv6(mut self) -> Self {
         for network in self.overlays.values_mut() {
-            network.remote.retain(|remote| remote.ip.is_ipv4());
+            Arc::make_mut(&mut network.remote).retain(|remote| remote.ip.is_ipv4());
         }
         for table in self.vips.values_mut() {
             Arc::make_mut(table).vips.retain(|vip, _| vip.is_ipv4());
@@ -267,7 +272,7 @@ pub(crate) struct IngressPeer {
 pub(crate) struct OverlayNetwork {
     pub(crate) vni: Vni,
     /// Endpoints on other nodes.
-    pub(crate) remote: BTreeSet<RemoteEndpoint>,
+    pub(crate) remote: Arc<BTreeSet<RemoteEndpoint>>,
     pub(crate) data_plane: DataPlaneKind,
     /// MTU of the path between the nodes, if the user has set it (`--opt com.docker.network.driver.mtu`).
     pub(crate) max_mtu: Option<u16>,
@@ -296,6 +301,8 @@ pub(crate) struct DesiredTask {
     pub(crate) bridge_addr: Ipv4Addr,
     /// Its address on the ingress network, if it has published ports.
     pub(crate) ingress_addr: Option<IpAddr>,
+    /// Whether its service publishes a port on all nodes with another protocol than TCP.
+    pub(crate) has_non_tcp_ports: bool,
     /// Its interfaces on overlay networks, in the order of `eth0`, `eth1`, …
     pub(crate) interfaces: Vec<TaskInterface>,
     pub(crate) host_ports: Vec<HostPort>,

@@ -17,6 +17,7 @@ use std::{
 use ipnet::Ipv4Net;
 use nix::net::if_::if_nametoindex;
 use overlay_linux::{
+    link::IpVersion,
     netns::NetNs,
     nft::{
         BaseChain, Chain, Expression, Field, Hook, Nft, Rule, Ruleset, Set, Statement, Table, TableKey, Type,
@@ -36,6 +37,21 @@ pub(super) fn subnet(state: &DesiredState, task: &DesiredTask) -> Option<Ipv4Net
     let ingress = state.ingress.as_ref().filter(|_| task.is_on_gateway_bridge && are_supported())?;
     let node = mark::host_part(ingress.address.addr(), ingress.address)?;
     mesh_addresses::direct_subnet(node, mark::host_part(task.ingress_addr?, ingress.address)?)
+}
+
+/// Whether other nodes address all connections of this IP version to tasks of this node, and none to the node. Then it needs neither marks
+/// nor policy rules for replies, which every packet of the host would pass.
+pub(super) fn serve_all_connections(state: &DesiredState, version: IpVersion) -> bool {
+    let Some(ingress) = &state.ingress else { return true };
+    let number = |address| mark::host_part(address, ingress.address).unwrap_or(u32::MAX);
+    // Any address that a task can get: connections through the node would outlast the task that has made them necessary.
+    let (own, last_task) =
+        (number(ingress.address.addr()), number(ingress.address.broadcast()).saturating_sub(1));
+    let mut peers = ingress.peers.values().map(|peer| number(peer.address));
+    version == IpVersion::V4
+        && are_supported()
+        && !state.tasks.values().any(|task| task.has_non_tcp_ports)
+        && peers.all(|peer| mesh_addresses::direct_address(peer, own, last_task).is_some())
 }
 
 /// Adds the table that forwards the packets. The links must exist.

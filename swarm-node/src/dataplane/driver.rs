@@ -8,6 +8,7 @@ use std::{
 };
 
 use overlay_linux::{
+    link::Interface,
     nft::Nft,
     notifications::{Changes, Notifications},
 };
@@ -54,9 +55,9 @@ const SLOW_PASS: Duration = Duration::from_secs(2);
 impl DataPlane {
     /// Starts the data plane. The first pass waits for [`enable`](Self::enable); later ones follow at the latest after
     /// `interval`. `port_changes` returns the published ports that have changed since its last call, or since that of
-    /// `desired_state`.
+    /// `desired_state`, which gets the host's own interfaces.
     pub(crate) fn start(
-        desired_state: impl Fn() -> Result<DesiredState, DataPlaneFailure> + Send + Sync + 'static,
+        desired_state: impl Fn(&[Interface]) -> Result<DesiredState, DataPlaneFailure> + Send + Sync + 'static,
         port_changes: impl Fn() -> PortChanges + Send + Sync + 'static,
         interval: Duration,
     ) -> Self {
@@ -148,7 +149,7 @@ struct Passes<F> {
     interval: Duration,
 }
 
-impl<F: Fn() -> Result<DesiredState, DataPlaneFailure> + Send + Sync + 'static> Passes<F> {
+impl<F: Fn(&[Interface]) -> Result<DesiredState, DataPlaneFailure> + Send + Sync + 'static> Passes<F> {
     async fn run(mut self) {
         tokio::spawn(stale_flows::run(self.applied_states.subscribe()));
         let mut reconciler = None;
@@ -170,30 +171,28 @@ impl<F: Fn() -> Result<DesiredState, DataPlaneFailure> + Send + Sync + 'static> 
                 sleep(CHANGE_DEBOUNCE).await;
             }
             // Published ports come first: clients are sent to tasks that have ended.
-            let ports_updated = self.update_ports(&mut reconciler, &kernel).await;
+            let ports_updated = self.update_ports(&mut reconciler).await;
+            kernel.ignore_own_changes(reconciler.as_mut(), Duration::ZERO);
             if ports_updated && reason == Reason::Ports {
                 continue;
             }
-            let is_check = !ports_updated || reason != Reason::Change;
             while let Ok(request) = self.requests.try_recv() {
                 waiting.push(request);
             }
-            if is_check {
-                kernel.mark_unchanged();
-            } else {
-                kernel.discard_notifications(); // earlier changes still have to be confirmed
+            if matches!(reason, Reason::Repair | Reason::Check) {
+                kernel.confirmation = None; // this pass handles all changes up to now
             }
             let start = clock::instant();
-            let report = Arc::new(self.pass(&mut reconciler, is_check).await);
+            let report = Arc::new(self.pass(&mut reconciler, reason).await);
             let elapsed = start.elapsed();
-            if is_check {
+            if reason == Reason::Check {
                 next_check = clock::instant() + self.interval;
             }
             if reason == Reason::Repair {
                 kernel.budget.spend(clock::instant(), elapsed);
             }
             if report.steps > 0 {
-                kernel.ignore_own_changes();
+                kernel.ignore_own_changes(reconciler.as_mut(), CONFIRMATION_DELAY);
             }
             if elapsed > SLOW_PASS {
                 tracing::warn!(?elapsed, steps = report.steps, "data plane changes are slow");
@@ -206,31 +205,33 @@ impl<F: Fn() -> Result<DesiredState, DataPlaneFailure> + Send + Sync + 'static> 
         }
     }
 
-    /// Changes published ports without a pass; false if a complete one is necessary.
-    async fn update_ports(&self, reconciler: &mut Option<Reconciler>, kernel: &KernelChanges) -> bool {
+    /// Changes published ports without a pass; false if one is necessary.
+    async fn update_ports(&self, reconciler: &mut Option<Reconciler>) -> bool {
         let Some(mut present) = reconciler.take() else { return false };
         let changes = (self.port_changes)();
         let update = spawn_blocking(move || {
             let updated = present.update_ports(changes);
             (present, updated)
         });
-        let Ok((mut present, updated)) = update.await else { return false };
-        // The notifications about this change need no pass, but those about changes by other programs do.
-        let others = kernel.discard_notifications();
-        let is_alone = !(others.links || others.addresses || others.routes) && present.rules_are_unchanged();
+        let Ok((present, updated)) = update.await else { return false };
         *reconciler = Some(present);
-        updated && is_alone
+        updated
     }
 
-    /// With `is_check`, everything is compared with the kernel, not only what has changed in the desired state.
-    async fn pass(&self, reconciler: &mut Option<Reconciler>, is_check: bool) -> SyncReport {
+    async fn pass(&self, reconciler: &mut Option<Reconciler>, reason: Reason) -> SyncReport {
         let desired_state = Arc::clone(&self.desired_state);
         let mut present = reconciler
             .take()
             .unwrap_or_else(|| Reconciler::new(self.user_plane.clone(), self.applied_states.clone()));
         let pass = spawn_blocking(move || {
-            let report = desired_state()
-                .map(|state| if is_check { present.sync(state) } else { present.sync_changes(state) });
+            match reason {
+                Reason::Ports | Reason::Change => {}
+                Reason::Repair => present.forget_links(),
+                Reason::Check => present.forget_all(),
+            }
+            let state =
+                present.host_interfaces().map_err(DataPlaneFailure::of_node).and_then(&*desired_state);
+            let report = state.map(|state| present.sync(state));
             (present, report)
         });
         let failure = match pass.await {
@@ -304,12 +305,6 @@ impl KernelChanges {
         sleep(self.budget.delay(clock::instant())).await;
     }
 
-    /// The next pass handles all changes up to now.
-    fn mark_unchanged(&mut self) {
-        self.confirmation = None;
-        self.discard_notifications();
-    }
-
     /// Returns what the discarded notifications are about.
     fn discard_notifications(&self) -> Changes {
         let Some(notifications) = &self.notifications else { return Changes::default() };
@@ -319,10 +314,16 @@ impl KernelChanges {
         changes
     }
 
-    /// Discards the notifications about a pass. Other programs may have changed something meanwhile, so another pass follows.
-    fn ignore_own_changes(&mut self) {
-        self.mark_unchanged();
-        self.confirmation = Some(clock::instant() + CONFIRMATION_DELAY);
+    /// Discards the notifications about own changes. If some may be about changes by other programs, a pass follows after `delay`.
+    fn ignore_own_changes(&mut self, reconciler: Option<&mut Reconciler>, delay: Duration) {
+        let Changes { links, addresses, routes, nftables } = self.discard_notifications();
+        if links
+            || addresses
+            || routes
+            || nftables && !reconciler.is_some_and(Reconciler::rules_are_unchanged)
+        {
+            self.confirmation.get_or_insert(clock::instant() + delay);
+        }
     }
 }
 

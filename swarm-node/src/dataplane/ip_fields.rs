@@ -14,8 +14,6 @@ pub(super) struct IpFields {
     pub(super) source: Field,
     pub(super) destination: Field,
     pub(super) address_type: Type,
-    /// Length of the IP header and the TCP header.
-    pub(super) header_len: u16,
 }
 
 impl IpFields {
@@ -24,7 +22,6 @@ impl IpFields {
         source: Field::IpSource,
         destination: Field::IpDestination,
         address_type: Type::Ipv4,
-        header_len: 40,
     };
 
     pub(super) const V6: Self = Self {
@@ -32,7 +29,6 @@ impl IpFields {
         source: Field::Ip6Source,
         destination: Field::Ip6Destination,
         address_type: Type::Ipv6,
-        header_len: 60,
     };
 
     pub(super) const fn of(ip: IpAddr) -> Self {

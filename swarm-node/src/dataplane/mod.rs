@@ -7,10 +7,11 @@
 //!                         └───────── after changes, and every 5 s ◀─────────────┘
 //! ```
 //!
-//! A pass compares the complete state of the kernel with the complete desired state. So a lost update, a change by another program and a
-//! restart of the daemon are repaired in the same way. A changed input leads to no pass if the desired state is that of the last one, nor if only
-//! tasks behind published ports have changed: then a transaction changes the map elements of these ports
-//! ([`published_ports`], `routing_mesh::port_maps`).
+//! After a change of the desired state, a pass applies the differences to the last one and reads nothing. If only tasks behind published ports
+//! have changed, there is no pass: a transaction changes the map elements of these ports ([`published_ports`], `routing_mesh::port_maps`).
+//!
+//! Other passes compare the state of the kernel with the complete desired state. So a lost update, a change by another program and a
+//! restart of the daemon are repaired in the same way.
 
 mod check;
 pub(crate) mod desired_state;
@@ -22,6 +23,7 @@ mod links;
 mod mark;
 mod mesh_addresses;
 pub(crate) mod node_records;
+mod node_rules;
 pub(crate) mod published_ports;
 mod reconciler;
 mod repair_budget;

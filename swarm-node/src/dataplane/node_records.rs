@@ -6,10 +6,9 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::{IpAddr, Ipv6Addr},
-    sync::Arc,
 };
 
-use overlay_gossip::{NetworkId, Phase, Record, tokio::Agent};
+use overlay_gossip::{NetworkId, Phase, TableSnapshot, tokio::Agent};
 use serde::{Deserialize, Serialize};
 use swarm_state::Assignment;
 
@@ -23,7 +22,7 @@ const TABLE: &str = "nodes";
 const MAX_NODE_ADDRESSES: usize = 32;
 
 /// A node's description of itself.
-#[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct NodeRecord {
     /// Whether it accepts IPv6 over the ingress network.
     pub(crate) ipv6: bool,
@@ -33,6 +32,14 @@ pub(crate) struct NodeRecord {
     /// Whether it forwards connections that are addressed to one of its tasks ([`direct_tasks`]).
     #[serde(default)]
     pub(crate) direct_tasks: bool,
+}
+
+/// What is assumed until the record of a node arrives.
+impl Default for NodeRecord {
+    fn default() -> Self {
+        // Most nodes can answer no other TCP connections ([`direct_tasks::serve_all_connections`]).
+        Self { ipv6: false, addresses: BTreeSet::new(), direct_tasks: true }
+    }
 }
 
 impl NodeRecord {
@@ -66,7 +73,7 @@ pub(crate) fn publish(agent: &Agent, assignment: &Assignment, underlay: &Underla
 }
 
 /// The records of all nodes.
-pub(crate) fn all(agent: &Agent, assignment: &Assignment) -> Arc<Vec<Record>> {
+pub(crate) fn all(agent: &Agent, assignment: &Assignment) -> TableSnapshot {
     ingress_network(assignment).map(|network| agent.records(&network, TABLE)).unwrap_or_default()
 }
 

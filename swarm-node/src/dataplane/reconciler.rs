@@ -5,23 +5,20 @@ use std::{collections::BTreeMap, sync::Arc};
 use ipnet::IpNet;
 use overlay_lb::swarm::PortKey;
 use overlay_linux::{
-    link::{Change, LinkError, Netlink, Op},
-    nft::{Nft, NftError, Ruleset},
+    link::{Change, Desired, Interface, LinkError, Netlink, Op},
+    nft::Nft,
 };
 use swarm_state::TaskId;
 use tokio::sync::watch;
 
 use super::{
     desired_state::{DesiredState, GatewayBridge},
-    direct_tasks,
-    links::{self, GATEWAY_BRIDGE, INGRESS_DEVICE},
+    links,
+    node_rules::NodeRules,
     published_ports::{PortBackends, PortChanges},
     report::{DataPlaneFailure, FailedObject, SyncReport},
     reserved_ports::ReservedPorts,
-    routing_mesh::{self, Destinations},
-    stale_flows,
     user_plane::{UserNetworks, UserPlaneHandle},
-    user_plane_rules,
     virtual_ips::{self, VipChanges},
 };
 
@@ -29,17 +26,20 @@ use super::{
 #[derive(Debug)]
 pub(super) struct Reconciler {
     netlink: Option<Netlink>,
-    nft: Option<Nft>,
+    /// The host's own interfaces; `None` if they have to be read.
+    host_interfaces: Option<Vec<Interface>>,
+    /// The links and routes of `applied`; `None` if they have to be read.
+    links: Option<Desired>,
+    rules: NodeRules,
     task_nft: BTreeMap<TaskId, Nft>,
-    /// The gateway bridge, and the node's address in the ingress network, for which the tasks in `task_nft` are prepared.
-    prepared_for: (GatewayBridge, Option<IpNet>),
+    /// The gateway bridge, and the node's address and MTU in the ingress network, for which the tasks in `task_nft` are prepared.
+    prepared_for: (GatewayBridge, Option<IpNet>, Option<u32>),
     user_networks: UserNetworks,
     reserved_ports: ReservedPorts,
-    applied: AppliedState,
+    /// As [`AppliedState::state`].
+    applied: Arc<DesiredState>,
     /// The desired state of the last pass, if everything succeeded.
     last: Option<Arc<DesiredState>>,
-    /// Where connections to published ports are translated to; `None` if the last pass failed.
-    destinations: Option<Vec<Destinations>>,
     /// The applied state after each change.
     applied_states: watch::Sender<AppliedState>,
 }
@@ -57,28 +57,46 @@ impl Reconciler {
     pub(super) fn new(user_plane: UserPlaneHandle, applied_states: watch::Sender<AppliedState>) -> Self {
         Self {
             netlink: None,
-            nft: None,
+            host_interfaces: None,
+            links: None,
+            rules: NodeRules::default(),
             task_nft: BTreeMap::new(),
             prepared_for: Default::default(),
             user_networks: UserNetworks::new(user_plane),
             reserved_ports: ReservedPorts::default(),
-            applied: AppliedState::default(),
+            applied: Arc::default(),
             last: None,
-            destinations: None,
             applied_states,
         }
     }
 
-    /// Compares the kernel with the desired state and changes what differs.
-    pub(super) fn sync(&mut self, state: DesiredState) -> SyncReport {
-        self.last = None;
-        self.sync_differences(state)
+    /// The next pass compares all links with the kernel, and the node's rules if another program has changed any.
+    pub(super) fn forget_links(&mut self) {
+        (self.host_interfaces, self.links) = (None, None);
     }
 
-    /// As [`sync`](Self::sync), but relies on the last pass where the desired state has not changed.
-    pub(super) fn sync_changes(&mut self, state: DesiredState) -> SyncReport {
-        if self.last.as_ref().is_some_and(|last| last.eq_ignore_backends(&state)) {
-            let (present, desired) = (&self.applied.ports, &state.published_ports);
+    /// The next pass compares everything with the kernel.
+    pub(super) fn forget_all(&mut self) {
+        self.forget_links();
+        self.rules.forget();
+        self.last = None;
+    }
+
+    /// The interfaces that the data plane did not create.
+    pub(super) fn host_interfaces(&mut self) -> Result<&[Interface], LinkError> {
+        if self.host_interfaces.is_none() {
+            let mut interfaces = open_netlink()?.interfaces()?;
+            let scope = links::scope();
+            interfaces.retain(|interface| !scope.owns_link(interface.name.as_str()));
+            self.host_interfaces = Some(interfaces);
+        }
+        Ok(self.host_interfaces.as_deref().unwrap_or_default())
+    }
+
+    /// Changes what differs from the desired state. Relies on what it knows from the last pass.
+    pub(super) fn sync(&mut self, state: DesiredState) -> SyncReport {
+        if self.links.is_some() && self.last.as_ref().is_some_and(|last| last.eq_ignore_backends(&state)) {
+            let (present, desired) = (self.rules.ports(), &state.published_ports);
             let changed =
                 present.keys().chain(desired.keys()).filter(|port| present.get(port) != desired.get(port));
             let changes = PortChanges(changed.map(|port| (*port, desired.get(port).cloned())).collect());
@@ -96,13 +114,14 @@ impl Reconciler {
         let mut report = SyncReport::default();
         let last = self.last.take();
         // The kernel needs long to delete links, so the rules forget tasks that have ended before.
-        let rules_first = last.as_ref().is_some_and(|last| state.needs_no_new_links(last));
+        let rules_first =
+            self.links.is_some() && last.as_ref().is_some_and(|last| state.needs_no_new_links(last));
         let mut state = Arc::new(state);
         if rules_first {
             state = self.sync_rules(state, &mut report);
         }
         if let Err(error) = self.sync_links(&state, &mut report) {
-            self.destinations = None;
+            self.rules.forget();
             report.failures.push(DataPlaneFailure::of_node(error));
             return report; // new rules would need the links
         }
@@ -123,10 +142,10 @@ impl Reconciler {
         if report.failures.is_empty() {
             self.last = Some(Arc::clone(&state));
         }
-        let has_changed = report.steps > 0 || self.applied.state.ingress != state.ingress;
-        self.applied.state = state;
+        let has_changed = report.steps > 0 || self.applied.ingress != state.ingress;
+        self.applied = state;
         if has_changed {
-            self.applied_states.send_replace(self.applied.clone());
+            self.send_applied_state();
         }
         report
     }
@@ -135,76 +154,63 @@ impl Reconciler {
     /// programs use.
     fn sync_rules(&mut self, state: Arc<DesiredState>, report: &mut SyncReport) -> Arc<DesiredState> {
         let in_use = self.reserved_ports.reserve(&state);
-        report.failures.extend(in_use.iter().map(|PortKey { protocol, port }| {
+        report.failures.extend(in_use.iter().map(|PortKey { protocol, port, .. }| {
             let reason = "another program of this node uses it and keeps it";
             DataPlaneFailure::of_others(format!("published port {port}/{protocol}: {reason}"))
         }));
         let state = if in_use.is_empty() { state } else { Arc::new(state.without_ports(&in_use)) };
         report.ports_in_use = in_use;
-        let mut ruleset = routing_mesh::ruleset(&state);
-        direct_tasks::add_table(&mut ruleset, &state);
-        user_plane_rules::add_tables(&mut ruleset, &state);
-        self.destinations = None;
-        match self.apply_ruleset(&ruleset, report) {
-            Ok(()) => {
-                self.destinations = Some(routing_mesh::destinations(&state));
-                self.applied.ports.clone_from(&state.published_ports);
-            }
-            Err(error) => report.failures.push(DataPlaneFailure::of_node(error)),
-        }
+        self.rules.sync(&state, report);
         state
     }
 
     /// Changes some published ports without reading the rules of the others. Returns false if a pass is necessary instead:
     /// after a failure, after changes by other programs, and for new ports.
-    pub(super) fn update_ports(&mut self, PortChanges(changes): PortChanges) -> bool {
-        if changes.is_empty() {
+    pub(super) fn update_ports(&mut self, changes: PortChanges) -> bool {
+        if changes.0.is_empty() {
             return true;
         }
-        let (Some(all_destinations), Some(nft)) = (&self.destinations, &mut self.nft) else { return false };
-        let (mut present, mut desired) = (Ruleset::default(), Ruleset::default());
-        for (port, backends) in &changes {
-            if backends.is_some() && self.reserved_ports.is_missing(*port) {
-                return false;
-            }
-            for destinations in all_destinations {
-                if let Some(backends) = self.applied.ports.get(port) {
-                    destinations.add_port(&mut present, *port, backends);
-                }
-                if let Some(backends) = backends {
-                    destinations.add_port(&mut desired, *port, backends);
-                }
-            }
-        }
-        if let Err(error) = nft.update(&present, &desired) {
-            tracing::debug!(%error, "published ports are changed by a complete pass");
+        let (served, removed): (Vec<_>, Vec<_>) =
+            changes.0.iter().partition(|(_, backends)| backends.is_some());
+        if served.iter().any(|(port, _)| self.reserved_ports.is_missing(**port))
+            || !self.rules.update_ports(&changes)
+        {
             return false;
         }
-        for (port, backends) in changes {
-            match backends {
-                Some(backends) => drop(self.applied.ports.insert(port, backends)),
-                None => {
-                    self.applied.ports.remove(&port);
-                    self.reserved_ports.release(port);
-                }
-            }
-        }
-        self.applied_states.send_replace(self.applied.clone());
+        removed.iter().for_each(|(port, _)| self.reserved_ports.release(**port));
+        self.send_applied_state();
         true
     }
 
     /// Whether no other program has changed rules since the last change.
     pub(super) fn rules_are_unchanged(&mut self) -> bool {
-        self.nft.as_mut().is_some_and(|nft| nft.is_unchanged().unwrap_or_default())
+        self.rules.are_unchanged()
+    }
+
+    fn send_applied_state(&self) {
+        let (state, ports) = (Arc::clone(&self.applied), self.rules.ports().clone());
+        self.applied_states.send_replace(AppliedState { state, ports });
     }
 
     fn sync_links(&mut self, state: &DesiredState, report: &mut SyncReport) -> Result<(), LinkError> {
-        let netlink = match self.netlink.take() {
-            Some(netlink) => netlink,
-            None => Netlink::open()
-                .map_err(|source| LinkError::Io { operation: "open netlink".into(), source })?,
+        let (present, desired) = (self.links.take(), links::desired(state));
+        let netlink = self.netlink.take().map_or_else(open_netlink, Ok)?;
+        let updated = present.and_then(|present| {
+            let from = links::with_remote(present, &self.applied, state);
+            netlink.update(&from, &links::with_remote(desired.clone(), state, &self.applied))
+        });
+        let outcome = match updated {
+            Some(outcome) if outcome.is_ok() => outcome,
+            Some(_) | None => {
+                let complete = links::with_remote(desired.clone(), state, &DesiredState::default());
+                let outcome = netlink.reconcile(&links::scope(), &complete)?;
+                if !outcome.is_noop() {
+                    self.rules.forget(); // the kernel may have deleted chains together with their links
+                }
+                outcome
+            }
         };
-        let outcome = netlink.reconcile(&links::scope(), &links::desired(state))?;
+        self.links = outcome.is_ok().then_some(desired);
         report.steps += outcome.done.len();
         let deletion = netlink.apply(links::delete_gateway_route(state).as_slice());
         for (op, error) in outcome.failed.into_iter().chain(deletion.failed) {
@@ -214,27 +220,8 @@ impl Reconciler {
             let reason = format!("{op}: skipped");
             report.failures.push(DataPlaneFailure::new(affected_object(state, &op), reason));
         }
-        self.user_networks.sync(state, &netlink, report);
+        self.user_networks.sync(state, report);
         self.netlink = Some(netlink);
-        Ok(())
-    }
-
-    fn apply_ruleset(&mut self, desired: &Ruleset, report: &mut SyncReport) -> Result<(), NftError> {
-        let mut nft = match self.nft.take() {
-            Some(nft) => nft,
-            None => Nft::open()?.with_protection(),
-        };
-        report.steps += nft.reconcile(desired)?.ops.len();
-        stale_flows::shorten_time_wait_timeout();
-        let devices = if desired.tables.is_empty() { &[][..] } else { &[GATEWAY_BRIDGE, INGRESS_DEVICE] };
-        let accepted = nft.accept_forwarding(devices);
-        self.nft = Some(nft);
-        match accepted {
-            Ok(accepted) => report.steps += accepted.ops.len(),
-            Err(error) => report.failures.push(DataPlaneFailure::of_others(format!(
-                "the host's firewall may drop traffic of tasks: {error}"
-            ))),
-        }
         Ok(())
     }
 
@@ -245,7 +232,8 @@ impl Reconciler {
         last: Option<&DesiredState>,
         report: &mut SyncReport,
     ) {
-        let prepared_for = (state.gateway, state.ingress.as_ref().map(|ingress| ingress.address));
+        let prepared_for =
+            (state.gateway, state.ingress.as_ref().map(|ingress| ingress.address), state.ingress_mtu());
         let is_prepared = self.prepared_for == prepared_for;
         self.task_nft.retain(|id, _| is_prepared && state.tasks.contains_key(id));
         self.prepared_for = prepared_for;
@@ -285,6 +273,10 @@ impl Reconciler {
             }
         }
     }
+}
+
+fn open_netlink() -> Result<Netlink, LinkError> {
+    Netlink::open().map_err(|source| LinkError::Io { operation: "open netlink".into(), source })
 }
 
 /// The task or network to which the link of a failed operation belongs.

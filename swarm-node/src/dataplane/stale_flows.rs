@@ -210,7 +210,7 @@ fn endpoints_on_down_nodes(state: &DesiredState) -> Vec<IpNet> {
     for peer in peers.filter(|peer| !peer.is_down) {
         vteps.remove(&peer.vtep);
     }
-    let remote = state.overlays.values().flat_map(|network| &network.remote);
+    let remote = state.overlays.values().flat_map(|network| network.remote.iter());
     remote.filter(|endpoint| vteps.contains(&endpoint.vtep)).map(|endpoint| endpoint.ip.into()).collect()
 }
 

@@ -16,6 +16,7 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
+use nix::net::if_::if_nametoindex;
 use overlay_core::{
     Location, Network, PortId, Vni,
     offload::VerifiedChecksum,
@@ -111,7 +112,7 @@ impl UserNetworks {
     }
 
     /// Applies what has changed since the last call.
-    pub(super) fn sync(&mut self, state: &DesiredState, netlink: &Netlink, report: &mut SyncReport) {
+    pub(super) fn sync(&mut self, state: &DesiredState, report: &mut SyncReport) {
         let (Some(underlay), Some(session)) = (&state.underlay, state.seal_session) else { return };
         let needed = state.overlays.values().any(|network| network.is_in_user_space());
         let plane = match self.handle.get_or_start(needed, || start(underlay, session)) {
@@ -129,7 +130,7 @@ impl UserNetworks {
             }
             self.session = Some(session);
         }
-        let changes = apply(&plane, &mut self.current, desired(state, underlay, netlink));
+        let changes = apply(&plane, &mut self.current, desired(state, underlay));
         report.steps += changes.steps;
         report.failures.extend(changes.failures.into_iter().map(|failure| {
             let network = state.overlays.iter().find(|(_, network)| network.vni == failure.vni);
@@ -193,15 +194,15 @@ fn begin_session(plane: &UserPlane, session: Session) -> Result<(), UserPlaneErr
     }
 }
 
-fn desired(state: &DesiredState, underlay: &Underlay, netlink: &Netlink) -> UserPlaneState {
+fn desired(state: &DesiredState, underlay: &Underlay) -> UserPlaneState {
     let mut desired = UserPlaneState::default();
     for (id, network) in state.overlays.iter().filter(|(_, network)| network.is_in_user_space()) {
         let mut table = Network { mtu: Some(underlay.mtu_of(network)), ..Network::default() };
-        for remote in &network.remote {
+        for remote in network.remote.iter() {
             table.forwarding_table.insert(remote.mac, Location::Vtep(remote.vtep));
             table.neighbours.insert(remote.ip, remote.mac);
         }
-        let ports = add_local_endpoints(&mut table, state, *id, netlink);
+        let ports = add_local_endpoints(&mut table, state, *id);
         desired.ports.extend(ports.into_iter().map(|port| (port, network.vni)));
         if let DataPlaneKind::User(Some(keys)) = &network.data_plane {
             table.encrypted = true;
@@ -213,18 +214,13 @@ fn desired(state: &DesiredState, underlay: &Underlay, netlink: &Netlink) -> User
 }
 
 /// Adds the local tasks of a network, each with a port that may only send from the task's own addresses.
-fn add_local_endpoints(
-    table: &mut Network,
-    state: &DesiredState,
-    network: NetworkId,
-    netlink: &Netlink,
-) -> BTreeSet<PortId> {
+fn add_local_endpoints(table: &mut Network, state: &DesiredState, network: NetworkId) -> BTreeSet<PortId> {
     let mut ports = BTreeSet::new();
     for (id, task) in &state.tasks {
         for link in state.interfaces(task).filter(|link| link.interface.network == network) {
             let device = overlay_link_name(link.index, *id);
-            let Ok(Some(device)) = netlink.interface(device.as_str()) else { continue };
-            let port = PortId::new(device.index);
+            let Ok(index) = if_nametoindex(device.as_str()) else { continue };
+            let port = PortId::new(index);
             let mac = link.interface.mac;
             let addresses = link.interface.addresses.iter().map(ipnet::IpNet::addr);
             table.forwarding_table.insert(mac, Location::Port(port));
@@ -291,6 +287,7 @@ fn apply(plane: &UserPlane, current: &mut UserPlaneState, desired: UserPlaneStat
 
 fn attach(plane: &UserPlane, port: PortId) -> Result<(), String> {
     let socket = PacketSocket::open(port.get()).map_err(|error| error.to_string())?;
+    let socket = socket.with_big_tcp(&Netlink::open().map_err(|error| error.to_string())?);
     plane.attach(port, PortDevice::Packet(socket)).map_err(|error| error.to_string())
 }
 

@@ -1,13 +1,17 @@
 //! Builds the desired networking state from the assignment, the endpoints and the local tasks.
 
-use std::{collections::BTreeMap, net::SocketAddr, sync::Weak};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::SocketAddr,
+    sync::Weak,
+};
 
 use overlay_lb::swarm::PortKey;
-use overlay_linux::link::Netlink;
+use overlay_linux::link::Interface;
 use swarm_state::{
     AssignedNetwork, AssignedTask, Assignment, NetworkId, TaskId,
     object::DataPlaneMode,
-    spec::{PublishMode, PublishOn, max_mtu},
+    spec::{PortConfig, Protocol, PublishMode, PublishOn, max_mtu},
 };
 
 use super::{endpoints, sandboxes::Sandbox, shared::Worker};
@@ -24,8 +28,12 @@ use crate::dataplane::{
 /// The desired state of the node's networking.
 ///
 /// # Errors
-/// The worker has stopped, or the host's interfaces cannot be read. The present state must stay as it is then.
-pub(super) fn build(worker: &Weak<Worker>, kernel_vxlan: bool) -> Result<DesiredState, DataPlaneFailure> {
+/// The worker has stopped. The present state must stay as it is then.
+pub(super) fn build(
+    worker: &Weak<Worker>,
+    interfaces: &[Interface],
+    kernel_vxlan: bool,
+) -> Result<DesiredState, DataPlaneFailure> {
     let Some(worker) = worker.upgrade() else {
         return Err(DataPlaneFailure::of_node("the worker has stopped"));
     };
@@ -34,7 +42,7 @@ pub(super) fn build(worker: &Weak<Worker>, kernel_vxlan: bool) -> Result<Desired
     let Some(assignment) = worker.cluster.assignment() else { return Ok(DesiredState::default()) };
     let endpoints = worker.cluster.endpoints.borrow().clone();
     let node = assignment.node.to_string();
-    let underlay = underlay(&worker, &assignment, kernel_vxlan)?;
+    let underlay = underlay(&worker, &assignment, interfaces, kernel_vxlan);
     let agent = worker.cluster.gossip();
     let nodes = agent.map(|agent| {
         node_records::publish(&agent, &assignment, &underlay);
@@ -47,7 +55,14 @@ pub(super) fn build(worker: &Weak<Worker>, kernel_vxlan: bool) -> Result<Desired
         let max_mtu = max_mtu(&network.options).ok().flatten();
         (network.id, OverlayNetwork { vni: network.vni, remote, data_plane, max_mtu })
     });
-    let tasks = sandboxes.into_iter();
+    // A task serves the present ports of its service, which may be newer than its own.
+    let non_tcp = assignment.services.iter().filter(|service| has_non_tcp_ports(&service.ports));
+    let non_tcp: BTreeSet<TaskId> = non_tcp.flat_map(|service| &service.tasks).map(|task| task.id).collect();
+    let tasks = sandboxes.into_iter().map(|(id, sandbox)| {
+        let mut task = desired_task(&worker, &assignment, id, sandbox);
+        task.has_non_tcp_ports |= non_tcp.contains(&id);
+        (id, task)
+    });
     let ipv6_is_missing = underlay.ipv6 == HostIpv6::Missing;
     let published_ports = worker.cluster.published_ports().take_all(); // unlocks them before the endpoints are read
     let state = DesiredState {
@@ -57,7 +72,7 @@ pub(super) fn build(worker: &Weak<Worker>, kernel_vxlan: bool) -> Result<Desired
         // Published ports require a VXLAN device of the kernel.
         ingress: kernel_vxlan.then(|| ingress_network(&assignment, &nodes)).flatten(),
         overlays: overlays.collect(),
-        tasks: tasks.map(|(id, sandbox)| (id, desired_task(&worker, &assignment, id, sandbox))).collect(),
+        tasks: tasks.collect(),
         gateway: GatewayBridge { address: worker.sandboxes.gateway, ipv6: serves_ipv6(&underlay, &nodes) },
         seal_session: worker.seal_session.current(),
         underlay: Some(underlay),
@@ -111,14 +126,12 @@ fn data_plane_kind(network: &AssignedNetwork, kernel_vxlan: bool) -> DataPlaneKi
 fn underlay(
     worker: &Worker,
     assignment: &Assignment,
+    interfaces: &[Interface],
     kernel_vxlan: bool,
-) -> Result<Underlay, DataPlaneFailure> {
+) -> Underlay {
     let addr = worker.config.data_path_addr;
-    let netlink = Netlink::open()
-        .map_err(|error| DataPlaneFailure::of_node(format!("cannot open a netlink socket: {error}")))?;
-    let interfaces = netlink.interfaces().map_err(DataPlaneFailure::of_node)?;
     let own = interfaces.iter().find(|interface| interface.addresses.iter().any(|net| net.addr() == addr));
-    let mut devices = external_devices(&interfaces);
+    let mut devices = external_devices(interfaces);
     if devices.is_empty() {
         devices.insert("none".to_owned()); // a rule needs at least one name
     }
@@ -141,8 +154,8 @@ fn underlay(
     };
     let ingress = assignment.networks.iter().find(|network| network.ingress);
     let max_mtu = ingress.and_then(|network| max_mtu(&network.options).ok().flatten());
-    underlay.ipv6 = host_ipv6(&interfaces, underlay.inner_mtu(max_mtu));
-    Ok(underlay)
+    underlay.ipv6 = host_ipv6(interfaces, underlay.inner_mtu(max_mtu));
+    underlay
 }
 
 fn ingress_network(assignment: &Assignment, nodes: &BTreeMap<String, NodeRecord>) -> Option<IngressNetwork> {
@@ -185,12 +198,17 @@ fn desired_task(worker: &Worker, assignment: &Assignment, id: TaskId, sandbox: S
         netns: sandbox.netns,
         bridge_addr: sandbox.bridge_addr,
         ingress_addr,
+        has_non_tcp_ports: task.is_some_and(|assigned| has_non_tcp_ports(&assigned.task.endpoint_spec.ports)),
         has_default_route,
         is_on_gateway_bridge: has_default_route
             || task.is_some_and(|assigned| !assigned.task.endpoint_spec.ports.is_empty()),
         interfaces,
         host_ports: task.map(host_ports).unwrap_or_default(),
     }
+}
+
+fn has_non_tcp_ports(ports: &[PortConfig]) -> bool {
+    ports.iter().any(|port| port.mode() == PublishMode::Ingress && port.protocol() != Protocol::Tcp)
 }
 
 /// The ports that a task publishes on its own node only.

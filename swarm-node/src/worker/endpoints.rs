@@ -3,8 +3,7 @@
 //! The key of a record is the task's id, and its value is empty: addresses, names and ports come from the managers. A record
 //! counts only if they assigned this task of this network to the record's owner, so no node can claim the traffic of others.
 //!
-//! Forwarding entries, load balancing and names all come from the same records. All records of a changed table are compared, and
-//! only those that differ are applied.
+//! Forwarding entries, load balancing and names all come from the same records. Only changed records are applied.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -14,7 +13,7 @@ use std::{
 
 use bytes::Bytes;
 use ipnet::IpNet;
-use overlay_gossip::{Record, RecordChange, TableDiff, tokio::Agent};
+use overlay_gossip::{Record, RecordChange, TableDiff, TableSnapshot, tokio::Agent};
 use overlay_lb::{
     Protocol,
     swarm::{Endpoint, NamedPort, Phase, PortKey, PublishedPort, View, VirtualIpTable},
@@ -55,7 +54,7 @@ pub(super) struct EndpointTables {
     /// The virtual IPs of the views, except for the ingress network.
     pub(super) vips: BTreeMap<NetworkId, Arc<VirtualIpTable>>,
     /// For forwarding entries: endpoints on other nodes, including stale ones.
-    pub(super) remote: BTreeMap<NetworkId, BTreeSet<RemoteEndpoint>>,
+    pub(super) remote: BTreeMap<NetworkId, Arc<BTreeSet<RemoteEndpoint>>>,
 }
 
 /// Reads the records of an assignment's networks, and later only those that have changed.
@@ -67,7 +66,7 @@ pub(super) struct EndpointReader {
     vteps: BTreeMap<NodeId, IpAddr>,
     networks: Vec<(AssignedNetwork, overlay_gossip::NetworkId, TableDiff)>,
     /// The nodes' descriptions of themselves.
-    nodes: Arc<Vec<Record>>,
+    nodes: TableSnapshot,
 }
 
 /// Records that have changed since the last call.
@@ -118,7 +117,7 @@ impl EndpointReader {
             Some((network.clone(), id, diff))
         });
         let (vteps, networks) = (vteps.collect(), networks.collect());
-        let (tasks, nodes) = (task_positions(assignment), Arc::default());
+        let (tasks, nodes) = (task_positions(assignment), TableSnapshot::default());
         Self { assignment: Arc::clone(assignment), tasks, vteps, networks, nodes }
     }
 
@@ -165,7 +164,7 @@ impl EndpointReader {
     pub(super) fn empty_tables(&self) -> EndpointTables {
         let views = self.networks.iter();
         let views = views.map(|(it, ..)| (it.id, Arc::new(View::default().named(it.name.clone()))));
-        let remote = self.networks.iter().map(|(network, ..)| (network.id, BTreeSet::new()));
+        let remote = self.networks.iter().map(|(network, ..)| (network.id, Arc::default()));
         let mut tables =
             EndpointTables { views: views.collect(), remote: remote.collect(), ..EndpointTables::default() };
         tables.set_assignment(&self.assignment);
@@ -180,7 +179,7 @@ impl EndpointReader {
             changes.endpoints.extend(of_network.map(|change| (network.id, change)));
         }
         let nodes = node_records::all(agent, &self.assignment);
-        changes.nodes = !Arc::ptr_eq(&nodes, &self.nodes) && nodes != self.nodes;
+        changes.nodes = nodes != self.nodes;
         self.nodes = nodes;
         changes
     }
@@ -204,11 +203,12 @@ impl EndpointReader {
             if let (Some(remote), Some(vtep)) = (tables.remote.get_mut(&network.id), vtep) {
                 for ip in attachment.addresses.iter().map(IpNet::addr) {
                     let endpoint = RemoteEndpoint { ip, mac: attachment.mac, vtep: *vtep };
+                    // The data plane shares the set, so a change copies it.
                     if is_removed {
-                        remote.remove(&endpoint)
-                    } else {
-                        remote.insert(endpoint)
-                    };
+                        Arc::make_mut(remote).remove(&endpoint);
+                    } else if !remote.contains(&endpoint) {
+                        Arc::make_mut(remote).insert(endpoint);
+                    }
                 }
             }
             let Some(view) = tables.views.get_mut(&network.id).map(Arc::make_mut) else { continue };

@@ -91,7 +91,7 @@ pub(crate) fn start(
             reports: Reports::default(),
             sandboxes: Sandboxes::new(gateway),
             data_plane: DataPlane::start(
-                move || desired_state::build(&worker, kernel_vxlan),
+                move |interfaces| desired_state::build(&worker, interfaces, kernel_vxlan),
                 move || {
                     ports.upgrade().map(|it| it.cluster.published_ports().take_changes()).unwrap_or_default()
                 },

@@ -68,6 +68,7 @@ async fn check(
     if !is_current || contain_released(&before, assignment) {
         return Usage::InUse;
     }
+    drop(before); // otherwise a change during the pass would copy the tables
     if !pass.await {
         return Usage::Unknown;
     }
@@ -82,18 +83,18 @@ fn contain_released(endpoints: &EndpointTables, assignment: &Assignment) -> bool
     if left.any(|left| endpoints.views.contains_key(&left)) {
         return true;
     }
-    let mut used: BTreeSet<(NetworkId, IpAddr)> = BTreeSet::new();
-    for attachment in assignment.tasks.iter().flat_map(|assigned| &assigned.task.networks) {
-        used.extend(attachment.addresses.iter().map(|addr| (attachment.network_id, addr.addr())));
-    }
-    for (network, remote) in &endpoints.remote {
-        used.extend(remote.iter().map(|endpoint| (*network, endpoint.ip)));
-    }
-    for (network, view) in &endpoints.views {
-        let addresses = view.endpoints().flat_map(|endpoint| endpoint.addresses.iter().chain(&endpoint.vips));
-        used.extend(addresses.map(|addr| (*network, *addr)));
-    }
-    assignment.quarantined.iter().any(|released| used.contains(&(released.network, released.addr)))
+    let released: BTreeSet<(NetworkId, IpAddr)> =
+        assignment.quarantined.iter().map(|it| (it.network, it.addr)).collect();
+    let mut local = assignment.tasks.iter().flat_map(|assigned| &assigned.task.networks);
+    local.any(|it| it.addresses.iter().any(|net| released.contains(&(it.network_id, net.addr()))))
+        || endpoints
+            .remote
+            .iter()
+            .any(|(network, all)| all.iter().any(|it| released.contains(&(*network, it.ip))))
+        || endpoints.views.iter().any(|(network, view)| {
+            let mut addresses = view.endpoints().flat_map(|it| it.addresses.iter().chain(&it.vips));
+            addresses.any(|addr| released.contains(&(*network, *addr)))
+        })
 }
 
 #[cfg(test)]
@@ -122,7 +123,7 @@ mod tests {
         let (ip, vtep) = (RELEASED.parse().unwrap(), "192.0.2.1".parse().unwrap());
         let remote = RemoteEndpoint { ip, mac: [2, 0x42, 10, 0, 1, 7].into(), vtep };
         let network = assignment.quarantined[0].network;
-        let remote = BTreeMap::from([(network, in_use.then_some(remote).into_iter().collect())]);
+        let remote = BTreeMap::from([(network, Arc::new(in_use.then_some(remote).into_iter().collect()))]);
         let assignment = Some(Arc::clone(assignment));
         Arc::new(EndpointTables { assignment, remote, ..EndpointTables::default() })
     }

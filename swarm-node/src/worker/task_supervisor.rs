@@ -198,7 +198,9 @@ impl TaskSupervisor {
             }
             let mut ports =
                 host_ports(&assigned).into_iter().map(|it| PortKey::new(it.protocol, it.published));
-            if let Some(PortKey { protocol, port }) = ports.find(|port| report.ports_in_use.contains(port)) {
+            if let Some(PortKey { protocol, port, .. }) =
+                ports.find(|port| report.ports_in_use.contains(port))
+            {
                 return Err(rejected(format!("another program of this node uses port {port}/{protocol}")));
             }
         }

@@ -23,9 +23,9 @@ use swarm_state::{ServiceId, object::TaskState};
 use tokio::task::spawn_blocking;
 
 use crate::{
-    client::{get, send_request, wait_for_answer},
+    client::{UdpClient, get, send_request, wait_for_answer},
     cluster::{CLIENT, CLIENT6, Cluster, wait_until},
-    specs::{internal_service, published_service},
+    specs::{internal_service, published_service, tcp_and_udp_port},
 };
 
 /// A proxy outside of the swarm has the same port for connections to several nodes, at the same time or one soon after another.
@@ -51,6 +51,30 @@ pub fn one_client_port() {
             0,
             "connections to {nodes:?} had to be tried again"
         );
+    }
+}
+
+/// The hosts have policy rules of the highest priority that cover the addresses of the mesh, as some VPNs do.
+pub fn short_path() {
+    let cluster = Cluster::with_workers(1);
+    for node in 0..2 {
+        cluster.output(node, "ip rule add pref 1 to 240.0.0.0/4 blackhole");
+        cluster.output(node, "ip rule add pref 1 to 198.18.0.0/15 blackhole");
+    }
+    let service = cluster.create_service(published_service(1));
+    for (number, node) in cluster.nodes.iter().enumerate() {
+        for (addr, max_segment) in [(node.addr, 1410), (node.addr6, 1390)] {
+            let to = SocketAddr::new(addr, 8080);
+            wait_for_answer(&cluster.client, to);
+            let socket = Socket::from(cluster.client.run(|| TcpStream::connect(to)).unwrap().unwrap());
+            assert!(socket.tcp_mss().unwrap() <= max_segment, "{to}: {:?}", socket.tcp_mss());
+        }
+        assert!(!cluster.output(number, "ip -4 rule").contains("147:"));
+    }
+    cluster.update_service(service, |spec| spec["EndpointSpec"] = tcp_and_udp_port());
+    for node in &cluster.nodes {
+        let client = UdpClient::new(&cluster.client, SocketAddr::new(node.addr, 8080));
+        wait_until("datagrams are answered", Duration::from_secs(30), || client.request().is_some());
     }
 }
 

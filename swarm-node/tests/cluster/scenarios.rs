@@ -66,6 +66,7 @@ pub const ALL: &[(&str, fn())] = &[
     ("a_name_is_given_once_by_all_managers", services::same_name),
     ("a_running_service_joins_and_leaves_a_network", services::changed_networks),
     ("a_compromised_worker_cannot_take_the_address_of_another_task", connections::false_records),
+    ("segments_fit_into_the_tunnels_and_only_udp_needs_policy_rules", connections::short_path),
     ("one_client_port_reaches_a_task_through_several_nodes", connections::one_client_port),
     ("rolling_updates_lose_no_connection", connections::few_updates),
     ("a_task_runs_until_a_slow_node_sends_it_no_more_connections", connections::slow_node),

@@ -17,9 +17,9 @@ use crate::userspace::transmit_queue::{OutgoingFrame, TransmitContext};
 use crate::userspace::unsegmented::unsegmented;
 
 impl EventLoop {
-    /// Forwards a batch of frames from a task.
-    pub(super) fn receive_from_port(&mut self, now: Instant, id: PortId) {
-        let Some(port) = self.ports.get_mut(&id) else { return };
+    /// Forwards a batch of frames from a task. Returns their number.
+    pub(super) fn receive_from_port(&mut self, now: Instant, id: PortId) -> usize {
+        let Some(port) = self.ports.get_mut(&id) else { return 0 };
         let count = port.receive(&mut self.frames);
         for index in 0..count {
             let Some(received) = self.frames.get(index) else { break };
@@ -36,6 +36,7 @@ impl EventLoop {
         let Self { underlay, seal, stats, .. } = self;
         let mut context = TransmitContext { underlay, seal, stats: &mut stats.underlay };
         self.transmit_queue.flush(self.frames.storage(), &mut context);
+        count
     }
 
     /// `range` has the offload header and the frame.
@@ -77,15 +78,15 @@ impl EventLoop {
         self.transmit_queue.push(&frame, &self.receiving_vteps, &mut context);
     }
 
-    /// Delivers a batch of messages from other nodes.
-    pub(super) fn receive_from_underlay(&mut self, now: Instant) {
+    /// Delivers a batch of messages from other nodes. Returns their number.
+    pub(super) fn receive_from_underlay(&mut self, now: Instant) -> usize {
         let socket = self.underlay.receiver.as_fd();
         let count = match self.messages.receive(socket, self.messages.capacity()) {
-            Ok(0) => return,
+            Ok(0) => return 0,
             Ok(count) => count,
             Err(_) => {
                 self.stats.underlay.receive_errors += 1;
-                return;
+                return 0;
             }
         };
         self.stats.underlay.receive_calls += 1;
@@ -119,6 +120,7 @@ impl EventLoop {
                 port.flush(self.messages.storage());
             }
         }
+        count
     }
 
     /// `offload` describes an unsegmented super-frame.

@@ -11,9 +11,11 @@ use super::message::{Control, RawSocketAddr};
 
 /// Buffers for a batch of messages or frames, next to each other in one allocation.
 ///
-/// The kernel does not allocate pages that were never written, so buffers for small packets are cheap.
+/// The first 2 MiB are one huge page if possible, which makes copies faster.
 pub(in super::super) struct ReceiveBatch {
-    storage: Vec<u8>,
+    /// The buffers begin at `offset`.
+    memory: Vec<u8>,
+    offset: usize,
     buffer_len: usize,
     received: Vec<Received>,
     headers: Vec<libc::mmsghdr>,
@@ -43,8 +45,14 @@ pub(in super::super) struct Received {
 
 impl ReceiveBatch {
     pub(in super::super) fn new(capacity: usize, buffer_len: usize) -> Self {
+        let len = capacity * buffer_len;
+        let mut memory = vec![0_u8; len.max(HUGE_PAGE_LEN) + HUGE_PAGE_LEN];
+        let offset = memory.as_ptr().addr().wrapping_neg() % HUGE_PAGE_LEN;
+        // SAFETY: the range is inside of `memory`, and this advice does not change its content. A kernel without huge pages refuses it.
+        unsafe { libc::madvise(memory.as_mut_ptr().add(offset).cast(), HUGE_PAGE_LEN, libc::MADV_HUGEPAGE) };
         Self {
-            storage: vec![0; capacity * buffer_len],
+            memory,
+            offset,
             buffer_len,
             received: vec![Received::default(); capacity],
             headers: Vec::with_capacity(capacity),
@@ -56,12 +64,12 @@ impl ReceiveBatch {
 
     /// The memory of all buffers.
     pub(in super::super) fn storage(&self) -> &[u8] {
-        &self.storage
+        self.memory.get(self.offset..).unwrap_or_default()
     }
 
     /// The memory of all buffers.
     pub(in super::super) fn storage_mut(&mut self) -> &mut [u8] {
-        &mut self.storage
+        self.memory.get_mut(self.offset..).unwrap_or_default()
     }
 
     /// A message of the last batch.
@@ -78,7 +86,7 @@ impl ReceiveBatch {
     pub(in super::super) fn receive(&mut self, fd: BorrowedFd<'_>, max_messages: usize) -> io::Result<usize> {
         self.headers.clear();
         self.iovecs.clear();
-        let storage = self.storage.as_mut_ptr();
+        let storage = self.storage_mut().as_mut_ptr();
         for index in 0..max_messages.min(self.received.len()) {
             // SAFETY: `storage` has `received.len()` buffers of `buffer_len` bytes, and `index` is less than their number.
             let buffer = unsafe { storage.add(index * self.buffer_len) };
@@ -120,7 +128,8 @@ impl ReceiveBatch {
         mut read: impl FnMut(&mut [u8]) -> io::Result<usize>,
     ) -> io::Result<usize> {
         let mut count = 0;
-        let buffers = self.storage.chunks_exact_mut(self.buffer_len).zip(&mut self.received);
+        let storage = self.memory.get_mut(self.offset..).unwrap_or_default();
+        let buffers = storage.chunks_exact_mut(self.buffer_len).zip(&mut self.received);
         for (index, (buffer, received)) in buffers.take(max_frames).enumerate() {
             match read(buffer) {
                 Ok(0) => break,
@@ -167,3 +176,5 @@ impl Received {
         self.start..self.start + self.len
     }
 }
+
+const HUGE_PAGE_LEN: usize = 2 << 20;

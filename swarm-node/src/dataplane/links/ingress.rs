@@ -7,8 +7,7 @@ use overlay_core::MacAddr;
 use overlay_linux::link::{Desired, FdbEntry, IpVersion, Link, Mark, NeighbourKey, Route, Rule, Vxlan};
 
 use super::{
-    GATEWAY_BRIDGE, INGRESS_DEVICE, MESH_ROUTING_TABLE, RULE_PREFERENCE, add_mesh_rule, name, set_ipv6,
-    set_sysctl,
+    GATEWAY_BRIDGE, INGRESS_DEVICE, RULE_PREFERENCE, add_mesh_route, name, set_ipv6, set_sysctl, through,
 };
 use crate::dataplane::{
     desired_state::{HostIpv6, IngressNetwork, IngressPeer, Underlay},
@@ -30,63 +29,49 @@ pub(super) fn add_device(desired: &mut Desired, ingress: &IngressNetwork, underl
     // `curl 127.0.0.1:8080` leaves by these devices. `swarm-gateway` drops what others send to 127.0.0.0/8.
     set_sysctl(desired, "net.ipv4.conf.ofabric.route_localnet", "1");
     set_sysctl(desired, "net.ipv4.conf.docker_gwbridge.route_localnet", "1");
-    add_mesh_rule(desired, mesh_addresses::between_nodes(IpVersion::V4));
     // A program can only connect to an address with a route, even if nf_tables replaces the address.
     let any_node = IpNet::from(IpAddr::V4(mesh_addresses::ANY_NODE));
-    desired.routes.insert(Route::on_link(any_node, name(INGRESS_DEVICE)).in_table(MESH_ROUTING_TABLE));
+    add_mesh_route(desired, Route::on_link(any_node, name(INGRESS_DEVICE)));
     if underlay.ipv6 != HostIpv6::Missing {
         set_ipv6(desired, INGRESS_DEVICE, "accept_ra", "0");
     }
 }
 
-/// The tunnel to another node, the route to it when it is the backend node, and the one for replies when it is the ingress node.
+/// The tunnel to another node, and the routes to it when it is the backend node. For IPv6 also the route for replies.
 pub(super) fn add_peer(desired: &mut Desired, ingress: &IngressNetwork, peer: &IngressPeer, ipv6: bool) {
-    let dev = name(INGRESS_DEVICE);
-    let (Some(mac), Some(mark)) = (ingress_mac(peer.address), mark::of_node(peer.address, ingress.address))
+    let (Some(mac), Some(number)) =
+        (ingress_mac(peer.address), mark::host_part(peer.address, ingress.address))
     else {
         return;
     };
-    desired.fdb.insert(FdbEntry { dev: dev.clone(), mac, dst: peer.vtep, vni: None });
-    let number = mark::host_part(peer.address, ingress.address);
-    let [to_node4, to_node6] =
-        [IpVersion::V4, IpVersion::V6].map(|version| mesh_addresses::to_node(number?, version));
-    if let Some(network) = to_node4 {
-        let route = Route::via(network, peer.address).in_table(MESH_ROUTING_TABLE);
-        desired.routes.insert(route.onlink(dev.clone()));
-    }
-    if let Some(network) = number.and_then(mesh_addresses::direct_subnets_of) {
-        let route = Route::via(network, peer.address).in_table(MESH_ROUTING_TABLE);
-        desired.routes.insert(route.onlink(dev.clone()));
-    }
-    let via = Route::default_via(peer.address).in_table(mark).onlink(dev.clone());
-    add_neighbour_and_return_route(desired, IpVersion::V4, peer.address, mac, via, mark);
-    if ipv6 {
-        // The ingress network has no IPv6 addresses: the link-local one follows from the MAC address.
-        let addr = IpAddr::V6(link_local(mac));
-        add_mesh_rule(desired, mesh_addresses::between_nodes(IpVersion::V6));
-        if let Some(network) = to_node6 {
-            let route = Route::via(network, addr).in_table(MESH_ROUTING_TABLE);
-            desired.routes.insert(Route { dev: Some(dev.clone()), ..route });
+    desired.fdb.insert(FdbEntry { dev: name(INGRESS_DEVICE), mac, dst: peer.vtep, vni: None });
+    // The ingress network has no IPv6 addresses: the link-local one follows from the MAC address.
+    let link_local = ipv6.then(|| IpAddr::V6(link_local(mac)));
+    for ip in link_local.into_iter().chain([peer.address]) {
+        desired.neighbours.insert(NeighbourKey { dev: name(INGRESS_DEVICE), ip }, mac);
+        let to_tasks = mesh_addresses::direct_subnets_of(number).filter(|_| ip.is_ipv4());
+        for network in mesh_addresses::to_node(number, IpVersion::of(ip)).into_iter().chain(to_tasks) {
+            add_mesh_route(desired, through(INGRESS_DEVICE, Route::via(network, ip)));
         }
-        let via = Route { dev: Some(dev), ..Route::default_via(addr).in_table(mark) };
-        add_neighbour_and_return_route(desired, IpVersion::V6, addr, mac, via, mark);
+    }
+    if let Some(via) = link_local {
+        add_return_route(desired, ingress, peer, via);
     }
 }
 
-fn add_neighbour_and_return_route(
+/// The route for replies when the other node is the ingress node. `via` is its address.
+pub(super) fn add_return_route(
     desired: &mut Desired,
-    version: IpVersion,
-    addr: IpAddr,
-    mac: MacAddr,
-    route: Route,
-    mark: u32,
+    ingress: &IngressNetwork,
+    peer: &IngressPeer,
+    via: IpAddr,
 ) {
-    desired.neighbours.insert(NeighbourKey { dev: name(INGRESS_DEVICE), ip: addr }, mac);
-    desired.routes.insert(route);
+    let Some(mark) = mark::of_node(peer.address, ingress.address) else { return };
+    desired.routes.insert(through(INGRESS_DEVICE, Route::default_via(via).in_table(mark)));
     desired.rules.insert(Rule {
         iif: Some(name(GATEWAY_BRIDGE)),
         mark: Some(Mark { value: mark, mask: u32::MAX }),
-        ..Rule::new(version, RULE_PREFERENCE, mark)
+        ..Rule::new(IpVersion::of(via), RULE_PREFERENCE, mark)
     });
 }
 

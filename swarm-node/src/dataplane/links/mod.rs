@@ -3,6 +3,8 @@
 mod ingress;
 mod tasks;
 
+use std::sync::Arc;
+
 use ipnet::IpNet;
 use overlay_core::{MacAddr, Vni, mtu};
 use overlay_linux::link::{Change, Desired, IpVersion, Link, LinkName, Op, Ownership, Route, Rule, Vxlan};
@@ -11,7 +13,7 @@ use swarm_state::TaskId;
 pub(super) use self::{ingress::ingress_mac, tasks::prepare_task};
 use super::{
     desired_state::{DataPlaneKind, DesiredState, HostIpv6, Layout, OverlayNetwork, Underlay},
-    mark, mesh_addresses,
+    direct_tasks, mark, mesh_addresses,
     report::FailedObject,
 };
 
@@ -19,7 +21,7 @@ use super::{
 pub(super) const INGRESS_DEVICE: &str = "ofabric";
 /// The bridge that connects tasks with networks outside of the swarm.
 pub(super) const GATEWAY_BRIDGE: &str = "docker_gwbridge";
-/// Routing table with the routes to nodes and tasks that serve published ports; in a task's namespace, with the route for answers from
+/// Routing table with the IPv6 routes to nodes and tasks that serve published ports; in a task's namespace, with the route for answers from
 /// its mesh subnets. No node has this mark.
 const MESH_ROUTING_TABLE: u32 = mark::BASE;
 /// Preference of the policy rules for published ports.
@@ -32,14 +34,19 @@ pub(super) fn scope() -> Ownership {
         .with_rules(RULE_PREFERENCE..=RULE_PREFERENCE)
 }
 
+/// Everything but the entries for endpoints on other nodes ([`with_remote`]).
 pub(super) fn desired(state: &DesiredState) -> Desired {
     let mut desired = Desired::default();
     let Some(underlay) = &state.underlay else { return desired };
     add_gateway_bridge(&mut desired, state, underlay);
     if let Some(network) = &state.ingress {
         ingress::add_device(&mut desired, network, underlay);
+        let ipv4_replies = !direct_tasks::serve_all_connections(state, IpVersion::V4);
         for peer in network.peers.values() {
             ingress::add_peer(&mut desired, network, peer, state.gateway.ipv6);
+            if ipv4_replies {
+                ingress::add_return_route(&mut desired, network, peer, peer.address);
+            }
         }
     }
     for network in state.overlays.values() {
@@ -47,19 +54,38 @@ pub(super) fn desired(state: &DesiredState) -> Desired {
             add_overlay_device(&mut desired, network, layout, underlay);
         }
     }
+    let mesh_subnets = state.mesh_subnets(IpVersion::V4);
     for (id, task) in &state.tasks {
-        tasks::add_links(&mut desired, state, underlay, *id, task);
+        // Without a mesh subnet, answers to clients of published ports take the default route.
+        let answers_by_default_route =
+            task.ingress_addr.is_some() && !mesh_subnets.contains_key(&task.bridge_addr);
+        let route_mtu = state.ingress_mtu().filter(|_| answers_by_default_route);
+        tasks::add_links(&mut desired, state, underlay, *id, task, route_mtu);
     }
     if state.ingress.is_some() {
         for version in [IpVersion::V4, IpVersion::V6] {
-            if state.gateway.own(version).is_some() {
-                add_mesh_rule(&mut desired, mesh_addresses::task_subnets(version));
+            for (task, network) in state.mesh_subnets(version) {
+                if let Some(address) = state.gateway.interface(task, version) {
+                    add_mesh_route(
+                        &mut desired,
+                        through(GATEWAY_BRIDGE, Route::via(network, address.addr())),
+                    );
+                }
             }
-            desired.routes.extend(state.mesh_subnets(version).into_iter().filter_map(|(task, network)| {
-                let address = state.gateway.interface(task, version)?.addr();
-                let route = Route::via(network, address).in_table(MESH_ROUTING_TABLE);
-                Some(Route { dev: Some(name(GATEWAY_BRIDGE)), onlink: version == IpVersion::V4, ..route })
-            }));
+        }
+    }
+    desired
+}
+
+/// Adds the neighbours and forwarding entries for the endpoints on other nodes, except those that another state has, too.
+pub(super) fn with_remote(mut desired: Desired, state: &DesiredState, except: &DesiredState) -> Desired {
+    for (id, network) in state.overlays.iter().filter(|(_, network)| !network.is_in_user_space()) {
+        let same_device =
+            except.overlays.get(id).filter(|other| other.vni == network.vni && !other.is_in_user_space());
+        let known = same_device.map(|other| Arc::clone(&other.remote)).unwrap_or_default();
+        if !Arc::ptr_eq(&known, &network.remote) {
+            let device = vxlan_name(network.vni);
+            network.remote.difference(&known).for_each(|remote| desired.add_remote(&device, *remote));
         }
     }
     desired
@@ -113,10 +139,26 @@ fn set_sysctl(desired: &mut Desired, key: &str, value: &str) {
     desired.sysctls.insert(key.to_owned(), value.to_owned());
 }
 
-/// Packets to these addresses of the routing mesh use its routing table.
-fn add_mesh_rule(desired: &mut Desired, to: IpNet) {
-    let version = IpVersion::of(to.addr());
-    desired.rules.insert(Rule { to: Some(to), ..Rule::new(version, RULE_PREFERENCE, MESH_ROUTING_TABLE) });
+/// Adds a route to addresses of the routing mesh. It takes precedence over the policy rules of the host, such as those of a VPN.
+///
+/// Those of IPv4 are in the table `local`, which comes first without a rule: the first rule makes all lookups of the host slower.
+fn add_mesh_route(desired: &mut Desired, route: Route) {
+    let version = IpVersion::of(route.dest.addr());
+    if version == IpVersion::V4 {
+        desired.routes.insert(route.in_table(Route::LOCAL));
+        return;
+    }
+    desired.routes.insert(route.in_table(MESH_ROUTING_TABLE));
+    for to in [mesh_addresses::between_nodes(version), mesh_addresses::task_subnets(version)] {
+        desired
+            .rules
+            .insert(Rule { to: Some(to), ..Rule::new(version, RULE_PREFERENCE, MESH_ROUTING_TABLE) });
+    }
+}
+
+/// Sets the device of a route. The host has no routes to the IPv4 subnets of these devices.
+fn through(device: &str, route: Route) -> Route {
+    Route { dev: Some(name(device)), onlink: route.dest.addr().is_ipv4(), ..route }
 }
 
 /// The VXLAN device of a network. It answers ARP and neighbour discovery for tasks on other nodes.
@@ -138,13 +180,12 @@ fn add_overlay_device(desired: &mut Desired, network: &OverlayNetwork, layout: L
     if underlay.ipv6 != HostIpv6::Missing {
         set_ipv6(desired, device.as_ref(), "accept_ra", "0"); // new devices can have 2
     }
-    if network.remote.iter().any(|remote| remote.ip.is_ipv6()) {
+    if network.remote.last().is_some_and(|remote| remote.ip.is_ipv6()) {
         // Required to answer neighbour discovery, also if the host has disabled IPv6. The device needs no address.
         for (key, value) in [("addr_gen_mode", "1"), ("disable_ipv6", "0")] {
             set_ipv6(desired, device.as_ref(), key, value);
         }
     }
-    network.remote.iter().for_each(|remote| desired.add_remote(&device, *remote));
 }
 
 /// The task or network to which a link belongs.
@@ -192,7 +233,7 @@ fn name(text: &str) -> LinkName {
 
 #[cfg(test)]
 mod tests {
-    use std::{collections::BTreeMap, sync::Arc};
+    use std::collections::BTreeMap;
 
     use overlay_linux::{link::LinkKind, netns::NetNs};
     use swarm_state::NetworkId;
@@ -224,6 +265,7 @@ mod tests {
             netns: Arc::new(NetNs::current().unwrap()),
             bridge_addr: "172.18.0.2".parse().unwrap(),
             ingress_addr: None,
+            has_non_tcp_ports: false,
             interfaces: vec![TaskInterface {
                 network,
                 addresses: vec!["10.0.1.5/24".parse().unwrap()],

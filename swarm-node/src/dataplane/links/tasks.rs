@@ -17,13 +17,14 @@ use crate::dataplane::{
     direct_tasks, mesh_addresses,
 };
 
-/// The task's interfaces: one on each overlay network, and the last one on the gateway bridge.
+/// The task's interfaces: one on each overlay network, and the last one on the gateway bridge. `route_mtu` is that of its default routes.
 pub(super) fn add_links(
     desired: &mut Desired,
     state: &DesiredState,
     underlay: &Underlay,
     id: TaskId,
     task: &DesiredTask,
+    route_mtu: Option<u32>,
 ) {
     for OverlayInterface { index, network, interface } in state.interfaces(task) {
         let mtu = underlay.mtu_of(network);
@@ -53,7 +54,8 @@ pub(super) fn add_links(
     for version in [IpVersion::V4, IpVersion::V6] {
         let gateway = state.gateway.own(version).filter(|_| task.has_default_route);
         peer.addresses.extend(state.gateway.interface(task.bridge_addr, version));
-        peer.routes.extend(gateway.map(|gateway| Route::default_via(gateway.addr())));
+        peer.routes
+            .extend(gateway.map(|gateway| Route { mtu: route_mtu, ..Route::default_via(gateway.addr()) }));
     }
     let link = Link::veth(peer).with_mtu(underlay.mtu).with_master(name(GATEWAY_BRIDGE)).isolated();
     let device = gateway_link_name(index, id);
@@ -65,7 +67,8 @@ pub(super) fn add_links(
 }
 
 /// Makes the task's mesh subnets local in its namespace. Answers from there leave through the gateway, also to
-/// clients whose address is in one of the task's overlay networks.
+/// clients whose address is in one of the task's overlay networks. The route has the MTU of the ingress network, so that
+/// the TCP segments of both sides fit into its tunnels.
 pub(in crate::dataplane) fn prepare_task(state: &DesiredState, task: &DesiredTask) -> Result<(), LinkError> {
     let uplink = name(&format!("eth{}", state.interfaces(task).count()));
     let (mut desired, mut loopback) = (Desired::default(), Link::existing());
@@ -75,7 +78,11 @@ pub(in crate::dataplane) fn prepare_task(state: &DesiredState, task: &DesiredTas
         let direct = direct_tasks::subnet(state, task).filter(|_| version == IpVersion::V4);
         for subnet in by_node.into_iter().chain(direct.map(IpNet::V4)) {
             let via_gateway = Route::default_via(gateway.addr()).in_table(MESH_ROUTING_TABLE);
-            desired.routes.insert(Route { dev: Some(uplink.clone()), ..via_gateway });
+            desired.routes.insert(Route {
+                dev: Some(uplink.clone()),
+                mtu: state.ingress_mtu(),
+                ..via_gateway
+            });
             let rule = Rule::new(version, RULE_PREFERENCE, MESH_ROUTING_TABLE);
             desired.rules.insert(Rule { from: Some(subnet), ..rule.clone() });
             if version == IpVersion::V4 {

@@ -1,32 +1,33 @@
 //! Rules of the backend node: a local task gets the connection, and its replies return through the ingress node. Also the rules of
-//! ports in host mode, for which the node of the task is both, and the chains that both nodes need: `drop-untranslated…` and `clamp`.
+//! ports in host mode, for which the node of the task is both, and the chain that both nodes need: `drop-untranslated`.
 
 use std::net::{IpAddr, SocketAddr};
 
 use overlay_core::MacAddr;
 use overlay_lb::Protocol;
 use overlay_linux::nft::{
-    BaseChain, Chain, Expression, Field, Hook, NatTarget, Rule, Statement, Table, Value, Verdict,
-    VerdictMapRef, WritableField,
+    BaseChain, Chain, Expression, Field, Hook, NatTarget, Rule, Statement, Table, Verdict, VerdictMapRef,
+    WritableField,
 };
 
 use crate::dataplane::{
     desired_state::{DesiredState, DesiredTask, IngressNetwork, Underlay},
+    direct_tasks,
     ip_fields::IpFields,
     links::{GATEWAY_BRIDGE, INGRESS_DEVICE, ingress_mac},
     mark, mesh_addresses,
 };
 
-pub(super) fn add_chains(table: &mut Table, underlay: &Underlay, ingress: &IngressNetwork, ip: IpFields) {
-    let segment_size = underlay.inner_mtu(ingress.max_mtu).saturating_sub(ip.header_len);
-    let mark = mark_connections(ingress).rule(clamp_segments(Field::IifName, segment_size));
-    table.chain("mark-and-clamp", mark);
-    let key = Expression::concat([Field::L4Protocol, Field::TransportDestination]);
-    let by_port = Statement::VerdictMap { key, map: VerdictMapRef::Named("backends".into()) };
-    table.chain("backend", Chain::regular().rule(Rule::new().then(by_port)));
-    table.chain("drop-untranslated", drop_untranslated(underlay));
-    let clamp = clamp_segments(Field::OifName, segment_size);
-    table.chain("clamp", Chain::base(BaseChain::filter(Hook::Postrouting, -150)).rule(clamp));
+pub(super) fn add_chains(table: &mut Table, state: &DesiredState, underlay: &Underlay, ip: IpFields) {
+    let mut backend = Chain::regular();
+    let ingress = state.ingress.as_ref().filter(|_| !direct_tasks::serve_all_connections(state, ip.version));
+    if let Some(mark) = ingress.and_then(mark_connection) {
+        let key = Expression::concat([Field::L4Protocol, Field::TransportDestination]);
+        let by_port = Statement::VerdictMap { key, map: VerdictMapRef::Named("backends".into()) };
+        backend.rules.extend([mark, Rule::new().then(by_port)]);
+        table.chain("mark-replies", mark_replies());
+    }
+    table.chain("backend", backend).chain("drop-untranslated", drop_untranslated(underlay));
 }
 
 /// The port that stands for a published port between nodes if the ingress node does not select the task. Except for 32768 it
@@ -38,30 +39,24 @@ pub(super) const fn internal_port(published: u16) -> u16 {
     }
 }
 
-/// The connection's mark names its ingress node, and each reply gets that mark.
-fn mark_connections(ingress: &IngressNetwork) -> Chain {
-    let chain = Chain::base(BaseChain::filter(Hook::Prerouting, -150));
+/// Stores the ingress node of a new connection in its mark; `None` if there is no other node.
+fn mark_connection(ingress: &IngressNetwork) -> Option<Rule> {
     let marks: Vec<(MacAddr, u32)> = ingress
         .peers
         .values()
         .filter_map(|peer| Some((ingress_mac(peer.address)?, mark::of_node(peer.address, ingress.address)?)))
         .collect();
-    if marks.is_empty() {
-        return chain;
-    }
-    let mark_of_sender = Expression::from(Field::EtherSource).map(marks);
+    let sender = Expression::from(Field::EtherSource);
+    (!marks.is_empty()).then(|| Rule::new().set(WritableField::CtMark, sender.map(marks)))
+}
+
+/// Each reply gets the mark of its connection.
+fn mark_replies() -> Chain {
     let reply = Rule::new()
         .when(Expression::from(Field::CtMark).masked(mark::MASK), mark::BASE)
         .when(Field::CtDirection, Field::REPLY)
         .when(Field::IifName, GATEWAY_BRIDGE);
-    chain
-        .rule(
-            Rule::new()
-                .when_any_bit(Field::CtState, Field::NEW)
-                .when(Field::IifName, INGRESS_DEVICE)
-                .set(WritableField::CtMark, mark_of_sender),
-        )
-        .rule(reply.set(WritableField::Mark, Field::CtMark))
+    Chain::base(BaseChain::filter(Hook::Prerouting, -150)).rule(reply.set(WritableField::Mark, Field::CtMark))
 }
 
 /// A port in host mode.
@@ -122,15 +117,6 @@ fn drop_untranslated(underlay: &Underlay) -> Chain {
         .rule(in_tunnel.verdict(Verdict::Accept))
         .rule(new_connection.verdict(Verdict::Drop))
         .rule(to_published_port(Rule::new()).when_in(Field::IifName, devices).verdict(Verdict::Drop))
-}
-
-/// Limits TCP segments to `size`, because the tunnel's MTU is smaller than that of the interfaces of clients and tasks. The ingress
-/// node does it in both directions, also for its own programs.
-fn clamp_segments(direction: Field, size: u16) -> Rule {
-    Rule::new()
-        .when(Expression::from(Field::TcpFlags).masked(Field::SYN | Field::RST), Field::SYN)
-        .when(direction, INGRESS_DEVICE)
-        .set(WritableField::TcpSegmentSize, Expression::Value(Value::from(size)))
 }
 
 /// Packets of tasks.

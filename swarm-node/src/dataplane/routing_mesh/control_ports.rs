@@ -6,7 +6,7 @@ use std::net::IpAddr;
 
 use overlay_linux::{
     link::IpVersion,
-    nft::{BaseChain, Chain, Field, Hook, Rule, Set, Statement, Table, Verdict},
+    nft::{BaseChain, Chain, Expression, Field, Hook, Rule, Set, Statement, Table, Verdict},
 };
 
 use super::{backend_node::from_gateway_bridge, egress::LOOPBACK};
@@ -28,7 +28,8 @@ pub(super) fn add_chains(table: &mut Table, state: &DesiredState, underlay: &Und
         Chain::base(BaseChain::filter(Hook::Prerouting, -300)).rule(to_tunnel.clone().goto("tunnels"));
     if ip.version == IpVersion::V4 {
         // `egress` and `links` open 127.0.0.0/8 for connections that leave the node. Others must not reach it.
-        let to_loopback = Rule::new().when_between(ip.destination, LOOPBACK.network(), LOOPBACK.broadcast());
+        let network = Expression::from(ip.destination).masked(LOOPBACK.netmask().to_bits());
+        let to_loopback = Rule::new().when(network, LOOPBACK.network());
         let from_others = to_loopback.when_in(Field::IifName, [GATEWAY_BRIDGE, INGRESS_DEVICE]);
         incoming.rules.push(from_others.verdict(Verdict::Drop));
     }

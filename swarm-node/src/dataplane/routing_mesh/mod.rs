@@ -36,7 +36,7 @@ use super::{
 /// The name of the tables.
 const TABLE: &str = "swarm-mesh";
 
-/// The desired tables.
+/// The desired tables, without the elements of published ports ([`Destinations::add_port`]).
 pub(super) fn ruleset(state: &DesiredState) -> Ruleset {
     let mut ruleset = Ruleset::default();
     let Some(underlay) = &state.underlay else { return ruleset };
@@ -45,16 +45,11 @@ pub(super) fn ruleset(state: &DesiredState) -> Ruleset {
             let table = ruleset.table(ip.table(TABLE));
             port_maps::add_chains(table, ip);
             ingress_node::add_chains(table, state, ingress, ip);
-            backend_node::add_chains(table, underlay, ingress, ip);
+            backend_node::add_chains(table, state, underlay, ip);
         }
         let gateway = ruleset.table(ip.table("swarm-gateway"));
         egress::add_chains(gateway, state, underlay, ip);
         control_ports::add_chains(gateway, state, underlay, ip);
-    }
-    for destinations in destinations(state) {
-        for (port, backends) in &state.published_ports {
-            destinations.add_port(&mut ruleset, *port, backends);
-        }
     }
     ruleset
 }
@@ -76,7 +71,7 @@ pub(super) fn serving_node_subnets(
 ) -> BTreeMap<(u8, u16), Vec<IpNet>> {
     let Some(ingress) = &state.ingress else { return BTreeMap::new() };
     let ports = ports.iter().filter(|(_, backends)| !backends.nodes.is_empty());
-    let ports = ports.map(|(PortKey { protocol, port }, backends)| {
+    let ports = ports.map(|(PortKey { protocol, port, .. }, backends)| {
         let mut networks = Vec::new();
         for node in backends.nodes.keys() {
             let peer = ingress.peers.get(node.as_str());
@@ -105,6 +100,16 @@ mod tests {
 
     use super::*;
     use crate::dataplane::{check, desired_state::HostIpv6};
+
+    fn ruleset(state: &DesiredState) -> Ruleset {
+        let mut ruleset = super::ruleset(state);
+        for destinations in destinations(state) {
+            for (port, backends) in &state.published_ports {
+                destinations.add_port(&mut ruleset, *port, backends);
+            }
+        }
+        ruleset
+    }
 
     fn example_state(ipv6: bool, peer_has_ipv6: bool) -> DesiredState {
         let ipv6 =

@@ -59,7 +59,7 @@ pub(in crate::dataplane) struct Destinations {
 }
 
 /// Where connections from this node to another one go.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
 struct OtherNode {
     /// The destination if the other node selects the task.
     address: IpAddr,
@@ -68,7 +68,7 @@ struct OtherNode {
 }
 
 /// Addresses of a task on this node.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
 struct TaskAddresses {
     /// On the gateway bridge.
     bridge: IpAddr,
@@ -98,11 +98,22 @@ impl Destinations {
         Self { ip, this_node: state.node.clone(), own, nodes, tasks }
     }
 
+    /// Whether both differ at most in the local tasks.
+    pub(in crate::dataplane) fn has_same_nodes(&self, other: &Self) -> bool {
+        let Self { ip, this_node, own, nodes, tasks: _ } = self;
+        (ip.version, this_node, own, nodes) == (other.ip.version, &other.this_node, &other.own, &other.nodes)
+    }
+
+    /// Whether the local tasks of a port have the same addresses in both.
+    pub(in crate::dataplane) fn has_same_tasks(&self, other: &Self, backends: &PortBackends) -> bool {
+        backends.local_tasks.keys().all(|task| self.tasks.get(task) == other.tasks.get(task))
+    }
+
     /// Adds the elements of one port to the maps in the ruleset.
     pub(in crate::dataplane) fn add_port(
         &self,
         ruleset: &mut Ruleset,
-        PortKey { protocol, port }: PortKey,
+        PortKey { protocol, port, .. }: PortKey,
         backends: &PortBackends,
     ) {
         let table = ruleset.table(self.ip.table(TABLE));

@@ -1,0 +1,47 @@
+//! What readers of the tables have to read again.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::{NetworkId, NodeName};
+
+/// What has changed since the last call of [`Membership::take_changes`](crate::Membership::take_changes).
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+pub struct Changes {
+    /// Members, or the networks that they are attached to, have changed.
+    pub members: bool,
+    /// Changed tables by network and name.
+    pub tables: BTreeSet<(NetworkId, String)>,
+    /// Owners and keys, for those of the tables in which only a few records have changed.
+    #[cfg_attr(feature = "serde", serde(skip))]
+    records: BTreeMap<(NetworkId, String), Vec<(NodeName, String)>>,
+}
+
+impl Changes {
+    /// Owner and key of the records that have changed in one of [`tables`](Self::tables), for
+    /// [`Membership::record`](crate::Membership::record). `None`: any record may have, for example after more than 256 changes.
+    #[must_use]
+    pub fn records(&self, network: &NetworkId, table: &str) -> Option<&[(NodeName, String)]> {
+        self.records.get(&(network.clone(), table.to_owned())).map(Vec::as_slice)
+    }
+
+    pub(super) fn add_record(&mut self, network: &NetworkId, table: &str, owner: &NodeName, key: &str) {
+        let table = (network.clone(), table.to_owned());
+        if !self.tables.contains(&table) {
+            self.tables.insert(table.clone());
+            self.records.insert(table.clone(), Vec::new());
+        }
+        match self.records.get_mut(&table) {
+            Some(records) if records.len() < MAX_RECORDS => records.push((owner.clone(), key.to_owned())),
+            Some(_) | None => drop(self.records.remove(&table)),
+        }
+    }
+
+    pub(super) fn add_table(&mut self, network: &NetworkId, table: String) {
+        let table = (network.clone(), table);
+        self.records.remove(&table);
+        self.tables.insert(table);
+    }
+}
+
+const MAX_RECORDS: usize = 256;

@@ -1,0 +1,164 @@
+//! The records of a table at one moment.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use crate::{NodeName, Record};
+
+/// The records of a table at one moment, ordered by owner and key.
+///
+/// Clones share their memory, also after some records were [`set`](Self::set). So a change copies at most 256 records, and
+/// [`TableDiff`](crate::TableDiff) compares only these.
+///
+/// ```
+/// use overlay_gossip::{NodeName, TableSnapshot};
+///
+/// # let records = Vec::new();
+/// let snapshot = TableSnapshot::from(records); // as returned by `Membership::records`
+/// let usable = snapshot.iter().filter(|record| !record.stale).count();
+/// assert!(snapshot.get(&NodeName::new("node-1")?, "task-1").is_none());
+/// # Ok::<(), overlay_gossip::NameError>(())
+/// ```
+#[derive(Clone, Debug, Default)]
+pub struct TableSnapshot {
+    /// None is empty.
+    chunks: Arc<Vec<Arc<Vec<Record>>>>,
+}
+
+impl TableSnapshot {
+    /// All records.
+    pub fn iter(&self) -> impl Iterator<Item = &Record> + Clone {
+        self.chunks.iter().flat_map(|chunk| chunk.iter())
+    }
+
+    /// The number of records.
+    #[must_use]
+    pub fn len(&self) -> usize {
+        self.chunks.iter().map(|chunk| chunk.len()).sum()
+    }
+
+    /// Whether there is no record.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.chunks.is_empty()
+    }
+
+    /// The record of an owner with this key.
+    #[must_use]
+    pub fn get(&self, owner: &NodeName, key: &str) -> Option<&Record> {
+        let chunk = self.chunks.get(self.chunk_of(owner, key))?;
+        chunk.get(chunk.binary_search_by_key(&(owner, key), id).ok()?)
+    }
+
+    /// Adds a record, or replaces the one with its owner and key.
+    pub fn set(&mut self, record: Record) {
+        let index = self.chunk_of(&record.owner, &record.key);
+        let chunks = Arc::make_mut(&mut self.chunks);
+        let Some(chunk) = chunks.get_mut(index).map(Arc::make_mut) else {
+            return chunks.push(Arc::new(vec![record]));
+        };
+        let replaced = chunk.binary_search_by_key(&id(&record), id).map_or_else(|at| at..at, |at| at..at + 1);
+        chunk.splice(replaced, [record]);
+        if chunk.len() > MAX_CHUNK_LEN {
+            let second_half = chunk.split_off(MAX_CHUNK_LEN / 2);
+            chunks.insert(index + 1, Arc::new(second_half));
+        }
+    }
+
+    /// Removes the record of an owner with this key.
+    pub fn remove(&mut self, owner: &NodeName, key: &str) {
+        let index = self.chunk_of(owner, key);
+        let chunks = Arc::make_mut(&mut self.chunks);
+        let Some(chunk) = chunks.get_mut(index).map(Arc::make_mut) else { return };
+        chunk.retain(|record| id(record) != (owner, key));
+        if chunk.is_empty() {
+            chunks.remove(index);
+        }
+    }
+
+    /// The records that are not in memory shared with the other snapshot.
+    pub(super) fn not_shared_with(&self, other: &Self) -> impl Iterator<Item = &Record> + use<'_> {
+        let shared: BTreeSet<_> = other.chunks.iter().map(Arc::as_ptr).collect();
+        let own = self.chunks.iter().filter(move |chunk| !shared.contains(&Arc::as_ptr(chunk)));
+        own.flat_map(|chunk| chunk.iter())
+    }
+
+    /// The index of the chunk into which this record belongs.
+    fn chunk_of(&self, owner: &NodeName, key: &str) -> usize {
+        self.chunks.partition_point(|chunk| chunk.first().map(id) <= Some((owner, key))).saturating_sub(1)
+    }
+}
+
+impl From<Vec<Record>> for TableSnapshot {
+    fn from(mut records: Vec<Record>) -> Self {
+        records.sort_by(|a, b| id(a).cmp(&id(b)));
+        let (mut records, mut chunks) = (records.into_iter(), Vec::new());
+        while records.len() > 0 {
+            chunks.push(Arc::new(records.by_ref().take(MAX_CHUNK_LEN).collect()));
+        }
+        Self { chunks: Arc::new(chunks) }
+    }
+}
+
+impl PartialEq for TableSnapshot {
+    fn eq(&self, other: &Self) -> bool {
+        self.not_shared_with(other).eq(other.not_shared_with(self))
+    }
+}
+
+impl Eq for TableSnapshot {}
+
+fn id(record: &Record) -> (&NodeName, &str) {
+    (&record.owner, &record.key)
+}
+
+const MAX_CHUNK_LEN: usize = 256;
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::*;
+    use crate::{NetworkId, Phase, TableDiff};
+
+    #[test]
+    fn a_snapshot_behaves_like_a_map_and_shares_what_has_not_changed() {
+        let network = NetworkId::new("web").unwrap();
+        let (mut snapshot, mut model) = (TableSnapshot::default(), BTreeMap::new());
+        let mut diff = TableDiff::new(&network, "t");
+        // Three times through all keys: to add them, to replace or remove them, and to remove them.
+        for version in 0..3000 {
+            let number = version * 7919 % 1000;
+            let (owner, key) = (NodeName::new(format!("node{}", number % 3)).unwrap(), number.to_string());
+            let before = snapshot.clone();
+            let has_changed = if version >= 2000 || version >= 1000 && number % 2 == 0 {
+                snapshot.remove(&owner, &key);
+                model.remove(&(owner.clone(), key.clone())).is_some()
+            } else {
+                let (network, table, owner, key) =
+                    (network.clone(), "t".to_owned(), owner.clone(), key.clone());
+                let record = Record {
+                    network,
+                    table,
+                    key,
+                    owner,
+                    version,
+                    phase: Phase::Ready,
+                    value: "".into(),
+                    stale: false,
+                };
+                snapshot.set(record.clone());
+                model.insert((record.owner.clone(), record.key.clone()), record);
+                true
+            };
+            assert!(snapshot.iter().eq(model.values()));
+            assert_eq!(snapshot.get(&owner, &key), model.get(&(owner.clone(), key.clone())));
+            assert!(before.not_shared_with(&snapshot).count() <= MAX_CHUNK_LEN);
+            assert_eq!(
+                (diff.update(snapshot.clone()).len(), snapshot != before),
+                (has_changed.into(), has_changed)
+            );
+        }
+        assert!(snapshot.is_empty());
+    }
+}
