@@ -101,13 +101,9 @@ fn observe(nodes: &[Node], begin: Instant) -> Result<Observation, BenchError> {
     Ok(Observation { applied, cpu_ms })
 }
 
-/// Waits until no node has changed its rules for [`IDLE_WINDOWS`].
+/// Waits until no node has changed its rules for [`WINDOW`].
 fn wait_until_idle(nodes: &[Node]) -> Result<(), BenchError> {
-    let mut quiet = 0;
-    while quiet < IDLE_WINDOWS {
-        let has_changed = observe(nodes, clock::now())?.applied.iter().any(Option::is_some);
-        quiet = if has_changed { 0 } else { quiet + 1 };
-    }
+    while observe(nodes, clock::now())?.applied.iter().any(Option::is_some) {}
     Ok(())
 }
 
@@ -128,6 +124,6 @@ fn pid(process: u32) -> Pid {
     Pid::from_raw(i32::try_from(process).unwrap_or_default())
 }
 
-/// Time for which the nodes are observed after each change.
-const WINDOW: Duration = Duration::from_secs(3);
+/// Time for which the nodes are observed after each change: that between the periodic checks of a daemon, which are its idle load.
+const WINDOW: Duration = Duration::from_secs(5);
 const IDLE_WINDOWS: usize = 3;

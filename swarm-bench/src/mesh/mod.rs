@@ -39,12 +39,12 @@ Rows:
   mesh/connections       the same with a new connection for each request
   …/vs_masquerade        divided by the result of Docker's layout in the same round: masquerade through a bridge and a tunnel
   …/vs_direct            divided by the result of connections to the task's own node
-  change/all_nodes       from the end of a task's program until the kernels of all nodes have the new rules; at most 3 s
+  change/all_nodes       from the end of a task's program until the kernels of all nodes have the new rules; at most 5 s
   change/daemon_cpu      CPU time of one daemon for that, average of the nodes, without its idle load
   soak/…                 with --soak: the rate, lost first packets, and the size of the ingress node's connection table
 
 Examples:
-  swarm-bin bench mesh                                   1,000 published services; takes 10 minutes or more
+  swarm-bin bench mesh                                   1,000 published services; takes about 4 minutes
   swarm-bin bench mesh --services 10 --changes 5
   swarm-bin bench mesh --services 0 --changes 0 --json   only the requests
   swarm-bin bench mesh --services 0 --changes 0 --rounds 0 --soak 3600")]
@@ -130,7 +130,9 @@ impl MeshRunArgs {
     async fn measure(&self) -> Result<Vec<Row>, BenchError> {
         let MeshPlan { rounds, seconds, changes, services, soak } = self.plan;
         let cluster = Cluster::start(&self.dir, NODES, MasqueradeHosts::list(&self.dir))?;
-        Scenario::new(0).create_swarm(&cluster, PREFIX_LEN).await?;
+        // The ingress network needs two addresses for each service.
+        let prefix_len = if services <= 2000 { 20 } else { 17 };
+        Scenario::new(0).create_swarm(&cluster, prefix_len).await?;
         let begin = clock::now();
         for number in 0..services {
             create_service(&cluster, &format!("service{number}"), FIRST_PORT + number, &[]).await?;
@@ -194,8 +196,6 @@ fn manager(cluster: &Cluster) -> Client {
 }
 
 const NODES: u8 = 3;
-/// Of the ingress network: enough for 10,000 services with a task and a virtual IP each.
-const PREFIX_LEN: u8 = 17;
 /// Published port of the first service.
 const FIRST_PORT: u16 = 10_000;
 const TASKS_TIMEOUT: Duration = Duration::from_secs(900);
