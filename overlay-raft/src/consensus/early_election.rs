@@ -2,8 +2,8 @@
 
 use raft::{INVALID_ID, StateRole};
 
+use super::Consensus;
 use crate::MemberId;
-use crate::consensus::Consensus;
 
 /// Elections that this member starts until there is a leader. All times are ticks.
 #[derive(Clone, Copy, Debug)]

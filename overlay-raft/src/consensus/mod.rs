@@ -1,3 +1,6 @@
+mod early_election;
+mod peers;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
 use std::time::{Duration, Instant};
@@ -6,12 +9,12 @@ use bytes::Bytes;
 use raft::eraftpb::Message;
 use raft::{RawNode, SnapshotStatus, StateRole};
 
-use crate::early_election::EarlyElection;
+use self::early_election::EarlyElection;
+use self::peers::Peer;
 use crate::election_timer::ElectionTimer;
 use crate::engine_storage::EngineStorage;
 use crate::log::{HardState, MAX_SNAPSHOT_LEN, MemberChange, Membership, PersistentState, Snapshot};
 use crate::output::{Action, Event, Input, Output, PersistId, ProposalId, Role, Stats, Status};
-use crate::peers::Peer;
 use crate::read_index::ReadQueue;
 use crate::{Config, InputError, MemberId, ProposeError, ResumeError};
 

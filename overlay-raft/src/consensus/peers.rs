@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 
+use super::Consensus;
 use crate::MemberId;
-use crate::consensus::Consensus;
 use crate::log::Payload;
 use crate::output::Event;
 
