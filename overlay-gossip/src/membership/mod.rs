@@ -26,7 +26,7 @@ mod verdict;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use rand::SeedableRng;
@@ -59,7 +59,7 @@ use crate::{
 /// [`poll_timeout`](Self::poll_timeout). After each call, handle outputs until [`poll_output`](Self::poll_output) returns `None`.
 ///
 /// ```
-/// use std::time::Instant;
+/// use std::time::{Duration, Instant};
 /// use overlay_gossip::{Config, Membership, NodeName, Output, Profile};
 ///
 /// let now = Instant::now();
@@ -408,3 +408,6 @@ impl Membership {
         }
     }
 }
+
+/// Shortest time until a probe tries TCP, and for the connection.
+const MIN_PROBE_TIMEOUT: Duration = Duration::from_millis(50);

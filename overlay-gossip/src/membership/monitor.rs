@@ -137,7 +137,7 @@ impl Membership {
         if is_broken {
             // Until now its host was reachable. This makes a refused connection evidence.
             self.members.received_from(now, &name);
-            self.probe_out_of_turn(now, &name, super::probe::MIN_TIMEOUT);
+            self.probe_out_of_turn(now, &name, super::MIN_PROBE_TIMEOUT);
         }
     }
 

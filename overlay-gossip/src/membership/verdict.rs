@@ -95,7 +95,7 @@ impl Membership {
             return None;
         }
         suspicion.final_checks += 1;
-        self.probe_out_of_turn(now, name, super::probe::MIN_TIMEOUT);
+        self.probe_out_of_turn(now, name, super::MIN_PROBE_TIMEOUT);
         Some(interval * 3 / 4 * self.health.factor())
     }
 

@@ -222,8 +222,6 @@ impl RunningQueries {
     }
 }
 
-/// Queries and responses, as serf.
-pub(super) const MAX_MESSAGE_LEN: usize = 1024;
 pub(super) const MAX_RUNNING_QUERIES: usize = 64;
 pub(super) const MAX_TIMEOUT: Duration = Duration::from_secs(3600);
 const MAX_RELAY: u8 = 8;

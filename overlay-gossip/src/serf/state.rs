@@ -8,9 +8,9 @@ use bytes::Bytes;
 
 use super::clock::LamportClock;
 use super::events::{Events, check_event};
-use super::query::{MAX_MESSAGE_LEN, MAX_RUNNING_QUERIES, MAX_TIMEOUT, RunningQueries};
+use super::query::{MAX_RUNNING_QUERIES, MAX_TIMEOUT, RunningQueries};
 use super::queue::BroadcastQueue;
-use super::wire::{Intent, Message, QueryMessage, ResponseMessage, UserEventMessage};
+use super::wire::{Intent, MAX_MESSAGE_LEN, Message, QueryMessage, ResponseMessage, UserEventMessage};
 use super::{
     Event, EventError, Options, Query, QueryError, QueryId, ReceivedQuery, ResponseError, UserEvent, filter,
 };

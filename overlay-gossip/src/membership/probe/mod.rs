@@ -17,9 +17,9 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use rand::Rng;
 
-use super::Membership;
 use super::dial::DialPurpose;
 use super::verdict::SuspicionReason;
+use super::{MIN_PROBE_TIMEOUT, Membership};
 use crate::wire::message::{FailureReport, IndirectPing, IpBytes, Message, Ping, Source};
 use crate::{DialId, Member, MemberState, NodeName};
 
@@ -130,7 +130,7 @@ impl Membership {
         };
         let verifiers = u32::try_from(verifiers).unwrap_or(u32::MAX).max(1);
         if self.rng.random_range(0..verifiers) < self.config.suspicion_verifiers {
-            let timeout = if connection_refused { MIN_TIMEOUT } else { self.config.probe_timeout / 4 };
+            let timeout = if connection_refused { MIN_PROBE_TIMEOUT } else { self.config.probe_timeout / 4 };
             self.probe_out_of_turn(now, name, timeout);
         }
     }
@@ -245,7 +245,7 @@ impl Membership {
         }
         let timeout = deadline.saturating_duration_since(now);
         let tcp_dial = (self.config.tcp_ping && member.versions.protocol_max >= 3)
-            .then(|| self.ping_over_tcp(&member, seq, timeout.max(MIN_TIMEOUT)));
+            .then(|| self.ping_over_tcp(&member, seq, timeout.max(MIN_PROBE_TIMEOUT)));
         let stage = Stage::Indirect { scheduled, expected_nacks, nacks: 0, tcp_dial };
         self.probes.insert(seq, PendingPing { target, started, timeout_at: now + timeout, stage });
     }
@@ -262,9 +262,6 @@ impl Membership {
         Source { addr: ip.as_slice(), port: self.config.advertise.port(), node: name }
     }
 }
-
-/// Shortest time until TCP is tried, and for the connection.
-pub(super) const MIN_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// A timer that is late by less is no sign of a paused process.
 const MIN_PAUSE: Duration = Duration::from_millis(500);

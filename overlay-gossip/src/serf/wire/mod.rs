@@ -2,7 +2,7 @@
 
 mod query;
 
-pub(super) use self::query::{QueryMessage, RelayMessage, ResponseMessage};
+pub(super) use self::query::{MAX_MESSAGE_LEN, QueryMessage, RelayMessage, ResponseMessage};
 pub(crate) use self::query::{conflict_response, relay_message};
 
 use crate::wire::{Reader, WireError, Writer};

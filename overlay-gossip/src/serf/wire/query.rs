@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use super::{CONFLICT, QUERY, RELAY, RESPONSE};
 use crate::serf::Tags;
-use crate::serf::query::MAX_MESSAGE_LEN;
 use crate::wire::message::{IpBytes, ip_from_bytes};
 use crate::wire::{Reader, WireError, Writer};
 use crate::{Member, MemberState};
@@ -214,3 +213,6 @@ pub(crate) fn conflict_response(known: Option<&Member>, is_leaving: bool) -> Vec
     }
     out
 }
+
+/// Queries and responses, as serf.
+pub(in crate::serf) const MAX_MESSAGE_LEN: usize = 1024;
