@@ -1,4 +1,4 @@
-use alloc::{string::String, vec::Vec};
+use alloc::{collections::BTreeMap, string::String, vec::Vec};
 use core::net::IpAddr;
 
 use crate::Protocol;
@@ -149,4 +149,14 @@ impl NamedPort {
     pub fn new(name: impl Into<String>, protocol: Protocol, port: u16) -> Self {
         Self { name: name.into(), protocol, port }
     }
+}
+
+/// The target of each published port. Of two targets for one port the lower one counts.
+pub(super) fn published_ports(endpoint: &Endpoint) -> BTreeMap<PortKey, u16> {
+    let mut ports = BTreeMap::new();
+    for port in &endpoint.ports {
+        let target = ports.entry(PortKey::new(port.protocol, port.published)).or_insert(port.target);
+        *target = port.target.min(*target);
+    }
+    ports
 }

@@ -1,7 +1,7 @@
 use alloc::{borrow::ToOwned, collections::BTreeMap, string::String, vec::Vec};
 use core::net::IpAddr;
 
-use super::{Endpoint, Phase, PortKey, View};
+use super::{Endpoint, Phase, PortKey, View, endpoint::published_ports};
 
 /// The published ports of a swarm, as one node handles them.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
@@ -109,14 +109,4 @@ impl View {
 fn in_first_phase<'t>(tasks: &[&'t Endpoint], phases: &[Phase]) -> impl Iterator<Item = &'t Endpoint> {
     let phase = phases.iter().copied().find(|phase| tasks.iter().any(|task| task.phase == *phase));
     tasks.iter().copied().filter(move |task| Some(task.phase) == phase)
-}
-
-/// The target of each published port. Of two targets for one port the lower one counts.
-pub(super) fn published_ports(endpoint: &Endpoint) -> BTreeMap<PortKey, u16> {
-    let mut ports = BTreeMap::new();
-    for port in &endpoint.ports {
-        let target = ports.entry(PortKey::new(port.protocol, port.published)).or_insert(port.target);
-        *target = port.target.min(*target);
-    }
-    ports
 }

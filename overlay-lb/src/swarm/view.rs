@@ -7,7 +7,7 @@ use alloc::{
 };
 use core::net::IpAddr;
 
-use super::{Endpoint, Phase, PortKey, mesh::published_ports};
+use super::{Endpoint, Phase, PortKey, endpoint::published_ports};
 
 /// All tasks of one network at one moment.
 ///
