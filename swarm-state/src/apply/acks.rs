@@ -12,31 +12,12 @@ use std::collections::BTreeMap;
 
 use overlay_core::Vni;
 use overlay_ipam::{Command as IpamCommand, OwnerKey, QuarantineClock};
-use serde::{Deserialize, Serialize};
 
 use super::address::{network_key, node_key};
 use crate::spec::NodeState;
+use crate::state::Detachment;
 use crate::table::Key;
 use crate::{Action, NetworkId, NodeId, ReplyValue, State};
-
-/// A network that was detached from a node. The node's tables can still contain its addresses.
-#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Detachment {
-    /// The release sequence that the node has to acknowledge.
-    pub(crate) release_seq: u64,
-    /// The end of the quarantine, at which no acknowledgement is needed any more.
-    pub(crate) free_at_ms: u64,
-    /// The VNIs of the network, if it was removed.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) vnis: Vec<Vni>,
-}
-
-impl Detachment {
-    /// Whether a node that has acknowledged releases up to `acked` can still use the network.
-    pub(crate) const fn is_pending(&self, acked: u64, now_ms: u64) -> bool {
-        self.release_seq > acked && self.free_at_ms > now_ms
-    }
-}
 
 impl State {
     /// Selects the acknowledgements for an [`Action::AckAddresses`] from those that nodes have sent: those of all nodes if

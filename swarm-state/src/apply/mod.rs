@@ -24,7 +24,6 @@ use crate::{
     State,
 };
 
-pub(crate) use acks::Detachment;
 pub(crate) use address::{
     ingress_network, network_id, network_key, node_key, node_owner, task_and_node_requests, task_owner,
     task_requests, vip_owner,

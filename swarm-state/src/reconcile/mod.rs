@@ -12,8 +12,6 @@
 mod builder;
 mod dirty;
 mod global;
-mod loads;
-mod plan_cache;
 mod reap;
 mod replicated;
 mod restart;
@@ -28,9 +26,9 @@ pub(crate) use dirty::is_dirty;
 
 use std::collections::BTreeSet;
 
+use crate::state::loads;
 use crate::{PlanStep, State, TaskId, Timestamp};
 use builder::PlanBuilder;
-pub(crate) use plan_cache::PlanCache;
 use service_tasks::ServiceWithTasks;
 
 /// The next steps towards the desired state; empty if there is nothing to do now.

@@ -10,9 +10,9 @@ use crate::{NodeId, ServiceId, State, Timestamp};
 
 /// The load of each node, including the tasks that a plan assigns. A clone shares the loads of all nodes until they change.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Loads {
+pub(crate) struct Loads {
     /// The time of the plan.
-    pub(super) now: Timestamp,
+    pub(crate) now: Timestamp,
     /// With this number of recent failures, a node is selected last.
     min_failures: usize,
     nodes: BTreeMap<NodeId, Arc<Load>>,
@@ -20,19 +20,19 @@ pub(super) struct Loads {
 }
 
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
-pub(super) struct Load {
-    pub(super) tasks: u64,
+pub(crate) struct Load {
+    pub(crate) tasks: u64,
     services: BTreeMap<ServiceId, u64>,
-    pub(super) nano_cpus: i64,
-    pub(super) memory_bytes: i64,
-    pub(super) host_ports: BTreeSet<(Protocol, u16)>,
+    pub(crate) nano_cpus: i64,
+    pub(crate) memory_bytes: i64,
+    pub(crate) host_ports: BTreeSet<(Protocol, u16)>,
     /// Services whose tasks have failed, with the version of the specification and the time.
     failures: Vec<(ServiceId, u64, Timestamp)>,
 }
 
 impl Load {
     /// The number of tasks of a service.
-    pub(super) fn of(&self, service: ServiceId) -> u64 {
+    pub(crate) fn of(&self, service: ServiceId) -> u64 {
         self.services.get(&service).copied().unwrap_or(0)
     }
 
@@ -49,7 +49,7 @@ impl Load {
 }
 
 impl Loads {
-    pub(super) fn of(state: &State) -> Self {
+    pub(crate) fn of(state: &State) -> Self {
         let mut loads = Self::default();
         let nodes: BTreeSet<NodeId> = state.tasks.values().filter_map(|task| task.node_id).collect();
         for node in nodes {
@@ -59,13 +59,13 @@ impl Loads {
     }
 
     /// A copy for a plan at this time. With a short task history, fewer failures are known.
-    pub(super) fn at(&self, now: Timestamp, history_limit: Option<usize>) -> Self {
+    pub(crate) fn at(&self, now: Timestamp, history_limit: Option<usize>) -> Self {
         let min_failures = history_limit.map_or(MIN_FAILURES, |limit| limit.clamp(1, MIN_FAILURES));
         Self { now, min_failures, ..self.clone() }
     }
 
     /// Computes the load of a node again. Returns whether it has changed.
-    pub(super) fn update(&mut self, state: &State, node: NodeId) -> bool {
+    pub(crate) fn update(&mut self, state: &State, node: NodeId) -> bool {
         let mut load = Load::default();
         for task in state.tasks_on(node) {
             if task.status.state >= TaskState::Assigned && !task.has_ended() {
@@ -82,16 +82,16 @@ impl Loads {
         true
     }
 
-    pub(super) fn add(&mut self, node: NodeId, task: &Task) {
+    pub(crate) fn add(&mut self, node: NodeId, task: &Task) {
         Arc::make_mut(self.nodes.entry(node).or_default()).add(task);
     }
 
-    pub(super) fn on(&self, node: NodeId) -> &Load {
+    pub(crate) fn on(&self, node: NodeId) -> &Load {
         self.nodes.get(&node).map_or(&self.empty, |load| &**load)
     }
 
     /// The number of recent failures on a node of tasks with the same specification; 0 if there are few.
-    pub(super) fn recent_failures(&self, node: NodeId, task: &Task) -> usize {
+    pub(crate) fn recent_failures(&self, node: NodeId, task: &Task) -> usize {
         let is_recent = |(service, spec_version, end): &&(ServiceId, u64, Timestamp)| {
             (*service, *spec_version) == (task.service_id, task.spec_version)
                 && self.now.since(*end) < FAILURE_WINDOW
@@ -102,7 +102,7 @@ impl Loads {
 }
 
 /// The ports that a task opens on its node.
-pub(super) fn host_ports(task: &Task) -> impl Iterator<Item = (Protocol, u16)> {
+pub(crate) fn host_ports(task: &Task) -> impl Iterator<Item = (Protocol, u16)> {
     let ports = task.endpoint_spec.ports.iter();
     ports.filter(|port| port.mode() == PublishMode::Host).map(|port| (port.protocol(), port.port_on_node()))
 }

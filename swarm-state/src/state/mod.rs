@@ -1,14 +1,18 @@
-//! The replicated state.
+//! The replicated state, and what is cached with it.
+
+mod detachment;
+pub(crate) mod loads;
+mod plan_cache;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use overlay_ipam::{IdPool, Ipam};
 use serde::{Deserialize, Serialize};
 
-use crate::apply::Detachment;
+pub(crate) use self::detachment::Detachment;
+use self::plan_cache::PlanCache;
 use crate::object::{AttachedContainer, Cluster, Config, KeyRotation, Network, Node, Secret, Service, Task};
 use crate::recent_changes::RecentChanges;
-use crate::reconcile::PlanCache;
 use crate::spec::Protocol;
 use crate::stored_tasks;
 use crate::table::Table;

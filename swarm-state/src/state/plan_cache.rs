@@ -17,14 +17,14 @@ pub(crate) struct PlanCache(Mutex<Memory>);
 
 /// The content of [`PlanCache`].
 #[derive(Debug, Default)]
-pub(super) struct Memory {
+pub(crate) struct Memory {
     /// `None` before the first plan.
     conditions: Option<Conditions>,
     /// Services that may need steps. Some of them are removed.
-    pub(super) pending: BTreeSet<ServiceId>,
+    pub(crate) pending: BTreeSet<ServiceId>,
     /// Times at which other services may need steps.
     due: BTreeSet<(Timestamp, ServiceId)>,
-    pub(super) loads: Loads,
+    pub(crate) loads: Loads,
     /// Nodes whose tasks have changed since `loads` was computed.
     affected_nodes: BTreeSet<NodeId>,
     /// The nodes at the time of the last plan.
@@ -57,7 +57,7 @@ impl PlanCache {
         }
     }
 
-    pub(super) fn lock(&self) -> MutexGuard<'_, Memory> {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, Memory> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -84,7 +84,7 @@ impl fmt::Debug for PlanCache {
 
 impl Memory {
     /// Adds the services that may need steps because of changes, or because of the time.
-    pub(super) fn refresh(&mut self, state: &State, time: Timestamp) {
+    pub(crate) fn refresh(&mut self, state: &State, time: Timestamp) {
         let conditions = Conditions::of(state);
         let Some(before) = self.conditions.replace(conditions) else {
             self.pending = state.services.keys().copied().collect();
@@ -112,12 +112,12 @@ impl Memory {
     }
 
     /// The plan contains no step for this service. The next one is possible at `deadline`.
-    pub(super) fn settle(&mut self, service: ServiceId, deadline: Option<Timestamp>) {
+    pub(crate) fn settle(&mut self, service: ServiceId, deadline: Option<Timestamp>) {
         self.pending.remove(&service);
         self.due.extend(deadline.map(|deadline| (deadline, service)));
     }
 
-    pub(super) fn next_due(&self) -> Option<Timestamp> {
+    pub(crate) fn next_due(&self) -> Option<Timestamp> {
         self.due.first().map(|(at, _)| *at)
     }
 
