@@ -4,6 +4,7 @@
 mod ipam;
 mod network;
 mod node;
+mod node_attachment;
 mod secret;
 mod service;
 mod swarm;

@@ -10,6 +10,7 @@ use swarm_state::spec::Labels;
 use swarm_state::{AssignedNetwork, NodeId, State, Timestamp};
 
 use super::ipam::NetworkStatusView;
+use super::node_attachment::node_attachment;
 use super::verbose::NetworkServiceView;
 use crate::app::sha256_hex;
 
@@ -258,15 +259,4 @@ fn containers(state: &State, network: &Network, node: NodeId) -> BTreeMap<String
         all.insert(key, ContainerView::new(format!("{name}-endpoint"), network, &attachment));
     }
     all
-}
-
-/// Returns the node's own endpoint in a network.
-pub(super) fn node_attachment(state: &State, network: &Network, node: NodeId) -> Option<Attachment> {
-    let addresses = state.node(node)?.attachments.get(&network.id)?.clone();
-    let v4 = addresses.iter().find_map(|addr| match addr.addr() {
-        std::net::IpAddr::V4(v4) => Some(v4),
-        std::net::IpAddr::V6(_) => None,
-    });
-    let mac = overlay_core::MacAddr::from_ipv4(v4?);
-    Some(Attachment { network_id: network.id, addresses, mac, aliases: Vec::new() })
 }

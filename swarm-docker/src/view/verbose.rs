@@ -6,7 +6,7 @@ use serde::Serialize;
 use swarm_state::object::{Network, Service, Task, TaskState};
 use swarm_state::{NodeId, State};
 
-use super::network::node_attachment;
+use super::node_attachment::node_attachment;
 use crate::app::sha256_hex;
 
 /// A service in a network.
