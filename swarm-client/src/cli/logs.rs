@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::{Buf, BytesMut};
 use http_body_util::BodyExt;
 
-use super::service::find;
+use super::lookup::find;
 use super::{ClientError, short_id};
 use crate::api::{Client, encode, number, text};
 use crate::out;

@@ -5,6 +5,7 @@ mod backup;
 mod create;
 mod ipam;
 mod logs;
+mod lookup;
 mod network;
 mod node;
 mod service;

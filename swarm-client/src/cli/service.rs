@@ -4,6 +4,7 @@ use serde_json::{Value, json};
 
 use super::create::CreateArgs;
 use super::logs::LogsArgs;
+use super::lookup::{find, get_service};
 use super::node::capitalized;
 use super::{ClientError, OutputArgs, ago::ago, short_id, wait};
 use crate::api::{Client, encode, filters, items, number, text};
@@ -122,21 +123,6 @@ impl ServiceCommand {
 fn parse_scale(text: &str) -> Result<(&str, u64), ClientError> {
     let scale = text.split_once('=').and_then(|(service, count)| Some((service, count.parse().ok()?)));
     scale.ok_or_else(|| ClientError::Scale { text: text.to_owned() })
-}
-
-/// Returns the service with this ID or name.
-pub(super) async fn find(client: &Client, service: &str) -> Result<Value, ClientError> {
-    get_service(client, service, "").await
-}
-
-async fn get_service(client: &Client, service: &str, query: &str) -> Result<Value, ClientError> {
-    client.get(&format!("/services/{}{query}", encode(service))).await.map_err(|error| {
-        if error.is_not_found() {
-            ClientError::NoSuchService { service: service.to_owned() }
-        } else {
-            error.into()
-        }
-    })
 }
 
 async fn wait_unless_detached(client: &Client, service: &str, detach: bool) -> Result<(), ClientError> {

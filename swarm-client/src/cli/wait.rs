@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde_json::Value;
 
 use super::ClientError;
-use super::service::find;
+use super::lookup::find;
 use crate::api::{Client, filters, items, number, text};
 use crate::{clock, out};
 
