@@ -16,7 +16,7 @@ use crate::managers::ManagersArgs;
 use crate::measure::Test;
 use crate::mesh::MeshArgs;
 use crate::process::IPERF3;
-use crate::user_plane::Tuning;
+use crate::tuning::Tuning;
 
 /// Measures data planes, the routing mesh, the managers and their faults
 #[derive(Clone, Debug, Subcommand)]

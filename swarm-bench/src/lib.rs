@@ -32,6 +32,7 @@ mod rows;
 mod supervisor;
 mod swarms;
 mod testbed;
+mod tuning;
 mod user_plane;
 
 pub use args::{BenchCommand, DataplaneArgs};

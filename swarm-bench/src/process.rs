@@ -1,7 +1,7 @@
 //! Processes in network namespaces: other programs, and this program with another subcommand.
 
 use std::fs::File;
-use std::io::{BufRead as _, BufReader, Write as _};
+use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdin, Command, Stdio};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
@@ -71,6 +71,15 @@ impl Program {
 /// Returns a command that runs this program.
 pub(crate) fn own_program() -> Command {
     Command::new("/proc/self/exe")
+}
+
+/// Ends this process, and with it the benchmark, when the launching process has ended.
+pub(crate) fn exit_when_stdin_is_closed(dir: PathBuf) {
+    thread::spawn(move || {
+        let _ = io::stdin().lock().read(&mut [0]);
+        swarm_demo::remove_files(&dir);
+        std::process::exit(1);
+    });
 }
 
 /// Runs a command in a namespace with `input` as standard input. Returns its standard output.

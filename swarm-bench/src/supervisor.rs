@@ -1,9 +1,7 @@
 //! `swarm-bin bench-run`: the first process of the benchmark's namespaces. It builds the testbeds and runs the rounds.
 
-use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use std::thread;
 
 use overlay_linux::mount;
 use overlay_linux::userns::{Namespaces, unshare};
@@ -17,6 +15,7 @@ use crate::layout::Layout;
 use crate::load::CONNECT_TIMEOUT;
 use crate::measure::{Sample, TestRunner};
 use crate::micro;
+use crate::process::exit_when_stdin_is_closed;
 use crate::report::{OmissionKind, Report};
 use crate::testbed::Testbed;
 
@@ -149,15 +148,6 @@ fn prepare_namespaces() -> Result<(), BenchError> {
     // Third-party programs create their control sockets there.
     mount::tmpfs(Path::new("/run"), RUN_SIZE).context("mount /run")?;
     Ok(())
-}
-
-/// Ends this process, and with it the benchmark, when the launching process has ended.
-pub(crate) fn exit_when_stdin_is_closed(dir: PathBuf) {
-    thread::spawn(move || {
-        let _ = io::stdin().lock().read(&mut [0]);
-        swarm_demo::remove_files(&dir);
-        std::process::exit(1);
-    });
 }
 
 /// Size of the file system at `/run`, in bytes.

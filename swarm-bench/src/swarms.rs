@@ -10,8 +10,8 @@ use swarm_demo::sandbox;
 
 use crate::error::BenchError;
 use crate::measure::format_number;
+use crate::process::exit_when_stdin_is_closed;
 use crate::rows::{Row, cpu_cores, goal_table, kernel_release};
-use crate::supervisor::exit_when_stdin_is_closed;
 
 /// The results of a benchmark.
 pub(crate) struct SwarmReport {

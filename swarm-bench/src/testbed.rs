@@ -15,7 +15,7 @@ use swarm_client::system_error::Context as _;
 
 use crate::error::BenchError;
 use crate::process::{BackgroundProcess, ETHTOOL, PipedProcess};
-use crate::user_plane::Tuning;
+use crate::tuning::Tuning;
 
 /// A client and a server that reach each other over the data plane under test.
 #[derive(Debug)]

@@ -3,20 +3,17 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::io::{self, Read as _};
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::Ipv4Addr;
 use std::path::PathBuf;
 use std::process::Command;
 use std::str::FromStr;
-use std::time::Duration;
 
 use clap::Args;
 use overlay_core::seal::{Algorithm, KeyId, SealKey};
 use overlay_core::{Location, MacAddr, Network, PortId, VXLAN_PORT};
 use overlay_linux::link::Netlink;
 use overlay_linux::netns::NetNs;
-use overlay_linux::userspace::{
-    PacketSocket, PortDevice, Priority, Tap, UserPlane, UserPlaneConfig, UserPlaneStats,
-};
+use overlay_linux::userspace::{PacketSocket, PortDevice, Tap, UserPlane, UserPlaneStats};
 use swarm_client::out;
 use swarm_client::system_error::Context as _;
 
@@ -24,6 +21,7 @@ use crate::error::BenchError;
 use crate::load::READY;
 use crate::process::own_program;
 use crate::testbed::{Container, Side, UnusedEntries, link_name, unused_mac, vni};
+use crate::tuning::Tuning;
 
 /// Runs the user-space data plane of a node with one container (internal)
 ///
@@ -62,22 +60,6 @@ pub struct UserPlaneArgs {
     networks: u16,
     #[command(flatten)]
     tuning: Tuning,
-}
-
-/// Settings of the user-space data plane; the defaults are those of the daemon.
-#[derive(Clone, Copy, Debug, Default, Args)]
-pub(crate) struct Tuning {
-    /// Time for which the user-space data plane polls before it sleeps
-    #[arg(long, help_heading = TUNING_HEADING, value_name = "MICROSECONDS")]
-    pub(crate) busy_poll: Option<u64>,
-    /// Nice value of its thread
-    #[arg(long, help_heading = TUNING_HEADING, value_name = "-20 to 19", allow_negative_numbers = true)]
-    #[arg(value_parser = clap::value_parser!(i8).range(-20..=19))]
-    pub(crate) nice: Option<i8>,
-    /// Real-time priority of its thread
-    #[arg(long, help_heading = TUNING_HEADING, value_name = "1 to 99", conflicts_with = "nice")]
-    #[arg(value_parser = clap::value_parser!(u8).range(1..=99))]
-    pub(crate) real_time: Option<u8>,
 }
 
 /// How the container is attached to the data plane.
@@ -194,32 +176,6 @@ impl UserPlaneArgs {
     }
 }
 
-impl Tuning {
-    fn plane_config(self, local: SocketAddr) -> UserPlaneConfig {
-        let mut config = UserPlaneConfig { local, ..UserPlaneConfig::default() };
-        if let Some(micros) = self.busy_poll {
-            config.busy_poll = Duration::from_micros(micros);
-        }
-        if let Some(nice) = self.nice {
-            config.priority = Priority::Nice(nice);
-        }
-        if let Some(priority) = self.real_time {
-            config.priority = Priority::RealTime(priority);
-        }
-        config
-    }
-
-    /// Returns the arguments that set these values.
-    pub(crate) fn command_line(self) -> Vec<String> {
-        let args = [
-            self.busy_poll.map(|micros| format!("--busy-poll={micros}")),
-            self.nice.map(|nice| format!("--nice={nice}")),
-            self.real_time.map(|priority| format!("--real-time={priority}")),
-        ];
-        args.into_iter().flatten().collect()
-    }
-}
-
 impl From<&Container> for Endpoint {
     fn from(container: &Container) -> Self {
         Self { ip: container.addr, mac: container.mac }
@@ -266,4 +222,3 @@ where
 }
 
 const PORT: PortId = PortId::new(1);
-const TUNING_HEADING: &str = "User-space data plane";

@@ -11,7 +11,7 @@ use swarm_client::system_error::Context as _;
 use crate::error::BenchError;
 use crate::process::{BRIDGE, ETHTOOL, FASTD, IP, NEBULA, NEBULA_CERT, Program, TINCD, WG, WIREGUARD_GO};
 use crate::testbed::{Testbed, TestbedConfig};
-use crate::user_plane::Tuning;
+use crate::tuning::Tuning;
 
 /// A data plane that connects two containers, and how it is compared with others.
 #[derive(Clone, Copy, Debug)]
