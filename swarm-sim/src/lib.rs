@@ -35,6 +35,7 @@ mod message;
 mod net;
 mod node;
 mod node_index;
+mod request_id;
 mod trace;
 mod worker;
 mod world;
@@ -43,8 +44,9 @@ pub use check::{Unsettled, Violation};
 pub use config::{Config, Link, Mutation, Processes};
 pub use fault_injector::FaultInjector;
 pub use node_index::NodeIndex;
+pub use request_id::RequestId;
 pub use trace::Trace;
-pub use world::{Failure, RequestId, World};
+pub use world::{Failure, World};
 
 #[cfg(doctest)]
 #[doc = include_str!("../README.md")]

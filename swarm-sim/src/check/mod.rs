@@ -14,7 +14,7 @@ use crate::NodeIndex;
 
 pub use settled::Unsettled;
 pub(crate) use settled::find_unsettled;
-pub(crate) use state::{Applied, StateCheck, apply_mutation, snapshot};
+pub(crate) use state::{Applied, StateCheck};
 pub(crate) use table::TableCheck;
 
 /// A violated invariant.

@@ -5,12 +5,11 @@ use std::hash::{DefaultHasher, Hasher};
 use std::net::IpAddr;
 
 use ipnet::IpNet;
-use serde_json::Value;
 use swarm_state::object::{Attachment, TaskState};
 use swarm_state::{NetworkId, State, TaskId};
 
 use super::Violation;
-use crate::{Mutation, NodeIndex};
+use crate::NodeIndex;
 
 /// The entries, task states and used addresses so far.
 #[derive(Debug, Default)]
@@ -175,59 +174,6 @@ fn check_leases(state: &State) -> Result<(), Violation> {
         }
     }
     state.ipam().audit().map_err(|error| Violation::Allocator { reason: error.to_string() })
-}
-
-/// Applies a mutation that concerns the state.
-pub(crate) fn apply_mutation(state: &mut State, mutation: Mutation) {
-    let broken = if mutation == Mutation::TaskStateDecreases {
-        edit(state, |image| {
-            let running = tasks(image).find(|task| task.pointer("/status/state") == Some(&"running".into()));
-            if let Some(found) = running.and_then(|task| task.pointer_mut("/status/state")) {
-                *found = "accepted".into();
-            }
-        })
-    } else if mutation == Mutation::DuplicateAddress {
-        edit(state, |image| {
-            let mut live = tasks(image).filter(|task| task.pointer("/networks/0").is_some());
-            if let (Some(one), Some(two)) = (live.next(), live.next())
-                && let (Some(taken), Some(place)) = (one.get("networks"), two.get_mut("networks"))
-            {
-                *place = taken.clone();
-            }
-        })
-    } else {
-        None // it concerns other parts
-    };
-    if let Some(broken) = broken {
-        *state = broken;
-    }
-}
-
-/// The content of a snapshot.
-pub(crate) fn snapshot(state: &State, mutation: Option<Mutation>) -> Vec<u8> {
-    let broken = if mutation == Some(Mutation::SnapshotsIncomplete) {
-        edit(state, |image| {
-            if let Some(configs) = image.get_mut("configs").and_then(Value::as_object_mut) {
-                let last = configs.keys().next_back().cloned();
-                last.and_then(|last| configs.remove(&last));
-            }
-        })
-    } else {
-        None
-    };
-    broken.as_ref().unwrap_or(state).to_json()
-}
-
-/// The tasks in a snapshot, which are stored in groups.
-fn tasks(image: &mut Value) -> impl Iterator<Item = &mut Value> {
-    let groups = image.get_mut("tasks").and_then(Value::as_array_mut).into_iter().flatten();
-    groups.filter_map(|group| group.get_mut("tasks")?.as_array_mut()).flatten()
-}
-
-fn edit(state: &State, change: impl FnOnce(&mut Value)) -> Option<State> {
-    let mut image: Value = serde_json::from_slice(&state.to_json()).ok()?;
-    change(&mut image);
-    State::from_json(&serde_json::to_vec(&image).ok()?).ok()
 }
 
 fn digest(bytes: &[u8]) -> u64 {

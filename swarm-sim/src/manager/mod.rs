@@ -2,6 +2,7 @@
 
 mod disk;
 mod leadership;
+mod mutations;
 mod requests;
 mod sessions;
 
@@ -20,7 +21,7 @@ use swarm_state::{
 };
 
 use crate::message::{Frame, LeaderMessage};
-use crate::world::{ReadId, RequestId};
+use crate::request_id::{ReadId, RequestId};
 use crate::{Config, Mutation, NodeIndex};
 pub(crate) use disk::ManagerDisk;
 use leadership::Leadership;
@@ -243,7 +244,7 @@ impl Manager {
                 self.out.push_back(ManagerOutput::Restored { index: snapshot.index });
             }
             RaftAction::TakeSnapshot { index } => {
-                let data = Bytes::from(crate::check::snapshot(&self.state, self.mutation));
+                let data = Bytes::from(mutations::snapshot(&self.state, self.mutation));
                 let _ = self.raft.handle_input(time.now, Input::SnapshotTaken { index, data });
             }
         }
@@ -258,7 +259,7 @@ impl Manager {
             Err(error) => Err(RequestError::new(RequestErrorKind::Internal, error.to_string())),
         };
         if let Some(mutation) = self.mutation {
-            crate::check::apply_mutation(&mut self.state, mutation);
+            mutations::apply_mutation(&mut self.state, mutation);
         }
         let changes = result.iter().flat_map(|reply| &reply.changes);
         let tasks_changed = changes.into_iter().any(|change| change.kind == ObjectKind::Task);

@@ -3,11 +3,12 @@
 use std::time::{Duration, Instant};
 
 use overlay_raft::{Input, MemberChange, MemberId};
-use swarm_state::spec::NodeRole;
-use swarm_state::{Action, NodeId, Reply, RequestError};
+use serde_json::json;
+use swarm_state::spec::{NodeRole, NodeSpec};
+use swarm_state::{Action, NodeId, Reply, RequestError, State};
 
 use super::{Manager, ManagerOutput, Purpose, Time};
-use crate::world::{ReadId, RequestId};
+use crate::request_id::{ReadId, RequestId};
 use crate::{Mutation, NodeIndex};
 
 /// Why a request has failed.
@@ -46,7 +47,7 @@ impl Manager {
         if let Request::AddManager { node, member } = request {
             return self.add_member(time.now, id, node, member);
         }
-        let Some(action) = crate::world::resolve(&self.state, request) else {
+        let Some(action) = resolve(&self.state, request) else {
             return self.out.push_back(ManagerOutput::Reply(id, Ok(Reply::default())));
         };
         let is_write = matches!(action, Action::CreateConfig { .. });
@@ -134,6 +135,34 @@ impl Manager {
     fn members_of(&self, node: NodeIndex) -> Vec<MemberId> {
         let members = self.raft.status().members.into_keys();
         members.filter(|id| NodeIndex::of_member(*id) == Some(node)).collect()
+    }
+}
+
+/// The action for a request in this state; `None` if there is nothing to do.
+fn resolve(state: &State, request: Request) -> Option<Action> {
+    match request {
+        Request::Action(action) => Some(action),
+        Request::Scale { service, replicas } => {
+            let service = state.find_service(&service).ok()?;
+            let mut spec = serde_json::to_value(&service.spec).ok()?;
+            *spec.pointer_mut("/Mode/Replicated/Replicas")? = json!(replicas);
+            let spec = Box::new(serde_json::from_value(spec).ok()?);
+            Some(Action::UpdateService {
+                id: service.id,
+                version: service.meta.version,
+                spec,
+                rollback: false,
+            })
+        }
+        Request::RemoveService { service } => {
+            Some(Action::RemoveService { id: state.find_service(&service).ok()?.id })
+        }
+        Request::SetRole { node, role } => {
+            let node = state.node(node.node_id()).filter(|node| node.spec.role != role)?;
+            let spec = NodeSpec { role, ..node.spec.clone() };
+            Some(Action::UpdateNode { id: node.id, version: node.meta.version, spec })
+        }
+        Request::AddManager { .. } => None,
     }
 }
 

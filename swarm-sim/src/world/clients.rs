@@ -5,14 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use swarm_state::spec::ConfigSpec;
 use swarm_state::{Action, ConfigId, State};
 
-use super::{RequestId, World};
+use super::{ReadId, RequestId, World};
 use crate::NodeIndex;
 use crate::check::Violation;
 use rand::Rng;
-
-/// The id of a read.
-#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
-pub(crate) struct ReadId(u64);
 
 /// What clients know about the state.
 #[derive(Debug, Default)]

@@ -20,12 +20,10 @@ use crate::manager::{Manager, Request, Time};
 use crate::message::{Incarnation, Message};
 use crate::net::Net;
 use crate::node::{Node, RunningNode};
+use crate::request_id::{ReadId, RequestId};
 use crate::trace::Trace;
 use crate::{Config, NodeIndex};
 use clients::Clients;
-pub(crate) use clients::ReadId;
-pub use requests::RequestId;
-pub(crate) use requests::resolve;
 
 /// A cluster on a virtual clock. The seed determines all events.
 ///

@@ -5,19 +5,13 @@ use std::time::{Duration, Instant};
 use overlay_raft::MemberId;
 use serde_json::json;
 use swarm_state::object::Cluster;
-use swarm_state::spec::{NodeRole, NodeSpec};
-use swarm_state::{
-    Action, ClusterId, NetworkId, NewNode, Reply, RequestError, RequestErrorKind, ServiceId, State,
-};
+use swarm_state::spec::NodeRole;
+use swarm_state::{Action, ClusterId, NetworkId, NewNode, Reply, RequestError, RequestErrorKind, ServiceId};
 
-use super::World;
+use super::{RequestId, World};
 use crate::NodeIndex;
 use crate::manager::{Request, RequestFailure};
 use rand::Rng;
-
-/// The id of a request.
-#[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
-pub struct RequestId(u64);
 
 impl World {
     /// Sends an action after all earlier requests.
@@ -170,34 +164,6 @@ impl World {
         let id = RequestId(self.last_request);
         self.requests.push_back((id, request));
         id
-    }
-}
-
-/// The action for a request in this state; `None` if there is nothing to do.
-pub(crate) fn resolve(state: &State, request: Request) -> Option<Action> {
-    match request {
-        Request::Action(action) => Some(action),
-        Request::Scale { service, replicas } => {
-            let service = state.find_service(&service).ok()?;
-            let mut spec = serde_json::to_value(&service.spec).ok()?;
-            *spec.pointer_mut("/Mode/Replicated/Replicas")? = json!(replicas);
-            let spec = Box::new(serde_json::from_value(spec).ok()?);
-            Some(Action::UpdateService {
-                id: service.id,
-                version: service.meta.version,
-                spec,
-                rollback: false,
-            })
-        }
-        Request::RemoveService { service } => {
-            Some(Action::RemoveService { id: state.find_service(&service).ok()?.id })
-        }
-        Request::SetRole { node, role } => {
-            let node = state.node(node.node_id()).filter(|node| node.spec.role != role)?;
-            let spec = NodeSpec { role, ..node.spec.clone() };
-            Some(Action::UpdateNode { id: node.id, version: node.meta.version, spec })
-        }
-        Request::AddManager { .. } => None,
     }
 }
 
