@@ -23,7 +23,7 @@ use std::sync::Arc;
 use overlay_raft::tokio::StartError;
 
 pub(crate) use raft_member::{LeaderReply, Manager, ManagerConfig};
-pub(crate) use server::issue_certificate;
+pub(crate) use server::{issue_certificate, renew_own_certificate};
 pub(crate) use state_machine::{MemberContext, ReplicatedState, snapshot_to_json};
 
 /// Starts a manager and its background tasks, which run until [`Manager::stop`].

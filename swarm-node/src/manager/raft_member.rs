@@ -25,7 +25,6 @@ use tokio::{
 
 use super::{
     log_requests::LogRequests,
-    server::{self, IssueError},
     state_machine::{MemberContext, ReplicatedState, decode_reply},
 };
 use crate::{
@@ -36,7 +35,7 @@ use crate::{
         control::{ControlReply, ControlRequest},
         messages::Hello,
     },
-    security::{DataKey, NodeIdentity, NodeKey, tls},
+    security::{DataKey, tls},
 };
 
 /// Settings of a manager.
@@ -253,11 +252,6 @@ impl Manager {
             !is_unchanged && !tls::is_issued_below(credentials.identity.ca_pem(), peer)
         };
         let _ = credentials.wait_for(is_distrusted).await; // cannot fail: `self` has the sender
-    }
-
-    /// Issues a certificate for a new key of this manager.
-    pub(crate) fn renew_own_certificate(&self, key: &NodeKey) -> Result<NodeIdentity, IssueError> {
-        server::renew_own(self, key)
     }
 
     /// Replaces the certificate for later connections.

@@ -231,7 +231,7 @@ const UNKNOWN_NODE: &str = "the node is not part of this cluster";
 
 /// Issues the next certificate of this manager without the others, which cannot be reached with an expired one. It gets no new rights:
 /// it has the key of the certificate authority, and the others check its role in the state.
-pub(super) fn renew_own(manager: &Manager, key: &NodeKey) -> Result<NodeIdentity, IssueError> {
+pub(crate) fn renew_own_certificate(manager: &Manager, key: &NodeKey) -> Result<NodeIdentity, IssueError> {
     let role = manager.read(|state| state.node(manager.node).map(role));
     let role = role.ok_or_else(|| IssueError::Refused(NO_CLUSTER.to_owned()))?;
     let issued = sign(manager, manager.node, role, &key.csr()?).map_err(IssueError::Refused)?;

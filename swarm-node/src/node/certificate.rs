@@ -21,7 +21,7 @@ use crate::{
     clock,
     config::NodeConfig,
     credentials::Credentials,
-    manager::Manager,
+    manager::{Manager, renew_own_certificate},
     security::{NodeIdentity, NodeKey, PeerIdentity, tls_info},
     worker::{RenewError, Worker},
 };
@@ -105,7 +105,7 @@ async fn take(
     let identity = worker.managers.credentials().identity;
     let changed = match (step, assignment, manager.filter(|_| !is_valid(&identity))) {
         (Step::ChangeRoot, Some(assignment), _) => identity.with_root(&assignment.trust_root)?,
-        (_, _, Some(manager)) => manager.renew_own_certificate(&NodeKey::generate()?)?,
+        (_, _, Some(manager)) => renew_own_certificate(manager, &NodeKey::generate()?)?,
         (step, assignment, None) => {
             if let (Step::ChangeIssuer, Some(assignment)) = (step, assignment) {
                 let nodes = u32::try_from(assignment.nodes.len()).unwrap_or(u32::MAX);
