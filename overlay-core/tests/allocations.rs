@@ -44,7 +44,7 @@ fn frames_from_ports_cause_no_allocation() {
             "too big, IPv6",
             framed(mac(A), mac(C), EtherType::IPV6, &support::ipv6(A6, C6, 17, 64, &[0; 1400])),
         ),
-        ("ARP request", arp(ArpOperation::Request, (A, mac(A)), C)),
+        ("ARP request", arp(ArpOperation::Request, A, mac(A), C)),
         ("neighbour solicitation", solicitation(mac(A), A6, C6)),
         ("spoofed", framed(mac(A), mac(C), EtherType::IPV4, &ipv4(B, C, 17, 64, &udp(b"data")))),
         ("noise", vec![0xff; 60]),

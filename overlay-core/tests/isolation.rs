@@ -208,8 +208,8 @@ fn every_kind(source: MacAddr) -> Vec<Vec<u8>> {
         multicast(source, A6.into(), GROUP6.into(), b"data"),
         framed(source, group_mac(GROUP.into()), EtherType::new(0x88b5), b"neither IP nor ARP"),
         igmp_report(source, A, GROUP),
-        arp(ArpOperation::Request, (A, source), C),
-        arp(ArpOperation::Request, (A, source), Ipv4Addr::new(10, 0, 1, 99)),
+        arp(ArpOperation::Request, A, source, C),
+        arp(ArpOperation::Request, A, source, Ipv4Addr::new(10, 0, 1, 99)),
         support::solicitation(source, A6, C6),
     ]);
     kinds

@@ -20,19 +20,19 @@ use proptest::prelude::*;
 proptest! {
     #[test]
     fn a_translated_frame_equals_one_built_with_the_new_addresses(
-        before in frame(0usize..200), translation in addresses(), ports: (u16, u16), which in 0u8..16, sum in 0u8..3,
+        before in frame(0usize..200), target in target(), which in 0u8..16, sum in 0u8..3,
     ) {
         let checksum = [ChecksumField::Complete, ChecksumField::Partial, ChecksumField::Zero][usize::from(sum)];
         prop_assume!(checksum != ChecksumField::Zero || !before.is_tcp());
         let before = Frame { checksum, ..before };
-        let (change, after) = changed(&before, translation, ports, which);
+        let (change, after) = changed(&before, target, which);
         let offload = offload(&before);
         let mut bytes = before.bytes();
         match translate(&mut bytes, &change, offload) {
             Ok(()) => prop_assert_eq!(&bytes, &after.bytes()),
             Err(error) => {
                 let is_family = matches!(error, TranslateError::IpVersion { .. });
-                prop_assert!(is_family && translation.0.is_ipv4() != before.source.is_ipv4());
+                prop_assert!(is_family && target.source.is_ipv4() != before.source.is_ipv4());
                 prop_assert_eq!(bytes, before.bytes());
                 return Ok(());
             }
@@ -49,10 +49,10 @@ proptest! {
 
     #[test]
     fn a_translated_quote_equals_one_built_with_the_new_addresses(
-        before in frame(0usize..60), translation in addresses(), ports: (u16, u16), which in 0u8..16, words in 4usize..40,
+        before in frame(0usize..60), target in target(), which in 0u8..16, words in 4usize..40,
     ) {
-        prop_assume!(translation.0.is_ipv4() == before.source.is_ipv4());
-        let (change, after) = changed(&before, translation, ports, which);
+        prop_assume!(target.source.is_ipv4() == before.source.is_ipv4());
+        let (change, after) = changed(&before, target, which);
         let mut bytes = icmp_error(&before, words * 2);
         prop_assert_eq!(translate_icmp_error(&mut bytes, &change), Ok(()));
         prop_assert_eq!(bytes, icmp_error(&after, words * 2));
@@ -82,7 +82,7 @@ proptest! {
 
     #[test]
     fn damaged_frames_never_panic(
-        before in frame(0usize..60), quoting: bool, translation in addresses(), cutoff in 0usize..300,
+        before in frame(0usize..60), quoting: bool, target in target(), cutoff in 0usize..300,
         damage in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 0..6),
     ) {
         let mut bytes = if quoting { icmp_error(&before, 64) } else { before.bytes() };
@@ -91,7 +91,7 @@ proptest! {
             bytes[at] = value;
         }
         bytes.truncate(cutoff);
-        let (change, _) = changed(&before, translation, (1, 2), 15);
+        let (change, _) = changed(&before, target, 15);
         let original = bytes.clone();
         if translate(&mut bytes, &change, Offload::NONE).is_err() {
             prop_assert_eq!(&bytes, &original);
@@ -174,21 +174,36 @@ fn the_segment_size_is_found_among_other_options() {
     }
 }
 
+/// The addresses and ports after a translation.
+#[derive(Clone, Copy, Debug)]
+struct Target {
+    source: IpAddr,
+    destination: IpAddr,
+    source_port: u16,
+    destination_port: u16,
+}
+
+fn target() -> impl Strategy<Value = Target> {
+    (addresses(), any::<u16>(), any::<u16>()).prop_map(
+        |((source, destination), source_port, destination_port)| Target {
+            source,
+            destination,
+            source_port,
+            destination_port,
+        },
+    )
+}
+
 /// The selected part of a translation, and the frame that it leads to.
-fn changed(
-    before: &Frame,
-    translation: (IpAddr, IpAddr),
-    ports: (u16, u16),
-    which: u8,
-) -> (Translation, Frame) {
+fn changed(before: &Frame, target: Target, which: u8) -> (Translation, Frame) {
     let chosen = |bit: u8| which & 1 << bit != 0;
     let change = Translation {
-        source_addr: chosen(0).then_some(translation.0),
-        destination_addr: chosen(1).then_some(translation.1),
-        source_port: chosen(2).then_some(ports.0),
-        destination_port: chosen(3).then_some(ports.1),
+        source_addr: chosen(0).then_some(target.source),
+        destination_addr: chosen(1).then_some(target.destination),
+        source_port: chosen(2).then_some(target.source_port),
+        destination_port: chosen(3).then_some(target.destination_port),
     };
-    if which & 3 != 0 && translation.0.is_ipv4() != before.source.is_ipv4() {
+    if which & 3 != 0 && target.source.is_ipv4() != before.source.is_ipv4() {
         return (change, before.clone());
     }
     let after = Frame {

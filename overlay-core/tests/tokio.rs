@@ -28,7 +28,7 @@ async fn arp_requests_get_a_reply_and_frames_arrive() {
     c_driver.set_network(vni(1), network(Location::Vtep(a_addr), Location::Port(port(1)))).await.unwrap();
     let (mut a, mut c) = (a_driver.attach(port(1)).await.unwrap(), c_driver.attach(port(1)).await.unwrap());
 
-    assert!(a.send(arp(ArpOperation::Request, (A, mac(A)), C)).await);
+    assert!(a.send(arp(ArpOperation::Request, A, mac(A), C)).await);
     let reply = timeout(TIMEOUT, a.receive()).await.unwrap().unwrap();
     assert_eq!(reply[6..12], mac(C).octets());
 

@@ -28,10 +28,11 @@ proptest! {
     }
 
     #[test]
-    fn arp_round_trips(reply: bool, macs in (mac(), mac()), ips: (Ipv4Addr, Ipv4Addr), padding: Vec<u8>) {
+    fn arp_round_trips(
+        reply: bool, sender_mac in mac(), target_mac in mac(), sender_ip: Ipv4Addr, target_ip: Ipv4Addr, padding: Vec<u8>,
+    ) {
         let operation = if reply { ArpOperation::Reply } else { ArpOperation::Request };
-        let packet =
-            ArpPacket { operation, sender_mac: macs.0, sender_ip: ips.0, target_mac: macs.1, target_ip: ips.1 };
+        let packet = ArpPacket { operation, sender_mac, sender_ip, target_mac, target_ip };
         prop_assert_eq!(ArpPacket::parse(&with_header(|buffer| packet.emit(buffer), &padding)), Ok(packet));
     }
 
@@ -52,23 +53,26 @@ proptest! {
     }
 
     #[test]
-    fn ipv6_round_trips(class: u8, label in 0u32..1 << 20, next: u8, hop: u8, ips: (Ipv6Addr, Ipv6Addr), payload: Vec<u8>) {
+    fn ipv6_round_trips(
+        class: u8, label in 0u32..1 << 20, next: u8, hop: u8, source: Ipv6Addr, destination: Ipv6Addr, payload: Vec<u8>,
+    ) {
         let header = Ipv6Header {
             traffic_class: class,
             flow_label: label,
             payload_len: payload.len() as u16,
             next_header: next,
             hop_limit: hop,
-            source: ips.0,
-            destination: ips.1,
+            source,
+            destination,
         };
         let bytes = with_header(|buffer| header.emit(buffer), &payload);
         prop_assert_eq!(Ipv6Packet::parse(&bytes), Ok(Ipv6Packet { header, payload: &payload }));
     }
 
     #[test]
-    fn udp_round_trips_with_its_checksum(ports: (u16, u16), ips in ips(), payload: Vec<u8>, bit: prop::sample::Index) {
-        let (source_port, destination_port) = ports;
+    fn udp_round_trips_with_its_checksum(
+        source_port: u16, destination_port: u16, ips in ips(), payload: Vec<u8>, bit: prop::sample::Index,
+    ) {
         let mut header =
             UdpHeader { source_port, destination_port, payload_len: payload.len() as u16, checksum: 0 };
         header.checksum = header.compute_checksum(ips.0, ips.1, &payload);
@@ -170,11 +174,13 @@ proptest! {
     }
 
     #[test]
-    fn updates_for_addresses_and_32_bit_numbers_equal_a_new_checksum(old in ips(), new in ips(), numbers: (u32, u32), salt in 1u16..) {
+    fn updates_for_addresses_and_32_bit_numbers_equal_a_new_checksum(
+        old in ips(), new in ips(), old_number: u32, new_number: u32, salt in 1u16..,
+    ) {
         let sum = |addr: IpAddr, long: u32| Checksum::new().add_addr(addr).add_u32(long).add_u16(salt).finish();
-        let before = sum(old.0, numbers.0);
-        prop_assert_eq!(Checksum::update_addr(before, old.0, new.0), sum(new.0, numbers.0));
-        prop_assert_eq!(Checksum::update_u32(before, numbers.0, numbers.1), sum(old.0, numbers.1));
+        let before = sum(old.0, old_number);
+        prop_assert_eq!(Checksum::update_addr(before, old.0, new.0), sum(new.0, old_number));
+        prop_assert_eq!(Checksum::update_u32(before, old_number, new_number), sum(old.0, new_number));
     }
 
     #[test]

@@ -46,6 +46,8 @@ struct Io {
     remote_port: u16,
     ports: BTreeMap<PortId, mpsc::Sender<Vec<u8>>>,
     datagram: Vec<u8>,
+    delivery_failures: u64,
+    send_failures: u64,
     #[cfg(feature = "seal")]
     seal: Seal,
 }
@@ -59,6 +61,8 @@ impl EventLoop {
             remote_port,
             ports: BTreeMap::new(),
             datagram: Vec::new(),
+            delivery_failures: 0,
+            send_failures: 0,
         };
         Ok(Self { vtep: Vtep::new(), io })
     }
@@ -132,7 +136,10 @@ impl EventLoop {
                 let _ = done.send(self.io.seal.set_keys(vni, active, &keys));
             }
             Command::Stats(done) => {
-                let _ = done.send(self.vtep.stats().clone());
+                let mut stats = self.vtep.stats().clone();
+                stats.delivery_failures = self.io.delivery_failures;
+                stats.send_failures = self.io.send_failures;
+                let _ = done.send(stats);
             }
             Command::Shutdown(done) => drop(done),
         }
@@ -154,11 +161,12 @@ impl Io {
         }
     }
 
-    fn deliver(&self, ports: impl Iterator<Item = PortId>, frame: &[u8]) {
+    fn deliver(&mut self, ports: impl Iterator<Item = PortId>, frame: &[u8]) {
         for port in ports {
-            if let Some(deliver) = self.ports.get(&port) {
-                // The frame is lost if the queue is full.
-                let _ = deliver.try_send(frame.to_vec());
+            if let Some(deliver) = self.ports.get(&port)
+                && deliver.try_send(frame.to_vec()).is_err()
+            {
+                self.delivery_failures += 1;
             }
         }
     }
@@ -185,7 +193,9 @@ impl Io {
         }
         for vtep in outer.vteps {
             let to = SocketAddr::new(*vtep, self.remote_port);
-            let _ = self.socket.send_to(&self.datagram, to).await; // UDP: loss is normal
+            if self.socket.send_to(&self.datagram, to).await.is_err() {
+                self.send_failures += 1;
+            }
         }
     }
 }

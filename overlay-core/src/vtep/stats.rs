@@ -62,6 +62,10 @@ pub struct VtepStats {
     pub not_learned: u64,
     /// TCP `SYN` packets whose maximum segment size was lowered.
     pub mss_clamped: u64,
+    /// Frames that the tokio driver lost because the queue of their port was full or closed. 0 with other drivers.
+    pub delivery_failures: u64,
+    /// Datagrams that the socket of the tokio driver refused to send. 0 with other drivers.
+    pub send_failures: u64,
     dropped: [u64; DropReason::ALL.len()],
 }
 

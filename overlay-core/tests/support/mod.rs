@@ -75,9 +75,8 @@ pub fn framed(source: MacAddr, destination: MacAddr, ethertype: EtherType, paylo
     [&header[..], payload].concat()
 }
 
-pub fn arp(operation: ArpOperation, sender: (Ipv4Addr, MacAddr), target: Ipv4Addr) -> Vec<u8> {
+pub fn arp(operation: ArpOperation, sender_ip: Ipv4Addr, sender_mac: MacAddr, target: Ipv4Addr) -> Vec<u8> {
     let mut packet = [0; ArpPacket::LEN];
-    let (sender_ip, sender_mac) = sender;
     ArpPacket { operation, sender_mac, sender_ip, target_mac: MacAddr::ZERO, target_ip: target }
         .emit(&mut packet);
     framed(sender_mac, MacAddr::BROADCAST, EtherType::ARP, &packet)

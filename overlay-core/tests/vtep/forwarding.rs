@@ -221,5 +221,5 @@ fn vtep() -> Vtep {
 }
 
 fn arp_request(sender: Ipv4Addr, target: Ipv4Addr) -> Vec<u8> {
-    arp(ArpOperation::Request, (sender, mac(sender)), target)
+    arp(ArpOperation::Request, sender, mac(sender), target)
 }

@@ -9,8 +9,10 @@ use proptest::prelude::*;
 
 proptest! {
     #[test]
-    fn fragmentation_needed_round_trips(addrs: (Ipv4Addr, Ipv4Addr), mtu: u16, about in prop::collection::vec(any::<u8>(), 0..700)) {
-        let message = FragmentationNeeded { source: addrs.0, destination: addrs.1, mtu };
+    fn fragmentation_needed_round_trips(
+        source: Ipv4Addr, destination: Ipv4Addr, mtu: u16, about in prop::collection::vec(any::<u8>(), 0..700),
+    ) {
+        let message = FragmentationNeeded { source, destination, mtu };
         let mut buffer = [0; FragmentationNeeded::MAX_LEN];
         let len = message.emit(&about, &mut buffer);
         let packet = Ipv4Packet::parse(&buffer[..len]).unwrap();
@@ -22,8 +24,10 @@ proptest! {
     }
 
     #[test]
-    fn packet_too_big_round_trips(addrs: (Ipv6Addr, Ipv6Addr), mtu: u32, about in prop::collection::vec(any::<u8>(), 0..1400)) {
-        let message = PacketTooBig { source: addrs.0, destination: addrs.1, mtu };
+    fn packet_too_big_round_trips(
+        source: Ipv6Addr, destination: Ipv6Addr, mtu: u32, about in prop::collection::vec(any::<u8>(), 0..1400),
+    ) {
+        let message = PacketTooBig { source, destination, mtu };
         let mut buffer = [0; PacketTooBig::MAX_LEN];
         let len = message.emit(&about, &mut buffer);
         let packet = Ipv6Packet::parse(&buffer[..len]).unwrap();

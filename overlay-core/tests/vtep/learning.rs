@@ -123,7 +123,7 @@ fn entries_of_a_vtep_can_be_flushed() {
 #[test]
 fn unknown_addresses_are_flooded_only_with_learning() {
     let unknown = frame(mac(A), LEARNED_MAC, b"");
-    let request = arp(ArpOperation::Request, (A, mac(A)), Ipv4Addr::new(10, 0, 1, 99));
+    let request = arp(ArpOperation::Request, A, mac(A), Ipv4Addr::new(10, 0, 1, 99));
     let mut vtep = vtep_with(Network { flood: true, ..network() });
     assert_eq!(dropped(send(&mut vtep, port(1), &unknown)), Some(DropReason::UnknownDestination));
     assert_eq!(dropped(send(&mut vtep, port(1), &request)), Some(DropReason::UnknownNeighbour));
@@ -132,7 +132,7 @@ fn unknown_addresses_are_flooded_only_with_learning() {
     let Verdict::Flood { ports, outer, .. } = send(&mut vtep, port(1), &unknown) else { panic!() };
     assert_eq!((ports.count(), outer.vteps), (0, &[REMOTE_VTEP, OTHER_VTEP][..]));
     assert_eq!(receivers(send(&mut vtep, port(1), &request)), (vec![port(2)], vec![REMOTE_VTEP, OTHER_VTEP]));
-    let known = arp(ArpOperation::Request, (A, mac(A)), C);
+    let known = arp(ArpOperation::Request, A, mac(A), C);
     assert!(matches!(send(&mut vtep, port(1), &known), Verdict::Reply(_)));
 }
 

@@ -31,10 +31,10 @@ fn a_port_that_is_not_listed_uses_any_address() {
 fn arp_packets_need_an_allowed_sender_address() {
     let mut vtep = vtep_with_source_guard();
     for operation in [ArpOperation::Request, ArpOperation::Reply] {
-        assert!(!passes(&mut vtep, &arp(operation, (B, mac(A)), C)), "{operation:?}");
+        assert!(!passes(&mut vtep, &arp(operation, B, mac(A), C)), "{operation:?}");
     }
-    assert!(passes(&mut vtep, &arp(ArpOperation::Request, (A, mac(A)), C)));
-    let probe = arp(ArpOperation::Request, (Ipv4Addr::UNSPECIFIED, mac(A)), C);
+    assert!(passes(&mut vtep, &arp(ArpOperation::Request, A, mac(A), C)));
+    let probe = arp(ArpOperation::Request, Ipv4Addr::UNSPECIFIED, mac(A), C);
     assert!(
         matches!(send(&mut vtep, port(1), &probe), Verdict::Reply(_)),
         "a probe gets a reply if the address is in use"
@@ -119,7 +119,7 @@ fn an_empty_list_allows_no_ip_packet() {
     let guard = [(port(1), [].into())].into();
     let mut vtep = vtep_with(Network { allowed_sources: guard, ..network() });
     assert!(!passes(&mut vtep, &packet_from(A.into(), &udp(b""))));
-    assert!(!passes(&mut vtep, &arp(ArpOperation::Request, (A, mac(A)), C)));
+    assert!(!passes(&mut vtep, &arp(ArpOperation::Request, A, mac(A), C)));
     let other = framed(mac(A), mac(C), EtherType::new(0x88b5), b"neither IP nor ARP");
     assert!(passes(&mut vtep, &other));
 }
