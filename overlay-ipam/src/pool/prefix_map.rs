@@ -62,7 +62,10 @@ impl PrefixMap {
                 let (first, last) = (net.network().to_bits(), net.broadcast().to_bits());
                 let key = v4_key(net);
                 let covering = self.v4.before(key).filter(|(before, _)| v4_last(*before) >= first);
-                Overlapping::V4(self.v4.range_after(covering, key..=u64::from(last) << 8 | 0xff))
+                Overlapping::V4(Entries {
+                    first: covering,
+                    ..self.v4.range(key..=u64::from(last) << 8 | 0xff)
+                })
             }
             IpNet::V6(net) => {
                 let key = v6_key(net);
@@ -70,7 +73,7 @@ impl PrefixMap {
                     before.first | u128::MAX.checked_shr(before.len.into()).unwrap_or(0) >= key.first
                 });
                 let end = V6Key { first: net.broadcast().to_bits(), len: u8::MAX };
-                Overlapping::V6(self.v6.range_after(covering, key..=end))
+                Overlapping::V6(Entries { first: covering, ..self.v6.range(key..=end) })
             }
         }
     }
@@ -193,9 +196,9 @@ impl<K: Copy + Ord> SortedMap<K> {
         Entries { map: self, first: None, next: self.lower_bound(key), end: None }
     }
 
-    fn range_after(&self, first: Option<(K, u32)>, keys: RangeInclusive<K>) -> Entries<'_, K> {
+    fn range(&self, keys: RangeInclusive<K>) -> Entries<'_, K> {
         let (start, end) = keys.into_inner();
-        Entries { map: self, first, next: self.lower_bound(start), end: Some(end) }
+        Entries { map: self, first: None, next: self.lower_bound(start), end: Some(end) }
     }
 
     /// The position of the first key that is at least `key`. It can be the end of a chunk.

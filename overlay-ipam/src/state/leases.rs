@@ -130,7 +130,7 @@ impl Leases {
         let generation = last.map_or(lease.generation, |(_, entry)| entry.generation);
         let entry = LeaseEntry::new(owner, NewLease { generation, ..lease });
         let id = self.store(entry);
-        self.link(id, &entry, last);
+        self.link(id, &entry, last.map(|(id, _)| id));
         self.len += 1;
         id
     }
@@ -233,8 +233,8 @@ impl Leases {
     }
 
     /// Links a lease after `last`, the last one of its owner in the network, or else before all leases of its owner.
-    fn link(&mut self, id: u32, entry: &LeaseEntry, last: Option<(u32, LeaseEntry)>) {
-        if let Some((before, LeaseEntry { next: after, .. })) = last {
+    fn link(&mut self, id: u32, entry: &LeaseEntry, last: Option<u32>) {
+        if let Some((before, &LeaseEntry { next: after, .. })) = last.and_then(|last| self.with_id(last)) {
             self.set_next(before, id);
             self.set_prev(id, before);
             self.set_next(id, after);
