@@ -63,15 +63,17 @@ proptest! {
     }
 
     #[test]
-    fn any_address_can_be_a_client(source: [u8; 16], destination: [u8; 16], ports: (u16, u16), v4: bool, seed: u64) {
+    fn any_address_can_be_a_client(
+        source: [u8; 16], destination: [u8; 16], source_port: u16, destination_port: u16, v4: bool, seed: u64,
+    ) {
         let address = |octets: [u8; 16]| match octets {
             [a, b, c, d, ..] if v4 => IpAddr::from([a, b, c, d]),
             _ => IpAddr::from(octets),
         };
-        let flow = Flow::tcp((address(source), ports.0).into(), (address(destination), ports.1).into());
+        let flow = Flow::tcp((address(source), source_port).into(), (address(destination), destination_port).into());
         let mut balancer = Balancer::new(Config::default(), seed);
         balancer.set_service(0, &[], Policy::ClientAffinity { timeout: Duration::MAX }).unwrap();
-        balancer.set_backend(0, 0, Backend::new((address(source), ports.0).into())).unwrap();
+        balancer.set_backend(0, 0, Backend::new((address(source), source_port).into())).unwrap();
         for now in [Duration::ZERO, Duration::MAX] {
             prop_assert_eq!(balancer.open(now, 0, flow), Verdict::Forward(0));
             balancer.report(now, 0, 0, Outcome::Failed);

@@ -22,7 +22,7 @@ pub enum RecordError {
 impl Endpoint {
     /// The value of the endpoint's record. Publish it with the key [`id`](Self::id); `Endpoint::try_from(&record)` reads it.
     ///
-    /// Readers believe the addresses and names in it. If nodes do not trust each other, take these from an authority instead.
+    /// Readers trust the addresses and names in it. If nodes do not trust each other, take these from an authority instead.
     ///
     /// ```
     /// use overlay_gossip::{Config, Membership, NetworkId, NodeName, Profile, RecordKey};

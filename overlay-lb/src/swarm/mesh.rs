@@ -64,6 +64,14 @@ impl PortTable {
     }
 }
 
+impl ServingTask {
+    /// See the fields.
+    #[must_use]
+    pub fn new(id: impl Into<String>, node: impl Into<String>, addresses: Vec<IpAddr>, port: u16) -> Self {
+        Self { id: id.into(), node: node.into(), addresses, port }
+    }
+}
+
 impl View {
     /// The published ports as `this_node` handles them; only [`PortTable::local`] depends on the node.
     ///
