@@ -139,13 +139,13 @@ pub struct Config {
     /// A rule of the protocol to violate, to test the simulator's checks.
     #[cfg(feature = "sim")]
     #[doc(hidden)]
-    pub broken_rule: Option<Rule>,
+    pub broken_rule: Option<ProtocolRule>,
 }
 
 /// A rule of the protocol that tests of the simulator violate on purpose.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[cfg_attr(not(feature = "sim"), expect(unreachable_pub, reason = "exported with the feature sim"))]
-pub enum Rule {
+pub enum ProtocolRule {
     /// A dead member becomes alive only by a message that is newer than its death.
     ReviveOnlyWithNewerIncarnation,
     /// A node refutes its own death.
@@ -257,13 +257,13 @@ impl Config {
 
     /// Whether this node violates a rule on purpose.
     #[cfg(feature = "sim")]
-    pub(crate) fn breaks(&self, rule: Rule) -> bool {
+    pub(crate) fn breaks(&self, rule: ProtocolRule) -> bool {
         self.broken_rule == Some(rule)
     }
 
     #[cfg(not(feature = "sim"))]
     #[expect(clippy::unused_self, reason = "only simulated nodes violate rules")]
-    pub(crate) fn breaks(&self, _rule: Rule) -> bool {
+    pub(crate) fn breaks(&self, _rule: ProtocolRule) -> bool {
         false
     }
 

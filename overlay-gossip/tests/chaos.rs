@@ -11,7 +11,7 @@
 
 use std::time::Duration;
 
-use overlay_gossip::sim::{Network, Rule, Stall, World, name};
+use overlay_gossip::sim::{NetworkQuality, ProtocolRule, Stall, World, name};
 use overlay_gossip::*;
 use rand::Rng;
 
@@ -33,14 +33,14 @@ fn nodes_agree_after_random_faults() {
 #[test]
 fn violations_of_rules_are_detected() {
     for rule in [
-        Rule::ReviveOnlyWithNewerIncarnation,
-        Rule::RefuteDeath,
-        Rule::RaiseIncarnation,
-        Rule::RefuteSuspicion,
-        Rule::ReplaceOlderBroadcasts,
-        Rule::ReplaceOnlyOlderRecords,
-        Rule::RelayRecordsUnchanged,
-        Rule::SyncTables,
+        ProtocolRule::ReviveOnlyWithNewerIncarnation,
+        ProtocolRule::RefuteDeath,
+        ProtocolRule::RaiseIncarnation,
+        ProtocolRule::RefuteSuspicion,
+        ProtocolRule::ReplaceOlderBroadcasts,
+        ProtocolRule::ReplaceOnlyOlderRecords,
+        ProtocolRule::RelayRecordsUnchanged,
+        ProtocolRule::SyncTables,
     ] {
         let detected = (0..40).find_map(|seed| run(seed, Some(rule)).err().map(|error| (seed, error)));
         let (seed, error) = detected.unwrap_or_else(|| panic!("a violation of {rule:?} is not detected"));
@@ -49,7 +49,7 @@ fn violations_of_rules_are_detected() {
 }
 
 /// Runs a cluster with random faults, then without faults.
-fn run(seed: u64, broken_rule: Option<Rule>) -> Result<(), String> {
+fn run(seed: u64, broken_rule: Option<ProtocolRule>) -> Result<(), String> {
     let config = Config { broken_rule, ..Config::new(name(0), Profile::Fast) };
     let network = NetworkId::new("net").unwrap();
     let mut world = World::new(seed, NODES, &config);
@@ -108,7 +108,7 @@ fn add_random_fault(world: &mut World, step: usize, network: &NetworkId) {
 
 /// Repairs the network and starts all nodes.
 fn end_faults(world: &mut World, network: &NetworkId) {
-    world.network = Network::default();
+    world.network = NetworkQuality::default();
     world.heal();
     for i in 0..NODES {
         if world.membership(i).is_none() {

@@ -36,7 +36,7 @@ fn the_last_state_of_a_node_counts_in_any_order_of_arrival() {
             world.publish(1, "net", "k", Phase::Ready, &round.to_string());
             world.run_for(ms(37));
         }
-        world.network = sim::Network::default();
+        world.network = sim::NetworkQuality::default();
         assert!(world.run_until(ms(15_000), |w| w.tables_agree("net")).is_some(), "seed {seed}");
         assert_eq!(world.published_rows("net").len(), 1);
     }

@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use super::broadcast::{MemberUpdate, emit_alive};
 use super::{LeaveState, Membership};
-use crate::config::Rule;
+use crate::config::ProtocolRule;
 use crate::wire::message::{Alive, FailureReport};
 use crate::{Event, Evidence, Member, MemberState, NodeName};
 
@@ -46,11 +46,11 @@ impl Membership {
     /// Announces that this node is alive, with a higher incarnation than the report that it is not.
     pub(super) fn refute(&mut self, now: Instant, reported_incarnation: u32, by: &NodeName) {
         let Some(entry) = self.members.local() else { return };
-        if self.config.breaks(Rule::RefuteSuspicion) {
+        if self.config.breaks(ProtocolRule::RefuteSuspicion) {
             return;
         }
         let mut incarnation = entry.member.incarnation.max(reported_incarnation).saturating_add(1);
-        if self.config.breaks(Rule::RaiseIncarnation) {
+        if self.config.breaks(ProtocolRule::RaiseIncarnation) {
             incarnation = reported_incarnation.saturating_sub(1);
         }
         let member = Member { incarnation, state: MemberState::Alive, ..Member::clone(&entry.member) };

@@ -9,7 +9,7 @@ use std::time::Instant;
 use super::broadcast::MemberUpdate;
 use super::suspicion::{Suspicion, SuspicionTimeouts};
 use super::{LeaveState, Membership};
-use crate::config::Rule;
+use crate::config::ProtocolRule;
 use crate::wire::message::{Alive, FailureReport};
 use crate::{Event, Evidence, Member, MemberState, Metadata, NodeName};
 
@@ -24,8 +24,8 @@ impl Membership {
         // Most messages are known already. The check needs no allocation.
         if entry.is_some_and(|entry| {
             let member = &entry.member;
-            let revives =
-                self.config.breaks(Rule::ReviveOnlyWithNewerIncarnation) && member.state == MemberState::Dead;
+            let revives = self.config.breaks(ProtocolRule::ReviveOnlyWithNewerIncarnation)
+                && member.state == MemberState::Dead;
             member.addr == addr && is_outdated(member, alive.incarnation) && !revives
         }) {
             if alive.node == self.config.name.as_str() {
@@ -154,7 +154,10 @@ impl Membership {
         let Some(by) = self.shared_name(report.from).filter(|_| is_new) else { return };
         let name = member.name.clone();
         let is_local = name == self.config.name;
-        if is_local && self.leave_state == LeaveState::Member && !self.config.breaks(Rule::RefuteDeath) {
+        if is_local
+            && self.leave_state == LeaveState::Member
+            && !self.config.breaks(ProtocolRule::RefuteDeath)
+        {
             self.refute(now, report.incarnation, &by);
             return;
         }
@@ -193,7 +196,7 @@ impl Membership {
         if let Some(entry) = self.members.get(name.as_str()) {
             let update = MemberUpdate::Alive(Arc::clone(&entry.member));
             let is_refutation = matches!(old_state, Some(MemberState::Suspect | MemberState::Dead));
-            if self.config.breaks(Rule::ReplaceOlderBroadcasts) {
+            if self.config.breaks(ProtocolRule::ReplaceOlderBroadcasts) {
                 self.broadcasts.push_without_replacing(&name, update);
             } else if self.config.anti_entropy && is_refutation {
                 self.broadcasts.replace_urgently(&name, update);

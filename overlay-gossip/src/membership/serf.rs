@@ -33,7 +33,7 @@ impl Membership {
     ///
     /// # Errors
     ///
-    /// [`EventError`] when name and payload have more than 512 bytes, or this node does not speak serf.
+    /// [`EventError`] when name and payload have more than 512 bytes, or serf is not enabled.
     pub fn send_event(
         &mut self,
         now: Instant,
@@ -53,7 +53,7 @@ impl Membership {
     ///
     /// # Errors
     ///
-    /// [`QueryError`] when the query is invalid, too many are running, or this node does not speak serf.
+    /// [`QueryError`] when the query is invalid, too many are running, or serf is not enabled.
     pub fn query(&mut self, now: Instant, query: &Query) -> Result<QueryId, QueryError> {
         let members = self.members.up();
         let context = QueryContext {
@@ -77,7 +77,7 @@ impl Membership {
     ///
     /// # Errors
     ///
-    /// [`ResponseError`] when the response is too long or too late, or this node does not speak serf.
+    /// [`ResponseError`] when the response is too long or too late, or serf is not enabled.
     pub fn respond_to_query(
         &mut self,
         now: Instant,
@@ -144,7 +144,7 @@ impl Membership {
         }
     }
 
-    /// Announces that this node leaves; `false` if it does not speak serf.
+    /// Announces that this node leaves; `false` if serf is not enabled.
     pub(super) fn send_leave_intent(&mut self, now: Instant) -> bool {
         let Some(serf) = &mut self.serf else { return false };
         let intent = serf.leave_intent();

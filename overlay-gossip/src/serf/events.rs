@@ -19,7 +19,7 @@ pub enum EventError {
     #[error("name and payload of the event have {len} bytes; {max} are allowed")]
     TooLong { len: usize, max: usize },
     /// This node was not created with [`Membership::with_serf`](crate::Membership::with_serf).
-    #[error("this node does not speak serf")]
+    #[error("serf is not enabled; create the node with `Membership::with_serf` or `Agent::bind_serf`")]
     Disabled,
 }
 

@@ -84,7 +84,7 @@ pub enum QueryError {
     #[error("{running} queries are running already")]
     TooManyQueries { running: usize },
     /// This node was not created with [`Membership::with_serf`](crate::Membership::with_serf).
-    #[error("this node does not speak serf")]
+    #[error("serf is not enabled; create the node with `Membership::with_serf` or `Agent::bind_serf`")]
     Disabled,
     /// The agent has been shut down.
     #[error("this node has been shut down")]
@@ -103,7 +103,7 @@ pub enum ResponseError {
     #[error("the timeout of the query has passed")]
     Late,
     /// This node was not created with [`Membership::with_serf`](crate::Membership::with_serf).
-    #[error("this node does not speak serf")]
+    #[error("serf is not enabled; create the node with `Membership::with_serf` or `Agent::bind_serf`")]
     Disabled,
 }
 

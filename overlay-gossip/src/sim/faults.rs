@@ -9,7 +9,7 @@ use super::World;
 
 /// Quality of the network.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub struct Network {
+pub struct NetworkQuality {
     /// Shortest delay in one direction; random delays are up to twice as long.
     pub delay: Duration,
     /// Share of lost datagrams. It also delays TCP: 200 ms for each lost segment, 1 s during connection setup.
@@ -20,7 +20,7 @@ pub struct Network {
     pub reorder: f64,
 }
 
-impl Default for Network {
+impl Default for NetworkQuality {
     /// Delays of 0.4 to 0.8 ms and no faults.
     fn default() -> Self {
         Self { delay: Duration::from_micros(400), loss: 0.0, duplicate: 0.0, reorder: 0.0 }
@@ -108,7 +108,7 @@ impl World {
 
     /// The random delay of a datagram; `None`: it is lost.
     pub(super) fn datagram_delay(&mut self) -> Option<Duration> {
-        let Network { delay, loss, reorder, .. } = self.network;
+        let NetworkQuality { delay, loss, reorder, .. } = self.network;
         if loss > 0.0 && self.rng.random_bool(loss) {
             return None;
         }
@@ -119,7 +119,7 @@ impl World {
 
     /// The random delay of a TCP message, with connection setup or without.
     pub(super) fn stream_delay(&mut self, with_setup: bool) -> Duration {
-        let Network { delay, loss, .. } = self.network;
+        let NetworkQuality { delay, loss, .. } = self.network;
         let (round_trips, retransmit_timeout) = if with_setup { (3, 1000) } else { (1, 200) };
         let delay = (delay * round_trips).mul_f64(self.rng.random_range(1.0..2.0));
         let mut retransmits = 0;

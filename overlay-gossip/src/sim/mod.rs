@@ -29,8 +29,8 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
 pub use self::check::Violation;
-pub use self::faults::{Network, Stall};
-pub use crate::config::Rule;
+pub use self::faults::{NetworkQuality, Stall};
+pub use crate::config::ProtocolRule;
 
 use self::check::Checks;
 use self::faults::Faults;
@@ -46,7 +46,7 @@ pub struct World {
     start: Instant,
     now: Instant,
     /// Quality of the network.
-    pub network: Network,
+    pub network: NetworkQuality,
     /// What all nodes have sent.
     pub traffic: Traffic,
     /// Whether events are stored. By default in clusters of up to 1,000 nodes.
@@ -124,7 +124,7 @@ impl World {
             rng: StdRng::seed_from_u64(seed),
             start: now,
             now,
-            network: Network::default(),
+            network: NetworkQuality::default(),
             traffic: Traffic::default(),
             keep_events: count <= 1000,
             has_forged_messages: false,

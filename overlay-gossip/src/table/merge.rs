@@ -8,7 +8,7 @@ use super::distribution::RecordId;
 use super::generations::{MARGIN, MAX_GENERATION, max_next, max_version};
 use super::message::{RecordBatch, RecordUpdate};
 use super::{ATTACHMENT_TABLE, PRESENCE_TABLE, Phase, StoredRecord, TableKey, Tables};
-use crate::config::Rule;
+use crate::config::ProtocolRule;
 use crate::member_list::MemberList;
 use crate::{MemberState, NetworkId, NodeName};
 
@@ -48,7 +48,7 @@ impl Tables {
             let key = TableKey::new(&record.table, &record.key);
             let old = self.store.get(&network, &owner, &key).map(|old| (old.generation, old.version));
             if old.is_some_and(|old| old >= (generation, record.version))
-                && !self.breaks(Rule::ReplaceOnlyOlderRecords)
+                && !self.breaks(ProtocolRule::ReplaceOnlyOlderRecords)
             {
                 continue;
             }
@@ -58,7 +58,7 @@ impl Tables {
             }
             self.records_in += 1;
             let RecordUpdate { version, phase, mut value, .. } = record;
-            if self.breaks(Rule::RelayRecordsUnchanged) {
+            if self.breaks(ProtocolRule::RelayRecordsUnchanged) {
                 value = Bytes::from_static(b"changed");
             }
             if self.on_record_change(&network, &owner, &key, phase) {

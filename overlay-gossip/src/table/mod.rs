@@ -35,7 +35,7 @@ use self::distribution::{DistributionQueue, RecordId};
 use self::generations::OwnerGenerations;
 use self::message::TableMessage;
 use self::store::{Store, StoredRecord, TableKey};
-use crate::config::Rule;
+use crate::config::ProtocolRule;
 use crate::member_list::MemberList;
 use crate::name::MAX_NAME_LEN;
 use crate::wire::WireError;
@@ -112,7 +112,7 @@ struct Settings {
     gossip_nodes: usize,
     retransmit_multiplier: u32,
     #[cfg(feature = "sim")]
-    broken_rule: Option<Rule>,
+    broken_rule: Option<ProtocolRule>,
 }
 
 impl Settings {
@@ -179,7 +179,7 @@ impl Tables {
         }
         if now >= self.next_sync {
             self.next_sync = now + self.settings.sync_interval;
-            if !self.breaks(Rule::SyncTables) {
+            if !self.breaks(ProtocolRule::SyncTables) {
                 self.sync_with_random_peers(members);
             }
         }
@@ -346,13 +346,13 @@ impl Tables {
     }
 
     #[cfg(feature = "sim")]
-    fn breaks(&self, rule: Rule) -> bool {
+    fn breaks(&self, rule: ProtocolRule) -> bool {
         self.settings.broken_rule == Some(rule)
     }
 
     #[cfg(not(feature = "sim"))]
     #[expect(clippy::unused_self, reason = "only simulated nodes violate rules")]
-    fn breaks(&self, _rule: Rule) -> bool {
+    fn breaks(&self, _rule: ProtocolRule) -> bool {
         false
     }
 }

@@ -8,7 +8,7 @@ use rand::Rng;
 use super::distribution::MAX_STREAM_MESSAGE_LEN;
 use super::message::{self, NetworkDigest, OwnerDigest, RecordPacker};
 use super::{OutgoingMessage, Tables};
-use crate::config::Rule;
+use crate::config::ProtocolRule;
 use crate::member_list::MemberList;
 use crate::{NetworkId, NodeName};
 
@@ -77,7 +77,7 @@ impl Tables {
             .iter()
             .filter(|(network, hash)| self.joined.contains(**network) && self.store.hash(network) != ***hash);
         let digests: Vec<NetworkDigest> = different.map(|(network, _)| self.digest(network)).collect();
-        if !digests.is_empty() && !self.breaks(Rule::SyncTables) {
+        if !digests.is_empty() && !self.breaks(ProtocolRule::SyncTables) {
             self.send(from.clone(), message::emit_digest(&self.local_name, true, &digests));
         }
     }

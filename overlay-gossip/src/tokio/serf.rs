@@ -33,7 +33,7 @@ impl Agent {
     ///
     /// # Errors
     ///
-    /// [`EventError::TooLong`] when name and payload have more than 512 bytes. A node that does not speak serf sends
+    /// [`EventError::TooLong`] when name and payload have more than 512 bytes. A node without serf sends
     /// nothing.
     pub fn send_event(&self, name: &str, payload: Bytes, coalesce: bool) -> Result<(), EventError> {
         check_event(name, &payload)?;
@@ -48,7 +48,7 @@ impl Agent {
     ///
     /// # Errors
     ///
-    /// [`QueryError`] when the query is invalid, too many are running, or this node does not speak serf or has been shut
+    /// [`QueryError`] when the query is invalid, too many are running, or serf is not enabled, or this node has been shut
     /// down.
     pub async fn query(&self, query: Query) -> Result<QueryId, QueryError> {
         let (done, id) = oneshot::channel();

@@ -46,8 +46,8 @@ pub enum WireError {
     /// The message has the label of another cluster.
     #[error("label of another cluster")]
     WrongLabel,
-    /// The decompressed message, or one of its parts, is too long.
-    #[error("exceeds a limit")]
+    /// The decompressed message, or one of its parts, is too long, or compound messages are nested too deeply.
+    #[error("the message or one of its parts is too long, or nested too deeply")]
     Limit,
     /// The type of the message is unknown.
     #[error("unknown message type {0}")]
