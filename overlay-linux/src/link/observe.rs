@@ -45,11 +45,8 @@ impl Netlink {
             }
         }
         // Other programs can have macvlans on links that are not ours.
-        let is_lower = |name: &LinkName| {
-            let desired = desired.links.get(name);
-            ownership.owns_link(name.as_str()) || desired.is_some_and(|link| link.kind != LinkKind::Existing)
-        };
-        observed.orphan_macvlans = self.orphan_macvlans(&table, is_lower, desired)?;
+        observed.orphan_macvlans =
+            self.orphan_macvlans(&table, |name| is_managed(name, ownership, desired), desired)?;
         for neighbour in self.neighbours()? {
             let Some(dev) = table.name(neighbour.index).cloned() else { continue };
             let owned = ownership.owns_link(dev.as_str());
@@ -80,4 +77,10 @@ impl Netlink {
             .map_err(|error| LinkError::new("read /proc/sys", None, error))?;
         Ok(observed)
     }
+}
+
+/// Whether a link is ours, or will be created by us.
+fn is_managed(name: &LinkName, ownership: &Ownership, desired: &Desired) -> bool {
+    ownership.owns_link(name.as_str())
+        || desired.links.get(name).is_some_and(|link| link.kind != LinkKind::Existing)
 }

@@ -31,7 +31,7 @@ pub fn plan(observed: &Observed, desired: &Desired) -> Vec<Op> {
         plan.link(observed.links.get(name), name, link);
     }
     for name in observed.links.keys().filter(|name| !desired.links.contains_key(*name)) {
-        plan.push(Phase::DeleteLink, None, Change::DeleteLink { name: name.clone() });
+        plan.push(Stage::DeleteLink, None, Change::DeleteLink { name: name.clone() });
     }
     plan.finish(&observed, desired)
 }
@@ -47,14 +47,14 @@ pub(super) fn plan_update(from: &Desired, to: &Desired) -> Option<Vec<Op>> {
         }
     }
     for (name, link) in from.links.iter().filter(|(name, _)| !to.links.contains_key(*name)) {
-        let (phase, netns, name) = match &link.kind {
+        let (stage, netns, name) = match &link.kind {
             LinkKind::Existing => return None,
             LinkKind::Macvlan(Macvlan { link, .. }) => {
-                (Phase::DeleteConflicting, Some(&link.netns), &link.name)
+                (Stage::DeleteConflicting, Some(&link.netns), &link.name)
             }
-            LinkKind::Bridge | LinkKind::Vxlan(_) | LinkKind::Veth(_) => (Phase::DeleteLink, None, name),
+            LinkKind::Bridge | LinkKind::Vxlan(_) | LinkKind::Veth(_) => (Stage::DeleteLink, None, name),
         };
-        plan.push(phase, netns, Change::DeleteLink { name: name.clone() });
+        plan.push(stage, netns, Change::DeleteLink { name: name.clone() });
     }
     let present = Observed {
         neighbours: from.neighbours.clone(),
@@ -69,7 +69,7 @@ pub(super) fn plan_update(from: &Desired, to: &Desired) -> Option<Vec<Op>> {
 
 /// The order of the steps.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
-enum Phase {
+enum Stage {
     DeleteConflicting,
     CreateBridge,
     CreateLink,
@@ -94,7 +94,7 @@ enum Phase {
 
 #[derive(Debug, Default)]
 struct Plan {
-    steps: Vec<(Phase, Op)>,
+    steps: Vec<(Stage, Op)>,
 }
 
 /// The settings that links of this and of other namespaces have in common.
@@ -137,8 +137,8 @@ impl<'a> Settings<'a> {
 }
 
 impl Plan {
-    fn push(&mut self, phase: Phase, netns: Option<&Arc<NetNs>>, change: Change) {
-        self.steps.push((phase, Op { netns: netns.cloned(), change }));
+    fn push(&mut self, stage: Stage, netns: Option<&Arc<NetNs>>, change: Change) {
+        self.steps.push((stage, Op { netns: netns.cloned(), change }));
     }
 
     /// Adds the steps for everything but links, and returns all steps in order.
@@ -148,7 +148,7 @@ impl Plan {
         self.routes(None, &observed.routes, &desired.routes);
         self.rules(observed, desired);
         self.sysctls(observed, desired);
-        self.steps.sort_by_key(|(phase, _)| *phase);
+        self.steps.sort_by_key(|(stage, _)| *stage);
         self.steps.into_iter().map(|(_, op)| op).collect()
     }
 
@@ -178,7 +178,7 @@ impl Plan {
         }
         for macvlan in &observed.orphan_macvlans {
             let change = Change::DeleteOrphanMacvlan { macvlan: macvlan.clone() };
-            self.push(Phase::DeleteConflicting, None, change);
+            self.push(Stage::DeleteConflicting, None, change);
         }
         // Macvlans before their lower devices: those would delete them, too.
         let (macvlans, others): (Vec<_>, Vec<_>) = deleted.iter().partition(|name| {
@@ -186,10 +186,10 @@ impl Plan {
         });
         for macvlan in macvlans.into_iter().filter_map(|name| netns_link(observed.links.get(name))) {
             let change = Change::DeleteLink { name: macvlan.name.clone() };
-            self.push(Phase::DeleteConflicting, Some(&macvlan.netns), change);
+            self.push(Stage::DeleteConflicting, Some(&macvlan.netns), change);
         }
         for name in others {
-            self.push(Phase::DeleteConflicting, None, Change::DeleteLink { name: name.clone() });
+            self.push(Stage::DeleteConflicting, None, Change::DeleteLink { name: name.clone() });
         }
         deleted
     }
@@ -197,12 +197,12 @@ impl Plan {
     fn link(&mut self, observed: Option<&ObservedLink>, name: &LinkName, desired: &Link) {
         let existing = desired.kind == LinkKind::Existing;
         if observed.is_none() && !existing {
-            let phase = match desired.kind {
-                LinkKind::Bridge => Phase::CreateBridge,
-                LinkKind::Macvlan(_) => Phase::CreateMacvlan,
-                LinkKind::Vxlan(_) | LinkKind::Veth(_) | LinkKind::Existing => Phase::CreateLink,
+            let stage = match desired.kind {
+                LinkKind::Bridge => Stage::CreateBridge,
+                LinkKind::Macvlan(_) => Stage::CreateMacvlan,
+                LinkKind::Vxlan(_) | LinkKind::Veth(_) | LinkKind::Existing => Stage::CreateLink,
             };
-            self.push(phase, None, Change::CreateLink { name: name.clone(), link: desired.clone() });
+            self.push(stage, None, Change::CreateLink { name: name.clone(), link: desired.clone() });
         }
         if let LinkKind::Macvlan(Macvlan { link, .. }) = &desired.kind {
             self.netns_link(netns_link(observed), link);
@@ -222,7 +222,7 @@ impl Plan {
         let options_differ =
             observed.is_some_and(|link| matches!(link.kind, ObservedKind::Bridge { plain: false }));
         if options_differ && desired.kind == LinkKind::Bridge {
-            self.push(Phase::Settings, None, Change::SetBridgeOptions { name: name.clone() });
+            self.push(Stage::Settings, None, Change::SetBridgeOptions { name: name.clone() });
         }
         if let LinkKind::Veth(other_end) = &desired.kind {
             self.netns_link(netns_link(observed), other_end);
@@ -233,13 +233,13 @@ impl Plan {
         let changes_master = observed.and_then(|link| link.master.as_ref()) != desired.master.as_ref();
         if changes_master && !(desired.kind == LinkKind::Existing && desired.master.is_none()) {
             let change = Change::SetMaster { name: name.clone(), master: desired.master.clone() };
-            self.push(Phase::Settings, None, change);
+            self.push(Stage::Settings, None, change);
         }
         // A new port is not isolated.
         let isolated = !changes_master && observed.is_some_and(|link| link.isolated);
         if isolated != desired.isolated && desired.master.is_some() {
             let change = Change::SetIsolated { name: name.clone(), isolated: desired.isolated };
-            self.push(Phase::Settings, None, change);
+            self.push(Stage::Settings, None, change);
         }
     }
 
@@ -261,22 +261,22 @@ impl Plan {
         before: &Settings<'_>,
         after: &Settings<'_>,
     ) {
-        let phase = if netns.is_none() { Phase::Settings } else { Phase::NetnsSettings };
+        let stage = if netns.is_none() { Stage::Settings } else { Stage::NetnsSettings };
         if let Some(mac) = after.mac.filter(|_| before.mac != after.mac) {
-            self.push(phase, netns, Change::SetMac { name: name.clone(), mac });
+            self.push(stage, netns, Change::SetMac { name: name.clone(), mac });
         }
         if let Some(mtu) = after.mtu.filter(|_| before.mtu != after.mtu) {
-            self.push(phase, netns, Change::SetMtu { name: name.clone(), mtu });
+            self.push(stage, netns, Change::SetMtu { name: name.clone(), mtu });
         }
         if let Some(size) = after.gso_max_size.filter(|_| before.gso_max_size != after.gso_max_size) {
-            self.push(phase, netns, Change::SetGsoMaxSize { name: name.clone(), size });
+            self.push(stage, netns, Change::SetGsoMaxSize { name: name.clone(), size });
         }
         if before.up != after.up {
-            self.push(Phase::Up, netns, Change::SetUp { name: name.clone(), up: after.up });
+            self.push(Stage::Up, netns, Change::SetUp { name: name.clone(), up: after.up });
         }
         for address in after.addresses.difference(before.addresses) {
             let change = Change::AddAddress { dev: name.clone(), address: *address };
-            self.push(Phase::AddAddress, netns, change);
+            self.push(Stage::AddAddress, netns, change);
         }
     }
 
@@ -291,13 +291,13 @@ impl Plan {
             before.difference(after).filter(|address| !is_link_local(address)).copied().collect();
         for address in &deleted {
             let change = Change::DeleteAddress { dev: name.clone(), address: *address };
-            self.push(Phase::DeleteAddress, netns, change);
+            self.push(Stage::DeleteAddress, netns, change);
         }
         // With the first address of a network the kernel deletes the others: add them again.
         for address in after {
             if deleted.iter().any(|deleted| deleted.trunc() == address.trunc()) {
                 let change = Change::AddAddress { dev: name.clone(), address: *address };
-                self.push(Phase::DeleteAddress, netns, change);
+                self.push(Stage::DeleteAddress, netns, change);
             }
         }
     }
@@ -305,13 +305,13 @@ impl Plan {
     fn neighbours(&mut self, observed: &Observed, desired: &Desired) {
         for (key, mac) in &desired.neighbours {
             if observed.neighbours.get(key) != Some(mac) {
-                self.push(Phase::Neighbour, None, Change::SetNeighbour { key: key.clone(), mac: *mac });
+                self.push(Stage::Neighbour, None, Change::SetNeighbour { key: key.clone(), mac: *mac });
             }
         }
         for key in observed.neighbours.keys() {
             // The entries of a deleted link are deleted with it.
             if !desired.neighbours.contains_key(key) && desired.links.contains_key(&key.dev) {
-                self.push(Phase::DeleteEntry, None, Change::DeleteNeighbour { key: key.clone() });
+                self.push(Stage::DeleteEntry, None, Change::DeleteNeighbour { key: key.clone() });
             }
         }
     }
@@ -326,11 +326,11 @@ impl Plan {
             .collect();
         for entry in observed.fdb.difference(&after) {
             if !replaced.contains(&(&entry.dev, entry.mac)) && desired.links.contains_key(&entry.dev) {
-                self.push(Phase::DeleteEntry, None, Change::DeleteFdb { entry: entry.clone() });
+                self.push(Stage::DeleteEntry, None, Change::DeleteFdb { entry: entry.clone() });
             }
         }
         for entry in new {
-            self.push(Phase::Fdb, None, Change::SetFdb { entry: entry.clone() });
+            self.push(Stage::Fdb, None, Change::SetFdb { entry: entry.clone() });
         }
     }
 
@@ -345,12 +345,12 @@ impl Plan {
             if same_dest.iter().any(|observed| is_same_route(observed, route)) {
                 surplus.extend(same_dest.into_iter().filter(|observed| !is_same_route(observed, route)));
             } else {
-                let phase = if route.via.is_none() { Phase::RouteOnLink } else { Phase::RouteVia };
-                self.push(phase, netns, Change::SetRoute { route: route.clone() });
+                let stage = if route.via.is_none() { Stage::RouteOnLink } else { Stage::RouteVia };
+                self.push(stage, netns, Change::SetRoute { route: route.clone() });
             }
         }
         for route in surplus.into_iter().chain(observed.into_values().flatten()) {
-            self.push(Phase::DeleteRoute, netns, Change::DeleteRoute { route: route.clone() });
+            self.push(Stage::DeleteRoute, netns, Change::DeleteRoute { route: route.clone() });
         }
     }
 
@@ -359,11 +359,11 @@ impl Plan {
         for rule in &observed.rules {
             let duplicate = !found.insert(rule);
             if duplicate || !desired.rules.contains(rule) && !is_only_local_rule(rule, desired) {
-                self.push(Phase::DeleteRule, None, Change::DeleteRule { rule: rule.clone() });
+                self.push(Stage::DeleteRule, None, Change::DeleteRule { rule: rule.clone() });
             }
         }
         for rule in desired.rules.iter().filter(|rule| !found.contains(rule)) {
-            self.push(Phase::AddRule, None, Change::AddRule { rule: rule.clone() });
+            self.push(Stage::AddRule, None, Change::AddRule { rule: rule.clone() });
         }
     }
 
@@ -374,7 +374,7 @@ impl Plan {
         for (name, value) in single.into_iter().chain(all) {
             if observed.sysctls.get(name) != Some(value) {
                 let change = Change::SetSysctl { name: name.clone(), value: value.clone() };
-                self.push(Phase::Sysctl, None, change);
+                self.push(Stage::Sysctl, None, change);
             }
         }
     }

@@ -38,9 +38,9 @@ pub enum PlanError {
 /// # Errors
 /// [`PlanError`] if the desired state is invalid.
 pub fn plan(observed: &Observed, desired: &Ruleset) -> Result<Batch, PlanError> {
-    let mut phases = Phases::default();
+    let mut stages = Stages::default();
     for key in observed.tables.keys().filter(|key| !desired.tables.contains_key(key)) {
-        phases.tables.push(Op { table: key.clone(), action: Action::DeleteTable });
+        stages.tables.push(Op { table: key.clone(), action: Action::DeleteTable });
     }
     for (key, table) in &desired.tables {
         check_name(&key.name)?;
@@ -52,17 +52,17 @@ pub fn plan(observed: &Observed, desired: &Ruleset) -> Result<Batch, PlanError> 
             Some(current) => current,
             None => {
                 let action = Action::AddTable { owner: observed.owner.clone(), protected: observed.protect };
-                phases.tables.push(Op { table: key.clone(), action });
+                stages.tables.push(Op { table: key.clone(), action });
                 &absent
             }
         };
         if current.dormant || current.persistent && !current.has_socket {
             let action = Action::ActivateTable { protected: current.persistent };
-            phases.tables.push(Op { table: key.clone(), action });
+            stages.tables.push(Op { table: key.clone(), action });
         }
-        TablePlan { key, table, current, phases: &mut phases }.run()?;
+        TablePlan { key, table, current, stages: &mut stages }.run()?;
     }
-    Ok(Batch { ops: phases.in_order(), generation: observed.generation })
+    Ok(Batch { ops: stages.in_order(), generation: observed.generation })
 }
 
 /// The operations that change the elements of existing static sets and the chains of existing tables, without an observation of the tables.
@@ -70,17 +70,8 @@ pub fn plan(observed: &Observed, desired: &Ruleset) -> Result<Batch, PlanError> 
 /// Both rulesets contain only the elements and chains that may differ: those of `from` are in the kernel, those of `to` shall be.
 pub(super) fn plan_update(from: &Ruleset, to: &Ruleset) -> Result<Vec<Op>, PlanError> {
     let (mut deleted, mut added) = (Vec::new(), Vec::new());
-    let sets = |ruleset: &Ruleset| -> BTreeSet<(TableKey, String)> {
-        let tables = ruleset.tables.iter();
-        tables.flat_map(|(key, table)| table.sets.keys().map(|set| (key.clone(), set.clone()))).collect()
-    };
-    for (table, set) in &sets(from) | &sets(to) {
-        let encode = |ruleset: &Ruleset| {
-            let definition = ruleset.tables.get(&table).and_then(|table| table.sets.get(&set));
-            let elements = definition.map_or_else(|| Ok(Vec::new()), encode_elements);
-            elements.map_err(|source| PlanError::Set { table: table.clone(), set: set.clone(), source })
-        };
-        let (current, mut missing) = (encode(from)?, encode(to)?);
+    for (table, set) in &set_names(from) | &set_names(to) {
+        let (current, mut missing) = (elements_of(from, &table, &set)?, elements_of(to, &table, &set)?);
         let keys = difference(
             &current.into_iter().map(|element| (element.key, element.data)).collect(),
             &mut missing,
@@ -93,17 +84,29 @@ pub(super) fn plan_update(from: &Ruleset, to: &Ruleset) -> Result<Vec<Op>, PlanE
             added.push(Op { table, action: Action::AddElements { set, elements: missing } });
         }
     }
-    let mut phases = Phases { remove_references: deleted, add_elements: added, ..Phases::default() };
+    let mut stages = Stages { remove_references: deleted, add_elements: added, ..Stages::default() };
     for (key, table) in &to.tables {
-        let mut plan = TablePlan { key, table, current: &ObservedTable::default(), phases: &mut phases };
+        let mut plan = TablePlan { key, table, current: &ObservedTable::default(), stages: &mut stages };
         plan.update_chains(from.tables.get(key).map_or(&BTreeMap::new(), |table| &table.chains))?;
     }
-    Ok(phases.in_order())
+    Ok(stages.in_order())
 }
 
-/// The operations of all tables by phase. References are removed before their targets and added after them.
+fn set_names(ruleset: &Ruleset) -> BTreeSet<(TableKey, String)> {
+    let tables = ruleset.tables.iter();
+    tables.flat_map(|(key, table)| table.sets.keys().map(|set| (key.clone(), set.clone()))).collect()
+}
+
+/// The encoded elements of a set; none if the ruleset lacks it.
+fn elements_of(ruleset: &Ruleset, table: &TableKey, set: &str) -> Result<Vec<EncodedElement>, PlanError> {
+    let definition = ruleset.tables.get(table).and_then(|table| table.sets.get(set));
+    let elements = definition.map_or_else(|| Ok(Vec::new()), encode_elements);
+    elements.map_err(|source| PlanError::Set { table: table.clone(), set: set.to_owned(), source })
+}
+
+/// The operations of all tables by stage. References are removed before their targets and added after them.
 #[derive(Default)]
-struct Phases {
+struct Stages {
     tables: Vec<Op>,
     remove_references: Vec<Op>,
     delete: Vec<Op>,
@@ -112,7 +115,7 @@ struct Phases {
     add_rules: Vec<Op>,
 }
 
-impl Phases {
+impl Stages {
     fn in_order(self) -> Vec<Op> {
         let Self { tables, remove_references, delete, create, add_elements, add_rules } = self;
         [tables, remove_references, delete, create, add_elements, add_rules].concat()
@@ -123,7 +126,7 @@ struct TablePlan<'a> {
     key: &'a TableKey,
     table: &'a Table,
     current: &'a ObservedTable,
-    phases: &'a mut Phases,
+    stages: &'a mut Stages,
 }
 
 impl TablePlan<'_> {
@@ -142,7 +145,7 @@ impl TablePlan<'_> {
         }
         for name in self.current.sets.keys().filter(|name| !self.table.sets.contains_key(*name)) {
             let op = self.op(Action::DeleteSet { set: name.clone() });
-            self.phases.delete.push(op);
+            self.stages.delete.push(op);
         }
         for (name, current) in &self.current.chains {
             if !self.table.chains.contains_key(name) {
@@ -162,17 +165,17 @@ impl TablePlan<'_> {
         let desired = &self.table.chains;
         for (name, chain) in present.iter().filter(|(name, chain)| desired.get(*name) != Some(chain)) {
             let flush = self.op(Action::FlushChain { chain: name.clone() });
-            self.phases.remove_references.push(flush);
+            self.stages.remove_references.push(flush);
             if desired.get(name).is_none_or(|desired| desired.base != chain.base) {
                 let delete = self.op(Action::DeleteChain { chain: name.clone() });
-                self.phases.delete.push(delete);
+                self.stages.delete.push(delete);
             }
         }
         for (name, chain) in desired.iter().filter(|(name, chain)| present.get(*name) != Some(chain)) {
             if present.get(name).is_none_or(|present| present.base != chain.base) {
                 check_name(name)?;
                 let add = self.op(Action::AddChain { chain: name.clone(), base: chain.base.clone() });
-                self.phases.create.push(add);
+                self.stages.create.push(add);
             }
             self.add_rules(name, 0, self.compile_chain(name)?, None);
         }
@@ -195,19 +198,19 @@ impl TablePlan<'_> {
             let keys = if set.dynamic { Vec::new() } else { difference(&current.elements, &mut missing) };
             if !keys.is_empty() {
                 let op = self.op(Action::DeleteElements { set: name.to_owned(), keys });
-                self.phases.remove_references.push(op);
+                self.stages.remove_references.push(op);
             }
         } else {
             if current.is_some() {
                 let op = self.op(Action::DeleteSet { set: name.to_owned() });
-                self.phases.delete.push(op);
+                self.stages.delete.push(op);
             }
             let op = self.op(Action::AddSet { set: name.to_owned(), definition: Box::new(set.clone()) });
-            self.phases.create.push(op);
+            self.stages.create.push(op);
         }
         if !missing.is_empty() {
             let op = self.op(Action::AddElements { set: name.to_owned(), elements: missing });
-            self.phases.add_elements.push(op);
+            self.stages.add_elements.push(op);
         }
         Ok(current.is_some() && !unchanged)
     }
@@ -266,7 +269,7 @@ impl TablePlan<'_> {
                 self.delete_chain(name, current);
             }
             let op = self.op(Action::AddChain { chain: name.to_owned(), base: base.cloned() });
-            self.phases.create.push(op);
+            self.stages.create.push(op);
             self.add_rules(name, 0, programs, None);
             return;
         };
@@ -274,7 +277,7 @@ impl TablePlan<'_> {
             && current.policy != base.policy.number()
         {
             let op = self.op(Action::SetPolicy { chain: name.to_owned(), policy: base.policy });
-            self.phases.create.push(op);
+            self.stages.create.push(op);
         }
         self.plan_rules(name, current, programs, replaced_sets);
     }
@@ -295,11 +298,11 @@ impl TablePlan<'_> {
         let old = current.rules.get(head..current.rules.len() - tail).unwrap_or_default();
         if old.len() == current.rules.len() && old.len() > 1 {
             let op = self.op(Action::FlushChain { chain: name.to_owned() });
-            self.phases.remove_references.push(op);
+            self.stages.remove_references.push(op);
         } else {
             for rule in old {
                 let op = self.op(Action::DeleteRule { chain: name.to_owned(), handle: rule.handle });
-                self.phases.remove_references.push(op);
+                self.stages.remove_references.push(op);
             }
         }
         let before = current.rules.get(current.rules.len() - tail).map(|rule| rule.handle);
@@ -312,17 +315,17 @@ impl TablePlan<'_> {
         for (index, program) in programs.into_iter().enumerate() {
             let (chain, index, program) = (name.to_owned(), first + index, Box::new(program));
             let op = self.op(Action::AddRule { chain, index, before, program });
-            self.phases.add_rules.push(op);
+            self.stages.add_rules.push(op);
         }
     }
 
     fn delete_chain(&mut self, name: &str, current: &ObservedChain) {
         if !current.rules.is_empty() {
             let op = self.op(Action::FlushChain { chain: name.to_owned() });
-            self.phases.remove_references.push(op);
+            self.stages.remove_references.push(op);
         }
         let op = self.op(Action::DeleteChain { chain: name.to_owned() });
-        self.phases.delete.push(op);
+        self.stages.delete.push(op);
     }
 
     fn op(&self, action: Action) -> Op {
