@@ -52,15 +52,14 @@ impl Spawner {
     pub(crate) fn start(netns: Arc<NetNs>) -> io::Result<Self> {
         let (requests, receiver) = channel::<Request>();
         let (entered, has_entered) = channel();
-        let run = move || {
+        thread::Builder::new().name("lab-host".to_owned()).spawn(move || {
             let _ = entered.send(netns.enter());
             drop(netns);
             for Request { mut command, reply } in receiver {
                 process::kill_with_parent_thread(&mut command);
                 let _ = reply.send(command.spawn());
             }
-        };
-        thread::Builder::new().name("lab-host".to_owned()).spawn(run)?;
+        })?;
         has_entered.recv().map_err(io::Error::other)??;
         Ok(Self { requests })
     }

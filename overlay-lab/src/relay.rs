@@ -53,8 +53,8 @@ impl Relay {
 
     /// Forwards frames between two interfaces of a namespace, which are named by their indexes.
     pub(crate) fn start(&mut self, netns: &NetNs, host_end: u32, bridge_end: u32) -> io::Result<()> {
-        let open = || Ok::<_, io::Error>([PacketSocket::open(host_end)?, PacketSocket::open(bridge_end)?]);
-        let sockets = netns.run(open)??;
+        let sockets = netns
+            .run(|| io::Result::Ok([PacketSocket::open(host_end)?, PacketSocket::open(bridge_end)?]))??;
         let (stopped, running) = pipe()?;
         let quality = Arc::clone(&self.quality);
         thread::Builder::new().name("lab-link".to_owned()).spawn(move || {
