@@ -3,7 +3,7 @@
 use bytes::{Buf, BufMut, Bytes};
 
 use crate::log::{
-    Entry, MAX_COMMAND_LEN, MAX_CONTEXT_LEN, MAX_SNAPSHOT_LEN, MemberChange, Membership, Payload, Snapshot,
+    Entry, MAX_COMMAND_LEN, MAX_CONTEXT_LEN, MAX_SNAPSHOT_LEN, MemberChange, Members, Payload, Snapshot,
 };
 use crate::{DecodeError, MemberId};
 
@@ -44,7 +44,7 @@ pub(crate) fn put_snapshot_header(out: &mut Vec<u8>, snapshot: &Snapshot) {
     put_membership(out, &snapshot.membership);
 }
 
-pub(crate) fn put_membership(out: &mut Vec<u8>, membership: &Membership) {
+pub(crate) fn put_membership(out: &mut Vec<u8>, membership: &Members) {
     out.put_u64(membership.cluster);
     out.put_u32(u32::try_from(membership.members.len()).unwrap_or(u32::MAX));
     for (id, context) in &membership.members {
@@ -96,8 +96,8 @@ pub(crate) trait Decode {
         Ok(Entry { index, term, payload })
     }
 
-    fn take_membership(&mut self) -> Result<Membership, DecodeError> {
-        let mut membership = Membership { cluster: self.take_u64()?, ..Membership::default() };
+    fn take_membership(&mut self) -> Result<Members, DecodeError> {
+        let mut membership = Members { cluster: self.take_u64()?, ..Members::default() };
         for _ in 0..self.take_u32()? {
             let id = self.take_member()?;
             if self.take_flag()? {

@@ -4,7 +4,7 @@ use bytes::{BufMut, Bytes};
 use raft::eraftpb::{self, ConfState, EntryType};
 
 use crate::codec::{Decode, put_bytes, put_snapshot_header};
-use crate::log::{Entry, HardState, MemberChange, Membership, Payload, Snapshot};
+use crate::log::{Entry, HardState, MemberChange, Members, Payload, Snapshot};
 use crate::{DecodeError, MemberId};
 
 impl Snapshot {
@@ -89,7 +89,7 @@ pub(crate) fn hard_state_from_engine(raft: &eraftpb::HardState) -> HardState {
     HardState { term: raft.term, vote: MemberId::from_engine(raft.vote), commit: raft.commit }
 }
 
-pub(crate) fn conf_state(membership: &Membership) -> ConfState {
+pub(crate) fn conf_state(membership: &Members) -> ConfState {
     let voters: Vec<u64> = membership.voters().map(MemberId::get).collect();
     let learners: Vec<u64> = membership.learners.iter().map(|id| id.get()).collect();
     ConfState::from((voters, learners))

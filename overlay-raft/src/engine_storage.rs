@@ -191,9 +191,8 @@ impl Storage for EngineStorage {
 
     /// The latest snapshot, if its members include the receiver. The receiver would reject it otherwise.
     fn snapshot(&self, _: u64, to: u64) -> raft::Result<eraftpb::Snapshot> {
-        let contains_receiver =
-            |snapshot: &&Snapshot| snapshot.membership.members.keys().any(|id| id.get() == to);
-        let snapshot = self.snapshot.as_ref().filter(contains_receiver);
+        let snapshot =
+            self.snapshot.as_ref().filter(|it| it.membership.members.keys().any(|id| id.get() == to));
         let snapshot = snapshot.ok_or(StorageError::SnapshotTemporarilyUnavailable)?;
         snapshot_to_engine(encode_snapshot(snapshot))
             .map_err(|_| StorageError::SnapshotTemporarilyUnavailable.into())

@@ -48,7 +48,7 @@ pub use consensus::Consensus;
 pub use error::{DecodeError, InputError, ProposeError, ResumeError};
 pub use log::{
     Entry, HardState, MAX_COMMAND_LEN, MAX_CONTEXT_LEN, MAX_MESSAGE_LEN, MAX_SNAPSHOT_LEN, MemberChange,
-    Membership, Payload, PersistentState, Snapshot,
+    Members, Payload, PersistentState, Snapshot,
 };
 pub use log_store::{LogStore, MemoryLog, StoreError};
 pub use member_id::{MemberId, MemberIdError};

@@ -53,7 +53,7 @@ pub enum MemberChange {
 /// The current and former members of a cluster.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
-pub struct Membership {
+pub struct Members {
     /// The random number that the first member has chosen for the cluster. Messages of other clusters are rejected. 0 if a new
     /// member does not know it yet.
     pub cluster: u64,
@@ -65,7 +65,7 @@ pub struct Membership {
     pub removed: BTreeSet<MemberId>,
 }
 
-impl Membership {
+impl Members {
     /// The members with a vote.
     pub fn voters(&self) -> impl Iterator<Item = MemberId> {
         self.members.keys().copied().filter(|id| !self.learners.contains(id))
@@ -80,7 +80,7 @@ pub struct Snapshot {
     /// The term of that entry.
     pub term: u64,
     /// The members after that entry.
-    pub membership: Membership,
+    pub membership: Members,
     /// The serialised state machine.
     pub data: Bytes,
 }
@@ -114,7 +114,7 @@ impl PersistentState {
     #[must_use]
     pub fn bootstrap(id: MemberId, context: Vec<u8>, data: Bytes, cluster: u64) -> Self {
         let members = BTreeMap::from([(id, context)]);
-        let membership = Membership { cluster: cluster.max(1), members, ..Membership::default() };
+        let membership = Members { cluster: cluster.max(1), members, ..Members::default() };
         let snapshot = Snapshot { index: 1, term: 1, membership, data };
         let hard_state = HardState { term: 1, vote: None, commit: 1 };
         Self { hard_state, snapshot: Some(snapshot), entries: Vec::new() }

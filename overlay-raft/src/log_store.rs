@@ -58,7 +58,7 @@ pub enum StoreError {
         reason: String,
     },
     /// A record is damaged or encrypted with another key.
-    #[error("the stored log cannot be decrypted: it is damaged, or its key is another one")]
+    #[error("the stored log cannot be decrypted: it is damaged, or its key is wrong")]
     Undecryptable,
     /// The file is damaged.
     #[error("the file of the log is damaged: {reason}")]

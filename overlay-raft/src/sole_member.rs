@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use crate::log::{
-    Entry, HardState, MAX_CONTEXT_LEN, MAX_SNAPSHOT_LEN, MemberChange, Membership, Payload, PersistentState,
+    Entry, HardState, MAX_CONTEXT_LEN, MAX_SNAPSHOT_LEN, MemberChange, Members, Payload, PersistentState,
     Snapshot,
 };
 use crate::output::{Persist, PersistId};
@@ -122,7 +122,7 @@ impl SoleMember {
         check_len("the snapshot", data.len(), MAX_SNAPSHOT_LEN)?;
         let members = [(self.id, self.context)].into();
         let membership =
-            Membership { members, removed, cluster: former.membership.cluster, ..Membership::default() };
+            Members { members, removed, cluster: former.membership.cluster, ..Members::default() };
         Ok(Persist {
             id: PersistId(0),
             hard_state: HardState { commit: index, ..state.hard_state },

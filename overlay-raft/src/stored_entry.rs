@@ -23,13 +23,14 @@ pub(crate) fn encode<'b>(entry: &Entry, buffer: &'b mut Vec<u8>) -> Cow<'b, [u8]
 /// Decodes the result of [`encode`].
 pub(crate) fn decode(mut stored: Bytes) -> Result<Entry, DecodeError> {
     let Some(compressed) = stored.strip_prefix(&[COMPRESSED]) else { return stored.take_entry() };
-    let invalid = |_| DecodeError::Invalid { field: "compressed entry" };
-    let (len, block) = lz4_flex::block::uncompressed_size(compressed).map_err(invalid)?;
+    let (len, block) = lz4_flex::block::uncompressed_size(compressed).map_err(|_| INVALID)?;
     if len > MAX_LEN {
         return Err(DecodeError::TooLong);
     }
-    Bytes::from(lz4_flex::decompress(block, len).map_err(invalid)?).take_entry()
+    Bytes::from(lz4_flex::decompress(block, len).map_err(|_| INVALID)?).take_entry()
 }
+
+const INVALID: DecodeError = DecodeError::Invalid { field: "compressed entry" };
 
 /// The first byte of a compressed entry. Others start with their index, which is less than 2⁶¹.
 const COMPRESSED: u8 = 0xff;

@@ -19,7 +19,7 @@ use crate::{DecodeError, MemberId};
 pub(crate) struct Frame {
     pub(crate) to: MemberId,
     pub(crate) from: MemberId,
-    /// [`Membership::cluster`](crate::Membership::cluster) of the sender.
+    /// [`Members::cluster`](crate::Members::cluster) of the sender.
     pub(crate) cluster: u64,
     pub(crate) content: Content,
 }

@@ -13,7 +13,7 @@ use self::early_election::EarlyElection;
 use self::peers::Peer;
 use crate::election_timer::ElectionTimer;
 use crate::engine_storage::EngineStorage;
-use crate::log::{HardState, MAX_SNAPSHOT_LEN, MemberChange, Membership, PersistentState, Snapshot};
+use crate::log::{HardState, MAX_SNAPSHOT_LEN, MemberChange, Members, PersistentState, Snapshot};
 use crate::output::{Action, Event, Input, Output, PersistId, ProposalId, Role, Stats, Status};
 use crate::read_index::ReadQueue;
 use crate::{Config, InputError, MemberId, ProposeError, ResumeError};
@@ -48,7 +48,7 @@ use crate::{Config, InputError, MemberId, ProposeError, ResumeError};
 pub struct Consensus {
     pub(crate) config: Config,
     pub(crate) engine: RawNode<EngineStorage>,
-    pub(crate) membership: Membership,
+    pub(crate) membership: Members,
     pub(crate) applied: u64,
     /// Total length of the commands that were applied since the last snapshot was requested.
     pub(crate) applied_bytes: usize,

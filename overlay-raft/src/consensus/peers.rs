@@ -1,4 +1,4 @@
-//! What this member knows about the others: who is reachable, who has caught up, who is stalled.
+//! Reachability and replication progress of the other members.
 
 use bytes::Bytes;
 

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use overlay_raft::{
-    Entry, LogStore as _, MemberChange, Membership, Payload, RestoreError, Snapshot, StoreError,
+    Entry, LogStore as _, MemberChange, Members, Payload, RestoreError, Snapshot, StoreError,
 };
 use serde_json::{Value, json};
 
@@ -53,7 +53,6 @@ pub enum ReadLogError {
 pub fn read_log(data_dir: &Path, unlock_key: Option<&str>) -> Result<Vec<Value>, ReadLogError> {
     let dir = raft_dir(data_dir);
     let unlock_key: Option<UnlockKey> = unlock_key.map(str::parse).transpose()?;
-    let no_log = || ReadLogError::NoLog { data_dir: data_dir.to_owned() };
     let data_key = DataKey::load(&dir, unlock_key.as_ref()).map_err(|error| {
         if matches!(error, DataKeyError::Locked) {
             ReadLogError::Locked
@@ -61,7 +60,11 @@ pub fn read_log(data_dir: &Path, unlock_key: Option<&str>) -> Result<Vec<Value>,
             ReadLogError::Key { reason: error.to_string() }
         }
     })?;
-    let state = data_key.ok_or_else(no_log)?.open_log(&dir)?.load()?.ok_or_else(no_log)?;
+    let state = match data_key {
+        Some(key) => key.open_log(&dir)?.load()?,
+        None => None,
+    };
+    let state = state.ok_or_else(|| ReadLogError::NoLog { data_dir: data_dir.to_owned() })?;
     let mut records = Vec::new();
     if let Some(snapshot) = state.snapshot {
         records.push(snapshot_record(&snapshot)?);
@@ -75,7 +78,7 @@ fn snapshot_record(Snapshot { index, term, membership, data }: &Snapshot) -> Res
     Ok(json!({ "index": index, "term": term, "members": members(membership), "state": state }))
 }
 
-fn members(membership: &Membership) -> Value {
+fn members(membership: &Members) -> Value {
     let members = membership.members.iter();
     members.map(|(id, context)| (id.to_string(), json!(MemberContext::from_bytes(context)))).collect()
 }
