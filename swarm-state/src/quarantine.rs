@@ -49,7 +49,7 @@ impl PendingReleases {
         let detached = state.detached_networks.get(&node).into_iter().flatten();
         let detached = detached.filter(|(_, detachment)| detachment.is_pending(acked, now_ms));
         for network in known.attachments.keys().chain(detached.clone().map(|(network, _)| network)) {
-            let released = state.ipam.quarantined(&network_key(*network), acked, LIMIT + 1);
+            let released = state.ipam.quarantined(&network_key(*network), acked, MAX_ENTRIES_PER_KIND + 1);
             pending.addresses.extend(released.into_iter().map(|released| QuarantinedAddress {
                 network: *network,
                 addr: released.addr,
@@ -67,10 +67,10 @@ impl PendingReleases {
         pending
     }
 
-    /// Keeps at most [`LIMIT`] entries of each kind, the oldest ones. Entries of one release stay together.
+    /// Keeps at most [`MAX_ENTRIES_PER_KIND`] entries of each kind, the oldest ones. Entries of one release stay together.
     fn truncate(&mut self) {
-        let excess_address = self.addresses.get(LIMIT).map(|released| released.release_seq);
-        let excess_network = self.networks.get(LIMIT).map(|detached| detached.release_seq);
+        let excess_address = self.addresses.get(MAX_ENTRIES_PER_KIND).map(|released| released.release_seq);
+        let excess_network = self.networks.get(MAX_ENTRIES_PER_KIND).map(|detached| detached.release_seq);
         if let Some(end) = excess_address.into_iter().chain(excess_network).min() {
             self.addresses.retain(|released| released.release_seq < end);
             self.networks.retain(|detached| detached.release_seq < end);
@@ -81,5 +81,5 @@ impl PendingReleases {
     }
 }
 
-/// Entries of each kind in an assignment.
-const LIMIT: usize = 1024;
+/// An assignment has at most this many quarantined addresses, and as many detached networks.
+const MAX_ENTRIES_PER_KIND: usize = 1024;

@@ -25,15 +25,15 @@ pub(crate) fn serialize<S: Serializer>(table: &Table<TaskId, Task>, to: S) -> Re
     tasks.sort_by_key(|task| (task.service_id, task.spec_version, task.id));
     to.collect_seq(tasks.chunk_by(|a, b| has_same_spec(a, b)).filter_map(|tasks| {
         let first = tasks.first()?;
-        let without_spec = |task: &&Task| Task {
+        let without_spec = tasks.iter().map(|task| Task {
             spec: Arc::clone(&spec),
             endpoint_spec: Arc::clone(&endpoint_spec),
             ..(*task).clone()
-        };
+        });
         Some(Group {
             spec: (*first.spec).clone(),
             endpoint_spec: (*first.endpoint_spec).clone(),
-            tasks: tasks.iter().map(without_spec).collect(),
+            tasks: without_spec.collect(),
         })
     }))
 }

@@ -13,9 +13,10 @@ use crate::{NodeId, ObjectKind, ReplyValue, RequestError, RequestErrorKind, Stat
 impl State {
     pub(super) fn report_routes(&mut self, node: NodeId, nets: &[IpNet]) -> Result<ReplyValue, RequestError> {
         let known = self.nodes.get(&node).ok_or_else(|| not_found(ObjectKind::Node, node))?;
-        if nets.len() > LIMIT {
+        if nets.len() > MAX_ROUTES_PER_NODE {
             let (name, count) = (known.display_name(), nets.len());
-            let text = format!("node {name} reports {count} routes: at most {LIMIT} are allowed");
+            let text =
+                format!("node {name} reports {count} routes: at most {MAX_ROUTES_PER_NODE} are allowed");
             return Err(RequestError::rpc(RequestErrorKind::InvalidArgument, text));
         }
         let nets: BTreeSet<IpNet> = nets.iter().map(IpNet::trunc).filter(|net| is_relevant(*net)).collect();
@@ -79,5 +80,4 @@ fn is_default(net: IpNet) -> bool {
 /// 240.0.0.0/4. Hosts cannot use it, but the swarm's networks can.
 const RESERVED: IpNet = IpNet::V4(Ipv4Net::new_assert(Ipv4Addr::new(240, 0, 0, 0), 4));
 
-/// Routes of one node.
-const LIMIT: usize = 1024;
+const MAX_ROUTES_PER_NODE: usize = 1024;

@@ -297,8 +297,8 @@ fn is_complete(plan: &PlanBuilder<'_>, service_tasks: &ServiceWithTasks<'_>, con
     let service = service_tasks.service;
     match service.spec.replicas() {
         Some(replicas) => {
-            let has_result = |tasks: &&Vec<&Task>| has_result(service, tasks, config, plan.now);
-            let complete = service_tasks.task_slots.values().filter(has_result).count();
+            let slots = service_tasks.task_slots.values();
+            let complete = slots.filter(|tasks| has_result(service, tasks, config, plan.now)).count();
             u64::try_from(complete).unwrap_or(u64::MAX) >= replicas
         }
         None => {
@@ -317,15 +317,16 @@ fn is_complete(plan: &PlanBuilder<'_>, service_tasks: &ServiceWithTasks<'_>, con
 fn has_result(service: &Service, tasks: &[&Task], config: &UpdateConfig, now: Timestamp) -> bool {
     let tolerates_failure = config.failure_action() == FailureAction::Continue
         || failed_task(service, tasks, config, now).is_some();
-    let has_result = |task: &&Task| {
-        let runs = task.should_run() && is_running(task);
-        if task.spec_version == service.spec_version {
-            (runs || tolerates_failure) && has_started(task, monitor_time(config), now)
-        } else {
-            runs
-        }
-    };
-    was_updated_before(service, tasks) || has_given_up(service, tasks, now) || tasks.iter().any(has_result)
+    was_updated_before(service, tasks)
+        || has_given_up(service, tasks, now)
+        || tasks.iter().any(|task| {
+            let runs = task.should_run() && is_running(task);
+            if task.spec_version == service.spec_version {
+                (runs || tolerates_failure) && has_started(task, monitor_time(config), now)
+            } else {
+                runs
+            }
+        })
 }
 
 fn completion(service: &Service, now: Timestamp) -> PlanStep {

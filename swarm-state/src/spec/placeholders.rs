@@ -91,7 +91,6 @@ impl Placeholders<'_> {
     }
 
     fn value(&self, placeholder: &str) -> Option<String> {
-        let label = |key: &str| self.service_labels.and_then(|labels| labels.get(key));
         let value = match placeholder {
             ".Service.ID" => self.service_id,
             ".Service.Name" => self.service_name,
@@ -110,9 +109,10 @@ impl Placeholders<'_> {
             ".Task.Slot" => self.task_slot,
             _ => {
                 if let Some(key) = placeholder.strip_prefix("index .Service.Labels ") {
-                    label(quoted(key.trim_start())?).map_or("", String::as_str)
+                    let key = quoted(key.trim_start())?;
+                    self.service_labels.and_then(|labels| labels.get(key)).map_or("", String::as_str)
                 } else if let Some(key) = placeholder.strip_prefix(".Service.Labels.") {
-                    label(key)?
+                    self.service_labels?.get(key)?
                 } else {
                     quoted(placeholder)?
                 }

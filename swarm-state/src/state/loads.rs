@@ -92,11 +92,11 @@ impl Loads {
 
     /// The number of recent failures on a node of tasks with the same specification; 0 if there are few.
     pub(crate) fn recent_failures(&self, node: NodeId, task: &Task) -> usize {
-        let is_recent = |(service, spec_version, end): &&(ServiceId, u64, Timestamp)| {
+        let recent = self.on(node).failures.iter().filter(|(service, spec_version, end)| {
             (*service, *spec_version) == (task.service_id, task.spec_version)
                 && self.now.since(*end) < FAILURE_WINDOW
-        };
-        let recent = self.on(node).failures.iter().filter(is_recent).count();
+        });
+        let recent = recent.count();
         if recent < self.min_failures { 0 } else { recent }
     }
 }
