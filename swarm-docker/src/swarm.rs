@@ -105,9 +105,7 @@ fn new_token(cluster: &Cluster) -> String {
 
 /// Fails if the specification contains settings that this daemon would ignore.
 fn check_spec(spec: &SwarmSpec) -> Result<(), ApiError> {
-    let given =
-        |name| spec.ca_config.extra.get(name).and_then(Value::as_str).is_some_and(|pem| !pem.is_empty());
-    if given("SigningCACert") || given("SigningCAKey") {
+    if has_pem(spec, "SigningCACert") || has_pem(spec, "SigningCAKey") {
         return Err(ApiError::unimplemented(OWN_CA));
     }
     let expiry = spec.ca_config.node_cert_expiry;
@@ -120,6 +118,10 @@ fn check_spec(spec: &SwarmSpec) -> Result<(), ApiError> {
         return Err(ApiError::unimplemented("external certificate authorities are not supported"));
     }
     Ok(())
+}
+
+fn has_pem(spec: &SwarmSpec, name: &str) -> bool {
+    spec.ca_config.extra.get(name).and_then(Value::as_str).is_some_and(|pem| !pem.is_empty())
 }
 
 fn check_availability(text: &str) -> Result<(), ApiError> {

@@ -132,12 +132,11 @@ fn warnings(app: &AppState) -> Vec<String> {
 fn rotation_warning(state: &SwarmState) -> Option<String> {
     let cluster = state.cluster().filter(|cluster| cluster.is_rotating_root())?;
     let wanted = tls_info("", &cluster.root_ca.issuer().certificate).cert_issuer_public_key;
-    let is_delaying = |node: &&Node| {
-        let tls_info = node.description.tls_info.as_ref();
-        node.status.state != NodeState::Ready
-            && tls_info.is_none_or(|tls_info| tls_info.cert_issuer_public_key != wanted)
-    };
-    let nodes: Vec<&str> = state.nodes().values().filter(is_delaying).map(Node::display_name).collect();
+    let absent = state.nodes().values().filter(|node| node.status.state != NodeState::Ready);
+    let delaying = absent.filter(|node| {
+        node.description.tls_info.as_ref().is_none_or(|tls_info| tls_info.cert_issuer_public_key != wanted)
+    });
+    let nodes: Vec<&str> = delaying.map(Node::display_name).collect();
     (!nodes.is_empty()).then(|| {
         format!(
             "WARNING: the old certificate authority is trusted until these nodes have new certificates: {}. Start them, or remove them with \"docker node rm\"",
