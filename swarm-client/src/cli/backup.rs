@@ -46,10 +46,9 @@ impl BackupArgs {
     ///
     /// The daemon does not answer, or the command failed.
     pub async fn run(self, client: Client) -> Result<(), ClientError> {
-        let file_error = |source| ClientError::File { path: self.file.display().to_string(), source };
         let answer = client.stream("/swarm/backup").await?.collect().await;
-        let backup = answer.map_err(|error| file_error(io::Error::other(error)))?.to_bytes();
-        write_private(&self.file, &backup).map_err(file_error)?;
+        let backup = answer.map_err(|error| file_error(&self.file, io::Error::other(error)))?.to_bytes();
+        write_private(&self.file, &backup).map_err(|error| file_error(&self.file, error))?;
         // The backup itself may go to standard output.
         out::stderr_line(format_args!("saved the swarm in {}; keep this file secret", self.file.display()));
         Ok(())
@@ -81,8 +80,7 @@ impl RestoreArgs {
     ///
     /// The daemon does not answer, or the command failed.
     pub async fn run(self, client: Client) -> Result<(), ClientError> {
-        let file_error = |source| ClientError::File { path: self.file.display().to_string(), source };
-        let backup = fs::read(&self.file).map_err(file_error)?;
+        let backup = fs::read(&self.file).map_err(|error| file_error(&self.file, error))?;
         let path = format!("/swarm/restore?advertiseAddr={}", self.advertise_addr);
         let node = client.post_bytes(&path, backup).await?;
         out::line(format_args!(
@@ -91,6 +89,10 @@ impl RestoreArgs {
         ));
         Ok(())
     }
+}
+
+fn file_error(path: &Path, source: io::Error) -> ClientError {
+    ClientError::File { path: path.display().to_string(), source }
 }
 
 #[cfg(test)]
