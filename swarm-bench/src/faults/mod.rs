@@ -186,14 +186,14 @@ impl Swarm {
         fault.end(&mut self.lab, &mut self.managers)?;
         let ended = clock::now();
         for manager in &self.managers {
-            let all_writes = async || {
+            let (missing, _) = wait_until("all managers answer", RECOVERY_TIMEOUT, async || {
                 let expected = writers.acknowledged();
                 let stored = timeout(READ_TIMEOUT, read(&manager.client())).await;
                 let stored =
                     stored.map_err(|_| "no answer".to_owned())?.map_err(|error| error.to_string())?;
                 Ok(expected.into_iter().filter(|write| !stored.contains_key(write)).collect::<Vec<_>>())
-            };
-            let (missing, _) = wait_until("all managers answer", RECOVERY_TIMEOUT, all_writes).await?;
+            })
+            .await?;
             lost.extend(missing);
         }
         let recovery = ended.elapsed();

@@ -49,8 +49,10 @@ impl ManagerHost {
         fs::create_dir_all(&manager.dir).context("create a directory")?;
         manager.start_daemon()?;
         let client = manager.client();
-        let answers = async || client.get("/_ping").await.map(drop).map_err(|error| error.to_string());
-        wait_until("the daemon answers", START_TIMEOUT, answers).await?;
+        wait_until("the daemon answers", START_TIMEOUT, async || {
+            client.get("/_ping").await.map(drop).map_err(|error| error.to_string())
+        })
+        .await?;
         Ok(manager)
     }
 
