@@ -69,10 +69,11 @@ fn reply_to(result: Result<(), ControlReply>) -> ControlReply {
 
 /// Adds a node to the Raft group, or changes its address there. A new member gets its vote when it has the log.
 async fn add_member(manager: &Manager, node: NodeId, raft_id: u64, addr: String) -> Result<(), ControlReply> {
-    let reject = |error| ControlReply::Rejected(RequestError::rpc(RequestErrorKind::Unavailable, error));
-    let raft_id = MemberId::new(raft_id).map_err(|error| reject(error.to_string()))?;
+    let raft_id = MemberId::new(raft_id).map_err(|error| unavailable(error.to_string()))?;
     if !is_port_open(&addr).await {
-        return Err(reject(format!("the leader cannot reach the new manager at {addr}; is its port open?")));
+        return Err(unavailable(format!(
+            "the leader cannot reach the new manager at {addr}; is its port open?"
+        )));
     }
     let context = MemberContext { node, addr: addr.clone() };
     match raft_id_of(manager, node) {
@@ -89,6 +90,10 @@ async fn add_member(manager: &Manager, node: NodeId, raft_id: u64, addr: String)
     Ok(())
 }
 
+fn unavailable(reason: String) -> ControlReply {
+    ControlReply::Rejected(RequestError::rpc(RequestErrorKind::Unavailable, reason))
+}
+
 /// Whether `addr` accepts TCP connections. Whose port it is, is not checked.
 async fn is_port_open(addr: &str) -> bool {
     let Ok(addr) = addr.parse::<SocketAddr>() else { return false };
@@ -99,8 +104,10 @@ async fn is_port_open(addr: &str) -> bool {
 fn raft_id_of(manager: &Manager, node: NodeId) -> Option<MemberId> {
     let status = manager.raft.status();
     let status = status.borrow();
-    let is_node = |context: &[u8]| MemberContext::from_bytes(context).is_some_and(|it| it.node == node);
-    status.members.iter().find(|(_, context)| is_node(context)).map(|(id, _)| *id)
+    status
+        .members
+        .iter()
+        .find_map(|(id, context)| (MemberContext::from_bytes(context)?.node == node).then_some(*id))
 }
 
 /// Removes a node from the Raft group, and its manager from the state. The leader cannot remove itself: its successor does.

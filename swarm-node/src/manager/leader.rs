@@ -15,6 +15,13 @@ use super::{
 };
 use crate::{clock, worker::members};
 
+/// A command of the leader that was not applied.
+struct FailedCommand {
+    /// The name of its action.
+    command: String,
+    rejection: RequestError,
+}
+
 /// Pause before this manager tries again to lead.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -26,8 +33,8 @@ pub(super) async fn run(manager: Arc<Manager>) {
         // The first decision requires everything that earlier leaders have committed.
         if is_leader && manager.raft.read_barrier().await.is_ok() {
             tracing::info!(node = %manager.node, "this manager leads the swarm");
-            if let Err(rejection) = lead(&manager).await {
-                tracing::warn!(error = %rejection.message, "a command of the leader failed");
+            if let Err(FailedCommand { command, rejection }) = lead(&manager).await {
+                tracing::warn!(%command, error = %rejection.message, "a command of the leader failed");
             }
         }
         if manager.has_lost_log() {
@@ -69,15 +76,14 @@ pub(super) async fn log_changes(manager: Arc<Manager>) {
 }
 
 /// Returns `Ok` when this manager does not lead any more.
-async fn lead(manager: &Arc<Manager>) -> Result<(), RequestError> {
+async fn lead(manager: &Arc<Manager>) -> Result<(), FailedCommand> {
     let mut status = manager.raft.status();
     let term = status.borrow().term;
     manager.decide(|leader| leader.lead(clock::instant(), term));
     while status.borrow_and_update().role == Role::Leader {
         let (now, date) = (clock::instant(), clock::now());
-        let mut ids = || TaskId::from_random(clock::random());
-        let output =
-            manager.read(|state| manager.decide(|leader| leader.poll_output(now, date, state, &mut ids)));
+        let output = manager
+            .read(|state| manager.decide(|leader| leader.poll_output(now, date, state, &mut new_task_id)));
         match output {
             Some(output) => execute(manager, output).await?,
             None => {
@@ -92,7 +98,11 @@ async fn lead(manager: &Arc<Manager>) -> Result<(), RequestError> {
     Ok(())
 }
 
-async fn execute(manager: &Arc<Manager>, output: Output) -> Result<(), RequestError> {
+fn new_task_id() -> TaskId {
+    TaskId::from_random(clock::random())
+}
+
+async fn execute(manager: &Arc<Manager>, output: Output) -> Result<(), FailedCommand> {
     let answer = match output {
         Output::Propose(action) => {
             if let Action::SetNodeStatus { nodes } = &action {
@@ -103,8 +113,10 @@ async fn execute(manager: &Arc<Manager>, output: Output) -> Result<(), RequestEr
             // Not through another leader: that one decides for itself.
             let command = action.at(clock::now()).with_random(clock::random);
             let applied = manager.propose_as_leader(&command).await;
-            let (_, reply) = applied.map_err(|error| propose_error(&error))?;
-            Input::Applied(reply?.value)
+            let reply = applied.map_err(|error| propose_error(&error)).and_then(|(_, reply)| reply);
+            let reply =
+                reply.map_err(|rejection| FailedCommand { command: name_of(&command.action), rejection })?;
+            Input::Applied(reply.value)
         }
         Output::ListAbsentMembers => {
             let members = manager.gossip.get().map(members).unwrap_or_default();
@@ -123,4 +135,11 @@ async fn execute(manager: &Arc<Manager>, output: Output) -> Result<(), RequestEr
     };
     manager.decide(|leader| leader.handle_input(clock::instant(), answer));
     Ok(())
+}
+
+/// The name of an action, without its fields: they can contain keys.
+fn name_of(action: &Action) -> String {
+    let json = serde_json::to_value(action).unwrap_or_default();
+    let name = json.as_object().and_then(|tagged| tagged.keys().next()).map(String::as_str);
+    name.or(json.as_str()).unwrap_or_default().to_owned()
 }

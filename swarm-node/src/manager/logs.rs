@@ -52,8 +52,9 @@ async fn collect(
     });
     let mut nodes = JoinSet::new();
     for (node, tasks) in tasks_by_node {
-        let message = |request| LeaderMessage::Logs { request, tasks, options };
-        let Some(mut lines) = manager.log_requests.start(node, message) else { continue }; // no session
+        let lines =
+            manager.log_requests.start(node, |request| LeaderMessage::Logs { request, tasks, options });
+        let Some(mut lines) = lines else { continue }; // no session
         let sender = sender.clone();
         nodes.spawn(async move {
             while let Some(chunk) = lines.recv().await {

@@ -247,11 +247,11 @@ impl Manager {
         accepted_with: Option<&Arc<ServerConfig>>,
     ) {
         let mut credentials = self.credentials.subscribe();
-        let is_distrusted = |credentials: &Credentials| {
+        let distrusted = credentials.wait_for(|credentials| {
             let is_unchanged = accepted_with.is_some_and(|config| Arc::ptr_eq(config, &credentials.server));
             !is_unchanged && !tls::is_issued_below(credentials.identity.ca_pem(), peer)
-        };
-        let _ = credentials.wait_for(is_distrusted).await; // cannot fail: `self` has the sender
+        });
+        let _ = distrusted.await; // cannot fail: `self` has the sender
     }
 
     /// Replaces the certificate for later connections.

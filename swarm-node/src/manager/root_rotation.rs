@@ -16,7 +16,7 @@ use std::{error::Error, sync::Arc, time::Duration};
 
 use swarm_state::{
     Action, State,
-    object::{Cluster, JoinTokens, Node, RootCa as StoredCa},
+    object::{Cluster, JoinTokens, RootCa as StoredCa},
 };
 use tokio::time::sleep;
 
@@ -69,8 +69,10 @@ async fn take_step(manager: &Manager) -> Result<(), Box<dyn Error + Send + Sync>
         tracing::info!(
             "all nodes have new certificates: the old certificate authority is not trusted any more"
         );
-        let token = || JoinToken::generate(&successor.certificate).to_string();
-        let tokens = JoinTokens { worker: token(), manager: token() };
+        let tokens = JoinTokens {
+            worker: JoinToken::generate(&successor.certificate).to_string(),
+            manager: JoinToken::generate(&successor.certificate).to_string(),
+        };
         Action::FinishRootRotation { certificate: successor.certificate, tokens }
     } else {
         return Ok(());
@@ -84,11 +86,10 @@ async fn take_step(manager: &Manager) -> Result<(), Box<dyn Error + Send + Sync>
 fn all_renewed(state: &State) -> bool {
     let Some(cluster) = state.cluster() else { return false };
     let wanted = tls_info("", &cluster.root_ca.issuer().certificate).cert_issuer_public_key;
-    let has_it = |node: &Node| {
+    state.nodes().values().all(|node| {
         let tls_info = node.description.tls_info.as_ref();
         tls_info.is_some_and(|tls_info| tls_info.cert_issuer_public_key == wanted)
-    };
-    state.nodes().values().all(has_it)
+    })
 }
 
 fn create_successor(present: &StoredCa, forced_rotation: u64) -> Result<StoredCa, CaError> {

@@ -80,13 +80,11 @@ async fn serve(manager: Arc<Manager>, mut connection: Connection, hello: Hello) 
         Hello::Raft => {
             let promoted = connection.peer().filter(|peer| peer.role == CertRole::Manager);
             let promoted = promoted.map(|peer| clock::timestamp(peer.not_before + MAX_CLOCK_SKEW));
-            // The state of this manager can be older than the promotion of the peer, which may lead by now and correct it.
-            let is_new = || promoted > Some(manager.read(State::now));
-            if is_new() || is_allowed(&manager, peer, &Hello::Raft) {
+            if is_promotion_unknown(&manager, promoted) || is_allowed(&manager, peer, &Hello::Raft) {
                 connection.allow_snapshots();
             }
             while let Ok(message) = connection.recv_bytes(RAFT_IDLE_TIMEOUT).await {
-                if !is_new() && !is_allowed(&manager, peer, &Hello::Raft) {
+                if !is_promotion_unknown(&manager, promoted) && !is_allowed(&manager, peer, &Hello::Raft) {
                     return manager.raft.receive_from_former_member(message.freeze());
                 }
                 manager.raft.receive(message.freeze());
@@ -120,6 +118,11 @@ async fn serve(manager: Arc<Manager>, mut connection: Connection, hello: Hello) 
     }
 }
 
+/// The state of this manager can be older than the promotion of the peer, which may lead by now and correct it.
+fn is_promotion_unknown(manager: &Manager, promoted: Option<Timestamp>) -> bool {
+    promoted > Some(manager.read(State::now))
+}
+
 /// Whether the state still grants what the peer's certificate allows: the node may have been removed or demoted since the
 /// certificate was issued or the connection was opened. A removed node may open a session or request a certificate, and learns of its
 /// removal. A demoted manager stays in the Raft group until another one leads; afterwards, the reply to a Raft message tells it that it
@@ -145,13 +148,11 @@ fn is_allowed(manager: &Manager, peer: Option<NodeId>, hello: &Hello) -> bool {
 
 /// Issues the first certificate of a node. The reasons of a refusal are Docker's.
 async fn issue(manager: &Manager, connection: &Connection, request: IssueRequest) -> IssueReply {
-    let refuse = |reason: &str| IssueReply::Refused { reason: reason.to_owned() };
     let Some(tokens) = manager.read(|state| Some(state.cluster()?.tokens.clone())) else {
         return refuse(NO_CLUSTER);
     };
     let Ok(token) = request.token.parse::<JoinToken>() else { return refuse(WRONG_TOKEN) };
-    let matches = |expected: &str| expected.parse::<JoinToken>().is_ok_and(|it| it.matches(&token));
-    let (role, cert_role) = match (matches(&tokens.manager), matches(&tokens.worker)) {
+    let (role, cert_role) = match (is_token(&tokens.manager, &token), is_token(&tokens.worker, &token)) {
         (true, _) => (NodeRole::Manager, CertRole::Manager),
         (false, true) => (NodeRole::Worker, CertRole::Worker),
         (false, false) => return refuse(WRONG_TOKEN),
@@ -172,6 +173,14 @@ async fn issue(manager: &Manager, connection: &Connection, request: IssueRequest
     }
 }
 
+fn is_token(expected: &str, token: &JoinToken) -> bool {
+    expected.parse::<JoinToken>().is_ok_and(|expected| expected.matches(token))
+}
+
+fn refuse(reason: &str) -> IssueReply {
+    IssueReply::Refused { reason: reason.to_owned() }
+}
+
 const WRONG_TOKEN: &str =
     "rpc error: code = InvalidArgument desc = A valid join token is necessary to join this cluster";
 const NO_CLUSTER: &str = "this manager has not received the cluster's state yet; try again";
@@ -182,7 +191,6 @@ const NO_CLUSTER: &str = "this manager has not received the cluster's state yet;
 /// former nodes, because the state knows them; the manager first makes sure that its state is current. To limit the use of stolen
 /// copies, an expired certificate is refused after the node has renewed a newer one.
 async fn renew(manager: &Arc<Manager>, peer: Option<&PeerIdentity>, request: &RenewRequest) -> IssueReply {
-    let refuse = |reason: &str| IssueReply::Refused { reason: reason.to_owned() };
     let Some(peer) = peer else { return refuse(UNKNOWN_NODE) };
     let node = peer.node_id;
     let has_expired = peer.remaining(clock::system_now()).is_zero();

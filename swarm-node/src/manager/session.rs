@@ -41,13 +41,12 @@ pub(super) async fn serve(manager: Arc<Manager>, mut connection: Connection, nod
     else {
         return;
     };
-    let is_unknown = |state: &State| state.was_removed(node) || state.node(node).is_none();
-    if manager.read(is_unknown) {
+    if is_unknown(&manager, node) {
         // A new leader may still have to apply the entry with which the node has joined.
         if manager.read_barrier().await.is_err() {
             return; // the worker tries again
         }
-        if manager.read(is_unknown) {
+        if is_unknown(&manager, node) {
             let _ = connection.send(&LeaderMessage::Removed).await;
             return;
         }
@@ -74,12 +73,15 @@ pub(super) async fn serve(manager: Arc<Manager>, mut connection: Connection, nod
     manager.decide(|leader| leader.handle_input(clock::instant(), Input::Closed(session)));
 }
 
+fn is_unknown(manager: &Manager, node: NodeId) -> bool {
+    manager.read(|state| state.was_removed(node) || state.node(node).is_none())
+}
+
 async fn read_loop(manager: &Manager, mut reader: FrameReader, session: SessionId) {
     let node = session.node();
-    let report = |input| manager.decide(|leader| leader.handle_input(clock::instant(), input));
     let [mut last_route_report, mut last_failure_report] = [clock::instant(); 2];
     while let Ok(message) = reader.recv::<WorkerMessage>(SESSION_READ_TIMEOUT).await {
-        report(Input::Message(session));
+        report(manager, Input::Message(session));
         match message {
             WorkerMessage::Heartbeat | WorkerMessage::Register { .. } => {}
             WorkerMessage::Routes(routes) => {
@@ -93,8 +95,10 @@ async fn read_loop(manager: &Manager, mut reader: FrameReader, session: SessionI
                     return; // the worker reports them again in the next session
                 }
             }
-            WorkerMessage::Released { release_seq } => report(Input::Released { session, release_seq }),
-            WorkerMessage::Restarting => report(Input::Restarting(session)),
+            WorkerMessage::Released { release_seq } => {
+                report(manager, Input::Released { session, release_seq });
+            }
+            WorkerMessage::Restarting => report(manager, Input::Restarting(session)),
             WorkerMessage::Statuses(updates) => {
                 // After a failure the session ends, and the worker reports all states in the next one.
                 if let Err(rejection) = manager.propose(Action::UpdateTaskStatuses { node, updates }).await {
@@ -107,6 +111,10 @@ async fn read_loop(manager: &Manager, mut reader: FrameReader, session: SessionI
             }
         }
     }
+}
+
+fn report(manager: &Manager, input: Input) {
+    manager.decide(|leader| leader.handle_input(clock::instant(), input));
 }
 
 async fn limit_rate(last_report: &mut Instant) {

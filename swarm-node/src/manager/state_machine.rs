@@ -76,13 +76,16 @@ fn compress(json: &[u8]) -> Vec<u8> {
 /// The JSON of a snapshot. Those of earlier versions are not compressed.
 fn decompress(snapshot: &[u8]) -> Result<Cow<'_, [u8]>, RestoreError> {
     let Some(compressed) = snapshot.strip_prefix(COMPRESSED) else { return Ok(snapshot.into()) };
-    let damaged = |error: DecompressError| RestoreError::new(error.to_string());
     let (len, block) = lz4_flex::block::uncompressed_size(compressed).map_err(damaged)?;
     let max = MAX_JSON_LEN.min(block.len().saturating_mul(MAX_COMPRESSION_RATIO));
     if len > max {
         return Err(RestoreError::new(format!("it has {len} bytes; the limit is {max} bytes")));
     }
     Ok(lz4_flex::decompress(block, len).map_err(damaged)?.into())
+}
+
+fn damaged(error: DecompressError) -> RestoreError {
+    RestoreError::new(error.to_string())
 }
 
 /// The state in a snapshot.

@@ -100,8 +100,8 @@ fn replace(
 
 /// The name of the interface that has this address.
 fn interface_with(addr: IpAddr, interfaces: &[Interface]) -> Option<String> {
-    let has_address = |interface: &&Interface| interface.addresses.iter().any(|net| net.addr() == addr);
-    interfaces.iter().find(has_address).map(|interface| interface.name.to_string())
+    let found = interfaces.iter().find(|interface| interface.addresses.iter().any(|net| net.addr() == addr));
+    found.map(|interface| interface.name.to_string())
 }
 
 /// The only address of an interface in one IP version that other hosts can reach.

@@ -6,7 +6,7 @@ use overlay_raft::{
     MemberId, RedbLog, ResumeError,
     tokio::{Start, StartError},
 };
-use swarm_state::{Action, Change, RequestError, RequestErrorKind, State, spec::NodeRole};
+use swarm_state::{Action, Change, NodeId, RequestError, RequestErrorKind, State, spec::NodeRole};
 use tokio::{
     sync::broadcast,
     time::{sleep, timeout},
@@ -166,19 +166,21 @@ async fn announce_address(manager: Arc<Manager>, RaftMember { id, addr }: RaftMe
         }
         sleep(ANNOUNCE_INTERVAL).await;
     }
-    let is_known = |state: &State| {
-        state.node(node).is_none_or(|node| match &node.manager {
-            Some(manager) => manager.raft_id == raft_id && manager.addr == text,
-            None => node.spec.role == NodeRole::Worker,
-        })
-    };
-    while !manager.read(is_known) {
+    while !manager.read(|state| is_announced(state, node, raft_id, &text)) {
         let set_manager = Action::SetManager { node, raft_id, addr: text.clone() };
         if let Err(error) = manager.propose(set_manager).await {
             tracing::warn!(%addr, error = %error.message, "cannot store the new address of this manager; trying again");
             sleep(ANNOUNCE_INTERVAL).await;
         }
     }
+}
+
+/// Whether the state has this Raft id and address of a manager, or does not need them.
+fn is_announced(state: &State, node: NodeId, raft_id: u64, addr: &str) -> bool {
+    state.node(node).is_none_or(|node| match &node.manager {
+        Some(manager) => manager.raft_id == raft_id && manager.addr == addr,
+        None => node.spec.role == NodeRole::Worker,
+    })
 }
 
 /// Starts a manager in the Raft group that the manager at `peer` belongs to. After an error this node is not a member of the

@@ -247,7 +247,7 @@ struct RejectedPeer {
 enum AcceptError {
     #[error("TLS handshake: {0}")]
     Handshake(#[source] io::Error),
-    #[error("the client has another application protocol")]
+    #[error("unsupported ALPN protocol")]
     Protocol,
     #[error("the client's certificate is not valid now")]
     NotValid,

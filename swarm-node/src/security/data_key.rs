@@ -43,7 +43,7 @@ struct StoredKey {
 pub(crate) enum DataKeyError {
     #[error("the manager is locked")]
     Locked,
-    #[error("the unlock key is another one")]
+    #[error("the unlock key is wrong")]
     WrongUnlockKey,
     #[error("{} does not contain a key", .path.display())]
     Damaged { path: PathBuf },

@@ -38,12 +38,15 @@ fn write(dir: &Path, identity: &NodeIdentity, key: &str) -> Result<(), StoreErro
     // A change of the node's role, another unlock key and a new certificate can coincide.
     static WRITER: Mutex<()> = Mutex::new(());
     let _writer = WRITER.lock().unwrap_or_else(PoisonError::into_inner);
-    let fail = |source| StoreError::Write { dir: dir.to_owned(), source };
-    fs::DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(fail)?;
-    durable_file::create(&dir.join(NEW_KEY_FILE), key.as_bytes(), 0o600).map_err(fail)?;
-    durable_file::replace(&dir.join(ROOT_FILE), identity.ca_pem().as_bytes(), 0o644).map_err(fail)?;
-    durable_file::replace(&dir.join(CERT_FILE), identity.cert_pem().as_bytes(), 0o644).map_err(fail)?;
-    activate_new_key(dir).map_err(fail)
+    write_files(dir, identity, key).map_err(|source| StoreError::Write { dir: dir.to_owned(), source })
+}
+
+fn write_files(dir: &Path, identity: &NodeIdentity, key: &str) -> io::Result<()> {
+    fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
+    durable_file::create(&dir.join(NEW_KEY_FILE), key.as_bytes(), 0o600)?;
+    durable_file::replace(&dir.join(ROOT_FILE), identity.ca_pem().as_bytes(), 0o644)?;
+    durable_file::replace(&dir.join(CERT_FILE), identity.cert_pem().as_bytes(), 0o644)?;
+    activate_new_key(dir)
 }
 
 /// Reads the identity; `None` if there is none.
@@ -56,17 +59,9 @@ pub fn load(dir: &Path) -> Result<Option<NodeIdentity>, StoreError> {
 
 /// The same, if the private key may be encrypted.
 pub(crate) fn load_locked(dir: &Path, key: Option<&DataKey>) -> Result<Option<NodeIdentity>, StoreError> {
-    let read_key = |name| {
-        let stored = read(dir, name)?;
-        Ok(stored.map(|stored| match key {
-            Some(key) => key.open_node_key(stored),
-            None => stored,
-        }))
-    };
     let Some(cert) = read(dir, CERT_FILE)? else { return Ok(None) };
     let ca = read(dir, ROOT_FILE)?.ok_or_else(|| StoreError::Missing { path: dir.join(ROOT_FILE) })?;
-    let broken = |source| StoreError::Identity { dir: dir.to_owned(), source };
-    let current = match read_key(KEY_FILE)? {
+    let current = match read_key(dir, KEY_FILE, key)? {
         Some(key) => NodeIdentity::new(ca.as_str(), cert.as_str(), key),
         None => Err(IdentityError::Key),
     };
@@ -75,10 +70,18 @@ pub(crate) fn load_locked(dir: &Path, key: Option<&DataKey>) -> Result<Option<No
         Err(reason) => reason,
     };
     // A crash between the two renames of `save`.
-    let Some(key) = read_key(NEW_KEY_FILE)? else { return Err(broken(reason)) };
-    let identity = NodeIdentity::new(ca, cert, key).map_err(|_| broken(reason))?;
+    let identity = read_key(dir, NEW_KEY_FILE, key)?.and_then(|key| NodeIdentity::new(ca, cert, key).ok());
+    let identity = identity.ok_or_else(|| StoreError::Identity { dir: dir.to_owned(), source: reason })?;
     activate_new_key(dir).map_err(|source| StoreError::Write { dir: dir.to_owned(), source })?;
     Ok(Some(identity))
+}
+
+/// Reads a private key, and decrypts it if there is a data key.
+fn read_key(dir: &Path, name: &str, key: Option<&DataKey>) -> Result<Option<String>, StoreError> {
+    Ok(read(dir, name)?.map(|stored| match key {
+        Some(key) => key.open_node_key(stored),
+        None => stored,
+    }))
 }
 
 /// Deletes the identity if there is one.

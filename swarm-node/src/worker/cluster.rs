@@ -46,7 +46,7 @@ impl ClusterView {
         assignment.networks.iter().find(|network| network.ingress).map(|network| network.id)
     }
 
-    /// Who serves each published port. Must not be locked while the endpoints are read: changes lock the endpoints first.
+    /// The backends of each published port. Must not be locked while the endpoints are read: changes lock the endpoints first.
     pub(super) fn published_ports(&self) -> MutexGuard<'_, PublishedPorts> {
         self.published_ports.lock().unwrap_or_else(PoisonError::into_inner)
     }
