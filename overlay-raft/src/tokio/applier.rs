@@ -132,8 +132,11 @@ impl<S: StateMachine> Worker<S> {
                 Ok(None)
             }
             Job::CompleteSnapshot { snapshot, reply } => {
-                let data = state_machine.snapshot().into();
-                Ok(Some(Done::Snapshot(reply, Snapshot { data, ..snapshot })))
+                let serialise = state_machine.start_snapshot();
+                std::thread::spawn(move || {
+                    let _ = reply.send(Ok(Snapshot { data: serialise().into(), ..snapshot })); // fails if nobody waits
+                });
+                Ok(None)
             }
             Job::ConfirmRead { index, reply } => Ok(Some(Done::Read(reply, index))),
             Job::Publish(status) => Ok(Some(Done::Status(status))),
@@ -143,7 +146,6 @@ impl<S: StateMachine> Worker<S> {
     fn report(&self, done: Done) {
         match done {
             Done::Applied(reply, applied) => drop(reply.send(Ok(applied))),
-            Done::Snapshot(reply, snapshot) => drop(reply.send(Ok(snapshot))),
             Done::Read(reply, index) => drop(reply.send(Ok(index))),
             Done::Status(status) => {
                 self.publisher.applied.send_replace(status.applied);
@@ -156,7 +158,6 @@ impl<S: StateMachine> Worker<S> {
 /// A finished job.
 enum Done {
     Applied(Reply<Applied>, Applied),
-    Snapshot(Reply<Snapshot>, Snapshot),
     Read(Reply<u64>, u64),
     Status(Status),
 }
