@@ -55,19 +55,25 @@ fn main() {
             }),
         ));
     }
-    let mut world = World::new(1_000);
-    let service = world.create_service();
-    for slot in 1..=100_000 {
-        world.create_task(service, slot);
-    }
-    rows.push((
-        "plan/100000_tasks_on_1000_nodes".to_owned(),
-        median(3, || {
-            let steps =
-                reconcile::plan(&world.state, world.state.now(), &mut || TaskId::from_random([0; 16]));
+    let spread = json!({"Preferences": [{"Spread": {"SpreadDescriptor": "engine.labels.rack"}}]});
+    for (name, placement) in [("", json!({})), ("_in_25_racks", spread)] {
+        let mut world = World::new(1_000);
+        let service = world.create_service_with(&placement);
+        for slot in 1..=100_000 {
+            world.create_task(service, slot);
+        }
+        let mut steps = Vec::new();
+        let plan = median(3, || {
+            steps = reconcile::plan(&world.state, world.state.now(), &mut || TaskId::from_random([0; 16]));
             assert!(steps.len() > 99_999);
-        }),
-    ));
+        });
+        rows.push((format!("plan/100000_tasks_on_1000_nodes{name}"), plan));
+        let apply = median(1, || world.apply(Action::Plan { steps: std::mem::take(&mut steps) }));
+        rows.push((format!("assign/100000_tasks_on_1000_nodes{name}"), apply));
+        let mut snapshots = Vec::new();
+        let pause = median(5, || snapshots.push(world.state.to_snapshot()));
+        rows.push((format!("snapshot_pause/100000_tasks{name}"), pause));
+    }
     if std::env::args().any(|argument| argument == "--json") {
         let rows: Vec<Value> =
             rows.iter().map(|(what, median)| json!({"what": what, "median": median, "unit": "us"})).collect();
@@ -75,7 +81,7 @@ fn main() {
         return;
     }
     for (what, median) in rows {
-        println!("{what:40} {median:10.1} us");
+        println!("{what:48} {median:10.1} us");
     }
 }
 
@@ -116,7 +122,9 @@ impl World {
             } else {
                 world.apply(Action::JoinNode { node });
             }
-            world.apply(Action::RegisterNode { id, description: Box::default(), addr, data_path_addr: None });
+            let engine = json!({"Engine": {"Labels": {"rack": (number % 25).to_string()}}});
+            let description = serde_json::from_value(engine).unwrap();
+            world.apply(Action::RegisterNode { id, description, addr, data_path_addr: None });
             world.nodes.push(id);
         }
         world
@@ -139,8 +147,13 @@ impl World {
     }
 
     fn create_service(&mut self) -> ServiceId {
+        self.create_service_with(&Value::Null)
+    }
+
+    fn create_service_with(&mut self, placement: &Value) -> ServiceId {
         let id = ServiceId::from_random(self.bits());
-        let spec = json!({"Name": format!("s{}", self.count), "TaskTemplate": {"ContainerSpec": {"Image": "hello"}}});
+        let template = json!({"ContainerSpec": {"Image": "hello"}, "Placement": placement});
+        let spec = json!({"Name": format!("s{}", self.count), "TaskTemplate": template});
         self.apply(Action::CreateService { id, spec: Box::new(serde_json::from_value(spec).unwrap()) });
         id
     }

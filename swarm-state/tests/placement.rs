@@ -76,6 +76,42 @@ fn host_ports_with_the_same_number_conflict_only_within_a_protocol() {
 }
 
 #[test]
+fn tasks_run_only_on_platforms_of_their_image() {
+    for (platforms, expected) in [
+        (json!([{"Architecture": "arm64", "OS": "linux"}, {"Architecture": "amd64", "OS": "linux"}]), ""),
+        (json!([{"OS": "linux"}]), ""),
+        (
+            json!([{"Architecture": "arm64", "OS": "linux"}]),
+            "no suitable node (unsupported platform on 2 nodes)",
+        ),
+        (
+            json!([{"Architecture": "amd64", "OS": "windows"}]),
+            "no suitable node (unsupported platform on 2 nodes)",
+        ),
+    ] {
+        let mut world = World::new(2);
+        let service = create(&mut world, 1, json!({"Platforms": platforms}), json!([]));
+        world.settle();
+        assert_eq!(world.state.tasks_of(service).next().unwrap().status.err, expected, "{platforms}");
+        assert_eq!(world.running(service).len(), usize::from(expected.is_empty()), "{platforms}");
+    }
+}
+
+#[test]
+fn reserved_memory_is_used_once() {
+    let mut world = World::new(2); // 25 GB each
+    let service = world.create_service(json!({
+        "Name": "web", "Mode": {"Replicated": {"Replicas": 5}},
+        "TaskTemplate": {"ContainerSpec": {"Image": "sleep"},
+                         "Resources": {"Reservations": {"MemoryBytes": 10_000_000_000_u64}}},
+    }));
+    world.settle();
+    assert_eq!(per_node(&world, service), [2, 2]);
+    let pending = world.state.tasks_of(service).find(|task| task.node_id.is_none()).unwrap();
+    assert_eq!(pending.status.err, "no suitable node (insufficient resources on 2 nodes)");
+}
+
+#[test]
 fn constraints_on_the_platform_and_the_address() {
     let world = World::new(2); // 192.168.99.100 and 192.168.99.101
     for (constraint, admitted) in [

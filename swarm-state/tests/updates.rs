@@ -82,6 +82,26 @@ fn a_rollback_to_an_invalid_specification_pauses() {
 }
 
 #[test]
+fn only_a_failure_within_the_monitor_time_pauses_an_update() {
+    for (fails_after, expected) in [(20, UpdateState::Paused), (40, UpdateState::Completed)] {
+        let mut world = World::new(1);
+        let service = world.create_service(web("web", 2, 0, &[]));
+        world.settle();
+        world.update_service(service, |spec| {
+            let config =
+                json!({"Parallelism": 1, "Delay": 60_000_000_000_u64, "Monitor": 30_000_000_000_u64});
+            spec.update_config = serde_json::from_value(config).unwrap();
+            image(spec, "new");
+        });
+        world.run_for(Duration::from_secs(fails_after));
+        let new = world.running(service).into_iter().find(|task| world.state.is_up_to_date(task)).unwrap().id;
+        world.report(new, TaskState::Failed);
+        world.run_for(Duration::from_secs(300));
+        assert_eq!(update_state(&world, service), Some(expected), "after {fails_after} s");
+    }
+}
+
+#[test]
 fn start_first_never_has_fewer_tasks() {
     let mut world = World::new(2);
     let service = world.create_service(web("web", 2, 0, &[]));

@@ -127,15 +127,11 @@ impl State {
 
     fn check_unused(&self, network: &Network) -> Result<(), RequestError> {
         let id = network.id;
-        if network.is_ingress() {
-            let mut services = self.services.values();
-            if let Some(user) =
-                services.find(|service| service.endpoint.spec.ingress_ports().next().is_some())
-            {
-                let text =
-                    format!("ingress network cannot be removed because service {} depends on it", user.id);
-                return Err(in_use(text));
-            }
+        if network.is_ingress()
+            && let Some(user) = self.services.find(&Key::Published).next()
+        {
+            let text = format!("ingress network cannot be removed because service {} depends on it", user.id);
+            return Err(in_use(text));
         }
         if let Some(service) = self.services.find(&Key::Network(id)).next() {
             return Err(in_use(format!("network {id} is in use by service {}", service.id)));

@@ -80,7 +80,7 @@ impl State {
         if !slot_is_valid
             || service.spec_version != create.spec_version
             || self.tasks.contains_key(&create.task)
-            || self.slot_is_taken(create, mode.is_global())
+            || self.slot_is_taken(create)
         {
             return false;
         }
@@ -259,10 +259,11 @@ impl State {
     }
 
     /// Whether another task of the slot should run.
-    fn slot_is_taken(&self, create: &CreateTask, is_global: bool) -> bool {
-        let mut in_slot = self.tasks.find(&Key::Slot(create.service, create.slot));
-        in_slot.any(|task| {
-            (!is_global || task.node_id == create.node)
+    fn slot_is_taken(&self, create: &CreateTask) -> bool {
+        // All tasks of a global service have the slot 0.
+        let key = create.node.map_or(Key::Slot(create.service, create.slot), Key::Node);
+        self.tasks.find(&key).any(|task| {
+            (task.service_id, task.slot) == (create.service, create.slot)
                 && task.should_run()
                 && Some(task.id) != create.runs_alongside
         })

@@ -71,25 +71,62 @@ fn timestamp(ms: u64) -> Option<Timestamp> {
 }
 
 /// The suitable nodes for pending tasks with the same specification, so that not all nodes are checked for each task.
+///
+/// The best node has the fewest recent failures of the service, then the fewest tasks of the service on nodes with the same values for
+/// the labels of the placement preferences, then the fewest tasks of the service, then the fewest tasks. Of equal nodes it is the
+/// oldest: IDs are random, and the same commands should give the same placement.
 struct Candidates<'a> {
     /// The first task.
     task: &'a Task,
-    /// The best node first. Nodes that become unsuitable are removed: a plan only adds tasks to nodes.
-    nodes: BTreeSet<(usize, u64, u64, Timestamp, NodeId)>,
+    /// Without placement preferences there is only one.
+    groups: Vec<NodeGroup>,
+    /// The number of the service's tasks in each branch: on the nodes that agree in the first label, in the first two, and so on.
+    branch_tasks: Vec<u64>,
     /// Why there is no suitable node.
     explanation: Option<String>,
 }
 
+/// Nodes that agree in all labels of the placement preferences.
+struct NodeGroup {
+    /// An index into [`Candidates::branch_tasks`] for each preference.
+    branches: Vec<usize>,
+    /// Nodes that become unsuitable are removed: a plan only adds tasks to nodes.
+    nodes: BTreeSet<Rank>,
+}
+
+/// The order of the nodes of a group, the best one first.
+#[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
+struct Rank {
+    failures: usize,
+    service_tasks: u64,
+    tasks: u64,
+    created_at: Timestamp,
+    id: NodeId,
+}
+
 impl<'a> Candidates<'a> {
     fn new(state: &State, loads: &Loads, task: &'a Task) -> Self {
-        let mut candidates = Self { task, nodes: BTreeSet::new(), explanation: None };
-        if !candidates.needs_comparison() {
-            for node in state.nodes().values().filter(|node| unfit_reason(state, loads, task, node).is_none())
-            {
-                candidates.insert(loads, node);
+        let preferences = task.spec.placement.iter().flat_map(|placement| &placement.preferences);
+        let keys = preferences.filter_map(|preference| Some(&preference.spread.as_ref()?.spread_descriptor));
+        let mut groups: BTreeMap<Vec<usize>, BTreeSet<Rank>> = BTreeMap::new();
+        let (mut indexes, mut branch_tasks) = (BTreeMap::new(), Vec::new());
+        for node in permitted_nodes(state, task) {
+            let mut branches: Vec<usize> = Vec::new();
+            for key in keys.clone() {
+                let index =
+                    *indexes.entry((branches.last().copied(), label(node, key))).or_insert_with(|| {
+                        branch_tasks.push(0);
+                        branch_tasks.len() - 1
+                    });
+                branches.push(index);
+            }
+            add_tasks(&mut branch_tasks, &branches, loads.on(node.id).of(task.service_id));
+            if unfit_reason(state, loads, task, node).is_none() {
+                groups.entry(branches).or_default().insert(Rank::new(loads, task, node));
             }
         }
-        candidates
+        let groups = groups.into_iter().map(|(branches, nodes)| NodeGroup { branches, nodes }).collect();
+        Self { task, groups, branch_tasks, explanation: None }
     }
 
     fn are_for(&self, task: &Task) -> bool {
@@ -98,75 +135,62 @@ impl<'a> Candidates<'a> {
             && self.task.node_id == task.node_id
     }
 
-    /// Whether each task needs a comparison of all nodes: it has placement preferences, or its node is preset.
-    fn needs_comparison(&self) -> bool {
-        let placement = self.task.spec.placement.as_ref();
-        self.task.node_id.is_some() || placement.is_some_and(|placement| !placement.preferences.is_empty())
-    }
-
     /// Selects the best node for a task and adds the task to its load.
     fn assign(&mut self, state: &State, loads: &mut Loads, task: &Task) -> Result<NodeId, String> {
-        if let Some(explanation) = &self.explanation {
-            return Err(explanation.clone());
-        }
-        while let Some((.., id)) = self.nodes.pop_first() {
-            if let Some(node) = state.node(id).filter(|node| unfit_reason(state, loads, task, node).is_none())
-            {
-                loads.add(id, task);
-                self.insert(loads, node);
-                return Ok(id);
+        while let Some(group) = best_group(&mut self.groups, &self.branch_tasks) {
+            let node = group.nodes.pop_first().and_then(|best| state.node(best.id));
+            if let Some(node) = node.filter(|node| unfit_reason(state, loads, task, node).is_none()) {
+                loads.add(node.id, task);
+                add_tasks(&mut self.branch_tasks, &group.branches, 1);
+                group.nodes.insert(Rank::new(loads, task, node));
+                return Ok(node.id);
             }
         }
-        let selected = select_node(state, loads, task);
-        match &selected {
-            Ok(node) => loads.add(*node, task),
-            Err(explanation) => self.explanation = Some(explanation.clone()),
-        }
-        selected
-    }
-
-    fn insert(&mut self, loads: &Loads, node: &Node) {
-        let (load, failures) = (loads.on(node.id), loads.recent_failures(node.id, self.task));
-        self.nodes.insert((
-            failures,
-            load.of(self.task.service_id),
-            load.tasks,
-            node.meta.created_at,
-            node.id,
-        ));
+        Err(self.explanation.get_or_insert_with(|| explanation(state, loads, task)).clone())
     }
 }
 
-/// Selects the suitable node with the fewest recent failures of the service, then by placement preferences, then with the fewest tasks
-/// of the service, then with the fewest tasks. Of equal nodes the oldest is selected: IDs are random, and the same commands should
-/// give the same placement.
-fn select_node(state: &State, loads: &Loads, task: &Task) -> Result<NodeId, String> {
-    let mut unfit_nodes: BTreeMap<UnfitReason, usize> = BTreeMap::new();
-    let mut candidates: Vec<&Node> = Vec::new();
-    for node in state.nodes().values().filter(|node| task.node_id.is_none_or(|preset| preset == node.id)) {
-        match unfit_reason(state, loads, task, node) {
-            Some(unfit_reason) => *unfit_nodes.entry(unfit_reason).or_default() += 1,
-            None => candidates.push(node),
+impl Rank {
+    fn new(loads: &Loads, task: &Task, node: &Node) -> Self {
+        let load = loads.on(node.id);
+        Self {
+            failures: loads.recent_failures(node.id, task),
+            service_tasks: load.of(task.service_id),
+            tasks: load.tasks,
+            created_at: node.meta.created_at,
+            id: node.id,
         }
     }
-    let best = candidates.iter().min_by_key(|node| {
-        let load = loads.on(node.id);
-        (
-            loads.recent_failures(node.id, task),
-            branch_counts(state, loads, task, node),
-            load.of(task.service_id),
-            load.tasks,
-            node.meta.created_at,
-            node.id,
-        )
+}
+
+/// The node of a task of a global service, or all nodes.
+fn permitted_nodes<'s>(state: &'s State, task: &Task) -> impl Iterator<Item = &'s Node> + use<'s> {
+    let all = task.node_id.is_none().then(|| state.nodes().values());
+    all.into_iter().flatten().chain(task.node_id.and_then(|preset| state.node(preset)))
+}
+
+fn add_tasks(branch_tasks: &mut [u64], branches: &[usize], count: u64) {
+    for branch in branches {
+        if let Some(tasks) = branch_tasks.get_mut(*branch) {
+            *tasks += count;
+        }
+    }
+}
+
+/// The group with the best node; `None` if all are empty.
+fn best_group<'g>(groups: &'g mut [NodeGroup], branch_tasks: &[u64]) -> Option<&'g mut NodeGroup> {
+    let candidates = groups.iter_mut().filter_map(|group| Some((*group.nodes.first()?, group)));
+    let best = candidates.min_by(|(a, of_a), (b, of_b)| {
+        let [tasks_a, tasks_b] = [of_a, of_b].map(|it| it.branches.iter().map(|at| branch_tasks.get(*at)));
+        a.failures.cmp(&b.failures).then_with(|| tasks_a.cmp(tasks_b)).then_with(|| a.cmp(b))
     });
-    best.map(|node| node.id).ok_or_else(|| explanation(&unfit_nodes))
+    best.map(|(_, group)| group)
 }
 
 /// Whether a pending task has no suitable node, and would have one without the host-mode ports or replicas of its own service.
 pub(super) fn is_blocked_by_service(state: &State, loads: &Loads, task: &Task) -> bool {
     let mut is_blocked = false;
-    for node in state.nodes().values().filter(|node| task.node_id.is_none_or(|preset| preset == node.id)) {
+    for node in permitted_nodes(state, task) {
         match unfit_reason(state, loads, task, node) {
             None => return false,
             Some(UnfitReason::HostPort | UnfitReason::MaxReplicas) => {
@@ -185,6 +209,7 @@ enum UnfitReason {
     Unschedulable,
     Resources,
     Constraints,
+    Platform,
     HostPort,
     MaxReplicas,
     Addresses,
@@ -199,6 +224,8 @@ fn unfit_reason(state: &State, loads: &Loads, task: &Task, node: &Node) -> Optio
         Some(UnfitReason::Resources)
     } else if !meets_constraints(node, task.spec.constraints()) {
         Some(UnfitReason::Constraints)
+    } else if !task.spec.placement.as_ref().is_none_or(|it| it.permits(&node.description.platform)) {
+        Some(UnfitReason::Platform)
     } else if host_ports(task).any(|port| load.host_ports.contains(&port)) {
         Some(UnfitReason::HostPort)
     } else if max_replicas > 0 && load.of(task.service_id) >= max_replicas {
@@ -218,7 +245,11 @@ fn has_resources(load: &Load, task: &Task, node: &Node) -> bool {
 }
 
 /// Docker's text for a task without a suitable node. The most frequent reason comes first.
-fn explanation(unfit_nodes: &BTreeMap<UnfitReason, usize>) -> String {
+fn explanation(state: &State, loads: &Loads, task: &Task) -> String {
+    let mut unfit_nodes: BTreeMap<UnfitReason, usize> = BTreeMap::new();
+    for reason in permitted_nodes(state, task).filter_map(|node| unfit_reason(state, loads, task, node)) {
+        *unfit_nodes.entry(reason).or_default() += 1;
+    }
     let mut reasons: Vec<(&UnfitReason, &usize)> = unfit_nodes.iter().collect();
     reasons.sort_by_key(|(reason, count)| (Reverse(*count), *reason));
     let mut texts = Vec::new();
@@ -228,6 +259,7 @@ fn explanation(unfit_nodes: &BTreeMap<UnfitReason, usize>) -> String {
             UnfitReason::Unschedulable => format!("{nodes} not available for new tasks"),
             UnfitReason::Resources => format!("insufficient resources on {nodes}"),
             UnfitReason::Constraints => format!("scheduling constraints not satisfied on {nodes}"),
+            UnfitReason::Platform => format!("unsupported platform on {nodes}"),
             UnfitReason::HostPort => format!("host-mode port already in use on {nodes}"),
             UnfitReason::MaxReplicas => "max replicas per node limit exceed".to_owned(),
             UnfitReason::Addresses => format!("no address left for {nodes}"),
@@ -238,22 +270,6 @@ fn explanation(unfit_nodes: &BTreeMap<UnfitReason, usize>) -> String {
     } else {
         format!("no suitable node ({})", texts.join("; "))
     }
-}
-
-/// For each placement preference, the number of the service's tasks on nodes with the same labels as this node.
-fn branch_counts(state: &State, loads: &Loads, task: &Task, node: &Node) -> Vec<u64> {
-    let preferences = task.spec.placement.iter().flat_map(|placement| &placement.preferences);
-    let mut keys = preferences.filter_map(|preference| preference.spread.as_ref()).peekable();
-    if keys.peek().is_none() {
-        return Vec::new();
-    }
-    let mut branch: Vec<&Node> = state.nodes().values().collect();
-    let mut counts = Vec::new();
-    for key in keys.map(|spread| spread.spread_descriptor.as_str()) {
-        branch.retain(|other| label(other, key) == label(node, key));
-        counts.push(branch.iter().map(|other| loads.on(other.id).of(task.service_id)).sum());
-    }
-    counts
 }
 
 fn can_allocate(state: &State, task: &Task, now: Timestamp) -> bool {

@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::keyword::keywords;
 use super::lenient::{is_default, nullable};
+use super::node::Platform;
 use super::{ContainerSpec, Extra, Nanos};
 
 /// The specification of a service's tasks.
@@ -164,9 +165,23 @@ pub struct Placement {
     /// The maximum number of tasks per node; 0: no limit.
     #[serde(deserialize_with = "nullable", skip_serializing_if = "is_default")]
     pub max_replicas: u64,
+    /// The platforms of the image; none: any.
+    #[serde(deserialize_with = "nullable", skip_serializing_if = "Vec::is_empty")]
+    pub platforms: Vec<Platform>,
     /// Unknown fields.
     #[serde(flatten)]
     pub extra: Extra,
+}
+
+impl Placement {
+    /// Whether the image runs on a node. An empty field of one of its platforms matches every node.
+    pub(crate) fn permits(&self, node: &Platform) -> bool {
+        self.platforms.is_empty()
+            || self.platforms.iter().any(|image| {
+                (image.os.is_empty() || image.os == node.os)
+                    && (image.architecture.is_empty() || image.go_architecture() == node.go_architecture())
+            })
+    }
 }
 
 /// One placement preference.
