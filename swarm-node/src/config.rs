@@ -5,7 +5,7 @@ use std::{net::IpAddr, path::PathBuf, sync::Arc, time::Duration};
 use ipnet::IpNet;
 use swarm_state::spec::SwarmSpec;
 
-use crate::runtime::TaskRuntime;
+use crate::runtime::{ProcessRuntime, TaskRuntime};
 
 /// Settings of a node. [`NodeConfig::new`] sets the defaults.
 #[derive(Clone, Debug)]
@@ -14,7 +14,7 @@ pub struct NodeConfig {
     pub data_dir: PathBuf,
     /// The node's name in `docker node ls`. By default the host's name.
     pub hostname: String,
-    /// Runs the tasks; `None`: [`ProcessRuntime`](crate::runtime::ProcessRuntime) below `data_dir`.
+    /// Runs the tasks; `None`: [`ProcessRuntime`] below `data_dir`.
     pub runtime: Option<Arc<dyn TaskRuntime>>,
     /// TCP port of the managers. 2377, as in Docker.
     pub manager_port: u16,
@@ -45,6 +45,11 @@ impl NodeConfig {
             upstream_dns: None,
             version: env!("CARGO_PKG_VERSION").to_owned(),
         }
+    }
+
+    /// The configured runtime, or a new one of the default type.
+    pub(crate) fn task_runtime(&self) -> Arc<dyn TaskRuntime> {
+        self.runtime.clone().unwrap_or_else(|| Arc::new(ProcessRuntime::new(self.data_dir.join("tasks"))))
     }
 }
 

@@ -45,9 +45,9 @@ fn the_example_of_the_readme_makes_a_swarm_of_two_hosts() {
         let dir = tempfile::tempdir().unwrap();
         let (mut command, output) = (Command::new(&program), dir.path().join("output"));
         command.args(&args).current_dir(&dir).stdout(File::create(&output).unwrap());
-        nodes.push((host.spawn(command).unwrap(), dir));
-        let answer =
-            retry(|| client.run(|| read_to_string(TcpStream::connect((host.addr(), 8080))?)).ok()?.ok());
+        let (process, addr) = (host.spawn(command).unwrap(), host.addr());
+        nodes.push((process, host, dir));
+        let answer = retry(|| client.run(|| read_to_string(TcpStream::connect((addr, 8080))?)).ok()?.ok());
         assert!(answer.contains(" greets 192.0.2.9:"), "{answer}");
         if number == 1 {
             let token =

@@ -100,6 +100,7 @@ pub(super) fn example_state(netns: &Arc<NetNs>, ipv6: HostIpv6, peer_has_ipv6: b
         ipv6: peer_has_ipv6,
         addresses: [parse("fd99::2")].into(),
         direct_tasks: true,
+        mtu: None,
     };
     let ingress = IngressNetwork {
         vni: vni(0),

@@ -21,6 +21,9 @@ use swarm_state::{NetworkId, TaskId, object::Keyring, spec::PublishOn};
 
 use super::{mesh_addresses, published_ports::PortBackends};
 
+/// The length of packets that every IPv4 host accepts (RFC 791).
+const MIN_IPV4_MTU: u16 = 576;
+
 /// The desired networking state of a node.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct DesiredState {
@@ -77,9 +80,13 @@ impl DesiredState {
             })
     }
 
-    /// The MTU inside of the ingress network.
-    pub(crate) fn ingress_mtu(&self) -> Option<u32> {
-        Some(self.underlay.as_ref()?.inner_mtu(self.ingress.as_ref()?.max_mtu).into())
+    /// The length of packets of an IP version that fit into the tunnels of the ingress network to all nodes.
+    pub(crate) fn ingress_mtu(&self, version: IpVersion) -> Option<u32> {
+        let ingress = self.ingress.as_ref()?;
+        let peers = ingress.peers.values().filter(|peer| peer.ipv6 || version == IpVersion::V4);
+        let limit = peers.filter_map(|peer| peer.mtu).chain(ingress.max_mtu).min();
+        let least = if version == IpVersion::V4 { MIN_IPV4_MTU } else { overlay_core::mtu::MIN_IPV6 };
+        Some(self.underlay.as_ref()?.inner_mtu(limit).max(least).into())
     }
 
     /// The overlay interfaces of a task.
@@ -132,6 +139,24 @@ impl DesiredState {
             }
         }
         self
+    }
+}
+
+/// The mesh subnets of the local tasks.
+#[derive(Debug)]
+pub(crate) struct MeshSubnets {
+    ipv4: BTreeMap<Ipv4Addr, IpNet>,
+    ipv6: BTreeMap<Ipv4Addr, IpNet>,
+}
+
+impl MeshSubnets {
+    pub(crate) fn new(state: &DesiredState) -> Self {
+        Self { ipv4: state.mesh_subnets(IpVersion::V4), ipv6: state.mesh_subnets(IpVersion::V6) }
+    }
+
+    pub(crate) fn get(&self, task: &DesiredTask, version: IpVersion) -> Option<IpNet> {
+        let subnets = if version == IpVersion::V4 { &self.ipv4 } else { &self.ipv6 };
+        subnets.get(&task.bridge_addr).copied()
     }
 }
 
@@ -263,6 +288,8 @@ pub(crate) struct IngressPeer {
     pub(crate) addresses: BTreeSet<Ipv6Addr>,
     /// Whether it forwards connections that are addressed to one of its tasks.
     pub(crate) direct_tasks: bool,
+    /// Its [`Underlay::mtu`], if it is known.
+    pub(crate) mtu: Option<u16>,
     /// Whether the managers have declared it down, and replace its tasks.
     pub(crate) is_down: bool,
 }

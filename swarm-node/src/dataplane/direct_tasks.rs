@@ -27,7 +27,7 @@ use overlay_linux::{
 
 use super::{
     desired_state::{DesiredState, DesiredTask},
-    links::{INGRESS_DEVICE, gateway_link_name},
+    link_names::{INGRESS_DEVICE, gateway_link_name},
     mark, mesh_addresses,
 };
 

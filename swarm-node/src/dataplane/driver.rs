@@ -245,7 +245,7 @@ impl<F: Fn(&[Interface]) -> Result<DesiredState, DataPlaneFailure> + Send + Sync
             Err(error) => DataPlaneFailure::of_node(format!("the pass ended early: {error}")),
         };
         // Nothing was changed.
-        SyncReport { failures: vec![failure], ..SyncReport::default() }
+        SyncReport { failures: vec![failure], is_aborted: true, ..SyncReport::default() }
     }
 }
 

@@ -15,7 +15,8 @@ use overlay_linux::{
 
 use super::{
     desired_state::{GatewayBridge, HostIpv6},
-    links::{self, GATEWAY_BRIDGE, INGRESS_DEVICE},
+    link_names::{GATEWAY_BRIDGE, INGRESS_DEVICE},
+    links,
 };
 
 /// Whether the kernel supports VXLAN devices: creates one in a new namespace.
@@ -110,6 +111,14 @@ fn accepts_router_advertisements(device: &str) -> bool {
 fn sysctl(device: &str, key: &str) -> Option<u8> {
     let text = std::fs::read_to_string(format!("/proc/sys/net/ipv6/conf/{device}/{key}")).ok()?;
     text.trim().parse().ok()
+}
+
+/// Shortens the time for which the entry of a closed TCP connection is kept in this thread's network namespace, from 120 s. With
+/// 10,000 connections per second there are 100,000 such entries then, and at most as many expired ones; the kernel's table has
+/// 262,144 by default.
+pub(crate) fn shorten_time_wait_timeout() {
+    // Fails if this process may not change it: then the table is full at 2,000 connections per second.
+    let _ = std::fs::write("/proc/sys/net/netfilter/nf_conntrack_tcp_timeout_time_wait", "10");
 }
 
 #[cfg(test)]

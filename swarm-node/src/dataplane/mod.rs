@@ -19,6 +19,7 @@ mod direct_tasks;
 mod driver;
 mod host;
 mod ip_fields;
+mod link_names;
 mod links;
 mod mark;
 mod mesh_addresses;
@@ -39,7 +40,7 @@ pub use check::check_kernel;
 pub(crate) use driver::{DataPlane, remove_everything};
 pub(crate) use host::{
     GATEWAY_FILE, configured_gateway_network, external_devices, gateway_network, host_ipv6, is_own_link,
-    supports_vxlan,
+    shorten_time_wait_timeout, supports_vxlan,
 };
+pub(crate) use report::SyncReport;
 pub use report::{DataPlaneFailure, FailedObject};
-pub(crate) use stale_flows::shorten_time_wait_timeout;

@@ -1,7 +1,7 @@
 //! Records in which nodes describe themselves to each other, in the gossip tables of the ingress network.
 //!
-//! A record contains only claims that harm the claiming node, or that divert connections to the swarm's own published
-//! ports: whether the node accepts IPv6 and addresses of single tasks over the ingress network, and its IPv6 addresses.
+//! A false record affects only connections to the swarm's published ports. It says whether the node accepts IPv6 and addresses of single
+//! tasks over the ingress network, and has the node's IPv6 addresses and MTU.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -32,13 +32,15 @@ pub(crate) struct NodeRecord {
     /// Whether it forwards connections that are addressed to one of its tasks ([`direct_tasks`]).
     #[serde(default)]
     pub(crate) direct_tasks: bool,
+    /// The MTU of the interface on which its tunnels end.
+    pub(crate) mtu: Option<u16>,
 }
 
 /// What is assumed until the record of a node arrives.
 impl Default for NodeRecord {
     fn default() -> Self {
         // Most nodes can answer no other TCP connections ([`direct_tasks::serve_all_connections`]).
-        Self { ipv6: false, addresses: BTreeSet::new(), direct_tasks: true }
+        Self { ipv6: false, addresses: BTreeSet::new(), direct_tasks: true, mtu: None }
     }
 }
 
@@ -52,6 +54,7 @@ impl NodeRecord {
             ipv6: underlay.ipv6.is_enabled(),
             addresses: addresses.take(MAX_NODE_ADDRESSES).collect(),
             direct_tasks: direct_tasks::are_supported(),
+            mtu: Some(underlay.mtu),
         }
     }
 

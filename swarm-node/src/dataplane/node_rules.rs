@@ -7,12 +7,12 @@ use overlay_linux::nft::{Nft, NftError, Ruleset, TableKey};
 
 use super::{
     desired_state::DesiredState,
-    direct_tasks,
-    links::{GATEWAY_BRIDGE, INGRESS_DEVICE},
+    direct_tasks, host,
+    link_names::{GATEWAY_BRIDGE, INGRESS_DEVICE},
     published_ports::{PortBackends, PortChanges},
     report::{DataPlaneFailure, SyncReport},
     routing_mesh::{self, Destinations},
-    stale_flows, user_plane_rules,
+    user_plane_rules,
 };
 
 /// Applies the rules, and remembers them.
@@ -119,7 +119,7 @@ impl NodeRules {
             None => Nft::open()?.with_protection(),
         };
         let steps = nft.reconcile(&ruleset)?.ops.len();
-        stale_flows::shorten_time_wait_timeout();
+        host::shorten_time_wait_timeout();
         let devices = if ruleset.tables.is_empty() { &[][..] } else { &[GATEWAY_BRIDGE, INGRESS_DEVICE] };
         let accepted = self.nft.insert(nft).accept_forwarding(devices);
         self.firewall_failure = accepted.as_ref().err().map(|error| {

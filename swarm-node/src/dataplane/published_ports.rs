@@ -19,7 +19,7 @@ use overlay_lb::{
 };
 use swarm_state::{NodeId, TaskId};
 
-/// Who serves a published port.
+/// The backends of a published port.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(crate) struct PortBackends {
     /// Nodes that get new connections, with their weights.
@@ -63,7 +63,7 @@ impl Default for PublishedPorts {
 }
 
 impl PublishedPorts {
-    /// Sets who serves a port; `None` if no known task has it any more.
+    /// Sets the backends of a port; `None` if no known task has it any more.
     pub(crate) fn set(&mut self, port: PortKey, table: Option<&PortTable>) {
         let present = self.ports.get(&port).cloned();
         let Some(PortTable { nodes, local, serving, .. }) = table else {

@@ -1,8 +1,11 @@
 //! One pass of the data plane: compares the kernel with the desired state and changes what differs.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    cell::LazyCell,
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
-use ipnet::IpNet;
 use overlay_lb::swarm::PortKey;
 use overlay_linux::{
     link::{Change, Desired, Interface, LinkError, Netlink, Op},
@@ -12,7 +15,7 @@ use swarm_state::TaskId;
 use tokio::sync::watch;
 
 use super::{
-    desired_state::{DesiredState, GatewayBridge},
+    desired_state::{DesiredState, MeshSubnets},
     links,
     node_rules::NodeRules,
     published_ports::{PortBackends, PortChanges},
@@ -32,8 +35,8 @@ pub(super) struct Reconciler {
     links: Option<Desired>,
     rules: NodeRules,
     task_nft: BTreeMap<TaskId, Nft>,
-    /// The gateway bridge, and the node's address and MTU in the ingress network, for which the tasks in `task_nft` are prepared.
-    prepared_for: (GatewayBridge, Option<IpNet>, Option<u32>),
+    /// The tasks whose routes for answers are known to be those of `applied`.
+    prepared_tasks: BTreeSet<TaskId>,
     user_networks: UserNetworks,
     reserved_ports: ReservedPorts,
     /// As [`AppliedState::state`].
@@ -61,7 +64,7 @@ impl Reconciler {
             links: None,
             rules: NodeRules::default(),
             task_nft: BTreeMap::new(),
-            prepared_for: Default::default(),
+            prepared_tasks: BTreeSet::new(),
             user_networks: UserNetworks::new(user_plane),
             reserved_ports: ReservedPorts::default(),
             applied: Arc::default(),
@@ -79,6 +82,7 @@ impl Reconciler {
     pub(super) fn forget_all(&mut self) {
         self.forget_links();
         self.rules.forget();
+        self.prepared_tasks.clear();
         self.last = None;
     }
 
@@ -123,6 +127,7 @@ impl Reconciler {
         if let Err(error) = self.sync_links(&state, &mut report) {
             self.rules.forget();
             report.failures.push(DataPlaneFailure::of_node(error));
+            report.is_aborted = true;
             return report; // new rules would need the links
         }
         if !rules_first {
@@ -138,7 +143,8 @@ impl Reconciler {
         last: Option<&DesiredState>,
         mut report: SyncReport,
     ) -> SyncReport {
-        self.sync_task_namespaces(&state, last, &mut report);
+        self.prepare_tasks(&state, &mut report);
+        self.sync_virtual_ips(&state, last, &mut report);
         if report.failures.is_empty() {
             self.last = Some(Arc::clone(&state));
         }
@@ -205,7 +211,9 @@ impl Reconciler {
                 let complete = links::with_remote(desired.clone(), state, &DesiredState::default());
                 let outcome = netlink.reconcile(&links::scope(), &complete)?;
                 if !outcome.is_noop() {
-                    self.rules.forget(); // the kernel may have deleted chains together with their links
+                    // The kernel may have deleted chains and routes together with their links.
+                    self.rules.forget();
+                    self.prepared_tasks.clear();
                 }
                 outcome
             }
@@ -225,18 +233,34 @@ impl Reconciler {
         Ok(())
     }
 
+    /// Adds the routes for answers to the namespaces of tasks that may lack them.
+    fn prepare_tasks(&mut self, state: &DesiredState, report: &mut SyncReport) {
+        let is_current = (&state.underlay, &state.ingress, state.gateway)
+            == (&self.applied.underlay, &self.applied.ingress, self.applied.gateway);
+        self.prepared_tasks.retain(|id| is_current && state.tasks.contains_key(id));
+        let subnets = LazyCell::new(|| MeshSubnets::new(state));
+        for (id, task) in &state.tasks {
+            if self.prepared_tasks.contains(id) {
+                continue;
+            }
+            match links::prepare_task(state, task, &subnets) {
+                Ok(steps) => {
+                    report.steps += steps;
+                    self.prepared_tasks.insert(*id);
+                }
+                Err(error) => report.failures.push(DataPlaneFailure::new(FailedObject::Task(*id), error)),
+            }
+        }
+    }
+
     /// In tasks that have not changed since `last`, only the changed virtual IPs are replaced.
-    fn sync_task_namespaces(
+    fn sync_virtual_ips(
         &mut self,
         state: &DesiredState,
         last: Option<&DesiredState>,
         report: &mut SyncReport,
     ) {
-        let prepared_for =
-            (state.gateway, state.ingress.as_ref().map(|ingress| ingress.address), state.ingress_mtu());
-        let is_prepared = self.prepared_for == prepared_for;
-        self.task_nft.retain(|id, _| is_prepared && state.tasks.contains_key(id));
-        self.prepared_for = prepared_for;
+        self.task_nft.retain(|id, _| state.tasks.contains_key(id));
         let vip_changes = last.map(|last| VipChanges::new(last, state));
         for (id, task) in &state.tasks {
             let has_changed = last.and_then(|last| last.tasks.get(id)) != Some(task);
@@ -247,25 +271,14 @@ impl Reconciler {
                 report.steps += steps;
                 continue;
             }
-            let mut is_prepared = true;
-            let nft = self.task_nft.remove(id).map_or_else(
-                || {
-                    if let Err(error) = links::prepare_task(state, task) {
-                        report.failures.push(DataPlaneFailure::new(FailedObject::Task(*id), error));
-                        is_prepared = false; // the next pass tries again
-                    }
-                    Nft::open_in(&task.netns)
-                },
-                Ok,
-            );
+            let nft = self.task_nft.remove(id).map_or_else(|| Nft::open_in(&task.netns), Ok);
             let rules = virtual_ips::ruleset(state, task);
             let synced = nft.and_then(|mut nft| {
                 report.steps += nft.reconcile(&rules)?.ops.len();
                 Ok(nft)
             });
             match synced {
-                Ok(nft) if is_prepared => drop(self.task_nft.insert(*id, nft)),
-                Ok(_) => {}
+                Ok(nft) => drop(self.task_nft.insert(*id, nft)),
                 Err(error) => report.failures.push(DataPlaneFailure {
                     reason: format!("virtual IPs: {error}"),
                     ..DataPlaneFailure::new(FailedObject::Task(*id), error)

@@ -10,20 +10,21 @@ pub(super) struct RepairBudget {
 }
 
 /// Passes take at most 1/20 of the time: 5 %.
-const PARTS: u32 = 20;
+const TIME_SHARE_DIVISOR: u32 = 20;
 /// Passes may use their share of this time in advance: 1 s.
-const BURST: Duration = Duration::from_secs(20);
+const BURST_WINDOW: Duration = Duration::from_secs(20);
 
 impl RepairBudget {
     /// Records a pass that has ended.
     pub(super) fn spend(&mut self, now: Instant, pass: Duration) {
         let balanced = self.balanced.map_or(now, |balanced| balanced.max(now));
-        self.balanced = Some(balanced + pass * PARTS);
+        self.balanced = Some(balanced + pass * TIME_SHARE_DIVISOR);
     }
 
     /// Time until the next pass is permitted.
     pub(super) fn delay(&self, now: Instant) -> Duration {
-        self.balanced.map_or(Duration::ZERO, |balanced| balanced.saturating_duration_since(now + BURST))
+        self.balanced
+            .map_or(Duration::ZERO, |balanced| balanced.saturating_duration_since(now + BURST_WINDOW))
     }
 }
 
@@ -54,8 +55,11 @@ mod tests {
         }
         let begin = begin + Duration::from_secs(200);
         let total = run_for_a_minute(&mut budget, begin, pass);
-        assert!(total <= (BURST + Duration::from_secs(60)) / PARTS + pass * 2, "{total:?}");
-        assert!(total >= Duration::from_secs(60) / PARTS, "{total:?}");
+        assert!(
+            total <= (BURST_WINDOW + Duration::from_secs(60)) / TIME_SHARE_DIVISOR + pass * 2,
+            "{total:?}"
+        );
+        assert!(total >= Duration::from_secs(60) / TIME_SHARE_DIVISOR, "{total:?}");
         // Later, single changes are repaired at once again.
         assert_eq!(budget.delay(begin + Duration::from_secs(90)), Duration::ZERO);
     }

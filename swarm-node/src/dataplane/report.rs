@@ -70,6 +70,8 @@ pub(crate) struct SyncReport {
     pub(crate) steps: usize,
     /// What differs from the desired state after the pass.
     pub(crate) failures: Vec<DataPlaneFailure>,
+    /// Whether the pass has ended before it created the links.
+    pub(crate) is_aborted: bool,
     /// Published ports that other programs use.
     pub(crate) ports_in_use: BTreeSet<PortKey>,
 }
@@ -85,12 +87,19 @@ impl SyncReport {
         self.failures.iter().any(|failure| failure.object == FailedObject::Node)
     }
 
-    /// The first failure that affects this task or one of its networks.
-    pub(crate) fn failure_of(&self, task: &Task) -> Option<&DataPlaneFailure> {
+    /// The first failure that affects this task, if only its published ports or its traffic to other networks.
+    pub(crate) fn failure_affecting(&self, task: &Task) -> Option<&DataPlaneFailure> {
+        self.interface_failure(task)
+            .or_else(|| self.failures.iter().find(|it| it.object == FailedObject::Node))
+    }
+
+    /// The first failure because of which the task may lack an interface or a virtual IP.
+    pub(crate) fn interface_failure(&self, task: &Task) -> Option<&DataPlaneFailure> {
         self.failures.iter().find(|failure| match failure.object {
             FailedObject::Task(id) => id == task.id,
             FailedObject::Network(network) => task.attachment(network).is_some(),
-            FailedObject::Node | FailedObject::OtherProgram => false,
+            FailedObject::Node => self.is_aborted,
+            FailedObject::OtherProgram => false,
         })
     }
 }

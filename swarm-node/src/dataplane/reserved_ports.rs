@@ -29,7 +29,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use super::{desired_state::DesiredState, links::GATEWAY_BRIDGE, mesh_addresses::ANY_NODE};
+use super::{desired_state::DesiredState, link_names::GATEWAY_BRIDGE, mesh_addresses::ANY_NODE};
 
 /// The sockets that reserve ports in the node's namespace.
 #[derive(Debug, Default)]

@@ -34,7 +34,7 @@ const TCP: u8 = 6;
 /// Time between two checks. The answer to a SYN arrives earlier; without one, the client repeats the SYN after a second.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// Checks after each change. Packets that were on their way may have created an entry by the old rules.
-const CHECKS: u32 = 2;
+const CHECKS_PER_CHANGE: u32 = 2;
 
 /// Time between two deletions of expired entries. The kernel may leave them for a minute: with 10,000 connections per second that is more
 /// than its table has.
@@ -57,7 +57,7 @@ pub(super) async fn run(mut states: watch::Receiver<AppliedState>) {
             }
         }
         let (mut checks, mut with_tasks) = (0, false);
-        while checks < CHECKS || !stale_flows.unanswered.is_empty() {
+        while checks < CHECKS_PER_CHANGE || !stale_flows.unanswered.is_empty() {
             let applied = states.borrow_and_update().clone();
             with_tasks |= !Arc::ptr_eq(&checked, &applied.state);
             checked = Arc::clone(&applied.state);
@@ -74,14 +74,6 @@ pub(super) async fn run(mut states: watch::Receiver<AppliedState>) {
             checks = if states.has_changed().unwrap_or_default() { 0 } else { checks + 1 };
         }
     }
-}
-
-/// Shortens the time for which the entry of a closed TCP connection is kept in this thread's network namespace, from 120 s. With
-/// 10,000 connections per second there are 100,000 such entries then, and at most as many expired ones ([`run`]); the kernel's table has
-/// 262,144 by default.
-pub(crate) fn shorten_time_wait_timeout() {
-    // Fails if this process may not change it: then the table is full at 2,000 connections per second.
-    let _ = std::fs::write("/proc/sys/net/netfilter/nf_conntrack_tcp_timeout_time_wait", "10");
 }
 
 /// Finds and deletes stale entries.

@@ -33,7 +33,7 @@ use swarm_state::{
 
 use super::{
     desired_state::{DataPlaneKind, DesiredState, Underlay},
-    links::overlay_link_name,
+    link_names::overlay_link_name,
     report::{DataPlaneFailure, FailedObject, SyncReport},
 };
 

@@ -8,7 +8,7 @@ use overlay_linux::nft::{
 };
 
 use super::{
-    desired_state::DesiredState, ip_fields::IpFields, links::overlay_link_name, user_plane::local_addr,
+    desired_state::DesiredState, ip_fields::IpFields, link_names::overlay_link_name, user_plane::local_addr,
 };
 
 /// Adds the tables if the user-space data plane forwards any network.

@@ -150,6 +150,18 @@ mod tests {
     }
 
     #[test]
+    fn a_command_of_a_newer_version_stops_the_manager_and_changes_nothing() {
+        let known = swarm_state::Action::Plan { steps: Vec::new() }.at(swarm_state::Timestamp::default());
+        let known = serde_json::to_string(&known).unwrap();
+        assert!(ReplicatedState::detached().apply(1, known.as_bytes()).is_ok());
+        let mut state = ReplicatedState::detached();
+        let newer = known.replace("Plan", "Newer").replace("plan", "newer");
+        let error = state.apply(1, newer.as_bytes()).unwrap_err();
+        assert!(error.to_string().contains("update this daemon"), "{error}");
+        assert_eq!(state.state, ReplicatedState::detached().state);
+    }
+
+    #[test]
     fn damaged_snapshots_are_rejected() {
         let snapshot = ReplicatedState::detached().snapshot();
         let too_long = [COMPRESSED, &[0xff; 4], &snapshot].concat();

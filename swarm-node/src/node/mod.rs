@@ -38,7 +38,7 @@ use crate::{
     credentials::Credentials,
     dataplane,
     manager::Manager,
-    runtime::{ProcessRuntime, TaskRuntime},
+    runtime::{LaunchSpec, RuntimeError},
     security::{DataKey, store},
 };
 use active::ActiveNode;
@@ -368,12 +368,18 @@ impl Node {
         Ok(())
     }
 
+    /// Whether this node's runtime knows an image. It may still be unable to start it.
+    #[must_use]
+    pub fn knows_image(&self, image: &str) -> bool {
+        let launch = LaunchSpec { image: image.to_owned(), ..LaunchSpec::default() };
+        !matches!(self.inner.config.task_runtime().check(&launch), Err(RuntimeError::NoSuchImage { .. }))
+    }
+
     /// Stops the tasks and removes the networking state of a membership that could not be continued.
     async fn remove_leftovers(&self) {
         let config = &self.inner.config;
         let tasks = config.data_dir.join("tasks");
-        let runtime: Arc<dyn TaskRuntime> =
-            config.runtime.clone().unwrap_or_else(|| Arc::new(ProcessRuntime::new(tasks.clone())));
+        let runtime = config.task_runtime();
         for found in runtime.adopt() {
             runtime.stop(&found.launch.task, "SIGTERM", Duration::from_secs(2)).await;
             runtime.remove(&found.launch.task);

@@ -162,13 +162,22 @@ fn ingress_network(assignment: &Assignment, nodes: &BTreeMap<String, NodeRecord>
     let network = assignment.networks.iter().find(|network| network.ingress)?;
     let address = *assignment.attachments.get(&network.id)?.first()?;
     let peers = assignment.nodes.iter().filter(|peer| peer.id != assignment.node).filter_map(|peer| {
-        let NodeRecord { ipv6, addresses, direct_tasks } =
+        let NodeRecord { ipv6, addresses, direct_tasks, mtu } =
             nodes.get(peer.id.as_str()).cloned().unwrap_or_default();
         let (address, vtep) = (peer.ingress?.addr(), peer.data_path_addr.or(peer.addr)?);
         let control_addr = peer.addr.unwrap_or(vtep);
         Some((
             peer.id.to_string(),
-            IngressPeer { address, vtep, control_addr, ipv6, addresses, direct_tasks, is_down: peer.down },
+            IngressPeer {
+                address,
+                vtep,
+                control_addr,
+                ipv6,
+                addresses,
+                direct_tasks,
+                mtu,
+                is_down: peer.down,
+            },
         ))
     });
     let max_mtu = max_mtu(&network.options).ok().flatten();

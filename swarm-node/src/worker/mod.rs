@@ -18,6 +18,7 @@ mod launch_spec;
 mod listening;
 mod logs;
 mod managers;
+mod network_failures;
 mod release_acks;
 mod reports;
 mod sandboxes;
@@ -42,7 +43,6 @@ use tokio::{sync::watch, task::spawn_blocking};
 use crate::{
     credentials::Credentials,
     dataplane::{self, DataPlane},
-    runtime::{ProcessRuntime, TaskRuntime},
 };
 use cluster::ClusterView;
 use drain::Drains;
@@ -71,11 +71,7 @@ pub(crate) fn start(
     managers: Vec<SocketAddr>,
 ) -> Arc<Worker> {
     let data_dir = &config.node.data_dir;
-    let runtime = config
-        .node
-        .runtime
-        .clone()
-        .unwrap_or_else(|| Arc::new(ProcessRuntime::new(data_dir.join("tasks"))) as Arc<dyn TaskRuntime>);
+    let runtime = config.node.task_runtime();
     let assignment = saved::load_assignment(data_dir, credentials.identity.subject().node_id);
     let is_new = assignment.is_none();
     let known = assignment.iter().flat_map(|assignment| &assignment.managers);

@@ -67,6 +67,10 @@ impl Sandboxes {
         self.lock().by_task.clone()
     }
 
+    pub(super) fn contains(&self, task: TaskId) -> bool {
+        self.lock().by_task.contains_key(&task)
+    }
+
     pub(super) fn remove(&self, task: TaskId) {
         self.lock().by_task.remove(&task);
     }

@@ -25,7 +25,7 @@ use tokio::{
 
 use super::{
     desired_state::host_ports, endpoints, launch_spec::launch_spec, listening::wait_until_listening,
-    sandboxes::Sandbox, shared::Worker,
+    network_failures::report_network_failures, sandboxes::Sandbox, shared::Worker,
 };
 use crate::{
     clock, dataplane, dns,
@@ -193,7 +193,7 @@ impl TaskSupervisor {
                 sandbox.ok_or_else(|| rejected("docker_gwbridge has no free address".to_owned()))?;
             launch.annotations.insert(BRIDGE_ADDR.to_owned(), sandbox.bridge_addr.to_string());
             let report = self.worker.data_plane.sync().await;
-            if let Some(failure) = report.failure_of(&assigned.task) {
+            if let Some(failure) = report.interface_failure(&assigned.task) {
                 return Err(rejected(format!("network sandbox join failed: {}", failure.reason)));
             }
             let mut ports =
@@ -223,7 +223,10 @@ impl TaskSupervisor {
     /// Waits until the task ends or must be stopped. Returns its final status.
     async fn supervise(&mut self, running: RunningTask) -> TaskStatus {
         let started = status(TaskState::Running, "started", String::new());
-        self.set_status(TaskStatus { container: container_status(&running, 0), ..started });
+        let started = TaskStatus { container: container_status(&running, 0), ..started };
+        self.set_status(started.clone());
+        let network_failures = report_network_failures(Arc::clone(&self.worker), self.id, started);
+        tokio::pin!(network_failures);
         let id = self.id.to_string();
         let runtime = Arc::clone(&self.worker.runtime);
         let exited = runtime.wait(&id);
@@ -246,6 +249,7 @@ impl TaskSupervisor {
                 // The gossip agent may not run yet: try again when it has read the tables.
                 changed = endpoints.changed(), if !published => if changed.is_err() { pending().await },
                 () = &mut ports_prepared, if !self.serves_ports => self.serves_ports = true,
+                never = &mut network_failures => match never {},
                 exit = &mut exited => {
                     break TaskStatus { container: container_status(&running, exit.code), ..exit_status(exit) };
                 }

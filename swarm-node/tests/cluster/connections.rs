@@ -78,6 +78,25 @@ pub fn short_path() {
     }
 }
 
+/// The task runs on the node with the larger MTU. A switch would drop its tunnel packets without a message.
+pub fn different_mtus() {
+    let cluster = Cluster::new(2);
+    cluster.output(1, "ip link set eth1 mtu 1400");
+    cluster.init();
+    cluster.join(1, false);
+    let mut spec = published_service(1);
+    spec["TaskTemplate"]["Placement"] = json!({"Constraints": ["node.role==manager"]});
+    cluster.create_service(spec);
+    for (addr, max_segment) in [(cluster.nodes[1].addr, 1310), (cluster.nodes[1].addr6, 1290)] {
+        let to = SocketAddr::new(addr, 8080);
+        wait_for_answer(&cluster.client, to);
+        wait_until("segments fit into the smaller tunnel", Duration::from_secs(10), || {
+            let socket = Socket::from(cluster.client.run(|| TcpStream::connect(to)).unwrap().unwrap());
+            socket.tcp_mss().unwrap() <= max_segment
+        });
+    }
+}
+
 fn connect_from(netns: &NetNs, from: SocketAddr, to: SocketAddr) -> io::Result<TcpStream> {
     netns.run(|| {
         let socket = Socket::new(Domain::for_address(to), Type::STREAM, None)?;
@@ -174,12 +193,13 @@ pub fn few_updates() {
 
 /// 20,000 requests.
 pub fn many_updates() {
-    update_under_load(20, Duration::from_secs(5));
+    let slowest = update_under_load(20, Duration::from_secs(5));
+    assert!(slowest < Duration::from_millis(100), "run this on an idle computer");
 }
 
 /// Replaces the tasks of a service again and again while a client opens 200 connections per second. Each update takes at least
-/// `period`.
-fn update_under_load(updates: u32, period: Duration) {
+/// `period`. Returns the time of the slowest request.
+fn update_under_load(updates: u32, period: Duration) -> Duration {
     let cluster = Cluster::with_workers(2);
     let service = cluster.create_service(published_service(6));
     cluster.wait_for_tasks(0, service, 6);
@@ -208,6 +228,7 @@ fn update_under_load(updates: u32, period: Duration) {
     println!("{requests} requests, {updates} updates: {} failed, {repeated} repeated SYNs", failures.len());
     println!("slowest request: {slowest:?}");
     assert_eq!((failures, repeated), (Vec::new(), 0));
+    *slowest
 }
 
 const CLIENTS: u32 = 20;

@@ -14,7 +14,6 @@ use hickory_proto::op::ResponseCode;
 use overlay_linux::{
     link::{Change, LinkName, Netlink, Op, Route},
     netns::NetNs,
-    nft::{BaseChain, Chain, Field, Hook, Nft, Policy, Rule, Ruleset, TableKey, Verdict},
 };
 use serde_json::json;
 use socket2::{Domain, Protocol, Socket, Type};
@@ -158,7 +157,7 @@ pub fn overlapping_clients() {
     }
 }
 
-fn change(netns: &NetNs, change: Change) {
+pub fn change(netns: &NetNs, change: Change) {
     let report = Netlink::open_in(netns).unwrap().apply(&[Op::new(change)]);
     assert!(report.is_ok(), "{report}");
 }
@@ -244,49 +243,6 @@ pub fn publish_on() {
     assert!(cluster.try_create_service(0, spec).unwrap_err().contains("publish-on"));
 }
 
-/// Hosts that forward nothing by default, a rule for one node, a firewall that starts again, and an address that moves to a node.
-pub fn firewalls() {
-    let cluster = Cluster::with_workers(1);
-    let forward = BaseChain { policy: Policy::Drop, ..BaseChain::filter(Hook::Forward, 0) };
-    let mut rules = Ruleset::default();
-    rules.table(TableKey::ip("filter")).chain("FORWARD", Chain::base(forward));
-    let set_rules = |node: usize, rules: &Ruleset| {
-        let nft = Nft::open_in(&cluster.nodes[node].netns).unwrap();
-        nft.with_owner("host").reconcile(rules).unwrap();
-    };
-    set_rules(0, &rules);
-    set_rules(1, &rules);
-    let service = cluster.create_service(published_service(2));
-    cluster.wait_for_tasks(0, service, 2);
-    let [first, second] = [0, 1].map(|node| (cluster.nodes[node].addr, 8080).into());
-    wait_for_answer(&cluster.client, first);
-    wait_for_answer(&cluster.client, second);
-    let _server = cluster.client.run(|| TcpListener::bind("0.0.0.0:8888")).unwrap().unwrap();
-    assert!(connects(&cluster.task_namespace(0, service), CLIENT.parse().unwrap(), 8888), "tasks get out");
-
-    let closed = Rule::new().when(Field::TcpDestination, 8080_u16).verdict(Verdict::Drop);
-    let closed = Chain::base(BaseChain::filter(Hook::Prerouting, -300)).rule(closed);
-    rules.table(TableKey::inet("closed")).chain("closed", closed);
-    set_rules(0, &rules);
-    for _ in 0..10 {
-        assert!(get_within(&cluster.client, first, Duration::from_millis(100)).is_err());
-        get(&cluster.client, second).unwrap(); // also from the task of the first node
-    }
-
-    for node in 0..2 {
-        cluster.output(node, "nft flush ruleset");
-        set_rules(node, &Ruleset::default()); // if `nft` is not installed
-    }
-    for to in [first, second] {
-        wait_for_answer(&cluster.client, to);
-        assert_eq!(get(&cluster.client, to).unwrap()["client"], CLIENT);
-    }
-
-    let (dev, address) = (LinkName::new("eth1").unwrap(), "192.168.99.200/24".parse().unwrap());
-    change(&cluster.nodes[0].netns, Change::AddAddress { dev, address });
-    wait_for_answer(&cluster.client, (address.addr(), 8080).into());
-}
-
 /// A published port connects the task with the gateway bridge, but only for answers.
 pub fn internal_task_with_a_port() {
     let cluster = Cluster::with_workers(0);
@@ -337,6 +293,7 @@ pub fn many_source_ports() {
     let service = cluster.create_service(spec);
     cluster.wait_for_tasks(0, service, 1);
     let (task, to) = (cluster.task_namespace(0, service), (cluster.nodes[0].addr, 8080).into());
+    wait_until("the port is published", TIMEOUT, || UdpClient::new(&task, to).request().is_some());
     for number in 0..1200 {
         let client = UdpClient::new(&task, to);
         assert!((0..50).any(|_| client.request().is_some()), "no answer to port number {number}");
@@ -347,6 +304,6 @@ fn host_port(published: u16) -> serde_json::Value {
     json!({"Ports": [{"TargetPort": 8080, "PublishedPort": published, "PublishMode": "host"}]})
 }
 
-fn connects(from: &NetNs, to: IpAddr, port: u16) -> bool {
+pub fn connects(from: &NetNs, to: IpAddr, port: u16) -> bool {
     from.run(|| TcpStream::connect_timeout(&(to, port).into(), Duration::from_millis(300))).unwrap().is_ok()
 }

@@ -18,6 +18,7 @@ mod cluster;
 mod connections;
 mod data_planes;
 mod failures;
+mod firewalls;
 mod hosts;
 mod ipv6;
 mod recovery;

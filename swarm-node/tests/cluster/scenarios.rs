@@ -1,6 +1,8 @@
 //! The list of all scenarios.
 
-use crate::{addresses, certificates, connections, data_planes, failures, hosts, ipv6, recovery, services};
+use crate::{
+    addresses, certificates, connections, data_planes, failures, firewalls, hosts, ipv6, recovery, services,
+};
 
 pub const ALL: &[(&str, fn())] = &[
     ("published_ports_work_on_every_node_and_keep_the_client_address", services::published_port),
@@ -56,7 +58,7 @@ pub const ALL: &[(&str, fn())] = &[
     ("ports_can_be_published_at_some_addresses_only", hosts::publish_on),
     ("gateway_bridge_keeps_its_mac_address", hosts::gateway_mac),
     ("exit_while_the_daemon_was_down_is_reported", failures::exit_without_daemon),
-    ("hosts_with_firewalls_serve_published_ports", hosts::firewalls),
+    ("hosts_with_firewalls_serve_published_ports", firewalls::default_drop),
     ("internal_tasks_with_published_ports_do_not_reach_the_host", hosts::internal_task_with_a_port),
     ("a_task_whose_host_port_is_in_use_is_rejected", hosts::host_port_in_use),
     ("an_alias_of_the_own_stack_never_means_another_stack", hosts::alias_of_two_stacks),
@@ -67,6 +69,9 @@ pub const ALL: &[(&str, fn())] = &[
     ("a_running_service_joins_and_leaves_a_network", services::changed_networks),
     ("a_compromised_worker_cannot_take_the_address_of_another_task", connections::false_records),
     ("segments_fit_into_the_tunnels_and_only_udp_needs_policy_rules", connections::short_path),
+    ("segments_fit_into_the_tunnel_of_the_node_with_the_smallest_mtu", connections::different_mtus),
+    ("a_firewall_of_iptables_is_saved_restored_and_left_as_it_was", firewalls::iptables),
+    ("failures_of_the_data_plane_are_shown_for_nodes_and_tasks", firewalls::refused_rules),
     ("one_client_port_reaches_a_task_through_several_nodes", connections::one_client_port),
     ("rolling_updates_lose_no_connection", connections::few_updates),
     ("a_task_runs_until_a_slow_node_sends_it_no_more_connections", connections::slow_node),

@@ -5,7 +5,10 @@ use overlay_linux::link::{Change, IpVersion, Op, Route};
 use tokio::time::timeout;
 
 use super::{
-    super::{DataPlane, direct_tasks, links, published_ports::PortChanges, report::SyncReport},
+    super::{
+        DataPlane, desired_state::MeshSubnets, direct_tasks, link_names, links, published_ports::PortChanges,
+        report::SyncReport,
+    },
     *,
 };
 
@@ -23,7 +26,7 @@ fn ingress_nodes_with_the_last_byte_255_reach_a_task() {
     let task = state.tasks.values().next().unwrap();
     let by_node = state.mesh_subnets(IpVersion::V4)[&task.bridge_addr];
     let direct = IpNet::V4(direct_tasks::subnet(&state, task).unwrap());
-    let _ = links::prepare_task(&state, task); // the route needs the uplink, which is missing
+    let _ = links::prepare_task(&state, task, &MeshSubnets::new(&state)); // the route needs the uplink, which is missing
     Netlink::open_in(&netns).unwrap().set_up(&LinkName::new("lo").unwrap()).unwrap();
     let connect = || {
         let _listener = TcpListener::bind("0.0.0.0:80").unwrap();
@@ -88,7 +91,8 @@ fn changes_are_applied_completely_without_reading_the_kernel() {
         let mut reconciler = Reconciler::new(UserPlaneHandle::default(), watch::Sender::default());
         while compare(&mut reconciler, &state).steps > 0 {}
         let first = state.tasks.values().next().unwrap().clone();
-        let route = Route::on_link(parse("172.18.0.2/32"), LinkName::new(links::GATEWAY_BRIDGE).unwrap());
+        let route =
+            Route::on_link(parse("172.18.0.2/32"), LinkName::new(link_names::GATEWAY_BRIDGE).unwrap());
         let damage = [Op::new(Change::DeleteRoute { route })];
         for step in 0..40_u8 {
             change(&mut state, &first, step);
@@ -97,6 +101,26 @@ fn changes_are_applied_completely_without_reading_the_kernel() {
             assert!(report.failures.is_empty() && report.steps > 0, "step {step}: {report:?}");
             assert_eq!(compare(&mut reconciler, &state).steps, 1, "step {step}");
         }
+    });
+    checked.unwrap();
+}
+
+#[test]
+fn the_route_for_answers_of_a_task_is_restored_with_its_link() {
+    let [Ok(node), Ok(task), Ok(neighbour)] = [(); 3].map(|()| create_netns()) else {
+        return println!("skipped: needs root");
+    };
+    create_uplink(&node, &neighbour).unwrap();
+    let checked = node.run(move || {
+        let state = example_state(&task, HostIpv6::Disabled, false);
+        let mut reconciler = Reconciler::new(UserPlaneHandle::default(), watch::Sender::default());
+        while compare(&mut reconciler, &state).steps > 0 {}
+        let (id, desired) = state.tasks.first_key_value().unwrap();
+        let name = link_names::gateway_link_name(state.interfaces(desired).count(), *id);
+        assert!(Netlink::open().unwrap().apply(&[Op::new(Change::DeleteLink { name })]).is_ok());
+        reconciler.forget_links();
+        assert_eq!(reconciler.sync(state.clone()).failures, []);
+        assert_eq!(links::prepare_task(&state, desired, &MeshSubnets::new(&state)).unwrap(), 0);
     });
     checked.unwrap();
 }
@@ -119,7 +143,8 @@ fn changes_by_other_programs_are_repaired_after_their_notification() {
         plane.enable();
         assert_eq!(plane.sync().await.failures, []);
         let (netlink, mut reports) = (Netlink::open().unwrap(), plane.reports());
-        let route = Route::on_link(parse("172.18.0.2/32"), LinkName::new(links::GATEWAY_BRIDGE).unwrap());
+        let route =
+            Route::on_link(parse("172.18.0.2/32"), LinkName::new(link_names::GATEWAY_BRIDGE).unwrap());
         for has_own_changes in [false, true] {
             // New links report changes of their own for a while.
             while timeout(Duration::from_millis(1500), reports.changed()).await.is_ok() {}

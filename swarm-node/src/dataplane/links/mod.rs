@@ -6,21 +6,20 @@ mod tasks;
 use std::sync::Arc;
 
 use ipnet::IpNet;
-use overlay_core::{MacAddr, Vni, mtu};
+use overlay_core::{MacAddr, mtu};
 use overlay_linux::link::{Change, Desired, IpVersion, Link, LinkName, Op, Ownership, Route, Rule, Vxlan};
-use swarm_state::TaskId;
 
 pub(super) use self::{ingress::ingress_mac, tasks::prepare_task};
 use super::{
     desired_state::{DataPlaneKind, DesiredState, HostIpv6, Layout, OverlayNetwork, Underlay},
-    direct_tasks, mark, mesh_addresses,
+    direct_tasks,
+    link_names::{
+        GATEWAY_BRIDGE, INGRESS_DEVICE, bridge_name, gateway_link_name, name, overlay_link_name, vxlan_name,
+    },
+    mark, mesh_addresses,
     report::FailedObject,
 };
 
-/// The VXLAN device of the ingress network.
-pub(super) const INGRESS_DEVICE: &str = "ofabric";
-/// The bridge that connects tasks with networks outside of the swarm.
-pub(super) const GATEWAY_BRIDGE: &str = "docker_gwbridge";
 /// Routing table with the IPv6 routes to nodes and tasks that serve published ports; in a task's namespace, with the route for answers from
 /// its mesh subnets. No node has this mark.
 const MESH_ROUTING_TABLE: u32 = mark::BASE;
@@ -59,8 +58,7 @@ pub(super) fn desired(state: &DesiredState) -> Desired {
         // Without a mesh subnet, answers to clients of published ports take the default route.
         let answers_by_default_route =
             task.ingress_addr.is_some() && !mesh_subnets.contains_key(&task.bridge_addr);
-        let route_mtu = state.ingress_mtu().filter(|_| answers_by_default_route);
-        tasks::add_links(&mut desired, state, underlay, *id, task, route_mtu);
+        tasks::add_links(&mut desired, state, underlay, *id, task, answers_by_default_route);
     }
     if state.ingress.is_some() {
         for version in [IpVersion::V4, IpVersion::V6] {
@@ -204,37 +202,11 @@ pub(super) fn owner(state: &DesiredState, link: &LinkName) -> Option<FailedObjec
     network.map(|(id, _)| FailedObject::Network(*id))
 }
 
-fn bridge_name(vni: Vni) -> LinkName {
-    name(&format!("ob{:06x}", vni.get()))
-}
-
-fn vxlan_name(vni: Vni) -> LinkName {
-    name(&format!("ov{:06x}", vni.get()))
-}
-
-/// The host's side of a task's interface on an overlay network.
-pub(super) fn overlay_link_name(index: usize, task: TaskId) -> LinkName {
-    task_link_name("ve", index, task)
-}
-
-pub(super) fn gateway_link_name(index: usize, task: TaskId) -> LinkName {
-    task_link_name("vg", index, task)
-}
-
-/// `ve.<index><10 characters of the task's id>`: 14 of the 15 characters that a name may have.
-fn task_link_name(prefix: &str, index: usize, task: TaskId) -> LinkName {
-    let id: String = task.as_str().chars().take(10).collect();
-    name(&format!("{prefix}.{index:x}{id}"))
-}
-
-fn name(text: &str) -> LinkName {
-    LinkName::new(text).expect("all names above have at most 15 letters, digits and dots")
-}
-
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;
 
+    use overlay_core::Vni;
     use overlay_linux::{link::LinkKind, netns::NetNs};
     use swarm_state::NetworkId;
 

@@ -13,18 +13,20 @@ use super::{
     overlay_link_name, vxlan_name,
 };
 use crate::dataplane::{
-    desired_state::{DataPlaneKind, DesiredState, DesiredTask, Layout, OverlayInterface, Underlay},
+    desired_state::{
+        DataPlaneKind, DesiredState, DesiredTask, Layout, MeshSubnets, OverlayInterface, Underlay,
+    },
     direct_tasks, mesh_addresses,
 };
 
-/// The task's interfaces: one on each overlay network, and the last one on the gateway bridge. `route_mtu` is that of its default routes.
+/// The task's interfaces: one on each overlay network, and the last one on the gateway bridge.
 pub(super) fn add_links(
     desired: &mut Desired,
     state: &DesiredState,
     underlay: &Underlay,
     id: TaskId,
     task: &DesiredTask,
-    route_mtu: Option<u32>,
+    answers_by_default_route: bool,
 ) {
     for OverlayInterface { index, network, interface } in state.interfaces(task) {
         let mtu = underlay.mtu_of(network);
@@ -54,8 +56,8 @@ pub(super) fn add_links(
     for version in [IpVersion::V4, IpVersion::V6] {
         let gateway = state.gateway.own(version).filter(|_| task.has_default_route);
         peer.addresses.extend(state.gateway.interface(task.bridge_addr, version));
-        peer.routes
-            .extend(gateway.map(|gateway| Route { mtu: route_mtu, ..Route::default_via(gateway.addr()) }));
+        let mtu = state.ingress_mtu(version).filter(|_| answers_by_default_route);
+        peer.routes.extend(gateway.map(|gateway| Route { mtu, ..Route::default_via(gateway.addr()) }));
     }
     let link = Link::veth(peer).with_mtu(underlay.mtu).with_master(name(GATEWAY_BRIDGE)).isolated();
     let device = gateway_link_name(index, id);
@@ -68,19 +70,23 @@ pub(super) fn add_links(
 
 /// Makes the task's mesh subnets local in its namespace. Answers from there leave through the gateway, also to
 /// clients whose address is in one of the task's overlay networks. The route has the MTU of the ingress network, so that
-/// the TCP segments of both sides fit into its tunnels.
-pub(in crate::dataplane) fn prepare_task(state: &DesiredState, task: &DesiredTask) -> Result<(), LinkError> {
+/// the TCP segments of both sides fit into its tunnels. Returns the number of changes.
+pub(in crate::dataplane) fn prepare_task(
+    state: &DesiredState,
+    task: &DesiredTask,
+    subnets: &MeshSubnets,
+) -> Result<usize, LinkError> {
     let uplink = name(&format!("eth{}", state.interfaces(task).count()));
     let (mut desired, mut loopback) = (Desired::default(), Link::existing());
     for version in [IpVersion::V4, IpVersion::V6] {
         let Some(gateway) = state.gateway.own(version) else { continue };
-        let by_node = state.mesh_subnets(version).remove(&task.bridge_addr);
+        let by_node = subnets.get(task, version);
         let direct = direct_tasks::subnet(state, task).filter(|_| version == IpVersion::V4);
         for subnet in by_node.into_iter().chain(direct.map(IpNet::V4)) {
             let via_gateway = Route::default_via(gateway.addr()).in_table(MESH_ROUTING_TABLE);
             desired.routes.insert(Route {
                 dev: Some(uplink.clone()),
-                mtu: state.ingress_mtu(),
+                mtu: state.ingress_mtu(version),
                 ..via_gateway
             });
             let rule = Rule::new(version, RULE_PREFERENCE, MESH_ROUTING_TABLE);
@@ -94,7 +100,7 @@ pub(in crate::dataplane) fn prepare_task(state: &DesiredState, task: &DesiredTas
         }
     }
     if desired.routes.is_empty() {
-        return Ok(());
+        return Ok(0);
     }
     desired.links.extend([(name("lo"), loopback), (uplink, Link::existing())]);
     let owned = Ownership::links(["none"])
@@ -103,5 +109,5 @@ pub(in crate::dataplane) fn prepare_task(state: &DesiredState, task: &DesiredTas
     let netlink = Netlink::open_in(&task.netns)
         .map_err(|source| LinkError::Io { operation: "open netlink".into(), source })?;
     let report = netlink.reconcile(&owned, &desired)?;
-    report.failed.into_iter().next().map_or(Ok(()), |(_, error)| Err(error))
+    report.failed.into_iter().next().map_or(Ok(report.done.len()), |(_, error)| Err(error))
 }

@@ -14,7 +14,8 @@ use crate::dataplane::{
     desired_state::{DesiredState, DesiredTask, IngressNetwork, Underlay},
     direct_tasks,
     ip_fields::IpFields,
-    links::{GATEWAY_BRIDGE, INGRESS_DEVICE, ingress_mac},
+    link_names::{GATEWAY_BRIDGE, INGRESS_DEVICE},
+    links::ingress_mac,
     mark, mesh_addresses,
 };
 

@@ -13,7 +13,7 @@ use super::{backend_node::from_gateway_bridge, egress::LOOPBACK};
 use crate::dataplane::{
     desired_state::{DesiredState, Underlay},
     ip_fields::IpFields,
-    links::{GATEWAY_BRIDGE, INGRESS_DEVICE},
+    link_names::{GATEWAY_BRIDGE, INGRESS_DEVICE},
 };
 
 pub(super) fn add_chains(table: &mut Table, state: &DesiredState, underlay: &Underlay, ip: IpFields) {

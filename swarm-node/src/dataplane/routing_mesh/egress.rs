@@ -14,7 +14,7 @@ use super::backend_node::from_gateway_bridge;
 use crate::dataplane::{
     desired_state::{DesiredState, DesiredTask, Underlay},
     ip_fields::IpFields,
-    links::{GATEWAY_BRIDGE, INGRESS_DEVICE},
+    link_names::{GATEWAY_BRIDGE, INGRESS_DEVICE},
     mesh_addresses,
 };
 

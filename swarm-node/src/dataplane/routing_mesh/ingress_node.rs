@@ -16,7 +16,7 @@ use super::backend_node::{HostPortRule, from_gateway_bridge, to_published_port};
 use crate::dataplane::{
     desired_state::{DesiredState, IngressNetwork},
     ip_fields::IpFields,
-    links::INGRESS_DEVICE,
+    link_names::INGRESS_DEVICE,
     mark, mesh_addresses,
 };
 

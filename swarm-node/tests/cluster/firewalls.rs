@@ -1,0 +1,110 @@
+//! Rules of other programs on the hosts.
+
+use std::{net::TcpListener, process::Command, time::Duration};
+
+use overlay_linux::{
+    link::{Change, LinkName},
+    nft::{BaseChain, Chain, Field, Hook, Nft, Policy, Rule, Ruleset, TableKey, Verdict},
+};
+use swarm_state::object::TaskState;
+
+use crate::{
+    client::{get, get_within, wait_for_answer},
+    cluster::{CLIENT, Cluster, TIMEOUT, wait_until},
+    hosts::{change, connects},
+    specs::published_service,
+};
+
+/// Hosts that forward nothing by default, a rule for one node, a firewall that starts again, and an address that moves to a node.
+pub fn default_drop() {
+    let cluster = Cluster::with_workers(1);
+    let forward = BaseChain { policy: Policy::Drop, ..BaseChain::filter(Hook::Forward, 0) };
+    let mut rules = Ruleset::default();
+    rules.table(TableKey::ip("filter")).chain("FORWARD", Chain::base(forward));
+    let set_rules = |node: usize, rules: &Ruleset| {
+        let nft = Nft::open_in(&cluster.nodes[node].netns).unwrap();
+        nft.with_owner("host").reconcile(rules).unwrap();
+    };
+    set_rules(0, &rules);
+    set_rules(1, &rules);
+    let service = cluster.create_service(published_service(2));
+    cluster.wait_for_tasks(0, service, 2);
+    let [first, second] = [0, 1].map(|node| (cluster.nodes[node].addr, 8080).into());
+    wait_for_answer(&cluster.client, first);
+    wait_for_answer(&cluster.client, second);
+    let _server = cluster.client.run(|| TcpListener::bind("0.0.0.0:8888")).unwrap().unwrap();
+    assert!(connects(&cluster.task_namespace(0, service), CLIENT.parse().unwrap(), 8888), "tasks get out");
+
+    let closed = Rule::new().when(Field::TcpDestination, 8080_u16).verdict(Verdict::Drop);
+    let closed = Chain::base(BaseChain::filter(Hook::Prerouting, -300)).rule(closed);
+    rules.table(TableKey::inet("closed")).chain("closed", closed);
+    set_rules(0, &rules);
+    for _ in 0..10 {
+        assert!(get_within(&cluster.client, first, Duration::from_millis(100)).is_err());
+        get(&cluster.client, second).unwrap(); // also from the task of the first node
+    }
+
+    for node in 0..2 {
+        cluster.output(node, "nft flush ruleset");
+        set_rules(node, &Ruleset::default()); // if `nft` is not installed
+    }
+    for to in [first, second] {
+        wait_for_answer(&cluster.client, to);
+        assert_eq!(get(&cluster.client, to).unwrap()["client"], CLIENT);
+    }
+
+    let (dev, address) = (LinkName::new("eth1").unwrap(), "192.168.99.200/24".parse().unwrap());
+    change(&cluster.nodes[0].netns, Change::AddAddress { dev, address });
+    wait_for_answer(&cluster.client, (address.addr(), 8080).into());
+}
+
+/// As netfilter-persistent, and with the rule that limits segments on hosts with PPPoE.
+pub fn iptables() {
+    let cluster = Cluster::with_workers(0);
+    let shell = |script: &str| {
+        let output = cluster.nodes[0].netns.run(|| Command::new("sh").args(["-ec", script]).output());
+        let output = output.unwrap().unwrap();
+        output.status.success().then(|| String::from_utf8(output.stdout).unwrap())
+    };
+    let firewall = "iptables-nft -P FORWARD DROP; iptables-nft -t mangle -A FORWARD -p tcp";
+    if shell(firewall).is_none() {
+        return println!("skipped: iptables-nft is not installed");
+    }
+    let our_rules =
+        |table| shell(&format!("iptables-nft -t {table} -S")).unwrap().matches("overlay networks").count();
+    cluster.create_service(published_service(1));
+    let to = (cluster.nodes[0].addr, 8080).into();
+    wait_for_answer(&cluster.client, to);
+    assert_eq!((our_rules("filter"), our_rules("mangle")), (4, 0));
+    if shell("iptables-nft-save -t filter | iptables-nft-restore").is_none() {
+        println!("skipped: this kernel cannot restore comments of iptables");
+    }
+    wait_for_answer(&cluster.client, to);
+    cluster.leave(0);
+    assert_eq!(shell("iptables-nft -S FORWARD").unwrap(), "-P FORWARD DROP\n");
+}
+
+/// Another program owns a table with the name of one of the node's.
+pub fn refused_rules() {
+    let cluster = Cluster::new(1);
+    let mut rules = Ruleset::default();
+    rules.table(TableKey::ip("swarm-gateway"));
+    let mut other = Nft::open_in(&cluster.nodes[0].netns).unwrap().with_owner("other");
+    other.reconcile(&rules).unwrap();
+    cluster.init();
+    let service = cluster.create_service(published_service(1));
+    let messages = || {
+        cluster.read(0, |state| {
+            let task = state.tasks_of(service).find(|task| task.status.state == TaskState::Running)?;
+            Some([task.status.err.clone(), state.node(task.node_id?)?.status.message.clone()])
+        })
+    };
+    wait_until("the task and its node name the table", TIMEOUT, || {
+        messages().is_some_and(|messages| messages.iter().all(|text| text.contains("swarm-gateway")))
+    });
+    other.reconcile(&Ruleset::default()).unwrap();
+    wait_until("the messages disappear", TIMEOUT, || {
+        messages().is_some_and(|messages| messages.iter().all(|text| !text.contains("swarm-gateway")))
+    });
+    wait_for_answer(&cluster.client, (cluster.nodes[0].addr, 8080).into());
+}
