@@ -292,7 +292,8 @@ fn invalid_networks_and_services_are_refused(cluster: &Cluster) {
         network.trim()
     )));
     assert!(docker("network rm nope").expect_error().contains("network nope not found"));
-    docker("service create -d --name lost nosuch/image:latest").expect_success();
+    let created = docker("service create -d --name lost nosuch/image:latest");
+    assert!(created.succeeded && created.stderr.contains("use `hello`"), "{created:?}");
     wait_until("the image is unknown", TIMEOUT, || {
         docker("service ps --no-trunc --format {{.Error}} lost")
             .expect_success()

@@ -60,11 +60,11 @@ pub(crate) async fn create(
         spec.name = format!("service_{:.12}", id.as_str()); // Docker, too, invents a name
     }
     let spec = Box::new(normalise(&app, spec)?);
-    let unsupported = unsupported_option(&spec.task_template);
+    let rejection = rejection_warning(&app, &spec);
     let reply = app.propose(Action::CreateService { id, spec }).await?;
     Ok((
         StatusCode::CREATED,
-        Json(CreateResponse { warnings: warnings(reply, unsupported), ..CreateResponse::new(&id) }),
+        Json(CreateResponse { warnings: warnings(reply, rejection), ..CreateResponse::new(&id) }),
     ))
 }
 
@@ -86,9 +86,9 @@ pub(crate) async fn update(
     };
     let id = app.find(|state| Ok(state.find_service(&term)?.id))?;
     let spec = Box::new(normalise(&app, spec)?);
-    let unsupported = unsupported_option(&spec.task_template).filter(|_| !rollback);
+    let rejection = rejection_warning(&app, &spec).filter(|_| !rollback);
     let reply = app.propose(Action::UpdateService { id, version, spec, rollback }).await?;
-    Ok(Json(UpdateResponse { warnings: warnings(reply, unsupported) }))
+    Ok(Json(UpdateResponse { warnings: warnings(reply, rejection) }))
 }
 
 /// `docker service rm`.
@@ -101,11 +101,24 @@ pub(crate) async fn remove(
     Ok(StatusCode::OK)
 }
 
-/// The warning of the managers, and the reason for which all nodes will reject the tasks.
-fn warnings(reply: Reply, unsupported: Option<String>) -> Option<Vec<String>> {
-    let unsupported =
-        unsupported.map(|reason| format!("no node can run this service. Each will answer: {reason}"));
-    let warnings: Vec<String> = warning(reply).into_iter().chain(unsupported).collect();
+/// Why nodes will reject the tasks of a service.
+fn rejection_warning(app: &AppState, spec: &ServiceSpec) -> Option<String> {
+    if let Some(reason) = unsupported_option(&spec.task_template) {
+        return Some(format!("no node can run this service. Each will answer: {reason}"));
+    }
+    let image = &spec.task_template.container_spec.as_ref()?.image;
+    (!app.node.knows_image(image)).then(|| {
+        format!(
+            "the image {} is unknown, so its tasks will be rejected. Images of registries are not supported: use `hello`, \
+             or a program of the nodes as `host:///PATH`",
+            truncated(image)
+        )
+    })
+}
+
+/// The warning of the managers, and the one of [`rejection_warning`].
+fn warnings(reply: Reply, rejection: Option<String>) -> Option<Vec<String>> {
+    let warnings: Vec<String> = warning(reply).into_iter().chain(rejection).collect();
     (!warnings.is_empty()).then_some(warnings)
 }
 
