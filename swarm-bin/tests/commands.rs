@@ -11,7 +11,9 @@ use std::{
     time::Duration,
 };
 
-use common::{Cluster, CommandOutput, User, are_installed, cluster_lock, failed_requests, wait_until};
+use common::{
+    Cluster, CommandOutput, User, UserSession, are_installed, cluster_lock, failed_requests, wait_until,
+};
 use serde_json::Value;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -274,6 +276,18 @@ fn commands_of_swarm_bin_work_and_print_like_docker() {
 }
 
 /// Returns the name of the task in an answer.
+#[test]
+fn a_daemon_that_cannot_work_does_not_start() {
+    let Some(session) = UserSession::start(User::Ordinary) else { return };
+    let dir = session.home.join("data");
+    for (host, expected) in [("tcp://127.0.0.1:2375", "unix"), ("unix:///tmp/no.sock", "needs root")] {
+        let error =
+            session.swarm_bin(&format!("daemon -H {host} --data-dir {}", dir.display())).expect_error();
+        assert!(error.contains(expected), "{error}");
+    }
+    assert!(!dir.exists());
+}
+
 fn task_in(answer: &str) -> String {
     let start = answer.find("web.").unwrap_or_else(|| panic!("{answer}"));
     answer[start..]

@@ -337,16 +337,31 @@ impl Cluster {
     }
 }
 
+impl Cluster {
+    /// Prints the logs of all nodes in the order of their times.
+    fn print_timeline(&self) {
+        let mut lines = Vec::new();
+        for node in &self.nodes {
+            let socket = Path::new(node.docker_host.trim_start_matches("unix://"));
+            let log = fs::read_to_string(socket.with_file_name("daemon.log")).unwrap_or_default();
+            let events = log.lines().filter_map(|line| line.split_once(' '));
+            lines.extend(events.map(|(time, event)| format!("{time} {:7} {event}", node.name)));
+        }
+        lines.sort();
+        println!("{}", lines.join("\n"));
+    }
+}
+
 impl Drop for Cluster {
     /// Checks at the end of every test that the address allocations of all managers are consistent.
     fn drop(&mut self) {
         if std::thread::panicking() {
-            return;
+            return self.print_timeline();
         }
         for node in &self.nodes {
             let audit = self.session.swarm_bin(&format!("-H {} ipam audit", node.docker_host));
             // Killed daemons and workers cannot answer.
-            let expected_errors = ["cannot reach a daemon", "not a swarm manager", "broke"];
+            let expected_errors = ["cannot reach a daemon", "not a swarm manager", ": the connection to "];
             let is_expected = expected_errors.iter().any(|error| audit.stderr.contains(error));
             assert!(audit.succeeded || is_expected, "{}: {audit:?}", node.name);
         }

@@ -43,3 +43,20 @@ impl ApiError {
         matches!(self, Self::Refused { status: 404, .. })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_remedy_depends_on_the_address_and_the_error() {
+        for (host, kind, expected) in [
+            ("unix:///run/s.sock", io::ErrorKind::PermissionDenied, "the group of /run/s.sock"),
+            ("unix:///run/s.sock", io::ErrorKind::NotFound, "swarm-bin daemon --host unix:///run/s.sock"),
+            ("tcp://192.0.2.1:2375", io::ErrorKind::ConnectionRefused, "only on unix sockets"),
+        ] {
+            let error = ApiError::Unreachable { host: host.parse().unwrap(), source: kind.into() };
+            assert!(error.to_string().contains(expected), "{error}");
+        }
+    }
+}
