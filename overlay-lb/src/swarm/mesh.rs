@@ -87,10 +87,10 @@ impl View {
     pub fn port_table(&self, port: PortKey, this_node: &str) -> Option<PortTable> {
         let tasks = self.with_port(port);
         let service = tasks.first()?.service_id.clone();
-        let mut ready = BTreeMap::<&str, u64>::new();
+        let mut serving_per_node = BTreeMap::<&str, u64>::new();
         let mut serving = Vec::new();
         for task in in_first_phase(&tasks, &[Phase::Ready, Phase::Draining]) {
-            *ready.entry(&task.node).or_default() += 1;
+            *serving_per_node.entry(&task.node).or_default() += 1;
             serving.extend(published_ports(task).get(&port).map(|port| ServingTask {
                 id: task.id.clone(),
                 node: task.node.clone(),
@@ -98,14 +98,14 @@ impl View {
                 port: *port,
             }));
         }
-        let total = ready.values().sum::<u64>();
-        let nodes = ready.into_iter().map(|(node, tasks)| {
+        let total = serving_per_node.values().sum::<u64>();
+        let nodes = serving_per_node.into_iter().map(|(node, tasks)| {
             let weight = if total > MAX_TOTAL_WEIGHT { tasks * MAX_TOTAL_WEIGHT / total } else { tasks };
             (node.to_owned(), u16::try_from(weight.max(1)).unwrap_or(u16::MAX))
         });
         let nodes = nodes.collect();
         let own: Vec<&Endpoint> = tasks.into_iter().filter(|task| task.node == this_node).collect();
-        // Other nodes may not know yet that a task is draining, and may learn earlier than this one that a task is ready.
+        // Other nodes may not know yet that a task is draining, and may learn earlier than this one that a task is serving_per_node.
         let local = in_first_phase(&own, &[Phase::Ready, Phase::Draining, Phase::Starting]);
         let local =
             local.filter_map(|task| Some((task.id.clone(), *published_ports(task).get(&port)?))).collect();

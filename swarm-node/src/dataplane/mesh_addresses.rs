@@ -90,7 +90,7 @@ pub(super) fn with_range(subnet: IpNet) -> IpNet {
     IpNet::new(subnet.addr(), prefix_len).unwrap_or(subnet)
 }
 
-/// All mesh subnets.
+/// The network that contains all mesh subnets, but not the direct subnets.
 pub(super) const fn task_subnets(version: IpVersion) -> IpNet {
     match version {
         IpVersion::V4 => IpNet::V4(TASKS4),

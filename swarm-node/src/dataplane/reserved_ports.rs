@@ -7,8 +7,8 @@
 //! - programs that connect to `[::1]`, because such packets cannot leave the loopback device;
 //! - tasks of this node, because the selected task may be on this node too, and ports of the gateway bridge are isolated.
 //!
-//! Packets of other hosts arrive here only if another program has deleted our rules. They are dropped, so that the client
-//! sends them again when the rules are restored.
+//! Packets of other hosts arrive here if `publish-on` excludes them from a port in host mode, or if another program has deleted
+//! our rules. They are dropped, so that the client sends them again when the rules are restored.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -121,7 +121,7 @@ impl StaleFlows {
         let serving = routing_mesh::serving_node_subnets(state, ports);
         let own: BTreeSet<IpAddr> =
             state.underlay.iter().flat_map(|underlay| &underlay.addresses).copied().collect();
-        self.delete_matching(Conntrack::open(), unanswered, &mesh_subnets_of_down_nodes(state), |entry| {
+        self.delete_matching(Conntrack::open(), unanswered, &destinations_on_down_nodes(state), |entry| {
             let port = (entry.protocol, entry.original.destination_port);
             let Some(to) = entry.translated_destination().map(|to| to.ip()) else {
                 return own.contains(&entry.original.destination) && serving.contains_key(&port);
@@ -185,7 +185,7 @@ impl StaleFlows {
     }
 }
 
-fn mesh_subnets_of_down_nodes(state: &DesiredState) -> Vec<IpNet> {
+fn destinations_on_down_nodes(state: &DesiredState) -> Vec<IpNet> {
     let Some(ingress) = &state.ingress else { return Vec::new() };
     let down = ingress.peers.values().filter(|peer| peer.is_down);
     let subnets = down.filter_map(|peer| mark::host_part(peer.address, ingress.address)).flat_map(|node| {

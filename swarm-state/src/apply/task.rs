@@ -108,6 +108,7 @@ impl State {
         given
     }
 
+    /// If the node gets no address, only the task's error is set. Returns whether the state has changed.
     pub(super) fn assign_task(&mut self, changes: &mut Vec<Change>, id: TaskId, node: NodeId) -> bool {
         let Some(task) = self.tasks.get(&id) else { return false };
         let Some(target) = self.nodes.get(&node) else { return false };

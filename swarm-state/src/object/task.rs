@@ -160,7 +160,7 @@ keywords! {
         Complete = "complete",
         /// Stopped, as desired.
         Shutdown = "shutdown",
-        /// Its program has ended with an error.
+        /// Its program has ended with an error, could not be started, or was lost in a restart of its node.
         Failed = "failed",
         /// It could not be prepared.
         Rejected = "rejected",

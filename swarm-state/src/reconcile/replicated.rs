@@ -31,7 +31,7 @@ fn scale(plan: &mut PlanBuilder<'_>, service_tasks: &ServiceWithTasks<'_>, repli
     if count <= replicas {
         let missing = usize::try_from(replicas - count).unwrap_or(usize::MAX);
         let empty_slots = (1..=replicas).filter(|slot| filled_slots.binary_search(slot).is_err());
-        for slot in empty_slots.take(missing.min(BATCH)) {
+        for slot in empty_slots.take(missing.min(MAX_SLOTS_PER_PLAN)) {
             plan.create_task(service, TaskSlot::Replica(slot), plan.now, None);
         }
         return;
@@ -77,7 +77,7 @@ fn run_job(plan: &mut PlanBuilder<'_>, service_tasks: &ServiceWithTasks<'_>, mod
     let available = usize::try_from(max_concurrent).unwrap_or(usize::MAX).saturating_sub(running.count());
     let open_slots = (0..total_completions)
         .filter(|slot| needs_run(service, service_tasks.tasks_in(TaskSlot::Replica(*slot)), now));
-    for slot in open_slots.take(available.min(BATCH)) {
+    for slot in open_slots.take(available.min(MAX_SLOTS_PER_PLAN)) {
         plan.create_task(service, TaskSlot::Replica(slot), plan.now, None);
     }
 }
@@ -92,5 +92,5 @@ fn is_live(task: &Task) -> bool {
     task.should_run() && !task.has_ended()
 }
 
-/// The number of new tasks of a service in one plan. It limits the size of log entries.
-const BATCH: usize = 500;
+/// The most empty slots of a service that one plan fills. It limits the size of log entries.
+const MAX_SLOTS_PER_PLAN: usize = 500;

@@ -21,7 +21,7 @@ pub(super) fn plan(plan: &mut PlanBuilder<'_>, service_tasks: &ServiceWithTasks<
             if let TaskSlot::Node(node) = task_slot
                 && (must_move || !plan.state.node(*node).is_some_and(Node::is_schedulable))
             {
-                continue; // until the node can run tasks again
+                continue; // `global` creates a task when the node can run it, if the restart policy allows one
             }
             let mut earlier = tasks.iter().take_while(|earlier| earlier.id != task.id);
             let runs_alongside = earlier.find(|old| old.should_run() && !old.has_ended()); // update with `start-first`
@@ -50,7 +50,7 @@ fn is_due_for_restart(task: &Task, now: Timestamp) -> bool {
 }
 
 /// Whether the restart policy of `previous`, the last task of a slot, allows another one. Restarts count if they are in the
-/// policy's window before the end of `previous`. Tasks of a lost node have not ended, so their slots are filled in any case.
+/// policy's window before the end of `previous`.
 pub(super) fn should_restart(service: &Service, tasks: &[&Task], previous: &Task, now: Timestamp) -> bool {
     if service.spec.mode.is_job() && previous.status.state == TaskState::Complete {
         return false;

@@ -10,6 +10,7 @@ mod lenient;
 mod network;
 mod node;
 mod placeholders;
+mod platform;
 mod publish_on;
 mod secret;
 mod service;
@@ -23,10 +24,10 @@ pub(crate) use keyword::keywords;
 pub(crate) use lenient::is_default;
 pub use network::{IpamConfig, IpamSpec, NetworkSpec, max_mtu};
 pub use node::{
-    Availability, EngineDescription, EnginePlugin, NodeDescription, NodeRole, NodeSpec, NodeState, Platform,
-    TlsInfo,
+    Availability, EngineDescription, EnginePlugin, NodeDescription, NodeRole, NodeSpec, NodeState, TlsInfo,
 };
 pub use placeholders::{PlaceholderError, Placeholders};
+pub use platform::Platform;
 pub use publish_on::{PublishOn, PublishOnError};
 pub use secret::{ConfigSpec, SecretSpec};
 pub use service::{

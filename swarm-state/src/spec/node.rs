@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::keyword::keywords;
 use super::lenient::nullable;
-use super::{Extra, Labels, ResourceLimits};
+use super::{Extra, Labels, Platform, ResourceLimits};
 
 /// The body of `POST /nodes/{id}/update`.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
@@ -64,32 +64,6 @@ pub struct TlsInfo {
     /// Public key of that issuer, in DER and base 64.
     #[serde(deserialize_with = "nullable")]
     pub cert_issuer_public_key: String,
-}
-
-/// Architecture and operating system.
-#[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
-#[serde(default, rename_all = "PascalCase")]
-pub struct Platform {
-    /// Such as `x86_64`.
-    #[serde(deserialize_with = "nullable", skip_serializing_if = "String::is_empty")]
-    pub architecture: String,
-    /// Such as `linux`.
-    #[serde(rename = "OS", deserialize_with = "nullable", skip_serializing_if = "String::is_empty")]
-    pub os: String,
-    /// Unknown fields.
-    #[serde(flatten)]
-    pub extra: Extra,
-}
-
-impl Platform {
-    /// Images have Go's name of an architecture, nodes report that of the kernel.
-    pub(super) fn go_architecture(&self) -> &str {
-        match self.architecture.as_str() {
-            "x86_64" => "amd64",
-            "aarch64" => "arm64",
-            other => other,
-        }
-    }
 }
 
 /// The program that runs the tasks of a node.

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::keyword::keywords;
 use super::lenient::{is_default, nullable};
-use super::node::Platform;
+use super::platform::Platform;
 use super::{ContainerSpec, Extra, Nanos};
 
 /// The specification of a service's tasks.

@@ -57,6 +57,7 @@ fn translate_incoming(host_ports: &[HostPortRule], ip: IpFields) -> Chain {
 }
 
 /// Ports that are open at some addresses only: connections to other addresses are not translated, and `drop-untranslated` drops them.
+/// For ports in host mode, the socket filter of `reserved_ports` does.
 fn add_address_limits(table: &mut Table, state: &DesiredState, ip: IpFields) {
     let mut limited = Set::verdicts([Type::Protocol, Type::Port]);
     for (&PortKey { protocol, port, .. }, publish_on) in &state.publish_on {

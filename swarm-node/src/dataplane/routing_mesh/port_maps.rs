@@ -42,7 +42,7 @@ const INGRESS_HASH_SEED: u32 = 0xfeed;
 const BACKEND_HASH_SEED: u32 = 0x5eed;
 /// Up to this number of backends each one has a slot. More backends share one of [`LARGE_SLOT_COUNTS`].
 const MAX_SINGLE_SLOTS: usize = 32;
-/// With at least 16 slots for each backend, their shares differ by at most 1/16.
+/// Up to 256 backends each one has at least 16 slots, so their shares differ by at most 1/16.
 const LARGE_SLOT_COUNTS: [usize; 3] = [1024, 2048, 4096];
 
 /// Where connections to published ports are translated to, for one IP version.
