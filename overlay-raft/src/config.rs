@@ -28,8 +28,8 @@ pub struct Config {
     pub heartbeat_ticks: u32,
     /// Time after which a snapshot is sent again if its receiver has not acknowledged it. 50.
     pub snapshot_resend_ticks: u32,
-    /// Number of log entries after which a new snapshot is taken, if their commands are as long as the last snapshot. A snapshot is
-    /// also taken after 16 MiB of commands, or more if the last one was longer. 10,000, as SwarmKit.
+    /// Number of log entries after which a new snapshot is taken, if their commands are four times as long as the last snapshot. A
+    /// snapshot is also taken after 16 MiB of commands, or more if the last one was longer. 10,000, as SwarmKit.
     pub snapshot_every: u64,
     /// Number of log entries before the snapshot that are kept for slow followers. 500, as SwarmKit.
     pub keep_entries: u64,

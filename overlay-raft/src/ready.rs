@@ -263,7 +263,8 @@ impl Consensus {
         // The costs of snapshots stay proportional to those of the commands, however large the state is.
         let len = latest.map_or(0, |latest| latest.data.len());
         let is_due = is_outdated
-            || (new_entries >= self.config.snapshot_every.max(1) && self.applied_bytes >= len)
+            || (new_entries >= self.config.snapshot_every.max(1)
+                && self.applied_bytes / EXPANSION_FACTOR >= len)
             || self.applied_bytes >= len.max(MAX_LOG_BYTES);
         let is_impossible = new_entries == 0
             || index < self.min_snapshot_index
@@ -282,6 +283,8 @@ impl Consensus {
 
 /// Total length of the commands in the log after which it is compacted.
 const MAX_LOG_BYTES: usize = 16 << 20;
+/// A short log may grow to this multiple of the last snapshot, as in section 5.1.2 of Ongaro's dissertation.
+const EXPANSION_FACTOR: usize = 4;
 
 /// Whether both messages answer heartbeats of the same member for the same reads.
 fn is_same_answer(a: &Message, b: &Message) -> bool {
