@@ -1,4 +1,4 @@
-//! The name server of a task on loopback: `cargo bench -p swarm-node --bench dns`.
+//! The name server of a task, with the task's rules: `cargo bench -p swarm-node --bench dns`.
 //!
 //! Median, least and most of several rounds. `-- --json` prints one object. The latency is that of one client which waits for each
 //! answer. The CPU time of the server is that of all threads but the clients'.
@@ -13,6 +13,8 @@
     reason = "a benchmark"
 )]
 
+#[path = "../src/dns/port_rules.rs"]
+mod port_rules;
 #[path = "../src/dns/server.rs"]
 mod server;
 #[path = "../src/dns/upstream.rs"]
@@ -30,6 +32,7 @@ use overlay_lb::swarm::{Endpoint, Phase, View};
 use overlay_linux::{
     link::{Desired, Link, LinkName, Netlink, Ownership},
     netns::NetNs,
+    nft::{Nft, Ruleset, TableKey},
     userns::{self, Namespaces},
 };
 
@@ -53,6 +56,9 @@ fn main() {
     let mut desired = Desired::default();
     desired.links.insert(LinkName::new("lo").unwrap(), Link::existing());
     assert!(Netlink::open().unwrap().reconcile(&Ownership::links(["lo"]), &desired).unwrap().is_ok());
+    let mut rules = Ruleset::default();
+    port_rules::translate_port(&mut rules, TableKey::ip("dns"));
+    Nft::open().unwrap().reconcile(&rules).unwrap();
 
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
     let netns = NetNs::current().unwrap();
@@ -60,11 +66,12 @@ fn main() {
     let scope = move || server::NameScope { views: views.clone(), stack: None };
     runtime.spawn(async move { server::run(Arc::new(scope), &netns, Arc::new([])).await });
 
-    let is_served =
-        |client: UdpSocket| client.send(&query(0)).and_then(|_| client.recv(&mut [0; 1500])).is_ok();
-    while !is_served(client()) {
+    let is_served = (0..100).any(|_| {
         thread::sleep(Duration::from_millis(10));
-    }
+        let client = client();
+        client.send(&query(0)).and_then(|_| client.recv(&mut [0; 1500])).is_ok()
+    });
+    assert!(is_served, "the name server does not answer");
     let mut results: [Vec<f64>; 3] = Default::default();
     for _ in 0..ROUNDS {
         let mut latencies = thread::spawn(latencies).join().unwrap();

@@ -5,19 +5,17 @@
 //! It answers names of services and tasks from the same endpoints that the load balancer uses. Other names are forwarded to
 //! the host's name servers, several at a time; the first usable answer is returned. Names of the swarm are never forwarded.
 
+mod port_rules;
 mod server;
 mod upstream;
 
 use std::{net::IpAddr, sync::Arc};
 
-use overlay_linux::{
-    netns::NetNs,
-    nft::{BaseChain, Chain, Field, Hook, NatTarget, Rule, Ruleset, Statement, TableKey},
-};
+use overlay_linux::netns::NetNs;
 use swarm_state::spec::DnsConfig;
 use tokio::task::JoinSet;
 
-pub(crate) use self::server::NameScope;
+pub(crate) use self::{port_rules::translate_port, server::NameScope};
 use crate::config::NodeConfig;
 
 /// Contents of a task's `/etc/resolv.conf`. Without search domains of its own the task has the host's, as with Docker; the domain
@@ -57,27 +55,6 @@ fn host_settings(keyword: &str) -> impl Iterator<Item = String> {
     let text = std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default();
     let values = text.lines().filter_map(|line| line.trim().strip_prefix(keyword)?.strip_prefix([' ', '\t']));
     values.map(|value| value.trim().to_owned()).collect::<Vec<_>>().into_iter()
-}
-
-/// Adds rules for a task's namespace that lead queries from port 53 to the name server's own port. If `rules` do not have the table
-/// yet, only packets of the loopback device need connection tracking.
-pub(crate) fn translate_port(rules: &mut Ruleset, table: TableKey) {
-    let only_queries = !rules.tables.contains_key(&table);
-    let mut chain = Chain::base(BaseChain::nat(Hook::Output, -100));
-    for port in [Field::UdpDestination, Field::TcpDestination] {
-        let query = Rule::new().when(Field::IpDestination, IpAddr::from(server::ADDR)).when(port, 53_u16);
-        let server = NatTarget::socket((server::ADDR, server::PORT).into());
-        chain = chain.rule(query.then(Statement::DestinationNat(server)));
-    }
-    let table = rules.table(table).chain("name-server", chain);
-    if only_queries {
-        for (name, hook, device) in
-            [("in", Hook::Prerouting, Field::IifName), ("out", Hook::Output, Field::OifName)]
-        {
-            let other = Rule::new().unless(device, "lo").then(Statement::NoTrack);
-            table.chain(format!("untracked-{name}"), Chain::base(BaseChain::filter(hook, -300)).rule(other));
-        }
-    }
 }
 
 /// Runs the name server of one task until the returned set is dropped. `scope` is called for each query.
