@@ -86,10 +86,10 @@ pub struct Orchestration {
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub struct RaftSpec {
-    /// Entries between snapshots. 10 000, as Docker.
+    /// Entries between snapshots. 10 000, as Docker. Stored for clients only.
     #[serde(deserialize_with = "nullable")]
     pub snapshot_interval: u64,
-    /// Old snapshots kept. 0, as Docker.
+    /// Old snapshots kept. 0, as Docker. Stored for clients only.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub keep_old_snapshots: Option<u64>,
     /// Entries kept for slow followers. 500, as Docker. Stored for clients only.
