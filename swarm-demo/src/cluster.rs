@@ -60,8 +60,8 @@ impl Cluster {
         Ok(Self { lab, nodes, client, others })
     }
 
-    /// Simulates a power failure: kills a node's first process, with which the kernel ends all others and the node's
-    /// network, and disconnects the node.
+    /// Simulates a power failure: disconnects a node and kills its first process, with which the kernel ends all others and the node's
+    /// network.
     ///
     /// # Errors
     ///
@@ -69,6 +69,8 @@ impl Cluster {
     pub(crate) fn kill_node(&mut self, name: &str) -> Result<(), DemoError> {
         for node in &mut self.nodes {
             if node.node.name == name {
+                // First, because the node's kernel would refuse connections to the killed tasks.
+                self.lab.disconnect(name)?;
                 node.first_process.kill().context("kill a node")?;
                 self.lab.remove_host(name)?;
                 node.first_process.wait().context("wait for a killed node")?;
