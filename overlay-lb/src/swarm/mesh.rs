@@ -105,7 +105,7 @@ impl View {
         });
         let nodes = nodes.collect();
         let own: Vec<&Endpoint> = tasks.into_iter().filter(|task| task.node == this_node).collect();
-        // Other nodes may not know yet that a task is draining, and may learn earlier than this one that a task is serving_per_node.
+        // Other nodes may not know yet that a task is draining, and may learn earlier than this one that a task is ready.
         let local = in_first_phase(&own, &[Phase::Ready, Phase::Draining, Phase::Starting]);
         let local =
             local.filter_map(|task| Some((task.id.clone(), *published_ports(task).get(&port)?))).collect();
