@@ -92,16 +92,7 @@ pub(super) fn example_state(netns: &Arc<NetNs>, ipv6: HostIpv6, peer_has_ipv6: b
         kernel_vxlan: supports_vxlan(),
         ipv6,
     };
-    let peer = IngressPeer {
-        is_down: false,
-        address: parse("10.0.0.3"),
-        vtep,
-        control_addr: vtep,
-        ipv6: peer_has_ipv6,
-        addresses: [parse("fd99::2")].into(),
-        direct_tasks: true,
-        mtu: None,
-    };
+    let peer = example_peer(vtep, peer_has_ipv6);
     let ingress = IngressNetwork {
         vni: vni(0),
         address: parse("10.0.0.2/24"),
@@ -158,6 +149,19 @@ pub(super) fn example_state(netns: &Arc<NetNs>, ipv6: HostIpv6, peer_has_ipv6: b
         publish_on: [(PortKey::new(Protocol::Tcp, 8080), parse("eth1,192.0.2.0/24,fd99::/64"))].into(),
         gateway: GatewayBridge { ipv6: has_ipv6, ..GatewayBridge::default() },
         seal_session: Some(Session::at(Duration::from_secs(1), 1)),
+    }
+}
+
+fn example_peer(vtep: IpAddr, ipv6: bool) -> IngressPeer {
+    IngressPeer {
+        is_down: false,
+        address: parse("10.0.0.3"),
+        vtep,
+        control_addr: vtep,
+        ipv6,
+        addresses: [parse("fd99::2")].into(),
+        direct_tasks: true,
+        mtu: None,
     }
 }
 
