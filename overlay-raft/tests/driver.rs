@@ -62,7 +62,11 @@ async fn a_restarted_single_member_has_its_state_and_leads_at_once() {
     for n in 0..20 {
         raft.propose(vec![b'a' + n]).await.unwrap();
     }
-    assert!(raft.stats().snapshots_taken >= 2);
+    assert_eq!(
+        raft.stats().snapshots_taken,
+        1,
+        "the later commands are not four times as long as the snapshot"
+    );
     raft.shutdown().await;
     let second_bootstrap = start(config.clone(), dir.path(), bootstrap(), Journal::default());
     assert!(matches!(second_bootstrap, Err(StartError::NotEmpty)));
