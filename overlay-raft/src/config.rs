@@ -18,12 +18,15 @@ pub struct Config {
     /// The present context of this member, if the one in the log can be old, for instance after a change of its address. The others use it
     /// from the first message on. At most [`MAX_CONTEXT_LEN`](crate::MAX_CONTEXT_LEN) bytes.
     pub context: Option<Vec<u8>>,
-    /// Unit of the times in ticks. 100 ms; SwarmKit has 1 s. A failed leader is replaced within one to two seconds instead
-    /// of ten to twenty.
+    /// Unit of the times in ticks. 100 ms; SwarmKit has 1 s.
     pub tick: Duration,
     /// Minimum election timeout: a follower that receives no heartbeat for a random time between this and twice this
     /// starts an election. 10, as SwarmKit.
     pub election_ticks: u32,
+    /// A follower that receives nothing from the leader for this time votes for another member. If a majority does, the leader is
+    /// replaced before the election timeout. After delayed messages of a leader, followers wait twice the delay instead, for 3,000 ticks.
+    /// 4; from `election_ticks` on it has no effect.
+    pub suspicion_ticks: u32,
     /// Interval between the heartbeats of the leader, less than `election_ticks`. 1, as SwarmKit.
     pub heartbeat_ticks: u32,
     /// Time after which a snapshot is sent again if its receiver has not acknowledged it. 50.
@@ -46,6 +49,7 @@ impl Config {
             context: None,
             tick: Duration::from_millis(100),
             election_ticks: 10,
+            suspicion_ticks: 4,
             heartbeat_ticks: 1,
             snapshot_resend_ticks: 50,
             snapshot_every: 10_000,
@@ -72,6 +76,10 @@ impl Config {
         config.validate().map_err(|error| ResumeError::Config { reason: error.to_string() })?;
         if self.tick.is_zero() {
             return Err(ResumeError::Config { reason: "tick must be greater than 0".to_owned() });
+        }
+        if self.suspicion_ticks <= self.heartbeat_ticks {
+            let reason = "suspicion_ticks must be greater than heartbeat_ticks".to_owned();
+            return Err(ResumeError::Config { reason });
         }
         Ok(config)
     }

@@ -48,6 +48,13 @@ pub enum Input {
         /// The member.
         member: MemberId,
     },
+    /// Replaces these two settings of this member.
+    SetSnapshotInterval {
+        /// See [`Config::snapshot_every`](crate::Config::snapshot_every).
+        snapshot_every: u64,
+        /// See [`Config::keep_entries`](crate::Config::keep_entries).
+        keep_entries: u64,
+    },
     /// This [`Persist`] and all earlier ones are on disk.
     Persisted {
         /// The last one.

@@ -76,6 +76,7 @@ impl Consensus {
             return Err(InputError::Implausible { from });
         }
         self.record_message(from, sender_context);
+        self.record_leader_message(&message);
         if message.get_msg_type() == MessageType::MsgTimeoutNow && !self.pending_writes.is_empty() {
             self.delayed_election = Some(message);
             return Ok(());

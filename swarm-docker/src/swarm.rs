@@ -113,6 +113,11 @@ fn check_spec(spec: &SwarmSpec) -> Result<(), ApiError> {
         let text = "minimum certificate expiry time is 1h0m0s";
         return Err(RequestError::rpc(RequestErrorKind::InvalidArgument, text).into());
     }
+    if spec.raft.keep_old_snapshots.is_some_and(|count| count > 0) {
+        return Err(ApiError::unimplemented(
+            "managers keep only the newest snapshot; use `swarm-bin backup` to save earlier states",
+        ));
+    }
     let external = spec.ca_config.extra.get("ExternalCAs").and_then(Value::as_array);
     if external.is_some_and(|list| !list.is_empty()) {
         return Err(ApiError::unimplemented("external certificate authorities are not supported"));

@@ -1,9 +1,11 @@
 //! Random faults.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
+use swarm_state::spec::{Availability, UpdateOrder};
 
 use crate::{Failure, Link, NodeIndex, World};
 
@@ -23,15 +25,18 @@ use crate::{Failure, Link, NodeIndex, World};
 pub struct FaultInjector {
     rng: StdRng,
     services: u8,
+    drained: BTreeSet<NodeIndex>,
+    left: BTreeSet<NodeIndex>,
 }
 
 impl FaultInjector {
     /// The seed determines the faults and their times.
     pub fn new(seed: u64) -> Self {
-        Self { rng: StdRng::seed_from_u64(seed ^ 0x7472_6f75_626c_6500), services: 0 }
+        let rng = StdRng::seed_from_u64(seed ^ 0x7472_6f75_626c_6500);
+        Self { rng, services: 0, drained: BTreeSet::new(), left: BTreeSet::new() }
     }
 
-    /// Injects faults for this time. Then it starts all nodes and removes all partitions; clocks stay as they are.
+    /// Injects faults for this time. Then it starts and activates all nodes and removes all partitions; clocks stay as they are.
     ///
     /// # Errors
     ///
@@ -41,13 +46,16 @@ impl FaultInjector {
         while world.elapsed() < end {
             let nodes: Vec<NodeIndex> = world.nodes().collect();
             match self.rng.random_range(0..20) {
-                0..12 => self.inject_fault(world, &nodes),
-                12..14 => self.change_nodes(world, &nodes),
+                0..11 => self.inject_fault(world, &nodes),
+                11..14 => self.change_nodes(world, &nodes)?,
                 _ => self.request(world),
             }
             world.write();
             world.read(self.any(&nodes));
             world.run_for(Duration::from_millis(self.rng.random_range(20..900)))?;
+        }
+        for node in std::mem::take(&mut self.drained) {
+            world.set_availability(node, Availability::Active);
         }
         world.end_faults();
         Ok(())
@@ -90,23 +98,37 @@ impl FaultInjector {
         }
     }
 
-    fn change_nodes(&mut self, world: &mut World, nodes: &[NodeIndex]) {
+    fn change_nodes(&mut self, world: &mut World, nodes: &[NodeIndex]) -> Result<(), Failure> {
         let one = self.any(nodes);
-        match self.rng.random_range(0..6) {
-            0 | 1 => drop(world.promote(one)),
+        match self.rng.random_range(0..9) {
+            0 | 1 if !self.left.contains(&one) => drop(world.promote(one)),
             2 | 3 => drop(world.demote(one)),
             4 => drop(world.remove_node(one)),
+            5 | 6 if world.can_leave(one) => {
+                self.left.insert(one);
+                world.leave(one)?;
+            }
+            7 => {
+                self.drained.insert(one);
+                world.set_availability(one, Availability::Drain);
+            }
             _ => nodes.iter().for_each(|node| world.join(*node)),
         }
+        Ok(())
     }
 
     fn request(&mut self, world: &mut World) {
-        match self.rng.random_range(0..3) {
+        match self.rng.random_range(0..5) {
             0 => self.create(world),
             1 => {
                 let service = self.service();
                 let replicas = self.rng.random_range(0..6);
                 world.scale(&service, replicas);
+            }
+            2 | 3 => {
+                let order = if self.rng.random() { UpdateOrder::StartFirst } else { UpdateOrder::StopFirst };
+                let service = if self.rng.random() { self.service() } else { "web".to_owned() };
+                world.update_service(&service, order);
             }
             _ => {
                 let service = self.service();

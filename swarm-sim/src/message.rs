@@ -55,11 +55,31 @@ pub(crate) struct Incarnation {
 /// A message on its way.
 #[derive(Clone, Debug)]
 pub(crate) enum Message {
-    Datagram { from: SocketAddr, payload: Bytes },
-    Raft { message: Bytes },
-    Dial { stream: u64, from: SocketAddr, payload: Bytes, reply: bool },
-    DialReply { dialer: Incarnation, id: DialId, payload: Bytes },
-    DialFailed { dialer: Incarnation, id: DialId, failure: DialError },
+    Datagram {
+        from: SocketAddr,
+        payload: Bytes,
+    },
+    Raft {
+        message: Bytes,
+    },
+    /// The sender's daemon has ended: its host closes the connections to other managers and refuses new ones.
+    RaftClosed,
+    Dial {
+        stream: u64,
+        from: SocketAddr,
+        payload: Bytes,
+        reply: bool,
+    },
+    DialReply {
+        dialer: Incarnation,
+        id: DialId,
+        payload: Bytes,
+    },
+    DialFailed {
+        dialer: Incarnation,
+        id: DialId,
+        failure: DialError,
+    },
     FromWorker(Frame<WorkerMessage>),
     FromLeader(Frame<LeaderMessage>),
 }
@@ -70,6 +90,7 @@ impl Message {
         match self {
             Self::Datagram { payload, .. } => ("datagram", String::new(), payload),
             Self::Raft { message } => ("raft", String::new(), message),
+            Self::RaftClosed => ("raft closed", String::new(), &[]),
             Self::Dial { payload, .. } => ("dial", String::new(), payload),
             Self::DialReply { payload, .. } => ("reply", String::new(), payload),
             Self::DialFailed { failure, .. } => ("failed", format!("{failure:?}"), &[]),

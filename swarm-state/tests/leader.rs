@@ -43,6 +43,21 @@ fn a_silent_node_is_down_after_15_s_although_the_gossip_sees_it() {
 }
 
 #[test]
+fn the_heartbeat_period_determines_when_a_silent_node_is_down() {
+    for (seconds, is_dead, millis) in [(2, false, 6000), (20, false, 60_000), (20, true, 60_000)] {
+        let mut test = LeaderTest::new(2);
+        let period = serde_json::json!(seconds * 1_000_000_000_u64);
+        test.world.edit(|state| state["cluster"]["spec"]["Dispatcher"]["HeartbeatPeriod"] = period);
+        test.open_session(test.world.nodes[1]);
+        test.absent.dead.extend(is_dead.then_some(test.world.nodes[1]));
+        test.run(millis - 100);
+        assert_eq!(test.down(), [], "{seconds} s");
+        test.run(200);
+        assert_eq!(test.down().len(), 1, "{seconds} s");
+    }
+}
+
+#[test]
 fn failed_proposals_do_not_extend_the_time_of_silent_nodes() {
     let mut test = LeaderTest::new(2);
     test.open_session(test.world.nodes[1]);

@@ -1,5 +1,6 @@
-//! Elections without the election timeout, because the leader's process has ended.
+//! Elections without the election timeout, because the leader's process has ended or the leader is silent.
 
+use raft::eraftpb::{Message, MessageType};
 use raft::{INVALID_ID, StateRole};
 
 use super::Consensus;
@@ -15,9 +16,70 @@ pub(crate) struct EarlyElection {
     end: u64,
 }
 
+/// When the messages of leaders have arrived. All times are ticks.
+#[derive(Debug, Default)]
+pub(crate) struct LeaderContact {
+    /// The last message of the newest leader.
+    last: Option<Heard>,
+    /// The last message of the leader before it. Another one shows that this leader was only slow.
+    replaced: Option<Heard>,
+    /// The longest recent time between two messages of a leader.
+    longest_gap: u64,
+    longest_gap_at: u64,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Heard {
+    term: u64,
+    at: u64,
+}
+
+impl LeaderContact {
+    fn recent_gap(&self, now: u64) -> u64 {
+        if now - self.longest_gap_at < GAP_MEMORY_TICKS { self.longest_gap } else { 0 }
+    }
+}
+
 impl Consensus {
-    /// If the leader has ended, this member forgets it, so that it votes for another one at once.
-    pub(crate) fn replace_ended_leader(&mut self, ended: MemberId) {
+    /// Records the time of a message if a leader has sent it.
+    pub(crate) fn record_leader_message(&mut self, message: &Message) {
+        let kinds = [MessageType::MsgHeartbeat, MessageType::MsgAppend, MessageType::MsgSnapshot];
+        if !kinds.contains(&message.get_msg_type()) {
+            return;
+        }
+        // Longer gaps are failures, not delays.
+        let max_delay = u64::from(self.config.election_ticks) * 2;
+        let contact = &mut self.leader_contact;
+        let last =
+            [contact.last, contact.replaced].into_iter().flatten().find(|last| last.term == message.term);
+        let gap = last.map_or(0, |last| self.ticks - last.at);
+        if gap <= max_delay && gap >= contact.recent_gap(self.ticks) {
+            (contact.longest_gap, contact.longest_gap_at) = (gap, self.ticks);
+        }
+        let heard = Some(Heard { term: message.term, at: self.ticks });
+        match contact.last {
+            Some(last) if last.term > message.term => contact.replaced = None,
+            Some(last) if last.term < message.term => (contact.replaced, contact.last) = (Some(last), heard),
+            Some(_) | None => contact.last = heard,
+        }
+    }
+
+    /// Forgets a leader that has been silent for too long, if the other voters can elect another one.
+    pub(crate) fn suspect_silent_leader(&mut self) {
+        let (engine, contact) = (&self.engine.raft, &self.leader_contact);
+        let Some(leader) = MemberId::from_engine(engine.leader_id) else { return };
+        let Some(last) = contact.last.filter(|last| last.term == engine.term) else { return };
+        let timeout = u64::from(self.config.suspicion_ticks).max(contact.recent_gap(self.ticks) * 2);
+        if self.ticks - last.at >= timeout
+            && timeout < u64::from(self.config.election_ticks)
+            && self.membership.voters().count() > 2
+        {
+            self.replace_leader(leader);
+        }
+    }
+
+    /// If this member follows the leader `ended`, it forgets it, so that it votes for another one at once.
+    pub(crate) fn replace_leader(&mut self, ended: MemberId) {
         let engine = &mut self.engine.raft;
         if engine.state != StateRole::Follower || engine.leader_id != ended.get() {
             return;
@@ -46,3 +108,6 @@ impl Consensus {
         self.engine.raft.promotable() && self.engine.campaign().is_ok()
     }
 }
+
+/// How long a delay of the leader makes its followers wait longer.
+const GAP_MEMORY_TICKS: u64 = 3000;

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use raft::eraftpb::Message;
 use raft::{RawNode, SnapshotStatus, StateRole};
 
-use self::early_election::EarlyElection;
+use self::early_election::{EarlyElection, LeaderContact};
 use self::peers::Peer;
 use crate::election_timer::ElectionTimer;
 use crate::engine_storage::EngineStorage;
@@ -75,6 +75,7 @@ pub struct Consensus {
     /// election with entries that a crash would delete.
     pub(crate) delayed_election: Option<Message>,
     pub(crate) early_election: Option<EarlyElection>,
+    leader_contact: LeaderContact,
     /// The write after which a restart of this member keeps the last change of the members.
     pub(crate) membership_write: PersistId,
     timer: ElectionTimer,
@@ -158,6 +159,7 @@ impl Consensus {
             was_leader: false,
             delayed_election: None,
             early_election: None,
+            leader_contact: LeaderContact::default(),
             ticks: 0,
             peers: BTreeMap::new(),
             snapshots_sent: BTreeMap::new(),
@@ -200,7 +202,10 @@ impl Consensus {
                     self.engine.report_snapshot(member.get(), SnapshotStatus::Failure);
                 }
             }
-            Input::Ended { member } => self.replace_ended_leader(member),
+            Input::Ended { member } => self.replace_leader(member),
+            Input::SetSnapshotInterval { snapshot_every, keep_entries } => {
+                (self.config.snapshot_every, self.config.keep_entries) = (snapshot_every, keep_entries);
+            }
             Input::Persisted { id } => self.handle_persisted(id),
             Input::SnapshotTaken { index, data } => self.handle_snapshot_taken(index, data),
         }
@@ -218,6 +223,7 @@ impl Consensus {
             self.next_tick = now + self.config.tick;
         }
         self.ticks += 1;
+        self.suspect_silent_leader();
         // As in `delayed_election`.
         if self.is_leader() || self.pending_writes.is_empty() {
             let has_started_election = self.start_early_election() || self.timer.tick(&mut self.engine);
@@ -386,6 +392,7 @@ impl Consensus {
             Input::TransferLeadership { .. }
             | Input::Unreachable { .. }
             | Input::Ended { .. }
+            | Input::SetSnapshotInterval { .. }
             | Input::SnapshotTaken { .. } => {}
         }
         Ok(())

@@ -141,8 +141,7 @@ impl<S: StateMachine> Driver<S> {
                 let input = if is_from_former_member { Input::FormerMemberMessage } else { Input::Message };
                 self.input(input(message));
             }
-            Request::Unreachable(member) => self.input(Input::Unreachable { member }),
-            Request::Ended(member) => self.input(Input::Ended { member }),
+            Request::Input(input) => self.input(input),
             Request::Stop { .. } => {} // handled by the caller
         }
     }

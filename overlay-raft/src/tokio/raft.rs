@@ -7,7 +7,7 @@ use ::tokio::sync::{mpsc, oneshot, watch};
 use bytes::Bytes;
 
 use super::request::{Applied, FatalError, Reply, Request, Shared};
-use crate::output::{Stats, Status};
+use crate::output::{Input, Stats, Status};
 use crate::{MAX_COMMAND_LEN, MAX_CONTEXT_LEN, MemberChange, MemberId, ProposeError, Snapshot, StateMachine};
 
 /// A handle to a running member. It can be cloned. The member stops when the last handle is dropped.
@@ -57,13 +57,20 @@ impl<S: StateMachine> Raft<S> {
 
     /// Reports that a message could not be delivered. The leader then sends less to this member until it replies.
     pub fn report_unreachable(&self, member: MemberId) {
-        let _ = self.requests.send(Request::Unreachable(member));
+        let _ = self.requests.send(Request::Input(Input::Unreachable { member }));
     }
 
     /// Reports that the process of a member has ended, for instance because its port refuses connections. If it was the leader, this
     /// member need not wait for the election timeout.
     pub fn report_ended(&self, member: MemberId) {
-        let _ = self.requests.send(Request::Ended(member));
+        let _ = self.requests.send(Request::Input(Input::Ended { member }));
+    }
+
+    /// Replaces [`Config::snapshot_every`](crate::Config::snapshot_every) and [`Config::keep_entries`](crate::Config::keep_entries) of
+    /// this member.
+    pub fn set_snapshot_interval(&self, snapshot_every: u64, keep_entries: u64) {
+        let _ =
+            self.requests.send(Request::Input(Input::SetSnapshotInterval { snapshot_every, keep_entries }));
     }
 
     /// Adds a member, or replaces its context. Returns the log index of the change.

@@ -75,8 +75,8 @@ pub(super) enum Request {
         message: Bytes,
         is_from_former_member: bool,
     },
-    Unreachable(MemberId),
-    Ended(MemberId),
+    /// An input without a reply.
+    Input(crate::Input),
     Stop {
         reply: oneshot::Sender<()>,
     },

@@ -34,7 +34,7 @@ fn the_same_seed_has_the_same_outputs() {
 }
 
 #[test]
-fn a_failed_leader_is_replaced_within_one_to_two_seconds() {
+fn a_silent_leader_is_replaced_within_half_a_second() {
     let mut times = Vec::new();
     for seed in 0..31 {
         let mut world = World::with_tick(seed, 3, Duration::from_millis(100));
@@ -50,7 +50,24 @@ fn a_failed_leader_is_replaced_within_one_to_two_seconds() {
     }
     times.sort_unstable();
     let median = times[times.len() / 2];
-    assert!((900..=2_000).contains(&median), "{times:?}");
+    assert!(median <= 500 && times.iter().all(|time| *time <= 1_000), "{times:?}");
+}
+
+#[test]
+fn a_leader_with_delays_is_not_replaced_again_and_again() {
+    for seed in 0..10 {
+        let mut world = World::with_tick(seed, 3, Duration::from_millis(100));
+        world.add_all();
+        let mut terms = Vec::new();
+        for _ in 0..10 {
+            world.run(3_000);
+            let leader = world.leader().unwrap();
+            terms.push(world.status(leader).term);
+            world.delay_messages(leader, 600);
+        }
+        terms.dedup();
+        assert!(terms.len() <= 3, "seed {seed}: {terms:?}");
+    }
 }
 
 #[test]

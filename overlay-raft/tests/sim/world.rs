@@ -373,6 +373,17 @@ impl World {
         self.disconnected.insert(member);
     }
 
+    /// The messages that a member sends in this time arrive at its end.
+    pub fn delay_messages(&mut self, member: usize, millis: u64) {
+        let mut delayed = Vec::new();
+        for _ in 0..millis {
+            self.step();
+            delayed.extend(self.messages.clone().into_iter().filter(|(_, (from, ..))| *from == member));
+            self.messages.retain(|_, (from, ..)| *from != member);
+        }
+        self.messages.extend(delayed);
+    }
+
     pub fn reconnect_all(&mut self) {
         self.disconnected.clear();
     }

@@ -16,7 +16,7 @@ use crate::error::BenchError;
 use crate::measure::format_number;
 use crate::rows::Row;
 
-/// Kills the leader of three managers `count` times.
+/// Kills the leader of three managers `count` times, and as often after its link was cut.
 ///
 /// # Errors
 ///
@@ -33,26 +33,34 @@ pub(super) async fn measure(dir: &Path, count: u32) -> Result<Vec<Row>, BenchErr
             other.join_swarm(first).await?;
         }
     }
-    let mut times = Vec::new();
-    for number in 1..=count {
+    let (mut killed, mut silent) = (Vec::new(), Vec::new());
+    for number in 1..=count * 2 {
         let Some(any) = managers.first() else { break };
         let leader = wait_for_leader(&any.client()).await?;
         managers.sort_by_key(|manager| manager.name != leader);
-        sleep(PAUSE).await;
+        sleep(PAUSE + HEARTBEAT_INTERVAL * (number * 37 % 101) / 101).await; // at any time between two heartbeats
         let [leader, other, ..] = managers.as_mut_slice() else { break };
+        let is_silent = number % 2 == 0;
         let begin = clock::now();
+        if is_silent {
+            lab.disconnect(&leader.name).map_err(DemoError::from)?;
+        }
         leader.kill();
         first_write(other, number).await?;
-        times.push(begin.elapsed().as_secs_f64() * 1e3);
+        let time = begin.elapsed().as_secs_f64() * 1e3;
+        if is_silent { &mut silent } else { &mut killed }.push(time);
+        lab.reconnect(&leader.name).map_err(DemoError::from)?;
         leader.start_daemon()?;
-        let time = times.last().copied().unwrap_or_default();
-        out::stderr_line(format_args!("election {number} of {count}   {} ms", format_number(time)));
+        out::stderr_line(format_args!("election {number} of {}   {} ms", count * 2, format_number(time)));
         managers.rotate_left(1);
     }
+    Ok([rows("election", killed), rows("election/silent", silent)].into_iter().flatten().flatten().collect())
+}
+
+fn rows(name: &str, mut times: Vec<f64>) -> [Option<Row>; 2] {
     times.sort_by(f64::total_cmp);
     let p99 = times.get(times.len().saturating_mul(99) / 100).copied();
-    let rows = [Row::new("election", times, "ms"), Row::new("election/p99", p99.into_iter().collect(), "ms")];
-    Ok(rows.into_iter().flatten().collect())
+    [Row::new(name, times, "ms"), Row::new(format!("{name}/p99"), p99.into_iter().collect(), "ms")]
 }
 
 /// Returns the name of the leader when all managers are reachable.
@@ -98,4 +106,5 @@ async fn first_write(manager: &ManagerHost, election: u32) -> Result<(), BenchEr
 const ATTEMPT_INTERVAL: Duration = Duration::from_millis(10);
 /// Time between the return of a manager and the next failure.
 const PAUSE: Duration = Duration::from_millis(500);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(100);
 const REJOIN_TIMEOUT: Duration = Duration::from_secs(60);

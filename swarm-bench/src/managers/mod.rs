@@ -36,6 +36,7 @@ Rows:
   manager/memory_per_task          memory of the daemon that the services and tasks have added
   manager/restart                  from the start of the killed daemon until it has stored the next write
   election                         from `kill -9` of the leader until another manager has stored a write
+  election/silent                  the same if the leader's host answers nothing, as after a power cut
 All processes share the CPU cores, so the rates also contain the costs of the clients, which are the same for both sides.
 
 Examples:
@@ -68,8 +69,8 @@ struct ManagersPlan {
     /// Number of services with ten pending tasks each
     #[arg(long, default_value_t = 10_000)]
     services: u32,
-    /// Number of elections
-    #[arg(long, default_value_t = 20)]
+    /// Number of elections of each kind
+    #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u32).range(0..=100_000))]
     elections: u32,
     /// The program etcd [default: from PATH]
     #[arg(long, value_name = "FILE")]

@@ -263,6 +263,7 @@ fn settings(master: &Node) {
     master.output_of("swarm update --task-history-limit 3");
     assert!(master.output_of("info").contains("Task History Retention Limit: 3"));
     assert!(master.error_of("swarm update --cert-expiry 59m").ends_with("certificate expiry time is 1h0m0s"));
+    assert!(master.error_of("swarm update --max-snapshots 3").contains("swarm-bin backup"));
     master.output_of("swarm update --cert-expiry 2h");
     assert!(master.output_of("info").contains("Expiry Duration: 2 hours"));
     assert!(master.output_of("swarm ca").starts_with("-----BEGIN CERTIFICATE-----"));

@@ -34,5 +34,6 @@ pub(crate) fn start(config: ManagerConfig) -> Result<Arc<Manager>, StartError> {
     manager.spawn(leader::run(Arc::clone(&manager)));
     manager.spawn(leader::log_changes(Arc::clone(&manager)));
     manager.spawn(root_rotation::run(Arc::clone(&manager)));
+    manager.spawn(Arc::clone(&manager).apply_snapshot_settings());
     Ok(manager)
 }

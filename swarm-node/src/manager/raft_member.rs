@@ -83,6 +83,9 @@ pub(crate) enum LeaderReply {
 /// Time for a proposal, including an election.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(20);
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
+/// Time for the reply of a leader after another one was elected.
+const FORMER_LEADER_TIMEOUT: Duration = Duration::from_secs(5);
+const SETTINGS_INTERVAL: Duration = Duration::from_secs(1);
 
 impl fmt::Debug for Manager {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -220,16 +223,45 @@ impl Manager {
 
     /// Sends one request to the leader.
     pub(crate) async fn ask_leader(&self, request: &ControlRequest) -> LeaderReply {
-        let Some(addr) = self.leader().and_then(|leader| leader.addr.parse().ok()) else {
-            return LeaderReply::NotSent;
+        let Some(leader) = self.leader() else { return LeaderReply::NotSent };
+        let Ok(addr) = leader.addr.parse() else { return LeaderReply::NotSent };
+        let credentials = self.credentials();
+        let dialed = tokio::select! {
+            dialed = credentials.dial(addr, &Hello::Control) => dialed.ok(),
+            () = self.leader_replaced(leader.node) => None,
         };
-        let Ok(mut connection) = self.credentials().dial(addr, &Hello::Control).await else {
-            return LeaderReply::NotSent;
-        };
+        let Some(mut connection) = dialed else { return LeaderReply::NotSent };
         if connection.send(request).await.is_err() {
             return LeaderReply::Unknown;
         }
-        connection.recv(PROPOSE_TIMEOUT).await.map_or(LeaderReply::Unknown, LeaderReply::Reply)
+        let replaced = async {
+            self.leader_replaced(leader.node).await;
+            sleep(FORMER_LEADER_TIMEOUT).await;
+        };
+        tokio::select! {
+            reply = connection.recv(PROPOSE_TIMEOUT) => reply.map_or(LeaderReply::Unknown, LeaderReply::Reply),
+            () = replaced => LeaderReply::Unknown,
+        }
+    }
+
+    /// Waits until another node than `former` leads.
+    async fn leader_replaced(&self, former: NodeId) {
+        let mut status = self.raft.status();
+        while self.leader().is_none_or(|leader| leader.node == former) {
+            if status.changed().await.is_err() {
+                return std::future::pending().await;
+            }
+        }
+    }
+
+    /// Passes the snapshot settings of the swarm to Raft, until the manager stops.
+    pub(super) async fn apply_snapshot_settings(self: Arc<Self>) {
+        loop {
+            if let Some(spec) = self.read(|state| Some(state.cluster()?.spec.raft.clone())) {
+                self.raft.set_snapshot_interval(spec.snapshot_interval, spec.log_entries_for_slow_followers);
+            }
+            sleep(SETTINGS_INTERVAL).await;
+        }
     }
 
     pub(crate) fn listener_stats(&self) -> ListenerStats {

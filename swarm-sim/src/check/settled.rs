@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use overlay_gossip::{MemberState, NetworkId, Phase};
-use swarm_state::object::TaskState;
+use swarm_state::object::{TaskState, UpdateState};
 use swarm_state::spec::{NodeRole, NodeState};
 use swarm_state::{State, TaskId};
 
@@ -35,6 +35,10 @@ pub enum Unsettled {
     Membership { node: NodeIndex, other: NodeIndex, state: Option<MemberState> },
     #[error("service {service} has {running} of {expected} tasks on live nodes")]
     Replicas { service: String, running: u64, expected: u64 },
+    #[error("the update of service {service} has not ended")]
+    Updating { service: String },
+    #[error("task {task} is outdated, although the update of its service is completed")]
+    Outdated { task: TaskId },
     #[error("task {task} should run on {node} and does not")]
     NotRunning { task: TaskId, node: NodeIndex },
     #[error("task {task} runs on {node} and should not")]
@@ -114,6 +118,10 @@ fn services(nodes: &[Node], state: &State) -> Result<(), Unsettled> {
         let schedulable = state.nodes().values().filter(|node| node.is_schedulable()).count();
         let global = u64::try_from(schedulable).unwrap_or(u64::MAX);
         let expected = service.spec.replicas().unwrap_or(global);
+        let update = service.update_status.as_ref().map(|status| status.state);
+        if update == Some(UpdateState::Updating) {
+            return Err(Unsettled::Updating { service: service.spec.name.clone() });
+        }
         let mut running = 0;
         for task in state.tasks_of(service.id).filter(|task| task.should_run()) {
             if task.status.state != TaskState::Running {
@@ -125,6 +133,10 @@ fn services(nodes: &[Node], state: &State) -> Result<(), Unsettled> {
             };
             if !worker.running().any(|id| id == task.id) {
                 return Err(Unsettled::NotRunning { task: task.id, node });
+            }
+            let is_outdated = task.spec.force_update != service.spec.task_template.force_update;
+            if is_outdated && update != Some(UpdateState::Paused) {
+                return Err(Unsettled::Outdated { task: task.id });
             }
             running += 1;
         }

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use overlay_raft::{Input, MemberChange, MemberId};
 use serde_json::json;
-use swarm_state::spec::{NodeRole, NodeSpec};
+use swarm_state::spec::{Availability, Nanos, NodeRole, NodeSpec, UpdateConfig, UpdateOrder};
 use swarm_state::{Action, NodeId, Reply, RequestError, State};
 
 use super::{Manager, ManagerOutput, Purpose, Time};
@@ -35,6 +35,15 @@ pub(crate) enum Request {
     Scale {
         service: String,
         replicas: u64,
+    },
+    /// Replaces all tasks of a service, two at a time.
+    Update {
+        service: String,
+        order: UpdateOrder,
+    },
+    SetAvailability {
+        node: NodeIndex,
+        availability: Availability,
     },
     RemoveService {
         service: String,
@@ -78,6 +87,13 @@ impl Manager {
     pub(crate) fn transfer(&mut self, now: Instant, to: NodeIndex) {
         if let Some(to) = self.members_of(to).first().copied() {
             let _ = self.raft.handle_input(now, Input::TransferLeadership { to });
+        }
+    }
+
+    /// The daemon of a node has ended.
+    pub(crate) fn report_ended(&mut self, now: Instant, node: NodeIndex) {
+        for member in self.members_of(node) {
+            let _ = self.raft.handle_input(now, Input::Ended { member });
         }
     }
 
@@ -153,6 +169,25 @@ fn resolve(state: &State, request: Request) -> Option<Action> {
                 spec,
                 rollback: false,
             })
+        }
+        Request::Update { service, order } => {
+            let service = state.find_service(&service).ok()?;
+            let mut spec = Box::new(service.spec.clone());
+            spec.task_template.force_update += 1;
+            let (order, monitor) = (Some(order), Some(Nanos::from_secs(1)));
+            spec.update_config =
+                Some(UpdateConfig { parallelism: 2, order, monitor, ..UpdateConfig::docker_default() });
+            Some(Action::UpdateService {
+                id: service.id,
+                version: service.meta.version,
+                spec,
+                rollback: false,
+            })
+        }
+        Request::SetAvailability { node, availability } => {
+            let node = state.node(node.node_id())?;
+            let spec = NodeSpec { availability, ..node.spec.clone() };
+            Some(Action::UpdateNode { id: node.id, version: node.meta.version, spec })
         }
         Request::RemoveService { service } => {
             Some(Action::RemoveService { id: state.find_service(&service).ok()?.id })

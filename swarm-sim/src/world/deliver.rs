@@ -68,6 +68,7 @@ impl World {
                 Message::DialReply { dialer, id, .. } => self.fail(dialer, id),
                 Message::Datagram { .. }
                 | Message::Raft { .. }
+                | Message::RaftClosed
                 | Message::DialFailed { .. }
                 | Message::FromWorker(_)
                 | Message::FromLeader(_) => {}
@@ -85,7 +86,7 @@ impl World {
             return;
         }
         match message {
-            Message::Raft { .. } | Message::FromWorker(_) | Message::FromLeader(_) => {
+            Message::Raft { .. } | Message::RaftClosed | Message::FromWorker(_) | Message::FromLeader(_) => {
                 self.deliver_to_swarm(from, to, message)
             }
             Message::Dial { stream, from: addr, payload, reply } => {
@@ -116,6 +117,7 @@ impl World {
         let Some(running) = &mut self.node_mut(to).running else { return };
         match (message, &mut running.manager) {
             (Message::Raft { message }, Some(manager)) => manager.receive(time.now, message),
+            (Message::RaftClosed, Some(manager)) => manager.report_ended(time.now, from),
             (Message::FromWorker(frame), Some(manager)) => manager.handle_worker_message(time, from, frame),
             (Message::FromLeader(frame), _) => running.worker.handle_leader_message(time.now, time.at, frame),
             (_, _) => {}

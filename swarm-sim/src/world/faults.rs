@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::World;
+use crate::message::Message;
 use crate::{Link, NodeIndex, Processes};
 
 impl World {
@@ -114,6 +115,11 @@ impl World {
             running.worker.end_session();
         }
         self.drain_outputs(node);
+        if self.node(node).manager().is_some() {
+            for other in self.managers().into_iter().filter(|other| *other != node) {
+                self.send(node, other, Message::RaftClosed);
+            }
+        }
         self.node_mut(node).end_daemon();
         self.states.daemon_ended(node);
         self.tables.stopped(node);

@@ -7,7 +7,7 @@ mod faults;
 mod requests;
 mod roles;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
 
 use overlay_gossip::DialId;
@@ -60,6 +60,8 @@ pub struct World {
     next_request_at: Instant,
     results: BTreeMap<RequestId, Result<Reply, RequestError>>,
     last_request: u64,
+    /// The nodes that a user has promoted at any time.
+    promoted: BTreeSet<NodeIndex>,
     clients: Clients,
     states: StateCheck,
     tables: TableCheck,
@@ -101,6 +103,7 @@ impl World {
             next_request_at: origin,
             results: BTreeMap::new(),
             last_request: 0,
+            promoted: BTreeSet::new(),
             clients: Clients::default(),
             states: StateCheck::default(),
             tables: TableCheck::default(),

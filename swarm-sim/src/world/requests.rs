@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use overlay_raft::MemberId;
 use serde_json::json;
 use swarm_state::object::Cluster;
-use swarm_state::spec::NodeRole;
+use swarm_state::spec::{NodeRole, UpdateOrder};
 use swarm_state::{Action, ClusterId, NetworkId, NewNode, Reply, RequestError, RequestErrorKind, ServiceId};
 
 use super::{RequestId, World};
@@ -57,6 +57,12 @@ impl World {
     pub fn scale(&mut self, service: &str, replicas: u64) -> RequestId {
         self.note(format!("a user scales service {service} to {replicas}"));
         self.queue_request(Request::Scale { service: service.to_owned(), replicas })
+    }
+
+    /// Starts a rolling update, as `docker service update --force`.
+    pub fn update_service(&mut self, service: &str, order: UpdateOrder) -> RequestId {
+        self.note(format!("a user updates service {service}, {order}"));
+        self.queue_request(Request::Update { service: service.to_owned(), order })
     }
 
     /// Removes a service.

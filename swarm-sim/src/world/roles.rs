@@ -5,7 +5,7 @@ use std::time::Duration;
 use rand::Rng;
 use swarm_state::Action;
 use swarm_state::leader::RoleChange;
-use swarm_state::spec::NodeRole;
+use swarm_state::spec::{Availability, NodeRole};
 
 use super::{Failure, RequestId, World};
 use crate::NodeIndex;
@@ -61,6 +61,7 @@ impl World {
     /// Makes a node a manager.
     pub fn promote(&mut self, node: NodeIndex) -> RequestId {
         self.note(format!("a user promotes {node}"));
+        self.promoted.insert(node);
         self.queue_request(Request::SetRole { node, role: NodeRole::Manager })
     }
 
@@ -68,6 +69,18 @@ impl World {
     pub fn demote(&mut self, node: NodeIndex) -> RequestId {
         self.note(format!("a user demotes {node}"));
         self.queue_request(Request::SetRole { node, role: NodeRole::Worker })
+    }
+
+    /// Drains or pauses a node, or makes it active.
+    pub fn set_availability(&mut self, node: NodeIndex, availability: Availability) -> RequestId {
+        self.note(format!("a user sets the availability of {node} to {availability}"));
+        self.queue_request(Request::SetAvailability { node, availability })
+    }
+
+    /// Whether a node runs and has never been a manager or been asked to become one. Only such a node can [`leave`](Self::leave).
+    pub fn can_leave(&self, node: NodeIndex) -> bool {
+        let is_worker = node.0 >= self.config.managers && !self.promoted.contains(&node);
+        is_worker && self.node(node).is_up() && !self.node(node).is_suspended()
     }
 
     /// Removes a node that is down from the swarm. It learns this when it starts.
@@ -89,7 +102,7 @@ impl World {
         }
     }
 
-    fn managers(&self) -> Vec<NodeIndex> {
+    pub(super) fn managers(&self) -> Vec<NodeIndex> {
         self.nodes.iter().filter(|node| node.has_manager()).map(|node| node.index).collect()
     }
 

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use super::{AbsentMembers, Leader};
-use crate::spec::NodeState;
+use crate::spec::{Dispatcher, NodeState};
 use crate::{NodeId, NodeStatusUpdate, State};
 
 impl Leader {
@@ -25,7 +25,7 @@ impl Leader {
                 // Its process may have ended, or its host is silent; other members may confirm it.
                 self.lost_connections.push_back(node);
             }
-            if let Some(message) = self.failure(now, node, members) {
+            if let Some(message) = self.failure(now, state, node, members) {
                 failed.push(NodeStatusUpdate {
                     id: node,
                     state: NodeState::Down,
@@ -44,13 +44,25 @@ impl Leader {
     }
 
     /// Why a ready node is down; `None` if it is not.
-    fn failure(&self, now: Instant, node: NodeId, members: &AbsentMembers) -> Option<&'static str> {
+    fn failure(
+        &self,
+        now: Instant,
+        state: &State,
+        node: NodeId,
+        members: &AbsentMembers,
+    ) -> Option<&'static str> {
         let is_connected = self.sessions.get(&node).is_some_and(|session| session.is_connected);
         if members.left.contains(&node) && !is_connected {
             return Some("the node has left");
         }
         let (silence, is_dead) = (self.silence(now, node), members.dead.contains(&node));
-        let failed = is_dead && silence > CRASH_GRACE || silence > MAX_SILENCE;
+        let period = state.cluster().map(|cluster| cluster.spec.dispatcher.heartbeat_period);
+        let period =
+            period.filter(|period| !period.duration().is_zero()).unwrap_or(Dispatcher::DEFAULT_PERIOD);
+        // A longer period is the user's request to tolerate longer interruptions.
+        let is_dead = is_dead && period <= Dispatcher::DEFAULT_PERIOD;
+        let max_silence = period.duration().saturating_mul(MISSED_PERIODS).max(MIN_SILENCE);
+        let failed = is_dead && silence > CRASH_GRACE || silence > max_silence;
         failed.then_some("heartbeat failure")
     }
 
@@ -73,5 +85,7 @@ impl Leader {
 const CRASH_GRACE: Duration = Duration::from_millis(1500);
 /// Time for a restart that the daemon has announced. Its tasks are not replaced meanwhile.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(15);
-/// A node without a message for this long is down, whatever the gossip says. 15 s, as SwarmKit.
-const MAX_SILENCE: Duration = Duration::from_secs(15);
+/// A node without a message for this many heartbeat periods is down, whatever the gossip says. 3, as SwarmKit.
+const MISSED_PERIODS: u32 = 3;
+/// The limit for short periods. After an election, nodes need this time to notice it and to find the new leader.
+const MIN_SILENCE: Duration = Duration::from_secs(5);

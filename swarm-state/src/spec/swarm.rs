@@ -53,7 +53,7 @@ impl SwarmSpec {
         or_default(&mut self.raft.log_entries_for_slow_followers, 500);
         or_default(&mut self.raft.election_tick, 10);
         or_default(&mut self.raft.heartbeat_tick, 1);
-        or_default(&mut self.dispatcher.heartbeat_period, Nanos::from_secs(5));
+        or_default(&mut self.dispatcher.heartbeat_period, Dispatcher::DEFAULT_PERIOD);
         or_default(&mut self.ca_config.node_cert_expiry, Nanos::from_secs(90 * 24 * 3600));
         self
     }
@@ -86,13 +86,13 @@ pub struct Orchestration {
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub struct RaftSpec {
-    /// Entries between snapshots. 10 000, as Docker. Stored for clients only.
+    /// Entries between snapshots. 10 000, as Docker. Snapshots of a large state are rarer, and 16 MiB of entries can cause an earlier one.
     #[serde(deserialize_with = "nullable")]
     pub snapshot_interval: u64,
-    /// Old snapshots kept. 0, as Docker. Stored for clients only.
+    /// Old snapshots kept. 0, as Docker; the API refuses other values.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub keep_old_snapshots: Option<u64>,
-    /// Entries kept for slow followers. 500, as Docker. Stored for clients only.
+    /// Entries kept for slow followers. 500, as Docker.
     #[serde(deserialize_with = "nullable")]
     pub log_entries_for_slow_followers: u64,
     /// Ticks without a leader before an election. 10, as Docker. Stored for clients only.
@@ -110,12 +110,18 @@ pub struct RaftSpec {
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub struct Dispatcher {
-    /// Stored for clients only. Heartbeats are sent every 0.5 s, so failures are noticed earlier than in Docker.
+    /// A node that is silent for three periods is down. 5 s, as Docker. With a period up to that, it is down earlier if the gossip
+    /// declares it dead. Heartbeats are sent every 0.5 s in any case.
     #[serde(deserialize_with = "nullable")]
     pub heartbeat_period: Nanos,
     /// Unknown fields.
     #[serde(flatten)]
     pub extra: Extra,
+}
+
+impl Dispatcher {
+    /// The default of [`heartbeat_period`](Self::heartbeat_period).
+    pub const DEFAULT_PERIOD: Nanos = Nanos::from_secs(5);
 }
 
 /// Certificates.
