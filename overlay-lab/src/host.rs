@@ -4,8 +4,10 @@ use std::process::Command;
 use std::sync::Arc;
 
 use ipnet::IpNet;
+use overlay_linux::link::{Desired, Link, Netlink, NetnsLink, Ownership};
 use overlay_linux::netns::NetNs;
 
+use crate::error::{LabError, interface_name, system_error};
 use crate::process::{Process, Spawner};
 
 /// A host of a [`Lab`](crate::Lab). Clones are the same host.
@@ -34,6 +36,36 @@ pub struct Host {
 }
 
 impl Host {
+    /// Creates two hosts outside of a lab, whose interfaces are connected directly. Use it for benchmarks: the switch of a lab costs time.
+    ///
+    /// It needs the right to create network namespaces; see [`overlay_linux::userns::enter_as_root`].
+    ///
+    /// ```no_run
+    /// use overlay_lab::Host;
+    ///
+    /// let [client, server] = Host::pair("eth0", ["192.0.2.1/24".parse()?, "192.0.2.2/24".parse()?])?;
+    /// let listener = server.run(|| std::net::TcpListener::bind("192.0.2.2:80"))??;
+    /// client.run(|| std::net::TcpStream::connect(listener.local_addr()?))??;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// The name of the interfaces is invalid, or the kernel refused a namespace or an address.
+    pub fn pair(interface: &str, addresses: [IpNet; 2]) -> Result<[Self; 2], LabError> {
+        let [first, second] = addresses.map(|address| {
+            Self::create(&address.addr().to_string(), &[address]).map_err(system_error("create a host"))
+        });
+        let (first, second, [first_address, second_address]) = (first?, second?, addresses);
+        let name = interface_name(interface)?;
+        let other_end = NetnsLink::new(Arc::clone(&second.netns), name.clone()).with_address(second_address);
+        let links = [(name, Link::veth(other_end).with_address(first_address))].into();
+        let netlink = Netlink::open_in(&first.netns).map_err(system_error("open a netlink socket"))?;
+        let report =
+            netlink.reconcile(&Ownership::links([interface]), &Desired { links, ..Desired::default() })?;
+        if report.is_ok() { Ok([first, second]) } else { Err(LabError::Links { report: report.to_string() }) }
+    }
+
     /// Creates a host without interfaces except `lo`.
     pub(crate) fn create(name: &str, addresses: &[IpNet]) -> io::Result<Self> {
         let netns = Arc::new(NetNs::create()?);

@@ -1,12 +1,12 @@
 use std::collections::BTreeMap;
-use std::io;
 use std::sync::Arc;
 
 use ipnet::IpNet;
-use overlay_linux::link::{Desired, Link, LinkError, LinkName, Netlink, NetnsLink, Ownership};
+use overlay_linux::link::{Desired, Link, LinkName, Netlink, NetnsLink, Ownership};
 use overlay_linux::netns::NetNs;
-use overlay_linux::userns::{self, UserNsError};
+use overlay_linux::userns;
 
+use crate::error::{LabError, interface_name, system_error};
 use crate::host::Host;
 use crate::relay::{LinkQuality, Relay};
 
@@ -44,31 +44,6 @@ struct Port {
     is_connected: bool,
     /// Delays and drops frames between the host and the bridge.
     relay: Option<Relay>,
-}
-
-/// Why the lab could not be created or changed.
-#[derive(Debug, thiserror::Error)]
-#[expect(missing_docs, reason = "the messages name the fields")]
-#[non_exhaustive]
-pub enum LabError {
-    /// An ordinary user is not allowed to create namespaces.
-    #[error(transparent)]
-    UserNamespace(#[from] UserNsError),
-    /// The kernel refused a namespace, a thread or a socket.
-    #[error("{what}: {source}")]
-    System { what: &'static str, source: io::Error },
-    /// The kernel refused a link.
-    #[error(transparent)]
-    Link(#[from] LinkError),
-    /// The kernel refused a part of the configuration.
-    #[error("the links of the lab: {report}")]
-    Links { report: String },
-    /// The lab has a host of this name already.
-    #[error("the lab has a host {name} already")]
-    Exists { name: String },
-    /// The lab has no host of this name.
-    #[error("the lab has no host {name}")]
-    NoHost { name: String },
 }
 
 impl Lab {
@@ -223,14 +198,6 @@ impl Port {
     fn name(&self, prefix: &str) -> Result<LinkName, LabError> {
         interface_name(&format!("{prefix}{}", self.number))
     }
-}
-
-fn interface_name(name: &str) -> Result<LinkName, LabError> {
-    LinkName::new(name).map_err(|error| LabError::Links { report: error.to_string() })
-}
-
-fn system_error(what: &'static str) -> impl FnOnce(io::Error) -> LabError {
-    move |source| LabError::System { what, source }
 }
 
 /// The interface of each host.

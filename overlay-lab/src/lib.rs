@@ -20,13 +20,15 @@
 //! Everything is removed when the values are dropped, and by the kernel when the process ends, however it ends.
 #![forbid(unsafe_code)]
 
+mod error;
 mod host;
 mod lab;
 mod process;
 mod relay;
 
+pub use error::LabError;
 pub use host::Host;
-pub use lab::{Lab, LabError};
+pub use lab::Lab;
 pub use process::Process;
 pub use relay::LinkQuality;
 

@@ -10,12 +10,10 @@ use std::sync::Arc;
 use ipnet::IpNet;
 use overlay_core::seal::{Algorithm, KeyId, SealKey};
 use overlay_core::wire::IpVersion;
-use overlay_core::{Location, MacAddr, Network, PortId, VXLAN_PORT, Vni, mtu};
+use overlay_core::{MacAddr, Network, PortId, VXLAN_PORT, Vni, mtu};
 use overlay_linux::link::{Desired, Link, LinkName, Netlink, NetnsLink, Ownership};
-use overlay_linux::userspace::{GSO_MAX_SIZE, PacketSocket, PortDevice, UserPlane, UserPlaneConfig};
+use overlay_linux::userspace::{GSO_MAX_SIZE, UserPlane, UserPlaneConfig, UserPlaneNetworks};
 use overlay_linux::{netns::NetNs, userns};
-
-const PORT: PortId = PortId::new(1);
 
 fn main() -> Result<(), Box<dyn Error>> {
     NetNs::create().map(drop).or_else(|_| userns::enter_as_root())?;
@@ -63,13 +61,13 @@ fn start_task(
     let vni = Vni::new(4097)?;
     let config = UserPlaneConfig { local: (host_ip, VXLAN_PORT).into(), ..UserPlaneConfig::default() };
     let plane = host.run(|| UserPlane::start(config))??;
-    plane.attach(PORT, PortDevice::Packet(host.run(|| PacketSocket::open(index))??))?;
     let key = SealKey::new(Algorithm::Aes128Gcm, b"sixteen secrets.")?;
     plane.set_keys(vni, KeyId::new(1), [(KeyId::new(1), key)].into())?;
-    let forwarding_table = [(mac, Location::Port(PORT)), (remote_mac, Location::Vtep(remote_host))].into();
-    let neighbours = [(remote_ip.into(), remote_mac)].into();
-    let network = Network { forwarding_table, neighbours, encrypted: true, ..Network::default() };
-    plane.set_network(vni, network)?;
+    let mut network = Network { encrypted: true, ..Network::default() };
+    network.add_local(PortId::new(index), mac, [ip.into()]);
+    network.add_remote(remote_host, remote_mac, [remote_ip.into()]);
+    let report = host.run(|| UserPlaneNetworks::default().reconcile(&plane, [(vni, network)].into()))?;
+    report.failed.into_iter().try_for_each(|(_, error)| Err(error))?;
     Ok((task, plane))
 }
 

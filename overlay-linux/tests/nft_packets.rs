@@ -50,6 +50,39 @@ fn a_virtual_ip_is_translated_to_its_backends_in_turn() {
 }
 
 #[test]
+fn servers_of_a_virtual_ip_change_as_elements_and_are_used_in_turn() {
+    let Ok(netns) = NetNs::create().map(Arc::new) else { return println!("skipped: needs root") };
+    let mut desired = Desired::default();
+    desired.links.insert(name("lo"), Link::existing());
+    reconcile(&netns, &desired);
+    let checked = netns.run(|| {
+        let listener = TcpListener::bind("0.0.0.0:80").unwrap();
+        let vips = [1, 2].map(|host| IpAddr::from([127, 1, 0, host]));
+        let (mut nft, mut present) =
+            (Nft::open().unwrap(), BTreeMap::from(vips.map(|vip| (vip, Vec::new()))));
+        nft.reconcile(&Ruleset::virtual_ips("vip", &present)).unwrap();
+        for count in 1..=20 {
+            let servers: Vec<IpAddr> = (0..count).map(|host| [127, 2, 0, host].into()).collect();
+            let next = BTreeMap::from(vips.map(|vip| (vip, servers.clone())));
+            let [from, to] = [&present, &next].map(|vips| Ruleset::virtual_ip_entries("vip", vips));
+            let ops = nft.update(&from, &to).unwrap().ops;
+            assert_eq!(ops.iter().all(|op| op.contains("element")), count != 9 && count != 17, "{ops:?}");
+            present = next;
+            let mut reached = vips.map(|_| Vec::new());
+            for _ in 0..count {
+                for (vip, reached) in vips.iter().zip(&mut reached) {
+                    let _client = TcpStream::connect((*vip, 80)).unwrap();
+                    reached.push(listener.accept().unwrap().0.local_addr().unwrap().ip());
+                    reached.sort_unstable();
+                }
+            }
+            assert_eq!(reached, [servers.clone(), servers]);
+        }
+    });
+    checked.unwrap();
+}
+
+#[test]
 fn forwarded_flows_keep_the_client_address_and_their_node() {
     let Some(world) = World::new() else { return };
     let mut ingress = Nft::open_in(&world.ingress).unwrap();

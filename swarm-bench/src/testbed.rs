@@ -8,10 +8,12 @@ use std::time::Duration;
 
 use ipnet::Ipv4Net;
 use overlay_core::{MacAddr, Vni};
+use overlay_lab::Host;
 use overlay_linux::link::{Desired, Interface, Link, LinkName, Netlink, NetnsLink, Ownership};
 use overlay_linux::netns::NetNs;
 use swarm_client::clock;
 use swarm_client::system_error::Context as _;
+use swarm_demo::DemoError;
 
 use crate::error::BenchError;
 use crate::process::{BackgroundProcess, ETHTOOL, PipedProcess};
@@ -106,12 +108,7 @@ impl TestbedConfig {
     ///
     /// The kernel refused.
     pub(crate) fn create_nodes(&self) -> Result<[Node; 2], BenchError> {
-        let nodes = [
-            Node { netns: create_netns()?, addr: Ipv4Addr::new(192, 0, 2, 1) },
-            Node { netns: create_netns()?, addr: Ipv4Addr::new(192, 0, 2, 2) },
-        ];
-        let [a, b] = &nodes;
-        connect(&a.netns, a.addr, &b.netns, b.addr)?;
+        let nodes = Node::create_pair([1, 2].map(|host| Ipv4Addr::new(192, 0, 2, host)))?;
         if !self.tunnel_offload {
             for node in &nodes {
                 let args = "-K eth0 tx-udp_tnl-segmentation off tx-udp_tnl-csum-segmentation off gro on";
@@ -149,6 +146,20 @@ impl TestbedConfig {
     }
 }
 
+impl Node {
+    /// Creates two nodes whose interfaces `eth0` are connected directly.
+    ///
+    /// # Errors
+    ///
+    /// The kernel refused.
+    pub(crate) fn create_pair(addresses: [Ipv4Addr; 2]) -> Result<[Self; 2], BenchError> {
+        let hosts =
+            Host::pair("eth0", addresses.map(|addr| with_prefix(addr).into())).map_err(DemoError::from)?;
+        let ([a, b], [a_addr, b_addr]) = (hosts.map(|host| Arc::clone(host.netns())), addresses);
+        Ok([Self { netns: a, addr: a_addr }, Self { netns: b, addr: b_addr }])
+    }
+}
+
 impl Container {
     /// Creates the client's and the server's container, with addresses of 10.0.9.0/24.
     ///
@@ -172,22 +183,6 @@ impl Container {
         let peer = NetnsLink::new(Arc::clone(&self.netns), link_name("eth0")?);
         Ok(peer.with_mac(self.mac).with_mtu(mtu).with_address(with_prefix(self.addr)))
     }
-}
-
-/// Connects two namespaces by a veth pair with an `eth0` in each.
-///
-/// # Errors
-///
-/// The kernel refused.
-pub(crate) fn connect(
-    a: &NetNs,
-    a_addr: Ipv4Addr,
-    b: &Arc<NetNs>,
-    b_addr: Ipv4Addr,
-) -> Result<(), BenchError> {
-    let peer = NetnsLink::new(Arc::clone(b), link_name("eth0")?).with_address(with_prefix(b_addr));
-    let link = Link::veth(peer).with_address(with_prefix(a_addr));
-    reconcile(a, &["eth0"], &Desired { links: [(link_name("eth0")?, link)].into(), ..Desired::default() })
 }
 
 /// Waits until another program has created the interface `dev`, and applies the settings that `configure` adds.

@@ -13,3 +13,7 @@ pub mod daemon_address;
 pub mod out;
 pub mod system_error;
 pub mod table;
+
+#[cfg(doctest)]
+#[doc = include_str!("../README.md")]
+struct Readme;

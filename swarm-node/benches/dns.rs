@@ -28,7 +28,7 @@ use std::{
 };
 
 use nix::time::{ClockId, clock_gettime};
-use overlay_lb::swarm::{Endpoint, Phase, View};
+use overlay_lb::swarm::{Endpoint, Phase, View, dns};
 use overlay_linux::{
     link::{Desired, Link, LinkName, Netlink, Ownership},
     netns::NetNs,
@@ -62,9 +62,9 @@ fn main() {
 
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
     let netns = NetNs::current().unwrap();
-    let views = vec![Arc::new(view())];
-    let scope = move || server::NameScope { views: views.clone(), stack: None };
-    runtime.spawn(async move { server::run(Arc::new(scope), &netns, Arc::new([])).await });
+    let view = view();
+    let resolver = move |question: dns::Question<'_>| dns::answer(&[&view], question);
+    runtime.spawn(async move { server::run(Arc::new(resolver), &netns, Arc::new([])).await });
 
     let is_served = (0..100).any(|_| {
         thread::sleep(Duration::from_millis(10));

@@ -71,6 +71,24 @@ pub struct Network {
     pub allowed_sources: BTreeMap<PortId, BTreeSet<IpAddr>>,
 }
 
+impl Network {
+    /// Adds an endpoint of this node. Its port may send only from these addresses.
+    pub fn add_local(&mut self, port: PortId, mac: MacAddr, addresses: impl IntoIterator<Item = IpAddr>) {
+        self.forwarding_table.insert(mac, Location::Port(port));
+        let allowed = self.allowed_sources.entry(port).or_default();
+        for address in addresses {
+            allowed.insert(address);
+            self.neighbours.insert(address, mac);
+        }
+    }
+
+    /// Adds an endpoint of the node whose VTEP has the address `vtep`.
+    pub fn add_remote(&mut self, vtep: IpAddr, mac: MacAddr, addresses: impl IntoIterator<Item = IpAddr>) {
+        self.forwarding_table.insert(mac, Location::Vtep(vtep));
+        self.neighbours.extend(addresses.into_iter().map(|address| (address, mac)));
+    }
+}
+
 /// Limits for learned MAC addresses. An address in [`Network::forwarding_table`] is never learned.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(default))]

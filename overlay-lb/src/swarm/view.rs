@@ -111,6 +111,12 @@ impl View {
         self.endpoints.values()
     }
 
+    /// Whether a task has this address or virtual IP.
+    #[must_use]
+    pub fn contains_address(&self, addr: IpAddr) -> bool {
+        self.by_address.0.contains_key(&addr) || self.by_vip.0.contains_key(&addr)
+    }
+
     /// Tasks whose service has this name or alias, in lower case.
     pub(super) fn with_service_name(&self, name: &str) -> impl Iterator<Item = &Endpoint> {
         self.at(self.by_name.0.get(name))

@@ -34,17 +34,20 @@ impl View {
     pub fn virtual_ip_table(&self) -> VirtualIpTable {
         VirtualIpTable { vips: self.vips().map(|(vip, tasks)| (vip, ready_addresses(vip, tasks))).collect() }
     }
+
+    /// One virtual IP of [`virtual_ip_table`](Self::virtual_ip_table), at a cost that does not depend on the others; `None` if no task has it.
+    #[must_use]
+    pub fn virtual_ip(&self, vip: IpAddr) -> Option<Vec<IpAddr>> {
+        let tasks = self.with_vip(vip);
+        (!tasks.is_empty()).then(|| ready_addresses(vip, tasks))
+    }
 }
 
 impl VirtualIpTable {
     /// Takes one virtual IP from the view again, at a cost that does not depend on the others. Call it for those of a changed endpoint.
     pub fn update(&mut self, view: &View, vip: IpAddr) {
-        let tasks = view.with_vip(vip);
-        if tasks.is_empty() {
-            self.vips.remove(&vip);
-        } else {
-            self.vips.insert(vip, ready_addresses(vip, tasks));
-        }
+        self.vips.remove(&vip);
+        self.vips.extend(view.virtual_ip(vip).map(|addresses| (vip, addresses)));
     }
 }
 

@@ -27,7 +27,7 @@ pub enum UserPlaneError {
     /// The session is not newer than the current one.
     #[error(transparent)]
     Session(#[from] SessionError),
-    /// The device of a port cannot be polled.
+    /// The device of a port cannot be opened or polled.
     #[error("cannot attach port {port}: {source}")]
     Attach { port: PortId, source: io::Error },
     /// The thread has ended.

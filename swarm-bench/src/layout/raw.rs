@@ -1,7 +1,7 @@
-//! No overlay: a veth pair between the two containers.
+//! No overlay: a veth pair between client and server.
 
 use crate::error::BenchError;
-use crate::testbed::{Container, Testbed, TestbedConfig, connect};
+use crate::testbed::{Node, Testbed, TestbedConfig};
 
 /// Builds the testbed.
 ///
@@ -9,7 +9,6 @@ use crate::testbed::{Container, Testbed, TestbedConfig, connect};
 ///
 /// The kernel refused.
 pub(super) fn build(_: &TestbedConfig) -> Result<Testbed, BenchError> {
-    let [client, server] = Container::create_pair()?;
-    connect(&client.netns, client.addr, &server.netns, server.addr)?;
+    let [client, server] = Node::create_pair([3, 4].map(|host| [10, 0, 9, host].into()))?;
     Ok(Testbed::new(client.netns, server.netns, server.addr))
 }

@@ -4,12 +4,14 @@
 //! is not replaced, so the last transaction of nf_tables within [`WINDOW`] belongs to this change.
 
 use std::os::fd::AsFd as _;
+use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::signal::{Signal, kill};
 use nix::time::ClockId;
 use nix::unistd::Pid;
+use overlay_linux::netns::NetNs;
 use overlay_linux::notifications::Notifications;
 use swarm_client::system_error::Context as _;
 use swarm_client::{clock, out};
@@ -19,16 +21,21 @@ use crate::error::BenchError;
 use crate::measure::format_number;
 use crate::rows::Row;
 
-/// Measures `changes` in a swarm whose services run.
+/// Measures `changes` in a swarm whose services run. With `in_tasks`, the namespaces of the tasks are observed, too.
 ///
 /// # Errors
 ///
 /// A node has no task left, or cannot be observed.
-pub(super) fn measure(cluster: &Cluster, changes: u16) -> Result<Vec<Row>, BenchError> {
+pub(super) fn measure(cluster: &Cluster, changes: u16, in_tasks: bool) -> Result<Vec<Row>, BenchError> {
     let nodes = cluster.nodes.iter().map(|node| {
         let daemon = node.daemon(&Processes::read()).map_or(0, |daemon| daemon.pid);
         let cpu = ClockId::pid_cpu_clock_id(pid(daemon)).map_err(std::io::Error::from);
-        let notifications = Notifications::open_in(&node.netns()?).context("watch nf_tables")?;
+        let mut notifications = vec![Notifications::open_in(&node.netns()?).context("watch nf_tables")?];
+        for task in tasks(node.pid()).into_iter().filter(|_| in_tasks) {
+            let netns =
+                NetNs::open(format!("/proc/{task}/ns/net")).context("open the namespace of a task")?;
+            notifications.push(Notifications::open_in(&netns).context("watch nf_tables")?);
+        }
         Ok(Node { notifications, cpu: cpu.context("read the CPU time of a daemon")? })
     });
     let nodes = nodes.collect::<Result<Vec<Node>, BenchError>>()?;
@@ -42,7 +49,7 @@ pub(super) fn measure(cluster: &Cluster, changes: u16) -> Result<Vec<Row>, Bench
     let (mut times, mut costs) = (Vec::new(), Vec::new());
     for number in 0..changes {
         let node = usize::from(number) % cluster.nodes.len();
-        let Some(task) = cluster.nodes.get(node).and_then(|node| a_task(node.pid())) else {
+        let Some(task) = cluster.nodes.get(node).and_then(|node| tasks(node.pid()).into_iter().next()) else {
             return Err(BenchError::Testbed { report: "a node has no task; use more --services".to_owned() });
         };
         let killed = clock::now();
@@ -67,7 +74,8 @@ pub(super) fn measure(cluster: &Cluster, changes: u16) -> Result<Vec<Row>, Bench
 /// A node whose kernel and daemon are observed.
 #[derive(Debug)]
 struct Node {
-    notifications: Notifications,
+    /// Of its own namespace, and of those of tasks.
+    notifications: Vec<Notifications>,
     /// The CPU time of its daemon.
     cpu: ClockId,
 }
@@ -87,14 +95,19 @@ fn observe(nodes: &[Node], begin: Instant) -> Result<Observation, BenchError> {
     let mut applied = vec![None; nodes.len()];
     while begin.elapsed() < WINDOW {
         let rest = PollTimeout::try_from(WINDOW.saturating_sub(begin.elapsed())).unwrap_or(PollTimeout::ZERO);
+        let sockets = nodes.iter().enumerate();
+        let sockets = sockets.flat_map(|(index, node)| node.notifications.iter().map(move |it| (index, it)));
         let mut fds: Vec<_> =
-            nodes.iter().map(|node| PollFd::new(node.notifications.as_fd(), PollFlags::POLLIN)).collect();
+            sockets.clone().map(|(_, it)| PollFd::new(it.as_fd(), PollFlags::POLLIN)).collect();
         poll(&mut fds, rest).map_err(std::io::Error::from).context("watch nf_tables")?;
-        for (node, applied) in nodes.iter().zip(&mut applied) {
-            if node.notifications.drain().context("watch nf_tables")?.nftables {
+        for ((index, socket), _) in sockets.zip(&fds).filter(|(_, fd)| fd.any().unwrap_or(true)) {
+            if let Some(applied) = applied.get_mut(index)
+                && socket.drain().context("watch nf_tables")?.nftables
+            {
                 *applied = Some(begin.elapsed());
             }
         }
+        sleep(POLL_PAUSE);
     }
     #[expect(clippy::cast_precision_loss, reason = "there are few nodes")]
     let cpu_ms = (cpu_time(nodes)? - before).as_secs_f64() * 1e3 / nodes.len() as f64;
@@ -113,11 +126,14 @@ fn cpu_time(nodes: &[Node]) -> Result<Duration, BenchError> {
     Ok(times.sum::<nix::Result<Duration>>().map_err(std::io::Error::from).context("read the CPU time")?)
 }
 
-/// A program of a task on the node whose first process has this ID.
-fn a_task(first_process: u32) -> Option<Pid> {
+/// The programs of the tasks on the node whose first process has this ID.
+fn tasks(first_process: u32) -> Vec<Pid> {
     let processes = Processes::read();
     let tree = processes.tree(first_process);
-    tree.into_iter().find(|process| process.subcommand == "bench-load").map(|process| pid(process.pid))
+    tree.into_iter()
+        .filter(|process| process.subcommand == "bench-load")
+        .map(|process| pid(process.pid))
+        .collect()
 }
 
 fn pid(process: u32) -> Pid {
@@ -126,4 +142,6 @@ fn pid(process: u32) -> Pid {
 
 /// Time for which the nodes are observed after each change: that between the periodic checks of a daemon, which are its idle load.
 const WINDOW: Duration = Duration::from_secs(5);
+/// Limits the CPU time that the observation takes from the daemons.
+const POLL_PAUSE: Duration = Duration::from_millis(1);
 const IDLE_WINDOWS: usize = 3;

@@ -46,6 +46,7 @@ Rows:
 Examples:
   swarm-bin bench mesh                                   1,000 published services; takes about 4 minutes
   swarm-bin bench mesh --services 10 --changes 5
+  swarm-bin bench mesh --services 100 --overlay          changes of virtual IPs
   swarm-bin bench mesh --services 0 --changes 0 --json   only the requests
   swarm-bin bench mesh --services 0 --changes 0 --rounds 0 --soak 3600")]
 pub struct MeshArgs {
@@ -71,6 +72,9 @@ struct MeshPlan {
     /// Number of published services, with one task each; more than the number of changes
     #[arg(long, default_value_t = 1000, value_parser = clap::value_parser!(u16).range(0..=10_000))]
     services: u16,
+    /// Also attaches the services to one overlay network: then a change reaches the virtual IPs in the namespaces of all tasks
+    #[arg(long)]
+    overlay: bool,
     /// At the end, opens 10,000 connections per second for this time; fails if one of them does
     #[arg(long, default_value_t = 0, value_name = "SECONDS", value_parser = clap::value_parser!(u16).range(0..=3600))]
     soak: u16,
@@ -98,12 +102,12 @@ impl MeshArgs {
     ///
     /// It did not start.
     pub(crate) fn run(self) -> Result<ExitCode, BenchError> {
-        let MeshPlan { rounds, seconds, changes, services, soak } = self.plan;
+        let MeshPlan { rounds, seconds, changes, services, overlay, soak } = self.plan;
         let args = format!(
             "--rounds {rounds} --seconds {seconds} --changes {changes} --services {services} --soak {soak}"
         );
-        let json = self.json.then_some("--json");
-        launch("bench-mesh-run", args.split(' ').chain(json).map(OsString::from))
+        let flags = [overlay.then_some("--overlay"), self.json.then_some("--json")].into_iter().flatten();
+        launch("bench-mesh-run", args.split(' ').chain(flags).map(OsString::from))
     }
 }
 
@@ -115,12 +119,13 @@ impl MeshRunArgs {
     /// The swarm did not start, or a measurement failed.
     pub fn run(self) -> Result<(), BenchError> {
         let rows = run_with_swarms(&self.dir, self.measure())?;
-        let MeshPlan { rounds, seconds, changes, services, soak } = self.plan;
+        let MeshPlan { rounds, seconds, changes, services, overlay, soak } = self.plan;
         let parameters = vec![
             ("rounds", rounds.into()),
             ("seconds", seconds.into()),
             ("changes", changes.into()),
             ("services", services.into()),
+            ("overlay", overlay.into()),
             ("soak", soak.into()),
         ];
         out::line(SwarmReport { benchmark: "mesh", parameters, rows }.render(self.json));
@@ -128,21 +133,27 @@ impl MeshRunArgs {
     }
 
     async fn measure(&self) -> Result<Vec<Row>, BenchError> {
-        let MeshPlan { rounds, seconds, changes, services, soak } = self.plan;
+        let MeshPlan { rounds, seconds, changes, services, overlay, soak } = self.plan;
         let cluster = Cluster::start(&self.dir, NODES, MasqueradeHosts::list(&self.dir))?;
         // The ingress network needs two addresses for each service.
         let prefix_len = if services <= 2000 { 20 } else { 17 };
         Scenario::new(0).create_swarm(&cluster, prefix_len).await?;
+        let networks = if overlay { &[NETWORK][..] } else { &[] };
+        if overlay {
+            let body = json!({"Name": NETWORK, "Driver": "overlay", "IPAM": {"Config": [{"Subnet": "10.200.0.0/16"}]}});
+            let created = manager(&cluster).post("/networks/create", &body).await;
+            created.map_err(|source| DemoError::Api { step: "network create", source })?;
+        }
         let begin = clock::now();
         for number in 0..services {
-            create_service(&cluster, &format!("service{number}"), FIRST_PORT + number, &[]).await?;
+            create_service(&cluster, &format!("service{number}"), FIRST_PORT + number, &[], networks).await?;
         }
         wait_for_tasks(&cluster, services.into()).await?;
         let started = begin.elapsed().as_secs_f64();
         out::stderr_line(format_args!("{services} published services started in {started:.1} s"));
         let mut rows = Vec::new();
         if changes > 0 {
-            rows.extend(changes::measure(&cluster, changes)?);
+            rows.extend(changes::measure(&cluster, changes, overlay)?);
         }
         if rounds > 0 || soak > 0 {
             rows.extend(requests::measure(&cluster, rounds, seconds, soak).await?);
@@ -157,6 +168,7 @@ async fn create_service(
     name: &str,
     port: u16,
     constraints: &[&str],
+    networks: &[&str],
 ) -> Result<(), BenchError> {
     let address = format!("0.0.0.0:{port}");
     let body = json!({
@@ -165,6 +177,7 @@ async fn create_service(
             "ContainerSpec": {
                 "Image": "hello", "Command": ["/proc/self/exe"], "Args": ["bench-load", "answer", address],
             },
+            "Networks": networks.iter().map(|name| json!({"Target": name})).collect::<Vec<_>>(),
             "Placement": {"Constraints": constraints},
             "RestartPolicy": {"Condition": "none"},
         },
@@ -196,6 +209,7 @@ fn manager(cluster: &Cluster) -> Client {
 }
 
 const NODES: u8 = 3;
+const NETWORK: &str = "services";
 /// Published port of the first service.
 const FIRST_PORT: u16 = 10_000;
 const TASKS_TIMEOUT: Duration = Duration::from_secs(900);

@@ -42,7 +42,7 @@ pub(super) async fn measure(
         return Err(BenchError::Testbed { report: "the swarm needs three nodes".to_owned() });
     };
     let constraint = format!("node.hostname=={}", backend.node.name);
-    create_service(cluster, "web", PORT, &[&constraint]).await?;
+    create_service(cluster, "web", PORT, &[&constraint], &[]).await?;
     let hosts = MasqueradeHosts::start(cluster, PORT)?;
     let mut paths = [
         NetworkPath { name: "mesh", to: (ingress.node.addr, PORT).into() },

@@ -5,10 +5,7 @@ use std::{
 };
 
 use overlay_core::{MacAddr, Vni, seal::Session};
-use overlay_lb::{
-    Protocol,
-    swarm::{PortKey, VirtualIpTable},
-};
+use overlay_lb::{Protocol, swarm::PortKey};
 use overlay_linux::{
     link::{Desired, Link, LinkName, Netlink, NetnsLink, Ownership},
     netns::NetNs,
@@ -107,20 +104,23 @@ pub(super) fn example_state(netns: &Arc<NetNs>, ipv6: HostIpv6, peer_has_ipv6: b
     let (mut overlays, mut interfaces, mut vips) = (BTreeMap::new(), Vec::new(), BTreeMap::new());
     for (number, data_plane) in (1_u8..).zip(kinds) {
         let network = NetworkId::from_random([number; 16]);
-        let remote = addresses(number, 9).map(|ip| RemoteEndpoint { ip, mac: mac(number, 9), vtep }).into();
+        let remote = addresses(number, 9).map(|ip| (RemoteEndpoint { ip, mac: mac(number, 9), vtep }, ()));
         overlays.insert(
             network,
-            OverlayNetwork { vni: vni(number), remote: Arc::new(remote), data_plane, max_mtu: None },
+            OverlayNetwork {
+                vni: vni(number),
+                remote: remote.into_iter().collect(),
+                data_plane,
+                max_mtu: None,
+            },
         );
         interfaces.push(TaskInterface {
             network,
             addresses: vec![parse(&format!("10.0.{number}.5/24")), parse(&format!("fd00:{number}::5/64"))],
             mac: mac(number, 5),
         });
-        let backends = addresses(number, 9).map(|backend| vec![backend]);
-        let mut table = VirtualIpTable::default();
-        table.vips.extend(addresses(number, 2).into_iter().zip(backends));
-        vips.insert(network, Arc::new(table));
+        let backends = addresses(number, 9).map(|backend| [backend].into());
+        vips.insert(network, addresses(number, 2).into_iter().zip(backends).collect());
     }
     let task = DesiredTask {
         netns: Arc::clone(netns),
@@ -145,7 +145,7 @@ pub(super) fn example_state(netns: &Arc<NetNs>, ipv6: HostIpv6, peer_has_ipv6: b
         overlays,
         vips,
         tasks: [(task_id, task)].into(),
-        published_ports: ports.map(|port| (port, Arc::clone(&backends))).into(),
+        published_ports: ports.map(|port| (port, Arc::clone(&backends))).into_iter().collect(),
         publish_on: [(PortKey::new(Protocol::Tcp, 8080), parse("eth1,192.0.2.0/24,fd99::/64"))].into(),
         gateway: GatewayBridge { ipv6: has_ipv6, ..GatewayBridge::default() },
         seal_session: Some(Session::at(Duration::from_secs(1), 1)),

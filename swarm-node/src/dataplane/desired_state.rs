@@ -11,18 +11,29 @@ use overlay_core::{
     MacAddr, Vni,
     seal::{Seal, Session},
 };
-use overlay_lb::{
-    Protocol,
-    swarm::{PortKey, VirtualIpTable},
-};
+use overlay_lb::{Protocol, swarm::PortKey};
 pub(crate) use overlay_linux::link::RemoteEndpoint;
 use overlay_linux::{link::IpVersion, netns::NetNs};
 use swarm_state::{NetworkId, TaskId, object::Keyring, spec::PublishOn};
 
-use super::{mesh_addresses, published_ports::PortBackends};
+use super::{mesh_addresses, published_ports::Ports, shared_map::SharedMap};
 
 /// The length of packets that every IPv4 host accepts (RFC 791).
 const MIN_IPV4_MTU: u16 = 576;
+
+/// The addresses of the ready tasks behind each virtual IP of a network.
+pub(crate) type VirtualIps = SharedMap<IpAddr, Arc<[IpAddr]>>;
+/// The endpoints of a network on other nodes.
+pub(crate) type RemoteEndpoints = SharedMap<RemoteEndpoint, ()>;
+
+/// The part of the desired state that follows from the endpoints of overlay networks.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct OverlayEndpoints {
+    /// Not those of the ingress network.
+    pub(crate) vips: BTreeMap<NetworkId, VirtualIps>,
+    /// Including stale ones.
+    pub(crate) remote: BTreeMap<NetworkId, RemoteEndpoints>,
+}
 
 /// The desired networking state of a node.
 #[derive(Clone, Debug, Default)]
@@ -36,10 +47,10 @@ pub(crate) struct DesiredState {
     /// Overlay networks with local tasks.
     pub(crate) overlays: BTreeMap<NetworkId, OverlayNetwork>,
     /// The backends of the virtual IPs of each overlay network.
-    pub(crate) vips: BTreeMap<NetworkId, Arc<VirtualIpTable>>,
+    pub(crate) vips: BTreeMap<NetworkId, VirtualIps>,
     /// Local tasks.
     pub(crate) tasks: BTreeMap<TaskId, DesiredTask>,
-    pub(crate) published_ports: BTreeMap<PortKey, Arc<PortBackends>>,
+    pub(crate) published_ports: Ports,
     /// Published ports that are open at some of the node's addresses only.
     pub(crate) publish_on: BTreeMap<PortKey, PublishOn>,
     pub(crate) gateway: GatewayBridge,
@@ -99,7 +110,7 @@ impl DesiredState {
     }
 
     /// The virtual IPs of a task's networks.
-    pub(crate) fn vips_of(&self, task: &DesiredTask) -> impl Iterator<Item = &Arc<VirtualIpTable>> {
+    pub(crate) fn vips_of(&self, task: &DesiredTask) -> impl Iterator<Item = &VirtualIps> {
         task.interfaces.iter().filter_map(|interface| self.vips.get(&interface.network))
     }
 
@@ -118,20 +129,30 @@ impl DesiredState {
     /// Removes published ports that this node cannot serve.
     pub(crate) fn without_ports(&self, ports: &BTreeSet<PortKey>) -> Self {
         let mut state = self.clone();
-        state.published_ports.retain(|port, _| !ports.contains(port));
+        state.published_ports.retain(|port| !ports.contains(port));
         for task in state.tasks.values_mut() {
             task.host_ports.retain(|port| !ports.contains(&PortKey::new(port.protocol, port.published)));
         }
         state
     }
 
+    /// Replaces the remote endpoints and the virtual IPs.
+    pub(crate) fn with_endpoints(mut self, OverlayEndpoints { vips, mut remote }: OverlayEndpoints) -> Self {
+        for (id, network) in &mut self.overlays {
+            network.remote = remote.remove(id).unwrap_or_default();
+        }
+        self.vips = vips;
+        let lacks_ipv6 = self.underlay.as_ref().is_some_and(|underlay| underlay.ipv6 == HostIpv6::Missing);
+        if lacks_ipv6 { self.without_ipv6() } else { self }
+    }
+
     /// Removes all IPv6 addresses, for kernels without IPv6.
     pub(crate) fn without_ipv6(mut self) -> Self {
         for network in self.overlays.values_mut() {
-            Arc::make_mut(&mut network.remote).retain(|remote| remote.ip.is_ipv4());
+            network.remote.retain(|remote| remote.ip.is_ipv4());
         }
         for table in self.vips.values_mut() {
-            Arc::make_mut(table).vips.retain(|vip, _| vip.is_ipv4());
+            table.retain(IpAddr::is_ipv4);
         }
         for task in self.tasks.values_mut() {
             for interface in &mut task.interfaces {
@@ -299,7 +320,7 @@ pub(crate) struct IngressPeer {
 pub(crate) struct OverlayNetwork {
     pub(crate) vni: Vni,
     /// Endpoints on other nodes.
-    pub(crate) remote: Arc<BTreeSet<RemoteEndpoint>>,
+    pub(crate) remote: RemoteEndpoints,
     pub(crate) data_plane: DataPlaneKind,
     /// MTU of the path between the nodes, if the user has set it (`--opt com.docker.network.driver.mtu`).
     pub(crate) max_mtu: Option<u16>,

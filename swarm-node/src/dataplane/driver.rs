@@ -22,7 +22,7 @@ use tokio::{
 use crate::clock;
 
 use super::{
-    desired_state::DesiredState,
+    desired_state::{DesiredState, OverlayEndpoints},
     published_ports::PortChanges,
     reconciler::{AppliedState, Reconciler},
     repair_budget::RepairBudget,
@@ -36,13 +36,22 @@ use super::{
 pub(crate) struct DataPlane {
     requests: mpsc::UnboundedSender<oneshot::Sender<Arc<SyncReport>>>,
     changed: Arc<Notify>,
-    ports_changed: Arc<Notify>,
+    endpoints_changed: Arc<Notify>,
     enabled: watch::Sender<bool>,
     reports: watch::Receiver<Arc<SyncReport>>,
     user_plane: UserPlaneHandle,
     /// Closed when the last pass has ended.
     applied_states: watch::Receiver<AppliedState>,
     task: AbortHandle,
+}
+
+/// The input for changes without a pass.
+#[derive(Debug, Default)]
+pub(crate) struct EndpointUpdate {
+    /// The published ports that have changed since the last update or desired state.
+    pub(crate) ports: PortChanges,
+    /// `None` if they are not known.
+    pub(crate) overlays: Option<OverlayEndpoints>,
 }
 
 /// Changes and requests within this time are served by one pass.
@@ -54,11 +63,10 @@ const SLOW_PASS: Duration = Duration::from_secs(2);
 
 impl DataPlane {
     /// Starts the data plane. The first pass waits for [`enable`](Self::enable); later ones follow at the latest after
-    /// `interval`. `port_changes` returns the published ports that have changed since its last call, or since that of
-    /// `desired_state`, which gets the host's own interfaces.
+    /// `interval`. `desired_state` gets the host's own interfaces.
     pub(crate) fn start(
         desired_state: impl Fn(&[Interface]) -> Result<DesiredState, DataPlaneFailure> + Send + Sync + 'static,
-        port_changes: impl Fn() -> PortChanges + Send + Sync + 'static,
+        endpoint_changes: impl Fn() -> EndpointUpdate + Send + Sync + 'static,
         interval: Duration,
     ) -> Self {
         let (requests, pending_requests) = mpsc::unbounded_channel();
@@ -66,13 +74,13 @@ impl DataPlane {
         let (enabled, mut is_enabled) = watch::channel(false);
         let (changed, user_plane) = (Arc::new(Notify::new()), UserPlaneHandle::default());
         let (state_sender, applied_states) = watch::channel(AppliedState::default());
-        let ports_changed = Arc::new(Notify::new());
+        let endpoints_changed = Arc::new(Notify::new());
         let passes = Passes {
             desired_state: Arc::new(desired_state),
-            port_changes: Box::new(port_changes),
+            endpoint_changes: Box::new(endpoint_changes),
             requests: pending_requests,
             changed: Arc::clone(&changed),
-            ports_changed: Arc::clone(&ports_changed),
+            endpoints_changed: Arc::clone(&endpoints_changed),
             reports: report_sender,
             user_plane: user_plane.clone(),
             applied_states: state_sender,
@@ -84,7 +92,7 @@ impl DataPlane {
             }
         });
         let task = task.abort_handle();
-        Self { requests, changed, ports_changed, enabled, reports, user_plane, applied_states, task }
+        Self { requests, changed, endpoints_changed, enabled, reports, user_plane, applied_states, task }
     }
 
     /// Allows passes. Call it when the desired state is complete: a restarted daemon would otherwise remove what it does not
@@ -103,9 +111,9 @@ impl DataPlane {
         self.changed.notify_one();
     }
 
-    /// Changes published ports soon, without a pass if possible.
-    pub(crate) fn notify_ports_changed(&self) {
-        self.ports_changed.notify_one();
+    /// Applies changed endpoints soon, without a pass if possible.
+    pub(crate) fn notify_endpoints_changed(&self) {
+        self.endpoints_changed.notify_one();
     }
 
     /// Waits for a pass that starts after this call; forever if the data plane stops first.
@@ -139,10 +147,10 @@ impl DataPlane {
 
 struct Passes<F> {
     desired_state: Arc<F>,
-    port_changes: Box<dyn Fn() -> PortChanges + Send + Sync>,
+    endpoint_changes: Box<dyn Fn() -> EndpointUpdate + Send + Sync>,
     requests: mpsc::UnboundedReceiver<oneshot::Sender<Arc<SyncReport>>>,
     changed: Arc<Notify>,
-    ports_changed: Arc<Notify>,
+    endpoints_changed: Arc<Notify>,
     reports: watch::Sender<Arc<SyncReport>>,
     user_plane: UserPlaneHandle,
     applied_states: watch::Sender<AppliedState>,
@@ -158,7 +166,7 @@ impl<F: Fn(&[Interface]) -> Result<DesiredState, DataPlaneFailure> + Send + Sync
         loop {
             let mut waiting = Vec::new();
             let reason = tokio::select! {
-                () = self.ports_changed.notified() => Reason::Ports,
+                () = self.endpoints_changed.notified() => Reason::Endpoints,
                 request = self.requests.recv() => {
                     waiting.extend(request);
                     Reason::Change
@@ -167,13 +175,13 @@ impl<F: Fn(&[Interface]) -> Result<DesiredState, DataPlaneFailure> + Send + Sync
                 () = kernel.changed() => Reason::Repair,
                 () = sleep_until(next_check.into()) => Reason::Check,
             };
-            if reason != Reason::Ports {
+            if reason != Reason::Endpoints {
                 sleep(CHANGE_DEBOUNCE).await;
             }
             // Published ports come first: clients are sent to tasks that have ended.
-            let ports_updated = self.update_ports(&mut reconciler).await;
+            let is_updated = self.update_endpoints(&mut reconciler, reason).await;
             kernel.ignore_own_changes(reconciler.as_mut(), Duration::ZERO);
-            if ports_updated && reason == Reason::Ports {
+            if is_updated && reason == Reason::Endpoints {
                 continue;
             }
             while let Ok(request) = self.requests.try_recv() {
@@ -205,12 +213,14 @@ impl<F: Fn(&[Interface]) -> Result<DesiredState, DataPlaneFailure> + Send + Sync
         }
     }
 
-    /// Changes published ports without a pass; false if one is necessary.
-    async fn update_ports(&self, reconciler: &mut Option<Reconciler>) -> bool {
+    /// Changes published ports, and overlay networks unless a pass follows. Returns false if a pass is necessary.
+    async fn update_endpoints(&self, reconciler: &mut Option<Reconciler>, reason: Reason) -> bool {
         let Some(mut present) = reconciler.take() else { return false };
-        let changes = (self.port_changes)();
+        let EndpointUpdate { ports, overlays } = (self.endpoint_changes)();
+        let overlays = overlays.filter(|_| reason == Reason::Endpoints);
         let update = spawn_blocking(move || {
-            let updated = present.update_ports(changes);
+            let updated = present.update_ports(ports)
+                && overlays.is_none_or(|overlays| present.update_overlays(overlays));
             (present, updated)
         });
         let Ok((present, updated)) = update.await else { return false };
@@ -225,7 +235,7 @@ impl<F: Fn(&[Interface]) -> Result<DesiredState, DataPlaneFailure> + Send + Sync
             .unwrap_or_else(|| Reconciler::new(self.user_plane.clone(), self.applied_states.clone()));
         let pass = spawn_blocking(move || {
             match reason {
-                Reason::Ports | Reason::Change => {}
+                Reason::Endpoints | Reason::Change => {}
                 Reason::Repair => present.forget_links(),
                 Reason::Check => present.forget_all(),
             }
@@ -252,8 +262,8 @@ impl<F: Fn(&[Interface]) -> Result<DesiredState, DataPlaneFailure> + Send + Sync
 /// Why the data plane does something.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 enum Reason {
-    /// Only published ports have changed.
-    Ports,
+    /// Only endpoints have changed.
+    Endpoints,
     /// The desired state may have changed.
     Change,
     /// Another program may have changed the kernel's state.

@@ -7,8 +7,9 @@
 //!                         └───────── after changes, and every 5 s ◀─────────────┘
 //! ```
 //!
-//! After a change of the desired state, a pass applies the differences to the last one and reads nothing. If only tasks behind published ports
-//! have changed, there is no pass: a transaction changes the map elements of these ports ([`published_ports`], `routing_mesh::port_maps`).
+//! After a change of the desired state, a pass applies the differences to the last one and reads nothing. If only endpoints have changed,
+//! there is no pass: transactions change the map elements of their ports ([`published_ports`], `routing_mesh::port_maps`) and of their
+//! virtual IPs (`virtual_ips`). The large tables are [`shared_map`]s, so neither copying nor comparing them reads the other services.
 //!
 //! Other passes compare the state of the kernel with the complete desired state. So a lost update, a change by another program and a
 //! restart of the daemon are repaired in the same way.
@@ -31,13 +32,14 @@ mod repair_budget;
 mod report;
 mod reserved_ports;
 mod routing_mesh;
+pub(crate) mod shared_map;
 mod stale_flows;
 mod user_plane;
 mod user_plane_rules;
 mod virtual_ips;
 
 pub use check::check_kernel;
-pub(crate) use driver::{DataPlane, remove_everything};
+pub(crate) use driver::{DataPlane, EndpointUpdate, remove_everything};
 pub(crate) use host::{
     GATEWAY_FILE, configured_gateway_network, external_devices, gateway_network, host_ipv6, is_own_link,
     shorten_time_wait_timeout, supports_vxlan,

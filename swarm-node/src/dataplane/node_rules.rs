@@ -1,6 +1,6 @@
 //! The nf_tables rules of the node's namespace. They are read only if their content is not known.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::sync::Arc;
 
 use overlay_lb::swarm::PortKey;
 use overlay_linux::nft::{Nft, NftError, Ruleset, TableKey};
@@ -9,7 +9,7 @@ use super::{
     desired_state::DesiredState,
     direct_tasks, host,
     link_names::{GATEWAY_BRIDGE, INGRESS_DEVICE},
-    published_ports::{PortBackends, PortChanges},
+    published_ports::{PortBackends, PortChanges, Ports},
     report::{DataPlaneFailure, SyncReport},
     routing_mesh::{self, Destinations},
     user_plane_rules,
@@ -22,7 +22,7 @@ pub(super) struct NodeRules {
     /// `None`: the rules in the kernel are not known.
     applied: Option<Rules>,
     /// The published ports in the kernel.
-    ports: BTreeMap<PortKey, Arc<PortBackends>>,
+    ports: Ports,
     /// Why a firewall has no rules that accept the traffic of tasks.
     firewall_failure: Option<DataPlaneFailure>,
 }
@@ -36,7 +36,7 @@ struct Rules {
 }
 
 impl NodeRules {
-    pub(super) const fn ports(&self) -> &BTreeMap<PortKey, Arc<PortBackends>> {
+    pub(super) const fn ports(&self) -> &Ports {
         &self.ports
     }
 
@@ -72,17 +72,14 @@ impl NodeRules {
         let (Some(applied), Some(nft)) = (&self.applied, &mut self.nft) else { return false };
         let (mut from, mut to) = (Ruleset::default(), Ruleset::default());
         for (port, backends) in changes {
-            add_ports(&mut from, &applied.destinations, self.ports.get_key_value(port));
+            add_ports(&mut from, &applied.destinations, Some(port).zip(self.ports.get(port)));
             add_ports(&mut to, &applied.destinations, Some(port).zip(backends.as_ref()));
         }
         if try_update(nft, &from, &to).is_none() {
             return false;
         }
         for (port, backends) in changes {
-            match backends {
-                Some(backends) => self.ports.insert(*port, Arc::clone(backends)),
-                None => self.ports.remove(port),
-            };
+            self.ports.set(*port, backends.clone());
         }
         true
     }
@@ -113,7 +110,7 @@ impl NodeRules {
     /// Compares all rules with the kernel, also those in the host's firewall. Returns the number of steps.
     fn reconcile(&mut self, desired: &Rules, state: &DesiredState) -> Result<usize, NftError> {
         let mut ruleset = desired.tables.clone();
-        add_ports(&mut ruleset, &desired.destinations, &state.published_ports);
+        add_ports(&mut ruleset, &desired.destinations, state.published_ports.iter());
         let mut nft = match self.nft.take() {
             Some(nft) => nft,
             None => Nft::open()?.with_protection(),

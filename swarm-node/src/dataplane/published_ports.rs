@@ -19,6 +19,11 @@ use overlay_lb::{
 };
 use swarm_state::{NodeId, TaskId};
 
+use super::shared_map::SharedMap;
+
+/// Published ports with their backends.
+pub(crate) type Ports = SharedMap<PortKey, Arc<PortBackends>>;
+
 /// The backends of a published port.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(crate) struct PortBackends {
@@ -49,7 +54,7 @@ pub(crate) struct PortChanges(pub(crate) BTreeMap<PortKey, Option<Arc<PortBacken
 pub(crate) struct PublishedPorts {
     nodes: Balancer<PortKey, NodeId>,
     tasks: Balancer<PortKey, TaskId>,
-    ports: BTreeMap<PortKey, Arc<PortBackends>>,
+    ports: Ports,
     changed: BTreeSet<PortKey>,
 }
 
@@ -58,39 +63,33 @@ impl Default for PublishedPorts {
         let mut config = Config::default();
         config.max_flows = 1; // the kernel knows the flows
         let (nodes, tasks) = (Balancer::new(config.clone(), 0), Balancer::new(config, 0));
-        Self { nodes, tasks, ports: BTreeMap::new(), changed: BTreeSet::new() }
+        Self { nodes, tasks, ports: Ports::default(), changed: BTreeSet::new() }
     }
 }
 
 impl PublishedPorts {
     /// Sets the backends of a port; `None` if no known task has it any more.
     pub(crate) fn set(&mut self, port: PortKey, table: Option<&PortTable>) {
-        let present = self.ports.get(&port).cloned();
-        let Some(PortTable { nodes, local, serving, .. }) = table else {
+        let present = self.ports.get(&port);
+        let mut backends = present.map(|present| PortBackends::clone(present)).unwrap_or_default();
+        if let Some(PortTable { nodes, local, serving, .. }) = table {
+            let nodes = nodes.iter();
+            let nodes = nodes
+                .filter_map(|(id, weight)| Some((id.parse().ok()?, backend(port.port).with_weight(*weight))));
+            let tasks =
+                local.iter().filter_map(|(task, target)| Some((task.parse().ok()?, backend(*target))));
+            set_backends(&mut self.nodes, port, backends.nodes.keys(), nodes.collect());
+            set_backends(&mut self.tasks, port, backends.local_tasks.keys(), tasks.collect());
+            backends.serving = serving.iter().filter_map(serving_task).collect();
+        } else {
             self.nodes.remove_service(port);
             self.tasks.remove_service(port);
-            return self.apply_changes();
-        };
-        let nodes = nodes
-            .iter()
-            .filter_map(|(node, weight)| Some((node.parse().ok()?, backend(port.port).with_weight(*weight))));
-        let tasks = local.iter().filter_map(|(task, target)| Some((task.parse().ok()?, backend(*target))));
-        set_backends(&mut self.nodes, port, present.iter().flat_map(|it| it.nodes.keys()), nodes.collect());
-        set_backends(
-            &mut self.tasks,
-            port,
-            present.iter().flat_map(|it| it.local_tasks.keys()),
-            tasks.collect(),
-        );
-        self.apply_changes();
-        let serving = serving.iter().filter_map(|task| {
-            let swarm::ServingTask { id, node, addresses, port, .. } = task;
-            let address = *addresses.iter().find(|address| address.is_ipv4())?;
-            Some((id.parse().ok()?, ServingTask { node: node.parse().ok()?, address, port: *port }))
-        });
-        let serving: BTreeMap<_, _> = serving.collect();
-        if let Some(present) = self.ports.get_mut(&port).filter(|present| present.serving != serving) {
-            Arc::make_mut(present).serving = serving;
+        }
+        apply_changes(&mut self.nodes, &mut backends.nodes, |_, weight| weight);
+        apply_changes(&mut self.tasks, &mut backends.local_tasks, |address, _| address.port());
+        let backends = table.map(|_| Arc::new(backends));
+        if present != backends.as_ref() {
+            self.ports.set(port, backends);
             self.changed.insert(port);
         }
     }
@@ -104,7 +103,7 @@ impl PublishedPorts {
     }
 
     /// All ports. They do not count as changed any more.
-    pub(crate) fn take_all(&mut self) -> BTreeMap<PortKey, Arc<PortBackends>> {
+    pub(crate) fn take_all(&mut self) -> Ports {
         self.changed.clear();
         self.ports.clone()
     }
@@ -114,16 +113,12 @@ impl PublishedPorts {
         let changed = std::mem::take(&mut self.changed).into_iter();
         PortChanges(changed.map(|port| (port, self.ports.get(&port).cloned())).collect())
     }
+}
 
-    fn apply_changes(&mut self) {
-        let Self { nodes, tasks, ports, changed } = self;
-        while let Some(change) = nodes.poll_change() {
-            apply(change, ports, changed, |port| &mut port.nodes, |_, weight| weight);
-        }
-        while let Some(change) = tasks.poll_change() {
-            apply(change, ports, changed, |port| &mut port.local_tasks, |address, _| address.port());
-        }
-    }
+fn serving_task(task: &swarm::ServingTask) -> Option<(TaskId, ServingTask)> {
+    let swarm::ServingTask { id, node, addresses, port, .. } = task;
+    let address = *addresses.iter().find(|address| address.is_ipv4())?;
+    Some((id.parse().ok()?, ServingTask { node: node.parse().ok()?, address, port: *port }))
 }
 
 /// The data plane finds the addresses of nodes and tasks by their ids: only the port matters.
@@ -149,36 +144,19 @@ fn set_backends<'a, B: Copy + Ord + 'a>(
     }
 }
 
-/// Applies a change that a balancer has reported.
-fn apply<B: Copy + Ord>(
-    change: Change<'_, PortKey, B>,
-    ports: &mut BTreeMap<PortKey, Arc<PortBackends>>,
-    changed: &mut BTreeSet<PortKey>,
-    backends: impl Fn(&mut PortBackends) -> &mut BTreeMap<B, u16>,
+/// Applies the changes that a balancer reports after those of one port.
+fn apply_changes<B: Copy + Ord>(
+    balancer: &mut Balancer<PortKey, B>,
+    backends: &mut BTreeMap<B, u16>,
     value: impl Fn(SocketAddr, u16) -> u16,
 ) {
-    let port = match change {
-        Change::Service { service, .. } => {
-            ports.entry(service).or_default();
-            service
+    while let Some(change) = balancer.poll_change() {
+        if let Change::Backend { backend, address, weight, .. } = change {
+            backends.insert(backend, value(address, weight));
+        } else if let Change::BackendRemoved { backend, .. } = change {
+            backends.remove(&backend);
         }
-        Change::Backend { service, backend, address, weight } => {
-            let port = Arc::make_mut(ports.entry(service).or_default());
-            backends(port).insert(backend, value(address, weight));
-            service
-        }
-        Change::BackendRemoved { service, backend } => {
-            let port = Arc::make_mut(ports.entry(service).or_default());
-            backends(port).remove(&backend);
-            service
-        }
-        Change::ServiceRemoved { service } => {
-            ports.remove(&service);
-            service
-        }
-        Change::Slots(_) | _ => return, // this policy has no slots
-    };
-    changed.insert(port);
+    }
 }
 
 #[cfg(test)]

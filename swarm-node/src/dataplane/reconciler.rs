@@ -7,22 +7,19 @@ use std::{
 };
 
 use overlay_lb::swarm::PortKey;
-use overlay_linux::{
-    link::{Change, Desired, Interface, LinkError, Netlink, Op},
-    nft::Nft,
-};
+use overlay_linux::link::{Change, Desired, Interface, LinkError, Netlink, Op};
 use swarm_state::TaskId;
 use tokio::sync::watch;
 
 use super::{
-    desired_state::{DesiredState, MeshSubnets},
+    desired_state::{DesiredState, MeshSubnets, OverlayEndpoints},
     links,
     node_rules::NodeRules,
-    published_ports::{PortBackends, PortChanges},
+    published_ports::{PortChanges, Ports},
     report::{DataPlaneFailure, FailedObject, SyncReport},
     reserved_ports::ReservedPorts,
     user_plane::{UserNetworks, UserPlaneHandle},
-    virtual_ips::{self, VipChanges},
+    virtual_ips::TaskRules,
 };
 
 /// Brings the kernel to the desired state, one pass after the other. Keeps what was applied, and its sockets to the kernel.
@@ -34,7 +31,7 @@ pub(super) struct Reconciler {
     /// The links and routes of `applied`; `None` if they have to be read.
     links: Option<Desired>,
     rules: NodeRules,
-    task_nft: BTreeMap<TaskId, Nft>,
+    task_rules: BTreeMap<TaskId, TaskRules>,
     /// The tasks whose routes for answers are known to be those of `applied`.
     prepared_tasks: BTreeSet<TaskId>,
     user_networks: UserNetworks,
@@ -53,7 +50,7 @@ pub(super) struct AppliedState {
     /// The desired state of the last pass that ran to its end, even with failures.
     pub(super) state: Arc<DesiredState>,
     /// The published ports, which may have changed since that pass.
-    pub(super) ports: BTreeMap<PortKey, Arc<PortBackends>>,
+    pub(super) ports: Ports,
 }
 
 impl Reconciler {
@@ -63,7 +60,7 @@ impl Reconciler {
             host_interfaces: None,
             links: None,
             rules: NodeRules::default(),
-            task_nft: BTreeMap::new(),
+            task_rules: BTreeMap::new(),
             prepared_tasks: BTreeSet::new(),
             user_networks: UserNetworks::new(user_plane),
             reserved_ports: ReservedPorts::default(),
@@ -83,6 +80,7 @@ impl Reconciler {
         self.forget_links();
         self.rules.forget();
         self.prepared_tasks.clear();
+        self.task_rules.values_mut().for_each(TaskRules::check);
         self.last = None;
     }
 
@@ -100,15 +98,16 @@ impl Reconciler {
     /// Changes what differs from the desired state. Relies on what it knows from the last pass.
     pub(super) fn sync(&mut self, state: DesiredState) -> SyncReport {
         if self.links.is_some() && self.last.as_ref().is_some_and(|last| last.eq_ignore_backends(&state)) {
-            let (present, desired) = (self.rules.ports(), &state.published_ports);
-            let changed =
-                present.keys().chain(desired.keys()).filter(|port| present.get(port) != desired.get(port));
+            let desired = &state.published_ports;
+            let changed = self.rules.ports().changed_keys(desired).into_iter();
             let changes = PortChanges(changed.map(|port| (*port, desired.get(port).cloned())).collect());
             let steps = changes.0.len();
             if self.update_ports(changes) {
                 let report = SyncReport { steps, ..SyncReport::default() };
-                let Some(last) = self.last.take_if(|last| last.vips != state.vips) else { return report };
-                return self.finish_pass(Arc::new(state), Some(&last), report);
+                if self.last.take_if(|last| last.vips != state.vips).is_none() {
+                    return report;
+                }
+                return self.finish_pass(Arc::new(state), report);
             }
         }
         self.sync_differences(state)
@@ -133,18 +132,13 @@ impl Reconciler {
         if !rules_first {
             state = self.sync_rules(state, &mut report);
         }
-        self.finish_pass(state, last.as_deref(), report)
+        self.finish_pass(state, report)
     }
 
     /// Changes the namespaces of the tasks, and records the state as applied.
-    fn finish_pass(
-        &mut self,
-        state: Arc<DesiredState>,
-        last: Option<&DesiredState>,
-        mut report: SyncReport,
-    ) -> SyncReport {
+    fn finish_pass(&mut self, state: Arc<DesiredState>, mut report: SyncReport) -> SyncReport {
         self.prepare_tasks(&state, &mut report);
-        self.sync_virtual_ips(&state, last, &mut report);
+        self.sync_virtual_ips(&state, &mut report);
         if report.failures.is_empty() {
             self.last = Some(Arc::clone(&state));
         }
@@ -186,6 +180,22 @@ impl Reconciler {
         removed.iter().for_each(|(port, _)| self.reserved_ports.release(**port));
         self.send_applied_state();
         true
+    }
+
+    /// Changes the forwarding entries and virtual IPs that differ. Returns false if a pass is necessary: after a failure, and after changes
+    /// by other programs.
+    pub(super) fn update_overlays(&mut self, endpoints: OverlayEndpoints) -> bool {
+        if self.links.is_none() {
+            return false;
+        }
+        let state = DesiredState::clone(&self.applied).with_endpoints(endpoints);
+        let (was_complete, mut report) = (self.last.take().is_some(), SyncReport::default());
+        if state.overlays != self.applied.overlays && self.sync_links(&state, &mut report).is_err() {
+            return false;
+        }
+        let succeeded = self.finish_pass(Arc::new(state), report).failures.is_empty();
+        self.last.take_if(|_| !was_complete);
+        succeeded
     }
 
     /// Whether no other program has changed rules since the last change.
@@ -253,32 +263,15 @@ impl Reconciler {
         }
     }
 
-    /// In tasks that have not changed since `last`, only the changed virtual IPs are replaced.
-    fn sync_virtual_ips(
-        &mut self,
-        state: &DesiredState,
-        last: Option<&DesiredState>,
-        report: &mut SyncReport,
-    ) {
-        self.task_nft.retain(|id, _| state.tasks.contains_key(id));
-        let vip_changes = last.map(|last| VipChanges::new(last, state));
+    fn sync_virtual_ips(&mut self, state: &DesiredState, report: &mut SyncReport) {
+        self.task_rules.retain(|id, rules| state.tasks.get(id).is_some_and(|task| rules.is_for(task)));
         for (id, task) in &state.tasks {
-            let has_changed = last.and_then(|last| last.tasks.get(id)) != Some(task);
-            if !has_changed
-                && let Some((changes, nft)) = vip_changes.as_ref().zip(self.task_nft.get_mut(id))
-                && let Some(steps) = changes.apply(task, nft)
-            {
-                report.steps += steps;
-                continue;
-            }
-            let nft = self.task_nft.remove(id).map_or_else(|| Nft::open_in(&task.netns), Ok);
-            let rules = virtual_ips::ruleset(state, task);
-            let synced = nft.and_then(|mut nft| {
-                report.steps += nft.reconcile(&rules)?.ops.len();
-                Ok(nft)
-            });
-            match synced {
-                Ok(nft) => drop(self.task_nft.insert(*id, nft)),
+            let rules = self.task_rules.remove(id).map_or_else(|| TaskRules::open(task), Ok);
+            match rules.and_then(|mut rules| Ok((rules.sync(state, task)?, rules))) {
+                Ok((steps, rules)) => {
+                    report.steps += steps;
+                    self.task_rules.insert(*id, rules);
+                }
                 Err(error) => report.failures.push(DataPlaneFailure {
                     reason: format!("virtual IPs: {error}"),
                     ..DataPlaneFailure::new(FailedObject::Task(*id), error)

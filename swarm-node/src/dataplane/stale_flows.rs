@@ -24,7 +24,7 @@ use tokio::{
 };
 
 use super::{
-    desired_state::{DesiredState, DesiredTask},
+    desired_state::{DesiredState, DesiredTask, VirtualIps},
     mark, mesh_addresses,
     reconciler::AppliedState,
     routing_mesh,
@@ -144,11 +144,11 @@ impl StaleFlows {
         on_down_nodes: &[IpNet],
         unanswered: &HashSet<Entry>,
     ) -> Result<(), ConntrackError> {
-        if state.vips_of(task).all(|table| table.vips.is_empty()) {
+        if state.vips_of(task).all(VirtualIps::is_empty) {
             return Ok(());
         }
         self.delete_matching(Conntrack::open_in(&task.netns), unanswered, on_down_nodes, |entry| {
-            let backends = state.vips_of(task).find_map(|table| table.vips.get(&entry.original.destination));
+            let backends = state.vips_of(task).find_map(|table| table.get(&entry.original.destination));
             let Some(backends) = backends else { return false };
             match entry.translated_destination() {
                 Some(to) => !backends.contains(&to.ip()),
@@ -202,7 +202,7 @@ fn endpoints_on_down_nodes(state: &DesiredState) -> Vec<IpNet> {
     for peer in peers.filter(|peer| !peer.is_down) {
         vteps.remove(&peer.vtep);
     }
-    let remote = state.overlays.values().flat_map(|network| network.remote.iter());
+    let remote = state.overlays.values().flat_map(|network| network.remote.keys());
     remote.filter(|endpoint| vteps.contains(&endpoint.vtep)).map(|endpoint| endpoint.ip.into()).collect()
 }
 

@@ -10,21 +10,19 @@
 //! (`user_plane_rules`); between nodes only 4789 is used.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
-    fmt,
+    collections::BTreeMap,
     net::SocketAddr,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
 use nix::net::if_::if_nametoindex;
 use overlay_core::{
-    Location, Network, PortId, Vni,
+    Network, PortId, Vni,
     offload::VerifiedChecksum,
     seal::{Algorithm, KeyError, KeyId, SealKey, Session},
 };
-use overlay_linux::{
-    link::Netlink,
-    userspace::{PacketSocket, PortDevice, UserPlane, UserPlaneConfig, UserPlaneError, UserPlaneStats},
+use overlay_linux::userspace::{
+    UserPlane, UserPlaneConfig, UserPlaneError, UserPlaneNetworks, UserPlaneStats,
 };
 use swarm_state::{
     NetworkId,
@@ -93,22 +91,14 @@ impl Lifecycle {
 #[derive(Debug)]
 pub(super) struct UserNetworks {
     handle: UserPlaneHandle,
-    current: UserPlaneState,
-    session: Option<Session>,
-}
-
-/// Configuration of the user-space data plane.
-#[derive(Debug, Default, Eq, PartialEq)]
-struct UserPlaneState {
-    networks: BTreeMap<Vni, Network>,
+    networks: UserPlaneNetworks,
     keys: BTreeMap<Vni, Keyring>,
-    /// The network of each port.
-    ports: BTreeMap<PortId, Vni>,
+    session: Option<Session>,
 }
 
 impl UserNetworks {
     pub(super) fn new(handle: UserPlaneHandle) -> Self {
-        Self { handle, current: UserPlaneState::default(), session: None }
+        Self { handle, networks: UserPlaneNetworks::default(), keys: BTreeMap::new(), session: None }
     }
 
     /// Applies what has changed since the last call.
@@ -130,13 +120,34 @@ impl UserNetworks {
             }
             self.session = Some(session);
         }
-        let changes = apply(&plane, &mut self.current, desired(state, underlay));
+        self.sync_keys(&plane, state, report);
+        let changes = self.networks.reconcile(&plane, desired(state, underlay));
         report.steps += changes.steps;
-        report.failures.extend(changes.failures.into_iter().map(|failure| {
-            let network = state.overlays.iter().find(|(_, network)| network.vni == failure.vni);
+        report.failures.extend(changes.failed.into_iter().map(|(vni, error)| {
+            let network = state.overlays.iter().find(|(_, network)| network.vni == vni);
             let object = network.map_or(FailedObject::Node, |(id, _)| FailedObject::Network(*id));
-            DataPlaneFailure::new(object, failure.reason)
+            DataPlaneFailure::new(object, error)
         }));
+    }
+
+    fn sync_keys(&mut self, plane: &UserPlane, state: &DesiredState, report: &mut SyncReport) {
+        let mut former = std::mem::take(&mut self.keys);
+        for (id, network) in state.overlays.iter().filter(|(_, network)| network.is_in_user_space()) {
+            let present = former.remove(&network.vni);
+            let DataPlaneKind::User(Some(keys)) = &network.data_plane else { continue };
+            if present.as_ref() != Some(keys) {
+                if let Err(error) = set_keys(plane, network.vni, keys) {
+                    let reason = format!("cannot set the keys: {error}");
+                    report.failures.push(DataPlaneFailure::new(FailedObject::Network(*id), reason));
+                    self.keys.extend(present.map(|keys| (network.vni, keys)));
+                    continue;
+                }
+                report.steps += 1;
+            }
+            self.keys.insert(network.vni, keys.clone());
+        }
+        // Also if the network itself was refused.
+        former.into_keys().for_each(|vni| plane.remove_network(vni));
     }
 }
 
@@ -194,131 +205,30 @@ fn begin_session(plane: &UserPlane, session: Session) -> Result<(), UserPlaneErr
     }
 }
 
-fn desired(state: &DesiredState, underlay: &Underlay) -> UserPlaneState {
-    let mut desired = UserPlaneState::default();
-    for (id, network) in state.overlays.iter().filter(|(_, network)| network.is_in_user_space()) {
-        let mut table = Network { mtu: Some(underlay.mtu_of(network)), ..Network::default() };
-        for remote in network.remote.iter() {
-            table.forwarding_table.insert(remote.mac, Location::Vtep(remote.vtep));
-            table.neighbours.insert(remote.ip, remote.mac);
-        }
-        let ports = add_local_endpoints(&mut table, state, *id);
-        desired.ports.extend(ports.into_iter().map(|port| (port, network.vni)));
-        if let DataPlaneKind::User(Some(keys)) = &network.data_plane {
-            table.encrypted = true;
-            desired.keys.insert(network.vni, keys.clone());
-        }
-        desired.networks.insert(network.vni, table);
-    }
-    desired
+fn desired(state: &DesiredState, underlay: &Underlay) -> BTreeMap<Vni, Network> {
+    let networks = state.overlays.iter().filter(|(_, network)| network.is_in_user_space());
+    let networks = networks.map(|(id, network)| {
+        let encrypted = matches!(network.data_plane, DataPlaneKind::User(Some(_)));
+        let mut table = Network { mtu: Some(underlay.mtu_of(network)), encrypted, ..Network::default() };
+        network.remote.keys().for_each(|remote| table.add_remote(remote.vtep, remote.mac, [remote.ip]));
+        add_local_endpoints(&mut table, state, *id);
+        (network.vni, table)
+    });
+    networks.collect()
 }
 
-/// Adds the local tasks of a network, each with a port that may only send from the task's own addresses.
-fn add_local_endpoints(table: &mut Network, state: &DesiredState, network: NetworkId) -> BTreeSet<PortId> {
-    let mut ports = BTreeSet::new();
+fn add_local_endpoints(table: &mut Network, state: &DesiredState, network: NetworkId) {
     for (id, task) in &state.tasks {
         for link in state.interfaces(task).filter(|link| link.interface.network == network) {
-            let device = overlay_link_name(link.index, *id);
-            let Ok(index) = if_nametoindex(device.as_str()) else { continue };
-            let port = PortId::new(index);
-            let mac = link.interface.mac;
+            let Ok(index) = if_nametoindex(overlay_link_name(link.index, *id).as_str()) else { continue };
             let addresses = link.interface.addresses.iter().map(ipnet::IpNet::addr);
-            table.forwarding_table.insert(mac, Location::Port(port));
-            table.neighbours.extend(addresses.clone().map(|address| (address, mac)));
-            table.allowed_sources.insert(port, addresses.collect());
-            ports.insert(port);
+            table.add_local(PortId::new(index), link.interface.mac, addresses);
         }
     }
-    ports
 }
 
-/// Outcome of [`apply`].
-#[derive(Debug, Default)]
-struct Changes {
-    steps: usize,
-    failures: Vec<NetworkFailure>,
-}
-
-#[derive(Debug, Eq, PartialEq)]
-struct NetworkFailure {
-    vni: Vni,
-    reason: String,
-}
-
-impl Changes {
-    /// Counts a step; returns whether it succeeded.
-    fn add<E: fmt::Display>(&mut self, vni: Vni, step: &str, result: Result<(), E>) -> bool {
-        match result {
-            Ok(()) => self.steps += 1,
-            Err(ref error) => self.failures.push(NetworkFailure { vni, reason: format!("{step}: {error}") }),
-        }
-        result.is_ok()
-    }
-}
-
-/// Changes the data plane from `current` to `desired`. Failed steps stay as they are in `current`.
-fn apply(plane: &UserPlane, current: &mut UserPlaneState, desired: UserPlaneState) -> Changes {
-    let mut changes = Changes::default();
-    for port in current.ports.keys().filter(|port| !desired.ports.contains_key(port)) {
-        plane.detach(*port);
-    }
-    let known: BTreeSet<&Vni> = current.networks.keys().chain(current.keys.keys()).collect();
-    for vni in known.into_iter().filter(|vni| !desired.networks.contains_key(vni)) {
-        plane.remove_network(*vni);
-    }
-    current.ports.retain(|port, _| desired.ports.contains_key(port));
-    current.keys.retain(|vni, _| desired.keys.contains_key(vni));
-    current.networks.retain(|vni, _| desired.networks.contains_key(vni));
-    for (port, vni) in desired.ports {
-        if current.ports.contains_key(&port) || changes.add(vni, "attach a port", attach(plane, port)) {
-            current.ports.insert(port, vni);
-        }
-    }
-    for (vni, keys) in desired.keys {
-        if current.keys.get(&vni) != Some(&keys)
-            && changes.add(vni, "set the keys", set_keys(plane, vni, &keys))
-        {
-            current.keys.insert(vni, keys);
-        }
-    }
-    set_networks(plane, &mut current.networks, desired.networks, &mut changes);
-    changes
-}
-
-fn attach(plane: &UserPlane, port: PortId) -> Result<(), String> {
-    let socket = PacketSocket::open(port.get()).map_err(|error| error.to_string())?;
-    let socket = socket.with_big_tcp(&Netlink::open().map_err(|error| error.to_string())?);
-    plane.attach(port, PortDevice::Packet(socket)).map_err(|error| error.to_string())
-}
-
-fn set_keys(plane: &UserPlane, vni: Vni, seal: &Keyring) -> Result<(), String> {
-    let keys = seal_keys(seal).map_err(|error| error.to_string())?;
-    plane.set_keys(vni, KeyId::new(seal.active), keys).map_err(|error| error.to_string())
-}
-
-/// Sets the networks that have changed. The plane refuses a port that another network still has, so refused networks are
-/// tried again after the others, until a round has no success.
-fn set_networks(
-    plane: &UserPlane,
-    current: &mut BTreeMap<Vni, Network>,
-    mut desired: BTreeMap<Vni, Network>,
-    changes: &mut Changes,
-) {
-    desired.retain(|vni, network| current.get(vni) != Some(network));
-    while !desired.is_empty() {
-        let mut round = Changes::default();
-        desired.retain(|vni, network| {
-            let done = round.add(*vni, "set the forwarding table", plane.set_network(*vni, network.clone()));
-            if done {
-                current.insert(*vni, network.clone());
-            }
-            !done
-        });
-        changes.steps += round.steps;
-        if round.steps == 0 {
-            return changes.failures.extend(round.failures);
-        }
-    }
+fn set_keys(plane: &UserPlane, vni: Vni, keys: &Keyring) -> Result<(), UserPlaneError> {
+    plane.set_keys(vni, KeyId::new(keys.active), seal_keys(keys)?)
 }
 
 fn seal_keys(seal: &Keyring) -> Result<BTreeMap<KeyId, SealKey>, KeyError> {
@@ -347,26 +257,6 @@ mod tests {
         assert!(handle.get_or_start(true, must_not_start).unwrap().is_none(), "nonces would be used twice");
     }
 
-    #[test]
-    fn a_network_whose_update_was_refused_can_be_removed() {
-        let (plane, mut current) = (plane().unwrap(), state([]));
-        assert_eq!(apply(&plane, &mut current, state([(1, 0, 1450)])).steps, 1);
-        let changes = apply(&plane, &mut current, state([(1, 0, 60)]));
-        assert_eq!(changes.steps, 0);
-        assert!(changes.failures[0].reason.contains("an MTU of 60 is below"), "{:?}", changes.failures);
-        let changes = apply(&plane, &mut current, state([(2, 0, 1450)]));
-        assert_eq!((changes.steps, changes.failures), (1, Vec::new()));
-    }
-
-    #[test]
-    fn ports_move_between_networks_in_one_step() {
-        let (plane, mut current) = (plane().unwrap(), state([]));
-        apply(&plane, &mut current, state([(2, 0, 1450), (3, 1, 1450)]));
-        let networks = [(1, 0, 1450), (2, 1, 1450), (3, 2, 1450)];
-        assert_eq!(apply(&plane, &mut current, state(networks)).failures, []);
-        assert_eq!(current, state(networks));
-    }
-
     fn must_not_start() -> Result<UserPlane, UserPlaneError> {
         panic!("started")
     }
@@ -376,16 +266,5 @@ mod tests {
             local: SocketAddr::from((Ipv4Addr::LOCALHOST, 0)),
             ..UserPlaneConfig::default()
         })
-    }
-
-    /// Networks with one local task each: VNI, port and MTU. All ports exist already, so none is opened.
-    fn state<const N: usize>(networks: [(u32, u32, u16); N]) -> UserPlaneState {
-        let networks = networks.map(|(vni, port, mtu)| {
-            let port = Location::Port(PortId::new(port));
-            let forwarding_table = [([2, 0, 0, 0, 0, 1].into(), port)].into();
-            (Vni::new(vni).unwrap(), Network { forwarding_table, mtu: Some(mtu), ..Network::default() })
-        });
-        let ports = [0, 1, 2].map(|port| (PortId::new(port), Vni::MAX)).into();
-        UserPlaneState { networks: networks.into(), ports, ..UserPlaneState::default() }
     }
 }

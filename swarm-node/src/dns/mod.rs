@@ -11,11 +11,12 @@ mod upstream;
 
 use std::{net::IpAddr, sync::Arc};
 
+use overlay_lb::swarm::dns::{Answer, Question};
 use overlay_linux::netns::NetNs;
 use swarm_state::spec::DnsConfig;
 use tokio::task::JoinSet;
 
-pub(crate) use self::{port_rules::translate_port, server::NameScope};
+pub(crate) use self::port_rules::translate_port;
 use crate::config::NodeConfig;
 
 /// Contents of a task's `/etc/resolv.conf`. Without search domains of its own the task has the host's, as with Docker; the domain
@@ -57,14 +58,14 @@ fn host_settings(keyword: &str) -> impl Iterator<Item = String> {
     values.map(|value| value.trim().to_owned()).collect::<Vec<_>>().into_iter()
 }
 
-/// Runs the name server of one task until the returned set is dropped. `scope` is called for each query.
+/// Runs the name server of one task until the returned set is dropped. `resolver` is called for each query.
 pub(crate) fn serve(
-    scope: impl Fn() -> NameScope + Send + Sync + 'static,
+    resolver: impl Fn(Question<'_>) -> Answer + Send + Sync + 'static,
     netns: Arc<NetNs>,
     upstreams: Vec<IpAddr>,
 ) -> JoinSet<()> {
     let mut tasks = JoinSet::new();
-    tasks.spawn(async move { server::run(Arc::new(scope), &netns, upstreams.into()).await });
+    tasks.spawn(async move { server::run(Arc::new(resolver), &netns, upstreams.into()).await });
     tasks
 }
 
@@ -102,7 +103,7 @@ mod tests {
         let check = async {
             let upstream = UdpSocket::bind("127.0.0.1:53").await.unwrap();
             let host = Arc::new(NetNs::current().unwrap());
-            let _server = serve(NameScope::default, host, vec!["127.0.0.1".parse().unwrap()]);
+            let _server = serve(|_| Answer::Forward, host, vec!["127.0.0.1".parse().unwrap()]);
             let client = UdpSocket::bind("127.0.0.1:0").await.unwrap();
             while client.connect((server::ADDR, server::PORT)).await.is_err()
                 || client.send(&[]).await.is_err()

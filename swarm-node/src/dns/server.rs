@@ -12,10 +12,7 @@ use std::{
 };
 
 use nix::sys::socket::{MsgFlags, MultiHeaders, SockaddrStorage, sendmmsg};
-use overlay_lb::swarm::{
-    View,
-    dns::{Answer, Query, ResponseCode, answer},
-};
+use overlay_lb::swarm::dns::{Answer, Query, Question, ResponseCode};
 use overlay_linux::netns::NetNs;
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::{
@@ -42,20 +39,11 @@ const BIND_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// Pause after a failed call of the operating system.
 const ERROR_PAUSE: Duration = Duration::from_millis(10);
 
-/// The names that a task can resolve.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct NameScope {
-    /// The endpoints of its networks.
-    pub(crate) views: Vec<Arc<View>>,
-    /// Its stack, whose services come before those of other stacks with the same name.
-    pub(crate) stack: Option<String>,
-}
-
-/// Returns the names that the task can resolve now.
-type Scope = dyn Fn() -> NameScope + Send + Sync;
+/// Answers a question with the names that the task can resolve now.
+type Resolver = dyn Fn(Question<'_>) -> Answer + Send + Sync;
 
 struct Server {
-    scope: Arc<Scope>,
+    resolver: Arc<Resolver>,
     upstreams: Arc<[IpAddr]>,
     /// Number of queries so far: selects the first address of an answer.
     rotation: AtomicU64,
@@ -73,7 +61,7 @@ enum Verdict {
 }
 
 /// Serves until dropped. Waits while the server of an earlier daemon still has the port.
-pub(super) async fn run(scope: Arc<Scope>, netns: &NetNs, upstreams: Arc<[IpAddr]>) {
+pub(super) async fn run(resolver: Arc<Resolver>, netns: &NetNs, upstreams: Arc<[IpAddr]>) {
     let mut has_warned = false;
     let (udp, tcp) = loop {
         match bind(netns) {
@@ -86,7 +74,7 @@ pub(super) async fn run(scope: Arc<Scope>, netns: &NetNs, upstreams: Arc<[IpAddr
         }
     };
     let forwarding = Semaphore::new(MAX_FORWARDED_QUERIES);
-    let server = Arc::new(Server { scope, upstreams, rotation: AtomicU64::new(0), forwarding });
+    let server = Arc::new(Server { resolver, upstreams, rotation: AtomicU64::new(0), forwarding });
     tokio::join!(serve_udp(Arc::clone(&server), Arc::new(udp)), serve_tcp(server, tcp));
 }
 
@@ -188,11 +176,8 @@ impl Server {
                 return error.reply().map_or(Verdict::Ignore, |reply| Verdict::Reply(reply.to_vec()));
             }
         };
-        let scope = (self.scope)();
-        let views: Vec<&View> = scope.views.iter().map(Arc::as_ref).collect();
-        let mut question = query.question().with_rotation(self.rotation.fetch_add(1, Ordering::Relaxed));
-        question.stack = scope.stack.as_deref();
-        let answer = answer(&views, question);
+        let rotation = self.rotation.fetch_add(1, Ordering::Relaxed);
+        let answer = (self.resolver)(query.question().with_rotation(rotation));
         if answer == Answer::Forward {
             return Verdict::Forward(query);
         }

@@ -3,17 +3,21 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use overlay_gossip::tokio::Agent;
+use overlay_lb::swarm::{
+    View,
+    dns::{Answer, Question, answer},
+};
 use swarm_state::{AssignedTask, Assignment, NetworkId, TaskId};
 use tokio::sync::watch;
 
 use super::endpoints::EndpointTables;
-use crate::{dataplane::published_ports::PublishedPorts, dns::NameScope};
+use crate::dataplane::published_ports::PublishedPorts;
 
 /// The node's assignment from the leader, and the endpoints in the gossip tables of its networks.
 pub(crate) struct ClusterView {
     /// `None` before the first session.
     pub(crate) assignment: watch::Sender<Option<Arc<Assignment>>>,
-    pub(super) endpoints: watch::Sender<Arc<EndpointTables>>,
+    pub(super) endpoints: watch::Sender<EndpointTables>,
     published_ports: Mutex<PublishedPorts>,
     /// `None` before the first assignment.
     pub(crate) gossip: watch::Sender<Option<Agent>>,
@@ -61,14 +65,16 @@ impl ClusterView {
         overlays.peek().is_none() || overlays.any(|network| !network.internal)
     }
 
-    /// The names that a task can resolve: the endpoints of its networks, without the ingress network, and its stack.
-    pub(super) fn name_scope(&self, task: TaskId) -> NameScope {
-        let Some(assignment) = self.assignment() else { return NameScope::default() };
-        let Some(assigned) = assignment.task(task) else { return NameScope::default() };
-        let endpoints = self.endpoints.borrow().clone();
+    /// Answers a question of a task with the endpoints of its networks, without the ingress network.
+    pub(super) fn resolve(&self, task: TaskId, question: Question<'_>) -> Answer {
+        let Some(assignment) = self.assignment() else { return answer(&[], question) };
+        let Some(assigned) = assignment.task(task) else { return answer(&[], question) };
         let networks = assignment.networks.iter().filter(|network| !network.ingress);
         let networks = networks.filter(|network| assigned.task.attachment(network.id).is_some());
-        let views = networks.filter_map(|network| endpoints.views.get(&network.id).cloned()).collect();
-        NameScope { views, stack: assigned.stack().cloned() }
+        let endpoints = self.endpoints.borrow();
+        let views: Vec<&View> = networks.filter_map(|network| endpoints.views.get(&network.id)).collect();
+        let mut question = question;
+        question.stack = assigned.stack().map(String::as_str);
+        answer(&views, question)
     }
 }

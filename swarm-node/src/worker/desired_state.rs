@@ -16,10 +16,10 @@ use swarm_state::{
 
 use super::{endpoints, sandboxes::Sandbox, shared::Worker};
 use crate::dataplane::{
-    DataPlaneFailure,
+    DataPlaneFailure, EndpointUpdate,
     desired_state::{
         DataPlaneKind, DesiredState, DesiredTask, GatewayBridge, HostIpv6, HostPort, IngressNetwork,
-        IngressPeer, Layout, OverlayNetwork, TaskInterface, Underlay,
+        IngressPeer, Layout, OverlayNetwork, RemoteEndpoints, TaskInterface, Underlay,
     },
     external_devices, host_ipv6,
     node_records::{self, NodeRecord},
@@ -40,7 +40,6 @@ pub(super) fn build(
     // Before the assignment, which then contains all these tasks: the properties that depend on it are set only once.
     let sandboxes = worker.sandboxes.all();
     let Some(assignment) = worker.cluster.assignment() else { return Ok(DesiredState::default()) };
-    let endpoints = worker.cluster.endpoints.borrow().clone();
     let node = assignment.node.to_string();
     let underlay = underlay(&worker, &assignment, interfaces, kernel_vxlan);
     let agent = worker.cluster.gossip();
@@ -50,10 +49,12 @@ pub(super) fn build(
     });
     let nodes = nodes.unwrap_or_default();
     let overlays = assignment.networks.iter().filter(|network| !network.ingress).map(|network| {
-        let remote = endpoints.remote.get(&network.id).cloned().unwrap_or_default();
         let data_plane = data_plane_kind(network, kernel_vxlan);
         let max_mtu = max_mtu(&network.options).ok().flatten();
-        (network.id, OverlayNetwork { vni: network.vni, remote, data_plane, max_mtu })
+        (
+            network.id,
+            OverlayNetwork { vni: network.vni, remote: RemoteEndpoints::default(), data_plane, max_mtu },
+        )
     });
     // A task serves the present ports of its service, which may be newer than its own.
     let non_tcp = assignment.services.iter().filter(|service| has_non_tcp_ports(&service.ports));
@@ -63,11 +64,10 @@ pub(super) fn build(
         task.has_non_tcp_ports |= non_tcp.contains(&id);
         (id, task)
     });
-    let ipv6_is_missing = underlay.ipv6 == HostIpv6::Missing;
     let published_ports = worker.cluster.published_ports().take_all(); // unlocks them before the endpoints are read
     let state = DesiredState {
         published_ports,
-        vips: endpoints.vips.clone(),
+        vips: BTreeMap::new(),
         publish_on: publish_limits(&assignment),
         // Published ports require a VXLAN device of the kernel.
         ingress: kernel_vxlan.then(|| ingress_network(&assignment, &nodes)).flatten(),
@@ -78,7 +78,16 @@ pub(super) fn build(
         underlay: Some(underlay),
         node,
     };
-    Ok(if ipv6_is_missing { state.without_ipv6() } else { state })
+    let endpoints = worker.cluster.endpoints.borrow().overlays.clone();
+    Ok(state.with_endpoints(endpoints))
+}
+
+/// What the data plane needs after a change of endpoints.
+pub(super) fn endpoint_update(worker: &Weak<Worker>) -> EndpointUpdate {
+    let Some(worker) = worker.upgrade() else { return EndpointUpdate::default() };
+    let ports = worker.cluster.published_ports().take_changes();
+    let overlays = Some(worker.cluster.endpoints.borrow().overlays.clone());
+    EndpointUpdate { ports, overlays }
 }
 
 /// The ports of services that are published at some addresses only. Host-mode ports of a removed service are open at none.

@@ -1,7 +1,7 @@
 //! Runs the gossip agent: joins the nodes and networks of the assignment, and reads the endpoints of those networks.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     sync::Arc,
@@ -104,14 +104,13 @@ fn update_endpoints(
     let node = assignment.node.as_str();
     let mut needs_pass = false;
     let mut use_changes = |changes: EndpointChanges, tables: &EndpointTables| {
-        needs_pass |= changes.overlays || changes.others;
+        needs_pass |= changes.others;
         let Some(view) = ingress.and_then(|ingress| tables.views.get(&ingress)) else { return };
         let mut ports = worker.cluster.published_ports();
         changes.ports.iter().for_each(|port| ports.set(*port, view.port_table(*port, node).as_ref()));
     };
     if let Some(reader) = reader.as_mut().filter(|reader| !reader.is_for(assignment)) {
         worker.cluster.endpoints.send_modify(|tables| {
-            let tables = Arc::make_mut(tables);
             if let Some(changes) = reader.set_assignment(assignment, tables) {
                 use_changes(changes, tables);
             }
@@ -124,17 +123,16 @@ fn update_endpoints(
         reader.apply(records, &mut tables);
         let view = ingress.and_then(|ingress| tables.views.get(&ingress));
         worker.cluster.published_ports().set_all(&view.map(|view| view.mesh_table(node)).unwrap_or_default());
-        worker.cluster.endpoints.send_replace(Arc::new(tables));
+        worker.cluster.endpoints.send_replace(tables);
         return worker.data_plane.notify_changed();
     };
     let records = reader.read(agent);
     if !records.endpoints.is_empty() {
         worker.cluster.endpoints.send_modify(|tables| {
-            let tables = Arc::make_mut(tables);
             use_changes(reader.apply(records.endpoints, tables), tables);
         });
     }
-    worker.data_plane.notify_ports_changed();
+    worker.data_plane.notify_endpoints_changed();
     if needs_pass || records.nodes {
         worker.data_plane.notify_changed();
     }
@@ -148,11 +146,12 @@ fn keys(assignment: &Assignment) -> Vec<Key> {
 /// Contacts the nodes of the assignment that the agent does not know at their addresses. It contacts dead members by itself.
 fn join_peers(agent: &Agent, assignment: &Assignment) {
     let members = agent.members();
+    let members: BTreeMap<_, _> = members.iter().map(|member| (member.name.as_str(), member)).collect();
     let port = agent.local_addr().port();
     let peers = assignment.nodes.iter().filter(|peer| !peer.down && peer.id != assignment.node);
     let missing = peers.filter(|peer| {
-        let mut same = members.iter().filter(|member| member.name.as_str() == peer.id.as_str());
-        !same.any(|member| member.state.is_up() || Some(member.addr.ip()) == peer.addr)
+        let member = members.get(peer.id.as_str());
+        !member.is_some_and(|member| member.state.is_up() || Some(member.addr.ip()) == peer.addr)
     });
     let missing: Vec<SocketAddr> =
         missing.filter_map(|peer| Some(SocketAddr::new(peer.addr?, port))).collect();

@@ -79,7 +79,7 @@ pub(crate) fn start(
     let (kernel_vxlan, seal_session) = (dataplane::supports_vxlan(), SealSession::load(data_dir));
     let gateway = dataplane::gateway_network(data_dir);
     let worker = Arc::new_cyclic(|worker: &Weak<Worker>| {
-        let [worker, ports] = [worker.clone(), worker.clone()];
+        let [worker, for_endpoints] = [worker.clone(), worker.clone()];
         Worker {
             runtime,
             cluster: ClusterView::new(assignment),
@@ -88,9 +88,7 @@ pub(crate) fn start(
             sandboxes: Sandboxes::new(gateway),
             data_plane: DataPlane::start(
                 move |interfaces| desired_state::build(&worker, interfaces, kernel_vxlan),
-                move || {
-                    ports.upgrade().map(|it| it.cluster.published_ports().take_changes()).unwrap_or_default()
-                },
+                move || desired_state::endpoint_update(&for_endpoints),
                 config.node.resync_interval,
             ),
             drains: Drains::new(),

@@ -59,21 +59,18 @@ enum Usage {
 /// Endpoints that were read with an earlier assignment do not count: they may contain virtual IPs of removed services.
 /// Endpoints that arrive during the pass count: after a restart the pass waits until those of other nodes are known.
 async fn check(
-    endpoints: &watch::Receiver<Arc<EndpointTables>>,
+    endpoints: &watch::Receiver<EndpointTables>,
     assignment: &Arc<Assignment>,
     pass: impl Future<Output = bool>,
 ) -> Usage {
-    let before = endpoints.borrow().clone();
-    let is_current = before.assignment.as_ref().is_some_and(|with| Arc::ptr_eq(with, assignment));
-    if !is_current || contain_released(&before, assignment) {
+    let is_current = endpoints.borrow().assignment.as_ref().is_some_and(|with| Arc::ptr_eq(with, assignment));
+    if !is_current || contain_released(&endpoints.borrow(), assignment) {
         return Usage::InUse;
     }
-    drop(before); // otherwise a change during the pass would copy the tables
     if !pass.await {
         return Usage::Unknown;
     }
-    let after = endpoints.borrow().clone();
-    if contain_released(&after, assignment) { Usage::InUse } else { Usage::Unused }
+    if contain_released(&endpoints.borrow(), assignment) { Usage::InUse } else { Usage::Unused }
 }
 
 /// Whether the endpoints or the assigned tasks contain a released address, or the endpoints a network that the node has left.
@@ -87,20 +84,11 @@ fn contain_released(endpoints: &EndpointTables, assignment: &Assignment) -> bool
         assignment.quarantined.iter().map(|it| (it.network, it.addr)).collect();
     let mut local = assignment.tasks.iter().flat_map(|assigned| &assigned.task.networks);
     local.any(|it| it.addresses.iter().any(|net| released.contains(&(it.network_id, net.addr()))))
-        || endpoints
-            .remote
-            .iter()
-            .any(|(network, all)| all.iter().any(|it| released.contains(&(*network, it.ip))))
-        || endpoints.views.iter().any(|(network, view)| {
-            let mut addresses = view.endpoints().flat_map(|it| it.addresses.iter().chain(&it.vips));
-            addresses.any(|addr| released.contains(&(*network, *addr)))
-        })
+        || released.iter().any(|(network, addr)| endpoints.contains_address(*network, *addr))
 }
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
-
     use serde_json::json;
 
     use super::*;
@@ -119,13 +107,14 @@ mod tests {
         Arc::new(serde_json::from_value(assignment).unwrap())
     }
 
-    fn endpoints(assignment: &Arc<Assignment>, in_use: bool) -> Arc<EndpointTables> {
+    fn endpoints(assignment: &Arc<Assignment>, in_use: bool) -> EndpointTables {
         let (ip, vtep) = (RELEASED.parse().unwrap(), "192.0.2.1".parse().unwrap());
         let remote = RemoteEndpoint { ip, mac: [2, 0x42, 10, 0, 1, 7].into(), vtep };
         let network = assignment.quarantined[0].network;
-        let remote = BTreeMap::from([(network, Arc::new(in_use.then_some(remote).into_iter().collect()))]);
-        let assignment = Some(Arc::clone(assignment));
-        Arc::new(EndpointTables { assignment, remote, ..EndpointTables::default() })
+        let mut tables =
+            EndpointTables { assignment: Some(Arc::clone(assignment)), ..EndpointTables::default() };
+        tables.overlays.remote.entry(network).or_default().set(remote, in_use.then_some(()));
+        tables
     }
 
     #[tokio::test]

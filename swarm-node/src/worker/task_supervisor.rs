@@ -319,7 +319,8 @@ impl TaskSupervisor {
         if assigned.is_some_and(|assigned| !self.worker.cluster.has_default_route(&assigned)) {
             upstreams.clear(); // queries would leave an internal network
         }
-        self.name_server = Some(dns::serve(move || worker.cluster.name_scope(id), netns, upstreams));
+        self.name_server =
+            Some(dns::serve(move |question| worker.cluster.resolve(id, question), netns, upstreams));
     }
 }
 

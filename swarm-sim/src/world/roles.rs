@@ -77,10 +77,11 @@ impl World {
         self.queue_request(Request::SetAvailability { node, availability })
     }
 
-    /// Whether a node runs and has never been a manager or been asked to become one. Only such a node can [`leave`](Self::leave).
+    /// Whether a node runs, has completed its join, and has never been a manager or been asked to become one. Only such a node can [`leave`](Self::leave).
     pub fn can_leave(&self, node: NodeIndex) -> bool {
         let is_worker = node.0 >= self.config.managers && !self.promoted.contains(&node);
-        is_worker && self.node(node).is_up() && !self.node(node).is_suspended()
+        let has_joined = self.node(node).worker().is_some_and(|worker| worker.assignment().is_some());
+        is_worker && has_joined && !self.node(node).is_suspended()
     }
 
     /// Removes a node that is down from the swarm. It learns this when it starts.

@@ -1,6 +1,7 @@
 //! The difference between two assignments of a node.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
@@ -26,7 +27,7 @@ pub struct AssignmentChanges {
     pub networks: ListChanges<NetworkId, AssignedNetwork>,
     /// Changes of [`Assignment::services`].
     #[serde(skip_serializing_if = "ListChanges::is_empty")]
-    pub services: ListChanges<ServiceId, AssignedService>,
+    pub services: ListChanges<ServiceId, Arc<AssignedService>>,
     /// Changes of [`Assignment::secrets`].
     #[serde(skip_serializing_if = "ListChanges::is_empty")]
     pub secrets: ListChanges<SecretId, Secret>,
@@ -111,15 +112,21 @@ impl<I: Copy + Ord, T: Item<I> + Clone + PartialEq> ListChanges<I, T> {
     }
 
     pub(super) fn apply(self, list: &mut Vec<T>) {
-        if self.is_empty() {
-            return;
+        if !self.removed.is_empty() {
+            let removed: BTreeSet<I> = self.removed.into_iter().collect();
+            list.retain(|item| !removed.contains(&item.id()));
         }
-        let mut items: BTreeMap<I, T> = list.drain(..).map(|item| (item.id(), item)).collect();
-        for id in &self.removed {
-            items.remove(id);
+        let mut added = BTreeMap::new();
+        for item in self.changed {
+            match list.binary_search_by_key(&item.id(), T::id).ok().and_then(|at| list.get_mut(at)) {
+                Some(present) => *present = item,
+                None => drop(added.insert(item.id(), item)),
+            }
         }
-        items.extend(self.changed.into_iter().map(|item| (item.id(), item)));
-        list.extend(items.into_values());
+        if !added.is_empty() {
+            list.extend(added.into_values());
+            list.sort_by_key(T::id);
+        }
     }
 }
 
@@ -150,7 +157,7 @@ items! {
     AssignedTask: TaskId = task.id;
     AttachedContainer: TaskId = id;
     AssignedNetwork: NetworkId = id;
-    AssignedService: ServiceId = id;
+    Arc<AssignedService>: ServiceId = id;
     Secret: SecretId = id;
     Config: ConfigId = id;
     AssignedNode: NodeId = id;

@@ -5,6 +5,7 @@ mod sent;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use ipnet::IpNet;
 use overlay_core::Vni;
@@ -43,7 +44,7 @@ pub struct Assignment {
     /// The ingress network, and the networks of those tasks and containers.
     pub networks: Vec<AssignedNetwork>,
     /// The services in those networks, and all services whose ports the routing mesh publishes.
-    pub services: Vec<AssignedService>,
+    pub services: Vec<Arc<AssignedService>>,
     /// The secrets that those tasks may read.
     pub secrets: Vec<Secret>,
     /// The configs that those tasks may read.
@@ -327,7 +328,7 @@ fn assigned_network(network: &Network) -> AssignedNetwork {
     }
 }
 
-fn services(state: &State, networks: &BTreeSet<NetworkId>) -> Vec<AssignedService> {
+fn services(state: &State, networks: &BTreeSet<NetworkId>) -> Vec<Arc<AssignedService>> {
     let keys = networks.iter().map(|network| Key::Network(*network)).chain([Key::Published]);
     let ids: BTreeSet<ServiceId> =
         keys.flat_map(|key| state.services.find(&key)).map(|service| service.id).collect();
@@ -335,13 +336,17 @@ fn services(state: &State, networks: &BTreeSet<NetworkId>) -> Vec<AssignedServic
 }
 
 /// `None` if the service does not concern nodes in these networks.
-fn assigned_service(state: &State, id: ServiceId, networks: &BTreeSet<NetworkId>) -> Option<AssignedService> {
+fn assigned_service(
+    state: &State,
+    id: ServiceId,
+    networks: &BTreeSet<NetworkId>,
+) -> Option<Arc<AssignedService>> {
     let service = state.service(id)?;
     let aliases = aliases(service, networks);
     if aliases.is_empty() && service.endpoint.spec.ingress_ports().next().is_none() {
         return None;
     }
-    Some(AssignedService {
+    Some(Arc::new(AssignedService {
         id,
         name: service.spec.name.clone(),
         mode: service.endpoint.spec.mode(),
@@ -351,7 +356,7 @@ fn assigned_service(state: &State, id: ServiceId, networks: &BTreeSet<NetworkId>
         publish_on: PublishOn::of_service(&service.spec).unwrap_or_default(),
         tasks: tasks_of_service(state, id, networks),
         stack: service.spec.labels.get(STACK_LABEL).cloned(),
-    })
+    }))
 }
 
 /// The tasks of a service that have not ended, with their attachments to `networks`.

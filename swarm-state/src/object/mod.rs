@@ -17,26 +17,9 @@ pub use service::{JobStatus, Service, ServiceEndpoint, UpdateState, UpdateStatus
 pub(crate) use task::TaskSlot;
 pub use task::{Attachment, ContainerStatus, Task, TaskState, TaskStatus};
 
-use std::sync::Arc;
-
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde::{Deserialize, Serialize};
 
 use crate::Timestamp;
-
-/// Values that several objects share in memory. Their JSON is that of the value.
-mod shared {
-    use super::{Arc, Deserialize, Deserializer, Serialize, Serializer};
-
-    pub(super) fn serialize<S: Serializer, T: Serialize>(value: &Arc<T>, to: S) -> Result<S::Ok, S::Error> {
-        (**value).serialize(to)
-    }
-
-    pub(super) fn deserialize<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
-        from: D,
-    ) -> Result<Arc<T>, D::Error> {
-        T::deserialize(from).map(Arc::new)
-    }
-}
 
 /// Version and times of an object.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]

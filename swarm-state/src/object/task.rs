@@ -6,7 +6,7 @@ use ipnet::IpNet;
 use overlay_core::MacAddr;
 use serde::{Deserialize, Serialize};
 
-use super::{Meta, shared};
+use super::Meta;
 use crate::spec::{EndpointSpec, PortConfig, ServiceMode, TaskSpec, keywords};
 use crate::{NetworkId, NodeId, ServiceId, TaskId, Timestamp};
 
@@ -26,10 +26,8 @@ pub struct Task {
     /// Its node. Tasks of global services have one from the beginning.
     pub node_id: Option<NodeId>,
     /// The specification when it was created.
-    #[serde(with = "shared")]
     pub spec: Arc<TaskSpec>,
     /// The service's endpoint when it was created.
-    #[serde(with = "shared")]
     pub endpoint_spec: Arc<EndpointSpec>,
     /// The service's `spec_version` when it was created.
     pub spec_version: u64,

@@ -6,7 +6,10 @@ use tokio::time::timeout;
 
 use super::{
     super::{
-        DataPlane, desired_state::MeshSubnets, direct_tasks, link_names, links, published_ports::PortChanges,
+        DataPlane,
+        desired_state::{MeshSubnets, OverlayEndpoints},
+        direct_tasks, link_names, links,
+        published_ports::PortChanges,
         report::SyncReport,
     },
     *,
@@ -60,15 +63,15 @@ fn a_changed_port_needs_no_pass_and_leaves_nothing_to_do() {
         assert_eq!(compare(&mut reconciler, &state).failures, []);
         while compare(&mut reconciler, &state).steps > 0 {} // until nothing is left to do
         let web = PortKey::new(Protocol::Tcp, 8080);
-        let mut backends = PortBackends::clone(&state.published_ports[&web]);
+        let mut backends = PortBackends::clone(state.published_ports.get(&web).unwrap());
         backends.nodes.pop_first();
         let backends = Arc::new(backends);
         assert!(reconciler.update_ports(PortChanges([(web, Some(Arc::clone(&backends)))].into())));
-        state.published_ports.insert(web, Arc::clone(&backends));
+        state.published_ports.set(web, Some(Arc::clone(&backends)));
         assert_eq!(compare(&mut reconciler, &state).steps, 0, "the kernel is as desired");
 
         assert!(reconciler.update_ports(PortChanges([(web, None)].into())));
-        state.published_ports.remove(&web);
+        state.published_ports.set(web, None);
         assert_eq!(compare(&mut reconciler, &state).steps, 0, "the kernel is as desired");
         assert!(
             !reconciler.update_ports(PortChanges([(web, Some(backends))].into())),
@@ -125,6 +128,32 @@ fn the_route_for_answers_of_a_task_is_restored_with_its_link() {
     checked.unwrap();
 }
 
+#[test]
+fn changed_endpoints_are_applied_without_a_pass() {
+    let [Ok(node), Ok(task), Ok(neighbour)] = [(); 3].map(|()| create_netns()) else {
+        return println!("skipped: needs root");
+    };
+    create_uplink(&node, &neighbour).unwrap();
+    let checked = node.run(move || {
+        let mut state = example_state(&task, HostIpv6::Missing, false).without_ipv6();
+        let mut reconciler = Reconciler::new(UserPlaneHandle::default(), watch::Sender::default());
+        while compare(&mut reconciler, &state).steps > 0 {}
+        for (host, is_present) in [(20, true), (21, true), (20, false), (9, false)] {
+            for (number, (id, network)) in (1..).zip(&mut state.overlays) {
+                let ip = IpAddr::from([10, 0, number, host]);
+                let endpoint = RemoteEndpoint { ip, mac: mac(number, host), vtep: parse("192.0.2.2") };
+                network.remote.set(endpoint, is_present.then_some(()));
+                let backends = network.remote.keys().map(|remote| remote.ip).collect();
+                state.vips.get_mut(id).unwrap().set([10, 0, number, 2].into(), Some(backends));
+            }
+            let remote = state.overlays.iter().map(|(id, network)| (*id, network.remote.clone())).collect();
+            assert!(reconciler.update_overlays(OverlayEndpoints { vips: state.vips.clone(), remote }));
+            assert_eq!(compare(&mut reconciler, &state).steps, 0, "{host}");
+        }
+    });
+    checked.unwrap();
+}
+
 /// There is no periodic check in this test. The second route is deleted while the data plane makes changes of its own.
 #[test]
 fn changes_by_other_programs_are_repaired_after_their_notification() {
@@ -137,7 +166,7 @@ fn changes_by_other_programs_are_repaired_after_their_notification() {
     let test = async {
         let plane = DataPlane::start(
             move |_| Ok(desired.borrow().clone()),
-            PortChanges::default,
+            crate::dataplane::EndpointUpdate::default,
             Duration::from_secs(3600),
         );
         plane.enable();
@@ -173,7 +202,7 @@ fn change(state: &mut DesiredState, first: &DesiredTask, step: u8) {
         for (number, network) in (1..).zip(state.overlays.values_mut()) {
             for ip in addresses(number, host) {
                 let endpoint = RemoteEndpoint { ip, mac: mac(number, host), vtep: parse("192.0.2.2") };
-                network.remote = Arc::new(&*network.remote ^ &[endpoint].into());
+                network.remote.set(endpoint, network.remote.get(&endpoint).is_none().then_some(()));
             }
         }
     } else if state.tasks.remove(&id).is_none() {
@@ -186,8 +215,10 @@ fn change(state: &mut DesiredState, first: &DesiredTask, step: u8) {
         }
         state.tasks.insert(id, task);
         // The port keeps the task after its end, as it does until the record has changed.
-        let (_, backends) = state.published_ports.iter_mut().next().unwrap();
-        Arc::make_mut(backends).local_tasks.insert(id, 80);
+        let port = *state.published_ports.keys().next().unwrap();
+        let mut backends = PortBackends::clone(state.published_ports.get(&port).unwrap());
+        backends.local_tasks.insert(id, 80);
+        state.published_ports.set(port, Some(Arc::new(backends)));
     }
 }
 

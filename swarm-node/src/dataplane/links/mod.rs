@@ -3,8 +3,6 @@
 mod ingress;
 mod tasks;
 
-use std::sync::Arc;
-
 use ipnet::IpNet;
 use overlay_core::{MacAddr, mtu};
 use overlay_linux::link::{Change, Desired, IpVersion, Link, LinkName, Op, Ownership, Route, Rule, Vxlan};
@@ -80,10 +78,10 @@ pub(super) fn with_remote(mut desired: Desired, state: &DesiredState, except: &D
     for (id, network) in state.overlays.iter().filter(|(_, network)| !network.is_in_user_space()) {
         let same_device =
             except.overlays.get(id).filter(|other| other.vni == network.vni && !other.is_in_user_space());
-        let known = same_device.map(|other| Arc::clone(&other.remote)).unwrap_or_default();
-        if !Arc::ptr_eq(&known, &network.remote) {
-            let device = vxlan_name(network.vni);
-            network.remote.difference(&known).for_each(|remote| desired.add_remote(&device, *remote));
+        let known = same_device.map(|other| other.remote.clone()).unwrap_or_default();
+        let device = vxlan_name(network.vni);
+        for remote in network.remote.changed_keys(&known).into_iter().filter(|it| known.get(it).is_none()) {
+            desired.add_remote(&device, *remote);
         }
     }
     desired
@@ -178,7 +176,7 @@ fn add_overlay_device(desired: &mut Desired, network: &OverlayNetwork, layout: L
     if underlay.ipv6 != HostIpv6::Missing {
         set_ipv6(desired, device.as_ref(), "accept_ra", "0"); // new devices can have 2
     }
-    if network.remote.last().is_some_and(|remote| remote.ip.is_ipv6()) {
+    if network.remote.keys().next_back().is_some_and(|remote| remote.ip.is_ipv6()) {
         // Required to answer neighbour discovery, also if the host has disabled IPv6. The device needs no address.
         for (key, value) in [("addr_gen_mode", "1"), ("disable_ipv6", "0")] {
             set_ipv6(desired, device.as_ref(), key, value);
@@ -204,6 +202,8 @@ pub(super) fn owner(state: &DesiredState, link: &LinkName) -> Option<FailedObjec
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use std::collections::BTreeMap;
 
     use overlay_core::Vni;

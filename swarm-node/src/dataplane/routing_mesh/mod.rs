@@ -22,16 +22,14 @@ mod egress;
 mod ingress_node;
 mod port_maps;
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::collections::BTreeMap;
 
 use ipnet::IpNet;
 use overlay_lb::swarm::PortKey;
 use overlay_linux::{link::IpVersion, nft::Ruleset};
 
 pub(super) use self::port_maps::Destinations;
-use super::{
-    desired_state::DesiredState, ip_fields::IpFields, mark, mesh_addresses, published_ports::PortBackends,
-};
+use super::{desired_state::DesiredState, ip_fields::IpFields, mark, mesh_addresses, published_ports::Ports};
 
 /// The name of the tables.
 const TABLE: &str = "swarm-mesh";
@@ -65,10 +63,7 @@ fn ip_versions(state: &DesiredState) -> impl Iterator<Item = IpFields> {
 }
 
 /// The networks of connections to nodes that serve a port, for each published port (protocol number and port).
-pub(super) fn serving_node_subnets(
-    state: &DesiredState,
-    ports: &BTreeMap<PortKey, Arc<PortBackends>>,
-) -> BTreeMap<(u8, u16), Vec<IpNet>> {
+pub(super) fn serving_node_subnets(state: &DesiredState, ports: &Ports) -> BTreeMap<(u8, u16), Vec<IpNet>> {
     let Some(ingress) = &state.ingress else { return BTreeMap::new() };
     let ports = ports.iter().filter(|(_, backends)| !backends.nodes.is_empty());
     let ports = ports.map(|(PortKey { protocol, port, .. }, backends)| {
@@ -104,7 +99,7 @@ mod tests {
     fn ruleset(state: &DesiredState) -> Ruleset {
         let mut ruleset = super::ruleset(state);
         for destinations in destinations(state) {
-            for (port, backends) in &state.published_ports {
+            for (port, backends) in state.published_ports.iter() {
                 destinations.add_port(&mut ruleset, *port, backends);
             }
         }

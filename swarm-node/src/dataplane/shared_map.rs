@@ -1,0 +1,154 @@
+//! An ordered map whose clones share their memory.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+/// An ordered map for large tables of which several versions exist: the present one, the desired one of a pass, and the applied one.
+///
+/// Cloning copies nothing. A change copies one chunk and the pointers to the others, and a comparison skips the chunks that both maps share.
+#[derive(Clone, Debug)]
+pub(crate) struct SharedMap<K, V>(Arc<Vec<Chunk<K, V>>>);
+
+/// Sorted entries; never empty.
+type Chunk<K, V> = Arc<Vec<(K, V)>>;
+
+impl<K: Clone + Ord, V: Clone + PartialEq> SharedMap<K, V> {
+    pub(crate) fn iter(&self) -> impl DoubleEndedIterator<Item = (&K, &V)> {
+        self.0.iter().flat_map(|chunk| chunk.iter()).map(|(key, value)| (key, value))
+    }
+
+    pub(crate) fn keys(&self) -> impl DoubleEndedIterator<Item = &K> {
+        self.iter().map(|(key, _)| key)
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(crate) fn get(&self, key: &K) -> Option<&V> {
+        self.first_from(key).filter(|(found, _)| *found == key).map(|(_, value)| value)
+    }
+
+    /// The entry with this key, or else the next one.
+    pub(crate) fn first_from(&self, key: &K) -> Option<(&K, &V)> {
+        let chunk = self.0.get(self.chunk_of(key))?;
+        chunk.get(chunk.partition_point(|(other, _)| other < key)).map(|(key, value)| (key, value))
+    }
+
+    /// Adds, replaces or, with `None`, removes an entry.
+    pub(crate) fn set(&mut self, key: K, value: Option<V>) {
+        if self.get(&key) == value.as_ref() {
+            return;
+        }
+        let index = self.chunk_of(&key);
+        let chunks = Arc::make_mut(&mut self.0);
+        let Some(chunk) = chunks.get_mut(index).map(Arc::make_mut) else {
+            return chunks.extend(value.map(|value| Arc::new(vec![(key, value)])));
+        };
+        let present = chunk.partition_point(|(other, _)| *other < key)
+            ..chunk.partition_point(|(other, _)| *other <= key);
+        chunk.splice(present, value.map(|value| (key, value)));
+        if chunk.is_empty() {
+            chunks.remove(index);
+        } else if chunk.len() > MAX_CHUNK_LEN {
+            let second_half = chunk.split_off(chunk.len() / 2);
+            chunks.insert(index + 1, Arc::new(second_half));
+        }
+    }
+
+    /// Removes the entries whose keys are not selected.
+    pub(crate) fn retain(&mut self, is_selected: impl Fn(&K) -> bool) {
+        let removed: Vec<K> = self.keys().filter(|key| !is_selected(key)).cloned().collect();
+        removed.into_iter().for_each(|key| self.set(key, None));
+    }
+
+    /// The keys that only one of the maps has, or whose values differ.
+    pub(crate) fn changed_keys<'m>(&'m self, other: &'m Self) -> BTreeSet<&'m K> {
+        if Arc::ptr_eq(&self.0, &other.0) {
+            return BTreeSet::new();
+        }
+        self.keys_not_in(other).chain(other.keys_not_in(self)).collect()
+    }
+
+    fn keys_not_in<'m>(&'m self, other: &'m Self) -> impl Iterator<Item = &'m K> {
+        let mut others = other.0.iter().peekable();
+        let unshared = self.0.iter().filter(move |chunk| {
+            while others
+                .next_if(|next| !Arc::ptr_eq(next, chunk) && last_key(next) < last_key(chunk))
+                .is_some()
+            {}
+            others.next_if(|next| Arc::ptr_eq(next, chunk)).is_none()
+        });
+        let entries = unshared.flat_map(|chunk| chunk.iter());
+        entries.filter(|(key, value)| other.get(key) != Some(value)).map(|(key, _)| key)
+    }
+
+    /// The index of the chunk to which a key belongs.
+    fn chunk_of(&self, key: &K) -> usize {
+        self.0.partition_point(|chunk| last_key(chunk) < Some(key)).min(self.0.len().saturating_sub(1))
+    }
+}
+
+impl<K, V> Default for SharedMap<K, V> {
+    fn default() -> Self {
+        Self(Arc::default())
+    }
+}
+
+impl<K: Clone + Ord, V: Clone + PartialEq> PartialEq for SharedMap<K, V> {
+    fn eq(&self, other: &Self) -> bool {
+        self.changed_keys(other).is_empty()
+    }
+}
+
+impl<K: Clone + Ord, V: Clone + Eq> Eq for SharedMap<K, V> {}
+
+impl<K: Clone + Ord, V: Clone + PartialEq> FromIterator<(K, V)> for SharedMap<K, V> {
+    fn from_iter<I: IntoIterator<Item = (K, V)>>(entries: I) -> Self {
+        let mut map = Self::default();
+        entries.into_iter().for_each(|(key, value)| map.set(key, Some(value)));
+        map
+    }
+}
+
+fn last_key<K, V>(chunk: &[(K, V)]) -> Option<&K> {
+    chunk.last().map(|(key, _)| key)
+}
+
+const MAX_CHUNK_LEN: usize = 128;
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use rand::{Rng, SeedableRng, rngs::StdRng};
+
+    use super::*;
+
+    #[test]
+    fn it_behaves_like_a_map_and_finds_the_differences_between_versions() {
+        let mut rng = StdRng::seed_from_u64(1);
+        let (mut map, mut model) = (SharedMap::<u16, u8>::default(), BTreeMap::new());
+        for round in 0..400 {
+            let (old_map, old_model) = (map.clone(), model.clone());
+            for _ in 0..rng.random_range(0..60) {
+                let key = rng.random_range(0..1000);
+                let value = (round < 200 && rng.random_bool(0.8)).then(|| rng.random_range(0..3));
+                map.set(key, value);
+                model.remove(&key);
+                model.extend(value.map(|value| (key, value)));
+                assert_eq!(map.first_from(&(key + 1)), model.range(key + 1..).next());
+            }
+            assert!(map.iter().eq(&model));
+            let changed = (0..1000).filter(|key| model.get(key) != old_model.get(key));
+            assert!(map.changed_keys(&old_map).into_iter().copied().eq(changed), "round {round}");
+        }
+    }
+
+    #[test]
+    fn a_change_copies_one_chunk() {
+        let old: SharedMap<u32, ()> = (0..100_000).map(|key| (key, ())).collect();
+        let mut new = old.clone();
+        new.set(70_000, None);
+        assert_eq!(new.0.iter().filter(|chunk| Arc::strong_count(chunk) == 1).count(), 1);
+    }
+}
