@@ -8,7 +8,10 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::time::{Duration, Instant};
 
-use common::{Cluster, User, are_installed, cluster_lock, failed_requests, kill_process, wait_until};
+use common::{
+    Cluster, User, are_installed, cluster_lock, failed_requests, is_running, kill_process, terminate_process,
+    wait_until,
+};
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 /// Docker's text.
@@ -163,6 +166,13 @@ fn a_new_node_continues_the_swarm_of_a_backup() {
     assert_eq!(fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
     let error = swarm_bin(0, &format!("restore {path}")).expect_error();
     assert!(error.contains("already part of a swarm"), "{error}");
+
+    terminate_process(cluster.nodes[0].daemon_pid);
+    wait_until("the daemon has ended", TIMEOUT, || !is_running(cluster.nodes[0].daemon_pid));
+    let log =
+        cluster.session().swarm_bin(&format!("raft-log --data-dir {}", cluster.data_dir(0))).expect_success();
+    let log: Vec<serde_json::Value> = log.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+    assert!(log.iter().any(|record| record["command"]["action"]["CreateService"]["spec"]["Name"] == "web"));
 
     kill_process(cluster.nodes[0].pid);
     let backup = fs::read(&file).unwrap();

@@ -85,7 +85,9 @@ pub(super) fn plan_update(from: &Ruleset, to: &Ruleset) -> Result<Vec<Op>, PlanE
         }
     }
     let mut stages = Stages { remove_references: deleted, add_elements: added, ..Stages::default() };
-    for (key, table) in &to.tables {
+    let empty = Table::default();
+    for key in from.tables.keys().chain(to.tables.keys()).collect::<BTreeSet<_>>() {
+        let table = to.tables.get(key).unwrap_or(&empty);
         let mut plan = TablePlan { key, table, current: &ObservedTable::default(), stages: &mut stages };
         plan.update_chains(from.tables.get(key).map_or(&BTreeMap::new(), |table| &table.chains))?;
     }

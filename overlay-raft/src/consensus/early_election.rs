@@ -74,21 +74,22 @@ impl Consensus {
             && timeout < u64::from(self.config.election_ticks)
             && self.membership.voters().count() > 2
         {
-            self.replace_leader(leader);
+            self.replace_leader(leader, self.ticks);
         }
     }
 
-    /// If this member follows the leader `ended`, it forgets it, so that it votes for another one at once.
-    pub(crate) fn replace_leader(&mut self, ended: MemberId) {
+    /// If this member follows the leader `ended`, it forgets it, so that it votes for another one at once. The first of the other
+    /// voters starts an election in the tick `start`.
+    pub(crate) fn replace_leader(&mut self, ended: MemberId, start: u64) {
         let engine = &mut self.engine.raft;
         if engine.state != StateRole::Follower || engine.leader_id != ended.get() {
             return;
         }
         engine.become_follower(engine.term, INVALID_ID);
         let voters: Vec<MemberId> = self.membership.voters().filter(|voter| *voter != ended).collect();
-        let position = (1..).zip(&voters).find(|(_, voter)| **voter == self.config.id);
+        let position = (0..).zip(&voters).find(|(_, voter)| **voter == self.config.id);
         self.early_election = position.map(|(position, _)| EarlyElection {
-            next: self.ticks + position,
+            next: start + position,
             interval: u64::try_from(voters.len()).unwrap_or(u64::MAX),
             end: self.ticks + u64::from(self.config.election_ticks),
         });

@@ -202,7 +202,7 @@ impl Consensus {
                     self.engine.report_snapshot(member.get(), SnapshotStatus::Failure);
                 }
             }
-            Input::Ended { member } => self.replace_leader(member),
+            Input::Ended { member } => self.replace_leader(member, self.ticks + 1),
             Input::SetSnapshotInterval { snapshot_every, keep_entries } => {
                 (self.config.snapshot_every, self.config.keep_entries) = (snapshot_every, keep_entries);
             }

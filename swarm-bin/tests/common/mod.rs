@@ -273,11 +273,15 @@ impl Cluster {
         self.start_daemon_of(node, &self.session.program)
     }
 
+    /// The data directory of a node's daemon.
+    pub fn data_dir(&self, node: usize) -> String {
+        let socket = self.nodes[node].docker_host.strip_prefix("unix://").unwrap();
+        format!("{}/data", socket.strip_suffix("/docker.sock").unwrap())
+    }
+
     /// Starts this program as the daemon of a node.
     pub fn start_daemon_of(&self, node: usize, program: &Path) -> BackgroundCommand {
-        let node = &self.nodes[node];
-        let socket = node.docker_host.strip_prefix("unix://").unwrap();
-        let data = format!("{}/data", socket.strip_suffix("/docker.sock").unwrap());
+        let (data, node) = (self.data_dir(node), &self.nodes[node]);
         let program = program.to_str().unwrap();
         let args =
             [program, "daemon", "--hostname", &node.name, "--data-dir", &data, "--host", &node.docker_host];

@@ -109,7 +109,8 @@ mod tests {
             state.vips.get_mut(&task.interfaces[0].network).unwrap().set([10, 0, 1, vip].into(), backends);
             let desired: Vec<_> = state.vips_of(&task).cloned().collect();
             assert!(rules.update(&desired).is_some_and(|steps| steps > 0));
-            assert_eq!(rules.sync(&state, &task).unwrap(), 0, "the kernel has the complete rules");
+            assert_eq!(rules.nft.reconcile(&ruleset(&state, &task)).unwrap().ops, [""; 0], "{vip}");
+            rules.sync(&state, &task).unwrap();
         }
 
         Nft::open_in(&netns).unwrap().clear().unwrap();
