@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Packages all crates as for crates.io, and compiles the first example of each README, as printed, and both orchestrators against
-# the packages only. Writes to `target/packages`.
+# Packages all crates as for crates.io, and compiles the first example of each README, as printed, both orchestrators and
+# swarm-bin against the packages only. Writes to `target/packages`.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 dir=$PWD/target/packages
@@ -8,7 +8,7 @@ rm -f target/package/*.crate
 cargo package --quiet --workspace --exclude swarm-sim --no-verify --allow-dirty 2>&1 | { grep -A4 '^error' || true; }
 rm -rf "$dir/crates" "$dir/examples"
 mkdir -p "$dir/crates" "$dir/examples"
-printf '[workspace]\nmembers = ["examples/*"]\nresolver = "3"\n\n[patch.crates-io]\n' >"$dir/Cargo.toml"
+printf '[workspace]\nmembers = ["examples/*", "crates/swarm-bin-*"]\nresolver = "3"\n\n[patch.crates-io]\n' >"$dir/Cargo.toml"
 for package in target/package/*.crate; do
   tar -xzmf "$package" -C "$dir/crates" # with the time of the archive, cargo would not see changes
 done

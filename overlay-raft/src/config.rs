@@ -25,7 +25,7 @@ pub struct Config {
     pub election_ticks: u32,
     /// A follower that receives nothing from the leader for this time votes for another member. If a majority does, the leader is
     /// replaced before the election timeout. After delayed messages of a leader, followers wait twice the delay instead, for 3,000 ticks.
-    /// 4; from `election_ticks` on it has no effect.
+    /// Default 4; at least two heartbeats count. A value of `election_ticks` or more turns this off.
     pub suspicion_ticks: u32,
     /// Interval between the heartbeats of the leader, less than `election_ticks`. 1, as SwarmKit.
     pub heartbeat_ticks: u32,
@@ -76,10 +76,6 @@ impl Config {
         config.validate().map_err(|error| ResumeError::Config { reason: error.to_string() })?;
         if self.tick.is_zero() {
             return Err(ResumeError::Config { reason: "tick must be greater than 0".to_owned() });
-        }
-        if self.suspicion_ticks <= self.heartbeat_ticks {
-            let reason = "suspicion_ticks must be greater than heartbeat_ticks".to_owned();
-            return Err(ResumeError::Config { reason });
         }
         Ok(config)
     }

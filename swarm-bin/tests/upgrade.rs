@@ -13,6 +13,7 @@ use common::{
 };
 
 const TIMEOUT: Duration = Duration::from_secs(30);
+const UPDATE_STATE: &str = "service inspect --format {{.UpdateStatus.State}} broken";
 
 #[test]
 fn managers_and_workers_of_two_versions_work_together() {
@@ -43,8 +44,8 @@ fn managers_and_workers_of_two_versions_work_together() {
     let requests = cluster.start_requests(&[0, 1, 2, 3]);
     // The first leader stays for two steps, so leaders of both versions have followers and workers of the other one.
     for node in [3, 2, 1, 0] {
-        terminate_process(cluster.nodes[node].daemon_pid);
-        wait_until("the daemon has ended", TIMEOUT, || !is_running(cluster.nodes[node].daemon_pid));
+        let daemon = if node == 0 { follow_a_newer_leader(&cluster) } else { cluster.nodes[node].daemon_pid };
+        stop(daemon);
         cluster.start_daemon_of(node, Path::new(env!("CARGO_BIN_EXE_swarm-bin")));
         let name = &cluster.nodes[node].name;
         wait_until("the node is ready", TIMEOUT, || {
@@ -66,5 +67,33 @@ fn managers_and_workers_of_two_versions_work_together() {
     for manager in 0..3 {
         let services = cluster.docker(manager, "service ls --format {{.Replicas}}").expect_success();
         assert_eq!(services.lines().filter(|replicas| *replicas == "4/4").count(), 13, "{services}");
+        assert_eq!(cluster.docker(manager, UPDATE_STATE).expect_success().trim(), "rollback_completed");
     }
+}
+
+/// Restarts the last older manager, so that it follows, and causes an automatic rollback. It has the same result as the leader, or
+/// stops if it does not know the leader's commands. Returns its process.
+fn follow_a_newer_leader(cluster: &Cluster) -> u32 {
+    stop(cluster.nodes[0].daemon_pid);
+    cluster
+        .docker(1, "service create --name broken --constraint node.role==worker huyinghuan/helloworld:latest")
+        .expect_success();
+    let daemon = cluster.start_daemon(0);
+    wait_until("the older manager answers", TIMEOUT, || {
+        cluster.docker(0, "service ls").stdout.contains("broken")
+    });
+    let update = "service update -d --update-failure-action rollback --entrypoint /bin/false broken";
+    cluster.docker(1, update).expect_success();
+    wait_until("the rollback is completed", TIMEOUT, || {
+        cluster.docker(1, UPDATE_STATE).stdout.trim() == "rollback_completed"
+    });
+    let answer = cluster.docker(0, UPDATE_STATE);
+    assert!(answer.stdout.trim() == "rollback_completed" || answer.stderr.contains("stopped"), "{answer:?}");
+    println!("the older manager answers: {}{}", answer.stdout.trim(), answer.stderr.trim());
+    daemon.program_pid()
+}
+
+fn stop(daemon: u32) {
+    terminate_process(daemon);
+    wait_until("the daemon has ended", TIMEOUT, || !is_running(daemon));
 }

@@ -49,9 +49,10 @@ impl Ruleset {
     }
 
     /// The part of [`virtual_ips`](Self::virtual_ips) that belongs to these virtual IPs. Pass the old and the new entries of changed,
-    /// added and removed virtual IPs to [`Nft::update`](super::Nft::update). The first one of an IP version needs the complete rules.
+    /// added and removed virtual IPs to [`Nft::update`](super::Nft::update). To add the first one of an IP version, or to remove
+    /// the last one, apply the complete rules.
     ///
-    /// When servers come and go, only elements of sets differ. A chain differs if their number passes a power of two, from 8 on.
+    /// When servers come and go, only elements of sets differ. A chain changes only when their number crosses 8, 16, 32 and so on.
     ///
     /// ```no_run
     /// use std::{collections::BTreeMap, net::IpAddr};
@@ -118,7 +119,7 @@ fn add_base_chains(table: &mut Table, destination: Field) {
     for _ in 0..MIN_SLOTS {
         rewrite.rules.extend([next_slot.clone(), translate.clone()]);
     }
-    // Connections on other processors may have taken all slots with servers. The first slot always has one.
+    // Connections on other processors may have taken all slots with servers. If there is a server, the first slot has one.
     let first = Expression::Concat(vec![destination.into(), 0_u32.into()]).lookup("servers");
     let first = NatTarget { to: first, types: vec![destination.ty()] };
     rewrite.rules.push(Rule::new().then(Statement::DestinationNat(first)));

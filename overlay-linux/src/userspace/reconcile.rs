@@ -44,10 +44,13 @@ pub struct UserPlaneReport {
 impl UserPlaneNetworks {
     /// Sets the networks that have changed and attaches their ports. Removes other networks, with their keys and ports.
     ///
+    /// If a change is refused, the network stays as it is. But it forwards nothing if it should now be encrypted or has lost a port.
+    ///
     /// Call it in the namespace of the ports' interfaces, always with the same data plane. An encrypted network also needs
     /// [`UserPlane::set_keys`].
     pub fn reconcile(&mut self, plane: &UserPlane, desired: BTreeMap<Vni, Network>) -> UserPlaneReport {
-        let ports = ports_of(&desired);
+        let ports = desired.iter().flat_map(|(vni, network)| ports(network).map(|port| (port, *vni)));
+        let ports: BTreeMap<PortId, Vni> = ports.collect();
         self.ports.keys().filter(|port| !ports.contains_key(port)).for_each(|port| plane.detach(*port));
         self.ports.retain(|port, _| ports.contains_key(port));
         self.networks
@@ -84,10 +87,26 @@ impl UserPlaneNetworks {
                 !is_set
             });
             report.steps += round.steps;
-            if round.steps == 0 {
+            if round.steps == 0 && !self.clear_unsafe_networks(plane, &desired) {
                 return report.failed.extend(round.failed);
             }
         }
+    }
+
+    /// Empties the refused networks that should now be encrypted or have lost a port. Returns whether there was one.
+    fn clear_unsafe_networks(&mut self, plane: &UserPlane, refused: &BTreeMap<Vni, Network>) -> bool {
+        let mut has_cleared = false;
+        for (vni, present) in self.networks.iter_mut().filter(|(_, present)| **present != Network::default())
+        {
+            let Some(desired) = refused.get(vni) else { continue };
+            let has_lost_port = ports(present).any(|port| !ports(desired).any(|other| other == port));
+            if (has_lost_port || desired.encrypted && !present.encrypted)
+                && plane.set_network(*vni, Network::default()).is_ok()
+            {
+                (*present, has_cleared) = (Network::default(), true);
+            }
+        }
+        has_cleared
     }
 }
 
@@ -101,14 +120,11 @@ impl UserPlaneReport {
     }
 }
 
-fn ports_of(networks: &BTreeMap<Vni, Network>) -> BTreeMap<PortId, Vni> {
-    let ports = networks.iter().flat_map(|(vni, network)| {
-        network.forwarding_table.values().filter_map(|location| match location {
-            Location::Port(port) => Some((*port, *vni)),
-            Location::Vtep(_) => None,
-        })
-    });
-    ports.collect()
+fn ports(network: &Network) -> impl Iterator<Item = PortId> {
+    network.forwarding_table.values().filter_map(|location| match location {
+        Location::Port(port) => Some(*port),
+        Location::Vtep(_) => None,
+    })
 }
 
 fn attach(plane: &UserPlane, port: PortId) -> Result<(), UserPlaneError> {
@@ -138,9 +154,21 @@ mod tests {
     fn ports_move_between_networks_in_one_call() {
         let (plane, mut current) = start();
         current.reconcile(&plane, networks([(2, 0, 1450), (3, 1, 1450), (4, 2, 1450)]));
-        let desired = networks([(1, 0, 1450), (2, 1, 1450), (3, 2, 1450)]);
-        assert!(current.reconcile(&plane, desired.clone()).failed.is_empty());
-        assert_eq!(current.networks, desired);
+        for [a, b, c] in [[0, 1, 2], [1, 0, 2]] {
+            let desired = networks([(1, a, 1450), (2, b, 1450), (3, c, 1450)]);
+            assert!(current.reconcile(&plane, desired.clone()).failed.is_empty());
+            assert_eq!(current.networks, desired);
+        }
+    }
+
+    #[test]
+    fn a_network_that_cannot_be_encrypted_forwards_nothing() {
+        let (plane, mut current) = start();
+        current.reconcile(&plane, networks([(1, 0, 1450)]));
+        let mut invalid = networks([(1, 0, 60)]);
+        invalid.values_mut().for_each(|network| network.encrypted = true);
+        assert_eq!(current.reconcile(&plane, invalid).failed.len(), 1);
+        assert!(current.networks.values().eq([&Network::default()]));
     }
 
     /// Three ports count as attached, so that no socket is opened.

@@ -12,6 +12,8 @@ pub(crate) struct EarlyElection {
     next: u64,
     /// Time between two attempts: in each tick, another voter tries it.
     interval: u64,
+    /// The term after the last attempt.
+    term: u64,
     /// Later, the election timeout applies again.
     end: u64,
 }
@@ -69,7 +71,8 @@ impl Consensus {
         let (engine, contact) = (&self.engine.raft, &self.leader_contact);
         let Some(leader) = MemberId::from_engine(engine.leader_id) else { return };
         let Some(last) = contact.last.filter(|last| last.term == engine.term) else { return };
-        let timeout = u64::from(self.config.suspicion_ticks).max(contact.recent_gap(self.ticks) * 2);
+        let gap = contact.recent_gap(self.ticks).max(self.config.heartbeat_ticks.into());
+        let timeout = u64::from(self.config.suspicion_ticks).max(gap * 2);
         if self.ticks - last.at >= timeout
             && timeout < u64::from(self.config.election_ticks)
             && self.membership.voters().count() > 2
@@ -86,11 +89,13 @@ impl Consensus {
             return;
         }
         engine.become_follower(engine.term, INVALID_ID);
+        let term = engine.term;
         let voters: Vec<MemberId> = self.membership.voters().filter(|voter| *voter != ended).collect();
         let position = (0..).zip(&voters).find(|(_, voter)| **voter == self.config.id);
         self.early_election = position.map(|(position, _)| EarlyElection {
             next: start + position,
             interval: u64::try_from(voters.len()).unwrap_or(u64::MAX),
+            term,
             end: self.ticks + u64::from(self.config.election_ticks),
         });
     }
@@ -101,6 +106,12 @@ impl Consensus {
         if self.engine.raft.leader_id != INVALID_ID || self.ticks > election.end {
             self.early_election = None;
             return false;
+        }
+        if self.engine.raft.term > election.term {
+            // A candidate has won the pre-vote. Its votes need two writes to disk, which can take longer than the interval.
+            election.term = self.engine.raft.term;
+            election.interval = election.interval.saturating_mul(2);
+            election.next = election.next.max(self.ticks).saturating_add(election.interval);
         }
         if self.ticks < election.next {
             return false;

@@ -412,7 +412,7 @@ impl Consensus {
             return;
         };
         if data.len() > MAX_SNAPSHOT_LEN {
-            self.min_snapshot_index = index + self.config.snapshot_every.max(1);
+            self.min_snapshot_index = index.saturating_add(self.config.snapshot_every.max(1));
             self.stats.snapshots_too_large += 1;
             self.report(Event::SnapshotTooLarge { len: data.len() });
             return;

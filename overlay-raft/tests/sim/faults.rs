@@ -54,6 +54,24 @@ fn a_silent_leader_is_replaced_within_half_a_second() {
 }
 
 #[test]
+fn an_early_election_waits_for_slow_disks() {
+    for seed in 0..10 {
+        let mut world = World::with_tick(seed, 3, Duration::from_millis(100));
+        world.add_all();
+        world.run(1_000);
+        let leader = world.leader().unwrap();
+        world.crash(leader);
+        for _ in 0..7 {
+            world.nodes.iter_mut().for_each(|node| node.is_disk_blocked = true);
+            world.run(140);
+            world.nodes.iter_mut().for_each(|node| node.is_disk_blocked = false);
+            world.run(1);
+        }
+        assert!(world.leader().is_some(), "seed {seed}");
+    }
+}
+
+#[test]
 fn a_leader_with_delays_is_not_replaced_again_and_again() {
     for seed in 0..10 {
         let mut world = World::with_tick(seed, 3, Duration::from_millis(100));

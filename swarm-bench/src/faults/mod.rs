@@ -213,7 +213,7 @@ impl Swarm {
 /// Space for the data of a manager.
 const DISK_BYTES: u64 = 128 << 20;
 const BEFORE_FAULT: Duration = Duration::from_millis(300);
-/// Every fifth fault is this short, others are up to five times as long. Elections need one to two seconds.
+/// Every fifth fault is this short, others are up to five times as long. Elections need up to two seconds.
 const SHORTEST_FAULT: Duration = Duration::from_millis(500);
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);

@@ -491,6 +491,12 @@ pub struct BackgroundCommand {
 }
 
 impl BackgroundCommand {
+    /// The process of a program that runs on a node: the child of `nsenter`.
+    pub fn program_pid(&self) -> u32 {
+        let pid = self.child.id();
+        fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).unwrap().trim().parse().unwrap()
+    }
+
     /// Waits for the end of the command. Panics if it does not end in time.
     pub fn finish(mut self) -> CommandOutput {
         let begin = Instant::now();

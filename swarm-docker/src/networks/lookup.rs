@@ -45,7 +45,13 @@ pub(super) fn find(all: Vec<NetworkView>, term: &str, scope: &str) -> Result<Net
 
 /// Returns the target of a service's network as in the swarm's state: the ID of a network, or `host`.
 pub(crate) fn service_network(app: &AppState, term: &str) -> Result<String, ApiError> {
-    app.read(|_| ())?; // fails if this node is not a manager
+    let in_swarm = app.read(|state| {
+        let network = state.find_network(term).ok()?;
+        (network.id.as_str() == term || network.spec.name == term).then_some(network.id)
+    })?;
+    if let Some(id) = in_swarm.filter(|_| term != GATEWAY_BRIDGE) {
+        return Ok(id.to_string());
+    }
     let network = find(all(app), term, "")?;
     if network.id == app.local_id(NetworkTarget::HOST) {
         return Ok(NetworkTarget::HOST.to_owned());

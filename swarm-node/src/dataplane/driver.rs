@@ -50,7 +50,7 @@ pub(crate) struct DataPlane {
 pub(crate) struct EndpointUpdate {
     /// The published ports that have changed since the last update or desired state.
     pub(crate) ports: PortChanges,
-    /// `None` if they are not known.
+    /// `None` if the worker has stopped.
     pub(crate) overlays: Option<OverlayEndpoints>,
 }
 

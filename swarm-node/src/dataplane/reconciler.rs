@@ -182,13 +182,15 @@ impl Reconciler {
         true
     }
 
-    /// Changes the forwarding entries and virtual IPs that differ. Returns false if a pass is necessary: after a failure, and after changes
-    /// by other programs.
+    /// Changes the forwarding entries and virtual IPs that differ. Returns false if a pass is necessary because of a failure.
     pub(super) fn update_overlays(&mut self, endpoints: OverlayEndpoints) -> bool {
+        let state = DesiredState::clone(&self.applied).with_endpoints(endpoints);
+        if (&state.overlays, &state.vips) == (&self.applied.overlays, &self.applied.vips) {
+            return true;
+        }
         if self.links.is_none() {
             return false;
         }
-        let state = DesiredState::clone(&self.applied).with_endpoints(endpoints);
         let (was_complete, mut report) = (self.last.take().is_some(), SyncReport::default());
         if state.overlays != self.applied.overlays && self.sync_links(&state, &mut report).is_err() {
             return false;

@@ -146,7 +146,7 @@ impl UserNetworks {
             }
             self.keys.insert(network.vni, keys.clone());
         }
-        // Also if the network itself was refused.
+        // Removes the keys of former networks, including those that were never set.
         former.into_keys().for_each(|vni| plane.remove_network(vni));
     }
 }

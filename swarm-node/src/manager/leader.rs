@@ -41,8 +41,8 @@ pub(super) async fn run(manager: Arc<Manager>) {
             tracing::error!(node = %manager.node, "the Raft log of this manager is an old copy or damaged; this node joins the other managers again");
             return;
         }
-        if let Some(error) = manager.raft.fatal_error() {
-            tracing::error!(node = %manager.node, %error, "the Raft log of this manager has failed; restart the daemon");
+        if let Some(failure) = manager.failure() {
+            tracing::error!(node = %manager.node, "{failure}");
             return;
         }
         if !is_leader {

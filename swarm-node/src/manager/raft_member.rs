@@ -10,7 +10,7 @@ use std::{
 use overlay_gossip::tokio::Agent;
 use overlay_raft::{
     Config, MemberId, ProposeError, RedbLog, Role, Transmit,
-    tokio::{Raft, Start, StartError},
+    tokio::{FatalError, Raft, Start, StartError},
 };
 use rustls::{ServerConfig, pki_types::CertificateDer};
 use swarm_state::{
@@ -137,8 +137,24 @@ impl Manager {
         match self.raft.read_barrier().await {
             Ok(_) => Ok(()),
             Err(ProposeError::NotLeader { .. } | ProposeError::Timeout) => Err(no_leader()),
-            Err(error) => Err(propose_error(&error)),
+            Err(error) => Err(self.request_error(&error)),
         }
+    }
+
+    /// Why this manager has stopped, and what the operator can do; `None` if it runs or recovers by itself.
+    pub(crate) fn failure(&self) -> Option<String> {
+        let error = self.raft.fatal_error().filter(|error| !error.is_log_lost())?;
+        let advice = if matches!(error, FatalError::Store(_)) {
+            "; check the disk and restart the daemon"
+        } else {
+            ""
+        };
+        Some(format!("this manager has stopped: {error}{advice}"))
+    }
+
+    fn request_error(&self, error: &ProposeError) -> RequestError {
+        let failure = self.failure().map(|failure| RequestError::new(RequestErrorKind::Unavailable, failure));
+        failure.unwrap_or_else(|| propose_error(error))
     }
 
     pub(crate) fn is_leader(&self) -> bool {
@@ -199,7 +215,7 @@ impl Manager {
                     }
                 }
                 Err(ProposeError::NotLeader { leader: None }) => {}
-                Err(error) => return Err(propose_error(&error)),
+                Err(error) => return Err(self.request_error(&error)),
             }
             if clock::instant() >= deadline.into_std() {
                 return Err(no_leader());

@@ -46,3 +46,6 @@ pub(super) fn invalid_argument(text: impl Into<String>) -> RequestError {
 pub(super) fn unavailable(text: impl Into<String>) -> RequestError {
     RequestError::new(RequestErrorKind::Unavailable, text.into())
 }
+
+pub(super) const LOST_DATA_KEY: &str = "the key of this locked manager is missing or damaged: restore raft/data-key.json in the data \
+    directory, or run `docker swarm leave --force` and join again";

@@ -129,12 +129,14 @@ pub(super) async fn resume(
         }
         Err(error) if error.is_log_lost() => {
             let dir = raft_dir(&config.data_dir);
-            let mut managers =
-                worker::known_managers(&config.data_dir, credentials.identity.subject().node_id);
-            if managers.is_empty() {
-                managers.extend(state.managers.iter().filter_map(|addr| addr.parse::<SocketAddr>().ok()));
-            }
-            if managers.iter().all(|addr| *addr == state.manager_addr()) {
+            let node = credentials.identity.subject().node_id;
+            let has_others = worker::knows_other_managers(&config.data_dir, node).unwrap_or_else(|| {
+                state
+                    .managers
+                    .iter()
+                    .any(|addr| addr.parse().is_ok_and(|addr: SocketAddr| addr != state.manager_addr()))
+            });
+            if !has_others {
                 return Err(unavailable(format!(
                     "the Raft log of the swarm's only manager is missing or damaged in {} ({error}); restore this directory, or a backup with `swarm-bin restore`",
                     dir.display()

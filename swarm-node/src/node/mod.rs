@@ -182,7 +182,14 @@ impl Node {
         }
         let data_key = if state.raft_id.is_some() { self.data_key()? } else { None };
         let identity_dir = state_file::identity_dir(&config.data_dir);
-        let identity = store::load_locked(&identity_dir, data_key.as_ref()).map_err(internal)?;
+        let identity = store::load_locked(&identity_dir, data_key.as_ref()).map_err(|error| {
+            let has_lost_key = state.raft_id.is_some() && data_key.is_none();
+            internal(if has_lost_key {
+                format!("{error}; {}", errors::LOST_DATA_KEY)
+            } else {
+                error.to_string()
+            })
+        })?;
         let identity = identity.ok_or_else(|| internal("the node's certificate is missing"))?;
         let credentials = Credentials::new(identity).map_err(internal)?;
         let changes = self.inner.changes.clone();

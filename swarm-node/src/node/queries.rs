@@ -55,7 +55,7 @@ impl Node {
             Membership::Failed(error) => LocalStatus { state: LocalState::Error, error, ..inactive },
             Membership::Active(node) => LocalStatus {
                 state: LocalState::Active,
-                error: String::new(),
+                error: node.manager.as_ref().and_then(|manager| manager.failure()).unwrap_or_default(),
                 node_id: Some(node.node_id),
                 cluster_id: Some(node.cluster_id),
                 addr: Some(node.addr),

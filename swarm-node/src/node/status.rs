@@ -24,7 +24,7 @@ pub enum LocalState {
 pub struct LocalStatus {
     /// Whether the node is in a swarm.
     pub state: LocalState,
-    /// Why the node could not start; empty in other states.
+    /// Why the node could not start, or why the manager of an active node has stopped; otherwise empty.
     pub error: String,
     /// The node's id in the swarm.
     pub node_id: Option<NodeId>,

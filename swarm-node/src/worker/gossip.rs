@@ -93,7 +93,7 @@ async fn follow_assignment(
     }
 }
 
-/// Reads the records, all of them for a new assignment, and tells the data plane what has changed.
+/// Reads the changed records, or all of them if the nodes or networks have changed. Tells the data plane what has changed.
 fn update_endpoints(
     worker: &Worker,
     agent: &Agent,

@@ -57,11 +57,10 @@ pub(crate) use shared::{Worker, WorkerConfig};
 /// Time for tasks to stop when the node leaves the swarm.
 const STOP_GRACE: Duration = Duration::from_secs(2);
 
-/// Addresses of the managers according to the last assignment of this node.
-pub(crate) fn known_managers(data_dir: &Path, node: NodeId) -> Vec<SocketAddr> {
-    let assignment = saved::load_assignment(data_dir, node);
-    let managers = assignment.into_iter().flat_map(|assignment| assignment.managers);
-    managers.filter_map(|(_, addr)| addr.parse().ok()).collect()
+/// Whether the last assignment of this node names other managers; `None` if there is no assignment with managers.
+pub(crate) fn knows_other_managers(data_dir: &Path, node: NodeId) -> Option<bool> {
+    let managers = saved::load_assignment(data_dir, node)?.managers;
+    (!managers.is_empty()).then(|| managers.iter().any(|(id, _)| *id != node))
 }
 
 /// Starts a worker. It continues with the assignment, the tasks and the kernel state of an earlier daemon.

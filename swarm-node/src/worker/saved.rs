@@ -5,13 +5,16 @@ use std::{
     os::unix::fs::FileExt,
     path::{Path, PathBuf},
     sync::{Arc, Mutex, PoisonError},
+    time::Duration,
 };
 
 use swarm_state::{Assignment, NodeId, Timestamp};
-use tokio::task::spawn_blocking;
+use tokio::{task::spawn_blocking, time::timeout};
 
 use super::shared::Worker;
 use crate::durable_file;
+
+const SERVICES_DELAY: Duration = Duration::from_secs(1);
 
 /// The last assignment of this node, with which it continues while no manager is reachable. An assignment of another
 /// membership is ignored.
@@ -20,10 +23,20 @@ pub(super) fn load_assignment(data_dir: &Path, node: NodeId) -> Option<Assignmen
     serde_json::from_slice(&bytes).ok().filter(|assignment: &Assignment| assignment.node == node)
 }
 
-/// Saves each new assignment, without delaying its use.
+/// Saves each new assignment, without delaying its use. Changes that affect only its services are collected for a while: they are
+/// frequent, and the list can be long.
 pub(super) async fn run(worker: Arc<Worker>) {
     let mut assignments = worker.cluster.assignment.subscribe();
+    let mut saved: Option<Arc<Assignment>> = None;
     while assignments.changed().await.is_ok() {
+        let urgent = assignments.wait_for(|present| {
+            !saved
+                .as_ref()
+                .zip(present.as_ref())
+                .is_some_and(|(saved, present)| saved.eq_ignore_services(present))
+        });
+        let _ = timeout(SERVICES_DELAY, urgent).await;
+        saved = assignments.borrow_and_update().clone();
         let worker = Arc::clone(&worker);
         let _ = spawn_blocking(move || save_assignment(&worker)).await;
     }

@@ -202,6 +202,12 @@ pub fn autolock() {
     wait_until("they are locked for the next restart", TIMEOUT, || {
         (0..2).all(|node| is_locked(&cluster, node))
     });
+
+    cluster.stop_daemon(1);
+    fs::remove_file(cluster.nodes[1].dir.path().join("raft/data-key.json")).unwrap();
+    cluster.restart_daemon(1);
+    let error = cluster.nodes[1].handle.local_status().error;
+    assert!(error.contains("swarm leave --force"), "{error}");
 }
 
 /// Whether the keys on a manager's disk are encrypted with the unlock key.

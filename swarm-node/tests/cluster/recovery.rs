@@ -74,6 +74,13 @@ pub fn changed_addresses() {
     println!("the worker has its new address after {elapsed:?}");
     cluster.stop_daemon(0);
     change_address(&mut cluster, 0, "192.168.99.150");
+    // Its former address is not that of another manager, which would have the log.
+    let (log, moved) = (cluster.raft_log(0), cluster.nodes[0].dir.path().join("moved"));
+    std::fs::rename(&log, &moved).unwrap();
+    cluster.restart_daemon(0);
+    assert!(cluster.nodes[0].handle.local_status().error.contains("only manager"));
+    cluster.stop_daemon(0);
+    std::fs::rename(&moved, &log).unwrap();
     cluster.restart_daemon(0);
     let elapsed = wait_for_address(&cluster, 0);
     println!("the restarted manager has its new address after {elapsed:?}");

@@ -236,11 +236,12 @@ pub fn assignment(state: &State, node: NodeId) -> Option<Assignment> {
     assignment.services = services(state, &networks);
     assignment.secrets = secrets(state, &assignment.tasks);
     assignment.configs = configs(state, &assignment.tasks);
+    assignment.managers = managers(state);
     assignment.nodes = nodes(state);
     Some(assignment)
 }
 
-/// The assignment without its lists and without released addresses.
+/// The assignment without its lists, its managers and released addresses.
 fn settings(state: &State, node: NodeId) -> Option<Assignment> {
     let cluster = state.cluster()?;
     let target = state.node(node)?;
@@ -256,7 +257,7 @@ fn settings(state: &State, node: NodeId) -> Option<Assignment> {
         services: Vec::new(),
         secrets: Vec::new(),
         configs: Vec::new(),
-        managers: managers(state),
+        managers: Vec::new(),
         nodes: Vec::new(),
         trust_root: cluster.root_ca.certificate.clone(),
         certificate_issuer: cluster.root_ca.issuer().certificate.clone(),

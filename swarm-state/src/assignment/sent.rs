@@ -6,7 +6,7 @@ use super::changes::{AssignmentChanges, ListChanges};
 use super::{
     Assignment, assigned_networks, assigned_service, assignment, configs, network_ids, nodes, secrets,
 };
-use super::{set_releases, settings, tasks};
+use super::{managers, set_releases, settings, tasks};
 use crate::table::{Affected, Key};
 use crate::{NodeId, State};
 
@@ -53,6 +53,8 @@ impl SentAssignment {
 
         let mut next = settings(state, node)?;
         let current = &mut self.assignment;
+        next.managers =
+            if before.nodes == versions.nodes { current.managers.clone() } else { managers(state) };
         if with_releases {
             set_releases(&mut next, state);
         } else {
