@@ -45,6 +45,8 @@ impl Goal {
         Self::new("manager/restart", 3.0, 1.0),
         Self::new("election", 500.0, 250.0),
         Self::new("election/p99", 1000.0, 600.0),
+        Self::new("election/silent", 500.0, 250.0),
+        Self::new("election/silent/p99", 1000.0, 600.0),
         Self::new("lost_writes", 0.0, 0.0),
     ];
 

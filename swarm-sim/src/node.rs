@@ -234,7 +234,8 @@ impl Node {
 impl RunningNode {
     /// Applies the peers and networks of the assignment to the gossip. Returns the networks that the node has left.
     pub(crate) fn apply_assignment(&mut self, me: NodeIndex, now: Instant) -> Vec<NetworkId> {
-        let Some(assignment) = self.worker.assignment() else { return Vec::new() };
+        let assignment = self.worker.assignment().filter(|_| !self.worker.has_left);
+        let Some(assignment) = assignment else { return Vec::new() };
         let gossip = self.gossip.get_or_insert_with(|| {
             let mut config = overlay_gossip::Config::new(me.name(), Profile::Fast);
             config.advertise = SocketAddr::new(self.worker.ip, GOSSIP_PORT);

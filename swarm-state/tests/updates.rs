@@ -294,6 +294,25 @@ fn start_first_pauses_if_new_tasks_need_the_place_of_old_ones() {
 }
 
 #[test]
+fn a_paused_update_leaves_no_additional_tasks_of_the_update_before_it() {
+    let mut world = World::new(2);
+    let service = world.create_service(web("web", 3, 0, &[]));
+    world.settle();
+    world.update_service(service, |spec| {
+        spec.update_config = serde_json::from_str(r#"{"Parallelism":0,"Order":"start-first"}"#).unwrap();
+        image(spec, "new");
+    });
+    world.plan();
+    world.update_service(service, |spec| {
+        spec.update_config = serde_json::from_str(r#"{"Parallelism":1,"Order":"start-first"}"#).unwrap();
+        image(spec, "false");
+    });
+    world.run_for(Duration::from_secs(60));
+    assert_eq!(update_state(&world, service), Some(UpdateState::Paused));
+    assert_eq!(world.running(service).iter().filter(|task| task.slot == 3).count(), 1);
+}
+
+#[test]
 fn start_first_uses_free_nodes() {
     let mut world = World::new(3);
     let service = world.create_service(json!({

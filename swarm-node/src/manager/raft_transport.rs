@@ -13,12 +13,17 @@ use tokio::{
 };
 
 use super::{raft_member::Manager, state_machine::MemberContext};
-use crate::rpc::{Connection, messages::Hello};
+use crate::{
+    clock,
+    rpc::{Connection, messages::Hello},
+};
 
 /// Messages queued for one peer; further ones are dropped, and Raft sends them again.
 const MAX_QUEUED_MESSAGES: usize = 4096;
 /// Pause after a failed connection.
 const RETRY_INTERVAL: Duration = Duration::from_millis(150);
+/// A connection without a message for this time is idle. Those of the leader never are.
+const IDLE_TIME: Duration = Duration::from_millis(300);
 /// Pauses before the connections to a leader that may have ended. While a process ends, its port can be open for longer than its
 /// connections.
 const CHECK_PAUSES: [Duration; 4] =
@@ -81,19 +86,26 @@ pub(super) async fn check_process(manager: &Manager, node: NodeId) {
     }
 }
 
-/// Runs until the connection fails or the peer's address changes.
-async fn send_all(connection: &mut Connection, first: Bytes, queue: &mut mpsc::Receiver<Bytes>) {
-    let mut next = Some(first);
-    while let Some(message) = next {
-        if let Err(error) = connection.send_bytes(message).await {
+/// Runs until the connection fails or the peer's address changes. If it fails just after a message that followed a long pause, returns
+/// that message: the peer's host has probably restarted meanwhile.
+async fn send_all(
+    connection: &mut Connection,
+    first: Bytes,
+    queue: &mut mpsc::Receiver<Bytes>,
+) -> Option<Bytes> {
+    let (mut message, mut was_idle) = (first, false);
+    loop {
+        if let Err(error) = connection.send_bytes(message.clone()).await {
             tracing::debug!(%error, "cannot send a Raft message");
-            return;
+            return was_idle.then_some(message);
         }
-        next = tokio::select! {
-            next = queue.recv() => next,
+        let sent = clock::instant();
+        let next = tokio::select! {
+            next = queue.recv() => next?,
             // The peer sends nothing: this returns when it closes the connection. A message would be lost.
-            _ = connection.recv_bytes(None) => return,
+            _ = connection.recv_bytes(None) => return (was_idle && sent.elapsed() < IDLE_TIME).then_some(message),
         };
+        (message, was_idle) = (next, sent.elapsed() >= IDLE_TIME);
     }
 }
 
@@ -104,16 +116,22 @@ async fn send_to_peer(
     addr: SocketAddr,
     mut queue: mpsc::Receiver<Bytes>,
 ) {
-    while let Some(first) = queue.recv().await {
+    let mut lost = None;
+    loop {
+        let first = if lost.is_some() { lost.take() } else { queue.recv().await };
+        let Some(first) = first else { return };
         if let Ok(mut connection) = manager.credentials().dial(addr, &Hello::Raft).await {
             connection.allow_snapshots();
             let certificates = connection.peer_certificates();
             tokio::select! {
-                () = send_all(&mut connection, first, &mut queue) => {}
+                message = send_all(&mut connection, first, &mut queue) => lost = message,
                 () = manager.distrusts(&certificates, None) => {
                     tracing::warn!(%addr, "closed a connection: the manager has no certificate of the new authority");
                 }
             }
+        }
+        if lost.is_some() {
+            continue; // followers need their connections only for elections
         }
         manager.raft.report_unreachable(peer);
         while queue.try_recv().is_ok() {} // outdated

@@ -49,8 +49,8 @@ pub(crate) struct Worker {
     session: WorkerSession,
     connection: Option<Connection>,
     sessions: u64,
-    /// Whether the node leaves the swarm. It opens no session any more.
-    has_left: bool,
+    /// Whether the node leaves the swarm. It opens no session and contacts no new peer any more.
+    pub(crate) has_left: bool,
     /// The states that any leader has got, for [`Mutation::StatesNotRepeated`].
     reported: BTreeMap<TaskId, TaskStatus>,
     runs: BTreeMap<TaskId, TaskRun>,

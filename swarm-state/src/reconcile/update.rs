@@ -29,10 +29,8 @@ pub(super) fn plan(plan: &mut PlanBuilder<'_>, service_tasks: &ServiceWithTasks<
         plan.push(step);
         return;
     }
-    for slot in slots.iter().filter(|slot| slot.new.iter().any(|task| is_running(task))) {
-        for task in &slot.old {
-            plan.set_desired(task, TaskState::Shutdown); // `start-first`: the new task runs
-        }
+    for task in slots.iter().flat_map(SlotState::superseded) {
+        plan.set_desired(task, TaskState::Shutdown);
     }
     let is_dirty = slots.iter().any(|slot| slot.is_outdated() || (is_in_progress && slot.is_replaced()));
     if service.is_paused() || !(is_dirty || is_in_progress) {
@@ -97,6 +95,15 @@ struct SlotState<'a> {
 }
 
 impl SlotState<'_> {
+    /// The old tasks whose successor runs (`start-first`). The successor is outdated, too, if another update has followed.
+    fn superseded(&self) -> &[&Task] {
+        if self.new.iter().any(|task| is_running(task)) {
+            return &self.old;
+        }
+        let last_running = self.old.iter().rposition(|task| is_running(task));
+        self.old.get(..last_running.unwrap_or(0)).unwrap_or_default()
+    }
+
     /// Whether the update has to create a new task.
     fn is_outdated(&self) -> bool {
         !self.old.is_empty() && self.new.is_empty() && !(self.has_failed() && self.has_given_up)
@@ -185,7 +192,8 @@ fn replace(plan: &mut PlanBuilder<'_>, service: &Service, slot: &SlotState<'_>, 
         }
         UpdateOrder::StopFirst => (None, TaskState::Ready),
     };
-    for task in slot.old.iter().filter(|task| task.should_run() && Some(task.id) != kept) {
+    let remaining = slot.old.iter().skip(slot.superseded().len());
+    for task in remaining.filter(|task| task.should_run() && Some(task.id) != kept) {
         plan.set_desired(task, TaskState::Shutdown);
     }
     plan.create_successor(service, slot.task_slot, desired, kept);
