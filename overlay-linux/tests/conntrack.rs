@@ -37,6 +37,7 @@ fn a_udp_client_follows_new_rules_after_its_entry_is_deleted() {
     assert_eq!(two.next(), "direct");
 
     let entries = conntrack.entries(IpVersion::V4).unwrap();
+    assert_eq!(conntrack.count().unwrap(), 2);
     let entry = find(&entries, &client).unwrap();
     assert_eq!((entry.protocol, entry.original.destination_port), (17, 7000));
     assert_eq!(SocketAddr::new(entry.original.destination, 7000), VIP.parse().unwrap());

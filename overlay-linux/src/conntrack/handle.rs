@@ -9,12 +9,12 @@ use nix::libc::NETLINK_NETFILTER;
 use super::entry::Entry;
 use super::error::ConntrackError;
 use crate::link::IpVersion;
-use crate::netlink::{RequestError, Socket, netfilter_header};
+use crate::netlink::{RequestError, Socket, find_u32, netfilter_header};
 use crate::netns::NetNs;
 
 /// The connection tracking of one network namespace. It belongs to the namespace in which it was opened, wherever it is used.
 ///
-/// Calls block for microseconds, and about a microsecond more for each entry of the namespace. Calls from several threads
+/// Listing the entries takes milliseconds, because the kernel searches one table for all namespaces. Calls from several threads
 /// wait for each other. They need `CAP_NET_ADMIN` in the namespace.
 ///
 /// ```no_run
@@ -73,6 +73,20 @@ impl Conntrack {
         let mut entries = Vec::new();
         self.sockets().for_each_entry(family(ip_version), |_, entry| entries.push(entry))?;
         Ok(entries)
+    }
+
+    /// The number of entries, including expired ones. Takes microseconds.
+    ///
+    /// # Errors
+    /// Those of [`entries`](Self::entries).
+    pub fn count(&self) -> Result<u32, ConntrackError> {
+        let operation = "count the tracked connections";
+        let (mut count, header) = (None, netfilter_header(ALL_FAMILIES, 0));
+        let replied = self.sockets().delete.request((SUBSYSTEM << 8) | GET_STATS, 0, &[&header], |message| {
+            count = message.netfilter().and_then(|(_, attributes)| find_u32(attributes, STATS_ENTRIES));
+        });
+        replied.map_err(|error| ConntrackError::list(operation, error))?;
+        count.ok_or(ConntrackError::Malformed { operation })
     }
 
     /// Deletes an entry. `false`: it does not exist any more, even if the same client has a new one.
@@ -185,3 +199,7 @@ const SUBSYSTEM: u16 = 1;
 const GET: u16 = 1;
 /// `IPCTNL_MSG_CT_DELETE`.
 const DELETE: u16 = 2;
+/// `IPCTNL_MSG_CT_GET_STATS`.
+const GET_STATS: u16 = 5;
+/// `CTA_STATS_GLOBAL_ENTRIES`.
+const STATS_ENTRIES: u16 = 1;

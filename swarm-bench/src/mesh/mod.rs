@@ -46,7 +46,7 @@ Rows:
 Examples:
   swarm-bin bench mesh                                   1,000 published services; takes about 4 minutes
   swarm-bin bench mesh --services 10 --changes 5
-  swarm-bin bench mesh --services 100 --overlay          changes of virtual IPs
+  swarm-bin bench mesh --services 100 --overlay          changes of virtual IPs; the goal is for published ports
   swarm-bin bench mesh --services 0 --changes 0 --json   only the requests
   swarm-bin bench mesh --services 0 --changes 0 --rounds 0 --soak 3600")]
 pub struct MeshArgs {

@@ -1,6 +1,7 @@
 //! Runs passes of the data plane: after changes, on request and periodically.
 
 use std::{
+    collections::BTreeSet,
     future::pending,
     io,
     sync::Arc,
@@ -359,7 +360,7 @@ fn log_report(report: &SyncReport, previous: &SyncReport) {
 pub(crate) fn remove_everything() -> Vec<DataPlaneFailure> {
     let mut reconciler = Reconciler::new(UserPlaneHandle::default(), watch::Sender::default());
     let mut failures = reconciler.sync(DesiredState::default()).failures;
-    StaleFlows::default().delete(&AppliedState::default(), false);
+    StaleFlows::default().delete(&AppliedState::default(), &BTreeSet::new());
     if let Ok(mut nft) = Nft::open()
         && let Err(error) = nft.clear()
     {

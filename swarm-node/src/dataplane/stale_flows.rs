@@ -17,6 +17,7 @@ use overlay_linux::{
     link::IpVersion,
     nft::Field,
 };
+use swarm_state::TaskId;
 use tokio::{
     sync::watch,
     task::spawn_blocking,
@@ -43,10 +44,10 @@ const EXPIRED_INTERVAL: Duration = Duration::from_secs(10);
 /// Deletes stale entries after each change of the rules, until the sender is dropped. Passes of the data plane do not wait for
 /// it: a busy node has hundreds of thousands of entries.
 ///
-/// If only published ports have changed, the namespaces of tasks are not checked.
+/// Each check of a namespace takes milliseconds. So that of a task is checked only if the change concerns it, and if it has entries.
 pub(super) async fn run(mut states: watch::Receiver<AppliedState>) {
     let mut stale_flows = StaleFlows::default();
-    let mut checked = Arc::default();
+    let mut checked = Arc::<DesiredState>::default();
     loop {
         match timeout(EXPIRED_INTERVAL, states.changed()).await {
             Ok(Ok(())) => {} // the checks delete expired entries, too
@@ -56,17 +57,17 @@ pub(super) async fn run(mut states: watch::Receiver<AppliedState>) {
                 continue;
             }
         }
-        let (mut checks, mut with_tasks) = (0, false);
+        let (mut checks, mut tasks) = (0, BTreeSet::new());
         while checks < CHECKS_PER_CHANGE || !stale_flows.unanswered.is_empty() {
             let applied = states.borrow_and_update().clone();
-            with_tasks |= !Arc::ptr_eq(&checked, &applied.state);
+            tasks.extend(affected_tasks(&checked, &applied.state));
             checked = Arc::clone(&applied.state);
             let check = spawn_blocking(move || {
-                let errors = stale_flows.delete(&applied, with_tasks);
-                (stale_flows, errors)
+                let errors = stale_flows.delete(&applied, &tasks);
+                (stale_flows, tasks, errors)
             });
-            let Ok((checked, errors)) = check.await else { return };
-            stale_flows = checked;
+            let Ok((flows, checked_tasks, errors)) = check.await else { return };
+            (stale_flows, tasks) = (flows, checked_tasks);
             for error in errors {
                 tracing::warn!(error, "cannot delete stale conntrack entries");
             }
@@ -74,6 +75,15 @@ pub(super) async fn run(mut states: watch::Receiver<AppliedState>) {
             checks = if states.has_changed().unwrap_or_default() { 0 } else { checks + 1 };
         }
     }
+}
+
+/// The tasks that are new or whose virtual IPs differ; all if the nodes differ.
+fn affected_tasks(before: &DesiredState, after: &DesiredState) -> impl Iterator<Item = TaskId> {
+    let has_other_nodes = before.ingress != after.ingress;
+    let affected = after.tasks.iter().filter(move |(id, task)| {
+        has_other_nodes || !before.tasks.contains_key(id) || !before.vips_of(task).eq(after.vips_of(task))
+    });
+    affected.map(|(id, _)| *id)
 }
 
 /// Finds and deletes stale entries.
@@ -85,15 +95,15 @@ pub(super) struct StaleFlows {
 }
 
 impl StaleFlows {
-    /// Deletes the entries in the namespace of the node, and in those of its tasks. Returns the errors.
-    pub(super) fn delete(&mut self, applied: &AppliedState, with_tasks: bool) -> Vec<String> {
+    /// Deletes the entries in the namespace of the node, and in those of these tasks. Returns the errors.
+    pub(super) fn delete(&mut self, applied: &AppliedState, tasks: &BTreeSet<TaskId>) -> Vec<String> {
         let unanswered = std::mem::take(&mut self.unanswered);
         let mut errors = Vec::new();
         if let Err(error) = self.delete_in_node(applied, &unanswered) {
             errors.push(error.to_string());
         }
         let on_down_nodes = endpoints_on_down_nodes(&applied.state);
-        for (id, task) in applied.state.tasks.iter().filter(|_| with_tasks) {
+        for (id, task) in applied.state.tasks.iter().filter(|(id, _)| tasks.contains(id)) {
             if let Err(error) = self.delete_in_task(&applied.state, task, &on_down_nodes, &unanswered) {
                 errors.push(format!("task {id}: {error}"));
             }
@@ -147,7 +157,11 @@ impl StaleFlows {
         if state.vips_of(task).all(VirtualIps::is_empty) {
             return Ok(());
         }
-        self.delete_matching(Conntrack::open_in(&task.netns), unanswered, on_down_nodes, |entry| {
+        let conntrack = Conntrack::open_in(&task.netns);
+        if conntrack.as_ref().is_ok_and(|table| table.count().is_ok_and(|count| count == 0)) {
+            return Ok(());
+        }
+        self.delete_matching(conntrack, unanswered, on_down_nodes, |entry| {
             let backends = state.vips_of(task).find_map(|table| table.get(&entry.original.destination));
             let Some(backends) = backends else { return false };
             match entry.translated_destination() {
