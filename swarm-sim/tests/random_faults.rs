@@ -25,6 +25,14 @@ fn clusters_recover_from_random_faults() {
     assert!(failures.is_empty(), "{} of {seeds:?} fail:\n{}", failures.len(), failures.join("\n"));
 }
 
+/// 2461: an update interrupts a `start-first` update. 17327: a node leaves soon after a change of its address.
+#[test]
+fn seeds_that_have_found_bugs_pass() {
+    for seed in [2461, 17_327] {
+        run_with_faults(&mut world(seed), Duration::from_secs(12)).unwrap();
+    }
+}
+
 /// One, three or five managers; sometimes with tasks that fail.
 fn world(seed: u64) -> World {
     let managers = [1, 3, 3, 3, 5][usize::try_from(seed % 5).unwrap()];

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::Membership;
-use crate::{Event, Member, NodeName};
+use crate::{Event, Member, MemberState, NodeName};
 
 /// The last claim to the name of each member.
 #[derive(Debug, Default)]
@@ -52,7 +52,13 @@ impl Membership {
         }
         let Some(NameClaim { claimant, .. }) = self.name_claims.0.remove(name) else { return };
         let old = self.members.get(name.as_str()).map(|entry| Arc::clone(&entry.member));
-        self.accept_alive(now, claimant, old);
+        match old.as_deref() {
+            // The claimant itself may have left. If it has not, it refutes this.
+            Some(left) if left.state == MemberState::Left && claimant.incarnation <= left.incarnation => {
+                self.update_member(now, Member { addr: claimant.addr, ..left.clone() });
+            }
+            Some(_) | None => self.accept_alive(now, claimant, old),
+        }
     }
 }
 
