@@ -25,10 +25,11 @@ fn clusters_recover_from_random_faults() {
     assert!(failures.is_empty(), "{} of {seeds:?} fail:\n{}", failures.len(), failures.join("\n"));
 }
 
-/// 2461: an update interrupts a `start-first` update. 17327: a node leaves soon after a change of its address.
+/// 2461: an update interrupts a `start-first` update. 17327: a node leaves soon after a change of its address. 59982: a
+/// manager is demoted and promoted while it is off, and the other managers are replaced.
 #[test]
 fn seeds_that_have_found_bugs_pass() {
-    for seed in [2461, 17_327] {
+    for seed in [2461, 17_327, 59_982] {
         run_with_faults(&mut world(seed), Duration::from_secs(12)).unwrap();
     }
 }

@@ -2,7 +2,10 @@
 
 use std::fs;
 
-use swarm_state::{Change, RequestError, leader::RoleChange};
+use swarm_state::{
+    Change, RequestError,
+    leader::{ManagerState, RoleChange},
+};
 use tokio::sync::broadcast;
 
 use super::{
@@ -16,7 +19,14 @@ use crate::{config::NodeConfig, credentials::Credentials, security::store};
 /// `None` if the node has the desired role, or the managers have not prepared the change yet.
 pub(super) fn pending_change(node: &ActiveNode) -> Option<RoleChange> {
     let assignment = node.worker.cluster.assignment()?;
-    RoleChange::next(&assignment, node.manager.as_ref().map(|manager| manager.state()))
+    RoleChange::next(
+        &assignment,
+        node.manager.as_ref().map(|manager| {
+            let raft_id = manager.raft.status().borrow().id.get();
+            let is_excluded = manager.read(|state| assignment.excludes_member(state, raft_id));
+            if is_excluded { ManagerState::Excluded } else { manager.state() }
+        }),
+    )
 }
 
 pub(super) async fn transfer_leadership(node: &ActiveNode) {

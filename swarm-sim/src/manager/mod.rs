@@ -17,7 +17,7 @@ use rand::SeedableRng;
 use rand::rngs::StdRng;
 use swarm_state::leader::{CHANGE_DEBOUNCE, Input as LeaderInput, Leader, ManagerState};
 use swarm_state::{
-    Action, Command, NodeId, ObjectKind, Reply, RequestError, RequestErrorKind, State, Timestamp,
+    Action, Assignment, Command, NodeId, ObjectKind, Reply, RequestError, RequestErrorKind, State, Timestamp,
 };
 
 use crate::message::{Frame, LeaderMessage};
@@ -158,8 +158,8 @@ impl Manager {
     }
 
     /// This manager as a member of the Raft group.
-    pub(crate) fn member_state(&self) -> ManagerState {
-        if self.is_excluded {
+    pub(crate) fn member_state(&self, assignment: &Assignment) -> ManagerState {
+        if self.is_excluded || assignment.excludes_member(&self.state, self.disk.member.get()) {
             ManagerState::Excluded
         } else if self.leads() {
             ManagerState::Leader

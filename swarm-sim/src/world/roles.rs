@@ -120,7 +120,7 @@ impl World {
         };
         let Some(assignment) = running.worker.assignment() else { return false };
         let manager = running.manager.as_ref();
-        match RoleChange::next(assignment, manager.map(Manager::member_state)) {
+        match RoleChange::next(assignment, manager.map(|manager| manager.member_state(assignment))) {
             None => return false,
             Some(RoleChange::Promote) => {
                 let member = self.node_mut(node).next_member();

@@ -17,7 +17,9 @@ use crate::object::{
     TaskState, VirtualIp,
 };
 use crate::quarantine::PendingReleases;
-use crate::spec::{Availability, EndpointMode, Labels, NodeRole, NodeState, PortConfig, PublishOn};
+use crate::spec::{
+    Availability, EndpointMode, Labels, NodeRole, NodeState, PortConfig, PublishOn, is_default,
+};
 use crate::table::Key;
 use crate::{DetachedNetwork, NetworkId, NodeId, QuarantinedAddress, ServiceId, State, TaskId};
 pub use changes::{AssignmentChanges, ListChanges};
@@ -74,9 +76,20 @@ pub struct Assignment {
     /// `detached_networks`; 0: nothing.
     #[serde(default)]
     pub release_seq: u64,
+    /// While the node should become a manager: a log index at which it is none. Otherwise 0.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub worker_at: u64,
 }
 
 impl Assignment {
+    /// Whether the member `raft_id` of this node was removed from the Raft group after `own_state`, the state of this member.
+    ///
+    /// A manager that was demoted and promoted while it was off may know no present member that could tell it.
+    pub fn excludes_member(&self, own_state: &State, raft_id: u64) -> bool {
+        let manager = own_state.node(self.node).and_then(|node| node.manager.as_ref());
+        self.worker_at > own_state.index() && manager.is_some_and(|manager| manager.raft_id == raft_id)
+    }
+
     /// The task of that id.
     pub fn task(&self, id: TaskId) -> Option<&AssignedTask> {
         let at = self.tasks.binary_search_by_key(&id, |assigned| assigned.task.id).ok()?;
@@ -106,6 +119,7 @@ impl Assignment {
             quarantined,
             detached_networks,
             release_seq,
+            worker_at,
         } = self;
         (*node, *desired_role, *role, *availability)
             == (other.node, other.desired_role, other.role, other.availability)
@@ -113,7 +127,8 @@ impl Assignment {
             && (networks, secrets, configs) == (&other.networks, &other.secrets, &other.configs)
             && (managers, nodes, gossip_keys) == (&other.managers, &other.nodes, &other.gossip_keys)
             && (trust_root, certificate_issuer) == (&other.trust_root, &other.certificate_issuer)
-            && (*data_path_port, *release_seq) == (other.data_path_port, other.release_seq)
+            && (*data_path_port, *release_seq, *worker_at)
+                == (other.data_path_port, other.release_seq, other.worker_at)
             && (quarantined, detached_networks) == (&other.quarantined, &other.detached_networks)
     }
 }
@@ -245,6 +260,7 @@ pub fn assignment(state: &State, node: NodeId) -> Option<Assignment> {
 fn settings(state: &State, node: NodeId) -> Option<Assignment> {
     let cluster = state.cluster()?;
     let target = state.node(node)?;
+    let is_promoted = target.spec.role == NodeRole::Manager && target.manager.is_none();
     Some(Assignment {
         node,
         desired_role: target.spec.role,
@@ -266,6 +282,7 @@ fn settings(state: &State, node: NodeId) -> Option<Assignment> {
         quarantined: Vec::new(),
         detached_networks: Vec::new(),
         release_seq: 0,
+        worker_at: if is_promoted { target.meta.version } else { 0 },
     })
 }
 
