@@ -25,7 +25,7 @@ pub struct Config {
     pub election_ticks: u32,
     /// A follower that receives nothing from the leader for this time votes for another member. If a majority does, the leader is
     /// replaced before the election timeout. After delayed messages of a leader, followers wait twice the delay instead, for 3,000 ticks.
-    /// Default 4; at least two heartbeats count. A value of `election_ticks` or more turns this off.
+    /// Default 4. Followers wait at least two heartbeat intervals. A value of `election_ticks` or more turns this off.
     pub suspicion_ticks: u32,
     /// Interval between the heartbeats of the leader, less than `election_ticks`. 1, as SwarmKit.
     pub heartbeat_ticks: u32,

@@ -23,7 +23,7 @@ pub(crate) struct EarlyElection {
 pub(crate) struct LeaderContact {
     /// The last message of the newest leader.
     last: Option<Heard>,
-    /// The last message of the leader before it. Another one shows that this leader was only slow.
+    /// The last message of the leader before it. A later message from it shows that it was only slow.
     replaced: Option<Heard>,
     /// The longest recent time between two messages of a leader.
     longest_gap: u64,

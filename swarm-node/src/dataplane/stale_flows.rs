@@ -44,7 +44,7 @@ const EXPIRED_INTERVAL: Duration = Duration::from_secs(10);
 /// Deletes stale entries after each change of the rules, until the sender is dropped. Passes of the data plane do not wait for
 /// it: a busy node has hundreds of thousands of entries.
 ///
-/// Each check of a namespace takes milliseconds. So that of a task is checked only if the change concerns it, and if it has entries.
+/// Each check of a namespace takes milliseconds. A task's namespace is checked only if the change concerns it and it has entries.
 pub(super) async fn run(mut states: watch::Receiver<AppliedState>) {
     let mut stale_flows = StaleFlows::default();
     let mut checked = Arc::<DesiredState>::default();
