@@ -4,6 +4,7 @@ use std::fs;
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
 use std::os::unix::process::CommandExt as _;
+use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
@@ -14,6 +15,8 @@ use nix::sys::prctl;
 use nix::sys::wait::{Id, WaitPidFlag, WaitStatus, waitid};
 
 pub use nix::sys::signal::Signal;
+
+use crate::mount;
 
 /// Identifies a process until the next reboot: its number and its start time, in ticks since boot.
 ///
@@ -201,6 +204,14 @@ pub fn kill_with_parent_thread(command: &mut Command) {
     // SAFETY: the function only makes a system call, which is allowed between fork and exec.
     unsafe {
         command.pre_exec(|| set_parent_death_signal(Signal::SIGKILL));
+    }
+}
+
+/// Mounts a new `/proc` before the program of `command` starts. Use it for the first process of new PID and mount namespaces.
+pub fn mount_proc_before_exec(command: &mut Command) {
+    // SAFETY: the function copies short constant strings to the stack and makes a system call, which is allowed between fork and exec.
+    unsafe {
+        command.pre_exec(|| mount::proc(Path::new("/proc")));
     }
 }
 

@@ -36,7 +36,9 @@ mod instruction;
 mod messages;
 mod observed;
 mod plan;
+mod port_balancer;
 mod program;
+mod published_ports;
 mod rule;
 mod ruleset;
 #[cfg(test)]
@@ -53,7 +55,9 @@ pub use field::{Field, WritableField};
 pub use handle::{Nft, Report};
 pub use observed::Observed;
 pub use plan::{PlanError, plan};
+pub use port_balancer::PortBalancer;
 pub use program::CompileError;
+pub use published_ports::SourceAddress;
 pub use rule::{CompareOp, NatTarget, Reject, Rule, SetRef, Statement, UpdateOp, Verdict, VerdictMapRef};
 pub use ruleset::{
     BaseChain, Chain, ChainKind, ElementData, Family, Hook, Policy, Ruleset, Set, SetData, Table, TableKey,

@@ -22,10 +22,7 @@ use ipnet::IpNet;
 use overlay_lb::{Protocol, swarm::PortKey};
 use overlay_linux::{
     link::IpVersion,
-    nft::{
-        Chain, ElementData, Expression, Field, NatTarget, Rule, Ruleset, Set, Statement, Table, Type, Value,
-        Verdict,
-    },
+    nft::{ElementData, PortBalancer, Ruleset, Set, Table, Type, Value},
 };
 use swarm_state::TaskId;
 
@@ -40,10 +37,6 @@ use crate::dataplane::{
 /// Seeds of the flow hashes. They differ, because the flows that reach a backend node have similar values of the first hash.
 const INGRESS_HASH_SEED: u32 = 0xfeed;
 const BACKEND_HASH_SEED: u32 = 0x5eed;
-/// Up to this number of backends each one has a slot. More backends share one of [`LARGE_SLOT_COUNTS`].
-const MAX_SINGLE_SLOTS: usize = 32;
-/// Up to 256 backends each one has at least 16 slots, so their shares differ by at most 1/16.
-const LARGE_SLOT_COUNTS: [usize; 3] = [1024, 2048, 4096];
 
 /// Where connections to published ports are translated to, for one IP version.
 #[derive(Clone, Debug)]
@@ -117,9 +110,6 @@ impl Destinations {
         backends: &PortBackends,
     ) {
         let table = ruleset.table(self.ip.table(TABLE));
-        if table.sets.is_empty() {
-            add_maps(table, self.ip);
-        }
         let internal_port = internal_port(port);
         let (mut own, mut from_others) = (Vec::new(), Vec::new());
         for (id, port) in &backends.local_tasks {
@@ -156,10 +146,11 @@ impl Destinations {
                 }
             }
         }
-        let [key, internal_key] = [port, internal_port].map(|port| [protocol.number().into(), port.into()]);
-        insert(table, "ports", &key, ElementData::Nothing);
-        add_slots(table, Side::Ingress, &key, &destinations);
-        add_slots(table, Side::Backend, &internal_key, &from_others);
+        let key = Value::concat([protocol.number().into(), Value::from(port)]);
+        ports(table).elements.insert(key, ElementData::Nothing);
+        // Without destinations, a chain `drop-untranslated…` drops the packet, and the client sends it again.
+        ingress_balancer(self.ip).add_port(table, protocol.number(), port, &destinations);
+        backend_balancer(self.ip).add_port(table, protocol.number(), internal_port, &from_others);
     }
 
     /// The address and port of a task of the node with this number; `None` if a number is too large.
@@ -170,84 +161,36 @@ impl Destinations {
     }
 }
 
-/// The node that translates a connection.
-#[derive(Clone, Copy, Debug)]
-enum Side {
-    Ingress,
-    Backend,
-}
-
-impl Side {
-    /// The maps for the number of slots and for the slots, and the beginning of the chains' names.
-    const fn names(self) -> [&'static str; 3] {
-        match self {
-            Self::Ingress => ["published", "slots", "pick"],
-            Self::Backend => ["backends", "tasks", "serve"],
-        }
-    }
-}
-
-/// Distributes the destinations of a port among its slots.
-fn add_slots(table: &mut Table, side: Side, port: &[Value; 2], destinations: &[Value]) {
-    let count = slot_count(destinations.len());
-    if count == 0 {
-        return; // a chain `drop-untranslated…` drops the packet, and the client sends it again
-    }
-    let [sizes, slots, chain] = side.names();
-    insert(table, sizes, port, ElementData::Verdict(Verdict::Goto(format!("{chain}-{count}"))));
-    for (slot, number) in (0..count).zip(0_u32..) {
-        if let Some(destination) = destinations.get(slot * destinations.len() / count) {
-            let [protocol, port] = port.clone();
-            insert(table, slots, &[protocol, port, number.into()], ElementData::Value(destination.clone()));
-        }
-    }
-}
-
-fn insert(table: &mut Table, map: &str, key: &[Value], data: ElementData) {
-    if let Some(map) = table.sets.get_mut(map) {
-        map.elements.insert(Value::concat(key), data);
-    }
-}
-
 /// Adds the empty maps, and the chains that use them.
 pub(super) fn add_chains(table: &mut Table, ip: IpFields) {
-    add_maps(table, ip);
-    let address = ip.address_type;
-    for count in (1..=MAX_SINGLE_SLOTS).chain(LARGE_SLOT_COUNTS) {
-        let modulus = u32::try_from(count).unwrap_or(u32::MAX);
-        // Not in turn: ports share the chains, so clients that alternate between two ports would always get the same tasks.
-        for (side, seed, types) in [
-            (Side::Ingress, INGRESS_HASH_SEED, vec![address, Type::Port]),
-            (Side::Backend, BACKEND_HASH_SEED, vec![address, Type::Port, address, Type::Port]),
-        ] {
-            let input = Box::new(Expression::concat([ip.source, Field::TransportSource]));
-            let [_, map, chain] = side.names();
-            let slot =
-                if count == 1 { 0_u32.into() } else { Expression::Hash { input, modulus, seed, offset: 0 } };
-            let key = vec![Field::L4Protocol.into(), Field::TransportDestination.into(), slot];
-            let to = NatTarget { to: Expression::Concat(key).lookup(map), types };
-            let translate = Rule::new().then(Statement::DestinationNat(to));
-            table.chain(format!("{chain}-{count}"), Chain::regular().rule(translate));
-        }
+    ports(table);
+    ingress_balancer(ip).add_chains(table);
+    backend_balancer(ip).add_chains(table);
+}
+
+/// The set of published ports; it is added if the table does not have it.
+fn ports(table: &mut Table) -> &mut Set {
+    table.sets.entry("ports".to_owned()).or_insert_with(|| Set::keys([Type::Protocol, Type::Port]))
+}
+
+fn ingress_balancer(ip: IpFields) -> PortBalancer<'static> {
+    PortBalancer {
+        ports: "published",
+        slots: "slots",
+        chains: "pick",
+        source: ip.source,
+        seed: INGRESS_HASH_SEED,
+        destination: vec![ip.address_type, Type::Port],
     }
 }
 
-fn add_maps(table: &mut Table, ip: IpFields) {
-    let (port, slot) = ([Type::Protocol, Type::Port], [Type::Protocol, Type::Port, Type::Integer]);
-    let address = ip.address_type;
-    table
-        .set("ports", Set::keys(port))
-        .set("published", Set::verdicts(port))
-        .set("slots", Set::map(slot, [address, Type::Port]))
-        .set("backends", Set::verdicts(port))
-        .set("tasks", Set::map(slot, [address, Type::Port, address, Type::Port]));
-}
-
-/// The number of slots for this number of backends.
-fn slot_count(backends: usize) -> usize {
-    if backends <= MAX_SINGLE_SLOTS {
-        return backends;
+fn backend_balancer(ip: IpFields) -> PortBalancer<'static> {
+    PortBalancer {
+        ports: "backends",
+        slots: "tasks",
+        chains: "serve",
+        source: ip.source,
+        seed: BACKEND_HASH_SEED,
+        destination: vec![ip.address_type, Type::Port, ip.address_type, Type::Port],
     }
-    let [.., last] = LARGE_SLOT_COUNTS;
-    LARGE_SLOT_COUNTS.into_iter().find(|count| *count >= backends * 16).unwrap_or(last)
 }
