@@ -69,7 +69,8 @@ impl Host {
     /// Creates a host without interfaces except `lo`.
     pub(crate) fn create(name: &str, addresses: &[IpNet]) -> io::Result<Self> {
         let netns = Arc::new(NetNs::create()?);
-        let spawner = Arc::new(Spawner::start(Arc::clone(&netns))?);
+        let to_enter = Arc::clone(&netns);
+        let spawner = Arc::new(Spawner::start(move || to_enter.enter())?);
         Ok(Self { name: name.to_owned(), netns, addresses: addresses.to_vec(), spawner })
     }
 
@@ -113,6 +114,27 @@ impl Host {
     ///
     /// Those of [`Command::spawn`].
     pub fn spawn(&self, command: Command) -> io::Result<Process> {
-        self.spawner.spawn(command)
+        self.spawner.spawn(command).map(Process::from)
+    }
+
+    /// Starts a program like the first process of a computer: with this host's network and name, and with processes, mounts and IPC
+    /// objects of its own.
+    ///
+    /// When it ends, the kernel kills all processes that it has started. It is killed when the returned value is dropped, and when
+    /// this process ends. As process 1, it gets no other signals unless it handles them.
+    ///
+    /// ```no_run
+    /// # let host = overlay_lab::Lab::new()?.add_host("server", &[])?;
+    /// let mut shell = std::process::Command::new("sh");
+    /// shell.args(["-c", "sleep 60 & hostname"]);
+    /// host.spawn_isolated(shell)?.wait()?; // prints "server", and `sleep` has ended, too
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// Those of [`Command::spawn`]; the kernel refused a namespace, or to mount `/proc`, as in some containers.
+    pub fn spawn_isolated(&self, command: Command) -> io::Result<Process> {
+        Process::spawn_isolated(Arc::clone(&self.netns), self.name.clone(), command)
     }
 }

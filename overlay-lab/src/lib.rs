@@ -16,18 +16,21 @@
 //! | [`Host`] | runs functions, threads and programs in its namespace |
 //! | [`LinkQuality`] | delay and loss |
 //! | [`Process`] | a program that ends with its host |
+//! | [`HttpClient`] | requests, one at a time or at a fixed rate, with their durations and errors |
 //!
 //! Everything is removed when the values are dropped, and by the kernel when the process ends, however it ends.
 #![forbid(unsafe_code)]
 
 mod error;
 mod host;
+mod http;
 mod lab;
 mod process;
 mod relay;
 
 pub use error::LabError;
 pub use host::Host;
+pub use http::{HttpClient, Load, Outcome};
 pub use lab::Lab;
 pub use process::Process;
 pub use relay::LinkQuality;

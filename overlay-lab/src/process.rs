@@ -8,34 +8,73 @@ use std::sync::mpsc::{Sender, channel};
 use std::thread;
 
 use overlay_linux::netns::NetNs;
-use overlay_linux::process;
+use overlay_linux::userns::{Namespaces, unshare};
+use overlay_linux::{mount, process};
 
-/// A running program on a [`Host`](crate::Host), used like a [`Child`]. It is killed when this value is dropped.
+/// A running program, used like a [`Child`]. It is killed when this value is dropped.
+///
+/// ```no_run
+/// # let host = overlay_lab::Lab::new()?.add_host("server", &[])?;
+/// let mut sleep = std::process::Command::new("sleep");
+/// sleep.arg("60");
+/// let process = host.spawn(sleep)?;
+/// println!("process {}", process.id());
+/// drop(process); // kills it
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 #[derive(Debug)]
-pub struct Process(Child);
+pub struct Process {
+    child: Child,
+    /// The thread that has started it, if that is not the host's.
+    _spawner: Option<Spawner>,
+}
+
+impl Process {
+    /// Starts the first process of new PID, mount, host name and IPC namespaces. A thread cannot leave them, so each one needs its own.
+    pub(crate) fn spawn_isolated(
+        netns: Arc<NetNs>,
+        hostname: String,
+        mut command: Command,
+    ) -> io::Result<Self> {
+        let spawner = Spawner::start(move || {
+            netns.enter()?;
+            unshare(Namespaces::PID | Namespaces::MOUNT | Namespaces::HOSTNAME | Namespaces::IPC)?;
+            mount::make_private()?;
+            mount::set_hostname(&hostname)
+        })?;
+        process::mount_proc_before_exec(&mut command);
+        Ok(Self { child: spawner.spawn(command)?, _spawner: Some(spawner) })
+    }
+}
+
+impl From<Child> for Process {
+    fn from(child: Child) -> Self {
+        Self { child, _spawner: None }
+    }
+}
 
 impl Deref for Process {
     type Target = Child;
 
     fn deref(&self) -> &Child {
-        &self.0
+        &self.child
     }
 }
 
 impl DerefMut for Process {
     fn deref_mut(&mut self) -> &mut Child {
-        &mut self.0
+        &mut self.child
     }
 }
 
 impl Drop for Process {
     fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
+        let _ = self.child.kill();
+        let _ = self.child.wait();
     }
 }
 
-/// The thread that starts the programs of a host. When it ends, the kernel kills them.
+/// A thread that starts programs. When it ends, the kernel kills them.
 #[derive(Debug)]
 pub(crate) struct Spawner {
     requests: Sender<Request>,
@@ -48,13 +87,14 @@ struct Request {
 }
 
 impl Spawner {
-    /// Starts the thread in the namespace `netns`.
-    pub(crate) fn start(netns: Arc<NetNs>) -> io::Result<Self> {
+    /// Starts the thread, which first calls `enter_namespaces`.
+    pub(crate) fn start(
+        enter_namespaces: impl FnOnce() -> io::Result<()> + Send + 'static,
+    ) -> io::Result<Self> {
         let (requests, receiver) = channel::<Request>();
         let (entered, has_entered) = channel();
         thread::Builder::new().name("lab-host".to_owned()).spawn(move || {
-            let _ = entered.send(netns.enter());
-            drop(netns);
+            let _ = entered.send(enter_namespaces());
             for Request { mut command, reply } in receiver {
                 process::kill_with_parent_thread(&mut command);
                 let _ = reply.send(command.spawn());
@@ -64,9 +104,9 @@ impl Spawner {
         Ok(Self { requests })
     }
 
-    pub(crate) fn spawn(&self, command: Command) -> io::Result<Process> {
+    pub(crate) fn spawn(&self, command: Command) -> io::Result<Child> {
         let (reply, child) = channel();
         self.requests.send(Request { command, reply }).map_err(|_| io::ErrorKind::BrokenPipe)?;
-        Ok(Process(child.recv().map_err(io::Error::other)??))
+        child.recv().map_err(io::Error::other)?
     }
 }

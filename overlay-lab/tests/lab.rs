@@ -2,13 +2,13 @@
 #![allow(clippy::unwrap_used, clippy::print_stdout, clippy::disallowed_types, clippy::disallowed_methods)]
 #![allow(missing_docs, reason = "tests")]
 
-use std::io::{self, Read as _, Write as _};
+use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::process::{Command, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use overlay_lab::{Host, Lab, LabError, LinkQuality};
+use overlay_lab::{Host, HttpClient, Lab, LabError, LinkQuality};
 
 /// One thread: an ordinary user's process can enter a user namespace only then.
 fn main() {
@@ -16,6 +16,9 @@ fn main() {
         Err(LabError::UserNamespace(error)) => return println!("skipped: {error}"),
         lab => lab.unwrap(),
     };
+    if std::env::args().any(|arg| arg == "--to-be-killed") {
+        return run_programs_until_killed(&mut lab);
+    }
     let [server, client] = [1, 2].map(|number| {
         let addr = format!("192.0.2.{number}/24").parse().unwrap();
         lab.add_host(&format!("host{number}"), &[addr]).unwrap()
@@ -24,7 +27,10 @@ fn main() {
     disconnected_hosts_are_silent_until_they_are_connected_again(&mut lab, &server, &client);
     delay_counts_in_both_directions_and_large_streams_arrive(&mut lab, &server, &client);
     lost_frames_are_lost(&mut lab, &server, &client);
+    requests_continue_at_their_rate_while_the_server_is_silent(&mut lab, &server, &client);
     processes_end_with_their_host(&mut lab);
+    an_isolated_program_is_process_1_and_ends_with_its_children(&server);
+    programs_end_when_the_process_of_the_lab_is_killed();
     assert!(matches!(lab.add_host("host1", &[]), Err(LabError::Exists { .. })));
     assert!(matches!(lab.disconnect("host3"), Err(LabError::NoHost { .. })));
     lab.remove_host("host1").unwrap();
@@ -68,6 +74,57 @@ fn lost_frames_are_lost(lab: &mut Lab, server: &Host, client: &Host) {
     lab.set_quality("host2", LinkQuality::new(Duration::ZERO, 0.0)).unwrap();
     connect(server, client);
     lab.set_quality("host2", LinkQuality::PERFECT).unwrap();
+}
+
+fn requests_continue_at_their_rate_while_the_server_is_silent(lab: &mut Lab, server: &Host, client: &Host) {
+    let address = SocketAddr::new(server.addr(), 8080);
+    let listener = server.run(|| TcpListener::bind(address)).unwrap().unwrap();
+    thread::spawn(move || {
+        for mut stream in listener.incoming().flatten() {
+            let _ = stream.read(&mut [0; 1024]);
+            let _ = write!(stream, "HTTP/1.0 200 OK\r\n\r\n{}", stream.peer_addr().unwrap().ip());
+        }
+    });
+    let patient = HttpClient::new("/", Duration::from_secs(20));
+    assert_eq!(client.run(|| patient.get(address)).unwrap().body.unwrap(), "192.0.2.2");
+
+    lab.disconnect("host1").unwrap();
+    let http = HttpClient::new("/", Duration::from_secs(1));
+    let load = client.run(|| http.start(vec![address], Duration::from_millis(20))).unwrap().unwrap();
+    thread::sleep(Duration::from_millis(500));
+    let outcomes = load.finish();
+    assert!(outcomes.len() > 1 && outcomes.iter().all(|outcome| outcome.body.is_err()), "{outcomes:?}");
+    lab.reconnect("host1").unwrap();
+}
+
+fn an_isolated_program_is_process_1_and_ends_with_its_children(host: &Host) {
+    let mut shell = Command::new("sh");
+    shell.args(["-c", "sleep 600 & echo $$ $(cat /proc/1/comm) $(uname -n) $(grep -c eth1 /proc/net/dev)"]);
+    shell.stdout(Stdio::piped());
+    let mut process = host.spawn_isolated(shell).unwrap();
+    // The output ends only when `sleep` has ended.
+    assert_eq!(io::read_to_string(process.stdout.take().unwrap()).unwrap(), "1 sh host1 1\n");
+}
+
+fn programs_end_when_the_process_of_the_lab_is_killed() {
+    let mut test =
+        Command::new("/proc/self/exe").arg("--to-be-killed").stdout(Stdio::piped()).spawn().unwrap();
+    let mut lines = BufReader::new(test.stdout.take().unwrap()).lines();
+    assert_eq!(lines.next().unwrap().unwrap(), "started");
+    test.kill().unwrap();
+    test.wait().unwrap();
+    // The programs have the same output, and would write to it after ten seconds.
+    assert_eq!(lines.next().transpose().unwrap(), None);
+}
+
+fn run_programs_until_killed(lab: &mut Lab) {
+    let host = lab.add_host("host", &[]).unwrap();
+    let [mut program, mut with_child] = [Command::new("sh"), Command::new("sh")];
+    program.args(["-c", "sleep 10 >/dev/null; echo survived"]);
+    with_child.args(["-c", "(sleep 10; echo survived) & wait"]);
+    let _processes = [host.spawn(program).unwrap(), host.spawn_isolated(with_child).unwrap()];
+    println!("started");
+    thread::sleep(Duration::from_secs(60));
 }
 
 fn processes_end_with_their_host(lab: &mut Lab) {

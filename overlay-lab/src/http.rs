@@ -1,0 +1,189 @@
+//! A client that shows what users of an HTTP service experience.
+#![expect(
+    clippy::disallowed_types,
+    clippy::disallowed_methods,
+    reason = "a driver: it has sockets and a clock"
+)]
+
+use std::io::{self, Read as _, Write as _};
+use std::net::{SocketAddr, TcpStream};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
+use std::thread;
+use std::time::{Duration, Instant, SystemTime};
+
+/// Sends HTTP `GET` requests, each over a new connection, from the host of the calling thread.
+///
+/// ```no_run
+/// use std::time::Duration;
+/// use overlay_lab::{HttpClient, Lab};
+///
+/// let mut lab = Lab::new()?;
+/// let host = lab.add_host("client", &["192.0.2.2/24".parse()?])?;
+/// let (client, server) = (HttpClient::new("/", Duration::from_secs(5)), "192.0.2.1:80".parse()?);
+/// println!("{}", host.run(|| client.get(server))?.body?);
+///
+/// let load = host.run(|| client.start(vec![server], Duration::from_millis(20)))??;
+/// lab.disconnect("server")?;
+/// let failed = load.finish().iter().filter(|outcome| outcome.body.is_err()).count();
+/// # drop(failed);
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+#[derive(Clone, Debug)]
+pub struct HttpClient {
+    path: String,
+    timeout: Duration,
+}
+
+/// The outcome of a request of a [`HttpClient`].
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Outcome {
+    /// Where the request was sent to.
+    pub server: SocketAddr,
+    /// When it began.
+    pub started: SystemTime,
+    /// The time until the end of the answer, or until the error.
+    pub duration: Duration,
+    /// The body of the answer. The error is `TimedOut` after the time limit, and `InvalidData` if the answer is incomplete, is no
+    /// UTF-8, is longer than 64 KiB, or has another status than 200.
+    pub body: io::Result<String>,
+}
+
+/// Requests that [`HttpClient::start`] sends in the background. Dropping it stops them.
+#[derive(Debug)]
+pub struct Load {
+    /// Never sends: the requests stop when it is dropped.
+    running: Sender<()>,
+    outcomes: Receiver<Outcome>,
+}
+
+impl HttpClient {
+    /// A client that requests `path`, such as `/`. `timeout` limits each request, from connecting to the end of the answer.
+    pub fn new(path: impl Into<String>, timeout: Duration) -> Self {
+        Self { path: path.into(), timeout }
+    }
+
+    /// Sends one request and waits for its outcome.
+    #[must_use]
+    pub fn get(&self, server: SocketAddr) -> Outcome {
+        let (begin, started) = (Instant::now(), SystemTime::now());
+        let body = self.exchange(server, begin).and_then(parse).map_err(|error| {
+            if !matches!(error.kind(), io::ErrorKind::TimedOut | io::ErrorKind::WouldBlock) {
+                return error;
+            }
+            io::Error::new(
+                io::ErrorKind::TimedOut,
+                format!("no answer within {} ms", self.timeout.as_millis()),
+            )
+        });
+        Outcome { server, started, duration: begin.elapsed(), body }
+    }
+
+    /// Sends a request every `period` (at least 1 ms), to the servers in turn. Each request has its own thread, so a slow answer does
+    /// not delay the next one.
+    ///
+    /// # Errors
+    ///
+    /// Those of starting a thread.
+    pub fn start(&self, servers: Vec<SocketAddr>, period: Duration) -> io::Result<Load> {
+        let ((running, is_running), (sender, outcomes)) = (channel(), channel());
+        let (client, period) = (self.clone(), period.max(Duration::from_millis(1)));
+        thread::Builder::new().name("lab-load".to_owned()).spawn(move || {
+            let (begin, mut due) = (Instant::now(), Duration::ZERO);
+            for server in servers.into_iter().cycle() {
+                client.get_in_background(server, &sender);
+                due = due.saturating_add(period);
+                if is_running.recv_timeout(due.saturating_sub(begin.elapsed()))
+                    != Err(RecvTimeoutError::Timeout)
+                {
+                    break;
+                }
+            }
+        })?;
+        Ok(Load { running, outcomes })
+    }
+
+    fn get_in_background(&self, server: SocketAddr, outcomes: &Sender<Outcome>) {
+        let (client, sender) = (self.clone(), outcomes.clone());
+        let thread = thread::Builder::new().stack_size(THREAD_STACK_LEN);
+        if let Err(error) = thread.spawn(move || sender.send(client.get(server))) {
+            let failed =
+                Outcome { server, started: SystemTime::now(), duration: Duration::ZERO, body: Err(error) };
+            let _ = outcomes.send(failed);
+        }
+    }
+
+    /// Sends the request and reads until the server closes the connection.
+    fn exchange(&self, server: SocketAddr, begin: Instant) -> io::Result<Vec<u8>> {
+        let mut stream = TcpStream::connect_timeout(&server, self.remaining_time(begin)?)?;
+        stream.set_write_timeout(Some(self.remaining_time(begin)?))?;
+        // With HTTP/1.0 the server does not send the body in chunks.
+        stream.write_all(format!("GET {} HTTP/1.0\r\nHost: {server}\r\n\r\n", self.path).as_bytes())?;
+        let (mut answer, mut chunk) = (Vec::new(), [0; 2048]);
+        while answer.len() <= MAX_ANSWER_LEN {
+            stream.set_read_timeout(Some(self.remaining_time(begin)?))?;
+            match stream.read(&mut chunk)? {
+                0 => return Ok(answer),
+                len => answer.extend_from_slice(chunk.get(..len).unwrap_or_default()),
+            }
+        }
+        Err(invalid("the answer is longer than 64 KiB"))
+    }
+
+    fn remaining_time(&self, begin: Instant) -> io::Result<Duration> {
+        let remaining = self.timeout.saturating_sub(begin.elapsed());
+        if remaining.is_zero() { Err(io::ErrorKind::TimedOut.into()) } else { Ok(remaining) }
+    }
+}
+
+impl Load {
+    /// Sends no further requests and waits for those that are pending. Returns all outcomes, in the order in which they began.
+    #[must_use]
+    pub fn finish(self) -> Vec<Outcome> {
+        drop(self.running);
+        let mut outcomes: Vec<Outcome> = self.outcomes.into_iter().collect();
+        outcomes.sort_by_key(|outcome| outcome.started);
+        outcomes
+    }
+}
+
+/// Returns the body of a complete answer.
+fn parse(answer: Vec<u8>) -> io::Result<String> {
+    let answer = String::from_utf8(answer).map_err(invalid)?;
+    let Some((head, body)) = answer.split_once("\r\n\r\n") else {
+        return Err(invalid("the connection was closed before an answer"));
+    };
+    let status = head.lines().next().unwrap_or_default();
+    if status.split(' ').nth(1) != Some("200") {
+        return Err(invalid(format!("the answer is {status:?}")));
+    }
+    let mut headers = head.lines().filter_map(|line| line.split_once(':'));
+    let length = headers.find(|(name, _)| name.eq_ignore_ascii_case("content-length"));
+    if length.is_some_and(|(_, length)| length.trim().parse() != Ok(body.len())) {
+        return Err(invalid("the body does not have the announced length"));
+    }
+    Ok(body.to_owned())
+}
+
+fn invalid(reason: impl ToString) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, reason.to_string())
+}
+
+const MAX_ANSWER_LEN: usize = 64 * 1024;
+const THREAD_STACK_LEN: usize = 128 * 1024;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_complete_answers_with_status_200_have_a_body() {
+        assert_eq!(parse("HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok".into()).unwrap(), "ok");
+        assert_eq!(parse("HTTP/1.0 200 OK\r\n\r\nok".into()).unwrap(), "ok");
+        for answer in
+            ["", "nonsense", "HTTP/1.1 503 Busy\r\n\r\n", "HTTP/1.1 200 OK\r\nContent-Length: 3\r\n\r\nok"]
+        {
+            assert_eq!(parse(answer.into()).unwrap_err().kind(), io::ErrorKind::InvalidData, "{answer}");
+        }
+    }
+}
