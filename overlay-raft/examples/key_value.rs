@@ -1,13 +1,14 @@
 //! A replicated key-value store of three processes. Start each one in its own terminal:
 //!
 //! ```sh
-//! cargo run -p overlay-raft --example key_value                     # the first member
-//! cargo run -p overlay-raft --example key_value -- 2 127.0.0.1:7002
-//! cargo run -p overlay-raft --example key_value -- 3 127.0.0.1:7003
+//! cargo run -p overlay-raft --example key_value -- 1 127.0.0.1:7001 init
+//! cargo run -p overlay-raft --example key_value -- 2 127.0.0.1:7002 join
+//! cargo run -p overlay-raft --example key_value -- 3 127.0.0.1:7003 join
 //! ```
 //!
 //! Then type commands into the first terminal: `add 2 127.0.0.1:7002`, `add 3 127.0.0.1:7003`, `set color blue`. Type `get color`
-//! into another one. Stop the first process with Ctrl+C: another member leads, and `set` works there. Then start the first process again.
+//! into another one. Stop the first process with Ctrl+C: another member leads, and `set` works there. Then start the first process again,
+//! without `init`.
 use std::collections::BTreeMap;
 use std::error::Error;
 use std::{env, str};
@@ -43,19 +44,18 @@ impl StateMachine for Store {
 #[allow(clippy::print_stdout, reason = "an example prints")]
 async fn main() -> Result<(), Box<dyn Error>> {
     let args: Vec<String> = env::args().skip(1).collect();
-    let (id, addr) = match &args[..] {
-        [id, addr] => (id.parse::<MemberId>()?, addr.as_str()),
-        _ => (MemberId::new(1)?, "127.0.0.1:7001"),
+    // The operator decides, not the directory: a member that has lost it must not found a second cluster.
+    let (id, addr, how) = match &args[..] {
+        [id, addr] => (id, addr, Start::Resume),
+        [id, addr, how] if how == "init" => (id, addr, Start::Bootstrap { context: addr.clone().into() }),
+        [id, addr, how] if how == "join" => (id, addr, Start::Join),
+        _ => return Err("arguments: ID ADDRESS [init|join], for example: 1 127.0.0.1:7001 init".into()),
     };
-    let listener = TcpListener::bind(addr).await?;
+    let (id, listener) = (id.parse::<MemberId>()?, TcpListener::bind(addr).await?);
     let dir = env::temp_dir().join(format!("key_value-{id}"));
-    let how = match id.get() {
-        _ if dir.exists() => Start::Resume,
-        1 => Start::Bootstrap { context: addr.into() },
-        _ => Start::Join,
-    };
     println!("member {id}: {how:?}, log in {}", dir.display());
-    let (raft, outgoing) = start(Config::new(id), &dir, how, Store::default())?;
+    let (raft, outgoing) =
+        start(Config::new(id), &dir, how, Store::default()).map_err(|error| error.to_string())?;
     tokio::spawn(TcpTransport::new(listener).run(raft.clone(), outgoing));
     tokio::spawn(print_changes(raft.clone()));
     let mut lines = BufReader::new(stdin()).lines();

@@ -64,7 +64,8 @@ async fn a_connection_with_an_invalid_length_is_closed() {
 fn the_processes_of_the_example_survive_the_loss_of_their_leader() {
     let Some(program) = example() else { return };
     let dir = tempfile::tempdir().unwrap();
-    let mut members = [1, 2, 3].map(|n| Process::start(&program, dir.path(), n));
+    let mut members = [(1, "init"), (2, "join"), (3, "join")]
+        .map(|(n, how)| Process::start(&program, dir.path(), n, Some(how)));
     members[0].wait_for("Leader");
     for n in [2, 3] {
         members[0].input(&format!("add {n} {}", process_addr(n)));
@@ -80,10 +81,18 @@ fn the_processes_of_the_example_survive_the_loss_of_their_leader() {
     let leader = if line.contains("Leader") { 1 } else { 2 };
     members[leader].input("set color red");
     members[leader].wait_for("stored");
-    members[0] = Process::start(&program, dir.path(), 1);
+    members[0] = Process::start(&program, dir.path(), 1, None);
     members[0].wait_for_any(&["leader 2", "leader 3"]);
     members[0].input("get color");
     members[0].wait_for("red");
+
+    // Without its disk, it does not found a second cluster.
+    members[0].child.kill().unwrap();
+    members[0].child.wait().unwrap();
+    std::fs::remove_dir_all(dir.path().join("key_value-1")).unwrap();
+    let restarted =
+        Command::new(program).args(["1", &process_addr(1)]).env("TMPDIR", dir.path()).output().unwrap();
+    assert!(String::from_utf8_lossy(&restarted.stderr).contains("has no log"), "{restarted:?}");
 }
 
 struct Member {
@@ -142,9 +151,9 @@ struct Process {
 }
 
 impl Process {
-    fn start(program: &Path, dir: &Path, n: u64) -> Self {
+    fn start(program: &Path, dir: &Path, n: u64, how: Option<&str>) -> Self {
         let mut command = Command::new(program);
-        command.args([n.to_string(), process_addr(n)]).env("TMPDIR", dir);
+        command.args([n.to_string(), process_addr(n)]).args(how).env("TMPDIR", dir);
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
         let stdin = child.stdin.take().unwrap();
         let output = BufReader::new(child.stdout.take().unwrap());
