@@ -1,4 +1,4 @@
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, Ipv6Addr};
 
 use overlay_core::wire::{
     ArpOperation, ArpPacket, EtherType, EthernetFrame, EthernetHeader, Ipv6Packet, NeighbourAdvertisement,
@@ -76,6 +76,21 @@ fn a_neighbour_solicitation_gets_an_advertisement() {
     let packet = Ipv6Packet::parse(&reply.frame()[EthernetHeader::LEN..]).unwrap();
     assert_eq!(packet.header.source, C6);
     assert_eq!(packet.payload[26..], mac(C).octets());
+}
+
+/// cilium#18928, calico#13199: a station that tests an address did not learn that it is taken.
+#[test]
+fn duplicate_address_detection_finds_only_addresses_of_others() {
+    let mut network = network();
+    network.neighbours.insert(A6.into(), mac(A));
+    let mut vtep = vtep_with(network);
+    assert!(dropped(send(&mut vtep, port(1), &solicitation(mac(A), Ipv6Addr::UNSPECIFIED, A6))).is_some());
+    let solicitation = solicitation(mac(A), Ipv6Addr::UNSPECIFIED, C6);
+    let Verdict::Reply(reply) = send(&mut vtep, port(1), &solicitation) else { panic!() };
+    let packet = Ipv6Packet::parse(&reply.frame()[EthernetHeader::LEN..]).unwrap();
+    assert_eq!(packet.header.destination, "ff02::1".parse::<Ipv6Addr>().unwrap());
+    assert_eq!((packet.payload[0], packet.payload[4] & 0x40), (136, 0), "an unsolicited advertisement");
+    assert_eq!(packet.payload[8..24], C6.octets());
 }
 
 #[test]

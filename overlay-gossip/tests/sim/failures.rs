@@ -52,6 +52,21 @@ fn a_leaving_node_is_not_declared_dead() {
     assert!(times[9] < ms(1500), "{times:?}");
 }
 
+/// consul#3706: some of the nodes that left were shown as failed.
+#[test]
+fn nodes_that_leave_together_are_not_declared_dead_when_datagrams_are_lost() {
+    for seed in 0..10 {
+        let mut world = joined(seed, 20, Profile::Fast);
+        world.network.loss = 0.05;
+        (0..4).for_each(|i| world.with(i, |m, now| m.leave(now)));
+        assert!(world.run_until(ms(20_000), |w| (0..4).all(|i| w.membership(i).has_left())).is_some());
+        (0..4).for_each(|i| world.power_off(i));
+        world.run_for(ms(30_000));
+        let have_left = (4..20).all(|i| (0..4).all(|j| world.state(i, j) == Some(MemberState::Left)));
+        assert!(have_left, "seed {seed}");
+    }
+}
+
 #[test]
 fn lost_datagrams_do_not_cause_false_deaths() {
     for seed in 0..3 {

@@ -65,6 +65,20 @@ fn a_restarted_node_rejoins_under_its_name() {
 }
 
 #[test]
+fn a_node_can_leave_and_rejoin_repeatedly_without_a_restart() {
+    let mut world = joined(2, 5, Profile::Fast);
+    for round in 0..3 {
+        world.with(2, |m, now| m.leave(now));
+        assert!(world.run_until(ms(20_000), |w| w.membership(2).has_left()).is_some());
+        world.run_for(ms(5000));
+        assert!([0, 1, 3, 4].into_iter().all(|i| world.state(i, 2) == Some(MemberState::Left)));
+        world.join(2, 0);
+        let is_back = |w: &World| (0..5).all(|i| w.state(i, 2) == Some(MemberState::Alive));
+        assert!(world.run_until(ms(5000), is_back).is_some(), "round {round}");
+    }
+}
+
+#[test]
 fn a_node_that_has_left_can_rejoin_at_another_address() {
     let mut world = joined(1, 4, Profile::Fast);
     world.publish(3, "net", "old", Phase::Ready, "v");
