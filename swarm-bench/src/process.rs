@@ -8,6 +8,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::thread;
 use std::time::Duration;
 
+use overlay_lab::Process;
 use overlay_linux::netns::NetNs;
 use swarm_client::system_error::Context as _;
 
@@ -77,7 +78,7 @@ pub(crate) fn own_program() -> Command {
 pub(crate) fn exit_when_stdin_is_closed(dir: PathBuf) {
     thread::spawn(move || {
         let _ = io::stdin().lock().read(&mut [0]);
-        swarm_demo::remove_files(&dir);
+        swarm_demo::sandbox::remove_files(&dir);
         std::process::exit(1);
     });
 }
@@ -107,7 +108,7 @@ pub(crate) fn run_to_end(netns: &NetNs, mut command: Command, input: &str) -> Re
 #[derive(Debug)]
 pub(crate) struct BackgroundProcess {
     name: String,
-    child: Child,
+    child: Process,
 }
 
 impl BackgroundProcess {
@@ -121,7 +122,7 @@ impl BackgroundProcess {
         let stdout = file.try_clone().context("open a log file")?;
         command.stdin(Stdio::null()).stdout(stdout).stderr(file);
         let name = description(&command);
-        Ok(Self { child: spawn(netns, command)?, name })
+        Ok(Self { child: spawn(netns, command)?.into(), name })
     }
 
     /// Checks that the process still runs.
@@ -134,13 +135,6 @@ impl BackgroundProcess {
             Ok(Some(status)) => Err(BenchError::program(self.name.clone(), status)),
             _ => Ok(()),
         }
-    }
-}
-
-impl Drop for BackgroundProcess {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }
 
@@ -164,7 +158,7 @@ impl PipedProcess {
             command.stderr(open_log(log)?);
         }
         let name = description(&command);
-        let mut child = spawn(netns, command)?;
+        let mut child = Process::from(spawn(netns, command)?);
         let (sender, lines) = channel();
         if let Some(stdout) = child.stdout.take() {
             thread::spawn(move || {

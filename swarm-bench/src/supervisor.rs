@@ -4,7 +4,6 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use overlay_linux::mount;
-use overlay_linux::userns::{Namespaces, unshare};
 use swarm_client::out;
 use swarm_client::system_error::Context as _;
 use swarm_demo::sandbox;
@@ -143,8 +142,7 @@ impl RunArgs {
 
 /// Must be called before there are threads.
 fn prepare_namespaces() -> Result<(), BenchError> {
-    unshare(Namespaces::NETWORK | Namespaces::MOUNT | Namespaces::IPC).context("create namespaces")?;
-    sandbox::prepare_namespaces()?;
+    sandbox::enter()?;
     // Third-party programs create their control sockets there.
     mount::tmpfs(Path::new("/run"), RUN_SIZE).context("mount /run")?;
     Ok(())

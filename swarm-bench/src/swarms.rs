@@ -2,7 +2,6 @@
 
 use std::path::Path;
 
-use overlay_linux::userns::{Namespaces, unshare};
 use serde_json::{Value, json};
 use swarm_client::system_error::Context as _;
 use swarm_client::table::Table;
@@ -30,9 +29,7 @@ pub(crate) fn run_with_swarms<T>(
     dir: &Path,
     benchmark: impl Future<Output = Result<T, BenchError>>,
 ) -> Result<T, BenchError> {
-    let namespaces = Namespaces::NETWORK | Namespaces::MOUNT | Namespaces::HOSTNAME | Namespaces::IPC;
-    unshare(namespaces).context("create namespaces")?;
-    sandbox::prepare_namespaces()?;
+    sandbox::enter()?;
     exit_when_stdin_is_closed(dir.to_owned());
     // Blocking calls of this thread must not stop requests to the daemons.
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();

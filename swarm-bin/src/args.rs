@@ -1,9 +1,10 @@
 //! The command line.
 
+use std::ffi::OsString;
 use std::process::ExitCode;
 
 use clap::error::ContextKind;
-use clap::{Parser, Subcommand};
+use clap::{CommandFactory as _, Parser, Subcommand};
 use swarm_bench::BenchError;
 use swarm_client::api::{ApiError, Client};
 use swarm_client::cli::{self, ClientError};
@@ -36,7 +37,7 @@ Run a node on this computer:
   swarm-bin swarm init --advertise-addr eth0"
 )]
 pub(crate) struct Cli {
-    /// Address of the daemon: unix:///path/to/socket or tcp://host:port [default: $DOCKER_HOST, or unix:///run/swarm-bin.sock]
+    /// Socket of the daemon, as unix:///path/to/socket [default: for clients $DOCKER_HOST, else unix:///run/swarm-bin.sock]
     #[arg(short = 'H', long, global = true, value_name = "HOST")]
     host: Option<DaemonAddress>,
     #[command(subcommand)]
@@ -119,12 +120,8 @@ impl Cli {
     /// program does not have.
     pub(crate) fn parse_or_exit() -> Self {
         Self::try_parse().unwrap_or_else(|error| {
-            let name = error.get(ContextKind::InvalidSubcommand).map(ToString::to_string);
-            if let Some(advice) = name.as_deref().and_then(advice_for_unknown_command) {
-                out::stderr_line(format_args!(
-                    "swarm-bin has no command `{}`: {advice}",
-                    name.unwrap_or_default()
-                ));
+            if let Some(advice) = advice(&error, &std::env::args_os().collect::<Vec<_>>()) {
+                out::stderr_line(advice);
                 std::process::exit(error.exit_code());
             }
             error.exit()
@@ -146,8 +143,8 @@ impl Cli {
             Command::Doctor(args) => return Ok(args.run(DaemonAddress::from_argument_or_env(host).ok())),
             Command::RaftLog(args) => args.run()?,
             Command::DemoSupervisor(args) => return Ok(args.run()),
-            Command::DemoNode(args) => return Ok(args.run()?),
-            Command::DemoClient(args) => args.run(),
+            Command::DemoNode(args) => args.run()?,
+            Command::DemoClient(args) => args.run()?,
             Command::DoctorProbe(args) => return Ok(args.run()),
             Command::Bench(command) => return Ok(command.run()?),
             Command::BenchRun(args) => return Ok(args.run()?),
@@ -168,6 +165,16 @@ impl Cli {
         }
         Ok(ExitCode::SUCCESS)
     }
+}
+
+/// The message for a command line with a missing command of `docker`. Not for subcommands: `node ps` means something else than `ps`.
+fn advice(error: &clap::Error, args: &[OsString]) -> Option<String> {
+    let name = error.get(ContextKind::InvalidSubcommand)?.to_string();
+    let mut before = args.iter().skip(1).take_while(|arg| **arg != *name);
+    if before.any(|arg| Cli::command().find_subcommand(arg).is_some()) {
+        return None;
+    }
+    Some(format!("swarm-bin has no command `{name}`: {}", advice_for_unknown_command(&name)?))
 }
 
 /// What to use instead of a command that users of `docker` or `docker compose` may expect.
@@ -211,8 +218,6 @@ where
 
 #[cfg(test)]
 mod tests {
-    use clap::CommandFactory as _;
-
     use super::*;
 
     #[test]
@@ -222,12 +227,20 @@ mod tests {
 
     #[test]
     fn commands_of_docker_that_are_missing_get_advice() {
-        for name in ["up", "ps", "logs", "stack"] {
-            let error = Cli::try_parse_from(["swarm-bin", name]).unwrap_err();
-            let unknown = error.get(ContextKind::InvalidSubcommand).unwrap().to_string();
-            assert!(advice_for_unknown_command(&unknown).is_some(), "{name}");
+        for (line, has_advice) in [
+            ("up", true),
+            ("-H unix:///a.sock ps", true),
+            ("logs web", true),
+            ("stack ls", true),
+            ("node ps", false),
+            ("service up", false),
+            ("x", false),
+        ] {
+            let args: Vec<OsString> =
+                ["swarm-bin"].into_iter().chain(line.split(' ')).map(Into::into).collect();
+            let error = Cli::try_parse_from(&args).unwrap_err();
+            assert_eq!(advice(&error, &args).is_some(), has_advice, "{line}");
         }
-        assert_eq!(advice_for_unknown_command("x"), None);
     }
 
     #[test]

@@ -275,7 +275,6 @@ fn commands_of_swarm_bin_work_and_print_like_docker() {
     assert_eq!(docker("info --format {{.Swarm.LocalNodeState}}").expect_success().trim(), "inactive");
 }
 
-/// Returns the name of the task in an answer.
 #[test]
 fn a_daemon_that_cannot_work_does_not_start() {
     let Some(session) = UserSession::start(User::Ordinary) else { return };
@@ -288,6 +287,31 @@ fn a_daemon_that_cannot_work_does_not_start() {
     assert!(!dir.exists());
 }
 
+#[test]
+fn root_cannot_start_a_daemon_without_capabilities_or_with_the_directory_of_another() {
+    let _lock = cluster_lock();
+    if !are_installed(&["nsenter", "setpriv"]) {
+        return;
+    }
+    let Some(cluster) = Cluster::start(User::Root, 2) else { return };
+    let (session, data) = (cluster.session(), cluster.data_dir(0));
+    let socket = session.home.join("second.sock");
+    for (capabilities, expected) in [
+        ("-net_admin", "CAP_NET_ADMIN"),
+        ("-sys_admin", "CAP_SYS_ADMIN"),
+        ("+all", "another node uses the data directory"),
+    ] {
+        let (program, socket) = (session.program.display(), socket.display());
+        let line = format!(
+            "setpriv --bounding-set={capabilities} {program} daemon --data-dir {data} -H unix://{socket}"
+        );
+        let error = session.run_on_node(cluster.nodes[0].pid, &["sh", "-c", &line]).expect_error();
+        assert!(error.contains(expected), "{error}");
+    }
+    assert!(!socket.exists());
+}
+
+/// Returns the name of the task in an answer.
 fn task_in(answer: &str) -> String {
     let start = answer.find("web.").unwrap_or_else(|| panic!("{answer}"));
     answer[start..]

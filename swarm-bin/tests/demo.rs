@@ -52,16 +52,23 @@ fn a_browser_reaches_the_service_while_a_node_is_killed() {
     assert!(curl(&[]).expect_success().starts_with("hello from"));
 
     assert!(session.swarm_bin("demo-kill node99").expect_error().contains("node99"));
-    let killed = session.swarm_bin("demo-kill").expect_success();
-    let node = killed.trim();
+    let node = session.swarm_bin("demo-kill").expect_success().trim().to_owned();
+    // At once: the swarm has not noticed it yet.
+    for _ in 0..20 {
+        curl(&[]).expect_success();
+    }
     let error = session.swarm_bin(&format!("demo-kill {node}")).expect_error();
     assert!(error.contains("was killed already"), "{error}");
-    // The forwarder enters the swarm through a node that runs. A connection to the killed task itself can fail until the swarm
-    // has noticed.
     let master = demo["nodes"][0]["docker_host"].as_str().unwrap();
-    wait_until("the node is Down", Duration::from_secs(20), || {
-        session.swarm_bin(&format!("-H {master} node ls")).expect_success().contains("Down")
+    wait_until("the task is replaced", Duration::from_secs(20), || {
+        let [nodes, services] =
+            ["node", "service"].map(|kind| session.swarm_bin(&format!("-H {master} {kind} ls")));
+        nodes.expect_success().contains("Down") && services.expect_success().contains("2/2")
     });
+
+    // The forwarder has used this node so far. The last node has a task now.
+    let killed = session.swarm_bin("demo-kill master");
+    assert!(killed.stderr.contains("tasks are not replaced"), "{killed:?}");
     for _ in 0..20 {
         curl(&[]).expect_success();
     }

@@ -15,7 +15,7 @@ pub enum DaemonAddress {
 
 /// The text is not the address of a daemon.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
-#[error("{text:?} is not the address of a daemon; write unix:///path/to/socket or tcp://host:port")]
+#[error("{text:?} is not the address of a daemon; write unix:///path/to/socket")]
 pub struct DaemonAddressError {
     text: String,
 }

@@ -1,20 +1,16 @@
 //! The running nodes and the client: their processes, namespaces and network.
 
 use std::fs;
-use std::io::{self, Write as _};
+use std::io;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
-use std::sync::Arc;
+use std::process::{Command, Stdio};
 use std::thread;
 
-use overlay_lab::Lab;
-use overlay_linux::link::{LinkName, NetnsLink};
+use overlay_lab::{Host, Lab};
 use overlay_linux::netns::NetNs;
-use overlay_linux::userns::{Namespaces, unshare};
 use swarm_client::system_error::Context as _;
-use tokio::io::{AsyncBufReadExt as _, BufReader};
+use tokio::sync::oneshot;
 
-use crate::client::Outcome;
 use crate::error::DemoError;
 use crate::node::NodeArgs;
 use crate::processes::{Process, Processes};
@@ -37,7 +33,8 @@ pub struct Cluster {
 pub struct RunningNode {
     /// Its name, address and directory.
     pub node: DemoNode,
-    first_process: Child,
+    host: Host,
+    first_process: overlay_lab::Process,
 }
 
 impl Cluster {
@@ -47,97 +44,39 @@ impl Cluster {
     ///
     /// The kernel refused namespaces, links or processes.
     pub fn start(dir: &Path, count: u8, others: Vec<DemoNode>) -> Result<Self, DemoError> {
-        let mut nodes = start_all(DemoNode::nodes(dir, count))?;
-        let mut client = RunningNode::start(DemoNode::client(dir))?;
-        let mut others = start_all(others)?;
         let mut lab = Lab::new()?;
-        for node in nodes.iter_mut().chain([&mut client]).chain(&mut others) {
-            let eth1 = LinkName::new("eth1").map_err(io::Error::other).context("connect a node")?;
-            let interface = NetnsLink::new(Arc::new(node.netns()?), eth1);
-            lab.connect(&node.node.name, interface.with_address(node.node.interface_address()))?;
-            node.start_daemon().context("start a node")?;
-        }
+        let nodes = start_all(&mut lab, DemoNode::nodes(dir, count))?;
+        let client = RunningNode::start(&mut lab, DemoNode::client(dir))?;
+        let others = start_all(&mut lab, others)?;
         Ok(Self { lab, nodes, client, others })
     }
 
-    /// Simulates a power failure: disconnects a node and kills its first process, with which the kernel ends all others and the node's
-    /// network.
+    /// Simulates a power failure: disconnects a node and kills its first process, with which the kernel ends all others.
     ///
     /// # Errors
     ///
-    /// The process cannot be killed, or its link not be deleted.
+    /// There is no such node, it has ended already, or the kernel refused.
     pub(crate) fn kill_node(&mut self, name: &str) -> Result<(), DemoError> {
-        for node in &mut self.nodes {
-            if node.node.name == name {
-                // First, because the node's kernel would refuse connections to the killed tasks.
-                self.lab.disconnect(name)?;
-                node.first_process.kill().context("kill a node")?;
-                self.lab.remove_host(name)?;
-                node.first_process.wait().context("wait for a killed node")?;
-            }
+        let node = self.nodes.iter_mut().find(|node| node.node.name == name);
+        let node = node.ok_or_else(|| DemoError::UnknownNode { node: name.to_owned() })?;
+        if !node.is_running() {
+            return Err(DemoError::NodeEnded { node: name.to_owned() });
         }
+        // First, because the node's kernel would refuse connections to the killed tasks.
+        self.lab.disconnect(name)?;
+        node.first_process.kill().context("kill a node")?;
+        self.lab.remove_host(name)?;
+        node.first_process.wait().context("wait for a killed node")?;
         Ok(())
-    }
-
-    /// Starts `swarm-bin demo-client` with these arguments in the client's network.
-    ///
-    /// # Errors
-    ///
-    /// The namespace cannot be entered, or the process not be started.
-    pub(crate) fn start_requests(&self, args: &[String]) -> Result<ClientProcess, DemoError> {
-        let spawned = self.client.netns()?.run(|| {
-            Command::new("/proc/self/exe")
-                .arg("demo-client")
-                .args(args)
-                .stdin(Stdio::piped())
-                .stdout(Stdio::piped())
-                .spawn()
-        });
-        let child = spawned.and_then(|child| child).context("start a client")?;
-        Ok(ClientProcess { child })
-    }
-}
-
-/// A process that sends requests. Dropping it kills the process.
-#[derive(Debug)]
-pub(crate) struct ClientProcess {
-    child: Child,
-}
-
-impl ClientProcess {
-    /// Closes the process's standard input, which ends requests that are sent at a fixed rate. Returns the outcomes of all
-    /// requests.
-    ///
-    /// # Errors
-    ///
-    /// The process's output cannot be read.
-    pub(crate) async fn finish(mut self) -> Result<Vec<Outcome>, DemoError> {
-        drop(self.child.stdin.take());
-        let mut outcomes = Vec::new();
-        if let Some(stdout) = self.child.stdout.take() {
-            let stdout = tokio::process::ChildStdout::from_std(stdout).context("read from a client")?;
-            let mut lines = BufReader::new(stdout).lines();
-            while let Some(line) = lines.next_line().await.context("read from a client")? {
-                outcomes.extend(serde_json::from_str::<Outcome>(&line));
-            }
-        }
-        self.child.wait().context("wait for a client")?; // does not block: the process closed its output
-        Ok(outcomes)
-    }
-}
-
-impl Drop for ClientProcess {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }
 
 impl RunningNode {
-    fn start(node: DemoNode) -> Result<Self, DemoError> {
+    fn start(lab: &mut Lab, node: DemoNode) -> Result<Self, DemoError> {
         fs::create_dir_all(&node.dir).context("create a node's directory")?;
-        let first_process = spawn_in_namespaces(&node).context("create a node's namespaces")?;
-        Ok(Self { node, first_process })
+        let host = lab.add_host(&node.name, &[node.interface_address()])?;
+        let first_process = first_process(&node).and_then(|command| host.spawn_isolated(command));
+        Ok(Self { node, host, first_process: first_process.context("start a node")? })
     }
 
     /// ID of its first process in the supervisor's PID namespace.
@@ -145,13 +84,9 @@ impl RunningNode {
         self.first_process.id()
     }
 
-    /// Its network namespace, which exists at least as long as the returned value.
-    ///
-    /// # Errors
-    ///
-    /// The process has ended.
-    pub fn netns(&self) -> Result<NetNs, DemoError> {
-        Ok(NetNs::of_process(self.pid()).context("open a node's network namespace")?)
+    /// Its network namespace.
+    pub fn netns(&self) -> &NetNs {
+        self.host.netns()
     }
 
     /// Its daemon, with IDs of the supervisor's PID namespace.
@@ -159,45 +94,36 @@ impl RunningNode {
         processes.tree(self.pid()).into_iter().find(|process| process.subcommand == "daemon").cloned()
     }
 
+    pub(crate) const fn host(&self) -> &Host {
+        &self.host
+    }
+
     pub(crate) fn is_running(&mut self) -> bool {
         matches!(self.first_process.try_wait(), Ok(None))
     }
 
-    /// Tells the first process that `eth1` exists. It then starts the daemon.
-    fn start_daemon(&mut self) -> io::Result<()> {
-        self.first_process.stdin.take().map_or(Ok(()), |mut stdin| stdin.write_all(b"\n"))
+    /// Runs blocking `work` in its network. The thread is none of the runtime's, so an interrupted demo does not wait for it.
+    pub(crate) async fn run<R: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> R + Send + 'static,
+    ) -> Result<R, DemoError> {
+        let (sender, result) = oneshot::channel();
+        let started = self.host.run(|| thread::Builder::new().spawn(move || drop(sender.send(work()))));
+        started.flatten().context("start a thread")?;
+        Ok(result.await.map_err(io::Error::other).context("wait for a thread")?)
     }
 }
 
-impl Drop for RunningNode {
-    fn drop(&mut self) {
-        let _ = self.first_process.kill();
-        let _ = self.first_process.wait();
-    }
+fn start_all(lab: &mut Lab, nodes: Vec<DemoNode>) -> Result<Vec<RunningNode>, DemoError> {
+    nodes.into_iter().map(|node| RunningNode::start(lab, node)).collect()
 }
 
-fn start_all(nodes: Vec<DemoNode>) -> Result<Vec<RunningNode>, DemoError> {
-    nodes.into_iter().map(RunningNode::start).collect()
-}
-
-/// Starts a node's first process in new namespaces. A thread of its own enters them, because it cannot leave them again.
-fn spawn_in_namespaces(node: &DemoNode) -> io::Result<Child> {
-    thread::scope(|scope| {
-        let spawner = scope.spawn(|| {
-            let namespaces = Namespaces::NETWORK | Namespaces::MOUNT | Namespaces::HOSTNAME | Namespaces::PID;
-            unshare(namespaces | Namespaces::IPC)?;
-            let log = fs::File::options().create(true).append(true).open(node.log())?;
-            Command::new("/proc/self/exe")
-                .args(NodeArgs::command_line(node))
-                .stdin(Stdio::piped())
-                .stdout(log.try_clone()?)
-                .stderr(log)
-                .spawn()
-        });
-        spawner
-            .join()
-            .unwrap_or_else(|_| Err(io::Error::other("the thread that creates namespaces panicked")))
-    })
+/// The command for the first process of a node. It and the daemon write to the node's log.
+fn first_process(node: &DemoNode) -> io::Result<Command> {
+    let log = fs::File::options().create(true).append(true).open(node.log())?;
+    let mut command = Command::new("/proc/self/exe");
+    command.args(NodeArgs::command_line(node)).stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
+    Ok(command)
 }
 
 /// Returns the last lines of a daemon's log.

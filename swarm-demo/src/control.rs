@@ -1,20 +1,24 @@
 //! `swarm-bin demo-stop` and `demo-kill`: control demos that run in the background.
 
 use std::fs;
-use std::io;
+use std::io::{self, Write as _};
+use std::net::Shutdown;
+use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use nix::sys::signal::Signal;
 use overlay_linux::process::ProcessId;
 use swarm_client::api::Client;
 use swarm_client::out;
 use swarm_client::system_error::{Context as _, SystemError};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::UnixListener;
 
+use crate::cluster::Cluster;
 use crate::error::DemoError;
-use crate::sandbox;
+use crate::sandbox::{self, CLEANUP_TIMEOUT};
 use crate::scenario;
-use crate::topology::{DemoNode, MAX_NODES};
+use crate::topology::DemoNode;
 
 /// Stops demos that were started with --keep, and removes their directories
 #[derive(Clone, Debug, clap::Args)]
@@ -23,7 +27,7 @@ pub struct StopArgs {
     dir: Option<PathBuf>,
 }
 
-/// Kills all processes of a node of a running demo, as in a power cut
+/// Cuts the power of a node of a running demo: disconnects it and kills all its processes
 #[derive(Clone, Debug, clap::Args)]
 #[command(after_help = "\
 The swarm notices it within two seconds and starts the node's tasks elsewhere. The published port keeps answering.
@@ -59,7 +63,7 @@ impl StopArgs {
 }
 
 impl KillArgs {
-    /// Kills the node's first process, and with it all others.
+    /// Asks the demo's supervisor to kill the node.
     ///
     /// # Errors
     ///
@@ -71,21 +75,50 @@ impl KillArgs {
             return Err(DemoError::SeveralRunning { example: dir.display().to_string() });
         }
         let node = self.node.map_or_else(|| worker_with_task(&dir), Ok)?;
-        let process =
-            Some(dir.join(&node)).filter(|_| !node.contains('/')).and_then(|dir| read_process_id(&dir));
-        let process = process.ok_or_else(|| DemoError::UnknownNode { node: node.clone() })?;
-        let process = process.open().context("find the node")?;
-        // A killed node remains as a zombie.
-        let process = process.filter(|process| !process.has_ended().unwrap_or(true));
-        let process = process.ok_or_else(|| DemoError::NodeEnded { node: node.clone() })?;
-        process.kill(Signal::SIGKILL).context("kill the node")?;
-        process.wait_ended(CLEANUP_TIMEOUT).context("wait for the end of the node")?;
-        out::stderr_line(format_args!(
-            "killed all processes of {node}; `docker node ls` shows it as Down soon"
-        ));
+        match request_kill(&dir, &node).context("reach the demo")? {
+            answer if answer == KILLED => {}
+            reason => return Err(DemoError::NotKilled { reason }),
+        }
+        let consequence = if DemoNode::nodes(&dir, 1).iter().any(|first| first.name == node) {
+            "the other nodes keep their tasks, but unless there are other managers, tasks are not replaced and commands fail"
+        } else {
+            "`docker node ls` shows it as Down soon"
+        };
+        out::stderr_line(format_args!("cut the power of {node}; {consequence}"));
         out::line(node);
         Ok(())
     }
+}
+
+/// The supervisor's socket for `demo-kill`. A request is the name of a node; the answer is [`KILLED`] or an error message.
+#[derive(Debug)]
+pub(crate) struct KillRequests(UnixListener);
+
+impl KillRequests {
+    pub(crate) fn listen(dir: &Path) -> io::Result<Self> {
+        UnixListener::bind(dir.join(KILL_SOCKET)).map(Self)
+    }
+
+    /// Kills the requested nodes. Returns only if the socket fails.
+    pub(crate) async fn serve(&self, cluster: &mut Cluster) -> io::Result<()> {
+        loop {
+            let (mut stream, _) = self.0.accept().await?;
+            let mut node = String::new();
+            if (&mut stream).take(MAX_REQUEST_LEN).read_to_string(&mut node).await.is_ok() {
+                let answer =
+                    cluster.kill_node(&node).map_or_else(|error| error.to_string(), |()| KILLED.to_owned());
+                let _ = stream.write_all(answer.as_bytes()).await;
+            }
+        }
+    }
+}
+
+fn request_kill(dir: &Path, node: &str) -> io::Result<String> {
+    let mut stream = UnixStream::connect(dir.join(KILL_SOCKET))?;
+    stream.set_read_timeout(Some(CLEANUP_TIMEOUT))?;
+    stream.write_all(node.as_bytes())?;
+    stream.shutdown(Shutdown::Write)?;
+    io::read_to_string(stream)
 }
 
 fn worker_with_task(dir: &Path) -> Result<String, DemoError> {
@@ -108,16 +141,8 @@ fn stop(dir: &Path) -> Result<(), DemoError> {
             process.wait_ended(CLEANUP_TIMEOUT).context("wait for the supervisor")?;
         }
     }
-    remove_files(dir);
+    sandbox::remove_files(dir);
     Ok(())
-}
-
-/// Removes the directory of nodes that have ended, and the working directories of their tasks.
-pub fn remove_files(dir: &Path) {
-    for node in DemoNode::nodes(dir, MAX_NODES) {
-        swarm_node::runtime::remove_task_files(&node.dir.join("data"));
-    }
-    sandbox::remove_directory(dir);
 }
 
 /// Directories of this user's demos that run in the background.
@@ -129,7 +154,7 @@ fn running_demos() -> Vec<PathBuf> {
     named.filter(|dir| read_process_id(dir).is_some_and(ProcessId::is_alive)).collect()
 }
 
-/// Writes the identity of the process that runs a demo or a node into its directory.
+/// Writes the identity of the supervisor into the directory of its demo.
 pub(crate) fn write_process_id(dir: &Path, pid: u32) -> Result<(), SystemError> {
     let id = ProcessId::of(pid).context("identify a process of the demo")?;
     let written: io::Result<()> = fs::write(dir.join(ID_FILE), format!("{} {}\n", id.pid, id.start_time));
@@ -144,8 +169,9 @@ fn read_process_id(dir: &Path) -> Option<ProcessId> {
 
 /// Start of the names of the demos' directories.
 pub(crate) const DIRECTORY_PREFIX: &str = "swarm-demo";
-/// Time after which a supervisor that cleans up is killed.
-pub(crate) const CLEANUP_TIMEOUT: Duration = Duration::from_secs(10);
-/// File with a process ID and its start time: in the directory of a running demo that of the supervisor, in those of the nodes
-/// that of their first process.
+/// File in the directory of a running demo with the supervisor's process ID and start time.
 const ID_FILE: &str = "process";
+/// Socket in the directory of a running demo.
+const KILL_SOCKET: &str = "kill.sock";
+const KILLED: &str = "killed";
+const MAX_REQUEST_LEN: u64 = 256;

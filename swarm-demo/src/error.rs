@@ -49,6 +49,9 @@ pub enum DemoError {
     NoWorkerWithTask,
     #[error("{node} was killed already")]
     NodeEnded { node: String },
+    /// `reason` is the supervisor's message.
+    #[error("{reason}")]
+    NotKilled { reason: String },
     #[error("interrupted")]
     Interrupted,
     #[error("the supervisor was killed, and all processes of the demo with it")]

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use overlay_linux::netns::NetNs;
+use overlay_lab::Host;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
@@ -24,7 +24,7 @@ pub(crate) struct Forwarder {
 /// The nodes, reached from the demo's client.
 #[derive(Debug)]
 struct Nodes {
-    client: NetNs,
+    client: Host,
     addresses: Vec<Ipv4Addr>,
     /// Index of the node that accepted the last connection.
     last: AtomicUsize,
@@ -32,6 +32,8 @@ struct Nodes {
 
 /// A node that does not accept a connection within this time is skipped.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(300);
+/// Until the swarm has noticed a power cut, the other nodes lead some connections to the dead tasks.
+const CONNECT_ATTEMPTS: usize = 16;
 const MAX_CONNECTIONS: usize = 256;
 /// If the first port is in use, one of the next ones is taken.
 const PORTS: std::ops::Range<u16> = SERVICE_PORT..SERVICE_PORT + 100;
@@ -66,12 +68,12 @@ impl Forwarder {
         format!("http://localhost:{}", self.port)
     }
 
-    /// Forwards connections as long as the runtime exists. `client` is the network from which the nodes are reached.
+    /// Forwards connections as long as the runtime exists. `client` is the host from which the nodes are reached.
     ///
     /// # Errors
     ///
     /// The runtime cannot use the socket.
-    pub(crate) fn start(self, client: NetNs, addresses: Vec<Ipv4Addr>) -> io::Result<()> {
+    pub(crate) fn start(self, client: Host, addresses: Vec<Ipv4Addr>) -> io::Result<()> {
         let listener = TcpListener::from_std(self.listener)?;
         let nodes = Arc::new(Nodes { client, addresses, last: AtomicUsize::new(0) });
         let permits = Arc::new(Semaphore::new(MAX_CONNECTIONS));
@@ -101,8 +103,13 @@ impl Nodes {
     fn connect(&self) -> io::Result<std::net::TcpStream> {
         let last = self.last.load(Ordering::Relaxed);
         let mut result = Err(io::ErrorKind::NotFound.into());
-        for (index, address) in
-            self.addresses.iter().enumerate().cycle().skip(last).take(self.addresses.len())
+        for (index, address) in self
+            .addresses
+            .iter()
+            .enumerate()
+            .cycle()
+            .skip(last)
+            .take(CONNECT_ATTEMPTS.max(self.addresses.len()))
         {
             let target = SocketAddr::from((*address, SERVICE_PORT));
             result =

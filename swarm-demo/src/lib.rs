@@ -32,7 +32,7 @@ mod wait;
 
 pub use client::ClientArgs;
 pub use cluster::{Cluster, RunningNode};
-pub use control::{KillArgs, StopArgs, remove_files};
+pub use control::{KillArgs, StopArgs};
 pub use error::DemoError;
 pub use launch::DemoArgs;
 pub use node::NodeArgs;

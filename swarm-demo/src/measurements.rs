@@ -53,36 +53,34 @@ pub(crate) struct PowerFailure {
 }
 
 impl Measurements {
-    /// The table of measurements. Docker's were made on the same kind of computer, with 2 cores, and appear only where both did the
-    /// same work.
+    /// The table of measurements.
     pub(crate) fn table(&self) -> String {
         let (before_failure, during_failure) = (&self.requests, &self.kill.requests);
         let (min_share, max_share) = before_failure.min_max_share().unwrap_or_default();
-        let mut table = Table::new(["", "HERE", "DOCKER"]);
-        for (label, measured, docker) in [
-            ("all daemons ready", duration(self.ready_s), ""),
-            ("swarm init", duration(self.init_s), "0.57 s"),
-            ("swarm join, slowest", duration(self.join_s), "0.2 s"),
-            ("create -> 2 tasks running", duration(self.create_to_running_s), ""),
-            ("running -> served by every node", duration(self.running_to_served_s), ""),
-            ("requests answered", answered(before_failure), ""),
+        let mut table = Table::new(["MEASUREMENT", "RESULT"]);
+        for (label, measured) in [
+            ("all daemons ready", duration(self.ready_s)),
+            ("swarm init", duration(self.init_s)),
+            ("swarm join, slowest", duration(self.join_s)),
+            ("create -> 2 tasks running", duration(self.create_to_running_s)),
+            ("running -> served by every node", duration(self.running_to_served_s)),
+            ("requests answered", answered(before_failure)),
             (
                 "client's own address seen",
                 format!("{} of {}", before_failure.client_address_seen, before_failure.sent),
-                "never",
             ),
-            ("share of each task", format!("{min_share} to {max_share} %"), ""),
-            ("answer, median", format!("{:.2} ms", before_failure.median_ms), ""),
-            ("power cut -> node is Down", duration(self.kill.detected_s), "11.4 to 13.2 s"),
-            ("power cut -> tasks run elsewhere", duration(self.kill.replaced_s), "17.4 to 19.1 s"),
-            ("requests answered meanwhile", answered(during_failure), ""),
-            ("failed of those sent after Down", self.kill.failed_after_detection.to_string(), ""),
-            ("slowest of them", format!("{:.0} ms", during_failure.slowest_ms), ""),
-            ("memory of a daemon, largest", megabytes(self.daemon_kib.values().max()), "88 to 104 MB"),
-            ("memory of a node, largest", megabytes(self.node_kib.values().max()), "120 to 185 MB"),
-            ("the whole demo", duration(self.total_s), ""),
+            ("share of each task", format!("{min_share} to {max_share} %")),
+            ("answer, median", format!("{:.2} ms", before_failure.median_ms)),
+            ("power cut -> node is Down", duration(self.kill.detected_s)),
+            ("power cut -> tasks run elsewhere", duration(self.kill.replaced_s)),
+            ("requests answered meanwhile", answered(during_failure)),
+            ("slowest of them", format!("{:.0} ms", during_failure.slowest_ms)),
+            ("failed of those sent after Down", self.kill.failed_after_detection.to_string()),
+            ("memory of a daemon, largest", megabytes(self.daemon_kib.values().max())),
+            ("memory of a node, largest", megabytes(self.node_kib.values().max())),
+            ("the whole demo", duration(self.total_s)),
         ] {
-            table.row([label.to_owned(), measured, docker.to_owned()]);
+            table.row([label.to_owned(), measured]);
         }
         table.render()
     }
@@ -111,7 +109,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_table_shows_the_largest_memory_and_docker_where_it_is_comparable() {
+    fn the_table_shows_the_largest_memory() {
         let measurements = Measurements {
             daemon_kib: BTreeMap::from([("master".into(), 21_000), ("node01".into(), 9_000)]),
             ..Measurements::default()
@@ -119,14 +117,6 @@ mod tests {
         let table = measurements.table();
         assert!(
             table.lines().any(|line| line.contains("memory of a daemon") && line.contains("21.5 MB")),
-            "{table}"
-        );
-        assert!(
-            table.lines().any(|line| line.contains("node is Down") && line.contains("11.4 to 13.2 s")),
-            "{table}"
-        );
-        assert!(
-            table.lines().any(|line| line.contains("create ->") && line.trim_end().ends_with("0.00 s")),
             "{table}"
         );
     }

@@ -1,28 +1,161 @@
-//! What the demo and the benchmark run in: a temporary directory and namespaces of their own.
+//! What the demo and the benchmarks run in: a temporary directory, and namespaces whose first process is a supervisor.
+//!
+//! The supervisor is this program with an internal subcommand. It calls [`enter`], ends when its standard input is closed, and prints
+//! its result to standard output. When it ends, the kernel kills all processes that it has started.
 
+use std::ffi::OsString;
 use std::fs;
-use std::io;
+use std::io::{self, Read as _};
+use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
 use std::thread;
 use std::time::Duration;
 
+use nix::errno::Errno;
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use nix::sys::signal::Signal;
+use nix::sys::signalfd::SignalFd;
 use overlay_linux::link::{LinkName, Netlink};
 use overlay_linux::mount;
+use overlay_linux::process::PidFd;
+use overlay_linux::userns::{self, Namespaces, unshare};
+use swarm_client::out;
 use swarm_client::system_error::{Context as _, SystemError};
 
-/// Creates an empty directory below `TMPDIR`, named `prefix` and six random characters.
+use crate::error::DemoError;
+use crate::signals;
+use crate::topology::{DemoNode, MAX_NODES};
+
+/// A directory and a PID namespace for one supervisor. Dropping it removes the directory.
+#[derive(Debug)]
+pub struct Sandbox {
+    dir: PathBuf,
+    signals: SignalFd,
+    in_user_namespace: bool,
+    is_kept: bool,
+}
+
+/// A supervisor that has closed its standard output.
+#[derive(Debug)]
+pub struct Supervisor {
+    /// Its process, which has ended unless it runs on in the background.
+    pub process: Child,
+    /// What it has printed, without the last line break.
+    pub output: String,
+}
+
+impl Sandbox {
+    /// Creates the namespace, and a directory below `TMPDIR` whose name is `prefix` and six random characters. Call it before there
+    /// are threads.
+    ///
+    /// # Errors
+    ///
+    /// The kernel refused the namespace, or `TMPDIR` is not writable or too long.
+    pub fn create(prefix: &str) -> Result<Self, DemoError> {
+        let signals = signals::open_signalfd(&[Signal::SIGINT, Signal::SIGTERM, Signal::SIGHUP]);
+        let signals = signals.context("handle signals")?;
+        let in_user_namespace = create_pid_namespace()?;
+        let dir = nix::unistd::mkdtemp(&std::env::temp_dir().join(format!("{prefix}.XXXXXX")));
+        let dir = dir
+            .map_err(io::Error::from)
+            .context("create a temporary directory (set TMPDIR to a writable one)")?;
+        let sandbox = Self { dir, signals, in_user_namespace, is_kept: false };
+        let nodes = DemoNode::nodes(&sandbox.dir, MAX_NODES);
+        if nodes.iter().any(|node| node.socket().as_os_str().len() > MAX_SOCKET_PATH_LEN) {
+            return Err(DemoError::LongPath { path: sandbox.dir.display().to_string() });
+        }
+        Ok(sandbox)
+    }
+
+    /// Runs `swarm-bin SUBCOMMAND --dir DIR ARGS` until it closes its standard output. Returns `None` if this process got a signal
+    /// first; then the supervisor has ended.
+    ///
+    /// # Errors
+    ///
+    /// The supervisor did not start.
+    pub fn run(
+        &self,
+        subcommand: &str,
+        args: impl Iterator<Item = OsString>,
+    ) -> Result<Option<Supervisor>, SystemError> {
+        let mut command = Command::new("/proc/self/exe");
+        command.arg(subcommand).arg("--dir").arg(&self.dir).args(args);
+        let mut process =
+            command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().context("start the supervisor")?;
+        match self.read_output(&mut process).context("watch the supervisor")? {
+            Some(output) => Ok(Some(Supervisor { process, output })),
+            None => stop(process).map(|()| None).context("stop the supervisor"),
+        }
+    }
+
+    pub(crate) fn dir(&self) -> &Path {
+        &self.dir
+    }
+
+    /// Whether the user may create namespaces only in a user namespace.
+    pub(crate) const fn in_user_namespace(&self) -> bool {
+        self.in_user_namespace
+    }
+
+    /// Leaves the directory to a supervisor that runs on.
+    pub(crate) fn keep(mut self) {
+        self.is_kept = true;
+    }
+
+    /// Reads the complete output of a process, unless a signal arrives first.
+    fn read_output(&self, process: &mut Child) -> io::Result<Option<String>> {
+        let mut stdout = process.stdout.take().ok_or(io::ErrorKind::BrokenPipe)?;
+        let (mut output, mut chunk) = (Vec::new(), [0; 4096]);
+        loop {
+            let mut fds = [self.signals.as_fd(), stdout.as_fd()].map(|fd| PollFd::new(fd, PollFlags::POLLIN));
+            match poll(&mut fds, PollTimeout::NONE) {
+                Err(Errno::EINTR) => continue,
+                ready => drop(ready?),
+            }
+            let [interrupted, _] = fds.map(|fd| fd.any().unwrap_or(true));
+            if interrupted {
+                return Ok(None);
+            }
+            match stdout.read(&mut chunk)? {
+                0 => return Ok(Some(String::from_utf8_lossy(&output).trim_end().to_owned())),
+                len => output.extend_from_slice(chunk.get(..len).unwrap_or_default()),
+            }
+        }
+    }
+}
+
+impl Drop for Sandbox {
+    fn drop(&mut self) {
+        if !self.is_kept {
+            remove_files(&self.dir);
+        }
+    }
+}
+
+/// Gives the supervisor its own session, network, mounts and host name. Call it before there are threads.
 ///
 /// # Errors
 ///
-/// The directory cannot be created.
-pub fn create_directory(prefix: &str) -> Result<PathBuf, SystemError> {
-    let template = std::env::temp_dir().join(format!("{prefix}.XXXXXX"));
-    let created = nix::unistd::mkdtemp(&template).map_err(io::Error::from);
-    created.context("create a temporary directory (set TMPDIR to a writable one)")
+/// The kernel refused one of them.
+pub fn enter() -> Result<(), SystemError> {
+    // Ctrl-C is handled by the launching process. Fails only if this process leads a process group.
+    let _ = nix::unistd::setsid();
+    unshare(Namespaces::NETWORK | Namespaces::MOUNT | Namespaces::HOSTNAME | Namespaces::IPC)
+        .context("create namespaces")?;
+    mount::make_private().context("make mounts private")?;
+    mount::proc(Path::new("/proc")).context("mount /proc")?;
+    let loopback = LinkName::new("lo").map_err(io::Error::other);
+    let set_up = loopback.and_then(|lo| Netlink::open()?.set_up(&lo).map_err(io::Error::other));
+    set_up.context("set up the loopback interface")
 }
 
-/// Removes a directory; tries again for a second, because killed processes may still write to it.
-pub fn remove_directory(dir: &Path) {
+/// Removes the directory of a sandbox, and the working directories of its nodes' tasks. Tries again for a second, because killed
+/// processes may still write to it.
+pub fn remove_files(dir: &Path) {
+    for node in DemoNode::nodes(dir, MAX_NODES) {
+        swarm_node::runtime::remove_task_files(&node.dir.join("data"));
+    }
     for _ in 0..20 {
         match fs::remove_dir_all(dir) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => thread::sleep(Duration::from_millis(50)),
@@ -31,15 +164,30 @@ pub fn remove_directory(dir: &Path) {
     }
 }
 
-/// Prepares this process's new mount, PID and network namespaces: private mounts, `/proc`, the loopback interface.
-///
-/// # Errors
-///
-/// The kernel refused one of them.
-pub fn prepare_namespaces() -> Result<(), SystemError> {
-    mount::make_private().context("make mounts private")?;
-    mount::proc(Path::new("/proc")).context("mount /proc")?;
-    let loopback = LinkName::new("lo").map_err(io::Error::other);
-    let set_up = loopback.and_then(|lo| Netlink::open()?.set_up(&lo).map_err(io::Error::other));
-    set_up.context("set up the loopback interface")
+/// Makes the next child process the first one of a new PID namespace. Returns whether that needed a user namespace.
+fn create_pid_namespace() -> Result<bool, DemoError> {
+    let result = unshare(Namespaces::PID);
+    // An ordinary user, or root without capabilities in a container.
+    if result.as_ref().is_err_and(|error| error.raw_os_error() == Some(Errno::EPERM as i32)) {
+        userns::enter_as_root()?;
+        unshare(Namespaces::PID).context("create a PID namespace in a user namespace")?;
+        return Ok(true);
+    }
+    result.context("create a PID namespace")?;
+    Ok(false)
 }
+
+/// Lets the supervisor clean up; kills it if that takes too long.
+fn stop(mut supervisor: Child) -> io::Result<()> {
+    out::stderr_line("\ninterrupted, cleaning up");
+    drop(supervisor.stdin.take());
+    if !PidFd::open(supervisor.id())?.wait_ended(CLEANUP_TIMEOUT)? {
+        supervisor.kill()?;
+    }
+    supervisor.wait().map(drop)
+}
+
+/// Time after which a supervisor that cleans up is killed.
+pub(crate) const CLEANUP_TIMEOUT: Duration = Duration::from_secs(10);
+/// Longest path of a unix socket, in bytes.
+const MAX_SOCKET_PATH_LEN: usize = 107;

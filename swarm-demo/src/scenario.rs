@@ -1,13 +1,16 @@
 //! The demo's scenario: the steps of a tutorial, each checked and measured.
 
 use std::collections::BTreeSet;
+use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use serde_json::json;
 use swarm_client::api::{ApiError, Client, filters, items, number, text};
 use swarm_client::cli::default_spec;
+use swarm_client::system_error::Context as _;
 use swarm_client::{clock, out};
 
+use crate::client::{Outcome, hello_client};
 use crate::cluster::{Cluster, RunningNode};
 use crate::error::DemoError;
 use crate::measurements::{Measurements, PowerFailure, seconds};
@@ -35,7 +38,7 @@ impl Scenario {
     /// Extends the time limits of the steps if that of the whole demo, in seconds, is longer than usual.
     #[must_use]
     pub(crate) fn with_time_limit(mut self, seconds: u64) -> Self {
-        self.slowness = u32::try_from(seconds / DEFAULT_TIMEOUT).unwrap_or(1).max(1);
+        self.slowness = u32::try_from(seconds.div_ceil(DEFAULT_TIMEOUT)).unwrap_or(u32::MAX).max(1);
         self
     }
 
@@ -102,14 +105,13 @@ impl Scenario {
             worker_with_task(&manager).await.map_err(api_error(step))?.ok_or_else(|| {
                 DemoError::StepFailed { step, reason: "no worker runs a task of the service".to_owned() }
             })?;
-        let survivors = target_args(cluster.nodes.iter().filter(|node| node.node.name != victim));
-        let mut args = survivors.clone();
-        args.extend(["--every".to_owned(), REQUEST_INTERVAL_MS.to_string()]);
-        args.extend(["--timeout".to_owned(), REQUEST_TIMEOUT_MS.to_string()]);
-        let requests = cluster.start_requests(&args)?;
+        let survivors = published_ports(cluster.nodes.iter().filter(|node| node.node.name != victim));
+        let client = hello_client(REQUEST_TIMEOUT);
+        let load = cluster.client.host().run(|| client.start(survivors.clone(), REQUEST_INTERVAL));
+        let load = load.flatten().context("send requests")?;
         tokio::time::sleep(Duration::from_secs(1)).await;
         self.log(format_args!(
-            "kill -9 {victim}: all its processes end, as in a power cut; requests continue"
+            "power cut of {victim}: its link is down and all its processes end; requests continue"
         ));
         let killed = clock::now();
         cluster.kill_node(&victim)?;
@@ -130,7 +132,8 @@ impl Scenario {
         let replaced = killed.elapsed();
         self.log(format_args!("its task runs on another node after {:.2} s", replaced.as_secs_f64()));
         tokio::time::sleep(Duration::from_secs(1)).await;
-        let outcomes = requests.finish().await?;
+        let outcomes: Vec<_> =
+            cluster.client.run(|| load.finish()).await?.into_iter().map(Outcome::from).collect();
         let late_failures = outcomes.iter().filter(|one| one.error.is_some() && one.at > detected_at).count();
         let stats = RequestStats::new(&outcomes, &cluster.client.node.addr.to_string());
         let errors = if stats.failed > 0 { format!(" ({})", stats.error_summary()) } else { String::new() };
@@ -145,9 +148,9 @@ impl Scenario {
             failed_after_detection: late_failures,
             requests: stats,
         };
-        let mut args = survivors;
-        args.extend(["--requests".to_owned(), REQUESTS_AFTER_FAILURE.to_string()]);
-        expect_answers("requests after the power cut", cluster, &args).await.map(drop)
+        expect_answers("requests after the power cut", cluster, survivors.repeat(REQUESTS_AFTER_FAILURE))
+            .await
+            .map(drop)
     }
 
     /// Measures the memory of the running nodes.
@@ -165,7 +168,7 @@ impl Scenario {
         }
     }
 
-    /// Returns all measurements, compared with their goals.
+    /// Returns all measurements.
     pub(crate) fn finish(self) -> Measurements {
         Measurements { total_s: seconds(self.begin.elapsed()), ..self.measurements }
     }
@@ -291,12 +294,10 @@ impl Scenario {
     }
 
     async fn send_requests(&mut self, cluster: &Cluster) -> Result<(), DemoError> {
-        let targets = target_args(cluster.nodes.iter());
+        let targets = published_ports(cluster.nodes.iter());
         let begin = clock::now();
         wait_until("every node forwards requests", self.step_timeout(10), async || {
-            let mut args = targets.clone();
-            args.extend(["--timeout".to_owned(), "250".to_owned()]);
-            let outcomes = async { cluster.start_requests(&args)?.finish().await }.await;
+            let outcomes = request_each(cluster, targets.clone(), Duration::from_millis(250)).await;
             for outcome in outcomes.map_err(|error| error.to_string())? {
                 if let Some(error) = outcome.error {
                     return Err(format!("{}: {error}", outcome.target));
@@ -306,10 +307,8 @@ impl Scenario {
         })
         .await?;
         self.measurements.running_to_served_s = seconds(begin.elapsed());
-        let mut args = targets;
-        args.extend(["--requests".to_owned(), self.requests_per_node.to_string()]);
         let step = "requests from the client through every node";
-        let stats = expect_answers(step, cluster, &args).await?;
+        let stats = expect_answers(step, cluster, targets.repeat(self.requests_per_node)).await?;
         let (min_share, max_share) = stats.min_max_share().unwrap_or_default();
         self.log(format_args!(
             "{} of {} requests from the client through every node were answered, {min_share} to {max_share} % by each \
@@ -369,23 +368,29 @@ fn api_error(step: &'static str) -> impl Fn(ApiError) -> DemoError {
     move |source| DemoError::Api { step, source }
 }
 
-/// Arguments for `demo-client` that name these nodes as targets.
-fn target_args<'a>(nodes: impl Iterator<Item = &'a RunningNode>) -> Vec<String> {
-    nodes.flat_map(|node| ["--target".to_owned(), format!("{}:{SERVICE_PORT}", node.node.addr)]).collect()
+/// The service's port on these nodes.
+fn published_ports<'a>(nodes: impl Iterator<Item = &'a RunningNode>) -> Vec<SocketAddr> {
+    nodes.map(|node| (node.node.addr, SERVICE_PORT).into()).collect()
+}
+
+/// Sends one request after another from the client.
+async fn request_each(
+    cluster: &Cluster,
+    targets: Vec<SocketAddr>,
+    timeout: Duration,
+) -> Result<Vec<Outcome>, DemoError> {
+    let client = hello_client(timeout);
+    cluster.client.run(move || targets.into_iter().map(|target| client.get(target).into()).collect()).await
 }
 
 /// Sends requests that must all be answered by tasks that see the client's own address.
 async fn expect_answers(
     step: &'static str,
     cluster: &Cluster,
-    args: &[String],
+    targets: Vec<SocketAddr>,
 ) -> Result<RequestStats, DemoError> {
-    let outcomes = cluster.start_requests(args)?.finish().await?;
+    let outcomes = request_each(cluster, targets, REQUEST_TIMEOUT).await?;
     let stats = RequestStats::new(&outcomes, &cluster.client.node.addr.to_string());
-    if let Some(outcome) = outcomes.iter().find(|one| one.error.is_none() && one.is_incomplete()) {
-        let reason = format!("an answer does not name its task: {outcome:?}");
-        return Err(DemoError::StepFailed { step, reason });
-    }
     if stats.is_perfect() {
         return Ok(stats);
     }
@@ -450,8 +455,8 @@ const REPLICAS: u8 = 2;
 /// Time limit of the whole demo, in seconds.
 pub(crate) const DEFAULT_TIMEOUT: u64 = 60;
 /// Time between two requests during the power failure.
-const REQUEST_INTERVAL_MS: u64 = 20;
-/// Slower requests during the power failure count as failed.
-const REQUEST_TIMEOUT_MS: u64 = 5000;
+const REQUEST_INTERVAL: Duration = Duration::from_millis(20);
+/// Slower requests count as failed.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// Requests through each remaining node after the power failure.
 const REQUESTS_AFTER_FAILURE: usize = 20;

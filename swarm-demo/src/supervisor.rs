@@ -7,8 +7,6 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use overlay_linux::netns::NetNs;
-use overlay_linux::userns::{Namespaces, unshare};
 use serde_json::{Value, json};
 use swarm_client::out;
 use swarm_client::system_error::Context as _;
@@ -17,7 +15,7 @@ use tokio::net::unix::pipe;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::cluster::{Cluster, log_tail};
-use crate::control;
+use crate::control::KillRequests;
 use crate::error::DemoError;
 use crate::forwarder::Forwarder;
 use crate::processes::Processes;
@@ -54,24 +52,26 @@ impl SupervisorArgs {
     /// Runs the demo and removes its directory. The exit code says whether every step succeeded.
     pub fn run(self) -> ExitCode {
         let result = self.run_demo();
-        control::remove_files(&self.dir);
+        sandbox::remove_files(&self.dir);
         match result {
             Ok(()) => ExitCode::SUCCESS,
             Err(DemoError::Interrupted) => ExitCode::FAILURE,
             Err(error) => {
                 out::stderr_line(format_args!("\nthe demo failed: {error}"));
+                if matches!(error, DemoError::StepTimeout { .. }) {
+                    out::stderr_line(format_args!(
+                        "on a slow or busy computer, try --timeout {}",
+                        self.timeout.saturating_mul(5)
+                    ));
+                }
                 ExitCode::FAILURE
             }
         }
     }
 
     fn run_demo(&self) -> Result<(), DemoError> {
-        // Ctrl-C is handled by the launching process. Fails only if this process leads a session already.
-        let _ = nix::unistd::setsid();
         let forwarder = self.keep.then(Forwarder::bind).transpose().context("listen at port 8080")?;
-        unshare(Namespaces::NETWORK | Namespaces::MOUNT | Namespaces::HOSTNAME | Namespaces::IPC)
-            .context("create namespaces")?;
-        sandbox::prepare_namespaces()?;
+        sandbox::enter()?;
         swarm_node::check_kernel().map_err(|failures| DemoError::Kernel { failures })?;
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
         runtime.context("start the asynchronous runtime")?.block_on(self.run_until_interrupted(forwarder))
@@ -87,13 +87,17 @@ impl SupervisorArgs {
             _ = terminate.recv() => Err(DemoError::Interrupted),
             _ = stdin.read_u8() => Err(DemoError::Interrupted),
         };
-        match &result {
-            Ok(()) if self.keep => {
+        match (&result, &mut cluster) {
+            (Ok(()), Some(cluster)) if self.keep => {
+                let requests = KillRequests::listen(&self.dir).context("listen for demo-kill")?;
                 detach(&self.dir).context("detach from the terminal")?;
-                terminate.recv().await;
+                tokio::select! {
+                    served = requests.serve(cluster) => served.context("listen for demo-kill")?,
+                    _ = terminate.recv() => {}
+                }
             }
-            Ok(()) | Err(DemoError::Interrupted) => {}
-            Err(_) => self.print_daemon_logs(),
+            (Ok(()) | Err(DemoError::Interrupted), _) => {}
+            (Err(_), _) => self.print_daemon_logs(),
         }
         result
     }
@@ -114,9 +118,8 @@ impl SupervisorArgs {
             }
             if let Some(forwarder) = forwarder {
                 out::line(describe(cluster, &forwarder.url()));
-                let client = NetNs::of_process(cluster.client.pid()).context("open the client's network")?;
                 let nodes = cluster.nodes.iter().map(|node| node.node.addr).collect();
-                forwarder.start(client, nodes).context("forward port 8080")?;
+                forwarder.start(cluster.client.host().clone(), nodes).context("forward port 8080")?;
             } else {
                 scenario.kill_worker(cluster).await?;
                 scenario.measure_memory(cluster);

@@ -32,6 +32,7 @@ mod routes;
 mod secrets;
 mod server;
 mod services;
+mod socket;
 mod swarm;
 mod system;
 mod tasks;
@@ -41,4 +42,5 @@ mod version;
 pub mod view;
 
 pub use server::{router, serve};
+pub use socket::listen;
 pub use version::{MAX_API_VERSION, MIN_API_VERSION};

@@ -25,11 +25,10 @@ pub fn router(node: Node) -> Router {
 ///
 /// ```no_run
 /// use swarm_node::{Node, NodeConfig};
-/// use tokio::net::UnixListener;
 ///
 /// # async fn run() -> Result<(), Box<dyn std::error::Error>> {
 /// let node = Node::start(NodeConfig::new("/var/lib/swarm")).await?;
-/// swarm_docker::serve(node, UnixListener::bind("/run/swarm.sock")?, std::future::pending()).await?;
+/// swarm_docker::serve(node, swarm_docker::listen("/run/swarm.sock")?, std::future::pending()).await?;
 /// # Ok(())
 /// # }
 /// ```

@@ -32,7 +32,7 @@ pub mod security;
 mod worker;
 
 pub use config::{InitRequest, JoinRequest, NodeConfig};
-pub use dataplane::{DataPlaneFailure, FailedObject, check_kernel};
+pub use dataplane::{DataPlaneFailure, FailedObject, check_kernel, has_privileges};
 pub use node::{
     LocalState, LocalStatus, ManagerHealth, NetworkPeer, Node, ReadLogError, StartError, read_log,
 };

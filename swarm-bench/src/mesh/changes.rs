@@ -30,7 +30,7 @@ pub(super) fn measure(cluster: &Cluster, changes: u16, in_tasks: bool) -> Result
     let nodes = cluster.nodes.iter().map(|node| {
         let daemon = node.daemon(&Processes::read()).map_or(0, |daemon| daemon.pid);
         let cpu = ClockId::pid_cpu_clock_id(pid(daemon)).map_err(std::io::Error::from);
-        let mut notifications = vec![Notifications::open_in(&node.netns()?).context("watch nf_tables")?];
+        let mut notifications = vec![Notifications::open_in(node.netns()).context("watch nf_tables")?];
         for task in tasks(node.pid()).into_iter().filter(|_| in_tasks) {
             let netns =
                 NetNs::open(format!("/proc/{task}/ns/net")).context("open the namespace of a task")?;

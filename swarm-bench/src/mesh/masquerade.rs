@@ -71,7 +71,7 @@ fn prepare_host(
     port: u16,
     container: Option<Link>,
 ) -> Result<(), BenchError> {
-    let (netns, bridge, tunnel) = (host.netns()?, link_name(BRIDGE)?, link_name("ov1")?);
+    let (netns, bridge, tunnel) = (host.netns(), link_name(BRIDGE)?, link_name("ov1")?);
     let vxlan = Link::vxlan(Vxlan::new(vni(0)?, host.node.addr.into())).with_mtu(VXLAN_MTU);
     let to_other =
         FdbEntry { dev: tunnel.clone(), mac: MacAddr::ZERO, dst: other.node.addr.into(), vni: None };
@@ -82,8 +82,8 @@ fn prepare_host(
     let veth = link_name("ve1")?;
     desired.links.extend(container.map(|container| (veth, container)));
     desired.sysctls.insert("net.ipv4.ip_forward".to_owned(), "1".to_owned());
-    reconcile(&netns, &["ob", "ov", "ve"], &desired)?;
-    load_rules(&netns, port)?;
+    reconcile(netns, &["ob", "ov", "ve"], &desired)?;
+    load_rules(netns, port)?;
     // Docker's bridge is in a namespace without rules. The second file exists when connection tracking is active.
     let settings = [
         ("/proc/sys/net/bridge/bridge-nf-call-iptables", "0"),

@@ -49,12 +49,12 @@ pub(super) async fn measure(
         NetworkPath { name: "masquerade", to: hosts.address },
         NetworkPath { name: "direct", to: (backend.node.addr, PORT).into() },
     ];
-    let client = cluster.client.netns()?;
+    let client = cluster.client.netns();
     for path in paths {
         wait_until("requests are answered", CONNECT_TIMEOUT, async || {
             // The client prints why it failed.
             let log = Some(Path::new("/dev/null"));
-            run_client(&client, path, 0.01, false, log).map(drop).map_err(|error| error.to_string())
+            run_client(client, path, 0.01, false, log).map(drop).map_err(|error| error.to_string())
         })
         .await?;
     }
@@ -63,7 +63,7 @@ pub(super) async fn measure(
         let mut line = format!("round {round} of {rounds}");
         for (test, reconnect) in TESTS {
             for path in paths {
-                let rate = run_client(&client, path, seconds, reconnect, None)?;
+                let rate = run_client(client, path, seconds, reconnect, None)?;
                 samples.entry((path.name, test)).or_default().push(rate);
                 line += &format!("   {}/{test} {}", path.name, format_number(rate));
             }
@@ -73,12 +73,7 @@ pub(super) async fn measure(
     }
     let mut rows = rows(&samples);
     if soak > 0 {
-        rows.extend(super::soak::measure(
-            &client,
-            &ingress.netns()?,
-            (ingress.node.addr, PORT).into(),
-            soak,
-        )?);
+        rows.extend(super::soak::measure(client, ingress.netns(), (ingress.node.addr, PORT).into(), soak)?);
     }
     Ok(rows)
 }

@@ -24,7 +24,7 @@ pub enum ApiError {
 fn remedy(host: &DaemonAddress, source: &io::Error) -> String {
     match (host, source.kind()) {
         (DaemonAddress::Unix(path), io::ErrorKind::PermissionDenied) => format!(
-            "only the owner and the group of {} may use the daemon: run this command with sudo, or as a member of the group",
+            "only the owner and the group of {} may use the daemon: run `sudo swarm-bin -H {host} …` (sudo drops DOCKER_HOST)",
             path.display()
         ),
         (DaemonAddress::Unix(_), _) => format!(
@@ -51,7 +51,7 @@ mod tests {
     #[test]
     fn the_remedy_depends_on_the_address_and_the_error() {
         for (host, kind, expected) in [
-            ("unix:///run/s.sock", io::ErrorKind::PermissionDenied, "the group of /run/s.sock"),
+            ("unix:///run/s.sock", io::ErrorKind::PermissionDenied, "sudo swarm-bin -H unix:///run/s.sock"),
             ("unix:///run/s.sock", io::ErrorKind::NotFound, "swarm-bin daemon --host unix:///run/s.sock"),
             ("tcp://192.0.2.1:2375", io::ErrorKind::ConnectionRefused, "only on unix sockets"),
         ] {

@@ -9,6 +9,7 @@ use overlay_lb::{Protocol, swarm::PortKey};
 use overlay_linux::{
     link::{Desired, Link, LinkName, Netlink, NetnsLink, Ownership},
     netns::NetNs,
+    nft::Nft,
 };
 use swarm_state::{NetworkId, NodeId, TaskId};
 use tokio::sync::watch;
@@ -50,6 +51,15 @@ pub fn check_kernel() -> Result<(), Vec<DataPlaneFailure>> {
         Ok(failures) => Err(failures),
         Err(error) => Err(failure("network namespace", error)),
     }
+}
+
+/// Whether this process may create network namespaces (`CAP_SYS_ADMIN`) and configure its own (`CAP_NET_ADMIN`). A node needs both;
+/// root in a container often has neither. Nothing is changed.
+#[must_use]
+pub fn has_privileges() -> bool {
+    let created = NetNs::create().map_err(DataPlaneFailure::of_node).err();
+    let read = Nft::open().and_then(|mut nft| nft.observe()).map_err(DataPlaneFailure::of_node).err();
+    !created.into_iter().chain(read).any(|failure| failure.permission_denied)
 }
 
 const UPLINK: &str = "eth1";

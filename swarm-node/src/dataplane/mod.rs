@@ -38,7 +38,7 @@ mod user_plane;
 mod user_plane_rules;
 mod virtual_ips;
 
-pub use check::check_kernel;
+pub use check::{check_kernel, has_privileges};
 pub(crate) use driver::{DataPlane, EndpointUpdate, remove_everything};
 pub(crate) use host::{
     GATEWAY_FILE, configured_gateway_network, external_devices, gateway_network, host_ipv6, is_own_link,

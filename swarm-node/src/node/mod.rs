@@ -6,6 +6,7 @@ mod advertise;
 mod autolock;
 mod backup;
 mod certificate;
+mod data_dir;
 mod errors;
 mod force_new_cluster;
 mod gateway;
@@ -21,7 +22,7 @@ mod stored_log;
 
 use std::{
     fs, io,
-    path::{Path, PathBuf},
+    path::Path,
     sync::{Arc, Mutex, PoisonError, Weak},
     time::Duration,
 };
@@ -42,6 +43,8 @@ use crate::{
     security::{DataKey, store},
 };
 use active::ActiveNode;
+use data_dir::DataDirLock;
+pub use data_dir::StartError;
 use errors::{
     ALREADY_IN_SWARM, LEAVE_LOCKED, LOCKED, NO_SWARM, NOT_A_MANAGER, NOT_IN_SWARM, cannot_start,
     force_required, internal, unavailable,
@@ -64,8 +67,8 @@ struct Inner {
     membership: Mutex<Membership>,
     /// The key of the manager's files, as soon as it is known. A locked manager needs it to start again.
     data_key: Mutex<Option<DataKey>>,
-    /// Held while the node joins or leaves a swarm or changes its role.
-    transition: sync::Mutex<()>,
+    /// Held while the node joins or leaves a swarm or changes its role. Empty after the shutdown.
+    transition: sync::Mutex<Option<DataDirLock>>,
 }
 
 #[derive(Clone, Debug)]
@@ -97,20 +100,6 @@ const REJOIN_INTERVAL: Duration = Duration::from_secs(5);
 const ROLE_CHANGE_INTERVAL: Duration = Duration::from_secs(2);
 const ROLE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Why a node does not start.
-#[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
-pub enum StartError {
-    /// The data directory cannot be created or used.
-    #[error("data directory {}: {source}", .path.display())]
-    DataDir {
-        /// The directory.
-        path: PathBuf,
-        /// The error of the operating system.
-        source: io::Error,
-    },
-}
-
 impl Node {
     /// Starts a node. If the data directory belongs to a member of a swarm, the node continues its membership.
     ///
@@ -118,16 +107,17 @@ impl Node {
     /// [`Node::local_status`] returns the reason, and `leave` with `force` ends the membership.
     ///
     /// # Errors
-    /// The data directory cannot be used.
+    /// The data directory cannot be used, or another node uses it.
     pub async fn start(config: NodeConfig) -> Result<Self, StartError> {
         create_private_dir(&config.data_dir)
             .map_err(|source| StartError::DataDir { path: config.data_dir.clone(), source })?;
+        let lock = DataDirLock::acquire(&config.data_dir)?;
         let inner = Inner {
             config,
             changes: broadcast::channel(1024).0,
             membership: Mutex::new(Membership::Inactive),
             data_key: Mutex::new(None),
-            transition: sync::Mutex::new(()),
+            transition: sync::Mutex::new(Some(lock)),
         };
         let node = Self { inner: Arc::new(inner) };
         if !node.resume().await {
@@ -140,8 +130,11 @@ impl Node {
     async fn resume_later(self) {
         loop {
             sleep(RESUME_INTERVAL).await;
-            let _transition = self.inner.transition.lock().await;
-            if !matches!(self.membership(), Membership::Failed(_)) || self.resume().await {
+            let transition = self.inner.transition.lock().await;
+            if transition.is_none()
+                || !matches!(self.membership(), Membership::Failed(_))
+                || self.resume().await
+            {
                 return;
             }
         }
@@ -262,9 +255,9 @@ impl Node {
         Ok(())
     }
 
-    /// Stops the node. Tasks and the kernel's networking state stay for the next start.
+    /// Stops the node. Tasks and the kernel's networking state stay for the next start, which may then use the data directory.
     pub async fn shutdown(&self) {
-        let _transition = self.inner.transition.lock().await;
+        let mut transition = self.inner.transition.lock().await;
         match self.membership() {
             Membership::Active(node) => {
                 node.hand_over_leadership().await;
@@ -273,6 +266,7 @@ impl Node {
             Membership::Pending(joining) => joining.abort(),
             Membership::Inactive | Membership::Locked | Membership::Failed(_) => {}
         }
+        *transition = None;
     }
 
     /// Creates a swarm with this node as its first manager, or continues one: see [`InitRequest::force_new_cluster`].

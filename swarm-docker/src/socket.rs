@@ -1,0 +1,60 @@
+//! The unix socket of the Engine API.
+
+use std::fs;
+use std::io;
+use std::os::unix::fs::{FileTypeExt as _, PermissionsExt as _};
+use std::os::unix::net::UnixStream;
+use std::path::Path;
+
+use tokio::net::UnixListener;
+
+/// Listens on a unix socket that only its owner and group may use, because whoever uses it can run programs as this user. Creates its
+/// directory, and replaces the socket of a server that has ended. See [`serve`](crate::serve) for an example.
+///
+/// # Errors
+///
+/// `AddrInUse` if a server listens there, `AlreadyExists` if the path is no socket, and those of the file system.
+///
+/// # Panics
+///
+/// Outside of a tokio runtime.
+pub fn listen(socket: impl AsRef<Path>) -> io::Result<UnixListener> {
+    let socket = socket.as_ref();
+    match fs::symlink_metadata(socket) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+        Err(error) => return Err(error),
+        Ok(metadata) if !metadata.file_type().is_socket() => {
+            return Err(io::Error::new(io::ErrorKind::AlreadyExists, "the file exists and is not a socket"));
+        }
+        Ok(_) if UnixStream::connect(socket).is_ok() => {
+            return Err(io::Error::new(io::ErrorKind::AddrInUse, "another daemon listens there"));
+        }
+        Ok(_) => fs::remove_file(socket)?,
+    }
+    if let Some(parent) = socket.parent() {
+        fs::create_dir_all(parent)?;
+    }
+    let listener = UnixListener::bind(socket)?;
+    fs::set_permissions(socket, fs::Permissions::from_mode(0o660))?;
+    Ok(listener)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn only_the_socket_of_an_ended_daemon_is_replaced() {
+        let dir = tempfile::tempdir().unwrap();
+        let socket = dir.path().join("new").join("docker.sock");
+        let listener = listen(&socket).unwrap();
+        let mode = fs::metadata(&socket).unwrap().permissions().mode();
+        assert_eq!(mode & 0o777, 0o660);
+        assert_eq!(listen(&socket).unwrap_err().kind(), io::ErrorKind::AddrInUse);
+        drop(listener);
+        drop(listen(&socket).unwrap());
+        fs::remove_file(&socket).unwrap();
+        fs::write(&socket, "").unwrap();
+        assert_eq!(listen(&socket).unwrap_err().kind(), io::ErrorKind::AlreadyExists);
+    }
+}
