@@ -1,7 +1,7 @@
 //! The commands of the project's README work as printed.
 //!
 //! Blocks marked `sh` are run by a shell, those marked `console` line by line and with the printed output, in which `…` stands for
-//! any text. Only `cargo` and `sudo` are replaced: the program is already built, and its tasks need no more rights.
+//! any text. Only `cargo` is replaced, because the programs are already built.
 #![allow(clippy::unwrap_used, clippy::indexing_slicing, clippy::print_stdout, clippy::disallowed_methods)]
 #![allow(missing_docs, unreachable_pub, dead_code, reason = "tests")]
 
@@ -13,17 +13,23 @@ use common::{Cluster, CommandOutput, User, UserSession, are_installed, cluster_l
 
 const README: &str = include_str!("../../README.md");
 
-/// `cargo run … -- ARGUMENTS` runs the program of this test; `cargo install` has nothing to do.
+/// `cargo run` and `cargo install` use the programs of this test. Other arguments than the expected ones are an error.
 const PRELUDE: &str = r#"
 set -e
-PATH=${SWARM_BIN%/*}:$PATH
 cargo() {
-    case "$1" in install) return ;; esac
-    while [ "$1" != -- ]; do shift; done
-    shift
-    swarm-bin "$@"
+    case "$*" in
+    "run --release -p swarm-bin -- "*)
+        mkdir -p target/release
+        ln -s "$SWARM_BIN" target/release/swarm-bin
+        shift 5
+        target/release/swarm-bin "$@" ;;
+    "run -p "*" --example "*) test -f "$REPOSITORY/$3/examples/$5.rs" && "${SWARM_BIN%/*}/examples/$5" ;;
+    "install --locked --profile dist --path swarm-bin --root /usr/local") PATH=${SWARM_BIN%/*}:$PATH ;;
+    *) return 1 ;;
+    esac
 }
 "#;
+const REPOSITORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 
 #[test]
 fn the_first_steps_and_the_docker_commands_work_as_printed() {
@@ -32,8 +38,8 @@ fn the_first_steps_and_the_docker_commands_work_as_printed() {
         return;
     }
     let Some(session) = UserSession::start(User::current()) else { return };
-    let [start, kill] = code_blocks("sh", "## Try it")[..] else { panic!("two blocks of commands") };
-    let output = run_script(&session, start);
+    let output = run_script(&session, &code_blocks("sh", "## Try it").concat());
+    run_script(&session, README.split('`').find(|code| code.ends_with("swarm-bin doctor")).unwrap());
     assert!(output.contains("http://localhost:80"), "{output}");
     let master = output.lines().find_map(|line| line.trim().strip_prefix("export DOCKER_HOST=")).unwrap();
     for block in code_blocks("console", "## Use it with the docker command") {
@@ -49,8 +55,25 @@ fn the_first_steps_and_the_docker_commands_work_as_printed() {
             }
         }
     }
-    run_script(&session, kill);
-    session.swarm_bin("demo-stop").expect_success();
+    run_script(&session, &code_blocks("sh", "## Cut the power of a node").join("\n"));
+}
+
+#[test]
+fn the_examples_run_as_printed() {
+    let _lock = cluster_lock();
+    let Some(session) = UserSession::start(User::current()) else { return };
+    let examples = session.program.with_file_name("examples");
+    if !["orchestrator", "functions"].iter().all(|name| examples.join(name).exists()) {
+        return println!("skipped: `cargo test --workspace` builds the examples");
+    }
+    let output = run_script(&session, &code_blocks("sh", "## Use the crates").concat());
+    assert!(output.contains("hello from web.3") && output.contains("greeter."), "{output}");
+}
+
+#[test]
+fn the_readme_is_short_and_has_no_commands_beside_the_tested_ones() {
+    assert!(README.chars().count() <= 9000);
+    assert_eq!(README.matches("\n```sh\n").count() + README.matches("\n```console\n").count(), 6);
 }
 
 #[test]
@@ -66,10 +89,8 @@ fn the_commands_for_real_machines_work_as_printed() {
     // The node is a machine with empty directories.
     let script = format!(
         "SWARM_BIN='{}'\n{PRELUDE}mount -t tmpfs tmpfs /run\nmount -t tmpfs tmpfs /var/lib\n\
-         {}\ndocker swarm leave --force\nkill $!\nwait\n",
+         {commands}\ndocker swarm leave --force\nkill $!\nwait\n",
         cluster.session().program.display(),
-        // A person types slower than a daemon starts.
-        commands.replace("daemon &\n", "daemon &\nwhile ! [ -S /run/swarm-bin.sock ]; do sleep 0.1; done\n"),
     );
     let output = cluster.session().run_on_node(cluster.nodes[0].pid, &["sh", "-c", &script]).expect_success();
     assert!(output.contains("docker swarm join --token SWMTKN-1-"), "{output}");
@@ -77,10 +98,12 @@ fn the_commands_for_real_machines_work_as_printed() {
 
 #[test]
 fn links_to_files_are_correct() {
-    let root = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
     for link in README.split("](").skip(1).map(|rest| rest.split(')').next().unwrap()) {
         let path = link.split('#').next().unwrap();
-        assert!(link.starts_with("https://") || std::fs::exists(format!("{root}/{path}")).unwrap(), "{link}");
+        assert!(
+            link.starts_with("https://") || std::fs::exists(format!("{REPOSITORY}/{path}")).unwrap(),
+            "{link}"
+        );
     }
 }
 
@@ -104,7 +127,8 @@ impl DocumentedCommand<'_> {
 fn run_script(session: &UserSession, commands: &str) -> String {
     let script = format!("{PRELUDE}{commands}");
     let mut shell = session.command("sh");
-    CommandOutput::run(shell.args(["-c", &script]).env("SWARM_BIN", &session.program)).expect_success()
+    shell.env("SWARM_BIN", &session.program).env("REPOSITORY", REPOSITORY);
+    CommandOutput::run(shell.args(["-c", &script])).expect_success()
 }
 
 fn docker(session: &UserSession, docker_host: &str, line: &str) -> String {
