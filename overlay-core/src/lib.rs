@@ -23,6 +23,7 @@
 //! Without the default feature `std`, the crate needs `core` and `alloc` only, and [`Vtep`] and `seal` are missing.
 #![cfg_attr(not(feature = "std"), no_std)]
 #![forbid(unsafe_code)]
+#![cfg_attr(docsrs, feature(doc_cfg))]
 
 extern crate alloc;
 

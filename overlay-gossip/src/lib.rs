@@ -12,9 +12,7 @@
 //!
 //! | module | content |
 //! |---|---|
-//! | `membership` | the state machine: failure detection, gossip, exchange of member lists |
-//! | `member_list` | the members, with indexes and a digest |
-//! | `table` | replicated tables: records with one owner each, distributed in their network |
+//! | the root | the state machine, its members, and replicated tables: records with one owner each, distributed in their network |
 //! | [`wire`] | the wire format: messages, compression, encryption, streams |
 //! | `tokio` | the driver (feature `tokio`) |
 //! | `serf` | serf's protocol above the membership (feature `serf`) |
@@ -22,6 +20,7 @@
 //!
 //! With the feature `tracing`, the crate logs changes of members, and for each suspicion and death its evidence.
 #![forbid(unsafe_code)]
+#![cfg_attr(docsrs, feature(doc_cfg))]
 
 mod config;
 mod hash;

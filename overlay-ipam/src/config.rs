@@ -1,6 +1,7 @@
 //! Configuration: pools and quarantine times.
 
-use std::{fmt, net::Ipv4Addr};
+use std::fmt;
+use std::net::{IpAddr, Ipv4Addr};
 
 use ipnet::{IpNet, Ipv4Net};
 
@@ -21,6 +22,12 @@ impl IpVersion {
             IpNet::V4(_) => Self::V4,
             IpNet::V6(_) => Self::V6,
         }
+    }
+}
+
+impl From<IpAddr> for IpVersion {
+    fn from(addr: IpAddr) -> Self {
+        if addr.is_ipv4() { Self::V4 } else { Self::V6 }
     }
 }
 

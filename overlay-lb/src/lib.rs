@@ -15,6 +15,7 @@
 //! `now` is the time since any moment that the caller chooses, from a monotonic clock. The crate needs `alloc`, but not `std`.
 #![no_std]
 #![forbid(unsafe_code)]
+#![cfg_attr(docsrs, feature(doc_cfg))]
 
 extern crate alloc;
 

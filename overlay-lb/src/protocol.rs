@@ -1,8 +1,17 @@
 use core::{fmt, str::FromStr};
 
-use alloc::{borrow::ToOwned, string::String};
+use alloc::borrow::ToOwned;
+use alloc::string::{String, ToString};
 
 /// A transport protocol with ports.
+///
+/// ```
+/// use overlay_lb::Protocol;
+///
+/// assert_eq!(Protocol::try_from(17), "udp".parse()); // the number in an IP header or a conntrack entry
+/// assert_eq!(u8::from(Protocol::Tcp), 6);
+/// assert!(Protocol::try_from(1).is_err());
+/// ```
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[cfg_attr(feature = "serde", serde(rename_all = "snake_case"))]
@@ -15,7 +24,7 @@ pub enum Protocol {
     Sctp,
 }
 
-/// A text that names no [`Protocol`].
+/// A text or a number that names no [`Protocol`].
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[error("{0:?} is none of tcp, udp, sctp")]
 #[non_exhaustive]
@@ -36,6 +45,21 @@ impl Protocol {
     #[must_use]
     pub const fn has_connections(self) -> bool {
         !matches!(self, Self::Udp)
+    }
+}
+
+impl From<Protocol> for u8 {
+    fn from(protocol: Protocol) -> Self {
+        protocol.number()
+    }
+}
+
+impl TryFrom<u8> for Protocol {
+    type Error = UnknownProtocol;
+
+    fn try_from(number: u8) -> Result<Self, UnknownProtocol> {
+        let mut all = [Self::Tcp, Self::Udp, Self::Sctp].into_iter();
+        all.find(|protocol| protocol.number() == number).ok_or_else(|| UnknownProtocol(number.to_string()))
     }
 }
 

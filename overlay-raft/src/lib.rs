@@ -15,6 +15,7 @@
 //! It is based on the crate [`raft`](https://docs.rs/raft), a port of etcd's implementation by TiKV. No type of that crate
 //! is part of this API.
 #![forbid(unsafe_code)]
+#![cfg_attr(docsrs, feature(doc_cfg))]
 
 mod codec;
 mod config;

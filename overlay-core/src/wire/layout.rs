@@ -58,6 +58,12 @@ impl IpVersion {
     }
 }
 
+impl From<IpAddr> for IpVersion {
+    fn from(addr: IpAddr) -> Self {
+        Self::of(addr)
+    }
+}
+
 impl fmt::Display for IpVersion {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
