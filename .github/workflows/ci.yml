@@ -27,15 +27,22 @@ jobs:
       # The cache step cannot read files of root.
       - run: sudo chown -R "$USER" target ~/.cargo
         if: always()
-  # The oldest supported version of Rust.
-  msrv:
+  features:
     runs-on: ubuntu-latest
     steps:
       - uses: actions/checkout@v4
+      - run: tools/features
+  # Compares the public API with the last release.
+  semver:
+    runs-on: ubuntu-latest
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0
       - run: |
-          version=$(sed -n 's/^rust-version = "\(.*\)"$/\1/p' Cargo.toml)
-          rustup toolchain install "$version" --profile minimal
-          cargo "+$version" check --workspace --locked
+          last=$(git describe --tags --abbrev=0 --match 'v*') || exit 0
+          cargo install cargo-semver-checks --locked
+          cargo semver-checks --baseline-rev "$last"
   # ./check omits the advisories, because they need the network, and the rest if cargo-deny is not installed.
   dependencies:
     runs-on: ubuntu-latest

@@ -34,7 +34,7 @@ pub struct HttpClient {
     timeout: Duration,
 }
 
-/// The outcome of a request of a [`HttpClient`].
+/// The outcome of a request of an [`HttpClient`].
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Outcome {
@@ -44,8 +44,8 @@ pub struct Outcome {
     pub started: SystemTime,
     /// The time until the end of the answer, or until the error.
     pub duration: Duration,
-    /// The body of the answer. The error is `TimedOut` after the time limit, and `InvalidData` if the answer is incomplete, is no
-    /// UTF-8, is longer than 64 KiB, or has another status than 200.
+    /// The body of the answer. The error is `TimedOut` after the time limit, and `InvalidData` if the answer is incomplete, is not
+    /// UTF-8, is longer than 64 KiB, or has a status other than 200.
     pub body: io::Result<String>,
 }
 

@@ -15,7 +15,7 @@
 //! | [`Lab`] | the switch: adds, removes and disconnects hosts, and sets the quality of their links |
 //! | [`Host`] | runs functions, threads and programs in its namespace |
 //! | [`LinkQuality`] | delay and loss |
-//! | [`Process`] | a program that ends with its host |
+//! | [`Process`] | a program that is killed when the value is dropped |
 //! | [`HttpClient`] | requests, one at a time or at a fixed rate, with their durations and errors |
 //!
 //! Everything is removed when the values are dropped, and by the kernel when the process ends, however it ends.

@@ -120,7 +120,7 @@ fn programs_end_when_the_process_of_the_lab_is_killed() {
 fn run_programs_until_killed(lab: &mut Lab) {
     let host = lab.add_host("host", &[]).unwrap();
     let [mut program, mut with_child] = [Command::new("sh"), Command::new("sh")];
-    program.args(["-c", "sleep 10 >/dev/null; echo survived"]);
+    program.args(["-c", "for i in $(seq 100); do sleep 0.1; done; echo survived"]);
     with_child.args(["-c", "(sleep 10; echo survived) & wait"]);
     let _processes = [host.spawn(program).unwrap(), host.spawn_isolated(with_child).unwrap()];
     println!("started");

@@ -1,21 +1,21 @@
-//! The results of `overlay-lb` become rules of `overlay-linux` that lead real connections. Requires root.
+//! The results of `overlay-lb` become rules of `overlay-linux` that forward real connections. Requires root.
 #![allow(clippy::unwrap_used, clippy::print_stdout, clippy::disallowed_types, missing_docs, reason = "tests")]
 
 use std::collections::BTreeSet;
 use std::io::{self, Read as _, Write as _};
-use std::net::{IpAddr, SocketAddr, TcpListener};
+use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream};
 use std::thread;
 use std::time::Duration;
 
 use overlay_lab::{Host, HttpClient, Lab};
 use overlay_lb::Protocol;
 use overlay_lb::swarm::{Endpoint, Phase, PublishedPort, View};
-use overlay_linux::link::{Desired, Link, LinkName, Netlink, NetnsLink, Ownership, Route};
+use overlay_linux::link::{Desired, IpVersion, Link, LinkName, Netlink, NetnsLink, Ownership, Route};
 use overlay_linux::netns::NetNs;
 use overlay_linux::nft::{Nft, Ruleset, SourceAddress};
 
 #[test]
-fn a_published_port_leads_to_its_ready_tasks() {
+fn a_published_port_forwards_to_its_ready_tasks() {
     let Ok(tasks) = NetNs::create() else { return println!("skipped: needs root") };
     let mut lab = Lab::new().unwrap();
     let client = lab.add_host("client", &["192.0.2.9/24", "2001:db8::9/64"].map(net)).unwrap();
@@ -42,7 +42,11 @@ fn a_published_port_leads_to_its_ready_tasks() {
     assert_eq!(answers(&client, "192.0.2.1:8080"), ["10.0.1.2 sees 10.0.1.1"]);
     assert_eq!(answers(&client, "[2001:db8::1]:8080"), ["fd00::2 sees fd00::1"]);
 
+    let mut established = client.run(|| TcpStream::connect("192.0.2.1:8080")).unwrap().unwrap();
     nft.reconcile(&rules([Phase::Starting, Phase::Starting], SourceAddress::Host)).unwrap();
+    established.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
+    established.write_all(b"GET / HTTP/1.0\r\n\r\n").unwrap();
+    assert!(io::read_to_string(established).unwrap().ends_with("10.0.1.2 sees 10.0.1.1"));
     assert_eq!(get(&client, "192.0.2.1:8080").unwrap_err().kind(), io::ErrorKind::ConnectionRefused);
 }
 
@@ -56,7 +60,12 @@ fn rules(phases: [Phase; 2], source: SourceAddress) -> Ruleset {
         task.ports = vec![PublishedPort::new(Protocol::Tcp, 8080, 80)];
         task
     });
-    Ruleset::published_ports("ports", &View::new(tasks).mesh_table("node").servers(), source)
+    Ruleset::published_ports(
+        "ports",
+        &[IpVersion::V4, IpVersion::V6],
+        &View::new(tasks).mesh_table("node").servers(),
+        source,
+    )
 }
 
 /// Connects a namespace with the addresses of both tasks to the node. They answer with their address and the client's.

@@ -44,18 +44,23 @@ impl StateMachine for Store {
 #[allow(clippy::print_stdout, reason = "an example prints")]
 async fn main() -> Result<(), Box<dyn Error>> {
     let args: Vec<String> = env::args().skip(1).collect();
-    // The operator decides, not the directory: a member that has lost it must not found a second cluster.
+    // The operator decides, not the directory: a member that has lost it must not create a second cluster.
     let (id, addr, how) = match &args[..] {
         [id, addr] => (id, addr, Start::Resume),
         [id, addr, how] if how == "init" => (id, addr, Start::Bootstrap { context: addr.clone().into() }),
         [id, addr, how] if how == "join" => (id, addr, Start::Join),
-        _ => return Err("arguments: ID ADDRESS [init|join], for example: 1 127.0.0.1:7001 init".into()),
+        _ => {
+            println!(
+                "arguments: ID ADDRESS, and at the first start `init` or `join`. For example: 1 127.0.0.1:7001 init"
+            );
+            return Ok(());
+        }
     };
     let (id, listener) = (id.parse::<MemberId>()?, TcpListener::bind(addr).await?);
     let dir = env::temp_dir().join(format!("key_value-{id}"));
     println!("member {id}: {how:?}, log in {}", dir.display());
-    let (raft, outgoing) =
-        start(Config::new(id), &dir, how, Store::default()).map_err(|error| error.to_string())?;
+    let (raft, outgoing) = start(Config::new(id), &dir, how, Store::default())
+        .map_err(|error| format!("{error} (a new member needs `init` or `join`)"))?;
     tokio::spawn(TcpTransport::new(listener).run(raft.clone(), outgoing));
     tokio::spawn(print_changes(raft.clone()));
     let mut lines = BufReader::new(stdin()).lines();

@@ -86,13 +86,13 @@ fn the_processes_of_the_example_survive_the_loss_of_their_leader() {
     members[0].input("get color");
     members[0].wait_for("red");
 
-    // Without its disk, it does not found a second cluster.
+    // Without its disk, it does not create a second cluster.
     members[0].child.kill().unwrap();
     members[0].child.wait().unwrap();
     std::fs::remove_dir_all(dir.path().join("key_value-1")).unwrap();
     let restarted =
         Command::new(program).args(["1", &process_addr(1)]).env("TMPDIR", dir.path()).output().unwrap();
-    assert!(String::from_utf8_lossy(&restarted.stderr).contains("has no log"), "{restarted:?}");
+    assert!(String::from_utf8_lossy(&restarted.stderr).contains("was lost"), "{restarted:?}");
 }
 
 struct Member {

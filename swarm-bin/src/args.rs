@@ -167,7 +167,7 @@ impl Cli {
     }
 }
 
-/// The message for a command line with a missing command of `docker`. Not for subcommands: `node ps` means something else than `ps`.
+/// Advice for a `docker` command that this program lacks. Only for top-level commands: `node ps` is not `ps`.
 fn advice(error: &clap::Error, args: &[OsString]) -> Option<String> {
     let name = error.get(ContextKind::InvalidSubcommand)?.to_string();
     let mut before = args.iter().skip(1).take_while(|arg| **arg != *name);

@@ -60,7 +60,10 @@ pub(crate) enum DaemonError {
     Listen { path: String, source: io::Error },
     #[error("cannot write {path}: {source}")]
     Pidfile { path: String, source: io::Error },
-    #[error("{0}; use another directory with --data-dir DIR")]
+    #[error(
+        "{0}; {stop}use another directory with --data-dir DIR",
+        stop = if matches!(.0, StartError::DataDirInUse { .. }) { "stop that daemon, or " } else { "" }
+    )]
     Start(#[from] StartError),
     #[error("{0}")]
     System(#[from] SystemError),
@@ -92,17 +95,20 @@ impl DaemonArgs {
             .enable_all()
             .build()
             .context("start the asynchronous runtime")?;
-        let result = runtime.block_on(self.serve(&socket));
+        let result = runtime.block_on(self.run_node(&socket));
         runtime.shutdown_timeout(Duration::from_secs(1));
         result
     }
 
-    async fn serve(self, socket: &Path) -> Result<(), DaemonError> {
+    async fn run_node(self, socket: &Path) -> Result<(), DaemonError> {
         let mut terminate = signal(SignalKind::terminate()).context("handle SIGTERM")?;
         let mut interrupt = signal(SignalKind::interrupt()).context("handle SIGINT")?;
-        let listener = swarm_docker::listen(socket)
-            .map_err(|source| DaemonError::Listen { path: socket.display().to_string(), source })?;
-        let _socket = RemoveOnDrop(socket);
+        let shutdown = async move {
+            tokio::select! {
+                _ = terminate.recv() => {}
+                _ = interrupt.recv() => {}
+            }
+        };
         let mut config = NodeConfig::new(self.data_dir);
         if let Some(hostname) = self.hostname {
             config.hostname = hostname;
@@ -110,18 +116,19 @@ impl DaemonArgs {
         env!("CARGO_PKG_VERSION").clone_into(&mut config.version);
         let name = config.hostname.clone();
         let node = Node::start(config).await?;
-        let _pidfile = self.pidfile.as_deref().map(write_pidfile).transpose()?;
-        tracing::info!(node = %name, socket = %socket.display(), "serving the Engine API");
-        let shutdown = async move {
-            tokio::select! {
-                _ = terminate.recv() => {}
-                _ = interrupt.recv() => {}
-            }
+        // The socket and the pidfile exist only while the node has the lock of its data directory.
+        let result = async {
+            let listener = swarm_docker::listen(socket)
+                .map_err(|source| DaemonError::Listen { path: socket.display().to_string(), source })?;
+            let _socket = RemoveOnDrop(socket);
+            let _pidfile = self.pidfile.as_deref().map(write_pidfile).transpose()?;
+            tracing::info!(node = %name, socket = %socket.display(), "serving the Engine API");
+            Ok(swarm_docker::serve(node.clone(), listener, shutdown).await.context("serve the Engine API")?)
         };
-        let result = swarm_docker::serve(node.clone(), listener, shutdown).await;
+        let result = result.await;
         node.shutdown().await;
         tracing::info!(node = %name, "stopped; the tasks keep running");
-        Ok(result.context("serve the Engine API")?)
+        result
     }
 }
 

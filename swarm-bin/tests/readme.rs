@@ -71,7 +71,7 @@ fn the_examples_run_as_printed() {
 }
 
 #[test]
-fn the_readme_is_short_and_has_no_commands_beside_the_tested_ones() {
+fn the_readme_is_short_and_has_no_commands_besides_the_tested_ones() {
     assert!(README.chars().count() <= 9000);
     assert_eq!(README.matches("\n```sh\n").count() + README.matches("\n```console\n").count(), 6);
 }

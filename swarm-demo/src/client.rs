@@ -81,7 +81,7 @@ impl From<overlay_lab::Outcome> for Outcome {
     }
 }
 
-/// A client whose answers are those that [`Outcome`] expects.
+/// A client for the page `/json` of `hello`.
 pub(crate) fn hello_client(timeout: Duration) -> HttpClient {
     HttpClient::new("/json", timeout)
 }

@@ -102,7 +102,7 @@ impl RunningNode {
         matches!(self.first_process.try_wait(), Ok(None))
     }
 
-    /// Runs blocking `work` in its network. The thread is none of the runtime's, so an interrupted demo does not wait for it.
+    /// Runs blocking `work` in its network. The thread does not belong to the runtime, so an interrupted demo does not wait for it.
     pub(crate) async fn run<R: Send + 'static>(
         &self,
         work: impl FnOnce() -> R + Send + 'static,

@@ -5,6 +5,7 @@ use std::io::{self, Write as _};
 use std::net::Shutdown;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use nix::sys::signal::Signal;
 use overlay_linux::process::ProcessId;
@@ -13,10 +14,11 @@ use swarm_client::out;
 use swarm_client::system_error::{Context as _, SystemError};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixListener;
+use tokio::time::{sleep, timeout};
 
 use crate::cluster::Cluster;
 use crate::error::DemoError;
-use crate::sandbox::{self, CLEANUP_TIMEOUT};
+use crate::sandbox;
 use crate::scenario;
 use crate::topology::DemoNode;
 
@@ -74,9 +76,13 @@ impl KillArgs {
         if !dirs.is_empty() {
             return Err(DemoError::SeveralRunning { example: dir.display().to_string() });
         }
+        if !read_process_id(&dir).is_some_and(ProcessId::is_alive) {
+            return Err(DemoError::NotRunning { dir: dir.display().to_string() });
+        }
         let node = self.node.map_or_else(|| worker_with_task(&dir), Ok)?;
         match request_kill(&dir, &node).context("reach the demo")? {
             answer if answer == KILLED => {}
+            answer if answer.is_empty() => return Err(DemoError::SupervisorKilled),
             reason => return Err(DemoError::NotKilled { reason }),
         }
         let consequence = if DemoNode::nodes(&dir, 1).iter().any(|first| first.name == node) {
@@ -99,12 +105,17 @@ impl KillRequests {
         UnixListener::bind(dir.join(KILL_SOCKET)).map(Self)
     }
 
-    /// Kills the requested nodes. Returns only if the socket fails.
-    pub(crate) async fn serve(&self, cluster: &mut Cluster) -> io::Result<()> {
+    /// Kills the requested nodes. Never returns.
+    pub(crate) async fn serve(&self, cluster: &mut Cluster) {
         loop {
-            let (mut stream, _) = self.0.accept().await?;
+            let Ok((mut stream, _)) = self.0.accept().await else {
+                sleep(Duration::from_millis(100)).await; // too many open files
+                continue;
+            };
             let mut node = String::new();
-            if (&mut stream).take(MAX_REQUEST_LEN).read_to_string(&mut node).await.is_ok() {
+            if let Ok(Ok(_)) =
+                timeout(REQUEST_TIMEOUT, (&mut stream).take(MAX_REQUEST_LEN).read_to_string(&mut node)).await
+            {
                 let answer =
                     cluster.kill_node(&node).map_or_else(|error| error.to_string(), |()| KILLED.to_owned());
                 let _ = stream.write_all(answer.as_bytes()).await;
@@ -169,9 +180,12 @@ fn read_process_id(dir: &Path) -> Option<ProcessId> {
 
 /// Start of the names of the demos' directories.
 pub(crate) const DIRECTORY_PREFIX: &str = "swarm-demo";
+/// Time after which a supervisor that cleans up is killed.
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(10);
 /// File in the directory of a running demo with the supervisor's process ID and start time.
 const ID_FILE: &str = "process";
 /// Socket in the directory of a running demo.
 const KILL_SOCKET: &str = "kill.sock";
 const KILLED: &str = "killed";
 const MAX_REQUEST_LEN: u64 = 256;
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);

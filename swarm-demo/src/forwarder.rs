@@ -32,7 +32,7 @@ struct Nodes {
 
 /// A node that does not accept a connection within this time is skipped.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(300);
-/// Until the swarm has noticed a power cut, the other nodes lead some connections to the dead tasks.
+/// Until the swarm has noticed a power cut, the other nodes forward some connections to the dead tasks.
 const CONNECT_ATTEMPTS: usize = 16;
 const MAX_CONNECTIONS: usize = 256;
 /// If the first port is in use, one of the next ones is taken.

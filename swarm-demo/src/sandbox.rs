@@ -18,7 +18,6 @@ use nix::sys::signal::Signal;
 use nix::sys::signalfd::SignalFd;
 use overlay_linux::link::{LinkName, Netlink};
 use overlay_linux::mount;
-use overlay_linux::process::PidFd;
 use overlay_linux::userns::{self, Namespaces, unshare};
 use swarm_client::out;
 use swarm_client::system_error::{Context as _, SystemError};
@@ -39,7 +38,7 @@ pub struct Sandbox {
 /// A supervisor that has closed its standard output.
 #[derive(Debug)]
 pub struct Supervisor {
-    /// Its process, which has ended unless it runs on in the background.
+    /// Its process, which has ended unless it keeps running in the background.
     pub process: Child,
     /// What it has printed, without the last line break.
     pub output: String,
@@ -85,7 +84,10 @@ impl Sandbox {
             command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().context("start the supervisor")?;
         match self.read_output(&mut process).context("watch the supervisor")? {
             Some(output) => Ok(Some(Supervisor { process, output })),
-            None => stop(process).map(|()| None).context("stop the supervisor"),
+            None => {
+                out::stderr_line("\ninterrupted, cleaning up");
+                process.kill().and_then(|()| process.wait()).map(|_| None).context("stop the supervisor")
+            }
         }
     }
 
@@ -98,7 +100,7 @@ impl Sandbox {
         self.in_user_namespace
     }
 
-    /// Leaves the directory to a supervisor that runs on.
+    /// Leaves the directory to a supervisor that keeps running.
     pub(crate) fn keep(mut self) {
         self.is_kept = true;
     }
@@ -177,17 +179,5 @@ fn create_pid_namespace() -> Result<bool, DemoError> {
     Ok(false)
 }
 
-/// Lets the supervisor clean up; kills it if that takes too long.
-fn stop(mut supervisor: Child) -> io::Result<()> {
-    out::stderr_line("\ninterrupted, cleaning up");
-    drop(supervisor.stdin.take());
-    if !PidFd::open(supervisor.id())?.wait_ended(CLEANUP_TIMEOUT)? {
-        supervisor.kill()?;
-    }
-    supervisor.wait().map(drop)
-}
-
-/// Time after which a supervisor that cleans up is killed.
-pub(crate) const CLEANUP_TIMEOUT: Duration = Duration::from_secs(10);
 /// Longest path of a unix socket, in bytes.
 const MAX_SOCKET_PATH_LEN: usize = 107;

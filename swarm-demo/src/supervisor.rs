@@ -92,7 +92,7 @@ impl SupervisorArgs {
                 let requests = KillRequests::listen(&self.dir).context("listen for demo-kill")?;
                 detach(&self.dir).context("detach from the terminal")?;
                 tokio::select! {
-                    served = requests.serve(cluster) => served.context("listen for demo-kill")?,
+                    () = requests.serve(cluster) => {}
                     _ = terminate.recv() => {}
                 }
             }

@@ -13,7 +13,7 @@ use tokio::net::UnixListener;
 ///
 /// # Errors
 ///
-/// `AddrInUse` if a server listens there, `AlreadyExists` if the path is no socket, and those of the file system.
+/// `AddrInUse` if a server listens there, `AlreadyExists` if the path is not a socket, and those of the file system.
 ///
 /// # Panics
 ///

@@ -56,7 +56,7 @@ impl MeshTable {
     }
 
     /// The addresses of the [`serving`](PortTable::serving) tasks, by protocol number and published port.
-    /// `overlay_linux::nft::Ruleset::published_ports` makes nf_tables rules of them.
+    /// `overlay_linux::nft::Ruleset::published_ports` turns them into nf_tables rules.
     ///
     /// ```
     /// use overlay_lb::{Protocol, swarm::{Endpoint, Phase, PublishedPort, View}};

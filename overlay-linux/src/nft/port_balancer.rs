@@ -12,7 +12,7 @@ use super::ruleset::{Chain, ElementData, Set, Table};
 use super::value::{Type, Value};
 
 /// Translates the destination of new connections by their protocol and port, for rules of your own.
-/// [`Ruleset::published_ports`](super::Ruleset::published_ports) has complete ones.
+/// [`Ruleset::published_ports`](super::Ruleset::published_ports) builds a complete ruleset.
 ///
 /// A hash of the client's address and port selects the destination. When ports and destinations come and go, only elements of maps
 /// change, and the time for a connection does not depend on their number.
@@ -58,7 +58,7 @@ impl PortBalancer<'_> {
         self.add_maps(table);
         for count in (1..=MAX_SINGLE_SLOTS).chain(LARGE_SLOT_COUNTS) {
             let modulus = u32::try_from(count).unwrap_or(u32::MAX);
-            // Not in turn: ports share the chains, so clients that alternate between two ports would always get the same destinations.
+            // A hash, not round robin: ports share the chains, so clients that alternate between two ports would always get the same destinations.
             let input = Box::new(Expression::concat([self.source, Field::TransportSource]));
             let hash = Expression::Hash { input, modulus, seed: self.seed, offset: 0 };
             let slot = if count == 1 { 0_u32.into() } else { hash };

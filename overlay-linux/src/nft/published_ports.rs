@@ -1,4 +1,4 @@
-//! Rules that lead connections to ports of a host to servers.
+//! Rules that forward connections from a host's ports to servers.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -9,6 +9,7 @@ use super::port_balancer::PortBalancer;
 use super::rule::{Rule, Statement, Verdict};
 use super::ruleset::{BaseChain, Chain, Hook, Ruleset, Set, Table, TableKey};
 use super::value::{Type, Value};
+use crate::link::IpVersion;
 
 /// The source address that the servers of a published port see.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -24,7 +25,7 @@ impl Ruleset {
     /// of their servers.
     ///
     /// The keys of `servers` are protocol numbers (6 is TCP, 17 is UDP) and ports. A connection gets a server of its own IP version;
-    /// if there is none, it is not translated. `name` is that of the tables. The host must forward packets
+    /// if there is none, it is not translated. `name` is the name of the tables, one for each of `versions`. The host must forward packets
     /// (`net.ipv4.ip_forward`), and have routes to the servers.
     ///
     /// When servers come and go, only elements of sets change (see [`PortBalancer`]), and established connections stay where they
@@ -32,22 +33,26 @@ impl Ruleset {
     ///
     /// ```no_run
     /// use std::collections::BTreeMap;
+    /// use overlay_linux::link::IpVersion;
     /// use overlay_linux::nft::{Nft, Ruleset, SourceAddress};
     ///
     /// let servers = BTreeMap::from([((6, 8080), vec!["10.0.1.3:80".parse()?, "10.0.1.4:80".parse()?])]);
-    /// Nft::open()?.reconcile(&Ruleset::published_ports("ports", &servers, SourceAddress::Host))?;
+    /// Nft::open()?.reconcile(&Ruleset::published_ports("ports", &[IpVersion::V4], &servers, SourceAddress::Host))?;
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     #[must_use]
     pub fn published_ports(
         name: &str,
+        versions: &[IpVersion],
         servers: &BTreeMap<(u8, u16), Vec<SocketAddr>>,
         source: SourceAddress,
     ) -> Self {
         let mut ruleset = Self::default();
-        for (key, ip) in [(TableKey::ip(name), IPV4), (TableKey::ip6(name), IPV6)] {
-            if servers.values().flatten().any(|server| ip.matches(*server)) {
-                add_rules(ruleset.table(key), ip, servers, source);
+        for version in versions {
+            // Also without servers: the kernel stops translating established connections when the last `nat` chain is deleted.
+            match version {
+                IpVersion::V4 => add_rules(ruleset.table(TableKey::ip(name)), IPV4, servers, source),
+                IpVersion::V6 => add_rules(ruleset.table(TableKey::ip6(name)), IPV6, servers, source),
             }
         }
         ruleset

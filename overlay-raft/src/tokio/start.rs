@@ -22,7 +22,7 @@ pub enum Start {
     /// As the first member of a new cluster. It becomes the leader at once. The store must be empty.
     ///
     /// Use it only when an operator asks for a new cluster, never because the store is empty: a member that has lost its disk would
-    /// found a second cluster and confirm commands that the first one does not have.
+    /// create a second cluster and confirm commands that the first one does not have.
     Bootstrap {
         /// The context of this member for the others, for instance its address.
         context: Vec<u8>,
@@ -51,7 +51,7 @@ pub enum StartError {
     #[error("the store contains the log of a member already; resume this member, or delete its log first")]
     NotEmpty,
     /// The log of this member does not exist any more. Without it, the member could elect a leader that lacks committed entries.
-    #[error("this member has no log. A new member must bootstrap or join a cluster. Otherwise {LOG_LOST}")]
+    #[error("{LOG_LOST}")]
     LogLost,
     /// The context or the first snapshot is larger than its limit.
     #[error("{object} has {len} bytes; the limit is {max} bytes")]

@@ -58,7 +58,7 @@ pub fn check_kernel() -> Result<(), Vec<DataPlaneFailure>> {
 #[must_use]
 pub fn has_privileges() -> bool {
     let created = NetNs::create().map_err(DataPlaneFailure::of_node).err();
-    let read = Nft::open().and_then(|mut nft| nft.observe()).map_err(DataPlaneFailure::of_node).err();
+    let read = Nft::open().and_then(|mut nft| nft.is_unchanged()).map_err(DataPlaneFailure::of_node).err();
     !created.into_iter().chain(read).any(|failure| failure.permission_denied)
 }
 

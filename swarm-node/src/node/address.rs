@@ -42,7 +42,7 @@ impl Node {
 
     /// Stops the node and starts it again with its stored membership.
     async fn restart(&self, node: &Arc<ActiveNode>) {
-        let _transition = self.inner.transition.lock().await;
+        let Ok(_transition) = self.begin_transition().await else { return };
         if matches!(self.membership(), Membership::Active(present) if Arc::ptr_eq(&present, node)) {
             node.stop().await;
             if !self.resume().await {

@@ -70,7 +70,7 @@ impl Node {
     pub async fn unlock(&self, key: String) -> Result<(), RequestError> {
         let node = self.clone();
         run_to_completion(async move {
-            let _transition = node.inner.transition.lock().await;
+            let _transition = node.begin_transition().await?;
             match node.membership() {
                 Membership::Locked => {}
                 Membership::Inactive => return Err(unavailable(NOT_IN_SWARM)),

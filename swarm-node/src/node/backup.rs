@@ -74,7 +74,7 @@ impl Node {
     pub async fn restore(&self, backup: Vec<u8>, advertise_addr: String) -> Result<NodeId, RequestError> {
         let node = self.clone();
         run_to_completion(async move {
-            let _transition = node.inner.transition.lock().await;
+            let _transition = node.begin_transition().await?;
             node.check_not_in_swarm()?;
             let (header, snapshot) = parse(&backup)?;
             let config = &node.inner.config;

@@ -58,6 +58,7 @@ mod tests {
         let second = Node::start(NodeConfig::new(dir.path())).await;
         assert!(matches!(second, Err(StartError::DataDirInUse { .. })), "{second:?}");
         first.shutdown().await;
-        Node::start(NodeConfig::new(dir.path())).await.unwrap();
+        let _second = Node::start(NodeConfig::new(dir.path())).await.unwrap();
+        assert_eq!(first.leave(true).await.unwrap_err().message, "the node has been shut down");
     }
 }

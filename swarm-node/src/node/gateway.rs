@@ -32,7 +32,7 @@ impl Node {
     /// # Errors
     /// The node is in a swarm, the network is not usable for tasks, or the data directory cannot be written.
     pub async fn set_gateway_network(&self, address: Option<Ipv4Net>) -> Result<(), RequestError> {
-        let _transition = self.inner.transition.lock().await;
+        let _transition = self.begin_transition().await?;
         if !matches!(self.membership(), Membership::Inactive) {
             let text = "docker_gwbridge cannot be changed while the node is in a swarm; use \"docker swarm leave\" first";
             return Err(RequestError::new(RequestErrorKind::PermissionDenied, text));

@@ -130,11 +130,8 @@ impl Node {
     async fn resume_later(self) {
         loop {
             sleep(RESUME_INTERVAL).await;
-            let transition = self.inner.transition.lock().await;
-            if transition.is_none()
-                || !matches!(self.membership(), Membership::Failed(_))
-                || self.resume().await
-            {
+            let Ok(_transition) = self.begin_transition().await else { return };
+            if !matches!(self.membership(), Membership::Failed(_)) || self.resume().await {
                 return;
             }
         }
@@ -208,7 +205,7 @@ impl Node {
         if removed.wait_for(|removed| *removed).await.is_err() {
             return;
         }
-        let _transition = self.inner.transition.lock().await;
+        let Ok(_transition) = self.begin_transition().await else { return };
         if let Some(node) = node.upgrade() {
             self.set_membership(Membership::Inactive);
             node.remove().await;
@@ -247,7 +244,7 @@ impl Node {
     }
 
     async fn change_role(&self, node: &Arc<ActiveNode>) -> Result<(), RequestError> {
-        let _transition = self.inner.transition.lock().await;
+        let _transition = self.begin_transition().await?;
         if matches!(self.membership(), Membership::Active(present) if Arc::ptr_eq(&present, node)) {
             let changed = role::change(&self.inner.config, node, self.inner.changes.clone()).await?;
             self.activate(changed);
@@ -257,7 +254,7 @@ impl Node {
 
     /// Stops the node. Tasks and the kernel's networking state stay for the next start, which may then use the data directory.
     pub async fn shutdown(&self) {
-        let mut transition = self.inner.transition.lock().await;
+        let Ok(mut transition) = self.begin_transition().await else { return };
         match self.membership() {
             Membership::Active(node) => {
                 node.hand_over_leadership().await;
@@ -269,6 +266,12 @@ impl Node {
         *transition = None;
     }
 
+    /// Waits until no other change of the membership runs. Fails after the shutdown: another node may have the data directory.
+    async fn begin_transition(&self) -> Result<sync::MutexGuard<'_, Option<DataDirLock>>, RequestError> {
+        let transition = self.inner.transition.lock().await;
+        if transition.is_some() { Ok(transition) } else { Err(unavailable("the node has been shut down")) }
+    }
+
     /// Creates a swarm with this node as its first manager, or continues one: see [`InitRequest::force_new_cluster`].
     ///
     /// # Errors
@@ -276,7 +279,7 @@ impl Node {
     pub async fn init(&self, request: InitRequest) -> Result<NodeId, RequestError> {
         let node = self.clone();
         run_to_completion(async move {
-            let _transition = node.inner.transition.lock().await;
+            let _transition = node.begin_transition().await?;
             if request.force_new_cluster && !matches!(node.membership(), Membership::Inactive) {
                 return node.force_new_cluster(&request).await;
             }
@@ -296,7 +299,7 @@ impl Node {
     pub async fn join(&self, request: JoinRequest) -> Result<(), RequestError> {
         let node = self.clone();
         run_to_completion(async move {
-            let _transition = node.inner.transition.lock().await;
+            let _transition = node.begin_transition().await?;
             node.check_not_in_swarm()?;
             match join::join(&node.inner.config, &request, node.inner.changes.clone()).await {
                 Ok(active) => {
@@ -318,7 +321,7 @@ impl Node {
     async fn join_later(self, request: JoinRequest) {
         loop {
             sleep(REJOIN_INTERVAL).await;
-            let _transition = self.inner.transition.lock().await;
+            let Ok(_transition) = self.begin_transition().await else { return };
             match join::join(&self.inner.config, &request, self.inner.changes.clone()).await {
                 Ok(active) => {
                     self.activate(active);
@@ -345,7 +348,7 @@ impl Node {
 
     async fn leave_now(&self, force: bool) -> Result<(), RequestError> {
         // Waits for a running attempt to join: if it was aborted, its manager would go on.
-        let _transition = self.inner.transition.lock().await;
+        let _transition = self.begin_transition().await?;
         match self.membership() {
             Membership::Inactive => return Err(unavailable(NOT_IN_SWARM)),
             Membership::Pending(joining) => joining.abort(),

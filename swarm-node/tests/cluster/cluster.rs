@@ -267,6 +267,8 @@ impl Cluster {
     /// Starts a stopped daemon with the same data directory.
     pub fn restart_daemon(&mut self, node: usize) {
         let node = &mut self.nodes[node];
+        // The handle of a crashed daemon still has the lock of the data directory.
+        node.handle = start_daemon(&node.netns, tempfile::tempdir().unwrap().path(), &node.name).1;
         let (runtime, handle) = start_daemon(&node.netns, node.dir.path(), &node.name);
         (node.runtime, node.handle) = (Some(runtime), handle);
     }
