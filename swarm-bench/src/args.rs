@@ -173,13 +173,8 @@ impl Plan {
         let seconds = f64::from(runs) * (self.seconds + 0.15) + 10.0;
         let duration =
             if seconds < 100.0 { format!("{seconds:.0} s") } else { format!("{:.0} min", seconds / 60.0) };
-        let debug = if cfg!(debug_assertions) {
-            "; this is a debug build, whose results are not comparable"
-        } else {
-            ""
-        };
         Ok(format!(
-            "{layouts} layouts, {tests} tests of {} s, {rounds} rounds: about {duration}{debug}",
+            "{layouts} layouts, {tests} tests of {} s, {rounds} rounds: about {duration}",
             self.seconds
         ))
     }

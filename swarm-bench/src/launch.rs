@@ -9,6 +9,7 @@ use swarm_client::system_error::Context as _;
 use swarm_demo::sandbox::{Sandbox, Supervisor};
 
 use crate::error::BenchError;
+use crate::rows::build_kind;
 
 /// Runs a benchmark: this program with the internal `subcommand` in a [`Sandbox`].
 ///
@@ -27,5 +28,10 @@ pub(crate) fn launch(subcommand: &str, args: impl Iterator<Item = OsString>) -> 
         out::line(output);
     }
     let status = process.wait().context("wait for the supervisor")?;
+    if build_kind() != "optimised" {
+        out::stderr_line(
+            "this build is not optimised for speed; for comparable results: cargo build --profile dist -p swarm-bin",
+        );
+    }
     Ok(if status.success() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

@@ -7,7 +7,7 @@ use swarm_client::table::Table;
 
 use crate::layout::Layout;
 use crate::measure::{Metric, format_number};
-use crate::rows::{RATIO, Row, Summary, cpu_cores, goal_table, kernel_release};
+use crate::rows::{RATIO, Row, Summary, build_kind, cpu_cores, goal_table, kernel_release};
 
 /// All results.
 #[derive(Clone, Debug, Default)]
@@ -79,7 +79,7 @@ impl Report {
             "rounds": self.rounds,
             "seconds": self.seconds,
             "load": self.load,
-            "build": if cfg!(debug_assertions) { "debug" } else { "release" },
+            "build": build_kind(),
             "cores": cpu_cores(),
             "kernel": kernel_release(),
             "rows": rows.map(|row| row.json()).collect::<Vec<_>>(),

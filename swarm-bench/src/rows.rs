@@ -87,6 +87,15 @@ pub(crate) fn cpu_cores() -> usize {
     std::thread::available_parallelism().map_or(0, usize::from)
 }
 
+/// How this program was compiled. Only `optimised`, as with the profile `dist`, gives comparable results.
+pub(crate) fn build_kind() -> &'static str {
+    match env!("OPT_LEVEL") {
+        "3" => "optimised",
+        "0" => "debug",
+        _ => "partly optimised",
+    }
+}
+
 pub(crate) fn kernel_release() -> String {
     std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default().trim().to_owned()
 }

@@ -10,7 +10,7 @@ use swarm_demo::sandbox;
 use crate::error::BenchError;
 use crate::measure::format_number;
 use crate::process::exit_when_stdin_is_closed;
-use crate::rows::{Row, cpu_cores, goal_table, kernel_release};
+use crate::rows::{Row, build_kind, cpu_cores, goal_table, kernel_release};
 
 /// The results of a benchmark.
 pub(crate) struct SwarmReport {
@@ -45,7 +45,7 @@ impl SwarmReport {
     fn json(&self) -> Value {
         let mut report = json!({
             "benchmark": self.benchmark,
-            "build": BUILD,
+            "build": build_kind(),
             "cores": cpu_cores(),
             "kernel": kernel_release(),
             "rows": self.rows.iter().map(Row::json).collect::<Vec<_>>(),
@@ -65,8 +65,6 @@ impl SwarmReport {
         let parameters = self.parameters.iter().map(|(name, value)| format!("{name}: {value}; "));
         let (parameters, cores, kernel) = (parameters.collect::<String>(), cpu_cores(), kernel_release());
         let (rows, goals) = (table.render(), goal_table(self.rows.iter().cloned()));
-        format!("\n{parameters}{BUILD} build, {cores} cores, Linux {kernel}\n\n{rows}\n\n{goals}")
+        format!("\n{parameters}{} build, {cores} cores, Linux {kernel}\n\n{rows}\n\n{goals}", build_kind())
     }
 }
-
-const BUILD: &str = if cfg!(debug_assertions) { "debug" } else { "release" };

@@ -84,7 +84,7 @@ pub const ALL: &[(&str, fn())] = &[
     ("restarted_managers_of_a_locked_swarm_need_the_unlock_key", certificates::autolock),
 ];
 
-/// Measurements that take minutes: `cargo test --release -p swarm-node --test cluster -- --ignored --nocapture`.
+/// Measurements that take minutes: `cargo test --profile dist -p swarm-node --test cluster -- --ignored --nocapture`.
 pub const LONG: &[(&str, fn())] = &[
     ("20_rolling_updates_lose_none_of_20000_connections", connections::many_updates),
     ("streams_flow_while_200_tasks_start_and_stop", connections::many_neighbours),
