@@ -180,7 +180,7 @@ fn printed_commands_work(user: User) {
     wait_until("no namespace is left", Duration::from_secs(2), || created.is_disjoint(&all_namespaces()));
     assert_eq!(remaining_demos(session), Vec::<String>::new());
     let error = CommandOutput::run(session.command("sh").args(["-c", &stop])).expect_error();
-    assert!(error.contains("no directory of a demo that runs"), "{error}");
+    assert!(error.contains("not the directory of a running demo"), "{error}");
 }
 
 /// Whether the demo failed because the user may not create user namespaces.

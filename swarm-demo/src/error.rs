@@ -37,7 +37,7 @@ pub enum DemoError {
     StepTimeout { step: &'static str, seconds: u64, reason: String },
     #[error("the demo did not finish within {seconds} s; use a longer --timeout")]
     Timeout { seconds: u64 },
-    #[error("{dir} is no directory of a demo that runs")]
+    #[error("{dir} is not the directory of a running demo")]
     NotRunning { dir: String },
     #[error("no demo is running; start one with `swarm-bin demo --keep`")]
     NoneRunning,
