@@ -1,4 +1,4 @@
-//! A client that shows what users of an HTTP service experience.
+//! An HTTP client that records the duration and the result of each request.
 #![expect(
     clippy::disallowed_types,
     clippy::disallowed_methods,

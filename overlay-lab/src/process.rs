@@ -30,7 +30,8 @@ pub struct Process {
 }
 
 impl Process {
-    /// Starts the first process of new PID, mount, host name and IPC namespaces. A thread cannot leave them, so each such process needs its own thread.
+    /// Starts the first process of new PID, mount, host name and IPC namespaces. A thread cannot leave them, so each such
+    /// process needs its own thread.
     pub(crate) fn spawn_isolated(
         netns: Arc<NetNs>,
         hostname: String,

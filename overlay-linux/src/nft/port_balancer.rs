@@ -42,7 +42,7 @@ pub struct PortBalancer<'a> {
     pub ports: &'a str,
     /// The name of the map of slots.
     pub slots: &'a str,
-    /// The beginning of the chains' names.
+    /// The prefix of the chains' names.
     pub chains: &'a str,
     /// The client's address: [`Field::IpSource`] or [`Field::Ip6Source`].
     pub source: Field,

@@ -76,7 +76,7 @@ pub struct Assignment {
     /// `detached_networks`; 0: nothing.
     #[serde(default)]
     pub release_seq: u64,
-    /// While the node should become a manager: a log index at which it is none. Otherwise 0.
+    /// While the node should become a manager: a log index at which it is not a manager. Otherwise 0.
     #[serde(default, skip_serializing_if = "is_default")]
     pub worker_at: u64,
 }
