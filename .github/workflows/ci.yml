@@ -31,7 +31,7 @@ jobs:
     runs-on: ubuntu-latest
     steps:
       - uses: actions/checkout@v4
-      - run: tools/features
+      - run: dev/scripts/features
   # Compares the public API with the last release.
   semver:
     runs-on: ubuntu-latest

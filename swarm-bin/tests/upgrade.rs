@@ -1,4 +1,4 @@
-//! Nodes with an earlier version are upgraded one after the other. `tools/upgrade COMMIT` runs this test.
+//! Nodes with an earlier version are upgraded one after the other. `dev/scripts/upgrade COMMIT` runs this test.
 #![allow(clippy::unwrap_used, clippy::indexing_slicing, clippy::print_stdout, clippy::disallowed_methods)]
 #![allow(missing_docs, unreachable_pub, dead_code, reason = "tests")]
 
@@ -18,7 +18,7 @@ const UPDATE_STATE: &str = "service inspect --format {{.UpdateStatus.State}} bro
 #[test]
 fn managers_and_workers_of_two_versions_work_together() {
     let Some(before) = std::env::var_os("SWARM_BIN_BEFORE") else {
-        println!("skipped: no earlier version in $SWARM_BIN_BEFORE, see tools/upgrade");
+        println!("skipped: no earlier version in $SWARM_BIN_BEFORE, see dev/scripts/upgrade");
         return;
     };
     let _lock = cluster_lock();
