@@ -10,12 +10,12 @@
 use std::{hint::black_box, net::IpAddr, time::Instant};
 
 use overlay_core::offload::{
-    Coalescer, MAX_HEADER_LEN, Offload, PartialChecksum, SegmentChecksums, SegmentKind, Segmentation,
-    VerifiedChecksum, segment,
+    Coalescer, MAX_HEADER_LEN, Offload, PartialChecksum, SegmentChecksums, SegmentKind,
+    Segmentation, VerifiedChecksum, segment,
 };
 use overlay_core::wire::{
-    Checksum, Ecn, EtherType, EthernetFrame, EthernetHeader, Ipv4Header, Ipv4Packet, Layout, TcpFlags,
-    TcpHeader, UdpHeader, VxlanHeader, VxlanPacket, protocol,
+    Checksum, Ecn, EtherType, EthernetFrame, EthernetHeader, Ipv4Header, Ipv4Packet, Layout,
+    TcpFlags, TcpHeader, UdpHeader, VxlanHeader, VxlanPacket, protocol,
 };
 use overlay_core::{Location, MacAddr, Network, PortId, Vni, Vtep};
 
@@ -24,12 +24,25 @@ fn main() {
     let remote_vtep: IpAddr = [192, 0, 2, 1].into();
     let vni = Vni::new(4097).unwrap();
     let forwarding_table = (1..10_000).map(|index| (mac(index), Location::Vtep(remote_vtep)));
-    let forwarding_table = forwarding_table.chain([(local_mac, Location::Port(PortId::new(1)))]).collect();
+    let forwarding_table = forwarding_table
+        .chain([(local_mac, Location::Port(PortId::new(1)))])
+        .collect();
     let mut vtep = Vtep::new();
-    vtep.set_network(vni, Network { forwarding_table, ..Network::default() }).unwrap();
+    vtep.set_network(
+        vni,
+        Network {
+            forwarding_table,
+            ..Network::default()
+        },
+    )
+    .unwrap();
 
     let mut sent = frame(local_mac, remote_mac);
-    let mut received = [&[8, 0, 0, 0, 0, 0x10, 1, 0][..], &frame(remote_mac, local_mac)].concat();
+    let mut received = [
+        &[8, 0, 0, 0, 0, 0x10, 1, 0][..],
+        &frame(remote_mac, local_mac),
+    ]
+    .concat();
 
     let now = Instant::now();
     measure("parse VXLAN, Ethernet, IPv4", || {
@@ -38,10 +51,16 @@ fn main() {
         black_box(Ipv4Packet::parse(frame.payload).unwrap());
     });
     measure("frame from a port, 10000 addresses", || {
-        let _ = black_box(vtep.handle_frame(now, PortId::new(1), Offload::NONE, black_box(&mut sent)));
+        let _ =
+            black_box(vtep.handle_frame(now, PortId::new(1), Offload::NONE, black_box(&mut sent)));
     });
     measure("datagram from a VTEP, 10000 addresses", || {
-        let _ = black_box(vtep.handle_datagram(now, remote_vtep, Ecn::NotEct, black_box(&mut received)));
+        let _ = black_box(vtep.handle_datagram(
+            now,
+            remote_vtep,
+            Ecn::NotEct,
+            black_box(&mut received),
+        ));
     });
     let payload = vec![0x5a; 1400];
     measure("checksum of 1400 bytes", || {
@@ -60,13 +79,30 @@ fn main() {
 /// A stream's super-frame into segments and back.
 fn super_frames() {
     let whole = stream(62_000 - 40);
-    let segmentation = Segmentation { kind: SegmentKind::Tcp4, size: 1410, header_len: 54, ecn: false };
-    let checksum = Some(PartialChecksum { start: 34, offset: 16 });
-    let offload = Offload { checksum, segmentation: Some(segmentation) };
+    let segmentation = Segmentation {
+        kind: SegmentKind::Tcp4,
+        size: 1410,
+        header_len: 54,
+        ecn: false,
+    };
+    let checksum = Some(PartialChecksum {
+        start: 34,
+        offset: 16,
+    });
+    let offload = Offload {
+        checksum,
+        segmentation: Some(segmentation),
+    };
     let mut headers = [0; MAX_HEADER_LEN];
     for (what, checksums) in [
-        ("segment 62 kB, complete checksums", SegmentChecksums::Complete),
-        ("segment 62 kB, partial checksums", SegmentChecksums::Partial),
+        (
+            "segment 62 kB, complete checksums",
+            SegmentChecksums::Complete,
+        ),
+        (
+            "segment 62 kB, partial checksums",
+            SegmentChecksums::Partial,
+        ),
     ] {
         measure(what, || {
             let mut segments = segment(black_box(&whole), offload, checksums).unwrap();
@@ -81,7 +117,10 @@ fn super_frames() {
         frames.push([&headers[..segments.header_len()], &whole[range]].concat());
     }
     for (what, verify) in [
-        ("coalesce 62 kB, verified checksums", VerifiedChecksum::Inner),
+        (
+            "coalesce 62 kB, verified checksums",
+            VerifiedChecksum::Inner,
+        ),
         ("coalesce 62 kB", VerifiedChecksum::Outer),
     ] {
         let mut coalescer = Coalescer::new(verify);
@@ -108,7 +147,12 @@ fn measure(what: &str, mut step: impl FnMut()) {
 
 fn frame(source: MacAddr, destination: MacAddr) -> Vec<u8> {
     let mut bytes = packet(protocol::TCP, &[0; 64]);
-    EthernetHeader { destination, source, ethertype: EtherType::IPV4 }.emit(bytes.first_chunk_mut().unwrap());
+    EthernetHeader {
+        destination,
+        source,
+        ethertype: EtherType::IPV4,
+    }
+    .emit(bytes.first_chunk_mut().unwrap());
     bytes
 }
 
@@ -135,15 +179,29 @@ fn stream(len: u16) -> Vec<u8> {
 fn encapsulated(frame: &[u8]) -> Vec<u8> {
     let mut udp = [0; UdpHeader::LEN];
     let payload_len = u16::try_from(VxlanHeader::LEN + frame.len()).unwrap();
-    UdpHeader { source_port: 50_000, destination_port: 4789, payload_len, checksum: 0 }.emit(&mut udp);
-    let vxlan = VxlanHeader { vni: Vni::new(4097).unwrap() }.to_bytes();
+    UdpHeader {
+        source_port: 50_000,
+        destination_port: 4789,
+        payload_len,
+        checksum: 0,
+    }
+    .emit(&mut udp);
+    let vxlan = VxlanHeader {
+        vni: Vni::new(4097).unwrap(),
+    }
+    .to_bytes();
     packet(protocol::UDP, &[&udp[..], &vxlan, frame].concat())
 }
 
 fn packet(protocol: u8, payload: &[u8]) -> Vec<u8> {
     let mut bytes = [0; EthernetHeader::LEN + Ipv4Header::LEN];
     let (ethernet, ip) = bytes.split_first_chunk_mut().unwrap();
-    EthernetHeader { destination: mac(1), source: mac(2), ethertype: EtherType::IPV4 }.emit(ethernet);
+    EthernetHeader {
+        destination: mac(1),
+        source: mac(2),
+        ethertype: EtherType::IPV4,
+    }
+    .emit(ethernet);
     let header = Ipv4Header {
         traffic_class: 0,
         payload_len: u16::try_from(payload.len()).unwrap(),

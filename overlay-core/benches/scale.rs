@@ -1,6 +1,10 @@
 //! The time per frame for different numbers of addresses and networks: `cargo bench -p overlay-core --bench scale [--
 //! --json]`.
-#![allow(clippy::print_stdout, clippy::unwrap_used, reason = "a benchmark prints and may panic")]
+#![allow(
+    clippy::print_stdout,
+    clippy::unwrap_used,
+    reason = "a benchmark prints and may panic"
+)]
 #![expect(clippy::disallowed_methods, reason = "a benchmark reads the clock")]
 
 use std::{hint::black_box, net::IpAddr, time::Instant};
@@ -18,20 +22,44 @@ fn main() {
         let mut setup = Setup::new(networks, stations, Network::default());
         let name = format!("{networks}_networks/{stations}_stations");
         rows.push((format!("frame/{name}"), measure(|step| setup.frame(step))));
-        rows.push((format!("datagram/{name}"), measure(|step| setup.datagram(step))));
+        rows.push((
+            format!("datagram/{name}"),
+            measure(|step| setup.datagram(step)),
+        ));
     }
     for (what, options) in [
         ("allowed_sources", with_allowed_sources()),
-        ("mtu", Network { mtu: Some(1400), ..Network::default() }),
-        ("learning", Network { learning: Some(Learning::default()), ..Network::default() }),
+        (
+            "mtu",
+            Network {
+                mtu: Some(1400),
+                ..Network::default()
+            },
+        ),
+        (
+            "learning",
+            Network {
+                learning: Some(Learning::default()),
+                ..Network::default()
+            },
+        ),
     ] {
         let mut setup = Setup::new(1, 100, options);
         rows.push((format!("frame/{what}"), measure(|step| setup.frame(step))));
-        rows.push((format!("datagram/{what}"), measure(|step| setup.datagram(step))));
+        rows.push((
+            format!("datagram/{what}"),
+            measure(|step| setup.datagram(step)),
+        ));
     }
     if json {
-        let rows: Vec<_> = rows.iter().map(|(what, rounds)| row(what, rounds)).collect();
-        println!("{{\"benchmark\":\"scale\",\"rounds\":{ROUNDS},\"rows\":[{}]}}", rows.join(","));
+        let rows: Vec<_> = rows
+            .iter()
+            .map(|(what, rounds)| row(what, rounds))
+            .collect();
+        println!(
+            "{{\"benchmark\":\"scale\",\"rounds\":{ROUNDS},\"rows\":[{}]}}",
+            rows.join(",")
+        );
         return;
     }
     println!("{:>8} {:>8} {:>8}", "median", "min", "max");
@@ -55,11 +83,14 @@ impl Setup {
         let local_mac = mac(u32::MAX);
         for index in 0..networks {
             let port = Location::Port(PortId::new(index));
-            let others =
-                (0..stations).map(|station| (mac(station), Location::Vtep(vtep_addr(station % VTEPS))));
-            let network =
-                Network { forwarding_table: others.chain([(local_mac, port)]).collect(), ..options.clone() };
-            vtep.set_network(Vni::new(index * 8 + 1).unwrap(), network).unwrap();
+            let others = (0..stations)
+                .map(|station| (mac(station), Location::Vtep(vtep_addr(station % VTEPS))));
+            let network = Network {
+                forwarding_table: others.chain([(local_mac, port)]).collect(),
+                ..options.clone()
+            };
+            vtep.set_network(Vni::new(index * 8 + 1).unwrap(), network)
+                .unwrap();
         }
         let targets = (0..1024u32).map(|step| mac(step.wrapping_mul(2_654_435_761) % stations));
         let sent = targets.clone().map(|to| frame(local_mac, to)).collect();
@@ -67,19 +98,36 @@ impl Setup {
             let vni = Vni::new(step % networks * 8 + 1).unwrap();
             [&VxlanHeader { vni }.to_bytes()[..], &frame(from, local_mac)].concat()
         });
-        Self { vtep, networks, sent, received: received.collect(), now: Instant::now() }
+        Self {
+            vtep,
+            networks,
+            sent,
+            received: received.collect(),
+            now: Instant::now(),
+        }
     }
 
     fn frame(&mut self, step: usize) {
         let port = PortId::new(u32::try_from(step).unwrap() % self.networks);
-        let Some(frame) = self.sent.get_mut(step % 1024) else { return };
-        let _ = black_box(self.vtep.handle_frame(self.now, port, Offload::NONE, black_box(frame)));
+        let Some(frame) = self.sent.get_mut(step % 1024) else {
+            return;
+        };
+        let _ = black_box(
+            self.vtep
+                .handle_frame(self.now, port, Offload::NONE, black_box(frame)),
+        );
     }
 
     fn datagram(&mut self, step: usize) {
-        let Some(payload) = self.received.get_mut(step % 1024) else { return };
+        let Some(payload) = self.received.get_mut(step % 1024) else {
+            return;
+        };
         let from = vtep_addr(u32::from(payload.last().copied().unwrap_or(0)));
-        let _ = black_box(self.vtep.handle_datagram(self.now, from, Ecn::NotEct, black_box(payload)));
+        let _ =
+            black_box(
+                self.vtep
+                    .handle_datagram(self.now, from, Ecn::NotEct, black_box(payload)),
+            );
     }
 }
 
@@ -93,7 +141,8 @@ fn measure(mut step: impl FnMut(usize)) -> [f64; 3] {
         })
         .collect();
     rounds.sort_by(f64::total_cmp);
-    [rounds.first(), rounds.get(ROUNDS / 2), rounds.last()].map(|round| round.copied().unwrap_or(f64::NAN))
+    [rounds.first(), rounds.get(ROUNDS / 2), rounds.last()]
+        .map(|round| round.copied().unwrap_or(f64::NAN))
 }
 
 fn row(what: &str, [min, median, max]: &[f64; 3]) -> String {
@@ -106,7 +155,12 @@ fn row(what: &str, [min, median, max]: &[f64; 3]) -> String {
 fn frame(source: MacAddr, destination: MacAddr) -> Vec<u8> {
     let mut bytes = vec![0; EthernetHeader::LEN + Ipv4Header::LEN + 64];
     let (ethernet, rest) = bytes.split_first_chunk_mut().unwrap();
-    EthernetHeader { destination, source, ethertype: EtherType::IPV4 }.emit(ethernet);
+    EthernetHeader {
+        destination,
+        source,
+        ethertype: EtherType::IPV4,
+    }
+    .emit(ethernet);
     let header = Ipv4Header {
         traffic_class: 0,
         payload_len: 64,
@@ -129,7 +183,10 @@ fn frame(source: MacAddr, destination: MacAddr) -> Vec<u8> {
 
 fn with_allowed_sources() -> Network {
     let guard = [(PortId::new(0), [IpAddr::from([10, 0, 1, 3])].into())].into();
-    Network { allowed_sources: guard, ..Network::default() }
+    Network {
+        allowed_sources: guard,
+        ..Network::default()
+    }
 }
 
 fn vtep_addr(index: u32) -> IpAddr {

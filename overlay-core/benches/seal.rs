@@ -13,7 +13,9 @@ use std::time::Instant;
 
 use overlay_core::Vni;
 use overlay_core::seal::{Algorithm, KeyId, Seal, SealKey, Session};
-use ring::aead::{AES_128_GCM, AES_256_GCM, Aad, CHACHA20_POLY1305, LessSafeKey, Nonce, UnboundKey};
+use ring::aead::{
+    AES_128_GCM, AES_256_GCM, Aad, CHACHA20_POLY1305, LessSafeKey, Nonce, UnboundKey,
+};
 
 const FRAME: usize = 1400;
 const BATCH: usize = 4_000;
@@ -32,7 +34,8 @@ fn main() {
         let vni = Vni::new(4097).unwrap();
         let seal_at = |addr: IpAddr| {
             let mut seal = Seal::new(addr, Session::new(1));
-            seal.set_keys(vni, KeyId::new(1), &[(KeyId::new(1), key.clone())].into()).unwrap();
+            seal.set_keys(vni, KeyId::new(1), &[(KeyId::new(1), key.clone())].into())
+                .unwrap();
             seal
         };
         let sender_addr = IpAddr::from([10, 1, 0, 100]);
@@ -52,19 +55,26 @@ fn main() {
             let round = [
                 timed(&mut cipher_buffers, |bytes| {
                     let (frame, tag) = bytes.split_last_chunk_mut::<16>().unwrap();
-                    let made =
-                        cipher_key.seal_in_place_separate_tag(nonce(), Aad::from([0; 24]), frame).unwrap();
+                    let made = cipher_key
+                        .seal_in_place_separate_tag(nonce(), Aad::from([0; 24]), frame)
+                        .unwrap();
                     tag.copy_from_slice(made.as_ref());
                 }),
                 timed(&mut datagrams, |bytes| sender.seal(vni, bytes).unwrap()),
                 timed(&mut cipher_buffers, |bytes| {
-                    let _ = black_box(cipher_key.open_in_place(nonce(), Aad::from([0; 24]), bytes).unwrap());
+                    let _ = black_box(
+                        cipher_key
+                            .open_in_place(nonce(), Aad::from([0; 24]), bytes)
+                            .unwrap(),
+                    );
                 }),
                 timed(&mut datagrams, |bytes| {
                     let _ = black_box(receiver.open(sender_addr, bytes).unwrap());
                 }),
             ];
-            best.iter_mut().zip(round).for_each(|(best, now)| *best = best.min(now));
+            best.iter_mut()
+                .zip(round)
+                .for_each(|(best, now)| *best = best.min(now));
         }
         let [cipher_seal, seal, cipher_open, open] = best;
         report(algorithm, "seal", seal, cipher_seal);
@@ -84,7 +94,9 @@ fn report(algorithm: Algorithm, what: &str, duration: f64, cipher_alone: f64) {
 /// Nanoseconds per datagram.
 fn timed(datagrams: &mut [Vec<u8>], mut step: impl FnMut(&mut [u8])) -> f64 {
     let start = Instant::now();
-    datagrams.iter_mut().for_each(|datagram| step(black_box(datagram)));
+    datagrams
+        .iter_mut()
+        .for_each(|datagram| step(black_box(datagram)));
     #[expect(clippy::cast_precision_loss, reason = "a few thousand")]
     let count = datagrams.len() as f64;
     start.elapsed().as_secs_f64() * 1e9 / count

@@ -5,8 +5,8 @@ use std::error::Error;
 
 use overlay_core::MacAddr;
 use overlay_core::offload::{
-    Coalescer, MAX_HEADER_LEN, Offload, PartialChecksum, SegmentChecksums, SegmentKind, Segmentation,
-    VerifiedChecksum, segment,
+    Coalescer, MAX_HEADER_LEN, Offload, PartialChecksum, SegmentChecksums, SegmentKind,
+    Segmentation, VerifiedChecksum, segment,
 };
 use overlay_core::wire::{
     EtherType, EthernetHeader, Ipv4Header, Layout, TcpFlags, TcpHeader, TcpSegment, protocol,
@@ -15,10 +15,25 @@ use overlay_core::wire::{
 fn main() -> Result<(), Box<dyn Error>> {
     // A read from a TAP device returns an offload header and a frame.
     let frame = frame(&[0x5a; 10_000])?;
-    let segmentation = Segmentation { kind: SegmentKind::Tcp4, size: 1410, header_len: 54, ecn: false };
-    let checksum = Some(PartialChecksum { start: 34, offset: 16 });
-    let offload = Offload { checksum, segmentation: Some(segmentation) };
-    println!("super-frame of {} bytes, segment size {}", frame.len(), segmentation.size);
+    let segmentation = Segmentation {
+        kind: SegmentKind::Tcp4,
+        size: 1410,
+        header_len: 54,
+        ecn: false,
+    };
+    let checksum = Some(PartialChecksum {
+        start: 34,
+        offset: 16,
+    });
+    let offload = Offload {
+        checksum,
+        segmentation: Some(segmentation),
+    };
+    println!(
+        "super-frame of {} bytes, segment size {}",
+        frame.len(),
+        segmentation.size
+    );
 
     let mut segments = segment(&frame, offload, SegmentChecksums::Complete)?;
     let mut headers = [0; MAX_HEADER_LEN];
@@ -28,9 +43,16 @@ fn main() -> Result<(), Box<dyn Error>> {
         let header = headers.get(..segments.header_len()).unwrap_or_default();
         let segment = [header, frame.get(payload).unwrap_or_default()].concat();
         let layout = Layout::parse(&segment)?;
-        let tcp = TcpSegment::parse(segment.get(layout.transport..layout.end).unwrap_or_default())?;
+        let tcp = TcpSegment::parse(
+            segment
+                .get(layout.transport..layout.end)
+                .unwrap_or_default(),
+        )?;
         let (sequence, sum) = (tcp.header.sequence, tcp.header.checksum);
-        println!("  segment of {:4} bytes, sequence {sequence:5}, checksum {sum:#06x}", segment.len());
+        println!(
+            "  segment of {:4} bytes, sequence {sequence:5}, checksum {sum:#06x}",
+            segment.len()
+        );
         received.push(segment);
     }
 
@@ -41,19 +63,40 @@ fn main() -> Result<(), Box<dyn Error>> {
     let joined = coalescer.take().ok_or("no frame was joined")?;
     let mut super_frame = joined.headers.to_vec();
     for range in joined.payload {
-        let buffer = received.get(usize::try_from(range.buffer)?).ok_or("no such buffer")?;
-        super_frame.extend_from_slice(buffer.get(range.offset..range.offset + range.len).unwrap_or_default());
+        let buffer = received
+            .get(usize::try_from(range.buffer)?)
+            .ok_or("no such buffer")?;
+        super_frame.extend_from_slice(
+            buffer
+                .get(range.offset..range.offset + range.len)
+                .unwrap_or_default(),
+        );
     }
-    println!("joined again: {} bytes from {} segments", super_frame.len(), joined.payload.len());
+    println!(
+        "joined again: {} bytes from {} segments",
+        super_frame.len(),
+        joined.payload.len()
+    );
     assert_eq!(joined.offload.segmentation, Some(segmentation));
     Ok(())
 }
 
 fn frame(payload: &[u8]) -> Result<Vec<u8>, Box<dyn Error>> {
-    let (mut ethernet, mut ip, mut tcp) =
-        ([0; EthernetHeader::LEN], [0; Ipv4Header::LEN], [0; TcpHeader::LEN]);
-    let (source, destination) = (MacAddr::new([2, 0, 0, 0, 0, 1]), MacAddr::new([2, 0, 0, 0, 0, 2]));
-    EthernetHeader { destination, source, ethertype: EtherType::IPV4 }.emit(&mut ethernet);
+    let (mut ethernet, mut ip, mut tcp) = (
+        [0; EthernetHeader::LEN],
+        [0; Ipv4Header::LEN],
+        [0; TcpHeader::LEN],
+    );
+    let (source, destination) = (
+        MacAddr::new([2, 0, 0, 0, 0, 1]),
+        MacAddr::new([2, 0, 0, 0, 0, 2]),
+    );
+    EthernetHeader {
+        destination,
+        source,
+        ethertype: EtherType::IPV4,
+    }
+    .emit(&mut ethernet);
     let payload_len = u16::try_from(TcpHeader::LEN + payload.len())?;
     let (source, destination) = ([10, 0, 0, 2].into(), [10, 0, 0, 3].into());
     #[rustfmt::skip]

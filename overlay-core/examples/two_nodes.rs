@@ -1,6 +1,10 @@
 //! Two nodes in memory: one requests a MAC address and sends a frame to the other one. A datagram from an unknown
 //! address is dropped.
-#![allow(clippy::print_stdout, clippy::disallowed_methods, reason = "an example prints, and reads the clock")]
+#![allow(
+    clippy::print_stdout,
+    clippy::disallowed_methods,
+    reason = "an example prints, and reads the clock"
+)]
 
 use std::{error::Error, net::IpAddr, time::Instant};
 
@@ -24,7 +28,11 @@ fn main() -> Result<(), Box<dyn Error>> {
     first.set_network(
         vni,
         Network {
-            forwarding_table: [(web_mac, Location::Port(port)), (db_mac, Location::Vtep(second_addr))].into(),
+            forwarding_table: [
+                (web_mac, Location::Port(port)),
+                (db_mac, Location::Vtep(second_addr)),
+            ]
+            .into(),
             neighbours: neighbours.into(),
             ..Network::default()
         },
@@ -32,16 +40,26 @@ fn main() -> Result<(), Box<dyn Error>> {
     second.set_network(
         vni,
         Network {
-            forwarding_table: [(web_mac, Location::Vtep(first_addr)), (db_mac, Location::Port(port))].into(),
+            forwarding_table: [
+                (web_mac, Location::Vtep(first_addr)),
+                (db_mac, Location::Port(port)),
+            ]
+            .into(),
             neighbours: neighbours.into(),
             ..Network::default()
         },
     )?;
 
     let mut request = [0; EthernetHeader::LEN + ArpPacket::LEN];
-    let (header, packet) = request.split_first_chunk_mut().ok_or("no room for a header")?;
-    EthernetHeader { destination: MacAddr::BROADCAST, source: web_mac, ethertype: EtherType::ARP }
-        .emit(header);
+    let (header, packet) = request
+        .split_first_chunk_mut()
+        .ok_or("no room for a header")?;
+    EthernetHeader {
+        destination: MacAddr::BROADCAST,
+        source: web_mac,
+        ethertype: EtherType::ARP,
+    }
+    .emit(header);
     let arp = ArpPacket {
         operation: ArpOperation::Request,
         sender_mac: web_mac,
@@ -51,15 +69,24 @@ fn main() -> Result<(), Box<dyn Error>> {
     };
     arp.emit(packet.first_chunk_mut().ok_or("no room for a packet")?);
     if let Verdict::Reply(reply) = first.handle_frame(now, port, Offload::NONE, &mut request) {
-        println!("ARP request for {db}: reply of {} bytes", reply.frame().len());
+        println!(
+            "ARP request for {db}: reply of {} bytes",
+            reply.frame().len()
+        );
     }
 
     let mut frame = vec![0; EthernetHeader::LEN];
-    EthernetHeader { destination: db_mac, source: web_mac, ethertype: EtherType::IPV4 }
-        .emit(frame.first_chunk_mut().ok_or("no room for a header")?);
+    EthernetHeader {
+        destination: db_mac,
+        source: web_mac,
+        ethertype: EtherType::IPV4,
+    }
+    .emit(frame.first_chunk_mut().ok_or("no room for a header")?);
     frame.extend_from_slice(b"a packet");
     let verdict = first.handle_frame(now, port, Offload::NONE, &mut frame);
-    let Verdict::Send { outer, frame } = verdict else { return Err("the frame was not sent".into()) };
+    let Verdict::Send { outer, frame } = verdict else {
+        return Err("the frame was not sent".into());
+    };
     let Encapsulation::Vxlan(header) = outer.encapsulation else {
         return Err("unexpected encryption".into());
     };
@@ -71,7 +98,11 @@ fn main() -> Result<(), Box<dyn Error>> {
     let mut datagram = [&header.to_bytes()[..], frame].concat();
     let verdict = second.handle_datagram(now, first_addr, Ecn::NotEct, &mut datagram);
     if let Verdict::Deliver { ports, frame } = verdict {
-        println!("{second_addr} delivers {} bytes to port {:?}", frame.len(), ports.collect::<Vec<_>>());
+        println!(
+            "{second_addr} delivers {} bytes to port {:?}",
+            frame.len(),
+            ports.collect::<Vec<_>>()
+        );
     }
     let verdict = second.handle_datagram(now, unknown_addr, Ecn::NotEct, &mut datagram);
     if let Verdict::Drop(reason) = verdict {

@@ -25,7 +25,9 @@ impl Hasher for FastHasher {
     #[inline]
     fn write(&mut self, bytes: &[u8]) {
         let (words, rest) = bytes.as_chunks::<8>();
-        words.iter().for_each(|word| self.add(u64::from_ne_bytes(*word)));
+        words
+            .iter()
+            .for_each(|word| self.add(u64::from_ne_bytes(*word)));
         if !rest.is_empty() {
             let mut word = [0; 8];
             word.iter_mut().zip(rest).for_each(|(to, from)| *to = *from);
@@ -66,12 +68,28 @@ mod tests {
 
     #[test]
     fn hashes_of_consecutive_addresses_differ_in_their_upper_and_lower_bits() {
-        let addresses =
-            (0..=255u8).flat_map(|a| (0..=255u8).map(move |b| MacAddr::new([2, 0x42, 10, 0, a, b])));
-        let hashes: Vec<u64> = addresses.map(|mac| FastHash::default().hash_one(mac)).collect();
+        let addresses = (0..=255u8)
+            .flat_map(|a| (0..=255u8).map(move |b| MacAddr::new([2, 0x42, 10, 0, a, b])));
+        let hashes: Vec<u64> = addresses
+            .map(|mac| FastHash::default().hash_one(mac))
+            .collect();
         assert_eq!(hashes.iter().collect::<BTreeSet<_>>().len(), 65_536);
         // 65,536 random values of 16 bits have about 41,400 distinct ones.
-        assert!(hashes.iter().map(|hash| hash & 0xffff).collect::<BTreeSet<_>>().len() > 40_000);
-        assert!(hashes.iter().map(|hash| hash >> 48).collect::<BTreeSet<_>>().len() > 40_000);
+        assert!(
+            hashes
+                .iter()
+                .map(|hash| hash & 0xffff)
+                .collect::<BTreeSet<_>>()
+                .len()
+                > 40_000
+        );
+        assert!(
+            hashes
+                .iter()
+                .map(|hash| hash >> 48)
+                .collect::<BTreeSet<_>>()
+                .len()
+                > 40_000
+        );
     }
 }

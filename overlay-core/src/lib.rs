@@ -48,8 +48,8 @@ pub use mac::{MacAddr, MacAddrError};
 pub use vni::{Vni, VniError};
 #[cfg(feature = "std")]
 pub use vtep::{
-    DropReason, Encapsulation, Learning, Location, Network, NetworkError, OuterHeaders, PortId, Ports, Reply,
-    TableSizes, Verdict, Vtep, VtepStats,
+    DropReason, Encapsulation, Learning, Location, Network, NetworkError, OuterHeaders, PortId,
+    Ports, Reply, TableSizes, Verdict, Vtep, VtepStats,
 };
 pub use wire::VXLAN_PORT;
 

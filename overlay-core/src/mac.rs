@@ -104,7 +104,11 @@ impl FromStr for MacAddr {
             }
             *octet = u8::from_str_radix(pair, 16).map_err(|_| MacAddrError)?;
         }
-        if pairs.next().is_some() { Err(MacAddrError) } else { Ok(Self(octets)) }
+        if pairs.next().is_some() {
+            Err(MacAddrError)
+        } else {
+            Ok(Self(octets))
+        }
     }
 }
 

@@ -38,7 +38,11 @@ impl Vni {
     /// # Errors
     /// [`VniError::TooLarge`] from 2²⁴ on.
     pub const fn new(value: u32) -> Result<Self, VniError> {
-        if value > Self::MAX.0 { Err(VniError::TooLarge { value }) } else { Ok(Self(value)) }
+        if value > Self::MAX.0 {
+            Err(VniError::TooLarge { value })
+        } else {
+            Ok(Self(value))
+        }
     }
 
     /// The identifier as a number below 2²⁴.

@@ -102,16 +102,28 @@ impl Vtep {
     pub fn set_network(&mut self, vni: Vni, mut network: Network) -> Result<(), NetworkError> {
         let allowed_sources = std::mem::take(&mut network.allowed_sources);
         let mut tables = Tables::new(network)?;
-        let State { networks, ports, .. } = &mut self.state;
+        let State {
+            networks, ports, ..
+        } = &mut self.state;
         for port in tables.ports() {
             if let Some(other) = ports.get(port).filter(|other| other.vni != vni) {
-                return Err(NetworkError::PortTaken { port: *port, vni: other.vni });
+                return Err(NetworkError::PortTaken {
+                    port: *port,
+                    vni: other.vni,
+                });
             }
         }
         ports.retain(|_, attachment| attachment.vni != vni);
         ports.extend(tables.ports().iter().map(|port| {
             let source_guard = allowed_sources.get(port).map(SourceGuard::new);
-            (*port, Attachment { vni, source_guard, error_limit: ErrorLimit::default() })
+            (
+                *port,
+                Attachment {
+                    vni,
+                    source_guard,
+                    error_limit: ErrorLimit::default(),
+                },
+            )
         }));
         if let Some(previous) = networks.remove(&vni) {
             tables.inherit(previous);
@@ -122,7 +134,9 @@ impl Vtep {
 
     /// Removes a network; its frames are dropped from now on. Returns whether it existed.
     pub fn remove_network(&mut self, vni: Vni) -> bool {
-        self.state.ports.retain(|_, attachment| attachment.vni != vni);
+        self.state
+            .ports
+            .retain(|_, attachment| attachment.vni != vni);
         self.state.networks.remove(&vni).is_some()
     }
 
@@ -131,7 +145,11 @@ impl Vtep {
     /// Useful when a node fails: its tasks may start elsewhere before the entries expire.
     pub fn flush_learned(&mut self, vtep: IpAddr) -> usize {
         let vtep = vtep.to_canonical();
-        let learned = self.state.networks.values_mut().filter_map(|tables| tables.learned.as_mut());
+        let learned = self
+            .state
+            .networks
+            .values_mut()
+            .filter_map(|tables| tables.learned.as_mut());
         learned.map(|table| table.flush(vtep)).sum()
     }
 
@@ -202,11 +220,15 @@ impl Vtep {
 
     /// Removes expired entries. May be called late; has no effect before the deadline.
     pub fn handle_timeout(&mut self, now: Instant) {
-        let State { networks, deadline, .. } = &mut self.state;
+        let State {
+            networks, deadline, ..
+        } = &mut self.state;
         if deadline.is_none_or(|at| at > now) {
             return;
         }
-        let learned = networks.values_mut().filter_map(|tables| tables.learned.as_mut());
+        let learned = networks
+            .values_mut()
+            .filter_map(|tables| tables.learned.as_mut());
         *deadline = learned
             .filter_map(|table| {
                 table.sweep(now);
@@ -250,12 +272,34 @@ impl State {
     where
         'a: 's,
     {
-        let Self { networks, ports, reply, deadline } = self;
-        let Attachment { vni, source_guard, error_limit } =
-            ports.get_mut(&port).ok_or(DropReason::UnknownPort)?;
+        let Self {
+            networks,
+            ports,
+            reply,
+            deadline,
+        } = self;
+        let Attachment {
+            vni,
+            source_guard,
+            error_limit,
+        } = ports.get_mut(&port).ok_or(DropReason::UnknownPort)?;
         let tables = networks.get_mut(vni).ok_or(DropReason::UnknownNetwork)?;
-        let sender = Sender { port, source_guard: source_guard.as_ref(), error_limit };
-        Ok((Forwarder { now, vni: *vni, tables, reply, stats, deadline }, sender))
+        let sender = Sender {
+            port,
+            source_guard: source_guard.as_ref(),
+            error_limit,
+        };
+        Ok((
+            Forwarder {
+                now,
+                vni: *vni,
+                tables,
+                reply,
+                stats,
+                deadline,
+            },
+            sender,
+        ))
     }
 
     #[inline]
@@ -268,9 +312,21 @@ impl State {
     where
         'a: 's,
     {
-        let Self { networks, reply, deadline, .. } = self;
+        let Self {
+            networks,
+            reply,
+            deadline,
+            ..
+        } = self;
         let tables = networks.get_mut(&vni).ok_or(DropReason::UnknownNetwork)?;
-        Ok(Forwarder { now, vni, tables, reply, stats, deadline })
+        Ok(Forwarder {
+            now,
+            vni,
+            tables,
+            reply,
+            stats,
+            deadline,
+        })
     }
 }
 

@@ -29,24 +29,88 @@ fn frames_from_ports_cause_no_allocation() {
     let mut vtep = vtep_with_learned_address(all_options());
     let group6 = Ipv6Addr::new(0xff15, 0, 0, 0, 0, 0, 0, 1);
     let frames = [
-        ("to a VTEP", framed(mac(A), mac(C), EtherType::IPV4, &ipv4(A, C, 17, 64, &udp(b"data")))),
-        ("to a port", framed(mac(A), mac(B), EtherType::IPV4, &ipv4(A, B, 17, 64, &udp(b"data")))),
+        (
+            "to a VTEP",
+            framed(
+                mac(A),
+                mac(C),
+                EtherType::IPV4,
+                &ipv4(A, C, 17, 64, &udp(b"data")),
+            ),
+        ),
+        (
+            "to a port",
+            framed(
+                mac(A),
+                mac(B),
+                EtherType::IPV4,
+                &ipv4(A, B, 17, 64, &udp(b"data")),
+            ),
+        ),
         (
             "to a learned address",
-            framed(mac(A), LEARNED_MAC, EtherType::IPV4, &ipv4(A, B, 17, 64, &udp(b"data"))),
+            framed(
+                mac(A),
+                LEARNED_MAC,
+                EtherType::IPV4,
+                &ipv4(A, B, 17, 64, &udp(b"data")),
+            ),
         ),
-        ("a SYN", framed(mac(A), mac(C), EtherType::IPV4, &syn(A.into(), C.into(), 1460))),
-        ("broadcast", framed(mac(A), MacAddr::BROADCAST, EtherType::IPV4, &ipv4(A, C, 17, 64, &udp(b"")))),
-        ("multicast", multicast(mac(A), A.into(), GROUP.into(), b"data")),
-        ("multicast, IPv6", multicast(mac(A), A6.into(), group6.into(), b"data")),
-        ("too big", framed(mac(A), mac(C), EtherType::IPV4, &ipv4(A, C, 17, 64, &udp(&[0; 1400])))),
+        (
+            "a SYN",
+            framed(
+                mac(A),
+                mac(C),
+                EtherType::IPV4,
+                &syn(A.into(), C.into(), 1460),
+            ),
+        ),
+        (
+            "broadcast",
+            framed(
+                mac(A),
+                MacAddr::BROADCAST,
+                EtherType::IPV4,
+                &ipv4(A, C, 17, 64, &udp(b"")),
+            ),
+        ),
+        (
+            "multicast",
+            multicast(mac(A), A.into(), GROUP.into(), b"data"),
+        ),
+        (
+            "multicast, IPv6",
+            multicast(mac(A), A6.into(), group6.into(), b"data"),
+        ),
+        (
+            "too big",
+            framed(
+                mac(A),
+                mac(C),
+                EtherType::IPV4,
+                &ipv4(A, C, 17, 64, &udp(&[0; 1400])),
+            ),
+        ),
         (
             "too big, IPv6",
-            framed(mac(A), mac(C), EtherType::IPV6, &support::ipv6(A6, C6, 17, 64, &[0; 1400])),
+            framed(
+                mac(A),
+                mac(C),
+                EtherType::IPV6,
+                &support::ipv6(A6, C6, 17, 64, &[0; 1400]),
+            ),
         ),
         ("ARP request", arp(ArpOperation::Request, A, mac(A), C)),
         ("neighbour solicitation", solicitation(mac(A), A6, C6)),
-        ("spoofed", framed(mac(A), mac(C), EtherType::IPV4, &ipv4(B, C, 17, 64, &udp(b"data")))),
+        (
+            "spoofed",
+            framed(
+                mac(A),
+                mac(C),
+                EtherType::IPV4,
+                &ipv4(B, C, 17, 64, &udp(b"data")),
+            ),
+        ),
         ("noise", vec![0xff; 60]),
     ];
     for (what, bytes) in frames {
@@ -64,14 +128,41 @@ fn frames_from_ports_cause_no_allocation() {
 fn datagrams_cause_no_allocation() {
     let mut vtep = vtep_with_learned_address(all_options());
     let datagrams = [
-        ("to a port", framed(mac(C), mac(A), EtherType::IPV4, &ipv4(C, A, 17, 64, &udp(b"data")))),
+        (
+            "to a port",
+            framed(
+                mac(C),
+                mac(A),
+                EtherType::IPV4,
+                &ipv4(C, A, 17, 64, &udp(b"data")),
+            ),
+        ),
         (
             "from a learned address",
-            framed(LEARNED_MAC, mac(A), EtherType::IPV4, &ipv4(C, A, 17, 64, &udp(b"data"))),
+            framed(
+                LEARNED_MAC,
+                mac(A),
+                EtherType::IPV4,
+                &ipv4(C, A, 17, 64, &udp(b"data")),
+            ),
         ),
-        ("a SYN", framed(mac(C), mac(A), EtherType::IPV4, &syn(C.into(), A.into(), 1460))),
-        ("multicast", multicast(mac(C), C.into(), GROUP.into(), b"data")),
-        ("to a remote address", framed(LEARNED_MAC, mac(C), EtherType::IPV4, b"")),
+        (
+            "a SYN",
+            framed(
+                mac(C),
+                mac(A),
+                EtherType::IPV4,
+                &syn(C.into(), A.into(), 1460),
+            ),
+        ),
+        (
+            "multicast",
+            multicast(mac(C), C.into(), GROUP.into(), b"data"),
+        ),
+        (
+            "to a remote address",
+            framed(LEARNED_MAC, mac(C), EtherType::IPV4, b""),
+        ),
     ];
     for (what, frame) in datagrams {
         let mut bytes = datagram(vni(1), &frame);
@@ -97,7 +188,10 @@ fn timeouts_cause_no_allocation() {
 
 #[test]
 fn allocations_are_counted() {
-    assert_eq!(allocations(|| drop(std::hint::black_box(vec![7u8; 100]))), 1);
+    assert_eq!(
+        allocations(|| drop(std::hint::black_box(vec![7u8; 100]))),
+        1
+    );
 }
 
 fn all_options() -> Network {

@@ -21,7 +21,9 @@ use std::path::{Path, PathBuf};
 
 use overlay_core::offload::{Offload, PartialChecksum, SegmentKind, Segmentation};
 use overlay_core::wire::{ArpOperation, EtherType, protocol};
-use support::{A, A6, B, C, C6, Random, arp, datagram, framed, igmp_report, ipv4, ipv6, mac, mld_report};
+use support::{
+    A, A6, B, C, C6, Random, arp, datagram, framed, igmp_report, ipv4, ipv6, mac, mld_report,
+};
 use support::{multicast, neighbour_message, solicitation, syn, udp, vni};
 
 /// Name, function and initial corpus of a fuzz target.
@@ -39,7 +41,9 @@ const TARGETS: &[Target] = &[
 
 #[test]
 fn the_corpus_and_its_mutations_cause_no_panic() {
-    let mutations = std::env::var("FUZZ_MUTATIONS").ok().map_or(50_000, |text| text.parse().unwrap());
+    let mutations = std::env::var("FUZZ_MUTATIONS")
+        .ok()
+        .map_or(50_000, |text| text.parse().unwrap());
     for Target(name, body, _) in TARGETS {
         let corpus = corpus(name);
         assert!(!corpus.is_empty(), "{name} has no corpus");
@@ -67,7 +71,9 @@ fn write_the_corpus() {
 }
 
 fn folder(target: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("fuzz/corpus").join(target)
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("fuzz/corpus")
+        .join(target)
 }
 
 /// The committed files in a fixed order, without files that a fuzzer has added.
@@ -75,10 +81,18 @@ fn corpus(target: &str) -> Vec<Vec<u8>> {
     let mut files: Vec<PathBuf> = std::fs::read_dir(folder(target))
         .unwrap()
         .map(|entry| entry.unwrap().path())
-        .filter(|path| path.file_name().unwrap().to_string_lossy().starts_with("seed-"))
+        .filter(|path| {
+            path.file_name()
+                .unwrap()
+                .to_string_lossy()
+                .starts_with("seed-")
+        })
         .collect();
     files.sort();
-    files.iter().map(|path| std::fs::read(path).unwrap()).collect()
+    files
+        .iter()
+        .map(|path| std::fs::read(path).unwrap())
+        .collect()
 }
 
 fn mutated(corpus: &[Vec<u8>], random: &mut Random) -> Vec<u8> {
@@ -103,18 +117,65 @@ fn mutated(corpus: &[Vec<u8>], random: &mut Random) -> Vec<u8> {
 
 /// One valid frame of every kind.
 fn frames() -> Vec<Vec<u8>> {
-    let (group, group6) = (Ipv4Addr::new(239, 1, 1, 1), Ipv6Addr::new(0xff15, 0, 0, 0, 0, 0, 0, 1));
+    let (group, group6) = (
+        Ipv4Addr::new(239, 1, 1, 1),
+        Ipv6Addr::new(0xff15, 0, 0, 0, 0, 0, 0, 1),
+    );
     let link_local = Ipv6Addr::new(0xfe80, 0, 0, 0, 0x42, 0xaff, 0xfe00, 0x103);
-    let hidden = [&[protocol::UDP, 0, 1, 4, 0, 0, 0, 0][..], &udp(b"behind an option")].concat();
+    let hidden = [
+        &[protocol::UDP, 0, 1, 4, 0, 0, 0, 0][..],
+        &udp(b"behind an option"),
+    ]
+    .concat();
     vec![
-        framed(mac(A), mac(C), EtherType::IPV4, &ipv4(A, C, 17, 64, &udp(b"data"))),
-        framed(mac(C), mac(A), EtherType::IPV4, &ipv4(C, A, 17, 64, &udp(b"data"))),
-        framed(mac(A), mac(B), EtherType::IPV4, &ipv4(A, B, 1, 64, &[8, 0, 0xf7, 0xff, 0, 0, 0, 0])),
-        framed(mac(A), mac(C), EtherType::IPV4, &ipv4(A, C, 17, 64, &udp(&[0; 1300]))),
-        framed(mac(A), mac(C), EtherType::IPV4, &syn(A.into(), C.into(), 1460)),
-        framed(mac(C), mac(A), EtherType::IPV6, &syn(C6.into(), A6.into(), 1440)),
-        framed(mac(A), mac(C), EtherType::IPV6, &ipv6(A6, C6, 17, 64, &udp(b"data"))),
-        framed(mac(A), mac(C), EtherType::IPV6, &ipv6(A6, C6, 60, 64, &hidden)),
+        framed(
+            mac(A),
+            mac(C),
+            EtherType::IPV4,
+            &ipv4(A, C, 17, 64, &udp(b"data")),
+        ),
+        framed(
+            mac(C),
+            mac(A),
+            EtherType::IPV4,
+            &ipv4(C, A, 17, 64, &udp(b"data")),
+        ),
+        framed(
+            mac(A),
+            mac(B),
+            EtherType::IPV4,
+            &ipv4(A, B, 1, 64, &[8, 0, 0xf7, 0xff, 0, 0, 0, 0]),
+        ),
+        framed(
+            mac(A),
+            mac(C),
+            EtherType::IPV4,
+            &ipv4(A, C, 17, 64, &udp(&[0; 1300])),
+        ),
+        framed(
+            mac(A),
+            mac(C),
+            EtherType::IPV4,
+            &syn(A.into(), C.into(), 1460),
+        ),
+        framed(
+            mac(C),
+            mac(A),
+            EtherType::IPV6,
+            &syn(C6.into(), A6.into(), 1440),
+        ),
+        framed(
+            mac(A),
+            mac(C),
+            EtherType::IPV6,
+            &ipv6(A6, C6, 17, 64, &udp(b"data")),
+        ),
+        framed(
+            mac(A),
+            mac(C),
+            EtherType::IPV6,
+            &ipv6(A6, C6, 60, 64, &hidden),
+        ),
         framed(mac(A), mac(C), EtherType::VLAN, &[0, 7, 8, 0]),
         arp(ArpOperation::Request, A, mac(A), C),
         arp(ArpOperation::Reply, A, mac(A), C),
@@ -128,23 +189,64 @@ fn frames() -> Vec<Vec<u8>> {
 }
 
 fn wire_seeds() -> Vec<Vec<u8>> {
-    let datagrams: Vec<_> = frames().iter().take(2).map(|frame| datagram(vni(1), frame)).collect();
+    let datagrams: Vec<_> = frames()
+        .iter()
+        .take(2)
+        .map(|frame| datagram(vni(1), frame))
+        .collect();
     [frames(), datagrams].concat()
 }
 
 fn segment_seeds() -> Vec<Vec<u8>> {
     let super_frame = |kind, source: IpAddr, destination: IpAddr, ethertype| {
-        let mut frame = framed(mac(A), mac(C), ethertype, &stream(source, destination, &[7; 500]));
+        let mut frame = framed(
+            mac(A),
+            mac(C),
+            ethertype,
+            &stream(source, destination, &[7; 500]),
+        );
         let start = if ethertype == EtherType::IPV4 { 34 } else { 54 };
-        let segmentation = Some(Segmentation { kind, size: 100, header_len: start + 20, ecn: false });
+        let segmentation = Some(Segmentation {
+            kind,
+            size: 100,
+            header_len: start + 20,
+            ecn: false,
+        });
         let checksum = Some(PartialChecksum { start, offset: 16 });
-        frame.splice(0..0, Offload { checksum, segmentation }.to_bytes());
+        frame.splice(
+            0..0,
+            Offload {
+                checksum,
+                segmentation,
+            }
+            .to_bytes(),
+        );
         frame
     };
-    let mut datagrams = framed(mac(A), mac(C), EtherType::IPV4, &ipv4(A, C, 17, 64, &udp(&[7; 300])));
-    let segmentation = Some(Segmentation { kind: SegmentKind::Udp, size: 100, header_len: 42, ecn: false });
-    let checksum = Some(PartialChecksum { start: 34, offset: 6 });
-    datagrams.splice(0..0, Offload { checksum, segmentation }.to_bytes());
+    let mut datagrams = framed(
+        mac(A),
+        mac(C),
+        EtherType::IPV4,
+        &ipv4(A, C, 17, 64, &udp(&[7; 300])),
+    );
+    let segmentation = Some(Segmentation {
+        kind: SegmentKind::Udp,
+        size: 100,
+        header_len: 42,
+        ecn: false,
+    });
+    let checksum = Some(PartialChecksum {
+        start: 34,
+        offset: 6,
+    });
+    datagrams.splice(
+        0..0,
+        Offload {
+            checksum,
+            segmentation,
+        }
+        .to_bytes(),
+    );
     let mut whole = syn(A.into(), C.into(), 1460);
     whole = framed(mac(A), mac(C), EtherType::IPV4, &whole);
     whole.splice(0..0, [0; Offload::LEN]);
@@ -162,34 +264,59 @@ fn coalesce_seeds() -> Vec<Vec<u8>> {
         [vec![verify], frames.iter().flat_map(with_len).collect()].concat()
     };
     let datagrams: Vec<_> = (0..4u8)
-        .map(|index| framed(mac(A), mac(C), EtherType::IPV4, &ipv4(A, C, 17, 64, &udp(&[index; 100]))))
+        .map(|index| {
+            framed(
+                mac(A),
+                mac(C),
+                EtherType::IPV4,
+                &ipv4(A, C, 17, 64, &udp(&[index; 100])),
+            )
+        })
         .collect();
     let mut streams = vec![];
-    for (source, destination, ethertype) in
-        [(IpAddr::from(A), IpAddr::from(C), EtherType::IPV4), (A6.into(), C6.into(), EtherType::IPV6)]
-    {
+    for (source, destination, ethertype) in [
+        (IpAddr::from(A), IpAddr::from(C), EtherType::IPV4),
+        (A6.into(), C6.into(), EtherType::IPV6),
+    ] {
         let start = if ethertype == EtherType::IPV4 { 34 } else { 54 };
         let frames: Vec<_> = (0..4u32)
             .map(|index| {
-                let mut frame = framed(mac(A), mac(C), ethertype, &stream(source, destination, &[7; 100]));
+                let mut frame = framed(
+                    mac(A),
+                    mac(C),
+                    ethertype,
+                    &stream(source, destination, &[7; 100]),
+                );
                 frame[start + 4..start + 8].copy_from_slice(&(index * 100).to_be_bytes());
                 frame
             })
             .collect();
         streams.push(bundle(1, &frames));
     }
-    streams.extend([bundle(0, &datagrams), bundle(1, &datagrams), bundle(1, &frames()[..7])]);
+    streams.extend([
+        bundle(0, &datagrams),
+        bundle(1, &datagrams),
+        bundle(1, &frames()[..7]),
+    ]);
     streams
 }
 
 fn rewrite_seeds() -> Vec<Vec<u8>> {
     let quote = ipv4(A, C, 17, 64, &udp(b"data"));
     let unreachable = [&[3, 1, 0, 0, 0, 0, 0, 0][..], &quote].concat();
-    let error = framed(mac(C), mac(A), EtherType::IPV4, &ipv4(C, A, 1, 64, &unreachable));
+    let error = framed(
+        mac(C),
+        mac(A),
+        EtherType::IPV4,
+        &ipv4(C, A, 1, 64, &unreachable),
+    );
     let ends = [10, 0, 9, 9, 10, 0, 8, 8, 0, 80, 0, 81];
     let frames: Vec<_> = frames().into_iter().take(8).chain([error]).collect();
     let kinds = [31u8, 30, 6].into_iter().cycle();
-    kinds.zip(frames).map(|(kind, frame)| [&[kind][..], &ends, &frame].concat()).collect()
+    kinds
+        .zip(frames)
+        .map(|(kind, frame)| [&[kind][..], &ends, &frame].concat())
+        .collect()
 }
 
 #[cfg(feature = "seal")]
@@ -197,7 +324,8 @@ fn seal_seeds() -> Vec<Vec<u8>> {
     use overlay_core::seal::{Algorithm, KeyId, Seal, SealKey, Session};
     let mut seal = Seal::new([192, 0, 2, 1].into(), Session::new(9));
     let key = SealKey::new(Algorithm::Aes128Gcm, &[7; 16]).unwrap();
-    seal.set_keys(vni(1), KeyId::new(1), &[(KeyId::new(1), key)].into()).unwrap();
+    seal.set_keys(vni(1), KeyId::new(1), &[(KeyId::new(1), key)].into())
+        .unwrap();
     let sealed = frames().into_iter().take(3).map(|frame| {
         let mut datagram = [&[0; Seal::HEADER_LEN][..], &frame, &[0; Seal::TAG_LEN]].concat();
         seal.seal(vni(1), &mut datagram).unwrap();
@@ -208,10 +336,14 @@ fn seal_seeds() -> Vec<Vec<u8>> {
 
 /// Each frame alone, and all of them in one input: from a port, and from another VTEP.
 fn vtep_seeds() -> Vec<Vec<u8>> {
-    let input = |kind: u8, bytes: &[u8]| [&[kind][..], &(bytes.len() as u16).to_be_bytes(), bytes].concat();
+    let input =
+        |kind: u8, bytes: &[u8]| [&[kind][..], &(bytes.len() as u16).to_be_bytes(), bytes].concat();
     let frames = frames();
     let mut seeds: Vec<_> = frames.iter().map(|frame| input(1, frame)).collect();
-    let from_vtep: Vec<_> = frames.iter().map(|frame| input(0x24, &datagram(vni(1), frame))).collect();
+    let from_vtep: Vec<_> = frames
+        .iter()
+        .map(|frame| input(0x24, &datagram(vni(1), frame)))
+        .collect();
     seeds.push(from_vtep.concat());
     seeds.push([&from_vtep[..], &seeds].concat().concat());
     seeds

@@ -17,11 +17,14 @@ use std::time::{Duration, Instant};
 
 use overlay_core::offload::Offload;
 use overlay_core::wire::{ArpOperation, Ecn, EtherType, VxlanHeader};
-use overlay_core::{DropReason, Encapsulation, Learning, Location, MacAddr, Network, NetworkError, PortId};
+use overlay_core::{
+    DropReason, Encapsulation, Learning, Location, MacAddr, Network, NetworkError, PortId,
+};
 use overlay_core::{Verdict, Vni, Vtep};
 use proptest::prelude::*;
 use support::{
-    A, A6, B, C, C6, arp, at, datagram, framed, group_mac, igmp_report, ipv4, mac, multicast, port, udp,
+    A, A6, B, C, C6, arp, at, datagram, framed, group_mac, igmp_report, ipv4, mac, multicast, port,
+    udp,
 };
 
 const GROUP: Ipv4Addr = Ipv4Addr::new(239, 1, 1, 1);
@@ -33,8 +36,16 @@ const UNKNOWN_MAC: MacAddr = MacAddr::new([2, 0, 0, 0, 0, 0x78]);
 fn pairs() -> impl Iterator<Item = [Vni; 2]> {
     let base = 0x1001u32;
     let flips = (0..24).map(move |bit| [base, base ^ 1 << bit]);
-    let others = [[0, 0x00ff_ffff], [1, 2], [0, 1], [0x00ff_fffe, 0x00ff_ffff], [0x100, 0x1_0000]];
-    flips.chain(others).map(|pair| pair.map(|vni| Vni::new(vni).unwrap()))
+    let others = [
+        [0, 0x00ff_ffff],
+        [1, 2],
+        [0, 1],
+        [0x00ff_fffe, 0x00ff_ffff],
+        [0x100, 0x1_0000],
+    ];
+    flips
+        .chain(others)
+        .map(|pair| pair.map(|vni| Vni::new(vni).unwrap()))
 }
 
 /// All combinations of flooding, learning and encryption.
@@ -47,7 +58,8 @@ fn networks_are_isolated_from_each_other() {
     let (all_plain, all_encrypted) = ([true, true, false], [true; 3]);
     for (index, vnis) in pairs().enumerate() {
         // All combinations for the first pair, those that forward most for the others.
-        let first_options = options().filter(|it| index == 0 || *it == all_plain || *it == all_encrypted);
+        let first_options =
+            options().filter(|it| index == 0 || *it == all_plain || *it == all_encrypted);
         for [first, second] in first_options.flat_map(|it| [[it, all_plain], [it, all_encrypted]]) {
             let mut pair = Pair::new(vnis, [first, second]);
             // Twice: the second round uses the addresses that were learned in the first one.
@@ -83,7 +95,8 @@ impl Pair {
             let vni = vnis[usize::from(index)];
             let [flood, learning, encrypted] = options[usize::from(index)];
             let first = u32::from(index) * 10 + 1;
-            let vteps = [1u8, 2].map(|vtep_addr| IpAddr::from([192, 0, 2, index * 100 + vtep_addr]));
+            let vteps =
+                [1u8, 2].map(|vtep_addr| IpAddr::from([192, 0, 2, index * 100 + vtep_addr]));
             let network = Network {
                 vteps: vteps.into(),
                 forwarding_table: [
@@ -100,7 +113,12 @@ impl Pair {
                 ..Network::default()
             };
             vtep.set_network(vni, network).unwrap();
-            Side { vni, encrypted, ports: [port(first), port(first + 1)].into(), vteps: vteps.into() }
+            Side {
+                vni,
+                encrypted,
+                ports: [port(first), port(first + 1)].into(),
+                vteps: vteps.into(),
+            }
         });
         Self {
             vtep,
@@ -121,7 +139,9 @@ impl Pair {
             for from in self.sides[side].ports.clone() {
                 for source in [mac(A), mac(B), mac(C), LEARNED_MAC] {
                     for mut bytes in every_kind(source) {
-                        let verdict = self.vtep.handle_frame(at(seconds), from, Offload::NONE, &mut bytes);
+                        let verdict =
+                            self.vtep
+                                .handle_frame(at(seconds), from, Offload::NONE, &mut bytes);
                         check(&self.sides[side], Some(from), verdict);
                     }
                 }
@@ -131,7 +151,11 @@ impl Pair {
     }
 
     fn every_datagram(&mut self, seconds: u64) {
-        let vteps: Vec<IpAddr> = self.sides.iter().flat_map(|side| side.vteps.clone()).collect();
+        let vteps: Vec<IpAddr> = self
+            .sides
+            .iter()
+            .flat_map(|side| side.vteps.clone())
+            .collect();
         for side in 0..2 {
             for from in &vteps {
                 for source in [mac(A), mac(C), LEARNED_MAC] {
@@ -148,24 +172,36 @@ impl Pair {
     fn receive(&mut self, index: usize, now: Instant, from: IpAddr, frame: &[u8]) {
         let side = &self.sides[index];
         let mut plain = datagram(side.vni, frame);
-        let verdict = self.vtep.handle_datagram(now, from, Ecn::NotEct, &mut plain);
+        let verdict = self
+            .vtep
+            .handle_datagram(now, from, Ecn::NotEct, &mut plain);
         if side.encrypted {
             assert!(matches!(verdict, Verdict::Drop(DropReason::NotEncrypted)));
         } else {
-            assert!(side.vteps.contains(&from) || matches!(verdict, Verdict::Drop(DropReason::UnknownVtep)));
+            assert!(
+                side.vteps.contains(&from)
+                    || matches!(verdict, Verdict::Drop(DropReason::UnknownVtep))
+            );
             check(side, None, verdict);
         }
         #[cfg(feature = "seal")]
         {
             use overlay_core::seal::Seal;
             let mut sealed = [&[0; Seal::HEADER_LEN][..], frame, &[0; Seal::TAG_LEN]].concat();
-            self.senders.get_mut(&from).unwrap().seal(side.vni, &mut sealed).unwrap();
+            self.senders
+                .get_mut(&from)
+                .unwrap()
+                .seal(side.vni, &mut sealed)
+                .unwrap();
             let opened = self.receiver.open(from, &mut sealed).unwrap();
             let verdict = self.vtep.handle_opened(now, from, Ecn::NotEct, opened);
             if side.encrypted {
                 check(side, None, verdict);
             } else {
-                assert!(matches!(verdict, Verdict::Drop(DropReason::UnexpectedEncryption)));
+                assert!(matches!(
+                    verdict,
+                    Verdict::Drop(DropReason::UnexpectedEncryption)
+                ));
             }
         }
     }
@@ -176,40 +212,70 @@ fn check(side: &Side, from: Option<PortId>, verdict: Verdict<'_>) {
     let (encapsulation, ports, vteps) = match verdict {
         Verdict::Deliver { ports, .. } => (None, ports.collect(), vec![]),
         Verdict::Send { outer, .. } => (Some(outer.encapsulation), vec![], outer.vteps.to_vec()),
-        Verdict::Flood { ports, outer, .. } => {
-            (Some(outer.encapsulation), ports.collect(), outer.vteps.to_vec())
-        }
+        Verdict::Flood { ports, outer, .. } => (
+            Some(outer.encapsulation),
+            ports.collect(),
+            outer.vteps.to_vec(),
+        ),
         Verdict::Reply(_) => {
             assert!(from.is_some(), "only ports get replies");
             return;
         }
         Verdict::Drop(_) => return,
     };
-    assert!(ports.iter().all(|port| side.ports.contains(port) && Some(*port) != from), "{ports:?}");
-    assert!(vteps.iter().all(|vtep_addr| side.vteps.contains(vtep_addr)), "{vteps:?}");
+    assert!(
+        ports
+            .iter()
+            .all(|port| side.ports.contains(port) && Some(*port) != from),
+        "{ports:?}"
+    );
+    assert!(
+        vteps.iter().all(|vtep_addr| side.vteps.contains(vtep_addr)),
+        "{vteps:?}"
+    );
     let expected = if side.encrypted {
         Encapsulation::Encrypted(side.vni)
     } else {
         Encapsulation::Vxlan(VxlanHeader { vni: side.vni })
     };
-    assert!(encapsulation.is_none_or(|encapsulation| encapsulation == expected), "{encapsulation:?}");
+    assert!(
+        encapsulation.is_none_or(|encapsulation| encapsulation == expected),
+        "{encapsulation:?}"
+    );
 }
 
 /// Unicast, broadcast and multicast frames, requests, and packets that are too big.
 fn every_kind(source: MacAddr) -> Vec<Vec<u8>> {
     let packet = ipv4(A, C, 17, 64, &udp(b"data"));
     let too_big = ipv4(A, C, 17, 64, &udp(&[0; 1400]));
-    let mut kinds: Vec<Vec<u8>> = [mac(A), mac(B), mac(C), LEARNED_MAC, UNKNOWN_MAC, MacAddr::BROADCAST]
-        .into_iter()
-        .flat_map(|to| [&packet, &too_big].map(|packet| framed(source, to, EtherType::IPV4, packet)))
-        .collect();
+    let mut kinds: Vec<Vec<u8>> = [
+        mac(A),
+        mac(B),
+        mac(C),
+        LEARNED_MAC,
+        UNKNOWN_MAC,
+        MacAddr::BROADCAST,
+    ]
+    .into_iter()
+    .flat_map(|to| [&packet, &too_big].map(|packet| framed(source, to, EtherType::IPV4, packet)))
+    .collect();
     kinds.extend([
         multicast(source, A.into(), GROUP.into(), b"data"),
         multicast(source, A6.into(), GROUP6.into(), b"data"),
-        framed(source, group_mac(GROUP.into()), EtherType::new(0x88b5), b"neither IP nor ARP"),
+        framed(
+            source,
+            group_mac(GROUP.into()),
+            EtherType::new(0x88b5),
+            b"neither IP nor ARP",
+        ),
         igmp_report(source, A, GROUP),
         arp(ArpOperation::Request, A, source, C),
-        arp(ArpOperation::Request, A, source, Ipv4Addr::new(10, 0, 1, 99)),
+        arp(
+            ArpOperation::Request,
+            A,
+            source,
+            Ipv4Addr::new(10, 0, 1, 99),
+        ),
         support::solicitation(source, A6, C6),
     ]);
     kinds
@@ -221,7 +287,8 @@ fn seal(sides: &[Side; 2], local: IpAddr) -> overlay_core::seal::Seal {
     let mut seal = Seal::new(local, Session::new(1));
     for side in sides {
         let key = SealKey::new(Algorithm::ChaCha20Poly1305, &[7; 32]).unwrap();
-        seal.set_keys(side.vni, KeyId::new(1), &[(KeyId::new(1), key)].into()).unwrap();
+        seal.set_keys(side.vni, KeyId::new(1), &[(KeyId::new(1), key)].into())
+            .unwrap();
     }
     seal
 }
@@ -229,12 +296,33 @@ fn seal(sides: &[Side; 2], local: IpAddr) -> overlay_core::seal::Seal {
 /// A random step.
 #[derive(Clone, Debug)]
 enum Step {
-    Set { vni: usize, flood: bool, learning: bool, encrypted: bool, ports: usize },
-    Remove { vni: usize },
-    Frame { port: u32, source: usize, destination: usize },
-    Datagram { vni: usize, from: usize, source: usize, destination: usize },
-    Flush { vtep: usize },
-    Wait { seconds: u64 },
+    Set {
+        vni: usize,
+        flood: bool,
+        learning: bool,
+        encrypted: bool,
+        ports: usize,
+    },
+    Remove {
+        vni: usize,
+    },
+    Frame {
+        port: u32,
+        source: usize,
+        destination: usize,
+    },
+    Datagram {
+        vni: usize,
+        from: usize,
+        source: usize,
+        destination: usize,
+    },
+    Flush {
+        vtep: usize,
+    },
+    Wait {
+        seconds: u64,
+    },
 }
 
 const VNIS: [u32; 4] = [0x1001, 0x1000, 0x1_1001, 0x80_1001];
@@ -275,7 +363,11 @@ struct Model {
 /// A verdict in a form that can be compared.
 #[derive(Debug, Eq, PartialEq)]
 enum Outcome {
-    Forward { encapsulation: Option<Encapsulation>, ports: BTreeSet<PortId>, vteps: BTreeSet<IpAddr> },
+    Forward {
+        encapsulation: Option<Encapsulation>,
+        ports: BTreeSet<PortId>,
+        vteps: BTreeSet<IpAddr>,
+    },
     Drop(DropReason),
 }
 
@@ -284,14 +376,20 @@ fn forward(
     ports: BTreeSet<PortId>,
     vteps: BTreeSet<IpAddr>,
 ) -> Outcome {
-    Outcome::Forward { encapsulation, ports, vteps }
+    Outcome::Forward {
+        encapsulation,
+        ports,
+        vteps,
+    }
 }
 
 impl Model {
     fn set(&mut self, vni: Vni, network: Network) -> Result<(), NetworkError> {
         for port in ports(&network) {
-            if let Some((other, _)) =
-                self.networks.iter().find(|(it, net)| **it != vni && ports(net).contains(&port))
+            if let Some((other, _)) = self
+                .networks
+                .iter()
+                .find(|(it, net)| **it != vni && ports(net).contains(&port))
             {
                 return Err(NetworkError::PortTaken { port, vni: *other });
             }
@@ -321,7 +419,11 @@ impl Model {
     }
 
     fn frame(&self, now: Instant, from: PortId, source: MacAddr, destination: MacAddr) -> Outcome {
-        let Some((vni, network)) = self.networks.iter().find(|(_, net)| ports(net).contains(&from)) else {
+        let Some((vni, network)) = self
+            .networks
+            .iter()
+            .find(|(_, net)| ports(net).contains(&from))
+        else {
             return Outcome::Drop(DropReason::UnknownPort);
         };
         if network.forwarding_table.get(&source) != Some(&Location::Port(from)) {
@@ -373,7 +475,8 @@ impl Model {
         match network.forwarding_table.get(&source) {
             Some(Location::Port(_)) => return Outcome::Drop(DropReason::SpoofedMac),
             None if network.learning.is_some() => {
-                self.learned.retain(|(of, mac_addr, ..)| (*of, *mac_addr) != (vni, source));
+                self.learned
+                    .retain(|(of, mac_addr, ..)| (*of, *mac_addr) != (vni, source));
                 self.learned.push((vni, source, from, now));
             }
             Some(Location::Vtep(_)) | None => {}
@@ -443,21 +546,31 @@ proptest! {
 /// Addresses 0 and 1 are local, sometimes on ports of another network; 2 is remote.
 fn network_of(vni: usize, ports: usize, [flood, learning, encrypted]: [bool; 3]) -> Network {
     let first = if ports == 5 { 0 } else { vni as u32 * 2 };
-    let mut network =
-        Network { flood, encrypted, learning: learning.then(Learning::default), ..Network::default() };
+    let mut network = Network {
+        flood,
+        encrypted,
+        learning: learning.then(Learning::default),
+        ..Network::default()
+    };
     network.vteps.insert(vtep_addr(vni));
-    network.forwarding_table.insert(MACS[2], Location::Vtep(vtep_addr((vni + 1) % 4)));
+    network
+        .forwarding_table
+        .insert(MACS[2], Location::Vtep(vtep_addr((vni + 1) % 4)));
     for (mac, id) in MACS.iter().zip(first..).take(ports.min(2)) {
-        network.forwarding_table.insert(*mac, Location::Port(port(id)));
+        network
+            .forwarding_table
+            .insert(*mac, Location::Port(port(id)));
     }
     network
 }
 
 fn outcome(verdict: Verdict<'_>) -> Outcome {
     match verdict {
-        Verdict::Deliver { ports, .. } => {
-            Outcome::Forward { encapsulation: None, ports: ports.collect(), vteps: [].into() }
-        }
+        Verdict::Deliver { ports, .. } => Outcome::Forward {
+            encapsulation: None,
+            ports: ports.collect(),
+            vteps: [].into(),
+        },
         Verdict::Send { outer, .. } => Outcome::Forward {
             encapsulation: Some(outer.encapsulation),
             ports: [].into(),
@@ -474,14 +587,30 @@ fn outcome(verdict: Verdict<'_>) -> Outcome {
 }
 
 fn ports(network: &Network) -> BTreeSet<PortId> {
-    let port = |location: &Location| if let Location::Port(port) = location { Some(*port) } else { None };
+    let port = |location: &Location| {
+        if let Location::Port(port) = location {
+            Some(*port)
+        } else {
+            None
+        }
+    };
     network.forwarding_table.values().filter_map(port).collect()
 }
 
 fn vteps(network: &Network) -> BTreeSet<IpAddr> {
-    let vtep_addr =
-        |location: &Location| if let Location::Vtep(vtep_addr) = location { Some(*vtep_addr) } else { None };
-    network.vteps.iter().copied().chain(network.forwarding_table.values().filter_map(vtep_addr)).collect()
+    let vtep_addr = |location: &Location| {
+        if let Location::Vtep(vtep_addr) = location {
+            Some(*vtep_addr)
+        } else {
+            None
+        }
+    };
+    network
+        .vteps
+        .iter()
+        .copied()
+        .chain(network.forwarding_table.values().filter_map(vtep_addr))
+        .collect()
 }
 
 fn vtep_addr(index: usize) -> IpAddr {

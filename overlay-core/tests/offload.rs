@@ -13,8 +13,8 @@ use std::net::IpAddr;
 
 use frames::{ChecksumField, Frame, Transport, frame, udp};
 use overlay_core::offload::{
-    Coalescer, MAX_HEADER_LEN, Offload, OffloadError, PartialChecksum, PushOutcome, SegmentChecksums,
-    SegmentError, SegmentKind, Segmentation, VerifiedChecksum, segment,
+    Coalescer, MAX_HEADER_LEN, Offload, OffloadError, PartialChecksum, PushOutcome,
+    SegmentChecksums, SegmentError, SegmentKind, Segmentation, VerifiedChecksum, segment,
 };
 use overlay_core::wire::{Checksum, EthernetHeader, Fragmentation, Layout, TcpFlags, protocol};
 use proptest::prelude::*;
@@ -132,16 +132,34 @@ proptest! {
 #[test]
 fn headers_of_the_kernel_are_parsed() {
     let bytes = |size: u16, start: u16| {
-        let ([h0, h1], [s0, s1], [c0, c1]) = (54u16.to_ne_bytes(), size.to_ne_bytes(), start.to_ne_bytes());
+        let ([h0, h1], [s0, s1], [c0, c1]) =
+            (54u16.to_ne_bytes(), size.to_ne_bytes(), start.to_ne_bytes());
         let [o0, o1] = 16u16.to_ne_bytes();
         move |gso_type: u8| [1, gso_type, h0, h1, s0, s1, c0, c1, o0, o1]
     };
     let tcp = Offload::parse(&bytes(1448, 34)(0x81)).unwrap();
-    assert_eq!(tcp.checksum, Some(PartialChecksum { start: 34, offset: 16 }));
-    let segmentation = Segmentation { kind: SegmentKind::Tcp4, size: 1448, header_len: 54, ecn: true };
+    assert_eq!(
+        tcp.checksum,
+        Some(PartialChecksum {
+            start: 34,
+            offset: 16
+        })
+    );
+    let segmentation = Segmentation {
+        kind: SegmentKind::Tcp4,
+        size: 1448,
+        header_len: 54,
+        ecn: true,
+    };
     assert_eq!(tcp.segmentation, Some(segmentation));
-    assert_eq!(Offload::parse(&bytes(0, 34)(4)), Err(OffloadError::ZeroSize { gso_type: 4 }));
-    assert_eq!(Offload::parse(&bytes(1448, 34)(3)), Err(OffloadError::UnknownType { gso_type: 3 }));
+    assert_eq!(
+        Offload::parse(&bytes(0, 34)(4)),
+        Err(OffloadError::ZeroSize { gso_type: 4 })
+    );
+    assert_eq!(
+        Offload::parse(&bytes(1448, 34)(3)),
+        Err(OffloadError::UnknownType { gso_type: 3 })
+    );
     assert_eq!(
         Offload::parse(&[2, 0, 0, 0, 0, 0, 0, 0, 0, 0]),
         Ok(Offload::NONE),
@@ -154,25 +172,73 @@ fn a_segmentation_that_does_not_match_the_frame_is_an_error() {
     let whole = tcp(3000);
     let (bytes, offload) = super_frame(&whole, 1000);
     let segmentation = offload.segmentation.unwrap();
-    let refused =
-        |bytes: &[u8], offload: Offload| segment(bytes, offload, SegmentChecksums::Complete).unwrap_err();
+    let refused = |bytes: &[u8], offload: Offload| {
+        segment(bytes, offload, SegmentChecksums::Complete).unwrap_err()
+    };
 
     for kind in [SegmentKind::Tcp6, SegmentKind::Udp] {
-        let wrong = Offload { segmentation: Some(Segmentation { kind, ..segmentation }), ..offload };
-        assert!(matches!(refused(&bytes, wrong), SegmentError::KindMismatch { .. }));
+        let wrong = Offload {
+            segmentation: Some(Segmentation {
+                kind,
+                ..segmentation
+            }),
+            ..offload
+        };
+        assert!(matches!(
+            refused(&bytes, wrong),
+            SegmentError::KindMismatch { .. }
+        ));
     }
-    let wrong = Offload { segmentation: Some(Segmentation { size: 0, ..segmentation }), ..offload };
+    let wrong = Offload {
+        segmentation: Some(Segmentation {
+            size: 0,
+            ..segmentation
+        }),
+        ..offload
+    };
     assert_eq!(refused(&bytes, wrong), SegmentError::ZeroSize);
-    let wrong = Offload { checksum: Some(PartialChecksum { start: 33, offset: 16 }), ..offload };
-    assert!(matches!(refused(&bytes, wrong), SegmentError::ChecksumPosition { start: 33, .. }));
-    assert!(matches!(refused(&bytes[..2000], offload), SegmentError::Layout(_)));
-    let fragment = Frame { more_fragments: true, ..whole };
+    let wrong = Offload {
+        checksum: Some(PartialChecksum {
+            start: 33,
+            offset: 16,
+        }),
+        ..offload
+    };
+    assert!(matches!(
+        refused(&bytes, wrong),
+        SegmentError::ChecksumPosition { start: 33, .. }
+    ));
+    assert!(matches!(
+        refused(&bytes[..2000], offload),
+        SegmentError::Layout(_)
+    ));
+    let fragment = Frame {
+        more_fragments: true,
+        ..whole
+    };
     assert_eq!(refused(&fragment.bytes(), offload), SegmentError::Fragment);
-    let beyond =
-        Offload { checksum: Some(PartialChecksum { start: 65535, offset: 65535 }), segmentation: None };
-    assert!(matches!(refused(&bytes, beyond), SegmentError::ChecksumPosition { .. }));
-    let far = Offload { checksum: Some(PartialChecksum { start: 1000, offset: 6 }), segmentation: None };
-    assert_eq!(refused(&bytes, far), SegmentError::HeadersTooLong { len: 1008 });
+    let beyond = Offload {
+        checksum: Some(PartialChecksum {
+            start: 65535,
+            offset: 65535,
+        }),
+        segmentation: None,
+    };
+    assert!(matches!(
+        refused(&bytes, beyond),
+        SegmentError::ChecksumPosition { .. }
+    ));
+    let far = Offload {
+        checksum: Some(PartialChecksum {
+            start: 1000,
+            offset: 6,
+        }),
+        segmentation: None,
+    };
+    assert_eq!(
+        refused(&bytes, far),
+        SegmentError::HeadersTooLong { len: 1008 }
+    );
 }
 
 #[test]
@@ -181,15 +247,25 @@ fn a_buffer_that_is_too_short_loses_no_segment() {
     let mut segments = segment(&bytes, offload, SegmentChecksums::Complete).unwrap();
     let room = segments.header_len();
     assert_eq!(segments.next_into(&mut vec![0; room - 1]), None);
-    assert_eq!(segments.next_into(&mut vec![0; room]), Some(room..room + 1000));
+    assert_eq!(
+        segments.next_into(&mut vec![0; room]),
+        Some(room..room + 1000)
+    );
 }
 
 #[test]
 fn an_inner_checksum_is_always_completed() {
     // The frame carries a tunnel: the partial checksum is not the one of its own UDP header.
-    let carrier = Frame { transport: Transport::Udp, payload: tcp(100).bytes(), ..tcp(0) };
+    let carrier = Frame {
+        transport: Transport::Udp,
+        payload: tcp(100).bytes(),
+        ..tcp(0)
+    };
     let start = (carrier.header_len() + tcp(0).transport()) as u16;
-    let inside = Offload { checksum: Some(PartialChecksum { start, offset: 16 }), segmentation: None };
+    let inside = Offload {
+        checksum: Some(PartialChecksum { start, offset: 16 }),
+        segmentation: None,
+    };
     let segments = segment(carrier.bytes().leak(), inside, SegmentChecksums::Partial).unwrap();
     assert_eq!(segments.header_len(), usize::from(start) + 18);
 }
@@ -203,14 +279,29 @@ fn psh_a_shorter_payload_and_the_size_limit_end_a_super_frame() {
     let third = second.next(vec![2; 100]);
     let results = |frames: &[&Frame]| {
         let mut coalescer = Coalescer::new(VerifiedChecksum::Inner);
-        frames.iter().map(|frame| coalescer.push(0, 0, &frame.bytes())).collect::<Vec<_>>()
+        frames
+            .iter()
+            .map(|frame| coalescer.push(0, 0, &frame.bytes()))
+            .collect::<Vec<_>>()
     };
     use PushOutcome::{FlushFirst, Joined, Started};
-    assert_eq!(results(&[&first, &second, &third]), [Started, Joined, Joined]);
-    assert_eq!(results(&[&first, &pushed, &third]), [Started, Joined, FlushFirst]);
+    assert_eq!(
+        results(&[&first, &second, &third]),
+        [Started, Joined, Joined]
+    );
+    assert_eq!(
+        results(&[&first, &pushed, &third]),
+        [Started, Joined, FlushFirst]
+    );
     let short = first.next(vec![1; 99]);
-    assert_eq!(results(&[&first, &short, &short.next(vec![1; 99])]), [Started, Joined, FlushFirst]);
-    assert_eq!(results(&[&first, &first.next(vec![1; 101])]), [Started, FlushFirst]);
+    assert_eq!(
+        results(&[&first, &short, &short.next(vec![1; 99])]),
+        [Started, Joined, FlushFirst]
+    );
+    assert_eq!(
+        results(&[&first, &first.next(vec![1; 101])]),
+        [Started, FlushFirst]
+    );
 
     let mut frames = vec![first];
     (1..65).for_each(|_| frames.push(frames.last().unwrap().next(vec![3; 100])));
@@ -219,7 +310,11 @@ fn psh_a_shorter_payload_and_the_size_limit_end_a_super_frame() {
     let mut frames = vec![tcp(6000)];
     (1..11).for_each(|_| frames.push(frames.last().unwrap().next(vec![3; 6000])));
     let eleven = results(&frames.iter().collect::<Vec<_>>());
-    assert_eq!((eleven[9], eleven[10]), (Joined, FlushFirst), "10 × 6000 + 40 bytes fit");
+    assert_eq!(
+        (eleven[9], eleven[10]),
+        (Joined, FlushFirst),
+        "10 × 6000 + 40 bytes fit"
+    );
 }
 
 #[test]
@@ -250,7 +345,11 @@ fn frames_with_different_headers_are_not_joined() {
     for frame in different {
         let mut coalescer = Coalescer::new(VerifiedChecksum::Outer);
         assert_eq!(coalescer.push(0, 0, &first.bytes()), PushOutcome::Started);
-        assert_eq!(coalescer.push(0, 0, &frame.bytes()), PushOutcome::FlushFirst, "{frame:?}");
+        assert_eq!(
+            coalescer.push(0, 0, &frame.bytes()),
+            PushOutcome::FlushFirst,
+            "{frame:?}"
+        );
         assert!(coalescer.take().is_some());
         assert_eq!(coalescer.push(0, 0, &frame.bytes()), PushOutcome::Started);
     }
@@ -258,9 +357,10 @@ fn frames_with_different_headers_are_not_joined() {
 
 #[test]
 fn big_tcp_packets_have_no_total_length() {
-    for (len, expected) in
-        [(1000, Coalescer::BIG_TCP_MAX_SEGMENTS), (8000, Coalescer::BIG_TCP_MAX_LEN / 8000)]
-    {
+    for (len, expected) in [
+        (1000, Coalescer::BIG_TCP_MAX_SEGMENTS),
+        (8000, Coalescer::BIG_TCP_MAX_LEN / 8000),
+    ] {
         let mut coalescer = Coalescer::new(VerifiedChecksum::Inner).with_big_tcp();
         let mut frame = tcp(len);
         while coalescer.push(0, 0, &frame.bytes()) != PushOutcome::FlushFirst {
@@ -268,23 +368,50 @@ fn big_tcp_packets_have_no_total_length() {
             frame.set_flags(TcpFlags::ACK | TcpFlags::PSH);
         }
         let joined = coalescer.take().unwrap();
-        assert_eq!((joined.payload.len(), &joined.headers[16..18]), (expected, &[0, 0][..]));
-        assert!(Checksum::new().add_bytes(&joined.headers[14..34]).is_valid());
+        assert_eq!(
+            (joined.payload.len(), &joined.headers[16..18]),
+            (expected, &[0, 0][..])
+        );
+        assert!(
+            Checksum::new()
+                .add_bytes(&joined.headers[14..34])
+                .is_valid()
+        );
     }
 }
 
 #[test]
 fn other_packets_are_returned_unchanged() {
-    let fragment = Frame { more_fragments: true, ..tcp(100) };
-    let later = Frame { fragment_offset: 10, ..tcp(100) };
-    let without_checksum = Frame { transport: Transport::Udp, checksum: ChecksumField::Zero, ..tcp(100) };
-    for bytes in [fragment.bytes(), later.bytes(), without_checksum.bytes(), vec![0; 60], vec![]] {
+    let fragment = Frame {
+        more_fragments: true,
+        ..tcp(100)
+    };
+    let later = Frame {
+        fragment_offset: 10,
+        ..tcp(100)
+    };
+    let without_checksum = Frame {
+        transport: Transport::Udp,
+        checksum: ChecksumField::Zero,
+        ..tcp(100)
+    };
+    for bytes in [
+        fragment.bytes(),
+        later.bytes(),
+        without_checksum.bytes(),
+        vec![0; 60],
+        vec![],
+    ] {
         let mut coalescer = Coalescer::new(VerifiedChecksum::Outer);
         assert_eq!(coalescer.push(3, 50, &bytes), PushOutcome::Started);
         let alone = coalescer.take().unwrap();
         assert_eq!((alone.offload, alone.headers.len()), (Offload::NONE, 0));
         assert_eq!(
-            (alone.payload[0].buffer, alone.payload[0].offset, alone.payload[0].len),
+            (
+                alone.payload[0].buffer,
+                alone.payload[0].offset,
+                alone.payload[0].len
+            ),
             (3, 50, bytes.len())
         );
     }
@@ -297,62 +424,119 @@ fn a_damaged_frame_does_not_change_the_joined_frames() {
     let mut damaged = second.bytes();
     *damaged.last_mut().unwrap() ^= 4;
     let mut coalescer = Coalescer::new(VerifiedChecksum::Inner);
-    let results = [first.bytes(), damaged, second.bytes()].map(|bytes| coalescer.push(0, 0, &bytes));
-    assert_eq!(results, [PushOutcome::Started, PushOutcome::BadChecksum, PushOutcome::Joined]);
+    let results =
+        [first.bytes(), damaged, second.bytes()].map(|bytes| coalescer.push(0, 0, &bytes));
+    assert_eq!(
+        results,
+        [
+            PushOutcome::Started,
+            PushOutcome::BadChecksum,
+            PushOutcome::Joined
+        ]
+    );
     assert_eq!(coalescer.take().unwrap().payload.len(), 2);
 }
 
 #[test]
 fn packets_with_extension_headers_get_complete_checksums_and_are_not_joined() {
     let ends: [IpAddr; 2] = ["fd00::2", "fd00::3"].map(|addr| addr.parse().unwrap());
-    let whole = Frame { source: ends[0], destination: ends[1], ..tcp(2000) };
+    let whole = Frame {
+        source: ends[0],
+        destination: ends[1],
+        ..tcp(2000)
+    };
     let (mut bytes, mut offload) = super_frame(&whole, 1000);
     // Eight bytes of destination options.
     bytes.splice(54..54, [6, 0, 1, 4, 0, 0, 0, 0]);
     bytes[20] = 60;
     bytes[18..20].copy_from_slice(&2028u16.to_be_bytes());
-    offload.checksum = Some(PartialChecksum { start: 62, offset: 16 });
+    offload.checksum = Some(PartialChecksum {
+        start: 62,
+        offset: 16,
+    });
 
     let segments = segment_all(&bytes, offload, SegmentChecksums::Partial);
     assert_eq!(segments.len(), 2);
     for segment in &segments {
         let layout = Layout::parse(segment).unwrap();
         let tcp = &segment[layout.transport..layout.end];
-        let sum = Checksum::new().add_pseudo_header(ends[0], ends[1], protocol::TCP, tcp.len() as u16);
+        let sum =
+            Checksum::new().add_pseudo_header(ends[0], ends[1], protocol::TCP, tcp.len() as u16);
         assert!(sum.add_bytes(tcp).is_valid());
     }
-    let alone: Vec<_> = segments.iter().map(|segment| (Offload::NONE, segment.clone())).collect();
+    let alone: Vec<_> = segments
+        .iter()
+        .map(|segment| (Offload::NONE, segment.clone()))
+        .collect();
     assert_eq!(coalesce(&segments, VerifiedChecksum::Outer), alone);
 }
 
 #[test]
 fn udp_datagrams_are_not_joined_on_request() {
-    let first = Frame { transport: Transport::Udp, ..tcp(100) };
+    let first = Frame {
+        transport: Transport::Udp,
+        ..tcp(100)
+    };
     for (mut coalescer, expected) in [
         (Coalescer::new(VerifiedChecksum::Inner), PushOutcome::Joined),
-        (Coalescer::new(VerifiedChecksum::Inner).without_udp(), PushOutcome::FlushFirst),
+        (
+            Coalescer::new(VerifiedChecksum::Inner).without_udp(),
+            PushOutcome::FlushFirst,
+        ),
     ] {
         assert_eq!(coalescer.push(0, 0, &first.bytes()), PushOutcome::Started);
-        assert_eq!(coalescer.push(0, 0, &first.next(vec![7; 100]).bytes()), expected);
+        assert_eq!(
+            coalescer.push(0, 0, &first.next(vec![7; 100]).bytes()),
+            expected
+        );
     }
 }
 
 #[test]
 fn a_tcp_checksum_can_be_zero() {
     let with_window = |window| {
-        let Frame { transport: Transport::Tcp { sequence, acknowledgement, flags, options, .. }, .. } =
-            tcp(20)
+        let Frame {
+            transport:
+                Transport::Tcp {
+                    sequence,
+                    acknowledgement,
+                    flags,
+                    options,
+                    ..
+                },
+            ..
+        } = tcp(20)
         else {
             unreachable!()
         };
-        Frame { transport: Transport::Tcp { sequence, acknowledgement, flags, window, options }, ..tcp(20) }
+        Frame {
+            transport: Transport::Tcp {
+                sequence,
+                acknowledgement,
+                flags,
+                window,
+                options,
+            },
+            ..tcp(20)
+        }
     };
     let checksum = EthernetHeader::LEN + 20 + 16;
-    let whole =
-        (0..=u16::MAX).map(with_window).find(|frame| frame.bytes()[checksum..][..2] == [0, 0]).unwrap();
-    let partial = Frame { checksum: ChecksumField::Partial, ..whole.clone() };
-    let offload = Offload { checksum: Some(whole.partial()), segmentation: None };
-    assert_eq!(segment_all(&partial.bytes(), offload, SegmentChecksums::Complete), [whole.bytes()]);
+    let whole = (0..=u16::MAX)
+        .map(with_window)
+        .find(|frame| frame.bytes()[checksum..][..2] == [0, 0])
+        .unwrap();
+    let partial = Frame {
+        checksum: ChecksumField::Partial,
+        ..whole.clone()
+    };
+    let offload = Offload {
+        checksum: Some(whole.partial()),
+        segmentation: None,
+    };
+    assert_eq!(
+        segment_all(&partial.bytes(), offload, SegmentChecksums::Complete),
+        [whole.bytes()]
+    );
 }
 
 #[test]
@@ -362,12 +546,26 @@ fn the_ranges_are_those_of_the_payload() {
     let header_len = first.header_len();
     let mut coalescer = Coalescer::new(VerifiedChecksum::Inner);
     assert_eq!(coalescer.push(4, 8, &first.bytes()), PushOutcome::Started);
-    assert_eq!(coalescer.push(5, 3000, &second.bytes()), PushOutcome::Joined);
+    assert_eq!(
+        coalescer.push(5, 3000, &second.bytes()),
+        PushOutcome::Joined
+    );
     let together = coalescer.take().unwrap();
-    let places: Vec<_> = together.payload.iter().map(|it| (it.buffer, it.offset, it.len)).collect();
-    assert_eq!(places, [(4, 8 + header_len, 100), (5, 3000 + header_len, 100)]);
-    let segmentation =
-        Segmentation { kind: SegmentKind::Tcp4, size: 100, header_len: header_len as u16, ecn: false };
+    let places: Vec<_> = together
+        .payload
+        .iter()
+        .map(|it| (it.buffer, it.offset, it.len))
+        .collect();
+    assert_eq!(
+        places,
+        [(4, 8 + header_len, 100), (5, 3000 + header_len, 100)]
+    );
+    let segmentation = Segmentation {
+        kind: SegmentKind::Tcp4,
+        size: 100,
+        header_len: header_len as u16,
+        ecn: false,
+    };
     assert_eq!(together.offload.segmentation, Some(segmentation));
     assert!(coalescer.is_empty());
 }
@@ -380,9 +578,24 @@ fn super_frame(whole: &Frame, size: u16) -> (Vec<u8>, Offload) {
         (false, _) => SegmentKind::Udp,
     };
     let ecn = whole.flags().contains(TcpFlags::CWR);
-    let segmentation = Segmentation { kind, size, header_len: whole.header_len() as u16, ecn };
-    let bytes = Frame { checksum: ChecksumField::Partial, ..whole.clone() }.bytes();
-    (bytes, Offload { checksum: Some(whole.partial()), segmentation: Some(segmentation) })
+    let segmentation = Segmentation {
+        kind,
+        size,
+        header_len: whole.header_len() as u16,
+        ecn,
+    };
+    let bytes = Frame {
+        checksum: ChecksumField::Partial,
+        ..whole.clone()
+    }
+    .bytes();
+    (
+        bytes,
+        Offload {
+            checksum: Some(whole.partial()),
+            segmentation: Some(segmentation),
+        },
+    )
 }
 
 fn segment_all(frame: &[u8], offload: Offload, checksums: SegmentChecksums) -> Vec<Vec<u8>> {
@@ -396,7 +609,11 @@ fn segment_all(frame: &[u8], offload: Offload, checksums: SegmentChecksums) -> V
     assert_eq!(all.len(), segments.count());
     let (last, others) = all.split_last().unwrap();
     assert_eq!(last.len(), segments.last_len());
-    assert!(others.iter().all(|segment| segment.len() == segments.segment_len()));
+    assert!(
+        others
+            .iter()
+            .all(|segment| segment.len() == segments.segment_len())
+    );
     all
 }
 
@@ -407,7 +624,10 @@ fn coalesce(frames: &[Vec<u8>], verify: VerifiedChecksum) -> Vec<(Offload, Vec<u
         // The frame does not start at the beginning of its buffer.
         if coalescer.push(index as u32, 5, frame) == PushOutcome::FlushFirst {
             all.push(taken(&mut coalescer, frames));
-            assert_ne!(coalescer.push(index as u32, 5, frame), PushOutcome::FlushFirst);
+            assert_ne!(
+                coalescer.push(index as u32, 5, frame),
+                PushOutcome::FlushFirst
+            );
         }
     }
     if !coalescer.is_empty() {
@@ -479,10 +699,16 @@ fn play(mut now: Frame, script: &[Step]) -> Vec<Vec<u8>> {
         all.push(match step {
             Step::Noise(noise) => noise.clone(),
             Step::Padded(len) => [now.bytes(), vec![0; *len]].concat(),
-            Step::NoChecksum if !now.is_tcp() => {
-                Frame { checksum: ChecksumField::Zero, ..now.clone() }.bytes()
+            Step::NoChecksum if !now.is_tcp() => Frame {
+                checksum: ChecksumField::Zero,
+                ..now.clone()
             }
-            Step::Fragment if now.source.is_ipv4() => Frame { more_fragments: true, ..now.clone() }.bytes(),
+            .bytes(),
+            Step::Fragment if now.source.is_ipv4() => Frame {
+                more_fragments: true,
+                ..now.clone()
+            }
+            .bytes(),
             Step::Continue(_)
             | Step::Push(_)
             | Step::Retransmit
@@ -499,7 +725,9 @@ fn play(mut now: Frame, script: &[Step]) -> Vec<Vec<u8>> {
 
 /// Removes what may change: padding, and identifications of packets that must not be fragmented.
 fn normal(mut frame: Vec<u8>) -> Vec<u8> {
-    let Ok(layout) = Layout::parse(&frame) else { return frame };
+    let Ok(layout) = Layout::parse(&frame) else {
+        return frame;
+    };
     frame.truncate(layout.end);
     if layout.fragmentation == Fragmentation::None
         && frame[EthernetHeader::LEN] == 0x45
@@ -519,5 +747,8 @@ fn tcp(len: usize) -> Frame {
         window: 501,
         options: vec![],
     };
-    Frame { transport, ..udp(len) }
+    Frame {
+        transport,
+        ..udp(len)
+    }
 }

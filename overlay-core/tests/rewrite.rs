@@ -13,8 +13,12 @@ use std::net::IpAddr;
 
 use frames::{ChecksumField, Frame, Transport, addresses, frame, udp};
 use overlay_core::offload::Offload;
-use overlay_core::rewrite::{TranslateError, Translation, clamp_mss, translate, translate_icmp_error};
-use overlay_core::wire::{Checksum, EthernetHeader, IpVersion, Layout, TcpFlags, TcpSegment, protocol};
+use overlay_core::rewrite::{
+    TranslateError, Translation, clamp_mss, translate, translate_icmp_error,
+};
+use overlay_core::wire::{
+    Checksum, EthernetHeader, IpVersion, Layout, TcpFlags, TcpSegment, protocol,
+};
 use proptest::prelude::*;
 
 proptest! {
@@ -109,9 +113,15 @@ fn sctp_and_unknown_protocols_are_refused() {
     for other in [protocol::SCTP, 33] {
         let mut bytes = with_protocol(&udp(40), other);
         let before = bytes.clone();
-        let refused =
-            translate(&mut bytes, &Translation::destination("10.0.0.9:53".parse().unwrap()), Offload::NONE);
-        assert_eq!(refused, Err(TranslateError::UnsupportedProtocol { protocol: other }));
+        let refused = translate(
+            &mut bytes,
+            &Translation::destination("10.0.0.9:53".parse().unwrap()),
+            Offload::NONE,
+        );
+        assert_eq!(
+            refused,
+            Err(TranslateError::UnsupportedProtocol { protocol: other })
+        );
         assert_eq!(bytes, before);
     }
 }
@@ -121,16 +131,36 @@ fn icmp_and_later_fragments_have_no_ports() {
     let translation = Translation::destination("10.0.0.9:53".parse().unwrap());
     let mut ping = with_protocol(&udp(40), protocol::ICMP);
     let refused = translate(&mut ping, &translation, Offload::NONE);
-    assert_eq!(refused, Err(TranslateError::NoPorts { protocol: protocol::ICMP }));
-    let address_only = Translation { destination_port: None, ..translation };
+    assert_eq!(
+        refused,
+        Err(TranslateError::NoPorts {
+            protocol: protocol::ICMP
+        })
+    );
+    let address_only = Translation {
+        destination_port: None,
+        ..translation
+    };
     assert_eq!(translate(&mut ping, &address_only, Offload::NONE), Ok(()));
     assert_eq!(ping[30..34], [10, 0, 0, 9]);
-    assert!(Layout::parse(&ping).is_ok(), "the header checksum is correct");
+    assert!(
+        Layout::parse(&ping).is_ok(),
+        "the header checksum is correct"
+    );
 
-    let mut later = Frame { fragment_offset: 5, ..udp(40) }.bytes();
+    let mut later = Frame {
+        fragment_offset: 5,
+        ..udp(40)
+    }
+    .bytes();
     let payload = later[34..].to_vec();
     let refused = translate(&mut later, &translation, Offload::NONE);
-    assert_eq!(refused, Err(TranslateError::NoPorts { protocol: protocol::UDP }));
+    assert_eq!(
+        refused,
+        Err(TranslateError::NoPorts {
+            protocol: protocol::UDP
+        })
+    );
     assert_eq!(translate(&mut later, &address_only, Offload::NONE), Ok(()));
     assert_eq!(later[34..], payload, "it has no checksum");
 }
@@ -138,29 +168,51 @@ fn icmp_and_later_fragments_have_no_ports() {
 #[test]
 fn an_address_of_the_other_ip_version_is_refused() {
     let addr: IpAddr = "fd00::9".parse().unwrap();
-    let translation = Translation { source_addr: Some(addr), ..Translation::default() };
+    let translation = Translation {
+        source_addr: Some(addr),
+        ..Translation::default()
+    };
     let refused = translate(&mut udp(40).bytes(), &translation, Offload::NONE);
-    assert_eq!(refused, Err(TranslateError::IpVersion { addr, version: IpVersion::V4 }));
+    assert_eq!(
+        refused,
+        Err(TranslateError::IpVersion {
+            addr,
+            version: IpVersion::V4
+        })
+    );
 }
 
 #[test]
 fn only_icmp_errors_quote_a_packet() {
-    let refused = |bytes: &mut [u8]| translate_icmp_error(bytes, &Translation::default()).unwrap_err();
+    let refused =
+        |bytes: &mut [u8]| translate_icmp_error(bytes, &Translation::default()).unwrap_err();
     assert_eq!(
         refused(&mut udp(40).bytes()),
-        TranslateError::UnsupportedProtocol { protocol: protocol::UDP }
+        TranslateError::UnsupportedProtocol {
+            protocol: protocol::UDP
+        }
     );
     let mut ping = with_protocol(&udp(40), protocol::ICMP);
     ping[34] = 8;
-    assert_eq!(refused(&mut ping), TranslateError::NotIcmpError { icmp_type: 8 });
+    assert_eq!(
+        refused(&mut ping),
+        TranslateError::NotIcmpError { icmp_type: 8 }
+    );
     ping[34] = 3;
-    assert_eq!(refused(&mut ping), TranslateError::DamagedQuote, "the quoted bytes are not a packet");
+    assert_eq!(
+        refused(&mut ping),
+        TranslateError::DamagedQuote,
+        "the quoted bytes are not a packet"
+    );
 }
 
 #[test]
 fn a_reversed_translation_exchanges_source_and_destination() {
     let [a, b] = ["10.0.0.7:80", "10.0.0.9:4000"].map(|addr| addr.parse().unwrap());
-    assert_eq!(Translation::destination(a).reversed(), Translation::source(a));
+    assert_eq!(
+        Translation::destination(a).reversed(),
+        Translation::source(a)
+    );
     assert_ne!(Translation::destination(a), Translation::destination(b));
 }
 
@@ -168,9 +220,22 @@ fn a_reversed_translation_exchanges_source_and_destination() {
 fn the_segment_size_is_found_among_other_options() {
     let mut syn = tcp_options(&[3, 3, 7, 1, 2, 4, 0x05, 0xb4]);
     assert!(clamp_mss(&mut syn, 1410, Offload::NONE));
-    assert_eq!(TcpSegment::parse(&syn[34..]).unwrap().maximum_segment_size(), Some(1410));
-    for options in [&[0, 4, 0x05, 0xb4][..], &[8, 0, 2, 4], &[1, 2, 4, 0x05], &[2, 3, 0x05, 0]] {
-        assert!(!clamp_mss(&mut tcp_options(options), 100, Offload::NONE), "{options:?}");
+    assert_eq!(
+        TcpSegment::parse(&syn[34..])
+            .unwrap()
+            .maximum_segment_size(),
+        Some(1410)
+    );
+    for options in [
+        &[0, 4, 0x05, 0xb4][..],
+        &[8, 0, 2, 4],
+        &[1, 2, 4, 0x05],
+        &[2, 3, 0x05, 0],
+    ] {
+        assert!(
+            !clamp_mss(&mut tcp_options(options), 100, Offload::NONE),
+            "{options:?}"
+        );
     }
 }
 
@@ -220,7 +285,10 @@ fn changed(before: &Frame, target: Target, which: u8) -> (Translation, Frame) {
 
 fn offload(frame: &Frame) -> Offload {
     let checksum = (frame.checksum == ChecksumField::Partial).then(|| frame.partial());
-    Offload { checksum, segmentation: None }
+    Offload {
+        checksum,
+        segmentation: None,
+    }
 }
 
 /// An ICMP error "time exceeded" about a packet.
@@ -229,7 +297,11 @@ fn icmp_error(about: &Frame, quoted: usize) -> Vec<u8> {
     let ip_len = about.transport() - EthernetHeader::LEN;
     let quote = &packet[..packet.len().min(ip_len + quoted)];
     let is_v4 = about.source.is_ipv4();
-    let (kind, protocol) = if is_v4 { (11, protocol::ICMP) } else { (3, protocol::ICMPV6) };
+    let (kind, protocol) = if is_v4 {
+        (11, protocol::ICMP)
+    } else {
+        (3, protocol::ICMPV6)
+    };
     let mut message = [&[kind, 0, 0, 0, 0, 0, 0, 0], quote].concat();
     let (source, destination): (IpAddr, IpAddr) = if is_v4 {
         ([192, 0, 2, 1].into(), [10, 0, 0, 2].into())
@@ -237,7 +309,8 @@ fn icmp_error(about: &Frame, quoted: usize) -> Vec<u8> {
         ("2001:db8::1".parse().unwrap(), "fd00::2".parse().unwrap())
     };
     let sum = Checksum::new().add_bytes(&message);
-    let pseudo = Checksum::new().add_pseudo_header(source, destination, protocol, message.len() as u16);
+    let pseudo =
+        Checksum::new().add_pseudo_header(source, destination, protocol, message.len() as u16);
     let sum = if is_v4 { sum } else { sum.add_sum(pseudo) };
     message[2..4].copy_from_slice(&sum.finish().to_be_bytes());
     // Built as a UDP datagram, whose protocol is then changed.
@@ -259,7 +332,9 @@ fn with_protocol(frame: &Frame, protocol: u8) -> Vec<u8> {
     if frame.source.is_ipv4() {
         bytes[network + 9] = protocol;
         bytes[network + 10..network + 12].fill(0);
-        let sum = Checksum::new().add_bytes(&bytes[network..network + 20]).finish();
+        let sum = Checksum::new()
+            .add_bytes(&bytes[network..network + 20])
+            .finish();
         bytes[network + 10..network + 12].copy_from_slice(&sum.to_be_bytes());
     } else {
         bytes[network + 6] = protocol;
@@ -269,7 +344,16 @@ fn with_protocol(frame: &Frame, protocol: u8) -> Vec<u8> {
 
 fn tcp_options(options: &[u8]) -> Vec<u8> {
     let flags = TcpFlags::SYN;
-    let transport =
-        Transport::Tcp { sequence: 1, acknowledgement: 0, flags, window: 100, options: options.to_vec() };
-    Frame { transport, ..udp(40) }.bytes()
+    let transport = Transport::Tcp {
+        sequence: 1,
+        acknowledgement: 0,
+        flags,
+        window: 100,
+        options: options.to_vec(),
+    };
+    Frame {
+        transport,
+        ..udp(40)
+    }
+    .bytes()
 }

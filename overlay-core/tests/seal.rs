@@ -1,5 +1,10 @@
 //! Encryption of datagrams: authenticity, replays, sessions and keys.
-#![allow(clippy::unwrap_used, clippy::indexing_slicing, missing_docs, reason = "tests")]
+#![allow(
+    clippy::unwrap_used,
+    clippy::indexing_slicing,
+    missing_docs,
+    reason = "tests"
+)]
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
@@ -18,18 +23,46 @@ const FRAME: &[u8] = b"\x02\x42\x0a\0\0\x03\x02\x42\x0a\0\0\x02\x08\0an inner pa
 fn the_test_vectors_of_the_specification_are_correct() {
     let specification = include_str!("../sealed-vxlan.md");
     let mut vectors = 0;
-    for line in specification.lines().filter(|line| line.starts_with("vector ")) {
+    for line in specification
+        .lines()
+        .filter(|line| line.starts_with("vector "))
+    {
         let words: Vec<&str> = line.split_whitespace().collect();
-        let [_, algorithm, vni, id, sender, session, key, counter, frame, datagram] = words[..] else {
+        let [
+            _,
+            algorithm,
+            vni,
+            id,
+            sender,
+            session,
+            key,
+            counter,
+            frame,
+            datagram,
+        ] = words[..]
+        else {
             panic!("{line}")
         };
-        let (vni, id, sender): (Vni, KeyId, IpAddr) =
-            (vni.parse().unwrap(), id.parse().unwrap(), sender.parse().unwrap());
-        let keys = [(id, SealKey::new(algorithm.parse().unwrap(), &from_hex(key)).unwrap())].into();
+        let (vni, id, sender): (Vni, KeyId, IpAddr) = (
+            vni.parse().unwrap(),
+            id.parse().unwrap(),
+            sender.parse().unwrap(),
+        );
+        let keys = [(
+            id,
+            SealKey::new(algorithm.parse().unwrap(), &from_hex(key)).unwrap(),
+        )]
+        .into();
         let frame = from_hex(frame.trim_matches('-'));
         let mut receiver = Seal::new(node(9), Session::new(0));
         receiver.set_keys(vni, id, &keys).unwrap();
-        assert_eq!(receiver.open(sender, &mut from_hex(datagram)).unwrap().frame(), frame);
+        assert_eq!(
+            receiver
+                .open(sender, &mut from_hex(datagram))
+                .unwrap()
+                .frame(),
+            frame
+        );
         if counter == "1" {
             let mut sender = Seal::new(sender, session.parse().unwrap());
             sender.set_keys(vni, id, &keys).unwrap();
@@ -43,12 +76,22 @@ fn the_test_vectors_of_the_specification_are_correct() {
 #[test]
 fn the_overhead_is_that_of_the_mtu() {
     let datagram = sealed(&mut seal(1, 1), VNI, FRAME);
-    assert_eq!(datagram.len() - FRAME.len() - 8, usize::from(Seal::OVERHEAD));
+    assert_eq!(
+        datagram.len() - FRAME.len() - 8,
+        usize::from(Seal::OVERHEAD)
+    );
     for version in [IpVersion::V4, IpVersion::V6] {
-        assert_eq!(mtu::inner(1500, version) - mtu::inner_encrypted(1500, version), Seal::OVERHEAD);
+        assert_eq!(
+            mtu::inner(1500, version) - mtu::inner_encrypted(1500, version),
+            Seal::OVERHEAD
+        );
     }
     assert!(Seal::is_encrypted(&datagram));
-    assert!(!datagram.windows(8).any(|window| FRAME.windows(8).any(|plain| plain == window)));
+    assert!(
+        !datagram
+            .windows(8)
+            .any(|window| FRAME.windows(8).any(|plain| plain == window))
+    );
 }
 
 #[test]
@@ -71,7 +114,10 @@ fn dropped_datagrams_are_counted_by_reason() {
         (changed(3, 9), OpenError::UnknownKey),
         (changed(6, 0), OpenError::UnknownNetwork),
         (changed(16, 1), OpenError::NotAuthentic),
-        (datagram[..datagram.len() - 1].to_vec(), OpenError::NotAuthentic),
+        (
+            datagram[..datagram.len() - 1].to_vec(),
+            OpenError::NotAuthentic,
+        ),
     ];
     for (payload, reason) in cases {
         assert_eq!(open(&mut b, 1, &payload), Err(reason));
@@ -83,9 +129,15 @@ fn dropped_datagrams_are_counted_by_reason() {
     assert_eq!((b.stats().opened, dropped), (1, 12));
 
     let mut short = [0; 39];
-    assert_eq!(a.seal(VNI, &mut short), Err(SealError::BufferTooShort { len: 39 }));
+    assert_eq!(
+        a.seal(VNI, &mut short),
+        Err(SealError::BufferTooShort { len: 39 })
+    );
     let other = Vni::new(1).unwrap();
-    assert_eq!(a.seal(other, &mut [0; 64]), Err(SealError::NoKey { vni: other }));
+    assert_eq!(
+        a.seal(other, &mut [0; 64]),
+        Err(SealError::NoKey { vni: other })
+    );
     assert_eq!((a.stats().sealed, a.stats().not_sealed), (1, 2));
 }
 
@@ -95,7 +147,10 @@ fn a_datagram_with_a_changed_source_address_is_not_authentic() {
     let datagram = sealed(&mut a, VNI, FRAME);
     assert_eq!(open(&mut b, 7, &datagram), Err(OpenError::NotAuthentic));
     let mapped = IpAddr::V6(Ipv4Addr::new(192, 0, 2, 1).to_ipv6_mapped());
-    assert!(b.open(mapped, &mut datagram.clone()).is_ok(), "the same address as ::ffff:192.0.2.1");
+    assert!(
+        b.open(mapped, &mut datagram.clone()).is_ok(),
+        "the same address as ::ffff:192.0.2.1"
+    );
     assert_eq!(open(&mut b, 1, &datagram), Err(OpenError::Replayed));
 }
 
@@ -112,8 +167,15 @@ fn a_replay_from_a_forged_address_does_not_block_the_owner_of_the_address() {
 
 #[test]
 fn two_nodes_with_the_same_session_never_have_the_same_key() {
-    let (a, b) = (sealed(&mut seal(1, 7), VNI, FRAME), sealed(&mut seal(2, 7), VNI, FRAME));
-    assert_eq!(a[..Seal::HEADER_LEN], b[..Seal::HEADER_LEN], "the same session and counter");
+    let (a, b) = (
+        sealed(&mut seal(1, 7), VNI, FRAME),
+        sealed(&mut seal(2, 7), VNI, FRAME),
+    );
+    assert_eq!(
+        a[..Seal::HEADER_LEN],
+        b[..Seal::HEADER_LEN],
+        "the same session and counter"
+    );
     assert_ne!(a[Seal::HEADER_LEN..], b[Seal::HEADER_LEN..]);
     let mut receiver = seal(3, 1);
     assert!(open(&mut receiver, 1, &a).is_ok() && open(&mut receiver, 2, &b).is_ok());
@@ -123,7 +185,9 @@ fn two_nodes_with_the_same_session_never_have_the_same_key() {
 fn a_node_that_was_restored_from_a_snapshot_begins_a_new_session() {
     // Both have the state of the snapshot. `original` has sent datagrams after it, `restored` has not.
     let (mut original, mut restored, mut receiver) = (seal(1, 7), seal(1, 7), seal(2, 9));
-    let sent: Vec<_> = (0..10_000).map(|_| sealed(&mut original, VNI, FRAME)).collect();
+    let sent: Vec<_> = (0..10_000)
+        .map(|_| sealed(&mut original, VNI, FRAME))
+        .collect();
     assert!(open(&mut receiver, 1, sent.last().unwrap()).is_ok());
 
     restored.set_session(Session::new(8)).unwrap();
@@ -132,15 +196,24 @@ fn a_node_that_was_restored_from_a_snapshot_begins_a_new_session() {
         assert!(open(&mut receiver, 1, &datagram).is_ok());
     }
     let repeated = sealed(&mut seal(1, 7), VNI, FRAME);
-    assert_eq!(repeated, sent[0], "without a new session it would repeat nonces");
-    assert_ne!(sealed(&mut restored, VNI, FRAME)[..Seal::HEADER_LEN], sent[0][..Seal::HEADER_LEN]);
+    assert_eq!(
+        repeated, sent[0],
+        "without a new session it would repeat nonces"
+    );
+    assert_ne!(
+        sealed(&mut restored, VNI, FRAME)[..Seal::HEADER_LEN],
+        sent[0][..Seal::HEADER_LEN]
+    );
 }
 
 #[test]
 fn a_new_session_must_be_newer() {
     let mut seal = seal(1, 7);
     for session in [6, 7].map(Session::new) {
-        let error = SessionError { session, current: Session::new(7) };
+        let error = SessionError {
+            session,
+            current: Session::new(7),
+        };
         assert_eq!(seal.set_session(session), Err(error));
     }
     assert_eq!(seal.session(), Session::new(7));
@@ -152,7 +225,10 @@ fn a_new_session_must_be_newer() {
 fn encryption_needs_the_address_of_the_sender() {
     for addr in ["0.0.0.0", "::", "::ffff:0.0.0.0"] {
         let mut seal = Seal::new(addr.parse().unwrap(), Session::new(1));
-        assert_eq!(seal.set_keys(VNI, KeyId::new(1), &keys([1])), Err(KeyError::UnspecifiedAddress));
+        assert_eq!(
+            seal.set_keys(VNI, KeyId::new(1), &keys([1])),
+            Err(KeyError::UnspecifiedAddress)
+        );
     }
 }
 
@@ -170,7 +246,8 @@ fn counters_before_the_window_are_too_old() {
 #[test]
 fn only_the_last_two_sessions_of_a_sender_are_accepted() {
     let mut receiver = seal(9, 1);
-    let [mut first, mut second, mut third, mut unknown] = [10, 20, 30, 25].map(|session| seal(1, session));
+    let [mut first, mut second, mut third, mut unknown] =
+        [10, 20, 30, 25].map(|session| seal(1, session));
     for session in [&mut first, &mut second, &mut third] {
         assert!(open(&mut receiver, 1, &sealed(session, VNI, FRAME)).is_ok());
     }
@@ -178,9 +255,15 @@ fn only_the_last_two_sessions_of_a_sender_are_accepted() {
     assert!(open(&mut receiver, 1, &overtaken).is_ok());
     assert_eq!(open(&mut receiver, 1, &overtaken), Err(OpenError::Replayed));
     for old in [&mut first, &mut unknown] {
-        assert_eq!(open(&mut receiver, 1, &sealed(old, VNI, FRAME)), Err(OpenError::OldSession));
+        assert_eq!(
+            open(&mut receiver, 1, &sealed(old, VNI, FRAME)),
+            Err(OpenError::OldSession)
+        );
     }
-    assert!(open(&mut receiver, 2, &sealed(&mut seal(2, 5), VNI, FRAME)).is_ok(), "another sender");
+    assert!(
+        open(&mut receiver, 2, &sealed(&mut seal(2, 5), VNI, FRAME)).is_ok(),
+        "another sender"
+    );
 }
 
 #[test]
@@ -192,15 +275,24 @@ fn forged_sessions_leave_no_state() {
             datagram[8..16].copy_from_slice(&(1_000 + session).to_be_bytes());
             assert_eq!(open(&mut b, 1, &datagram), Err(OpenError::NotAuthentic));
         }
-        assert!(open(&mut b, 1, &sealed(&mut a, VNI, FRAME)).is_ok(), "sender known: {known}");
+        assert!(
+            open(&mut b, 1, &sealed(&mut a, VNI, FRAME)).is_ok(),
+            "sender known: {known}"
+        );
     }
 }
 
 #[test]
 fn replays_are_detected_for_more_senders_than_are_active() {
     let mut receiver = seal(1, 1);
-    let addr = |number: usize| IpAddr::V4(Ipv4Addr::from_bits(0x0a00_0001 + u32::try_from(number).unwrap()));
-    let mut senders: Vec<Seal> = (0..4_200).map(|number| seal_at(addr(number), 100)).collect();
+    let addr = |number: usize| {
+        IpAddr::V4(Ipv4Addr::from_bits(
+            0x0a00_0001 + u32::try_from(number).unwrap(),
+        ))
+    };
+    let mut senders: Vec<Seal> = (0..4_200)
+        .map(|number| seal_at(addr(number), 100))
+        .collect();
     let mut datagrams = Vec::new();
     for _ in 0..2 {
         for (number, sender) in senders.iter_mut().enumerate() {
@@ -218,14 +310,21 @@ fn replays_are_detected_for_more_senders_than_are_active() {
 fn a_network_that_is_added_again_repeats_no_nonce_and_accepts_no_replay() {
     let (mut a, mut b) = (seal(1, 1), seal(2, 2));
     let before: Vec<_> = (0..3).map(|_| sealed(&mut a, VNI, FRAME)).collect();
-    before.iter().for_each(|datagram| assert!(open(&mut b, 1, datagram).is_ok()));
+    before
+        .iter()
+        .for_each(|datagram| assert!(open(&mut b, 1, datagram).is_ok()));
     for seal in [&mut a, &mut b] {
         seal.remove_network(VNI);
-        assert_eq!(seal.seal(VNI, &mut [0; 64]), Err(SealError::NoKey { vni: VNI }));
+        assert_eq!(
+            seal.seal(VNI, &mut [0; 64]),
+            Err(SealError::NoKey { vni: VNI })
+        );
         assert_eq!(open(seal, 1, &before[0]), Err(OpenError::UnknownNetwork));
         seal.set_keys(VNI, KeyId::new(1), &keys([1])).unwrap();
     }
-    before.iter().for_each(|datagram| assert!(open(&mut b, 1, datagram).is_err()));
+    before
+        .iter()
+        .for_each(|datagram| assert!(open(&mut b, 1, datagram).is_err()));
     let after = sealed(&mut a, VNI, FRAME);
     assert!(before.iter().all(|datagram| datagram[..24] != after[..24]));
     assert!(open(&mut b, 1, &after).is_ok());
@@ -235,8 +334,15 @@ fn a_network_that_is_added_again_repeats_no_nonce_and_accepts_no_replay() {
 fn the_active_key_must_be_among_the_keys() {
     let mut seal = seal(1, 1);
     let (one, two) = (KeyId::new(1), KeyId::new(2));
-    assert_eq!(seal.set_keys(VNI, one, &keys([2])), Err(KeyError::UnknownKey { vni: VNI, id: one }));
-    assert_eq!(sealed(&mut seal, VNI, FRAME)[2..4], [0, 1], "nothing changed");
+    assert_eq!(
+        seal.set_keys(VNI, one, &keys([2])),
+        Err(KeyError::UnknownKey { vni: VNI, id: one })
+    );
+    assert_eq!(
+        sealed(&mut seal, VNI, FRAME)[2..4],
+        [0, 1],
+        "nothing changed"
+    );
     seal.set_keys(VNI, two, &keys([1, 2])).unwrap();
     assert_eq!(sealed(&mut seal, VNI, FRAME)[2..4], [0, 2]);
 }
@@ -245,9 +351,11 @@ fn the_active_key_must_be_among_the_keys() {
 fn a_key_with_the_id_of_another_one_replaces_it() {
     let (mut a, mut b) = (seal(1, 1), seal(2, 2));
     let datagram = sealed(&mut a, VNI, FRAME);
-    b.set_keys(VNI, KeyId::new(1), &[(KeyId::new(1), key(77))].into()).unwrap();
+    b.set_keys(VNI, KeyId::new(1), &[(KeyId::new(1), key(77))].into())
+        .unwrap();
     assert_eq!(open(&mut b, 1, &datagram), Err(OpenError::NotAuthentic));
-    a.set_keys(VNI, KeyId::new(1), &[(KeyId::new(1), key(77))].into()).unwrap();
+    a.set_keys(VNI, KeyId::new(1), &[(KeyId::new(1), key(77))].into())
+        .unwrap();
     let datagram = sealed(&mut a, VNI, FRAME);
     assert!(open(&mut b, 1, &datagram).is_ok());
 }
@@ -256,9 +364,17 @@ fn a_key_with_the_id_of_another_one_replaces_it() {
 fn keys_have_the_right_length_and_are_not_in_debug_output() {
     let secret = SealKey::new(Algorithm::Aes256Gcm, &[0xab; 32]).unwrap();
     let mut seal = seal(1, 1);
-    seal.set_keys(VNI, KeyId::new(1), &[(KeyId::new(1), secret.clone())].into()).unwrap();
+    seal.set_keys(
+        VNI,
+        KeyId::new(1),
+        &[(KeyId::new(1), secret.clone())].into(),
+    )
+    .unwrap();
     let text = format!("{secret:?} {seal:?}");
-    assert!(!text.contains("171") && !text.to_lowercase().contains("abab"), "{text}");
+    assert!(
+        !text.contains("171") && !text.to_lowercase().contains("abab"),
+        "{text}"
+    );
     for algorithm in Algorithm::ALL {
         assert_eq!(algorithm.to_string().parse(), Ok(algorithm));
         assert!(SealKey::new(algorithm, &vec![1; algorithm.key_len()]).is_ok());
@@ -372,7 +488,9 @@ fn seal_at(addr: IpAddr, session: u64) -> Seal {
 }
 
 fn keys(ids: impl IntoIterator<Item = u16>) -> BTreeMap<KeyId, SealKey> {
-    ids.into_iter().map(|id| (KeyId::new(id), key(id))).collect()
+    ids.into_iter()
+        .map(|id| (KeyId::new(id), key(id)))
+        .collect()
 }
 
 fn key(number: u16) -> SealKey {
@@ -387,7 +505,8 @@ fn sealed(seal: &mut Seal, vni: Vni, frame: &[u8]) -> Vec<u8> {
 }
 
 fn open(seal: &mut Seal, from: u8, datagram: &[u8]) -> Result<Vec<u8>, OpenError> {
-    seal.open(node(from), &mut datagram.to_vec()).map(|opened| opened.frame().to_vec())
+    seal.open(node(from), &mut datagram.to_vec())
+        .map(|opened| opened.frame().to_vec())
 }
 
 fn node(number: u8) -> IpAddr {
@@ -399,5 +518,8 @@ fn to_hex(bytes: &[u8]) -> String {
 }
 
 fn from_hex(hex: &str) -> Vec<u8> {
-    (0..hex.len()).step_by(2).map(|at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap()).collect()
+    (0..hex.len())
+        .step_by(2)
+        .map(|at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap())
+        .collect()
 }

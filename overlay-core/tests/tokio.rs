@@ -24,29 +24,63 @@ use tokio::time::{sleep, timeout};
 #[tokio::test]
 async fn arp_requests_get_a_reply_and_frames_arrive() {
     let [(a_driver, a_addr), (c_driver, c_addr)] = drivers().await;
-    a_driver.set_network(vni(1), network(Location::Port(port(1)), Location::Vtep(c_addr))).await.unwrap();
-    c_driver.set_network(vni(1), network(Location::Vtep(a_addr), Location::Port(port(1)))).await.unwrap();
-    let (mut a, mut c) = (a_driver.attach(port(1)).await.unwrap(), c_driver.attach(port(1)).await.unwrap());
+    a_driver
+        .set_network(
+            vni(1),
+            network(Location::Port(port(1)), Location::Vtep(c_addr)),
+        )
+        .await
+        .unwrap();
+    c_driver
+        .set_network(
+            vni(1),
+            network(Location::Vtep(a_addr), Location::Port(port(1))),
+        )
+        .await
+        .unwrap();
+    let (mut a, mut c) = (
+        a_driver.attach(port(1)).await.unwrap(),
+        c_driver.attach(port(1)).await.unwrap(),
+    );
 
     assert!(a.send(arp(ArpOperation::Request, A, mac(A), C)).await);
     let reply = timeout(TIMEOUT, a.receive()).await.unwrap().unwrap();
     assert_eq!(reply[6..12], mac(C).octets());
 
-    let frame = framed(mac(A), mac(C), EtherType::IPV4, &ipv4(A, C, 17, 64, &udp(b"hello")));
+    let frame = framed(
+        mac(A),
+        mac(C),
+        EtherType::IPV4,
+        &ipv4(A, C, 17, 64, &udp(b"hello")),
+    );
     assert!(a.send(frame.clone()).await);
     assert_eq!(timeout(TIMEOUT, c.receive()).await.unwrap(), Some(frame));
-    assert_eq!((a_driver.stats().await.unwrap().sent, c_driver.stats().await.unwrap().delivered), (1, 1));
+    assert_eq!(
+        (
+            a_driver.stats().await.unwrap().sent,
+            c_driver.stats().await.unwrap().delivered
+        ),
+        (1, 1)
+    );
 }
 
 #[tokio::test]
 async fn a_broadcast_reaches_local_and_remote_ports() {
     let [(a_driver, a_addr), (c_driver, c_addr)] = drivers().await;
-    let flooding = |network: Network| Network { flood: true, ..network };
+    let flooding = |network: Network| Network {
+        flood: true,
+        ..network
+    };
     let mut network_of_a = flooding(network(Location::Port(port(1)), Location::Vtep(c_addr)));
-    network_of_a.forwarding_table.insert(mac(B), Location::Port(port(2)));
+    network_of_a
+        .forwarding_table
+        .insert(mac(B), Location::Port(port(2)));
     a_driver.set_network(vni(1), network_of_a).await.unwrap();
     c_driver
-        .set_network(vni(1), flooding(network(Location::Vtep(a_addr), Location::Port(port(1)))))
+        .set_network(
+            vni(1),
+            flooding(network(Location::Vtep(a_addr), Location::Port(port(1)))),
+        )
         .await
         .unwrap();
     let (a, mut b, mut c) = (
@@ -54,10 +88,18 @@ async fn a_broadcast_reaches_local_and_remote_ports() {
         a_driver.attach(port(2)).await.unwrap(),
         c_driver.attach(port(1)).await.unwrap(),
     );
-    let frame = framed(mac(A), MacAddr::BROADCAST, EtherType::new(0x88b5), b"broadcast");
+    let frame = framed(
+        mac(A),
+        MacAddr::BROADCAST,
+        EtherType::new(0x88b5),
+        b"broadcast",
+    );
     assert!(a.send(frame.clone()).await);
     for other in [&mut b, &mut c] {
-        assert_eq!(timeout(TIMEOUT, other.receive()).await.unwrap().as_ref(), Some(&frame));
+        assert_eq!(
+            timeout(TIMEOUT, other.receive()).await.unwrap().as_ref(),
+            Some(&frame)
+        );
     }
 }
 
@@ -65,26 +107,62 @@ async fn a_broadcast_reaches_local_and_remote_ports() {
 #[tokio::test]
 async fn an_encrypted_network_needs_its_key() {
     use overlay_core::seal::{Algorithm, KeyId, SealKey};
-    let keys = |byte| [(KeyId::new(1), SealKey::new(Algorithm::Aes256Gcm, &[byte; 32]).unwrap())].into();
+    let keys = |byte| {
+        [(
+            KeyId::new(1),
+            SealKey::new(Algorithm::Aes256Gcm, &[byte; 32]).unwrap(),
+        )]
+        .into()
+    };
     let [(a_driver, a_addr), (c_driver, c_addr)] = drivers().await;
-    let encrypted = |network: Network| Network { encrypted: true, ..network };
+    let encrypted = |network: Network| Network {
+        encrypted: true,
+        ..network
+    };
     a_driver
-        .set_network(vni(1), encrypted(network(Location::Port(port(1)), Location::Vtep(c_addr))))
+        .set_network(
+            vni(1),
+            encrypted(network(Location::Port(port(1)), Location::Vtep(c_addr))),
+        )
         .await
         .unwrap();
     c_driver
-        .set_network(vni(1), encrypted(network(Location::Vtep(a_addr), Location::Port(port(1)))))
+        .set_network(
+            vni(1),
+            encrypted(network(Location::Vtep(a_addr), Location::Port(port(1)))),
+        )
         .await
         .unwrap();
-    let (a, mut c) = (a_driver.attach(port(1)).await.unwrap(), c_driver.attach(port(1)).await.unwrap());
-    let frame = framed(mac(A), mac(C), EtherType::IPV4, &ipv4(A, C, 17, 64, &udp(b"secret")));
+    let (a, mut c) = (
+        a_driver.attach(port(1)).await.unwrap(),
+        c_driver.attach(port(1)).await.unwrap(),
+    );
+    let frame = framed(
+        mac(A),
+        mac(C),
+        EtherType::IPV4,
+        &ipv4(A, C, 17, 64, &udp(b"secret")),
+    );
 
     assert!(a.send(frame.clone()).await, "not sent without a key");
-    a_driver.set_keys(vni(1), KeyId::new(1), keys(7)).await.unwrap();
-    c_driver.set_keys(vni(1), KeyId::new(1), keys(8)).await.unwrap();
+    a_driver
+        .set_keys(vni(1), KeyId::new(1), keys(7))
+        .await
+        .unwrap();
+    c_driver
+        .set_keys(vni(1), KeyId::new(1), keys(8))
+        .await
+        .unwrap();
     assert!(a.send(frame.clone()).await, "the receiver has another key");
-    assert!(timeout(Duration::from_millis(200), c.receive()).await.is_err());
-    c_driver.set_keys(vni(1), KeyId::new(1), keys(7)).await.unwrap();
+    assert!(
+        timeout(Duration::from_millis(200), c.receive())
+            .await
+            .is_err()
+    );
+    c_driver
+        .set_keys(vni(1), KeyId::new(1), keys(7))
+        .await
+        .unwrap();
     assert!(a.send(frame.clone()).await);
     assert_eq!(timeout(TIMEOUT, c.receive()).await.unwrap(), Some(frame));
 }
@@ -92,17 +170,43 @@ async fn an_encrypted_network_needs_its_key() {
 #[tokio::test]
 async fn errors_and_drops_are_reported() {
     let [(a_driver, a_addr), (_, c_addr)] = drivers().await;
-    a_driver.set_network(vni(1), network(Location::Port(port(1)), Location::Vtep(c_addr))).await.unwrap();
-    let error = a_driver.set_network(vni(2), network(Location::Port(port(1)), Location::Vtep(c_addr))).await;
-    let reason = NetworkError::PortTaken { port: port(1), vni: vni(1) };
+    a_driver
+        .set_network(
+            vni(1),
+            network(Location::Port(port(1)), Location::Vtep(c_addr)),
+        )
+        .await
+        .unwrap();
+    let error = a_driver
+        .set_network(
+            vni(2),
+            network(Location::Port(port(1)), Location::Vtep(c_addr)),
+        )
+        .await;
+    let reason = NetworkError::PortTaken {
+        port: port(1),
+        vni: vni(1),
+    };
     assert_eq!(error, Err(DriverError::Network(reason)));
 
     let unknown_vtep = tokio::net::UdpSocket::bind("127.0.0.3:0").await.unwrap();
     let bytes = support::datagram(vni(1), &framed(mac(C), mac(A), EtherType::IPV4, b""));
-    unknown_vtep.send_to(&bytes, a_driver.local_addr()).await.unwrap();
+    unknown_vtep
+        .send_to(&bytes, a_driver.local_addr())
+        .await
+        .unwrap();
     let mut waits = 0;
-    while a_driver.stats().await.unwrap().dropped(DropReason::UnknownVtep) == 0 {
-        assert!(waits < 500, "no datagram from 127.0.0.3 arrived at {a_addr}");
+    while a_driver
+        .stats()
+        .await
+        .unwrap()
+        .dropped(DropReason::UnknownVtep)
+        == 0
+    {
+        assert!(
+            waits < 500,
+            "no datagram from 127.0.0.3 arrived at {a_addr}"
+        );
         waits += 1;
         sleep(Duration::from_millis(10)).await;
     }
@@ -114,7 +218,10 @@ async fn a_closed_driver_returns_errors() {
     let mut a = a_driver.attach(port(1)).await.unwrap();
     let addr = a_driver.local_addr();
     a_driver.shutdown().await;
-    assert_eq!(a_driver.stats().await.unwrap_err(), DriverError::Stopped { addr });
+    assert_eq!(
+        a_driver.stats().await.unwrap_err(),
+        DriverError::Stopped { addr }
+    );
     assert_eq!(a.receive().await, None);
     assert!(!a.send(vec![]).await);
     std::net::UdpSocket::bind(addr).expect("the port is free again");
@@ -126,7 +233,11 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 async fn drivers() -> [(Driver, IpAddr); 2] {
     let [first, second] = [[127, 0, 0, 1], [127, 0, 0, 2]].map(IpAddr::from);
     for _ in 0..20 {
-        let free = std::net::UdpSocket::bind((first, 0)).unwrap().local_addr().unwrap().port();
+        let free = std::net::UdpSocket::bind((first, 0))
+            .unwrap()
+            .local_addr()
+            .unwrap()
+            .port();
         let a = Driver::bind(SocketAddr::new(first, free), free).await;
         let c = Driver::bind(SocketAddr::new(second, free), free).await;
         if let (Ok(a), Ok(c)) = (a, c) {

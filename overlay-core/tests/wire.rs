@@ -1,13 +1,19 @@
 //! Parsing and writing of packet headers.
-#![allow(clippy::unwrap_used, clippy::indexing_slicing, clippy::cast_possible_truncation, reason = "tests")]
+#![allow(
+    clippy::unwrap_used,
+    clippy::indexing_slicing,
+    clippy::cast_possible_truncation,
+    reason = "tests"
+)]
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use overlay_core::wire::{
-    ArpError, ArpOperation, ArpPacket, Checksum, EtherType, EthernetError, EthernetFrame, EthernetHeader,
-    Fragmentation, IpVersion, Ipv4Error, Ipv4Header, Ipv4Packet, Ipv6Error, Ipv6Header, Ipv6Packet, Layout,
-    LayoutError, NdpError, NeighbourAdvertisement, NeighbourSolicitation, TcpError, TcpFlags, TcpHeader,
-    TcpOption, TcpSegment, UdpDatagram, UdpError, UdpHeader, VxlanError, VxlanHeader, VxlanPacket, protocol,
+    ArpError, ArpOperation, ArpPacket, Checksum, EtherType, EthernetError, EthernetFrame,
+    EthernetHeader, Fragmentation, IpVersion, Ipv4Error, Ipv4Header, Ipv4Packet, Ipv6Error,
+    Ipv6Header, Ipv6Packet, Layout, LayoutError, NdpError, NeighbourAdvertisement,
+    NeighbourSolicitation, TcpError, TcpFlags, TcpHeader, TcpOption, TcpSegment, UdpDatagram,
+    UdpError, UdpHeader, VxlanError, VxlanHeader, VxlanPacket, protocol,
 };
 use overlay_core::{MacAddr, Vni, VniError, mtu};
 use proptest::prelude::*;
@@ -208,14 +214,23 @@ fn a_captured_vxlan_datagram_is_parsed() {
     assert_eq!(packet.header.vni, Vni::new(4097).unwrap());
     let frame = EthernetFrame::parse(packet.frame).unwrap();
     assert_eq!(frame.header.destination, MacAddr::BROADCAST);
-    assert_eq!(frame.header.source, MacAddr::from_ipv4([10, 0, 1, 3].into()));
+    assert_eq!(
+        frame.header.source,
+        MacAddr::from_ipv4([10, 0, 1, 3].into())
+    );
     assert_eq!(frame.header.ethertype, EtherType::ARP);
     let arp = ArpPacket::parse(frame.payload).unwrap();
-    assert_eq!((arp.operation, arp.target_ip), (ArpOperation::Request, [10, 0, 1, 4].into()));
+    assert_eq!(
+        (arp.operation, arp.target_ip),
+        (ArpOperation::Request, [10, 0, 1, 4].into())
+    );
     let reply = arp.reply(MacAddr::from_ipv4(arp.target_ip));
     let mut bytes = [0; ArpPacket::LEN];
     reply.emit(&mut bytes);
-    assert_eq!(bytes.to_vec(), hex("0001080006040002 02420a000104 0a000104 02420a000103 0a000103"));
+    assert_eq!(
+        bytes.to_vec(),
+        hex("0001080006040002 02420a000104 0a000104 02420a000103 0a000103")
+    );
 }
 
 #[test]
@@ -224,23 +239,43 @@ fn ipv4_options_are_not_part_of_the_payload() {
     let sum = simple_checksum(&bytes[..24]);
     bytes[10..12].copy_from_slice(&sum.to_be_bytes());
     let packet = Ipv4Packet::parse(&bytes).unwrap();
-    assert_eq!((packet.options, packet.payload.len()), (&[0x94, 4, 0, 0][..], 8));
+    assert_eq!(
+        (packet.options, packet.payload.len()),
+        (&[0x94, 4, 0, 0][..], 8)
+    );
     assert!(!packet.header.is_fragment());
 }
 
 #[test]
 fn a_neighbour_solicitation_is_parsed_and_answered() {
-    let (sender, target): (Ipv6Addr, Ipv6Addr) = ("fd00::3".parse().unwrap(), "fd00::4".parse().unwrap());
+    let (sender, target): (Ipv6Addr, Ipv6Addr) =
+        ("fd00::3".parse().unwrap(), "fd00::4".parse().unwrap());
     let mac = MacAddr::new([2, 0, 0, 0, 0, 4]);
     let bytes = solicitation(sender, target, 255);
     let parsed = NeighbourSolicitation::parse(&Ipv6Packet::parse(&bytes).unwrap()).unwrap();
-    assert_eq!(parsed, NeighbourSolicitation { source: sender, target });
+    assert_eq!(
+        parsed,
+        NeighbourSolicitation {
+            source: sender,
+            target
+        }
+    );
 
     let mut advertisement = [0; NeighbourAdvertisement::LEN];
     parsed.reply(mac).emit(&mut advertisement);
     let packet = Ipv6Packet::parse(&advertisement).unwrap();
-    assert_eq!((packet.header.source, packet.header.destination), (target, sender));
-    assert_eq!((packet.header.hop_limit, packet.payload[0], packet.payload[4]), (255, 136, 0x60));
+    assert_eq!(
+        (packet.header.source, packet.header.destination),
+        (target, sender)
+    );
+    assert_eq!(
+        (
+            packet.header.hop_limit,
+            packet.payload[0],
+            packet.payload[4]
+        ),
+        (255, 136, 0x60)
+    );
     assert_eq!(packet.payload[26..], mac.octets());
     let sum = Checksum::new().add_pseudo_header(target.into(), sender.into(), protocol::ICMPV6, 32);
     assert!(sum.add_bytes(packet.payload).is_valid());
@@ -255,8 +290,9 @@ fn a_solicitation_from_another_link_is_refused() {
 
 #[test]
 fn reserved_vxlan_bits_are_ignored_unless_another_format_uses_them() {
-    let read =
-        |flags: u8| VxlanPacket::parse(&[flags, 0xff, 0xff, 0xff, 0, 0x10, 1, 0xff]).map(|it| it.header.vni);
+    let read = |flags: u8| {
+        VxlanPacket::parse(&[flags, 0xff, 0xff, 0xff, 0, 0x10, 1, 0xff]).map(|it| it.header.vni)
+    };
     let vni = Vni::new(4097).unwrap();
     assert_eq!((read(0x08), read(0x0a)), (Ok(vni), Ok(vni)));
     assert_eq!(read(0x40), Err(VxlanError::NoVni { flags: 0x40 }));
@@ -270,15 +306,32 @@ fn reserved_vxlan_bits_are_ignored_unless_another_format_uses_them() {
 #[test]
 fn options_of_a_syn_are_parsed() {
     // MSS 1460, SACK permitted, timestamps, no operation, window scale 7: as Linux sends them.
-    let options = [2, 4, 5, 0xb4, 4, 2, 8, 10, 0, 0, 0, 1, 0, 0, 0, 0, 1, 3, 3, 7];
-    let header = TcpHeader { options_len: 20, ..syn() };
+    let options = [
+        2, 4, 5, 0xb4, 4, 2, 8, 10, 0, 0, 0, 1, 0, 0, 0, 0, 1, 3, 3, 7,
+    ];
+    let header = TcpHeader {
+        options_len: 20,
+        ..syn()
+    };
     let bytes = with_header(|buffer| header.emit(buffer), &options);
     let segment = TcpSegment::parse(&bytes).unwrap();
     let kinds: Vec<_> = segment.options().collect();
     assert_eq!(kinds.len(), 4);
     assert_eq!(kinds[0], TcpOption::MaximumSegmentSize(1460));
-    assert_eq!(kinds[1], TcpOption::Other { kind: 4, value: &[] });
-    assert_eq!(kinds[3], TcpOption::Other { kind: 3, value: &[7] });
+    assert_eq!(
+        kinds[1],
+        TcpOption::Other {
+            kind: 4,
+            value: &[]
+        }
+    );
+    assert_eq!(
+        kinds[3],
+        TcpOption::Other {
+            kind: 3,
+            value: &[7]
+        }
+    );
 }
 
 #[test]
@@ -295,9 +348,16 @@ fn extension_headers_are_skipped() {
         source: Ipv6Addr::LOCALHOST,
         destination: Ipv6Addr::LOCALHOST,
     };
-    let packet = with_header(|buffer| header.emit(buffer), &[&extensions[..], &udp, &[0; 3]].concat());
+    let packet = with_header(
+        |buffer| header.emit(buffer),
+        &[&extensions[..], &udp, &[0; 3]].concat(),
+    );
     let mac = MacAddr::new([2, 0, 0, 0, 0, 1]);
-    let ethernet = EthernetHeader { destination: mac, source: mac, ethertype: EtherType::IPV6 };
+    let ethernet = EthernetHeader {
+        destination: mac,
+        source: mac,
+        ethertype: EtherType::IPV6,
+    };
     let mut frame = with_header(|buffer| ethernet.emit(buffer), &packet);
     let layout = Layout {
         transport: 70,
@@ -311,32 +371,90 @@ fn extension_headers_are_skipped() {
     frame[14 + 40 + 8 + 2] = 1; // another offset: no header here
     assert_eq!(
         Layout::parse(&frame),
-        Ok(Layout { payload: 70, fragmentation: Fragmentation::Later, ..layout })
+        Ok(Layout {
+            payload: 70,
+            fragmentation: Fragmentation::Later,
+            ..layout
+        })
     );
     frame[14 + 40 + 1] = 200;
-    assert_eq!(Layout::parse(&frame), Err(LayoutError::Extension { next_header: 0, len: 32 }));
+    assert_eq!(
+        Layout::parse(&frame),
+        Err(LayoutError::Extension {
+            next_header: 0,
+            len: 32
+        })
+    );
     // The number of extension headers is limited.
-    let endless = Ipv6Header { payload_len: 160, ..header };
+    let endless = Ipv6Header {
+        payload_len: 160,
+        ..header
+    };
     let chain = with_header(|buffer| endless.emit(buffer), &[0; 160]);
     let frame = with_header(|buffer| ethernet.emit(buffer), &chain);
-    assert!(matches!(Layout::parse(&frame), Err(LayoutError::Extension { next_header: 0, .. })));
+    assert!(matches!(
+        Layout::parse(&frame),
+        Err(LayoutError::Extension { next_header: 0, .. })
+    ));
 }
 
 #[test]
 fn errors_name_the_cause() {
-    assert_eq!(TcpSegment::parse(&[0; 19]), Err(TcpError::Truncated { want: 20, len: 19 }));
-    assert_eq!(TcpSegment::parse(&[0; 20]), Err(TcpError::Offset { header_len: 0 }));
-    assert_eq!(VxlanPacket::parse(&[8; 7]), Err(VxlanError::Truncated { len: 7 }));
-    assert_eq!(VxlanPacket::parse(&[0; 8]), Err(VxlanError::NoVni { flags: 0 }));
-    assert_eq!(EthernetFrame::parse(&[0; 13]), Err(EthernetError::Truncated { len: 13 }));
+    assert_eq!(
+        TcpSegment::parse(&[0; 19]),
+        Err(TcpError::Truncated { want: 20, len: 19 })
+    );
+    assert_eq!(
+        TcpSegment::parse(&[0; 20]),
+        Err(TcpError::Offset { header_len: 0 })
+    );
+    assert_eq!(
+        VxlanPacket::parse(&[8; 7]),
+        Err(VxlanError::Truncated { len: 7 })
+    );
+    assert_eq!(
+        VxlanPacket::parse(&[0; 8]),
+        Err(VxlanError::NoVni { flags: 0 })
+    );
+    assert_eq!(
+        EthernetFrame::parse(&[0; 13]),
+        Err(EthernetError::Truncated { len: 13 })
+    );
     let source_mac = MacAddr::BROADCAST;
-    assert_eq!(EthernetFrame::parse(&[0xff; 14]), Err(EthernetError::Source { source_mac }));
-    assert_eq!(ArpPacket::parse(&[0; 28]), Err(ArpError::OtherNetwork { hardware: 0, protocol: 0 }));
-    assert_eq!(Ipv4Packet::parse(&[0x60; 20]), Err(Ipv4Error::Version { version: 6 }));
-    assert_eq!(Ipv6Packet::parse(&[0x45; 40]), Err(Ipv6Error::Version { version: 4 }));
-    assert_eq!(UdpDatagram::parse(&[0; 8]), Err(UdpError::Length { len: 0 }));
-    assert_eq!(Vni::new(1 << 24), Err(VniError::TooLarge { value: 1 << 24 }));
-    for text in ["", "02:42:0a:00:00", "02:42:0a:00:00:02:03", "2:42:0a:00:00:02", "02:42:0a:00:00:+2"] {
+    assert_eq!(
+        EthernetFrame::parse(&[0xff; 14]),
+        Err(EthernetError::Source { source_mac })
+    );
+    assert_eq!(
+        ArpPacket::parse(&[0; 28]),
+        Err(ArpError::OtherNetwork {
+            hardware: 0,
+            protocol: 0
+        })
+    );
+    assert_eq!(
+        Ipv4Packet::parse(&[0x60; 20]),
+        Err(Ipv4Error::Version { version: 6 })
+    );
+    assert_eq!(
+        Ipv6Packet::parse(&[0x45; 40]),
+        Err(Ipv6Error::Version { version: 4 })
+    );
+    assert_eq!(
+        UdpDatagram::parse(&[0; 8]),
+        Err(UdpError::Length { len: 0 })
+    );
+    assert_eq!(
+        Vni::new(1 << 24),
+        Err(VniError::TooLarge { value: 1 << 24 })
+    );
+    for text in [
+        "",
+        "02:42:0a:00:00",
+        "02:42:0a:00:00:02:03",
+        "2:42:0a:00:00:02",
+        "02:42:0a:00:00:+2",
+    ] {
         assert!(text.parse::<MacAddr>().is_err(), "{text}");
     }
 }
@@ -344,7 +462,11 @@ fn errors_name_the_cause() {
 #[test]
 fn the_mtu_is_reduced_by_the_tunnel_headers() {
     assert_eq!(
-        (mtu::inner(1500, IpVersion::V4), mtu::inner(1500, IpVersion::V6), mtu::inner(9000, IpVersion::V4)),
+        (
+            mtu::inner(1500, IpVersion::V4),
+            mtu::inner(1500, IpVersion::V6),
+            mtu::inner(9000, IpVersion::V4)
+        ),
         (1450, 1430, 8950)
     );
     assert_eq!(mtu::inner(49, IpVersion::V4), 0);
@@ -363,7 +485,10 @@ fn serde_uses_the_text_form() {
     }
     let vni = Vni::new(4097).unwrap();
     assert_eq!(Shown(vni).to_string(), "4097");
-    assert_eq!(Vni::deserialize(StrDeserializer::<Error>::new("4097")), Ok(vni));
+    assert_eq!(
+        Vni::deserialize(StrDeserializer::<Error>::new("4097")),
+        Ok(vni)
+    );
     assert!(MacAddr::deserialize(StrDeserializer::<Error>::new("4097")).is_err());
 }
 
@@ -385,23 +510,37 @@ fn solicitation(source: Ipv6Addr, target: Ipv6Addr, hop_limit: u8) -> Vec<u8> {
         destination,
     };
     let mut message = [&[135, 0, 0, 0, 0, 0, 0, 0][..], &target.octets()].concat();
-    let sum = Checksum::new().add_pseudo_header(source.into(), destination.into(), protocol::ICMPV6, 24);
+    let sum =
+        Checksum::new().add_pseudo_header(source.into(), destination.into(), protocol::ICMPV6, 24);
     let sum = sum.add_bytes(&message).finish();
     message[2..4].copy_from_slice(&sum.to_be_bytes());
     with_header(|buffer| header.emit(buffer), &message)
 }
 
 fn simple_checksum(bytes: &[u8]) -> u16 {
-    let words =
-        bytes.chunks(2).map(|pair| u32::from(pair[0]) << 8 | pair.get(1).copied().map_or(0, u32::from));
-    let sum = words.fold(0, |sum, word| if sum + word > 0xffff { sum + word - 0xffff } else { sum + word });
+    let words = bytes
+        .chunks(2)
+        .map(|pair| u32::from(pair[0]) << 8 | pair.get(1).copied().map_or(0, u32::from));
+    let sum = words.fold(0, |sum, word| {
+        if sum + word > 0xffff {
+            sum + word - 0xffff
+        } else {
+            sum + word
+        }
+    });
     !(sum as u16)
 }
 
 fn hex(text: &str) -> Vec<u8> {
-    let digits: Vec<u8> =
-        text.chars().filter_map(|digit| digit.to_digit(16)).map(|digit| digit as u8).collect();
-    digits.chunks(2).map(|pair| pair[0] << 4 | pair[1]).collect()
+    let digits: Vec<u8> = text
+        .chars()
+        .filter_map(|digit| digit.to_digit(16))
+        .map(|digit| digit as u8)
+        .collect();
+    digits
+        .chunks(2)
+        .map(|pair| pair[0] << 4 | pair[1])
+        .collect()
 }
 
 fn syn() -> TcpHeader {
@@ -419,17 +558,23 @@ fn syn() -> TcpHeader {
 }
 
 fn tcp() -> impl Strategy<Value = TcpHeader> {
-    let numbers = (any::<(u32, u32)>(), any::<(u16, u16)>(), any::<(u16, u16, u16)>());
-    (numbers, any::<u8>(), 0u8..=10).prop_map(|((numbers, ports, words), flags, options)| TcpHeader {
-        source_port: ports.0,
-        destination_port: ports.1,
-        sequence: numbers.0,
-        acknowledgement: numbers.1,
-        flags: TcpFlags::new(flags),
-        window: words.0,
-        checksum: words.1,
-        urgent: words.2,
-        options_len: options * 4,
+    let numbers = (
+        any::<(u32, u32)>(),
+        any::<(u16, u16)>(),
+        any::<(u16, u16, u16)>(),
+    );
+    (numbers, any::<u8>(), 0u8..=10).prop_map(|((numbers, ports, words), flags, options)| {
+        TcpHeader {
+            source_port: ports.0,
+            destination_port: ports.1,
+            sequence: numbers.0,
+            acknowledgement: numbers.1,
+            flags: TcpFlags::new(flags),
+            window: words.0,
+            checksum: words.1,
+            urgent: words.2,
+            options_len: options * 4,
+        }
     })
 }
 

@@ -1,5 +1,10 @@
 //! Measures how many messages per second are decoded and encoded: `cargo bench -p overlay-gossip --bench codec [-- --json]`.
-#![allow(clippy::print_stdout, clippy::unwrap_used, clippy::expect_used, reason = "a benchmark")]
+#![allow(
+    clippy::print_stdout,
+    clippy::unwrap_used,
+    clippy::expect_used,
+    reason = "a benchmark"
+)]
 #![expect(clippy::disallowed_methods, reason = "a benchmark reads the clock")]
 
 #[path = "../tests/vectors/mod.rs"]
@@ -25,16 +30,28 @@ fn main() {
     for (name, vector) in [
         ("decode/ping", "plain-04-ping"),
         ("decode/ack", "plain-05-ackResp"),
-        ("decode/compound_of_4", "plain-07-compound_alive_alive_alive_user-join_crc"),
-        ("decode/compressed_compound_of_2", "comp-01-compress_compound_alive_alive_crc"),
-        ("decode/sealed_compound_of_2", "enc-09-compound_alive_user-join_crc"),
+        (
+            "decode/compound_of_4",
+            "plain-07-compound_alive_alive_alive_user-join_crc",
+        ),
+        (
+            "decode/compressed_compound_of_2",
+            "comp-01-compress_compound_alive_alive_crc",
+        ),
+        (
+            "decode/sealed_compound_of_2",
+            "enc-09-compound_alive_user-join_crc",
+        ),
     ] {
         let vector = Vector::load(vector);
         let key = vector.key().map(|key| Key::new(key).unwrap());
         let envelope = Envelope::new(key.as_slice(), "");
         let mut decoder = Decoder::default();
         rates.push(measure(name, || {
-            for message in decoder.datagram(&envelope, black_box(&vector.payload)).unwrap() {
+            for message in decoder
+                .datagram(&envelope, black_box(&vector.payload))
+                .unwrap()
+            {
                 let _ = black_box(Message::parse(message.unwrap()));
             }
         }));
@@ -54,11 +71,25 @@ fn main() {
                 serde_json::json!({ "what": name, "median": median, "min": min, "max": max, "unit": "packets/s" })
             })
             .collect();
-        println!("{}", serde_json::json!({ "benchmark": "gossip-codec", "rounds": 5, "rows": rows }));
+        println!(
+            "{}",
+            serde_json::json!({ "benchmark": "gossip-codec", "rounds": 5, "rows": rows })
+        );
         return;
     }
-    for Rate { name, min, median, max } in rates {
-        println!("{name:<36} {:>6.2} M/s ({:.2} to {:.2} in 5 rounds)", median / 1e6, min / 1e6, max / 1e6);
+    for Rate {
+        name,
+        min,
+        median,
+        max,
+    } in rates
+    {
+        println!(
+            "{name:<36} {:>6.2} M/s ({:.2} to {:.2} in 5 rounds)",
+            median / 1e6,
+            min / 1e6,
+            max / 1e6
+        );
     }
 }
 
@@ -74,5 +105,10 @@ fn measure(name: &'static str, mut work: impl FnMut()) -> Rate {
     }
     rates.sort_by(f64::total_cmp);
     let [min, _, median, _, max] = rates;
-    Rate { name, min, median, max }
+    Rate {
+        name,
+        min,
+        median,
+        max,
+    }
 }

@@ -144,7 +144,10 @@ pub struct Config {
 
 /// A rule of the protocol that tests of the simulator violate on purpose.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-#[cfg_attr(not(feature = "sim"), expect(unreachable_pub, reason = "exported with the feature sim"))]
+#[cfg_attr(
+    not(feature = "sim"),
+    expect(unreachable_pub, reason = "exported with the feature sim")
+)]
 pub enum ProtocolRule {
     /// A dead member becomes alive only by a message that is newer than its death.
     ReviveOnlyWithNewerIncarnation,

@@ -50,7 +50,8 @@ pub use name::{NameError, NetworkId, NodeName};
 pub use output::{Action, DialError, DialId, Event, Evidence, Input, Output, StreamId, Transmit};
 pub use stats::Stats;
 pub use table::{
-    Changes, Phase, PhaseError, PublishError, Record, RecordChange, RecordKey, TableDiff, TableSnapshot,
+    Changes, Phase, PhaseError, PublishError, Record, RecordChange, RecordKey, TableDiff,
+    TableSnapshot,
 };
 pub use wire::WireError;
 pub use wire::stream::FrameScanner;

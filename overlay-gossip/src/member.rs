@@ -134,10 +134,25 @@ impl ProtocolVersions {
     }
 
     pub(crate) fn from_bytes(bytes: &[u8]) -> Option<Self> {
-        let &[protocol_min, protocol_max, protocol, delegate_min, delegate_max, delegate] = bytes else {
+        let &[
+            protocol_min,
+            protocol_max,
+            protocol,
+            delegate_min,
+            delegate_max,
+            delegate,
+        ] = bytes
+        else {
             return None;
         };
-        Some(Self { protocol_min, protocol_max, protocol, delegate_min, delegate_max, delegate })
+        Some(Self {
+            protocol_min,
+            protocol_max,
+            protocol,
+            delegate_min,
+            delegate_max,
+            delegate,
+        })
     }
 
     pub(crate) fn is_valid(self) -> bool {

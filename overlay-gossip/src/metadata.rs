@@ -77,5 +77,9 @@ impl Deref for Metadata {
 
 fn check_len(len: usize) -> Result<(), MetadataError> {
     let max = Metadata::MAX_LEN;
-    if len > max { Err(MetadataError::TooLong { len, max }) } else { Ok(()) }
+    if len > max {
+        Err(MetadataError::TooLong { len, max })
+    } else {
+        Ok(())
+    }
 }

@@ -18,11 +18,18 @@ use serde_json::Value;
 #[test]
 fn agents_print_events_run_commands_and_leave() {
     let (addr_a, addr_b) = (addr(81, 1), addr(81, 2));
-    let Some(mut a) = Agent::start(&["--bind", &addr_a, "--name", "a", "--serf"]) else { return };
-    let args = ["--bind", &addr_b, "--name", "b", "--tag", "role=web", "--join", &addr_a];
+    let Some(mut a) = Agent::start(&["--bind", &addr_a, "--name", "a", "--serf"]) else {
+        return;
+    };
+    let args = [
+        "--bind", &addr_b, "--name", "b", "--tag", "role=web", "--join", &addr_a,
+    ];
     let mut b = Agent::start(&args).unwrap();
     let join = a.wait("member-join");
-    assert_eq!((&join["name"], &join["addr"]), (&"b".into(), &addr_b.into()));
+    assert_eq!(
+        (&join["name"], &join["addr"]),
+        (&"b".into(), &addr_b.into())
+    );
     assert!(join["t_ms"].as_u64().unwrap() > 1_700_000_000_000);
     assert_eq!(b.wait("member-join")["name"], "a");
     a.send("members");
@@ -30,8 +37,14 @@ fn agents_print_events_run_commands_and_leave() {
     assert_eq!(members["members"][1]["tags"]["role"], "web", "{members}");
     a.send("event deploy now and here");
     let event = b.wait("user");
-    assert_eq!((&event["name"], &event["payload"]), (&"deploy".into(), &"now and here".into()));
-    let kill = Command::new("kill").args(["-TERM", &b.child.id().to_string()]).status().unwrap();
+    assert_eq!(
+        (&event["name"], &event["payload"]),
+        (&"deploy".into(), &"now and here".into())
+    );
+    let kill = Command::new("kill")
+        .args(["-TERM", &b.child.id().to_string()])
+        .status()
+        .unwrap();
     assert!(kill.success());
     assert_eq!(a.wait("member-leave")["name"], "b");
     assert!(b.child.wait().unwrap().success());
@@ -43,34 +56,50 @@ fn agents_print_events_run_commands_and_leave() {
 #[test]
 fn agents_send_queries_and_respond() {
     let (addr_a, addr_b) = (addr(82, 1), addr(82, 2));
-    let Some(mut a) = Agent::start(&["--bind", &addr_a, "--name", "a", "--serf"]) else { return };
-    let args = ["--bind", &addr_b, "--name", "b", "--tag", "role=web", "--join", &addr_a];
+    let Some(mut a) = Agent::start(&["--bind", &addr_a, "--name", "a", "--serf"]) else {
+        return;
+    };
+    let args = [
+        "--bind", &addr_b, "--name", "b", "--tag", "role=web", "--join", &addr_a,
+    ];
     let mut b = Agent::start(&args).unwrap();
     a.wait("member-join");
     a.send("query uptime in seconds --tag role=^web$");
     let query = b.wait("query");
-    assert_eq!((&query["name"], &query["payload"]), (&"uptime".into(), &"in seconds".into()));
+    assert_eq!(
+        (&query["name"], &query["payload"]),
+        (&"uptime".into(), &"in seconds".into())
+    );
     assert_eq!(query["from"], "a");
     b.send("answer uptime 12 or so");
     let id = a.wait("query-sent")["query"].clone();
     assert_eq!(a.wait("query-ack")["name"], "b");
     let response = a.wait("query-answer");
-    assert_eq!((&response["name"], &response["payload"]), (&"b".into(), &"12 or so".into()));
+    assert_eq!(
+        (&response["name"], &response["payload"]),
+        (&"b".into(), &"12 or so".into())
+    );
     let finished = a.wait("query-ended");
-    assert_eq!((&finished["query"], &finished["acks"], &finished["answers"]), (&id, &1.into(), &1.into()));
+    assert_eq!(
+        (&finished["query"], &finished["acks"], &finished["answers"]),
+        (&id, &1.into(), &1.into())
+    );
 }
 
 #[test]
 fn agents_publish_read_and_withdraw_records() {
     let (addr_a, addr_b) = (addr(82, 3), addr(82, 4));
-    let Some(mut a) = Agent::start(&["--bind", &addr_a, "--name", "a"]) else { return };
+    let Some(mut a) = Agent::start(&["--bind", &addr_a, "--name", "a"]) else {
+        return;
+    };
     let mut b = Agent::start(&["--bind", &addr_b, "--name", "b", "--join", &addr_a]).unwrap();
     a.wait("member-join");
     b.send("join-network web");
     a.send("publish web task-1 10.0.9.2 and more");
     a.send("publish web/ports task-1 80");
     let records = b.wait_for_records("web", 1);
-    let fields = ["key", "owner", "phase", "value"].map(|field| records[0][field].as_str().unwrap());
+    let fields =
+        ["key", "owner", "phase", "value"].map(|field| records[0][field].as_str().unwrap());
     assert_eq!(fields, ["task-1", "a", "ready", "10.0.9.2 and more"]);
     assert_eq!(records[0]["stale"], false);
     assert_eq!(b.wait_for_records("web/ports", 1)[0]["value"], "80");
@@ -84,14 +113,30 @@ fn agents_publish_read_and_withdraw_records() {
 fn errors_have_the_address_and_the_reason() {
     let (addr_a, addr_b) = (addr(82, 7), addr(82, 8));
     let keys = ["AAECAwQFBgcICQoLDA0ODw==", "AQECAwQFBgcICQoLDA0ODw=="];
-    let Some(a) = Agent::start(&["--bind", &addr_a, "--name", "a", "--key", keys[0]]) else { return };
-    let b = Agent::start(&["--bind", &addr_b, "--name", "b", "--key", keys[1], "--join", &addr_a]).unwrap();
+    let Some(a) = Agent::start(&["--bind", &addr_a, "--name", "a", "--key", keys[0]]) else {
+        return;
+    };
+    let b = Agent::start(&[
+        "--bind", &addr_b, "--name", "b", "--key", keys[1], "--join", &addr_a,
+    ])
+    .unwrap();
     // The first attempt may fail because `a` does not listen yet.
-    let has_other_key = || b.wait("join-failed")["why"].as_str().unwrap().contains("another key");
+    let has_other_key = || {
+        b.wait("join-failed")["why"]
+            .as_str()
+            .unwrap()
+            .contains("another key")
+    };
     assert!((0..3).any(|_| has_other_key()));
-    let in_use = Command::new(program().unwrap()).args(["--bind", &addr_a]).output().unwrap();
+    let in_use = Command::new(program().unwrap())
+        .args(["--bind", &addr_a])
+        .output()
+        .unwrap();
     assert_eq!(in_use.status.code(), Some(1));
-    assert!(String::from_utf8_lossy(&in_use.stderr).contains(&format!("{addr_a}: Address already in use")));
+    assert!(
+        String::from_utf8_lossy(&in_use.stderr)
+            .contains(&format!("{addr_a}: Address already in use"))
+    );
     drop(a);
 }
 
@@ -101,7 +146,10 @@ fn invalid_arguments_are_named() {
     let help = Command::new(&program).arg("--help").output().unwrap();
     let text = String::from_utf8_lossy(&help.stdout);
     assert!(help.status.success());
-    assert!(text.contains("usage: agent") && text.contains("--profile lan|local|wan"), "{text}");
+    assert!(
+        text.contains("usage: agent") && text.contains("--profile lan|local|wan"),
+        "{text}"
+    );
     for (args, message) in [
         (["--bind", "nowhere"], "--bind nowhere: not IP:PORT"),
         (["--key", "eA=="], "16, 24 or 32 bytes, not 1"),
@@ -109,7 +157,10 @@ fn invalid_arguments_are_named() {
     ] {
         let output = Command::new(&program).args(args).output().unwrap();
         assert_eq!(output.status.code(), Some(2));
-        assert!(String::from_utf8_lossy(&output.stderr).contains(message), "{output:?}");
+        assert!(
+            String::from_utf8_lossy(&output.stderr).contains(message),
+            "{output:?}"
+        );
     }
 }
 
@@ -122,12 +173,20 @@ impl Agent {
     /// `None` if the example was not built.
     fn start(args: &[&str]) -> Option<Self> {
         let mut command = Command::new(program()?);
-        let mut child = command.args(args).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+        let mut child = command
+            .args(args)
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .spawn()
+            .unwrap();
         let stdout = BufReader::new(child.stdout.take().unwrap());
         let (sender, events) = channel();
         std::thread::spawn(move || {
             for line in stdout.lines() {
-                if sender.send(serde_json::from_str(&line.unwrap()).unwrap()).is_err() {
+                if sender
+                    .send(serde_json::from_str(&line.unwrap()).unwrap())
+                    .is_err()
+                {
                     return;
                 }
             }
@@ -158,7 +217,10 @@ impl Agent {
         let end = Instant::now() + TIMEOUT;
         loop {
             let remaining = end.saturating_duration_since(Instant::now());
-            let event = self.events.recv_timeout(remaining).unwrap_or_else(|_| panic!("no event {kind}"));
+            let event = self
+                .events
+                .recv_timeout(remaining)
+                .unwrap_or_else(|_| panic!("no event {kind}"));
             if event["event"] == kind {
                 return event;
             }
@@ -181,7 +243,12 @@ fn addr(net: u8, host: u8) -> String {
 /// The example, next to the directory of the tests. `cargo test` builds it if it builds all targets.
 fn program() -> Option<std::path::PathBuf> {
     let test = std::env::current_exe().unwrap();
-    let program = test.parent().unwrap().parent().unwrap().join("examples/agent");
+    let program = test
+        .parent()
+        .unwrap()
+        .parent()
+        .unwrap()
+        .join("examples/agent");
     if program.exists() {
         return Some(program);
     }

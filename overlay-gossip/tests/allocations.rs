@@ -18,7 +18,9 @@ use vectors::Vector;
 
 #[test]
 fn decoding_a_datagram_does_not_allocate() {
-    let vectors = Vector::all().into_iter().filter(|vector| !vector.is_stream());
+    let vectors = Vector::all()
+        .into_iter()
+        .filter(|vector| !vector.is_stream());
     let mut count = 0;
     for vector in vectors {
         let key = vector.key().map(|key| Key::new(key).unwrap());
@@ -32,7 +34,12 @@ fn decoding_a_datagram_does_not_allocate() {
             }
         };
         decode();
-        assert_eq!(allocations(|| (0..10).for_each(|_| decode())), 0, "{}", vector.name);
+        assert_eq!(
+            allocations(|| (0..10).for_each(|_| decode())),
+            0,
+            "{}",
+            vector.name
+        );
         assert!(messages >= 11, "{}", vector.name);
         count += 1;
     }
@@ -41,7 +48,10 @@ fn decoding_a_datagram_does_not_allocate() {
 
 #[test]
 fn allocations_are_counted() {
-    assert_eq!(allocations(|| drop(std::hint::black_box(vec![7u8; 100]))), 1);
+    assert_eq!(
+        allocations(|| drop(std::hint::black_box(vec![7u8; 100]))),
+        1
+    );
 }
 
 fn allocations(work: impl FnOnce()) -> usize {

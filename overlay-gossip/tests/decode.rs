@@ -27,14 +27,22 @@ fn captured_messages_are_decoded() {
         let mut expected: Value = serde_json::from_str(&vector.json()).unwrap();
         round_floats(&mut expected);
         let all_keys = vec![key(16), key(32)];
-        let right_key = vector.key().into_iter().map(|key| Key::new(key).unwrap()).collect();
+        let right_key = vector
+            .key()
+            .into_iter()
+            .map(|key| Key::new(key).unwrap())
+            .collect();
         for keys in [right_key, all_keys] {
             let mut decoded = decode(&vector, &keys).unwrap();
             round_floats(&mut decoded);
             assert_eq!(decoded, expected, "{name}");
         }
         let wrong_key = Key::new([9; 16]).unwrap();
-        assert_eq!(decode(&vector, &[wrong_key]).is_err(), vector.key().is_some(), "{name}");
+        assert_eq!(
+            decode(&vector, &[wrong_key]).is_err(),
+            vector.key().is_some(),
+            "{name}"
+        );
     }
 }
 
@@ -44,8 +52,15 @@ fn key(len: u8) -> Key {
 
 fn decode(vector: &Vector, keys: &[Key]) -> value::Result<Value> {
     let envelope = Envelope::new(keys, "");
-    let decoder = layers::Decoder { envelope: &envelope, has_keys: !keys.is_empty() };
-    if vector.is_stream() { decoder.stream(&vector.payload) } else { decoder.datagram(&vector.payload) }
+    let decoder = layers::Decoder {
+        envelope: &envelope,
+        has_keys: !keys.is_empty(),
+    };
+    if vector.is_stream() {
+        decoder.stream(&vector.payload)
+    } else {
+        decoder.datagram(&vector.payload)
+    }
 }
 
 /// Coordinates are floating point numbers with different last digits.

@@ -14,17 +14,24 @@ use std::time::{Duration, Instant};
 
 use overlay_gossip::serf::Options;
 use overlay_gossip::tokio::Agent;
-use overlay_gossip::{Config, Event, Evidence, Key, MemberState, NetworkId, NodeName, Phase, Profile, serf};
+use overlay_gossip::{
+    Config, Event, Evidence, Key, MemberState, NetworkId, NodeName, Phase, Profile, serf,
+};
 use tokio::io::AsyncWriteExt;
 use tokio::sync::mpsc::UnboundedReceiver;
 
 async fn start_agent(name: &str, keys: &[Key]) -> (Agent, UnboundedReceiver<Event>) {
     let any_port: SocketAddr = "127.0.0.1:0".parse().unwrap();
-    Agent::bind(config(name, keys), any_port, any_port).await.unwrap()
+    Agent::bind(config(name, keys), any_port, any_port)
+        .await
+        .unwrap()
 }
 
 fn config(name: &str, keys: &[Key]) -> Config {
-    Config { keys: keys.to_vec(), ..Config::new(NodeName::new(name).unwrap(), Profile::Fast) }
+    Config {
+        keys: keys.to_vec(),
+        ..Config::new(NodeName::new(name).unwrap(), Profile::Fast)
+    }
 }
 
 async fn wait_until(event: &str, mut has_happened: impl FnMut() -> bool) -> Duration {
@@ -37,11 +44,19 @@ async fn wait_until(event: &str, mut has_happened: impl FnMut() -> bool) -> Dura
 }
 
 fn alive(agent: &Agent) -> usize {
-    agent.members().iter().filter(|member| member.state == MemberState::Alive).count()
+    agent
+        .members()
+        .iter()
+        .filter(|member| member.state == MemberState::Alive)
+        .count()
 }
 
 fn state(agent: &Agent, name: &str) -> Option<MemberState> {
-    agent.members().iter().find(|member| member.name.as_str() == name).map(|member| member.state)
+    agent
+        .members()
+        .iter()
+        .find(|member| member.name.as_str() == name)
+        .map(|member| member.state)
 }
 
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -58,18 +73,32 @@ async fn agents_join_share_records_leave_and_fail() {
     wait_until("all join", || agents.iter().all(|agent| alive(agent) == 3)).await;
 
     let network = NetworkId::new("net").unwrap();
-    agents.iter().for_each(|agent| agent.join_network(network.clone()));
-    wait_until("all join the network", || agents.iter().all(|agent| agent.peers(&network).len() == 3)).await;
+    agents
+        .iter()
+        .for_each(|agent| agent.join_network(network.clone()));
+    wait_until("all join the network", || {
+        agents.iter().all(|agent| agent.peers(&network).len() == 3)
+    })
+    .await;
     let mut changed = b.changed();
     changed.mark_unchanged();
     a.publish(network.clone(), "t", "k", Phase::Ready, "v".into());
-    let has_records =
-        |table: &str, count| agents.iter().all(|agent| agent.records(&network, table).len() == count);
+    let has_records = |table: &str, count| {
+        agents
+            .iter()
+            .all(|agent| agent.records(&network, table).len() == count)
+    };
     let time = wait_until("all have the record", || has_records("t", 1)).await;
     println!("all have the record after {time:?}");
     assert!(changed.has_changed().unwrap());
     for i in 0..2000 {
-        a.publish(network.clone(), "burst", &format!("k{i}"), Phase::Ready, vec![1; 60].into());
+        a.publish(
+            network.clone(),
+            "burst",
+            &format!("k{i}"),
+            Phase::Ready,
+            vec![1; 60].into(),
+        );
     }
     let time = wait_until("all have 2000 records", || has_records("burst", 2000)).await;
     println!("all have 2000 records after {time:?}");
@@ -82,8 +111,13 @@ async fn agents_join_share_records_leave_and_fail() {
     println!("b is declared dead after {time:?}");
     let mut was_refused = false;
     while let Ok(event) = events.try_recv() {
-        was_refused |=
-            matches!(event, Event::MemberDead { evidence: Evidence::ConnectionRefused { .. }, .. });
+        was_refused |= matches!(
+            event,
+            Event::MemberDead {
+                evidence: Evidence::ConnectionRefused { .. },
+                ..
+            }
+        );
     }
     assert!(was_refused);
     assert!(a.records(&network, "t").iter().all(|record| !record.stale));
@@ -98,7 +132,10 @@ async fn an_agent_can_restart_at_the_same_address() {
     b.join(vec![a.local_addr()]);
     a.join_network(network.clone());
     b.publish(network.clone(), "t", "k", Phase::Draining, "old".into());
-    wait_until("a has the old record", || a.records(&network, "t").len() == 1).await;
+    wait_until("a has the old record", || {
+        a.records(&network, "t").len() == 1
+    })
+    .await;
     let old_version = a.records(&network, "t").iter().next().unwrap().version;
     b.shutdown().await;
     let (b, _) = Agent::bind(config("b", &[]), addr, addr).await.unwrap();
@@ -106,7 +143,9 @@ async fn an_agent_can_restart_at_the_same_address() {
     b.publish(network.clone(), "t", "k", Phase::Starting, "new".into());
     wait_until("a has the new record", || {
         let records = a.records(&network, "t");
-        records.iter().any(|r| r.value == "new" && r.version > old_version && !r.stale)
+        records
+            .iter()
+            .any(|r| r.value == "new" && r.version > old_version && !r.stale)
     })
     .await;
     wait_until("both are alive", || alive(&a) == 2 && alive(&b) == 2).await;
@@ -167,24 +206,42 @@ async fn no_message_is_lost_while_keys_are_rotated() {
     for name in ["a", "b", "c", "d"] {
         let any_port: SocketAddr = "127.0.0.1:0".parse().unwrap();
         let config = config(name, &[key(0)]);
-        let (agent, received) =
-            Agent::bind_serf(config, Options::default(), any_port, any_port).await.unwrap();
+        let (agent, received) = Agent::bind_serf(config, Options::default(), any_port, any_port)
+            .await
+            .unwrap();
         agents.push(agent);
         events.push(received);
     }
     let seed = agents[0].local_addr();
-    agents.iter().skip(1).for_each(|agent| agent.join(vec![seed]));
+    agents
+        .iter()
+        .skip(1)
+        .for_each(|agent| agent.join(vec![seed]));
     wait_until("all join", || agents.iter().all(|agent| alive(agent) == 4)).await;
     let network = NetworkId::new("net").unwrap();
-    agents.iter().for_each(|agent| agent.join_network(network.clone()));
+    agents
+        .iter()
+        .for_each(|agent| agent.join_network(network.clone()));
     let mut sent = 0;
     for round in 0..3 {
         let (old, new) = (key(round), key(round + 1));
-        for keys in [vec![old.clone(), new.clone()], vec![new.clone(), old], vec![new]] {
+        for keys in [
+            vec![old.clone(), new.clone()],
+            vec![new.clone(), old],
+            vec![new],
+        ] {
             for agent in &agents {
                 for sender in &agents {
-                    sender.publish(network.clone(), "t", &format!("k{sent}"), Phase::Ready, "v".into());
-                    sender.send_event("tick", sent.to_string().into(), false).unwrap();
+                    sender.publish(
+                        network.clone(),
+                        "t",
+                        &format!("k{sent}"),
+                        Phase::Ready,
+                        "v".into(),
+                    );
+                    sender
+                        .send_event("tick", sent.to_string().into(), false)
+                        .unwrap();
                     sent += 1;
                 }
                 tokio::time::sleep(Duration::from_millis(15)).await;
@@ -195,15 +252,25 @@ async fn no_message_is_lost_while_keys_are_rotated() {
         }
     }
     wait_until("all have all records", || {
-        agents.iter().all(|agent| agent.records(&network, "t").len() == sent)
+        agents
+            .iter()
+            .all(|agent| agent.records(&network, "t").len() == sent)
     })
     .await;
     for events in &mut events {
         let mut user_events = 0;
         while user_events < sent {
             let event = tokio::time::timeout(TIMEOUT, events.recv()).await;
-            let event = event.unwrap_or_else(|_| panic!("{user_events} of {sent} events")).unwrap();
-            assert!(!matches!(event, Event::MemberDead { .. } | Event::MemberSuspect { .. }), "{event:?}");
+            let event = event
+                .unwrap_or_else(|_| panic!("{user_events} of {sent} events"))
+                .unwrap();
+            assert!(
+                !matches!(
+                    event,
+                    Event::MemberDead { .. } | Event::MemberSuspect { .. }
+                ),
+                "{event:?}"
+            );
             user_events += usize::from(matches!(event, Event::Serf(serf::Event::User(_))));
         }
     }

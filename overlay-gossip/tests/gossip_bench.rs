@@ -1,5 +1,11 @@
 //! The example `gossip-bench` with a small cluster.
-#![allow(clippy::unwrap_used, clippy::indexing_slicing, clippy::print_stdout, missing_docs, reason = "tests")]
+#![allow(
+    clippy::unwrap_used,
+    clippy::indexing_slicing,
+    clippy::print_stdout,
+    missing_docs,
+    reason = "tests"
+)]
 
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
@@ -29,22 +35,39 @@ fn a_mixed_cluster_joins_and_detects_a_failure() {
 /// The results as JSON; `None` if something is missing here.
 fn run(cluster: &str) -> Option<Value> {
     let program = program()?;
-    let args = ["--nodes", "6", "--rounds", "1", "--kills", "1", "--idle", "1", "--settle", "0", "--json"];
+    let args = [
+        "--nodes", "6", "--rounds", "1", "--kills", "1", "--idle", "1", "--settle", "0", "--json",
+    ];
     let mut command = Command::new(program);
-    let output = command.args(args).args(["--peers", cluster]).stderr(Stdio::piped()).output().unwrap();
+    let output = command
+        .args(args)
+        .args(["--peers", cluster])
+        .stderr(Stdio::piped())
+        .output()
+        .unwrap();
     let errors = String::from_utf8_lossy(&output.stderr);
     if output.status.code() == Some(3) || errors.contains("not found: install") {
         println!("skipped: {errors}");
         return None;
     }
-    let report: Value = serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{errors}"));
-    assert!(output.status.success() && report["failures"].as_array().unwrap().is_empty(), "{report}");
+    let report: Value =
+        serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{errors}"));
+    assert!(
+        output.status.success() && report["failures"].as_array().unwrap().is_empty(),
+        "{report}"
+    );
     Some(report)
 }
 
 fn median(report: &Value, name: &str) -> f64 {
-    let row = report["rows"].as_array().unwrap().iter().find(|row| row["what"] == name);
-    row.unwrap_or_else(|| panic!("no {name} in {report}"))["median"].as_f64().unwrap()
+    let row = report["rows"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .find(|row| row["what"] == name);
+    row.unwrap_or_else(|| panic!("no {name} in {report}"))["median"]
+        .as_f64()
+        .unwrap()
 }
 
 /// The example, next to the directory of the tests. `cargo test` builds it if it builds all targets.

@@ -29,7 +29,11 @@ fn the_last_state_of_a_node_counts_in_any_order_of_arrival() {
         let mut world = joined(seed, 5, Profile::Lan);
         world.join_network_all("net");
         world.run_for(ms(1000));
-        (world.network.loss, world.network.duplicate, world.network.reorder) = (0.2, 0.4, 0.5);
+        (
+            world.network.loss,
+            world.network.duplicate,
+            world.network.reorder,
+        ) = (0.2, 0.4, 0.5);
         for round in 0..10 {
             world.leave_network(1, "net");
             world.join_network(1, "net");
@@ -37,7 +41,12 @@ fn the_last_state_of_a_node_counts_in_any_order_of_arrival() {
             world.run_for(ms(37));
         }
         world.network = sim::NetworkQuality::default();
-        assert!(world.run_until(ms(15_000), |w| w.tables_agree("net")).is_some(), "seed {seed}");
+        assert!(
+            world
+                .run_until(ms(15_000), |w| w.tables_agree("net"))
+                .is_some(),
+            "seed {seed}"
+        );
         assert_eq!(world.published_rows("net").len(), 1);
     }
 }
@@ -54,7 +63,8 @@ fn a_lost_message_about_a_network_is_repaired_by_the_next_sync() {
     world.run_for(ms(1200));
     world.network.loss = 0.0;
     let all_know = |w: &World| {
-        (0..15).all(|i| w.membership(i).peers(&network_id("net")).len() == 15) && w.tables_agree("net")
+        (0..15).all(|i| w.membership(i).peers(&network_id("net")).len() == 15)
+            && w.tables_agree("net")
     };
     assert!(world.run_until(ms(30_000), all_know).is_some());
 }
@@ -70,8 +80,16 @@ fn records_of_an_isolated_node_are_restored_without_a_restart() {
         world.run_for(ms(time));
         assert_eq!(world.rows(1, "net").len(), 6);
         world.heal();
-        assert!(world.run_until(ms(20_000), World::all_agree).is_some(), "seed {seed}");
-        assert!(world.run_until(ms(5000), |w| w.tables_agree("net")).is_some(), "seed {seed}");
+        assert!(
+            world.run_until(ms(20_000), World::all_agree).is_some(),
+            "seed {seed}"
+        );
+        assert!(
+            world
+                .run_until(ms(5000), |w| w.tables_agree("net"))
+                .is_some(),
+            "seed {seed}"
+        );
         assert!(world.rows(1, "net").iter().all(|row| !row.stale));
     }
 }
@@ -83,7 +101,15 @@ fn large_records_and_member_messages_fit_into_datagrams() {
     let mut world = World::new(5, 12, Profile::Lan);
     world.join_network_all("net");
     for i in 0..12 {
-        (0..20).for_each(|k| world.publish(i, "net", &format!("k{k}"), Phase::Ready, &"v".repeat(50 * k)));
+        (0..20).for_each(|k| {
+            world.publish(
+                i,
+                "net",
+                &format!("k{k}"),
+                Phase::Ready,
+                &"v".repeat(50 * k),
+            )
+        });
     }
     world.join_all(0);
     let agree = |w: &World| w.all_agree() && w.rows(3, "net").len() == 240 && w.tables_agree("net");
@@ -135,7 +161,10 @@ fn the_changes_of_a_table_lead_to_its_content() {
         }
         assert!(replayed.values().eq(world.records(0, "net").iter()));
     }
-    assert!(added > 0 && changed > 0 && removed > 0, "{added} {changed} {removed}");
+    assert!(
+        added > 0 && changed > 0 && removed > 0,
+        "{added} {changed} {removed}"
+    );
 }
 
 /// moby#41896: a draining endpoint becomes ready again by a sync.
@@ -150,9 +179,17 @@ fn a_draining_record_does_not_become_ready_again() {
         world.publish(0, "net", "k", Phase::Draining, "v");
         world.run_for(ms(15_000));
         world.heal();
-        let is_draining =
-            |w: &World| (0..6).all(|i| w.records(i, "net").iter().all(|r| r.phase == Phase::Draining));
-        assert!(world.run_until(ms(30_000), is_draining).is_some(), "seed {seed}");
+        let is_draining = |w: &World| {
+            (0..6).all(|i| {
+                w.records(i, "net")
+                    .iter()
+                    .all(|r| r.phase == Phase::Draining)
+            })
+        };
+        assert!(
+            world.run_until(ms(30_000), is_draining).is_some(),
+            "seed {seed}"
+        );
         for _ in 0..200 {
             world.run_for(ms(50));
             assert!(is_draining(&world), "seed {seed}");
@@ -173,7 +210,10 @@ fn a_node_that_quickly_leaves_and_joins_a_network_is_listed_once() {
     }
     world.run_for(ms(5000));
     for i in 0..4 {
-        assert_eq!(world.membership(i).peers(&network_id("net")), (0..4).map(name).collect::<Vec<_>>());
+        assert_eq!(
+            world.membership(i).peers(&network_id("net")),
+            (0..4).map(name).collect::<Vec<_>>()
+        );
     }
 }
 
@@ -193,12 +233,20 @@ fn a_node_without_a_network_declares_others_dead_and_rejoins_later() {
 #[test]
 fn slow_nodes_do_not_declare_healthy_ones_dead() {
     for stall in [Stall::Process, Stall::Traffic] {
-        let plan = Plan { slow: 12, stall, ..Plan::new(Scenario::SlowNodes, 48, Profile::Lan) };
+        let plan = Plan {
+            slow: 12,
+            stall,
+            ..Plan::new(Scenario::SlowNodes, 48, Profile::Lan)
+        };
         for seed in 0..2 {
             let outcome = plan.run(seed, &mut |_| {});
             assert_eq!(outcome.violations, &[]);
             let false_deaths = metric(&outcome, "false_deaths");
-            assert!(false_deaths <= 2.0, "{stall:?}, seed {seed}: {:?}", outcome.metrics);
+            assert!(
+                false_deaths <= 2.0,
+                "{stall:?}, seed {seed}: {:?}",
+                outcome.metrics
+            );
         }
     }
 }
@@ -212,12 +260,18 @@ fn nodes_rejoin_one_after_the_other_with_new_addresses() {
         addr.set_port(9000);
         world.move_to(i, addr);
         world.join(i, (i + 1) % 5);
-        let all_know =
-            |w: &World| (0..5).all(|j| w.membership(j).member(&name(i)).is_some_and(|m| m.addr == addr));
+        let all_know = |w: &World| {
+            (0..5).all(|j| {
+                w.membership(j)
+                    .member(&name(i))
+                    .is_some_and(|m| m.addr == addr)
+            })
+        };
         let time = world.run_until(ms(60_000), |w| w.all_agree() && all_know(w));
         assert!(time.is_some(), "n{i}: {:?}", world.events(0).last());
     }
-    let changed = |event: &Event| matches!(event, Event::AddrChanged { name, .. } if *name == self::name(3));
+    let changed =
+        |event: &Event| matches!(event, Event::AddrChanged { name, .. } if *name == self::name(3));
     assert!(world.events(0).iter().any(|(_, event)| changed(event)));
 }
 
@@ -228,15 +282,26 @@ fn a_second_node_with_the_same_name_is_reported_and_ignored() {
     let now = Instant::now();
     let mut second = Membership::new(Config::new(name(2), Profile::Lan), now, 1);
     second.join(now, "10.9.9.9:1".parse().unwrap());
-    let Some(Output::Action(Action::Dial { payload, .. })) = second.poll_output() else { panic!("no dial") };
+    let Some(Output::Action(Action::Dial { payload, .. })) = second.poll_output() else {
+        panic!("no dial")
+    };
     let from = world.addr(3);
     world.with(0, |membership, now| {
-        let input = Input::Request { id: StreamId(1 << 40), from, payload: &payload };
+        let input = Input::Request {
+            id: StreamId(1 << 40),
+            from,
+            payload: &payload,
+        };
         membership.handle_input(now, input).unwrap();
     });
     world.run_for(ms(10_000));
     assert!(world.all_agree());
-    assert!(world.events(0).iter().any(|(_, event)| matches!(event, Event::NameConflict { .. })));
+    assert!(
+        world
+            .events(0)
+            .iter()
+            .any(|(_, event)| matches!(event, Event::NameConflict { .. }))
+    );
 }
 
 /// serf#216: UDP is blocked, TCP is not: members are declared dead and alive again and again.
@@ -245,12 +310,21 @@ fn blocked_udp_is_reported_once_and_causes_no_suspicions() {
     let mut world = joined(6, 6, Profile::Lan);
     world.block_udp(0, 1);
     let reports = |w: &World| {
-        let is_report = |event: &Event| matches!(event, Event::UdpBlocked { name } if *name == self::name(1));
-        w.events(0).iter().filter(|(_, event)| is_report(event)).count()
+        let is_report =
+            |event: &Event| matches!(event, Event::UdpBlocked { name } if *name == self::name(1));
+        w.events(0)
+            .iter()
+            .filter(|(_, event)| is_report(event))
+            .count()
     };
     assert!(world.run_until(ms(12_000), |w| reports(w) > 0).is_some());
     world.run_for(ms(120_000));
-    let is_failure = |event: &Event| matches!(event, Event::MemberDead { .. } | Event::MemberSuspect { .. });
+    let is_failure = |event: &Event| {
+        matches!(
+            event,
+            Event::MemberDead { .. } | Event::MemberSuspect { .. }
+        )
+    };
     assert!((0..6).all(|i| !world.events(i).iter().any(|(_, event)| is_failure(event))));
     assert_eq!(reports(&world), 1);
 }
@@ -297,7 +371,10 @@ fn metadata_is_announced_completely_or_refused() {
     world.with(1, |m, now| m.set_metadata(now, longest.clone()));
     world.run_for(ms(5000));
     assert!((0..3).all(|i| world.membership(i).member(&name(1)).unwrap().metadata == longest));
-    assert_eq!(Metadata::new(vec![b'x'; 513]), Err(MetadataError::TooLong { len: 513, max: 512 }));
+    assert_eq!(
+        Metadata::new(vec![b'x'; 513]),
+        Err(MetadataError::TooLong { len: 513, max: 512 })
+    );
 }
 
 /// A path works in one direction only.
@@ -310,5 +387,10 @@ fn a_one_way_failure_causes_no_deaths() {
 }
 
 fn metric(outcome: &Outcome, name: &str) -> f64 {
-    outcome.metrics.iter().find(|metric| metric.name == name).unwrap().value
+    outcome
+        .metrics
+        .iter()
+        .find(|metric| metric.name == name)
+        .unwrap()
+        .value
 }

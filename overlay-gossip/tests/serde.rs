@@ -18,7 +18,10 @@ fn members_records_and_keys_are_read_as_they_were_written() {
         versions: ProtocolVersions::MEMBERLIST,
     };
     let value = to_value(&member).unwrap();
-    assert_eq!((&value["name"], &value["state"]), (&json!("a"), &json!("suspect")));
+    assert_eq!(
+        (&value["name"], &value["state"]),
+        (&json!("a"), &json!("suspect"))
+    );
     assert_eq!(from_value::<Member>(value).unwrap(), member);
 
     let record = Record {

@@ -21,13 +21,21 @@ const PEER: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::new(127,
 
 /// A node with the keys, label and protocol versions of the cluster where the message was captured.
 fn node_for(vector: &Vector) -> Membership {
-    let name = if vector.name == "plain-04-ping" { "n1" } else { "watcher" };
+    let name = if vector.name == "plain-04-ping" {
+        "n1"
+    } else {
+        "watcher"
+    };
     let mut config = Config::new(NodeName::new(name).unwrap(), Profile::Lan);
     if !vector.name.starts_with("ml060") {
         config.versions = ProtocolVersions::SERF;
     }
     config.label = vector.label().into();
-    config.keys = vector.key().into_iter().map(|key| Key::new(key).unwrap()).collect();
+    config.keys = vector
+        .key()
+        .into_iter()
+        .map(|key| Key::new(key).unwrap())
+        .collect();
     Membership::new(config, Instant::now(), 1)
 }
 
@@ -42,18 +50,47 @@ fn all_captured_messages_are_accepted() {
         let result = if vector.is_stream() {
             let mut scanner = FrameScanner::new(1 << 20);
             for len in 0..payload.len() {
-                assert_eq!(scanner.frame_len(&payload[..len]), Ok(None), "{name} at {len}");
+                assert_eq!(
+                    scanner.frame_len(&payload[..len]),
+                    Ok(None),
+                    "{name} at {len}"
+                );
             }
-            assert_eq!(scanner.frame_len(payload), Ok(Some(payload.len())), "{name}");
-            node.handle_input(now, Input::Request { id: StreamId(1), from: PEER, payload })
+            assert_eq!(
+                scanner.frame_len(payload),
+                Ok(Some(payload.len())),
+                "{name}"
+            );
+            node.handle_input(
+                now,
+                Input::Request {
+                    id: StreamId(1),
+                    from: PEER,
+                    payload,
+                },
+            )
         } else {
-            node.handle_input(now, Input::Datagram { from: PEER, payload })
+            node.handle_input(
+                now,
+                Input::Datagram {
+                    from: PEER,
+                    payload,
+                },
+            )
         };
         assert_eq!(result, Ok(()), "{name}");
         let stats = node.stats();
-        assert_eq!((stats.malformed, stats.undecryptable, stats.wrong_label), (0, 0, 0), "{name}");
+        assert_eq!(
+            (stats.malformed, stats.undecryptable, stats.wrong_label),
+            (0, 0, 0),
+            "{name}"
+        );
         if name.contains("alive") || vector.is_stream() {
-            assert!(node.members().count() >= 2, "{name}: {:?}", node.members().collect::<Vec<_>>());
+            assert!(
+                node.members().count() >= 2,
+                "{name}: {:?}",
+                node.members().collect::<Vec<_>>()
+            );
         }
     }
 }
@@ -64,15 +101,33 @@ fn wrong_keys_wrong_labels_and_plain_text_are_rejected_and_counted() {
     let mut encrypted = Vector::load("enc-01-compress_compound_alive_alive_crc");
     let mut node = node_for(&encrypted);
     let plain = Vector::load("plain-04-ping");
-    let result = node.handle_input(now, Input::Datagram { from: PEER, payload: &plain.payload });
+    let result = node.handle_input(
+        now,
+        Input::Datagram {
+            from: PEER,
+            payload: &plain.payload,
+        },
+    );
     assert_eq!(result, Err(InputError::Wire(WireError::Undecryptable)));
     assert_eq!(node.stats().undecryptable, 1);
     let labelled = Vector::load("ml060-label-2");
-    let result = node.handle_input(now, Input::Datagram { from: PEER, payload: &labelled.payload });
+    let result = node.handle_input(
+        now,
+        Input::Datagram {
+            from: PEER,
+            payload: &labelled.payload,
+        },
+    );
     assert_eq!(result, Err(InputError::Wire(WireError::WrongLabel)));
     assert_eq!(node.stats().wrong_label, 1);
     encrypted.payload[40] ^= 1;
-    let result = node.handle_input(now, Input::Datagram { from: PEER, payload: &encrypted.payload });
+    let result = node.handle_input(
+        now,
+        Input::Datagram {
+            from: PEER,
+            payload: &encrypted.payload,
+        },
+    );
     assert_eq!(result, Err(InputError::Wire(WireError::Undecryptable)));
 }
 
@@ -82,16 +137,32 @@ fn messages_that_expand_too_much_are_rejected() {
     // Compound messages nested 10,000 deep.
     let mut nested = vec![0x00];
     for _ in 0..10_000 {
-        let Ok(len) = u16::try_from(nested.len()) else { break };
+        let Ok(len) = u16::try_from(nested.len()) else {
+            break;
+        };
         nested = [&[0x07, 1], &len.to_be_bytes()[..], &*nested].concat();
     }
-    let result = node.handle_input(Instant::now(), Input::Datagram { from: PEER, payload: &nested });
+    let result = node.handle_input(
+        Instant::now(),
+        Input::Datagram {
+            from: PEER,
+            payload: &nested,
+        },
+    );
     assert_eq!(result, Err(InputError::Wire(WireError::Limit)));
     // A megabyte of zeros in a few kilobytes.
-    let zeros = weezl::encode::Encoder::new(weezl::BitOrder::Lsb, 8).encode(&vec![0; 1 << 20]).unwrap();
+    let zeros = weezl::encode::Encoder::new(weezl::BitOrder::Lsb, 8)
+        .encode(&vec![0; 1 << 20])
+        .unwrap();
     let len = u16::try_from(zeros.len()).unwrap().to_be_bytes();
     let compressed = [b"\x09\x82\xa4Algo\x00\xa3Buf\xda".as_slice(), &len, &*zeros].concat();
-    let result = node.handle_input(Instant::now(), Input::Datagram { from: PEER, payload: &compressed });
+    let result = node.handle_input(
+        Instant::now(),
+        Input::Datagram {
+            from: PEER,
+            payload: &compressed,
+        },
+    );
     assert_eq!(result, Err(InputError::Wire(WireError::Limit)));
     // A stream that announces too many bytes.
     let result = FrameScanner::new(1 << 20).frame_len(&[0x0a, 0x7f, 0xff, 0xff, 0xff]);
@@ -107,10 +178,13 @@ fn serf_queries_are_answered_to_members_only() {
         for name in datagrams {
             let payload = &Vector::load(name).payload;
             let from = "127.0.0.11:7946".parse().unwrap();
-            node.handle_input(now, Input::Datagram { from, payload }).unwrap();
+            node.handle_input(now, Input::Datagram { from, payload })
+                .unwrap();
         }
         let outputs = std::iter::from_fn(|| node.poll_output());
-        outputs.filter(|o| matches!(o, Output::Transmit(t) if t.payload.starts_with(b"\x08\x05"))).count()
+        outputs
+            .filter(|o| matches!(o, Output::Transmit(t) if t.payload.starts_with(b"\x08\x05")))
+            .count()
     };
     let members = "plain-07-compound_alive_alive_alive_user-join_crc";
     let query = "plain-12-user-query_crc";

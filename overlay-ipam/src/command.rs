@@ -13,13 +13,19 @@ use crate::{NetworkKey, Owner, OwnerKey, PoolSpec};
 pub enum Command {
     /// Creates a network with its subnets; answered by [`Reply::Subnets`](crate::Reply::Subnets). Without requests the
     /// network gets one subnet from the pools.
-    CreateNetwork { network: NetworkKey, subnets: Vec<SubnetRequest> },
+    CreateNetwork {
+        network: NetworkKey,
+        subnets: Vec<SubnetRequest>,
+    },
     /// Adds addresses to a network; answered by [`Reply::Subnets`](crate::Reply::Subnets) with all its subnets.
     ///
     /// If the requested prefix contains one of the network's subnets, that subnet grows in place: all leases stay, and
     /// so does the range unless the request names another one. Otherwise the network gets one more subnet, which is used
     /// when the earlier ones are full. Requesting a subnet that the network already has is not an error.
-    GrowNetwork { network: NetworkKey, subnet: SubnetRequest },
+    GrowNetwork {
+        network: NetworkKey,
+        subnet: SubnetRequest,
+    },
     /// Releases all subnets and all leases of a network.
     DeleteNetwork { network: NetworkKey },
     /// Allocates addresses, all or none; answered by [`Reply::Leases`](crate::Reply::Leases). An owner that already has
@@ -27,12 +33,19 @@ pub enum Command {
     Acquire { requests: Vec<AddressRequest> },
     /// Releases the addresses of an owner in one network if the generation is that of its lease; otherwise it does
     /// nothing and is not an error.
-    Release { network: NetworkKey, owner: Owner, generation: u64 },
+    Release {
+        network: NetworkKey,
+        owner: Owner,
+        generation: u64,
+    },
     /// Releases the addresses of an owner in all networks; never an error.
     ReleaseOwner { owner: Owner },
     /// Replaces the prefixes of a node that new subnets must not overlap, for instance its on-link routes and name
     /// servers. Default routes are ignored; existing networks stay.
-    SetExclusions { node: OwnerKey, prefixes: Vec<IpNet> },
+    SetExclusions {
+        node: OwnerKey,
+        prefixes: Vec<IpNet>,
+    },
     /// Adds a pool. Adding a pool that exists is not an error.
     AddPool { pool: PoolSpec },
     /// Takes no new subnets from a pool any more. Existing networks stay. A pool that does not exist is not an error.

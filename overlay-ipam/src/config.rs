@@ -67,12 +67,20 @@ pub struct QuarantineTimes {
 
 impl QuarantineTimes {
     /// No quarantine.
-    pub const OFF: Self = Self { address_ms: 0, vip_ms: 0, subnet_ms: 0 };
+    pub const OFF: Self = Self {
+        address_ms: 0,
+        vip_ms: 0,
+        subnet_ms: 0,
+    };
 }
 
 impl Default for QuarantineTimes {
     fn default() -> Self {
-        Self { address_ms: 30_000, vip_ms: 60_000, subnet_ms: 60_000 }
+        Self {
+            address_ms: 30_000,
+            vip_ms: 60_000,
+            subnet_ms: 60_000,
+        }
     }
 }
 
@@ -96,6 +104,12 @@ pub struct Config {
 impl Default for Config {
     fn default() -> Self {
         let base = Ipv4Net::new_assert(Ipv4Addr::new(10, 0, 0, 0), 8).into();
-        Self { pools: vec![PoolSpec { base, subnet_len: 24 }], quarantine: QuarantineTimes::default() }
+        Self {
+            pools: vec![PoolSpec {
+                base,
+                subnet_len: 24,
+            }],
+            quarantine: QuarantineTimes::default(),
+        }
     }
 }

@@ -13,14 +13,30 @@ use crate::{IpVersion, NetworkKey, Owner, OwnerKey, SpecialPurpose};
 #[non_exhaustive]
 pub enum IpamError {
     /// The subnet overlaps one of another network, or another subnet of the same request.
-    #[error("{requested} overlaps {subnet} of network {network}{}", hint(next_free))]
-    SubnetOverlap { requested: IpNet, network: NetworkKey, subnet: IpNet, next_free: Option<IpNet> },
+    #[error(
+        "{requested} overlaps {subnet} of network {network}{}",
+        hint(next_free)
+    )]
+    SubnetOverlap {
+        requested: IpNet,
+        network: NetworkKey,
+        subnet: IpNet,
+        next_free: Option<IpNet>,
+    },
     /// The subnet overlaps a prefix that a node excludes.
     #[error("{requested} overlaps {route}, which {node} uses{}", hint(next_free))]
-    RouteOverlap { requested: IpNet, node: OwnerKey, route: IpNet, next_free: Option<IpNet> },
+    RouteOverlap {
+        requested: IpNet,
+        node: OwnerKey,
+        route: IpNet,
+        next_free: Option<IpNet>,
+    },
     /// A subnet or pool contains addresses that hosts cannot have.
     #[error("{prefix} cannot be used for networks: it contains {purpose} addresses")]
-    SpecialPurpose { prefix: IpNet, purpose: SpecialPurpose },
+    SpecialPurpose {
+        prefix: IpNet,
+        purpose: SpecialPurpose,
+    },
     /// No pool has a free subnet of that length. The first quarantined one is free at `free_at_ms`.
     #[error(
         "no {ip_version} pool has a free subnet{} ({in_use} in use, {quarantined} in quarantine)",
@@ -50,19 +66,40 @@ pub enum IpamError {
     },
     /// Another owner has the address.
     #[error("{addr} in network {network} is in use by {holder}{}", hint(next_free))]
-    InUse { network: NetworkKey, addr: IpAddr, holder: Owner, next_free: Option<IpAddr> },
+    InUse {
+        network: NetworkKey,
+        addr: IpAddr,
+        holder: Owner,
+        next_free: Option<IpAddr>,
+    },
     /// The address was released recently.
-    #[error("{addr} in network {network} is in quarantine until {free_at_ms} ms{}", hint(next_free))]
-    Quarantined { network: NetworkKey, addr: IpAddr, free_at_ms: u64, next_free: Option<IpAddr> },
+    #[error(
+        "{addr} in network {network} is in quarantine until {free_at_ms} ms{}",
+        hint(next_free)
+    )]
+    Quarantined {
+        network: NetworkKey,
+        addr: IpAddr,
+        free_at_ms: u64,
+        next_free: Option<IpAddr>,
+    },
     /// It is the network, broadcast or anycast address.
     #[error("{addr} cannot be assigned: it is the first or last address of {subnet}")]
     Unassignable { addr: IpAddr, subnet: IpNet },
     #[error("{addr} is not in network {network} ({})", list(subnets))]
-    OutsideNetwork { network: NetworkKey, addr: IpAddr, subnets: Vec<IpNet> },
+    OutsideNetwork {
+        network: NetworkKey,
+        addr: IpAddr,
+        subnets: Vec<IpNet>,
+    },
     #[error("gateway {gateway} is not in {subnet}")]
     GatewayOutside { gateway: IpAddr, subnet: IpNet },
     #[error("auxiliary address {name}={addr} is not in {subnet}")]
-    AuxOutside { name: String, addr: IpAddr, subnet: IpNet },
+    AuxOutside {
+        name: String,
+        addr: IpAddr,
+        subnet: IpNet,
+    },
     #[error("range {range} is not in {subnet}")]
     RangeOutside { range: IpNet, subnet: IpNet },
     #[error("network {network} does not exist")]
@@ -107,17 +144,30 @@ pub enum RestoreError {
 }
 
 fn hint<T: ToString>(next_free: &Option<T>) -> String {
-    next_free.as_ref().map(|free| format!("; {} is free", free.to_string())).unwrap_or_default()
+    next_free
+        .as_ref()
+        .map(|free| format!("; {} is free", free.to_string()))
+        .unwrap_or_default()
 }
 
 fn free_outside_range(count: u128) -> String {
-    if count == 0 { String::new() } else { format!(", {count} free outside of its range") }
+    if count == 0 {
+        String::new()
+    } else {
+        format!(", {count} free outside of its range")
+    }
 }
 
 fn of_length(prefix_len: &Option<u8>) -> String {
-    prefix_len.map(|len| format!(" of length /{len}")).unwrap_or_default()
+    prefix_len
+        .map(|len| format!(" of length /{len}"))
+        .unwrap_or_default()
 }
 
 fn list(subnets: &[IpNet]) -> String {
-    subnets.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
+    subnets
+        .iter()
+        .map(ToString::to_string)
+        .collect::<Vec<_>>()
+        .join(", ")
 }

@@ -71,10 +71,15 @@ impl fmt::Display for OwnerKey {
                 let mut text = [b'0'; ID_DIGITS];
                 for digit in text.iter_mut().rev() {
                     let value = u8::try_from(remaining % 36).unwrap_or(0);
-                    *digit = if value < 10 { b'0' + value } else { b'a' + value - 10 };
+                    *digit = if value < 10 {
+                        b'0' + value
+                    } else {
+                        b'a' + value - 10
+                    };
                     remaining /= 36;
                 }
-                text.iter().try_for_each(|digit| fmt::Write::write_char(f, char::from(*digit)))
+                text.iter()
+                    .try_for_each(|digit| fmt::Write::write_char(f, char::from(*digit)))
             }
         }
     }

@@ -44,9 +44,11 @@ impl Owner {
     pub(crate) fn key(&self) -> Option<&OwnerKey> {
         match self {
             Self::Gateway => None,
-            Self::Vip(key) | Self::Node(key) | Self::Task(key) | Self::Static(key) | Self::Aux(key) => {
-                Some(key)
-            }
+            Self::Vip(key)
+            | Self::Node(key)
+            | Self::Task(key)
+            | Self::Static(key)
+            | Self::Aux(key) => Some(key),
         }
     }
 

@@ -53,19 +53,28 @@ impl<T: Copy> QuarantineQueue<T> {
     /// Removes the next item whose quarantine is over.
     #[inline]
     pub(crate) fn pop(&mut self, clock: &QuarantineClock) -> Option<T> {
-        let (item, _) = self.queue.front().filter(|(_, quarantine)| quarantine.is_over(clock)).copied()?;
+        let (item, _) = self
+            .queue
+            .front()
+            .filter(|(_, quarantine)| quarantine.is_over(clock))
+            .copied()?;
         self.queue.pop_front();
         Some(item)
     }
 
     /// Items whose quarantine is over, but which are still in the queue.
     pub(crate) fn over(&self, clock: QuarantineClock) -> impl Iterator<Item = T> {
-        self.queue.iter().take_while(move |(_, quarantine)| quarantine.is_over(&clock)).map(|(item, _)| *item)
+        self.queue
+            .iter()
+            .take_while(move |(_, quarantine)| quarantine.is_over(&clock))
+            .map(|(item, _)| *item)
     }
 
     /// Items whose quarantine is not over.
     pub(crate) fn pending(&self, clock: &QuarantineClock) -> impl Iterator<Item = (T, Quarantine)> {
-        let over = self.queue.partition_point(|(_, quarantine)| quarantine.is_over(clock));
+        let over = self
+            .queue
+            .partition_point(|(_, quarantine)| quarantine.is_over(clock));
         self.queue.range(over..).copied()
     }
 
@@ -83,14 +92,16 @@ impl<T: Copy> QuarantineQueue<T> {
 
     /// Whether no quarantine ends before the one in front of it.
     pub(crate) fn is_sorted(&self) -> bool {
-        self.queue
-            .iter()
-            .is_sorted_by(|(_, a), (_, b)| a.free_at_ms <= b.free_at_ms && a.release_seq <= b.release_seq)
+        self.queue.iter().is_sorted_by(|(_, a), (_, b)| {
+            a.free_at_ms <= b.free_at_ms && a.release_seq <= b.release_seq
+        })
     }
 }
 
 impl<T> Default for QuarantineQueue<T> {
     fn default() -> Self {
-        Self { queue: VecDeque::new() }
+        Self {
+            queue: VecDeque::new(),
+        }
     }
 }

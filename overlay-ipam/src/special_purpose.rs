@@ -43,7 +43,10 @@ pub enum SpecialPurpose {
 impl SpecialPurpose {
     /// The purpose of a part of the prefix; `None` if the prefix contains only normal addresses.
     pub fn of(net: IpNet) -> Option<Self> {
-        PREFIXES.iter().find(|(prefix, _)| addr_bits::overlap(*prefix, net)).map(|(_, purpose)| *purpose)
+        PREFIXES
+            .iter()
+            .find(|(prefix, _)| addr_bits::overlap(*prefix, net))
+            .map(|(_, purpose)| *purpose)
     }
 }
 
@@ -63,9 +66,15 @@ impl fmt::Display for SpecialPurpose {
 const PREFIXES: [(IpNet, SpecialPurpose); 10] = [
     (v4(0, 8), SpecialPurpose::Unspecified),
     (v4(127, 8), SpecialPurpose::Loopback),
-    (IpNet::V4(Ipv4Net::new_assert(Ipv4Addr::new(169, 254, 0, 0), 16)), SpecialPurpose::LinkLocal),
+    (
+        IpNet::V4(Ipv4Net::new_assert(Ipv4Addr::new(169, 254, 0, 0), 16)),
+        SpecialPurpose::LinkLocal,
+    ),
     (v4(224, 4), SpecialPurpose::Multicast),
-    (IpNet::V4(Ipv4Net::new_assert(Ipv4Addr::BROADCAST, 32)), SpecialPurpose::Broadcast),
+    (
+        IpNet::V4(Ipv4Net::new_assert(Ipv4Addr::BROADCAST, 32)),
+        SpecialPurpose::Broadcast,
+    ),
     (v6(0, 128), SpecialPurpose::Unspecified),
     (v6(1, 128), SpecialPurpose::Loopback),
     (v6(0xffff_0000_0000, 96), SpecialPurpose::Ipv4Mapped),

@@ -17,8 +17,8 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use ipnet::IpNet;
 use overlay_ipam::{
-    AddressRequest, Command, Config, Ipam, IpamError, Lease, NetworkKey, Owner, PoolSpec, QuarantineTimes,
-    Reply, SubnetRequest,
+    AddressRequest, Command, Config, Ipam, IpamError, Lease, NetworkKey, Owner, PoolSpec,
+    QuarantineTimes, Reply, SubnetRequest,
 };
 
 /// The state machine, and what it should contain.
@@ -56,8 +56,10 @@ struct Quarantine {
 
 #[test]
 fn a_million_random_steps_keep_all_invariants() {
-    let steps: u64 =
-        std::env::var("IPAM_CHURN_STEPS").ok().and_then(|text| text.parse().ok()).unwrap_or(1_000_000);
+    let steps: u64 = std::env::var("IPAM_CHURN_STEPS")
+        .ok()
+        .and_then(|text| text.parse().ok())
+        .unwrap_or(1_000_000);
     let start = std::time::Instant::now();
     let mut world = World::new(7);
     for step in 0..steps {
@@ -69,7 +71,11 @@ fn a_million_random_steps_keep_all_invariants() {
             world.ipam = restored;
         }
     }
-    assert!(world.exhausted > steps / 1000, "a network was full only {} times", world.exhausted);
+    assert!(
+        world.exhausted > steps / 1000,
+        "a network was full only {} times",
+        world.exhausted
+    );
     world.assert_nothing_leaks();
     let per_million = start.elapsed().as_secs_f64() * 1e6 / steps as f64;
     println!("{steps} steps, {per_million:.2} s for a million");
@@ -77,8 +83,15 @@ fn a_million_random_steps_keep_all_invariants() {
 
 impl World {
     fn new(seed: u64) -> Self {
-        let quarantine = QuarantineTimes { address_ms: 40, vip_ms: 90, subnet_ms: 50 };
-        let pools = vec![PoolSpec { base: "10.0.0.0/16".parse().unwrap(), subnet_len: 26 }];
+        let quarantine = QuarantineTimes {
+            address_ms: 40,
+            vip_ms: 90,
+            subnet_ms: 50,
+        };
+        let pools = vec![PoolSpec {
+            base: "10.0.0.0/16".parse().unwrap(),
+            subnet_len: 26,
+        }];
         let mut world = Self {
             ipam: Ipam::new(Config { pools, quarantine }).unwrap(),
             networks: Vec::new(),
@@ -92,10 +105,16 @@ impl World {
             random: seed,
             exhausted: 0,
         };
-        world.apply(&Command::SetNodes { nodes: vec!["n1".into(), "n2".into()] });
+        world.apply(&Command::SetNodes {
+            nodes: vec!["n1".into(), "n2".into()],
+        });
         world.create_network(None);
         world.create_network(None);
-        world.create_network(Some(subnet_request("172.16.0.0/24", "172.16.0.128/26", "172.16.0.9")));
+        world.create_network(Some(subnet_request(
+            "172.16.0.0/24",
+            "172.16.0.128/26",
+            "172.16.0.9",
+        )));
         world.create_network(Some(subnet_request("172.17.0.0/22", "", "172.17.0.9")));
         for (a, b) in [(0, 1), (0, 2), (0, 3), (1, 2), (1, 3), (2, 3)] {
             let (a, b) = (world.networks[a].net, world.networks[b].net);
@@ -107,15 +126,23 @@ impl World {
     fn create_network(&mut self, request: Option<SubnetRequest>) {
         let key = NetworkKey::new(format!("net{}", self.networks.len()));
         let subnets = request.into_iter().collect();
-        let Reply::Subnets(subnets) = self.apply(&Command::CreateNetwork { network: key.clone(), subnets })
-        else {
+        let Reply::Subnets(subnets) = self.apply(&Command::CreateNetwork {
+            network: key.clone(),
+            subnets,
+        }) else {
             panic!()
         };
         self.generation += 1;
         let net = bounds(subnets[0].net);
         let range = subnets[0].range.map_or(net, bounds);
         let fixed = self.ipam.all_leases(&key).map(|lease| lease.addr).collect();
-        self.networks.push(Network { key, net, range, fixed, in_use: 0 });
+        self.networks.push(Network {
+            key,
+            net,
+            range,
+            fixed,
+            in_use: 0,
+        });
     }
 
     fn step(&mut self) {
@@ -129,25 +156,38 @@ impl World {
                 self.acquire(network, owner, Some(addr));
             }
             10..=15 => {
-                let current = self.leases.get(&(network, owner.clone())).map(|lease| lease.generation);
+                let current = self
+                    .leases
+                    .get(&(network, owner.clone()))
+                    .map(|lease| lease.generation);
                 let is_stale = self.below(8) == 0;
                 let generation = current.unwrap_or(1) + u64::from(is_stale);
                 let key = self.networks[network].key.clone();
-                self.apply(&Command::Release { network: key, owner: owner.clone(), generation });
+                self.apply(&Command::Release {
+                    network: key,
+                    owner: owner.clone(),
+                    generation,
+                });
                 if current.is_some() && !is_stale {
                     self.released(&[network], &owner);
                 }
             }
             16 | 17 => {
-                self.apply(&Command::ReleaseOwner { owner: owner.clone() });
-                let has_lease = |network: &usize| self.leases.contains_key(&(*network, owner.clone()));
+                self.apply(&Command::ReleaseOwner {
+                    owner: owner.clone(),
+                });
+                let has_lease =
+                    |network: &usize| self.leases.contains_key(&(*network, owner.clone()));
                 let networks: Vec<usize> = (0..4).filter(has_lease).collect();
                 self.released(&networks, &owner);
             }
             18 => {
                 let node = if self.below(2) == 0 { "n1" } else { "n2" };
                 let release_seq = self.release_seq.saturating_sub(self.below(40));
-                self.apply(&Command::Ack { node: node.into(), release_seq });
+                self.apply(&Command::Ack {
+                    node: node.into(),
+                    release_seq,
+                });
                 let acked_seq = self.ipam.quarantine_clock().acked_seq;
                 assert!((self.acked_seq..=self.release_seq).contains(&acked_seq));
                 self.acked_seq = acked_seq;
@@ -159,20 +199,42 @@ impl World {
 
     fn acquire(&mut self, network: usize, owner: Owner, addr: Option<IpAddr>) {
         let key = self.networks[network].key.clone();
-        let request = AddressRequest { network: key, owner: owner.clone(), addr };
-        let result = self.ipam.apply(self.now, &Command::Acquire { requests: vec![request] });
+        let request = AddressRequest {
+            network: key,
+            owner: owner.clone(),
+            addr,
+        };
+        let result = self.ipam.apply(
+            self.now,
+            &Command::Acquire {
+                requests: vec![request],
+            },
+        );
         match (result, self.leases.get(&(network, owner.clone()))) {
             (Ok(Reply::Leases(leases)), Some(lease)) => {
-                assert_eq!(leases, std::slice::from_ref(lease), "an owner gets the same lease again");
+                assert_eq!(
+                    leases,
+                    std::slice::from_ref(lease),
+                    "an owner gets the same lease again"
+                );
             }
             (Ok(Reply::Leases(leases)), None) => {
                 assert!(addr.is_none_or(|addr| leases[0].addr == addr));
                 self.acquired(network, owner, &leases[0], addr.is_some());
             }
-            (Err(IpamError::AddressesExhausted { in_use, quarantined, free_at_ms, .. }), None) => {
+            (
+                Err(IpamError::AddressesExhausted {
+                    in_use,
+                    quarantined,
+                    free_at_ms,
+                    ..
+                }),
+                None,
+            ) => {
                 let known = &self.networks[network];
                 assert_eq!((in_use, addr), (known.in_use, None));
-                let free = (known.range.0..=known.range.1).find(|addr| self.is_free(network, *addr));
+                let free =
+                    (known.range.0..=known.range.1).find(|addr| self.is_free(network, *addr));
                 assert_eq!(free, None, "an error although an address is free");
                 assert_eq!(quarantined > 0, free_at_ms.is_some());
                 self.exhausted += 1;
@@ -181,7 +243,12 @@ impl World {
                 let expected = self.holders.get(&addr).map(|(_, owner)| owner.clone());
                 assert!(expected == Some(holder) || self.networks[network].fixed.contains(&addr));
             }
-            (Err(IpamError::Quarantined { addr, free_at_ms, .. }), None) => {
+            (
+                Err(IpamError::Quarantined {
+                    addr, free_at_ms, ..
+                }),
+                None,
+            ) => {
                 assert_eq!(self.quarantined[&addr].free_at, free_at_ms);
             }
             (Err(IpamError::Unassignable { addr, .. }), None) => {
@@ -199,14 +266,18 @@ impl World {
             owner: owner.clone(),
             addr: None,
         });
-        let command = Command::Acquire { requests: requests.to_vec() };
+        let command = Command::Acquire {
+            requests: requests.to_vec(),
+        };
         let checked = self.ipam.check(self.now, &command);
         match self.ipam.apply(self.now, &command) {
             Ok(Reply::Leases(leases)) => {
                 assert_eq!((checked, leases.len()), (Ok(()), 2));
                 for (network, lease) in networks.into_iter().zip(leases) {
                     match self.leases.get(&(network, owner.clone())) {
-                        Some(known) => assert_eq!(*known, lease, "an owner gets the same lease again"),
+                        Some(known) => {
+                            assert_eq!(*known, lease, "an owner gets the same lease again")
+                        }
                         None => self.acquired(network, owner.clone(), &lease, false),
                     }
                 }
@@ -224,14 +295,19 @@ impl World {
 
     /// Checks and records a new lease. `is_named`: a certain address was requested.
     fn acquired(&mut self, network: usize, owner: Owner, lease: &Lease, is_named: bool) {
-        let IpAddr::V4(addr) = lease.addr else { panic!() };
+        let IpAddr::V4(addr) = lease.addr else {
+            panic!()
+        };
         let known = &self.networks[network];
         assert!(self.is_assignable(network, lease.addr) && !known.fixed.contains(&lease.addr));
         assert!(
             is_named || (known.range.0..=known.range.1).contains(&addr.to_bits()),
             "outside of the range"
         );
-        assert!((known.net.0..=known.net.1).contains(&addr.to_bits()), "outside of the subnet");
+        assert!(
+            (known.net.0..=known.net.1).contains(&addr.to_bits()),
+            "outside of the subnet"
+        );
         if let Some(quarantine) = self.quarantined.remove(&lease.addr) {
             assert!(self.is_over(&quarantine), "the address is in quarantine");
         }
@@ -249,12 +325,19 @@ impl World {
         }
         self.release_seq += 1;
         let times = self.ipam.config().quarantine;
-        let duration_ms = if matches!(owner, Owner::Vip(_)) { times.vip_ms } else { times.address_ms };
+        let duration_ms = if matches!(owner, Owner::Vip(_)) {
+            times.vip_ms
+        } else {
+            times.address_ms
+        };
         for network in networks {
             let lease = self.leases.remove(&(*network, owner.clone())).unwrap();
             self.holders.remove(&lease.addr).unwrap();
             self.networks[*network].in_use -= 1;
-            let quarantine = Quarantine { free_at: self.now + duration_ms, release_seq: self.release_seq };
+            let quarantine = Quarantine {
+                free_at: self.now + duration_ms,
+                release_seq: self.release_seq,
+            };
             self.quarantined.insert(lease.addr, quarantine);
         }
     }
@@ -267,12 +350,24 @@ impl World {
         let usage = &self.ipam.usage(&known.key)[0];
         assert_eq!(usage.in_use, known.in_use);
         assert_eq!(usage.reserved, known.fixed.len() as u128 + 2);
-        assert_eq!(usage.in_use + usage.quarantined + usage.reserved + usage.free, usage.capacity);
+        assert_eq!(
+            usage.in_use + usage.quarantined + usage.reserved + usage.free,
+            usage.capacity
+        );
         assert!(usage.available <= usage.free);
         assert_eq!(self.ipam.release_seq(), self.release_seq);
-        assert_eq!(self.ipam.lease(&known.key, &owner).as_ref(), self.leases.get(&(network, owner)));
-        let holder = self.ipam.holder(&known.key, addr).filter(|owner| !owner.is_fixed());
-        assert_eq!(holder.as_ref(), self.holders.get(&addr).map(|(_, owner)| owner));
+        assert_eq!(
+            self.ipam.lease(&known.key, &owner).as_ref(),
+            self.leases.get(&(network, owner))
+        );
+        let holder = self
+            .ipam
+            .holder(&known.key, addr)
+            .filter(|owner| !owner.is_fixed());
+        assert_eq!(
+            holder.as_ref(),
+            self.holders.get(&addr).map(|(_, owner)| owner)
+        );
     }
 
     fn assert_nothing_leaks(mut self) {
@@ -292,7 +387,9 @@ impl World {
     /// Whether it is neither the network nor the broadcast address.
     fn is_assignable(&self, network: usize, addr: IpAddr) -> bool {
         let (first, last) = self.networks[network].net;
-        ![first, last].iter().any(|edge| IpAddr::from(Ipv4Addr::from_bits(*edge)) == addr)
+        ![first, last]
+            .iter()
+            .any(|edge| IpAddr::from(Ipv4Addr::from_bits(*edge)) == addr)
     }
 
     fn is_free(&self, network: usize, bits: u32) -> bool {
@@ -300,7 +397,10 @@ impl World {
         self.is_assignable(network, addr)
             && !self.networks[network].fixed.contains(&addr)
             && !self.holders.contains_key(&addr)
-            && self.quarantined.get(&addr).is_none_or(|quarantine| self.is_over(quarantine))
+            && self
+                .quarantined
+                .get(&addr)
+                .is_none_or(|quarantine| self.is_over(quarantine))
     }
 
     fn is_over(&self, quarantine: &Quarantine) -> bool {

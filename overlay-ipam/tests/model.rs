@@ -13,8 +13,8 @@ mod naive;
 use ipnet::IpNet;
 use naive::{ERROR_NAMES, Model, error_name};
 use overlay_ipam::{
-    AddressRequest, Command, Config, Ipam, NetworkKey, Owner, OwnerKey, PoolSpec, QuarantineTimes, Reply,
-    SubnetRequest,
+    AddressRequest, Command, Config, Ipam, NetworkKey, Owner, OwnerKey, PoolSpec, QuarantineTimes,
+    Reply, SubnetRequest,
 };
 use proptest::{collection::vec, prelude::*, strategy::ValueTree};
 
@@ -95,7 +95,9 @@ proptest! {
 
 /// 300,000 commands in all, or `IPAM_MODEL_COMMANDS`.
 fn runs() -> u32 {
-    let commands = std::env::var("IPAM_MODEL_COMMANDS").ok().and_then(|text| text.parse().ok());
+    let commands = std::env::var("IPAM_MODEL_COMMANDS")
+        .ok()
+        .and_then(|text| text.parse().ok());
     commands.unwrap_or(300_000_u32).div_ceil(400)
 }
 
@@ -108,14 +110,27 @@ fn assert_nothing_leaks(mut ipam: Ipam, now: u64) {
     let late = now + 1_000_000;
     for network in ipam.networks().cloned().collect::<Vec<_>>() {
         ipam.apply(late, &Command::Tick).unwrap();
-        assert!(ipam.usage(&network).iter().all(|usage| usage.quarantined == 0 && usage.in_use == 0));
-        ipam.apply(late, &Command::DeleteNetwork { network }).unwrap();
+        assert!(
+            ipam.usage(&network)
+                .iter()
+                .all(|usage| usage.quarantined == 0 && usage.in_use == 0)
+        );
+        ipam.apply(late, &Command::DeleteNetwork { network })
+            .unwrap();
     }
     for node in 0..4 {
         let node = OwnerKey::new(format!("node{node}"));
-        ipam.apply(late, &Command::SetExclusions { node, prefixes: vec![] }).unwrap();
+        ipam.apply(
+            late,
+            &Command::SetExclusions {
+                node,
+                prefixes: vec![],
+            },
+        )
+        .unwrap();
     }
-    ipam.apply(late, &Command::SetNodes { nodes: vec![] }).unwrap();
+    ipam.apply(late, &Command::SetNodes { nodes: vec![] })
+        .unwrap();
     ipam.apply(late + 1_000_000, &Command::Tick).unwrap();
     let new = Ipam::new(ipam.config().clone()).unwrap().snapshot();
     let (config, empty) = new.split_at(new.len() - 8); // four counters, four empty lists
@@ -127,23 +142,36 @@ fn assert_nothing_leaks(mut ipam: Ipam, now: u64) {
 }
 
 fn leases(ipam: &Ipam) -> Vec<overlay_ipam::Lease> {
-    ipam.networks().flat_map(|network| ipam.all_leases(network)).collect()
+    ipam.networks()
+        .flat_map(|network| ipam.all_leases(network))
+        .collect()
 }
 
 /// `quarantine`: bit 0 for addresses, bit 1 for virtual addresses and subnets.
 fn config(quarantine: u64) -> Config {
-    let pools = ["10.0.0.0/20 24", "10.0.4.0/24 28", "10.9.0.0/27 29", "fd00::/58 64"];
+    let pools = [
+        "10.0.0.0/20 24",
+        "10.0.4.0/24 28",
+        "10.9.0.0/27 29",
+        "fd00::/58 64",
+    ];
     let quarantine = QuarantineTimes {
         address_ms: quarantine % 2 * 300,
         vip_ms: quarantine / 2 * 600,
         subnet_ms: quarantine / 2 * 500,
     };
-    Config { pools: pools.map(pool).to_vec(), quarantine }
+    Config {
+        pools: pools.map(pool).to_vec(),
+        quarantine,
+    }
 }
 
 fn pool(text: &str) -> PoolSpec {
     let (base, subnet_len) = text.split_once(' ').unwrap();
-    PoolSpec { base: base.parse().unwrap(), subnet_len: subnet_len.parse().unwrap() }
+    PoolSpec {
+        base: base.parse().unwrap(),
+        subnet_len: subnet_len.parse().unwrap(),
+    }
 }
 
 /// Subnet, range, gateway.
@@ -175,30 +203,59 @@ fn subnet_request(choice: u8) -> SubnetRequest {
     if choice & 0x30 == 0x30 {
         aux.insert(
             "router".to_owned(),
-            naive::addr(subnet, naive::bits(subnet.network()) + u128::from(choice >> 6)),
+            naive::addr(
+                subnet,
+                naive::bits(subnet.network()) + u128::from(choice >> 6),
+            ),
         );
     }
-    SubnetRequest { subnet: Some(subnet), range: range.parse().ok(), gateway: gateway.parse().ok(), aux }
+    SubnetRequest {
+        subnet: Some(subnet),
+        range: range.parse().ok(),
+        gateway: gateway.parse().ok(),
+        aux,
+    }
 }
 
 fn command(draw: Draw, model: &Model, now: &mut u64) -> Command {
     let (kind, a, b, c) = draw;
     let network = NetworkKey::new(format!("n{}", a % 6));
     match kind % 20 {
-        0 => Command::CreateNetwork { network, subnets: vec![] },
-        1 => Command::CreateNetwork { network, subnets: vec![subnet_request(b)] },
-        2 => Command::CreateNetwork { network, subnets: vec![subnet_request(b), subnet_request(c as u8)] },
+        0 => Command::CreateNetwork {
+            network,
+            subnets: vec![],
+        },
+        1 => Command::CreateNetwork {
+            network,
+            subnets: vec![subnet_request(b)],
+        },
+        2 => Command::CreateNetwork {
+            network,
+            subnets: vec![subnet_request(b), subnet_request(c as u8)],
+        },
         3 if c % 3 == 0 => Command::DeleteNetwork { network },
         3..=9 => {
             let requests = (0..1 + c % 3).map(|nth| {
-                address_request(a.wrapping_add(nth as u8 & 1), b, c.rotate_right(nth.into()), model)
+                address_request(
+                    a.wrapping_add(nth as u8 & 1),
+                    b,
+                    c.rotate_right(nth.into()),
+                    model,
+                )
             });
-            Command::Acquire { requests: requests.collect() }
+            Command::Acquire {
+                requests: requests.collect(),
+            }
         }
         10..=12 => {
             let owner = owner(b);
-            let generation = model.generation(&network, &owner).unwrap_or(7) + u64::from(c % 7 == 0);
-            Command::Release { network, owner, generation }
+            let generation =
+                model.generation(&network, &owner).unwrap_or(7) + u64::from(c % 7 == 0);
+            Command::Release {
+                network,
+                owner,
+                generation,
+            }
         }
         13 => Command::ReleaseOwner { owner: owner(b) },
         14 => {
@@ -212,19 +269,38 @@ fn command(draw: Draw, model: &Model, now: &mut u64) -> Command {
                 prefixes: prefixes[usize::from(b % 4).min(3)..].to_vec(),
             }
         }
-        16 => Command::GrowNetwork { subnet: growth_request(model, &network, b, c), network },
+        16 => Command::GrowNetwork {
+            subnet: growth_request(model, &network, b, c),
+            network,
+        },
         17 => match b % 4 {
-            0 => Command::SetNodes { nodes: (0..a % 3).map(|n| OwnerKey::new(format!("node{n}"))).collect() },
+            0 => Command::SetNodes {
+                nodes: (0..a % 3)
+                    .map(|n| OwnerKey::new(format!("node{n}")))
+                    .collect(),
+            },
             _ => {
                 let release_seq = (model.release_seq() + 1).saturating_sub(u64::from(c % 5));
-                Command::Ack { node: OwnerKey::new(format!("node{}", a % 3)), release_seq }
+                Command::Ack {
+                    node: OwnerKey::new(format!("node{}", a % 3)),
+                    release_seq,
+                }
             }
         },
         18 => {
             let pool = pool(
-                ["10.64.0.0/23 27", "10.0.0.0/20 24", "10.9.0.0/27 29", "fd00::/58 64"][usize::from(b % 4)],
+                [
+                    "10.64.0.0/23 27",
+                    "10.0.0.0/20 24",
+                    "10.9.0.0/27 29",
+                    "fd00::/58 64",
+                ][usize::from(b % 4)],
             );
-            if c % 3 == 0 { Command::DisablePool { base: pool.base } } else { Command::AddPool { pool } }
+            if c % 3 == 0 {
+                Command::DisablePool { base: pool.base }
+            } else {
+                Command::AddPool { pool }
+            }
         }
         19 => {
             *now += u64::from(c % 200);
@@ -240,17 +316,27 @@ fn command(draw: Draw, model: &Model, now: &mut u64) -> Command {
 /// A subnet that contains one of the network, or another one.
 fn growth_request(model: &Model, network: &NetworkKey, b: u8, c: u16) -> SubnetRequest {
     let own = model.some_net(network, c).filter(|_| !b.is_multiple_of(4));
-    let around =
-        |own: IpNet| IpNet::new(own.addr(), own.prefix_len().saturating_sub(b % 3).max(1)).unwrap().trunc();
+    let around = |own: IpNet| {
+        IpNet::new(own.addr(), own.prefix_len().saturating_sub(b % 3).max(1))
+            .unwrap()
+            .trunc()
+    };
     let other = subnet_request(b);
     match own {
         None => other,
-        Some(own) if c & 0x700 == 0x700 => SubnetRequest { subnet: Some(around(own)), ..other },
+        Some(own) if c & 0x700 == 0x700 => SubnetRequest {
+            subnet: Some(around(own)),
+            ..other
+        },
         Some(own) => {
             let subnet = around(own);
-            let gateway =
-                (c & 0x600 == 0x200).then(|| naive::addr(subnet, naive::bits(subnet.network()) + 5));
-            SubnetRequest { subnet: Some(subnet), gateway, ..SubnetRequest::default() }
+            let gateway = (c & 0x600 == 0x200)
+                .then(|| naive::addr(subnet, naive::bits(subnet.network()) + 5));
+            SubnetRequest {
+                subnet: Some(subnet),
+                gateway,
+                ..SubnetRequest::default()
+            }
         }
     }
 }
@@ -270,7 +356,11 @@ fn owner(b: u8) -> Owner {
 fn address_request(a: u8, b: u8, c: u16, model: &Model) -> AddressRequest {
     let network = NetworkKey::new(format!("n{}", a % 6));
     let addr = (c % 4 == 1).then(|| model.some_addr(&network, c)).flatten();
-    AddressRequest { network, owner: owner(b.wrapping_add(c as u8)), addr }
+    AddressRequest {
+        network,
+        owner: owner(b.wrapping_add(c as u8)),
+        addr,
+    }
 }
 
 #[test]
@@ -278,8 +368,12 @@ fn the_random_commands_cause_all_replies_and_errors() {
     let mut runner = proptest::test_runner::TestRunner::deterministic();
     let mut seen = std::collections::BTreeSet::new();
     for _ in 0..40 {
-        let draws = vec(any::<Draw>(), 400).new_tree(&mut runner).unwrap().current();
-        let (mut ipam, mut model, mut now) = (Ipam::new(config(3)).unwrap(), Model::new(config(3)), 0);
+        let draws = vec(any::<Draw>(), 400)
+            .new_tree(&mut runner)
+            .unwrap()
+            .current();
+        let (mut ipam, mut model, mut now) =
+            (Ipam::new(config(3)).unwrap(), Model::new(config(3)), 0);
         for draw in draws {
             let command = command(draw, &model, &mut now);
             let _ = model.apply(now, &command);
@@ -291,6 +385,9 @@ fn the_random_commands_cause_all_replies_and_errors() {
             });
         }
     }
-    let missing: Vec<_> = ERROR_NAMES.into_iter().filter(|name| !seen.contains(name)).collect();
+    let missing: Vec<_> = ERROR_NAMES
+        .into_iter()
+        .filter(|name| !seen.contains(name))
+        .collect();
     assert_eq!((missing, seen.len()), (vec![], ERROR_NAMES.len() + 3));
 }

@@ -11,8 +11,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ipnet::IpNet;
 use overlay_ipam::{
-    AddressRequest, Command, Config, IdPool, IpVersion, Ipam, IpamError, Lease, NetworkKey, NumberSet, Owner,
-    OwnerKey, PoolSpec, Reply, Subnet, SubnetPool, SubnetRequest,
+    AddressRequest, Command, Config, IdPool, IpVersion, Ipam, IpamError, Lease, NetworkKey,
+    NumberSet, Owner, OwnerKey, PoolSpec, Reply, Subnet, SubnetPool, SubnetRequest,
 };
 
 #[test]
@@ -20,9 +20,21 @@ fn releasing_an_owner_frees_all_its_addresses_if_a_network_was_deleted() {
     let mut ipam = ipam();
     create(&mut ipam, "ingress", &[]);
     create(&mut ipam, "web", &[]);
-    acquire(&mut ipam, 0, &[request("ingress", "t", None), request("web", "t", None)]).unwrap();
-    ipam.apply(0, &Command::DeleteNetwork { network: "web".into() }).unwrap();
-    ipam.apply(0, &Command::ReleaseOwner { owner: task("t") }).unwrap();
+    acquire(
+        &mut ipam,
+        0,
+        &[request("ingress", "t", None), request("web", "t", None)],
+    )
+    .unwrap();
+    ipam.apply(
+        0,
+        &Command::DeleteNetwork {
+            network: "web".into(),
+        },
+    )
+    .unwrap();
+    ipam.apply(0, &Command::ReleaseOwner { owner: task("t") })
+        .unwrap();
     assert_eq!(ipam.usage(&"ingress".into())[0].in_use, 0);
     assert_eq!(ipam.owners().count(), 0);
     assert_eq!(ipam.audit(), Ok(()));
@@ -32,7 +44,10 @@ fn releasing_an_owner_frees_all_its_addresses_if_a_network_was_deleted() {
 fn an_overlap_is_refused_even_if_a_range_is_given() {
     let mut ipam = ipam();
     create(&mut ipam, "a", &[named("10.5.0.0/24")]);
-    let ranged = SubnetRequest { range: Some(net("10.5.0.128/25")), ..named("10.5.0.0/16") };
+    let ranged = SubnetRequest {
+        range: Some(net("10.5.0.128/25")),
+        ..named("10.5.0.0/16")
+    };
     let error = ipam.apply(0, &create_command("b", &[ranged])).unwrap_err();
     let overlap = IpamError::SubnetOverlap {
         requested: net("10.5.0.0/16"),
@@ -47,7 +62,13 @@ fn an_overlap_is_refused_even_if_a_range_is_given() {
 fn a_subnet_is_not_allocated_again_while_hosts_remove_the_old_network() {
     let mut ipam = ipam();
     create(&mut ipam, "a", &[]);
-    ipam.apply(1_000, &Command::DeleteNetwork { network: "a".into() }).unwrap();
+    ipam.apply(
+        1_000,
+        &Command::DeleteNetwork {
+            network: "a".into(),
+        },
+    )
+    .unwrap();
     let reply = ipam.apply(60_999, &create_command("b", &[])).unwrap();
     assert_eq!(subnets(reply)[0].net, net("10.0.1.0/24"));
     let reply = ipam.apply(61_000, &create_command("c", &[])).unwrap();
@@ -58,7 +79,13 @@ fn a_subnet_is_not_allocated_again_while_hosts_remove_the_old_network() {
 fn a_subnet_can_be_requested_by_name_during_its_quarantine() {
     let mut ipam = ipam();
     create(&mut ipam, "a", &[named("172.19.0.0/24")]);
-    ipam.apply(0, &Command::DeleteNetwork { network: "a".into() }).unwrap();
+    ipam.apply(
+        0,
+        &Command::DeleteNetwork {
+            network: "a".into(),
+        },
+    )
+    .unwrap();
     create(&mut ipam, "a", &[named("172.19.0.0/16")]);
     assert_eq!(ipam.audit(), Ok(()));
 }
@@ -79,11 +106,17 @@ fn a_full_network_is_reported_with_the_time_of_the_next_free_address() {
         free_at_ms: None,
     };
     assert_eq!(error, full);
-    ipam.apply(500, &Command::ReleaseOwner { owner: task("t1") }).unwrap();
+    ipam.apply(500, &Command::ReleaseOwner { owner: task("t1") })
+        .unwrap();
     let error = acquire(&mut ipam, 501, &[request("a", "t2", None)]).unwrap_err();
     assert!(matches!(
         error,
-        IpamError::AddressesExhausted { in_use: 0, quarantined: 1, free_at_ms: Some(30_500), .. }
+        IpamError::AddressesExhausted {
+            in_use: 0,
+            quarantined: 1,
+            free_at_ms: Some(30_500),
+            ..
+        }
     ));
     acquire(&mut ipam, 30_500, &[request("a", "t2", None)]).unwrap();
 }
@@ -92,7 +125,14 @@ fn a_full_network_is_reported_with_the_time_of_the_next_free_address() {
 fn a_full_range_is_reported_with_the_free_addresses_outside() {
     let mut ipam = ipam();
     let range = Some(net("10.20.0.128/30"));
-    create(&mut ipam, "a", &[SubnetRequest { range, ..named("10.20.0.0/24") }]);
+    create(
+        &mut ipam,
+        "a",
+        &[SubnetRequest {
+            range,
+            ..named("10.20.0.0/24")
+        }],
+    );
     for task in ["t1", "t2", "t3"] {
         acquire(&mut ipam, 0, &[request("a", task, None)]).unwrap(); // the gateway has the first address
     }
@@ -104,11 +144,24 @@ fn a_full_range_is_reported_with_the_free_addresses_outside() {
 
 #[test]
 fn exhausted_pools_are_reported_with_the_quarantined_subnets() {
-    let pools = vec![PoolSpec { base: net("10.0.0.0/23"), subnet_len: 24 }];
-    let mut ipam = Ipam::new(Config { pools, ..Config::default() }).unwrap();
+    let pools = vec![PoolSpec {
+        base: net("10.0.0.0/23"),
+        subnet_len: 24,
+    }];
+    let mut ipam = Ipam::new(Config {
+        pools,
+        ..Config::default()
+    })
+    .unwrap();
     create(&mut ipam, "a", &[]);
     create(&mut ipam, "b", &[]);
-    ipam.apply(7, &Command::DeleteNetwork { network: "b".into() }).unwrap();
+    ipam.apply(
+        7,
+        &Command::DeleteNetwork {
+            network: "b".into(),
+        },
+    )
+    .unwrap();
     let error = ipam.apply(8, &create_command("c", &[])).unwrap_err();
     let expected = IpamError::PoolsExhausted {
         ip_version: IpVersion::V4,
@@ -118,7 +171,10 @@ fn exhausted_pools_are_reported_with_the_quarantined_subnets() {
         free_at_ms: Some(60_007),
     };
     assert_eq!(error, expected);
-    assert_eq!(error.to_string(), "no IPv4 pool has a free subnet (1 in use, 1 in quarantine)");
+    assert_eq!(
+        error.to_string(),
+        "no IPv4 pool has a free subnet (1 in use, 1 in quarantine)"
+    );
 }
 
 #[test]
@@ -128,18 +184,30 @@ fn a_restored_state_continues_the_search_of_the_old_one() {
     for index in 0..5 {
         acquire(&mut old, 0, &[request("a", &format!("t{index}"), None)]).unwrap();
     }
-    old.apply(1, &Command::ReleaseOwner { owner: task("t4") }).unwrap();
+    old.apply(1, &Command::ReleaseOwner { owner: task("t4") })
+        .unwrap();
     let mut new: Ipam = serde_json::from_str(&serde_json::to_string(&old).unwrap()).unwrap();
     assert_eq!(new, old);
     let next = acquire(&mut new, 2, &[request("a", "t5", None)]).unwrap();
-    assert_eq!(next[0].addr.to_string(), "10.0.0.7", "neither in use nor in quarantine");
-    assert_eq!(next, acquire(&mut old, 2, &[request("a", "t5", None)]).unwrap());
+    assert_eq!(
+        next[0].addr.to_string(),
+        "10.0.0.7",
+        "neither in use nor in quarantine"
+    );
+    assert_eq!(
+        next,
+        acquire(&mut old, 2, &[request("a", "t5", None)]).unwrap()
+    );
 }
 
 #[test]
 fn a_task_gets_an_ipv4_and_an_ipv6_address_or_none() {
     let mut ipam = ipam();
-    create(&mut ipam, "dual", &[named("10.7.0.0/29"), named("fd00:7::/64")]);
+    create(
+        &mut ipam,
+        "dual",
+        &[named("10.7.0.0/29"), named("fd00:7::/64")],
+    );
     let leases = acquire(&mut ipam, 0, &[request("dual", "t", None)]).unwrap();
     let addrs: Vec<_> = leases.iter().map(|lease| lease.addr.to_string()).collect();
     assert_eq!(addrs, ["10.7.0.2", "fd00:7::2"]);
@@ -147,7 +215,11 @@ fn a_task_gets_an_ipv4_and_an_ipv6_address_or_none() {
         acquire(&mut ipam, 0, &[request("dual", &format!("u{index}"), None)]).unwrap();
     }
     assert!(acquire(&mut ipam, 0, &[request("dual", "late", Some("fd00:7::99"))]).is_err());
-    assert_eq!(ipam.usage(&"dual".into())[1].in_use, 5, "no IPv6 address without its IPv4 one");
+    assert_eq!(
+        ipam.usage(&"dual".into())[1].in_use,
+        5,
+        "no IPv6 address without its IPv4 one"
+    );
 }
 
 #[test]
@@ -157,7 +229,14 @@ fn a_batch_is_all_or_nothing() {
     create(&mut ipam, "tiny", &[named("192.168.0.0/31")]);
     acquire(&mut ipam, 0, &[request("tiny", "t1", None)]).unwrap();
     let before = ipam.clone();
-    assert!(acquire(&mut ipam, 0, &[request("wide", "t2", None), request("tiny", "t2", None)]).is_err());
+    assert!(
+        acquire(
+            &mut ipam,
+            0,
+            &[request("wide", "t2", None), request("tiny", "t2", None)]
+        )
+        .is_err()
+    );
     assert_eq!(ipam, before);
 }
 
@@ -165,10 +244,18 @@ fn a_batch_is_all_or_nothing() {
 fn a_late_release_does_not_end_a_newer_lease() {
     let mut ipam = ipam();
     create(&mut ipam, "a", &[]);
-    let first = acquire(&mut ipam, 0, &[request("a", "t", None)]).unwrap().remove(0);
-    let release = Command::Release { network: "a".into(), owner: task("t"), generation: first.generation };
+    let first = acquire(&mut ipam, 0, &[request("a", "t", None)])
+        .unwrap()
+        .remove(0);
+    let release = Command::Release {
+        network: "a".into(),
+        owner: task("t"),
+        generation: first.generation,
+    };
     ipam.apply(0, &release).unwrap();
-    let second = acquire(&mut ipam, 0, &[request("a", "t", None)]).unwrap().remove(0);
+    let second = acquire(&mut ipam, 0, &[request("a", "t", None)])
+        .unwrap()
+        .remove(0);
     assert_ne!(first.addr, second.addr);
     ipam.apply(0, &release).unwrap();
     assert_eq!(ipam.lease(&"a".into(), &task("t")), Some(second));
@@ -177,22 +264,40 @@ fn a_late_release_does_not_end_a_newer_lease() {
 #[test]
 fn host_bits_are_cleared_and_reported() {
     let mut ipam = ipam();
-    let subnet = SubnetRequest { gateway: "172.19.0.1".parse().ok(), ..named("172.19.0.1/24") };
+    let subnet = SubnetRequest {
+        gateway: "172.19.0.1".parse().ok(),
+        ..named("172.19.0.1/24")
+    };
     let subnet = create(&mut ipam, "a", &[subnet]).remove(0);
     assert_eq!(subnet.net, net("172.19.0.0/24"));
     assert_eq!(subnet.normalised_from, Some(net("172.19.0.1/24")));
-    assert_eq!(acquire(&mut ipam, 0, &[request("a", "t", None)]).unwrap()[0].addr.to_string(), "172.19.0.2");
+    assert_eq!(
+        acquire(&mut ipam, 0, &[request("a", "t", None)]).unwrap()[0]
+            .addr
+            .to_string(),
+        "172.19.0.2"
+    );
 }
 
 #[test]
 fn the_first_addresses_are_those_of_docker() {
     let mut ipam = ipam();
     let ingress = create(&mut ipam, "ingress", &[]).remove(0);
-    assert_eq!((ingress.net, ingress.gateway.to_string()), (net("10.0.0.0/24"), "10.0.0.1".to_owned()));
+    assert_eq!(
+        (ingress.net, ingress.gateway.to_string()),
+        (net("10.0.0.0/24"), "10.0.0.1".to_owned())
+    );
     assert_eq!(create(&mut ipam, "web", &[])[0].net, net("10.0.1.0/24"));
-    let vip = AddressRequest { owner: Owner::Vip("s".into()), ..request("web", "", None) };
-    let leases =
-        acquire(&mut ipam, 0, &[vip, request("web", "t1", None), request("web", "t2", None)]).unwrap();
+    let vip = AddressRequest {
+        owner: Owner::Vip("s".into()),
+        ..request("web", "", None)
+    };
+    let leases = acquire(
+        &mut ipam,
+        0,
+        &[vip, request("web", "t1", None), request("web", "t2", None)],
+    )
+    .unwrap();
     let addrs: Vec<_> = leases.iter().map(|lease| lease.addr.to_string()).collect();
     assert_eq!(addrs, ["10.0.1.2", "10.0.1.3", "10.0.1.4"]);
 }
@@ -201,23 +306,56 @@ fn the_first_addresses_are_those_of_docker() {
 fn auxiliary_addresses_are_never_allocated() {
     let mut ipam = ipam();
     let aux = BTreeMap::from([("router".to_owned(), "10.8.0.2".parse().unwrap())]);
-    create(&mut ipam, "a", &[SubnetRequest { aux, ..named("10.8.0.0/29") }]);
-    assert_eq!(acquire(&mut ipam, 0, &[request("a", "t", None)]).unwrap()[0].addr.to_string(), "10.8.0.3");
+    create(
+        &mut ipam,
+        "a",
+        &[SubnetRequest {
+            aux,
+            ..named("10.8.0.0/29")
+        }],
+    );
+    assert_eq!(
+        acquire(&mut ipam, 0, &[request("a", "t", None)]).unwrap()[0]
+            .addr
+            .to_string(),
+        "10.8.0.3"
+    );
     let error = acquire(&mut ipam, 0, &[request("a", "u", Some("10.8.0.2"))]).unwrap_err();
     let expected = "10.8.0.2 in network a is in use by auxiliary address router; 10.8.0.4 is free";
     assert_eq!(error.to_string(), expected);
-    ipam.apply(0, &Command::ReleaseOwner { owner: Owner::Aux("router".into()) }).unwrap();
-    assert_eq!(ipam.holder(&"a".into(), "10.8.0.2".parse().unwrap()), Some(Owner::Aux("router".into())));
+    ipam.apply(
+        0,
+        &Command::ReleaseOwner {
+            owner: Owner::Aux("router".into()),
+        },
+    )
+    .unwrap();
+    assert_eq!(
+        ipam.holder(&"a".into(), "10.8.0.2".parse().unwrap()),
+        Some(Owner::Aux("router".into()))
+    );
 }
 
 #[test]
 fn new_subnets_do_not_overlap_routes_of_hosts() {
     let mut ipam = ipam();
     let prefixes = vec![net("10.0.0.0/23"), net("0.0.0.0/0")];
-    ipam.apply(0, &Command::SetExclusions { node: "node1".into(), prefixes }).unwrap();
+    ipam.apply(
+        0,
+        &Command::SetExclusions {
+            node: "node1".into(),
+            prefixes,
+        },
+    )
+    .unwrap();
     assert_eq!(create(&mut ipam, "a", &[])[0].net, net("10.0.2.0/24"));
-    let error = ipam.apply(0, &create_command("b", &[named("10.0.1.0/24")])).unwrap_err();
-    assert_eq!(error.to_string(), "10.0.1.0/24 overlaps 10.0.0.0/23, which node1 uses; 10.0.3.0/24 is free");
+    let error = ipam
+        .apply(0, &create_command("b", &[named("10.0.1.0/24")]))
+        .unwrap_err();
+    assert_eq!(
+        error.to_string(),
+        "10.0.1.0/24 overlaps 10.0.0.0/23, which node1 uses; 10.0.3.0/24 is free"
+    );
 }
 
 #[test]
@@ -238,12 +376,21 @@ fn subnets_and_pools_cannot_contain_special_purpose_addresses() {
         ("::ffff:10.0.0.0/104", "IPv4-mapped"),
     ] {
         let text = format!("{prefix} cannot be used for networks: it contains {purpose} addresses");
-        let error = ipam.apply(0, &create_command("b", &[named(prefix)])).unwrap_err();
+        let error = ipam
+            .apply(0, &create_command("b", &[named(prefix)]))
+            .unwrap_err();
         assert_eq!(error.to_string(), text);
-        let pool = PoolSpec { base: net(prefix), subnet_len: 24 };
+        let pool = PoolSpec {
+            base: net(prefix),
+            subnet_len: 24,
+        };
         let error = ipam.apply(0, &Command::AddPool { pool }).unwrap_err();
         assert_eq!(error.to_string(), text);
-        let error = Ipam::new(Config { pools: vec![pool], ..Config::default() }).unwrap_err();
+        let error = Ipam::new(Config {
+            pools: vec![pool],
+            ..Config::default()
+        })
+        .unwrap_err();
         assert_eq!(error.to_string(), text);
     }
 }
@@ -258,10 +405,23 @@ fn all_addresses_of_the_smallest_subnets_can_be_used() {
         ("d", "fd00::9/128", "fd00::9"),
         ("e", "fd00:1::/126", "fd00:1::1"),
     ] {
-        assert_eq!(create(&mut ipam, name, &[named(subnet)])[0].gateway.to_string(), gateway);
+        assert_eq!(
+            create(&mut ipam, name, &[named(subnet)])[0]
+                .gateway
+                .to_string(),
+            gateway
+        );
     }
-    let leases = ["x", "y"].map(|task| acquire(&mut ipam, 0, &[request("e", task, None)]).unwrap().remove(0));
-    assert_eq!(leases[1].addr.to_string(), "fd00:1::3", "IPv6 has no broadcast address");
+    let leases = ["x", "y"].map(|task| {
+        acquire(&mut ipam, 0, &[request("e", task, None)])
+            .unwrap()
+            .remove(0)
+    });
+    assert_eq!(
+        leases[1].addr.to_string(),
+        "fd00:1::3",
+        "IPv6 has no broadcast address"
+    );
     assert!(acquire(&mut ipam, 0, &[request("b", "t", None)]).is_err());
 }
 
@@ -269,25 +429,58 @@ fn all_addresses_of_the_smallest_subnets_can_be_used() {
 fn pools_can_be_added_to_a_running_cluster() {
     let mut ipam = ipam();
     create(&mut ipam, "a", &[]);
-    ipam.apply(0, &Command::DisablePool { base: net("10.0.0.0/8") }).unwrap();
+    ipam.apply(
+        0,
+        &Command::DisablePool {
+            base: net("10.0.0.0/8"),
+        },
+    )
+    .unwrap();
     for base in ["172.30.0.0/16", "10.0.0.0/23", "fd00::/8"] {
-        ipam.apply(0, &Command::AddPool { pool: PoolSpec { base: net(base), subnet_len: 24 } }).unwrap();
+        ipam.apply(
+            0,
+            &Command::AddPool {
+                pool: PoolSpec {
+                    base: net(base),
+                    subnet_len: 24,
+                },
+            },
+        )
+        .unwrap();
     }
     assert_eq!(create(&mut ipam, "b", &[])[0].net, net("10.0.1.0/24"));
     assert_eq!(create(&mut ipam, "c", &[])[0].net, net("172.30.0.0/24"));
-    assert_eq!(create(&mut ipam, "d", &[named("::/64")])[0].net, net("fd00::/64"));
+    assert_eq!(
+        create(&mut ipam, "d", &[named("::/64")])[0].net,
+        net("fd00::/64")
+    );
     assert_eq!(ipam.audit(), Ok(()));
 }
 
 #[test]
 fn subnets_of_other_lengths_do_not_overlap_used_or_excluded_ones() {
-    let mut pool = SubnetPool::new(&[PoolSpec { base: net("fd00::/8"), subnet_len: 64 }]);
+    let mut pool = SubnetPool::new(&[PoolSpec {
+        base: net("fd00::/8"),
+        subnet_len: 64,
+    }]);
     assert!(pool.claim(net("fd00::/9")));
-    assert_eq!(pool.find_free(None, Some(127), &[]), Some(net("fd80::/127")));
-    assert_eq!(pool.find_free(None, None, &[net("fd80::/10")]), Some(net("fdc0::/64")));
+    assert_eq!(
+        pool.find_free(None, Some(127), &[]),
+        Some(net("fd80::/127"))
+    );
+    assert_eq!(
+        pool.find_free(None, None, &[net("fd80::/10")]),
+        Some(net("fdc0::/64"))
+    );
     assert_eq!(pool.find_free(Some(IpVersion::V4), None, &[]), None);
     assert!(pool.release(net("fd00::/9")));
-    assert_eq!(pool, SubnetPool::new(&[PoolSpec { base: net("fd00::/8"), subnet_len: 64 }]));
+    assert_eq!(
+        pool,
+        SubnetPool::new(&[PoolSpec {
+            base: net("fd00::/8"),
+            subnet_len: 64
+        }])
+    );
 }
 
 #[test]
@@ -296,14 +489,18 @@ fn identifiers_are_allocated_in_turn_and_survive_serialisation() {
     assert_eq!([vnis.allocate(), vnis.allocate()], [Some(4096), Some(4097)]);
     assert!(vnis.release(4096));
     assert!(!vnis.release(4096));
-    let mut restored: IdPool = serde_json::from_str(&serde_json::to_string(&vnis).unwrap()).unwrap();
+    let mut restored: IdPool =
+        serde_json::from_str(&serde_json::to_string(&vnis).unwrap()).unwrap();
     assert_eq!(restored, vnis);
     assert_eq!(restored.allocate(), Some(4098));
 
     let mut few = IdPool::new(1..=3);
     few.claim(2).unwrap();
     assert!(few.claim(2).is_err() && few.claim(4).is_err() && few.claim(0).is_err());
-    assert_eq!([few.allocate(), few.allocate(), few.allocate()], [Some(1), Some(3), None]);
+    assert_eq!(
+        [few.allocate(), few.allocate(), few.allocate()],
+        [Some(1), Some(3), None]
+    );
     few.release(2);
     assert_eq!(few.allocate(), Some(2));
 }
@@ -323,7 +520,10 @@ fn dense_and_sparse_sets_agree_with_a_tree() {
                 assert_eq!(set.remove(n), tree.remove(&n));
             }
             let from = (seed >> 33) % (last + 2);
-            assert_eq!(set.next_absent(from), (from..=last).find(|n| !tree.contains(n)));
+            assert_eq!(
+                set.next_absent(from),
+                (from..=last).find(|n| !tree.contains(n))
+            );
             assert_eq!(set.count(), tree.len() as u128);
         }
         set.insert_range(last / 3, last + 9);
@@ -352,11 +552,23 @@ fn create(ipam: &mut Ipam, network: &str, requests: &[SubnetRequest]) -> Vec<Sub
 }
 
 fn create_command(network: &str, requests: &[SubnetRequest]) -> Command {
-    Command::CreateNetwork { network: network.into(), subnets: requests.to_vec() }
+    Command::CreateNetwork {
+        network: network.into(),
+        subnets: requests.to_vec(),
+    }
 }
 
-fn acquire(ipam: &mut Ipam, at_ms: u64, requests: &[AddressRequest]) -> Result<Vec<Lease>, IpamError> {
-    match ipam.apply(at_ms, &Command::Acquire { requests: requests.to_vec() })? {
+fn acquire(
+    ipam: &mut Ipam,
+    at_ms: u64,
+    requests: &[AddressRequest],
+) -> Result<Vec<Lease>, IpamError> {
+    match ipam.apply(
+        at_ms,
+        &Command::Acquire {
+            requests: requests.to_vec(),
+        },
+    )? {
         Reply::Leases(leases) => Ok(leases),
         other => panic!("{other:?}"),
     }
@@ -370,7 +582,10 @@ fn subnets(reply: Reply) -> Vec<Subnet> {
 }
 
 fn named(subnet: &str) -> SubnetRequest {
-    SubnetRequest { subnet: Some(net(subnet)), ..SubnetRequest::default() }
+    SubnetRequest {
+        subnet: Some(net(subnet)),
+        ..SubnetRequest::default()
+    }
 }
 
 fn net(text: &str) -> IpNet {

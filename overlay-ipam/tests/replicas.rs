@@ -21,17 +21,31 @@ fn a_new_leader_continues_like_the_old_one_after_any_entry() {
     for seed in 1..=25 {
         let log = log(seed, 400);
         let mut first = Ipam::new(config()).unwrap();
-        let results: Vec<_> = log.iter().map(|(at, command)| first.apply(*at, command)).collect();
+        let results: Vec<_> = log
+            .iter()
+            .map(|(at, command)| first.apply(*at, command))
+            .collect();
         let end = first.snapshot();
         let mut replica = Ipam::new(config()).unwrap();
         for (index, (at, command)) in log.iter().enumerate() {
             assert_eq!(replica.apply(*at, command), results[index]);
-            let until = if index.is_multiple_of(10) { log.len() } else { (index + 40).min(log.len()) };
+            let until = if index.is_multiple_of(10) {
+                log.len()
+            } else {
+                (index + 40).min(log.len())
+            };
             let mut leader = Ipam::restore(&replica.snapshot()).unwrap();
-            assert_eq!(leader.snapshot(), replica.snapshot(), "seed {seed}, entry {index}");
+            assert_eq!(
+                leader.snapshot(),
+                replica.snapshot(),
+                "seed {seed}, entry {index}"
+            );
             for (later, (at, command)) in log.iter().enumerate().take(until).skip(index + 1) {
                 let result = leader.apply(*at, command);
-                assert_eq!(result, results[later], "seed {seed}, entries {index} and {later}");
+                assert_eq!(
+                    result, results[later],
+                    "seed {seed}, entries {index} and {later}"
+                );
             }
             if until == log.len() {
                 assert_eq!(leader.snapshot(), end, "seed {seed}, entry {index}");
@@ -66,9 +80,19 @@ fn several_fail_overs_with_different_clocks_do_not_change_the_state() {
 }
 
 fn config() -> Config {
-    let pool = |base: &str, subnet_len| PoolSpec { base: base.parse().unwrap(), subnet_len };
+    let pool = |base: &str, subnet_len| PoolSpec {
+        base: base.parse().unwrap(),
+        subnet_len,
+    };
     let pools = vec![pool("10.0.0.0/20", 26), pool("fd00::/56", 64)];
-    Config { pools, quarantine: QuarantineTimes { address_ms: 60, vip_ms: 120, subnet_ms: 100 } }
+    Config {
+        pools,
+        quarantine: QuarantineTimes {
+            address_ms: 60,
+            vip_ms: 120,
+            subnet_ms: 100,
+        },
+    }
 }
 
 /// Random commands with their times. Most of them succeed.
@@ -90,37 +114,72 @@ fn command(random: &mut Random, ipam: &Ipam) -> Command {
     let network = NetworkKey::new(format!("n{}", random.below(5)));
     match random.below(27) {
         0..=2 => {
-            let any = |text: &str| SubnetRequest { subnet: text.parse().ok(), ..SubnetRequest::default() };
-            let subnets = if random.below(2) == 0 { vec![] } else { vec![any("0.0.0.0/0"), any("::/0")] };
+            let any = |text: &str| SubnetRequest {
+                subnet: text.parse().ok(),
+                ..SubnetRequest::default()
+            };
+            let subnets = if random.below(2) == 0 {
+                vec![]
+            } else {
+                vec![any("0.0.0.0/0"), any("::/0")]
+            };
             Command::CreateNetwork { network, subnets }
         }
         3 if random.below(3) == 0 => Command::DeleteNetwork { network },
         4 => {
             let old = ipam.subnets(&network).first().map(|subnet| subnet.net);
             let larger = old.and_then(|old| IpNet::new(old.addr(), old.prefix_len() - 1).ok());
-            let larger = larger.filter(|_| random.below(3) > 0).map(|larger| larger.trunc());
+            let larger = larger
+                .filter(|_| random.below(3) > 0)
+                .map(|larger| larger.trunc());
             let subnet = larger.or("0.0.0.0/27".parse().ok());
-            Command::GrowNetwork { network, subnet: SubnetRequest { subnet, ..SubnetRequest::default() } }
+            Command::GrowNetwork {
+                network,
+                subnet: SubnetRequest {
+                    subnet,
+                    ..SubnetRequest::default()
+                },
+            }
         }
         5 => Command::SetNodes {
-            nodes: (0..random.below(3)).map(|n| format!("n{n}").as_str().into()).collect(),
+            nodes: (0..random.below(3))
+                .map(|n| format!("n{n}").as_str().into())
+                .collect(),
         },
         6..=8 => {
             let release_seq = ipam.release_seq().saturating_sub(random.below(4));
-            Command::Ack { node: format!("n{}", random.below(3)).as_str().into(), release_seq }
+            Command::Ack {
+                node: format!("n{}", random.below(3)).as_str().into(),
+                release_seq,
+            }
         }
         9 => {
             let prefixes = vec![format!("10.0.{}.0/24", random.below(16)).parse().unwrap()];
-            Command::SetExclusions { node: owner_key(random), prefixes }
+            Command::SetExclusions {
+                node: owner_key(random),
+                prefixes,
+            }
         }
         10..=14 => {
             let owner = owner(random);
-            let generation = ipam.lease(&network, &owner).map_or(1, |lease| lease.generation);
-            Command::Release { network, owner, generation }
+            let generation = ipam
+                .lease(&network, &owner)
+                .map_or(1, |lease| lease.generation);
+            Command::Release {
+                network,
+                owner,
+                generation,
+            }
         }
-        15 => Command::ReleaseOwner { owner: owner(random) },
+        15 => Command::ReleaseOwner {
+            owner: owner(random),
+        },
         _ => {
-            let request = AddressRequest { network, owner: owner(random), addr: None };
+            let request = AddressRequest {
+                network,
+                owner: owner(random),
+                addr: None,
+            };
             let mut requests = vec![request.clone()];
             if random.below(3) == 0 {
                 let network = NetworkKey::new(format!("n{}", random.below(5)));
@@ -151,7 +210,10 @@ struct Random(u64);
 
 impl Random {
     fn below(&mut self, end: u64) -> u64 {
-        self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        self.0 = self
+            .0
+            .wrapping_mul(6_364_136_223_846_793_005)
+            .wrapping_add(1_442_695_040_888_963_407);
         (self.0 >> 33) % end
     }
 }

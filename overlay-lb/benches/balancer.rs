@@ -46,7 +46,13 @@ const ROWS: [Row; 15] = [
         aim: 0.0,
         run: |bench| memory_latency(&bench.chain),
     },
-    Row { what: "change/10000_services_x_10/time", unit: "us", must: 100.0, aim: 30.0, run: Bench::change },
+    Row {
+        what: "change/10000_services_x_10/time",
+        unit: "us",
+        must: 100.0,
+        aim: 30.0,
+        run: Bench::change,
+    },
     Row {
         what: "change/10000_services_x_10/allocations",
         unit: "",
@@ -54,7 +60,13 @@ const ROWS: [Row; 15] = [
         aim: 0.0,
         run: Bench::allocations,
     },
-    Row { what: "pick/16000_flows", unit: "ns", must: 30.0, aim: 20.0, run: |bench| bench.few.time(pick) },
+    Row {
+        what: "pick/16000_flows",
+        unit: "ns",
+        must: 30.0,
+        aim: 20.0,
+        run: |bench| bench.few.time(pick),
+    },
     Row {
         what: "pick/4000000_flows",
         unit: "ns",
@@ -76,9 +88,27 @@ const ROWS: [Row; 15] = [
         aim: 70.0,
         run: |bench| bench.many.time(pick_batch),
     },
-    Row { what: "open_and_close", unit: "ns", must: 0.0, aim: 0.0, run: |bench| bench.few.time(open) },
-    Row { what: "dns/answer", unit: "us", must: 10.0, aim: 5.0, run: |bench| dns(&bench.view) },
-    Row { what: "moved/1_to_10_backends", unit: "%", must: 1.0, aim: 0.5, run: |_| moved(1..=10) },
+    Row {
+        what: "open_and_close",
+        unit: "ns",
+        must: 0.0,
+        aim: 0.0,
+        run: |bench| bench.few.time(open),
+    },
+    Row {
+        what: "dns/answer",
+        unit: "us",
+        must: 10.0,
+        aim: 5.0,
+        run: |bench| dns(&bench.view),
+    },
+    Row {
+        what: "moved/1_to_10_backends",
+        unit: "%",
+        must: 1.0,
+        aim: 0.5,
+        run: |_| moved(1..=10),
+    },
     Row {
         what: "moved/11_to_100_backends",
         unit: "%",
@@ -93,16 +123,38 @@ const ROWS: [Row; 15] = [
         aim: 0.5,
         run: |_| moved((125..=500).step_by(25)),
     },
-    Row { what: "load/10_backends/max_to_mean", unit: "", must: 0.0, aim: 0.0, run: |_| load(10) },
-    Row { what: "load/100_backends/max_to_mean", unit: "", must: 0.0, aim: 0.0, run: |_| load(100) },
-    Row { what: "load/500_backends/max_to_mean", unit: "", must: 0.0, aim: 0.0, run: |_| load(500) },
+    Row {
+        what: "load/10_backends/max_to_mean",
+        unit: "",
+        must: 0.0,
+        aim: 0.0,
+        run: |_| load(10),
+    },
+    Row {
+        what: "load/100_backends/max_to_mean",
+        unit: "",
+        must: 0.0,
+        aim: 0.0,
+        run: |_| load(100),
+    },
+    Row {
+        what: "load/500_backends/max_to_mean",
+        unit: "",
+        must: 0.0,
+        aim: 0.0,
+        run: |_| load(500),
+    },
 ];
 
 const ROUNDS: usize = 5;
 
 fn main() {
-    let names: Vec<String> = std::env::args().skip(1).filter(|arg| !arg.starts_with("--")).collect();
-    let is_chosen = |row: &&Row| names.is_empty() || names.iter().any(|name| row.what.contains(name));
+    let names: Vec<String> = std::env::args()
+        .skip(1)
+        .filter(|arg| !arg.starts_with("--"))
+        .collect();
+    let is_chosen =
+        |row: &&Row| names.is_empty() || names.iter().any(|name| row.what.contains(name));
     let rows: Vec<&Row> = ROWS.iter().filter(is_chosen).collect();
     let mut bench = Bench::new();
     let mut results: Vec<Vec<f64>> = rows.iter().map(|_| Vec::new()).collect();
@@ -111,26 +163,63 @@ fn main() {
             numbers.push((row.run)(&mut bench));
         }
     }
-    results.iter_mut().for_each(|numbers| numbers.sort_by(f64::total_cmp));
+    results
+        .iter_mut()
+        .for_each(|numbers| numbers.sort_by(f64::total_cmp));
     let rows = rows
         .into_iter()
         .zip(&results)
         .map(|(row, numbers)| (row, [ROUNDS / 2, 0, ROUNDS - 1].map(|at| numbers[at])));
     if std::env::args().any(|arg| arg == "--json") {
         let rows: Vec<String> = rows.map(|(row, numbers)| json(row, numbers)).collect();
-        println!(r#"{{"benchmark":"lb","rounds":{ROUNDS},"rows":[{}]}}"#, rows.join(","));
+        println!(
+            r#"{{"benchmark":"lb","rounds":{ROUNDS},"rows":[{}]}}"#,
+            rows.join(",")
+        );
     } else {
-        println!("{:38} {:>9} {:>9} {:>9}      {:>5} {:>5}", "", "median", "min", "max", "must", "aim");
-        for (Row { what, unit, must, aim, .. }, [median, min, max]) in rows {
-            let goal = if *must > 0.0 { format!("{must:5} {aim:5}") } else { String::new() };
+        println!(
+            "{:38} {:>9} {:>9} {:>9}      {:>5} {:>5}",
+            "", "median", "min", "max", "must", "aim"
+        );
+        for (
+            Row {
+                what,
+                unit,
+                must,
+                aim,
+                ..
+            },
+            [median, min, max],
+        ) in rows
+        {
+            let goal = if *must > 0.0 {
+                format!("{must:5} {aim:5}")
+            } else {
+                String::new()
+            };
             println!("{what:38} {median:9.2} {min:9.2} {max:9.2} {unit:4} {goal}");
         }
     }
 }
 
-fn json(Row { what, unit, must, aim, .. }: &Row, [median, min, max]: [f64; 3]) -> String {
-    let goal = if *must > 0.0 { format!(r#","must":{must},"aim":{aim}"#) } else { String::new() };
-    format!(r#"{{"what":"{what}","median":{median:.2},"min":{min:.2},"max":{max:.2},"unit":"{unit}"{goal}}}"#)
+fn json(
+    Row {
+        what,
+        unit,
+        must,
+        aim,
+        ..
+    }: &Row,
+    [median, min, max]: [f64; 3],
+) -> String {
+    let goal = if *must > 0.0 {
+        format!(r#","must":{must},"aim":{aim}"#)
+    } else {
+        String::new()
+    };
+    format!(
+        r#"{{"what":"{what}","median":{median:.2},"min":{min:.2},"max":{max:.2},"unit":"{unit}"{goal}}}"#
+    )
 }
 
 struct Bench {
@@ -159,15 +248,28 @@ impl Bench {
         let mut cluster = Balancer::new(Config::default(), 1);
         for service in 0..10_000 {
             cluster
-                .set_service(service, &[Frontend::new(Protocol::Tcp, frontend(service))], Policy::Maglev)
+                .set_service(
+                    service,
+                    &[Frontend::new(Protocol::Tcp, frontend(service))],
+                    Policy::Maglev,
+                )
                 .unwrap();
             for id in 0..10 {
-                cluster.set_backend(service, id, Backend::new(backend(service, id))).unwrap();
+                cluster
+                    .set_backend(service, id, Backend::new(backend(service, id)))
+                    .unwrap();
             }
         }
         while cluster.poll_change().is_some() {}
         let (few, many) = (Flows::new(16_000), Flows::new(4_000_000));
-        Self { cluster, next: 0, few, many, chain: chain(2 << 20), view: view() }
+        Self {
+            cluster,
+            next: 0,
+            few,
+            many,
+            chain: chain(2 << 20),
+            view: view(),
+        }
     }
 
     /// Drains a backend or activates it again, and takes the changes as a data plane does.
@@ -213,16 +315,25 @@ impl Flows {
         for service in 0..10 {
             balancer.set_service(service, &[], Policy::Maglev).unwrap();
             for id in 0..10 {
-                balancer.set_backend(service, id, Backend::new(backend(service, id))).unwrap();
+                balancer
+                    .set_backend(service, id, Backend::new(backend(service, id)))
+                    .unwrap();
             }
         }
         let mut numbers: Vec<u32> = (0..count).collect();
         shuffle(&mut numbers, |last| last + 1);
         for number in &numbers {
             let (service, flow) = packet(*number);
-            assert!(matches!(balancer.pick(Duration::ZERO, service, flow), Verdict::Forward(_)));
+            assert!(matches!(
+                balancer.pick(Duration::ZERO, service, flow),
+                Verdict::Forward(_)
+            ));
         }
-        Self { balancer, numbers, next: 0 }
+        Self {
+            balancer,
+            numbers,
+            next: 0,
+        }
     }
 
     /// CPU time in ns for each of many packets. They are in the processor's cache, as if a network card had just written them.
@@ -289,7 +400,9 @@ fn memory_latency(chain: &[CacheLine]) -> f64 {
 fn shuffle<T>(list: &mut [T], limit: impl Fn(usize) -> usize) {
     let mut random = 1_u64;
     for last in (1..list.len()).rev() {
-        random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+        random = random
+            .wrapping_mul(6_364_136_223_846_793_005)
+            .wrapping_add(1);
         list.swap(last, (random >> 33) as usize % limit(last));
     }
 }
@@ -299,8 +412,17 @@ fn dns(view: &View) -> f64 {
     const QUERIES: usize = 10_000;
     let query = |number: usize| {
         let name = format!("\x0aservice-{:02}\0", number % 100);
-        let name = if number.is_multiple_of(2) { name } else { format!("\x05tasks{name}") };
-        [b"\x12\x34\x01\x00\x00\x01\x00\x00\x00\x00\x00\x00", name.as_bytes(), b"\x00\x01\x00\x01"].concat()
+        let name = if number.is_multiple_of(2) {
+            name
+        } else {
+            format!("\x05tasks{name}")
+        };
+        [
+            b"\x12\x34\x01\x00\x00\x01\x00\x00\x00\x00\x00\x00",
+            name.as_bytes(),
+            b"\x00\x01\x00\x01",
+        ]
+        .concat()
     };
     let queries: Vec<Vec<u8>> = (0..QUERIES).map(query).collect();
     let start = cpu_time();
@@ -331,8 +453,10 @@ fn moved(counts: impl Iterator<Item = usize>) -> f64 {
             let mut after = before.clone();
             let (changed, _) = after.pop_first().unwrap();
             let (before, after) = (slots(&before, 2_048), slots(&after, 2_048));
-            let kept =
-                before.iter().zip(&after).filter(|(before, after)| **before != changed && before != after);
+            let kept = before
+                .iter()
+                .zip(&after)
+                .filter(|(before, after)| **before != changed && before != after);
             kept.count() as f64 * 100.0 / 2_048.0
         });
         moved.sum::<f64>() / 4.0
@@ -342,12 +466,16 @@ fn moved(counts: impl Iterator<Item = usize>) -> f64 {
 
 fn load(count: usize) -> f64 {
     let mut shares: BTreeMap<String, usize> = BTreeMap::new();
-    slots(&names(count, 0), 2_048).into_iter().for_each(|name| *shares.entry(name).or_default() += 1);
+    slots(&names(count, 0), 2_048)
+        .into_iter()
+        .for_each(|name| *shares.entry(name).or_default() += 1);
     *shares.values().max().unwrap() as f64 * count as f64 / 2_048.0
 }
 
 fn names(count: usize, seed: usize) -> BTreeMap<String, u32> {
-    (0..count).map(|index| (format!("{seed}-backend-{index}"), 1)).collect()
+    (0..count)
+        .map(|index| (format!("{seed}-backend-{index}"), 1))
+        .collect()
 }
 
 fn frontend(service: u32) -> SocketAddr {

@@ -18,7 +18,10 @@ fn main() {
     let [first, second] = old;
     let leaving = in_phase(Phase::Draining, first);
     let coming = in_phase(Phase::Starting, task(3, "node-3"));
-    show("task 1 drains, task 3 starts", &View::new([leaving.clone(), second.clone(), coming.clone()]));
+    show(
+        "task 1 drains, task 3 starts",
+        &View::new([leaving.clone(), second.clone(), coming.clone()]),
+    );
 
     let ready = in_phase(Phase::Ready, coming);
     show("task 3 is ready", &View::new([leaving, second, ready]));
@@ -30,9 +33,15 @@ fn show(step: &str, view: &View) {
         println!("  virtual IP {vip} -> {tasks:?}");
     }
     for (PortKey { protocol, port, .. }, table) in view.mesh_table("node-2").ports {
-        println!("  port {port}/{protocol}: nodes {:?}, here {:?}", table.nodes, table.local);
+        println!(
+            "  port {port}/{protocol}: nodes {:?}, here {:?}",
+            table.nodes, table.local
+        );
     }
-    println!("  tasks.web is {:?}", answer(&[view], Question::new("tasks.web", Kind::A)));
+    println!(
+        "  tasks.web is {:?}",
+        answer(&[view], Question::new("tasks.web", Kind::A))
+    );
 }
 
 fn task(index: u8, node: &str) -> Endpoint {

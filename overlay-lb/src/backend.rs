@@ -37,7 +37,11 @@ impl Backend {
     /// An active backend with weight 1.
     #[must_use]
     pub const fn new(address: SocketAddr) -> Self {
-        Self { address, weight: 1, state: BackendState::Active }
+        Self {
+            address,
+            weight: 1,
+            state: BackendState::Active,
+        }
     }
 
     /// The same backend with another weight.
@@ -49,6 +53,9 @@ impl Backend {
     /// The same backend, without new flows.
     #[must_use]
     pub const fn draining(self) -> Self {
-        Self { state: BackendState::Draining, ..self }
+        Self {
+            state: BackendState::Draining,
+            ..self
+        }
     }
 }

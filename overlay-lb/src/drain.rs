@@ -29,12 +29,22 @@ impl<B: Copy + Ord, N: Copy + Ord> DrainBarrier<B, N> {
     /// `timeout` limits how long a backend waits for nodes that do not answer.
     #[must_use]
     pub const fn new(timeout: Duration) -> Self {
-        Self { timeout, draining: BTreeMap::new(), drained: VecDeque::new() }
+        Self {
+            timeout,
+            draining: BTreeMap::new(),
+            drained: VecDeque::new(),
+        }
     }
 
     /// Waits for confirmations of these nodes. Replaces an earlier call for the same backend.
     pub fn drain(&mut self, now: Duration, backend: B, nodes: impl IntoIterator<Item = N>) {
-        self.draining.insert(backend, (now.saturating_add(self.timeout), nodes.into_iter().collect()));
+        self.draining.insert(
+            backend,
+            (
+                now.saturating_add(self.timeout),
+                nodes.into_iter().collect(),
+            ),
+        );
         self.release_confirmed();
     }
 
@@ -67,7 +77,10 @@ impl<B: Copy + Ord, N: Copy + Ord> DrainBarrier<B, N> {
 
     /// The nodes that have not confirmed yet.
     pub fn missing(&self, backend: B) -> impl Iterator<Item = N> {
-        self.draining.get(&backend).into_iter().flat_map(|(_, missing)| missing.iter().copied())
+        self.draining
+            .get(&backend)
+            .into_iter()
+            .flat_map(|(_, missing)| missing.iter().copied())
     }
 
     /// Gives up waiting. May be called late, and has no effect before the deadline.

@@ -26,7 +26,11 @@ impl Flow {
     /// A flow of any protocol.
     #[must_use]
     pub const fn new(protocol: Protocol, source: SocketAddr, destination: SocketAddr) -> Self {
-        Self { protocol, source, destination }
+        Self {
+            protocol,
+            source,
+            destination,
+        }
     }
 
     /// A TCP connection.
@@ -50,7 +54,9 @@ pub(crate) struct FlowHasher {
 
 impl FlowHasher {
     pub(crate) const fn new(seed: u64) -> Self {
-        Self { keys: [mix(seed), mix(seed ^ 1), mix(seed ^ 2)] }
+        Self {
+            keys: [mix(seed), mix(seed ^ 1), mix(seed ^ 2)],
+        }
     }
 
     #[inline]
@@ -62,7 +68,9 @@ impl FlowHasher {
             (IpAddr::V4(source), IpAddr::V4(destination)) => {
                 u64::from(source.to_bits()) << 32 | u64::from(destination.to_bits())
             }
-            (source, destination) => multiply(self.address(source), self.address(destination) ^ third),
+            (source, destination) => {
+                multiply(self.address(source), self.address(destination) ^ third)
+            }
         };
         multiply(multiply(addresses ^ first, ports ^ second) ^ first, third)
     }
@@ -77,7 +85,10 @@ impl FlowHasher {
             IpAddr::V4(address) => [u64::from(address.to_bits()), 4],
             IpAddr::V6(address) => {
                 let [a, b, c, d, e, f, g, h, rest @ ..] = address.octets();
-                [u64::from_be_bytes([a, b, c, d, e, f, g, h]), u64::from_be_bytes(rest)]
+                [
+                    u64::from_be_bytes([a, b, c, d, e, f, g, h]),
+                    u64::from_be_bytes(rest),
+                ]
             }
         };
         multiply(multiply(high ^ first, low ^ second) ^ first, third)
@@ -93,7 +104,10 @@ pub(crate) const fn mix(number: u64) -> u64 {
 }
 
 /// Both halves of the 128-bit product.
-#[expect(clippy::cast_possible_truncation, reason = "the halves are taken apart")]
+#[expect(
+    clippy::cast_possible_truncation,
+    reason = "the halves are taken apart"
+)]
 const fn multiply(a: u64, b: u64) -> u64 {
     let product = a as u128 * b as u128;
     product as u64 ^ (product >> 64) as u64

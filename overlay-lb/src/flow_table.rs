@@ -199,7 +199,15 @@ impl FlowTable {
             }
         };
         let slot = self.lines[line].slot_of(0);
-        self.lines[line].set(slot, Entry { fingerprint: fingerprint(hash), backend, expires, distance });
+        self.lines[line].set(
+            slot,
+            Entry {
+                fingerprint: fingerprint(hash),
+                backend,
+                expires,
+                distance,
+            },
+        );
         self.len += 1;
         let index = backend as usize;
         if self.counts.len() <= index {
@@ -209,7 +217,10 @@ impl FlowTable {
     }
 
     pub(crate) fn remove(&mut self, position: Position) {
-        let Position { line: mut hole, mut slot } = position;
+        let Position {
+            line: mut hole,
+            mut slot,
+        } = position;
         self.len -= 1;
         self.counts[(self.lines[hole].backends[slot] & !CLOSING) as usize] -= 1;
         // Flows from behind a full line move up, so that a search can end at the first line that is not full.
@@ -221,7 +232,13 @@ impl FlowTable {
             let moved = (0..SLOTS).find(|slot| self.lines[line].entry(*slot).distance >= steps);
             if let Some(from) = moved {
                 let entry = self.lines[line].entry(from);
-                self.lines[hole].set(slot, Entry { distance: entry.distance - steps, ..entry });
+                self.lines[hole].set(
+                    slot,
+                    Entry {
+                        distance: entry.distance - steps,
+                        ..entry
+                    },
+                );
                 self.lines[line].set(from, Entry::FREE);
                 (hole, slot, steps) = (line, from, 0);
             }
@@ -247,7 +264,8 @@ impl FlowTable {
         let line = self.sweep;
         for slot in 0..SLOTS {
             // Another flow may have moved to the slot.
-            while self.lines[line].fingerprints[slot] != 0 && self.lines[line].expires[slot] <= now {
+            while self.lines[line].fingerprints[slot] != 0 && self.lines[line].expires[slot] <= now
+            {
                 self.remove(Position { line, slot });
             }
         }
@@ -283,20 +301,30 @@ impl FlowTable {
 
     #[inline]
     fn next(&self, line: usize) -> usize {
-        if line + 1 == self.lines.len() { 0 } else { line + 1 }
+        if line + 1 == self.lines.len() {
+            0
+        } else {
+            line + 1
+        }
     }
 }
 
 impl Line {
-    const EMPTY: Self =
-        Self { fingerprints: [0; SLOTS], backends: [0; SLOTS], expires: [Seconds(0); SLOTS], distances: 0 };
+    const EMPTY: Self = Self {
+        fingerprints: [0; SLOTS],
+        backends: [0; SLOTS],
+        expires: [Seconds(0); SLOTS],
+        distances: 0,
+    };
 
     /// [`SLOTS`] if there is none.
     #[inline]
     fn slot_of(&self, fingerprint: u32) -> usize {
         // Without a branch, the processor loads the lines of the next packets while it waits for this one.
         let slots = self.fingerprints.iter().enumerate();
-        slots.fold(SLOTS, |found, (slot, known)| select_unpredictable(*known == fingerprint, slot, found))
+        slots.fold(SLOTS, |found, (slot, known)| {
+            select_unpredictable(*known == fingerprint, slot, found)
+        })
     }
 
     fn is_full(&self) -> bool {
@@ -316,12 +344,18 @@ impl Line {
         self.fingerprints[slot] = entry.fingerprint;
         self.backends[slot] = entry.backend;
         self.expires[slot] = entry.expires;
-        self.distances = self.distances & !(MAX_DISTANCE << (slot * 6)) | entry.distance << (slot * 6);
+        self.distances =
+            self.distances & !(MAX_DISTANCE << (slot * 6)) | entry.distance << (slot * 6);
     }
 }
 
 impl Entry {
-    const FREE: Self = Self { fingerprint: 0, backend: 0, expires: Seconds(0), distance: 0 };
+    const FREE: Self = Self {
+        fingerprint: 0,
+        backend: 0,
+        expires: Seconds(0),
+        distance: 0,
+    };
 }
 
 /// Never 0. The line depends on the other half of the hash.
@@ -362,7 +396,11 @@ mod tests {
                 match (table.find(now, hash), model.get(&hash)) {
                     (Some((position, backend)), Some(known)) => {
                         assert_eq!(backend, *known);
-                        assert!(table.refresh(now, hash, expires).is_none_or(|backend| backend == *known));
+                        assert!(
+                            table
+                                .refresh(now, hash, expires)
+                                .is_none_or(|backend| backend == *known)
+                        );
                         table.remove(position);
                         model.remove(&hash);
                     }

@@ -37,14 +37,24 @@ impl Frontend {
     /// A frontend with one port.
     #[must_use]
     pub const fn new(protocol: Protocol, socket: SocketAddr) -> Self {
-        Self { protocol, address: socket.ip(), first_port: socket.port(), last_port: socket.port() }
+        Self {
+            protocol,
+            address: socket.ip(),
+            first_port: socket.port(),
+            last_port: socket.port(),
+        }
     }
 
     /// A frontend with a range of ports. Of an empty range only the start counts.
     #[must_use]
     pub fn with_ports(protocol: Protocol, address: IpAddr, ports: RangeInclusive<u16>) -> Self {
         let (first_port, last_port) = ports.into_inner();
-        Self { protocol, address, first_port, last_port: last_port.max(first_port) }
+        Self {
+            protocol,
+            address,
+            first_port,
+            last_port: last_port.max(first_port),
+        }
     }
 
     /// Whether both have the same protocol and address, and a port in common.
@@ -73,7 +83,9 @@ pub(crate) struct FrontendMap<S> {
 
 impl<S: Copy + Eq> FrontendMap<S> {
     pub(crate) const fn new() -> Self {
-        Self { by_first_port: BTreeMap::new() }
+        Self {
+            by_first_port: BTreeMap::new(),
+        }
     }
 
     /// The first of these frontends that overlaps with one of another service, or with one before it.
@@ -81,11 +93,14 @@ impl<S: Copy + Eq> FrontendMap<S> {
         let mut earlier: Vec<&Frontend> = Vec::new();
         for frontend in frontends {
             let (protocol, address) = (frontend.protocol, frontend.address);
-            let below =
-                self.by_first_port.range((protocol, address, 0)..=(protocol, address, frontend.last_port));
+            let below = self
+                .by_first_port
+                .range((protocol, address, 0)..=(protocol, address, frontend.last_port));
             // The ranges of other services do not overlap with each other, but those of this service may be between them.
             let mut of_others = below.rev().filter(|(_, (_, owner))| *owner != service);
-            if of_others.next().is_some_and(|(_, (last, _))| *last >= frontend.first_port)
+            if of_others
+                .next()
+                .is_some_and(|(_, (last, _))| *last >= frontend.first_port)
                 || earlier.iter().any(|other| other.overlaps(frontend))
             {
                 return Some(*frontend);
@@ -96,14 +111,28 @@ impl<S: Copy + Eq> FrontendMap<S> {
     }
 
     pub(crate) fn insert(&mut self, service: S, frontends: &[Frontend]) {
-        for Frontend { protocol, address, first_port, last_port } in frontends {
-            self.by_first_port.insert((*protocol, *address, *first_port), (*last_port, service));
+        for Frontend {
+            protocol,
+            address,
+            first_port,
+            last_port,
+        } in frontends
+        {
+            self.by_first_port
+                .insert((*protocol, *address, *first_port), (*last_port, service));
         }
     }
 
     pub(crate) fn remove(&mut self, frontends: &[Frontend]) {
-        for Frontend { protocol, address, first_port, .. } in frontends {
-            self.by_first_port.remove(&(*protocol, *address, *first_port));
+        for Frontend {
+            protocol,
+            address,
+            first_port,
+            ..
+        } in frontends
+        {
+            self.by_first_port
+                .remove(&(*protocol, *address, *first_port));
         }
     }
 
@@ -113,8 +142,9 @@ impl<S: Copy + Eq> FrontendMap<S> {
             IpAddr::V6(_) => IpAddr::V6(Ipv6Addr::UNSPECIFIED),
         };
         [socket.ip(), any].into_iter().find_map(|address| {
-            let mut below =
-                self.by_first_port.range((protocol, address, 0)..=(protocol, address, socket.port()));
+            let mut below = self
+                .by_first_port
+                .range((protocol, address, 0)..=(protocol, address, socket.port()));
             let (_, (last_port, service)) = below.next_back()?;
             (socket.port() <= *last_port).then_some(*service)
         })

@@ -59,7 +59,8 @@ impl TryFrom<u8> for Protocol {
 
     fn try_from(number: u8) -> Result<Self, UnknownProtocol> {
         let mut all = [Self::Tcp, Self::Udp, Self::Sctp].into_iter();
-        all.find(|protocol| protocol.number() == number).ok_or_else(|| UnknownProtocol(number.to_string()))
+        all.find(|protocol| protocol.number() == number)
+            .ok_or_else(|| UnknownProtocol(number.to_string()))
     }
 }
 

@@ -13,7 +13,11 @@ use overlay_lb::swarm::{Endpoint, NamedPort, Phase, View};
 fn a_service_is_its_virtual_ip() {
     let view = View::new([task("web", 1), task("web", 2)]);
     for name in ["web", "WEB", "web.", "alias-of-web"] {
-        assert_eq!(ask(&view, name), addresses(&["10.0.1.2"], VIP_TTL_S), "{name}");
+        assert_eq!(
+            ask(&view, name),
+            addresses(&["10.0.1.2"], VIP_TTL_S),
+            "{name}"
+        );
     }
 }
 
@@ -31,29 +35,46 @@ fn a_service_without_a_ready_task_keeps_its_virtual_ip() {
 fn a_service_without_virtual_ip_is_its_ready_tasks() {
     let draining = with_phase(Phase::Draining, without_vip("db", 3));
     let view = View::new([without_vip("db", 1), without_vip("db", 2), draining]);
-    assert_eq!(ask(&view, "db"), addresses(&["10.0.1.101", "10.0.1.102"], TASK_TTL_S));
+    assert_eq!(
+        ask(&view, "db"),
+        addresses(&["10.0.1.101", "10.0.1.102"], TASK_TTL_S)
+    );
 }
 
 #[test]
 fn tasks_of_a_service_or_alias_are_turned() {
     let view = View::new([task("web", 1), task("web", 2), task("web", 3)]);
     let turned = |name: &str, rotation| {
-        let Answer::Addresses { addrs, .. } =
-            answer(&[&view], Question::new(name, Kind::A).with_rotation(rotation))
-        else {
+        let Answer::Addresses { addrs, .. } = answer(
+            &[&view],
+            Question::new(name, Kind::A).with_rotation(rotation),
+        ) else {
             panic!("{name} has no addresses");
         };
-        addrs.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ")
+        addrs
+            .iter()
+            .map(ToString::to_string)
+            .collect::<Vec<_>>()
+            .join(" ")
     };
     assert_eq!(turned("tasks.web", 0), "10.0.1.101 10.0.1.102 10.0.1.103");
-    assert_eq!(turned("Tasks.Alias-of-web.", 1), "10.0.1.102 10.0.1.103 10.0.1.101");
-    assert_eq!(turned("tasks.web", u64::MAX), turned("tasks.web", u64::MAX % 3));
+    assert_eq!(
+        turned("Tasks.Alias-of-web.", 1),
+        "10.0.1.102 10.0.1.103 10.0.1.101"
+    );
+    assert_eq!(
+        turned("tasks.web", u64::MAX),
+        turned("tasks.web", u64::MAX % 3)
+    );
 }
 
 #[test]
 fn one_task_answers_to_its_own_name() {
     let view = View::new([task("web", 1), task("web", 2)]);
-    assert_eq!(ask(&view, "web.2.X"), addresses(&["10.0.1.102"], TASK_TTL_S));
+    assert_eq!(
+        ask(&view, "web.2.X"),
+        addresses(&["10.0.1.102"], TASK_TTL_S)
+    );
 }
 
 #[test]
@@ -61,8 +82,14 @@ fn a_container_without_service_has_names_too() {
     let mut alone = without_vip("box", 1);
     (alone.service_id, alone.service_name) = (String::new(), String::new());
     let view = View::new([alone]);
-    assert_eq!(ask(&view, "alias-of-box"), addresses(&["10.0.1.101"], TASK_TTL_S));
-    assert_eq!(ask(&view, "box.1.x"), addresses(&["10.0.1.101"], TASK_TTL_S));
+    assert_eq!(
+        ask(&view, "alias-of-box"),
+        addresses(&["10.0.1.101"], TASK_TTL_S)
+    );
+    assert_eq!(
+        ask(&view, "box.1.x"),
+        addresses(&["10.0.1.101"], TASK_TTL_S)
+    );
 }
 
 #[test]
@@ -70,7 +97,11 @@ fn the_other_family_and_other_kinds_are_nothing_at_once() {
     let view = View::new([task("web", 1)]);
     for name in ["web", "tasks.web", "web.1.x"] {
         for kind in [Kind::Aaaa, Kind::Ptr, Kind::Other] {
-            assert_eq!(answer(&[&view], Question::new(name, kind)), Answer::NoData, "{name} {kind:?}");
+            assert_eq!(
+                answer(&[&view], Question::new(name, kind)),
+                Answer::NoData,
+                "{name} {kind:?}"
+            );
         }
     }
 }
@@ -81,7 +112,10 @@ fn each_family_is_answered_on_its_own() {
     web.vips.push("fd00::2".parse().unwrap());
     let view = View::new([web]);
     assert_eq!(ask(&view, "web"), addresses(&["10.0.1.2"], VIP_TTL_S));
-    assert_eq!(answer(&[&view], Question::new("web", Kind::Aaaa)), addresses(&["fd00::2"], VIP_TTL_S));
+    assert_eq!(
+        answer(&[&view], Question::new("web", Kind::Aaaa)),
+        addresses(&["fd00::2"], VIP_TTL_S)
+    );
 }
 
 #[test]
@@ -96,15 +130,23 @@ fn unknown_names_are_refused_or_passed_on() {
 
 #[test]
 fn nothing_is_seen_of_other_networks() {
-    let (front, back) =
-        (View::new([task("web", 1)]).named("front"), View::new([task("db", 1)]).named("back"));
+    let (front, back) = (
+        View::new([task("web", 1)]).named("front"),
+        View::new([task("db", 1)]).named("back"),
+    );
     assert_eq!(ask(&front, "db"), Answer::NxDomain);
-    assert_eq!(answer(&[&front, &back], Question::new("db", Kind::A)), addresses(&["10.0.1.2"], VIP_TTL_S));
+    assert_eq!(
+        answer(&[&front, &back], Question::new("db", Kind::A)),
+        addresses(&["10.0.1.2"], VIP_TTL_S)
+    );
     assert_eq!(
         answer(&[&front, &back], Question::new("db.back", Kind::A)),
         addresses(&["10.0.1.2"], VIP_TTL_S)
     );
-    assert_eq!(answer(&[&front, &back], Question::new("db.front", Kind::A)), Answer::Forward);
+    assert_eq!(
+        answer(&[&front, &back], Question::new("db.front", Kind::A)),
+        Answer::Forward
+    );
 }
 
 #[test]
@@ -126,7 +168,10 @@ fn a_shared_alias_prefers_the_service_that_works() {
     for service in [&mut blue, &mut green] {
         service.aliases = vec!["shop".into()];
     }
-    assert_eq!(ask(&View::new([blue, green]), "shop"), addresses(&["10.0.1.3"], VIP_TTL_S));
+    assert_eq!(
+        ask(&View::new([blue, green]), "shop"),
+        addresses(&["10.0.1.3"], VIP_TTL_S)
+    );
 }
 
 #[test]
@@ -134,7 +179,10 @@ fn addresses_have_names() {
     let mut web = task("web", 1);
     web.addresses.push("fd00::101".parse().unwrap());
     let view = View::new([web]);
-    let name = |name: &str| Answer::Name { name: name.into(), ttl_s: TASK_TTL_S };
+    let name = |name: &str| Answer::Name {
+        name: name.into(),
+        ttl_s: TASK_TTL_S,
+    };
     let ptr = |question: &str| answer(&[&view], Question::new(question, Kind::Ptr));
     assert_eq!(ptr("101.1.0.10.in-addr.arpa."), name("web.1.x"));
     assert_eq!(ptr("2.1.0.10.IN-ADDR.ARPA"), name("web"));
@@ -144,14 +192,19 @@ fn addresses_have_names() {
     );
     assert_eq!(ptr("8.8.8.8.in-addr.arpa"), Answer::Forward);
     assert_eq!(ptr("nonsense.in-addr.arpa"), Answer::Forward);
-    assert_eq!(answer(&[&view], Question::new("2.1.0.10.in-addr.arpa", Kind::A)), Answer::NoData);
+    assert_eq!(
+        answer(&[&view], Question::new("2.1.0.10.in-addr.arpa", Kind::A)),
+        Answer::NoData
+    );
 }
 
 #[test]
 fn names_of_the_internet_can_begin_with_tasks() {
     let view = View::new([]).named("shop");
-    for (name, expected) in [("tasks.googleapis.com", Answer::Forward), ("tasks.web.shop", Answer::NxDomain)]
-    {
+    for (name, expected) in [
+        ("tasks.googleapis.com", Answer::Forward),
+        ("tasks.web.shop", Answer::NxDomain),
+    ] {
         assert_eq!(answer(&[&view], Question::new(name, Kind::A)), expected);
     }
 }
@@ -167,16 +220,31 @@ fn a_name_means_the_service_of_the_own_stack() {
     };
     let shared = View::new([database("a", 10), database("b", 11)]).named("shared");
     let own = View::new([database("c", 12)]).named("c_default");
-    let ask = |name: &str, stack| answer(&[&shared, &own], Question::new(name, Kind::A).with_stack(stack));
+    let ask = |name: &str, stack| {
+        answer(
+            &[&shared, &own],
+            Question::new(name, Kind::A).with_stack(stack),
+        )
+    };
     for (stack, vip) in [("a", "10.0.1.10"), ("b", "10.0.1.11"), ("c", "10.0.1.12")] {
         assert_eq!(ask("db", stack), addresses(&[vip], VIP_TTL_S));
-        assert_eq!(ask("a_db", stack), addresses(&["10.0.1.10"], VIP_TTL_S), "full names are unique");
+        assert_eq!(
+            ask("a_db", stack),
+            addresses(&["10.0.1.10"], VIP_TTL_S),
+            "full names are unique"
+        );
     }
     assert!(matches!(ask("db", "none"), Answer::Addresses { addrs, .. } if addrs.len() == 2));
-    let stopped =
-        View::new([with_phase(Phase::Starting, without_vip_of(database("a", 10))), database("b", 11)]);
+    let stopped = View::new([
+        with_phase(Phase::Starting, without_vip_of(database("a", 10))),
+        database("b", 11),
+    ]);
     let question = Question::new("db", Kind::A).with_stack("a");
-    assert_eq!(answer(&[&stopped], question), Answer::NoData, "never another stack's data");
+    assert_eq!(
+        answer(&[&stopped], question),
+        Answer::NoData,
+        "never another stack's data"
+    );
 }
 
 #[test]
@@ -191,18 +259,32 @@ fn a_slot_has_a_name() {
 
 #[test]
 fn named_ports_have_srv_records() {
-    let mut tasks = [task("web", 1), task("web", 2), without_vip("db", 3), without_vip("db", 4)];
+    let mut tasks = [
+        task("web", 1),
+        task("web", 2),
+        without_vip("db", 3),
+        without_vip("db", 4),
+    ];
     for (task, port) in tasks.iter_mut().zip([80, 80, 5432, 5432]) {
         task.named_ports = vec![NamedPort::new("Main", Protocol::Tcp, port)];
     }
     let view = View::new(tasks);
     let ask = |name: &str, kind| answer(&[&view], Question::new(name, kind));
     let ports = |targets: &[(&str, u16)]| {
-        let targets = targets.iter().map(|(name, port)| ((*name).to_owned(), *port)).collect();
-        Answer::Ports { targets, ttl_s: TASK_TTL_S }
+        let targets = targets
+            .iter()
+            .map(|(name, port)| ((*name).to_owned(), *port))
+            .collect();
+        Answer::Ports {
+            targets,
+            ttl_s: TASK_TTL_S,
+        }
     };
     assert_eq!(ask("_main._tcp.web.", Kind::Srv), ports(&[("web", 80)]));
-    assert_eq!(ask("_main._tcp.alias-of-db", Kind::Srv), ports(&[("db.3.x", 5432), ("db.4.x", 5432)]));
+    assert_eq!(
+        ask("_main._tcp.alias-of-db", Kind::Srv),
+        ports(&[("db.3.x", 5432), ("db.4.x", 5432)])
+    );
     assert_eq!(ask("_main._udp.web", Kind::Srv), Answer::NoData);
     assert_eq!(ask("_main._tcp.web", Kind::A), Answer::NoData);
     assert_eq!(ask("web", Kind::Srv), Answer::NoData);
@@ -230,11 +312,24 @@ fn packets_contain_the_records() {
     // A pointer to the name, type, class, lifetime, length, data.
     let vip = [0xc0, 12, 0, 1, 0, 1, 0, 0, 0, 60, 0, 4, 10, 0, 1, 2];
     assert_eq!(records("WEB", A), (1, vip.to_vec()));
-    let v6 = [&[0xc0, 12, 0, 28, 0, 1, 0, 0, 0, 2, 0, 16, 0xfd][..], &[0; 13], &[1, 1]].concat();
+    let v6 = [
+        &[0xc0, 12, 0, 28, 0, 1, 0, 0, 0, 2, 0, 16, 0xfd][..],
+        &[0; 13],
+        &[1, 1],
+    ]
+    .concat();
     assert_eq!(records("tasks.web", 28), (1, v6));
-    let port = [&[0xc0, 12, 0, 33, 0, 1, 0, 0, 0, 2, 0, 11, 0, 0, 0, 0, 0, 80][..], b"\x03web\x00"].concat();
+    let port = [
+        &[0xc0, 12, 0, 33, 0, 1, 0, 0, 0, 2, 0, 11, 0, 0, 0, 0, 0, 80][..],
+        b"\x03web\x00",
+    ]
+    .concat();
     assert_eq!(records("_http._tcp.web", 33), (1, port));
-    let name = [&[0xc0, 12, 0, 12, 0, 1, 0, 0, 0, 2, 0, 9][..], b"\x03web\x011\x01x\x00"].concat();
+    let name = [
+        &[0xc0, 12, 0, 12, 0, 1, 0, 0, 0, 2, 0, 9][..],
+        b"\x03web\x011\x01x\x00",
+    ]
+    .concat();
     assert_eq!(records("101.1.0.10.in-addr.arpa", 12), (1, name));
     assert_eq!(records("web", 28), (0, Vec::new()), "no data");
 }
@@ -244,8 +339,15 @@ fn long_answers_are_cut_over_udp_only() {
     let view = View::new((0..100).map(|index| without_vip("web", index)));
     let reply = |edns, max_len: Option<u16>| {
         let query = Query::parse(&packet("web", A, edns)).unwrap();
-        let reply = query.reply(&answer(&[&view], query.question()), max_len.unwrap_or(query.max_udp_len()));
-        (reply[2] & 2 != 0, u16::from_be_bytes([reply[6], reply[7]]), reply.len())
+        let reply = query.reply(
+            &answer(&[&view], query.question()),
+            max_len.unwrap_or(query.max_udp_len()),
+        );
+        (
+            reply[2] & 2 != 0,
+            u16::from_be_bytes([reply[6], reply[7]]),
+            reply.len(),
+        )
     };
     assert_eq!(reply(None, None), (true, 30, 12 + 9 + 30 * 16));
     assert_eq!(reply(Some(1232), None), (true, 75, 12 + 9 + 75 * 16 + 11));
@@ -261,24 +363,48 @@ fn packets_that_are_no_simple_query_are_refused_or_ignored() {
         Query::parse(&packet).unwrap_err()
     };
     assert_eq!(changed(2, 0x81), QueryError::NotAQuery, "an answer");
-    assert!(matches!(changed(2, 0x28), QueryError::Unsupported { reply: [0x12, 0x34, 0xa8, 0x84, ..] }));
-    assert!(matches!(changed(5, 2), QueryError::Malformed { reply: [0x12, 0x34, 0x81, 0x81, ..] }));
-    assert!(matches!(changed(12, 0xc0), QueryError::Malformed { .. }), "a compressed question");
+    assert!(matches!(
+        changed(2, 0x28),
+        QueryError::Unsupported {
+            reply: [0x12, 0x34, 0xa8, 0x84, ..]
+        }
+    ));
+    assert!(matches!(
+        changed(5, 2),
+        QueryError::Malformed {
+            reply: [0x12, 0x34, 0x81, 0x81, ..]
+        }
+    ));
+    assert!(
+        matches!(changed(12, 0xc0), QueryError::Malformed { .. }),
+        "a compressed question"
+    );
     for len in 0..query.len() {
-        assert_eq!(Query::parse(&query[..len]).unwrap_err() == QueryError::NotAQuery, len < 12);
+        assert_eq!(
+            Query::parse(&query[..len]).unwrap_err() == QueryError::NotAQuery,
+            len < 12
+        );
     }
 }
 
 #[test]
 fn only_answers_to_the_query_count() {
     let query = Query::parse(&packet("example.com", A, None)).unwrap();
-    let mut reply = Query::parse(&packet("EXAMPLE.com", A, None)).unwrap().empty_reply(ResponseCode::Refused);
+    let mut reply = Query::parse(&packet("EXAMPLE.com", A, None))
+        .unwrap()
+        .empty_reply(ResponseCode::Refused);
     assert_eq!(query.code_in(&reply), Some(ResponseCode::Refused));
     reply[1] ^= 1;
     assert_eq!(query.code_in(&reply), None, "another id");
-    let other = Query::parse(&packet("example.org", A, None)).unwrap().empty_reply(ResponseCode::NoError);
+    let other = Query::parse(&packet("example.org", A, None))
+        .unwrap()
+        .empty_reply(ResponseCode::NoError);
     assert_eq!(query.code_in(&other), None);
-    assert_eq!(query.code_in(&packet("example.com", A, None)), None, "a query");
+    assert_eq!(
+        query.code_in(&packet("example.com", A, None)),
+        None,
+        "a query"
+    );
 }
 
 /// The type of records with IPv4 addresses.
@@ -286,7 +412,20 @@ const A: u8 = 1;
 
 /// A query, with an EDNS record if the client accepts longer answers.
 fn packet(name: &str, kind: u8, edns_len: Option<u16>) -> Vec<u8> {
-    let mut packet = vec![0x12, 0x34, 1, 0, 0, 1, 0, 0, 0, 0, 0, edns_len.is_some().into()];
+    let mut packet = vec![
+        0x12,
+        0x34,
+        1,
+        0,
+        0,
+        1,
+        0,
+        0,
+        0,
+        0,
+        0,
+        edns_len.is_some().into(),
+    ];
     for label in name.split('.') {
         packet.push(u8::try_from(label.len()).unwrap());
         packet.extend_from_slice(label.as_bytes());
@@ -304,7 +443,10 @@ fn ask(view: &View, name: &str) -> Answer {
 }
 
 fn addresses(addrs: &[&str], ttl_s: u32) -> Answer {
-    Answer::Addresses { addrs: addrs.iter().map(|addr| addr.parse().unwrap()).collect(), ttl_s }
+    Answer::Addresses {
+        addrs: addrs.iter().map(|addr| addr.parse().unwrap()).collect(),
+        ttl_s,
+    }
 }
 
 fn task(service: &str, index: u8) -> Endpoint {
@@ -337,6 +479,9 @@ fn endpoints_travel_as_json() {
     let mut web = task("web", 1);
     web.named_ports = vec![NamedPort::new("http", Protocol::Tcp, 80)];
     let text = serde_json::to_string(&web).unwrap();
-    assert!(text.contains(r#""phase":"ready""#) && text.contains(r#""protocol":"tcp""#), "{text}");
+    assert!(
+        text.contains(r#""phase":"ready""#) && text.contains(r#""protocol":"tcp""#),
+        "{text}"
+    );
     assert_eq!(serde_json::from_str::<Endpoint>(&text).unwrap(), web);
 }

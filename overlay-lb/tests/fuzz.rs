@@ -39,8 +39,15 @@ proptest! {
     }
 }
 
-const NAMES: [&str; 7] =
-    ["web", "tasks.web", "3.www.front", "_http._tcp.web", "9.1.0.10.in-addr.arpa", "example.com", "no"];
+const NAMES: [&str; 7] = [
+    "web",
+    "tasks.web",
+    "3.www.front",
+    "_http._tcp.web",
+    "9.1.0.10.in-addr.arpa",
+    "example.com",
+    "no",
+];
 
 fn changes() -> impl Strategy<Value = Vec<(usize, u8)>> {
     prop::collection::vec((any::<usize>(), any::<u8>()), 0..6)

@@ -1,5 +1,10 @@
 //! The table of slots: the shares of the keys, and how many slots change hands.
-#![allow(clippy::unwrap_used, clippy::indexing_slicing, clippy::cast_precision_loss, reason = "tests")]
+#![allow(
+    clippy::unwrap_used,
+    clippy::indexing_slicing,
+    clippy::cast_precision_loss,
+    reason = "tests"
+)]
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -40,13 +45,19 @@ proptest! {
 #[test]
 fn shares_follow_the_weights() {
     for count_of_keys in [2, 5, 10, 50] {
-        let weights: Weights = (0..count_of_keys).map(|key| (format!("key-{key}"), 1 + key % 4)).collect();
+        let weights: Weights = (0..count_of_keys)
+            .map(|key| (format!("key-{key}"), 1 + key % 4))
+            .collect();
         let len = 65_536;
         let table = slots(&weights, len);
         let total: u32 = weights.values().sum();
         for (key, weight) in &weights {
-            let ratio = count(&table, key) as f64 * f64::from(total) / f64::from(*weight) / len as f64;
-            assert!((0.9..1.1).contains(&ratio), "{key} of {count_of_keys} has {ratio} of its share");
+            let ratio =
+                count(&table, key) as f64 * f64::from(total) / f64::from(*weight) / len as f64;
+            assert!(
+                (0.9..1.1).contains(&ratio),
+                "{key} of {count_of_keys} has {ratio} of its share"
+            );
         }
     }
 }
@@ -54,8 +65,14 @@ fn shares_follow_the_weights() {
 #[test]
 fn a_key_that_joins_or_leaves_moves_little_else() {
     for count_of_keys in (1..10).chain((10..500).step_by(49)) {
-        let moved: f64 = (0..5).map(|seed| moved_without_need(count_of_keys, seed)).sum::<f64>() / 5.0;
-        assert!(moved <= 0.01, "{count_of_keys} keys: {moved} of the slots move without need");
+        let moved: f64 = (0..5)
+            .map(|seed| moved_without_need(count_of_keys, seed))
+            .sum::<f64>()
+            / 5.0;
+        assert!(
+            moved <= 0.01,
+            "{count_of_keys} keys: {moved} of the slots move without need"
+        );
     }
 }
 
@@ -90,11 +107,17 @@ fn moved_without_need(count_of_keys: usize, seed: usize) -> f64 {
 }
 
 fn weights(count: std::ops::Range<usize>) -> impl Strategy<Value = Weights> {
-    prop::collection::btree_map("[a-z]{1,8}", prop_oneof![Just(0_u32), 1_u32..10, 1_u32..1000], count)
+    prop::collection::btree_map(
+        "[a-z]{1,8}",
+        prop_oneof![Just(0_u32), 1_u32..10, 1_u32..1000],
+        count,
+    )
 }
 
 fn equal(count: usize, seed: usize) -> Weights {
-    (0..count).map(|key| (format!("{seed}-key-{key}"), 3)).collect()
+    (0..count)
+        .map(|key| (format!("{seed}-key-{key}"), 3))
+        .collect()
 }
 
 fn count(table: &[String], key: &str) -> usize {
@@ -102,7 +125,11 @@ fn count(table: &[String], key: &str) -> usize {
 }
 
 fn changed(before: &[String], after: &[String]) -> usize {
-    before.iter().zip(after).filter(|(before, after)| before != after).count()
+    before
+        .iter()
+        .zip(after)
+        .filter(|(before, after)| before != after)
+        .count()
 }
 
 const GOLDEN: &str = "n1 n2 n2 n1 n3 n2 n2 n2 n2 n2 n3 n3 n1 n2 n1 n3";

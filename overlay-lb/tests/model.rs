@@ -7,14 +7,21 @@ use std::{
     time::Duration,
 };
 
-use overlay_lb::{Backend, BackendState, Balancer, Config, Flow, Outcome, Policy, Protocol, Verdict};
+use overlay_lb::{
+    Backend, BackendState, Balancer, Config, Flow, Outcome, Policy, Protocol, Verdict,
+};
 use proptest::prelude::*;
 
 #[derive(Clone, Debug)]
 enum Command {
     SetService(u8, Policy),
     RemoveService(u8),
-    SetBackend { service: u8, id: u8, weight: u16, drains: bool },
+    SetBackend {
+        service: u8,
+        id: u8,
+        weight: u16,
+        drains: bool,
+    },
     RemoveBackend(u8, u8),
     Report(u8, u8, Outcome),
     Wait(Duration),
@@ -83,7 +90,11 @@ proptest! {
 }
 
 impl Model {
-    fn step(&mut self, balancer: &mut Balancer<u8, u8>, command: &Command) -> Result<(), TestCaseError> {
+    fn step(
+        &mut self,
+        balancer: &mut Balancer<u8, u8>,
+        command: &Command,
+    ) -> Result<(), TestCaseError> {
         match *command {
             Command::SetService(service, policy) => {
                 balancer.set_service(service, &[], policy).unwrap();
@@ -93,7 +104,12 @@ impl Model {
                 balancer.remove_service(service);
                 self.services.remove(&service);
             }
-            Command::SetBackend { service, id, weight, drains } => {
+            Command::SetBackend {
+                service,
+                id,
+                weight,
+                drains,
+            } => {
                 let backend = Backend::new(address(id)).with_weight(weight);
                 let backend = if drains { backend.draining() } else { backend };
                 let result = balancer.set_backend(service, id, backend);
@@ -101,25 +117,43 @@ impl Model {
                 if let Some((_, backends)) = self.services.get_mut(&service) {
                     self.instances += 1;
                     let instance = self.instances;
-                    let new = ModelBackend { instance, backend, reports: 0, failed_until: None };
+                    let new = ModelBackend {
+                        instance,
+                        backend,
+                        reports: 0,
+                        failed_until: None,
+                    };
                     backends.entry(id).or_insert(new).backend = backend;
                 }
             }
             Command::RemoveBackend(service, id) => {
                 balancer.remove_backend(service, id);
-                self.services.get_mut(&service).and_then(|(_, backends)| backends.remove(&id));
+                self.services
+                    .get_mut(&service)
+                    .and_then(|(_, backends)| backends.remove(&id));
             }
             Command::Report(service, id, outcome) => {
                 balancer.report(self.now, service, id, outcome);
                 let now = self.now;
-                if let Some(backend) = self.services.get_mut(&service).and_then(|(_, all)| all.get_mut(&id)) {
+                if let Some(backend) = self
+                    .services
+                    .get_mut(&service)
+                    .and_then(|(_, all)| all.get_mut(&id))
+                {
                     backend.report(now, outcome);
                 }
             }
             Command::Wait(time) => {
                 self.now += time;
-                for backend in self.services.values_mut().flat_map(|(_, backends)| backends.values_mut()) {
-                    if backend.failed_until.is_some_and(|deadline| deadline <= self.now) {
+                for backend in self
+                    .services
+                    .values_mut()
+                    .flat_map(|(_, backends)| backends.values_mut())
+                {
+                    if backend
+                        .failed_until
+                        .is_some_and(|deadline| deadline <= self.now)
+                    {
                         backend.failed_until = None;
                         backend.reports = 2;
                     }
@@ -151,12 +185,16 @@ impl Model {
 
     /// The verdict for a known flow; `None` if the flow is new.
     fn known(&mut self, flow: Flow) -> Option<Verdict<u8>> {
-        let known = self.flows.get(&flow).filter(|known| known.expires > self.now.as_secs())?;
+        let known = self
+            .flows
+            .get(&flow)
+            .filter(|known| known.expires > self.now.as_secs())?;
         let (service, id, instance) = (known.service, known.id, known.instance);
         let backends = self.services.get(&service).map(|(_, backends)| backends);
         let stays = backends.is_some_and(|backends| {
-            let ignores_health =
-                backends.values().all(|other| !other.is_active() || other.failed_until.is_some());
+            let ignores_health = backends
+                .values()
+                .all(|other| !other.is_active() || other.failed_until.is_some());
             backends.get(&id).is_some_and(|backend| {
                 let is_draining = backend.backend.state == BackendState::Draining;
                 backend.instance == instance
@@ -171,7 +209,12 @@ impl Model {
         flow.protocol.has_connections().then_some(Verdict::Reset)
     }
 
-    fn check_new(&mut self, service: u8, flow: Flow, verdict: Verdict<u8>) -> Result<(), TestCaseError> {
+    fn check_new(
+        &mut self,
+        service: u8,
+        flow: Flow,
+        verdict: Verdict<u8>,
+    ) -> Result<(), TestCaseError> {
         let candidates: Vec<u8> = self.candidates(service);
         match verdict {
             Verdict::Forward(id) => {
@@ -181,18 +224,28 @@ impl Model {
                 }
                 self.remember(flow, service, id);
             }
-            Verdict::NoBackend => prop_assert!(candidates.is_empty(), "{candidates:?} are not used"),
+            Verdict::NoBackend => {
+                prop_assert!(candidates.is_empty(), "{candidates:?} are not used")
+            }
             Verdict::Reset => prop_assert!(false, "a new flow was reset"),
         }
         Ok(())
     }
 
     fn candidates(&self, service: u8) -> Vec<u8> {
-        let Some((_, backends)) = self.services.get(&service) else { return Vec::new() };
+        let Some((_, backends)) = self.services.get(&service) else {
+            return Vec::new();
+        };
         let active = || backends.iter().filter(|(_, backend)| backend.is_active());
-        let healthy: Vec<u8> =
-            active().filter(|(_, backend)| backend.failed_until.is_none()).map(|(id, _)| *id).collect();
-        if healthy.is_empty() { active().map(|(id, _)| *id).collect() } else { healthy }
+        let healthy: Vec<u8> = active()
+            .filter(|(_, backend)| backend.failed_until.is_none())
+            .map(|(id, _)| *id)
+            .collect();
+        if healthy.is_empty() {
+            active().map(|(id, _)| *id).collect()
+        } else {
+            healthy
+        }
     }
 
     /// What a node chooses that knows nothing but the present backends.
@@ -200,15 +253,29 @@ impl Model {
         let mut balancer = Balancer::new(Config::default(), 3);
         balancer.set_service(service, &[], Policy::Maglev).unwrap();
         for id in self.candidates(service).into_iter().rev() {
-            balancer.set_backend(service, id, self.services[&service].1[&id].backend).unwrap();
+            balancer
+                .set_backend(service, id, self.services[&service].1[&id].backend)
+                .unwrap();
         }
         balancer.pick(self.now, service, flow)
     }
 
     fn remember(&mut self, flow: Flow, service: u8, id: u8) {
-        let timeout = if flow.protocol.has_connections() { 7_440 } else { 120 };
+        let timeout = if flow.protocol.has_connections() {
+            7_440
+        } else {
+            120
+        };
         let instance = self.services[&service].1[&id].instance;
-        self.flows.insert(flow, Known { service, id, instance, expires: self.now.as_secs() + timeout + 1 });
+        self.flows.insert(
+            flow,
+            Known {
+                service,
+                id,
+                instance,
+                expires: self.now.as_secs() + timeout + 1,
+            },
+        );
     }
 }
 
@@ -262,5 +329,9 @@ fn address(id: u8) -> SocketAddr {
 }
 
 fn flow(service: u8, client: u16, protocol: Protocol) -> Flow {
-    Flow::new(protocol, ([198, 51, 100, 1], client).into(), ([192, 0, 2, service], 80).into())
+    Flow::new(
+        protocol,
+        ([198, 51, 100, 1], client).into(),
+        ([192, 0, 2, service], 80).into(),
+    )
 }

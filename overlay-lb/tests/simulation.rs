@@ -13,8 +13,12 @@ fn no_established_flow_breaks() {
         balancer.set_service(0, &[], policy).unwrap();
         let mut active: Vec<u32> = (0..20).collect();
         let mut draining: Vec<u32> = Vec::new();
-        active.iter().for_each(|id| balancer.set_backend(0, *id, backend(*id)).unwrap());
-        let mut flows: Vec<(Flow, u32)> = (0..10_000).map(|index| open(&mut balancer, index)).collect();
+        active
+            .iter()
+            .for_each(|id| balancer.set_backend(0, *id, backend(*id)).unwrap());
+        let mut flows: Vec<(Flow, u32)> = (0..10_000)
+            .map(|index| open(&mut balancer, index))
+            .collect();
         let mut random = Random(1);
         for step in 0..1000_u32 {
             let now = Duration::from_secs(step.into());
@@ -27,10 +31,14 @@ fn no_established_flow_breaks() {
                 1 => {
                     let id = active.get(random.below(active.len())).copied().unwrap();
                     let weight = u16::try_from(1 + random.below(5)).unwrap();
-                    balancer.set_backend(0, id, backend(id).with_weight(weight)).unwrap();
+                    balancer
+                        .set_backend(0, id, backend(id).with_weight(weight))
+                        .unwrap();
                 }
                 _ => {
-                    balancer.set_backend(0, 20 + step, backend(20 + step)).unwrap();
+                    balancer
+                        .set_backend(0, 20 + step, backend(20 + step))
+                        .unwrap();
                     active.push(20 + step);
                 }
             }
@@ -48,8 +56,9 @@ fn no_established_flow_breaks() {
                 stays
             });
             if step % 20 == 0 {
-                let broken =
-                    flows.iter().filter(|(flow, id)| balancer.pick(now, 0, *flow) != Verdict::Forward(*id));
+                let broken = flows
+                    .iter()
+                    .filter(|(flow, id)| balancer.pick(now, 0, *flow) != Verdict::Forward(*id));
                 assert_eq!(broken.count(), 0, "step {step} with {policy:?}");
             }
         }
@@ -74,7 +83,10 @@ struct Random(u64);
 
 impl Random {
     fn below(&mut self, limit: usize) -> usize {
-        self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        self.0 = self
+            .0
+            .wrapping_mul(6_364_136_223_846_793_005)
+            .wrapping_add(1_442_695_040_888_963_407);
         usize::try_from(self.0 >> 33).unwrap() % limit
     }
 }

@@ -104,7 +104,10 @@ proptest! {
 fn a_vip_without_a_ready_task_refuses() {
     let mut web = task(1, "web");
     web.phase = Phase::Draining;
-    assert_eq!(View::new([web.clone()]).virtual_ip_table().vips, BTreeMap::from([(web.vips[0], vec![])]));
+    assert_eq!(
+        View::new([web.clone()]).virtual_ip_table().vips,
+        BTreeMap::from([(web.vips[0], vec![])])
+    );
     web.phase = Phase::Ready;
     assert_eq!(View::new([]).virtual_ip_table().vips, BTreeMap::new());
 }
@@ -131,7 +134,10 @@ fn the_mesh_follows_the_number_of_ready_tasks() {
     let port = &table.ports[&PortKey::new(Protocol::Tcp, 8080)];
     assert_eq!(port.service, "id-web");
     assert_eq!(port.local, [("web-0".to_owned(), 80)]);
-    assert_eq!(port.nodes, [("n1".to_owned(), 1), ("n2".to_owned(), 3)].into());
+    assert_eq!(
+        port.nodes,
+        [("n1".to_owned(), 1), ("n2".to_owned(), 3)].into()
+    );
 }
 
 #[test]
@@ -140,7 +146,11 @@ fn a_port_whose_tasks_start_is_known_and_refuses() {
     web.phase = Phase::Starting;
     web.ports = vec![PublishedPort::new(Protocol::Udp, 53, 53)];
     let table = View::new([web]).mesh_table("n1");
-    assert!(table.ports[&PortKey::new(Protocol::Udp, 53)].nodes.is_empty());
+    assert!(
+        table.ports[&PortKey::new(Protocol::Udp, 53)]
+            .nodes
+            .is_empty()
+    );
 }
 
 #[test]
@@ -154,7 +164,10 @@ fn what_two_services_claim_stays_with_the_one_that_works() {
     let vip = blue.vips[0];
     let view = View::new([blue, green.clone()]);
     assert_eq!(view.virtual_ip_table().vips[&vip], green.addresses);
-    assert_eq!(view.mesh_table("n0").ports[&PortKey::new(Protocol::Tcp, 80)].service, "id-green");
+    assert_eq!(
+        view.mesh_table("n0").ports[&PortKey::new(Protocol::Tcp, 80)].service,
+        "id-green"
+    );
 }
 
 #[test]
@@ -166,12 +179,26 @@ fn protocols_have_names() {
 }
 
 fn task(index: u8, service: &str) -> Endpoint {
-    let mut task = Endpoint::new(format!("{service}-{index}"), format!("n{}", index % 4), Phase::Ready);
+    let mut task = Endpoint::new(
+        format!("{service}-{index}"),
+        format!("n{}", index % 4),
+        Phase::Ready,
+    );
     task.service_id = format!("id-{service}");
     task.service_name = service.into();
     task.container_name = format!("{service}.{index}.x");
-    task.addresses = vec![IpAddr::from([10, 0, u8::try_from(service.len()).unwrap(), index])];
-    task.vips = vec![IpAddr::from([10, 0, u8::try_from(service.len()).unwrap(), 200])];
+    task.addresses = vec![IpAddr::from([
+        10,
+        0,
+        u8::try_from(service.len()).unwrap(),
+        index,
+    ])];
+    task.vips = vec![IpAddr::from([
+        10,
+        0,
+        u8::try_from(service.len()).unwrap(),
+        200,
+    ])];
     task
 }
 
@@ -183,9 +210,16 @@ fn tasks() -> impl Strategy<Value = Vec<Endpoint>> {
         1 => Just(Phase::Gone)
     ];
     let port = (8080_u16..8083, 80_u16..82);
-    let port = port.prop_map(|(published, target)| PublishedPort::new(Protocol::Tcp, published, target));
+    let port =
+        port.prop_map(|(published, target)| PublishedPort::new(Protocol::Tcp, published, target));
     let service = prop::sample::select(vec!["a", "bb", "ccc"]);
-    let drawn = (0u8..12, service, phase, prop::collection::vec(port, 0..4), any::<bool>());
+    let drawn = (
+        0u8..12,
+        service,
+        phase,
+        prop::collection::vec(port, 0..4),
+        any::<bool>(),
+    );
     let tasks = drawn.prop_map(|(index, service, phase, ports, has_vip)| {
         let mut task = task(index, service);
         (task.phase, task.ports) = (phase, ports);
@@ -207,15 +241,30 @@ fn draining_tasks_serve_a_port_until_another_one_is_ready() {
     };
     let old = task("old", "n1", Phase::Draining);
     let table = |tasks: &[Endpoint], node| {
-        View::new(tasks.iter().cloned()).mesh_table(node).ports[&PortKey::new(Protocol::Tcp, 80)].clone()
+        View::new(tasks.iter().cloned()).mesh_table(node).ports[&PortKey::new(Protocol::Tcp, 80)]
+            .clone()
     };
     let alone = table(&[old.clone(), task("new", "n2", Phase::Starting)], "n1");
     assert_eq!(alone.nodes, [("n1".to_owned(), 1)].into());
     let tasks = [old, task("new", "n2", Phase::Ready)];
-    assert_eq!(table(&tasks, "n1").nodes, [("n2".to_owned(), 1)].into(), "new connections go to other tasks");
+    assert_eq!(
+        table(&tasks, "n1").nodes,
+        [("n2".to_owned(), 1)].into(),
+        "new connections go to other tasks"
+    );
     let serving = table(&tasks, "n1").serving;
-    assert_eq!(serving.iter().map(|task| (task.id.as_str(), task.port)).collect::<Vec<_>>(), [("new", 8080)]);
-    assert_eq!(table(&tasks, "n1").local, [("old".to_owned(), 8080)], "other nodes may not know that yet");
+    assert_eq!(
+        serving
+            .iter()
+            .map(|task| (task.id.as_str(), task.port))
+            .collect::<Vec<_>>(),
+        [("new", 8080)]
+    );
+    assert_eq!(
+        table(&tasks, "n1").local,
+        [("old".to_owned(), 8080)],
+        "other nodes may not know that yet"
+    );
 }
 
 /// A node knows its starting tasks before other nodes send connections to them.

@@ -23,19 +23,28 @@ struct Store(BTreeMap<String, String>);
 
 impl StateMachine for Store {
     fn apply(&mut self, _index: u64, command: &[u8]) -> Result<Vec<u8>, ApplyError> {
-        if let Some((key, value)) = str::from_utf8(command).ok().and_then(|text| text.split_once(' ')) {
+        if let Some((key, value)) = str::from_utf8(command)
+            .ok()
+            .and_then(|text| text.split_once(' '))
+        {
             self.0.insert(key.to_owned(), value.to_owned());
         }
         Ok(Vec::new())
     }
 
     fn snapshot(&self) -> Vec<u8> {
-        self.0.iter().map(|(key, value)| format!("{key} {value}\n")).collect::<String>().into_bytes()
+        self.0
+            .iter()
+            .map(|(key, value)| format!("{key} {value}\n"))
+            .collect::<String>()
+            .into_bytes()
     }
 
     fn restore(&mut self, snapshot: &[u8]) -> Result<(), RestoreError> {
         self.0.clear();
-        snapshot.split(|byte| *byte == b'\n').for_each(|line| drop(self.apply(0, line)));
+        snapshot
+            .split(|byte| *byte == b'\n')
+            .for_each(|line| drop(self.apply(0, line)));
         Ok(())
     }
 }
@@ -47,7 +56,13 @@ async fn main() -> Result<(), Box<dyn Error>> {
     // The operator decides, not the directory: a member that has lost it must not create a second cluster.
     let (id, addr, how) = match &args[..] {
         [id, addr] => (id, addr, Start::Resume),
-        [id, addr, how] if how == "init" => (id, addr, Start::Bootstrap { context: addr.clone().into() }),
+        [id, addr, how] if how == "init" => (
+            id,
+            addr,
+            Start::Bootstrap {
+                context: addr.clone().into(),
+            },
+        ),
         [id, addr, how] if how == "join" => (id, addr, Start::Join),
         _ => {
             println!(
@@ -82,10 +97,17 @@ async fn execute(raft: &Raft<Store>, line: &str) -> Result<String, Box<dyn Error
         }
         ["get", key] => {
             raft.read_barrier().await?;
-            raft.with(|store| store.0.get(key).cloned()).ok_or("no such key")?
+            raft.with(|store| store.0.get(key).cloned())
+                .ok_or("no such key")?
         }
-        ["add", id, addr] => format!("added at index {}", raft.add_member(id.parse()?, addr.into()).await?),
-        ["remove", id] => format!("removed at index {}", raft.remove_member(id.parse()?).await?),
+        ["add", id, addr] => format!(
+            "added at index {}",
+            raft.add_member(id.parse()?, addr.into()).await?
+        ),
+        ["remove", id] => format!(
+            "removed at index {}",
+            raft.remove_member(id.parse()?).await?
+        ),
         _ => "commands: set KEY VALUE, get KEY, add ID ADDRESS, remove ID".to_owned(),
     })
 }
@@ -94,9 +116,18 @@ async fn execute(raft: &Raft<Store>, line: &str) -> Result<String, Box<dyn Error
 async fn print_changes(raft: Raft<Store>) {
     let (mut status, mut printed) = (raft.status(), String::new());
     loop {
-        let Status { id, role, leader, voters, .. } = status.borrow_and_update().clone();
+        let Status {
+            id,
+            role,
+            leader,
+            voters,
+            ..
+        } = status.borrow_and_update().clone();
         let leader = leader.map_or("none".to_owned(), |leader| leader.to_string());
-        let line = format!("member {id}: {role:?}, leader {leader}, {} voters", voters.len());
+        let line = format!(
+            "member {id}: {role:?}, leader {leader}, {} voters",
+            voters.len()
+        );
         if line != printed {
             println!("{line}");
             printed = line;

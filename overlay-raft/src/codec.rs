@@ -3,7 +3,8 @@
 use bytes::{Buf, BufMut, Bytes};
 
 use crate::log::{
-    Entry, MAX_COMMAND_LEN, MAX_CONTEXT_LEN, MAX_SNAPSHOT_LEN, MemberChange, Members, Payload, Snapshot,
+    Entry, MAX_COMMAND_LEN, MAX_CONTEXT_LEN, MAX_SNAPSHOT_LEN, MemberChange, Members, Payload,
+    Snapshot,
 };
 use crate::{DecodeError, MemberId};
 
@@ -89,27 +90,48 @@ pub(crate) trait Decode {
                 let context = self.take_bytes(MAX_CONTEXT_LEN)?.to_vec();
                 Payload::Change(MemberChange::Add { id, context })
             }
-            3 => Payload::Change(MemberChange::Remove { id: self.take_member()? }),
+            3 => Payload::Change(MemberChange::Remove {
+                id: self.take_member()?,
+            }),
             4 => Payload::Promotion(self.take_member()?),
-            _ => return Err(DecodeError::Invalid { field: "entry type" }),
+            _ => {
+                return Err(DecodeError::Invalid {
+                    field: "entry type",
+                });
+            }
         };
-        Ok(Entry { index, term, payload })
+        Ok(Entry {
+            index,
+            term,
+            payload,
+        })
     }
 
     fn take_membership(&mut self) -> Result<Members, DecodeError> {
-        let mut membership = Members { cluster: self.take_u64()?, ..Members::default() };
+        let mut membership = Members {
+            cluster: self.take_u64()?,
+            ..Members::default()
+        };
         for _ in 0..self.take_u32()? {
             let id = self.take_member()?;
             if self.take_flag()? {
                 membership.learners.insert(id);
             }
-            membership.members.insert(id, self.take_bytes(MAX_CONTEXT_LEN)?.to_vec());
+            membership
+                .members
+                .insert(id, self.take_bytes(MAX_CONTEXT_LEN)?.to_vec());
         }
         for _ in 0..self.take_u32()? {
             membership.removed.insert(self.take_member()?);
         }
-        if membership.members.keys().any(|id| membership.removed.contains(id)) {
-            return Err(DecodeError::Invalid { field: "membership" });
+        if membership
+            .members
+            .keys()
+            .any(|id| membership.removed.contains(id))
+        {
+            return Err(DecodeError::Invalid {
+                field: "membership",
+            });
         }
         Ok(membership)
     }
@@ -120,7 +142,12 @@ pub(crate) trait Decode {
         if index == 0 || term == 0 || membership.voters().next().is_none() {
             return Err(DecodeError::Invalid { field: "snapshot" });
         }
-        Ok(Snapshot { index, term, membership, data: Bytes::new() })
+        Ok(Snapshot {
+            index,
+            term,
+            membership,
+            data: Bytes::new(),
+        })
     }
 
     fn take_snapshot(&mut self) -> Result<Snapshot, DecodeError> {
@@ -146,7 +173,13 @@ impl Decode for Bytes {
 
     fn take_index(&mut self) -> Result<u64, DecodeError> {
         let value = self.take_u64()?;
-        if value > MAX_INDEX { Err(DecodeError::Invalid { field: "index or term" }) } else { Ok(value) }
+        if value > MAX_INDEX {
+            Err(DecodeError::Invalid {
+                field: "index or term",
+            })
+        } else {
+            Ok(value)
+        }
     }
 
     fn take_bytes(&mut self, max: usize) -> Result<Bytes, DecodeError> {

@@ -73,9 +73,13 @@ impl Config {
             max_committed_size_per_ready: 16 << 20,
             ..raft::Config::default()
         };
-        config.validate().map_err(|error| ResumeError::Config { reason: error.to_string() })?;
+        config.validate().map_err(|error| ResumeError::Config {
+            reason: error.to_string(),
+        })?;
         if self.tick.is_zero() {
-            return Err(ResumeError::Config { reason: "tick must be greater than 0".to_owned() });
+            return Err(ResumeError::Config {
+                reason: "tick must be greater than 0".to_owned(),
+            });
         }
         Ok(config)
     }

@@ -66,14 +66,25 @@ pub(crate) fn entry_from_engine(raft: &eraftpb::Entry) -> Result<Entry, DecodeEr
         EntryType::EntryConfChange => {
             let (kind, id) = decode_change(&raft.data)?;
             match kind {
-                ADD_LEARNER => Payload::Change(MemberChange::Add { id, context: raft.context.to_vec() }),
+                ADD_LEARNER => Payload::Change(MemberChange::Add {
+                    id,
+                    context: raft.context.to_vec(),
+                }),
                 ADD_VOTER => Payload::Promotion(id),
                 _ => Payload::Change(MemberChange::Remove { id }),
             }
         }
-        EntryType::EntryConfChangeV2 => return Err(DecodeError::Invalid { field: "entry type" }),
+        EntryType::EntryConfChangeV2 => {
+            return Err(DecodeError::Invalid {
+                field: "entry type",
+            });
+        }
     };
-    Ok(Entry { index: raft.index, term: raft.term, payload })
+    Ok(Entry {
+        index: raft.index,
+        term: raft.term,
+        payload,
+    })
 }
 
 pub(crate) fn hard_state_to_engine(hard: &HardState) -> eraftpb::HardState {
@@ -86,7 +97,11 @@ pub(crate) fn hard_state_to_engine(hard: &HardState) -> eraftpb::HardState {
 }
 
 pub(crate) fn hard_state_from_engine(raft: &eraftpb::HardState) -> HardState {
-    HardState { term: raft.term, vote: MemberId::from_engine(raft.vote), commit: raft.commit }
+    HardState {
+        term: raft.term,
+        vote: MemberId::from_engine(raft.vote),
+        commit: raft.commit,
+    }
 }
 
 pub(crate) fn conf_state(membership: &Members) -> ConfState {
@@ -117,7 +132,11 @@ pub(crate) fn snapshot_to_engine(encoded: Bytes) -> Result<eraftpb::Snapshot, De
 
 pub(crate) fn decode_snapshot(mut encoded: Bytes) -> Result<Snapshot, DecodeError> {
     let snapshot = encoded.take_snapshot()?;
-    if encoded.is_empty() { Ok(snapshot) } else { Err(DecodeError::TrailingBytes) }
+    if encoded.is_empty() {
+        Ok(snapshot)
+    } else {
+        Err(DecodeError::TrailingBytes)
+    }
 }
 
 /// The engine's `ConfChange` in the format of Protocol Buffers. This crate encodes and decodes it itself, so that the parser
@@ -139,8 +158,16 @@ fn low_seven_bits(value: u64) -> u8 {
 }
 
 fn decode_change(data: &[u8]) -> Result<(u8, MemberId), DecodeError> {
-    let invalid = DecodeError::Invalid { field: "member change" };
-    let [TAG_KIND, kind @ (ADD_VOTER | REMOVE | ADD_LEARNER), TAG_ID, varint @ ..] = data else {
+    let invalid = DecodeError::Invalid {
+        field: "member change",
+    };
+    let [
+        TAG_KIND,
+        kind @ (ADD_VOTER | REMOVE | ADD_LEARNER),
+        TAG_ID,
+        varint @ ..,
+    ] = data
+    else {
         return Err(invalid);
     };
     let mut id: u64 = 0;
@@ -148,7 +175,11 @@ fn decode_change(data: &[u8]) -> Result<(u8, MemberId), DecodeError> {
         id |= u64::from(byte & 0x7f) << (7 * position).min(63);
     }
     let member = MemberId::from_engine(id).ok_or(invalid)?;
-    if encode_change(*kind, id) == data { Ok((*kind, member)) } else { Err(invalid) }
+    if encode_change(*kind, id) == data {
+        Ok((*kind, member))
+    } else {
+        Err(invalid)
+    }
 }
 
 const COMMAND: u8 = 1;
@@ -176,16 +207,25 @@ mod tests {
                 assert!(engine_accepts(data));
             }
         }
-        assert!(!engine_accepts(Bytes::from_static(&[TAG_KIND])), "invalid bytes are rejected");
+        assert!(
+            !engine_accepts(Bytes::from_static(&[TAG_KIND])),
+            "invalid bytes are rejected"
+        );
     }
 
     fn engine_accepts(data: Bytes) -> bool {
         let logger = slog::Logger::root(slog::Discard, slog::o!());
-        let config = Config { id: 1, ..Config::default() };
+        let config = Config {
+            id: 1,
+            ..Config::default()
+        };
         let store = MemStorage::new_with_conf_state((vec![1], vec![]));
         let mut node = RawNode::new(&config, store, &logger).unwrap();
         node.campaign().unwrap();
-        let mut entry = eraftpb::Entry { data, ..eraftpb::Entry::default() };
+        let mut entry = eraftpb::Entry {
+            data,
+            ..eraftpb::Entry::default()
+        };
         entry.set_entry_type(EntryType::EntryConfChange);
         let mut message = Message::default();
         message.set_msg_type(MessageType::MsgPropose);

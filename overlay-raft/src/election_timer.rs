@@ -25,8 +25,13 @@ struct Situation {
 
 impl ElectionTimer {
     pub(crate) fn new(seed: u64, election_ticks: u32) -> Self {
-        let mut timer =
-            Self { seed, count: 0, min_ticks: election_ticks, timeout: 0, chosen_for: Situation::default() };
+        let mut timer = Self {
+            seed,
+            count: 0,
+            min_ticks: election_ticks,
+            timeout: 0,
+            chosen_for: Situation::default(),
+        };
         timer.choose_timeout();
         timer
     }

@@ -31,13 +31,24 @@ struct Position {
 impl EngineStorage {
     /// Checks that the parts of the state are consistent, because the engine would panic otherwise.
     pub(crate) fn new(state: PersistentState) -> Result<Self, ResumeError> {
-        let PersistentState { hard_state, snapshot, entries } = state;
+        let PersistentState {
+            hard_state,
+            snapshot,
+            entries,
+        } = state;
         let snapshot_end = snapshot
             .as_ref()
-            .map_or(Position::default(), |snapshot| Position { index: snapshot.index, term: snapshot.term });
-        let first = entries.first().map_or(snapshot_end.index + 1, |entry| entry.index);
+            .map_or(Position::default(), |snapshot| Position {
+                index: snapshot.index,
+                term: snapshot.term,
+            });
+        let first = entries
+            .first()
+            .map_or(snapshot_end.index + 1, |entry| entry.index);
         if first == 0 || first > snapshot_end.index + 1 {
-            return Err(ResumeError::Inconsistent { reason: "entries after the snapshot are missing" });
+            return Err(ResumeError::Inconsistent {
+                reason: "entries after the snapshot are missing",
+            });
         }
         let mut storage = Self {
             initial: RaftState::default(),
@@ -52,23 +63,37 @@ impl EngineStorage {
         if first <= snapshot_end.index
             && let Some(entry) = entries.next()
         {
-            storage.base = Position { index: entry.index, term: entry.term };
+            storage.base = Position {
+                index: entry.index,
+                term: entry.term,
+            };
         }
         for entry in entries {
             if entry.index != storage.last_index() + 1 || entry.term < storage.last_term() {
-                return Err(ResumeError::Inconsistent { reason: "the entries are not in order" });
+                return Err(ResumeError::Inconsistent {
+                    reason: "the entries are not in order",
+                });
             }
             storage.push(entry_to_engine(entry));
         }
         let last = storage.last_index();
-        if !(snapshot_end.index..=last).contains(&hard_state.commit) || hard_state.term < storage.last_term()
+        if !(snapshot_end.index..=last).contains(&hard_state.commit)
+            || hard_state.term < storage.last_term()
         {
-            return Err(ResumeError::Inconsistent { reason: "the commit index or the term is out of range" });
+            return Err(ResumeError::Inconsistent {
+                reason: "the commit index or the term is out of range",
+            });
         }
-        if snapshot_end.index > 0 && storage.term_at(snapshot_end.index) != Some(snapshot_end.term) {
-            return Err(ResumeError::Inconsistent { reason: "the snapshot contradicts the entries" });
+        if snapshot_end.index > 0 && storage.term_at(snapshot_end.index) != Some(snapshot_end.term)
+        {
+            return Err(ResumeError::Inconsistent {
+                reason: "the snapshot contradicts the entries",
+            });
         }
-        let members = snapshot.as_ref().map(|snapshot| conf_state(&snapshot.membership)).unwrap_or_default();
+        let members = snapshot
+            .as_ref()
+            .map(|snapshot| conf_state(&snapshot.membership))
+            .unwrap_or_default();
         storage.initial = RaftState::new(hard_state_to_engine(&hard_state), members);
         storage.snapshot = snapshot;
         Ok(storage)
@@ -86,7 +111,11 @@ impl EngineStorage {
     /// Appends entries. They replace existing ones from the index of the first one on.
     pub(crate) fn append(&mut self, entries: &[eraftpb::Entry]) {
         let Some(first) = entries.first() else { return };
-        while self.entries.back().is_some_and(|entry| entry.index >= first.index) {
+        while self
+            .entries
+            .back()
+            .is_some_and(|entry| entry.index >= first.index)
+        {
             if let Some(entry) = self.entries.pop_back() {
                 self.bytes -= entry.data.len();
             }
@@ -98,7 +127,10 @@ impl EngineStorage {
 
     /// Replaces the whole log by a snapshot of the leader.
     pub(crate) fn replace(&mut self, snapshot: Snapshot) {
-        self.base = Position { index: snapshot.index, term: snapshot.term };
+        self.base = Position {
+            index: snapshot.index,
+            term: snapshot.term,
+        };
         self.entries.clear();
         self.bytes = 0;
         self.snapshot = Some(snapshot);
@@ -108,21 +140,32 @@ impl EngineStorage {
     pub(crate) fn compact(&mut self, snapshot: Snapshot, index: u64) -> u64 {
         let until = index.min(snapshot.index);
         self.snapshot = Some(snapshot);
-        while self.entries.front().is_some_and(|entry| entry.index <= until) {
+        while self
+            .entries
+            .front()
+            .is_some_and(|entry| entry.index <= until)
+        {
             if let Some(entry) = self.entries.pop_front() {
                 self.bytes -= entry.data.len();
-                self.base = Position { index: entry.index, term: entry.term };
+                self.base = Position {
+                    index: entry.index,
+                    term: entry.term,
+                };
             }
         }
         self.base.index + 1
     }
 
     fn last_index(&self) -> u64 {
-        self.entries.back().map_or(self.base.index, |entry| entry.index)
+        self.entries
+            .back()
+            .map_or(self.base.index, |entry| entry.index)
     }
 
     fn last_term(&self) -> u64 {
-        self.entries.back().map_or(self.base.term, |entry| entry.term)
+        self.entries
+            .back()
+            .map_or(self.base.term, |entry| entry.term)
     }
 
     fn term_at(&self, index: u64) -> Option<u64> {
@@ -163,7 +206,8 @@ impl Storage for EngineStorage {
         let (mut found, mut size) = (Vec::new(), 0u64);
         for index in low..high {
             let entry = self.entry(index).ok_or(StorageError::Unavailable)?;
-            let len = u64::try_from(entry.data.len() + entry.context.len() + 24).unwrap_or(u64::MAX);
+            let len =
+                u64::try_from(entry.data.len() + entry.context.len() + 24).unwrap_or(u64::MAX);
             size = size.saturating_add(len);
             if size > max && !found.is_empty() {
                 break;
@@ -191,8 +235,10 @@ impl Storage for EngineStorage {
 
     /// The latest snapshot, if its members include the receiver. The receiver would reject it otherwise.
     fn snapshot(&self, _: u64, to: u64) -> raft::Result<eraftpb::Snapshot> {
-        let snapshot =
-            self.snapshot.as_ref().filter(|it| it.membership.members.keys().any(|id| id.get() == to));
+        let snapshot = self
+            .snapshot
+            .as_ref()
+            .filter(|it| it.membership.members.keys().any(|id| id.get() == to));
         let snapshot = snapshot.ok_or(StorageError::SnapshotTemporarilyUnavailable)?;
         snapshot_to_engine(encode_snapshot(snapshot))
             .map_err(|_| StorageError::SnapshotTemporarilyUnavailable.into())

@@ -48,8 +48,8 @@ pub use config::Config;
 pub use consensus::Consensus;
 pub use error::{DecodeError, InputError, ProposeError, ResumeError};
 pub use log::{
-    Entry, HardState, MAX_COMMAND_LEN, MAX_CONTEXT_LEN, MAX_MESSAGE_LEN, MAX_SNAPSHOT_LEN, MemberChange,
-    Members, Payload, PersistentState, Snapshot,
+    Entry, HardState, MAX_COMMAND_LEN, MAX_CONTEXT_LEN, MAX_MESSAGE_LEN, MAX_SNAPSHOT_LEN,
+    MemberChange, Members, Payload, PersistentState, Snapshot,
 };
 pub use log_store::{LogStore, MemoryLog, StoreError};
 pub use member_id::{MemberId, MemberIdError};

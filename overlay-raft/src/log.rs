@@ -68,7 +68,10 @@ pub struct Members {
 impl Members {
     /// The members with a vote.
     pub fn voters(&self) -> impl Iterator<Item = MemberId> {
-        self.members.keys().copied().filter(|id| !self.learners.contains(id))
+        self.members
+            .keys()
+            .copied()
+            .filter(|id| !self.learners.contains(id))
     }
 }
 
@@ -114,10 +117,27 @@ impl PersistentState {
     #[must_use]
     pub fn bootstrap(id: MemberId, context: Vec<u8>, data: Bytes, cluster: u64) -> Self {
         let members = BTreeMap::from([(id, context)]);
-        let membership = Members { cluster: cluster.max(1), members, ..Members::default() };
-        let snapshot = Snapshot { index: 1, term: 1, membership, data };
-        let hard_state = HardState { term: 1, vote: None, commit: 1 };
-        Self { hard_state, snapshot: Some(snapshot), entries: Vec::new() }
+        let membership = Members {
+            cluster: cluster.max(1),
+            members,
+            ..Members::default()
+        };
+        let snapshot = Snapshot {
+            index: 1,
+            term: 1,
+            membership,
+            data,
+        };
+        let hard_state = HardState {
+            term: 1,
+            vote: None,
+            commit: 1,
+        };
+        Self {
+            hard_state,
+            snapshot: Some(snapshot),
+            entries: Vec::new(),
+        }
     }
 }
 

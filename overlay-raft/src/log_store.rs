@@ -101,16 +101,30 @@ pub struct MemoryLog {
 
 impl From<PersistentState> for MemoryLog {
     fn from(state: PersistentState) -> Self {
-        let entries = state.entries.into_iter().map(|entry| (entry.index, entry)).collect();
-        Self { hard_state: Some(state.hard_state), snapshot: state.snapshot, entries }
+        let entries = state
+            .entries
+            .into_iter()
+            .map(|entry| (entry.index, entry))
+            .collect();
+        Self {
+            hard_state: Some(state.hard_state),
+            snapshot: state.snapshot,
+            entries,
+        }
     }
 }
 
 impl LogStore for MemoryLog {
     fn load(&mut self) -> Result<Option<PersistentState>, StoreError> {
-        let Some(hard_state) = self.hard_state else { return Ok(None) };
+        let Some(hard_state) = self.hard_state else {
+            return Ok(None);
+        };
         let entries = self.entries.values().cloned().collect();
-        Ok(Some(PersistentState { hard_state, snapshot: self.snapshot.clone(), entries }))
+        Ok(Some(PersistentState {
+            hard_state,
+            snapshot: self.snapshot.clone(),
+            entries,
+        }))
     }
 
     fn save(&mut self, batch: &[Persist]) -> Result<(), StoreError> {
@@ -123,7 +137,12 @@ impl LogStore for MemoryLog {
             if let Some(first) = persist.entries.first() {
                 self.entries.split_off(&first.index);
             }
-            self.entries.extend(persist.entries.iter().map(|entry| (entry.index, entry.clone())));
+            self.entries.extend(
+                persist
+                    .entries
+                    .iter()
+                    .map(|entry| (entry.index, entry.clone())),
+            );
         }
         Ok(())
     }

@@ -30,7 +30,9 @@ impl MemberId {
     ///
     /// The number is zero, which means "no member" in the protocol.
     pub fn new(id: u64) -> Result<Self, MemberIdError> {
-        NonZeroU64::new(id).map(Self).ok_or_else(|| MemberIdError { given: id.to_string() })
+        NonZeroU64::new(id).map(Self).ok_or_else(|| MemberIdError {
+            given: id.to_string(),
+        })
     }
 
     /// The id as a number.
@@ -76,6 +78,8 @@ impl FromStr for MemberId {
     type Err = MemberIdError;
 
     fn from_str(text: &str) -> Result<Self, MemberIdError> {
-        text.parse().map(Self).map_err(|_| MemberIdError { given: text.chars().take(32).collect() })
+        text.parse().map(Self).map_err(|_| MemberIdError {
+            given: text.chars().take(32).collect(),
+        })
     }
 }

@@ -95,11 +95,22 @@ impl Consensus {
                 if !self.membership.members.contains_key(&id) {
                     return Err(ProposeError::MemberNotFound { id });
                 }
-                let voters: Vec<MemberId> = self.membership.voters().filter(|voter| *voter != id).collect();
+                let voters: Vec<MemberId> = self
+                    .membership
+                    .voters()
+                    .filter(|voter| *voter != id)
+                    .collect();
                 let remaining = voters.len();
-                let reachable = voters.iter().filter(|voter| self.is_reachable(**voter)).count();
+                let reachable = voters
+                    .iter()
+                    .filter(|voter| self.is_reachable(**voter))
+                    .count();
                 if reachable < remaining / 2 + 1 {
-                    return Err(ProposeError::QuorumLoss { id, reachable, remaining });
+                    return Err(ProposeError::QuorumLoss {
+                        id,
+                        reachable,
+                        remaining,
+                    });
                 }
                 Ok(())
             }
@@ -114,7 +125,8 @@ impl Consensus {
             index += 1;
             if is_accepted {
                 let term = self.engine.raft.term;
-                self.pending_proposals.insert(index, PendingProposal { term, id });
+                self.pending_proposals
+                    .insert(index, PendingProposal { term, id });
             } else {
                 self.fail_proposal(id, ProposeError::Busy);
             }
@@ -126,7 +138,13 @@ impl Consensus {
         let mut message = Message::default();
         message.set_msg_type(MessageType::MsgPropose);
         message.from = self.config.id.get();
-        message.set_entries(payloads.iter().map(payload_to_engine).collect::<Vec<_>>().into());
+        message.set_entries(
+            payloads
+                .iter()
+                .map(payload_to_engine)
+                .collect::<Vec<_>>()
+                .into(),
+        );
         self.engine.raft.step(message).is_ok()
     }
 

@@ -33,7 +33,14 @@ struct Request {
 
 impl ReadQueue {
     pub(crate) fn new(member: u64, run_id: u64) -> Self {
-        Self { waiting: Vec::new(), request: None, next_request: 1, leader_known: 0, member, run_id }
+        Self {
+            waiting: Vec::new(),
+            request: None,
+            next_request: 1,
+            leader_known: 0,
+            member,
+            run_id,
+        }
     }
 
     pub(crate) fn push(&mut self, id: ProposalId, now: u64) {
@@ -54,19 +61,32 @@ impl ReadQueue {
         let request = self.request.get_or_insert_with(|| {
             let number = self.next_request;
             self.next_request += 1;
-            Request { number, reads: std::mem::take(&mut self.waiting), sent: now }
+            Request {
+                number,
+                reads: std::mem::take(&mut self.waiting),
+                sent: now,
+            }
         });
         request.sent = now;
-        [self.member, self.run_id, request.number].map(u64::to_be_bytes).concat()
+        [self.member, self.run_id, request.number]
+            .map(u64::to_be_bytes)
+            .concat()
     }
 
     /// Removes the request with this context, and returns its reads.
     pub(crate) fn confirm(&mut self, context: &[u8]) -> Vec<ProposalId> {
         let (member, run_id) = (self.member, self.run_id);
-        let request = self
-            .request
-            .take_if(|request| context == [member, run_id, request.number].map(u64::to_be_bytes).concat());
-        request.into_iter().flat_map(|request| request.reads).map(|read| read.id).collect()
+        let request = self.request.take_if(|request| {
+            context
+                == [member, run_id, request.number]
+                    .map(u64::to_be_bytes)
+                    .concat()
+        });
+        request
+            .into_iter()
+            .flat_map(|request| request.reads)
+            .map(|read| read.id)
+            .collect()
     }
 
     /// Removes and returns reads that have waited too long. If there has been no leader for that time, reads do not wait.
@@ -79,7 +99,9 @@ impl ReadQueue {
         let mut expired = Vec::new();
         let requested = self.request.as_mut().map(|request| &mut request.reads);
         for reads in requested.into_iter().chain([&mut self.waiting]) {
-            expired.extend(reads.extract_if(.., |read| is_leader_lost || now - read.since >= timeout_ticks));
+            expired.extend(reads.extract_if(.., |read| {
+                is_leader_lost || now - read.since >= timeout_ticks
+            }));
         }
         self.request.take_if(|request| request.reads.is_empty());
         expired.into_iter().map(|read| read.id).collect()

@@ -48,18 +48,34 @@ impl Consensus {
 
     pub(crate) fn persist_hard_state(&mut self) {
         let id = self.persist(None, 0, Vec::new());
-        self.pending_writes.push_back(PendingWrite { id, ready: None, messages: Vec::new(), restore: None });
+        self.pending_writes.push_back(PendingWrite {
+            id,
+            ready: None,
+            messages: Vec::new(),
+            restore: None,
+        });
     }
 
     /// Stores a local snapshot and deletes the entries that it contains, except some for slow followers.
     pub(crate) fn compact(&mut self, snapshot: Snapshot) {
         let keep_after = snapshot.index.saturating_sub(self.config.keep_entries);
-        let mut first_index = self.engine.mut_store().compact(snapshot.clone(), keep_after);
+        let mut first_index = self
+            .engine
+            .mut_store()
+            .compact(snapshot.clone(), keep_after);
         if self.engine.store().bytes() > MAX_LOG_BYTES {
-            first_index = self.engine.mut_store().compact(snapshot.clone(), snapshot.index);
+            first_index = self
+                .engine
+                .mut_store()
+                .compact(snapshot.clone(), snapshot.index);
         }
         let id = self.persist(Some(snapshot), first_index, Vec::new());
-        self.pending_writes.push_back(PendingWrite { id, ready: None, messages: Vec::new(), restore: None });
+        self.pending_writes.push_back(PendingWrite {
+            id,
+            ready: None,
+            messages: Vec::new(),
+            restore: None,
+        });
         if self.is_leader() {
             self.engine.raft.bcast_append(); // for members that wait for this snapshot
         }
@@ -67,8 +83,11 @@ impl Consensus {
 
     fn request_reads(&mut self) {
         let engine = &self.engine.raft;
-        let can_read =
-            if self.is_leader() { engine.commit_to_current_term() } else { engine.leader_id != INVALID_ID };
+        let can_read = if self.is_leader() {
+            engine.commit_to_current_term()
+        } else {
+            engine.leader_id != INVALID_ID
+        };
         if can_read && self.reads.needs_request(self.ticks, &self.config) {
             let context = self.reads.request(self.ticks);
             self.engine.read_index(context);
@@ -81,13 +100,17 @@ impl Consensus {
         let messages = ready.take_persisted_messages();
         for state in ready.take_read_states() {
             for id in self.reads.confirm(&state.request_ctx) {
-                self.report(Event::ReadConfirmed { id, index: state.index });
+                self.report(Event::ReadConfirmed {
+                    id,
+                    index: state.index,
+                });
             }
         }
         let mut must_persist = false;
         if let Some(hard_state) = ready.hs() {
             let hard_state = hard_state_from_engine(hard_state);
-            must_persist = (hard_state.term, hard_state.vote) != (self.hard_state.term, self.hard_state.vote);
+            must_persist =
+                (hard_state.term, hard_state.vote) != (self.hard_state.term, self.hard_state.vote);
             self.hard_state = hard_state;
         }
         let restore = match ready.snapshot() {
@@ -103,14 +126,26 @@ impl Consensus {
         // From now on the engine reads these entries from the storage.
         self.engine.advance_append_async(ready);
         if must_persist || restore.is_some() || !entries.is_empty() {
-            let entries = entries.iter().filter_map(|entry| entry_from_engine(entry).ok()).collect();
+            let entries = entries
+                .iter()
+                .filter_map(|entry| entry_from_engine(entry).ok())
+                .collect();
             let first_index = if restore.is_some() { u64::MAX } else { 0 };
             let id = self.persist(restore.clone(), first_index, entries);
-            self.pending_writes.push_back(PendingWrite { id, ready: Some(number), messages, restore });
+            self.pending_writes.push_back(PendingWrite {
+                id,
+                ready: Some(number),
+                messages,
+                restore,
+            });
         } else if let Some(last) = self.pending_writes.back_mut() {
             last.ready = Some(number);
             // The write can take long, for example until the disk has space. One answer to all equal heartbeats is enough.
-            last.messages.retain(|earlier| !messages.iter().any(|message| is_same_answer(earlier, message)));
+            last.messages.retain(|earlier| {
+                !messages
+                    .iter()
+                    .any(|message| is_same_answer(earlier, message))
+            });
             last.messages.extend(messages);
         } else {
             self.engine.on_persist_ready(number);
@@ -119,12 +154,24 @@ impl Consensus {
         self.apply(&committed);
     }
 
-    fn persist(&mut self, snapshot: Option<Snapshot>, first_index: u64, entries: Vec<Entry>) -> PersistId {
+    fn persist(
+        &mut self,
+        snapshot: Option<Snapshot>,
+        first_index: u64,
+        entries: Vec<Entry>,
+    ) -> PersistId {
         let id = PersistId(self.next_persist);
         self.next_persist += 1;
         self.persisted_commit = self.hard_state.commit;
-        let persist = Persist { id, hard_state: self.hard_state, snapshot, first_index, entries };
-        self.outputs.push_back(Output::Action(Action::Persist(persist)));
+        let persist = Persist {
+            id,
+            hard_state: self.hard_state,
+            snapshot,
+            first_index,
+            entries,
+        };
+        self.outputs
+            .push_back(Output::Action(Action::Persist(persist)));
         id
     }
 
@@ -135,14 +182,17 @@ impl Consensus {
         self.membership = snapshot.membership.clone();
         self.pending_snapshot = None;
         self.stats.snapshots_restored += 1;
-        self.outputs.push_back(Output::Action(Action::Restore(snapshot)));
+        self.outputs
+            .push_back(Output::Action(Action::Restore(snapshot)));
         self.stop_if_removed();
     }
 
     fn apply(&mut self, committed: &[eraftpb::Entry]) {
         for entry in committed {
             // Entries of other members were decoded when they arrived.
-            let Ok(entry) = entry_from_engine(entry) else { continue };
+            let Ok(entry) = entry_from_engine(entry) else {
+                continue;
+            };
             self.applied = entry.index;
             let proposal = match self.pending_proposals.remove(&entry.index) {
                 Some(proposal) if proposal.term == entry.term => Some(proposal.id),
@@ -162,7 +212,11 @@ impl Consensus {
                 Payload::Command(command) => {
                     self.applied_bytes += command.len();
                     let index = entry.index;
-                    self.outputs.push_back(Output::Action(Action::Apply { index, command, proposal }));
+                    self.outputs.push_back(Output::Action(Action::Apply {
+                        index,
+                        command,
+                        proposal,
+                    }));
                 }
                 Payload::Change(change) => {
                     self.apply_change(change);
@@ -216,7 +270,12 @@ impl Consensus {
 
     fn finish_change(&mut self, index: u64, proposal: Option<ProposalId>) {
         let members = self.membership.members.clone();
-        self.outputs.push_back(Output::Action(Action::UpdateMembers { index, members, proposal }));
+        self.outputs
+            .push_back(Output::Action(Action::UpdateMembers {
+                index,
+                members,
+                proposal,
+            }));
         self.membership_write = PersistId(self.next_persist);
         self.persist_hard_state(); // with the commit index, so that a restart knows the voters
         self.stop_if_removed();
@@ -224,14 +283,26 @@ impl Consensus {
 
     pub(crate) fn transmit(&mut self, messages: Vec<Message>) {
         for message in messages {
-            let Some(to) = MemberId::from_engine(message.to) else { continue };
+            let Some(to) = MemberId::from_engine(message.to) else {
+                continue;
+            };
             let in_log = self.membership.members.get(&self.config.id);
-            let own_context = self.config.context.as_ref().or(in_log).map_or(&[][..], Vec::as_slice);
+            let own_context = self
+                .config
+                .context
+                .as_ref()
+                .or(in_log)
+                .map_or(&[][..], Vec::as_slice);
             let is_snapshot = message.get_msg_type() == MessageType::MsgSnapshot;
             if let Some(message) = encode(&message, self.membership.cluster, own_context) {
                 self.stats.transmitted += 1;
                 let context = self.context_of(to);
-                self.outputs.push_back(Output::Transmit(Transmit { to, context, message, is_snapshot }));
+                self.outputs.push_back(Output::Transmit(Transmit {
+                    to,
+                    context,
+                    message,
+                    is_snapshot,
+                }));
             }
         }
     }
@@ -273,11 +344,19 @@ impl Consensus {
         if !is_due || is_impossible {
             return;
         }
-        let Some(term) = self.term_of(index) else { return };
+        let Some(term) = self.term_of(index) else {
+            return;
+        };
         let membership = self.membership.clone();
         self.applied_bytes = 0;
-        self.pending_snapshot = Some(Snapshot { index, term, membership, data: bytes::Bytes::new() });
-        self.outputs.push_back(Output::Action(Action::TakeSnapshot { index }));
+        self.pending_snapshot = Some(Snapshot {
+            index,
+            term,
+            membership,
+            data: bytes::Bytes::new(),
+        });
+        self.outputs
+            .push_back(Output::Action(Action::TakeSnapshot { index }));
     }
 }
 
@@ -289,5 +368,7 @@ const EXPANSION_FACTOR: usize = 4;
 /// Whether both messages answer heartbeats of the same member for the same reads.
 fn is_same_answer(a: &Message, b: &Message) -> bool {
     let answer = MessageType::MsgHeartbeatResponse;
-    a.get_msg_type() == answer && b.get_msg_type() == answer && (a.to, &a.context) == (b.to, &b.context)
+    a.get_msg_type() == answer
+        && b.get_msg_type() == answer
+        && (a.to, &a.context) == (b.to, &b.context)
 }

@@ -11,13 +11,19 @@ use crate::wire::{Content, Frame, decode, encode_removed};
 
 impl Consensus {
     /// With `is_former_member`, the sender can only learn that it was removed.
-    pub(crate) fn handle_message(&mut self, bytes: Bytes, is_former_member: bool) -> Result<(), InputError> {
-        let result = decode(bytes).map_err(InputError::Malformed).and_then(|frame| {
-            if is_former_member && !self.membership.removed.contains(&frame.from) {
-                return Err(InputError::UnknownSender { from: frame.from });
-            }
-            self.handle_frame(frame)
-        });
+    pub(crate) fn handle_message(
+        &mut self,
+        bytes: Bytes,
+        is_former_member: bool,
+    ) -> Result<(), InputError> {
+        let result = decode(bytes)
+            .map_err(InputError::Malformed)
+            .and_then(|frame| {
+                if is_former_member && !self.membership.removed.contains(&frame.from) {
+                    return Err(InputError::UnknownSender { from: frame.from });
+                }
+                self.handle_frame(frame)
+            });
         #[cfg(feature = "tracing")]
         if let Err(error) = &result {
             crate::trace::message_rejected(self.config.id, error);
@@ -31,7 +37,12 @@ impl Consensus {
     }
 
     fn handle_frame(&mut self, frame: Frame) -> Result<(), InputError> {
-        let Frame { to, from, cluster, content } = frame;
+        let Frame {
+            to,
+            from,
+            cluster,
+            content,
+        } = frame;
         if to != self.config.id {
             return Err(InputError::WrongReceiver { to });
         }
@@ -41,7 +52,10 @@ impl Consensus {
             return Err(InputError::OtherCluster { from });
         }
         let (message, sender_context) = match content {
-            Content::Engine { message, sender_context } => (*message, sender_context),
+            Content::Engine {
+                message,
+                sender_context,
+            } => (*message, sender_context),
             Content::Removed if !self.membership.members.contains_key(&from) => {
                 return Err(InputError::UnknownSender { from });
             }
@@ -52,7 +66,11 @@ impl Consensus {
         };
         if self.membership.removed.contains(&from) {
             // After a crash now, this member would need the sender's vote again.
-            if self.pending_writes.front().is_some_and(|write| write.id <= self.membership_write) {
+            if self
+                .pending_writes
+                .front()
+                .is_some_and(|write| write.id <= self.membership_write)
+            {
                 return Err(InputError::RemovedSender { from });
             }
             let message = encode_removed(from, self.config.id, own_cluster);
@@ -81,13 +99,21 @@ impl Consensus {
             self.delayed_election = Some(message);
             return Ok(());
         }
-        self.engine.step(message).map_err(|_| InputError::UnknownSender { from })
+        self.engine
+            .step(message)
+            .map_err(|_| InputError::UnknownSender { from })
     }
 
     /// As a removed member, answers a request for a vote with the commit index. The candidate may have the removal in its log without
     /// knowing that it is committed. If it is the only other voter, it has no other way to learn this.
     pub(crate) fn refuse_vote(&mut self, bytes: Bytes) {
-        let Ok(Frame { to, from, cluster, content: Content::Engine { message, .. } }) = decode(bytes) else {
+        let Ok(Frame {
+            to,
+            from,
+            cluster,
+            content: Content::Engine { message, .. },
+        }) = decode(bytes)
+        else {
             return;
         };
         if to != self.config.id
@@ -124,7 +150,11 @@ impl Consensus {
         // The commit index in a heartbeat is at most the last index that this member has acknowledged.
         let is_heartbeat = message.get_msg_type() == MessageType::MsgHeartbeat;
         // A new member is a learner until it has acknowledged its first snapshot.
-        let voters = message.get_snapshot().get_metadata().get_conf_state().get_voters();
+        let voters = message
+            .get_snapshot()
+            .get_metadata()
+            .get_conf_state()
+            .get_voters();
         (is_heartbeat && message.commit > last_index)
             || (last_index == 0 && voters.contains(&self.config.id.get()))
     }

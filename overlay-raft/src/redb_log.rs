@@ -4,7 +4,9 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use redb::{Database, Durability, ReadableDatabase, ReadableTable, TableDefinition, WriteTransaction};
+use redb::{
+    Database, Durability, ReadableDatabase, ReadableTable, TableDefinition, WriteTransaction,
+};
 
 use crate::codec::Decode;
 use crate::convert::{decode_snapshot, encode_snapshot};
@@ -66,16 +68,27 @@ impl RedbLog {
             None => write_format(&database)?,
             Some(found) => {
                 let path = path.display().to_string();
-                return Err(StoreError::Format { path, found, expected: FORMAT });
+                return Err(StoreError::Format {
+                    path,
+                    found,
+                    expected: FORMAT,
+                });
             }
         }
-        Ok(Self { path, database: Some(database), cipher: None })
+        Ok(Self {
+            path,
+            database: Some(database),
+            cipher: None,
+        })
     }
 
     /// Encrypts all records. The log must be empty or have been written with the same key.
     #[must_use]
     pub fn with_cipher(self, cipher: impl RecordCipher) -> Self {
-        Self { cipher: Some(Box::new(cipher)), ..self }
+        Self {
+            cipher: Some(Box::new(cipher)),
+            ..self
+        }
     }
 
     fn take_database(&mut self) -> Result<Database, StoreError> {
@@ -87,7 +100,11 @@ impl RedbLog {
 }
 
 /// Encrypts a record if there is a cipher.
-fn seal<'a>(cipher: &mut Option<Box<dyn RecordCipher>>, name: &[u8], record: &'a [u8]) -> Cow<'a, [u8]> {
+fn seal<'a>(
+    cipher: &mut Option<Box<dyn RecordCipher>>,
+    name: &[u8],
+    record: &'a [u8],
+) -> Cow<'a, [u8]> {
     match cipher {
         Some(cipher) => cipher.seal(name, record).into(),
         None => record.into(),
@@ -95,9 +112,16 @@ fn seal<'a>(cipher: &mut Option<Box<dyn RecordCipher>>, name: &[u8], record: &'a
 }
 
 /// Decrypts a record if there is a cipher.
-fn open(cipher: &mut Option<Box<dyn RecordCipher>>, name: &[u8], stored: &[u8]) -> Result<Bytes, StoreError> {
+fn open(
+    cipher: &mut Option<Box<dyn RecordCipher>>,
+    name: &[u8],
+    stored: &[u8],
+) -> Result<Bytes, StoreError> {
     match cipher {
-        Some(cipher) => cipher.open(name, stored).map(Bytes::from).ok_or(StoreError::Undecryptable),
+        Some(cipher) => cipher
+            .open(name, stored)
+            .map(Bytes::from)
+            .ok_or(StoreError::Undecryptable),
         None => Ok(Bytes::copy_from_slice(stored)),
     }
 }
@@ -105,8 +129,12 @@ fn open(cipher: &mut Option<Box<dyn RecordCipher>>, name: &[u8], stored: &[u8]) 
 /// `check` reads the whole file and compares its checksums.
 fn open_database(path: &Path, check: bool) -> Result<Database, StoreError> {
     let mut builder = Database::builder();
-    builder.set_cache_size(CACHE_BYTES).set_check_integrity_on_open(check);
-    builder.create(path).map_err(|error| open_error(path, error))
+    builder
+        .set_cache_size(CACHE_BYTES)
+        .set_check_integrity_on_open(check);
+    builder
+        .create(path)
+        .map_err(|error| open_error(path, error))
 }
 
 /// `None` for an empty file.
@@ -119,12 +147,20 @@ fn stored_format(database: &Database) -> Result<Option<u8>, StoreError> {
     };
     let stored = meta.get(FORMAT_KEY).map_err(io_error)?;
     // The first format did not contain its number.
-    Ok(Some(stored.and_then(|stored| stored.value().first().copied()).unwrap_or(1)))
+    Ok(Some(
+        stored
+            .and_then(|stored| stored.value().first().copied())
+            .unwrap_or(1),
+    ))
 }
 
 fn write_format(database: &Database) -> Result<(), StoreError> {
     let write = database.begin_write().map_err(io_error)?;
-    write.open_table(META).map_err(io_error)?.insert(FORMAT_KEY, &[FORMAT][..]).map_err(io_error)?;
+    write
+        .open_table(META)
+        .map_err(io_error)?
+        .insert(FORMAT_KEY, &[FORMAT][..])
+        .map_err(io_error)?;
     write.open_table(ENTRIES).map_err(io_error)?;
     write.commit().map_err(io_error)
 }
@@ -140,7 +176,9 @@ impl LogStore for RedbLog {
     fn save(&mut self, batch: &[Persist]) -> Result<(), StoreError> {
         let database = self.take_database()?;
         let mut write = database.begin_write().map_err(io_error)?;
-        write.set_durability(Durability::Immediate).map_err(io_error)?;
+        write
+            .set_durability(Durability::Immediate)
+            .map_err(io_error)?;
         save_meta(&write, batch, &mut self.cipher)?;
         save_entries(&write, batch, &mut self.cipher)?;
         write.commit().map_err(io_error)?;
@@ -155,18 +193,37 @@ fn load(
 ) -> Result<Option<PersistentState>, StoreError> {
     let read = database.begin_read().map_err(io_error)?;
     let meta = read.open_table(META).map_err(io_error)?;
-    let Some(hard_state) = meta.get(HARD_STATE).map_err(io_error)? else { return Ok(None) };
+    let Some(hard_state) = meta.get(HARD_STATE).map_err(io_error)? else {
+        return Ok(None);
+    };
     let hard_state = decode_hard_state(open(cipher, HARD_STATE.as_bytes(), hard_state.value())?)?;
     let snapshot = match meta.get(SNAPSHOT).map_err(io_error)? {
-        Some(stored) => Some(decode_snapshot(open(cipher, SNAPSHOT.as_bytes(), stored.value())?)?),
+        Some(stored) => Some(decode_snapshot(open(
+            cipher,
+            SNAPSHOT.as_bytes(),
+            stored.value(),
+        )?)?),
         None => None,
     };
     let mut entries = Vec::new();
-    for row in read.open_table(ENTRIES).map_err(io_error)?.iter().map_err(io_error)? {
+    for row in read
+        .open_table(ENTRIES)
+        .map_err(io_error)?
+        .iter()
+        .map_err(io_error)?
+    {
         let (index, stored) = row.map_err(io_error)?;
-        entries.push(stored_entry::decode(open(cipher, &index.value().to_be_bytes(), stored.value())?)?);
+        entries.push(stored_entry::decode(open(
+            cipher,
+            &index.value().to_be_bytes(),
+            stored.value(),
+        )?)?);
     }
-    Ok(Some(PersistentState { hard_state, snapshot, entries }))
+    Ok(Some(PersistentState {
+        hard_state,
+        snapshot,
+        entries,
+    }))
 }
 
 /// Writes the last hard state and the last snapshot of the batch.
@@ -179,11 +236,20 @@ fn save_meta(
     meta.insert(FORMAT_KEY, &[FORMAT][..]).map_err(io_error)?;
     if let Some(last) = batch.last() {
         let hard_state = encode_hard_state(&last.hard_state);
-        meta.insert(HARD_STATE, &*seal(cipher, HARD_STATE.as_bytes(), &hard_state)).map_err(io_error)?;
+        meta.insert(
+            HARD_STATE,
+            &*seal(cipher, HARD_STATE.as_bytes(), &hard_state),
+        )
+        .map_err(io_error)?;
     }
-    if let Some(snapshot) = batch.iter().rev().find_map(|persist| persist.snapshot.as_ref()) {
+    if let Some(snapshot) = batch
+        .iter()
+        .rev()
+        .find_map(|persist| persist.snapshot.as_ref())
+    {
         let snapshot = encode_snapshot(snapshot);
-        meta.insert(SNAPSHOT, &*seal(cipher, SNAPSHOT.as_bytes(), &snapshot)).map_err(io_error)?;
+        meta.insert(SNAPSHOT, &*seal(cipher, SNAPSHOT.as_bytes(), &snapshot))
+            .map_err(io_error)?;
     }
     Ok(())
 }
@@ -197,10 +263,17 @@ fn save_entries(
     let mut buffer = Vec::new();
     for persist in batch {
         if persist.first_index > 0 {
-            table.retain_in(..persist.first_index, |_, _| false).map_err(io_error)?;
+            table
+                .retain_in(..persist.first_index, |_, _| false)
+                .map_err(io_error)?;
         }
-        let Some(Entry { index: first, .. }) = persist.entries.first() else { continue };
-        let is_overwriting = table.last().map_err(io_error)?.is_some_and(|(last, _)| last.value() >= *first);
+        let Some(Entry { index: first, .. }) = persist.entries.first() else {
+            continue;
+        };
+        let is_overwriting = table
+            .last()
+            .map_err(io_error)?
+            .is_some_and(|(last, _)| last.value() >= *first);
         if is_overwriting {
             table.retain_in(*first.., |_, _| false).map_err(io_error)?;
         }
@@ -215,29 +288,50 @@ fn save_entries(
 
 fn encode_hard_state(hard_state: &HardState) -> Vec<u8> {
     let vote = hard_state.vote.map_or(0, MemberId::get);
-    [hard_state.term, vote, hard_state.commit].map(u64::to_be_bytes).concat()
+    [hard_state.term, vote, hard_state.commit]
+        .map(u64::to_be_bytes)
+        .concat()
 }
 
 fn decode_hard_state(mut stored: Bytes) -> Result<HardState, DecodeError> {
     let term = stored.take_index()?;
     let vote = MemberId::from_engine(stored.take_u64()?);
-    Ok(HardState { term, vote, commit: stored.take_index()? })
+    Ok(HardState {
+        term,
+        vote,
+        commit: stored.take_index()?,
+    })
 }
 
 fn open_error(path: &Path, error: impl Into<redb::Error>) -> StoreError {
     let error = io_error(error);
-    let StoreError::Io { reason } = error else { return error };
-    StoreError::Open { path: path.display().to_string(), reason }
+    let StoreError::Io { reason } = error else {
+        return error;
+    };
+    StoreError::Open {
+        path: path.display().to_string(),
+        reason,
+    }
 }
 
 fn io_error(error: impl Into<redb::Error>) -> StoreError {
     let error = error.into();
     let reason = error.to_string();
-    let io_kind = if let redb::Error::Io(error) = &error { Some(error.kind()) } else { None };
+    let io_kind = if let redb::Error::Io(error) = &error {
+        Some(error.kind())
+    } else {
+        None
+    };
     match io_kind {
         Some(ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => StoreError::Full,
-        Some(ErrorKind::InvalidData | ErrorKind::UnexpectedEof) => StoreError::DamagedFile { reason },
-        None if matches!(error, redb::Error::Corrupted(_) | redb::Error::RepairAborted) => {
+        Some(ErrorKind::InvalidData | ErrorKind::UnexpectedEof) => {
+            StoreError::DamagedFile { reason }
+        }
+        None if matches!(
+            error,
+            redb::Error::Corrupted(_) | redb::Error::RepairAborted
+        ) =>
+        {
             StoreError::DamagedFile { reason }
         }
         _ => StoreError::Io { reason },
@@ -265,13 +359,30 @@ mod tests {
         let database = Database::create(dir.path().join("raft.redb")).unwrap();
         let write = database.begin_write().unwrap();
         // As the first version did it.
-        write.open_table(META).unwrap().insert(HARD_STATE, &[0; 24][..]).unwrap();
+        write
+            .open_table(META)
+            .unwrap()
+            .insert(HARD_STATE, &[0; 24][..])
+            .unwrap();
         write.commit().unwrap();
         drop(database);
         let error = RedbLog::open(dir.path()).unwrap_err();
-        assert!(matches!(&error, StoreError::Format { found: 1, expected: FORMAT, .. }), "{error}");
+        assert!(
+            matches!(
+                &error,
+                StoreError::Format {
+                    found: 1,
+                    expected: FORMAT,
+                    ..
+                }
+            ),
+            "{error}"
+        );
         let text = error.to_string();
-        assert!(text.contains("raft.redb") && text.contains("add the member again"), "{text}");
+        assert!(
+            text.contains("raft.redb") && text.contains("add the member again"),
+            "{text}"
+        );
     }
 
     #[test]
@@ -287,11 +398,25 @@ mod tests {
         .take(3000)
         .collect();
         for index in 2..40 {
-            let entry = Entry { index, term: 7, payload: Payload::Command(command.clone().into()) };
-            let hard_state = HardState { term: 7, vote: None, commit: index };
+            let entry = Entry {
+                index,
+                term: 7,
+                payload: Payload::Command(command.clone().into()),
+            };
+            let hard_state = HardState {
+                term: 7,
+                vote: None,
+                commit: index,
+            };
             let id = PersistId(index);
-            log.save(&[Persist { id, hard_state, snapshot: None, first_index: 0, entries: vec![entry] }])
-                .unwrap();
+            log.save(&[Persist {
+                id,
+                hard_state,
+                snapshot: None,
+                first_index: 0,
+                entries: vec![entry],
+            }])
+            .unwrap();
         }
         drop(log);
         let intact = std::fs::read(&path).unwrap();
@@ -303,16 +428,26 @@ mod tests {
         assert_eq!(load(&[]).unwrap(), None);
         for position in (0..intact.len()).step_by(8192 - 512) {
             let mut changed = intact.clone();
-            changed.iter_mut().skip(position).take(100).for_each(|byte| *byte ^= 0xff);
+            changed
+                .iter_mut()
+                .skip(position)
+                .take(100)
+                .for_each(|byte| *byte ^= 0xff);
             match load(&changed) {
-                Ok(state) => assert_eq!(state.unwrap().entries.len(), 38, "an unused part of the file"),
+                Ok(state) => assert_eq!(
+                    state.unwrap().entries.len(),
+                    38,
+                    "an unused part of the file"
+                ),
                 Err(error) => assert!(error.is_damaged(), "{error}"),
             }
             if position > 0 {
                 assert!(load(&intact[..position]).unwrap_err().is_damaged());
             }
         }
-        let entry = intact.windows(command.len()).rposition(|window| window == command);
+        let entry = intact
+            .windows(command.len())
+            .rposition(|window| window == command);
         let mut changed = intact.clone();
         changed[entry.unwrap()] = 0;
         assert!(load(&changed).unwrap_err().is_damaged());
@@ -321,12 +456,27 @@ mod tests {
     #[test]
     fn a_log_can_be_opened_again() {
         let dir = tempfile::tempdir().unwrap();
-        let hard_state = HardState { term: 7, vote: MemberId::from_engine(3), commit: 0 };
+        let hard_state = HardState {
+            term: 7,
+            vote: MemberId::from_engine(3),
+            commit: 0,
+        };
         assert_eq!(RedbLog::open(dir.path()).unwrap().load().unwrap(), None);
-        let persist =
-            Persist { id: PersistId(1), hard_state, snapshot: None, first_index: 0, entries: Vec::new() };
+        let persist = Persist {
+            id: PersistId(1),
+            hard_state,
+            snapshot: None,
+            first_index: 0,
+            entries: Vec::new(),
+        };
         RedbLog::open(dir.path()).unwrap().save(&[persist]).unwrap();
         let state = RedbLog::open(dir.path()).unwrap().load().unwrap().unwrap();
-        assert_eq!(state, PersistentState { hard_state, ..PersistentState::default() });
+        assert_eq!(
+            state,
+            PersistentState {
+                hard_state,
+                ..PersistentState::default()
+            }
+        );
     }
 }

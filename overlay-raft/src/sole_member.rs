@@ -3,8 +3,8 @@
 use bytes::Bytes;
 
 use crate::log::{
-    Entry, HardState, MAX_CONTEXT_LEN, MAX_SNAPSHOT_LEN, MemberChange, Members, Payload, PersistentState,
-    Snapshot,
+    Entry, HardState, MAX_CONTEXT_LEN, MAX_SNAPSHOT_LEN, MemberChange, Members, Payload,
+    PersistentState, Snapshot,
 };
 use crate::output::{Persist, PersistId};
 use crate::{ApplyError, LogStore, MemberId, RestoreError, StateMachine, StoreError};
@@ -71,8 +71,16 @@ impl SoleMember {
         store: &mut impl LogStore,
         state_machine: impl StateMachine,
     ) -> Result<(), SoleMemberError> {
-        let hard_state = HardState { term: snapshot.term, vote: None, commit: snapshot.index };
-        let state = PersistentState { hard_state, snapshot: Some(snapshot), entries: Vec::new() };
+        let hard_state = HardState {
+            term: snapshot.term,
+            vote: None,
+            commit: snapshot.index,
+        };
+        let state = PersistentState {
+            hard_state,
+            snapshot: Some(snapshot),
+            entries: Vec::new(),
+        };
         store.save(&[self.first_write(state, state_machine)?])?;
         Ok(())
     }
@@ -109,30 +117,56 @@ impl SoleMember {
         let (mut index, mut term) = (former.index, former.term);
         let mut removed = former.membership.removed;
         removed.extend(former.membership.members.into_keys());
-        for entry in state.entries.into_iter().filter(|entry| entry.index > former.index) {
+        for entry in state
+            .entries
+            .into_iter()
+            .filter(|entry| entry.index > former.index)
+        {
             (index, term) = (entry.index, entry.term);
             match entry.payload {
                 Payload::Command(command) => drop(state_machine.apply(index, &command)?),
                 Payload::Change(MemberChange::Add { id, .. }) => drop(removed.insert(id)),
-                Payload::Change(MemberChange::Remove { .. }) | Payload::Promotion(_) | Payload::Empty => {}
+                Payload::Change(MemberChange::Remove { .. })
+                | Payload::Promotion(_)
+                | Payload::Empty => {}
             }
         }
         removed.remove(&self.id);
         let data = Bytes::from(state_machine.snapshot());
         check_len("the snapshot", data.len(), MAX_SNAPSHOT_LEN)?;
         let members = [(self.id, self.context)].into();
-        let membership =
-            Members { members, removed, cluster: former.membership.cluster, ..Members::default() };
+        let membership = Members {
+            members,
+            removed,
+            cluster: former.membership.cluster,
+            ..Members::default()
+        };
         Ok(Persist {
             id: PersistId(0),
-            hard_state: HardState { commit: index, ..state.hard_state },
-            snapshot: Some(Snapshot { index, term, membership, data }),
+            hard_state: HardState {
+                commit: index,
+                ..state.hard_state
+            },
+            snapshot: Some(Snapshot {
+                index,
+                term,
+                membership,
+                data,
+            }),
             first_index: u64::MAX,
-            entries: vec![Entry { index: index + 1, term, payload: Payload::Command(self.command) }],
+            entries: vec![Entry {
+                index: index + 1,
+                term,
+                payload: Payload::Command(self.command),
+            }],
         })
     }
 }
 
 fn check_len(object: &'static str, len: usize, max: usize) -> Result<(), SoleMemberError> {
-    if len > max { Err(SoleMemberError::TooLarge { object, len, max }) } else { Ok(()) }
+    if len > max {
+        Err(SoleMemberError::TooLarge { object, len, max })
+    } else {
+        Ok(())
+    }
 }

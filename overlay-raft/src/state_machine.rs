@@ -72,7 +72,10 @@ pub struct ApplyError {
 impl ApplyError {
     /// Creates an error with the index of the command and a short description of what is unknown.
     pub fn new(index: u64, reason: impl Into<String>) -> Self {
-        Self { index, reason: reason.into() }
+        Self {
+            index,
+            reason: reason.into(),
+        }
     }
 }
 
@@ -86,6 +89,8 @@ pub struct RestoreError {
 impl RestoreError {
     /// Creates an error with a short description of the invalid bytes.
     pub fn new(reason: impl Into<String>) -> Self {
-        Self { reason: reason.into() }
+        Self {
+            reason: reason.into(),
+        }
     }
 }

@@ -17,12 +17,18 @@ pub(crate) fn encode<'b>(entry: &Entry, buffer: &'b mut Vec<u8>) -> Cow<'b, [u8]
     }
     let mut compressed = vec![COMPRESSED];
     compressed.extend(lz4_flex::compress_prepend_size(buffer));
-    if compressed.len() < buffer.len() { compressed.into() } else { buffer.as_slice().into() }
+    if compressed.len() < buffer.len() {
+        compressed.into()
+    } else {
+        buffer.as_slice().into()
+    }
 }
 
 /// Decodes the result of [`encode`].
 pub(crate) fn decode(mut stored: Bytes) -> Result<Entry, DecodeError> {
-    let Some(compressed) = stored.strip_prefix(&[COMPRESSED]) else { return stored.take_entry() };
+    let Some(compressed) = stored.strip_prefix(&[COMPRESSED]) else {
+        return stored.take_entry();
+    };
     let (len, block) = lz4_flex::block::uncompressed_size(compressed).map_err(|_| INVALID)?;
     if len > MAX_LEN {
         return Err(DecodeError::TooLong);
@@ -30,7 +36,9 @@ pub(crate) fn decode(mut stored: Bytes) -> Result<Entry, DecodeError> {
     Bytes::from(lz4_flex::decompress(block, len).map_err(|_| INVALID)?).take_entry()
 }
 
-const INVALID: DecodeError = DecodeError::Invalid { field: "compressed entry" };
+const INVALID: DecodeError = DecodeError::Invalid {
+    field: "compressed entry",
+};
 
 /// The first byte of a compressed entry. Others start with their index, which is less than 2⁶¹.
 const COMPRESSED: u8 = 0xff;
@@ -46,13 +54,23 @@ mod tests {
 
     #[test]
     fn repeated_texts_need_little_space() {
-        let steps: Vec<String> =
-            (0..100).map(|task| format!(r#"{{"Create":{{"task":{task},"slot":1}}}}"#)).collect();
+        let steps: Vec<String> = (0..100)
+            .map(|task| format!(r#"{{"Create":{{"task":{task},"slot":1}}}}"#))
+            .collect();
         for (command, max_percent) in [(steps.concat(), 40), ("short".to_owned(), 100)] {
-            let entry = Entry { index: 5, term: 2, payload: Payload::Command(command.into()) };
+            let entry = Entry {
+                index: 5,
+                term: 2,
+                payload: Payload::Command(command.into()),
+            };
             let mut buffer = Vec::new();
             let stored = encode(&entry, &mut buffer).into_owned();
-            assert!(stored.len() * 100 <= buffer.len() * max_percent, "{} of {}", stored.len(), buffer.len());
+            assert!(
+                stored.len() * 100 <= buffer.len() * max_percent,
+                "{} of {}",
+                stored.len(),
+                buffer.len()
+            );
             assert_eq!(decode(stored.into()).unwrap(), entry);
         }
     }

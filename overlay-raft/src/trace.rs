@@ -9,20 +9,39 @@ use crate::{Event, InputError, MemberId};
 
 pub(crate) fn event(member: MemberId, event: &Event) {
     match event {
-        Event::LeaderChanged { term, leader: Some(leader) } if *leader == member => {
+        Event::LeaderChanged {
+            term,
+            leader: Some(leader),
+        } if *leader == member => {
             info!(%member, term, "this member leads");
         }
-        Event::LeaderChanged { term, leader: Some(leader) } => info!(%member, term, %leader, "new leader"),
+        Event::LeaderChanged {
+            term,
+            leader: Some(leader),
+        } => info!(%member, term, %leader, "new leader"),
         Event::LeaderChanged { term, leader: None } => info!(%member, term, "no leader"),
-        Event::ProposalFailed { id, error } => debug!(%member, proposal = id.0, %error, "proposal failed"),
+        Event::ProposalFailed { id, error } => {
+            debug!(%member, proposal = id.0, %error, "proposal failed")
+        }
         Event::ReadConfirmed { id, index } => trace!(%member, read = id.0, index, "read confirmed"),
         Event::Removed => info!(%member, "this member was removed from the cluster"),
-        Event::LogLost => error!(%member, "this member has lost its log and takes no part any more"),
-        Event::MemberStalled { id, acknowledged, commit, is_reachable } => {
+        Event::LogLost => {
+            error!(%member, "this member has lost its log and takes no part any more")
+        }
+        Event::MemberStalled {
+            id,
+            acknowledged,
+            commit,
+            is_reachable,
+        } => {
             warn!(%member, peer = %id, acknowledged, commit, is_reachable, "member acknowledges no entries");
         }
-        Event::MemberRecovered { id } => info!(%member, peer = %id, "member acknowledges entries again"),
-        Event::SnapshotTooLarge { len } => warn!(%member, len, "the snapshot is too large; the log grows"),
+        Event::MemberRecovered { id } => {
+            info!(%member, peer = %id, "member acknowledges entries again")
+        }
+        Event::SnapshotTooLarge { len } => {
+            warn!(%member, len, "the snapshot is too large; the log grows")
+        }
     }
 }
 

@@ -47,13 +47,28 @@ pub(crate) fn encode_removed(to: MemberId, from: MemberId, cluster: u64) -> Byte
 /// `None` for types that are never sent to other members.
 ///
 /// Requests contain the context of the sender, because the receiver's log may not contain the sender yet.
-pub(crate) fn encode(message: &eraftpb::Message, cluster: u64, sender_context: &[u8]) -> Option<Bytes> {
+pub(crate) fn encode(
+    message: &eraftpb::Message,
+    cluster: u64,
+    sender_context: &[u8],
+) -> Option<Bytes> {
     let kind = to_kind(message.get_msg_type())?;
-    let size: usize = message.entries.iter().map(|e| e.data.len() + e.context.len() + 32).sum();
-    let mut out = Vec::with_capacity(96 + sender_context.len() + size + message.get_snapshot().data.len());
+    let size: usize = message
+        .entries
+        .iter()
+        .map(|e| e.data.len() + e.context.len() + 32)
+        .sum();
+    let mut out =
+        Vec::with_capacity(96 + sender_context.len() + size + message.get_snapshot().data.len());
     out.put_u8(VERSION);
     out.put_u8(kind);
-    for number in [message.to, message.from, cluster, message.term, message.log_term] {
+    for number in [
+        message.to,
+        message.from,
+        cluster,
+        message.term,
+        message.log_term,
+    ] {
         out.put_u64(number);
     }
     for number in [message.index, message.commit, message.commit_term] {
@@ -61,7 +76,14 @@ pub(crate) fn encode(message: &eraftpb::Message, cluster: u64, sender_context: &
     }
     out.put_u8(u8::from(message.reject));
     out.put_u64(message.reject_hint);
-    put_bytes(&mut out, if RESPONSES.contains(&kind) { &[] } else { sender_context });
+    put_bytes(
+        &mut out,
+        if RESPONSES.contains(&kind) {
+            &[]
+        } else {
+            sender_context
+        },
+    );
     put_bytes(&mut out, &message.context);
     match kind {
         KIND_READ | KIND_READ_RESPONSE => put_bytes(&mut out, &message.entries.first()?.data),
@@ -83,16 +105,27 @@ pub(crate) fn decode(mut input: Bytes) -> Result<Frame, DecodeError> {
         other => return Err(DecodeError::Version(other)),
     }
     let kind = input.take_u8()?;
-    let (to, from, cluster) = (input.take_member()?, input.take_member()?, input.take_u64()?);
+    let (to, from, cluster) = (
+        input.take_member()?,
+        input.take_member()?,
+        input.take_u64()?,
+    );
     if kind == KIND_REMOVED {
         return if input.is_empty() {
-            Ok(Frame { to, from, cluster, content: Content::Removed })
+            Ok(Frame {
+                to,
+                from,
+                cluster,
+                content: Content::Removed,
+            })
         } else {
             Err(DecodeError::TrailingBytes)
         };
     }
     let mut message = eraftpb::Message::default();
-    message.set_msg_type(from_kind(kind).ok_or(DecodeError::Invalid { field: "message type" })?);
+    message.set_msg_type(from_kind(kind).ok_or(DecodeError::Invalid {
+        field: "message type",
+    })?);
     message.to = to.get();
     message.from = from.get();
     message.term = input.take_index()?;
@@ -113,14 +146,25 @@ pub(crate) fn decode(mut input: Bytes) -> Result<Frame, DecodeError> {
         message.set_snapshot(snapshot_to_engine(snapshot)?);
     }
     check(&message, kind)?;
-    let content = Content::Engine { message: Box::new(message), sender_context };
-    Ok(Frame { to, from, cluster, content })
+    let content = Content::Engine {
+        message: Box::new(message),
+        sender_context,
+    };
+    Ok(Frame {
+        to,
+        from,
+        cluster,
+        content,
+    })
 }
 
 fn take_entries(input: &mut Bytes, kind: u8) -> Result<Vec<eraftpb::Entry>, DecodeError> {
     if matches!(kind, KIND_READ | KIND_READ_RESPONSE) {
         let data = input.take_bytes(MAX_REQUEST_CONTEXT_LEN)?;
-        return Ok(vec![eraftpb::Entry { data, ..eraftpb::Entry::default() }]);
+        return Ok(vec![eraftpb::Entry {
+            data,
+            ..eraftpb::Entry::default()
+        }]);
     }
     let mut entries = Vec::new(); // without a capacity, because the count is untrusted
     for _ in 0..input.take_u32()? {
@@ -135,7 +179,8 @@ fn check(message: &eraftpb::Message, kind: u8) -> Result<(), DecodeError> {
         return Err(DecodeError::Invalid { field: "term" });
     }
     let snapshot = message.get_snapshot();
-    if (kind == KIND_SNAPSHOT) == snapshot.is_empty() || snapshot.get_metadata().term > message.term {
+    if (kind == KIND_SNAPSHOT) == snapshot.is_empty() || snapshot.get_metadata().term > message.term
+    {
         return Err(DecodeError::Invalid { field: "snapshot" });
     }
     if matches!(kind, KIND_READ | KIND_READ_RESPONSE) {
@@ -147,7 +192,8 @@ fn check(message: &eraftpb::Message, kind: u8) -> Result<(), DecodeError> {
     let (mut index, mut term) = (message.index, message.log_term);
     for entry in message.entries.iter() {
         index += 1;
-        if entry.index != index || entry.term < term || entry.term == 0 || entry.term > message.term {
+        if entry.index != index || entry.term < term || entry.term == 0 || entry.term > message.term
+        {
             return Err(DecodeError::Invalid { field: "entries" });
         }
         term = entry.term;
@@ -159,11 +205,17 @@ fn check(message: &eraftpb::Message, kind: u8) -> Result<(), DecodeError> {
 }
 
 fn to_kind(message: MessageType) -> Option<u8> {
-    KINDS.iter().find(|(_, known)| *known == message).map(|(kind, _)| *kind)
+    KINDS
+        .iter()
+        .find(|(_, known)| *known == message)
+        .map(|(kind, _)| *kind)
 }
 
 fn from_kind(kind: u8) -> Option<MessageType> {
-    KINDS.iter().find(|(known, _)| *known == kind).map(|(_, message)| *message)
+    KINDS
+        .iter()
+        .find(|(known, _)| *known == kind)
+        .map(|(_, message)| *message)
 }
 
 const VERSION: u8 = 2;

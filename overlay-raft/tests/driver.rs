@@ -15,8 +15,8 @@ use std::time::{Duration, Instant};
 
 use overlay_raft::tokio::{FatalError, Raft, Start, StartError, start, start_with_store};
 use overlay_raft::{
-    ApplyError, Config, LogStore, MemberId, MemoryLog, Persist, PersistentState, ProposeError, RedbLog,
-    RestoreError, Role, SoleMember, StateMachine, StoreError,
+    ApplyError, Config, LogStore, MemberId, MemoryLog, Persist, PersistentState, ProposeError,
+    RedbLog, RestoreError, Role, SoleMember, StateMachine, StoreError,
 };
 
 #[tokio::test]
@@ -24,16 +24,30 @@ async fn the_first_member_leads_and_commits_at_once() {
     let dir = tempfile::tempdir().unwrap();
     let begin = Instant::now();
     let (raft, _outgoing) = start(config(1), dir.path(), bootstrap(), Journal::default()).unwrap();
-    raft.status().wait_for(|status| status.role == Role::Leader).await.unwrap();
-    assert!(begin.elapsed() < Duration::from_millis(500), "{:?}", begin.elapsed());
+    raft.status()
+        .wait_for(|status| status.role == Role::Leader)
+        .await
+        .unwrap();
+    assert!(
+        begin.elapsed() < Duration::from_millis(500),
+        "{:?}",
+        begin.elapsed()
+    );
     let applied = raft.propose(b"a".to_vec()).await.unwrap();
     assert_eq!(applied.reply, b"1:a");
-    assert!(begin.elapsed() < Duration::from_secs(1), "{:?}", begin.elapsed());
+    assert!(
+        begin.elapsed() < Duration::from_secs(1),
+        "{:?}",
+        begin.elapsed()
+    );
     let status = raft.status().borrow().clone();
     assert_eq!(status.members, BTreeMap::from([(id(1), b"one".to_vec())]));
     assert_eq!(raft.read_barrier().await.unwrap(), applied.index);
     raft.shutdown().await;
-    assert_eq!(raft.propose(b"b".to_vec()).await, Err(ProposeError::Stopped));
+    assert_eq!(
+        raft.propose(b"b".to_vec()).await,
+        Err(ProposeError::Stopped)
+    );
 }
 
 #[tokio::test]
@@ -43,7 +57,9 @@ async fn each_of_many_concurrent_proposals_gets_its_own_reply() {
     let mut tasks = Vec::new();
     for n in 0..500u32 {
         let raft = raft.clone();
-        tasks.push(tokio::spawn(async move { (n, raft.propose(n.to_string().into_bytes()).await.unwrap()) }));
+        tasks.push(tokio::spawn(async move {
+            (n, raft.propose(n.to_string().into_bytes()).await.unwrap())
+        }));
     }
     for task in tasks {
         let (n, applied) = task.await.unwrap();
@@ -57,8 +73,13 @@ async fn each_of_many_concurrent_proposals_gets_its_own_reply() {
 #[tokio::test]
 async fn a_restarted_single_member_has_its_state_and_leads_at_once() {
     let dir = tempfile::tempdir().unwrap();
-    let config = Config { snapshot_every: 7, keep_entries: 2, ..config(1) };
-    let (raft, _outgoing) = start(config.clone(), dir.path(), bootstrap(), Journal::default()).unwrap();
+    let config = Config {
+        snapshot_every: 7,
+        keep_entries: 2,
+        ..config(1)
+    };
+    let (raft, _outgoing) =
+        start(config.clone(), dir.path(), bootstrap(), Journal::default()).unwrap();
     for n in 0..20 {
         raft.propose(vec![b'a' + n]).await.unwrap();
     }
@@ -74,7 +95,11 @@ async fn a_restarted_single_member_has_its_state_and_leads_at_once() {
     let begin = Instant::now();
     let (raft, _outgoing) = start(config, dir.path(), Start::Resume, Journal::default()).unwrap();
     assert_eq!(raft.propose(b"z".to_vec()).await.unwrap().reply, b"21:z");
-    assert!(begin.elapsed() < Duration::from_millis(800), "{:?}", begin.elapsed());
+    assert!(
+        begin.elapsed() < Duration::from_millis(800),
+        "{:?}",
+        begin.elapsed()
+    );
     raft.shutdown().await;
 }
 
@@ -86,22 +111,39 @@ async fn two_of_three_members_continue_without_their_leader() {
     }
     cluster.kill(1);
     let leader = cluster.leader_of(&[2, 3]).await;
-    let reply = cluster.member(leader).propose(b"after".to_vec()).await.unwrap().reply;
+    let reply = cluster
+        .member(leader)
+        .propose(b"after".to_vec())
+        .await
+        .unwrap()
+        .reply;
     assert_eq!(reply, b"11:after");
     let follower = if leader == 2 { 3 } else { 2 };
     let index = cluster.member(follower).read_barrier().await.unwrap();
     cluster.member(follower).wait_applied(index).await;
-    assert_eq!(cluster.member(follower).with(|journal| journal.lines.len()), 11);
+    assert_eq!(
+        cluster.member(follower).with(|journal| journal.lines.len()),
+        11
+    );
     assert!(cluster.member(leader).status().borrow().reachable[&id(follower)]);
     let result = cluster.member(follower).propose(b"no".to_vec()).await;
-    assert_eq!(result, Err(ProposeError::NotLeader { leader: Some(id(leader)) }));
+    assert_eq!(
+        result,
+        Err(ProposeError::NotLeader {
+            leader: Some(id(leader))
+        })
+    );
 }
 
 #[tokio::test]
 async fn a_new_member_starts_with_a_snapshot() {
     let cluster = Cluster::new(1).await;
     for n in 0..60u8 {
-        cluster.member(1).propose(vec![b'0' + n % 10]).await.unwrap();
+        cluster
+            .member(1)
+            .propose(vec![b'0' + n % 10])
+            .await
+            .unwrap();
     }
     assert!(cluster.member(1).stats().snapshots_taken >= 1);
     let begin = Instant::now();
@@ -112,14 +154,23 @@ async fn a_new_member_starts_with_a_snapshot() {
         cluster.member(1).with(|journal| journal.lines.clone())
     );
     assert_eq!(cluster.member(2).with(|journal| journal.members.len()), 2);
-    assert!(begin.elapsed() < Duration::from_secs(2), "{:?}", begin.elapsed());
+    assert!(
+        begin.elapsed() < Duration::from_secs(2),
+        "{:?}",
+        begin.elapsed()
+    );
 }
 
 #[tokio::test]
 async fn a_removed_member_stops_and_cannot_be_added_again() {
     let cluster = Cluster::new(3).await;
     cluster.member(1).remove_member(id(3)).await.unwrap();
-    cluster.member(3).status().wait_for(|status| status.role == Role::Removed).await.unwrap();
+    cluster
+        .member(3)
+        .status()
+        .wait_for(|status| status.role == Role::Removed)
+        .await
+        .unwrap();
     assert_eq!(cluster.member(1).status().borrow().members.len(), 2);
     let result = cluster.member(1).add_member(id(3), vec![]).await;
     assert_eq!(result, Err(ProposeError::MemberRemoved { id: id(3) }));
@@ -140,29 +191,67 @@ async fn one_of_three_members_continues_alone_and_the_others_stop() {
         cluster.member(n).shutdown().await;
         cluster.kill(n);
     }
-    let sole_member = SoleMember { id: id(3), context: b"three".to_vec(), command: "alone".into() };
+    let sole_member = SoleMember {
+        id: id(3),
+        context: b"three".to_vec(),
+        command: "alone".into(),
+    };
     let mut log = RedbLog::open(&cluster.dir.path().join("3")).unwrap();
-    sole_member.rewrite_log(&mut log, Journal::default()).unwrap();
+    sole_member
+        .rewrite_log(&mut log, Journal::default())
+        .unwrap();
     drop(log);
     cluster.start(3, Start::Resume);
-    assert_eq!(cluster.member(3).propose(b"b".to_vec()).await.unwrap().reply, b"3:b");
-    assert_eq!(cluster.member(3).with(|journal| journal.lines.clone()), ["a", "alone", "b"]);
-    assert_eq!(cluster.member(3).status().borrow().members, BTreeMap::from([(id(3), b"three".to_vec())]));
+    assert_eq!(
+        cluster
+            .member(3)
+            .propose(b"b".to_vec())
+            .await
+            .unwrap()
+            .reply,
+        b"3:b"
+    );
+    assert_eq!(
+        cluster.member(3).with(|journal| journal.lines.clone()),
+        ["a", "alone", "b"]
+    );
+    assert_eq!(
+        cluster.member(3).status().borrow().members,
+        BTreeMap::from([(id(3), b"three".to_vec())])
+    );
     for n in [1, 2] {
         cluster.start(n, Start::Resume);
     }
     for n in [1, 2] {
-        cluster.member(n).status().wait_for(|status| status.role == Role::Removed).await.unwrap();
+        cluster
+            .member(n)
+            .status()
+            .wait_for(|status| status.role == Role::Removed)
+            .await
+            .unwrap();
     }
     cluster.add_through(3, 4).await;
-    assert_eq!(cluster.member(3).propose(b"c".to_vec()).await.unwrap().reply, b"4:c");
+    assert_eq!(
+        cluster
+            .member(3)
+            .propose(b"c".to_vec())
+            .await
+            .unwrap()
+            .reply,
+        b"4:c"
+    );
 }
 
 #[tokio::test]
 async fn a_member_continues_when_the_disk_has_space_again() {
     let is_full = Arc::new(AtomicBool::new(false));
-    let store = LimitedLog { log: MemoryLog::default(), is_full: Arc::clone(&is_full) };
-    let bootstrap = Start::Bootstrap { context: Vec::new() };
+    let store = LimitedLog {
+        log: MemoryLog::default(),
+        is_full: Arc::clone(&is_full),
+    };
+    let bootstrap = Start::Bootstrap {
+        context: Vec::new(),
+    };
     let (raft, _outgoing) =
         start_with_store(Config::new(id(1)), store, bootstrap, Journal::default()).unwrap();
     raft.propose(b"a".to_vec()).await.unwrap();
@@ -192,7 +281,11 @@ impl LogStore for LimitedLog {
     }
 
     fn save(&mut self, batch: &[Persist]) -> Result<(), StoreError> {
-        if self.is_full.load(Ordering::Relaxed) { Err(StoreError::Full) } else { self.log.save(batch) }
+        if self.is_full.load(Ordering::Relaxed) {
+            Err(StoreError::Full)
+        } else {
+            self.log.save(batch)
+        }
     }
 }
 
@@ -201,8 +294,17 @@ async fn a_leadership_transfer_needs_no_election_timeout() {
     let cluster = Cluster::new(3).await;
     let begin = Instant::now();
     cluster.member(1).transfer_leadership(id(2)).await;
-    assert!(begin.elapsed() < Duration::from_millis(900), "{:?}", begin.elapsed());
-    cluster.member(2).status().wait_for(|status| status.role == Role::Leader).await.unwrap();
+    assert!(
+        begin.elapsed() < Duration::from_millis(900),
+        "{:?}",
+        begin.elapsed()
+    );
+    cluster
+        .member(2)
+        .status()
+        .wait_for(|status| status.role == Role::Leader)
+        .await
+        .unwrap();
     cluster.member(2).propose(b"x".to_vec()).await.unwrap();
     cluster.member(2).remove_member(id(1)).await.unwrap();
     cluster.member(2).propose(b"y".to_vec()).await.unwrap();
@@ -217,7 +319,8 @@ async fn a_member_does_not_resume_without_its_log() {
     // A new member can resume before it has received anything.
     let (raft, _outgoing) = start(config(1), dir.path(), Start::Join, Journal::default()).unwrap();
     raft.shutdown().await;
-    let (raft, _outgoing) = start(config(1), dir.path(), Start::Resume, Journal::default()).unwrap();
+    let (raft, _outgoing) =
+        start(config(1), dir.path(), Start::Resume, Journal::default()).unwrap();
     assert_eq!(raft.status().borrow().role, Role::Learner);
 }
 
@@ -257,7 +360,9 @@ async fn random_bytes_are_counted_and_ignored() {
     for len in 0..500usize {
         let mut bytes = vec![0; len];
         for byte in &mut bytes {
-            random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+            random = random
+                .wrapping_mul(6_364_136_223_846_793_005)
+                .wrapping_add(1_442_695_040_888_963_407);
             *byte = (random >> 56) as u8;
         }
         raft.receive(bytes.into());
@@ -278,7 +383,8 @@ impl StateMachine for Journal {
         if command == b"unknown" {
             return Err(ApplyError::new(index, "no such command"));
         }
-        self.lines.push(String::from_utf8_lossy(command).into_owned());
+        self.lines
+            .push(String::from_utf8_lossy(command).into_owned());
         Ok(format!("{}:{}", self.lines.len(), String::from_utf8_lossy(command)).into_bytes())
     }
 
@@ -305,9 +411,17 @@ struct Cluster {
 
 impl Cluster {
     async fn new(size: u64) -> Self {
-        let cluster = Self { dir: tempfile::tempdir().unwrap(), members: Arc::default() };
+        let cluster = Self {
+            dir: tempfile::tempdir().unwrap(),
+            members: Arc::default(),
+        };
         cluster.start(1, bootstrap());
-        cluster.member(1).status().wait_for(|status| status.role == Role::Leader).await.unwrap();
+        cluster
+            .member(1)
+            .status()
+            .wait_for(|status| status.role == Role::Leader)
+            .await
+            .unwrap();
         for n in 2..=size {
             let index = cluster.add(n).await;
             cluster.member(n).wait_applied(index).await;
@@ -316,7 +430,11 @@ impl Cluster {
     }
 
     fn start(&self, n: u64, how: Start) {
-        let config = Config { snapshot_every: 20, keep_entries: 3, ..config(n) };
+        let config = Config {
+            snapshot_every: 20,
+            keep_entries: 3,
+            ..config(n)
+        };
         let dir = self.dir.path().join(n.to_string());
         let (raft, mut outgoing) = start(config, &dir, how, Journal::default()).unwrap();
         self.members.lock().unwrap().insert(n, raft);
@@ -341,8 +459,16 @@ impl Cluster {
 
     async fn add_through(&self, leader: u64, n: u64) -> u64 {
         self.start(n, Start::Join);
-        let index = self.member(leader).add_member(id(n), n.to_string().into_bytes()).await.unwrap();
-        self.member(leader).status().wait_for(|status| status.voters.contains(&id(n))).await.unwrap();
+        let index = self
+            .member(leader)
+            .add_member(id(n), n.to_string().into_bytes())
+            .await
+            .unwrap();
+        self.member(leader)
+            .status()
+            .wait_for(|status| status.voters.contains(&id(n)))
+            .await
+            .unwrap();
         index
     }
 
@@ -369,11 +495,16 @@ impl Cluster {
 
 /// Times are a quarter of the default.
 fn config(n: u64) -> Config {
-    Config { tick: Duration::from_millis(25), ..Config::new(id(n)) }
+    Config {
+        tick: Duration::from_millis(25),
+        ..Config::new(id(n))
+    }
 }
 
 fn bootstrap() -> Start {
-    Start::Bootstrap { context: b"one".to_vec() }
+    Start::Bootstrap {
+        context: b"one".to_vec(),
+    }
 }
 
 fn id(n: u64) -> MemberId {

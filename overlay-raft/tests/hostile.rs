@@ -6,7 +6,10 @@
     missing_docs,
     reason = "tests"
 )]
-#![allow(clippy::disallowed_methods, reason = "virtual time begins at the current time")]
+#![allow(
+    clippy::disallowed_methods,
+    reason = "virtual time begins at the current time"
+)]
 
 use std::time::{Duration, Instant};
 
@@ -56,7 +59,8 @@ fn truncated_messages_are_rejected() {
     assert!(pair.messages.len() > 20);
     for message in pair.messages.clone() {
         for len in 0..message.len() {
-            let result = pair.members[1].handle_input(pair.now, Input::Message(message.slice(..len)));
+            let result =
+                pair.members[1].handle_input(pair.now, Input::Message(message.slice(..len)));
             assert!(
                 matches!(result, Err(InputError::Malformed(_))),
                 "{len} of {}: {result:?}",
@@ -70,7 +74,12 @@ fn truncated_messages_are_rejected() {
 fn a_message_for_another_member_is_rejected() {
     let mut pair = Pair::new(4);
     pair.run(30);
-    let for_second = pair.messages.iter().find(|message| message[9] == 2).cloned().unwrap();
+    let for_second = pair
+        .messages
+        .iter()
+        .find(|message| message[9] == 2)
+        .cloned()
+        .unwrap();
     let result = pair.members[0].handle_input(pair.now, Input::Message(for_second));
     assert_eq!(result, Err(InputError::WrongReceiver { to: id(2) }));
     assert_eq!(pair.members[0].stats().rejected, 1);
@@ -81,7 +90,13 @@ fn a_message_for_another_member_is_rejected() {
 fn a_former_member_cannot_send_messages_as_a_member() {
     let mut pair = Pair::new(4);
     pair.run(30);
-    let message = pair.messages.iter().rev().find(|message| message[9] == 2).cloned().unwrap();
+    let message = pair
+        .messages
+        .iter()
+        .rev()
+        .find(|message| message[9] == 2)
+        .cloned()
+        .unwrap();
     let result = pair.members[1].handle_input(pair.now, Input::FormerMemberMessage(message));
     assert_eq!(result, Err(InputError::UnknownSender { from: id(1) }));
 }
@@ -105,7 +120,13 @@ fn messages_of_another_cluster_are_rejected() {
 fn a_commit_index_after_the_end_of_the_log_means_that_entries_were_lost() {
     let mut pair = Pair::new(5);
     pair.run(30);
-    let heartbeat = pair.messages.iter().rev().find(|m| m[1] == 6 && m[9] == 2).cloned().unwrap();
+    let heartbeat = pair
+        .messages
+        .iter()
+        .rev()
+        .find(|m| m[1] == 6 && m[9] == 2)
+        .cloned()
+        .unwrap();
     let mut bytes = heartbeat.to_vec();
     bytes[50..58].copy_from_slice(&1_000_000u64.to_be_bytes());
     let result = pair.members[1].handle_input(pair.now, Input::Message(bytes.into()));
@@ -126,14 +147,34 @@ impl Pair {
     fn new(seed: u64) -> Self {
         let now = Instant::now();
         let first = PersistentState::bootstrap(id(1), vec![1], Bytes::from_static(b"state"), 1);
-        let config = |n| Config { snapshot_every: 10, keep_entries: 2, ..Config::new(id(n)) };
+        let config = |n| Config {
+            snapshot_every: 10,
+            keep_entries: 2,
+            ..Config::new(id(n))
+        };
         let members = vec![
             Consensus::new(config(1), first, now, seed).unwrap(),
             Consensus::new(config(2), PersistentState::default(), now, seed ^ 1).unwrap(),
         ];
-        let mut pair = Self { now, members, messages: Vec::new(), proposal_count: 0 };
-        let change = MemberChange::Add { id: id(2), context: vec![2] };
-        pair.members[0].handle_input(now, Input::ChangeMembers { id: ProposalId(0), change }).unwrap();
+        let mut pair = Self {
+            now,
+            members,
+            messages: Vec::new(),
+            proposal_count: 0,
+        };
+        let change = MemberChange::Add {
+            id: id(2),
+            context: vec![2],
+        };
+        pair.members[0]
+            .handle_input(
+                now,
+                Input::ChangeMembers {
+                    id: ProposalId(0),
+                    change,
+                },
+            )
+            .unwrap();
         pair.handle_outputs();
         pair
     }
@@ -148,7 +189,12 @@ impl Pair {
                     let id = ProposalId(self.proposal_count);
                     let command = Bytes::copy_from_slice(&self.proposal_count.to_be_bytes());
                     let _ = member.handle_input(self.now, Input::Proposal { id, command });
-                    let _ = member.handle_input(self.now, Input::Read { id: ProposalId(1 << 40) });
+                    let _ = member.handle_input(
+                        self.now,
+                        Input::Read {
+                            id: ProposalId(1 << 40),
+                        },
+                    );
                 }
             }
             self.handle_outputs();
@@ -176,12 +222,21 @@ impl Pair {
                 if self.messages.len() < 400 {
                     self.messages.push(transmit.message.clone());
                 }
-                (transmit.to.get() as usize - 1, Input::Message(transmit.message))
+                (
+                    transmit.to.get() as usize - 1,
+                    Input::Message(transmit.message),
+                )
             }
-            Output::Action(Action::Persist(persist)) => (index, Input::Persisted { id: persist.id }),
-            Output::Action(Action::TakeSnapshot { index: at }) => {
-                (index, Input::SnapshotTaken { index: at, data: Bytes::from_static(b"state") })
+            Output::Action(Action::Persist(persist)) => {
+                (index, Input::Persisted { id: persist.id })
             }
+            Output::Action(Action::TakeSnapshot { index: at }) => (
+                index,
+                Input::SnapshotTaken {
+                    index: at,
+                    data: Bytes::from_static(b"state"),
+                },
+            ),
             Output::Action(_) | Output::Event(_) => return,
         };
         if let Some(receiver) = self.members.get_mut(receiver) {

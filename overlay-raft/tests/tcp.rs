@@ -1,5 +1,11 @@
 //! Members that are connected over TCP, in one process and in several.
-#![allow(clippy::unwrap_used, clippy::indexing_slicing, clippy::print_stdout, missing_docs, reason = "tests")]
+#![allow(
+    clippy::unwrap_used,
+    clippy::indexing_slicing,
+    clippy::print_stdout,
+    missing_docs,
+    reason = "tests"
+)]
 
 use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
@@ -18,12 +24,26 @@ async fn a_restarted_member_gets_what_it_has_missed() {
     let dir = tempfile::tempdir().unwrap();
     let first = Member::start(1, dir.path(), 0).await;
     let second = Member::start(2, dir.path(), 0).await;
-    first.raft.status().wait_for(|status| status.leader.is_some()).await.unwrap();
-    first.raft.add_member(id(2), second.addr.clone()).await.unwrap();
+    first
+        .raft
+        .status()
+        .wait_for(|status| status.leader.is_some())
+        .await
+        .unwrap();
+    first
+        .raft
+        .add_member(id(2), second.addr.clone())
+        .await
+        .unwrap();
     let index = first.raft.propose(b"a".to_vec()).await.unwrap().index;
     second.raft.wait_applied(index).await;
     // With two voters, the leader needs the other one.
-    first.raft.status().wait_for(|status| status.voters.len() == 2).await.unwrap();
+    first
+        .raft
+        .status()
+        .wait_for(|status| status.voters.len() == 2)
+        .await
+        .unwrap();
     let port = second.shutdown().await;
     let leader = first.raft.clone();
     let proposal = tokio::spawn(async move { leader.propose(b"b".to_vec()).await });
@@ -37,13 +57,27 @@ async fn a_restarted_member_gets_what_it_has_missed() {
 async fn a_new_member_gets_a_large_snapshot() {
     let dir = tempfile::tempdir().unwrap();
     let first = Member::start(1, dir.path(), 0).await;
-    first.raft.status().wait_for(|status| status.leader.is_some()).await.unwrap();
+    first
+        .raft
+        .status()
+        .wait_for(|status| status.leader.is_some())
+        .await
+        .unwrap();
     for _ in 0..5 {
         first.raft.propose(vec![b'a'; 1 << 20]).await.unwrap();
     }
     let second = Member::start(2, dir.path(), 0).await;
-    first.raft.add_member(id(2), second.addr.clone()).await.unwrap();
-    second.raft.status().wait_for(|status| status.voters.len() == 2).await.unwrap();
+    first
+        .raft
+        .add_member(id(2), second.addr.clone())
+        .await
+        .unwrap();
+    second
+        .raft
+        .status()
+        .wait_for(|status| status.voters.len() == 2)
+        .await
+        .unwrap();
     assert_eq!(second.raft.with(|lines| lines.0.len()), 5);
     assert!(second.raft.stats().snapshots_restored >= 1);
 }
@@ -52,7 +86,9 @@ async fn a_new_member_gets_a_large_snapshot() {
 async fn a_connection_with_an_invalid_length_is_closed() {
     let dir = tempfile::tempdir().unwrap();
     let member = Member::start(1, dir.path(), 0).await;
-    let mut stream = TcpStream::connect(str::from_utf8(&member.addr).unwrap()).await.unwrap();
+    let mut stream = TcpStream::connect(str::from_utf8(&member.addr).unwrap())
+        .await
+        .unwrap();
     stream.write_all(b"\0\0\0\x04junk").await.unwrap();
     stream.write_all(b"GET / HTTP/1.1\r\n\r\n").await.unwrap();
     assert!(stream.read_u8().await.is_err());
@@ -90,9 +126,15 @@ fn the_processes_of_the_example_survive_the_loss_of_their_leader() {
     members[0].child.kill().unwrap();
     members[0].child.wait().unwrap();
     std::fs::remove_dir_all(dir.path().join("key_value-1")).unwrap();
-    let restarted =
-        Command::new(program).args(["1", &process_addr(1)]).env("TMPDIR", dir.path()).output().unwrap();
-    assert!(String::from_utf8_lossy(&restarted.stderr).contains("was lost"), "{restarted:?}");
+    let restarted = Command::new(program)
+        .args(["1", &process_addr(1)])
+        .env("TMPDIR", dir.path())
+        .output()
+        .unwrap();
+    assert!(
+        String::from_utf8_lossy(&restarted.stderr).contains("was lost"),
+        "{restarted:?}"
+    );
 }
 
 struct Member {
@@ -107,20 +149,37 @@ impl Member {
         let addr = listener.local_addr().unwrap().to_string().into_bytes();
         let how = match n {
             _ if port > 0 => Start::Resume,
-            1 => Start::Bootstrap { context: addr.clone() },
+            1 => Start::Bootstrap {
+                context: addr.clone(),
+            },
             _ => Start::Join,
         };
-        let (raft, outgoing) =
-            start(Config::new(id(n)), &dir.join(n.to_string()), how, Lines::default()).unwrap();
+        let (raft, outgoing) = start(
+            Config::new(id(n)),
+            &dir.join(n.to_string()),
+            how,
+            Lines::default(),
+        )
+        .unwrap();
         let transport = tokio::spawn(TcpTransport::new(listener).run(raft.clone(), outgoing));
-        Self { raft, addr, transport }
+        Self {
+            raft,
+            addr,
+            transport,
+        }
     }
 
     /// Returns the port.
     async fn shutdown(self) -> u16 {
         self.raft.shutdown().await;
         self.transport.await.unwrap();
-        str::from_utf8(&self.addr).unwrap().rsplit_once(':').unwrap().1.parse().unwrap()
+        str::from_utf8(&self.addr)
+            .unwrap()
+            .rsplit_once(':')
+            .unwrap()
+            .1
+            .parse()
+            .unwrap()
     }
 }
 
@@ -138,7 +197,10 @@ impl StateMachine for Lines {
     }
 
     fn restore(&mut self, snapshot: &[u8]) -> Result<(), RestoreError> {
-        self.0 = String::from_utf8_lossy(snapshot).lines().map(str::to_owned).collect();
+        self.0 = String::from_utf8_lossy(snapshot)
+            .lines()
+            .map(str::to_owned)
+            .collect();
         Ok(())
     }
 }
@@ -153,15 +215,29 @@ struct Process {
 impl Process {
     fn start(program: &Path, dir: &Path, n: u64, how: Option<&str>) -> Self {
         let mut command = Command::new(program);
-        command.args([n.to_string(), process_addr(n)]).args(how).env("TMPDIR", dir);
-        let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+        command
+            .args([n.to_string(), process_addr(n)])
+            .args(how)
+            .env("TMPDIR", dir);
+        let mut child = command
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .spawn()
+            .unwrap();
         let stdin = child.stdin.take().unwrap();
         let output = BufReader::new(child.stdout.take().unwrap());
         let (sender, stdout) = channel();
         std::thread::spawn(move || {
-            output.lines().map_while(Result::ok).try_for_each(|line| sender.send(line))
+            output
+                .lines()
+                .map_while(Result::ok)
+                .try_for_each(|line| sender.send(line))
         });
-        Self { child, stdin, stdout }
+        Self {
+            child,
+            stdin,
+            stdout,
+        }
     }
 
     fn input(&mut self, line: &str) {
@@ -200,7 +276,12 @@ fn process_addr(n: u64) -> String {
 /// The example, next to the directory of the tests. `cargo test` builds it if it builds all targets.
 fn example() -> Option<PathBuf> {
     let test = std::env::current_exe().unwrap();
-    let program = test.parent().unwrap().parent().unwrap().join("examples/key_value");
+    let program = test
+        .parent()
+        .unwrap()
+        .parent()
+        .unwrap()
+        .join("examples/key_value");
     if program.exists() {
         return Some(program);
     }

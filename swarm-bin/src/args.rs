@@ -140,7 +140,9 @@ impl Cli {
             Command::Demo(args) => return Ok(args.run()?),
             Command::DemoKill(args) => args.run()?,
             Command::DemoStop(args) => args.run()?,
-            Command::Doctor(args) => return Ok(args.run(DaemonAddress::from_argument_or_env(host).ok())),
+            Command::Doctor(args) => {
+                return Ok(args.run(DaemonAddress::from_argument_or_env(host).ok()));
+            }
             Command::RaftLog(args) => args.run()?,
             Command::DemoSupervisor(args) => return Ok(args.run()),
             Command::DemoNode(args) => args.run()?,
@@ -174,7 +176,10 @@ fn advice(error: &clap::Error, args: &[OsString]) -> Option<String> {
     if before.any(|arg| Cli::command().find_subcommand(arg).is_some()) {
         return None;
     }
-    Some(format!("swarm-bin has no command `{name}`: {}", advice_for_unknown_command(&name)?))
+    Some(format!(
+        "swarm-bin has no command `{name}`: {}",
+        advice_for_unknown_command(&name)?
+    ))
 }
 
 /// What to use instead of a command that users of `docker` or `docker compose` may expect.
@@ -198,21 +203,28 @@ fn advice_for_unknown_command(name: &str) -> Option<&'static str> {
 }
 
 /// Runs a client command until it ends or is interrupted with Ctrl-C.
-fn run_client<F>(host: Option<DaemonAddress>, command: impl FnOnce(Client) -> F) -> Result<(), CommandError>
+fn run_client<F>(
+    host: Option<DaemonAddress>,
+    command: impl FnOnce(Client) -> F,
+) -> Result<(), CommandError>
 where
     F: Future<Output = Result<(), ClientError>>,
 {
     let client = Client::new(DaemonAddress::from_argument_or_env(host)?);
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let result = runtime.context("start the asynchronous runtime")?.block_on(async {
-        tokio::select! {
-            result = command(client) => result,
-            _ = tokio::signal::ctrl_c() => {
-                out::stderr_line("interrupted");
-                Ok(())
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build();
+    let result = runtime
+        .context("start the asynchronous runtime")?
+        .block_on(async {
+            tokio::select! {
+                result = command(client) => result,
+                _ = tokio::signal::ctrl_c() => {
+                    out::stderr_line("interrupted");
+                    Ok(())
+                }
             }
-        }
-    });
+        });
     Ok(result?)
 }
 
@@ -236,8 +248,11 @@ mod tests {
             ("service up", false),
             ("x", false),
         ] {
-            let args: Vec<OsString> =
-                ["swarm-bin"].into_iter().chain(line.split(' ')).map(Into::into).collect();
+            let args: Vec<OsString> = ["swarm-bin"]
+                .into_iter()
+                .chain(line.split(' '))
+                .map(Into::into)
+                .collect();
             let error = Cli::try_parse_from(&args).unwrap_err();
             assert_eq!(advice(&error, &args).is_some(), has_advice, "{line}");
         }

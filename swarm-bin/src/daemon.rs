@@ -77,7 +77,9 @@ impl DaemonArgs {
     /// The daemon did not start, or the API server failed.
     pub(crate) fn run(self, host: DaemonAddress) -> Result<(), DaemonError> {
         self.log.clone().init();
-        let DaemonAddress::Unix(socket) = host else { return Err(DaemonError::NotUnix { host }) };
+        let DaemonAddress::Unix(socket) = host else {
+            return Err(DaemonError::NotUnix { host });
+        };
         if !nix::unistd::geteuid().is_root() {
             return Err(DaemonError::NotRoot);
         }
@@ -118,12 +120,16 @@ impl DaemonArgs {
         let node = Node::start(config).await?;
         // The socket and the pidfile exist only while the node has the lock of its data directory.
         let result = async {
-            let listener = swarm_docker::listen(socket)
-                .map_err(|source| DaemonError::Listen { path: socket.display().to_string(), source })?;
+            let listener = swarm_docker::listen(socket).map_err(|source| DaemonError::Listen {
+                path: socket.display().to_string(),
+                source,
+            })?;
             let _socket = RemoveOnDrop(socket);
             let _pidfile = self.pidfile.as_deref().map(write_pidfile).transpose()?;
             tracing::info!(node = %name, socket = %socket.display(), "serving the Engine API");
-            Ok(swarm_docker::serve(node.clone(), listener, shutdown).await.context("serve the Engine API")?)
+            Ok(swarm_docker::serve(node.clone(), listener, shutdown)
+                .await
+                .context("serve the Engine API")?)
         };
         let result = result.await;
         node.shutdown().await;
@@ -144,7 +150,10 @@ impl Drop for RemoveOnDrop<'_> {
 fn write_pidfile(path: &Path) -> Result<RemoveOnDrop<'_>, DaemonError> {
     match fs::write(path, format!("{}\n", std::process::id())) {
         Ok(()) => Ok(RemoveOnDrop(path)),
-        Err(source) => Err(DaemonError::Pidfile { path: path.display().to_string(), source }),
+        Err(source) => Err(DaemonError::Pidfile {
+            path: path.display().to_string(),
+            source,
+        }),
     }
 }
 

@@ -35,14 +35,17 @@ impl LogArgs {
             LogFormat::Text => layer.boxed(),
             LogFormat::Json => layer.json().flatten_event(true).boxed(),
         };
-        tracing_subscriber::registry().with(layer.with_filter(self.log_level)).init();
+        tracing_subscriber::registry()
+            .with(layer.with_filter(self.log_level))
+            .init();
     }
 }
 
 /// Refuses a misspelt level, which [`Targets`] would take for the name of a module.
 fn parse_log_level(text: &str) -> Result<Targets, String> {
-    if let Some(part) =
-        text.split(',').find(|part| !part.contains('=') && part.parse::<LevelFilter>().is_err())
+    if let Some(part) = text
+        .split(',')
+        .find(|part| !part.contains('=') && part.parse::<LevelFilter>().is_err())
     {
         return Err(format!("{part:?} is neither a level nor MODULE=LEVEL"));
     }
@@ -64,12 +67,21 @@ mod tests {
 
     #[test]
     fn levels_are_set_for_all_modules_or_for_single_ones() {
-        assert!(parse_log_level("debug").unwrap().would_enable("swarm_node::manager", &Level::DEBUG));
-        let mixed = CommandLine::parse_from(["x", "--log-level", "warn,swarm_node=debug"]).log.log_level;
+        assert!(
+            parse_log_level("debug")
+                .unwrap()
+                .would_enable("swarm_node::manager", &Level::DEBUG)
+        );
+        let mixed = CommandLine::parse_from(["x", "--log-level", "warn,swarm_node=debug"])
+            .log
+            .log_level;
         assert!(mixed.would_enable("swarm_node::manager", &Level::DEBUG));
         assert!(!mixed.would_enable("overlay_gossip", &Level::INFO));
         for text in ["loud", "swarm_node=loud"] {
-            assert!(CommandLine::try_parse_from(["x", "--log-level", text]).is_err(), "{text}");
+            assert!(
+                CommandLine::try_parse_from(["x", "--log-level", text]).is_err(),
+                "{text}"
+            );
         }
     }
 }

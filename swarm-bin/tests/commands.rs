@@ -1,6 +1,17 @@
 //! Services are changed with `docker` and with the client commands of `swarm-bin`.
-#![allow(clippy::unwrap_used, clippy::indexing_slicing, clippy::print_stdout, clippy::disallowed_methods)]
-#![allow(clippy::too_many_lines, missing_docs, unreachable_pub, dead_code, reason = "tests")]
+#![allow(
+    clippy::unwrap_used,
+    clippy::indexing_slicing,
+    clippy::print_stdout,
+    clippy::disallowed_methods
+)]
+#![allow(
+    clippy::too_many_lines,
+    missing_docs,
+    unreachable_pub,
+    dead_code,
+    reason = "tests"
+)]
 
 mod common;
 
@@ -12,7 +23,8 @@ use std::{
 };
 
 use common::{
-    Cluster, CommandOutput, User, UserSession, are_installed, cluster_lock, failed_requests, wait_until,
+    Cluster, CommandOutput, User, UserSession, are_installed, cluster_lock, failed_requests,
+    wait_until,
 };
 use serde_json::Value;
 
@@ -24,14 +36,18 @@ fn services_are_updated_scaled_read_and_removed() {
     if !are_installed(&["docker", "nsenter", "curl"]) {
         return;
     }
-    let Some(cluster) = Cluster::start(User::current(), 3) else { return };
+    let Some(cluster) = Cluster::start(User::current(), 3) else {
+        return;
+    };
     cluster.create_swarm("worker");
     let docker = |line: &str| cluster.docker(0, line);
     docker("service create -d --name web --replicas 2 -p 8080:8080 --update-delay 100ms huyinghuan/helloworld:latest")
         .expect_success();
     let url = format!("{}:8080", cluster.nodes[2].addr);
     let request = || cluster.curl(cluster.client_pid, &url);
-    wait_until("it is served", TIMEOUT, || replicas(&cluster) == "2/2" && request().succeeded);
+    wait_until("it is served", TIMEOUT, || {
+        replicas(&cluster) == "2/2" && request().succeeded
+    });
 
     // A rolling update to another image must not fail requests.
     let before: BTreeSet<String> = task_ids(&cluster);
@@ -40,31 +56,49 @@ fn services_are_updated_scaled_read_and_removed() {
     assert!(updated.contains("converged"), "{updated}");
     let requests = background.finish();
     let failed = failed_requests(&requests, 0, u64::MAX);
-    println!("update: {} of {} requests failed", failed.len(), requests.len());
+    println!(
+        "update: {} of {} requests failed",
+        failed.len(),
+        requests.len()
+    );
     assert!(failed.is_empty(), "{failed:?}");
     assert_eq!(
-        docker("service inspect web --format {{.UpdateStatus.State}}").expect_success().trim(),
+        docker("service inspect web --format {{.UpdateStatus.State}}")
+            .expect_success()
+            .trim(),
         "completed"
     );
-    let images = docker("service ps web --filter desired-state=running --format {{.Image}}").expect_success();
-    assert_eq!(images.lines().collect::<Vec<_>>(), ["swarm/hello:2", "swarm/hello:2"]);
+    let images = docker("service ps web --filter desired-state=running --format {{.Image}}")
+        .expect_success();
+    assert_eq!(
+        images.lines().collect::<Vec<_>>(),
+        ["swarm/hello:2", "swarm/hello:2"]
+    );
     assert!(task_ids(&cluster).is_disjoint(&before), "other tasks");
 
     // An update to an unknown image is paused and can be rolled back.
     docker("service update -d --image nosuch/image:1 web").expect_success();
     wait_until("the update is paused", TIMEOUT, || {
-        docker("service inspect web --format {{.UpdateStatus.State}}").stdout.trim() == "paused"
+        docker("service inspect web --format {{.UpdateStatus.State}}")
+            .stdout
+            .trim()
+            == "paused"
     });
     assert!(
         docker("service ps web --no-trunc --format {{.Error}}")
             .expect_success()
             .contains("No such image: nosuch/image:1")
     );
-    assert!(request().expect_success().contains("web."), "a task of the old image still serves");
+    assert!(
+        request().expect_success().contains("web."),
+        "a task of the old image still serves"
+    );
     docker("service rollback -d web").expect_success();
     wait_until("the rollback is complete", TIMEOUT, || {
         replicas(&cluster) == "2/2"
-            && docker("service inspect web --format {{.Spec.TaskTemplate.ContainerSpec.Image}}").stdout.trim()
+            && docker("service inspect web --format {{.Spec.TaskTemplate.ContainerSpec.Image}}")
+                .stdout
+                .trim()
                 == "swarm/hello:2"
     });
 
@@ -72,43 +106,83 @@ fn services_are_updated_scaled_read_and_removed() {
     wait_until("three run", TIMEOUT, || replicas(&cluster) == "3/3");
     let log = cluster.session().home.join("web.log");
     let mut follow = cluster.session().command("docker");
-    follow.args(["service", "logs", "-f", "--raw", "web"]).env("DOCKER_HOST", &cluster.nodes[0].docker_host);
-    let mut follow = follow.stdout(Stdio::null()).stderr(File::create(&log).unwrap()).spawn().unwrap();
+    follow
+        .args(["service", "logs", "-f", "--raw", "web"])
+        .env("DOCKER_HOST", &cluster.nodes[0].docker_host);
+    let mut follow = follow
+        .stdout(Stdio::null())
+        .stderr(File::create(&log).unwrap())
+        .spawn()
+        .unwrap();
     let scaled = docker("service scale web=5").expect_success();
-    assert!(scaled.contains("web scaled to 5") && scaled.contains("converged"), "{scaled}");
-    assert_eq!((replicas(&cluster).as_str(), cluster.task_processes().len()), ("5/5", 5));
-    let answered: BTreeSet<String> = (0..60).map(|_| task_in(&request().expect_success())).collect();
-    assert_eq!(answered, (1..=5).map(|slot| format!("web.{slot}")).collect(), "every task answers");
+    assert!(
+        scaled.contains("web scaled to 5") && scaled.contains("converged"),
+        "{scaled}"
+    );
+    assert_eq!(
+        (replicas(&cluster).as_str(), cluster.task_processes().len()),
+        ("5/5", 5)
+    );
+    let answered: BTreeSet<String> = (0..60)
+        .map(|_| task_in(&request().expect_success()))
+        .collect();
+    assert_eq!(
+        answered,
+        (1..=5).map(|slot| format!("web.{slot}")).collect(),
+        "every task answers"
+    );
 
     // The built-in server writes its log to stderr.
     let logs = docker("service logs web").stderr;
     for slot in 1..=5 {
-        let of_slot = |line: &str| line.starts_with(&format!("web.{slot}.")) && line.contains(" | web.");
-        let text = logs.lines().any(|line| of_slot(line) && line.contains("listens on port 8080"));
+        let of_slot =
+            |line: &str| line.starts_with(&format!("web.{slot}.")) && line.contains(" | web.");
+        let text = logs
+            .lines()
+            .any(|line| of_slot(line) && line.contains("listens on port 8080"));
         assert!(text, "{slot}: {logs}");
     }
     wait_until("the output of a new task follows", TIMEOUT, || {
-        fs::read_to_string(&log).unwrap().lines().any(|line| line.starts_with("web.5"))
+        fs::read_to_string(&log)
+            .unwrap()
+            .lines()
+            .any(|line| line.starts_with("web.5"))
     });
     follow.kill().unwrap();
     follow.wait().unwrap();
     let last = docker("service logs --raw --tail 1 web");
     assert!(last.succeeded && last.stdout.is_empty(), "{last:?}");
     assert!(
-        last.stderr.lines().count() >= 5 && last.stderr.lines().all(|line| line.starts_with("web.")),
+        last.stderr.lines().count() >= 5
+            && last.stderr.lines().all(|line| line.starts_with("web.")),
         "{last:?}"
     );
 
     docker("service scale -d web=1").expect_success();
-    wait_until("one is left", TIMEOUT, || replicas(&cluster) == "1/1" && cluster.task_processes().len() == 1);
-    let answered: BTreeSet<String> = (0..20).map(|_| task_in(&request().expect_success())).collect();
+    wait_until("one is left", TIMEOUT, || {
+        replicas(&cluster) == "1/1" && cluster.task_processes().len() == 1
+    });
+    let answered: BTreeSet<String> = (0..20)
+        .map(|_| task_in(&request().expect_success()))
+        .collect();
     assert_eq!(answered.len(), 1, "{answered:?}");
     assert_eq!(docker("service rm web").expect_success().trim(), "web");
-    wait_until("nothing is left", TIMEOUT, || cluster.task_processes().is_empty());
+    wait_until("nothing is left", TIMEOUT, || {
+        cluster.task_processes().is_empty()
+    });
     wait_until("the port is closed", TIMEOUT, || !request().succeeded);
-    assert_eq!(docker("service rm web").expect_error(), "service web not found");
-    assert_eq!(docker("service ps web").expect_error(), "no such service: web");
-    assert_eq!(docker("service logs web").expect_error(), "no such task or service: web");
+    assert_eq!(
+        docker("service rm web").expect_error(),
+        "service web not found"
+    );
+    assert_eq!(
+        docker("service ps web").expect_error(),
+        "no such service: web"
+    );
+    assert_eq!(
+        docker("service logs web").expect_error(),
+        "no such task or service: web"
+    );
 }
 
 #[test]
@@ -117,7 +191,9 @@ fn a_stack_is_deployed_changed_and_removed() {
     if !are_installed(&["docker", "nsenter", "curl"]) {
         return;
     }
-    let Some(cluster) = Cluster::start(User::current(), 2) else { return };
+    let Some(cluster) = Cluster::start(User::current(), 2) else {
+        return;
+    };
     cluster.create_swarm("worker");
     let docker = |line: &str| cluster.docker(0, line);
     let file = cluster.session().home.join("stack.yml");
@@ -140,25 +216,48 @@ networks:
 "#
         )
     };
-    let deploy = format!("stack deploy --detach=true --resolve-image never -c {} app", file.display());
+    let deploy = format!(
+        "stack deploy --detach=true --resolve-image never -c {} app",
+        file.display()
+    );
     fs::write(&file, stack(2)).unwrap();
     let output = docker(&deploy).expect_success();
     assert!(
-        output.contains("Creating network app_front") && output.contains("Creating service app_web"),
+        output.contains("Creating network app_front")
+            && output.contains("Creating service app_web"),
         "{output}"
     );
     let task_count_is = |count: usize| cluster.task_processes().len() == count;
     wait_until("two run", TIMEOUT, || task_count_is(2));
-    wait_until("requests by the short service name are answered", TIMEOUT, || {
-        docker("service logs --raw app_ask").stdout.contains("app_web.")
-    });
+    wait_until(
+        "requests by the short service name are answered",
+        TIMEOUT,
+        || {
+            docker("service logs --raw app_ask")
+                .stdout
+                .contains("app_web.")
+        },
+    );
     fs::write(&file, stack(3)).unwrap();
     let before = task_ids_of(&cluster, "app_web");
-    assert!(docker(&deploy).expect_success().contains("Updating service app_web"));
+    assert!(
+        docker(&deploy)
+            .expect_success()
+            .contains("Updating service app_web")
+    );
     wait_until("three run", TIMEOUT, || task_count_is(3));
-    assert!(before.is_subset(&task_ids_of(&cluster, "app_web")), "unchanged tasks keep running");
+    assert!(
+        before.is_subset(&task_ids_of(&cluster, "app_web")),
+        "unchanged tasks keep running"
+    );
     assert!(docker("stack ls").expect_success().contains("app"));
-    assert_eq!(docker("stack services app --format {{.Name}}").expect_success().lines().count(), 2);
+    assert_eq!(
+        docker("stack services app --format {{.Name}}")
+            .expect_success()
+            .lines()
+            .count(),
+        2
+    );
     docker("stack rm app").expect_success();
     wait_until("nothing is left", TIMEOUT, || {
         task_count_is(0) && !docker("network ls").stdout.contains("app_front")
@@ -171,39 +270,82 @@ fn commands_of_swarm_bin_work_and_print_like_docker() {
     if !are_installed(&["docker", "nsenter", "curl"]) {
         return;
     }
-    let Some(cluster) = Cluster::start(User::current(), 2) else { return };
+    let Some(cluster) = Cluster::start(User::current(), 2) else {
+        return;
+    };
     let swarm_bin = |node: usize, line: &str| -> CommandOutput {
-        cluster.session().swarm_bin(&format!("-H {} {line}", cluster.nodes[node].docker_host))
+        cluster
+            .session()
+            .swarm_bin(&format!("-H {} {line}", cluster.nodes[node].docker_host))
     };
     let docker = |line: &str| cluster.docker(0, line);
     let not_a_manager = docker("node ls").expect_error();
-    assert!(swarm_bin(0, "node ls").expect_error().contains(&not_a_manager));
+    assert!(
+        swarm_bin(0, "node ls")
+            .expect_error()
+            .contains(&not_a_manager)
+    );
 
     let output = swarm_bin(0, "swarm init --advertise-addr eth1").expect_success();
-    assert!(output.starts_with("Swarm initialized: current node ("), "{output}");
+    assert!(
+        output.starts_with("Swarm initialized: current node ("),
+        "{output}"
+    );
     for role in ["worker", "manager"] {
         let token = swarm_bin(0, &format!("swarm join-token -q {role}")).expect_success();
-        assert_eq!(token, docker(&format!("swarm join-token -q {role}")).expect_success());
+        assert_eq!(
+            token,
+            docker(&format!("swarm join-token -q {role}")).expect_success()
+        );
     }
     let hint = swarm_bin(0, "swarm join-token worker").expect_success();
-    let line = hint.lines().find_map(|line| line.trim().strip_prefix("swarm-bin ")).expect("a join command");
-    assert_eq!(swarm_bin(1, line).expect_success().trim(), "This node joined a swarm as a worker.");
+    let line = hint
+        .lines()
+        .find_map(|line| line.trim().strip_prefix("swarm-bin "))
+        .expect("a join command");
+    assert_eq!(
+        swarm_bin(1, line).expect_success().trim(),
+        "This node joined a swarm as a worker."
+    );
     let twice = cluster.docker(1, line).expect_error();
     assert!(swarm_bin(1, line).expect_error().contains(&twice));
 
-    swarm_bin(0, "network create -d overlay --subnet 172.19.0.1/24 --gateway 172.19.0.1 helloNew")
-        .expect_success();
+    swarm_bin(
+        0,
+        "network create -d overlay --subnet 172.19.0.1/24 --gateway 172.19.0.1 helloNew",
+    )
+    .expect_success();
     let duplicate = docker("network create -d overlay helloNew").expect_error();
-    assert!(swarm_bin(0, "network create -d overlay helloNew").expect_error().contains(&duplicate));
-    assert_eq!(swarm_bin(0, "network grow helloNew 172.19.0.0/23").expect_success().trim(), "helloNew");
+    assert!(
+        swarm_bin(0, "network create -d overlay helloNew")
+            .expect_error()
+            .contains(&duplicate)
+    );
+    assert_eq!(
+        swarm_bin(0, "network grow helloNew 172.19.0.0/23")
+            .expect_success()
+            .trim(),
+        "helloNew"
+    );
     let grown = docker("network inspect helloNew --format {{.IPAM.Config}}").expect_success();
     assert!(grown.contains("172.19.0.0/23"), "{grown}");
     swarm_bin(0, "network create --opt encrypted enc").expect_success();
-    assert_eq!(swarm_bin(0, "network rotate-keys --grace 5 enc").expect_success().trim(), "enc");
+    assert_eq!(
+        swarm_bin(0, "network rotate-keys --grace 5 enc")
+            .expect_success()
+            .trim(),
+        "enc"
+    );
     let plain = swarm_bin(0, "network rotate-keys helloNew").expect_error();
-    assert!(plain.contains("network helloNew is not encrypted"), "{plain}");
+    assert!(
+        plain.contains("network helloNew is not encrypted"),
+        "{plain}"
+    );
     let options = docker("network inspect enc --format {{.Options}}").expect_success();
-    assert!(options.contains("encrypted: ") || options.contains("encrypted:]"), "{options}");
+    assert!(
+        options.contains("encrypted: ") || options.contains("encrypted:]"),
+        "{options}"
+    );
     swarm_bin(0, "network rm enc").expect_success();
     swarm_bin(
         0,
@@ -211,11 +353,16 @@ fn commands_of_swarm_bin_work_and_print_like_docker() {
     )
     .expect_success();
     for node in &cluster.nodes {
-        let answer = cluster.curl(cluster.client_pid, &format!("{}:8080", node.addr)).expect_success();
+        let answer = cluster
+            .curl(cluster.client_pid, &format!("{}:8080", node.addr))
+            .expect_success();
         assert!(answer.contains("web."), "{answer}");
     }
     wait_until("both nodes are peers", TIMEOUT, || {
-        docker("network inspect helloNew --format {{.Peers}}").expect_success().matches("192.168.99.").count()
+        docker("network inspect helloNew --format {{.Peers}}")
+            .expect_success()
+            .matches("192.168.99.")
+            .count()
             == 2
     });
 
@@ -226,14 +373,22 @@ fn commands_of_swarm_bin_work_and_print_like_docker() {
             "{list}"
         );
     }
-    let ps = |text: String| cells(&text).into_iter().map(|row| row[..5].to_vec()).collect::<Vec<_>>();
+    let ps = |text: String| {
+        cells(&text)
+            .into_iter()
+            .map(|row| row[..5].to_vec())
+            .collect::<Vec<_>>()
+    };
     assert_eq!(
         ps(swarm_bin(0, "service ps web").expect_success()),
         ps(docker("service ps web").expect_success())
     );
-    for object in
-        ["node inspect self", "network inspect helloNew", "network inspect ingress", "service inspect web"]
-    {
+    for object in [
+        "node inspect self",
+        "network inspect helloNew",
+        "network inspect ingress",
+        "service inspect web",
+    ] {
         let value = |text: &str| serde_json::from_str::<Value>(text).unwrap();
         assert_eq!(
             value(&swarm_bin(0, object).expect_success()),
@@ -241,12 +396,27 @@ fn commands_of_swarm_bin_work_and_print_like_docker() {
             "{object}"
         );
     }
-    let nodes: Value = serde_json::from_str(&swarm_bin(0, "node ls --json").expect_success()).unwrap();
+    let nodes: Value =
+        serde_json::from_str(&swarm_bin(0, "node ls --json").expect_success()).unwrap();
     assert_eq!(nodes.as_array().unwrap().len(), 2);
-    let lines = |output: CommandOutput| output.stderr.lines().map(str::to_owned).collect::<BTreeSet<_>>();
-    for line in ["service logs web", "service logs --timestamps web", "service logs --raw web"] {
+    let lines = |output: CommandOutput| {
+        output
+            .stderr
+            .lines()
+            .map(str::to_owned)
+            .collect::<BTreeSet<_>>()
+    };
+    for line in [
+        "service logs web",
+        "service logs --timestamps web",
+        "service logs --raw web",
+    ] {
         let logs = lines(docker(line));
-        assert!(logs.iter().any(|line| line.contains("listens on port 8080")), "{logs:?}");
+        assert!(
+            logs.iter()
+                .any(|line| line.contains("listens on port 8080")),
+            "{logs:?}"
+        );
         assert_eq!(lines(swarm_bin(0, line)), logs);
     }
     let missing = swarm_bin(0, "service inspect nope").expect_error();
@@ -264,24 +434,47 @@ fn commands_of_swarm_bin_work_and_print_like_docker() {
     );
     let used = docker("network rm helloNew").expect_error();
     let used = used.lines().next().unwrap();
-    assert!(swarm_bin(0, "network rm helloNew").expect_error().contains(used.split(" by ").next().unwrap()));
+    assert!(
+        swarm_bin(0, "network rm helloNew")
+            .expect_error()
+            .contains(used.split(" by ").next().unwrap())
+    );
     swarm_bin(0, "service rm web").expect_success();
-    wait_until("it is gone", TIMEOUT, || cluster.task_processes().is_empty());
-    wait_until("the network is free", TIMEOUT, || swarm_bin(0, "network rm helloNew").succeeded);
+    wait_until("it is gone", TIMEOUT, || {
+        cluster.task_processes().is_empty()
+    });
+    wait_until("the network is free", TIMEOUT, || {
+        swarm_bin(0, "network rm helloNew").succeeded
+    });
     assert!(!docker("network ls").expect_success().contains("helloNew"));
-    assert!(swarm_bin(0, "swarm leave").expect_error().contains("Use `--force` to ignore this message"));
+    assert!(
+        swarm_bin(0, "swarm leave")
+            .expect_error()
+            .contains("Use `--force` to ignore this message")
+    );
     swarm_bin(1, "swarm leave").expect_success();
     swarm_bin(0, "swarm leave --force").expect_success();
-    assert_eq!(docker("info --format {{.Swarm.LocalNodeState}}").expect_success().trim(), "inactive");
+    assert_eq!(
+        docker("info --format {{.Swarm.LocalNodeState}}")
+            .expect_success()
+            .trim(),
+        "inactive"
+    );
 }
 
 #[test]
 fn a_daemon_that_cannot_work_does_not_start() {
-    let Some(session) = UserSession::start(User::Ordinary) else { return };
+    let Some(session) = UserSession::start(User::Ordinary) else {
+        return;
+    };
     let dir = session.home.join("data");
-    for (host, expected) in [("tcp://127.0.0.1:2375", "unix"), ("unix:///tmp/no.sock", "needs root")] {
-        let error =
-            session.swarm_bin(&format!("daemon -H {host} --data-dir {}", dir.display())).expect_error();
+    for (host, expected) in [
+        ("tcp://127.0.0.1:2375", "unix"),
+        ("unix:///tmp/no.sock", "needs root"),
+    ] {
+        let error = session
+            .swarm_bin(&format!("daemon -H {host} --data-dir {}", dir.display()))
+            .expect_error();
         assert!(error.contains(expected), "{error}");
     }
     assert!(!dir.exists());
@@ -293,7 +486,9 @@ fn root_cannot_start_a_daemon_without_capabilities_or_with_the_directory_of_anot
     if !are_installed(&["nsenter", "setpriv"]) {
         return;
     }
-    let Some(cluster) = Cluster::start(User::Root, 2) else { return };
+    let Some(cluster) = Cluster::start(User::Root, 2) else {
+        return;
+    };
     let (session, data) = (cluster.session(), cluster.data_dir(0));
     let socket = session.home.join("second.sock");
     for (capabilities, expected) in [
@@ -305,7 +500,9 @@ fn root_cannot_start_a_daemon_without_capabilities_or_with_the_directory_of_anot
         let line = format!(
             "setpriv --bounding-set={capabilities} {program} daemon --data-dir {data} -H unix://{socket}"
         );
-        let error = session.run_on_node(cluster.nodes[0].pid, &["sh", "-c", &line]).expect_error();
+        let error = session
+            .run_on_node(cluster.nodes[0].pid, &["sh", "-c", &line])
+            .expect_error();
         assert!(error.contains(expected), "{error}");
     }
     assert!(!socket.exists());
@@ -325,7 +522,11 @@ fn task_in(answer: &str) -> String {
 
 /// Running and desired tasks of the only service, such as `2/3`.
 fn replicas(cluster: &Cluster) -> String {
-    cluster.docker(0, "service ls --format {{.Replicas}}").expect_success().trim().to_owned()
+    cluster
+        .docker(0, "service ls --format {{.Replicas}}")
+        .expect_success()
+        .trim()
+        .to_owned()
 }
 
 fn task_ids(cluster: &Cluster) -> BTreeSet<String> {
@@ -333,15 +534,21 @@ fn task_ids(cluster: &Cluster) -> BTreeSet<String> {
 }
 
 fn task_ids_of(cluster: &Cluster, service: &str) -> BTreeSet<String> {
-    let ids =
-        cluster.docker(0, &format!("service ps -q --no-trunc --filter desired-state=running {service}"));
+    let ids = cluster.docker(
+        0,
+        &format!("service ps -q --no-trunc --filter desired-state=running {service}"),
+    );
     ids.expect_success().lines().map(str::to_owned).collect()
 }
 
 /// The rows of a table without its header. Cells are separated by at least two spaces.
 fn cells(table: &str) -> Vec<Vec<String>> {
     let row = |line: &str| -> Vec<String> {
-        line.split("  ").map(str::trim).filter(|cell| !cell.is_empty()).map(str::to_owned).collect()
+        line.split("  ")
+            .map(str::trim)
+            .filter(|cell| !cell.is_empty())
+            .map(str::to_owned)
+            .collect()
     };
     table.lines().skip(1).map(row).collect()
 }

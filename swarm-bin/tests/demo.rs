@@ -1,6 +1,17 @@
 //! `swarm-bin demo`, as root and as an ordinary user.
-#![allow(clippy::unwrap_used, clippy::indexing_slicing, clippy::print_stdout, clippy::disallowed_methods)]
-#![allow(clippy::too_many_lines, missing_docs, unreachable_pub, dead_code, reason = "tests")]
+#![allow(
+    clippy::unwrap_used,
+    clippy::indexing_slicing,
+    clippy::print_stdout,
+    clippy::disallowed_methods
+)]
+#![allow(
+    clippy::too_many_lines,
+    missing_docs,
+    unreachable_pub,
+    dead_code,
+    reason = "tests"
+)]
 
 mod common;
 
@@ -8,8 +19,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use common::{
-    Cluster, CommandOutput, User, UserSession, all_namespaces, are_installed, cluster_lock, is_running,
-    namespaces, wait_until,
+    Cluster, CommandOutput, User, UserSession, all_namespaces, are_installed, cluster_lock,
+    is_running, namespaces, wait_until,
 };
 use serde_json::Value;
 
@@ -40,24 +51,43 @@ fn the_printed_commands_enter_and_stop_a_kept_demo_as_an_ordinary_user() {
 #[test]
 fn a_browser_reaches_the_service_while_a_node_is_killed() {
     let _lock = cluster_lock();
-    let Some(session) = UserSession::start(User::current()) else { return };
-    let demo: Value = serde_json::from_str(&session.swarm_bin("demo --keep --json").expect_success())
-        .expect("one JSON object");
+    let Some(session) = UserSession::start(User::current()) else {
+        return;
+    };
+    let demo: Value =
+        serde_json::from_str(&session.swarm_bin("demo --keep --json").expect_success())
+            .expect("one JSON object");
     let url = demo["url"].as_str().unwrap();
     let curl = |options: &[&str]| {
-        CommandOutput::run(session.command("curl").args(["-s", "-S", "-m", "8", url]).args(options))
+        CommandOutput::run(
+            session
+                .command("curl")
+                .args(["-s", "-S", "-m", "8", url])
+                .args(options),
+        )
     };
     let page = curl(&["-H", "Accept: text/html,*/*"]).expect_success();
     assert!(page.starts_with("<!doctype html>"), "{page}");
     assert!(curl(&[]).expect_success().starts_with("hello from"));
 
-    assert!(session.swarm_bin("demo-kill node99").expect_error().contains("node99"));
-    let node = session.swarm_bin("demo-kill").expect_success().trim().to_owned();
+    assert!(
+        session
+            .swarm_bin("demo-kill node99")
+            .expect_error()
+            .contains("node99")
+    );
+    let node = session
+        .swarm_bin("demo-kill")
+        .expect_success()
+        .trim()
+        .to_owned();
     // At once: the swarm has not noticed it yet.
     for _ in 0..20 {
         curl(&[]).expect_success();
     }
-    let error = session.swarm_bin(&format!("demo-kill {node}")).expect_error();
+    let error = session
+        .swarm_bin(&format!("demo-kill {node}"))
+        .expect_error();
     assert!(error.contains("was killed already"), "{error}");
     let master = demo["nodes"][0]["docker_host"].as_str().unwrap();
     wait_until("the task is replaced", Duration::from_secs(20), || {
@@ -68,20 +98,30 @@ fn a_browser_reaches_the_service_while_a_node_is_killed() {
 
     // The forwarder has used this node so far. The last node has a task now.
     let killed = session.swarm_bin("demo-kill master");
-    assert!(killed.stderr.contains("tasks are not replaced"), "{killed:?}");
+    assert!(
+        killed.stderr.contains("tasks are not replaced"),
+        "{killed:?}"
+    );
     for _ in 0..20 {
         curl(&[]).expect_success();
     }
 
     session.swarm_bin("demo-stop").expect_success();
     assert_eq!(remaining_demos(&session), Vec::<String>::new());
-    assert!(session.swarm_bin("demo-kill node01").expect_error().contains("no demo is running"));
+    assert!(
+        session
+            .swarm_bin("demo-kill node01")
+            .expect_error()
+            .contains("no demo is running")
+    );
 }
 
 #[test]
 fn an_interrupted_demo_leaves_nothing_behind() {
     let _lock = cluster_lock();
-    let Some(session) = UserSession::start(User::current()) else { return };
+    let Some(session) = UserSession::start(User::current()) else {
+        return;
+    };
     for (after, signal) in [(300, "INT"), (2500, "TERM")] {
         let script = format!(
             "'{}' demo --json & demo=$!; sleep {}; kill -{signal} $demo; wait $demo; echo $?",
@@ -89,30 +129,60 @@ fn an_interrupted_demo_leaves_nothing_behind() {
             f64::from(after) / 1000.0,
         );
         // Without job control (-m) the shell lets background processes ignore SIGINT.
-        let output = CommandOutput::run(session.command("sh").args(["-m", "-c", &script])).expect_success();
+        let output =
+            CommandOutput::run(session.command("sh").args(["-m", "-c", &script])).expect_success();
         assert_eq!(output.trim(), "1");
-        assert_eq!(remaining_demos(&session), Vec::<String>::new(), "after {after} ms");
+        assert_eq!(
+            remaining_demos(&session),
+            Vec::<String>::new(),
+            "after {after} ms"
+        );
     }
 }
 
 fn every_step_succeeds(user: User) {
-    let Some(session) = UserSession::start(user) else { return };
+    let Some(session) = UserSession::start(user) else {
+        return;
+    };
     let output = session.swarm_bin("demo --json --requests 200");
     if user == User::Ordinary && is_forbidden(&output) {
         return;
     }
-    let measurements: Value = serde_json::from_str(&output.expect_success()).expect("one JSON object");
+    let measurements: Value =
+        serde_json::from_str(&output.expect_success()).expect("one JSON object");
     println!("{measurements}");
-    let seconds = |pointer: &str| measurements.pointer(pointer).and_then(Value::as_f64).expect(pointer);
-    let count = |pointer: &str| measurements.pointer(pointer).and_then(Value::as_u64).expect(pointer);
+    let seconds = |pointer: &str| {
+        measurements
+            .pointer(pointer)
+            .and_then(Value::as_f64)
+            .expect(pointer)
+    };
+    let count = |pointer: &str| {
+        measurements
+            .pointer(pointer)
+            .and_then(Value::as_u64)
+            .expect(pointer)
+    };
     assert_eq!(count("/nodes"), 3);
-    assert_eq!((count("/requests/sent"), count("/requests/answered")), (600, 600));
+    assert_eq!(
+        (count("/requests/sent"), count("/requests/answered")),
+        (600, 600)
+    );
     assert_eq!(count("/requests/client_address_seen"), 600);
     for (task, share) in measurements["requests"]["by_task"].as_object().unwrap() {
         let share = share.as_u64().unwrap();
-        assert!((240..=360).contains(&share), "{task} gave {share} of 600 answers");
+        assert!(
+            (240..=360).contains(&share),
+            "{task} gave {share} of 600 answers"
+        );
     }
-    assert_eq!(measurements["requests"]["by_task"].as_object().unwrap().len(), 2);
+    assert_eq!(
+        measurements["requests"]["by_task"]
+            .as_object()
+            .unwrap()
+            .len(),
+        2
+    );
     assert!(seconds("/kill/detected_s") <= 5.0);
     assert!(seconds("/kill/replaced_s") <= 8.0);
     assert_eq!(count("/kill/failed_after_detection"), 0);
@@ -127,41 +197,88 @@ fn printed_commands_work(user: User) {
     if !are_installed(&["nsenter", "sh"]) {
         return;
     }
-    let Some(session) = UserSession::start(user) else { return };
+    let Some(session) = UserSession::start(user) else {
+        return;
+    };
     let before = all_namespaces();
     // `$(…)` ends only if no background process keeps the output open.
-    let script = format!("json=$('{}' demo --keep --json) && echo \"$json\"", session.program.display());
+    let script = format!(
+        "json=$('{}' demo --keep --json) && echo \"$json\"",
+        session.program.display()
+    );
     let output = CommandOutput::run(session.command("sh").args(["-c", &script]));
     if user == User::Ordinary && is_forbidden(&output) {
         return;
     }
     let cluster = Cluster::from_description(session, &output.expect_success());
-    let keys = |value: &Value| value.as_object().unwrap().keys().cloned().collect::<BTreeSet<_>>();
+    let keys = |value: &Value| {
+        value
+            .as_object()
+            .unwrap()
+            .keys()
+            .cloned()
+            .collect::<BTreeSet<_>>()
+    };
     assert!(
-        keys(&cluster.description).iter().eq(["client", "nodes", "stop", "url"]),
+        keys(&cluster.description)
+            .iter()
+            .eq(["client", "nodes", "stop", "url"]),
         "{}",
         cluster.description
     );
     assert!(keys(&cluster.description["client"]).iter().eq(["pid"]));
     for node in cluster.description["nodes"].as_array().unwrap() {
-        assert!(keys(node).iter().eq(["daemon_pid", "docker_host", "name", "pid"]), "{node}");
+        assert!(
+            keys(node)
+                .iter()
+                .eq(["daemon_pid", "docker_host", "name", "pid"]),
+            "{node}"
+        );
     }
-    let names: Vec<&str> = cluster.nodes.iter().map(|node| node.name.as_str()).collect();
+    let names: Vec<&str> = cluster
+        .nodes
+        .iter()
+        .map(|node| node.name.as_str())
+        .collect();
     assert_eq!(names, ["master", "node01", "node02"]);
 
     let session = cluster.session();
     for node in &cluster.nodes {
-        assert_eq!(session.run_on_node(node.pid, &["uname", "-n"]).expect_success().trim(), node.name);
-        assert_eq!(session.run_on_node(node.daemon_pid, &["uname", "-n"]).expect_success().trim(), node.name);
-        let addresses = session.run_in_network(node.pid, &["cat", "/proc/net/fib_trie"]).expect_success();
+        assert_eq!(
+            session
+                .run_on_node(node.pid, &["uname", "-n"])
+                .expect_success()
+                .trim(),
+            node.name
+        );
+        assert_eq!(
+            session
+                .run_on_node(node.daemon_pid, &["uname", "-n"])
+                .expect_success()
+                .trim(),
+            node.name
+        );
+        let addresses = session
+            .run_in_network(node.pid, &["cat", "/proc/net/fib_trie"])
+            .expect_success();
         assert!(addresses.contains(&node.addr), "{}: {addresses}", node.name);
-        let first_process = session.run_on_node(node.pid, &["cat", "/proc/1/cmdline"]).expect_success();
+        let first_process = session
+            .run_on_node(node.pid, &["cat", "/proc/1/cmdline"])
+            .expect_success();
         assert!(first_process.contains("demo-node"), "{first_process}");
         assert!(
-            session.swarm_bin(&format!("-H {} info", node.docker_host)).expect_success().contains(&node.name)
+            session
+                .swarm_bin(&format!("-H {} info", node.docker_host))
+                .expect_success()
+                .contains(&node.name)
         );
-        let answer = cluster.curl(cluster.client_pid, &format!("{}:8080", node.addr)).expect_success();
-        assert!(answer.contains("helloworld.") && answer.contains("192.168.99.10"), "{answer}");
+        let answer = cluster
+            .curl(cluster.client_pid, &format!("{}:8080", node.addr))
+            .expect_success();
+        assert!(
+            answer.contains("helloworld.") && answer.contains("192.168.99.10"),
+            "{answer}"
+        );
     }
 
     let processes = cluster.processes();
@@ -169,25 +286,38 @@ fn printed_commands_work(user: User) {
         processes.len() >= 10,
         "a supervisor, three nodes, a client, three daemons, two tasks: {processes:?}"
     );
-    let created: BTreeSet<_> = namespaces(&processes).difference(&before).cloned().collect();
+    let created: BTreeSet<_> = namespaces(&processes)
+        .difference(&before)
+        .cloned()
+        .collect();
     assert!(
         created.len() > 16,
         "four namespaces of each node and the client, and those of the tasks: {created:?}"
     );
     let stop = cluster.description["stop"].as_str().unwrap().to_owned();
     CommandOutput::run(session.command("sh").args(["-c", &stop])).expect_success();
-    wait_until("no process is left", Duration::from_secs(2), || !processes.iter().copied().any(is_running));
-    wait_until("no namespace is left", Duration::from_secs(2), || created.is_disjoint(&all_namespaces()));
+    wait_until("no process is left", Duration::from_secs(2), || {
+        !processes.iter().copied().any(is_running)
+    });
+    wait_until("no namespace is left", Duration::from_secs(2), || {
+        created.is_disjoint(&all_namespaces())
+    });
     assert_eq!(remaining_demos(session), Vec::<String>::new());
     let error = CommandOutput::run(session.command("sh").args(["-c", &stop])).expect_error();
-    assert!(error.contains("not the directory of a running demo"), "{error}");
+    assert!(
+        error.contains("not the directory of a running demo"),
+        "{error}"
+    );
 }
 
 /// Whether the demo failed because the user may not create user namespaces.
 fn is_forbidden(output: &CommandOutput) -> bool {
     let forbidden = !output.succeeded && output.stderr.contains("user namespace");
     if forbidden {
-        println!("skipped: user namespaces are not allowed here: {}", output.stderr);
+        println!(
+            "skipped: user namespaces are not allowed here: {}",
+            output.stderr
+        );
     }
     forbidden
 }
@@ -196,5 +326,7 @@ fn is_forbidden(output: &CommandOutput) -> bool {
 fn remaining_demos(session: &UserSession) -> Vec<String> {
     let names = std::fs::read_dir(&session.home).unwrap().flatten();
     let names = names.map(|entry| entry.file_name().to_string_lossy().into_owned());
-    names.filter(|name| name.starts_with("swarm-demo")).collect()
+    names
+        .filter(|name| name.starts_with("swarm-demo"))
+        .collect()
 }

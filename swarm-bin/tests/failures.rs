@@ -1,14 +1,25 @@
 //! Daemons, leaders and tasks are killed; services must stay reachable.
-#![allow(clippy::unwrap_used, clippy::indexing_slicing, clippy::print_stdout, clippy::disallowed_methods)]
-#![allow(clippy::too_many_lines, missing_docs, unreachable_pub, dead_code, reason = "tests")]
+#![allow(
+    clippy::unwrap_used,
+    clippy::indexing_slicing,
+    clippy::print_stdout,
+    clippy::disallowed_methods
+)]
+#![allow(
+    clippy::too_many_lines,
+    missing_docs,
+    unreachable_pub,
+    dead_code,
+    reason = "tests"
+)]
 
 mod common;
 
 use std::time::{Duration, Instant};
 
 use common::{
-    Cluster, User, are_installed, cluster_lock, failed_requests, is_running, kill_process, terminate_process,
-    unix_millis, wait_until,
+    Cluster, User, are_installed, cluster_lock, failed_requests, is_running, kill_process,
+    terminate_process, unix_millis, wait_until,
 };
 
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -20,10 +31,18 @@ fn all_managers_show_the_same_manager_status() {
     if !are_installed(&["docker"]) {
         return;
     }
-    let Some(cluster) = Cluster::start(User::current(), 3) else { return };
+    let Some(cluster) = Cluster::start(User::current(), 3) else {
+        return;
+    };
     cluster.create_swarm("manager");
-    let status = |node| cluster.docker(node, "node ls --format {{.Hostname}}={{.ManagerStatus}}").stdout;
-    wait_until("all managers are reachable", TIMEOUT, || status(0).matches("=Reachable").count() == 2);
+    let status = |node| {
+        cluster
+            .docker(node, "node ls --format {{.Hostname}}={{.ManagerStatus}}")
+            .stdout
+    };
+    wait_until("all managers are reachable", TIMEOUT, || {
+        status(0).matches("=Reachable").count() == 2
+    });
     wait_until("all managers show the same", Duration::from_secs(5), || {
         (1..3).all(|node| status(node) == status(0))
     });
@@ -45,17 +64,27 @@ fn restarted_daemon_adopts_tasks(user: User) {
     if !are_installed(&["docker", "nsenter"]) {
         return;
     }
-    let Some(cluster) = Cluster::start(user, 3) else { return };
+    let Some(cluster) = Cluster::start(user, 3) else {
+        return;
+    };
     cluster.create_swarm("worker");
-    cluster.docker(0, &format!("service create -d --name web --replicas 3 {HELLO}")).expect_success();
-    wait_until("every node runs a task", TIMEOUT, || tasks_in_state(&cluster, "web", "Running").len() == 3);
+    cluster
+        .docker(
+            0,
+            &format!("service create -d --name web --replicas 3 {HELLO}"),
+        )
+        .expect_success();
+    wait_until("every node runs a task", TIMEOUT, || {
+        tasks_in_state(&cluster, "web", "Running").len() == 3
+    });
     let victim = 1;
     let node = &cluster.nodes[victim];
     wait_until("every node serves", TIMEOUT, || {
-        cluster
-            .nodes
-            .iter()
-            .all(|node| cluster.curl(cluster.client_pid, &format!("{}:8080", node.addr)).succeeded)
+        cluster.nodes.iter().all(|node| {
+            cluster
+                .curl(cluster.client_pid, &format!("{}:8080", node.addr))
+                .succeeded
+        })
     });
     let containers = container_pids(&cluster, "web");
     let tasks = tasks_in_state(&cluster, "web", "Running");
@@ -70,10 +99,16 @@ fn restarted_daemon_adopts_tasks(user: User) {
     wait_until("it is gone", TIMEOUT, || !is_running(node.daemon_pid));
     let started = Instant::now();
     cluster.start_daemon(victim);
-    wait_until("the daemon answers", TIMEOUT, || cluster.docker(victim, "version").succeeded);
+    wait_until("the daemon answers", TIMEOUT, || {
+        cluster.docker(victim, "version").succeeded
+    });
     let answers = started.elapsed();
     wait_until("it is in the swarm", TIMEOUT, || {
-        cluster.docker(victim, "info --format {{.Swarm.LocalNodeState}}").stdout.trim() == "active"
+        cluster
+            .docker(victim, "info --format {{.Swarm.LocalNodeState}}")
+            .stdout
+            .trim()
+            == "active"
     });
     std::thread::sleep(Duration::from_millis(4000)); // a leader that wrongly replaces the tasks would do so by then
     assert_eq!(node_status(&cluster, victim), "Ready");
@@ -87,13 +122,22 @@ fn restarted_daemon_adopts_tasks(user: User) {
         requests.len(),
     );
     assert!(all.is_empty(), "{all:?}");
-    assert_eq!(tasks_in_state(&cluster, "web", "Running"), tasks, "the same tasks on the same nodes");
+    assert_eq!(
+        tasks_in_state(&cluster, "web", "Running"),
+        tasks,
+        "the same tasks on the same nodes"
+    );
     assert_eq!(container_pids(&cluster, "web"), containers);
     assert_eq!(cluster.task_processes(), programs);
     // The daemon starts further tasks.
     cluster.docker(0, "service scale -d web=6").expect_success();
-    let two_each =
-        || tasks_in_state(&cluster, "web", "Running").iter().filter(|(_, at)| *at == node.name).count() == 2;
+    let two_each = || {
+        tasks_in_state(&cluster, "web", "Running")
+            .iter()
+            .filter(|(_, at)| *at == node.name)
+            .count()
+            == 2
+    };
     wait_until("two tasks on each node", TIMEOUT, two_each);
     assert!(programs.is_subset(&cluster.task_processes()));
 
@@ -104,32 +148,50 @@ fn restarted_daemon_adopts_tasks(user: User) {
     std::thread::sleep(Duration::from_millis(300));
     let killed = unix_millis();
     kill_process(second_daemon);
-    let down = wait_until("it is Down", TIMEOUT, || node_status(&cluster, victim) == "Down");
+    let down = wait_until("it is Down", TIMEOUT, || {
+        node_status(&cluster, victim) == "Down"
+    });
     let replaced = down
         + wait_until("six tasks on two nodes", TIMEOUT, || {
             let running = tasks_in_state(&cluster, "web", "Running");
             running.len() == 6 && running.iter().all(|(_, at)| *at != node.name)
         });
     std::thread::sleep(Duration::from_millis(500));
-    assert!(before.is_subset(&cluster.task_processes()), "tasks run on without a daemon");
+    assert!(
+        before.is_subset(&cluster.task_processes()),
+        "tasks run on without a daemon"
+    );
     let requests = background.finish();
-    let (first, all) =
-        (failed_requests(&requests, killed, killed + 1000), failed_requests(&requests, 0, u64::MAX));
-    println!("{user:?}: daemon away: {} of {} requests failed", all.len(), requests.len());
+    let (first, all) = (
+        failed_requests(&requests, killed, killed + 1000),
+        failed_requests(&requests, 0, u64::MAX),
+    );
+    println!(
+        "{user:?}: daemon away: {} of {} requests failed",
+        all.len(),
+        requests.len()
+    );
     assert!(first.is_empty(), "{first:?}");
     assert!(all.is_empty(), "{all:?}");
     let started = Instant::now();
     cluster.start_daemon(victim);
-    wait_until("it is Ready again", TIMEOUT, || node_status(&cluster, victim) == "Ready");
+    wait_until("it is Ready again", TIMEOUT, || {
+        node_status(&cluster, victim) == "Ready"
+    });
     let ready = started.elapsed();
-    wait_until("the replaced tasks have ended", TIMEOUT, || cluster.task_processes().len() == 6);
+    wait_until("the replaced tasks have ended", TIMEOUT, || {
+        cluster.task_processes().len() == 6
+    });
     println!(
         "{user:?}: daemon away: Down after {down:.2?}, replaced after {replaced:.2?}; back: Ready after {ready:.2?}"
     );
     let background = cluster.start_requests(&[0, 1, 2]);
     std::thread::sleep(Duration::from_millis(600));
     let requests = background.finish();
-    assert!(failed_requests(&requests, 0, u64::MAX).is_empty(), "{requests:?}");
+    assert!(
+        failed_requests(&requests, 0, u64::MAX).is_empty(),
+        "{requests:?}"
+    );
 }
 
 #[test]
@@ -138,28 +200,58 @@ fn restarted_daemons_keep_connections_and_tasks() {
     if !are_installed(&["docker", "nsenter", "curl"]) {
         return;
     }
-    let Some(cluster) = Cluster::start(User::current(), 2) else { return };
+    let Some(cluster) = Cluster::start(User::current(), 2) else {
+        return;
+    };
     cluster.create_swarm("worker");
-    cluster.docker(0, &format!("service create -d --name web --replicas 2 {HELLO}")).expect_success();
+    cluster
+        .docker(
+            0,
+            &format!("service create -d --name web --replicas 2 {HELLO}"),
+        )
+        .expect_success();
     let url = format!("{}:8080", cluster.nodes[1].addr);
-    wait_until("both run", TIMEOUT, || tasks_in_state(&cluster, "web", "Running").len() == 2);
-    wait_until("it is served", TIMEOUT, || cluster.curl(cluster.client_pid, &url).succeeded);
+    wait_until("both run", TIMEOUT, || {
+        tasks_in_state(&cluster, "web", "Running").len() == 2
+    });
+    wait_until("it is served", TIMEOUT, || {
+        cluster.curl(cluster.client_pid, &url).succeeded
+    });
     let (containers, programs) = (container_pids(&cluster, "web"), cluster.task_processes());
     let peers = || {
-        cluster.docker_args(0, &["network", "inspect", "ingress", "-f", "{{len .Peers}}"]).expect_success()
+        cluster
+            .docker_args(
+                0,
+                &["network", "inspect", "ingress", "-f", "{{len .Peers}}"],
+            )
+            .expect_success()
     };
-    let swarm = cluster.docker(0, "info --format {{.Swarm.Cluster.ID}}").expect_success();
+    let swarm = cluster
+        .docker(0, "info --format {{.Swarm.Cluster.ID}}")
+        .expect_success();
 
     // One long connection with two requests per second, and many short connections.
     let count = 20;
-    let long = ["curl", "-s", "-S", "--rate", "120/m", "-w", " %{num_connects}\n"];
+    let long = [
+        "curl",
+        "-s",
+        "-S",
+        "--rate",
+        "120/m",
+        "-w",
+        " %{num_connects}\n",
+    ];
     let long_url = format!("http://{url}/json#[1-{count}]");
-    let long = cluster.session().start_on_node(cluster.client_pid, &[&long[..], &[&long_url]].concat());
+    let long = cluster
+        .session()
+        .start_on_node(cluster.client_pid, &[&long[..], &[&long_url]].concat());
     let background = cluster.start_requests(&[0, 1]);
     std::thread::sleep(Duration::from_millis(500));
     for node in [0, 1] {
         terminate_process(cluster.nodes[node].daemon_pid);
-        wait_until("it ended", TIMEOUT, || !is_running(cluster.nodes[node].daemon_pid));
+        wait_until("it ended", TIMEOUT, || {
+            !is_running(cluster.nodes[node].daemon_pid)
+        });
         std::thread::sleep(Duration::from_millis(300));
         assert_eq!(cluster.task_processes(), programs);
         cluster.start_daemon(node);
@@ -168,19 +260,42 @@ fn restarted_daemons_keep_connections_and_tasks() {
             let info = cluster.docker(node, "info --format {{.Swarm.LocalNodeState}}");
             nodes.stdout.matches("Ready").count() == 2 && info.stdout.trim() == "active"
         });
-        println!("{} is back {took:.2?} after its start", cluster.nodes[node].name);
+        println!(
+            "{} is back {took:.2?} after its start",
+            cluster.nodes[node].name
+        );
     }
     std::thread::sleep(Duration::from_millis(4000));
     let requests = background.finish();
     let answers = long.finish().expect_success();
-    let connections: Vec<&str> =
-        answers.lines().filter_map(|line| line.rsplit_once("} ")).map(|line| line.1).collect();
+    let connections: Vec<&str> = answers
+        .lines()
+        .filter_map(|line| line.rsplit_once("} "))
+        .map(|line| line.1)
+        .collect();
     assert_eq!(connections.len(), count, "{answers}");
-    assert_eq!(connections.iter().filter(|made| **made != "0").count(), 1, "one connection: {answers}");
+    assert_eq!(
+        connections.iter().filter(|made| **made != "0").count(),
+        1,
+        "one connection: {answers}"
+    );
     let failed = failed_requests(&requests, 0, u64::MAX);
-    assert!(failed.is_empty(), "{} of {}: {failed:?}", failed.len(), requests.len());
-    assert_eq!(cluster.docker(0, "info --format {{.Swarm.Cluster.ID}}").expect_success(), swarm);
-    assert_eq!((container_pids(&cluster, "web"), cluster.task_processes()), (containers, programs));
+    assert!(
+        failed.is_empty(),
+        "{} of {}: {failed:?}",
+        failed.len(),
+        requests.len()
+    );
+    assert_eq!(
+        cluster
+            .docker(0, "info --format {{.Swarm.Cluster.ID}}")
+            .expect_success(),
+        swarm
+    );
+    assert_eq!(
+        (container_pids(&cluster, "web"), cluster.task_processes()),
+        (containers, programs)
+    );
     wait_until("both are peers", TIMEOUT, || peers().trim() == "2");
     cluster.docker(0, "service scale -d web=4").expect_success();
     wait_until("four run", TIMEOUT, || cluster.task_processes().len() == 4);
@@ -192,14 +307,27 @@ fn two_of_three_managers_elect_a_new_leader() {
     if !are_installed(&["docker", "nsenter"]) {
         return;
     }
-    let Some(cluster) = Cluster::start(User::current(), 3) else { return };
+    let Some(cluster) = Cluster::start(User::current(), 3) else {
+        return;
+    };
     cluster.create_swarm("manager");
     wait_until("all managers are reachable", TIMEOUT, || {
-        cluster.docker(0, "node ls --format {{.ManagerStatus}}").expect_success().matches("Reachable").count()
+        cluster
+            .docker(0, "node ls --format {{.ManagerStatus}}")
+            .expect_success()
+            .matches("Reachable")
+            .count()
             == 2
     });
-    cluster.docker(2, &format!("service create -d --name web --replicas 3 {HELLO}")).expect_success();
-    wait_until("every node runs a task", TIMEOUT, || tasks_in_state(&cluster, "web", "Running").len() == 3);
+    cluster
+        .docker(
+            2,
+            &format!("service create -d --name web --replicas 3 {HELLO}"),
+        )
+        .expect_success();
+    wait_until("every node runs a task", TIMEOUT, || {
+        tasks_in_state(&cluster, "web", "Running").len() == 3
+    });
     std::thread::sleep(Duration::from_millis(300));
     let background = cluster.start_requests(&[1, 2]);
     std::thread::sleep(Duration::from_millis(500));
@@ -207,33 +335,54 @@ fn two_of_three_managers_elect_a_new_leader() {
     let killed = Instant::now();
     kill_process(cluster.nodes[0].pid);
     let has_new_leader = |node: usize| {
-        cluster.docker(node, "node ls --format {{.Hostname}}={{.ManagerStatus}}").stdout.contains("=Leader")
+        cluster
+            .docker(node, "node ls --format {{.Hostname}}={{.ManagerStatus}}")
+            .stdout
+            .contains("=Leader")
             && !cluster
                 .docker(node, "node ls --format {{.Hostname}}={{.ManagerStatus}}")
                 .stdout
                 .contains("master=Leader")
     };
-    wait_until("the others have a leader", TIMEOUT, || has_new_leader(1) && has_new_leader(2));
+    wait_until("the others have a leader", TIMEOUT, || {
+        has_new_leader(1) && has_new_leader(2)
+    });
     let led = killed.elapsed();
-    cluster.docker(1, "network create -d overlay after").expect_success();
+    cluster
+        .docker(1, "network create -d overlay after")
+        .expect_success();
     let written = killed.elapsed();
     assert!(
-        cluster.docker(2, "network ls").expect_success().contains(" after "),
+        cluster
+            .docker(2, "network ls")
+            .expect_success()
+            .contains(" after "),
         "both managers have the same state"
     );
     wait_until("the killed leader is Down", TIMEOUT, || {
-        cluster.docker(2, "node ls --format {{.Hostname}}={{.Status}}").stdout.contains("master=Down")
+        cluster
+            .docker(2, "node ls --format {{.Hostname}}={{.Status}}")
+            .stdout
+            .contains("master=Down")
     });
     let down = killed.elapsed();
     wait_until("three tasks on two nodes", TIMEOUT, || {
-        let text = cluster.docker(2, "service ps web --format {{.Node}}={{.CurrentState}}").stdout;
-        text.lines().filter(|line| line.contains("=Running") && !line.starts_with("master")).count() == 3
+        let text = cluster
+            .docker(2, "service ps web --format {{.Node}}={{.CurrentState}}")
+            .stdout;
+        text.lines()
+            .filter(|line| line.contains("=Running") && !line.starts_with("master"))
+            .count()
+            == 3
     });
     let replaced = killed.elapsed();
     let late = unix_millis();
     std::thread::sleep(Duration::from_millis(500));
     let requests = background.finish();
-    let (all, late) = (failed_requests(&requests, 0, u64::MAX), failed_requests(&requests, late, u64::MAX));
+    let (all, late) = (
+        failed_requests(&requests, 0, u64::MAX),
+        failed_requests(&requests, late, u64::MAX),
+    );
     println!(
         "leader's node killed: another leads after {led:.2?}, a network is made after {written:.2?}, Down after {down:.2?}, \
          replaced after {replaced:.2?}; {} of {} requests failed, {} after that",
@@ -244,10 +393,20 @@ fn two_of_three_managers_elect_a_new_leader() {
     assert!(down < Duration::from_secs(5) && replaced < Duration::from_secs(8));
     assert!(late.is_empty(), "{late:?}");
     assert!(all.len() <= 3, "{all:?}");
-    let status = cluster.docker(1, "node ls --format {{.Hostname}}={{.ManagerStatus}}").expect_success();
-    assert!(status.contains("master=Unreachable") || status.contains("master=Unknown"), "{status}");
+    let status = cluster
+        .docker(1, "node ls --format {{.Hostname}}={{.ManagerStatus}}")
+        .expect_success();
+    assert!(
+        status.contains("master=Unreachable") || status.contains("master=Unknown"),
+        "{status}"
+    );
     cluster.docker(1, "service scale -d web=4").expect_success();
-    wait_until("four tasks", TIMEOUT, || cluster.docker(2, "service ls").expect_success().contains("4/4"));
+    wait_until("four tasks", TIMEOUT, || {
+        cluster
+            .docker(2, "service ls")
+            .expect_success()
+            .contains("4/4")
+    });
     cluster.docker(2, "service rm web").expect_success();
 }
 
@@ -257,12 +416,19 @@ fn a_killed_task_is_replaced() {
     if !are_installed(&["docker", "nsenter"]) {
         return;
     }
-    let Some(cluster) = Cluster::start(User::current(), 2) else { return };
+    let Some(cluster) = Cluster::start(User::current(), 2) else {
+        return;
+    };
     cluster.create_swarm("worker");
     cluster
-        .docker(0, &format!("service create -d --name web --replicas 2 --restart-delay 500ms {HELLO}"))
+        .docker(
+            0,
+            &format!("service create -d --name web --replicas 2 --restart-delay 500ms {HELLO}"),
+        )
         .expect_success();
-    wait_until("both run", TIMEOUT, || tasks_in_state(&cluster, "web", "Running").len() == 2);
+    wait_until("both run", TIMEOUT, || {
+        tasks_in_state(&cluster, "web", "Running").len() == 2
+    });
     std::thread::sleep(Duration::from_millis(300));
     let background = cluster.start_requests(&[0, 1]);
     std::thread::sleep(Duration::from_millis(300));
@@ -277,17 +443,27 @@ fn a_killed_task_is_replaced() {
     let replaced = killed.1.elapsed();
     std::thread::sleep(Duration::from_millis(500));
     let requests = background.finish();
-    let (all, late) =
-        (failed_requests(&requests, 0, u64::MAX), failed_requests(&requests, killed.0 + 1000, u64::MAX));
+    let (all, late) = (
+        failed_requests(&requests, 0, u64::MAX),
+        failed_requests(&requests, killed.0 + 1000, u64::MAX),
+    );
     println!(
         "task killed: replaced after {replaced:.2?}; {} of {} requests failed",
         all.len(),
         requests.len()
     );
     assert!(late.is_empty(), "{late:?}");
-    assert!(all.len() <= 10, "requests fail only until every node has removed the task: {all:?}");
-    let history = cluster.docker(0, "service ps web --format {{.CurrentState}}={{.Error}}").expect_success();
-    assert!(history.contains("Failed") && history.contains("task: non-zero exit (137)"), "{history}");
+    assert!(
+        all.len() <= 10,
+        "requests fail only until every node has removed the task: {all:?}"
+    );
+    let history = cluster
+        .docker(0, "service ps web --format {{.CurrentState}}={{.Error}}")
+        .expect_success();
+    assert!(
+        history.contains("Failed") && history.contains("task: non-zero exit (137)"),
+        "{history}"
+    );
 }
 
 /// Names and nodes of a service's tasks in this state.
@@ -298,7 +474,11 @@ fn tasks_in_state(cluster: &Cluster, service: &str, state: &str) -> Vec<(String,
     let output = cluster.docker(0, &line).stdout;
     let rows = output.lines().filter_map(|line| {
         let mut cells = line.split(',');
-        Some((cells.next()?.to_owned(), cells.next()?.to_owned(), cells.next()?.starts_with(state)))
+        Some((
+            cells.next()?.to_owned(),
+            cells.next()?.to_owned(),
+            cells.next()?.starts_with(state),
+        ))
     });
     let mut rows: Vec<_> = rows.filter(|row| row.2).map(|row| (row.0, row.1)).collect();
     rows.sort();
@@ -308,11 +488,17 @@ fn tasks_in_state(cluster: &Cluster, service: &str, state: &str) -> Vec<(String,
 /// IDs and container status of the tasks that should run, from `docker inspect`.
 fn container_pids(cluster: &Cluster, service: &str) -> Vec<String> {
     let ids = cluster
-        .docker(0, &format!("service ps -q --no-trunc --filter desired-state=running {service}"))
+        .docker(
+            0,
+            &format!("service ps -q --no-trunc --filter desired-state=running {service}"),
+        )
         .expect_success();
     let pid = |id: &str| {
-        let format = "{{.ID}} {{.Status.ContainerStatus.ContainerID}} {{.Status.ContainerStatus.PID}}";
-        cluster.docker_args(0, &["inspect", "--type", "task", "--format", format, id]).expect_success()
+        let format =
+            "{{.ID}} {{.Status.ContainerStatus.ContainerID}} {{.Status.ContainerStatus.PID}}";
+        cluster
+            .docker_args(0, &["inspect", "--type", "task", "--format", format, id])
+            .expect_success()
     };
     let mut pids: Vec<String> = ids.lines().map(pid).collect();
     pids.sort();
@@ -321,9 +507,15 @@ fn container_pids(cluster: &Cluster, service: &str) -> Vec<String> {
 
 /// Returns a node's status from `node ls`.
 fn node_status(cluster: &Cluster, node: usize) -> String {
-    let nodes = cluster.docker(0, "node ls --format {{.Hostname}}={{.Status}}").expect_success();
+    let nodes = cluster
+        .docker(0, "node ls --format {{.Hostname}}={{.Status}}")
+        .expect_success();
     let name = format!("{}=", cluster.nodes[node].name);
-    nodes.lines().find_map(|line| line.strip_prefix(&name)).unwrap_or_default().to_owned()
+    nodes
+        .lines()
+        .find_map(|line| line.strip_prefix(&name))
+        .unwrap_or_default()
+        .to_owned()
 }
 
 /// Returns the process ID of a node's daemon.

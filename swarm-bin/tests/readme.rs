@@ -2,7 +2,12 @@
 //!
 //! Blocks marked `sh` are run by a shell, those marked `console` line by line and with the printed output, in which `…` stands for
 //! any text. Only `cargo` is replaced, because the programs are already built.
-#![allow(clippy::unwrap_used, clippy::indexing_slicing, clippy::print_stdout, clippy::disallowed_methods)]
+#![allow(
+    clippy::unwrap_used,
+    clippy::indexing_slicing,
+    clippy::print_stdout,
+    clippy::disallowed_methods
+)]
 #![allow(missing_docs, unreachable_pub, dead_code, reason = "tests")]
 
 mod common;
@@ -37,11 +42,22 @@ fn the_first_steps_and_the_docker_commands_work_as_printed() {
     if !are_installed(&["docker"]) {
         return;
     }
-    let Some(session) = UserSession::start(User::current()) else { return };
+    let Some(session) = UserSession::start(User::current()) else {
+        return;
+    };
     let output = run_script(&session, &code_blocks("sh", "## Try it").concat());
-    run_script(&session, README.split('`').find(|code| code.ends_with("swarm-bin doctor")).unwrap());
+    run_script(
+        &session,
+        README
+            .split('`')
+            .find(|code| code.ends_with("swarm-bin doctor"))
+            .unwrap(),
+    );
     assert!(output.contains("http://localhost:80"), "{output}");
-    let master = output.lines().find_map(|line| line.trim().strip_prefix("export DOCKER_HOST=")).unwrap();
+    let master = output
+        .lines()
+        .find_map(|line| line.trim().strip_prefix("export DOCKER_HOST="))
+        .unwrap();
     for block in code_blocks("console", "## Use it with the docker command") {
         for command in documented_commands(block) {
             // Lists show new tasks a little later.
@@ -55,25 +71,39 @@ fn the_first_steps_and_the_docker_commands_work_as_printed() {
             }
         }
     }
-    run_script(&session, &code_blocks("sh", "## Cut the power of a node").join("\n"));
+    run_script(
+        &session,
+        &code_blocks("sh", "## Cut the power of a node").join("\n"),
+    );
 }
 
 #[test]
 fn the_examples_run_as_printed() {
     let _lock = cluster_lock();
-    let Some(session) = UserSession::start(User::current()) else { return };
+    let Some(session) = UserSession::start(User::current()) else {
+        return;
+    };
     let examples = session.program.with_file_name("examples");
-    if !["orchestrator", "functions"].iter().all(|name| examples.join(name).exists()) {
+    if !["orchestrator", "functions"]
+        .iter()
+        .all(|name| examples.join(name).exists())
+    {
         return println!("skipped: `cargo test --workspace` builds the examples");
     }
     let output = run_script(&session, &code_blocks("sh", "## Use the crates").concat());
-    assert!(output.contains("hello from web.3") && output.contains("greeter."), "{output}");
+    assert!(
+        output.contains("hello from web.3") && output.contains("greeter."),
+        "{output}"
+    );
 }
 
 #[test]
 fn the_readme_is_short_and_has_no_commands_besides_the_tested_ones() {
     assert!(README.chars().count() <= 9000);
-    assert_eq!(README.matches("\n```sh\n").count() + README.matches("\n```console\n").count(), 6);
+    assert_eq!(
+        README.matches("\n```sh\n").count() + README.matches("\n```console\n").count(),
+        6
+    );
 }
 
 #[test]
@@ -82,7 +112,9 @@ fn the_commands_for_real_machines_work_as_printed() {
     if !are_installed(&["docker", "nsenter"]) || !nix::unistd::geteuid().is_root() {
         return;
     }
-    let Some(cluster) = Cluster::start(User::Root, 2) else { return };
+    let Some(cluster) = Cluster::start(User::Root, 2) else {
+        return;
+    };
     let [commands] = code_blocks("sh", "## Install it on real machines")[..] else {
         panic!("one block of commands")
     };
@@ -92,16 +124,27 @@ fn the_commands_for_real_machines_work_as_printed() {
          {commands}\ndocker swarm leave --force\nkill $!\nwait\n",
         cluster.session().program.display(),
     );
-    let output = cluster.session().run_on_node(cluster.nodes[0].pid, &["sh", "-c", &script]).expect_success();
-    assert!(output.contains("docker swarm join --token SWMTKN-1-"), "{output}");
+    let output = cluster
+        .session()
+        .run_on_node(cluster.nodes[0].pid, &["sh", "-c", &script])
+        .expect_success();
+    assert!(
+        output.contains("docker swarm join --token SWMTKN-1-"),
+        "{output}"
+    );
 }
 
 #[test]
 fn links_to_files_are_correct() {
-    for link in README.split("](").skip(1).map(|rest| rest.split(')').next().unwrap()) {
+    for link in README
+        .split("](")
+        .skip(1)
+        .map(|rest| rest.split(')').next().unwrap())
+    {
         let path = link.split('#').next().unwrap();
         assert!(
-            link.starts_with("https://") || std::fs::exists(format!("{REPOSITORY}/{path}")).unwrap(),
+            link.starts_with("https://")
+                || std::fs::exists(format!("{REPOSITORY}/{path}")).unwrap(),
             "{link}"
         );
     }
@@ -120,14 +163,20 @@ impl DocumentedCommand<'_> {
         let expected = self.output.split_whitespace().collect::<Vec<_>>().join(" ");
         let mut rest = actual.as_str();
         let mut parts = expected.split('…').map(str::trim);
-        parts.all(|part| rest.find(part).map(|at| rest = &rest[at + part.len()..]).is_some())
+        parts.all(|part| {
+            rest.find(part)
+                .map(|at| rest = &rest[at + part.len()..])
+                .is_some()
+        })
     }
 }
 
 fn run_script(session: &UserSession, commands: &str) -> String {
     let script = format!("{PRELUDE}{commands}");
     let mut shell = session.command("sh");
-    shell.env("SWARM_BIN", &session.program).env("REPOSITORY", REPOSITORY);
+    shell
+        .env("SWARM_BIN", &session.program)
+        .env("REPOSITORY", REPOSITORY);
     CommandOutput::run(shell.args(["-c", &script])).expect_success()
 }
 
@@ -141,7 +190,9 @@ fn code_blocks(language: &str, section: &str) -> Vec<&'static str> {
     let (_, section) = README.split_once(section).unwrap();
     let section = section.split("\n## ").next().unwrap();
     let blocks = section.split("\n```").skip(1).step_by(2);
-    blocks.filter_map(|block| block.strip_prefix(language)?.strip_prefix('\n')).collect()
+    blocks
+        .filter_map(|block| block.strip_prefix(language)?.strip_prefix('\n'))
+        .collect()
 }
 
 /// The commands of a `console` block with their outputs.

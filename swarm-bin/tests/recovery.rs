@@ -1,5 +1,10 @@
 //! An operator restores a swarm with the commands of the handbook.
-#![allow(clippy::unwrap_used, clippy::indexing_slicing, clippy::print_stdout, clippy::disallowed_methods)]
+#![allow(
+    clippy::unwrap_used,
+    clippy::indexing_slicing,
+    clippy::print_stdout,
+    clippy::disallowed_methods
+)]
 #![allow(missing_docs, unreachable_pub, dead_code, reason = "tests")]
 
 mod common;
@@ -9,8 +14,8 @@ use std::os::unix::fs::PermissionsExt;
 use std::time::{Duration, Instant};
 
 use common::{
-    Cluster, User, are_installed, cluster_lock, failed_requests, is_running, kill_process, terminate_process,
-    wait_until,
+    Cluster, User, are_installed, cluster_lock, failed_requests, is_running, kill_process,
+    terminate_process, wait_until,
 };
 
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -23,19 +28,31 @@ fn one_of_three_managers_continues_the_swarm_alone() {
     if !are_installed(&["docker", "nsenter"]) {
         return;
     }
-    let Some(cluster) = Cluster::start(User::current(), 5) else { return };
-    cluster.docker(0, "swarm init --advertise-addr eth1").expect_success();
+    let Some(cluster) = Cluster::start(User::current(), 5) else {
+        return;
+    };
+    cluster
+        .docker(0, "swarm init --advertise-addr eth1")
+        .expect_success();
     for (node, role) in [(1, "manager"), (2, "manager"), (3, "worker")] {
         join(&cluster, 0, node, role);
     }
     let remaining = 2;
-    cluster.docker(0, "network create -d overlay backend").expect_success();
-    cluster.docker(0, "config create settings /etc/passwd").expect_success();
-    cluster.docker(0, "secret create password /etc/passwd").expect_success();
+    cluster
+        .docker(0, "network create -d overlay backend")
+        .expect_success();
+    cluster
+        .docker(0, "config create settings /etc/passwd")
+        .expect_success();
+    cluster
+        .docker(0, "secret create password /etc/passwd")
+        .expect_success();
     create_service(&cluster, 0, "web", "-p 8080:8080 --network backend", 4);
     let objects = || {
         ["network ls", "config ls", "secret ls", "service ls"].map(|list| {
-            let ids = cluster.docker(remaining, &format!("{list} -q")).expect_success();
+            let ids = cluster
+                .docker(remaining, &format!("{list} -q"))
+                .expect_success();
             let mut ids: Vec<String> = ids.lines().map(str::to_owned).collect();
             ids.sort();
             ids
@@ -46,17 +63,26 @@ fn one_of_three_managers_continues_the_swarm_alone() {
     kill_process(cluster.nodes[0].pid);
     kill_process(cluster.nodes[1].pid);
     let lost = Instant::now();
-    for read in ["service ls", "node ls", "network inspect backend", "config ls"] {
+    for read in [
+        "service ls",
+        "node ls",
+        "network inspect backend",
+        "config ls",
+    ] {
         let started = Instant::now();
         assert_eq!(cluster.docker(remaining, read).expect_error(), NO_LEADER);
         println!("docker {read} fails after {:.2?}", started.elapsed());
     }
-    let info = cluster.docker(remaining, "info --format {{.Swarm.Error}}").expect_success();
+    let info = cluster
+        .docker(remaining, "info --format {{.Swarm.Error}}")
+        .expect_success();
     assert_eq!(info.trim(), NO_LEADER);
     println!("{:.2?} after the loss:", lost.elapsed());
     let requests = cluster.start_requests(&[2, 3]);
     let forced = Instant::now();
-    cluster.docker(remaining, "swarm init --force-new-cluster").expect_success();
+    cluster
+        .docker(remaining, "swarm init --force-new-cluster")
+        .expect_success();
     let forced = forced.elapsed();
     assert_eq!(objects(), before);
     let created = create_service(&cluster, remaining, "after", "--network backend", 2);
@@ -71,12 +97,19 @@ fn one_of_three_managers_continues_the_swarm_alone() {
     assert_eq!(managers(&cluster, remaining), ["node02=Leader"]);
 
     join(&cluster, remaining, 4, "manager");
-    cluster.docker(remaining, "node promote node03").expect_success();
+    cluster
+        .docker(remaining, "node promote node03")
+        .expect_success();
     wait_until("there are three managers", TIMEOUT, || {
         managers(&cluster, 4) == ["node02=Leader", "node03=Reachable", "node04=Reachable"]
     });
     wait_until("the lost managers are down", TIMEOUT, || {
-        cluster.docker(4, "node ls --format {{.Status}}").stdout.matches("Down").count() == 2
+        cluster
+            .docker(4, "node ls --format {{.Status}}")
+            .stdout
+            .matches("Down")
+            .count()
+            == 2
     });
     cluster.docker(4, "node rm master node01").expect_success();
     cluster.docker(4, "service rm web after").expect_success();
@@ -88,8 +121,12 @@ fn a_lost_manager_is_replaced() {
     if !are_installed(&["docker"]) {
         return;
     }
-    let Some(cluster) = Cluster::start(User::current(), 4) else { return };
-    cluster.docker(0, "swarm init --advertise-addr eth1").expect_success();
+    let Some(cluster) = Cluster::start(User::current(), 4) else {
+        return;
+    };
+    cluster
+        .docker(0, "swarm init --advertise-addr eth1")
+        .expect_success();
     for (node, role) in [(1, "manager"), (2, "manager"), (3, "worker")] {
         join(&cluster, 0, node, role);
     }
@@ -97,11 +134,16 @@ fn a_lost_manager_is_replaced() {
     wait_until("the lost manager can be demoted", TIMEOUT, || {
         cluster.docker(1, "node demote master").succeeded
     });
-    wait_until("it can be removed", TIMEOUT, || cluster.docker(1, "node rm master").succeeded);
+    wait_until("it can be removed", TIMEOUT, || {
+        cluster.docker(1, "node rm master").succeeded
+    });
     cluster.docker(1, "node promote node03").expect_success();
     wait_until("there are three managers", TIMEOUT, || {
         let managers = managers(&cluster, 3);
-        managers.len() == 3 && managers.iter().all(|manager| !manager.ends_with("Unreachable"))
+        managers.len() == 3
+            && managers
+                .iter()
+                .all(|manager| !manager.ends_with("Unreachable"))
     });
 }
 
@@ -112,28 +154,54 @@ fn a_manager_continues_after_its_disk_was_full() {
     if !are_installed(&["docker", "nsenter", "mount"]) {
         return;
     }
-    let Some(cluster) = Cluster::start(User::current(), 2) else { return };
+    let Some(cluster) = Cluster::start(User::current(), 2) else {
+        return;
+    };
     let session = cluster.session();
     let node = cluster.nodes[0].pid;
     let (disk, program) = (session.home.join("disk"), session.program.to_str().unwrap());
     fs::create_dir(&disk).unwrap();
     let disk = disk.to_str().unwrap();
-    session.run_on_node(node, &["mount", "-t", "tmpfs", "-o", "size=8m", "none", disk]).expect_success();
+    session
+        .run_on_node(
+            node,
+            &["mount", "-t", "tmpfs", "-o", "size=8m", "none", disk],
+        )
+        .expect_success();
     let host = format!("unix://{}/small.sock", session.home.display());
     let (data_dir, pidfile) = (format!("{disk}/data"), format!("{disk}/pid"));
-    let daemon = ["daemon", "--data-dir", &data_dir, "--pidfile", &pidfile, "--host", &host];
+    let daemon = [
+        "daemon",
+        "--data-dir",
+        &data_dir,
+        "--pidfile",
+        &pidfile,
+        "--host",
+        &host,
+    ];
     let daemon = session.start_on_node(node, &[&[program][..], &daemon].concat());
     let shell = |script: &str| session.run_on_node(node, &["sh", "-c", script]);
     let docker = format!("docker -H {host}");
-    wait_until("the daemon answers", TIMEOUT, || shell(&format!("{docker} version")).succeeded);
+    wait_until("the daemon answers", TIMEOUT, || {
+        shell(&format!("{docker} version")).succeeded
+    });
     shell(&format!("{docker} swarm init --advertise-addr eth1")).expect_success();
     shell(&format!("head -c 400000 /dev/urandom > {disk}/config")).expect_success();
 
-    assert!(!shell(&format!("cat /dev/zero > {disk}/fill")).succeeded, "the disk is full");
-    let create = format!("for i in 1 2 3 4 5 6; do {docker} config create $i {disk}/config || exit 1; done");
+    assert!(
+        !shell(&format!("cat /dev/zero > {disk}/fill")).succeeded,
+        "the disk is full"
+    );
+    let create =
+        format!("for i in 1 2 3 4 5 6; do {docker} config create $i {disk}/config || exit 1; done");
     let create = session.start_on_node(node, &["sh", "-c", &create]);
     std::thread::sleep(Duration::from_secs(4));
-    let configs = || shell(&format!("{docker} config ls -q")).expect_success().lines().count();
+    let configs = || {
+        shell(&format!("{docker} config ls -q"))
+            .expect_success()
+            .lines()
+            .count()
+    };
     let confirmed = configs();
     assert!(confirmed < 6, "{confirmed} configs on a full disk");
     shell(&format!("rm {disk}/fill")).expect_success();
@@ -151,28 +219,51 @@ fn a_new_node_continues_the_swarm_of_a_backup() {
     if !are_installed(&["docker", "nsenter"]) {
         return;
     }
-    let Some(cluster) = Cluster::start(User::current(), 3) else { return };
-    cluster.docker(0, "swarm init --advertise-addr eth1").expect_success();
+    let Some(cluster) = Cluster::start(User::current(), 3) else {
+        return;
+    };
+    cluster
+        .docker(0, "swarm init --advertise-addr eth1")
+        .expect_success();
     join(&cluster, 0, 1, "worker");
-    cluster.docker(0, "config create settings /etc/passwd").expect_success();
+    cluster
+        .docker(0, "config create settings /etc/passwd")
+        .expect_success();
     create_service(&cluster, 0, "web", "-p 8080:8080", 2);
-    let service = cluster.docker(0, "service inspect --format {{.ID}} web").expect_success();
+    let service = cluster
+        .docker(0, "service inspect --format {{.ID}} web")
+        .expect_success();
     let swarm_bin = |node: usize, line: &str| {
-        cluster.session().swarm_bin(&format!("-H {} {line}", cluster.nodes[node].docker_host))
+        cluster
+            .session()
+            .swarm_bin(&format!("-H {} {line}", cluster.nodes[node].docker_host))
     };
     let file = cluster.session().home.join("swarm.backup");
     let path = file.display();
     swarm_bin(0, &format!("backup {path}")).expect_success();
-    assert_eq!(fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
+    assert_eq!(
+        fs::metadata(&file).unwrap().permissions().mode() & 0o777,
+        0o600
+    );
     let error = swarm_bin(0, &format!("restore {path}")).expect_error();
     assert!(error.contains("already part of a swarm"), "{error}");
 
     terminate_process(cluster.nodes[0].daemon_pid);
-    wait_until("the daemon has ended", TIMEOUT, || !is_running(cluster.nodes[0].daemon_pid));
-    let log =
-        cluster.session().swarm_bin(&format!("raft-log --data-dir {}", cluster.data_dir(0))).expect_success();
-    let log: Vec<serde_json::Value> = log.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
-    assert!(log.iter().any(|record| record["command"]["action"]["CreateService"]["spec"]["Name"] == "web"));
+    wait_until("the daemon has ended", TIMEOUT, || {
+        !is_running(cluster.nodes[0].daemon_pid)
+    });
+    let log = cluster
+        .session()
+        .swarm_bin(&format!("raft-log --data-dir {}", cluster.data_dir(0)))
+        .expect_success();
+    let log: Vec<serde_json::Value> = log
+        .lines()
+        .map(|line| serde_json::from_str(line).unwrap())
+        .collect();
+    assert!(
+        log.iter()
+            .any(|record| record["command"]["action"]["CreateService"]["spec"]["Name"] == "web")
+    );
 
     kill_process(cluster.nodes[0].pid);
     let backup = fs::read(&file).unwrap();
@@ -184,37 +275,72 @@ fn a_new_node_continues_the_swarm_of_a_backup() {
     fs::write(&file, backup).unwrap();
     let requests = cluster.start_requests(&[1]);
     swarm_bin(2, &format!("restore {path}")).expect_success();
-    assert_eq!(cluster.docker(2, "service inspect --format {{.ID}} web").expect_success(), service);
-    cluster.docker(2, "config inspect settings").expect_success();
+    assert_eq!(
+        cluster
+            .docker(2, "service inspect --format {{.ID}} web")
+            .expect_success(),
+        service
+    );
+    cluster
+        .docker(2, "config inspect settings")
+        .expect_success();
     let found = create_service(&cluster, 2, "after", "", 2);
     println!("the worker runs a task of the restored manager after {found:.2?}");
     let requests = requests.finish();
     let failed = failed_requests(&requests, 0, u64::MAX);
-    println!("{} of {} requests to the worker failed", failed.len(), requests.len());
+    println!(
+        "{} of {} requests to the worker failed",
+        failed.len(),
+        requests.len()
+    );
 }
 
 fn join(cluster: &Cluster, manager: usize, node: usize, role: &str) {
-    let token = cluster.docker(manager, &format!("swarm join-token -q {role}")).expect_success();
-    let join = format!("swarm join --token {} {}:2377", token.trim(), cluster.nodes[manager].addr);
+    let token = cluster
+        .docker(manager, &format!("swarm join-token -q {role}"))
+        .expect_success();
+    let join = format!(
+        "swarm join --token {} {}:2377",
+        token.trim(),
+        cluster.nodes[manager].addr
+    );
     cluster.docker(node, &join).expect_success();
 }
 
 /// Creates a service with one task on each node. Returns the time until `tasks` run.
-fn create_service(cluster: &Cluster, manager: usize, name: &str, options: &str, tasks: usize) -> Duration {
-    let create =
-        format!("service create -d --mode global --name {name} {options} huyinghuan/helloworld:latest");
+fn create_service(
+    cluster: &Cluster,
+    manager: usize,
+    name: &str,
+    options: &str,
+    tasks: usize,
+) -> Duration {
+    let create = format!(
+        "service create -d --mode global --name {name} {options} huyinghuan/helloworld:latest"
+    );
     cluster.docker(manager, &create).expect_success();
-    let list = format!("service ps {name} --filter desired-state=running --format {{{{.CurrentState}}}}");
+    let list =
+        format!("service ps {name} --filter desired-state=running --format {{{{.CurrentState}}}}");
     wait_until("the service runs on every node", TIMEOUT, || {
-        cluster.docker(manager, &list).stdout.matches("Running").count() == tasks
+        cluster
+            .docker(manager, &list)
+            .stdout
+            .matches("Running")
+            .count()
+            == tasks
     })
 }
 
 /// Names and states of the managers, as one of them shows them.
 fn managers(cluster: &Cluster, node: usize) -> Vec<String> {
-    let nodes = cluster.docker(node, "node ls --format {{.Hostname}}={{.ManagerStatus}}").stdout;
-    let mut managers: Vec<String> =
-        nodes.lines().filter(|line| !line.ends_with('=')).map(str::to_owned).collect();
+    let nodes = cluster
+        .docker(node, "node ls --format {{.Hostname}}={{.ManagerStatus}}")
+        .stdout;
+    let mut managers: Vec<String> = nodes
+        .lines()
+        .filter(|line| !line.ends_with('='))
+        .map(str::to_owned)
+        .collect();
     managers.sort();
     managers
 }

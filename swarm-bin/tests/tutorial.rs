@@ -1,6 +1,17 @@
 //! The commands of a Docker tutorial, run with the unmodified `docker` command on three nodes.
-#![allow(clippy::unwrap_used, clippy::indexing_slicing, clippy::print_stdout, clippy::disallowed_methods)]
-#![allow(clippy::too_many_lines, missing_docs, unreachable_pub, dead_code, reason = "tests")]
+#![allow(
+    clippy::unwrap_used,
+    clippy::indexing_slicing,
+    clippy::print_stdout,
+    clippy::disallowed_methods
+)]
+#![allow(
+    clippy::too_many_lines,
+    missing_docs,
+    unreachable_pub,
+    dead_code,
+    reason = "tests"
+)]
 
 mod common;
 
@@ -29,26 +40,63 @@ fn run_tutorial(user: User) {
     if !are_installed(&["docker", "curl", "nsenter"]) {
         return;
     }
-    let Some(cluster) = Cluster::start(user, 3) else { return };
-    let names = |node| cluster.docker(node, "network ls --format {{.Name}}").expect_success();
-    assert!(!names(0).contains("ingress") && !names(0).contains("docker_gwbridge"), "{}", names(0));
+    let Some(cluster) = Cluster::start(user, 3) else {
+        return;
+    };
+    let names = |node| {
+        cluster
+            .docker(node, "network ls --format {{.Name}}")
+            .expect_success()
+    };
+    assert!(
+        !names(0).contains("ingress") && !names(0).contains("docker_gwbridge"),
+        "{}",
+        names(0)
+    );
     cluster.docker(0, "network ls").expect_success();
 
-    let init = cluster.docker(0, "swarm init --advertise-addr eth1").expect_success();
-    assert!(init.starts_with("Swarm initialized: current node ("), "{init}");
+    let init = cluster
+        .docker(0, "swarm init --advertise-addr eth1")
+        .expect_success();
+    assert!(
+        init.starts_with("Swarm initialized: current node ("),
+        "{init}"
+    );
     let networks = cluster.docker(0, "network ls").expect_success();
     let row = |name: &str| {
-        let line = networks.lines().find(|line| line.contains(&format!(" {name} "))).unwrap_or_default();
-        line.split_whitespace().skip(1).map(str::to_owned).collect::<Vec<_>>()
+        let line = networks
+            .lines()
+            .find(|line| line.contains(&format!(" {name} ")))
+            .unwrap_or_default();
+        line.split_whitespace()
+            .skip(1)
+            .map(str::to_owned)
+            .collect::<Vec<_>>()
     };
-    assert_eq!(row("ingress"), ["ingress", "overlay", "swarm"], "{networks}");
-    assert_eq!(row("docker_gwbridge"), ["docker_gwbridge", "bridge", "local"], "{networks}");
+    assert_eq!(
+        row("ingress"),
+        ["ingress", "overlay", "swarm"],
+        "{networks}"
+    );
+    assert_eq!(
+        row("docker_gwbridge"),
+        ["docker_gwbridge", "bridge", "local"],
+        "{networks}"
+    );
     let nodes = cluster.docker(0, "node ls").expect_success();
-    assert!(nodes.contains("master") && nodes.contains("Ready") && nodes.contains("Leader"), "{nodes}");
+    assert!(
+        nodes.contains("master") && nodes.contains("Ready") && nodes.contains("Leader"),
+        "{nodes}"
+    );
 
-    let hint = cluster.docker(0, "swarm join-token worker").expect_success();
-    let line =
-        hint.lines().map(str::trim).find(|line| line.starts_with("docker swarm join --token")).unwrap();
+    let hint = cluster
+        .docker(0, "swarm join-token worker")
+        .expect_success();
+    let line = hint
+        .lines()
+        .map(str::trim)
+        .find(|line| line.starts_with("docker swarm join --token"))
+        .unwrap();
     assert!(line.ends_with(" 192.168.99.100:2377"), "{line}");
     let joined = line.strip_prefix("docker ").unwrap();
     for node in [1, 2] {
@@ -58,33 +106,54 @@ fn run_tutorial(user: User) {
     }
     let nodes = cluster.docker(0, "node ls").expect_success();
     assert_eq!(nodes.matches(" Ready ").count(), 3, "{nodes}");
-    let peers =
-        || cluster.docker_args(0, &["network", "inspect", "ingress", "-f", "{{.Peers}}"]).expect_success();
-    wait_until("three peers", TIMEOUT, || peers().matches("192.168.99.").count() == 3);
+    let peers = || {
+        cluster
+            .docker_args(0, &["network", "inspect", "ingress", "-f", "{{.Peers}}"])
+            .expect_success()
+    };
+    wait_until("three peers", TIMEOUT, || {
+        peers().matches("192.168.99.").count() == 3
+    });
 
     let create = "service create --mode replicated --replicas 2 --name helloworld -p 8080:8080 --endpoint-mode vip huyinghuan/helloworld:latest";
     let created = cluster.docker(0, create).expect_success();
     assert!(created.contains("converged"), "{created}");
     let list = cluster.docker(0, "service ls").expect_success();
-    assert!(list.contains("2/2") && list.contains("*:8080->8080/tcp"), "{list}");
+    assert!(
+        list.contains("2/2") && list.contains("*:8080->8080/tcp"),
+        "{list}"
+    );
     let tasks = cluster.docker(0, "service ps helloworld").expect_success();
     assert_eq!(
-        tasks.lines().filter(|line| line.contains("helloworld.") && line.contains("Running ")).count(),
+        tasks
+            .lines()
+            .filter(|line| line.contains("helloworld.") && line.contains("Running "))
+            .count(),
         2,
         "{tasks}"
     );
 
     for node in &cluster.nodes {
-        let answers: BTreeSet<String> =
-            (0..10).map(|_| cluster.curl(node.pid, "localhost:8080").expect_success()).collect();
+        let answers: BTreeSet<String> = (0..10)
+            .map(|_| cluster.curl(node.pid, "localhost:8080").expect_success())
+            .collect();
         let from = |task: &str| answers.iter().any(|answer| answer.contains(task));
-        assert!(from("helloworld.1") && from("helloworld.2"), "{}: {answers:?}", node.name);
+        assert!(
+            from("helloworld.1") && from("helloworld.2"),
+            "{}: {answers:?}",
+            node.name
+        );
     }
     tasks_see_the_clients_address(&cluster);
 
-    cluster.docker(0, "network create -d overlay helloNet").expect_success();
     cluster
-        .docker(0, "network create -d overlay --subnet 172.19.0.1/24 --gateway 172.19.0.1 helloNew")
+        .docker(0, "network create -d overlay helloNet")
+        .expect_success();
+    cluster
+        .docker(
+            0,
+            "network create -d overlay --subnet 172.19.0.1/24 --gateway 172.19.0.1 helloNew",
+        )
         .expect_success();
     service_names_resolve_only_in_their_network(&cluster);
     encrypted_networks_work(&cluster);
@@ -95,36 +164,66 @@ fn tasks_see_the_clients_address(cluster: &Cluster) {
     let mut shares: BTreeMap<String, u32> = BTreeMap::new();
     for node in &cluster.nodes {
         let url = format!("http://{}:8080/json#[1-200]", node.addr);
-        let curl = ["curl", "-s", "-S", "-m", "8", "-H", "Connection: close", "-w", "\n", &url];
-        let answers = cluster.run_in_network(cluster.client_pid, &curl).expect_success();
+        let curl = [
+            "curl",
+            "-s",
+            "-S",
+            "-m",
+            "8",
+            "-H",
+            "Connection: close",
+            "-w",
+            "\n",
+            &url,
+        ];
+        let answers = cluster
+            .run_in_network(cluster.client_pid, &curl)
+            .expect_success();
         let lines: Vec<&str> = answers.lines().filter(|line| !line.is_empty()).collect();
         assert_eq!(lines.len(), 200);
         for line in lines {
-            let answer: serde_json::Value = serde_json::from_str(line).unwrap_or_else(|_| panic!("{line}"));
+            let answer: serde_json::Value =
+                serde_json::from_str(line).unwrap_or_else(|_| panic!("{line}"));
             assert_eq!(answer["client"], "192.168.99.10", "{line}");
-            *shares.entry(answer["task"].as_str().unwrap().to_owned()).or_default() += 1;
+            *shares
+                .entry(answer["task"].as_str().unwrap().to_owned())
+                .or_default() += 1;
         }
     }
     println!("600 of 600 answered with the client's address, shares {shares:?}");
     assert_eq!(shares.len(), 2);
-    assert!(shares.values().all(|share| (240..=360).contains(share)), "{shares:?}");
+    assert!(
+        shares.values().all(|share| (240..=360).contains(share)),
+        "{shares:?}"
+    );
 }
 
 /// Requests by name and by virtual IP succeed within the service's network and fail from another one.
 fn service_names_resolve_only_in_their_network(cluster: &Cluster) {
     let hello = "huyinghuan/helloworld:latest";
     cluster
-        .docker(0, &format!("service create -d --name web --replicas 2 --network helloNet {hello}"))
+        .docker(
+            0,
+            &format!("service create -d --name web --replicas 2 --network helloNet {hello}"),
+        )
         .expect_success();
-    cluster.docker(0, &format!("service create --name far --network helloNew {hello}")).expect_success();
+    cluster
+        .docker(
+            0,
+            &format!("service create --name far --network helloNew {hello}"),
+        )
+        .expect_success();
     let format = "{{range .Endpoint.VirtualIPs}}{{.Addr}}{{end}}";
-    let vip = cluster.docker_args(0, &["service", "inspect", "web", "--format", format]).expect_success();
+    let vip = cluster
+        .docker_args(0, &["service", "inspect", "web", "--format", format])
+        .expect_success();
     let vip = vip.trim().strip_suffix("/24").expect("one address of web");
     let start_client = |name: &str, network: &str| {
         let once = format!(
             "echo by name; curl -s -S -m 2 http://web:8080/; echo by address; curl -s -S -m 2 {vip}:8080; echo"
         );
-        let program = format!("for i in 1 2 3 4 5 6 7 8; do {once}; sleep 0.5; done 2>&1; sleep 60");
+        let program =
+            format!("for i in 1 2 3 4 5 6 7 8; do {once}; sleep 0.5; done 2>&1; sleep 60");
         let create = [
             "service",
             "create",
@@ -140,7 +239,12 @@ fn service_names_resolve_only_in_their_network(cluster: &Cluster) {
         cluster.docker_args(0, &create).expect_success();
     };
     wait_until("web runs", TIMEOUT, || {
-        cluster.docker(0, "service ls").expect_success().matches("2/2").count() == 2
+        cluster
+            .docker(0, "service ls")
+            .expect_success()
+            .matches("2/2")
+            .count()
+            == 2
     });
     start_client("insider", "helloNet");
     start_client("outsider", "helloNew");
@@ -153,41 +257,75 @@ fn service_names_resolve_only_in_their_network(cluster: &Cluster) {
         logs.contains("hello from web.1") && logs.contains("hello from web.2")
     });
     wait_until("web answers by its address", TIMEOUT, || {
-        lines_after(&logs("insider"), "by address").iter().any(|answer| answer.contains("hello from web."))
+        lines_after(&logs("insider"), "by address")
+            .iter()
+            .any(|answer| answer.contains("hello from web."))
     });
-    wait_until("the outsider has tried both", TIMEOUT, || logs("outsider").matches("by name").count() >= 3);
+    wait_until("the outsider has tried both", TIMEOUT, || {
+        logs("outsider").matches("by name").count() >= 3
+    });
     let log = logs("outsider");
-    assert!(!log.contains("hello from") && log.contains("Could not resolve host"), "{log}");
-    assert!(lines_after(&log, "by address").iter().all(|answer| answer.contains("curl: ")), "{log}");
+    assert!(
+        !log.contains("hello from") && log.contains("Could not resolve host"),
+        "{log}"
+    );
+    assert!(
+        lines_after(&log, "by address")
+            .iter()
+            .all(|answer| answer.contains("curl: ")),
+        "{log}"
+    );
 }
 
 /// Tasks on an encrypted network reach each other.
 fn encrypted_networks_work(cluster: &Cluster) {
     let hello = "huyinghuan/helloworld:latest";
-    cluster.docker(0, "network create -d overlay --opt encrypted vault").expect_success();
-    let options =
-        cluster.docker_args(0, &["network", "inspect", "vault", "-f", "{{.Options}}"]).expect_success();
+    cluster
+        .docker(0, "network create -d overlay --opt encrypted vault")
+        .expect_success();
+    let options = cluster
+        .docker_args(0, &["network", "inspect", "vault", "-f", "{{.Options}}"])
+        .expect_success();
     assert!(options.contains("encrypted:"), "{options}");
     cluster
-        .docker(0, &format!("service create --name keeper --replicas 3 --network vault {hello}"))
+        .docker(
+            0,
+            &format!("service create --name keeper --replicas 3 --network vault {hello}"),
+        )
         .expect_success();
-    let ask =
-        "for i in $(seq 40); do curl -s -S -m 2 http://keeper:8080/; echo; sleep 0.2; done 2>&1; sleep 60";
-    let create =
-        ["service", "create", "-d", "--name", "asker", "--network", "vault", "host:///bin/sh", "-c", ask];
+    let ask = "for i in $(seq 40); do curl -s -S -m 2 http://keeper:8080/; echo; sleep 0.2; done 2>&1; sleep 60";
+    let create = [
+        "service",
+        "create",
+        "-d",
+        "--name",
+        "asker",
+        "--network",
+        "vault",
+        "host:///bin/sh",
+        "-c",
+        ask,
+    ];
     cluster.docker_args(0, &create).expect_success();
     wait_until("each keeper answers", TIMEOUT, || {
         let output = cluster.docker(0, "service logs --raw asker").stdout;
         (1..=3).all(|task| output.contains(&format!("hello from keeper.{task}")))
     });
-    let denied =
-        cluster.docker(0, "network create -d overlay --opt encrypted --opt plane=kernel both").expect_error();
+    let denied = cluster
+        .docker(
+            0,
+            "network create -d overlay --opt encrypted --opt plane=kernel both",
+        )
+        .expect_error();
     assert!(denied.contains("--opt plane=kernel"), "{denied}");
 }
 
 /// Returns the line after each occurrence of `marker`.
 fn lines_after<'a>(log: &'a str, marker: &str) -> Vec<&'a str> {
-    log.split(marker).skip(1).filter_map(|rest| rest.trim_start().lines().next()).collect()
+    log.split(marker)
+        .skip(1)
+        .filter_map(|rest| rest.trim_start().lines().next())
+        .collect()
 }
 
 #[test]
@@ -196,12 +334,20 @@ fn errors_have_dockers_wording() {
     if !are_installed(&["docker", "nsenter", "bash"]) {
         return;
     }
-    let Some(cluster) = Cluster::start(User::current(), 2) else { return };
+    let Some(cluster) = Cluster::start(User::current(), 2) else {
+        return;
+    };
     let docker = |node: usize, line: &str| cluster.docker(node, line);
     let not_a_manager = "This node is not a swarm manager. Use \"docker swarm init\" or \"docker swarm join\" to connect this node to swarm and try again.";
     assert_eq!(docker(0, "node ls").expect_error(), not_a_manager);
-    assert_eq!(docker(0, "network create -d overlay early").expect_error(), not_a_manager);
-    assert_eq!(docker(0, "swarm leave").expect_error(), "This node is not part of a swarm");
+    assert_eq!(
+        docker(0, "network create -d overlay early").expect_error(),
+        not_a_manager
+    );
+    assert_eq!(
+        docker(0, "swarm leave").expect_error(),
+        "This node is not part of a swarm"
+    );
     assert_eq!(
         docker(0, "swarm init --advertise-addr nope0").expect_error(),
         "advertise address must be a non-zero IP address or network interface (with optional port number)"
@@ -213,7 +359,11 @@ fn errors_have_dockers_wording() {
     );
     invalid_joins_are_refused(&cluster);
     let token = docker(0, "swarm join-token -q worker").expect_success();
-    docker(1, &format!("swarm join --token {} 192.168.99.100:2377", token.trim())).expect_success();
+    docker(
+        1,
+        &format!("swarm join --token {} 192.168.99.100:2377", token.trim()),
+    )
+    .expect_success();
     assert_eq!(
         docker(1, "node ls").expect_error(),
         "This node is not a swarm manager. Worker nodes can't be used to view or modify cluster state. Please run this command on a manager node or promote the current node to a manager."
@@ -224,7 +374,11 @@ fn errors_have_dockers_wording() {
         docker(0, "node demote self").expect_error(),
         "rpc error: code = FailedPrecondition desc = attempting to demote the last manager of the swarm"
     );
-    assert!(docker(0, &format!("node rm {}", id.trim())).expect_error().contains("FailedPrecondition"));
+    assert!(
+        docker(0, &format!("node rm {}", id.trim()))
+            .expect_error()
+            .contains("FailedPrecondition")
+    );
     assert_eq!(
         docker(0, "swarm leave").expect_error(),
         "You are attempting to leave the swarm on a node that is participating as a manager. Removing the last manager erases all current state of the swarm. Use `--force` to ignore this message."
@@ -244,18 +398,31 @@ fn errors_have_dockers_wording() {
 
 fn invalid_joins_are_refused(cluster: &Cluster) {
     let join = |token: &str, addr: &str| {
-        cluster.docker(1, &format!("swarm join --token {token} {addr}")).expect_error()
+        cluster
+            .docker(1, &format!("swarm join --token {token} {addr}"))
+            .expect_error()
     };
-    let token = cluster.docker(0, "swarm join-token -q worker").expect_success().trim().to_owned();
-    assert_eq!(join("SWMTKN-1-abc", "192.168.99.100:2377"), "invalid join token");
+    let token = cluster
+        .docker(0, "swarm join-token -q worker")
+        .expect_success()
+        .trim()
+        .to_owned();
+    assert_eq!(
+        join("SWMTKN-1-abc", "192.168.99.100:2377"),
+        "invalid join token"
+    );
     let (head, _) = token.rsplit_once('-').unwrap();
     assert_eq!(
         join(&format!("{head}-{}", "0".repeat(25)), "192.168.99.100:2377"),
         "rpc error: code = InvalidArgument desc = A valid join token is necessary to join this cluster"
     );
-    let foreign = "SWMTKN-1-53jepeqm8u868bc2lqob0po1kup1j8993edtqs4ythxtq7pmrh-9cg0o2atvfu8d5ykhhffv06t6";
+    let foreign =
+        "SWMTKN-1-53jepeqm8u868bc2lqob0po1kup1j8993edtqs4ythxtq7pmrh-9cg0o2atvfu8d5ykhhffv06t6";
     let output = join(foreign, "192.168.99.100:2377");
-    assert!(output.starts_with("remote CA does not match fingerprint. Expected: "), "{output}");
+    assert!(
+        output.starts_with("remote CA does not match fingerprint. Expected: "),
+        "{output}"
+    );
     assert_eq!(
         join(&token, "192.168.99.101:2377"),
         "rpc error: code = Unavailable desc = connection error: desc = \"transport: Error while dialing dial tcp 192.168.99.101:2377: connect: connection refused\""
@@ -270,11 +437,19 @@ fn invalid_networks_and_services_are_refused(cluster: &Cluster) {
         "network with name helloNet already exists"
     );
     let overlap = docker("network create -d overlay --subnet 10.0.1.0/25 other").expect_error();
-    assert!(overlap.contains("Pool overlaps with other one on this address space"), "{overlap}");
-    assert!(overlap.contains("helloNet"), "the error names the owner: {overlap}");
+    assert!(
+        overlap.contains("Pool overlaps with other one on this address space"),
+        "{overlap}"
+    );
+    assert!(
+        overlap.contains("helloNet"),
+        "the error names the owner: {overlap}"
+    );
     let hello = "huyinghuan/helloworld:latest";
-    let id = docker(&format!("service create -d -q --name web --network helloNet -p 8080:8080 {hello}"))
-        .expect_success();
+    let id = docker(&format!(
+        "service create -d -q --name web --network helloNet -p 8080:8080 {hello}"
+    ))
+    .expect_success();
     let id = id.trim();
     assert_eq!(
         docker(&format!("service create -d --name two -p 8080:80 {hello}")).expect_error(),
@@ -287,13 +462,24 @@ fn invalid_networks_and_services_are_refused(cluster: &Cluster) {
         "rpc error: code = AlreadyExists desc = name conflicts with an existing object: service web already exists"
     );
     let network = docker("network inspect helloNet --format {{.Id}}").expect_success();
-    assert!(docker("network rm helloNet").expect_error().contains(&format!(
-        "rpc error: code = FailedPrecondition desc = network {} is in use by ",
-        network.trim()
-    )));
-    assert!(docker("network rm nope").expect_error().contains("network nope not found"));
+    assert!(
+        docker("network rm helloNet")
+            .expect_error()
+            .contains(&format!(
+                "rpc error: code = FailedPrecondition desc = network {} is in use by ",
+                network.trim()
+            ))
+    );
+    assert!(
+        docker("network rm nope")
+            .expect_error()
+            .contains("network nope not found")
+    );
     let created = docker("service create -d --name lost nosuch/image:latest");
-    assert!(created.succeeded && created.stderr.contains("use `hello`"), "{created:?}");
+    assert!(
+        created.succeeded && created.stderr.contains("use `hello`"),
+        "{created:?}"
+    );
     wait_until("the image is unknown", TIMEOUT, || {
         docker("service ps --no-trunc --format {{.Error}} lost")
             .expect_success()
@@ -312,22 +498,44 @@ fn random_bytes_are_counted_and_ignored(cluster: &Cluster) {
             head -c $size /dev/urandom > /dev/udp/192.168.99.100/4789
           done
         done 2>/dev/null; true"#;
-    cluster.run_in_network(cluster.client_pid, &["bash", "-c", script]).expect_success();
+    cluster
+        .run_in_network(cluster.client_pid, &["bash", "-c", script])
+        .expect_success();
     let nodes = cluster.docker(0, "node ls").expect_success();
     assert_eq!(nodes.matches(" Ready ").count(), 2, "{nodes}");
-    cluster.docker(0, "network create -d overlay after-garbage").expect_success();
-    let socket = cluster.nodes[0].docker_host.strip_prefix("unix://").unwrap();
+    cluster
+        .docker(0, "network create -d overlay after-garbage")
+        .expect_success();
+    let socket = cluster.nodes[0]
+        .docker_host
+        .strip_prefix("unix://")
+        .unwrap();
     let answer = std::process::Command::new("curl")
-        .args(["-s", "-m", "5", "--unix-socket", socket, "http://daemon/counters"])
+        .args([
+            "-s",
+            "-m",
+            "5",
+            "--unix-socket",
+            socket,
+            "http://daemon/counters",
+        ])
         .output()
         .unwrap();
     let counters: serde_json::Value = serde_json::from_slice(&answer.stdout).unwrap();
     let counter = |name: &str| counters[name].as_u64().unwrap();
     assert!(counter("manager_bad_handshake") >= 8, "{counters}");
-    assert!(counter("gossip_undecryptable") + counter("gossip_malformed") >= 20, "{counters}");
+    assert!(
+        counter("gossip_undecryptable") + counter("gossip_malformed") >= 20,
+        "{counters}"
+    );
     if are_installed(&["nft"]) {
         let chain = ["nft", "list", "chain", "ip", "swarm-gateway", "tunnels"];
-        let listed = cluster.run_in_network(cluster.nodes[0].pid, &chain).expect_success();
-        assert!(listed.contains("counter packets") && !listed.contains("counter packets 0 "), "{listed}");
+        let listed = cluster
+            .run_in_network(cluster.nodes[0].pid, &chain)
+            .expect_success();
+        assert!(
+            listed.contains("counter packets") && !listed.contains("counter packets 0 "),
+            "{listed}"
+        );
     }
 }

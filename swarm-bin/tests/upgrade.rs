@@ -1,5 +1,10 @@
 //! Nodes with an earlier version are upgraded one after the other. `dev/scripts/upgrade COMMIT` runs this test.
-#![allow(clippy::unwrap_used, clippy::indexing_slicing, clippy::print_stdout, clippy::disallowed_methods)]
+#![allow(
+    clippy::unwrap_used,
+    clippy::indexing_slicing,
+    clippy::print_stdout,
+    clippy::disallowed_methods
+)]
 #![allow(missing_docs, unreachable_pub, dead_code, reason = "tests")]
 
 mod common;
@@ -8,8 +13,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use common::{
-    Cluster, User, UserSession, are_installed, cluster_lock, failed_requests, is_running, terminate_process,
-    wait_until,
+    Cluster, User, UserSession, are_installed, cluster_lock, failed_requests, is_running,
+    terminate_process, wait_until,
 };
 
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -25,37 +30,63 @@ fn managers_and_workers_of_two_versions_work_together() {
     if !are_installed(&["docker", "nsenter"]) {
         return;
     }
-    let Some(mut session) = UserSession::start(User::Root) else { return };
+    let Some(mut session) = UserSession::start(User::Root) else {
+        return;
+    };
     session.program = PathBuf::from(before);
-    let description = session.swarm_bin("demo --bare --keep --json --nodes 4").expect_success();
+    let description = session
+        .swarm_bin("demo --bare --keep --json --nodes 4")
+        .expect_success();
     let cluster = Cluster::from_description(session, &description);
-    cluster.docker(0, "swarm init --advertise-addr eth1").expect_success();
+    cluster
+        .docker(0, "swarm init --advertise-addr eth1")
+        .expect_success();
     for (node, role) in [(1, "manager"), (2, "manager"), (3, "worker")] {
-        let token = cluster.docker(0, &format!("swarm join-token -q {role}")).expect_success();
-        let join = format!("swarm join --token {} {}:2377", token.trim(), cluster.nodes[0].addr);
+        let token = cluster
+            .docker(0, &format!("swarm join-token -q {role}"))
+            .expect_success();
+        let join = format!(
+            "swarm join --token {} {}:2377",
+            token.trim(),
+            cluster.nodes[0].addr
+        );
         cluster.docker(node, &join).expect_success();
     }
-    cluster.docker(0, "network create -d overlay backend").expect_success();
+    cluster
+        .docker(0, "network create -d overlay backend")
+        .expect_success();
     let hello = "--network backend huyinghuan/helloworld:latest";
     cluster
-        .docker(0, &format!("service create --name web --replicas 4 -p 8080:8080 {hello}"))
+        .docker(
+            0,
+            &format!("service create --name web --replicas 4 -p 8080:8080 {hello}"),
+        )
         .expect_success();
 
     let requests = cluster.start_requests(&[0, 1, 2, 3]);
     // The first leader stays for two steps, so leaders of both versions have followers and workers of the other one.
     for node in [3, 2, 1, 0] {
-        let daemon = if node == 0 { follow_a_newer_leader(&cluster) } else { cluster.nodes[node].daemon_pid };
+        let daemon = if node == 0 {
+            follow_a_newer_leader(&cluster)
+        } else {
+            cluster.nodes[node].daemon_pid
+        };
         stop(daemon);
         cluster.start_daemon_of(node, Path::new(env!("CARGO_BIN_EXE_swarm-bin")));
         let name = &cluster.nodes[node].name;
         wait_until("the node is ready", TIMEOUT, || {
-            let nodes = cluster.docker(node.min(2), "node ls --format {{.Hostname}}={{.Status}}").stdout;
+            let nodes = cluster
+                .docker(node.min(2), "node ls --format {{.Hostname}}={{.Status}}")
+                .stdout;
             nodes.lines().any(|line| line == format!("{name}=Ready"))
         });
         for manager in 0..3 {
             let service = format!("after-{name}-{manager}");
             cluster
-                .docker(manager, &format!("service create --name {service} --replicas 4 {hello}"))
+                .docker(
+                    manager,
+                    &format!("service create --name {service} --replicas 4 {hello}"),
+                )
                 .expect_success();
         }
         println!("{name} is upgraded");
@@ -65,9 +96,24 @@ fn managers_and_workers_of_two_versions_work_together() {
     println!("{} of {} requests failed", failed.len(), requests.len());
     assert!(failed.is_empty(), "{failed:?}");
     for manager in 0..3 {
-        let services = cluster.docker(manager, "service ls --format {{.Replicas}}").expect_success();
-        assert_eq!(services.lines().filter(|replicas| *replicas == "4/4").count(), 13, "{services}");
-        assert_eq!(cluster.docker(manager, UPDATE_STATE).expect_success().trim(), "rollback_completed");
+        let services = cluster
+            .docker(manager, "service ls --format {{.Replicas}}")
+            .expect_success();
+        assert_eq!(
+            services
+                .lines()
+                .filter(|replicas| *replicas == "4/4")
+                .count(),
+            13,
+            "{services}"
+        );
+        assert_eq!(
+            cluster
+                .docker(manager, UPDATE_STATE)
+                .expect_success()
+                .trim(),
+            "rollback_completed"
+        );
     }
 }
 
@@ -82,14 +128,22 @@ fn follow_a_newer_leader(cluster: &Cluster) -> u32 {
     wait_until("the older manager answers", TIMEOUT, || {
         cluster.docker(0, "service ls").stdout.contains("broken")
     });
-    let update = "service update -d --update-failure-action rollback --entrypoint /bin/false broken";
+    let update =
+        "service update -d --update-failure-action rollback --entrypoint /bin/false broken";
     cluster.docker(1, update).expect_success();
     wait_until("the rollback is completed", TIMEOUT, || {
         cluster.docker(1, UPDATE_STATE).stdout.trim() == "rollback_completed"
     });
     let answer = cluster.docker(0, UPDATE_STATE);
-    assert!(answer.stdout.trim() == "rollback_completed" || answer.stderr.contains("stopped"), "{answer:?}");
-    println!("the older manager answers: {}{}", answer.stdout.trim(), answer.stderr.trim());
+    assert!(
+        answer.stdout.trim() == "rollback_completed" || answer.stderr.contains("stopped"),
+        "{answer:?}"
+    );
+    println!(
+        "the older manager answers: {}{}",
+        answer.stdout.trim(),
+        answer.stderr.trim()
+    );
     daemon.program_pid()
 }
 

@@ -20,7 +20,10 @@ use crate::tuning::Tuning;
 
 /// Measures data planes, the routing mesh, the managers and their faults
 #[derive(Clone, Debug, Subcommand)]
-#[expect(missing_docs, reason = "clap would print it instead of the help of the arguments")]
+#[expect(
+    missing_docs,
+    reason = "clap would print it instead of the help of the arguments"
+)]
 pub enum BenchCommand {
     Dataplane(DataplaneArgs),
     Mesh(MeshArgs),
@@ -73,7 +76,12 @@ pub(crate) struct Plan {
     #[arg(long, value_delimiter = ',', value_name = "LAYOUT,…")]
     pub(crate) only: Vec<String>,
     /// Runs only these tests: tcp_bulk, tcp_bulk4, pps64, tcp_rr
-    #[arg(long, value_delimiter = ',', value_name = "TEST,…", hide_possible_values = true)]
+    #[arg(
+        long,
+        value_delimiter = ',',
+        value_name = "TEST,…",
+        hide_possible_values = true
+    )]
     pub(crate) tests: Vec<Test>,
     /// Includes optional layouts and tests
     #[arg(long)]
@@ -117,7 +125,10 @@ impl BenchCommand {
         }
         args.plan.iperf3()?;
         let json = args.json.then(|| "--json".into());
-        launch::launch("bench-run", args.plan.command_line().into_iter().chain(json))
+        launch::launch(
+            "bench-run",
+            args.plan.command_line().into_iter().chain(json),
+        )
     }
 }
 
@@ -129,11 +140,20 @@ impl Plan {
     /// A name in `--only` is unknown.
     pub(crate) fn layouts(&self) -> Result<Vec<&'static Layout>, BenchError> {
         let names: BTreeSet<&str> = self.only.iter().map(String::as_str).collect();
-        if let Some(name) = names.iter().find(|name| Layout::ALL.iter().all(|layout| layout.name != **name)) {
-            return Err(BenchError::UnknownLayout { name: (*name).to_owned() });
+        if let Some(name) = names
+            .iter()
+            .find(|name| Layout::ALL.iter().all(|layout| layout.name != **name))
+        {
+            return Err(BenchError::UnknownLayout {
+                name: (*name).to_owned(),
+            });
         }
         let layouts = Layout::ALL.iter().filter(|layout| {
-            if names.is_empty() { self.all || !layout.is_optional } else { names.contains(layout.name) }
+            if names.is_empty() {
+                self.all || !layout.is_optional
+            } else {
+                names.contains(layout.name)
+            }
         });
         Ok(layouts.collect())
     }
@@ -141,7 +161,11 @@ impl Plan {
     /// Returns the selected tests.
     pub(crate) fn tests(&self) -> Vec<Test> {
         let tests = Test::value_variants().iter().copied().filter(|test| {
-            if self.tests.is_empty() { self.all || !test.is_optional() } else { self.tests.contains(test) }
+            if self.tests.is_empty() {
+                self.all || !test.is_optional()
+            } else {
+                self.tests.contains(test)
+            }
         });
         tests.collect()
     }
@@ -157,7 +181,10 @@ impl Plan {
             Load::Own => Ok(false),
             Load::Auto => Ok(is_whole && IPERF3.find().is_ok()),
             Load::Iperf3 if is_whole => IPERF3.find().map(|_| true),
-            Load::Iperf3 => Err(BenchError::program("iperf3", "--seconds must be a whole number")),
+            Load::Iperf3 => Err(BenchError::program(
+                "iperf3",
+                "--seconds must be a whole number",
+            )),
         }
     }
 
@@ -168,11 +195,16 @@ impl Plan {
     /// A name in `--only` is unknown.
     pub(crate) fn summary(&self) -> Result<String, BenchError> {
         let (layouts, tests, rounds) = (self.layouts()?.len(), self.tests().len(), self.rounds);
-        let runs = u32::try_from(layouts * tests).unwrap_or(u32::MAX).saturating_mul(rounds);
+        let runs = u32::try_from(layouts * tests)
+            .unwrap_or(u32::MAX)
+            .saturating_mul(rounds);
         // 0.15 s to start and end processes, 10 s to build the testbeds.
         let seconds = f64::from(runs) * (self.seconds + 0.15) + 10.0;
-        let duration =
-            if seconds < 100.0 { format!("{seconds:.0} s") } else { format!("{:.0} min", seconds / 60.0) };
+        let duration = if seconds < 100.0 {
+            format!("{seconds:.0} s")
+        } else {
+            format!("{:.0} min", seconds / 60.0)
+        };
         Ok(format!(
             "{layouts} layouts, {tests} tests of {} s, {rounds} rounds: about {duration}",
             self.seconds
@@ -181,8 +213,11 @@ impl Plan {
 
     /// Returns the arguments that describe this plan.
     pub(crate) fn command_line(&self) -> Vec<OsString> {
-        let mut args: Vec<OsString> =
-            vec!["--rounds".into(), self.rounds.to_string().into(), "--seconds".into()];
+        let mut args: Vec<OsString> = vec![
+            "--rounds".into(),
+            self.rounds.to_string().into(),
+            "--seconds".into(),
+        ];
         args.push(self.seconds.to_string().into());
         for layout in &self.only {
             args.extend(["--only".into(), layout.into()]);
@@ -202,21 +237,33 @@ impl Plan {
 
 /// Returns a value as it is written on the command line.
 fn value_name(value: impl ValueEnum) -> Option<OsString> {
-    value.to_possible_value().map(|value| value.get_name().into())
+    value
+        .to_possible_value()
+        .map(|value| value.get_name().into())
 }
 
 fn layout_list(layouts: &[&Layout]) -> String {
     let mut table = Table::new(["LAYOUT", "DESCRIPTION", ""]);
     for layout in layouts {
-        let absent = layout.install_command().map(|remedy| format!("absent: {remedy}"));
-        table.row([layout.name.into(), layout.description.into(), absent.unwrap_or_default()]);
+        let absent = layout
+            .install_command()
+            .map(|remedy| format!("absent: {remedy}"));
+        table.row([
+            layout.name.into(),
+            layout.description.into(),
+            absent.unwrap_or_default(),
+        ]);
     }
     table.render()
 }
 
 fn parse_seconds(text: &str) -> Result<f64, String> {
     let seconds: f64 = text.parse().map_err(|_| "not a number".to_owned())?;
-    if (0.05..=600.0).contains(&seconds) { Ok(seconds) } else { Err("0.05 to 600".to_owned()) }
+    if (0.05..=600.0).contains(&seconds) {
+        Ok(seconds)
+    } else {
+        Err("0.05 to 600".to_owned())
+    }
 }
 
 #[cfg(test)]
@@ -248,9 +295,14 @@ mod tests {
 
     #[test]
     fn values_out_of_range_are_refused() {
-        for line in
-            ["--nice 20", "--nice -21", "--real-time 0", "--real-time 100", "--rounds 0", "--seconds 0"]
-        {
+        for line in [
+            "--nice 20",
+            "--nice -21",
+            "--real-time 0",
+            "--real-time 100",
+            "--rounds 0",
+            "--seconds 0",
+        ] {
             let words = std::iter::once("x").chain(line.split_ascii_whitespace());
             assert!(CommandLine::try_parse_from(words).is_err(), "{line}");
         }
@@ -262,7 +314,10 @@ mod tests {
     #[test]
     fn layouts_keep_their_order_and_optional_ones_need_a_switch() {
         let layouts = plan("--only docker,raw").layouts().unwrap();
-        assert_eq!(layouts.iter().map(|layout| layout.name).collect::<Vec<_>>(), ["raw", "docker"]);
+        assert_eq!(
+            layouts.iter().map(|layout| layout.name).collect::<Vec<_>>(),
+            ["raw", "docker"]
+        );
         assert!(plan("--all").layouts().unwrap().len() >= plan("").layouts().unwrap().len());
         assert!(plan("--only nobody").layouts().is_err());
         assert!(!plan("").tests().contains(&Test::TcpBulk4));

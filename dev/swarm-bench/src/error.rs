@@ -35,11 +35,17 @@ pub enum BenchError {
     #[error("{action} took more than {seconds} s")]
     Timeout { action: String, seconds: u64 },
     #[error("the user-space data plane cannot {action}: {source}")]
-    UserPlane { action: &'static str, source: Box<dyn std::error::Error + Send + Sync> },
+    UserPlane {
+        action: &'static str,
+        source: Box<dyn std::error::Error + Send + Sync>,
+    },
 }
 
 impl BenchError {
     pub(crate) fn program(program: impl Into<String>, message: impl ToString) -> Self {
-        Self::Program { program: program.into(), message: message.to_string() }
+        Self::Program {
+            program: program.into(),
+            message: message.to_string(),
+        }
     }
 }

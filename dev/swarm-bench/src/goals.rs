@@ -77,7 +77,11 @@ impl Goal {
 
     /// Whether a median is at least as good as this limit.
     fn is_reached(&self, median: f64, limit: f64) -> bool {
-        if self.is_minimum() { median >= limit } else { median <= limit }
+        if self.is_minimum() {
+            median >= limit
+        } else {
+            median <= limit
+        }
     }
 }
 

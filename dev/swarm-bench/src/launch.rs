@@ -16,12 +16,19 @@ use crate::rows::build_kind;
 /// # Errors
 ///
 /// The benchmark did not start.
-pub(crate) fn launch(subcommand: &str, args: impl Iterator<Item = OsString>) -> Result<ExitCode, BenchError> {
+pub(crate) fn launch(
+    subcommand: &str,
+    args: impl Iterator<Item = OsString>,
+) -> Result<ExitCode, BenchError> {
     if !geteuid().is_root() {
         return Err(BenchError::NotRoot);
     }
     let sandbox = Sandbox::create("swarm-bench")?;
-    let Some(Supervisor { mut process, output }) = sandbox.run(subcommand, args)? else {
+    let Some(Supervisor {
+        mut process,
+        output,
+    }) = sandbox.run(subcommand, args)?
+    else {
         return Ok(ExitCode::from(130));
     };
     if !output.is_empty() {
@@ -33,5 +40,9 @@ pub(crate) fn launch(subcommand: &str, args: impl Iterator<Item = OsString>) -> 
             "this build is not optimised for speed; for comparable results: cargo build --profile dist -p swarm-bin",
         );
     }
-    Ok(if status.success() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(if status.success() {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::FAILURE
+    })
 }

@@ -118,7 +118,12 @@ impl TestRunner {
     ///
     /// It does not.
     pub(crate) fn wait_until_connected(&self, testbed: &Testbed) -> Result<(), BenchError> {
-        Self { seconds: 0.05, ..*self }.round_trips(testbed, &[]).map(drop)
+        Self {
+            seconds: 0.05,
+            ..*self
+        }
+        .round_trips(testbed, &[])
+        .map(drop)
     }
 
     /// Runs a test.
@@ -132,9 +137,15 @@ impl TestRunner {
                 let before = CpuTimes::read();
                 let throughput = self.throughput(testbed, 1)?;
                 let cores = CpuTimes::read().busy_cores_since(before);
-                Ok(vec![Sample::new(Metric::TcpBulk, throughput), Sample::new(Metric::TcpBulkCores, cores)])
+                Ok(vec![
+                    Sample::new(Metric::TcpBulk, throughput),
+                    Sample::new(Metric::TcpBulkCores, cores),
+                ])
             }
-            Test::TcpBulk4 => Ok(vec![Sample::new(Metric::TcpBulk4, self.throughput(testbed, 4)?)]),
+            Test::TcpBulk4 => Ok(vec![Sample::new(
+                Metric::TcpBulk4,
+                self.throughput(testbed, 4)?,
+            )]),
             Test::Pps64 => Ok(vec![Sample::new(Metric::Pps64, self.packet_rate(testbed)?)]),
             Test::TcpRr => {
                 let any_cpu = self.round_trips(testbed, &[])?;
@@ -165,7 +176,10 @@ impl TestRunner {
         let mut server = IPERF3.command()?;
         server.args(["-s", "-1", "--forceflush", "-p", &port]);
         let mut server = PipedProcess::start(&testbed.server, server, None)?;
-        while !server.next_line(self.timeout())?.starts_with("Server listening") {}
+        while !server
+            .next_line(self.timeout())?
+            .starts_with("Server listening")
+        {}
         let mut client = IPERF3.command()?;
         let (streams, seconds) = (streams.to_string(), self.seconds.to_string());
         client.args([
@@ -183,9 +197,17 @@ impl TestRunner {
         ]);
         let output = PipedProcess::start(&testbed.client, client, None)?.finish(self.timeout())?;
         let result: Value = parse_result(&output)?;
-        let rate = result.pointer("/end/sum_received/bits_per_second").and_then(Value::as_f64);
+        let rate = result
+            .pointer("/end/sum_received/bits_per_second")
+            .and_then(Value::as_f64);
         rate.map(|bits| bits / 1e9).ok_or_else(|| {
-            BenchError::program("iperf3", result.get("error").and_then(Value::as_str).unwrap_or("no result"))
+            BenchError::program(
+                "iperf3",
+                result
+                    .get("error")
+                    .and_then(Value::as_str)
+                    .unwrap_or("no result"),
+            )
         })
     }
 
@@ -194,7 +216,11 @@ impl TestRunner {
         let seconds = self.seconds.to_string();
         let mut server = Self::start_server(testbed, &["count", "--seconds", &seconds])?;
         // The client sends slightly longer than the server counts.
-        Self { seconds: self.seconds + 0.05, ..*self }.run_client(testbed, &["flood"])?;
+        Self {
+            seconds: self.seconds + 0.05,
+            ..*self
+        }
+        .run_client(testbed, &["flood"])?;
         let received: Received = parse_result(&server.finish(self.timeout())?)?;
         Ok(received.rate() / 1e3)
     }
@@ -241,19 +267,34 @@ impl CpuTimes {
     }
 
     fn parse(stat: &str) -> Self {
-        let core_lines =
-            stat.lines().filter_map(|line| line.strip_prefix("cpu")).filter(|rest| !rest.starts_with(' '));
+        let core_lines = stat
+            .lines()
+            .filter_map(|line| line.strip_prefix("cpu"))
+            .filter(|rest| !rest.starts_with(' '));
         let cores = u32::try_from(core_lines.count()).unwrap_or_default();
-        let ticks = stat.lines().next().unwrap_or_default().split_ascii_whitespace().skip(1);
+        let ticks = stat
+            .lines()
+            .next()
+            .unwrap_or_default()
+            .split_ascii_whitespace()
+            .skip(1);
         // user, nice, system, idle, iowait, irq, softirq, steal; the fields after them are included in `user`.
         let ticks: Vec<f64> = ticks.take(8).filter_map(|text| text.parse().ok()).collect();
         let idle = ticks.iter().skip(3).take(2).sum();
-        Self { all: ticks.iter().sum(), idle, cores: f64::from(cores) }
+        Self {
+            all: ticks.iter().sum(),
+            idle,
+            cores: f64::from(cores),
+        }
     }
 
     fn busy_cores_since(self, before: Self) -> f64 {
         let all = self.all - before.all;
-        if all > 0.0 { self.cores * (1.0 - (self.idle - before.idle) / all) } else { 0.0 }
+        if all > 0.0 {
+            self.cores * (1.0 - (self.idle - before.idle) / all)
+        } else {
+            0.0
+        }
     }
 }
 
@@ -261,7 +302,13 @@ impl CpuTimes {
 fn load_command(testbed: &Testbed, args: &[&str]) -> Command {
     let mut command = own_program();
     let (role, options) = args.split_first().unwrap_or((&"", &[]));
-    command.args(["bench-load", role, &load::server_address(testbed.server_addr).to_string()]).args(options);
+    command
+        .args([
+            "bench-load",
+            role,
+            &load::server_address(testbed.server_addr).to_string(),
+        ])
+        .args(options);
     command
 }
 
@@ -285,18 +332,29 @@ mod tests {
     #[test]
     fn busy_cores_are_counted() {
         let [begin, end] = ["100 0 100 1000", "250 0 100 1050"].map(|times| {
-            CpuTimes::parse(&format!("cpu  {times} 50 0 0 0 7 7\ncpu0 1 2 3\ncpu1 1 2 3\nintr 5\n"))
+            CpuTimes::parse(&format!(
+                "cpu  {times} 50 0 0 0 7 7\ncpu0 1 2 3\ncpu1 1 2 3\nintr 5\n"
+            ))
         });
         let busy = end.busy_cores_since(begin);
         assert!((busy - 1.5).abs() < 1e-9, "{busy}");
-        assert!(CpuTimes::default().busy_cores_since(CpuTimes::default()).abs() < 1e-9);
+        assert!(
+            CpuTimes::default()
+                .busy_cores_since(CpuTimes::default())
+                .abs()
+                < 1e-9
+        );
     }
 
     #[test]
     fn numbers_have_three_significant_digits() {
-        for (value, text) in
-            [(0.123, "0.12"), (9.999, "10.0"), (21.84, "21.8"), (99.97, "100"), (1234.5, "1234")]
-        {
+        for (value, text) in [
+            (0.123, "0.12"),
+            (9.999, "10.0"),
+            (21.84, "21.8"),
+            (99.97, "100"),
+            (1234.5, "1234"),
+        ] {
             assert_eq!(format_number(value), text);
         }
     }

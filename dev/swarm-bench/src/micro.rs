@@ -5,8 +5,8 @@ use std::net::IpAddr;
 
 use overlay_core::offload::Offload;
 use overlay_core::wire::{
-    Ecn, EtherType, EthernetFrame, EthernetHeader, Ipv4Header, Ipv4Packet, TcpFlags, TcpHeader, TcpSegment,
-    UdpDatagram, UdpHeader, VxlanHeader, VxlanPacket, protocol,
+    Ecn, EtherType, EthernetFrame, EthernetHeader, Ipv4Header, Ipv4Packet, TcpFlags, TcpHeader,
+    TcpSegment, UdpDatagram, UdpHeader, VxlanHeader, VxlanPacket, protocol,
 };
 use overlay_core::{Location, MacAddr, Network, PortId, VXLAN_PORT, Vni, Vtep};
 use swarm_client::clock;
@@ -58,7 +58,9 @@ fn parse(bytes: &[u8]) -> Option<TcpHeader> {
     let tunnelled = VxlanPacket::parse(datagram.payload).ok()?;
     let inner = EthernetFrame::parse(tunnelled.frame).ok()?;
     let inner = Ipv4Packet::parse(inner.payload).ok()?;
-    TcpSegment::parse(inner.payload).ok().map(|segment| segment.header)
+    TcpSegment::parse(inner.payload)
+        .ok()
+        .map(|segment| segment.header)
 }
 
 /// A `Vtep` with many networks and forwarding entries, and packets that use all of them.
@@ -80,28 +82,45 @@ impl Workload {
             let port = PortId::new(network);
             let remote = (1..=entries).map(|index| (mac(1, index), Location::Vtep(REMOTE_NODE)));
             let forwarding_table = remote.chain([(local_mac, Location::Port(port))]).collect();
-            let network = Network { forwarding_table, mtu: Some(1450), ..Network::default() };
+            let network = Network {
+                forwarding_table,
+                mtu: Some(1450),
+                ..Network::default()
+            };
             vtep.set_network(vni, network).map_err(setup_error)?;
             for index in 0..PACKETS.div_ceil(networks) {
                 // 7919 is prime, so that consecutive packets use different entries.
                 let remote_mac = mac(1, 1 + index.wrapping_mul(7919) % entries);
                 frames.push(ethernet(remote_mac, local_mac, &segment()));
                 let header = VxlanHeader { vni }.to_bytes();
-                datagrams.push([&header[..], &ethernet(local_mac, remote_mac, &segment())].concat());
+                datagrams
+                    .push([&header[..], &ethernet(local_mac, remote_mac, &segment())].concat());
                 ports.push(port);
             }
         }
         // Consecutive packets belong to different networks.
         let stride = usize::try_from(PACKETS.div_ceil(networks)).unwrap_or(1);
-        let (frames, datagrams) = (interleaved(&frames, stride), interleaved(&datagrams, stride));
-        Ok(Self { vtep, frames, datagrams, ports: interleaved(&ports, stride), next: 0 })
+        let (frames, datagrams) = (
+            interleaved(&frames, stride),
+            interleaved(&datagrams, stride),
+        );
+        Ok(Self {
+            vtep,
+            frames,
+            datagrams,
+            ports: interleaved(&ports, stride),
+            next: 0,
+        })
     }
 
     fn handle_next_frame(&mut self) {
         self.next += 1;
         let index = self.next % self.frames.len().max(1);
         if let (Some(frame), Some(port)) = (self.frames.get_mut(index), self.ports.get(index)) {
-            let _ = black_box(self.vtep.handle_frame(batch_time(), *port, Offload::NONE, frame));
+            let _ = black_box(
+                self.vtep
+                    .handle_frame(batch_time(), *port, Offload::NONE, frame),
+            );
         }
     }
 
@@ -109,19 +128,33 @@ impl Workload {
         self.next += 1;
         let index = self.next % self.datagrams.len().max(1);
         if let Some(datagram) = self.datagrams.get_mut(index) {
-            let _ = black_box(self.vtep.handle_datagram(batch_time(), REMOTE_NODE, Ecn::NotEct, datagram));
+            let _ = black_box(self.vtep.handle_datagram(
+                batch_time(),
+                REMOTE_NODE,
+                Ecn::NotEct,
+                datagram,
+            ));
         }
     }
 }
 
 fn setup_error(error: impl std::error::Error) -> BenchError {
-    BenchError::Testbed { report: error.to_string() }
+    BenchError::Testbed {
+        report: error.to_string(),
+    }
 }
 
 /// Returns the values 0, `stride`, 2 × `stride`, …, then 1, `stride` + 1, … .
 fn interleaved<T: Clone>(values: &[T], stride: usize) -> Vec<T> {
     (0..stride)
-        .flat_map(|first| values.iter().skip(first).step_by(stride).cloned().collect::<Vec<_>>())
+        .flat_map(|first| {
+            values
+                .iter()
+                .skip(first)
+                .step_by(stride)
+                .cloned()
+                .collect::<Vec<_>>()
+        })
         .collect()
 }
 
@@ -135,12 +168,24 @@ fn batch_time() -> std::time::Instant {
 fn datagram() -> Vec<u8> {
     let (one, two) = (mac(0, 1), mac(0, 2));
     let inner = ethernet(one, two, &segment());
-    let header = Vni::new(4097).map(|vni| VxlanHeader { vni }.to_bytes()).unwrap_or_default();
+    let header = Vni::new(4097)
+        .map(|vni| VxlanHeader { vni }.to_bytes())
+        .unwrap_or_default();
     let payload = [&header[..], &inner].concat();
     let mut udp = [0; UdpHeader::LEN];
     let payload_len = u16::try_from(payload.len()).unwrap_or_default();
-    UdpHeader { source_port: 50000, destination_port: VXLAN_PORT, payload_len, checksum: 0 }.emit(&mut udp);
-    ethernet(two, one, &ipv4(protocol::UDP, &[&udp[..], &payload].concat()))
+    UdpHeader {
+        source_port: 50000,
+        destination_port: VXLAN_PORT,
+        payload_len,
+        checksum: 0,
+    }
+    .emit(&mut udp);
+    ethernet(
+        two,
+        one,
+        &ipv4(protocol::UDP, &[&udp[..], &payload].concat()),
+    )
 }
 
 /// Returns an IPv4 packet with a TCP segment of 1400 bytes.
@@ -163,7 +208,12 @@ fn segment() -> Vec<u8> {
 
 fn ethernet(destination: MacAddr, source: MacAddr, payload: &[u8]) -> Vec<u8> {
     let mut header = [0; EthernetHeader::LEN];
-    EthernetHeader { destination, source, ethertype: EtherType::IPV4 }.emit(&mut header);
+    EthernetHeader {
+        destination,
+        source,
+        ethertype: EtherType::IPV4,
+    }
+    .emit(&mut header);
     [&header[..], payload].concat()
 }
 
@@ -216,7 +266,10 @@ mod tests {
 
     #[test]
     fn the_whole_datagram_is_parsed() {
-        assert_eq!(parse(&datagram()).map(|header| header.destination_port), Some(5201));
+        assert_eq!(
+            parse(&datagram()).map(|header| header.destination_port),
+            Some(5201)
+        );
     }
 
     #[test]
@@ -228,7 +281,9 @@ mod tests {
             assert!(matches!(verdict, Verdict::Send { .. }), "{verdict:?}");
         }
         for datagram in &mut workload.datagrams {
-            let verdict = workload.vtep.handle_datagram(now, REMOTE_NODE, Ecn::NotEct, datagram);
+            let verdict = workload
+                .vtep
+                .handle_datagram(now, REMOTE_NODE, Ecn::NotEct, datagram);
             assert!(matches!(verdict, Verdict::Deliver { .. }), "{verdict:?}");
         }
     }

@@ -21,16 +21,46 @@ pub(crate) struct Program {
     pub(crate) package: &'static str,
 }
 
-pub(crate) const IP: Program = Program { name: "ip", package: "iproute2" };
-pub(crate) const BRIDGE: Program = Program { name: "bridge", package: "iproute2" };
-pub(crate) const ETHTOOL: Program = Program { name: "ethtool", package: "ethtool" };
-pub(crate) const IPERF3: Program = Program { name: "iperf3", package: "iperf3" };
-pub(crate) const NEBULA: Program = Program { name: "nebula", package: "nebula" };
-pub(crate) const NEBULA_CERT: Program = Program { name: "nebula-cert", package: "nebula" };
-pub(crate) const FASTD: Program = Program { name: "fastd", package: "fastd" };
-pub(crate) const WIREGUARD_GO: Program = Program { name: "wireguard-go", package: "wireguard-go" };
-pub(crate) const WG: Program = Program { name: "wg", package: "wireguard-tools" };
-pub(crate) const TINCD: Program = Program { name: "tincd", package: "tinc" };
+pub(crate) const IP: Program = Program {
+    name: "ip",
+    package: "iproute2",
+};
+pub(crate) const BRIDGE: Program = Program {
+    name: "bridge",
+    package: "iproute2",
+};
+pub(crate) const ETHTOOL: Program = Program {
+    name: "ethtool",
+    package: "ethtool",
+};
+pub(crate) const IPERF3: Program = Program {
+    name: "iperf3",
+    package: "iperf3",
+};
+pub(crate) const NEBULA: Program = Program {
+    name: "nebula",
+    package: "nebula",
+};
+pub(crate) const NEBULA_CERT: Program = Program {
+    name: "nebula-cert",
+    package: "nebula",
+};
+pub(crate) const FASTD: Program = Program {
+    name: "fastd",
+    package: "fastd",
+};
+pub(crate) const WIREGUARD_GO: Program = Program {
+    name: "wireguard-go",
+    package: "wireguard-go",
+};
+pub(crate) const WG: Program = Program {
+    name: "wg",
+    package: "wireguard-tools",
+};
+pub(crate) const TINCD: Program = Program {
+    name: "tincd",
+    package: "tinc",
+};
 
 impl Program {
     /// Returns the path of the program.
@@ -43,9 +73,11 @@ impl Program {
         // PATH does not always contain these directories.
         let system_dirs = ["/usr/sbin", "/sbin", "/usr/local/sbin"].map(PathBuf::from);
         let mut dirs = std::env::split_paths(&path).chain(system_dirs);
-        dirs.find_map(|dir| Some(dir.join(self.name)).filter(|file| file.is_file())).ok_or_else(|| {
-            BenchError::Absent { name: self.name.to_owned(), remedy: format!("apt install {}", self.package) }
-        })
+        dirs.find_map(|dir| Some(dir.join(self.name)).filter(|file| file.is_file()))
+            .ok_or_else(|| BenchError::Absent {
+                name: self.name.to_owned(),
+                remedy: format!("apt install {}", self.package),
+            })
     }
 
     /// Returns a command that runs the program.
@@ -88,8 +120,15 @@ pub(crate) fn exit_when_stdin_is_closed(dir: PathBuf) {
 /// # Errors
 ///
 /// The command did not start, or it failed. The error contains its output.
-pub(crate) fn run_to_end(netns: &NetNs, mut command: Command, input: &str) -> Result<String, BenchError> {
-    command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+pub(crate) fn run_to_end(
+    netns: &NetNs,
+    mut command: Command,
+    input: &str,
+) -> Result<String, BenchError> {
+    command
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped());
     let name = description(&command);
     let mut child = spawn(netns, command)?;
     if let Some(mut stdin) = child.stdin.take() {
@@ -101,7 +140,10 @@ pub(crate) fn run_to_end(netns: &NetNs, mut command: Command, input: &str) -> Re
     }
     let text = [output.stderr, output.stdout].concat();
     let text = String::from_utf8_lossy(&text);
-    Err(BenchError::program(name, format!("{}: {}", output.status, text.trim())))
+    Err(BenchError::program(
+        name,
+        format!("{}: {}", output.status, text.trim()),
+    ))
 }
 
 /// A process that is killed when this value is dropped.
@@ -117,12 +159,19 @@ impl BackgroundProcess {
     /// # Errors
     ///
     /// It did not start.
-    pub(crate) fn start(netns: &NetNs, mut command: Command, log: &Path) -> Result<Self, BenchError> {
+    pub(crate) fn start(
+        netns: &NetNs,
+        mut command: Command,
+        log: &Path,
+    ) -> Result<Self, BenchError> {
         let file = open_log(log)?;
         let stdout = file.try_clone().context("open a log file")?;
         command.stdin(Stdio::null()).stdout(stdout).stderr(file);
         let name = description(&command);
-        Ok(Self { child: spawn(netns, command)?.into(), name })
+        Ok(Self {
+            child: spawn(netns, command)?.into(),
+            name,
+        })
     }
 
     /// Checks that the process still runs.
@@ -152,7 +201,11 @@ impl PipedProcess {
     /// # Errors
     ///
     /// It did not start.
-    pub(crate) fn start(netns: &NetNs, mut command: Command, log: Option<&Path>) -> Result<Self, BenchError> {
+    pub(crate) fn start(
+        netns: &NetNs,
+        mut command: Command,
+        log: Option<&Path>,
+    ) -> Result<Self, BenchError> {
         command.stdin(Stdio::piped()).stdout(Stdio::piped());
         if let Some(log) = log {
             command.stderr(open_log(log)?);
@@ -169,7 +222,11 @@ impl PipedProcess {
                 }
             });
         }
-        Ok(Self { stdin: child.stdin.take(), process: BackgroundProcess { name, child }, lines })
+        Ok(Self {
+            stdin: child.stdin.take(),
+            process: BackgroundProcess { name, child },
+            lines,
+        })
     }
 
     /// Returns the next line of standard output.
@@ -206,24 +263,43 @@ impl PipedProcess {
     }
 
     fn timeout_error(&self, timeout: Duration) -> BenchError {
-        BenchError::Timeout { action: self.process.name.clone(), seconds: timeout.as_secs() }
+        BenchError::Timeout {
+            action: self.process.name.clone(),
+            seconds: timeout.as_secs(),
+        }
     }
 }
 
 fn spawn(netns: &NetNs, mut command: Command) -> Result<Child, BenchError> {
     let name = description(&command);
-    let spawned = netns.run(|| command.spawn()).context("enter a network namespace")?;
+    let spawned = netns
+        .run(|| command.spawn())
+        .context("enter a network namespace")?;
     spawned.map_err(|error| BenchError::program(name, error))
 }
 
 fn open_log(path: &Path) -> Result<File, BenchError> {
-    Ok(File::options().create(true).append(true).open(path).context("open a log file")?)
+    Ok(File::options()
+        .create(true)
+        .append(true)
+        .open(path)
+        .context("open a log file")?)
 }
 
 /// Returns the name of the program and its first two arguments.
 fn description(command: &Command) -> String {
-    let program = Path::new(command.get_program()).file_name().unwrap_or_default().to_string_lossy();
-    let program = if program == "exe" { "swarm-bin".into() } else { program };
+    let program = Path::new(command.get_program())
+        .file_name()
+        .unwrap_or_default()
+        .to_string_lossy();
+    let program = if program == "exe" {
+        "swarm-bin".into()
+    } else {
+        program
+    };
     let args = command.get_args().take(2).map(|arg| arg.to_string_lossy());
-    std::iter::once(program).chain(args).collect::<Vec<_>>().join(" ")
+    std::iter::once(program)
+        .chain(args)
+        .collect::<Vec<_>>()
+        .join(" ")
 }

@@ -48,32 +48,59 @@ impl Report {
     /// An empty report.
     pub(crate) fn new(rounds: u32, seconds: f64, iperf3: bool) -> Self {
         let load = if iperf3 { "iperf3" } else { "own" };
-        Self { rounds, seconds, load, ..Self::default() }
+        Self {
+            rounds,
+            seconds,
+            load,
+            ..Self::default()
+        }
     }
 
     /// Adds a measured value.
-    pub(crate) fn add_sample(&mut self, layout: &'static str, metric: Metric, round: u32, value: f64) {
-        self.samples.entry((layout, metric)).or_default().insert(round, value);
+    pub(crate) fn add_sample(
+        &mut self,
+        layout: &'static str,
+        metric: Metric,
+        round: u32,
+        value: f64,
+    ) {
+        self.samples
+            .entry((layout, metric))
+            .or_default()
+            .insert(round, value);
     }
 
     /// Adds the time that a step of the packet path takes, measured several times.
     pub(crate) fn add_packet_cost(&mut self, name: impl Into<String>, nanoseconds: Vec<f64>) {
-        self.packet_costs.push(PacketCost { name: name.into(), nanoseconds });
+        self.packet_costs.push(PacketCost {
+            name: name.into(),
+            nanoseconds,
+        });
     }
 
     /// Adds the reason why a layout has no results, or no further ones.
     pub(crate) fn omit(&mut self, kind: OmissionKind, layout: &'static str, reason: String) {
-        self.omissions.push(Omission { kind, layout, reason });
+        self.omissions.push(Omission {
+            kind,
+            layout,
+            reason,
+        });
     }
 
     /// Whether a layout failed whose programs are installed.
     pub(crate) fn has_failures(&self) -> bool {
-        self.omissions.iter().any(|omission| omission.kind == OmissionKind::Failed)
+        self.omissions
+            .iter()
+            .any(|omission| omission.kind == OmissionKind::Failed)
     }
 
     /// The report as JSON.
     pub(crate) fn json(&self) -> Value {
-        let rows = self.ratios().into_iter().chain(self.layout_rows()).chain(self.packet_cost_rows());
+        let rows = self
+            .ratios()
+            .into_iter()
+            .chain(self.layout_rows())
+            .chain(self.packet_cost_rows());
         json!({
             "benchmark": "dataplane",
             "rounds": self.rounds,
@@ -89,8 +116,13 @@ impl Report {
     }
 
     fn omissions_as_json(&self, kind: OmissionKind) -> Value {
-        let omissions = self.omissions.iter().filter(|omission| omission.kind == kind);
-        omissions.map(|omission| json!({"what": omission.layout, "why": omission.reason})).collect()
+        let omissions = self
+            .omissions
+            .iter()
+            .filter(|omission| omission.kind == kind);
+        omissions
+            .map(|omission| json!({"what": omission.layout, "why": omission.reason}))
+            .collect()
     }
 
     /// The report as text.
@@ -100,12 +132,18 @@ impl Report {
              median (minimum–maximum) of the rounds; ×: divided by Docker's result on the same underlay in the same round",
             self.rounds,
             self.seconds,
-            if self.load == "own" { "this program" } else { self.load },
+            if self.load == "own" {
+                "this program"
+            } else {
+                self.load
+            },
             cpu_cores(),
             kernel_release(),
         )];
         parts.push(self.layout_table());
-        parts.push(goal_table(self.ratios().into_iter().chain(self.packet_cost_rows())));
+        parts.push(goal_table(
+            self.ratios().into_iter().chain(self.packet_cost_rows()),
+        ));
         let mut costs = Table::new(["PACKET PATH", "NANOSECONDS", "MIN TO MAX"]);
         for Row { name, summary, .. } in self.packet_cost_rows() {
             let Summary { median, min, max } = summary;
@@ -113,8 +151,17 @@ impl Report {
             costs.row([name, format_number(median), range]);
         }
         parts.push(costs.render());
-        for Omission { kind, layout, reason } in &self.omissions {
-            let kind = if *kind == OmissionKind::Absent { "absent" } else { "failed" };
+        for Omission {
+            kind,
+            layout,
+            reason,
+        } in &self.omissions
+        {
+            let kind = if *kind == OmissionKind::Absent {
+                "absent"
+            } else {
+                "failed"
+            };
             parts.push(format!("{kind}: {layout}: {reason}"));
         }
         parts.join("\n\n")
@@ -139,11 +186,18 @@ impl Report {
                 let Some(Summary { median, min, max }) = self.summary(layout.name, metric) else {
                     return "-".to_owned();
                 };
-                let (median, min, max) = (format_number(median), format_number(min), format_number(max));
+                let (median, min, max) = (
+                    format_number(median),
+                    format_number(min),
+                    format_number(max),
+                );
                 let ratio_name = format!("{}/{}/vs_docker", layout.name, metric.name());
                 match ratios.iter().find(|ratio| ratio.name == ratio_name) {
                     Some(ratio) => {
-                        format!("{median} ({min}–{max}) {}×", format_number(ratio.summary.median))
+                        format!(
+                            "{median} ({min}–{max}) {}×",
+                            format_number(ratio.summary.median)
+                        )
                     }
                     None => format!("{median} ({min}–{max})"),
                 }
@@ -161,10 +215,14 @@ impl Report {
         let mut rows = Vec::new();
         for layout in Layout::ALL {
             for baseline in layout.baselines {
-                for metric in Metric::ALL.into_iter().filter(|metric| metric.is_headline()) {
+                for metric in Metric::ALL
+                    .into_iter()
+                    .filter(|metric| metric.is_headline())
+                {
                     let samples = self.samples.get(&(layout.name, metric));
                     let baseline_samples = self.samples.get(&(baseline.layout, metric));
-                    let (Some(samples), Some(baseline_samples)) = (samples, baseline_samples) else {
+                    let (Some(samples), Some(baseline_samples)) = (samples, baseline_samples)
+                    else {
                         continue;
                     };
                     let ratios = samples.iter().filter_map(|(round, value)| {
@@ -186,7 +244,11 @@ impl Report {
             for metric in Metric::ALL {
                 let name = format!("{}/{}", layout.name, metric.name());
                 let summary = self.summary(layout.name, metric);
-                rows.extend(summary.map(|summary| Row { name, summary, unit: metric.unit() }));
+                rows.extend(summary.map(|summary| Row {
+                    name,
+                    summary,
+                    unit: metric.unit(),
+                }));
             }
         }
         rows
@@ -194,11 +256,19 @@ impl Report {
 
     fn packet_cost_rows(&self) -> Vec<Row> {
         let costs = self.packet_costs.iter();
-        costs.filter_map(|cost| Row::new(cost.name.clone(), cost.nanoseconds.clone(), "ns")).collect()
+        costs
+            .filter_map(|cost| Row::new(cost.name.clone(), cost.nanoseconds.clone(), "ns"))
+            .collect()
     }
 
     fn summary(&self, layout: &'static str, metric: Metric) -> Option<Summary> {
-        Summary::new(self.samples.get(&(layout, metric))?.values().copied().collect())
+        Summary::new(
+            self.samples
+                .get(&(layout, metric))?
+                .values()
+                .copied()
+                .collect(),
+        )
     }
 }
 
@@ -210,7 +280,8 @@ mod tests {
     fn ratios_are_computed_within_a_round() {
         let mut report = Report::new(3, 1.0, false);
         // The computer is half as fast in the second round, and nebula fails before the third.
-        for (round, docker, nebula) in [(1, 20.0, Some(1.0)), (2, 10.0, Some(0.5)), (3, 20.0, None)] {
+        for (round, docker, nebula) in [(1, 20.0, Some(1.0)), (2, 10.0, Some(0.5)), (3, 20.0, None)]
+        {
             report.add_sample("docker", Metric::TcpBulk, round, docker);
             if let Some(value) = nebula {
                 report.add_sample("nebula", Metric::TcpBulk, round, value);
@@ -226,7 +297,10 @@ mod tests {
         );
         assert_eq!(row(&json, "docker/tcp_bulk")["unit"], "Gbit/s");
         let parse = row(&json, "codec/parse");
-        assert_eq!((&parse["median"], &parse["met"]), (&json!(9.5), &json!(true)));
+        assert_eq!(
+            (&parse["median"], &parse["met"]),
+            (&json!(9.5), &json!(true))
+        );
         assert_eq!(json["absent"][0]["why"], "apt install tinc");
         assert!(!report.has_failures());
         let text = report.text();
@@ -246,6 +320,7 @@ mod tests {
 
     fn row<'a>(report: &'a Value, name: &str) -> &'a Value {
         let mut rows = report["rows"].as_array().unwrap().iter();
-        rows.find(|row| row["what"] == name).unwrap_or_else(|| panic!("{name} in {report}"))
+        rows.find(|row| row["what"] == name)
+            .unwrap_or_else(|| panic!("{name} in {report}"))
     }
 }

@@ -27,8 +27,16 @@ pub(crate) const RATIO: &str = "ratio";
 
 impl Row {
     /// `None` if there are no values.
-    pub(crate) fn new(name: impl Into<String>, values: Vec<f64>, unit: &'static str) -> Option<Self> {
-        Some(Self { name: name.into(), summary: Summary::new(values)?, unit })
+    pub(crate) fn new(
+        name: impl Into<String>,
+        values: Vec<f64>,
+        unit: &'static str,
+    ) -> Option<Self> {
+        Some(Self {
+            name: name.into(),
+            summary: Summary::new(values)?,
+            unit,
+        })
     }
 
     /// The row as an object, with its goal if it has one.
@@ -44,7 +52,10 @@ impl Row {
         if let (Some(goal), Some(fields)) = (Goal::for_row(&self.name), value.as_object_mut()) {
             fields.insert("must".to_owned(), goal.must.into());
             fields.insert("aim".to_owned(), goal.aim.into());
-            fields.insert("met".to_owned(), (goal.evaluate(median) != GoalResult::Missed).into());
+            fields.insert(
+                "met".to_owned(),
+                (goal.evaluate(median) != GoalResult::Missed).into(),
+            );
         }
         value
     }
@@ -57,7 +68,11 @@ impl Summary {
         let (min, max) = (*values.first()?, *values.last()?);
         let upper = *values.get(values.len() / 2)?;
         let lower = *values.get((values.len() - 1) / 2)?;
-        Some(Self { median: f64::midpoint(lower, upper), min, max })
+        Some(Self {
+            median: f64::midpoint(lower, upper),
+            min,
+            max,
+        })
     }
 }
 
@@ -66,15 +81,28 @@ pub(crate) fn goal_table(rows: impl Iterator<Item = Row>) -> String {
     let rows: Vec<Row> = rows.collect();
     let mut table = Table::new(["GOAL", "MEDIAN", "MIN TO MAX", "MUST", "AIM", ""]);
     for goal in Goal::ALL {
-        let Some(Row { name, summary, unit }) = rows.iter().find(|row| row.name == goal.row) else {
+        let Some(Row {
+            name,
+            summary,
+            unit,
+        }) = rows.iter().find(|row| row.name == goal.row)
+        else {
             continue;
         };
         let sign = if goal.is_minimum() { ">=" } else { "<=" };
-        let unit = if *unit == RATIO { String::new() } else { format!(" {unit}") };
+        let unit = if *unit == RATIO {
+            String::new()
+        } else {
+            format!(" {unit}")
+        };
         table.row([
             name.clone(),
             format!("{}{unit}", format_number(summary.median)),
-            format!("{} to {}", format_number(summary.min), format_number(summary.max)),
+            format!(
+                "{} to {}",
+                format_number(summary.min),
+                format_number(summary.max)
+            ),
             format!("{sign} {}", goal.must),
             format!("{sign} {}", goal.aim),
             goal.evaluate(summary.median).symbol().to_owned(),
@@ -97,7 +125,10 @@ pub(crate) fn build_kind() -> &'static str {
 }
 
 pub(crate) fn kernel_release() -> String {
-    std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default().trim().to_owned()
+    std::fs::read_to_string("/proc/sys/kernel/osrelease")
+        .unwrap_or_default()
+        .trim()
+        .to_owned()
 }
 
 /// Rounds to four decimal places.
@@ -111,7 +142,11 @@ mod tests {
 
     #[test]
     fn the_median_of_an_even_number_of_values_is_their_midpoint() {
-        let summary = Summary { median: 2.5, min: 1.0, max: 4.0 };
+        let summary = Summary {
+            median: 2.5,
+            min: 1.0,
+            max: 4.0,
+        };
         assert_eq!(Summary::new(vec![4.0, 1.0, 2.0, 3.0]), Some(summary));
         assert_eq!(Summary::new(Vec::new()), None);
     }

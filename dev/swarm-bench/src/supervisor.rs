@@ -51,11 +51,22 @@ impl RunArgs {
         let mut report = Report::new(self.plan.rounds, self.plan.seconds, self.plan.iperf3()?);
         out::stderr_line(self.plan.summary()?);
         micro::measure(&mut report)?;
-        let runner = TestRunner { seconds: self.plan.seconds, iperf3: self.plan.iperf3()? };
+        let runner = TestRunner {
+            seconds: self.plan.seconds,
+            iperf3: self.plan.iperf3()?,
+        };
         let layouts = self.build_testbeds(&runner, &mut report)?;
         self.run_rounds(&runner, layouts, &mut report);
-        out::line(if self.json { report.json().to_string() } else { report.text() });
-        Ok(if report.has_failures() { ExitCode::FAILURE } else { ExitCode::SUCCESS })
+        out::line(if self.json {
+            report.json().to_string()
+        } else {
+            report.text()
+        });
+        Ok(if report.has_failures() {
+            ExitCode::FAILURE
+        } else {
+            ExitCode::SUCCESS
+        })
     }
 
     /// Builds the testbeds of all layouts. The report names those that failed.
@@ -66,10 +77,12 @@ impl RunArgs {
     ) -> Result<Vec<ReadyLayout>, BenchError> {
         let mut ready = Vec::new();
         for layout in self.plan.layouts()? {
-            let testbed = layout.build(&self.dir, self.plan.tuning).and_then(|mut testbed| {
-                runner.wait_until_connected(&testbed)?;
-                testbed.check_processes().map(|()| testbed)
-            });
+            let testbed = layout
+                .build(&self.dir, self.plan.tuning)
+                .and_then(|mut testbed| {
+                    runner.wait_until_connected(&testbed)?;
+                    testbed.check_processes().map(|()| testbed)
+                });
             match testbed {
                 Ok(testbed) => ready.push(ReadyLayout { layout, testbed }),
                 Err(error) => self.omit(layout, &error, report),
@@ -79,12 +92,18 @@ impl RunArgs {
     }
 
     fn run_rounds(&self, runner: &TestRunner, mut layouts: Vec<ReadyLayout>, report: &mut Report) {
-        let width = layouts.iter().map(|ready| ready.layout.name.len()).max().unwrap_or_default();
+        let width = layouts
+            .iter()
+            .map(|ready| ready.layout.name.len())
+            .max()
+            .unwrap_or_default();
         for round in 1..=self.plan.rounds {
             layouts.retain_mut(|ready| match self.run_tests(runner, ready, round, report) {
                 Ok(results) => {
                     let (rounds, name) = (self.plan.rounds, ready.layout.name);
-                    out::stderr_line(format_args!("round {round} of {rounds}  {name:width$}{results}"));
+                    out::stderr_line(format_args!(
+                        "round {round} of {rounds}  {name:width$}{results}"
+                    ));
                     true
                 }
                 Err(error) => {
@@ -95,9 +114,19 @@ impl RunArgs {
         }
         if self.plan.stats {
             for ready in &mut layouts {
-                for (user_plane, side) in ready.testbed.user_planes.iter_mut().zip(["client", "server"]) {
-                    let stats = user_plane.finish(CONNECT_TIMEOUT).unwrap_or_else(|error| error.to_string());
-                    out::stderr_line(format_args!("\n{}, the {side}'s node\n{stats}", ready.layout.name));
+                for (user_plane, side) in ready
+                    .testbed
+                    .user_planes
+                    .iter_mut()
+                    .zip(["client", "server"])
+                {
+                    let stats = user_plane
+                        .finish(CONNECT_TIMEOUT)
+                        .unwrap_or_else(|error| error.to_string());
+                    out::stderr_line(format_args!(
+                        "\n{}, the {side}'s node\n{stats}",
+                        ready.layout.name
+                    ));
                 }
             }
         }
@@ -130,7 +159,8 @@ impl RunArgs {
             out::stderr_line(format_args!("absent: {} ({remedy})", layout.name));
             return report.omit(OmissionKind::Absent, layout.name, remedy.clone());
         }
-        let log = std::fs::read_to_string(self.dir.join(layout.name).join("log")).unwrap_or_default();
+        let log =
+            std::fs::read_to_string(self.dir.join(layout.name).join("log")).unwrap_or_default();
         let tail: Vec<_> = log.lines().rev().take(LOG_TAIL_LINES).collect();
         out::stderr_line(format_args!("failed: {}: {error}", layout.name));
         for line in tail.iter().rev() {

@@ -32,14 +32,23 @@ pub(crate) fn run_with_swarms<T>(
     sandbox::enter()?;
     exit_when_stdin_is_closed(dir.to_owned());
     // Blocking calls of this thread must not stop requests to the daemons.
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
-    runtime.context("start the asynchronous runtime")?.block_on(benchmark)
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(1)
+        .enable_all()
+        .build();
+    runtime
+        .context("start the asynchronous runtime")?
+        .block_on(benchmark)
 }
 
 impl SwarmReport {
     /// The report as one JSON object or as text.
     pub(crate) fn render(&self, as_json: bool) -> String {
-        if as_json { self.json().to_string() } else { self.text() }
+        if as_json {
+            self.json().to_string()
+        } else {
+            self.text()
+        }
     }
 
     fn json(&self) -> Value {
@@ -51,20 +60,48 @@ impl SwarmReport {
             "rows": self.rows.iter().map(Row::json).collect::<Vec<_>>(),
         });
         if let Some(fields) = report.as_object_mut() {
-            fields.extend(self.parameters.iter().map(|(name, value)| ((*name).to_owned(), value.clone())));
+            fields.extend(
+                self.parameters
+                    .iter()
+                    .map(|(name, value)| ((*name).to_owned(), value.clone())),
+            );
         }
         report
     }
 
     fn text(&self) -> String {
         let mut table = Table::new(["MEASUREMENT", "MEDIAN", "MIN TO MAX", "UNIT"]);
-        for Row { name, summary, unit } in &self.rows {
-            let range = format!("{} to {}", format_number(summary.min), format_number(summary.max));
-            table.row([name.clone(), format_number(summary.median), range, (*unit).to_owned()]);
+        for Row {
+            name,
+            summary,
+            unit,
+        } in &self.rows
+        {
+            let range = format!(
+                "{} to {}",
+                format_number(summary.min),
+                format_number(summary.max)
+            );
+            table.row([
+                name.clone(),
+                format_number(summary.median),
+                range,
+                (*unit).to_owned(),
+            ]);
         }
-        let parameters = self.parameters.iter().map(|(name, value)| format!("{name}: {value}; "));
-        let (parameters, cores, kernel) = (parameters.collect::<String>(), cpu_cores(), kernel_release());
+        let parameters = self
+            .parameters
+            .iter()
+            .map(|(name, value)| format!("{name}: {value}; "));
+        let (parameters, cores, kernel) = (
+            parameters.collect::<String>(),
+            cpu_cores(),
+            kernel_release(),
+        );
         let (rows, goals) = (table.render(), goal_table(self.rows.iter().cloned()));
-        format!("\n{parameters}{} build, {cores} cores, Linux {kernel}\n\n{rows}\n\n{goals}", build_kind())
+        format!(
+            "\n{parameters}{} build, {cores} cores, Linux {kernel}\n\n{rows}\n\n{goals}",
+            build_kind()
+        )
     }
 }

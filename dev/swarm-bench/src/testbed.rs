@@ -81,12 +81,23 @@ impl Testbed {
     /// A testbed without other namespaces or processes.
     pub(crate) fn new(client: Arc<NetNs>, server: Arc<NetNs>, server_addr: Ipv4Addr) -> Self {
         let (namespaces, processes, user_planes) = (Vec::new(), Vec::new(), Vec::new());
-        Self { client, server, server_addr, namespaces, processes, user_planes }
+        Self {
+            client,
+            server,
+            server_addr,
+            namespaces,
+            processes,
+            user_planes,
+        }
     }
 
     /// A testbed with the client in the first container and the server in the second one.
     pub(crate) fn between_containers([client, server]: [Side; 2]) -> Self {
-        let mut testbed = Self::new(client.container.netns, server.container.netns, server.container.addr);
+        let mut testbed = Self::new(
+            client.container.netns,
+            server.container.netns,
+            server.container.addr,
+        );
         testbed.namespaces = vec![client.node.netns, server.node.netns];
         testbed
     }
@@ -97,7 +108,9 @@ impl Testbed {
     ///
     /// One has ended.
     pub(crate) fn check_processes(&mut self) -> Result<(), BenchError> {
-        self.processes.iter_mut().try_for_each(BackgroundProcess::check)
+        self.processes
+            .iter_mut()
+            .try_for_each(BackgroundProcess::check)
     }
 }
 
@@ -111,7 +124,8 @@ impl TestbedConfig {
         let nodes = Node::create_pair([1, 2].map(|host| Ipv4Addr::new(192, 0, 2, host)))?;
         if !self.tunnel_offload {
             for node in &nodes {
-                let args = "-K eth0 tx-udp_tnl-segmentation off tx-udp_tnl-csum-segmentation off gro on";
+                let args =
+                    "-K eth0 tx-udp_tnl-segmentation off tx-udp_tnl-csum-segmentation off gro on";
                 ETHTOOL.run(&node.netns, &args.split(' ').collect::<Vec<_>>())?;
             }
         }
@@ -126,7 +140,16 @@ impl TestbedConfig {
     pub(crate) fn create_sides(&self) -> Result<[Side; 2], BenchError> {
         let [a, b] = self.create_nodes()?;
         let [client, server] = Container::create_pair()?;
-        Ok([Side { node: a, container: client }, Side { node: b, container: server }])
+        Ok([
+            Side {
+                node: a,
+                container: client,
+            },
+            Side {
+                node: b,
+                container: server,
+            },
+        ])
     }
 
     /// Creates a directory below the testbed's.
@@ -153,10 +176,19 @@ impl Node {
     ///
     /// The kernel refused.
     pub(crate) fn create_pair(addresses: [Ipv4Addr; 2]) -> Result<[Self; 2], BenchError> {
-        let hosts =
-            Host::pair("eth0", addresses.map(|addr| with_prefix(addr).into())).map_err(DemoError::from)?;
+        let hosts = Host::pair("eth0", addresses.map(|addr| with_prefix(addr).into()))
+            .map_err(DemoError::from)?;
         let ([a, b], [a_addr, b_addr]) = (hosts.map(|host| Arc::clone(host.netns())), addresses);
-        Ok([Self { netns: a, addr: a_addr }, Self { netns: b, addr: b_addr }])
+        Ok([
+            Self {
+                netns: a,
+                addr: a_addr,
+            },
+            Self {
+                netns: b,
+                addr: b_addr,
+            },
+        ])
     }
 }
 
@@ -167,11 +199,18 @@ impl Container {
     ///
     /// The kernel refused another namespace.
     pub(crate) fn create_pair() -> Result<[Self; 2], BenchError> {
-        Ok([Self::create(Ipv4Addr::new(10, 0, 9, 3))?, Self::create(Ipv4Addr::new(10, 0, 9, 4))?])
+        Ok([
+            Self::create(Ipv4Addr::new(10, 0, 9, 3))?,
+            Self::create(Ipv4Addr::new(10, 0, 9, 4))?,
+        ])
     }
 
     fn create(addr: Ipv4Addr) -> Result<Self, BenchError> {
-        Ok(Self { netns: create_netns()?, addr, mac: MacAddr::from_ipv4(addr) })
+        Ok(Self {
+            netns: create_netns()?,
+            addr,
+            mac: MacAddr::from_ipv4(addr),
+        })
     }
 
     /// Its interface `eth0`, as the peer of another link.
@@ -181,7 +220,10 @@ impl Container {
     /// None.
     pub(crate) fn eth0(&self, mtu: u16) -> Result<NetnsLink, BenchError> {
         let peer = NetnsLink::new(Arc::clone(&self.netns), link_name("eth0")?);
-        Ok(peer.with_mac(self.mac).with_mtu(mtu).with_address(with_prefix(self.addr)))
+        Ok(peer
+            .with_mac(self.mac)
+            .with_mtu(mtu)
+            .with_address(with_prefix(self.addr)))
     }
 }
 
@@ -197,7 +239,14 @@ pub(crate) fn configure_link(
 ) -> Result<(), BenchError> {
     wait_for_link(netns, dev, |_| true)?;
     let links = [(link_name(dev)?, configure(Link::existing()))].into();
-    reconcile(netns, &[], &Desired { links, ..Desired::default() })
+    reconcile(
+        netns,
+        &[],
+        &Desired {
+            links,
+            ..Desired::default()
+        },
+    )
 }
 
 /// Waits until the interface `dev` exists and `is_ready`.
@@ -215,7 +264,10 @@ pub(crate) fn wait_for_link(
     while !netlink.interface(dev)?.as_ref().is_some_and(&is_ready) {
         if clock::now() > deadline {
             let action = format!("waiting for the interface {dev}");
-            return Err(BenchError::Timeout { action, seconds: LINK_TIMEOUT.as_secs() });
+            return Err(BenchError::Timeout {
+                action,
+                seconds: LINK_TIMEOUT.as_secs(),
+            });
         }
         thread::sleep(Duration::from_millis(10));
     }
@@ -234,7 +286,13 @@ pub(crate) fn reconcile(
 ) -> Result<(), BenchError> {
     let netlink = Netlink::open_in(netns).context("open a netlink socket")?;
     let report = netlink.reconcile(&Ownership::links(prefixes.iter().copied()), desired)?;
-    if report.is_ok() { Ok(()) } else { Err(BenchError::Testbed { report: report.to_string() }) }
+    if report.is_ok() {
+        Ok(())
+    } else {
+        Err(BenchError::Testbed {
+            report: report.to_string(),
+        })
+    }
 }
 
 /// Creates a network namespace.
@@ -243,7 +301,9 @@ pub(crate) fn reconcile(
 ///
 /// The kernel refused.
 pub(crate) fn create_netns() -> Result<Arc<NetNs>, BenchError> {
-    Ok(NetNs::create().map(Arc::new).context("create a network namespace")?)
+    Ok(NetNs::create()
+        .map(Arc::new)
+        .context("create a network namespace")?)
 }
 
 /// Parses the name of an interface.
@@ -252,13 +312,19 @@ pub(crate) fn create_netns() -> Result<Arc<NetNs>, BenchError> {
 ///
 /// The name is invalid.
 pub(crate) fn link_name(text: &str) -> Result<LinkName, BenchError> {
-    LinkName::new(text).map_err(|error| BenchError::Testbed { report: error.to_string() })
+    LinkName::new(text).map_err(|error| BenchError::Testbed {
+        report: error.to_string(),
+    })
 }
 
 /// Returns a path at which other programs can open a namespace while this process has it open.
 pub(crate) fn netns_path(netns: &NetNs) -> String {
     use std::os::fd::{AsFd as _, AsRawFd as _};
-    format!("/proc/{}/fd/{}", std::process::id(), netns.as_fd().as_raw_fd())
+    format!(
+        "/proc/{}/fd/{}",
+        std::process::id(),
+        netns.as_fd().as_raw_fd()
+    )
 }
 
 /// Returns a MAC address that no interface has.
@@ -274,7 +340,9 @@ pub(crate) fn unused_mac(index: u16) -> MacAddr {
 /// None.
 pub(crate) fn vni(network: u16) -> Result<Vni, BenchError> {
     let vni = Vni::new(4097 + u32::from(network));
-    vni.map_err(|error| BenchError::Testbed { report: error.to_string() })
+    vni.map_err(|error| BenchError::Testbed {
+        report: error.to_string(),
+    })
 }
 
 /// Returns the address with the prefix length of its network. All networks of the testbeds are /24.

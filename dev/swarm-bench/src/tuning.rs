@@ -24,7 +24,10 @@ pub(crate) struct Tuning {
 
 impl Tuning {
     pub(crate) fn plane_config(self, local: SocketAddr) -> UserPlaneConfig {
-        let mut config = UserPlaneConfig { local, ..UserPlaneConfig::default() };
+        let mut config = UserPlaneConfig {
+            local,
+            ..UserPlaneConfig::default()
+        };
         if let Some(micros) = self.busy_poll {
             config.busy_poll = Duration::from_micros(micros);
         }
@@ -42,7 +45,8 @@ impl Tuning {
         let args = [
             self.busy_poll.map(|micros| format!("--busy-poll={micros}")),
             self.nice.map(|nice| format!("--nice={nice}")),
-            self.real_time.map(|priority| format!("--real-time={priority}")),
+            self.real_time
+                .map(|priority| format!("--real-time={priority}")),
         ];
         args.into_iter().flatten().collect()
     }

@@ -97,10 +97,23 @@ impl UserPlaneArgs {
         options: NetworkOptions,
     ) -> Command {
         let mut command = own_program();
-        command.arg("bench-host").args(["--local", &local.node.addr.to_string()]);
-        command.args(["--remote", &remote.node.addr.to_string(), "--mtu", &options.mtu.to_string()]);
-        command.args(["--local-container", &Endpoint::from(&local.container).to_string()]);
-        command.args(["--remote-container", &Endpoint::from(&remote.container).to_string()]);
+        command
+            .arg("bench-host")
+            .args(["--local", &local.node.addr.to_string()]);
+        command.args([
+            "--remote",
+            &remote.node.addr.to_string(),
+            "--mtu",
+            &options.mtu.to_string(),
+        ]);
+        command.args([
+            "--local-container",
+            &Endpoint::from(&local.container).to_string(),
+        ]);
+        command.args([
+            "--remote-container",
+            &Endpoint::from(&remote.container).to_string(),
+        ]);
         match device {
             ContainerDevice::Veth { dev } => command.arg("--veth").arg(dev),
             ContainerDevice::Tap { netns } => command.arg("--tap").arg(netns),
@@ -108,7 +121,10 @@ impl UserPlaneArgs {
         if let Some(algorithm) = options.algorithm {
             command.args(["--algorithm", &algorithm.to_string()]);
         }
-        let UnusedEntries { forwarding_entries, networks } = options.unused;
+        let UnusedEntries {
+            forwarding_entries,
+            networks,
+        } = options.unused;
         command.args(["--forwarding-entries", &forwarding_entries.to_string()]);
         command.args(["--networks", &networks.to_string()]);
         command.args(tuning.command_line());
@@ -124,19 +140,34 @@ impl UserPlaneArgs {
         let config = self.tuning.plane_config((self.local, VXLAN_PORT).into());
         let plane = UserPlane::start(config).map_err(user_plane_error("start"))?;
         let vni_under_test = vni(0)?;
-        plane.set_network(vni_under_test, self.network()).map_err(user_plane_error("add the network"))?;
+        plane
+            .set_network(vni_under_test, self.network())
+            .map_err(user_plane_error("add the network"))?;
         for index in 1..=self.networks {
             let vteps = [self.remote.into()].into();
-            let network = Network { vteps, mtu: Some(self.mtu), ..Network::default() };
-            plane.set_network(vni(index)?, network).map_err(user_plane_error("add an unused network"))?;
+            let network = Network {
+                vteps,
+                mtu: Some(self.mtu),
+                ..Network::default()
+            };
+            plane
+                .set_network(vni(index)?, network)
+                .map_err(user_plane_error("add an unused network"))?;
         }
         if let Some(algorithm) = self.algorithm {
             // The key needs no secrecy: only the namespaces of this testbed are connected.
             let key = SealKey::new(algorithm, &vec![0x5a; algorithm.key_len()]);
-            let keys = BTreeMap::from([(KeyId::new(1), key.map_err(user_plane_error("create a key"))?)]);
-            plane.set_keys(vni_under_test, KeyId::new(1), keys).map_err(user_plane_error("set the keys"))?;
+            let keys = BTreeMap::from([(
+                KeyId::new(1),
+                key.map_err(user_plane_error("create a key"))?,
+            )]);
+            plane
+                .set_keys(vni_under_test, KeyId::new(1), keys)
+                .map_err(user_plane_error("set the keys"))?;
         }
-        plane.attach(PORT, self.port_device()?).map_err(user_plane_error("attach the container"))?;
+        plane
+            .attach(PORT, self.port_device()?)
+            .map_err(user_plane_error("attach the container"))?;
         out::line(READY);
         let _ = io::stdin().lock().read(&mut [0]);
         out::line(format_stats(&plane.stats()));
@@ -169,16 +200,24 @@ impl UserPlaneArgs {
         }
         let dev = self.veth.as_deref().unwrap_or_default();
         let netlink = Netlink::open().context("open a netlink socket")?;
-        let index = netlink.interface(dev)?.map(|veth| veth.index).unwrap_or_default();
+        let index = netlink
+            .interface(dev)?
+            .map(|veth| veth.index)
+            .unwrap_or_default();
         Ok(PortDevice::Packet(
-            PacketSocket::open(index).context("open a packet socket")?.with_big_tcp(&netlink),
+            PacketSocket::open(index)
+                .context("open a packet socket")?
+                .with_big_tcp(&netlink),
         ))
     }
 }
 
 impl From<&Container> for Endpoint {
     fn from(container: &Container) -> Self {
-        Self { ip: container.addr, mac: container.mac }
+        Self {
+            ip: container.addr,
+            mac: container.mac,
+        }
     }
 }
 
@@ -194,17 +233,36 @@ impl FromStr for Endpoint {
     fn from_str(text: &str) -> Result<Self, String> {
         let (ip, mac) = text.split_once('=').ok_or("not IP=MAC")?;
         let ip = ip.parse().map_err(|_| "not an IPv4 address")?;
-        Ok(Self { ip, mac: mac.parse().map_err(|_| "not a MAC address")? })
+        Ok(Self {
+            ip,
+            mac: mac.parse().map_err(|_| "not a MAC address")?,
+        })
     }
 }
 
 /// Returns the counters as text. Reasons for dropped packets are listed only if they occurred.
 fn format_stats(stats: &UserPlaneStats) -> String {
     let drops = stats.vtep.drops().filter(|(_, count)| *count > 0);
-    let drops: Vec<_> = drops.map(|(reason, count)| format!("{count} × {reason}")).collect();
-    let UserPlaneStats { underlay, ports, sleeps, spins, scheduling_error, .. } = stats;
+    let drops: Vec<_> = drops
+        .map(|(reason, count)| format!("{count} × {reason}"))
+        .collect();
+    let UserPlaneStats {
+        underlay,
+        ports,
+        sleeps,
+        spins,
+        scheduling_error,
+        ..
+    } = stats;
     let mut lines = vec![
-        format!("  dropped: {}", if drops.is_empty() { "nothing".to_owned() } else { drops.join(", ") }),
+        format!(
+            "  dropped: {}",
+            if drops.is_empty() {
+                "nothing".to_owned()
+            } else {
+                drops.join(", ")
+            }
+        ),
         format!(
             "  slept {sleeps} times, polled without packets {spins} times, scheduling error: {scheduling_error:?}"
         ),
@@ -218,7 +276,10 @@ fn user_plane_error<E>(action: &'static str) -> impl FnOnce(E) -> BenchError
 where
     E: std::error::Error + Send + Sync + 'static,
 {
-    move |source| BenchError::UserPlane { action, source: Box::new(source) }
+    move |source| BenchError::UserPlane {
+        action,
+        source: Box::new(source),
+    }
 }
 
 const PORT: PortId = PortId::new(1);

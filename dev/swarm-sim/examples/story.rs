@@ -9,7 +9,10 @@ use swarm_sim::{Config, Failure, NodeIndex, World};
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let nodes = number("--nodes")?.unwrap_or(5).clamp(4, 50);
-    let config = Config { managers: 3, ..Config::new(number("--seed")?.unwrap_or(1), u8::try_from(nodes)?) };
+    let config = Config {
+        managers: 3,
+        ..Config::new(number("--seed")?.unwrap_or(1), u8::try_from(nodes)?)
+    };
     let mut world = World::new(config);
     let ending = story(&mut world);
     print!("{}", world.trace().text());
@@ -59,6 +62,8 @@ fn story(world: &mut World) -> Result<(), Failure> {
 
 /// The number after an option of the command line.
 fn number(word: &str) -> Result<Option<u64>, std::num::ParseIntError> {
-    let value = std::env::args().skip_while(|argument| argument != word).nth(1);
+    let value = std::env::args()
+        .skip_while(|argument| argument != word)
+        .nth(1);
     value.map(|text| text.parse()).transpose()
 }

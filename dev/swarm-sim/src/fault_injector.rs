@@ -33,7 +33,12 @@ impl FaultInjector {
     /// The seed determines the faults and their times.
     pub fn new(seed: u64) -> Self {
         let rng = StdRng::seed_from_u64(seed ^ 0x7472_6f75_626c_6500);
-        Self { rng, services: 0, drained: BTreeSet::new(), left: BTreeSet::new() }
+        Self {
+            rng,
+            services: 0,
+            drained: BTreeSet::new(),
+            left: BTreeSet::new(),
+        }
     }
 
     /// Injects faults for this time. Then it starts and activates all nodes and removes all partitions; clocks stay as they are.
@@ -74,8 +79,11 @@ impl FaultInjector {
             8 => world.cut(one, other),
             9 => world.cut_one_way(one, other),
             10 => {
-                let island: Vec<NodeIndex> =
-                    nodes.iter().copied().filter(|_| self.rng.random_bool(0.4)).collect();
+                let island: Vec<NodeIndex> = nodes
+                    .iter()
+                    .copied()
+                    .filter(|_| self.rng.random_bool(0.4))
+                    .collect();
                 if !island.is_empty() && island.len() < nodes.len() {
                     world.partition(&island);
                 }
@@ -126,8 +134,16 @@ impl FaultInjector {
                 world.scale(&service, replicas);
             }
             2 | 3 => {
-                let order = if self.rng.random() { UpdateOrder::StartFirst } else { UpdateOrder::StopFirst };
-                let service = if self.rng.random() { self.service() } else { "web".to_owned() };
+                let order = if self.rng.random() {
+                    UpdateOrder::StartFirst
+                } else {
+                    UpdateOrder::StopFirst
+                };
+                let service = if self.rng.random() {
+                    self.service()
+                } else {
+                    "web".to_owned()
+                };
                 world.update_service(&service, order);
             }
             _ => {
@@ -150,6 +166,9 @@ impl FaultInjector {
     }
 
     fn any(&mut self, nodes: &[NodeIndex]) -> NodeIndex {
-        nodes.get(self.rng.random_range(0..nodes.len().max(1))).copied().unwrap_or(NodeIndex(0))
+        nodes
+            .get(self.rng.random_range(0..nodes.len().max(1)))
+            .copied()
+            .unwrap_or(NodeIndex(0))
     }
 }

@@ -20,7 +20,12 @@ pub(crate) struct Net {
 
 impl Net {
     pub(crate) fn new(link: Link, seed: u64) -> Self {
-        Self { link, rng: StdRng::seed_from_u64(seed), cuts: BTreeSet::new(), streams: BTreeMap::new() }
+        Self {
+            link,
+            rng: StdRng::seed_from_u64(seed),
+            cuts: BTreeSet::new(),
+            streams: BTreeMap::new(),
+        }
     }
 
     pub(crate) fn cut(&mut self, from: NodeIndex, to: NodeIndex) {
@@ -38,11 +43,20 @@ impl Net {
     }
 
     /// The times at which copies of a datagram arrive; none if it is lost.
-    pub(crate) fn datagram(&mut self, now: Instant, from: NodeIndex, to: NodeIndex) -> Vec<Instant> {
+    pub(crate) fn datagram(
+        &mut self,
+        now: Instant,
+        from: NodeIndex,
+        to: NodeIndex,
+    ) -> Vec<Instant> {
         if self.is_cut(from, to) || self.happens(self.link.loss) {
             return Vec::new();
         }
-        let copies = if self.happens(self.link.duplication) { 2 } else { 1 };
+        let copies = if self.happens(self.link.duplication) {
+            2
+        } else {
+            1
+        };
         let mut arrivals = Vec::new();
         for _ in 0..copies {
             let reordering = if self.happens(self.link.reordering) {
@@ -56,11 +70,20 @@ impl Net {
     }
 
     /// The time at which the next message of a stream arrives; `None` if it does not.
-    pub(crate) fn stream(&mut self, now: Instant, from: NodeIndex, to: NodeIndex) -> Option<Instant> {
+    pub(crate) fn stream(
+        &mut self,
+        now: Instant,
+        from: NodeIndex,
+        to: NodeIndex,
+    ) -> Option<Instant> {
         if self.is_cut(from, to) {
             return None;
         }
-        let again = if self.happens(self.link.loss) { Duration::from_millis(200) } else { Duration::ZERO };
+        let again = if self.happens(self.link.loss) {
+            Duration::from_millis(200)
+        } else {
+            Duration::ZERO
+        };
         let at = now + self.delay(from, to) + again;
         let last = self.streams.entry((from, to)).or_insert(at);
         *last = at.max(*last);

@@ -91,11 +91,13 @@ impl Node {
             return;
         }
         self.incarnation += 1;
-        let (worker_seed, manager_seed, seed) = (u64::from(rng.random::<u32>()), rng.random(), rng.random());
+        let (worker_seed, manager_seed, seed) =
+            (u64::from(rng.random::<u32>()), rng.random(), rng.random());
         let worker_disk = std::mem::take(&mut self.worker_disk);
         let worker = Worker::new(self.index, worker_disk, config, time, worker_seed);
         let manager_disk = self.manager_disk.take();
-        let manager = manager_disk.map(|disk| Manager::new(self.index, disk, config, time.now, manager_seed));
+        let manager =
+            manager_disk.map(|disk| Manager::new(self.index, disk, config, time.now, manager_seed));
         self.generation = time.at.as_millis().max(self.generation + 1);
         self.running = Some(RunningNode {
             worker,
@@ -109,7 +111,13 @@ impl Node {
     }
 
     /// Starts a manager on a running node.
-    pub(crate) fn start_manager(&mut self, disk: ManagerDisk, config: &Config, time: Time, seed: u64) {
+    pub(crate) fn start_manager(
+        &mut self,
+        disk: ManagerDisk,
+        config: &Config,
+        time: Time,
+        seed: u64,
+    ) {
         if let Some(running) = &mut self.running {
             running.manager = Some(Manager::new(self.index, disk, config, time.now, seed));
             self.set_disk_full(self.is_disk_full);
@@ -167,7 +175,9 @@ impl Node {
     /// Ends the daemon. Its processes continue.
     pub(crate) fn end_daemon(&mut self) {
         self.suspended = None;
-        let Some(running) = self.running.take() else { return };
+        let Some(running) = self.running.take() else {
+            return;
+        };
         self.worker_disk = running.worker.into_disk();
         self.manager_disk = running.manager.map(Manager::into_disk);
     }
@@ -197,7 +207,10 @@ impl Node {
     }
 
     pub(crate) const fn incarnation(&self) -> Incarnation {
-        Incarnation { node: self.index, incarnation: self.incarnation }
+        Incarnation {
+            node: self.index,
+            incarnation: self.incarnation,
+        }
     }
 
     pub(crate) fn worker(&self) -> Option<&Worker> {
@@ -216,11 +229,16 @@ impl Node {
         let running = self.running.as_ref().filter(|_| !self.is_suspended())?;
         let gossip = running.gossip.as_ref().and_then(Membership::poll_timeout);
         let manager = running.manager.as_ref().and_then(Manager::poll_timeout);
-        [gossip, manager, running.worker.poll_timeout()].into_iter().flatten().min()
+        [gossip, manager, running.worker.poll_timeout()]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
     pub(crate) fn handle_timeout(&mut self, time: Time) {
-        let Some(running) = &mut self.running else { return };
+        let Some(running) = &mut self.running else {
+            return;
+        };
         running.worker.handle_timeout(time.now, time.at);
         if let Some(manager) = &mut running.manager {
             manager.handle_timeout(time.now);
@@ -235,7 +253,9 @@ impl RunningNode {
     /// Applies the peers and networks of the assignment to the gossip. Returns the networks that the node has left.
     pub(crate) fn apply_assignment(&mut self, me: NodeIndex, now: Instant) -> Vec<NetworkId> {
         let assignment = self.worker.assignment().filter(|_| !self.worker.has_left);
-        let Some(assignment) = assignment else { return Vec::new() };
+        let Some(assignment) = assignment else {
+            return Vec::new();
+        };
         let gossip = self.gossip.get_or_insert_with(|| {
             let mut config = overlay_gossip::Config::new(me.name(), Profile::Fast);
             config.advertise = SocketAddr::new(self.worker.ip, GOSSIP_PORT);
@@ -247,16 +267,21 @@ impl RunningNode {
             .filter(|member| member.state.is_up())
             .map(|member| member.name.as_str())
             .collect();
-        let others = assignment.nodes.iter().filter(|peer| !peer.down && peer.id != me.node_id());
+        let others = assignment
+            .nodes
+            .iter()
+            .filter(|peer| !peer.down && peer.id != me.node_id());
         let missing = others.filter(|peer| !up.contains(peer.id.as_str()));
-        let addrs: Vec<SocketAddr> =
-            missing.filter_map(|peer| Some(SocketAddr::new(peer.addr?, GOSSIP_PORT))).collect();
+        let addrs: Vec<SocketAddr> = missing
+            .filter_map(|peer| Some(SocketAddr::new(peer.addr?, GOSSIP_PORT)))
+            .collect();
         for addr in addrs {
             gossip.join(now, addr);
         }
         let ids = assignment.networks.iter();
-        let expected: BTreeSet<NetworkId> =
-            ids.filter_map(|network| NetworkId::new(network.id.as_str()).ok()).collect();
+        let expected: BTreeSet<NetworkId> = ids
+            .filter_map(|network| NetworkId::new(network.id.as_str()).ok())
+            .collect();
         for network in expected.difference(&self.networks) {
             gossip.join_network(now, network);
         }
@@ -284,18 +309,24 @@ impl RunningNode {
 
     /// Acknowledges releases when the node's tables and tasks do not contain the released addresses. Returns whether it did.
     pub(crate) fn acknowledge_releases(&mut self, now: Instant) -> bool {
-        let (Some(release_seq), Some(assignment), Some(gossip)) =
-            (self.worker.pending_release_seq(), self.worker.assignment(), &self.gossip)
-        else {
+        let (Some(release_seq), Some(assignment), Some(gossip)) = (
+            self.worker.pending_release_seq(),
+            self.worker.assignment(),
+            &self.gossip,
+        ) else {
             return false;
         };
         let is_used = assignment.quarantined.iter().any(|released| {
             let addr = released.addr.to_string();
             let is_addr = |net: &str| net.split('/').next() == Some(addr.as_str());
-            let records = NetworkId::new(released.network.as_str()).map(|id| gossip.records(&id, ENDPOINTS));
+            let records =
+                NetworkId::new(released.network.as_str()).map(|id| gossip.records(&id, ENDPOINTS));
             let mut records = records.into_iter().flatten();
-            records.any(|record| String::from_utf8_lossy(&record.value).split(' ').any(is_addr))
-                || self.worker.uses(released.network, released.addr)
+            records.any(|record| {
+                String::from_utf8_lossy(&record.value)
+                    .split(' ')
+                    .any(is_addr)
+            }) || self.worker.uses(released.network, released.addr)
         });
         if !is_used {
             self.worker.acknowledge_releases(now, release_seq);

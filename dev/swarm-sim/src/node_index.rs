@@ -19,7 +19,12 @@ impl NodeIndex {
 
     /// Its IP address after so many changes.
     pub(crate) const fn ip_after(self, changes: u8) -> IpAddr {
-        IpAddr::V4(Ipv4Addr::new(192, 168, 99_u8.saturating_add(changes), self.number()))
+        IpAddr::V4(Ipv4Addr::new(
+            192,
+            168,
+            99_u8.saturating_add(changes),
+            self.number(),
+        ))
     }
 
     /// Its id in the swarm.
@@ -32,12 +37,14 @@ impl NodeIndex {
     }
 
     pub(crate) fn name(self) -> NodeName {
-        NodeName::new(self.node_id().as_str()).expect("an id is a short text without control characters")
+        NodeName::new(self.node_id().as_str())
+            .expect("an id is a short text without control characters")
     }
 
     /// Its id in the Raft group after so many promotions. No id is used twice.
     pub(crate) fn member_id(self, promotions: u8) -> MemberId {
-        MemberId::new(u64::from(self.number()) + (u64::from(promotions) << 8)).expect("numbers begin at 1")
+        MemberId::new(u64::from(self.number()) + (u64::from(promotions) << 8))
+            .expect("numbers begin at 1")
     }
 
     pub(crate) fn of_member(id: MemberId) -> Option<Self> {

@@ -40,7 +40,10 @@ fn tasks_survive_a_restart(config: Config) -> Result<bool, Failure> {
 #[test]
 fn an_announced_restart_replaces_no_task() -> Result<(), Failure> {
     for seed in 0..4 {
-        assert!(tasks_survive_a_restart(Config::new(seed, 4))?, "seed {seed}");
+        assert!(
+            tasks_survive_a_restart(Config::new(seed, 4))?,
+            "seed {seed}"
+        );
     }
     Ok(())
 }
@@ -48,7 +51,10 @@ fn an_announced_restart_replaces_no_task() -> Result<(), Failure> {
 #[test]
 fn a_leader_that_ignores_announced_restarts_is_detected() -> Result<(), Failure> {
     let mutation = Some(Mutation::RestartsIgnored);
-    assert!(!tasks_survive_a_restart(Config { mutation, ..Config::new(0, 4) })?);
+    assert!(!tasks_survive_a_restart(Config {
+        mutation,
+        ..Config::new(0, 4)
+    })?);
     Ok(())
 }
 
@@ -69,7 +75,10 @@ fn a_crashed_daemon_that_starts_within_a_second_keeps_its_tasks() -> Result<(), 
 #[test]
 fn nodes_with_new_addresses_keep_their_tasks() -> Result<(), Failure> {
     for seed in 0..4 {
-        let mut world = swarm(Config { managers: 3, ..Config::new(seed, 5) })?;
+        let mut world = swarm(Config {
+            managers: 3,
+            ..Config::new(seed, 5)
+        })?;
         let before = tasks(&world);
         for node in world.nodes() {
             world.change_address(node);
@@ -81,7 +90,8 @@ fn nodes_with_new_addresses_keep_their_tasks() -> Result<(), Failure> {
 }
 
 #[test]
-fn tasks_of_a_node_that_leaves_are_replaced_at_once_and_the_node_can_be_removed() -> Result<(), Failure> {
+fn tasks_of_a_node_that_leaves_are_replaced_at_once_and_the_node_can_be_removed()
+-> Result<(), Failure> {
     for seed in 0..4 {
         let mut world = swarm(Config::new(seed, 4))?;
         let node = world.busiest().unwrap();
@@ -89,7 +99,10 @@ fn tasks_of_a_node_that_leaves_are_replaced_at_once_and_the_node_can_be_removed(
         let known = world.state().unwrap().node(node.node_id()).unwrap();
         assert_eq!(known.status.message, "the node has left", "seed {seed}");
         world.run_until(secs(1), |world| world.running("web") == 6)?;
-        let removal = world.request(Action::RemoveNode { id: node.node_id(), force: false });
+        let removal = world.request(Action::RemoveNode {
+            id: node.node_id(),
+            force: false,
+        });
         world.settle(secs(30))?;
         assert!(world.result(removal).unwrap().is_ok());
     }
@@ -122,8 +135,12 @@ fn swarm_with_small_network(config: Config, subnet: &str, replicas: u64) -> Resu
     world.start();
     world.settle(secs(30))?;
     let id = NetworkId::from_random([7; 16]);
-    let spec = json!({"Name": "small", "Driver": "overlay", "IPAM": {"Config": [{"Subnet": subnet}]}});
-    world.request(Action::CreateNetwork { id, spec: Box::new(serde_json::from_value(spec).unwrap()) });
+    let spec =
+        json!({"Name": "small", "Driver": "overlay", "IPAM": {"Config": [{"Subnet": subnet}]}});
+    world.request(Action::CreateNetwork {
+        id,
+        spec: Box::new(serde_json::from_value(spec).unwrap()),
+    });
     world.create_service("web", replicas, &[id]);
     world.settle(secs(30))?;
     Ok(world)
@@ -151,7 +168,10 @@ fn a_full_network_has_space_again_when_all_nodes_have_acknowledged() -> Result<(
 #[test]
 fn a_leader_that_ignores_acknowledgements_is_detected() -> Result<(), Failure> {
     let mutation = Some(Mutation::AcksIgnored);
-    let took = reuse_addresses(Config { mutation, ..Config::new(0, 2) })?;
+    let took = reuse_addresses(Config {
+        mutation,
+        ..Config::new(0, 2)
+    })?;
     assert!(took > secs(20), "{took:?}");
     Ok(())
 }
@@ -172,9 +192,17 @@ fn use_all_addresses_after_a_crash(config: Config) -> Result<(), Failure> {
 #[test]
 fn a_daemon_that_does_not_adopt_its_tasks_is_detected() {
     use_all_addresses_after_a_crash(Config::new(0, 4)).unwrap();
-    let config = Config { mutation: Some(Mutation::TasksNotAdopted), ..Config::new(0, 4) };
+    let config = Config {
+        mutation: Some(Mutation::TasksNotAdopted),
+        ..Config::new(0, 4)
+    };
     let found = use_all_addresses_after_a_crash(config);
-    let twice =
-        matches!(&found, Err(Failure::Violated { violation: Violation::AddressUsedTwice { .. }, .. }));
+    let twice = matches!(
+        &found,
+        Err(Failure::Violated {
+            violation: Violation::AddressUsedTwice { .. },
+            ..
+        })
+    );
     assert!(twice, "{found:?}");
 }

@@ -7,7 +7,11 @@ use swarm_sim::{Config, Failure, Mutation, NodeIndex, Unsettled, Violation, Worl
 
 /// Power failures and scaling with a deliberate bug.
 fn run_with(mutation: Option<Mutation>) -> Result<(), Failure> {
-    let mut world = World::new(Config { managers: 3, mutation, ..Config::new(11, 4) });
+    let mut world = World::new(Config {
+        managers: 3,
+        mutation,
+        ..Config::new(11, 4)
+    });
     world.start();
     let network = world.create_network("net");
     world.create_service("web", 4, &[network]);
@@ -43,60 +47,96 @@ fn there_is_no_violation_without_a_mutation() {
 #[test]
 fn lost_writes_are_detected() {
     let found = violation(Mutation::DiskLosesWrites);
-    let lost = matches!(found, Violation::EntryLost { .. } | Violation::EntryChanged { .. });
+    let lost = matches!(
+        found,
+        Violation::EntryLost { .. } | Violation::EntryChanged { .. }
+    );
     assert!(lost, "{found}");
 }
 
 #[test]
 fn an_address_of_two_tasks_is_detected() {
     let found = violation(Mutation::DuplicateAddress);
-    assert!(matches!(found, Violation::AddressAllocatedTwice { .. }), "{found}");
+    assert!(
+        matches!(found, Violation::AddressAllocatedTwice { .. }),
+        "{found}"
+    );
 }
 
 #[test]
 fn a_decreasing_task_state_is_detected() {
     let found = violation(Mutation::TaskStateDecreases);
-    assert!(matches!(found, Violation::TaskStateDecreased { .. }), "{found}");
+    assert!(
+        matches!(found, Violation::TaskStateDecreased { .. }),
+        "{found}"
+    );
 }
 
 #[test]
 fn a_reappearing_endpoint_is_detected() {
     let found = violation(Mutation::EndpointsReappear);
-    assert!(matches!(found, Violation::EndpointReappeared { .. }), "{found}");
+    assert!(
+        matches!(found, Violation::EndpointReappeared { .. }),
+        "{found}"
+    );
 }
 
 #[test]
 fn an_endpoint_that_is_not_withdrawn_is_detected() {
     // Each node keeps a task of the network. A node that leaves the network deletes all its records.
-    let mut world =
-        World::new(Config { mutation: Some(Mutation::EndpointsNotWithdrawn), ..Config::new(11, 2) });
+    let mut world = World::new(Config {
+        mutation: Some(Mutation::EndpointsNotWithdrawn),
+        ..Config::new(11, 2)
+    });
     world.start();
     let network = world.create_network("net");
     world.create_service("web", 6, &[network]);
     world.settle(Duration::from_secs(30)).unwrap();
     world.scale("web", 4);
     let found = world.settle(Duration::from_secs(30));
-    let stays = matches!(&found, Err(Failure::Unsettled { what: Unsettled::Table { .. }, .. }));
+    let stays = matches!(
+        &found,
+        Err(Failure::Unsettled {
+            what: Unsettled::Table { .. },
+            ..
+        })
+    );
     assert!(stays, "{found:?}");
 }
 
 #[test]
 fn a_leader_that_ignores_failures_is_detected() {
     let found = run_with(Some(Mutation::FailuresIgnored));
-    let alive = matches!(&found, Err(Failure::Unsettled { what: Unsettled::NodeState { .. }, .. }));
+    let alive = matches!(
+        &found,
+        Err(Failure::Unsettled {
+            what: Unsettled::NodeState { .. },
+            ..
+        })
+    );
     assert!(alive, "{found:?}");
 }
 
 #[test]
 fn a_leader_that_sends_no_new_assignments_is_detected() {
     let found = run_with(Some(Mutation::AssignmentsNotUpdated));
-    let waits = matches!(&found, Err(Failure::Unsettled { what: Unsettled::Replicas { .. }, .. }));
+    let waits = matches!(
+        &found,
+        Err(Failure::Unsettled {
+            what: Unsettled::Replicas { .. },
+            ..
+        })
+    );
     assert!(waits, "{found:?}");
 }
 
 /// The leader fails while the tasks of a service start.
 fn lose_leader(mutation: Option<Mutation>) -> Result<(), Failure> {
-    let mut world = World::new(Config { managers: 3, mutation, ..Config::new(11, 5) });
+    let mut world = World::new(Config {
+        managers: 3,
+        mutation,
+        ..Config::new(11, 5)
+    });
     world.start();
     world.settle(Duration::from_secs(30))?;
     world.create_service("web", 10, &[]);
@@ -111,14 +151,24 @@ fn lose_leader(mutation: Option<Mutation>) -> Result<(), Failure> {
 fn task_states_that_a_new_leader_does_not_get_are_detected() {
     lose_leader(None).unwrap();
     let found = lose_leader(Some(Mutation::StatesNotRepeated));
-    let waits = matches!(&found, Err(Failure::Unsettled { what: Unsettled::Replicas { .. }, .. }));
+    let waits = matches!(
+        &found,
+        Err(Failure::Unsettled {
+            what: Unsettled::Replicas { .. },
+            ..
+        })
+    );
     assert!(waits, "{found:?}");
 }
 
 /// Clients write and read, and nodes change, while there are faults.
 fn run_with_clients(mutation: Option<Mutation>) -> Result<(), Failure> {
     let limit = Duration::from_secs(40);
-    let mut world = World::new(Config { managers: 3, mutation, ..Config::new(11, 5) });
+    let mut world = World::new(Config {
+        managers: 3,
+        mutation,
+        ..Config::new(11, 5)
+    });
     world.start();
     world.settle(limit)?;
     let follower = NodeIndex(u8::from(world.leader() == Some(NodeIndex(0))));
@@ -132,7 +182,9 @@ fn run_with_clients(mutation: Option<Mutation>) -> Result<(), Failure> {
     world.partition(&[leader]);
     world.write();
     world.run_for(Duration::from_millis(50))?;
-    world.run_until(limit, |world| world.leader().is_some_and(|present| present != leader))?;
+    world.run_until(limit, |world| {
+        world.leader().is_some_and(|present| present != leader)
+    })?;
     world.heal_network();
     world.settle(limit)?;
 
@@ -140,10 +192,14 @@ fn run_with_clients(mutation: Option<Mutation>) -> Result<(), Failure> {
     restart_all_nodes(&mut world);
     world.settle(limit)?;
 
-    world.nodes().for_each(|node| world.set_disk_full(node, true));
+    world
+        .nodes()
+        .for_each(|node| world.set_disk_full(node, true));
     world.write();
     world.run_for(Duration::from_millis(300))?;
-    world.nodes().for_each(|node| world.set_disk_full(node, false));
+    world
+        .nodes()
+        .for_each(|node| world.set_disk_full(node, false));
     restart_all_nodes(&mut world);
     world.settle(limit)?;
 
@@ -203,8 +259,12 @@ fn bugs_that_clients_and_operators_notice_are_detected() {
         (Mutation::RemovalsNotReported, "does not know it"),
     ];
     for (mutation, expected) in bugs {
-        let found = run_with_clients(Some(mutation)).expect_err(&format!("{mutation:?} is not detected"));
+        let found =
+            run_with_clients(Some(mutation)).expect_err(&format!("{mutation:?} is not detected"));
         println!("{mutation:?}: {found}");
-        assert!(found.to_string().contains(expected), "{mutation:?}: {found}");
+        assert!(
+            found.to_string().contains(expected),
+            "{mutation:?}: {found}"
+        );
     }
 }

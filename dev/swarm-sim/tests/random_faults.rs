@@ -2,7 +2,12 @@
 //!
 //! `SWARM_SIM_SEEDS=1000..2000` selects the seeds, `SWARM_SIM_SECONDS=60` sets the duration of the faults, and
 //! `SWARM_SIM_SEEDS=17..18` prints the trace of one seed.
-#![allow(clippy::unwrap_used, clippy::indexing_slicing, missing_docs, reason = "tests")]
+#![allow(
+    clippy::unwrap_used,
+    clippy::indexing_slicing,
+    missing_docs,
+    reason = "tests"
+)]
 
 use std::ops::Range;
 use std::time::Duration;
@@ -22,7 +27,12 @@ fn clusters_recover_from_random_faults() {
         }
         failures.extend(result.err().map(|failure| failure.to_string()));
     }
-    assert!(failures.is_empty(), "{} of {seeds:?} fail:\n{}", failures.len(), failures.join("\n"));
+    assert!(
+        failures.is_empty(),
+        "{} of {seeds:?} fail:\n{}",
+        failures.len(),
+        failures.join("\n")
+    );
 }
 
 /// 2461: an update interrupts a `start-first` update. 17327: a node leaves soon after a change of its address. 59982: a
@@ -38,8 +48,16 @@ fn seeds_that_have_found_bugs_pass() {
 fn world(seed: u64) -> World {
     let managers = [1, 3, 3, 3, 5][usize::try_from(seed % 5).unwrap()];
     let fails = if seed.is_multiple_of(7) { 0.3 } else { 0.0 };
-    let processes = Processes { fails, ..Processes::calm() };
-    World::new(Config { managers, late_nodes: 1, processes, ..Config::new(seed, 6) })
+    let processes = Processes {
+        fails,
+        ..Processes::calm()
+    };
+    World::new(Config {
+        managers,
+        late_nodes: 1,
+        processes,
+        ..Config::new(seed, 6)
+    })
 }
 
 fn run_with_faults(world: &mut World, time: Duration) -> Result<(), Failure> {

@@ -6,7 +6,11 @@ use std::time::Duration;
 use swarm_sim::{Config, Failure, FaultInjector, World};
 
 fn trace(seed: u64) -> Result<(String, u64, u64), Failure> {
-    let config = Config { managers: 3, trace_deliveries: true, ..Config::new(seed, 4) };
+    let config = Config {
+        managers: 3,
+        trace_deliveries: true,
+        ..Config::new(seed, 4)
+    };
     let mut world = World::new(config);
     world.start();
     world.create_service("web", 3, &[]);

@@ -22,7 +22,10 @@ fn swarm(config: Config, replicas: u64) -> Result<World, Failure> {
 }
 
 fn with_managers(managers: u8, seed: u64, nodes: u8) -> Config {
-    Config { managers, ..Config::new(seed, nodes) }
+    Config {
+        managers,
+        ..Config::new(seed, nodes)
+    }
 }
 
 #[test]
@@ -77,7 +80,11 @@ fn a_partition_without_majority_has_no_leader_and_recovers() -> Result<(), Failu
         let leader = world.leader().unwrap();
         world.partition(&[leader, NodeIndex(5)]);
         world.run_for(secs(12))?;
-        assert_ne!(world.leader(), Some(leader), "the majority has another leader");
+        assert_ne!(
+            world.leader(),
+            Some(leader),
+            "the majority has another leader"
+        );
         world.scale("web", 8);
         world.run_for(secs(5))?;
         world.heal_network();
@@ -123,14 +130,25 @@ fn a_worker_that_can_send_but_not_receive_recovers() -> Result<(), Failure> {
 #[test]
 fn a_service_recovers_from_failing_tasks_and_a_lossy_network() -> Result<(), Failure> {
     for seed in 0..2 {
-        let processes = Processes { rejects: 0.1, fails: 0.5, ..Processes::calm() };
-        let mut world = World::new(Config { processes, link: Link::rough(), ..with_managers(3, seed, 4) });
+        let processes = Processes {
+            rejects: 0.1,
+            fails: 0.5,
+            ..Processes::calm()
+        };
+        let mut world = World::new(Config {
+            processes,
+            link: Link::rough(),
+            ..with_managers(3, seed, 4)
+        });
         world.start();
         let network = world.create_network("net");
         world.create_service("web", 4, &[network]);
         world.run_for(secs(40))?;
         let tasks = world.state().unwrap().tasks().len();
-        assert!(tasks > 4, "nothing was replaced, although half of the tasks fail");
+        assert!(
+            tasks > 4,
+            "nothing was replaced, although half of the tasks fail"
+        );
         world.set_link(Link::calm());
         world.run_until(secs(60), |world| world.running("web") == 4)?;
     }

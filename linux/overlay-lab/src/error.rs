@@ -13,7 +13,10 @@ pub enum LabError {
     UserNamespace(#[from] UserNsError),
     /// The kernel refused a namespace, a thread or a socket.
     #[error("{what}: {source}")]
-    System { what: &'static str, source: io::Error },
+    System {
+        what: &'static str,
+        source: io::Error,
+    },
     /// The kernel refused a link.
     #[error(transparent)]
     Link(#[from] LinkError),
@@ -29,7 +32,9 @@ pub enum LabError {
 }
 
 pub(crate) fn interface_name(name: &str) -> Result<LinkName, LabError> {
-    LinkName::new(name).map_err(|error| LabError::Links { report: error.to_string() })
+    LinkName::new(name).map_err(|error| LabError::Links {
+        report: error.to_string(),
+    })
 }
 
 pub(crate) fn system_error(what: &'static str) -> impl FnOnce(io::Error) -> LabError {

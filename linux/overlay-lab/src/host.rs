@@ -54,16 +54,30 @@ impl Host {
     /// The name of the interfaces is invalid, or the kernel refused a namespace or an address.
     pub fn pair(interface: &str, addresses: [IpNet; 2]) -> Result<[Self; 2], LabError> {
         let [first, second] = addresses.map(|address| {
-            Self::create(&address.addr().to_string(), &[address]).map_err(system_error("create a host"))
+            Self::create(&address.addr().to_string(), &[address])
+                .map_err(system_error("create a host"))
         });
         let (first, second, [first_address, second_address]) = (first?, second?, addresses);
         let name = interface_name(interface)?;
-        let other_end = NetnsLink::new(Arc::clone(&second.netns), name.clone()).with_address(second_address);
+        let other_end =
+            NetnsLink::new(Arc::clone(&second.netns), name.clone()).with_address(second_address);
         let links = [(name, Link::veth(other_end).with_address(first_address))].into();
-        let netlink = Netlink::open_in(&first.netns).map_err(system_error("open a netlink socket"))?;
-        let report =
-            netlink.reconcile(&Ownership::links([interface]), &Desired { links, ..Desired::default() })?;
-        if report.is_ok() { Ok([first, second]) } else { Err(LabError::Links { report: report.to_string() }) }
+        let netlink =
+            Netlink::open_in(&first.netns).map_err(system_error("open a netlink socket"))?;
+        let report = netlink.reconcile(
+            &Ownership::links([interface]),
+            &Desired {
+                links,
+                ..Desired::default()
+            },
+        )?;
+        if report.is_ok() {
+            Ok([first, second])
+        } else {
+            Err(LabError::Links {
+                report: report.to_string(),
+            })
+        }
     }
 
     /// Creates a host without interfaces except `lo`.
@@ -71,7 +85,12 @@ impl Host {
         let netns = Arc::new(NetNs::create()?);
         let to_enter = Arc::clone(&netns);
         let spawner = Arc::new(Spawner::start(move || to_enter.enter())?);
-        Ok(Self { name: name.to_owned(), netns, addresses: addresses.to_vec(), spawner })
+        Ok(Self {
+            name: name.to_owned(),
+            netns,
+            addresses: addresses.to_vec(),
+            spawner,
+        })
     }
 
     /// The name in the lab.
@@ -83,7 +102,9 @@ impl Host {
     /// The first address of `eth1`; `127.0.0.1` if it has none.
     #[must_use]
     pub fn addr(&self) -> IpAddr {
-        self.addresses.first().map_or(IpAddr::from([127, 0, 0, 1]), IpNet::addr)
+        self.addresses
+            .first()
+            .map_or(IpAddr::from([127, 0, 0, 1]), IpNet::addr)
     }
 
     /// All addresses of `eth1`, with their prefix lengths.

@@ -60,23 +60,37 @@ pub struct Load {
 impl HttpClient {
     /// A client that requests `path`, such as `/`. `timeout` limits each request, from connecting to the end of the answer.
     pub fn new(path: impl Into<String>, timeout: Duration) -> Self {
-        Self { path: path.into(), timeout }
+        Self {
+            path: path.into(),
+            timeout,
+        }
     }
 
     /// Sends one request and waits for its outcome.
     #[must_use]
     pub fn get(&self, server: SocketAddr) -> Outcome {
         let (begin, started) = (Instant::now(), SystemTime::now());
-        let body = self.exchange(server, begin).and_then(parse).map_err(|error| {
-            if !matches!(error.kind(), io::ErrorKind::TimedOut | io::ErrorKind::WouldBlock) {
-                return error;
-            }
-            io::Error::new(
-                io::ErrorKind::TimedOut,
-                format!("no answer within {} ms", self.timeout.as_millis()),
-            )
-        });
-        Outcome { server, started, duration: begin.elapsed(), body }
+        let body = self
+            .exchange(server, begin)
+            .and_then(parse)
+            .map_err(|error| {
+                if !matches!(
+                    error.kind(),
+                    io::ErrorKind::TimedOut | io::ErrorKind::WouldBlock
+                ) {
+                    return error;
+                }
+                io::Error::new(
+                    io::ErrorKind::TimedOut,
+                    format!("no answer within {} ms", self.timeout.as_millis()),
+                )
+            });
+        Outcome {
+            server,
+            started,
+            duration: begin.elapsed(),
+            body,
+        }
     }
 
     /// Sends a request every `period` (at least 1 ms), to the servers in turn. Each request has its own thread, so a slow answer does
@@ -88,18 +102,20 @@ impl HttpClient {
     pub fn start(&self, servers: Vec<SocketAddr>, period: Duration) -> io::Result<Load> {
         let ((running, is_running), (sender, outcomes)) = (channel(), channel());
         let (client, period) = (self.clone(), period.max(Duration::from_millis(1)));
-        thread::Builder::new().name("lab-load".to_owned()).spawn(move || {
-            let (begin, mut due) = (Instant::now(), Duration::ZERO);
-            for server in servers.into_iter().cycle() {
-                client.get_in_background(server, &sender);
-                due = due.saturating_add(period);
-                if is_running.recv_timeout(due.saturating_sub(begin.elapsed()))
-                    != Err(RecvTimeoutError::Timeout)
-                {
-                    break;
+        thread::Builder::new()
+            .name("lab-load".to_owned())
+            .spawn(move || {
+                let (begin, mut due) = (Instant::now(), Duration::ZERO);
+                for server in servers.into_iter().cycle() {
+                    client.get_in_background(server, &sender);
+                    due = due.saturating_add(period);
+                    if is_running.recv_timeout(due.saturating_sub(begin.elapsed()))
+                        != Err(RecvTimeoutError::Timeout)
+                    {
+                        break;
+                    }
                 }
-            }
-        })?;
+            })?;
         Ok(Load { running, outcomes })
     }
 
@@ -107,8 +123,12 @@ impl HttpClient {
         let (client, sender) = (self.clone(), outcomes.clone());
         let thread = thread::Builder::new().stack_size(THREAD_STACK_LEN);
         if let Err(error) = thread.spawn(move || sender.send(client.get(server))) {
-            let failed =
-                Outcome { server, started: SystemTime::now(), duration: Duration::ZERO, body: Err(error) };
+            let failed = Outcome {
+                server,
+                started: SystemTime::now(),
+                duration: Duration::ZERO,
+                body: Err(error),
+            };
             let _ = outcomes.send(failed);
         }
     }
@@ -118,7 +138,9 @@ impl HttpClient {
         let mut stream = TcpStream::connect_timeout(&server, self.remaining_time(begin)?)?;
         stream.set_write_timeout(Some(self.remaining_time(begin)?))?;
         // With HTTP/1.0 the server does not send the body in chunks.
-        stream.write_all(format!("GET {} HTTP/1.0\r\nHost: {server}\r\n\r\n", self.path).as_bytes())?;
+        stream.write_all(
+            format!("GET {} HTTP/1.0\r\nHost: {server}\r\n\r\n", self.path).as_bytes(),
+        )?;
         let (mut answer, mut chunk) = (Vec::new(), [0; 2048]);
         while answer.len() <= MAX_ANSWER_LEN {
             stream.set_read_timeout(Some(self.remaining_time(begin)?))?;
@@ -132,7 +154,11 @@ impl HttpClient {
 
     fn remaining_time(&self, begin: Instant) -> io::Result<Duration> {
         let remaining = self.timeout.saturating_sub(begin.elapsed());
-        if remaining.is_zero() { Err(io::ErrorKind::TimedOut.into()) } else { Ok(remaining) }
+        if remaining.is_zero() {
+            Err(io::ErrorKind::TimedOut.into())
+        } else {
+            Ok(remaining)
+        }
     }
 }
 
@@ -178,12 +204,22 @@ mod tests {
 
     #[test]
     fn only_complete_answers_with_status_200_have_a_body() {
-        assert_eq!(parse("HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok".into()).unwrap(), "ok");
+        assert_eq!(
+            parse("HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok".into()).unwrap(),
+            "ok"
+        );
         assert_eq!(parse("HTTP/1.0 200 OK\r\n\r\nok".into()).unwrap(), "ok");
-        for answer in
-            ["", "nonsense", "HTTP/1.1 503 Busy\r\n\r\n", "HTTP/1.1 200 OK\r\nContent-Length: 3\r\n\r\nok"]
-        {
-            assert_eq!(parse(answer.into()).unwrap_err().kind(), io::ErrorKind::InvalidData, "{answer}");
+        for answer in [
+            "",
+            "nonsense",
+            "HTTP/1.1 503 Busy\r\n\r\n",
+            "HTTP/1.1 200 OK\r\nContent-Length: 3\r\n\r\nok",
+        ] {
+            assert_eq!(
+                parse(answer.into()).unwrap_err().kind(),
+                io::ErrorKind::InvalidData,
+                "{answer}"
+            );
         }
     }
 }

@@ -64,7 +64,12 @@ impl Lab {
             }
         };
         let netlink = Netlink::open_in(&switch).map_err(system_error("open a netlink socket"))?;
-        let lab = Self { netlink, switch: Arc::new(switch), ports: BTreeMap::new(), next_port: 0 };
+        let lab = Self {
+            netlink,
+            switch: Arc::new(switch),
+            ports: BTreeMap::new(),
+            next_port: 0,
+        };
         lab.apply()?;
         Ok(lab)
     }
@@ -90,9 +95,16 @@ impl Lab {
     /// [`LabError::Exists`]; the kernel refused the interface.
     pub fn connect(&mut self, name: &str, interface: NetnsLink) -> Result<(), LabError> {
         if self.ports.contains_key(name) {
-            return Err(LabError::Exists { name: name.to_owned() });
+            return Err(LabError::Exists {
+                name: name.to_owned(),
+            });
         }
-        let port = Port { number: self.next_port, interface, is_connected: true, relay: None };
+        let port = Port {
+            number: self.next_port,
+            interface,
+            is_connected: true,
+            relay: None,
+        };
         self.next_port += 1;
         self.ports.insert(name.to_owned(), port);
         let applied = self.apply();
@@ -154,12 +166,20 @@ impl Lab {
         self.apply()?;
         let indexes = [host_end, relay_end].map(|name| self.netlink.interface(name.as_str()));
         let [Some(host_end), Some(relay_end)] = indexes.map(|found| found.ok().flatten()) else {
-            return Err(LabError::Links { report: format!("no link to the host {name}") });
+            return Err(LabError::Links {
+                report: format!("no link to the host {name}"),
+            });
         };
         let switch = Arc::clone(&self.switch);
-        let started =
-            self.port(name)?.relay.as_mut().map(|it| it.start(&switch, host_end.index, relay_end.index));
-        started.transpose().map(drop).map_err(system_error("start a relay"))
+        let started = self
+            .port(name)?
+            .relay
+            .as_mut()
+            .map(|it| it.start(&switch, host_end.index, relay_end.index));
+        started
+            .transpose()
+            .map(drop)
+            .map_err(system_error("start a relay"))
     }
 
     /// The namespace of the switch, for captures: each host has a port there.
@@ -169,7 +189,9 @@ impl Lab {
     }
 
     fn port(&mut self, name: &str) -> Result<&mut Port, LabError> {
-        self.ports.get_mut(name).ok_or_else(|| LabError::NoHost { name: name.to_owned() })
+        self.ports.get_mut(name).ok_or_else(|| LabError::NoHost {
+            name: name.to_owned(),
+        })
     }
 
     /// Changes the links of the switch to those that the ports need.
@@ -182,14 +204,25 @@ impl Lab {
             link.up = port.is_connected;
             if port.relay.is_some() {
                 let uplink = NetnsLink::new(Arc::clone(&self.switch), port.name("relay")?);
-                desired.links.insert(port.name("uplink")?, Link::veth(uplink).with_master(bridge.clone()));
+                desired.links.insert(
+                    port.name("uplink")?,
+                    Link::veth(uplink).with_master(bridge.clone()),
+                );
             } else {
                 link.master = Some(bridge.clone());
             }
             desired.links.insert(port.name("port")?, link);
         }
-        let report = self.netlink.reconcile(&Ownership::links(["switch", "port", "uplink"]), &desired)?;
-        if report.is_ok() { Ok(()) } else { Err(LabError::Links { report: report.to_string() }) }
+        let report = self
+            .netlink
+            .reconcile(&Ownership::links(["switch", "port", "uplink"]), &desired)?;
+        if report.is_ok() {
+            Ok(())
+        } else {
+            Err(LabError::Links {
+                report: report.to_string(),
+            })
+        }
     }
 }
 

@@ -44,13 +44,19 @@ impl Process {
             mount::set_hostname(&hostname)
         })?;
         process::mount_proc_before_exec(&mut command);
-        Ok(Self { child: spawner.spawn(command)?, _spawner: Some(spawner) })
+        Ok(Self {
+            child: spawner.spawn(command)?,
+            _spawner: Some(spawner),
+        })
     }
 }
 
 impl From<Child> for Process {
     fn from(child: Child) -> Self {
-        Self { child, _spawner: None }
+        Self {
+            child,
+            _spawner: None,
+        }
     }
 }
 
@@ -94,20 +100,24 @@ impl Spawner {
     ) -> io::Result<Self> {
         let (requests, receiver) = channel::<Request>();
         let (entered, has_entered) = channel();
-        thread::Builder::new().name("lab-host".to_owned()).spawn(move || {
-            let _ = entered.send(enter_namespaces());
-            for Request { mut command, reply } in receiver {
-                process::kill_with_parent_thread(&mut command);
-                let _ = reply.send(command.spawn());
-            }
-        })?;
+        thread::Builder::new()
+            .name("lab-host".to_owned())
+            .spawn(move || {
+                let _ = entered.send(enter_namespaces());
+                for Request { mut command, reply } in receiver {
+                    process::kill_with_parent_thread(&mut command);
+                    let _ = reply.send(command.spawn());
+                }
+            })?;
         has_entered.recv().map_err(io::Error::other)??;
         Ok(Self { requests })
     }
 
     pub(crate) fn spawn(&self, command: Command) -> io::Result<Child> {
         let (reply, child) = channel();
-        self.requests.send(Request { command, reply }).map_err(|_| io::ErrorKind::BrokenPipe)?;
+        self.requests
+            .send(Request { command, reply })
+            .map_err(|_| io::ErrorKind::BrokenPipe)?;
         child.recv().map_err(io::Error::other)?
     }
 }

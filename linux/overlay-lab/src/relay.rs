@@ -25,7 +25,10 @@ pub struct LinkQuality {
 
 impl LinkQuality {
     /// No delay, no loss.
-    pub const PERFECT: Self = Self { delay: Duration::ZERO, loss: 0.0 };
+    pub const PERFECT: Self = Self {
+        delay: Duration::ZERO,
+        loss: 0.0,
+    };
 
     /// A link with this delay, and this share of lost frames.
     #[must_use]
@@ -44,7 +47,10 @@ pub(crate) struct Relay {
 
 impl Relay {
     pub(crate) fn new(quality: LinkQuality) -> Self {
-        Self { quality: Arc::new(Mutex::new(quality)), running: None }
+        Self {
+            quality: Arc::new(Mutex::new(quality)),
+            running: None,
+        }
     }
 
     pub(crate) fn set_quality(&self, quality: LinkQuality) {
@@ -52,15 +58,26 @@ impl Relay {
     }
 
     /// Forwards frames between two interfaces of a namespace, which are named by their indexes.
-    pub(crate) fn start(&mut self, netns: &NetNs, host_end: u32, bridge_end: u32) -> io::Result<()> {
-        let sockets = netns
-            .run(|| io::Result::Ok([PacketSocket::open(host_end)?, PacketSocket::open(bridge_end)?]))??;
+    pub(crate) fn start(
+        &mut self,
+        netns: &NetNs,
+        host_end: u32,
+        bridge_end: u32,
+    ) -> io::Result<()> {
+        let sockets = netns.run(|| {
+            io::Result::Ok([
+                PacketSocket::open(host_end)?,
+                PacketSocket::open(bridge_end)?,
+            ])
+        })??;
         let (stopped, running) = pipe()?;
         let quality = Arc::clone(&self.quality);
-        thread::Builder::new().name("lab-link".to_owned()).spawn(move || {
-            // An error of poll would repeat without end.
-            let _ = forward(&sockets, &stopped, &quality);
-        })?;
+        thread::Builder::new()
+            .name("lab-link".to_owned())
+            .spawn(move || {
+                // An error of poll would repeat without end.
+                let _ = forward(&sockets, &stopped, &quality);
+            })?;
         self.running = Some(running);
         Ok(())
     }
@@ -75,7 +92,11 @@ struct Frame {
 
 /// Forwards frames until the other end of `stopped` is closed.
 #[expect(clippy::disallowed_methods, reason = "a link in real time")]
-fn forward(sockets: &[PacketSocket; 2], stopped: &OwnedFd, quality: &Mutex<LinkQuality>) -> io::Result<()> {
+fn forward(
+    sockets: &[PacketSocket; 2],
+    stopped: &OwnedFd,
+    quality: &Mutex<LinkQuality>,
+) -> io::Result<()> {
     let mut random = StdRng::seed_from_u64(0);
     let mut buffer = vec![0; MAX_FRAME_LEN];
     let mut frames: VecDeque<Frame> = VecDeque::new();
@@ -89,11 +110,16 @@ fn forward(sockets: &[PacketSocket; 2], stopped: &OwnedFd, quality: &Mutex<LinkQ
         }
         let timeout = frames.front().map_or(PollTimeout::NONE, |next| {
             // Rounded up: a poll of 0 ms would return before the frame is due.
-            let milliseconds = next.due.saturating_duration_since(now).as_micros().div_ceil(1000);
+            let milliseconds = next
+                .due
+                .saturating_duration_since(now)
+                .as_micros()
+                .div_ceil(1000);
             PollTimeout::try_from(milliseconds).unwrap_or(PollTimeout::MAX)
         });
         let [a, b] = sockets;
-        let mut ready = [a.as_fd(), b.as_fd(), stopped.as_fd()].map(|fd| PollFd::new(fd, PollFlags::POLLIN));
+        let mut ready =
+            [a.as_fd(), b.as_fd(), stopped.as_fd()].map(|fd| PollFd::new(fd, PollFlags::POLLIN));
         match poll(&mut ready, timeout) {
             Err(Errno::EINTR) => continue,
             count => drop(count?),
@@ -105,10 +131,15 @@ fn forward(sockets: &[PacketSocket; 2], stopped: &OwnedFd, quality: &Mutex<LinkQ
         let LinkQuality { delay, loss } = *quality.lock().unwrap_or_else(PoisonError::into_inner);
         for (from, socket) in sockets.iter().enumerate() {
             while let Ok(len) = read(socket, &mut buffer) {
-                let is_lost = random.random_bool(loss.clamp(0.0, 1.0)) || frames.len() == MAX_FRAMES;
+                let is_lost =
+                    random.random_bool(loss.clamp(0.0, 1.0)) || frames.len() == MAX_FRAMES;
                 if !is_lost {
                     let bytes = buffer.get(..len).unwrap_or_default().to_vec();
-                    frames.push_back(Frame { due: Instant::now() + delay, to: 1 - from, bytes });
+                    frames.push_back(Frame {
+                        due: Instant::now() + delay,
+                        to: 1 - from,
+                        bytes,
+                    });
                 }
             }
         }

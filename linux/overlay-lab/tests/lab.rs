@@ -1,5 +1,10 @@
 //! Hosts on real links. Requires root or user namespaces.
-#![allow(clippy::unwrap_used, clippy::print_stdout, clippy::disallowed_types, clippy::disallowed_methods)]
+#![allow(
+    clippy::unwrap_used,
+    clippy::print_stdout,
+    clippy::disallowed_types,
+    clippy::disallowed_methods
+)]
 #![allow(missing_docs, reason = "tests")]
 
 use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
@@ -31,32 +36,54 @@ fn main() {
     processes_end_with_their_host(&mut lab);
     an_isolated_program_is_process_1_and_ends_with_its_children(&server);
     programs_end_when_the_process_of_the_lab_is_killed();
-    assert!(matches!(lab.add_host("host1", &[]), Err(LabError::Exists { .. })));
-    assert!(matches!(lab.disconnect("host3"), Err(LabError::NoHost { .. })));
+    assert!(matches!(
+        lab.add_host("host1", &[]),
+        Err(LabError::Exists { .. })
+    ));
+    assert!(matches!(
+        lab.disconnect("host3"),
+        Err(LabError::NoHost { .. })
+    ));
     lab.remove_host("host1").unwrap();
     assert!(are_separated(&server, &client));
     println!("test hosts_of_a_lab ... ok");
 }
 
 fn hosts_reach_each_other(server: &Host, client: &Host) {
-    assert_eq!((server.addr(), server.name()), (Ipv4Addr::new(192, 0, 2, 1).into(), "host1"));
+    assert_eq!(
+        (server.addr(), server.name()),
+        (Ipv4Addr::new(192, 0, 2, 1).into(), "host1")
+    );
     connect(server, client);
     connect(client, server);
 }
 
-fn disconnected_hosts_are_silent_until_they_are_connected_again(lab: &mut Lab, server: &Host, client: &Host) {
+fn disconnected_hosts_are_silent_until_they_are_connected_again(
+    lab: &mut Lab,
+    server: &Host,
+    client: &Host,
+) {
     lab.disconnect("host1").unwrap();
     assert!(are_separated(server, client));
     lab.reconnect("host1").unwrap();
     connect(server, client);
 }
 
-fn delay_counts_in_both_directions_and_large_streams_arrive(lab: &mut Lab, server: &Host, client: &Host) {
+fn delay_counts_in_both_directions_and_large_streams_arrive(
+    lab: &mut Lab,
+    server: &Host,
+    client: &Host,
+) {
     let one_way = Duration::from_millis(30);
-    lab.set_quality("host2", LinkQuality::new(one_way, 0.0)).unwrap();
+    lab.set_quality("host2", LinkQuality::new(one_way, 0.0))
+        .unwrap();
     let start = Instant::now();
     let (mut from, to) = connect(server, client);
-    assert!(start.elapsed() >= 2 * one_way, "a handshake needs one round trip: {:?}", start.elapsed());
+    assert!(
+        start.elapsed() >= 2 * one_way,
+        "a handshake needs one round trip: {:?}",
+        start.elapsed()
+    );
     let sent: Vec<u8> = (0..1_000_000_u32).map(|it| it.to_le_bytes()[0]).collect();
     let copy = sent.clone();
     let sender = thread::spawn(move || (&to).write_all(&copy).unwrap());
@@ -69,46 +96,74 @@ fn delay_counts_in_both_directions_and_large_streams_arrive(lab: &mut Lab, serve
 }
 
 fn lost_frames_are_lost(lab: &mut Lab, server: &Host, client: &Host) {
-    lab.set_quality("host2", LinkQuality::new(Duration::ZERO, 1.0)).unwrap();
+    lab.set_quality("host2", LinkQuality::new(Duration::ZERO, 1.0))
+        .unwrap();
     assert!(are_separated(server, client));
-    lab.set_quality("host2", LinkQuality::new(Duration::ZERO, 0.0)).unwrap();
+    lab.set_quality("host2", LinkQuality::new(Duration::ZERO, 0.0))
+        .unwrap();
     connect(server, client);
     lab.set_quality("host2", LinkQuality::PERFECT).unwrap();
 }
 
-fn requests_continue_at_their_rate_while_the_server_is_silent(lab: &mut Lab, server: &Host, client: &Host) {
+fn requests_continue_at_their_rate_while_the_server_is_silent(
+    lab: &mut Lab,
+    server: &Host,
+    client: &Host,
+) {
     let address = SocketAddr::new(server.addr(), 8080);
     let listener = server.run(|| TcpListener::bind(address)).unwrap().unwrap();
     thread::spawn(move || {
         for mut stream in listener.incoming().flatten() {
             let _ = stream.read(&mut [0; 1024]);
-            let _ = write!(stream, "HTTP/1.0 200 OK\r\n\r\n{}", stream.peer_addr().unwrap().ip());
+            let _ = write!(
+                stream,
+                "HTTP/1.0 200 OK\r\n\r\n{}",
+                stream.peer_addr().unwrap().ip()
+            );
         }
     });
     let patient = HttpClient::new("/", Duration::from_secs(20));
-    assert_eq!(client.run(|| patient.get(address)).unwrap().body.unwrap(), "192.0.2.2");
+    assert_eq!(
+        client.run(|| patient.get(address)).unwrap().body.unwrap(),
+        "192.0.2.2"
+    );
 
     lab.disconnect("host1").unwrap();
     let http = HttpClient::new("/", Duration::from_secs(1));
-    let load = client.run(|| http.start(vec![address], Duration::from_millis(20))).unwrap().unwrap();
+    let load = client
+        .run(|| http.start(vec![address], Duration::from_millis(20)))
+        .unwrap()
+        .unwrap();
     thread::sleep(Duration::from_millis(500));
     let outcomes = load.finish();
-    assert!(outcomes.len() > 1 && outcomes.iter().all(|outcome| outcome.body.is_err()), "{outcomes:?}");
+    assert!(
+        outcomes.len() > 1 && outcomes.iter().all(|outcome| outcome.body.is_err()),
+        "{outcomes:?}"
+    );
     lab.reconnect("host1").unwrap();
 }
 
 fn an_isolated_program_is_process_1_and_ends_with_its_children(host: &Host) {
     let mut shell = Command::new("sh");
-    shell.args(["-c", "sleep 600 & echo $$ $(cat /proc/1/comm) $(uname -n) $(grep -c eth1 /proc/net/dev)"]);
+    shell.args([
+        "-c",
+        "sleep 600 & echo $$ $(cat /proc/1/comm) $(uname -n) $(grep -c eth1 /proc/net/dev)",
+    ]);
     shell.stdout(Stdio::piped());
     let mut process = host.spawn_isolated(shell).unwrap();
     // The output ends only when `sleep` has ended.
-    assert_eq!(io::read_to_string(process.stdout.take().unwrap()).unwrap(), "1 sh host1 1\n");
+    assert_eq!(
+        io::read_to_string(process.stdout.take().unwrap()).unwrap(),
+        "1 sh host1 1\n"
+    );
 }
 
 fn programs_end_when_the_process_of_the_lab_is_killed() {
-    let mut test =
-        Command::new("/proc/self/exe").arg("--to-be-killed").stdout(Stdio::piped()).spawn().unwrap();
+    let mut test = Command::new("/proc/self/exe")
+        .arg("--to-be-killed")
+        .stdout(Stdio::piped())
+        .spawn()
+        .unwrap();
     let mut lines = BufReader::new(test.stdout.take().unwrap()).lines();
     assert_eq!(lines.next().unwrap().unwrap(), "started");
     test.kill().unwrap();
@@ -120,9 +175,15 @@ fn programs_end_when_the_process_of_the_lab_is_killed() {
 fn run_programs_until_killed(lab: &mut Lab) {
     let host = lab.add_host("host", &[]).unwrap();
     let [mut program, mut with_child] = [Command::new("sh"), Command::new("sh")];
-    program.args(["-c", "for i in $(seq 100); do sleep 0.1; done; echo survived"]);
+    program.args([
+        "-c",
+        "for i in $(seq 100); do sleep 0.1; done; echo survived",
+    ]);
     with_child.args(["-c", "(sleep 10; echo survived) & wait"]);
-    let _processes = [host.spawn(program).unwrap(), host.spawn_isolated(with_child).unwrap()];
+    let _processes = [
+        host.spawn(program).unwrap(),
+        host.spawn_isolated(with_child).unwrap(),
+    ];
     println!("started");
     thread::sleep(Duration::from_secs(60));
 }
@@ -135,7 +196,12 @@ fn processes_end_with_their_host(lab: &mut Lab) {
     let mut process = host.spawn(command).unwrap();
     process.stdin.take().unwrap().write_all(b"\n").unwrap();
     let mut output = String::new();
-    process.stdout.take().unwrap().read_to_string(&mut output).unwrap();
+    process
+        .stdout
+        .take()
+        .unwrap()
+        .read_to_string(&mut output)
+        .unwrap();
     assert!(output.contains("eth1"), "{output}");
 
     let mut command = Command::new("cat"); // ends only when its input ends
@@ -157,7 +223,11 @@ fn are_separated(server: &Host, client: &Host) -> bool {
     connect_within(Duration::from_secs(1), server, client).is_err()
 }
 
-fn connect_within(limit: Duration, server: &Host, client: &Host) -> io::Result<(TcpStream, TcpStream)> {
+fn connect_within(
+    limit: Duration,
+    server: &Host,
+    client: &Host,
+) -> io::Result<(TcpStream, TcpStream)> {
     let to = SocketAddr::new(server.addr(), 80);
     let listener = server.run(|| TcpListener::bind(to))??;
     let stream = client.run(|| TcpStream::connect_timeout(&to, limit))??;

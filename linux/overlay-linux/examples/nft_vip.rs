@@ -1,7 +1,11 @@
 //! A virtual IP with two backends, in a network namespace of this process.
 //!
 //! `cargo run -p overlay-linux --example nft_vip`, as root
-#![allow(clippy::disallowed_types, clippy::print_stdout, reason = "an example with real traffic")]
+#![allow(
+    clippy::disallowed_types,
+    clippy::print_stdout,
+    reason = "an example with real traffic"
+)]
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -39,7 +43,13 @@ fn run(nft: &mut Nft) -> Result<(), Box<dyn Error>> {
         });
     }
     set_backends(nft, &BACKENDS)?;
-    println!("two backends:  {} {} {} {}", connect()?, connect()?, connect()?, connect()?);
+    println!(
+        "two backends:  {} {} {} {}",
+        connect()?,
+        connect()?,
+        connect()?,
+        connect()?
+    );
     set_backends(nft, &BACKENDS)?;
     set_backends(nft, BACKENDS.get(1..).unwrap_or_default())?;
     println!("one backend:   {} {}", connect()?, connect()?);

@@ -13,7 +13,13 @@ use nix::mount::{MntFlags, MsFlags, mount, umount2};
 ///
 /// `EPERM` without `CAP_SYS_ADMIN`.
 pub fn make_private() -> io::Result<()> {
-    Ok(mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_PRIVATE, None::<&str>)?)
+    Ok(mount(
+        None::<&str>,
+        "/",
+        None::<&str>,
+        MsFlags::MS_REC | MsFlags::MS_PRIVATE,
+        None::<&str>,
+    )?)
 }
 
 /// Mounts the `/proc` of the current PID namespace at `path`.
@@ -23,7 +29,13 @@ pub fn make_private() -> io::Result<()> {
 /// Those of `mount(2)`; `EPERM` also if parts of the current `/proc` are hidden, as in some containers.
 pub fn proc(path: &Path) -> io::Result<()> {
     let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
-    Ok(mount(Some("proc"), path, Some("proc"), flags, None::<&str>)?)
+    Ok(mount(
+        Some("proc"),
+        path,
+        Some("proc"),
+        flags,
+        None::<&str>,
+    )?)
 }
 
 /// Mounts an empty file system in memory at `path`, for at most `max_bytes`.
@@ -33,7 +45,13 @@ pub fn proc(path: &Path) -> io::Result<()> {
 /// Those of `mount(2)`.
 pub fn tmpfs(path: &Path, max_bytes: u64) -> io::Result<()> {
     let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
-    Ok(mount(Some("tmpfs"), path, Some("tmpfs"), flags, Some(format!("size={max_bytes}").as_str()))?)
+    Ok(mount(
+        Some("tmpfs"),
+        path,
+        Some("tmpfs"),
+        flags,
+        Some(format!("size={max_bytes}").as_str()),
+    )?)
 }
 
 /// Bind mounts a file or directory `source` at `target`. A missing `target` is created.
@@ -54,7 +72,13 @@ pub fn bind(source: &Path, target: &Path) -> io::Result<()> {
             File::options().create(true).append(true).open(target)?;
         }
     }
-    Ok(mount(Some(source), target, None::<&str>, MsFlags::MS_BIND | MsFlags::MS_REC, None::<&str>)?)
+    Ok(mount(
+        Some(source),
+        target,
+        None::<&str>,
+        MsFlags::MS_BIND | MsFlags::MS_REC,
+        None::<&str>,
+    )?)
 }
 
 /// Like [`bind`], but read-only.
@@ -72,13 +96,22 @@ pub fn bind_read_only(source: &Path, target: &Path) -> io::Result<()> {
         (nix::sys::statvfs::FsFlags::ST_NODEV, MsFlags::MS_NODEV),
         (nix::sys::statvfs::FsFlags::ST_NOEXEC, MsFlags::MS_NOEXEC),
         (nix::sys::statvfs::FsFlags::ST_NOATIME, MsFlags::MS_NOATIME),
-        (nix::sys::statvfs::FsFlags::ST_RELATIME, MsFlags::MS_RELATIME),
+        (
+            nix::sys::statvfs::FsFlags::ST_RELATIME,
+            MsFlags::MS_RELATIME,
+        ),
     ] {
         if existing.contains(has) {
             flags |= set;
         }
     }
-    Ok(mount(None::<&str>, target, None::<&str>, flags, None::<&str>)?)
+    Ok(mount(
+        None::<&str>,
+        target,
+        None::<&str>,
+        flags,
+        None::<&str>,
+    )?)
 }
 
 /// Unmounts `path`. Open files on it stay usable.

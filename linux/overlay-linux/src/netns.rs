@@ -71,7 +71,11 @@ impl NetNs {
         let path = path.as_ref();
         let file = File::open(path)?;
         let metadata = file.metadata()?;
-        let netns = Self { device: metadata.dev(), inode: metadata.ino(), fd: file.into() };
+        let netns = Self {
+            device: metadata.dev(),
+            inode: metadata.ino(),
+            fd: file.into(),
+        };
         if !is_network_namespace(&netns.fd) {
             let message = format!("{} is not a network namespace", path.display());
             return Err(io::Error::new(io::ErrorKind::InvalidInput, message));
@@ -97,7 +101,13 @@ impl NetNs {
     /// Those of creating the file and of `mount(2)`.
     pub fn pin(&self, path: &Path) -> io::Result<()> {
         File::options().create(true).append(true).open(path)?;
-        mount(Some(&self.proc_path()), path, None::<&str>, MsFlags::MS_BIND, None::<&str>)?;
+        mount(
+            Some(&self.proc_path()),
+            path,
+            None::<&str>,
+            MsFlags::MS_BIND,
+            None::<&str>,
+        )?;
         Ok(())
     }
 
@@ -139,7 +149,11 @@ impl NetNs {
     /// A file that is no namespace.
     #[cfg(test)]
     pub(crate) fn that_cannot_be_entered() -> Self {
-        Self { fd: File::open("/dev/null").unwrap().into(), device: 0, inode: 0 }
+        Self {
+            fd: File::open("/dev/null").unwrap().into(),
+            device: 0,
+            inode: 0,
+        }
     }
 
     /// The kernel's number of this namespace, as in `net:[4026531840]`.
@@ -154,7 +168,11 @@ impl NetNs {
     ///
     /// `EMFILE` at the limit of open files.
     pub fn try_clone(&self) -> io::Result<Self> {
-        Ok(Self { fd: self.fd.try_clone()?, device: self.device, inode: self.inode })
+        Ok(Self {
+            fd: self.fd.try_clone()?,
+            device: self.device,
+            inode: self.inode,
+        })
     }
 
     fn proc_path(&self) -> PathBuf {
@@ -197,7 +215,9 @@ impl fmt::Debug for NetNs {
 /// Runs `work` on a new thread, so that no other code runs on a thread whose namespace has changed.
 fn on_new_thread<R: Send>(work: impl FnOnce() -> R + Send) -> io::Result<R> {
     thread::scope(|scope| {
-        let thread = thread::Builder::new().name("netns".to_owned()).spawn_scoped(scope, work)?;
+        let thread = thread::Builder::new()
+            .name("netns".to_owned())
+            .spawn_scoped(scope, work)?;
         Ok(thread.join().unwrap_or_else(|panic| resume_unwind(panic)))
     })
 }

@@ -73,7 +73,11 @@ impl Notifications {
         for socket in [&route, &netfilter] {
             epoll.add(socket, EpollEvent::new(EpollFlags::EPOLLIN, 0))?;
         }
-        Ok(Self { epoll, route, netfilter })
+        Ok(Self {
+            epoll,
+            route,
+            netfilter,
+        })
     }
 
     /// Subscribes to the changes of another network namespace.
@@ -96,14 +100,23 @@ impl Notifications {
         let mut changes = Changes::default();
         while let Some(notification) = receive(&self.route)? {
             match notification {
-                Notification::Message(libc::RTM_NEWLINK | libc::RTM_DELLINK) => changes.links = true,
-                Notification::Message(libc::RTM_NEWADDR | libc::RTM_DELADDR) => changes.addresses = true,
+                Notification::Message(libc::RTM_NEWLINK | libc::RTM_DELLINK) => {
+                    changes.links = true
+                }
+                Notification::Message(libc::RTM_NEWADDR | libc::RTM_DELADDR) => {
+                    changes.addresses = true
+                }
                 Notification::Message(
                     libc::RTM_NEWROUTE | libc::RTM_DELROUTE | libc::RTM_NEWRULE | libc::RTM_DELRULE,
                 ) => changes.routes = true,
                 Notification::Message(_) => {}
                 Notification::Dropped => {
-                    changes = Changes { links: true, addresses: true, routes: true, ..changes };
+                    changes = Changes {
+                        links: true,
+                        addresses: true,
+                        routes: true,
+                        ..changes
+                    };
                 }
             }
         }
@@ -138,7 +151,9 @@ fn subscribe(protocol: i32, groups: &[u32]) -> io::Result<Socket> {
     socket.bind_auto()?;
     // A small buffer is enough: if it overflows, only the details are lost.
     setsockopt(&socket, RcvBuf, &RECEIVE_BUFFER_LEN)?;
-    groups.iter().try_for_each(|group| socket.add_membership(*group))?;
+    groups
+        .iter()
+        .try_for_each(|group| socket.add_membership(*group))?;
     Ok(socket)
 }
 
@@ -149,7 +164,9 @@ fn receive(socket: &Socket) -> io::Result<Option<Notification>> {
         match recv(socket.as_raw_fd(), &mut header, MsgFlags::MSG_DONTWAIT) {
             Ok(_) => {
                 let [_, _, _, _, kind0, kind1, ..] = header;
-                return Ok(Some(Notification::Message(u16::from_ne_bytes([kind0, kind1]))));
+                return Ok(Some(Notification::Message(u16::from_ne_bytes([
+                    kind0, kind1,
+                ]))));
             }
             Err(Errno::EAGAIN) => return Ok(None),
             Err(Errno::ENOBUFS) => return Ok(Some(Notification::Dropped)),

@@ -67,7 +67,10 @@ impl ProcessId {
     pub fn of(pid: u32) -> io::Result<Self> {
         let stat = fs::read_to_string(format!("/proc/{pid}/stat"))?;
         let start_time = start_time(&stat).ok_or_else(|| {
-            io::Error::new(io::ErrorKind::InvalidData, format!("/proc/{pid}/stat: {stat:?}"))
+            io::Error::new(
+                io::ErrorKind::InvalidData,
+                format!("/proc/{pid}/stat: {stat:?}"),
+            )
         })?;
         Ok(Self { pid, start_time })
     }
@@ -103,7 +106,10 @@ impl ProcessId {
     /// Whether the process runs. `false` for zombies.
     #[must_use]
     pub fn is_alive(self) -> bool {
-        self.open().ok().flatten().is_some_and(|fd| !fd.has_ended().unwrap_or(true))
+        self.open()
+            .ok()
+            .flatten()
+            .is_some_and(|fd| !fd.has_ended().unwrap_or(true))
     }
 }
 
@@ -120,7 +126,9 @@ impl PidFd {
         let fd = Errno::result(unsafe { libc::syscall(libc::SYS_pidfd_open, pid, 0) })?;
         let fd = libc::c_int::try_from(fd).map_err(|_| Errno::EBADF)?;
         // SAFETY: the descriptor is new, so nothing else owns it.
-        Ok(Self { fd: unsafe { OwnedFd::from_raw_fd(fd) } })
+        Ok(Self {
+            fd: unsafe { OwnedFd::from_raw_fd(fd) },
+        })
     }
 
     /// Sends a signal. Returns whether the process existed.

@@ -88,14 +88,19 @@ pub enum UserNsError {
     )]
     Limit { limit: u64 },
     /// The process has more than one thread, or shares its root directory.
-    #[error("a process with several threads cannot enter a user namespace: enter it before starting threads")]
+    #[error(
+        "a process with several threads cannot enter a user namespace: enter it before starting threads"
+    )]
     Threads,
     /// Another reason, such as a container's seccomp filter or a chroot.
     #[error("user namespaces are not allowed here ({}), maybe because of a container or a chroot: run as root", errno.desc())]
     Forbidden { errno: Errno },
     /// The process is in the namespace, but is `nobody` there. It cannot continue.
     #[error("write {path}: {source}")]
-    Map { path: &'static str, source: io::Error },
+    Map {
+        path: &'static str,
+        source: io::Error,
+    },
 }
 
 /// Finds the reason for an error of `unshare`.
@@ -104,7 +109,9 @@ fn explain(errno: Errno) -> UserNsError {
     if errno == Errno::EINVAL {
         UserNsError::Threads
     } else if errno == Errno::ENOSPC || errno == Errno::EUSERS {
-        UserNsError::Limit { limit: number("user/max_user_namespaces").unwrap_or(0) }
+        UserNsError::Limit {
+            limit: number("user/max_user_namespaces").unwrap_or(0),
+        }
     } else if denied && number("kernel/unprivileged_userns_clone") == Some(0) {
         UserNsError::Disabled
     } else if denied && apparmor_restricts() {
@@ -127,5 +134,9 @@ fn apparmor_restricts() -> bool {
 }
 
 fn number(sysctl: &str) -> Option<u64> {
-    fs::read_to_string(format!("/proc/sys/{sysctl}")).ok()?.trim().parse().ok()
+    fs::read_to_string(format!("/proc/sys/{sysctl}"))
+        .ok()?
+        .trim()
+        .parse()
+        .ok()
 }

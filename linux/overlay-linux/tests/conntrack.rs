@@ -19,13 +19,20 @@ use std::time::Duration;
 use overlay_linux::conntrack::{Conntrack, ConntrackError, Entry};
 use overlay_linux::link::{Desired, IpVersion, Link, Netlink};
 use overlay_linux::netns::NetNs;
-use overlay_linux::nft::{BaseChain, Chain, Field, Hook, NatTarget, Nft, Rule, Ruleset, Statement, TableKey};
+use overlay_linux::nft::{
+    BaseChain, Chain, Field, Hook, NatTarget, Nft, Rule, Ruleset, Statement, TableKey,
+};
 
 #[test]
 fn a_udp_client_follows_new_rules_after_its_entry_is_deleted() {
-    let Some((netns, conntrack)) = set_up("a_udp_client") else { return };
+    let Some((netns, conntrack)) = set_up("a_udp_client") else {
+        return;
+    };
     let mut nft = Nft::open_in(&netns).unwrap();
-    let (one, two) = (Receiver::new(&netns, "127.0.0.1:0"), Receiver::new(&netns, "127.0.0.1:0"));
+    let (one, two) = (
+        Receiver::new(&netns, "127.0.0.1:0"),
+        Receiver::new(&netns, "127.0.0.1:0"),
+    );
     nft.reconcile(&translate_to(one.at())).unwrap();
 
     let client = client(&netns, VIP);
@@ -39,12 +46,26 @@ fn a_udp_client_follows_new_rules_after_its_entry_is_deleted() {
     let entries = conntrack.entries(IpVersion::V4).unwrap();
     assert_eq!(conntrack.count().unwrap(), 2);
     let entry = find(&entries, &client).unwrap();
-    assert_eq!((entry.protocol, entry.original.destination_port), (17, 7000));
-    assert_eq!(SocketAddr::new(entry.original.destination, 7000), VIP.parse().unwrap());
+    assert_eq!(
+        (entry.protocol, entry.original.destination_port),
+        (17, 7000)
+    );
+    assert_eq!(
+        SocketAddr::new(entry.original.destination, 7000),
+        VIP.parse().unwrap()
+    );
     assert_eq!(entry.translated_destination(), Some(one.at()));
     assert_ne!(entry.status & Field::DNAT, 0);
-    assert_eq!(entry.reply.destination_port, client.local_addr().unwrap().port());
-    assert_eq!(find(&entries, &untranslated).unwrap().translated_destination(), None);
+    assert_eq!(
+        entry.reply.destination_port,
+        client.local_addr().unwrap().port()
+    );
+    assert_eq!(
+        find(&entries, &untranslated)
+            .unwrap()
+            .translated_destination(),
+        None
+    );
     assert!(conntrack.entries(IpVersion::V6).unwrap().is_empty());
 
     // The existing entry still leads to the first backend.
@@ -63,17 +84,26 @@ fn a_udp_client_follows_new_rules_after_its_entry_is_deleted() {
     assert!(!conntrack.delete(&entry).unwrap());
     let entries = conntrack.entries(IpVersion::V4).unwrap();
     let new = find(&entries, &client).unwrap();
-    assert_eq!((new.original, new.translated_destination()), (entry.original, Some(two.at())));
+    assert_eq!(
+        (new.original, new.translated_destination()),
+        (entry.original, Some(two.at()))
+    );
     assert!(!conntrack.delete(&Entry { id: !new.id, ..new }).unwrap());
     assert!(conntrack.delete(&new).unwrap());
     assert!(!conntrack.delete(&new).unwrap());
     let entries = conntrack.entries(IpVersion::V4).unwrap();
-    assert_eq!((entries.len(), find(&entries, &untranslated).is_some()), (1, true), "{entries:?}");
+    assert_eq!(
+        (entries.len(), find(&entries, &untranslated).is_some()),
+        (1, true),
+        "{entries:?}"
+    );
 }
 
 #[test]
 fn many_entries_are_deleted_while_they_are_listed() {
-    let Some((netns, conntrack)) = set_up("many_entries") else { return };
+    let Some((netns, conntrack)) = set_up("many_entries") else {
+        return;
+    };
     let mut nft = Nft::open_in(&netns).unwrap();
     let one = Receiver::new(&netns, "127.0.0.1:0");
     nft.reconcile(&translate_to(one.at())).unwrap();
@@ -85,23 +115,43 @@ fn many_entries_are_deleted_while_they_are_listed() {
     }
     let odd = |entry: &Entry| entry.original.destination_port % 2 == 1;
     assert_eq!(ports(&conntrack).len(), usize::from(MANY));
-    assert_eq!(conntrack.delete_matching(odd).unwrap(), usize::from(MANY / 2));
-    assert_eq!(ports(&conntrack), (1..=MANY).filter(|port| port % 2 == 0).collect());
+    assert_eq!(
+        conntrack.delete_matching(odd).unwrap(),
+        usize::from(MANY / 2)
+    );
+    assert_eq!(
+        ports(&conntrack),
+        (1..=MANY).filter(|port| port % 2 == 0).collect()
+    );
 
     // After a panic of the closure the rest of the list is discarded.
     let panicking = || conntrack.delete_matching(|_| panic!("on purpose"));
     let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(panicking));
     assert!(result.is_err());
-    assert_eq!(conntrack.delete_matching(|_| true).unwrap(), usize::from(MANY / 2));
+    assert_eq!(
+        conntrack.delete_matching(|_| true).unwrap(),
+        usize::from(MANY / 2)
+    );
     assert_eq!(ports(&conntrack), BTreeSet::new());
 }
 
 #[test]
 fn expired_entries_do_not_fill_the_table() {
-    let Some((netns, conntrack)) = set_up("expired_entries") else { return };
+    let Some((netns, conntrack)) = set_up("expired_entries") else {
+        return;
+    };
     Nft::open_in(&netns).unwrap().reconcile(&track()).unwrap();
     let sysctl = |name| format!("/proc/sys/net/netfilter/nf_conntrack_{name}");
-    let count = || netns.run(|| std::fs::read_to_string(sysctl("count")).unwrap().trim().to_owned()).unwrap();
+    let count = || {
+        netns
+            .run(|| {
+                std::fs::read_to_string(sysctl("count"))
+                    .unwrap()
+                    .trim()
+                    .to_owned()
+            })
+            .unwrap()
+    };
     let clients = netns.run(|| {
         std::fs::write(sysctl("udp_timeout"), "1").unwrap();
         UdpSocket::bind("127.0.0.1:0").unwrap()
@@ -118,7 +168,9 @@ fn expired_entries_do_not_fill_the_table() {
 
 #[test]
 fn icmp_and_ipv6_are_tracked() {
-    let Some((netns, conntrack)) = set_up("icmp_and_ipv6") else { return };
+    let Some((netns, conntrack)) = set_up("icmp_and_ipv6") else {
+        return;
+    };
     Nft::open_in(&netns).unwrap().reconcile(&track()).unwrap();
     common::ping(&netns, IpAddr::from([127, 0, 0, 1]), 8);
     let six = Receiver::new(&netns, "[::1]:0");
@@ -127,16 +179,30 @@ fn icmp_and_ipv6_are_tracked() {
     assert_eq!(six.next(), "six");
 
     let echoes = conntrack.entries(IpVersion::V4).unwrap();
-    let [echo] = echoes.as_slice() else { panic!("{echoes:?}") };
-    assert_eq!((echo.protocol, echo.original.destination_port), (1, 8 << 8), "an echo request");
+    let [echo] = echoes.as_slice() else {
+        panic!("{echoes:?}")
+    };
+    assert_eq!(
+        (echo.protocol, echo.original.destination_port),
+        (1, 8 << 8),
+        "an echo request"
+    );
     assert_eq!(echo.translated_destination(), None);
     let of_six = conntrack.entries(IpVersion::V6).unwrap();
     let six_datagrams = find(&of_six, &client).unwrap();
     let to = six_datagrams.original;
-    assert_eq!(SocketAddr::new(to.destination, to.destination_port), six.at());
+    assert_eq!(
+        SocketAddr::new(to.destination, to.destination_port),
+        six.at()
+    );
 
     assert!(conntrack.delete(echo).unwrap());
-    assert_eq!(conntrack.delete_matching(|entry| *entry == six_datagrams).unwrap(), 1);
+    assert_eq!(
+        conntrack
+            .delete_matching(|entry| *entry == six_datagrams)
+            .unwrap(),
+        1
+    );
     assert!(!conntrack.delete(&six_datagrams).unwrap());
 }
 
@@ -147,7 +213,10 @@ fn set_up(test: &str) -> Option<(Arc<NetNs>, Conntrack)> {
     let vip = SocketAddr::ip(&VIP.parse().unwrap());
     let lo = Link::existing().with_address(ipnet::IpNet::from(vip));
     desired.links.insert(common::name("lo"), lo);
-    desired.sysctls.insert("net.ipv4.ping_group_range".to_owned(), "0 2147483647".to_owned());
+    desired.sysctls.insert(
+        "net.ipv4.ping_group_range".to_owned(),
+        "0 2147483647".to_owned(),
+    );
     common::reconcile(&Netlink::open_in(&netns).unwrap(), &desired);
     let conntrack =
         Conntrack::open_in(&netns).and_then(|opened| opened.entries(IpVersion::V4).map(|_| opened));
@@ -164,7 +233,9 @@ fn set_up(test: &str) -> Option<(Arc<NetNs>, Conntrack)> {
 /// Translates the virtual IP to this backend.
 fn translate_to(backend: SocketAddr) -> Ruleset {
     let vip = SocketAddr::ip(&VIP.parse().unwrap());
-    let IpAddr::V4(vip) = vip else { unreachable!("an IPv4 address") };
+    let IpAddr::V4(vip) = vip else {
+        unreachable!("an IPv4 address")
+    };
     let rule = Rule::new()
         .when(Field::IpDestination, vip)
         .when(Field::L4Protocol, 17_u8)
@@ -177,7 +248,11 @@ fn translate_to(backend: SocketAddr) -> Ruleset {
 
 /// Rules that make the kernel track connections of both IP versions.
 fn track() -> Ruleset {
-    let rule = || Rule::new().when_any_bit(Field::CtState, Field::NEW).then(Statement::Counter);
+    let rule = || {
+        Rule::new()
+            .when_any_bit(Field::CtState, Field::NEW)
+            .then(Statement::Counter)
+    };
     let mut ruleset = Ruleset::default();
     let chain = || Chain::base(BaseChain::filter(Hook::Output, 0)).rule(rule());
     ruleset.table(TableKey::ip("watch")).chain("out", chain());
@@ -191,7 +266,9 @@ struct Receiver(UdpSocket);
 impl Receiver {
     fn new(netns: &NetNs, at: &str) -> Self {
         let socket = netns.run(|| UdpSocket::bind(at).unwrap()).unwrap();
-        socket.set_read_timeout(Some(Duration::from_secs(5))).unwrap();
+        socket
+            .set_read_timeout(Some(Duration::from_secs(5)))
+            .unwrap();
         Self(socket)
     }
 
@@ -232,7 +309,10 @@ fn find(entries: &[Entry], client: &UdpSocket) -> Option<Entry> {
 /// The destination ports of the entries.
 fn ports(conntrack: &Conntrack) -> BTreeSet<u16> {
     let entries = conntrack.entries(IpVersion::V4).unwrap();
-    entries.iter().map(|entry| entry.original.destination_port).collect()
+    entries
+        .iter()
+        .map(|entry| entry.original.destination_port)
+        .collect()
 }
 
 const VIP: &str = "10.99.0.1:7000";

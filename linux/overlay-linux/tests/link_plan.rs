@@ -1,6 +1,14 @@
 //! The planner against a model of the kernel: from any state a plan leads to the desired one, and the next plan is empty.
-#![allow(clippy::unwrap_used, clippy::indexing_slicing, missing_docs, reason = "tests")]
-#![allow(clippy::wildcard_enum_match_arm, reason = "the model knows a part of the steps")]
+#![allow(
+    clippy::unwrap_used,
+    clippy::indexing_slicing,
+    missing_docs,
+    reason = "tests"
+)]
+#![allow(
+    clippy::wildcard_enum_match_arm,
+    reason = "the model knows a part of the steps"
+)]
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -9,9 +17,9 @@ use std::sync::Arc;
 use ipnet::IpNet;
 use overlay_core::{MacAddr, Vni};
 use overlay_linux::link::{
-    Change, Desired, FdbEntry, IpVersion, Link, LinkKind, LinkName, Macvlan, NeighbourKey, NetnsLink,
-    Observed, ObservedKind, ObservedLink, ObservedNetnsLink, ObservedVxlan, Op, OrphanMacvlan, Route, Rule,
-    Vxlan, plan,
+    Change, Desired, FdbEntry, IpVersion, Link, LinkKind, LinkName, Macvlan, NeighbourKey,
+    NetnsLink, Observed, ObservedKind, ObservedLink, ObservedNetnsLink, ObservedVxlan, Op,
+    OrphanMacvlan, Route, Rule, Vxlan, plan,
 };
 use overlay_linux::netns::NetNs;
 use proptest::collection::{btree_map, btree_set, vec};
@@ -59,26 +67,57 @@ proptest! {
 
 #[test]
 fn sysctls_of_all_interfaces_are_written_last() {
-    let names = ["net.ipv6.conf.all.forwarding", "net/ipv6/conf/eth0.7/accept_ra", "net.ipv4.ip_forward"];
+    let names = [
+        "net.ipv6.conf.all.forwarding",
+        "net/ipv6/conf/eth0.7/accept_ra",
+        "net.ipv4.ip_forward",
+    ];
     let sysctls = names.map(|name| (name.to_owned(), "1".to_owned())).into();
-    let desired = Desired { sysctls, ..Desired::default() };
-    let written = plan(&Observed::default(), &desired).into_iter().map(|op| op.change);
+    let desired = Desired {
+        sysctls,
+        ..Desired::default()
+    };
+    let written = plan(&Observed::default(), &desired)
+        .into_iter()
+        .map(|op| op.change);
     let written: Vec<String> = written
-        .map(|change| if let Change::SetSysctl { name, .. } = change { name } else { panic!() })
+        .map(|change| {
+            if let Change::SetSysctl { name, .. } = change {
+                name
+            } else {
+                panic!()
+            }
+        })
         .collect();
-    assert_eq!(written.last().map(String::as_str), Some("net.ipv6.conf.all.forwarding"), "{written:?}");
+    assert_eq!(
+        written.last().map(String::as_str),
+        Some("net.ipv6.conf.all.forwarding"),
+        "{written:?}"
+    );
 }
 
 #[test]
 fn new_rules_are_added_before_old_ones_are_deleted() {
     let rule = |pref| Rule::new(IpVersion::V4, pref, Route::LOCAL);
-    let observed = Observed { rules: vec![rule(0), rule(0)], ..Observed::default() };
+    let observed = Observed {
+        rules: vec![rule(0), rule(0)],
+        ..Observed::default()
+    };
     let mut desired = Desired::default();
-    assert!(plan(&observed, &desired).len() == 1, "the last rule for the local table is kept");
+    assert!(
+        plan(&observed, &desired).len() == 1,
+        "the last rule for the local table is kept"
+    );
     desired.rules.insert(rule(100));
-    let changes: Vec<Change> = plan(&observed, &desired).into_iter().map(|op| op.change).collect();
+    let changes: Vec<Change> = plan(&observed, &desired)
+        .into_iter()
+        .map(|op| op.change)
+        .collect();
     let delete = || Change::DeleteRule { rule: rule(0) };
-    assert_eq!(changes, [Change::AddRule { rule: rule(100) }, delete(), delete()]);
+    assert_eq!(
+        changes,
+        [Change::AddRule { rule: rule(100) }, delete(), delete()]
+    );
 }
 
 /// Plans and applies until a plan is empty, at most three times.
@@ -93,14 +132,22 @@ fn reconcile_fully(state: &mut Observed, desired: &Desired) -> Result<(), TestCa
             apply(state, &op).map_err(|why| TestCaseError::fail(format!("{op}: {why}")))?;
         }
     }
-    let left: Vec<String> = plan(state, desired).iter().map(ToString::to_string).collect();
+    let left: Vec<String> = plan(state, desired)
+        .iter()
+        .map(ToString::to_string)
+        .collect();
     Err(TestCaseError::fail(format!("remaining steps: {left:?}")))
 }
 
 /// Turns macvlans that are not desired into orphans, as an observation does.
 fn find_orphans(state: &mut Observed, desired: &Desired) {
     state.links.retain(|name, link| {
-        let ObservedKind::Macvlan { lower, link: peer, .. } = &link.kind else { return true };
+        let ObservedKind::Macvlan {
+            lower, link: peer, ..
+        } = &link.kind
+        else {
+            return true;
+        };
         let known = desired.links.get(name).is_some_and(
             |link| matches!(&link.kind, LinkKind::Macvlan(wanted) if wanted.link.name == peer.name),
         );
@@ -127,22 +174,34 @@ fn apply(state: &mut Observed, op: &Op) -> Result<(), &'static str> {
         Change::CreateLink { name, link } => create(state, name, &link)?,
         Change::DeleteLink { name } => {
             state.links.remove(&name).ok_or("ENODEV")?;
-            state.links.retain(|_, link| lower_device(link) != Some(&name));
-            state.orphan_macvlans.retain(|macvlan| macvlan.lower != name);
+            state
+                .links
+                .retain(|_, link| lower_device(link) != Some(&name));
+            state
+                .orphan_macvlans
+                .retain(|macvlan| macvlan.lower != name);
             state.neighbours.retain(|key, _| key.dev != name);
             state.fdb.retain(|entry| entry.dev != name);
-            state.routes.retain(|route| route.dev.as_ref() != Some(&name));
+            state
+                .routes
+                .retain(|route| route.dev.as_ref() != Some(&name));
             for link in state.links.values_mut() {
                 link.master = link.master.take().filter(|master| *master != name);
                 link.isolated &= link.master.is_some();
             }
         }
         Change::DeleteOrphanMacvlan { macvlan } => {
-            state.orphan_macvlans.remove(&macvlan).then_some(()).ok_or("ENODEV")?;
+            state
+                .orphan_macvlans
+                .remove(&macvlan)
+                .then_some(())
+                .ok_or("ENODEV")?;
         }
         Change::SetMac { name, mac } => state.links.get_mut(&name).unwrap().mac = Some(mac),
         Change::SetMtu { name, mtu } => set_mtu(state, &name, mtu),
-        Change::SetGsoMaxSize { name, size } => state.links.get_mut(&name).unwrap().gso_max_size = size,
+        Change::SetGsoMaxSize { name, size } => {
+            state.links.get_mut(&name).unwrap().gso_max_size = size
+        }
         Change::SetMaster { name, master } => set_master(state, &name, master)?,
         Change::SetIsolated { name, isolated } => {
             let link = state.links.get_mut(&name).unwrap();
@@ -158,25 +217,38 @@ fn apply(state: &mut Observed, op: &Op) -> Result<(), &'static str> {
         }
         Change::DeleteAddress { dev, address } => {
             // In the worst case the kernel deletes all addresses of the network.
-            state.links.get_mut(&dev).unwrap().addresses.retain(|other| other.trunc() != address.trunc());
+            state
+                .links
+                .get_mut(&dev)
+                .unwrap()
+                .addresses
+                .retain(|other| other.trunc() != address.trunc());
         }
         Change::SetNeighbour { key, mac } => drop(state.neighbours.insert(key, mac)),
         Change::DeleteNeighbour { key } => drop(state.neighbours.remove(&key).ok_or("ENOENT")?),
         Change::SetFdb { entry } => {
-            state
-                .fdb
-                .retain(|old| entry.mac == MacAddr::ZERO || (&old.dev, old.mac) != (&entry.dev, entry.mac));
+            state.fdb.retain(|old| {
+                entry.mac == MacAddr::ZERO || (&old.dev, old.mac) != (&entry.dev, entry.mac)
+            });
             state.fdb.insert(entry);
         }
-        Change::DeleteFdb { entry } => drop(state.fdb.remove(&entry).then_some(()).ok_or("ENOENT")?),
+        Change::DeleteFdb { entry } => {
+            drop(state.fdb.remove(&entry).then_some(()).ok_or("ENOENT")?)
+        }
         Change::SetRoute { route } => set_route(&mut state.routes, route),
-        Change::DeleteRoute { route } => drop(state.routes.remove(&route).then_some(()).ok_or("ESRCH")?),
+        Change::DeleteRoute { route } => {
+            drop(state.routes.remove(&route).then_some(()).ok_or("ESRCH")?)
+        }
         Change::AddRule { rule } => {
             state.rules.push(rule);
             state.rules.sort();
         }
         Change::DeleteRule { rule } => {
-            let at = state.rules.iter().position(|other| *other == rule).ok_or("ENOENT")?;
+            let at = state
+                .rules
+                .iter()
+                .position(|other| *other == rule)
+                .ok_or("ENOENT")?;
             state.rules.remove(at);
         }
         Change::SetSysctl { name, value } => drop(state.sysctls.insert(name, value)),
@@ -187,20 +259,37 @@ fn apply(state: &mut Observed, op: &Op) -> Result<(), &'static str> {
 
 fn set_mtu(state: &mut Observed, name: &LinkName, mtu: u32) {
     state.links.get_mut(name).unwrap().mtu = mtu;
-    for link in state.links.values_mut().filter(|link| lower_device(link) == Some(name)) {
+    for link in state
+        .links
+        .values_mut()
+        .filter(|link| lower_device(link) == Some(name))
+    {
         if let ObservedKind::Macvlan { link: peer, .. } = &mut link.kind {
             peer.mtu = peer.mtu.min(mtu);
         }
     }
 }
 
-fn set_master(state: &mut Observed, name: &LinkName, master: Option<LinkName>) -> Result<(), &'static str> {
-    let above = state.links.values().any(|link| lower_device(link) == Some(name))
-        || state.orphan_macvlans.iter().any(|macvlan| macvlan.lower == *name);
+fn set_master(
+    state: &mut Observed,
+    name: &LinkName,
+    master: Option<LinkName>,
+) -> Result<(), &'static str> {
+    let above = state
+        .links
+        .values()
+        .any(|link| lower_device(link) == Some(name))
+        || state
+            .orphan_macvlans
+            .iter()
+            .any(|macvlan| macvlan.lower == *name);
     if above && master.is_some() {
         return Err("EBUSY");
     }
-    if master.as_ref().is_some_and(|master| !state.links.contains_key(master)) {
+    if master
+        .as_ref()
+        .is_some_and(|master| !state.links.contains_key(master))
+    {
         return Err("ENODEV");
     }
     let link = state.links.get_mut(name).unwrap();
@@ -227,7 +316,9 @@ fn create(state: &mut Observed, name: LinkName, link: &Link) -> Result<(), &'sta
                 checksums: true,
             })
         }
-        LinkKind::Veth(peer) => ObservedKind::Veth { other_end: Some(new_link(peer)) },
+        LinkKind::Veth(peer) => ObservedKind::Veth {
+            other_end: Some(new_link(peer)),
+        },
         LinkKind::Macvlan(Macvlan { lower, link: peer }) => {
             let device = state.links.get(lower).ok_or("ENODEV")?;
             if device.master.is_some() {
@@ -236,8 +327,15 @@ fn create(state: &mut Observed, name: LinkName, link: &Link) -> Result<(), &'sta
             if peer.mtu.is_some_and(|mtu| mtu > device.mtu) {
                 return Err("EINVAL");
             }
-            let peer = NetnsLink { mtu: Some(peer.mtu.unwrap_or(device.mtu)), ..peer.clone() };
-            ObservedKind::Macvlan { lower: lower.clone(), bridge_mode: true, link: new_link(&peer) }
+            let peer = NetnsLink {
+                mtu: Some(peer.mtu.unwrap_or(device.mtu)),
+                ..peer.clone()
+            };
+            ObservedKind::Macvlan {
+                lower: lower.clone(),
+                bridge_mode: true,
+                link: new_link(&peer),
+            }
         }
         LinkKind::Existing => return Err("existing links are not created"),
     };
@@ -252,7 +350,10 @@ fn create(state: &mut Observed, name: LinkName, link: &Link) -> Result<(), &'sta
         addresses: BTreeSet::new(),
         up: false,
     };
-    state.links.insert(name, new).map_or(Ok(()), |_| Err("EEXIST"))
+    state
+        .links
+        .insert(name, new)
+        .map_or(Ok(()), |_| Err("EEXIST"))
 }
 
 fn new_link(peer: &NetnsLink) -> ObservedNetnsLink {
@@ -269,15 +370,23 @@ fn new_link(peer: &NetnsLink) -> ObservedNetnsLink {
 }
 
 fn lower_device(link: &ObservedLink) -> Option<&LinkName> {
-    if let ObservedKind::Macvlan { lower, .. } = &link.kind { Some(lower) } else { None }
+    if let ObservedKind::Macvlan { lower, .. } = &link.kind {
+        Some(lower)
+    } else {
+        None
+    }
 }
 
 /// Applies a step in another namespace. The model has one link of each name there.
 fn apply_in_netns(state: &mut Observed, op: &Op) -> Result<(), &'static str> {
     if let Change::DeleteLink { name } = &op.change {
         let is_it = |link: &ObservedLink| matches!(&link.kind, ObservedKind::Macvlan { link: peer, .. } if peer.name == *name);
-        let key =
-            state.links.iter().find(|(_, link)| is_it(link)).map(|(key, _)| key.clone()).ok_or("ENODEV")?;
+        let key = state
+            .links
+            .iter()
+            .find(|(_, link)| is_it(link))
+            .map(|(key, _)| key.clone())
+            .ok_or("ENODEV")?;
         state.links.remove(&key);
         return Ok(());
     }
@@ -286,7 +395,9 @@ fn apply_in_netns(state: &mut Observed, op: &Op) -> Result<(), &'static str> {
         .links
         .values_mut()
         .find_map(|link| match &mut link.kind {
-            ObservedKind::Veth { other_end: Some(peer) } if peer.name == name => Some(peer),
+            ObservedKind::Veth {
+                other_end: Some(peer),
+            } if peer.name == name => Some(peer),
             ObservedKind::Macvlan { link: peer, .. } if peer.name == name => Some(peer),
             _ => None,
         })
@@ -298,10 +409,13 @@ fn apply_in_netns(state: &mut Observed, op: &Op) -> Result<(), &'static str> {
         Change::SetUp { up, .. } => peer.up = up,
         Change::AddAddress { address, .. } => drop(peer.addresses.insert(address)),
         Change::DeleteAddress { address, .. } => {
-            peer.addresses.retain(|other| other.trunc() != address.trunc());
+            peer.addresses
+                .retain(|other| other.trunc() != address.trunc());
         }
         Change::SetRoute { route } => set_route(&mut peer.routes, route),
-        Change::DeleteRoute { route } => drop(peer.routes.remove(&route).then_some(()).ok_or("ESRCH")?),
+        Change::DeleteRoute { route } => {
+            drop(peer.routes.remove(&route).then_some(()).ok_or("ESRCH")?)
+        }
         other => panic!("unexpected step in another namespace: {other}"),
     }
     Ok(())
@@ -322,8 +436,18 @@ struct ForeignChanges {
 }
 
 fn foreign_changes() -> impl Strategy<Value = ForeignChanges> {
-    (vec(rule(), 0..3), vec(route(), 0..3), option::of(1300..1500_u32), any::<bool>())
-        .prop_map(|(rules, routes, mtu, up)| ForeignChanges { rules, routes, mtu, up })
+    (
+        vec(rule(), 0..3),
+        vec(route(), 0..3),
+        option::of(1300..1500_u32),
+        any::<bool>(),
+    )
+        .prop_map(|(rules, routes, mtu, up)| ForeignChanges {
+            rules,
+            routes,
+            mtu,
+            up,
+        })
 }
 
 fn desired() -> impl Strategy<Value = Desired> {
@@ -331,9 +455,19 @@ fn desired() -> impl Strategy<Value = Desired> {
     let neighbours = btree_map((0..6_u8, 0..4_u8), 0..4_u8, 0..6);
     let fdb = btree_map((0..6_u8, 0..4_u8), (0..4_u8, option::of(0..3_u32)), 0..6);
     let routes = vec(route(), 0..4);
-    (links, neighbours, fdb, routes, btree_set(rule(), 0..4), 0..3_u8).prop_map(
-        |(links, neighbours, fdb, routes, rules, sysctl)| {
-            let mut desired = Desired { rules, ..Desired::default() };
+    (
+        links,
+        neighbours,
+        fdb,
+        routes,
+        btree_set(rule(), 0..4),
+        0..3_u8,
+    )
+        .prop_map(|(links, neighbours, fdb, routes, rules, sysctl)| {
+            let mut desired = Desired {
+                rules,
+                ..Desired::default()
+            };
             let mut tunnels = BTreeSet::new();
             for (n, mut link) in links {
                 if let LinkKind::Vxlan(vxlan) = &link.kind
@@ -341,7 +475,9 @@ fn desired() -> impl Strategy<Value = Desired> {
                 {
                     continue; // a namespace has each VNI only once
                 }
-                if let LinkKind::Veth(peer) | LinkKind::Macvlan(Macvlan { link: peer, .. }) = &mut link.kind {
+                if let LinkKind::Veth(peer) | LinkKind::Macvlan(Macvlan { link: peer, .. }) =
+                    &mut link.kind
+                {
                     peer.name = LinkName::new(format!("eth{n}")).unwrap();
                 }
                 link.master = link.master.filter(|_| link.kind != LinkKind::Bridge);
@@ -363,28 +499,43 @@ fn desired() -> impl Strategy<Value = Desired> {
             };
             for ((n, ip), m) in neighbours {
                 if has(&desired, n) {
-                    desired.neighbours.insert(NeighbourKey { dev: dev(n), ip: addr(ip) }, mac(m));
+                    desired.neighbours.insert(
+                        NeighbourKey {
+                            dev: dev(n),
+                            ip: addr(ip),
+                        },
+                        mac(m),
+                    );
                 }
             }
             for ((n, m), (dst, id)) in fdb {
                 if has(&desired, n) {
                     let vni = id.map(|id| Vni::new(id).unwrap());
-                    desired.fdb.insert(FdbEntry { dev: dev(n), mac: mac(m), dst: addr(dst), vni });
+                    desired.fdb.insert(FdbEntry {
+                        dev: dev(n),
+                        mac: mac(m),
+                        dst: addr(dst),
+                        vni,
+                    });
                 }
             }
             let mut dests = BTreeSet::new();
             for route in routes {
-                let above = |dev: &LinkName| !matches!(desired.links[dev].kind, LinkKind::Macvlan(_));
-                let there =
-                    route.dev.as_ref().is_none_or(|dev| desired.links.contains_key(dev) && above(dev));
+                let above =
+                    |dev: &LinkName| !matches!(desired.links[dev].kind, LinkKind::Macvlan(_));
+                let there = route
+                    .dev
+                    .as_ref()
+                    .is_none_or(|dev| desired.links.contains_key(dev) && above(dev));
                 if there && dests.insert((route.table, route.dest)) {
                     desired.routes.insert(route);
                 }
             }
-            desired.sysctls.insert("net.ipv4.ip_forward".to_owned(), sysctl.to_string());
             desired
-        },
-    )
+                .sysctls
+                .insert("net.ipv4.ip_forward".to_owned(), sysctl.to_string());
+            desired
+        })
 }
 
 /// Chooses lower devices for macvlans, and limits their MTUs.
@@ -396,20 +547,30 @@ fn choose_lower_devices(desired: &mut Desired) {
         .map(|(name, link)| (name.clone(), link.mtu))
         .collect();
     desired.links.retain(|_, link| {
-        let LinkKind::Macvlan(macvlan) = &mut link.kind else { return true };
-        let Some((lower, mtu)) = tunnels.get(usize::from(link.up).min(tunnels.len().saturating_sub(1)))
+        let LinkKind::Macvlan(macvlan) = &mut link.kind else {
+            return true;
+        };
+        let Some((lower, mtu)) =
+            tunnels.get(usize::from(link.up).min(tunnels.len().saturating_sub(1)))
         else {
             return false;
         };
         macvlan.lower = lower.clone();
-        macvlan.link.mtu = macvlan.link.mtu.map(|own| mtu.map_or(own, |mtu| own.min(mtu)));
+        macvlan.link.mtu = macvlan
+            .link
+            .mtu
+            .map(|own| mtu.map_or(own, |mtu| own.min(mtu)));
         true
     });
     let lowers: BTreeSet<LinkName> = desired
         .links
         .values()
         .filter_map(|link| {
-            if let LinkKind::Macvlan(macvlan) = &link.kind { Some(macvlan.lower.clone()) } else { None }
+            if let LinkKind::Macvlan(macvlan) = &link.kind {
+                Some(macvlan.lower.clone())
+            } else {
+                None
+            }
         })
         .collect();
     for (name, link) in &mut desired.links {
@@ -429,21 +590,46 @@ fn link() -> impl Strategy<Value = Link> {
                 ..Vxlan::new(Vni::new(vni).unwrap(), addr(local))
             })
         }),
-        (option::of(1300..1400_u32), btree_set(net(), 0..3), option::of(0..3_u8)).prop_map(
-            move |(mtu, addresses, via)| {
-                let routes = via.map(|via| Route::default_via(addr(via))).into_iter().collect();
+        (
+            option::of(1300..1400_u32),
+            btree_set(net(), 0..3),
+            option::of(0..3_u8)
+        )
+            .prop_map(move |(mtu, addresses, via)| {
+                let routes = via
+                    .map(|via| Route::default_via(addr(via)))
+                    .into_iter()
+                    .collect();
                 let name = LinkName::new("eth0").unwrap();
-                let peer = NetnsLink { mtu, addresses, routes, ..NetnsLink::new(also_here.clone(), name) };
-                LinkKind::Macvlan(Macvlan { lower: dev(0), link: peer })
-            }
-        ),
-        (option::of(1300..1400_u32), btree_set(net(), 0..3), option::of(0..3_u8)).prop_map(
-            move |(mtu, addresses, via)| {
-                let routes = via.map(|via| Route::default_via(addr(via))).into_iter().collect();
+                let peer = NetnsLink {
+                    mtu,
+                    addresses,
+                    routes,
+                    ..NetnsLink::new(also_here.clone(), name)
+                };
+                LinkKind::Macvlan(Macvlan {
+                    lower: dev(0),
+                    link: peer,
+                })
+            }),
+        (
+            option::of(1300..1400_u32),
+            btree_set(net(), 0..3),
+            option::of(0..3_u8)
+        )
+            .prop_map(move |(mtu, addresses, via)| {
+                let routes = via
+                    .map(|via| Route::default_via(addr(via)))
+                    .into_iter()
+                    .collect();
                 let name = LinkName::new("eth0").unwrap();
-                LinkKind::Veth(NetnsLink { mtu, addresses, routes, ..NetnsLink::new(here.clone(), name) })
-            }
-        ),
+                LinkKind::Veth(NetnsLink {
+                    mtu,
+                    addresses,
+                    routes,
+                    ..NetnsLink::new(here.clone(), name)
+                })
+            }),
     ];
     (
         kind,
@@ -466,8 +652,14 @@ fn link() -> impl Strategy<Value = Link> {
 }
 
 fn route() -> impl Strategy<Value = Route> {
-    (1000..1003_u32, 0..3_u8, option::of(0..3_u8), option::of(0..6_u8), any::<bool>()).prop_map(
-        |(table, dest, via, on, onlink)| Route {
+    (
+        1000..1003_u32,
+        0..3_u8,
+        option::of(0..3_u8),
+        option::of(0..6_u8),
+        any::<bool>(),
+    )
+        .prop_map(|(table, dest, via, on, onlink)| Route {
             table,
             dest: IpNet::new(IpAddr::from([10, dest, 0, 0]), 16).unwrap(),
             via: via.map(addr),
@@ -475,22 +667,26 @@ fn route() -> impl Strategy<Value = Route> {
             onlink: onlink && via.is_some(),
             mtu: None,
             src: None,
-        },
-    )
+        })
 }
 
 fn rule() -> impl Strategy<Value = Rule> {
-    (100..103_u32, 1000..1003_u32, option::of(0..3_u32), option::of(0..6_u8)).prop_map(
-        |(pref, table, mark, iif)| {
+    (
+        100..103_u32,
+        1000..1003_u32,
+        option::of(0..3_u32),
+        option::of(0..6_u8),
+    )
+        .prop_map(|(pref, table, mark, iif)| {
             let rule = Rule::new(IpVersion::V4, pref, table);
             let rule = iif.map_or(rule.clone(), |iif| rule.with_iif(dev(iif)));
             mark.map_or(rule.clone(), |mark| rule.with_mark(mark, 0xfff))
-        },
-    )
+        })
 }
 
 fn net() -> impl Strategy<Value = IpNet> {
-    (0..2_u8, 0..3_u8).prop_map(|(net, host)| IpNet::new(IpAddr::from([10, 9, net, host]), 24).unwrap())
+    (0..2_u8, 0..3_u8)
+        .prop_map(|(net, host)| IpNet::new(IpAddr::from([10, 9, net, host]), 24).unwrap())
 }
 
 fn dev(n: u8) -> LinkName {
@@ -503,5 +699,9 @@ fn addr(n: u8) -> IpAddr {
 
 /// Number 0 may have several tunnel endpoints.
 fn mac(n: u8) -> MacAddr {
-    if n == 0 { MacAddr::ZERO } else { MacAddr::new([2, 0, 0, 0, 0, n]) }
+    if n == 0 {
+        MacAddr::ZERO
+    } else {
+        MacAddr::new([2, 0, 0, 0, 0, n])
+    }
 }

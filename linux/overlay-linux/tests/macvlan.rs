@@ -1,5 +1,11 @@
 //! Tasks on macvlans on top of a VXLAN device.
-#![allow(clippy::unwrap_used, clippy::indexing_slicing, clippy::print_stdout, missing_docs, reason = "tests")]
+#![allow(
+    clippy::unwrap_used,
+    clippy::indexing_slicing,
+    clippy::print_stdout,
+    missing_docs,
+    reason = "tests"
+)]
 
 mod common;
 
@@ -11,7 +17,8 @@ use common::{name, netns, reconcile, reconcile_fully, tcp, vni, wire};
 use ipnet::IpNet;
 use overlay_core::MacAddr;
 use overlay_linux::link::{
-    Change, Desired, FdbEntry, Link, LinkName, NeighbourKey, Netlink, NetnsLink, Op, Ownership, Route, Vxlan,
+    Change, Desired, FdbEntry, Link, LinkName, NeighbourKey, Netlink, NetnsLink, Op, Ownership,
+    Route, Vxlan,
 };
 use overlay_linux::netns::NetNs;
 
@@ -24,7 +31,10 @@ struct Task {
 
 impl Task {
     fn new(number: u8) -> Self {
-        Self { netns: Arc::new(NetNs::create().unwrap()), number }
+        Self {
+            netns: Arc::new(NetNs::create().unwrap()),
+            number,
+        }
     }
 
     fn v4(&self) -> Ipv4Addr {
@@ -53,7 +63,10 @@ impl Task {
     }
 
     fn eth0(&self) -> Option<overlay_linux::link::Interface> {
-        Netlink::open_in(&self.netns).unwrap().interface("eth0").unwrap()
+        Netlink::open_in(&self.netns)
+            .unwrap()
+            .interface("eth0")
+            .unwrap()
     }
 }
 
@@ -63,17 +76,32 @@ fn overlay(host: &str, local: &[&Task], remote_host: &str, remote: &[&Task]) -> 
     let mut desired = Desired::default();
     desired.links.insert(name("un0"), Link::existing());
     let vxlan = Vxlan::new(vni(4097), host.parse().unwrap()).with_proxy();
-    desired.links.insert(tunnel.clone(), Link::vxlan(vxlan).with_mtu(1450_u32));
+    desired
+        .links
+        .insert(tunnel.clone(), Link::vxlan(vxlan).with_mtu(1450_u32));
     for task in local {
-        desired.links.insert(task.key(), Link::macvlan(tunnel.clone(), task.peer()));
+        desired
+            .links
+            .insert(task.key(), Link::macvlan(tunnel.clone(), task.peer()));
     }
     for task in remote {
         let mac = task.mac();
         for ip in [task.v4().into(), task.v6()] {
-            desired.neighbours.insert(NeighbourKey { dev: tunnel.clone(), ip }, mac);
+            desired.neighbours.insert(
+                NeighbourKey {
+                    dev: tunnel.clone(),
+                    ip,
+                },
+                mac,
+            );
         }
         let dst = remote_host.parse().unwrap();
-        desired.fdb.insert(FdbEntry { dev: tunnel.clone(), mac, dst, vni: None });
+        desired.fdb.insert(FdbEntry {
+            dev: tunnel.clone(),
+            mac,
+            dst,
+            vni: None,
+        });
     }
     desired
 }
@@ -81,7 +109,9 @@ fn overlay(host: &str, local: &[&Task], remote_host: &str, remote: &[&Task]) -> 
 #[test]
 fn tasks_reach_each_other_on_one_host_and_on_two() {
     let test = "tasks_reach_each_other_on_one_host_and_on_two";
-    let (Some(a), Some(b)) = (netns(test), netns(test)) else { return };
+    let (Some(a), Some(b)) = (netns(test), netns(test)) else {
+        return;
+    };
     wire(&a, "10.77.0.1/24", &b, "10.77.0.2/24");
     let (one, two, three) = (Task::new(5), Task::new(6), Task::new(7));
     let on_a = overlay("10.77.0.1", &[&one, &three], "10.77.0.2", &[&two]);
@@ -90,12 +120,24 @@ fn tasks_reach_each_other_on_one_host_and_on_two() {
     reconcile_fully(&Netlink::open_in(&a).unwrap(), &on_a);
     reconcile_fully(&Netlink::open_in(&b).unwrap(), &on_b);
 
-    for (from, to) in [(&one, &two), (&two, &one), (&two, &three), (&one, &three), (&three, &one)] {
-        assert_eq!(tcp(&from.netns, &to.netns, to.v4().into()), IpAddr::from(from.v4()));
+    for (from, to) in [
+        (&one, &two),
+        (&two, &one),
+        (&two, &three),
+        (&one, &three),
+        (&three, &one),
+    ] {
+        assert_eq!(
+            tcp(&from.netns, &to.netns, to.v4().into()),
+            IpAddr::from(from.v4())
+        );
         assert_eq!(tcp(&from.netns, &to.netns, to.v6()), from.v6());
     }
     let eth0 = one.eth0().unwrap();
-    assert_eq!((eth0.kind.as_str(), eth0.mtu, eth0.mac), ("macvlan", 1450, Some(one.mac())));
+    assert_eq!(
+        (eth0.kind.as_str(), eth0.mtu, eth0.mac),
+        ("macvlan", 1450, Some(one.mac()))
+    );
     let names: Vec<String> = Netlink::open_in(&a)
         .unwrap()
         .interfaces()
@@ -108,7 +150,9 @@ fn tasks_reach_each_other_on_one_host_and_on_two() {
 
 #[test]
 fn changes_inside_a_task_are_undone() {
-    let Some(host) = netns("changes_inside_a_task_are_undone") else { return };
+    let Some(host) = netns("changes_inside_a_task_are_undone") else {
+        return;
+    };
     let netlink = Netlink::open_in(&host).unwrap();
     let (one, two) = (Task::new(5), Task::new(6));
     let mut desired = overlay("192.0.2.1", &[&one, &two], "192.0.2.2", &[]);
@@ -119,19 +163,43 @@ fn changes_inside_a_task_are_undone() {
     let address = IpNet::new(one.v4().into(), 24).unwrap();
     let (eth0, added) = (name("eth0"), "10.0.1.99/24".parse::<IpNet>().unwrap());
     let changes = [
-        Change::SetMac { name: eth0.clone(), mac: MacAddr::new([2, 0, 0, 0, 0, 9]) },
-        Change::SetMtu { name: eth0.clone(), mtu: 1300 },
-        Change::SetGsoMaxSize { name: eth0.clone(), size: 30000 },
-        Change::AddAddress { dev: eth0.clone(), address: added },
-        Change::DeleteAddress { dev: eth0.clone(), address },
+        Change::SetMac {
+            name: eth0.clone(),
+            mac: MacAddr::new([2, 0, 0, 0, 0, 9]),
+        },
+        Change::SetMtu {
+            name: eth0.clone(),
+            mtu: 1300,
+        },
+        Change::SetGsoMaxSize {
+            name: eth0.clone(),
+            size: 30000,
+        },
+        Change::AddAddress {
+            dev: eth0.clone(),
+            address: added,
+        },
+        Change::DeleteAddress {
+            dev: eth0.clone(),
+            address,
+        },
     ]
-    .map(|change| Op { netns: inside.clone(), change });
+    .map(|change| Op {
+        netns: inside.clone(),
+        change,
+    });
     assert!(netlink.apply(&changes).is_ok());
     reconcile(&netlink, &desired);
     reconcile_fully(&netlink, &desired);
-    assert_eq!(tcp(&two.netns, &one.netns, one.v4().into()), IpAddr::from(two.v4()));
+    assert_eq!(
+        tcp(&two.netns, &one.netns, one.v4().into()),
+        IpAddr::from(two.v4())
+    );
 
-    let deletion = Op { netns: inside, change: Change::DeleteLink { name: eth0 } };
+    let deletion = Op {
+        netns: inside,
+        change: Change::DeleteLink { name: eth0 },
+    };
     assert!(netlink.apply(&[deletion]).is_ok());
     reconcile_fully(&netlink, &desired);
     assert_eq!(tcp(&two.netns, &one.netns, one.v6()), two.v6());
@@ -144,10 +212,14 @@ fn changes_inside_a_task_are_undone() {
         .with_proxy()
         .with_miss_notifications()
         .with_learning();
-    desired.links.insert(name("ov001001"), Link::vxlan(other).with_mtu(1400_u32));
+    desired
+        .links
+        .insert(name("ov001001"), Link::vxlan(other).with_mtu(1400_u32));
     let small = |task: &Task| task.peer().with_mtu(1400_u32).with_gso_max_size(62000);
     for task in [&one, &two] {
-        desired.links.insert(task.key(), Link::macvlan(name("ov001001"), small(task)));
+        desired
+            .links
+            .insert(task.key(), Link::macvlan(name("ov001001"), small(task)));
     }
     reconcile_fully(&netlink, &desired);
     assert_eq!(one.eth0().unwrap().mtu, 1400);
@@ -155,14 +227,18 @@ fn changes_inside_a_task_are_undone() {
     // The MTU of the lower device is increased first.
     let tunnel = desired.links.get_mut(&name("ov001001")).unwrap();
     tunnel.mtu = Some(1450);
-    desired.links.insert(one.key(), Link::macvlan(name("ov001001"), one.peer()));
+    desired
+        .links
+        .insert(one.key(), Link::macvlan(name("ov001001"), one.peer()));
     reconcile_fully(&netlink, &desired);
     assert_eq!(one.eth0().unwrap().mtu, 1450);
 }
 
 #[test]
 fn macvlans_that_are_not_desired_are_deleted_in_any_namespace() {
-    let Some(host) = netns("macvlans_that_are_not_desired") else { return };
+    let Some(host) = netns("macvlans_that_are_not_desired") else {
+        return;
+    };
     let netlink = Netlink::open_in(&host).unwrap();
     let (one, two) = (Task::new(5), Task::new(6));
     let tunnel = name("ov001001");
@@ -177,9 +253,14 @@ fn macvlans_that_are_not_desired_are_deleted_in_any_namespace() {
     assert!(one.eth0().is_none() && two.eth0().is_some());
 
     // Another task gets the address, while the namespace of the first one still exists.
-    let second = Task { number: two.number, ..one.clone() };
+    let second = Task {
+        number: two.number,
+        ..one.clone()
+    };
     desired.links.remove(&two.key());
-    desired.links.insert(name("ve9"), Link::macvlan(tunnel.clone(), second.peer()));
+    desired
+        .links
+        .insert(name("ve9"), Link::macvlan(tunnel.clone(), second.peer()));
     reconcile_fully(&netlink, &desired);
     assert!(one.eth0().is_some() && two.eth0().is_none());
 
@@ -192,30 +273,49 @@ fn macvlans_that_are_not_desired_are_deleted_in_any_namespace() {
     let with_macvlan = desired.clone();
     let bridge = name("ob001001");
     desired.links.insert(bridge.clone(), Link::bridge());
-    let port = desired.links.remove(&tunnel).unwrap().with_master(bridge.clone());
+    let port = desired
+        .links
+        .remove(&tunnel)
+        .unwrap()
+        .with_master(bridge.clone());
     desired.links.insert(tunnel, port);
-    desired.links.insert(name("ve8"), Link::veth(second.peer()).with_master(bridge));
+    desired
+        .links
+        .insert(name("ve8"), Link::veth(second.peer()).with_master(bridge));
     reconcile_fully(&netlink, &desired);
     assert_eq!(one.eth0().unwrap().kind, "veth");
     reconcile_fully(&netlink, &with_macvlan);
     assert_eq!(one.eth0().unwrap().kind, "macvlan");
 
     reconcile_fully(&netlink, &Desired::default());
-    let left: BTreeSet<String> =
-        netlink.interfaces().unwrap().iter().map(|link| link.name.to_string()).collect();
+    let left: BTreeSet<String> = netlink
+        .interfaces()
+        .unwrap()
+        .iter()
+        .map(|link| link.name.to_string())
+        .collect();
     assert_eq!(left, BTreeSet::from(["lo".to_owned()]));
     assert!(one.eth0().is_none());
 }
 
 #[test]
 fn macvlans_of_other_programs_stay() {
-    let Some(host) = netns("macvlans_of_other_programs_stay") else { return };
+    let Some(host) = netns("macvlans_of_other_programs_stay") else {
+        return;
+    };
     let netlink = Netlink::open_in(&host).unwrap();
     let (other, eth1) = (Task::new(5), name("eth1"));
     let mut of_others = Desired::default();
     of_others.links.insert(eth1.clone(), Link::bridge());
-    of_others.links.insert(name("dm5"), Link::macvlan(eth1.clone(), other.peer()));
-    assert!(netlink.reconcile(&Ownership::links(["eth1"]), &of_others).unwrap().is_ok());
+    of_others
+        .links
+        .insert(name("dm5"), Link::macvlan(eth1.clone(), other.peer()));
+    assert!(
+        netlink
+            .reconcile(&Ownership::links(["eth1"]), &of_others)
+            .unwrap()
+            .is_ok()
+    );
 
     let mut desired = Desired::default();
     desired.links.insert(eth1, Link::existing());
@@ -225,11 +325,21 @@ fn macvlans_of_other_programs_stay() {
 
 #[test]
 fn a_macvlan_without_lower_device_is_skipped() {
-    let Some(host) = netns("a_macvlan_without_lower_device_is_skipped") else { return };
+    let Some(host) = netns("a_macvlan_without_lower_device_is_skipped") else {
+        return;
+    };
     let netlink = Netlink::open_in(&host).unwrap();
     let mut foreign = Desired::default();
-    foreign.links.insert(name("flannel.1"), Link::vxlan(Vxlan::new(vni(4097), "192.0.2.1".parse().unwrap())));
-    assert!(netlink.reconcile(&Ownership::links(["flannel"]), &foreign).unwrap().is_ok());
+    foreign.links.insert(
+        name("flannel.1"),
+        Link::vxlan(Vxlan::new(vni(4097), "192.0.2.1".parse().unwrap())),
+    );
+    assert!(
+        netlink
+            .reconcile(&Ownership::links(["flannel"]), &foreign)
+            .unwrap()
+            .is_ok()
+    );
     let one = Task::new(5);
     let mut desired = overlay("192.0.2.1", &[&one], "192.0.2.2", &[]);
     desired.links.remove(&name("un0"));

@@ -1,5 +1,11 @@
 //! Packets that rules translate and forward, between network namespaces.
-#![allow(clippy::unwrap_used, clippy::disallowed_types, clippy::print_stdout, missing_docs, reason = "tests")]
+#![allow(
+    clippy::unwrap_used,
+    clippy::disallowed_types,
+    clippy::print_stdout,
+    missing_docs,
+    reason = "tests"
+)]
 
 use std::collections::BTreeMap;
 use std::io::{ErrorKind, Read, Write};
@@ -12,20 +18,26 @@ use overlay_core::MacAddr;
 use overlay_linux::link::{Desired, Link, LinkName, Netlink, NetnsLink, Ownership, Route};
 use overlay_linux::netns::NetNs;
 use overlay_linux::nft::{
-    BaseChain, Chain, Expression, Field, Hook, NatTarget, Nft, Rule, Ruleset, Selector, Set, Statement,
-    TableKey, Type, UpdateOp, Value, Verdict, VerdictMapRef, WritableField,
+    BaseChain, Chain, Expression, Field, Hook, NatTarget, Nft, Rule, Ruleset, Selector, Set,
+    Statement, TableKey, Type, UpdateOp, Value, Verdict, VerdictMapRef, WritableField,
 };
 
 #[test]
 fn a_virtual_ip_is_translated_to_its_backends_in_turn() {
-    let Some(netns) = netns("a_virtual_ip") else { return };
+    let Some(netns) = netns("a_virtual_ip") else {
+        return;
+    };
     let mut desired = Desired::default();
     // All addresses of this network belong to the host.
-    desired.links.insert(name("lo"), Link::existing().with_address(net("10.0.1.1/24")));
+    desired.links.insert(
+        name("lo"),
+        Link::existing().with_address(net("10.0.1.1/24")),
+    );
     reconcile(&netns, &desired);
     let mut nft = Nft::open_in(&netns).unwrap();
     let vip = IpAddr::from([10, 0, 1, 2]);
-    nft.reconcile(&vip_rules(vip, &["10.0.1.102", "10.0.1.103"])).unwrap();
+    nft.reconcile(&vip_rules(vip, &["10.0.1.102", "10.0.1.103"]))
+        .unwrap();
     netns
         .run(|| {
             serve("10.0.1.102:8001", "two");
@@ -35,8 +47,12 @@ fn a_virtual_ip_is_translated_to_its_backends_in_turn() {
             replies.sort_unstable();
             assert_eq!(replies, ["three", "three", "two", "two"]);
             assert_eq!(request_udp(vip), "datagram");
-            nft.reconcile(&vip_rules(vip.ip(), &["10.0.1.103"])).unwrap();
-            assert_eq!([request(vip).unwrap(), request(vip).unwrap()], ["three", "three"]);
+            nft.reconcile(&vip_rules(vip.ip(), &["10.0.1.103"]))
+                .unwrap();
+            assert_eq!(
+                [request(vip).unwrap(), request(vip).unwrap()],
+                ["three", "three"]
+            );
             nft.reconcile(&vip_rules(vip.ip(), &["fd00::1"])).unwrap();
             assert_eq!(
                 request(vip).unwrap_err().kind(),
@@ -51,22 +67,31 @@ fn a_virtual_ip_is_translated_to_its_backends_in_turn() {
 
 #[test]
 fn servers_of_a_virtual_ip_change_as_elements_and_are_used_in_turn() {
-    let Ok(netns) = NetNs::create().map(Arc::new) else { return println!("skipped: needs root") };
+    let Ok(netns) = NetNs::create().map(Arc::new) else {
+        return println!("skipped: needs root");
+    };
     let mut desired = Desired::default();
     desired.links.insert(name("lo"), Link::existing());
     reconcile(&netns, &desired);
     let checked = netns.run(|| {
         let listener = TcpListener::bind("0.0.0.0:80").unwrap();
         let vips = [1, 2].map(|host| IpAddr::from([127, 1, 0, host]));
-        let (mut nft, mut present) =
-            (Nft::open().unwrap(), BTreeMap::from(vips.map(|vip| (vip, Vec::new()))));
-        nft.reconcile(&Ruleset::virtual_ips("vip", &present)).unwrap();
+        let (mut nft, mut present) = (
+            Nft::open().unwrap(),
+            BTreeMap::from(vips.map(|vip| (vip, Vec::new()))),
+        );
+        nft.reconcile(&Ruleset::virtual_ips("vip", &present))
+            .unwrap();
         for count in 1..=20 {
             let servers: Vec<IpAddr> = (0..count).map(|host| [127, 2, 0, host].into()).collect();
             let next = BTreeMap::from(vips.map(|vip| (vip, servers.clone())));
             let [from, to] = [&present, &next].map(|vips| Ruleset::virtual_ip_entries("vip", vips));
             let ops = nft.update(&from, &to).unwrap().ops;
-            assert_eq!(ops.iter().all(|op| op.contains("element")), count != 9 && count != 17, "{ops:?}");
+            assert_eq!(
+                ops.iter().all(|op| op.contains("element")),
+                count != 9 && count != 17,
+                "{ops:?}"
+            );
             present = next;
             let mut reached = vips.map(|_| Vec::new());
             for _ in 0..count {
@@ -89,20 +114,34 @@ fn forwarded_flows_keep_the_client_address_and_their_node() {
     ingress.reconcile(&world.rules(NODE)).unwrap();
     let mut node = Nft::open_in(&world.node).unwrap();
     node.reconcile(&translate_to_local_task()).unwrap();
-    let listener = world.node.run(|| TcpListener::bind("169.254.77.2:80").unwrap()).unwrap();
+    let listener = world
+        .node
+        .run(|| TcpListener::bind("169.254.77.2:80").unwrap())
+        .unwrap();
     let service: SocketAddr = "10.7.0.1:8080".parse().unwrap();
-    let connect =
-        || world.client.run(|| TcpStream::connect_timeout(&service, Duration::from_millis(400))).unwrap();
+    let connect = || {
+        world
+            .client
+            .run(|| TcpStream::connect_timeout(&service, Duration::from_millis(400)))
+            .unwrap()
+    };
     // A new veth pair may drop packets until the kernel has noticed its carrier.
     let mut client = (0..20).find_map(|_| connect().ok()).unwrap();
     // After the handshake `accept` does not block.
     let (mut task, from) = listener.accept().unwrap();
-    assert_eq!(from.ip(), IpAddr::V4(Ipv4Addr::new(10, 7, 0, 100)), "the task sees the client's address");
+    assert_eq!(
+        from.ip(),
+        IpAddr::V4(Ipv4Addr::new(10, 7, 0, 100)),
+        "the task sees the client's address"
+    );
     exchange(&mut client, &mut task);
 
     // New flows are forwarded to an unused address; the existing flow keeps its node.
     let report = ingress.reconcile(&world.rules(UNUSED)).unwrap();
-    assert!(report.ops.len() <= 2, "only one rule is replaced: {report:?}");
+    assert!(
+        report.ops.len() <= 2,
+        "only one rule is replaced: {report:?}"
+    );
     exchange(&mut client, &mut task);
     assert!(connect().is_err());
 
@@ -122,16 +161,26 @@ struct World {
 
 impl World {
     fn new() -> Option<Self> {
-        let (client, ingress, node) =
-            (netns("forwarded_flows")?, netns("forwarded_flows")?, netns("forwarded_flows")?);
+        let (client, ingress, node) = (
+            netns("forwarded_flows")?,
+            netns("forwarded_flows")?,
+            netns("forwarded_flows")?,
+        );
         let mut desired = Desired::default();
         let peer = NetnsLink::new(client.clone(), name("eth0")).with_address(net("10.7.0.100/24"));
-        desired.links.insert(name("unc"), Link::veth(peer).with_address(net("10.7.0.1/24")));
+        desired.links.insert(
+            name("unc"),
+            Link::veth(peer).with_address(net("10.7.0.1/24")),
+        );
         let peer = NetnsLink::new(node.clone(), name("eth0"))
             .with_mac(NODE_MAC)
             .with_address(net("169.254.77.2/24"))
-            .with_route(Route::default_via(IpAddr::V4(Ipv4Addr::new(169, 254, 77, 1))));
-        let link = Link::veth(peer).with_mac(OWN_MAC).with_address(net("169.254.77.1/24"));
+            .with_route(Route::default_via(IpAddr::V4(Ipv4Addr::new(
+                169, 254, 77, 1,
+            ))));
+        let link = Link::veth(peer)
+            .with_mac(OWN_MAC)
+            .with_address(net("169.254.77.1/24"));
         desired.links.insert(name("unf"), link);
         for (key, value) in [
             ("net.ipv4.ip_forward", "1"),
@@ -143,7 +192,12 @@ impl World {
         }
         let netlink = reconcile(&ingress, &desired);
         let device_index = netlink.interface("unf").unwrap().unwrap().index;
-        Some(Self { client, ingress, node, device_index })
+        Some(Self {
+            client,
+            ingress,
+            node,
+            device_index,
+        })
     }
 
     /// Flows in the map keep their node, new ones are forwarded to `node`.
@@ -160,14 +214,22 @@ impl World {
             key: Field::Mark.into(),
             map: VerdictMapRef::Anonymous([NODE, UNUSED].map(|node| (id(node), goto(node))).into()),
         };
-        let hook = Hook::Ingress { device: "unc".into() };
+        let hook = Hook::Ingress {
+            device: "unc".into(),
+        };
         let ingress = Chain::base(BaseChain::filter(hook, 0))
-            .rule(service().set(WritableField::Mark, key().lookup("flows")).then(known))
+            .rule(
+                service()
+                    .set(WritableField::Mark, key().lookup("flows"))
+                    .then(known),
+            )
             .rule(service().verdict(goto(node)));
         let mut ruleset = Ruleset::default();
         let table = ruleset.table(TableKey::netdev("fabric"));
         let flows = Set::map([Type::Ipv4, Type::Port, Type::Port], [Type::Mark]);
-        table.set("flows", flows.dynamic(Duration::from_secs(60), 4096)).chain("ingress", ingress);
+        table
+            .set("flows", flows.dynamic(Duration::from_secs(60), 4096))
+            .chain("ingress", ingress);
         for node in [NODE, UNUSED] {
             let remember = Statement::Update {
                 set: "flows".into(),
@@ -176,9 +238,14 @@ impl World {
                 value: Some(Expression::Value(id(node))),
                 timeout: None,
             };
-            let forward = Statement::Forward { device: self.device_index.into(), neighbour: node.into() };
-            table
-                .chain(format!("to-{node}"), Chain::regular().rule(Rule::new().then(remember).then(forward)));
+            let forward = Statement::Forward {
+                device: self.device_index.into(),
+                neighbour: node.into(),
+            };
+            table.chain(
+                format!("to-{node}"),
+                Chain::regular().rule(Rule::new().then(remember).then(forward)),
+            );
         }
         ruleset
     }
@@ -190,9 +257,14 @@ fn translate_to_local_task() -> Ruleset {
     let rule = Rule::new()
         .when(Field::IifName, "eth0")
         .when(Field::TcpDestination, 8080_u16)
-        .then(Statement::DestinationNat(NatTarget::sockets(Selector::RoundRobin, &backends)));
+        .then(Statement::DestinationNat(NatTarget::sockets(
+            Selector::RoundRobin,
+            &backends,
+        )));
     let base = BaseChain::nat(Hook::Prerouting, -100);
-    ruleset.table(TableKey::ip("mesh")).chain("pre", Chain::base(base).rule(rule));
+    ruleset
+        .table(TableKey::ip("mesh"))
+        .chain("pre", Chain::base(base).rule(rule));
     ruleset
 }
 
@@ -229,7 +301,9 @@ fn request(service: SocketAddr) -> std::io::Result<String> {
 fn request_udp(service: SocketAddr) -> String {
     let socket = UdpSocket::bind("0.0.0.0:0").unwrap();
     socket.connect(service).unwrap();
-    socket.set_read_timeout(Some(Duration::from_secs(2))).unwrap();
+    socket
+        .set_read_timeout(Some(Duration::from_secs(2)))
+        .unwrap();
     socket.send(b"?").unwrap();
     let mut buf = [0; 16];
     let len = socket.recv(&mut buf).unwrap();
@@ -239,7 +313,9 @@ fn request_udp(service: SocketAddr) -> String {
 fn exchange(one: &mut TcpStream, other: &mut TcpStream) {
     let mut buf = [0; 4];
     for stream in [&mut *one, &mut *other] {
-        stream.set_read_timeout(Some(Duration::from_secs(2))).unwrap();
+        stream
+            .set_read_timeout(Some(Duration::from_secs(2)))
+            .unwrap();
     }
     one.write_all(b"ping").unwrap();
     other.read_exact(&mut buf).unwrap();
@@ -250,7 +326,9 @@ fn exchange(one: &mut TcpStream, other: &mut TcpStream) {
 
 fn reconcile(netns: &NetNs, desired: &Desired) -> Netlink {
     let netlink = Netlink::open_in(netns).unwrap();
-    let report = netlink.reconcile(&Ownership::links(["un"]), desired).unwrap();
+    let report = netlink
+        .reconcile(&Ownership::links(["un"]), desired)
+        .unwrap();
     assert!(report.is_ok(), "{report}");
     netlink
 }

@@ -1,5 +1,11 @@
 //! Notifications about changes of a network namespace.
-#![allow(clippy::unwrap_used, clippy::indexing_slicing, clippy::print_stdout, missing_docs, reason = "tests")]
+#![allow(
+    clippy::unwrap_used,
+    clippy::indexing_slicing,
+    clippy::print_stdout,
+    missing_docs,
+    reason = "tests"
+)]
 
 mod common;
 
@@ -13,41 +19,88 @@ use overlay_linux::notifications::{Changes, Notifications};
 
 #[test]
 fn each_kind_of_change_is_reported_once() {
-    let Some(host) = netns("each_kind_of_change_is_reported_once") else { return };
+    let Some(host) = netns("each_kind_of_change_is_reported_once") else {
+        return;
+    };
     let netlink = Netlink::open_in(&host).unwrap();
     let notifications = Notifications::open_in(&host).unwrap();
     assert!(notifications.drain().unwrap().is_empty());
 
     let mut desired = Desired::default();
-    desired.links.insert(name("ob1"), Link { up: false, ..Link::bridge() });
+    desired.links.insert(
+        name("ob1"),
+        Link {
+            up: false,
+            ..Link::bridge()
+        },
+    );
     reconcile(&netlink, &desired);
-    assert_eq!(notifications.drain().unwrap(), Changes { links: true, ..Changes::default() });
+    assert_eq!(
+        notifications.drain().unwrap(),
+        Changes {
+            links: true,
+            ..Changes::default()
+        }
+    );
     assert!(notifications.drain().unwrap().is_empty());
 
     let address = "192.0.2.1/32".parse().unwrap();
-    assert!(netlink.apply(&[Op::new(Change::AddAddress { dev: name("ob1"), address })]).is_ok());
+    assert!(
+        netlink
+            .apply(&[Op::new(Change::AddAddress {
+                dev: name("ob1"),
+                address
+            })])
+            .is_ok()
+    );
     assert!(notifications.drain().unwrap().addresses);
 
     let route = Route::on_link("198.51.100.0/24".parse().unwrap(), name("lo"));
-    assert!(netlink.apply(&[Op::new(Change::SetRoute { route })]).is_ok());
-    assert_eq!(notifications.drain().unwrap(), Changes { routes: true, ..Changes::default() });
+    assert!(
+        netlink
+            .apply(&[Op::new(Change::SetRoute { route })])
+            .is_ok()
+    );
+    assert_eq!(
+        notifications.drain().unwrap(),
+        Changes {
+            routes: true,
+            ..Changes::default()
+        }
+    );
 
     let mut ruleset = Ruleset::default();
-    ruleset.table(TableKey::ip("t")).chain("c", Chain::regular());
+    ruleset
+        .table(TableKey::ip("t"))
+        .chain("c", Chain::regular());
     Nft::open_in(&host).unwrap().reconcile(&ruleset).unwrap();
-    assert_eq!(notifications.drain().unwrap(), Changes { nftables: true, ..Changes::default() });
+    assert_eq!(
+        notifications.drain().unwrap(),
+        Changes {
+            nftables: true,
+            ..Changes::default()
+        }
+    );
 }
 
 #[test]
 fn reconciling_without_differences_causes_no_notification() {
-    let Some(host) = netns("reconciling_without_differences") else { return };
-    let (netlink, mut nft) = (Netlink::open_in(&host).unwrap(), Nft::open_in(&host).unwrap());
+    let Some(host) = netns("reconciling_without_differences") else {
+        return;
+    };
+    let (netlink, mut nft) = (
+        Netlink::open_in(&host).unwrap(),
+        Nft::open_in(&host).unwrap(),
+    );
     let mut desired = Desired::default();
-    desired
-        .links
-        .insert(name("ob1"), Link::bridge().with_address("192.0.2.1/24".parse::<ipnet::IpNet>().unwrap()));
+    desired.links.insert(
+        name("ob1"),
+        Link::bridge().with_address("192.0.2.1/24".parse::<ipnet::IpNet>().unwrap()),
+    );
     let mut ruleset = Ruleset::default();
-    ruleset.table(TableKey::ip("t")).chain("c", Chain::regular());
+    ruleset
+        .table(TableKey::ip("t"))
+        .chain("c", Chain::regular());
     reconcile(&netlink, &desired);
     nft.reconcile(&ruleset).unwrap();
 
@@ -60,33 +113,85 @@ fn reconciling_without_differences_causes_no_notification() {
 
 #[test]
 fn after_an_overflow_everything_is_reported_as_changed() {
-    let Some(host) = netns("after_an_overflow") else { return };
+    let Some(host) = netns("after_an_overflow") else {
+        return;
+    };
     let netlink = Netlink::open_in(&host).unwrap();
     let notifications = Notifications::open_in(&host).unwrap();
     for mtu in 1000..1500 {
-        assert!(netlink.apply(&[Op::new(Change::SetMtu { name: name("lo"), mtu })]).is_ok());
+        assert!(
+            netlink
+                .apply(&[Op::new(Change::SetMtu {
+                    name: name("lo"),
+                    mtu
+                })])
+                .is_ok()
+        );
     }
     let changes = notifications.drain().unwrap();
-    assert_eq!(changes, Changes { links: true, addresses: true, routes: true, nftables: false });
+    assert_eq!(
+        changes,
+        Changes {
+            links: true,
+            addresses: true,
+            routes: true,
+            nftables: false
+        }
+    );
     assert!(notifications.drain().unwrap().is_empty());
-    assert!(netlink.apply(&[Op::new(Change::SetMtu { name: name("lo"), mtu: 1500 })]).is_ok());
-    assert_eq!(notifications.drain().unwrap(), Changes { links: true, ..Changes::default() });
+    assert!(
+        netlink
+            .apply(&[Op::new(Change::SetMtu {
+                name: name("lo"),
+                mtu: 1500
+            })])
+            .is_ok()
+    );
+    assert_eq!(
+        notifications.drain().unwrap(),
+        Changes {
+            links: true,
+            ..Changes::default()
+        }
+    );
 }
 
 /// Async runtimes use edge-triggered events: each new notification must cause one, also while older ones are not read.
 #[test]
 fn the_descriptor_works_with_edge_triggered_events() {
-    let Some(host) = netns("the_descriptor_works_with_edge_triggered_events") else { return };
+    let Some(host) = netns("the_descriptor_works_with_edge_triggered_events") else {
+        return;
+    };
     let netlink = Netlink::open_in(&host).unwrap();
     let notifications = Notifications::open_in(&host).unwrap();
     let runtime = Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC).unwrap();
     let interest = EpollFlags::EPOLLIN | EpollFlags::EPOLLRDHUP | EpollFlags::EPOLLET;
-    runtime.add(notifications.as_fd(), EpollEvent::new(interest, 0)).unwrap();
+    runtime
+        .add(notifications.as_fd(), EpollEvent::new(interest, 0))
+        .unwrap();
     let mut events = [EpollEvent::empty()];
-    let mut is_ready = |timeout: u16| runtime.wait(&mut events, EpollTimeout::from(timeout)).unwrap() == 1;
+    let mut is_ready = |timeout: u16| {
+        runtime
+            .wait(&mut events, EpollTimeout::from(timeout))
+            .unwrap()
+            == 1
+    };
     assert!(!is_ready(0));
-    for (mtu, drain) in [(1400, true), (1401, true), (1402, false), (1403, true), (1404, true)] {
-        assert!(netlink.apply(&[Op::new(Change::SetMtu { name: name("lo"), mtu })]).is_ok());
+    for (mtu, drain) in [
+        (1400, true),
+        (1401, true),
+        (1402, false),
+        (1403, true),
+        (1404, true),
+    ] {
+        assert!(
+            netlink
+                .apply(&[Op::new(Change::SetMtu {
+                    name: name("lo"),
+                    mtu
+                })])
+                .is_ok()
+        );
         assert!(is_ready(5000), "after MTU {mtu}");
         assert!(!drain || notifications.drain().unwrap().links);
         assert!(!is_ready(0), "after MTU {mtu}");

@@ -1,5 +1,10 @@
 //! `overlay_core::offload::segment` against the kernel: the segments of the same super-frames are equal.
-#![allow(clippy::unwrap_used, clippy::indexing_slicing, clippy::cast_possible_truncation, reason = "tests")]
+#![allow(
+    clippy::unwrap_used,
+    clippy::indexing_slicing,
+    clippy::cast_possible_truncation,
+    reason = "tests"
+)]
 #![allow(clippy::disallowed_methods, missing_docs, reason = "tests")]
 
 mod common;
@@ -18,7 +23,8 @@ use overlay_core::offload::{
     MAX_HEADER_LEN, Offload, PartialChecksum, SegmentChecksums, SegmentKind, Segmentation, segment,
 };
 use overlay_core::wire::{
-    Checksum, EtherType, EthernetHeader, Ipv4Header, Ipv6Header, TcpFlags, TcpHeader, UdpHeader, protocol,
+    Checksum, EtherType, EthernetHeader, Ipv4Header, Ipv6Header, TcpFlags, TcpHeader, UdpHeader,
+    protocol,
 };
 use overlay_linux::link::Netlink;
 use overlay_linux::netns::NetNs;
@@ -49,7 +55,9 @@ const FIN: u8 = 0x01;
 #[test]
 fn segments_are_those_of_the_kernel() {
     let test = "segments_are_those_of_the_kernel";
-    let (Some(a), Some(b)) = (netns(test), netns(test)) else { return };
+    let (Some(a), Some(b)) = (netns(test), netns(test)) else {
+        return;
+    };
     let wire = Wire::new(&a, &b);
     for case in cases() {
         let (frame, offload) = case.frame();
@@ -57,15 +65,27 @@ fn segments_are_those_of_the_kernel() {
         let kernels = wire.segment(&frame, offload, ours.len());
         assert_eq!(kernels.len(), ours.len(), "{case:?}");
         for (index, (ours, kernels)) in ours.iter().zip(&kernels).enumerate() {
-            let differs = ours.iter().zip(kernels).position(|(ours, kernels)| ours != kernels);
+            let differs = ours
+                .iter()
+                .zip(kernels)
+                .position(|(ours, kernels)| ours != kernels);
             let lens = (ours.len(), kernels.len());
-            assert!(ours == kernels, "{case:?}: segment {index} differs at {differs:?}, lengths {lens:?}");
+            assert!(
+                ours == kernels,
+                "{case:?}: segment {index} differs at {differs:?}, lengths {lens:?}"
+            );
         }
     }
 }
 
 fn cases() -> Vec<Case> {
-    let tcp = |flags, options, ecn| Some(Tcp { flags, options, ecn });
+    let tcp = |flags, options, ecn| {
+        Some(Tcp {
+            flags,
+            options,
+            ecn,
+        })
+    };
     let mut cases = Vec::new();
     for v6 in [false, true] {
         for transport in [
@@ -77,11 +97,22 @@ fn cases() -> Vec<Case> {
             tcp(ACK | CWR | PSH | FIN, 40, true),
         ] {
             // Linux 7.3 makes no TCP segments of less than 8 bytes.
-            for (payload, size) in
-                [(3000, 1000), (3001, 1000), (2000, 1400), (1399 * 40 + 1, 1399), (520, 8), (501, 17)]
-            {
+            for (payload, size) in [
+                (3000, 1000),
+                (3001, 1000),
+                (2000, 1400),
+                (1399 * 40 + 1, 1399),
+                (520, 8),
+                (501, 17),
+            ] {
                 for dont_fragment in if v6 { vec![true] } else { vec![true, false] } {
-                    cases.push(Case { v6, tcp: transport, payload, size, dont_fragment });
+                    cases.push(Case {
+                        v6,
+                        tcp: transport,
+                        payload,
+                        size,
+                        dont_fragment,
+                    });
                 }
             }
         }
@@ -113,8 +144,17 @@ impl Case {
         let payload = (0..self.payload).map(|index| (index * 7 / 3) as u8);
         let all: Vec<u8> = transport.into_iter().chain(payload).collect();
         let mut frame = vec![0; 14];
-        let ethertype = if self.v6 { EtherType::IPV6 } else { EtherType::IPV4 };
-        EthernetHeader { destination: there, source: here, ethertype }.emit(frame.first_chunk_mut().unwrap());
+        let ethertype = if self.v6 {
+            EtherType::IPV6
+        } else {
+            EtherType::IPV4
+        };
+        EthernetHeader {
+            destination: there,
+            source: here,
+            ethertype,
+        }
+        .emit(frame.first_chunk_mut().unwrap());
         frame.extend(self.network(source, destination, all.len()));
         let start = frame.len();
         frame.extend(all);
@@ -126,17 +166,31 @@ impl Case {
         let ecn = self.tcp.is_some_and(|tcp| tcp.ecn);
         let header_len = (start + header_len) as u16;
         let offload = Offload {
-            checksum: Some(PartialChecksum { start: start as u16, offset }),
-            segmentation: Some(Segmentation { kind, size: self.size, header_len, ecn }),
+            checksum: Some(PartialChecksum {
+                start: start as u16,
+                offset,
+            }),
+            segmentation: Some(Segmentation {
+                kind,
+                size: self.size,
+                header_len,
+                ecn,
+            }),
         };
         (frame, offload)
     }
 
     fn transport(self, source: IpAddr, destination: IpAddr) -> Vec<u8> {
-        let protocol = if self.tcp.is_some() { protocol::TCP } else { protocol::UDP };
+        let protocol = if self.tcp.is_some() {
+            protocol::TCP
+        } else {
+            protocol::UDP
+        };
         let header_len = self.tcp.map_or(8, |tcp| 20 + tcp.options);
         let len = (header_len + self.payload) as u16;
-        let checksum = Checksum::new().add_pseudo_header(source, destination, protocol, len).sum();
+        let checksum = Checksum::new()
+            .add_pseudo_header(source, destination, protocol, len)
+            .sum();
         let Some(tcp) = self.tcp else {
             let header = [5000_u16, 6000, len, checksum];
             let bytes = header.map(u16::to_be_bytes);
@@ -178,7 +232,11 @@ impl Case {
             more_fragments: false,
             fragment_offset: 0,
             ttl: 64,
-            protocol: if self.tcp.is_some() { protocol::TCP } else { protocol::UDP },
+            protocol: if self.tcp.is_some() {
+                protocol::TCP
+            } else {
+                protocol::UDP
+            },
             source,
             destination,
         }
@@ -192,7 +250,11 @@ impl Case {
             traffic_class: 2,
             flow_label: 0x12345,
             payload_len: len as u16,
-            next_header: if self.tcp.is_some() { protocol::TCP } else { protocol::UDP },
+            next_header: if self.tcp.is_some() {
+                protocol::TCP
+            } else {
+                protocol::UDP
+            },
             hop_limit: 64,
             source,
             destination,
@@ -218,7 +280,10 @@ impl Wire {
         let near = a.run(|| packet_socket(index(a, "un0"))).unwrap();
         set(&near, libc::PACKET_VNET_HDR);
         disable_offloads(&near, "un0");
-        Self { near, far: b.run(|| packet_socket(index(b, "eth0"))).unwrap() }
+        Self {
+            near,
+            far: b.run(|| packet_socket(index(b, "eth0"))).unwrap(),
+        }
     }
 
     /// Sends a frame and returns the segments that arrive at the far end.
@@ -239,7 +304,8 @@ impl Wire {
     fn receive(&self, expected: usize) -> Vec<Vec<u8>> {
         let (mut all, mut buffer) = (Vec::new(), vec![0; 1 << 16]);
         let start = Instant::now();
-        let timeout = |received: usize| Duration::from_millis(if received == 0 { 200 } else { 2000 });
+        let timeout =
+            |received: usize| Duration::from_millis(if received == 0 { 200 } else { 2000 });
         while all.len() < expected && start.elapsed() < timeout(all.len()) {
             match recv(self.far.as_raw_fd(), &mut buffer, MsgFlags::empty()) {
                 Ok(len) if buffer[6..12] == HERE => all.push(buffer[..len].to_vec()),
@@ -271,8 +337,15 @@ fn packet_socket(index: u32) -> OwnedFd {
 fn set(fd: &OwnedFd, option: i32) {
     let value = 1_i32;
     // SAFETY: the kernel reads four bytes of `value`.
-    let done =
-        unsafe { libc::setsockopt(fd.as_raw_fd(), libc::SOL_PACKET, option, (&raw const value).cast(), 4) };
+    let done = unsafe {
+        libc::setsockopt(
+            fd.as_raw_fd(),
+            libc::SOL_PACKET,
+            option,
+            (&raw const value).cast(),
+            4,
+        )
+    };
     assert_eq!(done, 0);
 }
 
@@ -282,7 +355,11 @@ fn disable_offloads(fd: &OwnedFd, link: &str) {
     let mut off = [ETHTOOL_STXCSUM, 0_u32];
     // SAFETY: all zeros is a valid `ifreq`.
     let mut request: libc::ifreq = unsafe { std::mem::zeroed() };
-    request.ifr_name.iter_mut().zip(link.bytes()).for_each(|(to, from)| *to = from.cast_signed());
+    request
+        .ifr_name
+        .iter_mut()
+        .zip(link.bytes())
+        .for_each(|(to, from)| *to = from.cast_signed());
     request.ifr_ifru.ifru_data = off.as_mut_ptr().cast();
     // SAFETY: the kernel reads the request and the two numbers that it points to.
     let done = unsafe { libc::ioctl(fd.as_raw_fd(), SIOCETHTOOL, &raw mut request) };

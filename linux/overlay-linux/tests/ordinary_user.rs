@@ -1,6 +1,12 @@
 //! An overlay network of an ordinary user, in a user namespace. This test has its own `main`, because only a process with one
 //! thread can enter a user namespace.
-#![allow(clippy::unwrap_used, clippy::indexing_slicing, clippy::print_stdout, missing_docs, reason = "tests")]
+#![allow(
+    clippy::unwrap_used,
+    clippy::indexing_slicing,
+    clippy::print_stdout,
+    missing_docs,
+    reason = "tests"
+)]
 
 mod common;
 
@@ -26,22 +32,44 @@ fn two_hosts() {
     let made = || Arc::new(NetNs::create().unwrap());
     let (a, b) = (made(), made());
     wire(&a, "10.77.0.1/24", &b, "10.77.0.2/24");
-    let one = Task { netns: made(), ip: "10.0.1.5".parse().unwrap() };
-    let two = Task { netns: made(), ip: "10.0.1.6".parse().unwrap() };
+    let one = Task {
+        netns: made(),
+        ip: "10.0.1.5".parse().unwrap(),
+    };
+    let two = Task {
+        netns: made(),
+        ip: "10.0.1.6".parse().unwrap(),
+    };
     let (at_a, at_b) = ("10.77.0.1".parse().unwrap(), "10.77.0.2".parse().unwrap());
     let mut on_a = overlay(at_a, &one, at_b, two.ip);
-    on_a.links.insert(common::name("un0"), overlay_linux::link::Link::existing());
-    on_a.sysctls.insert("net.ipv4.ip_forward".to_owned(), "1".to_owned());
+    on_a.links
+        .insert(common::name("un0"), overlay_linux::link::Link::existing());
+    on_a.sysctls
+        .insert("net.ipv4.ip_forward".to_owned(), "1".to_owned());
     reconcile_fully(&Netlink::open_in(&a).unwrap(), &on_a);
-    reconcile_fully(&Netlink::open_in(&b).unwrap(), &overlay(at_b, &two, at_a, one.ip));
-    assert_eq!(tcp(&one.netns, &two.netns, two.ip.into()), std::net::IpAddr::from(one.ip));
+    reconcile_fully(
+        &Netlink::open_in(&b).unwrap(),
+        &overlay(at_b, &two, at_a, one.ip),
+    );
+    assert_eq!(
+        tcp(&one.netns, &two.netns, two.ip.into()),
+        std::net::IpAddr::from(one.ip)
+    );
 }
 
 fn notifications() {
     let netns = NetNs::create().unwrap();
     let notifications = Notifications::open_in(&netns).unwrap();
-    let change = Change::SetMtu { name: common::name("lo"), mtu: 1400 };
-    assert!(Netlink::open_in(&netns).unwrap().apply(&[Op::new(change)]).is_ok());
+    let change = Change::SetMtu {
+        name: common::name("lo"),
+        mtu: 1400,
+    };
+    assert!(
+        Netlink::open_in(&netns)
+            .unwrap()
+            .apply(&[Op::new(change)])
+            .is_ok()
+    );
     assert!(notifications.drain().unwrap().links);
 }
 
@@ -56,12 +84,22 @@ fn task_namespaces() {
     mount::tmpfs("/tmp".as_ref(), 1 << 20).unwrap();
     std::fs::write("/tmp/hosts", "10.0.1.6 two\n").unwrap();
     mount::bind_read_only("/tmp/hosts".as_ref(), "/tmp/shown".as_ref()).unwrap();
-    assert_eq!(std::fs::read_to_string("/tmp/shown").unwrap(), "10.0.1.6 two\n");
+    assert_eq!(
+        std::fs::read_to_string("/tmp/shown").unwrap(),
+        "10.0.1.6 two\n"
+    );
     assert!(std::fs::write("/tmp/shown", "").is_err());
     mount::bind("/tmp/hosts".as_ref(), "/etc/hosts".as_ref()).unwrap();
-    assert_eq!(std::fs::read_to_string("/etc/hosts").unwrap(), "10.0.1.6 two\n");
+    assert_eq!(
+        std::fs::read_to_string("/etc/hosts").unwrap(),
+        "10.0.1.6 two\n"
+    );
     mount::unmount("/etc/hosts".as_ref()).unwrap();
     // The next child has number 1 in the new PID namespace. Its exit code is its number.
-    let code = Command::new("/bin/sh").args(["-c", "exit $$"]).status().unwrap().code();
+    let code = Command::new("/bin/sh")
+        .args(["-c", "exit $$"])
+        .status()
+        .unwrap()
+        .code();
     assert_eq!(code, Some(1));
 }

@@ -1,5 +1,10 @@
 //! Processes and their identity.
-#![allow(clippy::unwrap_used, clippy::zombie_processes, missing_docs, reason = "tests reap by descriptor")]
+#![allow(
+    clippy::unwrap_used,
+    clippy::zombie_processes,
+    missing_docs,
+    reason = "tests reap by descriptor"
+)]
 
 use std::process::{Child, Command};
 use std::time::Duration;
@@ -29,7 +34,10 @@ fn a_process_is_signalled_by_its_identity() {
 fn another_process_with_the_same_number_gets_no_signal() {
     let mut child = sleeper();
     let id = ProcessId::of(child.id()).unwrap();
-    let earlier = ProcessId { start_time: id.start_time - 1, ..id };
+    let earlier = ProcessId {
+        start_time: id.start_time - 1,
+        ..id
+    };
     assert!(!earlier.is_alive() && !earlier.kill(Signal::SIGKILL).unwrap());
     assert!(id.is_alive());
     child.kill().unwrap();

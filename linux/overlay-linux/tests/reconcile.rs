@@ -1,5 +1,11 @@
 //! The reconciliation of one namespace.
-#![allow(clippy::unwrap_used, clippy::indexing_slicing, clippy::print_stdout, missing_docs, reason = "tests")]
+#![allow(
+    clippy::unwrap_used,
+    clippy::indexing_slicing,
+    clippy::print_stdout,
+    missing_docs,
+    reason = "tests"
+)]
 
 mod common;
 
@@ -9,7 +15,8 @@ use common::{name, netns, reconcile, reconcile_fully, vni};
 use ipnet::IpNet;
 use overlay_core::MacAddr;
 use overlay_linux::link::{
-    Change, Desired, FdbEntry, Link, LinkError, LinkKind, Netlink, NetnsLink, Op, Ownership, Route, Vxlan,
+    Change, Desired, FdbEntry, Link, LinkError, LinkKind, Netlink, NetnsLink, Op, Ownership, Route,
+    Vxlan,
 };
 use overlay_linux::netns::NetNs;
 
@@ -19,20 +26,34 @@ fn tunnel(id: u32) -> Link {
 
 #[test]
 fn a_vxlan_device_with_another_vni_is_created_again() {
-    let Some(host) = netns("a_vxlan_device_with_another_vni") else { return };
+    let Some(host) = netns("a_vxlan_device_with_another_vni") else {
+        return;
+    };
     let netlink = Netlink::open_in(&host).unwrap();
     let mut desired = Desired::default();
     let bridge = name("ob1");
     desired.links.insert(bridge.clone(), Link::bridge());
-    desired.links.insert(name("ov1"), tunnel(7).with_master(bridge.clone()));
+    desired
+        .links
+        .insert(name("ov1"), tunnel(7).with_master(bridge.clone()));
     let mac = MacAddr::new([2, 0, 0, 0, 0, 9]);
     let dst = "192.0.2.9".parse().unwrap();
-    desired.fdb.insert(FdbEntry { dev: name("ov1"), mac, dst, vni: None });
+    desired.fdb.insert(FdbEntry {
+        dev: name("ov1"),
+        mac,
+        dst,
+        vni: None,
+    });
     reconcile_fully(&netlink, &desired);
 
-    desired.links.insert(name("ov1"), tunnel(8).with_master(bridge));
+    desired
+        .links
+        .insert(name("ov1"), tunnel(8).with_master(bridge));
     let report = reconcile(&netlink, &desired);
-    assert!(matches!(report.done[0].change, Change::DeleteLink { .. }), "{report}");
+    assert!(
+        matches!(report.done[0].change, Change::DeleteLink { .. }),
+        "{report}"
+    );
     assert!(reconcile(&netlink, &desired).is_noop());
 
     // Another device has the VNI, and is deleted first.
@@ -40,17 +61,29 @@ fn a_vxlan_device_with_another_vni_is_created_again() {
     desired.links.insert(name("ov2"), link);
     desired.fdb.clear();
     reconcile_fully(&netlink, &desired);
-    let names: Vec<String> = netlink.interfaces().unwrap().iter().map(|link| link.name.to_string()).collect();
+    let names: Vec<String> = netlink
+        .interfaces()
+        .unwrap()
+        .iter()
+        .map(|link| link.name.to_string())
+        .collect();
     assert_eq!(names[1..], ["ob1", "ov2"]);
 }
 
 #[test]
 fn the_error_about_a_vni_in_use_names_the_device() {
-    let Some(host) = netns("the_error_about_a_vni_in_use") else { return };
+    let Some(host) = netns("the_error_about_a_vni_in_use") else {
+        return;
+    };
     let netlink = Netlink::open_in(&host).unwrap();
     let mut foreign = Desired::default();
     foreign.links.insert(name("flannel.1"), tunnel(5));
-    assert!(netlink.reconcile(&Ownership::links(["flannel"]), &foreign).unwrap().is_ok());
+    assert!(
+        netlink
+            .reconcile(&Ownership::links(["flannel"]), &foreign)
+            .unwrap()
+            .is_ok()
+    );
 
     let mut desired = Desired::default();
     desired.links.insert(name("ov5"), tunnel(5));
@@ -58,24 +91,45 @@ fn the_error_about_a_vni_in_use_names_the_device() {
     let report = netlink.reconcile(&common::ownership(), &desired).unwrap();
     let (_, error) = &report.failed[0];
     assert!(matches!(error, LinkError::VniTaken { .. }));
-    assert_eq!(error.to_string(), "link \"ov5\": create: link \"flannel.1\" has VNI 5 on port 4789 already");
-    assert_eq!(report.skipped.len(), 1, "a step that needs ov5 is skipped: {report}");
-    assert!(netlink.interface("ov6").unwrap().unwrap().up, "the other steps are applied");
+    assert_eq!(
+        error.to_string(),
+        "link \"ov5\": create: link \"flannel.1\" has VNI 5 on port 4789 already"
+    );
+    assert_eq!(
+        report.skipped.len(),
+        1,
+        "a step that needs ov5 is skipped: {report}"
+    );
+    assert!(
+        netlink.interface("ov6").unwrap().unwrap().up,
+        "the other steps are applied"
+    );
     assert!(netlink.interface("flannel.1").unwrap().is_some());
 
-    let on_missing = Op::new(Change::SetMtu { name: name("ov5"), mtu: 1400 });
+    let on_missing = Op::new(Change::SetMtu {
+        name: name("ov5"),
+        mtu: 1400,
+    });
     assert_eq!(
         netlink.apply(&[on_missing]).failed[0].1.to_string(),
         "link \"ov5\": set MTU 1400: no link \"ov5\""
     );
-    let duplicate = Op::new(Change::CreateLink { name: name("ov6"), link: Link::bridge() });
+    let duplicate = Op::new(Change::CreateLink {
+        name: name("ov6"),
+        link: Link::bridge(),
+    });
     let error = netlink.apply(&[duplicate]).failed.remove(0).1.to_string();
-    assert!(error.starts_with("link \"ov6\": create: EEXIST (File exists)"), "{error}");
+    assert!(
+        error.starts_with("link \"ov6\": create: EEXIST (File exists)"),
+        "{error}"
+    );
 }
 
 #[test]
 fn settings_and_addresses_are_reconciled() {
-    let Some(host) = netns("settings_and_addresses_are_reconciled") else { return };
+    let Some(host) = netns("settings_and_addresses_are_reconciled") else {
+        return;
+    };
     let netlink = Netlink::open_in(&host).unwrap();
     let task = Arc::new(NetNs::create().unwrap());
     let net = |text: &str| text.parse::<IpNet>().unwrap();
@@ -88,26 +142,51 @@ fn settings_and_addresses_are_reconciled() {
             .with_route(Route::default_via("10.0.1.1".parse().unwrap()))
     };
     let mut desired = Desired::default();
-    desired.links.insert(name("ob1"), Link::bridge().with_address(net("172.18.0.1/16")));
-    desired.links.insert(name("ve1"), Link::veth(peer(5)).with_master(name("ob1")));
-    desired.links.insert(name("lo"), Link::existing().with_address(net("10.9.9.9/32")));
+    desired.links.insert(
+        name("ob1"),
+        Link::bridge().with_address(net("172.18.0.1/16")),
+    );
+    desired
+        .links
+        .insert(name("ve1"), Link::veth(peer(5)).with_master(name("ob1")));
+    desired.links.insert(
+        name("lo"),
+        Link::existing().with_address(net("10.9.9.9/32")),
+    );
     reconcile_fully(&netlink, &desired);
 
     // With the first address of a network the kernel deletes the others and the route.
     desired.links.insert(name("ve1"), Link::veth(peer(6)));
-    let bridge = Link::bridge().with_mtu(1300_u32).with_mac(MacAddr::new([2, 0, 0, 0, 0, 1]));
-    desired.links.insert(name("ob1"), bridge.with_address(net("172.19.0.1/16")));
+    let bridge = Link::bridge()
+        .with_mtu(1300_u32)
+        .with_mac(MacAddr::new([2, 0, 0, 0, 0, 1]));
+    desired
+        .links
+        .insert(name("ob1"), bridge.with_address(net("172.19.0.1/16")));
     reconcile(&netlink, &desired);
     reconcile_fully(&netlink, &desired);
     let inside = Netlink::open_in(&task).unwrap();
     let eth0 = inside.interface("eth0").unwrap().unwrap();
-    let shown: Vec<String> =
-        eth0.addresses.iter().map(ToString::to_string).filter(|text| !text.starts_with("fe80")).collect();
+    let shown: Vec<String> = eth0
+        .addresses
+        .iter()
+        .map(ToString::to_string)
+        .filter(|text| !text.starts_with("fe80"))
+        .collect();
     assert_eq!(
         (eth0.mtu, shown),
-        (1406, ["10.0.1.6/24", "10.0.1.200/24", "fd00::5/64"].map(String::from).into())
+        (
+            1406,
+            ["10.0.1.6/24", "10.0.1.200/24", "fd00::5/64"]
+                .map(String::from)
+                .into()
+        )
     );
-    let via = inside.route_to("192.0.2.1".parse().unwrap()).unwrap().unwrap().via;
+    let via = inside
+        .route_to("192.0.2.1".parse().unwrap())
+        .unwrap()
+        .unwrap()
+        .via;
     assert_eq!(via, Some("10.0.1.1".parse().unwrap()));
     assert_eq!(netlink.interface("ve1").unwrap().unwrap().master, None);
     let bridge = netlink.interface("ob1").unwrap().unwrap();
@@ -119,27 +198,53 @@ fn settings_and_addresses_are_reconciled() {
     desired.links.insert(name("ve1"), Link::veth(moved));
     reconcile_fully(&netlink, &desired);
     assert!(inside.interface("eth0").unwrap().is_none());
-    assert!(Netlink::open_in(&other).unwrap().interface("eth0").unwrap().unwrap().up);
+    assert!(
+        Netlink::open_in(&other)
+            .unwrap()
+            .interface("eth0")
+            .unwrap()
+            .unwrap()
+            .up
+    );
 
-    desired.links.retain(|_, link| link.kind == LinkKind::Existing);
+    desired
+        .links
+        .retain(|_, link| link.kind == LinkKind::Existing);
     reconcile_fully(&netlink, &desired);
     assert_eq!(netlink.interfaces().unwrap().len(), 1, "only lo is left");
-    assert!(netlink.delete_link(&name("ve1")).is_ok_and(|existed| !existed));
+    assert!(
+        netlink
+            .delete_link(&name("ve1"))
+            .is_ok_and(|existed| !existed)
+    );
 }
 
 #[test]
 fn an_mtu_that_is_too_small_for_ipv6_is_named() {
-    let Some(host) = netns("an_mtu_that_is_too_small_for_ipv6_is_named") else { return };
+    let Some(host) = netns("an_mtu_that_is_too_small_for_ipv6_is_named") else {
+        return;
+    };
     let mut desired = Desired::default();
     let address: IpNet = "fd00::1/64".parse().unwrap();
-    desired.links.insert(name("ob1"), Link::bridge().with_mtu(1279_u32).with_address(address));
-    let report = Netlink::open_in(&host).unwrap().reconcile(&common::ownership(), &desired).unwrap();
-    assert!(report.to_string().contains("MTU of at least 1280"), "{report}");
+    desired.links.insert(
+        name("ob1"),
+        Link::bridge().with_mtu(1279_u32).with_address(address),
+    );
+    let report = Netlink::open_in(&host)
+        .unwrap()
+        .reconcile(&common::ownership(), &desired)
+        .unwrap();
+    assert!(
+        report.to_string().contains("MTU of at least 1280"),
+        "{report}"
+    );
 }
 
 #[test]
 fn a_pinned_namespace_can_be_opened_by_name() {
-    let Some(made) = netns("a_pinned_namespace_can_be_opened_by_name") else { return };
+    let Some(made) = netns("a_pinned_namespace_can_be_opened_by_name") else {
+        return;
+    };
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("blue");
     if let Err(error) = made.pin(&path) {
@@ -151,9 +256,15 @@ fn a_pinned_namespace_can_be_opened_by_name() {
     let inside = made.run(NetNs::current).unwrap().unwrap();
     assert_eq!(inside, *made);
     assert_ne!(NetNs::current().unwrap(), *made);
-    assert_eq!(NetNs::of_process(std::process::id()).unwrap(), NetNs::current().unwrap());
+    assert_eq!(
+        NetNs::of_process(std::process::id()).unwrap(),
+        NetNs::current().unwrap()
+    );
     NetNs::unpin(&path).unwrap();
     assert!(!path.exists());
     std::fs::write(&path, "no namespace").unwrap();
-    assert_eq!(NetNs::open(&path).unwrap_err().kind(), std::io::ErrorKind::InvalidInput);
+    assert_eq!(
+        NetNs::open(&path).unwrap_err().kind(),
+        std::io::ErrorKind::InvalidInput
+    );
 }

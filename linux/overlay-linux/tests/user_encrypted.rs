@@ -1,6 +1,16 @@
 //! Encrypted networks of the user-space data plane.
-#![allow(clippy::unwrap_used, clippy::indexing_slicing, clippy::cast_possible_truncation, reason = "tests")]
-#![allow(clippy::disallowed_types, clippy::disallowed_methods, missing_docs, reason = "tests")]
+#![allow(
+    clippy::unwrap_used,
+    clippy::indexing_slicing,
+    clippy::cast_possible_truncation,
+    reason = "tests"
+)]
+#![allow(
+    clippy::disallowed_types,
+    clippy::disallowed_methods,
+    missing_docs,
+    reason = "tests"
+)]
 
 mod common;
 mod user_support;
@@ -22,26 +32,58 @@ use user_support::{End, Plan, VNI, World, keys, ping, transfer, world};
 const MEGABYTES: usize = 1 << 20;
 
 fn encrypted(test: &str, algorithm: Algorithm) -> Option<World> {
-    world(test, Plan { sealed: Some(algorithm), ..Plan::new(End::Packet, End::Packet) })
+    world(
+        test,
+        Plan {
+            sealed: Some(algorithm),
+            ..Plan::new(End::Packet, End::Packet)
+        },
+    )
 }
 
 #[test]
 fn an_encrypted_network_carries_everything() {
-    let Some(world) = encrypted("an_encrypted_network_carries_everything", Algorithm::Aes128Gcm) else {
+    let Some(world) = encrypted(
+        "an_encrypted_network_carries_everything",
+        Algorithm::Aes128Gcm,
+    ) else {
         return;
     };
     world.exercise(20 * MEGABYTES);
     let [a, b] = world.stats();
-    assert_eq!((a.seal.not_sealed, a.underlay.seal_errors, a.underlay.segmented_in_userspace), (0, 0, 0));
-    assert_eq!((a.seal.sealed, b.seal.sealed), (a.underlay.sent_datagrams, b.underlay.sent_datagrams));
-    assert!(a.seal.drops().chain(b.seal.drops()).all(|(_, count)| count == 0));
+    assert_eq!(
+        (
+            a.seal.not_sealed,
+            a.underlay.seal_errors,
+            a.underlay.segmented_in_userspace
+        ),
+        (0, 0, 0)
+    );
+    assert_eq!(
+        (a.seal.sealed, b.seal.sealed),
+        (a.underlay.sent_datagrams, b.underlay.sent_datagrams)
+    );
+    assert!(
+        a.seal
+            .drops()
+            .chain(b.seal.drops())
+            .all(|(_, count)| count == 0)
+    );
 }
 
 #[test]
 fn an_encrypted_network_over_ipv6_with_tap_devices() {
-    let ends = Plan { underlay_v6: true, ..Plan::new(End::Tap, End::Tap) };
-    let plan = Plan { sealed: Some(Algorithm::ChaCha20Poly1305), ..ends };
-    let Some(world) = world("an_encrypted_network_over_ipv6_with_tap_devices", plan) else { return };
+    let ends = Plan {
+        underlay_v6: true,
+        ..Plan::new(End::Tap, End::Tap)
+    };
+    let plan = Plan {
+        sealed: Some(Algorithm::ChaCha20Poly1305),
+        ..ends
+    };
+    let Some(world) = world("an_encrypted_network_over_ipv6_with_tap_devices", plan) else {
+        return;
+    };
     world.exercise(2 * MEGABYTES);
 }
 
@@ -50,36 +92,67 @@ fn payloads_and_addresses_are_not_readable_on_the_wire() {
     let test = "payloads_and_addresses_are_not_readable";
     // Without encryption the payload is readable, so the capture works.
     for (algorithm, visible) in [(None, true), (Some(Algorithm::Aes256Gcm), false)] {
-        let Some(world) = world(test, Plan { sealed: algorithm, ..Plan::new(End::Packet, End::Packet) })
-        else {
+        let Some(world) = world(
+            test,
+            Plan {
+                sealed: algorithm,
+                ..Plan::new(End::Packet, End::Packet)
+            },
+        ) else {
             return;
         };
         ping(&world.a.task, world.b.addrs[0], 56);
         let frames = capture(&world, || {
-            let secret = world.a.task.run(|| UdpSocket::bind("0.0.0.0:0")).unwrap().unwrap();
+            let secret = world
+                .a
+                .task
+                .run(|| UdpSocket::bind("0.0.0.0:0"))
+                .unwrap()
+                .unwrap();
             for _ in 0..20 {
-                secret.send_to(&SECRET.repeat(20), (world.b.addrs[0], 999)).unwrap();
+                secret
+                    .send_to(&SECRET.repeat(20), (world.b.addrs[0], 999))
+                    .unwrap();
             }
         });
         let carried: Vec<_> = frames.iter().filter(|frame| frame.len() > 1000).collect();
         assert!(!carried.is_empty());
-        let seen = |bytes: &[u8]| frames.iter().any(|frame| frame.windows(bytes.len()).any(|w| w == bytes));
+        let seen = |bytes: &[u8]| {
+            frames
+                .iter()
+                .any(|frame| frame.windows(bytes.len()).any(|w| w == bytes))
+        };
         assert_eq!(seen(SECRET), visible);
-        assert_eq!(seen(&world.b.mac.octets()), visible, "the tasks' MAC addresses");
+        assert_eq!(
+            seen(&world.b.mac.octets()),
+            visible,
+            "the tasks' MAC addresses"
+        );
     }
 }
 
 #[test]
 fn replayed_forged_truncated_and_plain_datagrams_are_dropped_and_counted() {
     let test = "replayed_forged_truncated_and_plain_datagrams_are_dropped_and_counted";
-    let Some(world) = encrypted(test, Algorithm::Aes128Gcm) else { return };
+    let Some(world) = encrypted(test, Algorithm::Aes128Gcm) else {
+        return;
+    };
     ping(&world.a.task, world.b.addrs[0], 56);
     let frames = capture(&world, || ping(&world.a.task, world.b.addrs[0], 999));
     // Without the Ethernet, IPv4 and UDP headers.
     let genuine = &frames.iter().find(|frame| frame.len() > 999).unwrap()[14 + 20 + 8..];
     let before = world.stats()[1].clone();
-    let attacker = world.a.host.run(|| UdpSocket::bind((world.a.ip, 0))).unwrap().unwrap();
-    let send = |datagram: &[u8]| attacker.send_to(datagram, (world.b.ip, VXLAN_PORT)).unwrap();
+    let attacker = world
+        .a
+        .host
+        .run(|| UdpSocket::bind((world.a.ip, 0)))
+        .unwrap()
+        .unwrap();
+    let send = |datagram: &[u8]| {
+        attacker
+            .send_to(datagram, (world.b.ip, VXLAN_PORT))
+            .unwrap()
+    };
     let mut forged = genuine.to_vec();
     *forged.last_mut().unwrap() ^= 1;
     let mut plain = genuine.to_vec();
@@ -104,32 +177,56 @@ fn replayed_forged_truncated_and_plain_datagrams_are_dropped_and_counted() {
     assert_eq!(after.seal.dropped(OpenError::Truncated), 10);
     assert_eq!(after.seal.dropped(OpenError::NotAuthentic), 1);
     assert_eq!(after.vtep.dropped(DropReason::NotEncrypted), 10);
-    assert_eq!(after.vtep.delivered, before.vtep.delivered, "no frame was delivered");
+    assert_eq!(
+        after.vtep.delivered, before.vtep.delivered,
+        "no frame was delivered"
+    );
     ping(&world.a.task, world.b.addrs[0], 56);
 }
 
 #[test]
 fn congestion_marks_are_kept_in_the_tunnel() {
     let test = "congestion_marks_are_kept_in_the_tunnel";
-    let Some(world) = world(test, Plan::new(End::Packet, End::Packet)) else { return };
+    let Some(world) = world(test, Plan::new(End::Packet, End::Packet)) else {
+        return;
+    };
     ping(&world.a.task, world.b.addrs[0], 56);
-    let socket = world.a.task.run(|| UdpSocket::bind("0.0.0.0:0")).unwrap().unwrap();
+    let socket = world
+        .a
+        .task
+        .run(|| UdpSocket::bind("0.0.0.0:0"))
+        .unwrap()
+        .unwrap();
     let send = |ecn: Ecn| {
         setsockopt(&socket, sockopt::Ipv4Tos, &i32::from(ecn.bits())).unwrap();
-        socket.send_to(&[0x5a; 999], (world.b.addrs[0], 999)).unwrap();
+        socket
+            .send_to(&[0x5a; 999], (world.b.addrs[0], 999))
+            .unwrap();
     };
-    let frames = capture(&world, || [Ecn::Ect0, Ecn::NotEct, Ecn::Ce].into_iter().for_each(send));
+    let frames = capture(&world, || {
+        [Ecn::Ect0, Ecn::NotEct, Ecn::Ce].into_iter().for_each(send)
+    });
     let sent: Vec<_> = frames.iter().filter(|frame| frame.len() > 999).collect();
-    let outer: Vec<Ecn> = sent.iter().map(|frame| Ecn::from_traffic_class(frame[15])).collect();
+    let outer: Vec<Ecn> = sent
+        .iter()
+        .map(|frame| Ecn::from_traffic_class(frame[15]))
+        .collect();
     assert_eq!(outer, [Ecn::Ect0, Ecn::NotEct, Ecn::Ce]);
 
     // Routers mark the outer header. Only an inner packet that supports ECN can keep the mark.
-    let router = world.a.host.run(|| UdpSocket::bind((world.a.ip, 0))).unwrap().unwrap();
+    let router = world
+        .a
+        .host
+        .run(|| UdpSocket::bind((world.a.ip, 0)))
+        .unwrap()
+        .unwrap();
     setsockopt(&router, sockopt::Ipv4Tos, &i32::from(Ecn::Ce.bits())).unwrap();
     let before = world.stats()[1].vtep.clone();
     for frame in &sent[..2] {
         // Behind the outer headers of Ethernet, IPv4 and UDP.
-        router.send_to(&frame[14 + 20 + 8..], (world.b.ip, VXLAN_PORT)).unwrap();
+        router
+            .send_to(&frame[14 + 20 + 8..], (world.b.ip, VXLAN_PORT))
+            .unwrap();
     }
     thread::sleep(Duration::from_millis(100));
     let after = world.stats()[1].vtep.clone();
@@ -139,12 +236,20 @@ fn congestion_marks_are_kept_in_the_tunnel() {
 
 #[test]
 fn keys_rotate_under_load_without_a_loss() {
-    let Some(world) = encrypted("keys_rotate_under_load_without_a_loss", Algorithm::Aes128Gcm) else {
+    let Some(world) = encrypted(
+        "keys_rotate_under_load_without_a_loss",
+        Algorithm::Aes128Gcm,
+    ) else {
         return;
     };
     let done = Arc::new(AtomicBool::new(false));
     let load = {
-        let (a, b, ip, done) = (world.a.task.clone(), world.b.task.clone(), world.b.addrs[0], done.clone());
+        let (a, b, ip, done) = (
+            world.a.task.clone(),
+            world.b.task.clone(),
+            world.b.addrs[0],
+            done.clone(),
+        );
         thread::spawn(move || {
             ping(&a, ip, 56);
             let mut rounds = 0;
@@ -157,11 +262,19 @@ fn keys_rotate_under_load_without_a_loss() {
     let planes = [&world.a, &world.b].map(|side| side.plane.as_ref().unwrap());
     for old in 1..=20 {
         // All nodes get the new key, then use it, then delete the old one.
-        for (active, installed) in
-            [(old, vec![old, old + 1]), (old + 1, vec![old, old + 1]), (old + 1, vec![old + 1])]
-        {
+        for (active, installed) in [
+            (old, vec![old, old + 1]),
+            (old + 1, vec![old, old + 1]),
+            (old + 1, vec![old + 1]),
+        ] {
             for plane in planes {
-                plane.set_keys(vni(VNI), KeyId::new(active), keys(Algorithm::Aes128Gcm, &installed)).unwrap();
+                plane
+                    .set_keys(
+                        vni(VNI),
+                        KeyId::new(active),
+                        keys(Algorithm::Aes128Gcm, &installed),
+                    )
+                    .unwrap();
             }
             thread::sleep(Duration::from_millis(5));
         }
@@ -169,7 +282,11 @@ fn keys_rotate_under_load_without_a_loss() {
     done.store(true, Ordering::Relaxed);
     load.join().unwrap();
     for stats in world.stats() {
-        assert!(stats.seal.drops().all(|(_, count)| count == 0), "{:?}", stats.seal);
+        assert!(
+            stats.seal.drops().all(|(_, count)| count == 0),
+            "{:?}",
+            stats.seal
+        );
         assert_eq!(stats.underlay.seal_errors, 0);
     }
 }
@@ -187,7 +304,13 @@ fn capture(world: &World, work: impl FnOnce()) -> Vec<Vec<u8>> {
         addr.sll_ifindex = index as i32;
         let len = size_of_val(&addr) as u32;
         // SAFETY: the kernel reads `len` bytes of `addr`.
-        let done = unsafe { libc::bind(std::os::fd::AsRawFd::as_raw_fd(&fd), (&raw const addr).cast(), len) };
+        let done = unsafe {
+            libc::bind(
+                std::os::fd::AsRawFd::as_raw_fd(&fd),
+                (&raw const addr).cast(),
+                len,
+            )
+        };
         assert_eq!(done, 0);
         fd
     });
@@ -196,9 +319,11 @@ fn capture(world: &World, work: impl FnOnce()) -> Vec<Vec<u8>> {
     thread::sleep(Duration::from_millis(100));
     let mut frames = Vec::new();
     let mut buffer = vec![0; 1 << 16];
-    while let Ok(len) =
-        recv(std::os::fd::AsRawFd::as_raw_fd(&tap), &mut buffer, nix::sys::socket::MsgFlags::empty())
-    {
+    while let Ok(len) = recv(
+        std::os::fd::AsRawFd::as_raw_fd(&tap),
+        &mut buffer,
+        nix::sys::socket::MsgFlags::empty(),
+    ) {
         frames.push(buffer[..len].to_vec());
     }
     frames

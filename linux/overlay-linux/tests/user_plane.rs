@@ -1,5 +1,10 @@
 //! The user-space data plane with itself and with VXLAN devices.
-#![allow(clippy::unwrap_used, clippy::indexing_slicing, missing_docs, reason = "tests")]
+#![allow(
+    clippy::unwrap_used,
+    clippy::indexing_slicing,
+    missing_docs,
+    reason = "tests"
+)]
 #![allow(clippy::disallowed_types, reason = "real traffic")]
 
 mod common;
@@ -17,7 +22,10 @@ const MEGABYTES: usize = 1 << 20;
 
 #[test]
 fn packet_sockets_on_both_hosts() {
-    let Some(world) = world("packet_sockets_on_both_hosts", Plan::new(End::Packet, End::Packet)) else {
+    let Some(world) = world(
+        "packet_sockets_on_both_hosts",
+        Plan::new(End::Packet, End::Packet),
+    ) else {
         return;
     };
     world.exercise(50 * MEGABYTES);
@@ -26,29 +34,47 @@ fn packet_sockets_on_both_hosts() {
         a.underlay.sent_messages * 4 < a.underlay.sent_datagrams,
         "most datagrams are sent in super-frames"
     );
-    assert_eq!(a.underlay.segmented_in_userspace + b.underlay.segmented_in_userspace, 0);
+    assert_eq!(
+        a.underlay.segmented_in_userspace + b.underlay.segmented_in_userspace,
+        0
+    );
 }
 
 #[test]
 fn a_packet_socket_and_the_kernel() {
     for underlay_v6 in [false, true] {
-        let plan = Plan { underlay_v6, ..Plan::new(End::Packet, End::Kernel) };
-        let Some(world) = world("a_packet_socket_and_the_kernel", plan) else { return };
+        let plan = Plan {
+            underlay_v6,
+            ..Plan::new(End::Packet, End::Kernel)
+        };
+        let Some(world) = world("a_packet_socket_and_the_kernel", plan) else {
+            return;
+        };
         world.exercise(50 * MEGABYTES);
     }
 }
 
 #[test]
 fn a_tap_device_and_the_kernel() {
-    let Some(world) = world("a_tap_device_and_the_kernel", Plan::new(End::Tap, End::Kernel)) else { return };
+    let Some(world) = world(
+        "a_tap_device_and_the_kernel",
+        Plan::new(End::Tap, End::Kernel),
+    ) else {
+        return;
+    };
     world.exercise(10 * MEGABYTES);
 }
 
 #[test]
 fn a_tap_device_and_a_packet_socket_over_ipv6() {
     let test = "a_tap_device_and_a_packet_socket_over_ipv6";
-    let plan = Plan { underlay_v6: true, ..Plan::new(End::Tap, End::Packet) };
-    let Some(world) = world(test, plan) else { return };
+    let plan = Plan {
+        underlay_v6: true,
+        ..Plan::new(End::Tap, End::Packet)
+    };
+    let Some(world) = world(test, plan) else {
+        return;
+    };
     world.exercise(10 * MEGABYTES);
 }
 
@@ -56,7 +82,9 @@ fn a_tap_device_and_a_packet_socket_over_ipv6() {
 fn inner_checksums_are_verified_if_configured() {
     let test = "inner_checksums_are_verified_if_configured";
     for end in [End::Kernel, End::Packet] {
-        let Some(world) = world(test, Plan::new(End::Packet, end).inner()) else { return };
+        let Some(world) = world(test, Plan::new(End::Packet, end).inner()) else {
+            return;
+        };
         world.exercise(5 * MEGABYTES);
         assert_eq!(world.stats()[0].ports[&user_support::PORT].bad_checksums, 0);
     }
@@ -66,8 +94,14 @@ fn inner_checksums_are_verified_if_configured() {
 fn datagrams_longer_than_the_mtu_of_the_underlay_are_fragmented() {
     let test = "datagrams_longer_than_the_mtu_of_the_underlay_are_fragmented";
     for underlay_v6 in [false, true] {
-        let plan = Plan { underlay_v6, mtu: Some(1500), ..Plan::new(End::Packet, End::Packet) };
-        let Some(world) = world(test, plan) else { return };
+        let plan = Plan {
+            underlay_v6,
+            mtu: Some(1500),
+            ..Plan::new(End::Packet, End::Packet)
+        };
+        let Some(world) = world(test, plan) else {
+            return;
+        };
         world.exercise(MEGABYTES);
         assert!(world.stats()[0].underlay.segmented_in_userspace > 0);
     }
@@ -76,13 +110,21 @@ fn datagrams_longer_than_the_mtu_of_the_underlay_are_fragmented() {
 #[test]
 fn datagrams_without_a_checksum_are_dropped_unless_inner_ones_are_verified() {
     let test = "datagrams_without_a_checksum_are_dropped";
-    for (plan, received) in
-        [(Plan::new(End::Packet, End::Packet), 0), (Plan::new(End::Packet, End::Packet).inner(), 10)]
-    {
-        let Some(world) = world(test, plan) else { return };
+    for (plan, received) in [
+        (Plan::new(End::Packet, End::Packet), 0),
+        (Plan::new(End::Packet, End::Packet).inner(), 10),
+    ] {
+        let Some(world) = world(test, plan) else {
+            return;
+        };
         ping(&world.a.task, world.b.addrs[0], 56);
         let before = world.stats()[1].clone();
-        let sender = world.a.host.run(|| UdpSocket::bind((world.a.ip, 0))).unwrap().unwrap();
+        let sender = world
+            .a
+            .host
+            .run(|| UdpSocket::bind((world.a.ip, 0)))
+            .unwrap()
+            .unwrap();
         let on = 1_i32;
         // SAFETY: the kernel reads four bytes of `on`.
         let done = unsafe {
@@ -96,11 +138,19 @@ fn datagrams_without_a_checksum_are_dropped_unless_inner_ones_are_verified() {
         };
         assert_eq!(done, 0);
         for _ in 0..10 {
-            sender.send_to(&[8, 0, 0, 0, 0, 0, 0, 0], (world.b.ip, VXLAN_PORT)).unwrap();
+            sender
+                .send_to(&[8, 0, 0, 0, 0, 0, 0, 0], (world.b.ip, VXLAN_PORT))
+                .unwrap();
         }
         std::thread::sleep(Duration::from_millis(100));
         let after = world.stats()[1].clone();
-        assert_eq!(after.underlay.received_datagrams - before.underlay.received_datagrams, received);
-        assert_eq!(after.underlay.kernel_drops - before.underlay.kernel_drops, 10 - received);
+        assert_eq!(
+            after.underlay.received_datagrams - before.underlay.received_datagrams,
+            received
+        );
+        assert_eq!(
+            after.underlay.kernel_drops - before.underlay.kernel_drops,
+            10 - received
+        );
     }
 }

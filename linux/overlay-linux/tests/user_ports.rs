@@ -1,6 +1,15 @@
 //! Ports of the user-space data plane: several on one host, deleted devices, broadcasts.
-#![allow(clippy::unwrap_used, clippy::indexing_slicing, missing_docs, reason = "tests")]
-#![allow(clippy::disallowed_types, clippy::disallowed_methods, reason = "real traffic")]
+#![allow(
+    clippy::unwrap_used,
+    clippy::indexing_slicing,
+    missing_docs,
+    reason = "tests"
+)]
+#![allow(
+    clippy::disallowed_types,
+    clippy::disallowed_methods,
+    reason = "real traffic"
+)]
 
 mod common;
 mod user_support;
@@ -29,27 +38,39 @@ struct Host {
 
 #[test]
 fn tasks_of_one_host_reach_each_other() {
-    let Some(host) = Host::new("tasks_of_one_host_reach_each_other", 2, false) else { return };
+    let Some(host) = Host::new("tasks_of_one_host_reach_each_other", 2, false) else {
+        return;
+    };
     for (from, to) in [(0, 1), (1, 0)] {
         ping(&host.tasks[from], ip(to), 56);
         transfer(&host.tasks[from], &host.tasks[to], ip(to), 10 << 20);
     }
     let stats = host.plane.stats();
     let port = &stats.ports[&port(1)];
-    assert!(port.sent_frames * 10_000 < port.sent_bytes, "super-frames are not segmented: {port:?}");
-    assert_eq!((stats.underlay.sent_datagrams, stats.vtep.delivered > 0), (0, true));
+    assert!(
+        port.sent_frames * 10_000 < port.sent_bytes,
+        "super-frames are not segmented: {port:?}"
+    );
+    assert_eq!(
+        (stats.underlay.sent_datagrams, stats.vtep.delivered > 0),
+        (0, true)
+    );
 }
 
 #[test]
 fn broadcasts_reach_all_other_tasks() {
-    let Some(host) = Host::new("broadcasts_reach_all_other_tasks", 3, true) else { return };
+    let Some(host) = Host::new("broadcasts_reach_all_other_tasks", 3, true) else {
+        return;
+    };
     ping(&host.tasks[0], ip(1), 56);
     let bind = |task: &NetNs| task.run(|| UdpSocket::bind("0.0.0.0:67")).unwrap().unwrap();
     let sockets: Vec<_> = host.tasks.iter().map(|task| bind(task)).collect();
     sockets[0].set_broadcast(true).unwrap();
     let mut buffer = [0; 16];
     for socket in &sockets[1..] {
-        socket.set_read_timeout(Some(Duration::from_millis(100))).unwrap();
+        socket
+            .set_read_timeout(Some(Duration::from_millis(100)))
+            .unwrap();
         let received = (0..50).any(|_| {
             sockets[0].send_to(b"broadcast", "10.0.1.255:67").unwrap();
             socket.recv(&mut buffer).is_ok()
@@ -61,7 +82,9 @@ fn broadcasts_reach_all_other_tasks() {
 #[test]
 fn a_port_with_a_deleted_device_is_detached_and_can_be_attached_again() {
     let test = "a_port_with_a_deleted_device";
-    let Some(mut host) = Host::new(test, 2, false) else { return };
+    let Some(mut host) = Host::new(test, 2, false) else {
+        return;
+    };
     ping(&host.tasks[0], ip(1), 56);
     let netlink = Netlink::open_in(&host.netns).unwrap();
     netlink.delete_link(&name("ve1")).unwrap();
@@ -74,7 +97,13 @@ fn a_port_with_a_deleted_device_is_detached_and_can_be_attached_again() {
 
     // A port whose interface is down for a moment stays attached.
     let mut down = Desired::default();
-    down.links.insert(name("ve1"), Link { up: false, ..Link::existing() });
+    down.links.insert(
+        name("ve1"),
+        Link {
+            up: false,
+            ..Link::existing()
+        },
+    );
     let scope = Ownership::links(["zz"]);
     assert!(netlink.reconcile(&scope, &down).unwrap().is_ok());
     thread::sleep(Duration::from_millis(50));
@@ -87,26 +116,43 @@ fn a_port_with_a_deleted_device_is_detached_and_can_be_attached_again() {
 #[test]
 fn invalid_networks_and_used_addresses_are_rejected() {
     let test = "invalid_networks_and_used_addresses";
-    let Some(host) = Host::new(test, 1, false) else { return };
-    let second = host.netns.run(|| UserPlane::start(UserPlaneConfig::default())).unwrap();
+    let Some(host) = Host::new(test, 1, false) else {
+        return;
+    };
+    let second = host
+        .netns
+        .run(|| UserPlane::start(UserPlaneConfig::default()))
+        .unwrap();
     assert!(matches!(second, Err(UserPlaneError::Listen { .. })));
     let group = Network {
         forwarding_table: [(MacAddr::new([1; 6]), Location::Port(port(0)))].into(),
         ..Network::default()
     };
-    assert!(matches!(host.plane.set_network(vni(9), group), Err(UserPlaneError::Network(_))));
+    assert!(matches!(
+        host.plane.set_network(vni(9), group),
+        Err(UserPlaneError::Network(_))
+    ));
 }
 
 impl Host {
     fn new(test: &str, tasks: u8, flood: bool) -> Option<Self> {
         let netns = netns(test)?;
-        let plane = netns.run(|| UserPlane::start(UserPlaneConfig::default())).unwrap().unwrap();
+        let plane = netns
+            .run(|| UserPlane::start(UserPlaneConfig::default()))
+            .unwrap()
+            .unwrap();
         let tasks: Vec<_> = (0..tasks).map(|_| common::netns(test).unwrap()).collect();
-        let host = Self { netns, tasks, plane };
+        let host = Self {
+            netns,
+            tasks,
+            plane,
+        };
         let all = || 0..host.tasks.len();
         all().for_each(|number| host.attach(number));
         let network = Network {
-            forwarding_table: all().map(|number| (mac(number), Location::Port(port(number)))).collect(),
+            forwarding_table: all()
+                .map(|number| (mac(number), Location::Port(port(number))))
+                .collect(),
             neighbours: all().map(|number| (ip(number), mac(number))).collect(),
             flood,
             ..Network::default()
@@ -125,20 +171,37 @@ impl Host {
         let link = format!("ve{number}");
         let mut desired = Desired::default();
         desired.links.insert(name(&link), Link::veth(peer));
-        desired.sysctls.insert(format!("net/ipv6/conf/{link}/disable_ipv6"), "1".to_owned());
-        desired.sysctls.insert(format!("net/ipv4/conf/{link}/arp_ignore"), "8".to_owned());
+        desired
+            .sysctls
+            .insert(format!("net/ipv6/conf/{link}/disable_ipv6"), "1".to_owned());
+        desired
+            .sysctls
+            .insert(format!("net/ipv4/conf/{link}/arp_ignore"), "8".to_owned());
         let netlink = Netlink::open_in(&self.netns).unwrap();
-        assert!(netlink.reconcile(&Ownership::links([&link]), &desired).unwrap().is_ok());
+        assert!(
+            netlink
+                .reconcile(&Ownership::links([&link]), &desired)
+                .unwrap()
+                .is_ok()
+        );
         let index = netlink.interface(&link).unwrap().unwrap().index;
-        let socket = self.netns.run(|| PacketSocket::open(index)).unwrap().unwrap();
-        self.plane.attach(port(number), PortDevice::Packet(socket)).unwrap();
+        let socket = self
+            .netns
+            .run(|| PacketSocket::open(index))
+            .unwrap()
+            .unwrap();
+        self.plane
+            .attach(port(number), PortDevice::Packet(socket))
+            .unwrap();
         allow_ping(&self.tasks[number]);
     }
 }
 
 fn allow_ping(task: &NetNs) {
     let mut inside = Desired::default();
-    inside.sysctls.insert("net.ipv4.ping_group_range".to_owned(), "0 0".to_owned());
+    inside
+        .sysctls
+        .insert("net.ipv4.ping_group_range".to_owned(), "0 0".to_owned());
     user_support::apply(&Netlink::open_in(task).unwrap(), &inside);
 }
 
@@ -159,7 +222,9 @@ fn port(number: usize) -> PortId {
 }
 
 fn ip(number: usize) -> IpAddr {
-    let SocketAddr::V4(first) = "10.0.1.1:0".parse().unwrap() else { unreachable!() };
+    let SocketAddr::V4(first) = "10.0.1.1:0".parse().unwrap() else {
+        unreachable!()
+    };
     Ipv4Addr::from_bits(first.ip().to_bits() + u32::try_from(number).unwrap()).into()
 }
 

@@ -5,12 +5,14 @@ use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
 use overlay_core::offload::{
-    self, Coalescer, MAX_HEADER_LEN, Offload, PushOutcome, SegmentChecksums, SuperFrame, VerifiedChecksum,
+    self, Coalescer, MAX_HEADER_LEN, Offload, PushOutcome, SegmentChecksums, SuperFrame,
+    VerifiedChecksum,
 };
 use overlay_core::rewrite::{Translation, clamp_mss, translate, translate_icmp_error};
 use overlay_core::wire::{
-    ArpPacket, Ecn, EthernetFrame, EthernetHeader, FragmentationNeeded, Ipv4Header, Ipv4Packet, Ipv6Header,
-    Ipv6Packet, Layout, NeighbourSolicitation, PacketTooBig, TcpSegment, UdpDatagram, VxlanPacket,
+    ArpPacket, Ecn, EthernetFrame, EthernetHeader, FragmentationNeeded, Ipv4Header, Ipv4Packet,
+    Ipv6Header, Ipv6Packet, Layout, NeighbourSolicitation, PacketTooBig, TcpSegment, UdpDatagram,
+    VxlanPacket,
 };
 use overlay_core::{Learning, Location, MacAddr, Network, PortId, Verdict, Vni, Vtep};
 
@@ -46,7 +48,10 @@ fn parse(data: &[u8]) {
         assert!(again == Ok(packet.header) || packet.header.payload_len > Ipv4Header::MAX_PAYLOAD);
     }
     if let Ok(packet) = Ipv6Packet::parse(data) {
-        let _ = (NeighbourSolicitation::parse(&packet), PacketTooBig::parse(&packet));
+        let _ = (
+            NeighbourSolicitation::parse(&packet),
+            PacketTooBig::parse(&packet),
+        );
         let mut bytes = [0; Ipv6Header::LEN];
         packet.header.emit(&mut bytes);
         assert_eq!(bytes, data[..Ipv6Header::LEN]);
@@ -56,24 +61,43 @@ fn parse(data: &[u8]) {
         assert!(segment.options().count() <= 40);
     }
     if let Ok(layout) = Layout::parse(data) {
-        let order = [EthernetHeader::LEN, layout.transport, layout.payload, layout.end, data.len()];
+        let order = [
+            EthernetHeader::LEN,
+            layout.transport,
+            layout.payload,
+            layout.end,
+            data.len(),
+        ];
         assert!(order.is_sorted(), "{layout:?}");
     }
 }
 
 /// Segments a frame. The input is an offload header and a frame.
 pub fn segment(data: &[u8]) {
-    let Some((header, frame)) = data.split_first_chunk() else { return };
-    let Ok(offload) = Offload::parse(header) else { return };
+    let Some((header, frame)) = data.split_first_chunk() else {
+        return;
+    };
+    let Ok(offload) = Offload::parse(header) else {
+        return;
+    };
     for checksums in [SegmentChecksums::Complete, SegmentChecksums::Partial] {
-        let Ok(segments) = offload::segment(frame, offload, checksums) else { return };
+        let Ok(segments) = offload::segment(frame, offload, checksums) else {
+            return;
+        };
         let mut remaining = segments.clone();
         let mut headers = [0; MAX_HEADER_LEN];
         let mut ranges = Vec::new();
         while let Some(range) = remaining.next_into(&mut headers) {
             let segment = [&headers[..segments.header_len()], &frame[range.clone()]].concat();
             let last = ranges.len() + 1 == segments.count();
-            assert_eq!(segment.len(), if last { segments.last_len() } else { segments.segment_len() });
+            assert_eq!(
+                segment.len(),
+                if last {
+                    segments.last_len()
+                } else {
+                    segments.segment_len()
+                }
+            );
             if offload.segmentation.is_some() {
                 Layout::parse(&segment).expect("a segment is a valid packet");
             }
@@ -86,8 +110,14 @@ pub fn segment(data: &[u8]) {
 
 /// Joins frames. The input is the kind of verification, then frames, each with its length in two bytes.
 pub fn coalesce(data: &[u8]) {
-    let Some((verified, mut rest)) = data.split_first() else { return };
-    let verified = if verified & 1 == 0 { VerifiedChecksum::Inner } else { VerifiedChecksum::Outer };
+    let Some((verified, mut rest)) = data.split_first() else {
+        return;
+    };
+    let verified = if verified & 1 == 0 {
+        VerifiedChecksum::Inner
+    } else {
+        VerifiedChecksum::Outer
+    };
     let mut coalescer = Coalescer::new(verified);
     let mut at = 1;
     while let Some(([a, b], behind)) = rest.split_first_chunk() {
@@ -95,7 +125,10 @@ pub fn coalesce(data: &[u8]) {
         at += 2;
         if coalescer.push(0, at, &behind[..len]) == PushOutcome::FlushFirst {
             check(coalescer.take().expect("frames were joined before"), data);
-            assert_ne!(coalescer.push(0, at, &behind[..len]), PushOutcome::FlushFirst);
+            assert_ne!(
+                coalescer.push(0, at, &behind[..len]),
+                PushOutcome::FlushFirst
+            );
         }
         at += len;
         rest = &behind[len..];
@@ -108,8 +141,11 @@ pub fn coalesce(data: &[u8]) {
 
 /// Checks that the segments of a super-frame have the payloads that were joined.
 fn check(joined: SuperFrame<'_>, data: &[u8]) {
-    let payloads: Vec<&[u8]> =
-        joined.payload.iter().map(|range| &data[range.offset..range.offset + range.len]).collect();
+    let payloads: Vec<&[u8]> = joined
+        .payload
+        .iter()
+        .map(|range| &data[range.offset..range.offset + range.len])
+        .collect();
     let frame = [joined.headers, &payloads.concat()].concat();
     if joined.offload.segmentation.is_none() {
         assert_eq!(payloads.len(), 1);
@@ -120,14 +156,18 @@ fn check(joined: SuperFrame<'_>, data: &[u8]) {
     assert_eq!(segments.count(), payloads.len());
     let mut headers = [0; MAX_HEADER_LEN];
     for payload in payloads {
-        let range = segments.next_into(&mut headers).expect("one segment for each payload");
+        let range = segments
+            .next_into(&mut headers)
+            .expect("one segment for each payload");
         assert_eq!(&frame[range], payload);
     }
 }
 
 /// Translates a frame. The input is a byte of options, twelve bytes of new addresses and ports, and a frame.
 pub fn rewrite(data: &[u8]) {
-    let Some(([options, a, b, c, d, e, f, g, h, i, j, k, l], frame)) = data.split_first_chunk::<13>() else {
+    let Some(([options, a, b, c, d, e, f, g, h, i, j, k, l], frame)) =
+        data.split_first_chunk::<13>()
+    else {
         return;
     };
     let offload = if options & 1 == 0 {
@@ -136,7 +176,10 @@ pub fn rewrite(data: &[u8]) {
         let start = Layout::parse(frame).map_or(0, |layout| layout.transport);
         let checksum = u16::try_from(start).ok();
         let checksum = checksum.map(|start| offload::PartialChecksum { start, offset: 16 });
-        Offload { checksum, ..Offload::NONE }
+        Offload {
+            checksum,
+            ..Offload::NONE
+        }
     };
     let translation = Translation {
         source_addr: (options & 2 != 0).then(|| Ipv4Addr::new(*a, *b, *c, *d).into()),
@@ -167,12 +210,16 @@ pub fn seal(data: &[u8]) {
     let seal_at = |local| {
         let mut seal = Seal::new(local, Session::new(1));
         let key = SealKey::new(Algorithm::Aes128Gcm, &[7; 16]).expect("16 bytes");
-        seal.set_keys(vni(1), KeyId::new(1), &[(KeyId::new(1), key)].into()).expect("a valid key");
+        seal.set_keys(vni(1), KeyId::new(1), &[(KeyId::new(1), key)].into())
+            .expect("a valid key");
         seal
     };
     let mut receiver = seal_at(receiver_addr);
     if receiver.open(sender_addr, &mut data.to_vec()).is_ok() {
-        assert!(receiver.open(sender_addr, &mut data.to_vec()).is_err(), "a replay was accepted");
+        assert!(
+            receiver.open(sender_addr, &mut data.to_vec()).is_err(),
+            "a replay was accepted"
+        );
     }
 
     let (mut sender, mut receiver) = (seal_at(sender_addr), seal_at(receiver_addr));
@@ -181,11 +228,18 @@ pub fn seal(data: &[u8]) {
         return;
     }
     assert!(Seal::is_encrypted(&sealed));
-    let at = data.first().map_or(0, |byte| usize::from(*byte) % sealed.len());
+    let at = data
+        .first()
+        .map_or(0, |byte| usize::from(*byte) % sealed.len());
     let mut damaged = sealed.clone();
     damaged[at] ^= 1;
-    assert!(receiver.open(sender_addr, &mut damaged).is_err(), "byte {at}");
-    let opened = receiver.open(sender_addr, &mut sealed).expect("the datagram is not damaged");
+    assert!(
+        receiver.open(sender_addr, &mut damaged).is_err(),
+        "byte {at}"
+    );
+    let opened = receiver
+        .open(sender_addr, &mut sealed)
+        .expect("the datagram is not damaged");
     assert_eq!((opened.vni(), opened.frame()), (vni(1), data));
 }
 
@@ -201,10 +255,17 @@ pub fn vtep(data: &[u8]) {
         inputs += 1;
         let from = IpAddr::from([192, 0, 2, kind >> 4]);
         let verdict = match kind & 7 {
-            0..3 => vtep.handle_frame(now, PortId::new(u32::from(kind & 3)), Offload::NONE, &mut bytes),
+            0..3 => vtep.handle_frame(
+                now,
+                PortId::new(u32::from(kind & 3)),
+                Offload::NONE,
+                &mut bytes,
+            ),
             3 => {
                 let (header, frame) = bytes.split_at_mut(len.min(Offload::LEN));
-                let offload = header.first_chunk().and_then(|header| Offload::parse(header).ok());
+                let offload = header
+                    .first_chunk()
+                    .and_then(|header| Offload::parse(header).ok());
                 vtep.handle_frame(now, PortId::new(1), offload.unwrap_or_default(), frame)
             }
             _ => vtep.handle_datagram(now, from, Ecn::from_traffic_class(*b), &mut bytes),
@@ -217,7 +278,10 @@ pub fn vtep(data: &[u8]) {
     assert!(table_sizes.learned <= 8 && table_sizes.configured == 3);
     let stats = vtep.stats();
     let drops: u64 = stats.drops().map(|(_, count)| count).sum();
-    assert_eq!(stats.delivered + stats.sent + stats.flooded + stats.replied + drops, inputs);
+    assert_eq!(
+        stats.delivered + stats.sent + stats.flooded + stats.replied + drops,
+        inputs
+    );
 }
 
 /// Has a network with all options and small limits.
@@ -229,13 +293,23 @@ fn vtep_with_all_options() -> Vtep {
         forwarding_table: [
             (MacAddr::from_ipv4(a), Location::Port(PortId::new(1))),
             (MacAddr::from_ipv4(b), Location::Port(PortId::new(2))),
-            (MacAddr::from_ipv4(c), Location::Vtep(IpAddr::from([192, 0, 2, 2]))),
+            (
+                MacAddr::from_ipv4(c),
+                Location::Vtep(IpAddr::from([192, 0, 2, 2])),
+            ),
         ]
         .into(),
-        neighbours: [(a.into(), MacAddr::from_ipv4(a)), (c.into(), MacAddr::from_ipv4(c))].into(),
+        neighbours: [
+            (a.into(), MacAddr::from_ipv4(a)),
+            (c.into(), MacAddr::from_ipv4(c)),
+        ]
+        .into(),
         flood: true,
         mtu: Some(1280),
-        learning: Some(Learning { max_entries: 8, ..Learning::default() }),
+        learning: Some(Learning {
+            max_entries: 8,
+            ..Learning::default()
+        }),
         allowed_sources: [(PortId::new(1), [a.into()].into())].into(),
         ..Network::default()
     };
@@ -248,7 +322,11 @@ fn read(verdict: &Verdict<'_>) {
     let (ports, frame) = match verdict {
         Verdict::Deliver { ports, frame } => (ports.clone().count(), frame.len()),
         Verdict::Send { outer, frame } => (outer.vteps.len(), frame.len()),
-        Verdict::Flood { ports, outer, frame } => (ports.clone().count() + outer.vteps.len(), frame.len()),
+        Verdict::Flood {
+            ports,
+            outer,
+            frame,
+        } => (ports.clone().count() + outer.vteps.len(), frame.len()),
         Verdict::Reply(reply) => (1, reply.frame().len()),
         Verdict::Drop(_) => return,
     };

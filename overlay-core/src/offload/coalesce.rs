@@ -111,7 +111,10 @@ impl Coalescer {
     /// Does not join UDP datagrams. TAP devices accept super-frames of UDP only since Linux 6.2.
     #[must_use]
     pub fn without_udp(self) -> Self {
-        Self { joins_udp: false, ..self }
+        Self {
+            joins_udp: false,
+            ..self
+        }
     }
 
     /// Joins TCP over IPv4 up to [`BIG_TCP_MAX_LEN`](Self::BIG_TCP_MAX_LEN), also after `PSH`. A packet of more than 65535 bytes has the
@@ -150,20 +153,30 @@ impl Coalescer {
     pub fn take(&mut self) -> Option<SuperFrame<'_>> {
         match core::mem::replace(&mut self.state, State::Empty) {
             State::Empty => None,
-            State::Single => {
-                Some(SuperFrame { offload: Offload::NONE, headers: &[], payload: &self.payload })
-            }
+            State::Single => Some(SuperFrame {
+                offload: Offload::NONE,
+                headers: &[],
+                payload: &self.payload,
+            }),
             State::Joining(joined) => {
                 let headers = self.headers.get_mut(..joined.layout.payload)?;
                 let offload = joined.write_headers(headers, self.payload.len());
-                Some(SuperFrame { offload, headers, payload: &self.payload })
+                Some(SuperFrame {
+                    offload,
+                    headers,
+                    payload: &self.payload,
+                })
             }
         }
     }
 
     fn start(&mut self, buffer: u32, offset: usize, frame: &[u8]) -> PushOutcome {
         self.payload.clear();
-        let complete_frame = BufferRange { buffer, offset, len: frame.len() };
+        let complete_frame = BufferRange {
+            buffer,
+            offset,
+            len: frame.len(),
+        };
         let Some(packet) = Packet::parse(frame) else {
             self.payload.push(complete_frame);
             self.state = State::Single;
@@ -172,11 +185,22 @@ impl Coalescer {
         if self.verified == VerifiedChecksum::Inner && !packet.has_valid_checksum(frame) {
             return PushOutcome::BadChecksum;
         }
-        let Layout { payload, end, version, protocol, .. } = packet.layout;
-        if let (Some(headers), Some(from)) = (self.headers.get_mut(..payload), frame.get(..payload)) {
+        let Layout {
+            payload,
+            end,
+            version,
+            protocol,
+            ..
+        } = packet.layout;
+        if let (Some(headers), Some(from)) = (self.headers.get_mut(..payload), frame.get(..payload))
+        {
             headers.copy_from_slice(from);
         }
-        self.payload.push(BufferRange { buffer, offset: offset + payload, len: end - payload });
+        self.payload.push(BufferRange {
+            buffer,
+            offset: offset + payload,
+            len: end - payload,
+        });
         self.state = State::Joining(Joined {
             layout: packet.layout,
             big_tcp: self.big_tcp && (version, protocol) == (IpVersion::V4, protocol::TCP),
@@ -191,9 +215,16 @@ impl Coalescer {
     }
 
     fn join(&mut self, buffer: u32, offset: usize, frame: &[u8]) -> PushOutcome {
-        let State::Joining(joined) = &mut self.state else { return PushOutcome::FlushFirst };
-        let Some(packet) = Packet::parse(frame) else { return PushOutcome::FlushFirst };
-        let headers = self.headers.get(..joined.layout.payload).unwrap_or_default();
+        let State::Joining(joined) = &mut self.state else {
+            return PushOutcome::FlushFirst;
+        };
+        let Some(packet) = Packet::parse(frame) else {
+            return PushOutcome::FlushFirst;
+        };
+        let headers = self
+            .headers
+            .get(..joined.layout.payload)
+            .unwrap_or_default();
         if !joined.is_continued_by(&packet) || !packet.has_same_headers(headers, frame) {
             return PushOutcome::FlushFirst;
         }
@@ -202,7 +233,11 @@ impl Coalescer {
         }
         let payload = packet.layout.payload;
         let len = packet.layout.end - payload;
-        self.payload.push(BufferRange { buffer, offset: offset + payload, len });
+        self.payload.push(BufferRange {
+            buffer,
+            offset: offset + payload,
+            len,
+        });
         joined.packet_len += len;
         joined.sequence = packet.next_sequence();
         joined.identification = packet.identification.wrapping_add(1);
@@ -248,13 +283,24 @@ impl Joined {
     /// Whether the packet has the expected numbers, and a length that fits.
     #[inline]
     fn is_continued_by(&self, packet: &Packet) -> bool {
-        let Layout { payload, end, transport, version, protocol, .. } = packet.layout;
+        let Layout {
+            payload,
+            end,
+            transport,
+            version,
+            protocol,
+            ..
+        } = packet.layout;
         let len = end - payload;
         (transport, payload) == (self.layout.transport, self.layout.payload)
             && (version, protocol) == (self.layout.version, self.layout.protocol)
             && (1..=self.segment_size).contains(&len)
             && self.packet_len + len
-                <= if self.big_tcp { Coalescer::BIG_TCP_MAX_LEN } else { u16::MAX.into() }
+                <= if self.big_tcp {
+                    Coalescer::BIG_TCP_MAX_LEN
+                } else {
+                    u16::MAX.into()
+                }
             && packet.sequence == self.sequence
             && (packet.dont_fragment || packet.identification == self.identification)
             && !packet.flags.intersects(UNJOINABLE | TcpFlags::CWR)
@@ -262,12 +308,19 @@ impl Joined {
 
     /// Changes the headers of the first frame to those of the super-frame.
     fn write_headers(&self, headers: &mut [u8], count: usize) -> Offload {
-        let Layout { transport, version, protocol, .. } = self.layout;
+        let Layout {
+            transport,
+            version,
+            protocol,
+            ..
+        } = self.layout;
         let len = self.packet_len - (transport - IP_HEADER);
         if count > 1 {
             if version == IpVersion::V4 {
-                let (old, total) =
-                    (read_u16(headers, IP_HEADER + 2), u16::try_from(self.packet_len).unwrap_or(0));
+                let (old, total) = (
+                    read_u16(headers, IP_HEADER + 2),
+                    u16::try_from(self.packet_len).unwrap_or(0),
+                );
                 let sum = Checksum::update_u16(read_u16(headers, IP_HEADER + 10), old, total);
                 put(headers, IP_HEADER + 2, total.to_be_bytes());
                 put(headers, IP_HEADER + 10, sum.to_be_bytes());
@@ -282,20 +335,37 @@ impl Joined {
             }
             (_, version) => {
                 put(headers, transport + 13, [self.flags.bits()]);
-                let kind = if version == IpVersion::V4 { SegmentKind::Tcp4 } else { SegmentKind::Tcp6 };
+                let kind = if version == IpVersion::V4 {
+                    SegmentKind::Tcp4
+                } else {
+                    SegmentKind::Tcp6
+                };
                 (TCP_CHECKSUM, kind)
             }
         };
-        let pseudo_sum =
-            self.layout.pseudo_header(headers).add_u32(u32::try_from(len).unwrap_or_default()).sum();
-        put(headers, transport + usize::from(offset), pseudo_sum.to_be_bytes());
+        let pseudo_sum = self
+            .layout
+            .pseudo_header(headers)
+            .add_u32(u32::try_from(len).unwrap_or_default())
+            .sum();
+        put(
+            headers,
+            transport + usize::from(offset),
+            pseudo_sum.to_be_bytes(),
+        );
         let segmentation = (count > 1).then(|| Segmentation {
             kind,
             size: to_u16(self.segment_size),
             header_len: to_u16(headers.len()),
             ecn: self.flags.contains(TcpFlags::CWR),
         });
-        Offload { checksum: Some(PartialChecksum { start: to_u16(transport), offset }), segmentation }
+        Offload {
+            checksum: Some(PartialChecksum {
+                start: to_u16(transport),
+                offset,
+            }),
+            segmentation,
+        }
     }
 }
 
@@ -320,26 +390,43 @@ impl Packet {
         }
         let transport = layout.transport;
         let (identification, dont_fragment) = match layout.version {
-            IpVersion::V4 => {
-                (read_u16(frame, IP_HEADER + 4), read_u16(frame, IP_HEADER + 6) & DONT_FRAGMENT != 0)
-            }
+            IpVersion::V4 => (
+                read_u16(frame, IP_HEADER + 4),
+                read_u16(frame, IP_HEADER + 6) & DONT_FRAGMENT != 0,
+            ),
             IpVersion::V6 => (0, true),
         };
         let (sequence, reserved, flags) = if layout.protocol == protocol::TCP {
             let [reserved, flags] = read_u16(frame, transport + 12).to_be_bytes();
-            (read_u32(frame, transport + 4), reserved & 0x0f, TcpFlags::new(flags))
+            (
+                read_u32(frame, transport + 4),
+                reserved & 0x0f,
+                TcpFlags::new(flags),
+            )
         } else if read_u16(frame, transport + usize::from(UDP_CHECKSUM)) == 0 {
             return None;
         } else {
             (0, 0, TcpFlags::default())
         };
-        Some(Self { layout, sequence, flags, reserved, identification, dont_fragment })
+        Some(Self {
+            layout,
+            sequence,
+            flags,
+            reserved,
+            identification,
+            dont_fragment,
+        })
     }
 
     /// Whether further packets can be joined to this one.
     #[inline]
     fn can_be_joined(&self, joins_udp: bool) -> bool {
-        let Layout { payload, end, protocol, .. } = self.layout;
+        let Layout {
+            payload,
+            end,
+            protocol,
+            ..
+        } = self.layout;
         if payload == end {
             return false;
         }
@@ -358,13 +445,20 @@ impl Packet {
             return 0;
         }
         let len = self.layout.end - self.layout.payload;
-        self.sequence.wrapping_add(u32::try_from(len).unwrap_or(u32::MAX))
+        self.sequence
+            .wrapping_add(u32::try_from(len).unwrap_or(u32::MAX))
     }
 
     /// Whether the packet belongs to the flow of `headers`: all fields are equal that must be so in a super-frame.
     #[inline]
     fn has_same_headers(&self, headers: &[u8], frame: &[u8]) -> bool {
-        let Layout { transport, payload, version, protocol, .. } = self.layout;
+        let Layout {
+            transport,
+            payload,
+            version,
+            protocol,
+            ..
+        } = self.layout;
         let same_ip_header = match version {
             // All but length, identification and checksum.
             IpVersion::V4 => {
@@ -392,9 +486,21 @@ impl Packet {
     /// Whether the checksum is correct or partial.
     #[inline]
     fn has_valid_checksum(&self, frame: &[u8]) -> bool {
-        let Layout { transport, end, protocol, .. } = self.layout;
-        let pseudo_sum = self.layout.pseudo_header(frame).add_u16(to_u16(end - transport));
-        let offset = if protocol == protocol::TCP { TCP_CHECKSUM } else { UDP_CHECKSUM };
+        let Layout {
+            transport,
+            end,
+            protocol,
+            ..
+        } = self.layout;
+        let pseudo_sum = self
+            .layout
+            .pseudo_header(frame)
+            .add_u16(to_u16(end - transport));
+        let offset = if protocol == protocol::TCP {
+            TCP_CHECKSUM
+        } else {
+            UDP_CHECKSUM
+        };
         let segment = frame.get(transport..end).unwrap_or_default();
         pseudo_sum.add_bytes(segment).is_valid()
             || read_u16(frame, transport + usize::from(offset)) == pseudo_sum.sum()
@@ -414,8 +520,9 @@ fn fixed_flags(frame: &[u8], transport: usize) -> u16 {
 }
 
 /// Packets with these flags are not joined.
-const UNJOINABLE: TcpFlags =
-    TcpFlags::new(TcpFlags::FIN.bits() | TcpFlags::SYN.bits() | TcpFlags::RST.bits() | TcpFlags::URG.bits());
+const UNJOINABLE: TcpFlags = TcpFlags::new(
+    TcpFlags::FIN.bits() | TcpFlags::SYN.bits() | TcpFlags::RST.bits() | TcpFlags::URG.bits(),
+);
 /// Flags that may differ within a super-frame.
 const VARYING_FLAGS: TcpFlags = TcpFlags::new(TcpFlags::PSH.bits() | TcpFlags::CWR.bits());
 const DONT_FRAGMENT: u16 = 1 << 14;

@@ -74,7 +74,10 @@ pub enum OffloadError {
 
 impl Offload {
     /// Nothing is left to do.
-    pub const NONE: Self = Self { checksum: None, segmentation: None };
+    pub const NONE: Self = Self {
+        checksum: None,
+        segmentation: None,
+    };
     /// Length of the header in bytes.
     pub const LEN: usize = 10;
 
@@ -94,7 +97,12 @@ impl Offload {
             })
         };
         let kind = match gso_type {
-            0 => return Ok(Self { checksum, segmentation: None }),
+            0 => {
+                return Ok(Self {
+                    checksum,
+                    segmentation: None,
+                });
+            }
             TCP4 | TCP4_ECN => SegmentKind::Tcp4,
             TCP6 | TCP6_ECN => SegmentKind::Tcp6,
             UDP => SegmentKind::Udp,
@@ -105,8 +113,16 @@ impl Offload {
             return Err(OffloadError::ZeroSize { gso_type });
         }
         let header_len = u16::from_ne_bytes([h0, h1]);
-        let segmentation = Some(Segmentation { kind, size, header_len, ecn: gso_type & ECN != 0 });
-        Ok(Self { checksum, segmentation })
+        let segmentation = Some(Segmentation {
+            kind,
+            size,
+            header_len,
+            ecn: gso_type & ECN != 0,
+        });
+        Ok(Self {
+            checksum,
+            segmentation,
+        })
     }
 
     /// The header as bytes.
@@ -121,7 +137,12 @@ impl Offload {
         };
         let (gso_type, [h0, h1], [z0, z1]) = match self.segmentation {
             None => (0, [0, 0], [0, 0]),
-            Some(Segmentation { kind, size, header_len, ecn }) => {
+            Some(Segmentation {
+                kind,
+                size,
+                header_len,
+                ecn,
+            }) => {
                 let gso_type = match (kind, ecn) {
                     (SegmentKind::Tcp4, false) => TCP4,
                     (SegmentKind::Tcp4, true) => TCP4_ECN,

@@ -47,13 +47,19 @@ fn put<const N: usize>(header: &mut [u8], at: usize, bytes: [u8; N]) {
 /// Reads two bytes. Returns zero beyond the end.
 #[inline]
 fn read_u16(bytes: &[u8], at: usize) -> u16 {
-    bytes.get(at..).and_then(<[u8]>::first_chunk).map_or(0, |bytes| u16::from_be_bytes(*bytes))
+    bytes
+        .get(at..)
+        .and_then(<[u8]>::first_chunk)
+        .map_or(0, |bytes| u16::from_be_bytes(*bytes))
 }
 
 /// Reads four bytes. Returns zero beyond the end.
 #[inline]
 fn read_u32(bytes: &[u8], at: usize) -> u32 {
-    bytes.get(at..).and_then(<[u8]>::first_chunk).map_or(0, |bytes| u32::from_be_bytes(*bytes))
+    bytes
+        .get(at..)
+        .and_then(<[u8]>::first_chunk)
+        .map_or(0, |bytes| u32::from_be_bytes(*bytes))
 }
 
 /// Converts a length within an IP packet, which has at most 65535 bytes.

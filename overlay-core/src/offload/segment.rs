@@ -4,7 +4,9 @@ use super::{
     IP_HEADER, MAX_HEADER_LEN, Offload, PartialChecksum, SegmentKind, Segmentation, TCP_CHECKSUM,
     UDP_CHECKSUM, put, read_u16, read_u32, to_u16,
 };
-use crate::wire::{Checksum, Fragmentation, IpVersion, Layout, LayoutError, TcpFlags, UdpHeader, protocol};
+use crate::wire::{
+    Checksum, Fragmentation, IpVersion, Layout, LayoutError, TcpFlags, UdpHeader, protocol,
+};
 
 /// What [`segment`] writes into the checksum fields of TCP and UDP.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
@@ -46,7 +48,11 @@ pub enum SegmentError {
     Layout(#[from] LayoutError),
     /// The packet has another protocol than the segmentation.
     #[error("segmentation {kind:?} does not match an {version} packet of protocol {protocol}")]
-    KindMismatch { kind: SegmentKind, version: IpVersion, protocol: u8 },
+    KindMismatch {
+        kind: SegmentKind,
+        version: IpVersion,
+        protocol: u8,
+    },
     /// The packet is an IP fragment.
     #[error("an IP fragment cannot be segmented")]
     Fragment,
@@ -87,7 +93,9 @@ pub fn segment(
     checksums: SegmentChecksums,
 ) -> Result<Segments<'_>, SegmentError> {
     match (offload.segmentation, offload.checksum) {
-        (Some(segmentation), partial) => segment_super_frame(frame, segmentation, partial, checksums),
+        (Some(segmentation), partial) => {
+            segment_super_frame(frame, segmentation, partial, checksums)
+        }
         (None, None) => Ok(Segments::one(frame, 0, Headers::Unchanged)),
         (None, Some(partial)) => complete_checksum(frame, partial, checksums),
     }
@@ -134,9 +142,15 @@ impl<'f> Segments<'f> {
         match &self.headers {
             Headers::Unchanged => {}
             Headers::Checksum { start, field } => {
-                let sum = Checksum::new().add_bytes(self.frame.get(*start..)?).finish();
+                let sum = Checksum::new()
+                    .add_bytes(self.frame.get(*start..)?)
+                    .finish();
                 let is_udp = field - start == usize::from(UDP_CHECKSUM);
-                let checksum = if is_udp { UdpHeader::nonzero_checksum(sum) } else { sum };
+                let checksum = if is_udp {
+                    UdpHeader::nonzero_checksum(sum)
+                } else {
+                    sum
+                };
                 put(headers, *field, checksum.to_be_bytes());
             }
             Headers::Segment(template) => template.write(headers, payload, self.next, is_last),
@@ -147,7 +161,16 @@ impl<'f> Segments<'f> {
 
     const fn one(frame: &'f [u8], header_len: usize, headers: Headers) -> Self {
         let size = frame.len() - header_len;
-        Self { frame, headers, header_len, end: frame.len(), size, last_size: size, count: 1, next: 0 }
+        Self {
+            frame,
+            headers,
+            header_len,
+            end: frame.len(),
+            size,
+            last_size: size,
+            count: 1,
+            next: 0,
+        }
     }
 }
 
@@ -200,7 +223,11 @@ fn complete_checksum(
     let field = usize::from(start) + usize::from(offset);
     let header_len = field + 2;
     if header_len > frame.len() {
-        return Err(SegmentError::ChecksumPosition { start, offset, len: frame.len() });
+        return Err(SegmentError::ChecksumPosition {
+            start,
+            offset,
+            len: frame.len(),
+        });
     }
     if checksums == SegmentChecksums::Partial && is_recognisable(frame, partial) {
         return Ok(Segments::one(frame, 0, Headers::Unchanged));
@@ -208,14 +235,29 @@ fn complete_checksum(
     if header_len > MAX_HEADER_LEN {
         return Err(SegmentError::HeadersTooLong { len: header_len });
     }
-    Ok(Segments::one(frame, header_len, Headers::Checksum { start: usize::from(start), field }))
+    Ok(Segments::one(
+        frame,
+        header_len,
+        Headers::Checksum {
+            start: usize::from(start),
+            field,
+        },
+    ))
 }
 
 /// Whether a receiver that trusts checksums can recognise this one as partial.
 fn is_recognisable(frame: &[u8], partial: PartialChecksum) -> bool {
-    let Ok(layout) = Layout::parse(frame) else { return false };
-    let offset = if layout.protocol == protocol::TCP { TCP_CHECKSUM } else { UDP_CHECKSUM };
-    layout.is_plain_in(frame) && usize::from(partial.start) == layout.transport && partial.offset == offset
+    let Ok(layout) = Layout::parse(frame) else {
+        return false;
+    };
+    let offset = if layout.protocol == protocol::TCP {
+        TCP_CHECKSUM
+    } else {
+        UDP_CHECKSUM
+    };
+    layout.is_plain_in(frame)
+        && usize::from(partial.start) == layout.transport
+        && partial.offset == offset
 }
 
 fn segment_super_frame(
@@ -225,30 +267,51 @@ fn segment_super_frame(
     checksums: SegmentChecksums,
 ) -> Result<Segments<'_>, SegmentError> {
     let layout = Layout::parse(frame)?;
-    let Layout { version, protocol, .. } = layout;
+    let Layout {
+        version, protocol, ..
+    } = layout;
     let offset = match (segmentation.kind, version, protocol) {
         (SegmentKind::Tcp4, IpVersion::V4, protocol::TCP)
         | (SegmentKind::Tcp6, IpVersion::V6, protocol::TCP) => TCP_CHECKSUM,
         (SegmentKind::Udp, _, protocol::UDP) => UDP_CHECKSUM,
-        (kind, ..) => return Err(SegmentError::KindMismatch { kind, version, protocol }),
+        (kind, ..) => {
+            return Err(SegmentError::KindMismatch {
+                kind,
+                version,
+                protocol,
+            });
+        }
     };
     if layout.fragmentation != Fragmentation::None {
         return Err(SegmentError::Fragment);
     }
-    if let Some(PartialChecksum { start, offset: claimed }) = partial
+    if let Some(PartialChecksum {
+        start,
+        offset: claimed,
+    }) = partial
         && (usize::from(start) != layout.transport || claimed != offset)
     {
-        return Err(SegmentError::ChecksumPosition { start, offset: claimed, len: frame.len() });
+        return Err(SegmentError::ChecksumPosition {
+            start,
+            offset: claimed,
+            len: frame.len(),
+        });
     }
     if layout.payload > MAX_HEADER_LEN {
-        return Err(SegmentError::HeadersTooLong { len: layout.payload });
+        return Err(SegmentError::HeadersTooLong {
+            len: layout.payload,
+        });
     }
     let (len, size) = (layout.end - layout.payload, usize::from(segmentation.size));
     if size == 0 {
         return Err(SegmentError::ZeroSize);
     }
     let count = len.div_ceil(size).max(1);
-    let checksums = if layout.is_plain() { checksums } else { SegmentChecksums::Complete };
+    let checksums = if layout.is_plain() {
+        checksums
+    } else {
+        SegmentChecksums::Complete
+    };
     Ok(Segments {
         frame,
         headers: Headers::Segment(Template::new(frame, layout, checksums, segmentation.size)),
@@ -270,15 +333,25 @@ impl Template {
             flags: TcpFlags::new(frame.get(transport + 13).copied().unwrap_or_default()),
         });
         let header_len = layout.payload - transport;
-        let fixed =
-            if tcp.is_some() { [0..4, 8..12, 14..16, 18..header_len] } else { [0..4, 0..0, 0..0, 0..0] };
-        let transport_sum = sum(frame, fixed.map(|part| transport + part.start..transport + part.end));
+        let fixed = if tcp.is_some() {
+            [0..4, 8..12, 14..16, 18..header_len]
+        } else {
+            [0..4, 0..0, 0..0, 0..0]
+        };
+        let transport_sum = sum(
+            frame,
+            fixed.map(|part| transport + part.start..transport + part.end),
+        );
         Self {
             layout,
             checksums,
             ip_sum: sum(
                 frame,
-                [IP_HEADER..IP_HEADER + 2, IP_HEADER + 6..IP_HEADER + 10, IP_HEADER + 12..transport],
+                [
+                    IP_HEADER..IP_HEADER + 2,
+                    IP_HEADER + 6..IP_HEADER + 10,
+                    IP_HEADER + 12..transport,
+                ],
             ),
             identification: read_u16(frame, IP_HEADER + 4),
             pseudo_sum: layout.pseudo_header(frame),
@@ -296,7 +369,9 @@ impl Template {
         match self.layout.version {
             IpVersion::V4 => {
                 let total = to_u16(headers.len() - IP_HEADER + payload.len());
-                let [.., a, b] = u32::from(self.identification).wrapping_add(index).to_be_bytes();
+                let [.., a, b] = u32::from(self.identification)
+                    .wrapping_add(index)
+                    .to_be_bytes();
                 let identification = u16::from_be_bytes([a, b]);
                 let sum = self.ip_sum.add_u16(total).add_u16(identification).finish();
                 put(headers, IP_HEADER + 2, total.to_be_bytes());
@@ -315,35 +390,59 @@ impl Template {
                 let flags = tcp.flags_of(index == 0, is_last).bits();
                 put(headers, transport + 4, sequence.to_be_bytes());
                 put(headers, transport + 13, [flags]);
-                self.transport_sum.add_u32(sequence).add_u16(u16::from_be_bytes([tcp.data_offset, flags]))
+                self.transport_sum
+                    .add_u32(sequence)
+                    .add_u16(u16::from_be_bytes([tcp.data_offset, flags]))
             }
             None => {
                 put(headers, transport + 4, len.to_be_bytes());
                 self.transport_sum.add_u16(len)
             }
         };
-        let field = if self.tcp.is_some() { TCP_CHECKSUM } else { UDP_CHECKSUM };
+        let field = if self.tcp.is_some() {
+            TCP_CHECKSUM
+        } else {
+            UDP_CHECKSUM
+        };
         let checksum = match self.checksums {
             SegmentChecksums::Partial => pseudo_sum.sum(),
             SegmentChecksums::Complete => {
                 let checksum = pseudo_sum.add_sum(header_sum).add_bytes(payload).finish();
-                if self.tcp.is_some() { checksum } else { UdpHeader::nonzero_checksum(checksum) }
+                if self.tcp.is_some() {
+                    checksum
+                } else {
+                    UdpHeader::nonzero_checksum(checksum)
+                }
             }
         };
-        put(headers, transport + usize::from(field), checksum.to_be_bytes());
+        put(
+            headers,
+            transport + usize::from(field),
+            checksum.to_be_bytes(),
+        );
     }
 }
 
 impl Tcp {
     #[inline]
     fn flags_of(&self, is_first: bool, is_last: bool) -> TcpFlags {
-        let flags = if is_first { self.flags } else { self.flags.without(TcpFlags::CWR) };
-        if is_last { flags } else { flags.without(TcpFlags::FIN | TcpFlags::PSH) }
+        let flags = if is_first {
+            self.flags
+        } else {
+            self.flags.without(TcpFlags::CWR)
+        };
+        if is_last {
+            flags
+        } else {
+            flags.without(TcpFlags::FIN | TcpFlags::PSH)
+        }
     }
 }
 
 /// The sum of several parts of a frame.
 fn sum<const N: usize>(frame: &[u8], parts: [Range<usize>; N]) -> Checksum {
-    let parts = parts.into_iter().map(|part| frame.get(part).unwrap_or_default());
+    let parts = parts
+        .into_iter()
+        .map(|part| frame.get(part).unwrap_or_default());
     parts.fold(Checksum::new(), Checksum::add_bytes)
 }

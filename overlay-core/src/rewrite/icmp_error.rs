@@ -1,6 +1,8 @@
 use super::packet::{Packet, update_checksum};
 use super::translation::{TranslateError, Translation};
-use crate::wire::{Checksum, Fragmentation, IpVersion, Ipv4Header, Ipv6Header, Layout, TcpHeader, protocol};
+use crate::wire::{
+    Checksum, Fragmentation, IpVersion, Ipv4Header, Ipv6Header, Layout, TcpHeader, protocol,
+};
 
 /// Changes the addresses and ports of the packet that an ICMP error quotes, so that the sender of that packet
 /// recognises it.
@@ -11,15 +13,29 @@ use crate::wire::{Checksum, Fragmentation, IpVersion, Ipv4Header, Ipv6Header, La
 ///
 /// # Errors
 /// [`TranslateError`]; the frame is unchanged.
-pub fn translate_icmp_error(frame: &mut [u8], translation: &Translation) -> Result<(), TranslateError> {
+pub fn translate_icmp_error(
+    frame: &mut [u8],
+    translation: &Translation,
+) -> Result<(), TranslateError> {
     let layout = Layout::parse(frame)?;
-    let message = frame.get_mut(layout.transport..layout.end).unwrap_or_default();
+    let message = frame
+        .get_mut(layout.transport..layout.end)
+        .unwrap_or_default();
     let icmp_type = message.first().copied();
-    let icmp_type = match (layout.protocol, layout.version, layout.fragmentation, icmp_type) {
-        (protocol::ICMP, IpVersion::V4, Fragmentation::None, Some(it @ (3 | 4 | 5 | 11 | 12))) => it,
+    let icmp_type = match (
+        layout.protocol,
+        layout.version,
+        layout.fragmentation,
+        icmp_type,
+    ) {
+        (protocol::ICMP, IpVersion::V4, Fragmentation::None, Some(it @ (3 | 4 | 5 | 11 | 12))) => {
+            it
+        }
         (protocol::ICMPV6, IpVersion::V6, Fragmentation::None, Some(it @ 1..=4)) => it,
         (protocol::ICMP | protocol::ICMPV6, .., icmp_type) => {
-            return Err(TranslateError::NotIcmpError { icmp_type: icmp_type.unwrap_or_default() });
+            return Err(TranslateError::NotIcmpError {
+                icmp_type: icmp_type.unwrap_or_default(),
+            });
         }
         (protocol, ..) => return Err(TranslateError::UnsupportedProtocol { protocol }),
     };

@@ -18,27 +18,44 @@ use crate::{
 /// ```
 #[inline]
 pub fn clamp_mss(frame: &mut [u8], max_size: u16, offload: Offload) -> bool {
-    let Ok(layout) = Layout::parse(frame) else { return false };
+    let Ok(layout) = Layout::parse(frame) else {
+        return false;
+    };
     if layout.protocol != protocol::TCP || layout.fragmentation == Fragmentation::Later {
         return false;
     }
-    let segment = frame.get_mut(layout.transport..layout.end).unwrap_or_default();
-    let Some((size, at)) = find_mss(segment).filter(|(size, _)| *size > max_size) else { return false };
-    let Some(field) = segment.get_mut(at..).and_then(<[u8]>::first_chunk_mut) else { return false };
+    let segment = frame
+        .get_mut(layout.transport..layout.end)
+        .unwrap_or_default();
+    let Some((size, at)) = find_mss(segment).filter(|(size, _)| *size > max_size) else {
+        return false;
+    };
+    let Some(field) = segment.get_mut(at..).and_then(<[u8]>::first_chunk_mut) else {
+        return false;
+    };
     *field = max_size.to_be_bytes();
-    if offload.checksum.is_none_or(|partial| usize::from(partial.start) != layout.transport) {
+    if offload
+        .checksum
+        .is_none_or(|partial| usize::from(partial.start) != layout.transport)
+    {
         // At an odd position the bytes of the field belong to two words of the sum (RFC 1071 §2 B).
-        let (old, new) =
-            if at.is_multiple_of(2) { (size, max_size) } else { (size.swap_bytes(), max_size.swap_bytes()) };
-        update_checksum(segment, 16, |checksum| Checksum::update_u16(checksum, old, new));
+        let (old, new) = if at.is_multiple_of(2) {
+            (size, max_size)
+        } else {
+            (size.swap_bytes(), max_size.swap_bytes())
+        };
+        update_checksum(segment, 16, |checksum| {
+            Checksum::update_u16(checksum, old, new)
+        });
     }
     true
 }
 
 /// The maximum segment size in a `SYN`, and its position in the segment.
 fn find_mss(bytes: &[u8]) -> Option<(u16, usize)> {
-    let segment =
-        TcpSegment::parse(bytes).ok().filter(|segment| segment.header.flags.contains(TcpFlags::SYN))?;
+    let segment = TcpSegment::parse(bytes)
+        .ok()
+        .filter(|segment| segment.header.flags.contains(TcpFlags::SYN))?;
     let mut options = segment.options();
     while let Some(option) = options.next() {
         if let TcpOption::MaximumSegmentSize(size) = option {

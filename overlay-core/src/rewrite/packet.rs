@@ -1,7 +1,9 @@
 use core::net::IpAddr;
 
 use super::translation::{TranslateError, Translation};
-use crate::wire::{Checksum, EthernetHeader, Fragmentation, IpVersion, Layout, UdpHeader, protocol};
+use crate::wire::{
+    Checksum, EthernetHeader, Fragmentation, IpVersion, Layout, UdpHeader, protocol,
+};
 
 /// The position of an IP packet in a buffer. The packet may be truncated.
 pub(super) struct Packet {
@@ -61,7 +63,10 @@ impl Packet {
     #[inline]
     fn check(&self, translation: &Translation) -> Result<(), TranslateError> {
         let (version, protocol) = (self.version, self.protocol);
-        for addr in [translation.source_addr, translation.destination_addr].into_iter().flatten() {
+        for addr in [translation.source_addr, translation.destination_addr]
+            .into_iter()
+            .flatten()
+        {
             if addr.is_ipv4() != (version == IpVersion::V4) {
                 return Err(TranslateError::IpVersion { addr, version });
             }
@@ -71,7 +76,9 @@ impl Packet {
             (protocol::ICMP, IpVersion::V4) | (protocol::ICMPV6, IpVersion::V6) => false,
             _ => return Err(TranslateError::UnsupportedProtocol { protocol }),
         };
-        if !has_ports && (translation.source_port.is_some() || translation.destination_port.is_some()) {
+        if !has_ports
+            && (translation.source_port.is_some() || translation.destination_port.is_some())
+        {
             return Err(TranslateError::NoPorts { protocol });
         }
         Ok(())

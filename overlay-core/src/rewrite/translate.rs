@@ -39,6 +39,8 @@ pub fn translate(
     offload: Offload,
 ) -> Result<(), TranslateError> {
     let layout = Layout::parse(frame)?;
-    let is_partial = offload.checksum.is_some_and(|partial| usize::from(partial.start) == layout.transport);
+    let is_partial = offload
+        .checksum
+        .is_some_and(|partial| usize::from(partial.start) == layout.transport);
     Packet::new(&layout, is_partial).translate(frame, translation)
 }

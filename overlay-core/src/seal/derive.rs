@@ -41,7 +41,10 @@ impl SenderAddr {
 
 impl PreparedKey {
     pub(super) fn new(key: &SealKey) -> Self {
-        Self { prk: Salt::new(HKDF_SHA256, &[]).extract(key.bytes()), key: key.clone() }
+        Self {
+            prk: Salt::new(HKDF_SHA256, &[]).extract(key.bytes()),
+            key: key.clone(),
+        }
     }
 
     pub(super) fn is(&self, key: &SealKey) -> bool {
@@ -61,8 +64,14 @@ impl PreparedKey {
             &header.session.get().to_be_bytes(),
             &epoch.to_be_bytes(),
         ];
-        let okm = self.prk.expand(&info, algorithm.aead()).expect("a key is shorter than 255 hashes");
-        DatagramKey { epoch, key: LessSafeKey::new(UnboundKey::from(okm)) }
+        let okm = self
+            .prk
+            .expand(&info, algorithm.aead())
+            .expect("a key is shorter than 255 hashes");
+        DatagramKey {
+            epoch,
+            key: LessSafeKey::new(UnboundKey::from(okm)),
+        }
     }
 }
 
@@ -92,7 +101,10 @@ impl DatagramKey {
         counter: u64,
         frame: &mut [u8],
     ) -> Option<[u8; 16]> {
-        let tag = self.key.seal_in_place_separate_tag(nonce(counter), Aad::from(header), frame).ok()?;
+        let tag = self
+            .key
+            .seal_in_place_separate_tag(nonce(counter), Aad::from(header), frame)
+            .ok()?;
         tag.as_ref().first_chunk().copied()
     }
 
@@ -104,7 +116,9 @@ impl DatagramKey {
         counter: u64,
         body: &'p mut [u8],
     ) -> Option<&'p mut [u8]> {
-        self.key.open_in_place(nonce(counter), Aad::from(header), body).ok()
+        self.key
+            .open_in_place(nonce(counter), Aad::from(header), body)
+            .ok()
     }
 }
 

@@ -36,7 +36,9 @@ impl Header {
     /// Whether a datagram is encrypted, in any version of the format.
     #[inline]
     pub(super) fn is_encrypted(payload: &[u8]) -> bool {
-        payload.first().is_some_and(|flags| flags & Self::FLAGS == Self::FLAGS)
+        payload
+            .first()
+            .is_some_and(|flags| flags & Self::FLAGS == Self::FLAGS)
     }
 
     #[inline]

@@ -128,8 +128,12 @@ impl FromStr for Algorithm {
     type Err = AlgorithmError;
 
     fn from_str(text: &str) -> Result<Self, AlgorithmError> {
-        let found = Self::ALL.into_iter().find(|algorithm| algorithm.name() == text);
-        found.ok_or_else(|| AlgorithmError { name: text.to_owned() })
+        let found = Self::ALL
+            .into_iter()
+            .find(|algorithm| algorithm.name() == text);
+        found.ok_or_else(|| AlgorithmError {
+            name: text.to_owned(),
+        })
     }
 }
 
@@ -190,8 +194,8 @@ impl Session {
     /// sessions apart that begin at the same time of a wrong clock.
     #[must_use]
     pub fn at(since_1970: Duration, random: u32) -> Self {
-        let ticks =
-            since_1970.as_secs() << TICKS_BITS | u64::from(since_1970.subsec_nanos() / NANOS_PER_TICK);
+        let ticks = since_1970.as_secs() << TICKS_BITS
+            | u64::from(since_1970.subsec_nanos() / NANOS_PER_TICK);
         Self(ticks << RANDOM_BITS | u64::from(random) & RANDOM_MASK)
     }
 
@@ -241,10 +245,19 @@ impl SealKey {
     /// [`KeyError::Length`].
     pub fn new(algorithm: Algorithm, bytes: &[u8]) -> Result<Self, KeyError> {
         if bytes.len() != algorithm.key_len() {
-            return Err(KeyError::Length { algorithm, len: bytes.len() });
+            return Err(KeyError::Length {
+                algorithm,
+                len: bytes.len(),
+            });
         }
-        let mut key = Self { algorithm, bytes: [0; MAX_KEY_LEN] };
-        key.bytes.iter_mut().zip(bytes).for_each(|(to, from)| *to = *from);
+        let mut key = Self {
+            algorithm,
+            bytes: [0; MAX_KEY_LEN],
+        };
+        key.bytes
+            .iter_mut()
+            .zip(bytes)
+            .for_each(|(to, from)| *to = *from);
         Ok(key)
     }
 
@@ -255,14 +268,20 @@ impl SealKey {
     }
 
     pub(super) fn bytes(&self) -> &[u8] {
-        self.bytes.get(..self.algorithm.key_len()).unwrap_or_default()
+        self.bytes
+            .get(..self.algorithm.key_len())
+            .unwrap_or_default()
     }
 }
 
 impl PartialEq for SealKey {
     /// Takes constant time.
     fn eq(&self, other: &Self) -> bool {
-        let different = self.bytes.iter().zip(&other.bytes).fold(0, |all, (a, b)| all | (a ^ b));
+        let different = self
+            .bytes
+            .iter()
+            .zip(&other.bytes)
+            .fold(0, |all, (a, b)| all | (a ^ b));
         self.algorithm == other.algorithm && hint::black_box(different) == 0
     }
 }
@@ -271,7 +290,9 @@ impl Eq for SealKey {}
 
 impl fmt::Debug for SealKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("SealKey").field("algorithm", &self.algorithm).finish_non_exhaustive()
+        f.debug_struct("SealKey")
+            .field("algorithm", &self.algorithm)
+            .finish_non_exhaustive()
     }
 }
 

@@ -71,9 +71,20 @@ impl Senders {
         key: impl FnOnce() -> Result<&'k PreparedKey, OpenError>,
         datagram: Datagram<'p>,
     ) -> Result<&'p mut [u8], OpenError> {
-        let Header { vni, key_id, session, .. } = datagram.header;
-        let id = SenderId { vni, key_id, addr: datagram.sender };
-        let Some(sender) = self.active.get_mut(&id) else { return self.add(id, key()?, datagram) };
+        let Header {
+            vni,
+            key_id,
+            session,
+            ..
+        } = datagram.header;
+        let id = SenderId {
+            vni,
+            key_id,
+            addr: datagram.sender,
+        };
+        let Some(sender) = self.active.get_mut(&id) else {
+            return self.add(id, key()?, datagram);
+        };
         let frame = if session == sender.current.session {
             sender.current.open(key, datagram)?
         } else {
@@ -86,8 +97,10 @@ impl Senders {
 
     /// Removes the senders of some keys of a network. These keys must not be used again.
     pub(super) fn remove_keys(&mut self, vni: Vni, is_removed: impl Fn(KeyId) -> bool) {
-        self.active.retain(|id, _| id.vni != vni || !is_removed(id.key_id));
-        self.inactive.retain(|id, _| id.vni != vni || !is_removed(id.key_id));
+        self.active
+            .retain(|id, _| id.vni != vni || !is_removed(id.key_id));
+        self.inactive
+            .retain(|id, _| id.vni != vni || !is_removed(id.key_id));
     }
 
     /// Drops the keys and windows of a network, but remembers the last counters.
@@ -118,29 +131,48 @@ impl Senders {
         self.make_room(id)?;
         self.clock += 1;
         self.inactive.remove(&id);
-        self.active.insert(id, Box::new(Sender { current, previous: None, last_used: self.clock }));
+        self.active.insert(
+            id,
+            Box::new(Sender {
+                current,
+                previous: None,
+                last_used: self.clock,
+            }),
+        );
         Ok(frame)
     }
 
     /// Deactivates the sender that was silent for the longest time if the key has too many.
     fn make_room(&mut self, new: SenderId) -> Result<(), OpenError> {
-        if self.active.len() < Self::MAX_ACTIVE || self.active_with_key_of(new).count() < Self::MAX_ACTIVE {
+        if self.active.len() < Self::MAX_ACTIVE
+            || self.active_with_key_of(new).count() < Self::MAX_ACTIVE
+        {
             return Ok(());
         }
         if self.inactive.len() >= Self::MAX_INACTIVE && !self.inactive.contains_key(&new) {
             return Err(OpenError::TooManySenders);
         }
-        let silent =
-            self.active_with_key_of(new).min_by_key(|(_, sender)| sender.last_used).map(|(id, _)| *id);
+        let silent = self
+            .active_with_key_of(new)
+            .min_by_key(|(_, sender)| sender.last_used)
+            .map(|(id, _)| *id);
         if let Some((id, sender)) = silent.and_then(|id| self.active.remove_entry(&id)) {
             self.inactive.insert(id, sender.current.last_counter());
         }
         Ok(())
     }
 
-    #[expect(clippy::disallowed_methods, reason = "callers count, or take the unique minimum")]
-    fn active_with_key_of(&self, sender: SenderId) -> impl Iterator<Item = (&SenderId, &Box<Sender>)> {
-        self.active.iter().filter(move |(id, _)| (id.vni, id.key_id) == (sender.vni, sender.key_id))
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "callers count, or take the unique minimum"
+    )]
+    fn active_with_key_of(
+        &self,
+        sender: SenderId,
+    ) -> impl Iterator<Item = (&SenderId, &Box<Sender>)> {
+        self.active
+            .iter()
+            .filter(move |(id, _)| (id.vni, id.key_id) == (sender.vni, sender.key_id))
     }
 }
 
@@ -157,8 +189,13 @@ impl Sender {
             self.previous = Some(std::mem::replace(&mut self.current, next));
             return Ok(frame);
         }
-        let previous = self.previous.as_mut().filter(|previous| previous.session == session);
-        previous.ok_or(OpenError::OldSession)?.open(|| Ok(key), datagram)
+        let previous = self
+            .previous
+            .as_mut()
+            .filter(|previous| previous.session == session);
+        previous
+            .ok_or(OpenError::OldSession)?
+            .open(|| Ok(key), datagram)
     }
 }
 
@@ -170,7 +207,12 @@ impl ReceivedSession {
         datagram: Datagram<'p>,
     ) -> Result<(Self, &'p mut [u8]), OpenError> {
         let newest_key = key.derive(datagram.sender, &datagram.header);
-        let mut session = Self { session: datagram.header.session, window, newest_key, other_key: None };
+        let mut session = Self {
+            session: datagram.header.session,
+            window,
+            newest_key,
+            other_key: None,
+        };
         let frame = session.open(|| Ok(key), datagram)?;
         Ok((session, frame))
     }
@@ -181,16 +223,28 @@ impl ReceivedSession {
         key: impl FnOnce() -> Result<&'k PreparedKey, OpenError>,
         datagram: Datagram<'p>,
     ) -> Result<&'p mut [u8], OpenError> {
-        let Datagram { sender, header, header_bytes, body } = datagram;
+        let Datagram {
+            sender,
+            header,
+            header_bytes,
+            body,
+        } = datagram;
         let counter = header.counter;
         self.window.check(counter)?;
-        let known_key =
-            if self.newest_key.is_for(counter) { Some(&self.newest_key) } else { self.other_key.as_ref() };
+        let known_key = if self.newest_key.is_for(counter) {
+            Some(&self.newest_key)
+        } else {
+            self.other_key.as_ref()
+        };
         let frame = if let Some(known_key) = known_key.filter(|key| key.is_for(counter)) {
-            known_key.open(&header_bytes, counter, body).ok_or(OpenError::NotAuthentic)?
+            known_key
+                .open(&header_bytes, counter, body)
+                .ok_or(OpenError::NotAuthentic)?
         } else {
             let new_key = key()?.derive(sender, &header);
-            let frame = new_key.open(&header_bytes, counter, body).ok_or(OpenError::NotAuthentic)?;
+            let frame = new_key
+                .open(&header_bytes, counter, body)
+                .ok_or(OpenError::NotAuthentic)?;
             self.keep(new_key);
             frame
         };
@@ -207,6 +261,9 @@ impl ReceivedSession {
     }
 
     const fn last_counter(&self) -> LastCounter {
-        LastCounter { session: self.session, counter: self.window.newest() }
+        LastCounter {
+            session: self.session,
+            counter: self.window.newest(),
+        }
     }
 }

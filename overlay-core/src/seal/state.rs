@@ -72,7 +72,13 @@ impl Seal {
     #[must_use]
     pub fn new(local: IpAddr, session: Session) -> Self {
         let (networks, senders, stats) = Default::default();
-        Self { local: SenderAddr::new(local), session, networks, senders, stats }
+        Self {
+            local: SenderAddr::new(local),
+            session,
+            networks,
+            senders,
+            stats,
+        }
     }
 
     /// Sets all keys of a network. Datagrams are encrypted with `active`, and decrypted with any of `keys`.
@@ -104,19 +110,26 @@ impl Seal {
             stays
         });
         for (id, key) in keys {
-            network.keys.entry(*id).or_insert_with(|| PreparedKey::new(key));
+            network
+                .keys
+                .entry(*id)
+                .or_insert_with(|| PreparedKey::new(key));
         }
         if network.active != Some(active) || removed.contains(&active) {
             (network.active, network.datagram_key) = (Some(active), None);
         }
-        self.senders.remove_keys(vni, |id| removed.contains(&id) || !keys.contains_key(&id));
+        self.senders
+            .remove_keys(vni, |id| removed.contains(&id) || !keys.contains_key(&id));
         Ok(())
     }
 
     /// Removes the keys of a network. They may be set again later: received and sent counters are remembered.
     pub fn remove_network(&mut self, vni: Vni) {
         if let Some(network) = self.networks.get_mut(&vni) {
-            *network = NetworkKeys { counter: network.counter, ..NetworkKeys::default() };
+            *network = NetworkKeys {
+                counter: network.counter,
+                ..NetworkKeys::default()
+            };
             self.senders.deactivate(vni);
         }
     }
@@ -130,7 +143,10 @@ impl Seal {
     /// [`SessionError`] if `session` is not newer than the current one. Nothing changed.
     pub fn set_session(&mut self, session: Session) -> Result<(), SessionError> {
         if session <= self.session {
-            return Err(SessionError { session, current: self.session });
+            return Err(SessionError {
+                session,
+                current: self.session,
+            });
         }
         self.session = session;
         self.networks.retain(|_, network| !network.keys.is_empty());
@@ -164,7 +180,11 @@ impl Seal {
     /// # Errors
     /// [`OpenError`]; the datagram must be dropped. It is already counted.
     #[inline]
-    pub fn open<'p>(&mut self, from: IpAddr, payload: &'p mut [u8]) -> Result<OpenedFrame<'p>, OpenError> {
+    pub fn open<'p>(
+        &mut self,
+        from: IpAddr,
+        payload: &'p mut [u8],
+    ) -> Result<OpenedFrame<'p>, OpenError> {
         let result = self.try_open(from, payload);
         match &result {
             Ok(_) => self.stats.opened += 1,
@@ -192,9 +212,17 @@ impl Seal {
         self.session
     }
 
-    fn try_open<'p>(&mut self, from: IpAddr, payload: &'p mut [u8]) -> Result<OpenedFrame<'p>, OpenError> {
+    fn try_open<'p>(
+        &mut self,
+        from: IpAddr,
+        payload: &'p mut [u8],
+    ) -> Result<OpenedFrame<'p>, OpenError> {
         if !Self::is_encrypted(payload) {
-            return Err(if payload.is_empty() { OpenError::Truncated } else { OpenError::NotEncrypted });
+            return Err(if payload.is_empty() {
+                OpenError::Truncated
+            } else {
+                OpenError::NotEncrypted
+            });
         }
         let Some((header_bytes, body)) = payload.split_first_chunk_mut() else {
             return Err(OpenError::Truncated);
@@ -203,9 +231,19 @@ impl Seal {
             return Err(OpenError::Truncated);
         }
         let header = Header::parse(header_bytes)?;
-        let datagram = Datagram { sender: SenderAddr::new(from), header, header_bytes: *header_bytes, body };
-        let frame = self.senders.open(|| find_key(&self.networks, &header), datagram)?;
-        Ok(OpenedFrame { vni: header.vni, frame })
+        let datagram = Datagram {
+            sender: SenderAddr::new(from),
+            header,
+            header_bytes: *header_bytes,
+            body,
+        };
+        let frame = self
+            .senders
+            .open(|| find_key(&self.networks, &header), datagram)?;
+        Ok(OpenedFrame {
+            vni: header.vni,
+            frame,
+        })
     }
 }
 
@@ -238,19 +276,37 @@ impl NetworkKeys {
         buffer: &mut [u8],
     ) -> Result<(), SealError> {
         let len = buffer.len();
-        let (header_bytes, rest) = buffer.split_first_chunk_mut().ok_or(SealError::BufferTooShort { len })?;
-        let (frame, tag) = rest.split_last_chunk_mut().ok_or(SealError::BufferTooShort { len })?;
+        let (header_bytes, rest) = buffer
+            .split_first_chunk_mut()
+            .ok_or(SealError::BufferTooShort { len })?;
+        let (frame, tag) = rest
+            .split_last_chunk_mut()
+            .ok_or(SealError::BufferTooShort { len })?;
         let key_id = self.active.ok_or(SealError::NoKey { vni })?;
-        let counter = self.counter.checked_add(1).ok_or(SealError::CountersExhausted { vni })?;
-        let header = Header { vni, key_id, session, counter };
-        if self.datagram_key.as_ref().is_none_or(|key| !key.is_for(counter)) {
+        let counter = self
+            .counter
+            .checked_add(1)
+            .ok_or(SealError::CountersExhausted { vni })?;
+        let header = Header {
+            vni,
+            key_id,
+            session,
+            counter,
+        };
+        if self
+            .datagram_key
+            .as_ref()
+            .is_none_or(|key| !key.is_for(counter))
+        {
             self.datagram_key = self.keys.get(&key_id).map(|key| key.derive(local, &header));
         }
         let key = self.datagram_key.as_ref().ok_or(SealError::NoKey { vni })?;
         // Also used up if the encryption fails: a nonce must not be used twice.
         self.counter = counter;
         *header_bytes = header.to_bytes();
-        *tag = key.seal(header_bytes, counter, frame).ok_or(SealError::FrameTooLong { len })?;
+        *tag = key
+            .seal(header_bytes, counter, frame)
+            .ok_or(SealError::FrameTooLong { len })?;
         Ok(())
     }
 }
@@ -259,8 +315,14 @@ fn find_key<'k>(
     networks: &'k BTreeMap<Vni, NetworkKeys>,
     header: &Header,
 ) -> Result<&'k PreparedKey, OpenError> {
-    let network = networks.get(&header.vni).filter(|network| !network.keys.is_empty());
-    network.ok_or(OpenError::UnknownNetwork)?.keys.get(&header.key_id).ok_or(OpenError::UnknownKey)
+    let network = networks
+        .get(&header.vni)
+        .filter(|network| !network.keys.is_empty());
+    network
+        .ok_or(OpenError::UnknownNetwork)?
+        .keys
+        .get(&header.key_id)
+        .ok_or(OpenError::UnknownKey)
 }
 
 #[cfg(test)]
@@ -278,7 +340,10 @@ mod tests {
         for at in [60, 40, 99, 0, 49, 50] {
             assert!(b.open(SENDER, &mut datagrams[at].clone()).is_ok(), "{at}");
         }
-        let rest = datagrams.iter_mut().filter_map(|datagram| b.open(SENDER, datagram).ok()).count();
+        let rest = datagrams
+            .iter_mut()
+            .filter_map(|datagram| b.open(SENDER, datagram).ok())
+            .count();
         assert_eq!(rest, 94);
     }
 
@@ -287,7 +352,10 @@ mod tests {
         let (mut a, mut b) = (seal(1, u64::MAX - 1), seal(2, 0));
         assert!(b.open(SENDER, &mut sealed(&mut a)).is_ok());
         let mut buffer = [0; 64];
-        assert_eq!(a.seal(VNI, &mut buffer), Err(SealError::CountersExhausted { vni: VNI }));
+        assert_eq!(
+            a.seal(VNI, &mut buffer),
+            Err(SealError::CountersExhausted { vni: VNI })
+        );
         assert_eq!(buffer, [0; 64]);
         a.set_session(Session::new(3)).unwrap();
         assert!(b.open(SENDER, &mut sealed(&mut a)).is_ok());
@@ -297,7 +365,8 @@ mod tests {
     fn seal(session: u64, counter: u64) -> Seal {
         let key = SealKey::new(Algorithm::Aes128Gcm, &[1; 16]).unwrap();
         let mut seal = Seal::new(SENDER, Session::new(session));
-        seal.set_keys(VNI, KeyId::new(1), &[(KeyId::new(1), key)].into()).unwrap();
+        seal.set_keys(VNI, KeyId::new(1), &[(KeyId::new(1), key)].into())
+            .unwrap();
         seal.networks.get_mut(&VNI).unwrap().counter = counter;
         seal
     }

@@ -71,7 +71,9 @@ impl SealStats {
 
     /// Datagrams dropped for each reason, including those with a count of 0.
     pub fn drops(&self) -> impl Iterator<Item = (OpenError, u64)> {
-        OpenError::ALL.into_iter().map(|reason| (reason, self.dropped(reason)))
+        OpenError::ALL
+            .into_iter()
+            .map(|reason| (reason, self.dropped(reason)))
     }
 
     pub(super) fn count_drop(&mut self, reason: OpenError) {

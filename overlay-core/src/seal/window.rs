@@ -18,12 +18,18 @@ impl Window {
 
     /// A window without received counters. Counters begin at 1.
     pub(super) const fn new() -> Self {
-        Self { newest: 0, words: [0; Self::WORDS] }
+        Self {
+            newest: 0,
+            words: [0; Self::WORDS],
+        }
     }
 
     /// A window in which all counters up to `newest` count as received.
     pub(super) fn resume(newest: u64) -> Self {
-        let mut window = Self { newest, words: [u64::MAX; Self::WORDS] };
+        let mut window = Self {
+            newest,
+            words: [u64::MAX; Self::WORDS],
+        };
         if let Some(word) = window.word_mut(newest / 64) {
             *word = u64::MAX >> (63 - newest % 64);
         }
@@ -43,8 +49,16 @@ impl Window {
         if counter == 0 || self.newest - counter >= Self::LEN {
             return Err(OpenError::TooOld);
         }
-        let word = self.words.get(Self::index(counter / 64)).copied().unwrap_or(u64::MAX);
-        if word >> (counter % 64) & 1 == 1 { Err(OpenError::Replayed) } else { Ok(()) }
+        let word = self
+            .words
+            .get(Self::index(counter / 64))
+            .copied()
+            .unwrap_or(u64::MAX);
+        if word >> (counter % 64) & 1 == 1 {
+            Err(OpenError::Replayed)
+        } else {
+            Ok(())
+        }
     }
 
     /// Marks a counter as received. Only for authentic datagrams that passed [`Window::check`].
@@ -68,7 +82,10 @@ impl Window {
         self.words.get_mut(Self::index(number))
     }
 
-    #[expect(clippy::cast_possible_truncation, reason = "the remainder is below 128")]
+    #[expect(
+        clippy::cast_possible_truncation,
+        reason = "the remainder is below 128"
+    )]
     const fn index(number: u64) -> usize {
         (number % Self::WORDS as u64) as usize
     }
@@ -108,10 +125,17 @@ mod tests {
     fn a_resumed_window_accepts_only_newer_counters() {
         for newest in [1, 63, 64, 100, 8_191, 8_192, 1 << 40] {
             let mut window = Window::resume(newest);
-            assert!((1..=200).filter(|back| *back < newest).all(|back| window.check(newest - back).is_err()));
+            assert!(
+                (1..=200)
+                    .filter(|back| *back < newest)
+                    .all(|back| window.check(newest - back).is_err())
+            );
             assert!(window.check(newest).is_err());
             window.mark(newest + 90);
-            assert!((1..90).all(|ahead| window.check(newest + ahead).is_ok()), "{newest}");
+            assert!(
+                (1..90).all(|ahead| window.check(newest + ahead).is_ok()),
+                "{newest}"
+            );
         }
     }
 }

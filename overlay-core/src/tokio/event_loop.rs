@@ -29,7 +29,12 @@ pub(super) enum Command {
     SetNetwork(Vni, Box<Network>, oneshot::Sender<Result<(), NetworkError>>),
     RemoveNetwork(Vni, oneshot::Sender<bool>),
     #[cfg(feature = "seal")]
-    SetKeys(Vni, KeyId, BTreeMap<KeyId, SealKey>, oneshot::Sender<Result<(), KeyError>>),
+    SetKeys(
+        Vni,
+        KeyId,
+        BTreeMap<KeyId, SealKey>,
+        oneshot::Sender<Result<(), KeyError>>,
+    ),
     Stats(oneshot::Sender<VtepStats>),
     Shutdown(oneshot::Sender<()>),
 }
@@ -64,7 +69,10 @@ impl EventLoop {
             delivery_failures: 0,
             send_failures: 0,
         };
-        Ok(Self { vtep: Vtep::new(), io })
+        Ok(Self {
+            vtep: Vtep::new(),
+            io,
+        })
     }
 
     /// Runs until a shutdown, or until all handles are dropped.
@@ -107,12 +115,16 @@ impl EventLoop {
         if Seal::is_encrypted(payload) {
             // `Seal` counts errors.
             if let Ok(opened) = self.io.seal.open(from, payload) {
-                let verdict = self.vtep.handle_opened(Instant::now(), from, Ecn::NotEct, opened);
+                let verdict = self
+                    .vtep
+                    .handle_opened(Instant::now(), from, Ecn::NotEct, opened);
                 self.io.carry_out(verdict, None).await;
             }
             return;
         }
-        let verdict = self.vtep.handle_datagram(Instant::now(), from, Ecn::NotEct, payload);
+        let verdict = self
+            .vtep
+            .handle_datagram(Instant::now(), from, Ecn::NotEct, payload);
         self.io.carry_out(verdict, None).await;
     }
 
@@ -152,7 +164,11 @@ impl Io {
         match verdict {
             Verdict::Deliver { ports, frame } => self.deliver(ports, frame),
             Verdict::Send { outer, frame } => self.transmit(&outer, frame).await,
-            Verdict::Flood { ports, outer, frame } => {
+            Verdict::Flood {
+                ports,
+                outer,
+                frame,
+            } => {
                 self.deliver(ports, frame);
                 self.transmit(&outer, frame).await;
             }
@@ -218,7 +234,9 @@ fn new_session() -> Session {
 
 #[cfg(feature = "seal")]
 fn since_1970() -> std::time::Duration {
-    std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default()
+    std::time::SystemTime::now()
+        .duration_since(std::time::UNIX_EPOCH)
+        .unwrap_or_default()
 }
 
 /// The largest UDP payload and its headers.
@@ -235,7 +253,12 @@ mod tests {
         let first = Session::at(since_1970(), 0);
         let sessions: Vec<Session> = (0..10).map(|_| new_session()).collect();
         let last = Session::at(since_1970(), u32::MAX);
-        assert!(sessions.iter().all(|session| (first..=last).contains(session)), "{sessions:?}");
+        assert!(
+            sessions
+                .iter()
+                .all(|session| (first..=last).contains(session)),
+            "{sessions:?}"
+        );
         assert_eq!(sessions.iter().collect::<BTreeSet<_>>().len(), 10);
     }
 }

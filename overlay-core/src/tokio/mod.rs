@@ -87,8 +87,14 @@ impl Driver {
         let addr = socket.local_addr()?;
         let (commands, received_commands) = mpsc::unbounded_channel();
         let (frames, received_frames) = mpsc::channel(QUEUE_LEN);
-        ::tokio::spawn(EventLoop::new(socket, remote_port)?.run(received_commands, received_frames));
-        Ok(Self { commands, frames, addr })
+        ::tokio::spawn(
+            EventLoop::new(socket, remote_port)?.run(received_commands, received_frames),
+        );
+        Ok(Self {
+            commands,
+            frames,
+            addr,
+        })
     }
 
     /// The address of the socket.
@@ -106,7 +112,12 @@ impl Driver {
     pub async fn attach(&self, id: PortId) -> Result<Port, DriverError> {
         let (deliver, received) = mpsc::channel(QUEUE_LEN);
         self.call(|done| Command::Attach(id, deliver, done)).await?;
-        Ok(Port { id, _commands: self.commands.clone(), frames: self.frames.clone(), received })
+        Ok(Port {
+            id,
+            _commands: self.commands.clone(),
+            frames: self.frames.clone(),
+            received,
+        })
     }
 
     /// Calls [`Vtep::set_network`](crate::Vtep::set_network).
@@ -114,7 +125,9 @@ impl Driver {
     /// # Errors
     /// [`DriverError::Network`], [`DriverError::Stopped`].
     pub async fn set_network(&self, vni: Vni, network: Network) -> Result<(), DriverError> {
-        Ok(self.call(|done| Command::SetNetwork(vni, Box::new(network), done)).await??)
+        Ok(self
+            .call(|done| Command::SetNetwork(vni, Box::new(network), done))
+            .await??)
     }
 
     /// Calls [`Vtep::remove_network`](crate::Vtep::remove_network), and removes the network's keys.
@@ -136,7 +149,9 @@ impl Driver {
         active: crate::seal::KeyId,
         keys: std::collections::BTreeMap<crate::seal::KeyId, crate::seal::SealKey>,
     ) -> Result<(), DriverError> {
-        Ok(self.call(|done| Command::SetKeys(vni, active, keys, done)).await??)
+        Ok(self
+            .call(|done| Command::SetKeys(vni, active, keys, done))
+            .await??)
     }
 
     /// Counters since the start.
@@ -153,10 +168,15 @@ impl Driver {
     }
 
     /// Sends a command and waits for its result.
-    async fn call<R>(&self, command: impl FnOnce(oneshot::Sender<R>) -> Command) -> Result<R, DriverError> {
+    async fn call<R>(
+        &self,
+        command: impl FnOnce(oneshot::Sender<R>) -> Command,
+    ) -> Result<R, DriverError> {
         let (done, result) = oneshot::channel();
         let closed = DriverError::Stopped { addr: self.addr };
-        self.commands.send(command(done)).map_err(|_| closed.clone())?;
+        self.commands
+            .send(command(done))
+            .map_err(|_| closed.clone())?;
         result.await.map_err(|_| closed)
     }
 }

@@ -31,8 +31,11 @@ pub(super) fn decapsulate(outer: Ecn, frame: &mut [u8]) -> Result<(), DropReason
                 let old_class = std::mem::replace(traffic_class, *traffic_class & !3 | new.bits());
                 let (old, new) = ([*first, old_class], [*first, *traffic_class]);
                 let checksum = u16::from_be_bytes([*c0, *c1]);
-                let checksum =
-                    Checksum::update_u16(checksum, u16::from_be_bytes(old), u16::from_be_bytes(new));
+                let checksum = Checksum::update_u16(
+                    checksum,
+                    u16::from_be_bytes(old),
+                    u16::from_be_bytes(new),
+                );
                 [*c0, *c1] = checksum.to_be_bytes();
             }
         }

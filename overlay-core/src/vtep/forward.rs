@@ -88,14 +88,23 @@ impl<'a> Forwarder<'a, '_> {
             self.stats.mss_clamped += u64::from(path_mtu::clamp_mss(mtu, offload, frame));
         }
         let vteps = match location {
-            Some(LocationRef::Port(to)) => return Ok(Verdict::Deliver { ports: Ports::one(to), frame }),
+            Some(LocationRef::Port(to)) => {
+                return Ok(Verdict::Deliver {
+                    ports: Ports::one(to),
+                    frame,
+                });
+            }
             Some(LocationRef::Vtep(to)) => std::slice::from_ref(to),
             None => tables.vteps(),
         };
         let outer = OuterHeaders { vteps, ..outer };
         Ok(match location {
             Some(_) => Verdict::Send { outer, frame },
-            None => Verdict::Flood { ports: Ports::all(&[], None), outer, frame },
+            None => Verdict::Flood {
+                ports: Ports::all(&[], None),
+                outer,
+                frame,
+            },
         })
     }
 
@@ -119,7 +128,11 @@ impl<'a> Forwarder<'a, '_> {
         if vteps.is_empty() && ports.clone().next().is_none() {
             return Err(DropReason::Multicast);
         }
-        Ok(Verdict::Flood { ports, outer: OuterHeaders { vteps, ..outer }, frame })
+        Ok(Verdict::Flood {
+            ports,
+            outer: OuterHeaders { vteps, ..outer },
+            frame,
+        })
     }
 
     /// Forwards a frame from another VTEP.
@@ -134,26 +147,41 @@ impl<'a> Forwarder<'a, '_> {
         if !self.tables.has_vtep(from) {
             return Err(DropReason::UnknownVtep);
         }
-        let EthernetHeader { destination, source, .. } = parse(frame)?.header;
+        let EthernetHeader {
+            destination,
+            source,
+            ..
+        } = parse(frame)?.header;
         match self.tables.configured(source) {
             Some(Location::Port(_)) => return Err(DropReason::SpoofedMac),
             Some(Location::Vtep(_)) => {}
             None => self.learn(source, from),
         }
         ecn::decapsulate(ecn, frame)?;
-        let Self { now, tables, stats, .. } = self;
+        let Self {
+            now, tables, stats, ..
+        } = self;
         let tables: &'a Tables = tables;
         if destination.is_multicast() {
             if !tables.flood || tables.ports().is_empty() {
                 return Err(DropReason::Multicast);
             }
-            return Ok(Verdict::Deliver { ports: Ports::all(tables.ports(), None), frame });
+            return Ok(Verdict::Deliver {
+                ports: Ports::all(tables.ports(), None),
+                frame,
+            });
         }
         if let Some(mtu) = tables.mtu {
             stats.mss_clamped += u64::from(path_mtu::clamp_received_mss(mtu, frame));
         }
-        match tables.find(now, destination).ok_or(DropReason::UnknownDestination)? {
-            LocationRef::Port(to) => Ok(Verdict::Deliver { ports: Ports::one(to), frame }),
+        match tables
+            .find(now, destination)
+            .ok_or(DropReason::UnknownDestination)?
+        {
+            LocationRef::Port(to) => Ok(Verdict::Deliver {
+                ports: Ports::one(to),
+                frame,
+            }),
             // Two nodes that disagree about a location would send the frame back and forth.
             LocationRef::Vtep(_) => Err(DropReason::Hairpin),
         }
@@ -161,12 +189,17 @@ impl<'a> Forwarder<'a, '_> {
 
     #[inline]
     fn learn(&mut self, mac: MacAddr, vtep: IpAddr) {
-        let Some(table) = &mut self.tables.learned else { return };
+        let Some(table) = &mut self.tables.learned else {
+            return;
+        };
         match table.learn(self.now, mac, vtep) {
             Learned::Refreshed => {}
             Learned::New => {
                 self.stats.learned += 1;
-                *self.deadline = [*self.deadline, table.sweep_at()].into_iter().flatten().min();
+                *self.deadline = [*self.deadline, table.sweep_at()]
+                    .into_iter()
+                    .flatten()
+                    .min();
             }
             Learned::Moved => self.stats.moved += 1,
             Learned::TableFull => self.stats.not_learned += 1,

@@ -34,7 +34,11 @@ pub(super) enum Learned {
 impl LearnedTable {
     pub(super) fn new(mut config: Learning) -> Self {
         config.ageing_time = config.ageing_time.min(MAX_AGEING_TIME);
-        Self { config, entries: HashMap::new(), sweep_at: None }
+        Self {
+            config,
+            entries: HashMap::new(),
+            sweep_at: None,
+        }
     }
 
     #[inline]
@@ -43,7 +47,11 @@ impl LearnedTable {
         if let Some(entry) = self.entries.get_mut(&mac) {
             let moved = entry.vtep != vtep && entry.expires > now;
             *entry = Entry { vtep, expires };
-            return if moved { Learned::Moved } else { Learned::Refreshed };
+            return if moved {
+                Learned::Moved
+            } else {
+                Learned::Refreshed
+            };
         }
         if self.entries.len() >= self.config.max_entries {
             self.sweep(now);
@@ -58,7 +66,10 @@ impl LearnedTable {
 
     #[inline]
     pub(super) fn find(&self, now: Instant, mac: MacAddr) -> Option<&IpAddr> {
-        self.entries.get(&mac).filter(|entry| entry.expires > now).map(|entry| &entry.vtep)
+        self.entries
+            .get(&mac)
+            .filter(|entry| entry.expires > now)
+            .map(|entry| &entry.vtep)
     }
 
     pub(super) fn len(&self) -> usize {

@@ -5,8 +5,8 @@ use crate::{
     MacAddr,
     offload::Offload,
     wire::{
-        ArpOperation, ArpPacket, EtherType, EthernetFrame, Ipv6Packet, NdpError, NeighbourSolicitation,
-        protocol,
+        ArpOperation, ArpPacket, EtherType, EthernetFrame, Ipv6Packet, NdpError,
+        NeighbourSolicitation, protocol,
     },
 };
 
@@ -53,7 +53,9 @@ fn reply_to_solicitation(
     offload: Offload,
     ethernet: &EthernetFrame<'_>,
 ) -> Result<bool, DropReason> {
-    let Ok(packet) = Ipv6Packet::parse(ethernet.payload) else { return Ok(false) };
+    let Ok(packet) = Ipv6Packet::parse(ethernet.payload) else {
+        return Ok(false);
+    };
     let solicitation = if offload.checksum.is_some() {
         NeighbourSolicitation::parse_without_checksum(&packet)
     } else {

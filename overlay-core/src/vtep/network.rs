@@ -43,7 +43,11 @@ pub enum Location {
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
-#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(default))]
+#[cfg_attr(
+    feature = "serde",
+    derive(serde::Serialize, serde::Deserialize),
+    serde(default)
+)]
 pub struct Network {
     /// VTEPs of other nodes that take part in the network, including those without a forwarding entry.
     pub vteps: BTreeSet<IpAddr>,
@@ -73,7 +77,12 @@ pub struct Network {
 
 impl Network {
     /// Adds an endpoint of this node. Its port may send only from these addresses.
-    pub fn add_local(&mut self, port: PortId, mac: MacAddr, addresses: impl IntoIterator<Item = IpAddr>) {
+    pub fn add_local(
+        &mut self,
+        port: PortId,
+        mac: MacAddr,
+        addresses: impl IntoIterator<Item = IpAddr>,
+    ) {
         self.forwarding_table.insert(mac, Location::Port(port));
         let allowed = self.allowed_sources.entry(port).or_default();
         for address in addresses {
@@ -83,15 +92,25 @@ impl Network {
     }
 
     /// Adds an endpoint of the node whose VTEP has the address `vtep`.
-    pub fn add_remote(&mut self, vtep: IpAddr, mac: MacAddr, addresses: impl IntoIterator<Item = IpAddr>) {
+    pub fn add_remote(
+        &mut self,
+        vtep: IpAddr,
+        mac: MacAddr,
+        addresses: impl IntoIterator<Item = IpAddr>,
+    ) {
         self.forwarding_table.insert(mac, Location::Vtep(vtep));
-        self.neighbours.extend(addresses.into_iter().map(|address| (address, mac)));
+        self.neighbours
+            .extend(addresses.into_iter().map(|address| (address, mac)));
     }
 }
 
 /// Limits for learned MAC addresses. An address in [`Network::forwarding_table`] is never learned.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
-#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(default))]
+#[cfg_attr(
+    feature = "serde",
+    derive(serde::Serialize, serde::Deserialize),
+    serde(default)
+)]
 pub struct Learning {
     /// The most learned addresses. Further ones are counted, not learned. 4096.
     pub max_entries: usize,
@@ -155,6 +174,9 @@ crate::serde_text::serde_through_text!(PortId);
 
 impl Default for Learning {
     fn default() -> Self {
-        Self { max_entries: 4096, ageing_time: Duration::from_secs(300) }
+        Self {
+            max_entries: 4096,
+            ageing_time: Duration::from_secs(300),
+        }
     }
 }

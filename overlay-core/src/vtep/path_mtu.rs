@@ -8,8 +8,8 @@ use crate::{
     offload::{Offload, PartialChecksum},
     rewrite,
     wire::{
-        EtherType, EthernetFrame, EthernetHeader, FragmentationNeeded, Ipv4Packet, Ipv6Header, Ipv6Packet,
-        Layout, PacketTooBig, TcpFlags, protocol,
+        EtherType, EthernetFrame, EthernetHeader, FragmentationNeeded, Ipv4Packet, Ipv6Header,
+        Ipv6Packet, Layout, PacketTooBig, TcpFlags, protocol,
     },
 };
 
@@ -40,7 +40,9 @@ pub(super) fn is_exceeded(mtu: u16, offload: Offload, frame: &[u8]) -> Result<bo
     if len <= usize::from(mtu) {
         return Ok(false);
     }
-    let Some(segmentation) = offload.segmentation else { return Ok(true) };
+    let Some(segmentation) = offload.segmentation else {
+        return Ok(true);
+    };
     let layout = Layout::parse(frame).map_err(|_| DropReason::Malformed)?;
     let headers = layout.payload - EthernetHeader::LEN;
     Ok((headers + usize::from(segmentation.size)).min(len) > usize::from(mtu))
@@ -65,17 +67,33 @@ pub(super) fn write_error(
                 return Err(DropReason::TooBig);
             }
             let (source, destination) = (packet.header.destination, packet.header.source);
-            buffer.write_fragmentation_needed(&FragmentationNeeded { source, destination, mtu }, &ethernet);
+            buffer.write_fragmentation_needed(
+                &FragmentationNeeded {
+                    source,
+                    destination,
+                    mtu,
+                },
+                &ethernet,
+            );
         }
         EtherType::IPV6 => {
             let packet = Ipv6Packet::parse(ethernet.payload).map_err(|_| DropReason::Malformed)?;
             let layout = Layout::parse(frame).map_err(|_| DropReason::Malformed)?;
-            let icmp_type = frame.get(layout.transport).filter(|_| layout.protocol == protocol::ICMPV6);
+            let icmp_type = frame
+                .get(layout.transport)
+                .filter(|_| layout.protocol == protocol::ICMPV6);
             if !permits_error_v6(&packet, icmp_type.copied()) || !limit.allow(now) {
                 return Err(DropReason::TooBig);
             }
             let (source, destination) = (packet.header.destination, packet.header.source);
-            buffer.write_packet_too_big(&PacketTooBig { source, destination, mtu: mtu.into() }, &ethernet);
+            buffer.write_packet_too_big(
+                &PacketTooBig {
+                    source,
+                    destination,
+                    mtu: mtu.into(),
+                },
+                &ethernet,
+            );
         }
         _ => return Err(DropReason::TooBig),
     }
@@ -111,29 +129,39 @@ fn syn_headers_len(frame: &[u8]) -> Option<u16> {
     let (ethernet, packet) = frame.split_first_chunk::<{ EthernetHeader::LEN }>()?;
     let [.., t0, t1] = *ethernet;
     let (flags, headers_len) = match EtherType::from_be_bytes([t0, t1]) {
-        EtherType::IPV4 if packet.get(9) == Some(&protocol::TCP) => {
-            (packet.get(usize::from(packet.first()? & 0x0f) * 4 + 13)?, MIN_HEADERS_V4)
-        }
+        EtherType::IPV4 if packet.get(9) == Some(&protocol::TCP) => (
+            packet.get(usize::from(packet.first()? & 0x0f) * 4 + 13)?,
+            MIN_HEADERS_V4,
+        ),
         EtherType::IPV6 if packet.get(6) == Some(&protocol::TCP) => {
             (packet.get(Ipv6Header::LEN + 13)?, MIN_HEADERS_V6)
         }
         _ => return None,
     };
-    TcpFlags::new(*flags).contains(TcpFlags::SYN).then_some(headers_len)
+    TcpFlags::new(*flags)
+        .contains(TcpFlags::SYN)
+        .then_some(headers_len)
 }
 
 /// An [`Offload`] with the frame's TCP checksum, if that covers only the pseudo header.
 #[cold]
 fn partial_checksum(frame: &[u8]) -> Option<Offload> {
-    let layout = Layout::parse(frame).ok().filter(|layout| layout.protocol == protocol::TCP)?;
+    let layout = Layout::parse(frame)
+        .ok()
+        .filter(|layout| layout.protocol == protocol::TCP)?;
     let segment = frame.get(layout.transport..layout.end)?;
-    let pseudo_header = layout.pseudo_header(frame).add_u16(u16::try_from(segment.len()).ok()?);
+    let pseudo_header = layout
+        .pseudo_header(frame)
+        .add_u16(u16::try_from(segment.len()).ok()?);
     let field = u16::from_be_bytes(*segment.get(16..)?.first_chunk()?);
     if pseudo_header.add_bytes(segment).is_valid() || field != pseudo_header.sum() {
         return None;
     }
     let start = u16::try_from(layout.transport).ok()?;
-    Some(Offload { checksum: Some(PartialChecksum { start, offset: 16 }), ..Offload::NONE })
+    Some(Offload {
+        checksum: Some(PartialChecksum { start, offset: 16 }),
+        ..Offload::NONE
+    })
 }
 
 /// [RFC 1122 §3.2.2](https://www.rfc-editor.org/rfc/rfc1122#section-3.2.2): no errors about ICMP errors, later fragments
@@ -141,7 +169,10 @@ fn partial_checksum(frame: &[u8]) -> Option<Offload> {
 fn permits_error_v4(packet: &Ipv4Packet<'_>) -> bool {
     let header = packet.header;
     let is_icmp_error = header.protocol == protocol::ICMP
-        && packet.payload.first().is_none_or(|icmp_type| ICMP_ERRORS.contains(icmp_type));
+        && packet
+            .payload
+            .first()
+            .is_none_or(|icmp_type| ICMP_ERRORS.contains(icmp_type));
     header.dont_fragment
         && header.fragment_offset == 0
         && !is_icmp_error

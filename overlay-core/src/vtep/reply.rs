@@ -1,8 +1,8 @@
 use crate::{
     MacAddr,
     wire::{
-        ArpPacket, EtherType, EthernetFrame, EthernetHeader, FragmentationNeeded, NeighbourAdvertisement,
-        PacketTooBig,
+        ArpPacket, EtherType, EthernetFrame, EthernetHeader, FragmentationNeeded,
+        NeighbourAdvertisement, PacketTooBig,
     },
 };
 
@@ -33,7 +33,9 @@ impl<'a> Reply<'a> {
 impl ReplyBuffer {
     /// The reply that was written last.
     pub(super) fn get(&self) -> Reply<'_> {
-        Reply { frame: self.bytes.get(..self.len).unwrap_or_default() }
+        Reply {
+            frame: self.bytes.get(..self.len).unwrap_or_default(),
+        }
     }
 
     pub(super) fn write_arp(&mut self, packet: &ArpPacket) {
@@ -47,8 +49,16 @@ impl ReplyBuffer {
         }
     }
 
-    pub(super) fn write_advertisement(&mut self, message: &NeighbourAdvertisement, destination: MacAddr) {
-        let header = EthernetHeader { destination, source: message.mac, ethertype: EtherType::IPV6 };
+    pub(super) fn write_advertisement(
+        &mut self,
+        message: &NeighbourAdvertisement,
+        destination: MacAddr,
+    ) {
+        let header = EthernetHeader {
+            destination,
+            source: message.mac,
+            ethertype: EtherType::IPV6,
+        };
         let payload = self.begin(&header, NeighbourAdvertisement::LEN);
         if let Some((buffer, _)) = payload.split_first_chunk_mut() {
             message.emit(buffer);
@@ -62,21 +72,31 @@ impl ReplyBuffer {
         frame: &EthernetFrame<'_>,
     ) {
         let payload = self.begin(&reversed(frame), FragmentationNeeded::MAX_LEN);
-        let len = payload.first_chunk_mut().map_or(0, |buffer| message.emit(frame.payload, buffer));
+        let len = payload
+            .first_chunk_mut()
+            .map_or(0, |buffer| message.emit(frame.payload, buffer));
         self.len = EthernetHeader::LEN + len;
     }
 
     /// Writes an ICMPv6 error about `frame` to its sender.
-    pub(super) fn write_packet_too_big(&mut self, message: &PacketTooBig, frame: &EthernetFrame<'_>) {
+    pub(super) fn write_packet_too_big(
+        &mut self,
+        message: &PacketTooBig,
+        frame: &EthernetFrame<'_>,
+    ) {
         let payload = self.begin(&reversed(frame), PacketTooBig::MAX_LEN);
-        let len = payload.first_chunk_mut().map_or(0, |buffer| message.emit(frame.payload, buffer));
+        let len = payload
+            .first_chunk_mut()
+            .map_or(0, |buffer| message.emit(frame.payload, buffer));
         self.len = EthernetHeader::LEN + len;
     }
 
     /// Writes the Ethernet header and returns the buffer for the payload.
     fn begin(&mut self, header: &EthernetHeader, payload_len: usize) -> &mut [u8] {
         self.len = EthernetHeader::LEN + payload_len;
-        let Some((first, rest)) = self.bytes.split_first_chunk_mut() else { return &mut [] };
+        let Some((first, rest)) = self.bytes.split_first_chunk_mut() else {
+            return &mut [];
+        };
         header.emit(first);
         rest.get_mut(..payload_len).unwrap_or_default()
     }
@@ -84,12 +104,23 @@ impl ReplyBuffer {
 
 impl Default for ReplyBuffer {
     fn default() -> Self {
-        Self { bytes: [0; Reply::MAX_LEN], len: 0 }
+        Self {
+            bytes: [0; Reply::MAX_LEN],
+            len: 0,
+        }
     }
 }
 
 /// The header of a frame in the other direction.
 const fn reversed(frame: &EthernetFrame<'_>) -> EthernetHeader {
-    let EthernetHeader { destination, source, ethertype } = frame.header;
-    EthernetHeader { destination: source, source: destination, ethertype }
+    let EthernetHeader {
+        destination,
+        source,
+        ethertype,
+    } = frame.header;
+    EthernetHeader {
+        destination: source,
+        source: destination,
+        ethertype,
+    }
 }

@@ -25,12 +25,19 @@ impl SourceGuard {
                 IpAddr::V6(addr) => v6.insert(addr),
             };
         }
-        Self { v4: v4.into_iter().collect(), v6: v6.into_iter().collect() }
+        Self {
+            v4: v4.into_iter().collect(),
+            v6: v6.into_iter().collect(),
+        }
     }
 
     /// Checks the source address of a frame. Protocols other than IP and ARP have none.
     #[inline]
-    pub(super) fn check(&self, frame: &[u8], ethernet: &EthernetFrame<'_>) -> Result<(), DropReason> {
+    pub(super) fn check(
+        &self,
+        frame: &[u8],
+        ethernet: &EthernetFrame<'_>,
+    ) -> Result<(), DropReason> {
         match ethernet.header.ethertype {
             EtherType::IPV4 => self.check_ipv4(ethernet.payload),
             EtherType::IPV6 => self.check_ipv6(frame, ethernet),
@@ -43,12 +50,19 @@ impl SourceGuard {
         let arp = ArpPacket::parse(packet).map_err(|_| DropReason::Malformed)?;
         // An ARP probe (RFC 5227) has no source address.
         let is_probe = arp.operation == ArpOperation::Request && arp.sender_ip.is_unspecified();
-        if is_probe || self.allows_v4(arp.sender_ip) { Ok(()) } else { Err(DropReason::SpoofedIp) }
+        if is_probe || self.allows_v4(arp.sender_ip) {
+            Ok(())
+        } else {
+            Err(DropReason::SpoofedIp)
+        }
     }
 
     #[inline]
     fn check_ipv4(&self, packet: &[u8]) -> Result<(), DropReason> {
-        let source = packet.get(12..).and_then(<[u8]>::first_chunk::<4>).ok_or(DropReason::Malformed)?;
+        let source = packet
+            .get(12..)
+            .and_then(<[u8]>::first_chunk::<4>)
+            .ok_or(DropReason::Malformed)?;
         let source = Ipv4Addr::from(*source);
         if self.allows_v4(source) || source.is_unspecified() && needs_no_source(packet) {
             Ok(())
@@ -60,17 +74,29 @@ impl SourceGuard {
     #[inline]
     fn check_ipv6(&self, frame: &[u8], ethernet: &EthernetFrame<'_>) -> Result<(), DropReason> {
         let (packet, mac) = (ethernet.payload, ethernet.header.source);
-        let source = packet.get(8..).and_then(<[u8]>::first_chunk::<16>).ok_or(DropReason::Malformed)?;
+        let source = packet
+            .get(8..)
+            .and_then(<[u8]>::first_chunk::<16>)
+            .ok_or(DropReason::Malformed)?;
         let source = Ipv6Addr::from(*source);
         let is_allowed = self.allows_v6(source, mac);
-        if is_allowed && packet.get(6).is_some_and(|next| matches!(*next, protocol::TCP | protocol::UDP)) {
+        if is_allowed
+            && packet
+                .get(6)
+                .is_some_and(|next| matches!(*next, protocol::TCP | protocol::UDP))
+        {
             return Ok(());
         }
         let layout = Layout::parse(frame).map_err(|_| DropReason::Malformed)?;
-        let is_icmp = layout.protocol == protocol::ICMPV6 && layout.fragmentation != Fragmentation::Later;
-        let message = frame.get(layout.transport..layout.end).filter(|_| is_icmp).unwrap_or_default();
+        let is_icmp =
+            layout.protocol == protocol::ICMPV6 && layout.fragmentation != Fragmentation::Later;
+        let message = frame
+            .get(layout.transport..layout.end)
+            .filter(|_| is_icmp)
+            .unwrap_or_default();
         let target = message.get(8..).and_then(<[u8]>::first_chunk::<16>);
-        let is_allowed_target = target.is_some_and(|target| self.allows_v6(Ipv6Addr::from(*target), mac));
+        let is_allowed_target =
+            target.is_some_and(|target| self.allows_v6(Ipv6Addr::from(*target), mac));
         let passes = match message.first().copied().unwrap_or(0) {
             // Ports have no routers behind them (RFC 6105).
             ROUTER_ADVERTISEMENT | REDIRECT => false,
@@ -82,7 +108,11 @@ impl SourceGuard {
             }
             _ => is_allowed,
         };
-        if passes { Ok(()) } else { Err(DropReason::SpoofedIp) }
+        if passes {
+            Ok(())
+        } else {
+            Err(DropReason::SpoofedIp)
+        }
     }
 
     fn allows_v4(&self, addr: Ipv4Addr) -> bool {
@@ -100,13 +130,34 @@ impl SourceGuard {
 /// [RFC 4291 appendix A]: https://www.rfc-editor.org/rfc/rfc4291#appendix-A
 fn link_local(mac: MacAddr) -> Ipv6Addr {
     let [a, b, c, d, e, f] = mac.octets();
-    Ipv6Addr::from([0xfe, 0x80, 0, 0, 0, 0, 0, 0, a ^ 2, b, c, 0xff, 0xfe, d, e, f])
+    Ipv6Addr::from([
+        0xfe,
+        0x80,
+        0,
+        0,
+        0,
+        0,
+        0,
+        0,
+        a ^ 2,
+        b,
+        c,
+        0xff,
+        0xfe,
+        d,
+        e,
+        f,
+    ])
 }
 
 /// Whether an IPv4 packet is valid without a source address: DHCP requests, and IGMP reports (RFC 3376 §4.2.13).
 fn needs_no_source(packet: &[u8]) -> bool {
-    let [first, _, _, _, _, _, f0, f1, _, next, ..] = packet else { return false };
-    let transport = packet.get(usize::from(first & 0x0f) * 4..).unwrap_or_default();
+    let [first, _, _, _, _, _, f0, f1, _, next, ..] = packet else {
+        return false;
+    };
+    let transport = packet
+        .get(usize::from(first & 0x0f) * 4..)
+        .unwrap_or_default();
     let is_fragment = u16::from_be_bytes([*f0, *f1]) & 0x3fff != 0;
     match *next {
         protocol::IGMP => true,

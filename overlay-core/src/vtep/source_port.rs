@@ -17,7 +17,9 @@ pub(super) fn source_port(frame: &EthernetFrame<'_>) -> u16 {
     for word in addresses.unwrap_or(&mac_addresses).as_chunks().0 {
         hash = mix(hash ^ u64::from_be_bytes(*word));
     }
-    let ports = ports.and_then(|ports| ports.first_chunk()).map_or(0, |ports| u32::from_be_bytes(*ports));
+    let ports = ports
+        .and_then(|ports| ports.first_chunk())
+        .map_or(0, |ports| u32::from_be_bytes(*ports));
     hash = mix(hash ^ u64::from(ports));
     let [a, b, ..] = hash.to_be_bytes();
     u16::from_be_bytes([a, b]) | 0xc000
@@ -25,14 +27,23 @@ pub(super) fn source_port(frame: &EthernetFrame<'_>) -> u16 {
 
 /// Both ports of TCP, UDP or SCTP. `None` for fragments: only the first one has ports, and all must take the same path.
 fn ipv4_ports(packet: &[u8]) -> Option<&[u8]> {
-    let [first, _, _, _, _, _, f0, f1, _, next, ..] = packet else { return None };
+    let [first, _, _, _, _, _, f0, f1, _, next, ..] = packet else {
+        return None;
+    };
     let header_len = usize::from(first & 0x0f) * 4;
     let is_fragment = u16::from_be_bytes([*f0, *f1]) & 0x3fff != 0;
-    if is_fragment || !has_ports(*next) { None } else { packet.get(header_len..header_len + 4) }
+    if is_fragment || !has_ports(*next) {
+        None
+    } else {
+        packet.get(header_len..header_len + 4)
+    }
 }
 
 fn ipv6_ports(packet: &[u8]) -> Option<&[u8]> {
-    packet.get(6).filter(|next| has_ports(**next)).and_then(|_| packet.get(40..44))
+    packet
+        .get(6)
+        .filter(|next| has_ports(**next))
+        .and_then(|_| packet.get(40..44))
 }
 
 const fn has_ports(next: u8) -> bool {
@@ -41,7 +52,9 @@ const fn has_ports(next: u8) -> bool {
 
 /// Every bit of the word changes the upper bits of the result.
 const fn mix(word: u64) -> u64 {
-    let word = word.wrapping_add(0x9e37_79b9_7f4a_7c15).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    let word = word
+        .wrapping_add(0x9e37_79b9_7f4a_7c15)
+        .wrapping_mul(0xbf58_476d_1ce4_e5b9);
     word ^ word >> 29
 }
 
@@ -61,7 +74,11 @@ mod tests {
                 source_port(&EthernetFrame::parse(&frame).unwrap())
             });
             let ports: BTreeSet<u16> = ports.collect();
-            assert!(ports.len() > 240, "{} ports for byte {position}", ports.len());
+            assert!(
+                ports.len() > 240,
+                "{} ports for byte {position}",
+                ports.len()
+            );
         }
     }
 }

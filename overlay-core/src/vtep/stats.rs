@@ -125,7 +125,9 @@ impl VtepStats {
 
     /// Frames dropped for each reason, including those with a count of 0.
     pub fn drops(&self) -> impl Iterator<Item = (DropReason, u64)> {
-        DropReason::ALL.into_iter().map(|reason| (reason, self.dropped(reason)))
+        DropReason::ALL
+            .into_iter()
+            .map(|reason| (reason, self.dropped(reason)))
     }
 
     pub(super) fn count_drop(&mut self, reason: DropReason) {

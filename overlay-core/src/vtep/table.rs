@@ -41,7 +41,11 @@ pub(super) enum LocationRef<'a> {
 
 impl Tables {
     pub(super) fn new(network: Network) -> Result<Self, NetworkError> {
-        if let Some(mac) = network.forwarding_table.keys().find(|mac| !mac.is_unicast()) {
+        if let Some(mac) = network
+            .forwarding_table
+            .keys()
+            .find(|mac| !mac.is_unicast())
+        {
             return Err(NetworkError::NotUnicast { mac: *mac });
         }
         if let Some(mtu) = network.mtu.filter(|mtu| *mtu < MIN_MTU) {
@@ -82,7 +86,9 @@ impl Tables {
     pub(super) fn inherit(&mut self, previous: Self) {
         let mut learned = self.learned.take();
         if let (Some(learned), Some(previous)) = (&mut learned, previous.learned) {
-            learned.inherit(previous, |mac, vtep| self.configured(mac).is_none() && self.has_vtep(vtep));
+            learned.inherit(previous, |mac, vtep| {
+                self.configured(mac).is_none() && self.has_vtep(vtep)
+            });
         }
         self.learned = learned;
     }

@@ -74,17 +74,27 @@ pub struct Ports<'a> {
 
 impl Encapsulation {
     pub(super) const fn new(vni: Vni, encrypted: bool) -> Self {
-        if encrypted { Self::Encrypted(vni) } else { Self::Vxlan(VxlanHeader { vni }) }
+        if encrypted {
+            Self::Encrypted(vni)
+        } else {
+            Self::Vxlan(VxlanHeader { vni })
+        }
     }
 }
 
 impl<'a> Ports<'a> {
     pub(super) fn one(port: &'a PortId) -> Self {
-        Self { ports: std::slice::from_ref(port).iter(), except: None }
+        Self {
+            ports: std::slice::from_ref(port).iter(),
+            except: None,
+        }
     }
 
     pub(super) fn all(ports: &'a [PortId], except: Option<PortId>) -> Self {
-        Self { ports: ports.iter(), except }
+        Self {
+            ports: ports.iter(),
+            except,
+        }
     }
 }
 

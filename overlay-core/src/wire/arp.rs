@@ -59,7 +59,9 @@ pub enum ArpError {
     #[error("ARP packet truncated: {len} of 28 bytes")]
     Truncated { len: usize },
     /// Another hardware or protocol type.
-    #[error("ARP hardware type {hardware} and protocol type {protocol:#06x} are not IPv4 over Ethernet")]
+    #[error(
+        "ARP hardware type {hardware} and protocol type {protocol:#06x} are not IPv4 over Ethernet"
+    )]
     OtherNetwork { hardware: u16, protocol: u16 },
     /// The lengths are not those of a MAC and an IPv4 address.
     #[error("ARP address lengths {hardware_len} and {protocol_len} instead of 6 and 4")]
@@ -90,7 +92,10 @@ impl ArpPacket {
             return Err(ArpError::OtherNetwork { hardware, protocol });
         }
         if hardware_len != 6 || protocol_len != 4 {
-            return Err(ArpError::Lengths { hardware_len, protocol_len });
+            return Err(ArpError::Lengths {
+                hardware_len,
+                protocol_len,
+            });
         }
         let operation = match u16::from_be_bytes([o0, o1]) {
             1 => ArpOperation::Request,

@@ -29,10 +29,23 @@ impl Checksum {
         let (blocks, rest) = bytes.as_chunks::<64>();
         let (words, rest) = rest.as_chunks::<4>();
         let (pairs, last) = rest.as_chunks::<2>();
-        let mut sum = if blocks.is_empty() { 0 } else { sum_of_blocks(blocks) };
-        sum += words.iter().map(|word| u64::from(u32::from_ne_bytes(*word))).sum::<u64>();
-        sum += pairs.iter().map(|pair| u64::from(u16::from_ne_bytes(*pair))).sum::<u64>();
-        sum += last.iter().map(|byte| u64::from(u16::from_ne_bytes([*byte, 0]))).sum::<u64>();
+        let mut sum = if blocks.is_empty() {
+            0
+        } else {
+            sum_of_blocks(blocks)
+        };
+        sum += words
+            .iter()
+            .map(|word| u64::from(u32::from_ne_bytes(*word)))
+            .sum::<u64>();
+        sum += pairs
+            .iter()
+            .map(|pair| u64::from(u16::from_ne_bytes(*pair)))
+            .sum::<u64>();
+        sum += last
+            .iter()
+            .map(|byte| u64::from(u16::from_ne_bytes([*byte, 0])))
+            .sum::<u64>();
         self.add(sum)
     }
 
@@ -64,8 +77,17 @@ impl Checksum {
     /// [RFC 9293 §3.1]: https://www.rfc-editor.org/rfc/rfc9293#section-3.1
     /// [RFC 8200 §8.1]: https://www.rfc-editor.org/rfc/rfc8200#section-8.1
     #[inline]
-    pub fn add_pseudo_header(self, source: IpAddr, destination: IpAddr, protocol: u8, len: u16) -> Self {
-        self.add_addr(source).add_addr(destination).add_u16(u16::from(protocol)).add_u16(len)
+    pub fn add_pseudo_header(
+        self,
+        source: IpAddr,
+        destination: IpAddr,
+        protocol: u8,
+        len: u16,
+    ) -> Self {
+        self.add_addr(source)
+            .add_addr(destination)
+            .add_u16(u16::from(protocol))
+            .add_u16(len)
     }
 
     /// The checksum for a header: the complement of the sum.
@@ -131,14 +153,22 @@ impl Checksum {
     #[inline]
     #[must_use]
     pub fn update_addr(checksum: u16, old: IpAddr, new: IpAddr) -> u16 {
-        Self::replace(checksum, Self::new().add_addr(old), Self::new().add_addr(new))
+        Self::replace(
+            checksum,
+            Self::new().add_addr(old),
+            Self::new().add_addr(new),
+        )
     }
 
     /// Updates a checksum after data with the sum `old` was replaced by data with the sum `new`.
     #[inline]
     #[must_use]
     pub const fn replace(checksum: u16, old: Self, new: Self) -> u16 {
-        Self::new().add_u16(!checksum).add_u16(!old.sum()).add(new.0).finish()
+        Self::new()
+            .add_u16(!checksum)
+            .add_u16(!old.sum())
+            .add(new.0)
+            .finish()
     }
 
     /// Adds another sum. Both must have an even length.

@@ -129,6 +129,13 @@ impl<'a> EthernetFrame<'a> {
         }
         let destination = MacAddr::new([d0, d1, d2, d3, d4, d5]);
         let ethertype = EtherType::from_be_bytes([t0, t1]);
-        Ok(Self { header: EthernetHeader { destination, source, ethertype }, payload })
+        Ok(Self {
+            header: EthernetHeader {
+                destination,
+                source,
+                ethertype,
+            },
+            payload,
+        })
     }
 }

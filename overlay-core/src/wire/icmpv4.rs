@@ -58,7 +58,9 @@ impl FragmentationNeeded {
         if packet.header.protocol != protocol::ICMP || packet.header.is_fragment() {
             return Err(Icmpv4Error::OtherMessage);
         }
-        let truncated = Icmpv4Error::Truncated { len: packet.payload.len() };
+        let truncated = Icmpv4Error::Truncated {
+            len: packet.payload.len(),
+        };
         let ([kind, code, _, _, _, _, m0, m1], quoted) =
             packet.payload.split_first_chunk::<8>().ok_or(truncated)?;
         if (*kind, *code) != (3, 4) {
@@ -68,12 +70,21 @@ impl FragmentationNeeded {
             return Err(Icmpv4Error::Checksum);
         }
         let (source, destination) = (packet.header.source, packet.header.destination);
-        Ok((Self { source, destination, mtu: u16::from_be_bytes([*m0, *m1]) }, quoted))
+        Ok((
+            Self {
+                source,
+                destination,
+                mtu: u16::from_be_bytes([*m0, *m1]),
+            },
+            quoted,
+        ))
     }
 
     /// Writes the error about `packet`, and returns its length. Quotes as much of the packet as fits.
     pub fn emit(&self, packet: &[u8], buffer: &mut [u8; Self::MAX_LEN]) -> usize {
-        let quoted = packet.get(..Self::MAX_LEN - Self::HEADER_LEN).unwrap_or(packet);
+        let quoted = packet
+            .get(..Self::MAX_LEN - Self::HEADER_LEN)
+            .unwrap_or(packet);
         let header = Ipv4Header {
             // Internetwork control (RFC 1812 §4.3.2.5).
             traffic_class: 0xc0,
@@ -89,11 +100,16 @@ impl FragmentationNeeded {
         };
         let [m0, m1] = self.mtu.to_be_bytes();
         let mut message = [3, 4, 0, 0, 0, 0, m0, m1];
-        let checksum = Checksum::new().add_bytes(&message).add_bytes(quoted).finish();
+        let checksum = Checksum::new()
+            .add_bytes(&message)
+            .add_bytes(quoted)
+            .finish();
         [message[2], message[3]] = checksum.to_be_bytes();
         if let Some((first, rest)) = buffer.split_first_chunk_mut::<{ Ipv4Header::LEN }>() {
             header.emit(first);
-            rest.iter_mut().zip(message.iter().chain(quoted)).for_each(|(to, from)| *to = *from);
+            rest.iter_mut()
+                .zip(message.iter().chain(quoted))
+                .for_each(|(to, from)| *to = *from);
         }
         Self::HEADER_LEN + quoted.len()
     }

@@ -58,7 +58,9 @@ impl PacketTooBig {
         if header.next_header != protocol::ICMPV6 {
             return Err(Icmpv6Error::OtherMessage);
         }
-        let truncated = Icmpv6Error::Truncated { len: packet.payload.len() };
+        let truncated = Icmpv6Error::Truncated {
+            len: packet.payload.len(),
+        };
         let ([kind, _, _, _, m0, m1, m2, m3], quoted) =
             packet.payload.split_first_chunk::<8>().ok_or(truncated)?;
         // Receivers ignore the code (RFC 4443 §3.2).
@@ -67,17 +69,31 @@ impl PacketTooBig {
         }
         let (source, destination) = (header.source, header.destination);
         let sum = Checksum::new()
-            .add_pseudo_header(source.into(), destination.into(), protocol::ICMPV6, header.payload_len)
+            .add_pseudo_header(
+                source.into(),
+                destination.into(),
+                protocol::ICMPV6,
+                header.payload_len,
+            )
             .add_bytes(packet.payload);
         if !sum.is_valid() {
             return Err(Icmpv6Error::Checksum);
         }
-        Ok((Self { source, destination, mtu: u32::from_be_bytes([*m0, *m1, *m2, *m3]) }, quoted))
+        Ok((
+            Self {
+                source,
+                destination,
+                mtu: u32::from_be_bytes([*m0, *m1, *m2, *m3]),
+            },
+            quoted,
+        ))
     }
 
     /// Writes the error about `packet`, and returns its length. Quotes as much of the packet as fits.
     pub fn emit(&self, packet: &[u8], buffer: &mut [u8; Self::MAX_LEN]) -> usize {
-        let quoted = packet.get(..Self::MAX_LEN - Self::HEADER_LEN).unwrap_or(packet);
+        let quoted = packet
+            .get(..Self::MAX_LEN - Self::HEADER_LEN)
+            .unwrap_or(packet);
         let payload_len = u16::try_from(quoted.len() + 8).unwrap_or(u16::MAX);
         let header = Ipv6Header {
             traffic_class: 0,
@@ -91,14 +107,21 @@ impl PacketTooBig {
         let [m0, m1, m2, m3] = self.mtu.to_be_bytes();
         let mut message = [2, 0, 0, 0, m0, m1, m2, m3];
         let checksum = Checksum::new()
-            .add_pseudo_header(self.source.into(), self.destination.into(), protocol::ICMPV6, payload_len)
+            .add_pseudo_header(
+                self.source.into(),
+                self.destination.into(),
+                protocol::ICMPV6,
+                payload_len,
+            )
             .add_bytes(&message)
             .add_bytes(quoted)
             .finish();
         [message[2], message[3]] = checksum.to_be_bytes();
         if let Some((first, rest)) = buffer.split_first_chunk_mut::<{ Ipv6Header::LEN }>() {
             header.emit(first);
-            rest.iter_mut().zip(message.iter().chain(quoted)).for_each(|(to, from)| *to = *from);
+            rest.iter_mut()
+                .zip(message.iter().chain(quoted))
+                .for_each(|(to, from)| *to = *from);
         }
         Self::HEADER_LEN + quoted.len()
     }

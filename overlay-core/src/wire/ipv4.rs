@@ -116,28 +116,46 @@ impl<'a> Ipv4Packet<'a> {
     #[inline]
     pub fn parse(bytes: &'a [u8]) -> Result<Self, Ipv4Error> {
         let Some((header, _)) = bytes.split_first_chunk::<{ Ipv4Header::LEN }>() else {
-            return Err(Ipv4Error::Truncated { want: Ipv4Header::LEN, len: bytes.len() });
+            return Err(Ipv4Error::Truncated {
+                want: Ipv4Header::LEN,
+                len: bytes.len(),
+            });
         };
         #[rustfmt::skip]
         let [first, traffic_class, l0, l1, i0, i1, f0, f1,
             ttl, protocol, _, _, sa, sb, sc, sd, da, db, dc, dd] = *header;
         if first >> 4 != 4 {
-            return Err(Ipv4Error::Version { version: first >> 4 });
+            return Err(Ipv4Error::Version {
+                version: first >> 4,
+            });
         }
         let header_len = usize::from(first & 0x0f) * 4;
         let total = u16::from_be_bytes([l0, l1]);
         let total_len = usize::from(total);
         if header_len < Ipv4Header::LEN || header_len > total_len {
-            return Err(Ipv4Error::HeaderLength { header_len, total_len });
+            return Err(Ipv4Error::HeaderLength {
+                header_len,
+                total_len,
+            });
         }
-        let Some((whole_header, payload)) =
-            bytes.get(..total_len).and_then(|packet| packet.split_at_checked(header_len))
+        let Some((whole_header, payload)) = bytes
+            .get(..total_len)
+            .and_then(|packet| packet.split_at_checked(header_len))
         else {
-            return Err(Ipv4Error::Truncated { want: total_len, len: bytes.len() });
+            return Err(Ipv4Error::Truncated {
+                want: total_len,
+                len: bytes.len(),
+            });
         };
         let options = whole_header.get(Ipv4Header::LEN..).unwrap_or_default();
         let sum = Checksum::new().add_bytes(header);
-        if !(if options.is_empty() { sum } else { sum.add_bytes(options) }).is_valid() {
+        if !(if options.is_empty() {
+            sum
+        } else {
+            sum.add_bytes(options)
+        })
+        .is_valid()
+        {
             return Err(Ipv4Error::Checksum);
         }
         let fragment = u16::from_be_bytes([f0, f1]);
@@ -153,7 +171,11 @@ impl<'a> Ipv4Packet<'a> {
             source: Ipv4Addr::new(sa, sb, sc, sd),
             destination: Ipv4Addr::new(da, db, dc, dd),
         };
-        Ok(Self { header, options, payload })
+        Ok(Self {
+            header,
+            options,
+            payload,
+        })
     }
 }
 

@@ -64,7 +64,8 @@ impl Ipv6Header {
     /// Writes the header; a flow label is cut to 20 bits.
     #[inline]
     pub fn emit(&self, buffer: &mut [u8; Self::LEN]) {
-        let first = 6 << 28 | u32::from(self.traffic_class) << 20 | self.flow_label & FLOW_LABEL_MASK;
+        let first =
+            6 << 28 | u32::from(self.traffic_class) << 20 | self.flow_label & FLOW_LABEL_MASK;
         let [l0, l1] = self.payload_len.to_be_bytes();
         let [a, b, c, d] = first.to_be_bytes();
         let (fixed, addresses) = buffer.split_at_mut(8);
@@ -82,7 +83,10 @@ impl<'a> Ipv6Packet<'a> {
     /// [`Ipv6Error`] if the length or the version is wrong.
     #[inline]
     pub fn parse(bytes: &'a [u8]) -> Result<Self, Ipv6Error> {
-        let truncated = Ipv6Error::Truncated { want: Ipv6Header::LEN, len: bytes.len() };
+        let truncated = Ipv6Error::Truncated {
+            want: Ipv6Header::LEN,
+            len: bytes.len(),
+        };
         let (fixed, rest) = bytes.split_first_chunk::<8>().ok_or(truncated)?;
         let (source, rest) = rest.split_first_chunk::<16>().ok_or(truncated)?;
         let (destination, rest) = rest.split_first_chunk::<16>().ok_or(truncated)?;
@@ -93,7 +97,10 @@ impl<'a> Ipv6Packet<'a> {
         let payload_len = u16::from_be_bytes([l0, l1]);
         let len = usize::from(payload_len);
         let Some(payload) = rest.get(..len) else {
-            return Err(Ipv6Error::Truncated { want: Ipv6Header::LEN + len, len: bytes.len() });
+            return Err(Ipv6Error::Truncated {
+                want: Ipv6Header::LEN + len,
+                len: bytes.len(),
+            });
         };
         let header = Ipv6Header {
             traffic_class: a << 4 | b >> 4,

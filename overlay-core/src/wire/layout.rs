@@ -1,8 +1,9 @@
 use core::{fmt, net::IpAddr};
 
 use super::{
-    Checksum, EtherType, EthernetError, EthernetFrame, EthernetHeader, Ipv4Error, Ipv4Header, Ipv4Packet,
-    Ipv6Error, Ipv6Header, Ipv6Packet, TcpError, TcpHeader, TcpSegment, UdpError, UdpHeader, protocol,
+    Checksum, EtherType, EthernetError, EthernetFrame, EthernetHeader, Ipv4Error, Ipv4Header,
+    Ipv4Packet, Ipv6Error, Ipv6Header, Ipv6Packet, TcpError, TcpHeader, TcpSegment, UdpError,
+    UdpHeader, protocol,
 };
 
 /// The positions of the headers in an Ethernet frame with an IP packet.
@@ -102,7 +103,9 @@ pub enum LayoutError {
     #[error(transparent)]
     Ipv6(#[from] Ipv6Error),
     /// An IPv6 extension header is truncated, or there are more than eight.
-    #[error("IPv6 extension header {next_header} with {len} remaining bytes is truncated or one too many")]
+    #[error(
+        "IPv6 extension header {next_header} with {len} remaining bytes is truncated or one too many"
+    )]
     Extension { next_header: u8, len: usize },
     /// The TCP header is invalid.
     #[error(transparent)]
@@ -119,7 +122,10 @@ impl Layout {
     /// [`LayoutError`] if the frame does not carry IP, or a header is invalid.
     #[inline]
     pub fn parse(frame: &[u8]) -> Result<Self, LayoutError> {
-        let EthernetFrame { header, payload: packet } = EthernetFrame::parse(frame)?;
+        let EthernetFrame {
+            header,
+            payload: packet,
+        } = EthernetFrame::parse(frame)?;
         match header.ethertype {
             EtherType::IPV4 => Self::of_ipv4(packet),
             EtherType::IPV6 => Self::of_ipv6(packet),
@@ -140,7 +146,9 @@ impl Layout {
     /// The sum of the pseudo header without the length.
     #[inline]
     pub(crate) fn pseudo_header(&self, frame: &[u8]) -> Checksum {
-        Checksum::new().add_bytes(self.addresses(frame)).add_u16(u16::from(self.protocol))
+        Checksum::new()
+            .add_bytes(self.addresses(frame))
+            .add_u16(u16::from(self.protocol))
     }
 
     /// Whether the frame carries an unfragmented TCP or UDP packet without IP options or extension headers.
@@ -160,17 +168,23 @@ impl Layout {
     pub(crate) fn is_plain_in(&self, frame: &[u8]) -> bool {
         self.is_plain()
             && (self.protocol != protocol::UDP || {
-                let len = frame.get(self.transport + 4..).and_then(<[u8]>::first_chunk);
-                len.map(|len| usize::from(u16::from_be_bytes(*len))) == Some(self.end - self.transport)
+                let len = frame
+                    .get(self.transport + 4..)
+                    .and_then(<[u8]>::first_chunk);
+                len.map(|len| usize::from(u16::from_be_bytes(*len)))
+                    == Some(self.end - self.transport)
             })
     }
 
     #[inline]
     fn of_ipv4(bytes: &[u8]) -> Result<Self, LayoutError> {
         let packet = Ipv4Packet::parse(bytes)?;
-        let (protocol, transport) =
-            (packet.header.protocol, EthernetHeader::LEN + Ipv4Header::LEN + packet.options.len());
-        let fragmentation = fragmentation(packet.header.fragment_offset, packet.header.more_fragments);
+        let (protocol, transport) = (
+            packet.header.protocol,
+            EthernetHeader::LEN + Ipv4Header::LEN + packet.options.len(),
+        );
+        let fragmentation =
+            fragmentation(packet.header.fragment_offset, packet.header.more_fragments);
         Ok(Self {
             transport,
             payload: transport + transport_len(protocol, fragmentation, packet.payload)?,
@@ -204,7 +218,10 @@ impl Layout {
     fn of_extended(mut protocol: u8, bytes: &[u8]) -> Result<Self, LayoutError> {
         let (mut rest, mut fragmentation) = (bytes, Fragmentation::None);
         for _ in 0..=MAX_EXTENSIONS {
-            let invalid = LayoutError::Extension { next_header: protocol, len: rest.len() };
+            let invalid = LayoutError::Extension {
+                next_header: protocol,
+                len: rest.len(),
+            };
             let len = match (protocol, rest) {
                 _ if fragmentation == Fragmentation::Later => None,
                 (FRAGMENT, [_, _, a, b, ..]) => {
@@ -212,7 +229,9 @@ impl Layout {
                     fragmentation = self::fragmentation(word >> 3, word & 1 != 0);
                     Some(8)
                 }
-                (HOP_BY_HOP | ROUTING | DESTINATION, [_, len, ..]) => Some((usize::from(*len) + 1) * 8),
+                (HOP_BY_HOP | ROUTING | DESTINATION, [_, len, ..]) => {
+                    Some((usize::from(*len) + 1) * 8)
+                }
                 (HOP_BY_HOP | ROUTING | FRAGMENT | DESTINATION, _) => return Err(invalid),
                 _ => None,
             };
@@ -220,19 +239,35 @@ impl Layout {
                 let end = EthernetHeader::LEN + Ipv6Header::LEN + bytes.len();
                 let transport = end - rest.len();
                 let payload = transport + transport_len(protocol, fragmentation, rest)?;
-                return Ok(Self { transport, payload, end, version: IpVersion::V6, protocol, fragmentation });
+                return Ok(Self {
+                    transport,
+                    payload,
+                    end,
+                    version: IpVersion::V6,
+                    protocol,
+                    fragmentation,
+                });
             };
-            let Some((extension, behind)) = rest.split_at_checked(len) else { return Err(invalid) };
+            let Some((extension, behind)) = rest.split_at_checked(len) else {
+                return Err(invalid);
+            };
             protocol = extension.first().copied().unwrap_or_default();
             rest = behind;
         }
-        Err(LayoutError::Extension { next_header: protocol, len: rest.len() })
+        Err(LayoutError::Extension {
+            next_header: protocol,
+            len: rest.len(),
+        })
     }
 }
 
 /// Length of the TCP or UDP header; zero for other protocols and later fragments.
 #[inline]
-fn transport_len(protocol: u8, fragmentation: Fragmentation, bytes: &[u8]) -> Result<usize, LayoutError> {
+fn transport_len(
+    protocol: u8,
+    fragmentation: Fragmentation,
+    bytes: &[u8],
+) -> Result<usize, LayoutError> {
     match (protocol, fragmentation) {
         (protocol::TCP, Fragmentation::None | Fragmentation::First) => {
             let segment = TcpSegment::parse(bytes)?;
@@ -240,7 +275,11 @@ fn transport_len(protocol: u8, fragmentation: Fragmentation, bytes: &[u8]) -> Re
         }
         (protocol::UDP, Fragmentation::None | Fragmentation::First) => {
             let [_, _, _, _, a, b, _, _, ..] = *bytes else {
-                return Err(UdpError::Truncated { want: UdpHeader::LEN, len: bytes.len() }.into());
+                return Err(UdpError::Truncated {
+                    want: UdpHeader::LEN,
+                    len: bytes.len(),
+                }
+                .into());
             };
             let len = u16::from_be_bytes([a, b]);
             let want = usize::from(len);
@@ -248,7 +287,11 @@ fn transport_len(protocol: u8, fragmentation: Fragmentation, bytes: &[u8]) -> Re
                 return Err(UdpError::Length { len }.into());
             }
             if want > bytes.len() && matches!(fragmentation, Fragmentation::None) {
-                return Err(UdpError::Truncated { want, len: bytes.len() }.into());
+                return Err(UdpError::Truncated {
+                    want,
+                    len: bytes.len(),
+                }
+                .into());
             }
             Ok(UdpHeader::LEN)
         }

@@ -88,11 +88,23 @@ impl NeighbourSolicitation {
     /// [`NdpError::OtherMessage`] for other packets, another variant for an invalid message.
     pub fn parse(packet: &Ipv6Packet<'_>) -> Result<Self, NdpError> {
         let message = Self::parse_without_checksum(packet)?;
-        let (source, destination) = (packet.header.source.into(), packet.header.destination.into());
+        let (source, destination) = (
+            packet.header.source.into(),
+            packet.header.destination.into(),
+        );
         let sum = Checksum::new()
-            .add_pseudo_header(source, destination, protocol::ICMPV6, packet.header.payload_len)
+            .add_pseudo_header(
+                source,
+                destination,
+                protocol::ICMPV6,
+                packet.header.payload_len,
+            )
             .add_bytes(packet.payload);
-        if sum.is_valid() { Ok(message) } else { Err(NdpError::Checksum) }
+        if sum.is_valid() {
+            Ok(message)
+        } else {
+            Err(NdpError::Checksum)
+        }
     }
 
     /// Parses an IPv6 packet whose checksum the kernel has left partial.
@@ -104,7 +116,9 @@ impl NeighbourSolicitation {
         if header.next_header != protocol::ICMPV6 || packet.payload.first() != Some(&135) {
             return Err(NdpError::OtherMessage);
         }
-        let truncated = NdpError::Truncated { len: packet.payload.len() };
+        let truncated = NdpError::Truncated {
+            len: packet.payload.len(),
+        };
         let (fixed, rest) = packet.payload.split_first_chunk::<8>().ok_or(truncated)?;
         let (target, _) = rest.split_first_chunk::<16>().ok_or(truncated)?;
         let [_, code, ..] = *fixed;
@@ -112,20 +126,33 @@ impl NeighbourSolicitation {
             return Err(NdpError::OtherMessage);
         }
         if header.hop_limit != 255 {
-            return Err(NdpError::HopLimit { hop_limit: header.hop_limit });
+            return Err(NdpError::HopLimit {
+                hop_limit: header.hop_limit,
+            });
         }
         let target = Ipv6Addr::from(*target);
         if target.is_multicast() {
             return Err(NdpError::Target { target });
         }
-        Ok(Self { source: header.source, target })
+        Ok(Self {
+            source: header.source,
+            target,
+        })
     }
 
     /// The reply to this solicitation: `mac` has the address. Goes to all nodes if the sender has no address.
     #[must_use]
     pub const fn reply(&self, mac: MacAddr) -> NeighbourAdvertisement {
-        let destination = if self.source.is_unspecified() { ALL_NODES } else { self.source };
-        NeighbourAdvertisement { destination, target: self.target, mac }
+        let destination = if self.source.is_unspecified() {
+            ALL_NODES
+        } else {
+            self.source
+        };
+        NeighbourAdvertisement {
+            destination,
+            target: self.target,
+            mac,
+        }
     }
 }
 
@@ -145,7 +172,11 @@ impl NeighbourAdvertisement {
             destination: self.destination,
         };
         // "Override" replaces the address in the receiver's neighbour cache at once.
-        let flags = if self.destination.is_multicast() { OVERRIDE } else { SOLICITED | OVERRIDE };
+        let flags = if self.destination.is_multicast() {
+            OVERRIDE
+        } else {
+            SOLICITED | OVERRIDE
+        };
         let mut message = [0; 32];
         let (fixed, rest) = message.split_at_mut(8);
         fixed.copy_from_slice(&[136, 0, 0, 0, flags, 0, 0, 0]);
@@ -154,7 +185,12 @@ impl NeighbourAdvertisement {
         let [m0, m1, m2, m3, m4, m5] = self.mac.octets();
         option.copy_from_slice(&[2, 1, m0, m1, m2, m3, m4, m5]);
         let checksum = Checksum::new()
-            .add_pseudo_header(self.target.into(), self.destination.into(), protocol::ICMPV6, 32)
+            .add_pseudo_header(
+                self.target.into(),
+                self.destination.into(),
+                protocol::ICMPV6,
+                32,
+            )
             .add_bytes(&message)
             .finish();
         [message[2], message[3]] = checksum.to_be_bytes();

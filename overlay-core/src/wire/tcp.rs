@@ -117,8 +117,11 @@ impl TcpHeader {
         let [d0, d1] = self.destination_port.to_be_bytes();
         let [n0, n1, n2, n3] = self.sequence.to_be_bytes();
         let [a0, a1, a2, a3] = self.acknowledgement.to_be_bytes();
-        let options_len =
-            if self.options_len > Self::MAX_OPTIONS { Self::MAX_OPTIONS } else { self.options_len };
+        let options_len = if self.options_len > Self::MAX_OPTIONS {
+            Self::MAX_OPTIONS
+        } else {
+            self.options_len
+        };
         let offset = (5 + options_len / 4) << 4;
         let [w0, w1] = self.window.to_be_bytes();
         let [c0, c1] = self.checksum.to_be_bytes();
@@ -195,7 +198,10 @@ impl<'a> TcpSegment<'a> {
     #[inline]
     pub fn parse(bytes: &'a [u8]) -> Result<Self, TcpError> {
         let Some((header, rest)) = bytes.split_first_chunk::<{ TcpHeader::LEN }>() else {
-            return Err(TcpError::Truncated { want: TcpHeader::LEN, len: bytes.len() });
+            return Err(TcpError::Truncated {
+                want: TcpHeader::LEN,
+                len: bytes.len(),
+            });
         };
         #[rustfmt::skip]
         let [s0, s1, d0, d1, n0, n1, n2, n3, a0, a1, a2, a3,
@@ -205,7 +211,10 @@ impl<'a> TcpSegment<'a> {
             return Err(TcpError::Offset { header_len });
         };
         let Some((options, payload)) = rest.split_at_checked(usize::from(options_len)) else {
-            return Err(TcpError::Truncated { want: header_len, len: bytes.len() });
+            return Err(TcpError::Truncated {
+                want: header_len,
+                len: bytes.len(),
+            });
         };
         let header = TcpHeader {
             source_port: u16::from_be_bytes([s0, s1]),
@@ -218,13 +227,20 @@ impl<'a> TcpSegment<'a> {
             urgent: u16::from_be_bytes([u0, u1]),
             options_len,
         };
-        Ok(Self { header, options, payload })
+        Ok(Self {
+            header,
+            options,
+            payload,
+        })
     }
 
     /// Parses the options.
     #[must_use]
     pub const fn options(&self) -> TcpOptions<'a> {
-        TcpOptions { rest: self.options, at: 0 }
+        TcpOptions {
+            rest: self.options,
+            at: 0,
+        }
     }
 
     /// The maximum segment size option, if there is one.
@@ -259,14 +275,18 @@ impl<'a> Iterator for TcpOptions<'a> {
         while let [NO_OPERATION, rest @ ..] = self.rest {
             (self.rest, self.at) = (rest, self.at + 1);
         }
-        let [kind, len, rest @ ..] = self.rest else { return None };
+        let [kind, len, rest @ ..] = self.rest else {
+            return None;
+        };
         if *kind == END {
             return None;
         }
         let (value, rest) = rest.split_at_checked(usize::from(*len).checked_sub(2)?)?;
         (self.rest, self.at) = (rest, self.at + usize::from(*len));
         Some(match (*kind, value) {
-            (MAXIMUM_SEGMENT_SIZE, [a, b]) => TcpOption::MaximumSegmentSize(u16::from_be_bytes([*a, *b])),
+            (MAXIMUM_SEGMENT_SIZE, [a, b]) => {
+                TcpOption::MaximumSegmentSize(u16::from_be_bytes([*a, *b]))
+            }
             (kind, value) => TcpOption::Other { kind, value },
         })
     }

@@ -63,8 +63,11 @@ impl UdpHeader {
     pub const fn emit(&self, buffer: &mut [u8; Self::LEN]) {
         let [s0, s1] = self.source_port.to_be_bytes();
         let [d0, d1] = self.destination_port.to_be_bytes();
-        let payload_len =
-            if self.payload_len > Self::MAX_PAYLOAD { Self::MAX_PAYLOAD } else { self.payload_len };
+        let payload_len = if self.payload_len > Self::MAX_PAYLOAD {
+            Self::MAX_PAYLOAD
+        } else {
+            self.payload_len
+        };
         let [l0, l1] = (payload_len + 8).to_be_bytes();
         let [c0, c1] = self.checksum.to_be_bytes();
         *buffer = [s0, s1, d0, d1, l0, l1, c0, c1];
@@ -75,7 +78,11 @@ impl UdpHeader {
     #[inline]
     pub fn compute_checksum(&self, source: IpAddr, destination: IpAddr, payload: &[u8]) -> u16 {
         let mut header = [0; Self::LEN];
-        Self { checksum: 0, ..*self }.emit(&mut header);
+        Self {
+            checksum: 0,
+            ..*self
+        }
+        .emit(&mut header);
         let len = self.payload_len.saturating_add(8);
         let sum = Checksum::new()
             .add_pseudo_header(source, destination, protocol::UDP, len)
@@ -88,7 +95,11 @@ impl UdpHeader {
     /// Replaces a checksum of zero, which would mean "not computed", by the equivalent `0xffff`.
     #[inline]
     pub(crate) const fn nonzero_checksum(sum: u16) -> u16 {
-        if sum == Self::NO_CHECKSUM { u16::MAX } else { sum }
+        if sum == Self::NO_CHECKSUM {
+            u16::MAX
+        } else {
+            sum
+        }
     }
 }
 
@@ -100,7 +111,10 @@ impl<'a> UdpDatagram<'a> {
     #[inline]
     pub fn parse(bytes: &'a [u8]) -> Result<Self, UdpError> {
         let Some((header, rest)) = bytes.split_first_chunk::<{ UdpHeader::LEN }>() else {
-            return Err(UdpError::Truncated { want: UdpHeader::LEN, len: bytes.len() });
+            return Err(UdpError::Truncated {
+                want: UdpHeader::LEN,
+                len: bytes.len(),
+            });
         };
         let [s0, s1, d0, d1, l0, l1, c0, c1] = *header;
         let len = u16::from_be_bytes([l0, l1]);
@@ -108,7 +122,10 @@ impl<'a> UdpDatagram<'a> {
             return Err(UdpError::Length { len });
         };
         let Some(payload) = rest.get(..usize::from(payload_len)) else {
-            return Err(UdpError::Truncated { want: usize::from(len), len: bytes.len() });
+            return Err(UdpError::Truncated {
+                want: usize::from(len),
+                len: bytes.len(),
+            });
         };
         let header = UdpHeader {
             source_port: u16::from_be_bytes([s0, s1]),
@@ -124,6 +141,9 @@ impl<'a> UdpDatagram<'a> {
     #[inline]
     pub fn has_valid_checksum(&self, source: IpAddr, destination: IpAddr) -> bool {
         self.header.checksum == UdpHeader::NO_CHECKSUM
-            || self.header.checksum == self.header.compute_checksum(source, destination, self.payload)
+            || self.header.checksum
+                == self
+                    .header
+                    .compute_checksum(source, destination, self.payload)
     }
 }

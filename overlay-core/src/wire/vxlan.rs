@@ -106,7 +106,10 @@ impl<'a> VxlanPacket<'a> {
             return Err(unsupported(flags));
         }
         let vni = Vni::from_be_bytes([a, b, c]);
-        Ok(Self { header: VxlanHeader { vni }, frame })
+        Ok(Self {
+            header: VxlanHeader { vni },
+            frame,
+        })
     }
 }
 
@@ -119,7 +122,9 @@ const fn unsupported(flags: u8) -> VxlanError {
     } else if flags & GROUP_POLICY != 0 {
         VxlanError::GroupPolicy { flags }
     } else if flags & VERSION != 0 {
-        VxlanError::Version { version: (flags & VERSION) >> 4 }
+        VxlanError::Version {
+            version: (flags & VERSION) >> 4,
+        }
     } else if flags & NEXT_PROTOCOL != 0 {
         VxlanError::NextProtocol { flags }
     } else {

@@ -4,7 +4,8 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use overlay_core::wire::{
-    Checksum, EtherType, EthernetHeader, Ipv4Header, Ipv6Header, TcpFlags, TcpHeader, UdpHeader, protocol,
+    Checksum, EtherType, EthernetHeader, Ipv4Header, Ipv6Header, TcpFlags, TcpHeader, UdpHeader,
+    protocol,
 };
 use overlay_core::{MacAddr, offload::PartialChecksum};
 use proptest::prelude::*;
@@ -29,7 +30,13 @@ pub struct Frame {
 #[derive(Clone, Debug)]
 pub enum Transport {
     Udp,
-    Tcp { sequence: u32, acknowledgement: u32, flags: TcpFlags, window: u16, options: Vec<u8> },
+    Tcp {
+        sequence: u32,
+        acknowledgement: u32,
+        flags: TcpFlags,
+        window: u16,
+        options: Vec<u8>,
+    },
 }
 
 /// The value of the checksum field.
@@ -44,9 +51,21 @@ impl Frame {
     pub fn bytes(&self) -> Vec<u8> {
         let segment = self.segment();
         let mut bytes = vec![0; EthernetHeader::LEN];
-        let ethertype = if self.source.is_ipv4() { EtherType::IPV4 } else { EtherType::IPV6 };
-        let (destination, source) = (MacAddr::new([2, 0, 0, 0, 0, 1]), MacAddr::new([2, 0, 0, 0, 0, 2]));
-        EthernetHeader { destination, source, ethertype }.emit(bytes.first_chunk_mut().unwrap());
+        let ethertype = if self.source.is_ipv4() {
+            EtherType::IPV4
+        } else {
+            EtherType::IPV6
+        };
+        let (destination, source) = (
+            MacAddr::new([2, 0, 0, 0, 0, 1]),
+            MacAddr::new([2, 0, 0, 0, 0, 2]),
+        );
+        EthernetHeader {
+            destination,
+            source,
+            ethertype,
+        }
+        .emit(bytes.first_chunk_mut().unwrap());
         bytes.extend_from_slice(&self.ip_header(segment.len() as u16));
         bytes.extend_from_slice(&segment);
         bytes
@@ -63,7 +82,10 @@ impl Frame {
     /// The position of a partial checksum.
     pub fn partial(&self) -> PartialChecksum {
         let offset = if self.is_tcp() { 16 } else { 6 };
-        PartialChecksum { start: self.transport() as u16, offset }
+        PartialChecksum {
+            start: self.transport() as u16,
+            offset,
+        }
     }
 
     pub fn is_tcp(&self) -> bool {
@@ -85,7 +107,11 @@ impl Frame {
 
     /// The next frame of the flow.
     pub fn next(&self, payload: Vec<u8>) -> Self {
-        let mut next = Self { payload, identification: self.identification.wrapping_add(1), ..self.clone() };
+        let mut next = Self {
+            payload,
+            identification: self.identification.wrapping_add(1),
+            ..self.clone()
+        };
         if let Transport::Tcp { sequence, .. } = &mut next.transport {
             *sequence = sequence.wrapping_add(self.payload.len() as u32);
         }
@@ -93,7 +119,11 @@ impl Frame {
     }
 
     fn ip_header(&self, len: u16) -> Vec<u8> {
-        let protocol = if self.is_tcp() { protocol::TCP } else { protocol::UDP };
+        let protocol = if self.is_tcp() {
+            protocol::TCP
+        } else {
+            protocol::UDP
+        };
         match (self.source, self.destination) {
             (IpAddr::V4(source), IpAddr::V4(destination)) => {
                 let mut bytes = [0; Ipv4Header::LEN];
@@ -144,7 +174,13 @@ impl Frame {
                 header.emit(&mut bytes);
                 (bytes.to_vec(), 6)
             }
-            Transport::Tcp { sequence, acknowledgement, flags, window, options } => {
+            Transport::Tcp {
+                sequence,
+                acknowledgement,
+                flags,
+                window,
+                options,
+            } => {
                 let header = TcpHeader {
                     source_port,
                     destination_port,
@@ -162,9 +198,17 @@ impl Frame {
             }
         };
         bytes.extend_from_slice(&self.payload);
-        let protocol = if self.is_tcp() { protocol::TCP } else { protocol::UDP };
-        let pseudo =
-            Checksum::new().add_pseudo_header(self.source, self.destination, protocol, bytes.len() as u16);
+        let protocol = if self.is_tcp() {
+            protocol::TCP
+        } else {
+            protocol::UDP
+        };
+        let pseudo = Checksum::new().add_pseudo_header(
+            self.source,
+            self.destination,
+            protocol,
+            bytes.len() as u16,
+        );
         let sum = match (self.checksum, pseudo.add_bytes(&bytes).finish()) {
             (ChecksumField::Zero, _) => 0,
             (ChecksumField::Partial, _) => pseudo.sum(),
@@ -196,16 +240,28 @@ pub fn udp(len: usize) -> Frame {
 
 /// A frame with `payload` bytes that can be joined to a super-frame.
 pub fn frame(payload: impl Strategy<Value = usize>) -> impl Strategy<Value = Frame> {
-    let stream = (any::<u32>(), any::<u32>(), any::<u16>(), 0usize..=10, prop::bool::ANY);
+    let stream = (
+        any::<u32>(),
+        any::<u32>(),
+        any::<u16>(),
+        0usize..=10,
+        prop::bool::ANY,
+    );
     let transport = prop_oneof![
         Just(Transport::Udp),
-        stream.prop_map(|(sequence, acknowledgement, window, options, ece)| Transport::Tcp {
-            sequence,
-            acknowledgement,
-            flags: if ece { TcpFlags::ACK | TcpFlags::ECE } else { TcpFlags::ACK },
-            window,
-            options: vec![1; options * 4],
-        }),
+        stream.prop_map(
+            |(sequence, acknowledgement, window, options, ece)| Transport::Tcp {
+                sequence,
+                acknowledgement,
+                flags: if ece {
+                    TcpFlags::ACK | TcpFlags::ECE
+                } else {
+                    TcpFlags::ACK
+                },
+                window,
+                options: vec![1; options * 4],
+            }
+        ),
     ];
     let addresses_and_ports = (addresses(), any::<(u16, u16)>());
     let fields = (any::<u8>(), 1u8.., any::<u16>(), any::<bool>());

@@ -7,10 +7,12 @@ use std::time::{Duration, Instant};
 
 use overlay_core::offload::Offload;
 use overlay_core::wire::{
-    ArpOperation, ArpPacket, Checksum, Ecn, EtherType, EthernetHeader, Ipv4Header, Ipv6Header, TcpFlags,
-    TcpHeader, VxlanHeader, protocol,
+    ArpOperation, ArpPacket, Checksum, Ecn, EtherType, EthernetHeader, Ipv4Header, Ipv6Header,
+    TcpFlags, TcpHeader, VxlanHeader, protocol,
 };
-use overlay_core::{DropReason, Encapsulation, Location, MacAddr, Network, PortId, Verdict, Vni, Vtep};
+use overlay_core::{
+    DropReason, Encapsulation, Location, MacAddr, Network, PortId, Verdict, Vni, Vtep,
+};
 
 pub const A: Ipv4Addr = Ipv4Addr::new(10, 0, 1, 3); // on port 1
 pub const B: Ipv4Addr = Ipv4Addr::new(10, 0, 1, 4); // on port 2
@@ -30,7 +32,13 @@ pub fn network() -> Network {
             (mac(C), Location::Vtep(REMOTE_VTEP)),
         ]
         .into(),
-        neighbours: [(A.into(), mac(A)), (B.into(), mac(B)), (C.into(), mac(C)), (C6.into(), mac(C))].into(),
+        neighbours: [
+            (A.into(), mac(A)),
+            (B.into(), mac(B)),
+            (C.into(), mac(C)),
+            (C6.into(), mac(C)),
+        ]
+        .into(),
         ..Network::default()
     }
 }
@@ -69,20 +77,47 @@ pub fn frame(source: MacAddr, destination: MacAddr, payload: &[u8]) -> Vec<u8> {
     framed(source, destination, EtherType::IPV4, payload)
 }
 
-pub fn framed(source: MacAddr, destination: MacAddr, ethertype: EtherType, payload: &[u8]) -> Vec<u8> {
+pub fn framed(
+    source: MacAddr,
+    destination: MacAddr,
+    ethertype: EtherType,
+    payload: &[u8],
+) -> Vec<u8> {
     let mut header = [0; EthernetHeader::LEN];
-    EthernetHeader { destination, source, ethertype }.emit(&mut header);
+    EthernetHeader {
+        destination,
+        source,
+        ethertype,
+    }
+    .emit(&mut header);
     [&header[..], payload].concat()
 }
 
-pub fn arp(operation: ArpOperation, sender_ip: Ipv4Addr, sender_mac: MacAddr, target: Ipv4Addr) -> Vec<u8> {
+pub fn arp(
+    operation: ArpOperation,
+    sender_ip: Ipv4Addr,
+    sender_mac: MacAddr,
+    target: Ipv4Addr,
+) -> Vec<u8> {
     let mut packet = [0; ArpPacket::LEN];
-    ArpPacket { operation, sender_mac, sender_ip, target_mac: MacAddr::ZERO, target_ip: target }
-        .emit(&mut packet);
+    ArpPacket {
+        operation,
+        sender_mac,
+        sender_ip,
+        target_mac: MacAddr::ZERO,
+        target_ip: target,
+    }
+    .emit(&mut packet);
     framed(sender_mac, MacAddr::BROADCAST, EtherType::ARP, &packet)
 }
 
-pub fn ipv4(source: Ipv4Addr, destination: Ipv4Addr, protocol: u8, ttl: u8, payload: &[u8]) -> Vec<u8> {
+pub fn ipv4(
+    source: Ipv4Addr,
+    destination: Ipv4Addr,
+    protocol: u8,
+    ttl: u8,
+    payload: &[u8],
+) -> Vec<u8> {
     let mut header = [0; Ipv4Header::LEN];
     Ipv4Header {
         traffic_class: 0,
@@ -100,7 +135,13 @@ pub fn ipv4(source: Ipv4Addr, destination: Ipv4Addr, protocol: u8, ttl: u8, payl
     [&header[..], payload].concat()
 }
 
-pub fn ipv6(source: Ipv6Addr, destination: Ipv6Addr, next: u8, hops: u8, payload: &[u8]) -> Vec<u8> {
+pub fn ipv6(
+    source: Ipv6Addr,
+    destination: Ipv6Addr,
+    next: u8,
+    hops: u8,
+    payload: &[u8],
+) -> Vec<u8> {
     let mut header = [0; Ipv6Header::LEN];
     Ipv6Header {
         traffic_class: 0,
@@ -119,7 +160,12 @@ pub fn ipv6(source: Ipv6Addr, destination: Ipv6Addr, next: u8, hops: u8, payload
 pub fn icmpv6(source: Ipv6Addr, destination: Ipv6Addr, message: &[u8]) -> Vec<u8> {
     let mut message = message.to_vec();
     let sum = Checksum::new()
-        .add_pseudo_header(source.into(), destination.into(), protocol::ICMPV6, message.len() as u16)
+        .add_pseudo_header(
+            source.into(),
+            destination.into(),
+            protocol::ICMPV6,
+            message.len() as u16,
+        )
         .add_bytes(&message)
         .finish();
     message[2..4].copy_from_slice(&sum.to_be_bytes());
@@ -135,8 +181,19 @@ pub fn neighbour_message(kind: u8, from: MacAddr, source: Ipv6Addr, target: Ipv6
     let destination = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 1, 0xff00, 5);
     let mut message = vec![kind, 0, 0, 0, 0, 0, 0, 0];
     message.extend(target.octets());
-    let packet = ipv6(source, destination, protocol::ICMPV6, 255, &icmpv6(source, destination, &message));
-    framed(from, MacAddr::new([0x33, 0x33, 0xff, 0, 0, 5]), EtherType::IPV6, &packet)
+    let packet = ipv6(
+        source,
+        destination,
+        protocol::ICMPV6,
+        255,
+        &icmpv6(source, destination, &message),
+    );
+    framed(
+        from,
+        MacAddr::new([0x33, 0x33, 0xff, 0, 0, 5]),
+        EtherType::IPV6,
+        &packet,
+    )
 }
 
 /// A UDP packet to a multicast address, in a frame.
@@ -159,7 +216,13 @@ pub fn multicast(from: MacAddr, source: IpAddr, group: IpAddr, payload: &[u8]) -
 }
 
 pub fn udp(payload: &[u8]) -> Vec<u8> {
-    [&[0x9c, 0x40, 0, 53][..], &(payload.len() as u16 + 8).to_be_bytes(), &[0, 0], payload].concat()
+    [
+        &[0x9c, 0x40, 0, 53][..],
+        &(payload.len() as u16 + 8).to_be_bytes(),
+        &[0, 0],
+        payload,
+    ]
+    .concat()
 }
 
 pub fn group_mac(group: IpAddr) -> MacAddr {
@@ -180,15 +243,29 @@ pub fn igmp_report(from: MacAddr, source: Ipv4Addr, group: Ipv4Addr) -> Vec<u8> 
     let mut message = [&[0x16, 0, 0, 0][..], &group.octets()].concat();
     let sum = Checksum::new().add_bytes(&message).finish();
     message[2..4].copy_from_slice(&sum.to_be_bytes());
-    framed(from, group_mac(group.into()), EtherType::IPV4, &ipv4(source, group, protocol::IGMP, 1, &message))
+    framed(
+        from,
+        group_mac(group.into()),
+        EtherType::IPV4,
+        &ipv4(source, group, protocol::IGMP, 1, &message),
+    )
 }
 
 /// An MLD membership report (version 1), behind a hop-by-hop option.
 pub fn mld_report(from: MacAddr, source: Ipv6Addr, group: Ipv6Addr) -> Vec<u8> {
     let options = [protocol::ICMPV6, 0, 5, 2, 0, 0, 1, 0];
-    let message = icmpv6(source, group, &[&[131, 0, 0, 0, 0, 0, 0, 0][..], &group.octets()].concat());
+    let message = icmpv6(
+        source,
+        group,
+        &[&[131, 0, 0, 0, 0, 0, 0, 0][..], &group.octets()].concat(),
+    );
     let payload = [&options[..], &message].concat();
-    framed(from, group_mac(group.into()), EtherType::IPV6, &ipv6(source, group, 0, 1, &payload))
+    framed(
+        from,
+        group_mac(group.into()),
+        EtherType::IPV6,
+        &ipv6(source, group, 0, 1, &payload),
+    )
 }
 
 /// An IP packet with a `SYN` that has the option "maximum segment size".
@@ -251,7 +328,11 @@ pub fn receivers(verdict: Verdict<'_>) -> (Vec<PortId>, Vec<IpAddr>) {
 }
 
 pub fn dropped(verdict: Verdict<'_>) -> Option<DropReason> {
-    if let Verdict::Drop(reason) = verdict { Some(reason) } else { None }
+    if let Verdict::Drop(reason) = verdict {
+        Some(reason)
+    } else {
+        None
+    }
 }
 
 pub fn mac(addr: Ipv4Addr) -> MacAddr {

@@ -12,13 +12,17 @@ fn the_outer_header_gets_the_ecn_field_of_the_inner_header() {
     for ecn in ALL {
         for frame in [ipv4_frame(A, C, ecn), ipv6_frame(ecn)] {
             let mut vtep = vtep_with(network());
-            let Verdict::Send { outer, frame: sent } = send(&mut vtep, port(1), &frame) else { panic!() };
+            let Verdict::Send { outer, frame: sent } = send(&mut vtep, port(1), &frame) else {
+                panic!()
+            };
             assert_eq!((outer.ecn, sent), (ecn, &frame[..]));
         }
     }
     let not_ip = framed(mac(A), mac(C), EtherType::new(0x88b5), &[0xff; 40]);
     let mut vtep = vtep_with(network());
-    let Verdict::Send { outer, .. } = send(&mut vtep, port(1), &not_ip) else { panic!() };
+    let Verdict::Send { outer, .. } = send(&mut vtep, port(1), &not_ip) else {
+        panic!()
+    };
     assert_eq!(outer.ecn, Ecn::NotEct);
 }
 
@@ -34,8 +38,16 @@ fn the_ecn_fields_are_combined_as_in_rfc_6040() {
     ];
     for (inner, row) in table {
         for (outer, expected) in ALL.into_iter().zip(row) {
-            assert_eq!(received_v4(inner, outer), expected, "IPv4, inner {inner:?}, outer {outer:?}");
-            assert_eq!(received_v6(inner, outer), expected, "IPv6, inner {inner:?}, outer {outer:?}");
+            assert_eq!(
+                received_v4(inner, outer),
+                expected,
+                "IPv4, inner {inner:?}, outer {outer:?}"
+            );
+            assert_eq!(
+                received_v6(inner, outer),
+                expected,
+                "IPv6, inner {inner:?}, outer {outer:?}"
+            );
         }
     }
 }
@@ -80,7 +92,9 @@ fn ipv4_frame(source: Ipv4Addr, destination: Ipv4Addr, ecn: Ecn) -> Vec<u8> {
     let mut packet = ipv4(source, destination, 17, 64, &udp(b"data"));
     packet[1] = DSCP | ecn.bits();
     packet[10..12].fill(0);
-    let sum = overlay_core::wire::Checksum::new().add_bytes(&packet[..20]).finish();
+    let sum = overlay_core::wire::Checksum::new()
+        .add_bytes(&packet[..20])
+        .finish();
     packet[10..12].copy_from_slice(&sum.to_be_bytes());
     framed(mac(source), mac(destination), EtherType::IPV4, &packet)
 }

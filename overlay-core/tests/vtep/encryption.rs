@@ -9,16 +9,31 @@ use crate::support::*;
 #[test]
 fn an_encrypted_frame_arrives() {
     let (mut sender, mut receiver) = (vtep_with(encrypted()), Vtep::new());
-    let forwarding_table = [(mac(A), Location::Vtep(OTHER_VTEP)), (mac(C), Location::Port(port(9)))].into();
-    receiver.set_network(vni(1), Network { forwarding_table, ..encrypted() }).unwrap();
+    let forwarding_table = [
+        (mac(A), Location::Vtep(OTHER_VTEP)),
+        (mac(C), Location::Port(port(9))),
+    ]
+    .into();
+    receiver
+        .set_network(
+            vni(1),
+            Network {
+                forwarding_table,
+                ..encrypted()
+            },
+        )
+        .unwrap();
     let (mut sealing, mut opening) = (seal(OTHER_VTEP), seal(REMOTE_VTEP));
 
     let bytes = frame(mac(A), mac(C), b"secret");
-    let Verdict::Send { outer, frame } = send(&mut sender, port(1), &bytes) else { panic!() };
+    let Verdict::Send { outer, frame } = send(&mut sender, port(1), &bytes) else {
+        panic!()
+    };
     assert_eq!(outer.encapsulation, Encapsulation::Encrypted(vni(1)));
     let mut datagram = [&[0; Seal::HEADER_LEN][..], frame, &[0; Seal::TAG_LEN]].concat();
     sealing.seal(vni(1), &mut datagram).unwrap();
-    let unopened = receiver.handle_datagram(at(0), OTHER_VTEP, Ecn::NotEct, datagram.clone().leak());
+    let unopened =
+        receiver.handle_datagram(at(0), OTHER_VTEP, Ecn::NotEct, datagram.clone().leak());
     assert_eq!(dropped(unopened), Some(DropReason::NotDecrypted));
 
     let opened = opening.open(OTHER_VTEP, &mut datagram).unwrap();
@@ -31,7 +46,12 @@ fn an_encrypted_frame_arrives() {
 #[test]
 fn an_encrypted_network_drops_plain_datagrams() {
     let mut vtep = vtep_with(encrypted());
-    let plain = receive_at(&mut vtep, at(0), REMOTE_VTEP, &frame(mac(C), mac(A), b"forged"));
+    let plain = receive_at(
+        &mut vtep,
+        at(0),
+        REMOTE_VTEP,
+        &frame(mac(C), mac(A), b"forged"),
+    );
     assert_eq!(dropped(plain), Some(DropReason::NotEncrypted));
 }
 
@@ -58,17 +78,24 @@ fn decrypted_frames_have_the_same_checks_as_plain_ones() {
         let mut datagram = [&[0; Seal::HEADER_LEN][..], &bytes, &[0; Seal::TAG_LEN]].concat();
         sealing.seal(vni(1), &mut datagram).unwrap();
         let opened = opening.open(REMOTE_VTEP, &mut datagram).unwrap();
-        assert_eq!(dropped(vtep.handle_opened(at(0), REMOTE_VTEP, Ecn::NotEct, opened)), reason);
+        assert_eq!(
+            dropped(vtep.handle_opened(at(0), REMOTE_VTEP, Ecn::NotEct, opened)),
+            reason
+        );
     }
 }
 
 fn encrypted() -> Network {
-    Network { encrypted: true, ..network() }
+    Network {
+        encrypted: true,
+        ..network()
+    }
 }
 
 fn seal(local: IpAddr) -> Seal {
     let mut seal = Seal::new(local, Session::new(1));
     let key = SealKey::new(Algorithm::Aes128Gcm, &[7; 16]).unwrap();
-    seal.set_keys(vni(1), KeyId::new(1), &[(KeyId::new(1), key)].into()).unwrap();
+    seal.set_keys(vni(1), KeyId::new(1), &[(KeyId::new(1), key)].into())
+        .unwrap();
     seal
 }

@@ -2,8 +2,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use overlay_core::offload::{Offload, PartialChecksum, SegmentKind, Segmentation};
 use overlay_core::wire::{
-    Checksum, EtherType, EthernetFrame, FragmentationNeeded, Ipv4Packet, Ipv6Packet, PacketTooBig, TcpFlags,
-    TcpHeader, protocol,
+    Checksum, EtherType, EthernetFrame, FragmentationNeeded, Ipv4Packet, Ipv6Packet, PacketTooBig,
+    TcpFlags, TcpHeader, protocol,
 };
 use overlay_core::{DropReason, MacAddr, Network, NetworkError, Verdict, Vtep};
 
@@ -14,25 +14,52 @@ const MTU: u16 = 1400;
 #[test]
 fn packets_up_to_the_mtu_are_forwarded() {
     let mut vtep = vtep();
-    assert!(matches!(send(&mut vtep, port(1), &packet_v4(1400, mac(C))), Verdict::Send { .. }));
-    assert!(matches!(send(&mut vtep, port(1), &packet_v4(1401, mac(C))), Verdict::Reply(_)));
+    assert!(matches!(
+        send(&mut vtep, port(1), &packet_v4(1400, mac(C))),
+        Verdict::Send { .. }
+    ));
+    assert!(matches!(
+        send(&mut vtep, port(1), &packet_v4(1401, mac(C))),
+        Verdict::Reply(_)
+    ));
     assert!(
-        matches!(send(&mut vtep, port(1), &packet_v4(1401, mac(B))), Verdict::Reply(_)),
+        matches!(
+            send(&mut vtep, port(1), &packet_v4(1401, mac(B))),
+            Verdict::Reply(_)
+        ),
         "also to a local port"
     );
-    assert!(matches!(send(&mut vtep, port(1), &packet_v6(1400)), Verdict::Send { .. }));
-    assert!(matches!(send(&mut vtep, port(1), &packet_v6(1401)), Verdict::Reply(_)));
+    assert!(matches!(
+        send(&mut vtep, port(1), &packet_v6(1400)),
+        Verdict::Send { .. }
+    ));
+    assert!(matches!(
+        send(&mut vtep, port(1), &packet_v6(1401)),
+        Verdict::Reply(_)
+    ));
 }
 
 #[test]
 fn an_ipv4_sender_gets_an_error_with_the_mtu() {
     let (mut vtep, bytes) = (vtep(), packet_v4(1450, mac(C)));
-    let Verdict::Reply(reply) = send(&mut vtep, port(1), &bytes) else { panic!() };
+    let Verdict::Reply(reply) = send(&mut vtep, port(1), &bytes) else {
+        panic!()
+    };
     let ethernet = EthernetFrame::parse(reply.frame()).unwrap();
-    assert_eq!((ethernet.header.destination, ethernet.header.source), (mac(A), mac(C)));
+    assert_eq!(
+        (ethernet.header.destination, ethernet.header.source),
+        (mac(A), mac(C))
+    );
     let packet = Ipv4Packet::parse(ethernet.payload).unwrap();
     let (message, quoted) = FragmentationNeeded::parse(&packet).unwrap();
-    assert_eq!(message, FragmentationNeeded { source: C, destination: A, mtu: MTU });
+    assert_eq!(
+        message,
+        FragmentationNeeded {
+            source: C,
+            destination: A,
+            mtu: MTU
+        }
+    );
     assert_eq!(quoted, &bytes[14..][..548]);
     assert_eq!(packet.payload.len() + 20, 576);
 }
@@ -40,10 +67,19 @@ fn an_ipv4_sender_gets_an_error_with_the_mtu() {
 #[test]
 fn an_ipv6_sender_gets_an_error_with_the_mtu() {
     let (mut vtep, bytes) = (vtep(), packet_v6(1450));
-    let Verdict::Reply(reply) = send(&mut vtep, port(1), &bytes) else { panic!() };
+    let Verdict::Reply(reply) = send(&mut vtep, port(1), &bytes) else {
+        panic!()
+    };
     let packet = Ipv6Packet::parse(&reply.frame()[14..]).unwrap();
     let (message, quoted) = PacketTooBig::parse(&packet).unwrap();
-    assert_eq!(message, PacketTooBig { source: C6, destination: A6, mtu: 1400 });
+    assert_eq!(
+        message,
+        PacketTooBig {
+            source: C6,
+            destination: A6,
+            mtu: 1400
+        }
+    );
     assert_eq!(quoted, &bytes[14..][..1232]);
     assert_eq!(packet.payload.len() + 40, 1280);
 }
@@ -53,16 +89,31 @@ fn some_packets_are_dropped_without_an_error() {
     let mut may_be_fragmented = packet_v4(1450, mac(C));
     may_be_fragmented[20] = 0;
     let icmp_error = ip_v4(A, C, protocol::ICMP, &[&[3; 1][..], &[0; 1449]].concat());
-    let to_multicast = multicast(mac(A), A.into(), Ipv4Addr::new(239, 1, 1, 1).into(), &[0; 1450]);
+    let to_multicast = multicast(
+        mac(A),
+        A.into(),
+        Ipv4Addr::new(239, 1, 1, 1).into(),
+        &[0; 1450],
+    );
     let without_source = ip_v4(Ipv4Addr::UNSPECIFIED, C, 17, &[0; 1450]);
     let not_ip = framed(mac(A), mac(C), EtherType::new(0x88b5), &[0; 1450]);
     let icmpv6_error = ipv6(A6, C6, protocol::ICMPV6, 64, &[1; 1450]);
     let icmpv6_error = framed(mac(A), mac(C), EtherType::IPV6, &icmpv6_error);
-    for bytes in [may_be_fragmented, icmp_error, to_multicast, without_source, not_ip, icmpv6_error] {
+    for bytes in [
+        may_be_fragmented,
+        icmp_error,
+        to_multicast,
+        without_source,
+        not_ip,
+        icmpv6_error,
+    ] {
         let mut vtep = vtep();
         // The flags of one packet were changed.
         let bytes = with_header_sum(bytes);
-        assert_eq!(dropped(send(&mut vtep, port(1), &bytes)), Some(DropReason::TooBig));
+        assert_eq!(
+            dropped(send(&mut vtep, port(1), &bytes)),
+            Some(DropReason::TooBig)
+        );
     }
 }
 
@@ -71,10 +122,22 @@ fn the_mtu_applies_to_the_segments_of_a_super_frame() {
     let mut vtep = vtep();
     for (size, fits) in [(1348, true), (1349, false)] {
         let mut bytes = stream(30_000);
-        let segmentation = Segmentation { kind: SegmentKind::Tcp4, size, header_len: 66, ecn: false };
-        let offload = Offload { segmentation: Some(segmentation), ..Offload::NONE };
+        let segmentation = Segmentation {
+            kind: SegmentKind::Tcp4,
+            size,
+            header_len: 66,
+            ecn: false,
+        };
+        let offload = Offload {
+            segmentation: Some(segmentation),
+            ..Offload::NONE
+        };
         let verdict = vtep.handle_frame(at(0), port(1), offload, &mut bytes);
-        assert_eq!(matches!(verdict, Verdict::Send { .. }), fits, "{size} bytes of payload, 52 of headers");
+        assert_eq!(
+            matches!(verdict, Verdict::Send { .. }),
+            fits,
+            "{size} bytes of payload, 52 of headers"
+        );
     }
 }
 
@@ -83,16 +146,33 @@ fn errors_are_limited_to_ten_per_second_and_port() {
     let mut vtep = vtep();
     let bytes = packet_v4(1450, mac(C));
     let errors = |vtep: &mut Vtep, seconds| {
-        (0..100).filter(|_| matches!(send_at(vtep, at(seconds), port(1), &bytes), Verdict::Reply(_))).count()
+        (0..100)
+            .filter(|_| {
+                matches!(
+                    send_at(vtep, at(seconds), port(1), &bytes),
+                    Verdict::Reply(_)
+                )
+            })
+            .count()
     };
     assert_eq!(errors(&mut vtep, 0), 10);
     assert_eq!(errors(&mut vtep, 1), 10);
     assert_eq!(errors(&mut vtep, 1), 0);
     let other = packet_v4(1450, mac(A)).into_iter().enumerate();
-    let other: Vec<u8> =
-        other.map(|(at, byte)| if (6..12).contains(&at) { mac(B).octets()[at - 6] } else { byte }).collect();
+    let other: Vec<u8> = other
+        .map(|(at, byte)| {
+            if (6..12).contains(&at) {
+                mac(B).octets()[at - 6]
+            } else {
+                byte
+            }
+        })
+        .collect();
     assert!(
-        matches!(send_at(&mut vtep, at(1), port(2), &other), Verdict::Reply(_)),
+        matches!(
+            send_at(&mut vtep, at(1), port(2), &other),
+            Verdict::Reply(_)
+        ),
         "the limit of another port"
     );
 }
@@ -106,7 +186,9 @@ fn the_maximum_segment_size_is_lowered_in_both_directions() {
     ] {
         let mut vtep = vtep();
         let bytes = tcp(mac(A), mac(C), &syn(source, destination, announced));
-        let Verdict::Send { frame, .. } = send(&mut vtep, port(1), &bytes) else { panic!() };
+        let Verdict::Send { frame, .. } = send(&mut vtep, port(1), &bytes) else {
+            panic!()
+        };
         assert_eq!(mss(frame), (wanted, true), "sent");
         let clamped = u64::from(wanted != announced);
         assert_eq!(vtep.stats().mss_clamped, clamped);
@@ -126,14 +208,22 @@ fn a_partial_checksum_does_not_change() {
     bytes[50..52].copy_from_slice(&(!pseudo.finish()).to_be_bytes());
     let before = bytes.clone();
 
-    let checksum = Some(PartialChecksum { start: 34, offset: 16 });
-    let offload = Offload { checksum, ..Offload::NONE };
-    let Verdict::Send { frame, .. } = vtep.handle_frame(at(0), port(1), offload, bytes.leak()) else {
+    let checksum = Some(PartialChecksum {
+        start: 34,
+        offset: 16,
+    });
+    let offload = Offload {
+        checksum,
+        ..Offload::NONE
+    };
+    let Verdict::Send { frame, .. } = vtep.handle_frame(at(0), port(1), offload, bytes.leak())
+    else {
         panic!()
     };
     assert_eq!((mss(frame).0, &frame[50..52]), (1360, &before[50..52]));
 
-    let (_, frame) = delivered(receive_at(&mut vtep, at(0), REMOTE_VTEP, &swapped(&before))).unwrap();
+    let (_, frame) =
+        delivered(receive_at(&mut vtep, at(0), REMOTE_VTEP, &swapped(&before))).unwrap();
     assert_eq!(
         (mss(&frame).0, &frame[50..52]),
         (1360, &before[50..52]),
@@ -144,29 +234,65 @@ fn a_partial_checksum_does_not_change() {
 #[test]
 fn an_mtu_below_68_is_refused() {
     let mut vtep = Vtep::new();
-    let too_small = vtep.set_network(vni(1), Network { mtu: Some(67), ..network() });
+    let too_small = vtep.set_network(
+        vni(1),
+        Network {
+            mtu: Some(67),
+            ..network()
+        },
+    );
     assert_eq!(too_small, Err(NetworkError::MtuTooSmall { mtu: 67 }));
-    vtep.set_network(vni(1), Network { mtu: Some(68), ..network() }).unwrap();
+    vtep.set_network(
+        vni(1),
+        Network {
+            mtu: Some(68),
+            ..network()
+        },
+    )
+    .unwrap();
 }
 
 fn vtep() -> Vtep {
-    vtep_with(Network { mtu: Some(MTU), flood: true, ..network() })
+    vtep_with(Network {
+        mtu: Some(MTU),
+        flood: true,
+        ..network()
+    })
 }
 
 fn packet_v4(len: usize, to: MacAddr) -> Vec<u8> {
-    framed(mac(A), to, EtherType::IPV4, &ipv4(A, C, 17, 64, &udp(&vec![0; len - 28])))
+    framed(
+        mac(A),
+        to,
+        EtherType::IPV4,
+        &ipv4(A, C, 17, 64, &udp(&vec![0; len - 28])),
+    )
 }
 
 fn ip_v4(source: Ipv4Addr, destination: Ipv4Addr, protocol: u8, payload: &[u8]) -> Vec<u8> {
-    framed(mac(A), mac(C), EtherType::IPV4, &ipv4(source, destination, protocol, 64, payload))
+    framed(
+        mac(A),
+        mac(C),
+        EtherType::IPV4,
+        &ipv4(source, destination, protocol, 64, payload),
+    )
 }
 
 fn packet_v6(len: usize) -> Vec<u8> {
-    framed(mac(A), mac(C), EtherType::IPV6, &ipv6(A6, C6, 17, 64, &udp(&vec![0; len - 48])))
+    framed(
+        mac(A),
+        mac(C),
+        EtherType::IPV6,
+        &ipv6(A6, C6, 17, 64, &udp(&vec![0; len - 48])),
+    )
 }
 
 fn tcp(source: MacAddr, destination: MacAddr, packet: &[u8]) -> Vec<u8> {
-    let ethertype = if packet[0] >> 4 == 4 { EtherType::IPV4 } else { EtherType::IPV6 };
+    let ethertype = if packet[0] >> 4 == 4 {
+        EtherType::IPV4
+    } else {
+        EtherType::IPV6
+    };
     framed(source, destination, ethertype, packet)
 }
 
@@ -210,14 +336,25 @@ fn with_header_sum(mut frame: Vec<u8>) -> Vec<u8> {
 fn mss(frame: &[u8]) -> (u16, bool) {
     let (source, destination, segment): (IpAddr, IpAddr, &[u8]) = if frame[14] >> 4 == 4 {
         let packet = Ipv4Packet::parse(&frame[14..]).unwrap();
-        (packet.header.source.into(), packet.header.destination.into(), packet.payload)
+        (
+            packet.header.source.into(),
+            packet.header.destination.into(),
+            packet.payload,
+        )
     } else {
         let packet = Ipv6Packet::parse(&frame[14..]).unwrap();
         let addr = |addr: Ipv6Addr| IpAddr::V6(addr);
-        (addr(packet.header.source), addr(packet.header.destination), packet.payload)
+        (
+            addr(packet.header.source),
+            addr(packet.header.destination),
+            packet.payload,
+        )
     };
     let sum = Checksum::new()
         .add_pseudo_header(source, destination, protocol::TCP, segment.len() as u16)
         .add_bytes(segment);
-    (u16::from_be_bytes([segment[22], segment[23]]), sum.is_valid())
+    (
+        u16::from_be_bytes([segment[22], segment[23]]),
+        sum.is_valid(),
+    )
 }

@@ -14,7 +14,10 @@ fn a_port_uses_only_its_allowed_source_addresses() {
     assert!(passes(&mut vtep, &packet_from(A.into(), &udp)));
     assert!(passes(&mut vtep, &packet_from(A6.into(), &udp)));
     for other in OTHERS {
-        assert!(!passes(&mut vtep, &packet_from(other.into(), &udp)), "{other}");
+        assert!(
+            !passes(&mut vtep, &packet_from(other.into(), &udp)),
+            "{other}"
+        );
     }
     assert!(!passes(&mut vtep, &packet_from(C6.into(), &udp)));
     assert_eq!(vtep.stats().dropped(DropReason::SpoofedIp), 4);
@@ -23,15 +26,26 @@ fn a_port_uses_only_its_allowed_source_addresses() {
 #[test]
 fn a_port_that_is_not_listed_uses_any_address() {
     let mut vtep = vtep_with_source_guard();
-    let bytes = framed(mac(B), mac(C), EtherType::IPV4, &ipv4(OTHERS[2], C, 17, 64, &udp(b"hi")));
-    assert!(matches!(send(&mut vtep, port(2), &bytes), Verdict::Send { .. }));
+    let bytes = framed(
+        mac(B),
+        mac(C),
+        EtherType::IPV4,
+        &ipv4(OTHERS[2], C, 17, 64, &udp(b"hi")),
+    );
+    assert!(matches!(
+        send(&mut vtep, port(2), &bytes),
+        Verdict::Send { .. }
+    ));
 }
 
 #[test]
 fn arp_packets_need_an_allowed_sender_address() {
     let mut vtep = vtep_with_source_guard();
     for operation in [ArpOperation::Request, ArpOperation::Reply] {
-        assert!(!passes(&mut vtep, &arp(operation, B, mac(A), C)), "{operation:?}");
+        assert!(
+            !passes(&mut vtep, &arp(operation, B, mac(A), C)),
+            "{operation:?}"
+        );
     }
     assert!(passes(&mut vtep, &arp(ArpOperation::Request, A, mac(A), C)));
     let probe = arp(ArpOperation::Request, Ipv4Addr::UNSPECIFIED, mac(A), C);
@@ -49,12 +63,27 @@ fn neighbour_discovery_needs_allowed_addresses() {
         dropped(send(vtep, port(1), &bytes)) == Some(DropReason::SpoofedIp)
     };
     assert!(!spoofed(&mut vtep, 136, A6, A6));
-    assert!(spoofed(&mut vtep, 136, A6, C6), "advertisement for another address");
-    assert!(spoofed(&mut vtep, 136, C6, A6), "advertisement from another address");
+    assert!(
+        spoofed(&mut vtep, 136, A6, C6),
+        "advertisement for another address"
+    );
+    assert!(
+        spoofed(&mut vtep, 136, C6, A6),
+        "advertisement from another address"
+    );
     assert!(!spoofed(&mut vtep, 135, A6, C6), "solicitation");
-    assert!(spoofed(&mut vtep, 135, C6, A6), "solicitation from another address");
-    assert!(!spoofed(&mut vtep, 135, unspecified, A6), "duplicate address detection");
-    assert!(spoofed(&mut vtep, 135, unspecified, C6), "duplicate address detection for another address");
+    assert!(
+        spoofed(&mut vtep, 135, C6, A6),
+        "solicitation from another address"
+    );
+    assert!(
+        !spoofed(&mut vtep, 135, unspecified, A6),
+        "duplicate address detection"
+    );
+    assert!(
+        spoofed(&mut vtep, 135, unspecified, C6),
+        "duplicate address detection for another address"
+    );
     assert!(spoofed(&mut vtep, 134, A6, A6), "router advertisement");
     assert!(spoofed(&mut vtep, 137, A6, A6), "redirect");
 }
@@ -68,7 +97,12 @@ fn extension_headers_do_not_hide_a_spoofed_advertisement() {
     let message = icmpv6(A6, destination, &message);
     for options in [0u8, 43, 60] {
         let hidden = [&[protocol::ICMPV6, 0, 1, 4, 0, 0, 0, 0][..], &message].concat();
-        let bytes = framed(mac(A), mac(C), EtherType::IPV6, &ipv6(A6, destination, options, 255, &hidden));
+        let bytes = framed(
+            mac(A),
+            mac(C),
+            EtherType::IPV6,
+            &ipv6(A6, destination, options, 255, &hidden),
+        );
         assert!(!passes(&mut vtep, &bytes), "behind header {options}");
     }
 }
@@ -78,19 +112,31 @@ fn packets_that_need_no_source_address_are_forwarded() {
     let (mut vtep, unspecified) = (vtep_with_source_guard(), Ipv4Addr::UNSPECIFIED);
     let dhcp = [&[0, 68, 0, 67, 0, 8, 0, 0][..]].concat();
     assert!(passes(&mut vtep, &packet_from(unspecified.into(), &dhcp)));
-    assert!(!passes(&mut vtep, &packet_from(unspecified.into(), &udp(b"not DHCP"))));
-    assert!(passes(&mut vtep, &igmp_report(mac(A), unspecified, Ipv4Addr::new(239, 1, 1, 1))));
+    assert!(!passes(
+        &mut vtep,
+        &packet_from(unspecified.into(), &udp(b"not DHCP"))
+    ));
+    assert!(passes(
+        &mut vtep,
+        &igmp_report(mac(A), unspecified, Ipv4Addr::new(239, 1, 1, 1))
+    ));
     let group = Ipv6Addr::new(0xff15, 0, 0, 0, 0, 0, 0, 1);
-    assert!(passes(&mut vtep, &mld_report(mac(A), Ipv6Addr::UNSPECIFIED, group)));
-    assert!(!passes(&mut vtep, &packet_from(Ipv6Addr::UNSPECIFIED.into(), &udp(b""))));
+    assert!(passes(
+        &mut vtep,
+        &mld_report(mac(A), Ipv6Addr::UNSPECIFIED, group)
+    ));
+    assert!(!passes(
+        &mut vtep,
+        &packet_from(Ipv6Addr::UNSPECIFIED.into(), &udp(b""))
+    ));
 }
 
 #[test]
 fn the_link_local_address_of_the_mac_address_is_allowed() {
     let mut vtep = vtep_with_source_guard();
     // 02:42:0a:00:01:03 and 02:42:0a:00:01:04
-    let [own, other] =
-        ["fe80::42:aff:fe00:103", "fe80::42:aff:fe00:104"].map(|text| text.parse::<IpAddr>().unwrap());
+    let [own, other] = ["fe80::42:aff:fe00:103", "fe80::42:aff:fe00:104"]
+        .map(|text| text.parse::<IpAddr>().unwrap());
     assert!(passes(&mut vtep, &packet_from(own, &udp(b""))));
     assert!(!passes(&mut vtep, &packet_from(other, &udp(b""))));
 }
@@ -98,8 +144,18 @@ fn the_link_local_address_of_the_mac_address_is_allowed() {
 /// A UDP frame from A to C.
 fn packet_from(source: IpAddr, payload: &[u8]) -> Vec<u8> {
     match source {
-        IpAddr::V4(source) => framed(mac(A), mac(C), EtherType::IPV4, &ipv4(source, C, 17, 64, payload)),
-        IpAddr::V6(source) => framed(mac(A), mac(C), EtherType::IPV6, &ipv6(source, C6, 17, 64, payload)),
+        IpAddr::V4(source) => framed(
+            mac(A),
+            mac(C),
+            EtherType::IPV4,
+            &ipv4(source, C, 17, 64, payload),
+        ),
+        IpAddr::V6(source) => framed(
+            mac(A),
+            mac(C),
+            EtherType::IPV6,
+            &ipv6(source, C6, 17, 64, payload),
+        ),
     }
 }
 
@@ -111,15 +167,30 @@ fn passes(vtep: &mut Vtep, frame: &[u8]) -> bool {
 
 fn vtep_with_source_guard() -> Vtep {
     let guard = [(port(1), [A.into(), A6.into()].into())].into();
-    vtep_with(Network { flood: true, allowed_sources: guard, ..network() })
+    vtep_with(Network {
+        flood: true,
+        allowed_sources: guard,
+        ..network()
+    })
 }
 
 #[test]
 fn an_empty_list_allows_no_ip_packet() {
     let guard = [(port(1), [].into())].into();
-    let mut vtep = vtep_with(Network { allowed_sources: guard, ..network() });
+    let mut vtep = vtep_with(Network {
+        allowed_sources: guard,
+        ..network()
+    });
     assert!(!passes(&mut vtep, &packet_from(A.into(), &udp(b""))));
-    assert!(!passes(&mut vtep, &arp(ArpOperation::Request, A, mac(A), C)));
-    let other = framed(mac(A), mac(C), EtherType::new(0x88b5), b"neither IP nor ARP");
+    assert!(!passes(
+        &mut vtep,
+        &arp(ArpOperation::Request, A, mac(A), C)
+    ));
+    let other = framed(
+        mac(A),
+        mac(C),
+        EtherType::new(0x88b5),
+        b"neither IP nor ARP",
+    );
     assert!(passes(&mut vtep, &other));
 }

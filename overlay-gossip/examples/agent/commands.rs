@@ -17,7 +17,10 @@ pub(crate) struct Commands {
 
 impl Commands {
     pub(crate) fn new(agent: Agent) -> Self {
-        Self { agent, queries: BTreeMap::new() }
+        Self {
+            agent,
+            queries: BTreeMap::new(),
+        }
     }
 
     /// Stores received queries for the command `answer`.
@@ -44,13 +47,17 @@ impl Commands {
                 print_query(id);
             }
             ("answer", name, text) if !name.is_empty() => {
-                let query =
-                    self.queries.remove(name).ok_or_else(|| format!("no query {name} was received"))?;
+                let query = self
+                    .queries
+                    .remove(name)
+                    .ok_or_else(|| format!("no query {name} was received"))?;
                 self.agent.respond_to_query(query, text.to_owned().into());
             }
             ("join", peer, _) if !peer.is_empty() => {
                 for peer in args.split_whitespace() {
-                    self.agent.join(vec![peer.parse().map_err(|_| format!("{peer} is not IP:PORT"))?]);
+                    self.agent.join(vec![
+                        peer.parse().map_err(|_| format!("{peer} is not IP:PORT"))?,
+                    ]);
                 }
             }
             ("join-network", network, "") => self.agent.join_network(NetworkId::new(network)?),
@@ -71,9 +78,18 @@ impl Commands {
         Ok(())
     }
 
-    async fn publish(&self, path: &str, key: &str, phase: Phase, value: &str) -> Result<(), Box<dyn Error>> {
+    async fn publish(
+        &self,
+        path: &str,
+        key: &str,
+        phase: Phase,
+        value: &str,
+    ) -> Result<(), Box<dyn Error>> {
         let (network, table) = parse_table(path)?;
-        Ok(self.agent.try_publish(network, table, key, phase, value.to_owned().into()).await?)
+        Ok(self
+            .agent
+            .try_publish(network, table, key, phase, value.to_owned().into())
+            .await?)
     }
 }
 
@@ -85,12 +101,17 @@ fn parse_table(path: &str) -> Result<(NetworkId, &str), Box<dyn Error>> {
 
 /// Parses `[PAYLOAD] [--node NAME]... [--tag KEY=PATTERN]...`.
 fn parse_query(name: &str, options: &str) -> Result<Query, Box<dyn Error>> {
-    let mut query = Query { ack: true, ..Query::new(name, "") };
+    let mut query = Query {
+        ack: true,
+        ..Query::new(name, "")
+    };
     let mut payload = Vec::new();
     let mut words = options.split_whitespace();
     while let Some(word) = words.next() {
         match word {
-            "--node" => query.nodes.push(NodeName::new(words.next().ok_or("--node needs a name")?)?),
+            "--node" => query
+                .nodes
+                .push(NodeName::new(words.next().ok_or("--node needs a name")?)?),
             "--tag" => {
                 let tag = words.next().and_then(|tag| tag.split_once('='));
                 let (key, pattern) = tag.ok_or("--tag needs KEY=PATTERN")?;

@@ -1,5 +1,9 @@
 //! A member of a memberlist or serf cluster: prints events as JSON and reads commands.
-#![allow(clippy::print_stdout, clippy::print_stderr, reason = "prints to the terminal")]
+#![allow(
+    clippy::print_stdout,
+    clippy::print_stderr,
+    reason = "prints to the terminal"
+)]
 
 mod commands;
 mod options;
@@ -38,13 +42,23 @@ async fn main() -> ExitCode {
 }
 
 async fn run(options: Options) -> Result<(), Box<dyn Error>> {
-    let Options { config, serf, bind, advertise, join } = options;
+    let Options {
+        config,
+        serf,
+        bind,
+        advertise,
+        join,
+    } = options;
     let agent = match serf {
         Some(serf) => Agent::bind_serf(config, serf, bind, advertise).await,
         None => Agent::bind(config, bind, advertise).await,
     };
     let (agent, mut events) = agent.map_err(|error| format!("{bind}: {error}"))?;
-    eprintln!("agent: {} listens on {} (UDP and TCP)", agent.name(), agent.local_addr());
+    eprintln!(
+        "agent: {} listens on {} (UDP and TCP)",
+        agent.name(),
+        agent.local_addr()
+    );
     agent.join(join);
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;

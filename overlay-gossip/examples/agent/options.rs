@@ -59,7 +59,8 @@ pub(crate) struct Options {
 pub(crate) fn parse(mut args: impl Iterator<Item = String>) -> Result<Option<Options>, String> {
     let mut name = format!("agent-{}", std::process::id());
     let (mut bind, mut advertise) = (SocketAddr::from(([127, 0, 0, 1], 7946)), None);
-    let (mut join, mut keys, mut label, mut compress) = (Vec::new(), Vec::new(), String::new(), false);
+    let (mut join, mut keys, mut label, mut compress) =
+        (Vec::new(), Vec::new(), String::new(), false);
     let (mut speaks_serf, mut tags) = (false, serf::Tags::new());
     let (mut profile, mut has_extensions) = (Profile::Lan, true);
     while let Some(option) = args.next() {
@@ -69,14 +70,20 @@ pub(crate) fn parse(mut args: impl Iterator<Item = String>) -> Result<Option<Opt
             "--compress" => compress = true,
             "--compat" => has_extensions = false,
             _ => {
-                let value = args.next().ok_or_else(|| format!("{option} needs a value, or is no option"))?;
+                let value = args
+                    .next()
+                    .ok_or_else(|| format!("{option} needs a value, or is no option"))?;
                 let error = |reason: &dyn Display| format!("{option} {value}: {reason}");
                 match option.as_str() {
                     "--bind" => bind = value.parse().map_err(|_| error(&"not IP:PORT"))?,
-                    "--advertise" => advertise = Some(value.parse().map_err(|_| error(&"not IP:PORT"))?),
+                    "--advertise" => {
+                        advertise = Some(value.parse().map_err(|_| error(&"not IP:PORT"))?)
+                    }
                     "--join" => join.push(value.parse().map_err(|_| error(&"not IP:PORT"))?),
                     "--name" => name.clone_from(&value),
-                    "--key" => keys.push(Key::from_base64(&value).map_err(|reason| error(&reason))?),
+                    "--key" => {
+                        keys.push(Key::from_base64(&value).map_err(|reason| error(&reason))?)
+                    }
                     "--label" => label.clone_from(&value),
                     "--profile" => {
                         profile = match value.as_str() {
@@ -89,7 +96,9 @@ pub(crate) fn parse(mut args: impl Iterator<Item = String>) -> Result<Option<Opt
                     }
                     "--tag" => {
                         speaks_serf = true;
-                        let (key, value) = value.split_once('=').ok_or_else(|| error(&"not KEY=VALUE"))?;
+                        let (key, value) = value
+                            .split_once('=')
+                            .ok_or_else(|| error(&"not KEY=VALUE"))?;
                         tags.insert(key, value).map_err(|reason| error(&reason))?;
                     }
                     _ => return Err(format!("no option {option}")),
@@ -99,9 +108,23 @@ pub(crate) fn parse(mut args: impl Iterator<Item = String>) -> Result<Option<Opt
     }
     let name = NodeName::new(&name).map_err(|error| format!("--name {name}: {error}"))?;
     let config = Config::new(name, profile);
-    let config = if has_extensions { config } else { config.without_extensions() };
-    let versions = if speaks_serf { ProtocolVersions::SERF } else { ProtocolVersions::MEMBERLIST };
-    let config = Config { keys, label, compress, versions, ..config };
+    let config = if has_extensions {
+        config
+    } else {
+        config.without_extensions()
+    };
+    let versions = if speaks_serf {
+        ProtocolVersions::SERF
+    } else {
+        ProtocolVersions::MEMBERLIST
+    };
+    let config = Config {
+        keys,
+        label,
+        compress,
+        versions,
+        ..config
+    };
     // The serf agent delays user events to merge equal ones. This one does it only for comparisons.
     let (quiescent_period, coalesce_period) = if has_extensions { (0, 0) } else { (1, 3) };
     let serf = speaks_serf.then(|| serf::Options {
@@ -109,5 +132,11 @@ pub(crate) fn parse(mut args: impl Iterator<Item = String>) -> Result<Option<Opt
         quiescent_period: Duration::from_secs(quiescent_period),
         coalesce_period: Duration::from_secs(coalesce_period),
     });
-    Ok(Some(Options { config, serf, bind, advertise: advertise.unwrap_or(bind), join }))
+    Ok(Some(Options {
+        config,
+        serf,
+        bind,
+        advertise: advertise.unwrap_or(bind),
+        join,
+    }))
 }

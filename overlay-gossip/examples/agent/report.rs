@@ -45,7 +45,10 @@ pub(crate) fn print_records(network: &NetworkId, table: &str, records: &TableSna
     );
 }
 
-#[allow(clippy::wildcard_enum_match_arm, reason = "other events are printed as text")]
+#[allow(
+    clippy::wildcard_enum_match_arm,
+    reason = "other events are printed as text"
+)]
 fn event_to_json(event: &Event) -> Value {
     match event {
         Event::MemberUp { name, addr } => {
@@ -54,7 +57,11 @@ fn event_to_json(event: &Event) -> Value {
         Event::MemberUpdated { name, addr } => {
             json!({ "event": "member-update", "name": name.as_str(), "addr": addr.to_string() })
         }
-        Event::AddrChanged { name, old_addr, addr } => json!({
+        Event::AddrChanged {
+            name,
+            old_addr,
+            addr,
+        } => json!({
             "event": "addr-changed", "name": name.as_str(), "was": old_addr.to_string(), "addr": addr.to_string() }),
         Event::MemberSuspect { name, by } => {
             json!({ "event": "suspect", "name": name.as_str(), "by": by.as_str() })
@@ -73,12 +80,22 @@ fn event_to_json(event: &Event) -> Value {
         Event::Serf(serf::Event::QueryAck { query, from }) => {
             json!({ "event": "query-ack", "query": query.to_string(), "name": from.as_str() })
         }
-        Event::Serf(serf::Event::QueryResponse { query, from, payload }) => json!({
+        Event::Serf(serf::Event::QueryResponse {
+            query,
+            from,
+            payload,
+        }) => json!({
             "event": "query-answer", "query": query.to_string(), "name": from.as_str(),
             "payload": String::from_utf8_lossy(payload) }),
-        Event::Serf(serf::Event::QueryFinished { query, acks, responses }) => json!({
+        Event::Serf(serf::Event::QueryFinished {
+            query,
+            acks,
+            responses,
+        }) => json!({
             "event": "query-ended", "query": query.to_string(), "acks": acks, "answers": responses }),
-        Event::Serf(serf::Event::KeysChanged { keys }) => json!({ "event": "keys", "count": keys.len() }),
+        Event::Serf(serf::Event::KeysChanged { keys }) => {
+            json!({ "event": "keys", "count": keys.len() })
+        }
         Event::Joined { peer, members } => {
             json!({ "event": "joined", "peer": peer.to_string(), "members": members })
         }
@@ -97,7 +114,11 @@ fn event_to_json(event: &Event) -> Value {
             json!({ "event": "accused", "by": by.as_str(), "incarnation": incarnation })
         }
         Event::UdpBlocked { name } => json!({ "event": "udp-blocked", "name": name.as_str() }),
-        Event::NameConflict { name, known, claimed } => json!({
+        Event::NameConflict {
+            name,
+            known,
+            claimed,
+        } => json!({
             "event": "name-conflict", "name": name.as_str(), "known": known.to_string(),
             "claimed": claimed.to_string() }),
         Event::Left => json!({ "event": "left" }),
@@ -106,7 +127,9 @@ fn event_to_json(event: &Event) -> Value {
 }
 
 fn print_line(mut fields: Value) {
-    let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+    let now = SystemTime::now()
+        .duration_since(SystemTime::UNIX_EPOCH)
+        .unwrap_or_default();
     if let Some(fields) = fields.as_object_mut() {
         let now = u64::try_from(now.as_millis()).unwrap_or(u64::MAX);
         fields.insert("t_ms".into(), now.into());

@@ -93,8 +93,14 @@ fn push_pull(r: &mut Reader<'_>) -> Result<Value> {
     for _ in 0..count(&header, "Nodes")? {
         nodes.push(message_fields(r, 6)?);
     }
-    let state = r.0.get(..count(&header, "UserStateLen")?).ok_or("truncated")?;
-    let user = if state.is_empty() { Value::Null } else { user_message(state)? };
+    let state =
+        r.0.get(..count(&header, "UserStateLen")?)
+            .ok_or("truncated")?;
+    let user = if state.is_empty() {
+        Value::Null
+    } else {
+        user_message(state)?
+    };
     Ok(json!({ "header": header, "nodes": nodes, "user": user }))
 }
 
@@ -108,10 +114,14 @@ fn message(message: &[u8], depth: usize) -> Result<Value> {
     let content = match kind {
         7 => {
             let (&count, rest) = body.split_first().ok_or("truncated")?;
-            let (lens, mut bodies) = rest.split_at_checked(usize::from(count) * 2).ok_or("truncated")?;
+            let (lens, mut bodies) = rest
+                .split_at_checked(usize::from(count) * 2)
+                .ok_or("truncated")?;
             let mut parts = Vec::new();
             for len in lens.chunks_exact(2) {
-                let len = len.iter().fold(0, |len, byte| len * 256 + usize::from(*byte));
+                let len = len
+                    .iter()
+                    .fold(0, |len, byte| len * 256 + usize::from(*byte));
                 let (part, after) = bodies.split_at_checked(len).ok_or("truncated")?;
                 bodies = after;
                 parts.push(self::message(part, depth + 1)?);
@@ -132,14 +142,18 @@ fn message(message: &[u8], depth: usize) -> Result<Value> {
 /// The fields of a message. Addresses, metadata and coordinates are decoded, too.
 fn message_fields(r: &mut Reader<'_>, kind: u8) -> Result<Value> {
     let fields = map(r, |key, mut r| {
-        let Ok(Token::Raw(raw)) = r.token() else { return (key == "Meta" && kind == 6).then(|| "".into()) };
+        let Ok(Token::Raw(raw)) = r.token() else {
+            return (key == "Meta" && kind == 6).then(|| "".into());
+        };
         match key {
             "Meta" => Some(metadata(raw)),
             "Addr" | "SourceAddr" if !raw.is_empty() => Some(address(raw)),
             "Vsn" => Some(raw.to_vec().into()),
             "Payload" if kind == 2 => {
                 let (version, coordinate) = raw.split_first()?;
-                Some(json!({ "pingVersion": version, "coordinate": value(&mut Reader(coordinate)).ok()? }))
+                Some(
+                    json!({ "pingVersion": version, "coordinate": value(&mut Reader(coordinate)).ok()? }),
+                )
             }
             _ => None,
         }
@@ -148,7 +162,9 @@ fn message_fields(r: &mut Reader<'_>, kind: u8) -> Result<Value> {
 }
 
 fn metadata(raw: &[u8]) -> Value {
-    let tags = raw.strip_prefix(&[0xff]).and_then(|tags| value(&mut Reader(tags)).ok());
+    let tags = raw
+        .strip_prefix(&[0xff])
+        .and_then(|tags| value(&mut Reader(tags)).ok());
     tags.map_or_else(|| bytes(raw), |tags| json!({ "serf_tags": tags }))
 }
 
@@ -160,13 +176,17 @@ fn user_message(body: &[u8]) -> Result<Value> {
     }
     let mut r = Reader(rest);
     let body = value(&mut r)?;
-    let kind = SERF_MESSAGE_TYPES.get(usize::from(kind)).map_or(Value::from(kind), |name| Value::from(*name));
+    let kind = SERF_MESSAGE_TYPES
+        .get(usize::from(kind))
+        .map_or(Value::from(kind), |name| Value::from(*name));
     Ok(json!({ "serf": kind, "body": body, "trailing": r.0.len() }))
 }
 
 fn label(payload: &[u8]) -> Result<(&[u8], &[u8])> {
     match payload {
-        [244, len, rest @ ..] => Ok(rest.split_at_checked(usize::from(*len)).ok_or("truncated")?),
+        [244, len, rest @ ..] => Ok(rest
+            .split_at_checked(usize::from(*len))
+            .ok_or("truncated")?),
         _ => Ok((&[], payload)),
     }
 }
@@ -185,12 +205,18 @@ fn field<'a>(r: &mut Reader<'a>, wanted: &str) -> Result<&'a [u8]> {
 }
 
 fn count(header: &Map<String, Value>, key: &str) -> Result<usize> {
-    let count = header.get(key).and_then(Value::as_u64).ok_or_else(|| format!("no {key}"))?;
+    let count = header
+        .get(key)
+        .and_then(Value::as_u64)
+        .ok_or_else(|| format!("no {key}"))?;
     Ok(usize::try_from(count)?)
 }
 
 fn type_name(kind: u8) -> Result<&'static str> {
-    MESSAGE_TYPES.get(usize::from(kind)).copied().ok_or_else(|| format!("unknown message type {kind}").into())
+    MESSAGE_TYPES
+        .get(usize::from(kind))
+        .copied()
+        .ok_or_else(|| format!("unknown message type {kind}").into())
 }
 
 const MESSAGE_TYPES: [&str; 14] = [

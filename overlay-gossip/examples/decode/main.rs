@@ -1,5 +1,9 @@
 //! Prints the content of memberlist and serf packets as JSON.
-#![allow(clippy::print_stdout, clippy::print_stderr, reason = "prints to the terminal")]
+#![allow(
+    clippy::print_stdout,
+    clippy::print_stderr,
+    reason = "prints to the terminal"
+)]
 
 mod layers;
 mod value;
@@ -51,7 +55,10 @@ fn main() -> ExitCode {
     if files.is_empty() {
         let example = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/vectors/plain-04-ping.hex");
         files.push(example.display().to_string());
-        eprintln!("decode: no file given (see --help); using {}", example.display());
+        eprintln!(
+            "decode: no file given (see --help); using {}",
+            example.display()
+        );
     }
     let mut code = ExitCode::SUCCESS;
     for file in &files {
@@ -70,16 +77,29 @@ fn main() -> ExitCode {
 fn decode(file: &str, keys: &[Key], is_stream: bool) -> Result<String, Box<dyn Error>> {
     let bytes = parse_hex(&std::fs::read_to_string(file)?)?;
     let envelope = Envelope::new(keys, "");
-    let decoder = layers::Decoder { envelope: &envelope, has_keys: !keys.is_empty() };
-    let value = if is_stream { decoder.stream(&bytes)? } else { decoder.datagram(&bytes)? };
+    let decoder = layers::Decoder {
+        envelope: &envelope,
+        has_keys: !keys.is_empty(),
+    };
+    let value = if is_stream {
+        decoder.stream(&bytes)?
+    } else {
+        decoder.datagram(&bytes)?
+    };
     Ok(serde_json::to_string_pretty(&value)?)
 }
 
 fn parse_hex(text: &str) -> Result<Vec<u8>, Box<dyn Error>> {
-    let digits = text.lines().filter(|line| !line.starts_with('#')).flat_map(str::chars);
+    let digits = text
+        .lines()
+        .filter(|line| !line.starts_with('#'))
+        .flat_map(str::chars);
     let digits: Vec<u32> = digits
         .filter(|c| !c.is_whitespace())
-        .map(|c| c.to_digit(16).ok_or_else(|| format!("{c:?} is not a hexadecimal digit")))
+        .map(|c| {
+            c.to_digit(16)
+                .ok_or_else(|| format!("{c:?} is not a hexadecimal digit"))
+        })
         .collect::<Result<_, _>>()?;
     let pairs = digits.chunks(2).map(|pair| match pair {
         [high, low] => u8::try_from(high * 16 + low).map_err(|_| "not a byte"),

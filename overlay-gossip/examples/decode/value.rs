@@ -18,7 +18,9 @@ pub(crate) fn map(
     r: &mut Reader<'_>,
     mut convert: impl FnMut(&str, Reader<'_>) -> Option<Value>,
 ) -> Result<Map<String, Value>> {
-    let Token::Map(len) = r.token()? else { return Err("not a map".into()) };
+    let Token::Map(len) = r.token()? else {
+        return Err("not a map".into());
+    };
     let mut fields = Map::new();
     for _ in 0..len {
         let key = key(r)?;
@@ -85,7 +87,9 @@ fn nested_value(r: &mut Reader<'_>, depth: usize) -> Result<Value> {
 
 fn key(r: &mut Reader<'_>) -> Result<String> {
     let token = r.token()?;
-    let Token::Raw(key) = token else { return Err(format!("{token:?} is not the name of a field").into()) };
+    let Token::Raw(key) = token else {
+        return Err(format!("{token:?} is not the name of a field").into());
+    };
     Ok(String::from_utf8_lossy(key).into_owned())
 }
 

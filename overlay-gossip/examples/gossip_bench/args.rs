@@ -17,7 +17,12 @@ pub(crate) struct Args {
     #[arg(long, default_value_t = 3)]
     pub(crate) kills: u16,
     /// Kinds of clusters
-    #[arg(long, value_enum, value_delimiter = ',', default_value = "serf,fast,compat")]
+    #[arg(
+        long,
+        value_enum,
+        value_delimiter = ',',
+        default_value = "serf,fast,compat"
+    )]
     pub(crate) peers: Vec<ClusterKind>,
     /// Seconds between the joins and the measurement of the idle cluster
     #[arg(long, default_value_t = 20)]

@@ -54,8 +54,15 @@ impl Cluster {
         for process in starting {
             agents.push(Some(process.await??));
         }
-        let mut cluster = Self { agents, events: Events::new(received_reports) };
-        if !cluster.events.wait(&[Event::Ready], nodes, Instant::now() + TIMEOUT).await {
+        let mut cluster = Self {
+            agents,
+            events: Events::new(received_reports),
+        };
+        if !cluster
+            .events
+            .wait(&[Event::Ready], nodes, Instant::now() + TIMEOUT)
+            .await
+        {
             return Err(format!("not all of {nodes} agents ({}) are ready", kind.name()).into());
         }
         sleep(Duration::from_secs(1) + Duration::from_millis(10) * u32::try_from(nodes)?).await;
@@ -116,7 +123,9 @@ impl Cluster {
             process.kill()?;
             tokio::spawn(process.end());
         }
-        Ok(self.wait(&[Event::Failed(victim)], self.running(), start, TIMEOUT).await)
+        Ok(self
+            .wait(&[Event::Failed(victim)], self.running(), start, TIMEOUT)
+            .await)
     }
 
     /// A random agent sends a user event, until all have received it.
@@ -127,7 +136,9 @@ impl Cluster {
         if let Some(agent) = self.agents.get_mut(sender).and_then(Option::as_mut) {
             agent.send_event().await?;
         }
-        Ok(self.wait(&[Event::User], self.running(), start, EVENT_TIMEOUT).await)
+        Ok(self
+            .wait(&[Event::User], self.running(), start, EVENT_TIMEOUT)
+            .await)
     }
 
     /// A random agent leaves, until all others know.
@@ -139,7 +150,9 @@ impl Cluster {
         if let Some(agent) = &mut agent {
             agent.leave().await?;
         }
-        let times = self.wait(&[Event::Left(leaving)], self.running(), start, TIMEOUT).await;
+        let times = self
+            .wait(&[Event::Left(leaving)], self.running(), start, TIMEOUT)
+            .await;
         if let Some(agent) = agent {
             agent.end().await;
         }
@@ -164,23 +177,43 @@ impl Cluster {
     }
 
     fn random_agent(&self) -> usize {
-        let running: Vec<usize> =
-            self.agents.iter().enumerate().filter(|(_, agent)| agent.is_some()).map(|(i, _)| i).collect();
+        let running: Vec<usize> = self
+            .agents
+            .iter()
+            .enumerate()
+            .filter(|(_, agent)| agent.is_some())
+            .map(|(i, _)| i)
+            .collect();
         let index = rand::rng().random_range(0..running.len().max(1));
         running.get(index).copied().unwrap_or_default()
     }
 
     /// Waits until each event was reported by this number of observers.
-    async fn wait(&mut self, events: &[Event], observers: usize, start: Instant, timeout: Duration) -> Times {
+    async fn wait(
+        &mut self,
+        events: &[Event],
+        observers: usize,
+        start: Instant,
+        timeout: Duration,
+    ) -> Times {
         let end = start + timeout;
         let is_complete = self.events.wait(events, observers, end).await;
-        let mut times: Vec<Instant> = events.iter().flat_map(|event| self.events.times(*event)).collect();
+        let mut times: Vec<Instant> = events
+            .iter()
+            .flat_map(|event| self.events.times(*event))
+            .collect();
         if !is_complete {
             times.push(end);
         }
         times.sort();
-        let seconds = times.iter().map(|at| at.saturating_duration_since(start).as_secs_f64()).collect();
-        Times { seconds, is_complete }
+        let seconds = times
+            .iter()
+            .map(|at| at.saturating_duration_since(start).as_secs_f64())
+            .collect();
+        Times {
+            seconds,
+            is_complete,
+        }
     }
 }
 

@@ -63,14 +63,20 @@ impl Events {
 
     /// When the observers have reported this event.
     pub(crate) fn times(&self, event: Event) -> impl Iterator<Item = Instant> {
-        self.times.get(&event).into_iter().flat_map(|observers| observers.values().copied())
+        self.times
+            .get(&event)
+            .into_iter()
+            .flat_map(|observers| observers.values().copied())
     }
 
     /// Waits until each event was reported by this number of observers. `false`: `end` has come before.
     pub(crate) async fn wait(&mut self, events: &[Event], observers: usize, end: Instant) -> bool {
         loop {
             self.receive_all();
-            if events.iter().all(|event| self.times.get(event).map_or(0, BTreeMap::len) >= observers) {
+            if events
+                .iter()
+                .all(|event| self.times.get(event).map_or(0, BTreeMap::len) >= observers)
+            {
                 return true;
             }
             match timeout_at(end, self.reports.recv()).await {
@@ -89,7 +95,9 @@ impl Events {
     fn add(&mut self, report: Report) {
         match report.event {
             Event::Failed(subject) if !self.killed.contains(&subject) => self.false_deaths += 1,
-            Event::Suspect(subject) if !self.killed.contains(&subject) => self.false_suspicions += 1,
+            Event::Suspect(subject) if !self.killed.contains(&subject) => {
+                self.false_suspicions += 1
+            }
             Event::Up(subject) if subject == report.observer => return,
             Event::Ready
             | Event::Up(_)
@@ -98,6 +106,10 @@ impl Events {
             | Event::Left(_)
             | Event::User => {}
         }
-        self.times.entry(report.event).or_default().entry(report.observer).or_insert(report.at);
+        self.times
+            .entry(report.event)
+            .or_default()
+            .entry(report.observer)
+            .or_insert(report.at);
     }
 }

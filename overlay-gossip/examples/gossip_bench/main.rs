@@ -33,7 +33,11 @@ use crate::args::Args;
 
 fn main() -> ExitCode {
     let args = Args::parse();
-    let result = if args.inside { measure(&args) } else { namespaces::run_inside() };
+    let result = if args.inside {
+        measure(&args)
+    } else {
+        namespaces::run_inside()
+    };
     result.unwrap_or_else(|error| {
         eprintln!("gossip-bench: {error}");
         ExitCode::FAILURE
@@ -43,7 +47,9 @@ fn main() -> ExitCode {
 /// Runs all rounds. This is the first process of its namespace, so all others end with it.
 fn measure(args: &Args) -> Result<ExitCode, Box<dyn std::error::Error>> {
     namespaces::enable_loopback()?;
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?;
     let report = runtime.block_on(async {
         tokio::select! {
             report = rounds::run(args) => report,
@@ -58,7 +64,11 @@ fn measure(args: &Args) -> Result<ExitCode, Box<dyn std::error::Error>> {
     } else {
         print!("{report}")
     }
-    Ok(if report.failures.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(if report.failures.is_empty() {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::FAILURE
+    })
 }
 
 /// Returns when the parent process has ended.

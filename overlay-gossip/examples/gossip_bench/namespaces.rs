@@ -23,15 +23,23 @@ pub(crate) fn run_inside() -> Result<ExitCode, Box<dyn Error>> {
     let stdin = child.stdin.take();
     let status = child.wait()?;
     drop(stdin);
-    Ok(status.code().and_then(|code| u8::try_from(code).ok()).map_or(ExitCode::FAILURE, ExitCode::from))
+    Ok(status
+        .code()
+        .and_then(|code| u8::try_from(code).ok())
+        .map_or(ExitCode::FAILURE, ExitCode::from))
 }
 
 /// In a new network namespace, the loopback interface is down.
 pub(crate) fn enable_loopback() -> Result<(), Box<dyn Error>> {
-    match Command::new("ip").args(["link", "set", "lo", "up"]).status() {
+    match Command::new("ip")
+        .args(["link", "set", "lo", "up"])
+        .status()
+    {
         Ok(status) if status.success() => Ok(()),
         Ok(status) => Err(format!("ip link set lo up: {status}").into()),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Err("ip not found: install iproute2".into()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            Err("ip not found: install iproute2".into())
+        }
         Err(error) => Err(format!("ip: {error}").into()),
     }
 }
@@ -39,7 +47,12 @@ pub(crate) fn enable_loopback() -> Result<(), Box<dyn Error>> {
 /// Options of `unshare` that work here: as root without, otherwise with a user namespace.
 fn working_options() -> Result<Option<&'static [&'static str]>, Box<dyn Error>> {
     for options in [ROOT_OPTIONS, USER_OPTIONS] {
-        match Command::new("unshare").args(options).arg("true").stderr(Stdio::null()).status() {
+        match Command::new("unshare")
+            .args(options)
+            .arg("true")
+            .stderr(Stdio::null())
+            .status()
+        {
             Ok(status) if status.success() => return Ok(Some(options)),
             Ok(_) => {}
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
@@ -52,7 +65,13 @@ fn working_options() -> Result<Option<&'static [&'static str]>, Box<dyn Error>> 
 }
 
 const ROOT_OPTIONS: &[&str] = &["--net", "--pid", "--fork", "--mount-proc", "--kill-child"];
-const USER_OPTIONS: &[&str] =
-    &["--map-root-user", "--net", "--pid", "--fork", "--mount-proc", "--kill-child"];
+const USER_OPTIONS: &[&str] = &[
+    "--map-root-user",
+    "--net",
+    "--pid",
+    "--fork",
+    "--mount-proc",
+    "--kill-child",
+];
 /// Exit code if there are no namespaces.
 const NO_NAMESPACES: u8 = 3;

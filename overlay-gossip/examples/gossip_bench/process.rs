@@ -45,19 +45,33 @@ impl Process {
             AgentKind::Serf => {
                 command = Command::new("serf");
                 command
-                    .args(["agent", &format!("-node=n{number}"), &format!("-bind={ip}:{PORT}")])
+                    .args([
+                        "agent",
+                        &format!("-node=n{number}"),
+                        &format!("-bind={ip}:{PORT}"),
+                    ])
                     .args([&format!("-rpc-addr={ip}:7373"), "-log-level=info"])
                     .stdin(Stdio::null());
             }
             AgentKind::Example(options) => {
                 command = Command::new(example_agent()?);
                 command
-                    .args(["--bind", &format!("{ip}:{PORT}"), "--name", &format!("n{number}"), "--serf"])
+                    .args([
+                        "--bind",
+                        &format!("{ip}:{PORT}"),
+                        "--name",
+                        &format!("n{number}"),
+                        "--serf",
+                    ])
                     .args(options)
                     .stdin(Stdio::piped());
             }
         }
-        let mut child = command.stdout(Stdio::piped()).stderr(Stdio::null()).kill_on_drop(true).spawn()?;
+        let mut child = command
+            .stdout(Stdio::piped())
+            .stderr(Stdio::null())
+            .kill_on_drop(true)
+            .spawn()?;
         let id = child.id().unwrap_or_default();
         if let Some(stdout) = child.stdout.take() {
             tokio::spawn(read_events(stdout, kind, number, reports.clone()));
@@ -70,7 +84,11 @@ impl Process {
             }
             None => {
                 let client = RpcClient::connect(ip).await?;
-                let _ = reports.send(Report { observer: number, event: Event::Ready, at: Instant::now() });
+                let _ = reports.send(Report {
+                    observer: number,
+                    event: Event::Ready,
+                    at: Instant::now(),
+                });
                 Control::Rpc(client)
             }
         };
@@ -121,7 +139,10 @@ pub(crate) fn example_agent() -> io::Result<PathBuf> {
     if program.exists() {
         return Ok(program);
     }
-    let error = format!("{} not found: build all examples (--examples)", program.display());
+    let error = format!(
+        "{} not found: build all examples (--examples)",
+        program.display()
+    );
     Err(io::Error::new(io::ErrorKind::NotFound, error))
 }
 
@@ -140,7 +161,11 @@ async fn read_events(
             AgentKind::Example(_) => parse_json_event(&line),
         };
         if let Some(event) = event {
-            let _ = reports.send(Report { observer, event, at });
+            let _ = reports.send(Report {
+                observer,
+                event,
+                at,
+            });
         }
     }
 }

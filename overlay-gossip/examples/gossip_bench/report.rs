@@ -65,17 +65,33 @@ impl Metric {
     /// Its name in JSON, its description in the table, and its unit.
     fn texts(self) -> (&'static str, &'static str, &'static str) {
         match self {
-            Self::StormP50 => ("storm_p50", "all join at once: half of all pairs know each other", "s"),
+            Self::StormP50 => (
+                "storm_p50",
+                "all join at once: half of all pairs know each other",
+                "s",
+            ),
             Self::StormP99 => ("storm_p99", "all join at once: 99 % of all pairs", "s"),
             Self::StormLast => ("storm_last", "all join at once: the last pair", "s"),
-            Self::StormBytes => ("storm_kilobytes", "all join at once: received per node", "kB"),
-            Self::StormProcessor => ("storm_processor", "all join at once: processor time per node", "ms"),
+            Self::StormBytes => (
+                "storm_kilobytes",
+                "all join at once: received per node",
+                "kB",
+            ),
+            Self::StormProcessor => (
+                "storm_processor",
+                "all join at once: processor time per node",
+                "ms",
+            ),
             Self::IdleRss => ("idle_rss", "idle: resident memory", "MiB"),
             Self::IdlePss => ("idle_pss", "idle: memory, shared pages divided", "MiB"),
             Self::IdleProcessor => ("idle_processor", "idle: share of a core", "%"),
             Self::IdleBytes => ("idle_bytes", "idle: received per node, with headers", "B/s"),
             Self::IdlePackets => ("idle_packets", "idle: received per node", "packets/s"),
-            Self::IdleSuspicions => ("idle_suspicions", "idle: false suspicions at all observers", ""),
+            Self::IdleSuspicions => (
+                "idle_suspicions",
+                "idle: false suspicions at all observers",
+                "",
+            ),
             Self::KillFirst => ("kill_first", "killed: the first observer knows", "s"),
             Self::KillLast => ("kill_last", "killed: the last observer knows", "s"),
             Self::EventLast => ("event_last", "user event: the last agent receives it", "s"),
@@ -87,9 +103,18 @@ impl Metric {
 
     #[expect(clippy::wildcard_enum_match_arm, reason = "most metrics have no goal")]
     fn goal(self) -> Option<Goal> {
-        let max = |limit| Limits { median: None, max: Some(limit) };
-        let median = |limit| Limits { median: Some(limit), max: None };
-        let both = |median, max| Limits { median: Some(median), max: Some(max) };
+        let max = |limit| Limits {
+            median: None,
+            max: Some(limit),
+        };
+        let median = |limit| Limits {
+            median: Some(limit),
+            max: None,
+        };
+        let both = |median, max| Limits {
+            median: Some(median),
+            max: Some(max),
+        };
         let (required, desired) = match self {
             Self::StormLast => (max(3.0), max(1.5)),
             Self::IdleRss => (median(6.0), median(3.0)),
@@ -104,12 +129,19 @@ impl Metric {
 
     /// Whether the goal is reached. In mixed clusters, most results depend on serf, too.
     fn verdict(self, cluster: ClusterKind, summary: Summary) -> Option<&'static str> {
-        let goal = self.goal().filter(|_| cluster != ClusterKind::Mixed || self == Self::FalseDeaths)?;
-        Some(match (goal.required.contain(summary), goal.desired.contain(summary)) {
-            (true, true) => "aim met",
-            (true, false) => "met",
-            (false, _) => "missed",
-        })
+        let goal = self
+            .goal()
+            .filter(|_| cluster != ClusterKind::Mixed || self == Self::FalseDeaths)?;
+        Some(
+            match (
+                goal.required.contain(summary),
+                goal.desired.contain(summary),
+            ) {
+                (true, true) => "aim met",
+                (true, false) => "met",
+                (false, _) => "missed",
+            },
+        )
     }
 }
 
@@ -124,17 +156,32 @@ impl Summary {
     /// `values` are sorted.
     fn new(values: &[f64]) -> Self {
         let value = |index: usize| values.get(index).copied().unwrap_or(f64::NAN);
-        Self { median: value(values.len() / 2), min: value(0), max: value(values.len().saturating_sub(1)) }
+        Self {
+            median: value(values.len() / 2),
+            min: value(0),
+            max: value(values.len().saturating_sub(1)),
+        }
     }
 }
 
 impl Report {
     pub(crate) fn new(nodes: usize, rounds: u16) -> Self {
-        Self { nodes, rounds, values: BTreeMap::new(), skipped: Vec::new(), failures: Vec::new() }
+        Self {
+            nodes,
+            rounds,
+            values: BTreeMap::new(),
+            skipped: Vec::new(),
+            failures: Vec::new(),
+        }
     }
 
     pub(crate) fn add(&mut self, cluster: ClusterKind, metric: Metric, value: f64) {
-        let values = self.values.entry(metric).or_default().entry(cluster).or_default();
+        let values = self
+            .values
+            .entry(metric)
+            .or_default()
+            .entry(cluster)
+            .or_default();
         values.push(value);
         values.sort_by(f64::total_cmp);
     }
@@ -146,7 +193,10 @@ impl Report {
             for (cluster, values) in clusters {
                 let summary = Summary::new(values);
                 let verdict = metric.verdict(*cluster, summary);
-                let goal = metric.goal().filter(|_| verdict.is_some()).map(|goal| goal.to_string());
+                let goal = metric
+                    .goal()
+                    .filter(|_| verdict.is_some())
+                    .map(|goal| goal.to_string());
                 rows.push(json!({
                     "what": format!("{}/n{}/{name}", cluster.name(), self.nodes),
                     "median": summary.median, "min": summary.min, "max": summary.max,
@@ -179,13 +229,18 @@ impl fmt::Display for Report {
                 let digits = if median.abs() < 10.0 { 3 } else { 1 };
                 let verdict = metric.verdict(*cluster, summary).unwrap_or_default();
                 let name = cluster.name();
-                let row =
-                    format!("  {name:<10}{median:>10.digits$}{min:>10.digits$}{max:>10.digits$}   {verdict}");
+                let row = format!(
+                    "  {name:<10}{median:>10.digits$}{min:>10.digits$}{max:>10.digits$}   {verdict}"
+                );
                 writeln!(f, "{}", row.trim_end())?;
             }
         }
-        self.skipped.iter().try_for_each(|name| writeln!(f, "skipped: {name}"))?;
-        self.failures.iter().try_for_each(|failure| writeln!(f, "failed: {failure}"))
+        self.skipped
+            .iter()
+            .try_for_each(|name| writeln!(f, "skipped: {name}"))?;
+        self.failures
+            .iter()
+            .try_for_each(|failure| writeln!(f, "failed: {failure}"))
     }
 }
 

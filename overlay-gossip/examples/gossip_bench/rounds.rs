@@ -31,7 +31,11 @@ pub(crate) async fn run(args: &Args) -> Result<Report, Box<dyn Error>> {
 
 /// The requested clusters whose programs are installed.
 fn available(args: &Args, report: &mut Report) -> Result<Vec<ClusterKind>, Box<dyn Error>> {
-    let serf = Command::new("serf").arg("version").stdout(Stdio::null()).stderr(Stdio::null()).status();
+    let serf = Command::new("serf")
+        .arg("version")
+        .stdout(Stdio::null())
+        .stderr(Stdio::null())
+        .status();
     let has_serf = serf.is_ok_and(|status| status.success());
     let mut clusters = Vec::new();
     for cluster in &args.peers {
@@ -48,7 +52,11 @@ fn available(args: &Args, report: &mut Report) -> Result<Vec<ClusterKind>, Box<d
     Ok(clusters)
 }
 
-async fn measure(args: &Args, kind: ClusterKind, report: &mut Report) -> Result<(), Box<dyn Error>> {
+async fn measure(
+    args: &Args,
+    kind: ClusterKind,
+    report: &mut Report,
+) -> Result<(), Box<dyn Error>> {
     let mut cluster = Cluster::start(kind, args.nodes()).await?;
     let before = cluster.usage();
     let join = cluster.join_all().await?;
@@ -56,8 +64,16 @@ async fn measure(args: &Args, kind: ClusterKind, report: &mut Report) -> Result<
     add_times(report, kind, Metric::StormLast, &join, "a join");
     report.add(kind, Metric::StormP50, join.percentile(50));
     report.add(kind, Metric::StormP99, join.percentile(99));
-    report.add(kind, Metric::StormBytes, usage.bytes / 1000.0 / args.nodes() as f64);
-    report.add(kind, Metric::StormProcessor, 1000.0 * usage.processor / args.nodes() as f64);
+    report.add(
+        kind,
+        Metric::StormBytes,
+        usage.bytes / 1000.0 / args.nodes() as f64,
+    );
+    report.add(
+        kind,
+        Metric::StormProcessor,
+        1000.0 * usage.processor / args.nodes() as f64,
+    );
     eprint!("; storm {:.2} s", join.last());
     sleep(Duration::from_secs(args.settle.into())).await;
     if args.idle > 0 {
@@ -68,7 +84,10 @@ async fn measure(args: &Args, kind: ClusterKind, report: &mut Report) -> Result<
         report.add(kind, Metric::IdleBytes, idle.bytes);
         report.add(kind, Metric::IdlePackets, idle.packets);
         report.add(kind, Metric::IdleSuspicions, idle.false_suspicions as f64);
-        eprint!("; idle {:.1} MiB, {:.3} %, {:.0} B/s", idle.memory.rss, idle.processor, idle.bytes);
+        eprint!(
+            "; idle {:.1} MiB, {:.3} %, {:.0} B/s",
+            idle.memory.rss, idle.processor, idle.bytes
+        );
     }
     let pause = Duration::from_secs(args.settle.min(3).into());
     for _ in 0..args.kills {
@@ -86,17 +105,29 @@ async fn measure(args: &Args, kind: ClusterKind, report: &mut Report) -> Result<
         add_times(report, kind, Metric::LeaveLast, &leave, "a leaving agent");
     }
     cluster.events.clear();
-    report.add(kind, Metric::FalseDeaths, cluster.events.false_deaths as f64);
+    report.add(
+        kind,
+        Metric::FalseDeaths,
+        cluster.events.false_deaths as f64,
+    );
     report.add(kind, Metric::Load, usage::load().unwrap_or(f64::NAN));
     cluster.end().await;
     Ok(())
 }
 
 /// Adds the time of the last observer, and a failure if some observers are missing.
-fn add_times(report: &mut Report, cluster: ClusterKind, metric: Metric, times: &Times, event: &str) {
+fn add_times(
+    report: &mut Report,
+    cluster: ClusterKind,
+    metric: Metric,
+    times: &Times,
+    event: &str,
+) {
     report.add(cluster, metric, times.last());
     if !times.is_complete {
         let (name, seconds) = (cluster.name(), times.last());
-        report.failures.push(format!("{name}: {event} is not known to all after {seconds:.0} s"));
+        report.failures.push(format!(
+            "{name}: {event} is not known to all after {seconds:.0} s"
+        ));
     }
 }

@@ -25,7 +25,11 @@ impl Usage {
     pub(crate) fn of(processes: impl Iterator<Item = u32>) -> Self {
         let processor = processes.filter_map(processor_time).sum::<f64>();
         let (bytes, packets) = received_on_loopback().unwrap_or_default();
-        Self { processor, bytes, packets }
+        Self {
+            processor,
+            bytes,
+            packets,
+        }
     }
 
     pub(crate) fn since(self, earlier: Self) -> Self {
@@ -42,15 +46,27 @@ impl Memory {
         let text = read_to_string(format!("/proc/{process}/smaps_rollup")).ok()?;
         let field = |name: &str| {
             let line = text.lines().find_map(|line| line.strip_prefix(name))?;
-            line.split_whitespace().next()?.parse::<f64>().ok().map(|kib| kib / 1024.0)
+            line.split_whitespace()
+                .next()?
+                .parse::<f64>()
+                .ok()
+                .map(|kib| kib / 1024.0)
         };
-        Some(Self { rss: field("Rss:")?, pss: field("Pss:")? })
+        Some(Self {
+            rss: field("Rss:")?,
+            pss: field("Pss:")?,
+        })
     }
 }
 
 /// The load average of the last minute.
 pub(crate) fn load() -> Option<f64> {
-    read_to_string("/proc/loadavg").ok()?.split_whitespace().next()?.parse().ok()
+    read_to_string("/proc/loadavg")
+        .ok()?
+        .split_whitespace()
+        .next()?
+        .parse()
+        .ok()
 }
 
 /// Seconds in user mode and in the kernel. `schedstat` of the threads is more precise than `stat`, which counts 10 ms steps.
@@ -60,7 +76,10 @@ fn processor_time(process: u32) -> Option<f64> {
         let text = read_to_string(thread.path().join("schedstat")).ok()?;
         text.split_whitespace().next()?.parse::<f64>().ok()
     });
-    times.sum::<Option<f64>>().map(|nanoseconds| nanoseconds / 1e9).or_else(|| time_from_stat(process))
+    times
+        .sum::<Option<f64>>()
+        .map(|nanoseconds| nanoseconds / 1e9)
+        .or_else(|| time_from_stat(process))
 }
 
 fn time_from_stat(process: u32) -> Option<f64> {
@@ -76,7 +95,9 @@ fn time_from_stat(process: u32) -> Option<f64> {
 /// Bytes and packets.
 fn received_on_loopback() -> Option<(f64, f64)> {
     let text = read_to_string("/proc/net/dev").ok()?;
-    let line = text.lines().find_map(|line| line.trim_start().strip_prefix("lo:"))?;
+    let line = text
+        .lines()
+        .find_map(|line| line.trim_start().strip_prefix("lo:"))?;
     let mut fields = line.split_whitespace();
     let bytes = fields.next()?.parse().ok()?;
     Some((bytes, fields.next()?.parse().ok()?))

@@ -31,8 +31,12 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     for seed in args.seed..args.seed + args.seeds {
         let (outcome, wall) = run(&plan, seed, &format!("seed {seed}"));
         table.add(&outcome, wall);
-        violations
-            .extend(outcome.violations.into_iter().map(|violation| format!("seed {seed}: {violation}")));
+        violations.extend(
+            outcome
+                .violations
+                .into_iter()
+                .map(|violation| format!("seed {seed}: {violation}")),
+        );
     }
     if args.json {
         println!("{}", table.json())
@@ -42,7 +46,11 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     for violation in &violations {
         eprintln!("violated rule: {violation}");
     }
-    if violations.is_empty() { Ok(()) } else { Err("the nodes violated rules of the protocol".into()) }
+    if violations.is_empty() {
+        Ok(())
+    } else {
+        Err("the nodes violated rules of the protocol".into())
+    }
 }
 
 /// Runs one simulation. Prints the progress to standard error if it takes long.

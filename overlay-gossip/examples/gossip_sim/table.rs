@@ -42,7 +42,12 @@ impl Row {
 
 impl Table {
     pub(crate) fn new(title: String, runs: u64) -> Self {
-        Self { title, runs, names: Vec::new(), rows: BTreeMap::new() }
+        Self {
+            title,
+            runs,
+            names: Vec::new(),
+            rows: BTreeMap::new(),
+        }
     }
 
     pub(crate) fn add(&mut self, outcome: &Outcome, wall_time: Duration) {
@@ -56,13 +61,18 @@ impl Table {
         if !self.rows.contains_key(name) {
             self.names.push(name);
         }
-        let row = self.rows.entry(name).or_insert_with(|| Row { unit, values: Vec::new() });
+        let row = self.rows.entry(name).or_insert_with(|| Row {
+            unit,
+            values: Vec::new(),
+        });
         row.values.push(value);
         row.values.sort_by(f64::total_cmp);
     }
 
     fn rows(&self) -> impl Iterator<Item = (&'static str, &Row)> {
-        self.names.iter().filter_map(|name| Some((*name, self.rows.get(name)?)))
+        self.names
+            .iter()
+            .filter_map(|name| Some((*name, self.rows.get(name)?)))
     }
 
     pub(crate) fn json(&self) -> serde_json::Value {
@@ -85,7 +95,11 @@ impl fmt::Display for Table {
         writeln!(f, "  {:<28}{:>12}{:>12}{:>12}", "", "median", "min", "max")?;
         for (name, row) in self.rows() {
             let (median, min, max) = (row.median(), row.min(), row.max());
-            writeln!(f, "  {name:<28}{median:>12.3}{min:>12.3}{max:>12.3}  {}", row.unit)?;
+            writeln!(
+                f,
+                "  {name:<28}{median:>12.3}{min:>12.3}{max:>12.3}  {}",
+                row.unit
+            )?;
         }
         Ok(())
     }

@@ -11,7 +11,11 @@ impl MemberList {
     /// Digests of `count` parts of the list. A member's name decides which part it belongs to.
     pub(crate) fn digest_buckets(&self, count: usize) -> Vec<u32> {
         let mut buckets = vec![0u32; count];
-        for entry in self.entries.iter().filter(|entry| entry.member.state.is_up()) {
+        for entry in self
+            .entries
+            .iter()
+            .filter(|entry| entry.member.state.is_up())
+        {
             if let Some(bucket) = buckets.get_mut(bucket_of(&entry.member.name, count)) {
                 let [a, b, c, d, ..] = fingerprint(&entry.member).to_be_bytes();
                 *bucket = bucket.wrapping_add(u32::from_be_bytes([a, b, c, d]));
@@ -33,7 +37,13 @@ impl MemberList {
 
     /// Removes a member from the counters and the digest and, if `addr_changed`, from the index of addresses.
     pub(super) fn remove_from_totals(&mut self, id: u32, addr_changed: bool) {
-        let Some(old) = self.entries.get(to_usize(id)).map(|entry| Arc::clone(&entry.member)) else { return };
+        let Some(old) = self
+            .entries
+            .get(to_usize(id))
+            .map(|entry| Arc::clone(&entry.member))
+        else {
+            return;
+        };
         if addr_changed {
             let hash = hash_addr(self.salt, old.addr);
             if let Ok(entry) = self.by_addr.find_entry(hash, |other| *other == id) {
@@ -57,5 +67,8 @@ pub(crate) fn bucket_of(name: &NodeName, count: usize) -> usize {
 }
 
 fn fingerprint(member: &Member) -> u64 {
-    hash(&[member.name.as_str().as_bytes(), &member.incarnation.to_be_bytes()])
+    hash(&[
+        member.name.as_str().as_bytes(),
+        &member.incarnation.to_be_bytes(),
+    ])
 }

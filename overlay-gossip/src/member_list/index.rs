@@ -12,7 +12,14 @@ use crate::NodeName;
 impl MemberList {
     /// Allocates memory for `additional` members.
     pub(crate) fn reserve(&mut self, additional: usize) {
-        let Self { entries, by_name, by_addr, probe_order, salt, .. } = self;
+        let Self {
+            entries,
+            by_name,
+            by_addr,
+            probe_order,
+            salt,
+            ..
+        } = self;
         entries.reserve_exact(additional);
         probe_order.reserve_exact(additional);
         by_name.reserve(additional, |id| name_hash_of(entries, *salt, *id));
@@ -20,37 +27,52 @@ impl MemberList {
     }
 
     pub(crate) fn remove(&mut self, name: &NodeName) {
-        let Some(id) = self.id(name.as_str()) else { return };
+        let Some(id) = self.id(name.as_str()) else {
+            return;
+        };
         self.remove_from_totals(id, true);
         let salt = self.salt;
-        if let Ok(entry) = self.by_name.find_entry(hash_name(salt, name.as_str()), |other| *other == id) {
+        if let Ok(entry) = self
+            .by_name
+            .find_entry(hash_name(salt, name.as_str()), |other| *other == id)
+        {
             entry.remove();
         }
         self.probe_order.retain(|other| *other != id);
         let last = u32::try_from(self.entries.len() - 1).unwrap_or(u32::MAX);
         if last != id {
             // `swap_remove` below moves the last entry to this id.
-            let Self { entries, by_name, by_addr, .. } = self;
+            let Self {
+                entries,
+                by_name,
+                by_addr,
+                ..
+            } = self;
             let slots = [
                 by_name.find_mut(name_hash_of(entries, salt, last), |other| *other == last),
                 by_addr.find_mut(addr_hash_of(entries, salt, last), |other| *other == last),
             ];
             slots.into_iter().flatten().for_each(|slot| *slot = id);
-            self.probe_order.iter_mut().filter(|other| **other == last).for_each(|other| *other = id);
+            self.probe_order
+                .iter_mut()
+                .filter(|other| **other == last)
+                .for_each(|other| *other = id);
         }
         self.entries.swap_remove(to_usize(id));
     }
 
     pub(super) fn id(&self, name: &str) -> Option<u32> {
         let id = self.by_name.find(hash_name(self.salt, name), |id| {
-            self.entry(*id).is_some_and(|entry| entry.member.name.as_str() == name)
+            self.entry(*id)
+                .is_some_and(|entry| entry.member.name.as_str() == name)
         });
         id.copied()
     }
 
     pub(super) fn addr_id(&self, addr: SocketAddr) -> Option<u32> {
         let id = self.by_addr.find(hash_addr(self.salt, addr), |id| {
-            self.entry(*id).is_some_and(|entry| entry.member.addr == addr)
+            self.entry(*id)
+                .is_some_and(|entry| entry.member.addr == addr)
         });
         id.copied()
     }
@@ -67,7 +89,12 @@ impl MemberList {
             self.reserve(self.entries.len() / 8 + 4);
         }
         self.entries.push(entry);
-        let Self { entries, by_name, salt, .. } = self;
+        let Self {
+            entries,
+            by_name,
+            salt,
+            ..
+        } = self;
         by_name.insert_unique(hash, id, |id| name_hash_of(entries, *salt, *id));
         if !is_local {
             self.probe_order.push(id);
@@ -78,11 +105,20 @@ impl MemberList {
 
     /// Points the address of a member to it. If several members have one address, the newest one counts.
     pub(super) fn index_addr(&mut self, id: u32) {
-        let Some(addr) = self.entry(id).map(|entry| entry.member.addr) else { return };
+        let Some(addr) = self.entry(id).map(|entry| entry.member.addr) else {
+            return;
+        };
         let hash = hash_addr(self.salt, addr);
-        let Self { entries, by_addr, salt, .. } = self;
+        let Self {
+            entries,
+            by_addr,
+            salt,
+            ..
+        } = self;
         let known = by_addr.find_mut(hash, |other| {
-            entries.get(to_usize(*other)).is_some_and(|entry| entry.member.addr == addr)
+            entries
+                .get(to_usize(*other))
+                .is_some_and(|entry| entry.member.addr == addr)
         });
         match known {
             Some(slot) => *slot = id,
@@ -96,11 +132,15 @@ pub(super) fn to_usize(id: u32) -> usize {
 }
 
 fn name_hash_of(entries: &[Entry], salt: u64, id: u32) -> u64 {
-    entries.get(to_usize(id)).map_or(0, |entry| hash_name(salt, entry.member.name.as_str()))
+    entries
+        .get(to_usize(id))
+        .map_or(0, |entry| hash_name(salt, entry.member.name.as_str()))
 }
 
 fn addr_hash_of(entries: &[Entry], salt: u64, id: u32) -> u64 {
-    entries.get(to_usize(id)).map_or(0, |entry| hash_addr(salt, entry.member.addr))
+    entries
+        .get(to_usize(id))
+        .map_or(0, |entry| hash_addr(salt, entry.member.addr))
 }
 
 fn hash_name(salt: u64, name: &str) -> u64 {

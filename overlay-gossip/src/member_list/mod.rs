@@ -159,7 +159,8 @@ impl MemberList {
     }
 
     pub(crate) fn is_up(&self, name: &str) -> bool {
-        self.get(name).is_some_and(|entry| entry.member.state.is_up())
+        self.get(name)
+            .is_some_and(|entry| entry.member.state.is_up())
     }
 
     /// Hash of the names and incarnations of all members that are up.
@@ -171,7 +172,9 @@ impl MemberList {
     pub(crate) fn update(&mut self, now: Instant, member: Arc<Member>, rng: &mut StdRng) {
         let state_changed = self.tick(now);
         let id = self.id(member.name.as_str());
-        let addr_changed = id.and_then(|id| self.entry(id)).is_none_or(|old| old.member.addr != member.addr);
+        let addr_changed = id
+            .and_then(|id| self.entry(id))
+            .is_none_or(|old| old.member.addr != member.addr);
         if let Some(id) = id {
             self.remove_from_totals(id, addr_changed);
         }
@@ -187,9 +190,20 @@ impl MemberList {
                 id
             }
             None => {
-                let Ok(id) = u32::try_from(self.entries.len()) else { return };
+                let Ok(id) = u32::try_from(self.entries.len()) else {
+                    return;
+                };
                 let last_received = Tick::default();
-                self.append(id, Entry { member, state_changed, last_received, udp_blocked: false }, rng);
+                self.append(
+                    id,
+                    Entry {
+                        member,
+                        state_changed,
+                        last_received,
+                        udp_blocked: false,
+                    },
+                    rng,
+                );
                 id
             }
         };
@@ -215,7 +229,10 @@ pub(crate) fn log_scale(members: usize) -> u32 {
 }
 
 #[cfg(test)]
-#[expect(clippy::disallowed_methods, reason = "tests need a moment to start from")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "tests need a moment to start from"
+)]
 mod tests {
     use std::collections::BTreeMap;
 
@@ -250,14 +267,24 @@ mod tests {
                     model.remove(&i);
                 }
                 kind => {
-                    let state = if kind == 1 { MemberState::Dead } else { MemberState::Alive };
+                    let state = if kind == 1 {
+                        MemberState::Dead
+                    } else {
+                        MemberState::Alive
+                    };
                     members.update(now, member(i, port, state), &mut rng);
                     model.insert(i, (port, state));
                 }
             }
             assert_eq!(members.len(), model.len());
-            assert_eq!(members.probe_order.len(), model.keys().filter(|i| **i != 0).count());
-            assert_eq!(members.up(), model.values().filter(|(_, s)| s.is_up()).count());
+            assert_eq!(
+                members.probe_order.len(),
+                model.keys().filter(|i| **i != 0).count()
+            );
+            assert_eq!(
+                members.up(),
+                model.values().filter(|(_, s)| s.is_up()).count()
+            );
             assert_eq!(members.dead.len(), model.len() - members.up());
             for (i, (port, state)) in &model {
                 let name = format!("n{i}");
@@ -266,7 +293,10 @@ mod tests {
                 assert_eq!(members.by_addr(addr).unwrap().as_str(), name);
             }
             let sum = members.digest_buckets(1)[0];
-            let all = members.digest_buckets(7).into_iter().fold(0u32, u32::wrapping_add);
+            let all = members
+                .digest_buckets(7)
+                .into_iter()
+                .fold(0u32, u32::wrapping_add);
             assert_eq!(sum, all);
         }
     }

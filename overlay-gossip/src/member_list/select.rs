@@ -14,7 +14,9 @@ impl MemberList {
 
     /// The member at a position of the probe order.
     pub(crate) fn in_probe_order(&self, position: usize) -> Option<&Entry> {
-        self.probe_order.get(position).and_then(|id| self.entry(*id))
+        self.probe_order
+            .get(position)
+            .and_then(|id| self.entry(*id))
     }
 
     /// Number of dead members.

@@ -36,24 +36,41 @@ impl Membership {
     /// Announces that this node leaves.
     pub(super) fn announce_leave(&mut self, now: Instant) {
         let by = self.config.name.clone();
-        let incarnation = self.members.local().map_or(0, |entry| entry.member.incarnation);
-        let report =
-            FailureReport { incarnation, node: by.as_str(), from: by.as_str(), ..FailureReport::default() };
+        let incarnation = self
+            .members
+            .local()
+            .map_or(0, |entry| entry.member.incarnation);
+        let report = FailureReport {
+            incarnation,
+            node: by.as_str(),
+            from: by.as_str(),
+            ..FailureReport::default()
+        };
         self.declare_dead(now, &report, Evidence::Reported { by: by.clone() });
         self.next_gossip = now;
     }
 
     /// Announces that this node is alive, with a higher incarnation than the report that it is not.
     pub(super) fn refute(&mut self, now: Instant, reported_incarnation: u32, by: &NodeName) {
-        let Some(entry) = self.members.local() else { return };
+        let Some(entry) = self.members.local() else {
+            return;
+        };
         if self.config.breaks(ProtocolRule::RefuteSuspicion) {
             return;
         }
-        let mut incarnation = entry.member.incarnation.max(reported_incarnation).saturating_add(1);
+        let mut incarnation = entry
+            .member
+            .incarnation
+            .max(reported_incarnation)
+            .saturating_add(1);
         if self.config.breaks(ProtocolRule::RaiseIncarnation) {
             incarnation = reported_incarnation.saturating_sub(1);
         }
-        let member = Member { incarnation, state: MemberState::Alive, ..Member::clone(&entry.member) };
+        let member = Member {
+            incarnation,
+            state: MemberState::Alive,
+            ..Member::clone(&entry.member)
+        };
         self.update_member(now, member);
         self.health.degrade(1);
         self.stats.refutations += 1;
@@ -65,15 +82,25 @@ impl Membership {
             _ => self.announce(),
         }
         self.advance_gossip(now);
-        self.event(Event::SelfSuspected { by: by.clone(), incarnation });
+        self.event(Event::SelfSuspected {
+            by: by.clone(),
+            incarnation,
+        });
     }
 
     /// If a member still sends a report that this node has refuted, it has not received the refutation: sends it again.
-    pub(super) fn repeat_refutation(&mut self, now: Instant, from: SocketAddr, report: &FailureReport<'_>) {
+    pub(super) fn repeat_refutation(
+        &mut self,
+        now: Instant,
+        from: SocketAddr,
+        report: &FailureReport<'_>,
+    ) {
         if report.node != self.config.name.as_str() || !self.config.anti_entropy {
             return;
         }
-        let Some(member) = self.members.local().map(|entry| Arc::clone(&entry.member)) else { return };
+        let Some(member) = self.members.local().map(|entry| Arc::clone(&entry.member)) else {
+            return;
+        };
         if report.incarnation < member.incarnation
             && self.leave_state == LeaveState::Member
             && self.members.by_addr(from).is_some()
@@ -87,13 +114,19 @@ impl Membership {
 
     /// Another node has this node's name, or repeats a message of an earlier run of this node, which must be replaced.
     pub(super) fn on_alive_self(&mut self, now: Instant, alive: &Alive<'_>, addr: SocketAddr) {
-        let Some(entry) = self.members.local() else { return };
+        let Some(entry) = self.members.local() else {
+            return;
+        };
         let member = &entry.member;
         if self.leave_state != LeaveState::Member || alive.incarnation < member.incarnation {
             return;
         }
         if addr != member.addr {
-            let event = Event::NameConflict { name: member.name.clone(), known: member.addr, claimed: addr };
+            let event = Event::NameConflict {
+                name: member.name.clone(),
+                known: member.addr,
+                claimed: addr,
+            };
             self.event(event);
             return;
         }
@@ -107,7 +140,9 @@ impl Membership {
 
     /// Changes this node's entry and raises its incarnation.
     fn update_local(&mut self, now: Instant, change: impl FnOnce(&mut Member)) {
-        let Some(entry) = self.members.local() else { return };
+        let Some(entry) = self.members.local() else {
+            return;
+        };
         let mut member = Member::clone(&entry.member);
         member.incarnation = member.incarnation.saturating_add(1);
         change(&mut member);

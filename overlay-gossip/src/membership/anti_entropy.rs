@@ -36,7 +36,13 @@ pub(super) struct AntiEntropy {
 
 impl AntiEntropy {
     pub(super) fn new(now: Instant) -> Self {
-        Self { mismatches: 0, attempts: 0, next: now, replies: 0, replies_since: now }
+        Self {
+            mismatches: 0,
+            attempts: 0,
+            next: now,
+            replies: 0,
+            replies_since: now,
+        }
     }
 }
 
@@ -75,17 +81,28 @@ impl Membership {
 
     /// Compares the member list with another member's, by a push-pull if the member does not support anything else.
     pub(super) fn sync_with(&mut self, now: Instant, name: &NodeName) {
-        let Some(entry) = self.members.get(name.as_str()) else { return };
+        let Some(entry) = self.members.get(name.as_str()) else {
+            return;
+        };
         if !entry.member.versions.has_extensions() || !self.config.anti_entropy {
             self.push_pull_queue.insert((now, name.clone()));
             return;
         }
         let to = entry.member.addr;
-        let count = (self.members.len() / 4).next_power_of_two().clamp(MIN_BUCKETS, MAX_BUCKETS);
+        let count = (self.members.len() / 4)
+            .next_power_of_two()
+            .clamp(MIN_BUCKETS, MAX_BUCKETS);
         let buckets = self.digest_buckets(count);
         let digest = Some(self.members.digest());
-        let source = Source { node: self.config.name.as_str(), ..Source::default() };
-        let ping = Ping { digest, buckets: Some(&buckets), ..Ping::new(0, name.as_str(), source) };
+        let source = Source {
+            node: self.config.name.as_str(),
+            ..Source::default()
+        };
+        let ping = Ping {
+            digest,
+            buckets: Some(&buckets),
+            ..Ping::new(0, name.as_str(), source)
+        };
         let message = Message::Ping(ping).to_vec();
         self.stats.member_list_syncs += 1;
         self.transmit(to, &message, false);
@@ -104,7 +121,13 @@ impl Membership {
         if !self.config.anti_entropy || !is_valid_count(count) || !self.may_reply(now) {
             return;
         }
-        let Some(to) = self.members.get(name.as_str()).map(|entry| entry.member.addr) else { return };
+        let Some(to) = self
+            .members
+            .get(name.as_str())
+            .map(|entry| entry.member.addr)
+        else {
+            return;
+        };
         let own_buckets = self.digest_buckets(count);
         let differs: Vec<bool> = own_buckets
             .chunks_exact(4)
@@ -116,19 +139,31 @@ impl Membership {
         }
         if let Some(seq) = reply_to {
             let digest = Some(self.members.digest());
-            let ack = Message::Ack(Ack { digest, buckets: Some(&own_buckets), ..Ack::new(seq) });
+            let ack = Message::Ack(Ack {
+                digest,
+                buckets: Some(&own_buckets),
+                ..Ack::new(seq)
+            });
             self.transmit(to, &ack.to_vec(), false);
         }
         let room = self.compound_room();
         let mut datagrams: Vec<Vec<Bytes>> = vec![Vec::new()];
         let mut used = 0;
         for entry in self.members.iter() {
-            if !differs.get(bucket_of(&entry.member.name, count)).copied().unwrap_or(false) {
+            if !differs
+                .get(bucket_of(&entry.member.name, count))
+                .copied()
+                .unwrap_or(false)
+            {
                 continue;
             }
             let message = current_state(&entry.member, &self.config.name);
             let len = message.len() + COMPOUND_OVERHEAD;
-            if used + len > room || datagrams.last().is_some_and(|messages| messages.len() >= 250) {
+            if used + len > room
+                || datagrams
+                    .last()
+                    .is_some_and(|messages| messages.len() >= 250)
+            {
                 used = 0;
                 datagrams.push(Vec::new());
             }
@@ -158,20 +193,35 @@ impl Membership {
         let count = buckets.len() / 4;
         if self.config.anti_entropy && is_valid_count(count) && self.may_reply(now) {
             let buckets = self.digest_buckets(count);
-            let ack = Message::Ack(Ack { buckets: Some(&buckets), ..Ack::new(seq) });
+            let ack = Message::Ack(Ack {
+                buckets: Some(&buckets),
+                ..Ack::new(seq)
+            });
             self.transmit(from, &ack.to_vec(), false);
         }
     }
 
     /// A member has sent a message from another address than its known one. It has probably moved. If it is dead or suspect here, it
     /// may not know that: sends it the suspicion, so that it can refute.
-    pub(super) fn on_unexpected_address(&mut self, now: Instant, name: &NodeName, from: SocketAddr) {
-        let Some(entry) = self.members.get(name.as_str()) else { return };
+    pub(super) fn on_unexpected_address(
+        &mut self,
+        now: Instant,
+        name: &NodeName,
+        from: SocketAddr,
+    ) {
+        let Some(entry) = self.members.get(name.as_str()) else {
+            return;
+        };
         let (incarnation, state) = (entry.member.incarnation, entry.member.state);
         if state != MemberState::Alive && self.may_reply(now) {
             let by = self.config.name.clone();
             let mut message = Vec::with_capacity(96);
-            let update = MemberUpdate::Suspect { incarnation, by, refused: false, probed: false };
+            let update = MemberUpdate::Suspect {
+                incarnation,
+                by,
+                refused: false,
+                probed: false,
+            };
             update.emit(name, &mut message);
             self.transmit(from, &message, false);
         } else {
@@ -190,7 +240,11 @@ impl Membership {
     }
 
     fn digest_buckets(&self, count: usize) -> Vec<u8> {
-        self.members.digest_buckets(count).into_iter().flat_map(u32::to_be_bytes).collect()
+        self.members
+            .digest_buckets(count)
+            .into_iter()
+            .flat_map(u32::to_be_bytes)
+            .collect()
     }
 }
 
@@ -199,10 +253,16 @@ fn current_state(member: &Arc<Member>, local_name: &NodeName) -> Bytes {
     let incarnation = member.incarnation;
     let update = match member.state {
         MemberState::Alive | MemberState::Suspect => MemberUpdate::Alive(Arc::clone(member)),
-        MemberState::Dead => {
-            MemberUpdate::Suspect { incarnation, by: local_name.clone(), refused: false, probed: false }
-        }
-        MemberState::Left => MemberUpdate::Dead { incarnation, by: member.name.clone() },
+        MemberState::Dead => MemberUpdate::Suspect {
+            incarnation,
+            by: local_name.clone(),
+            refused: false,
+            probed: false,
+        },
+        MemberState::Left => MemberUpdate::Dead {
+            incarnation,
+            by: member.name.clone(),
+        },
     };
     let mut message = Vec::with_capacity(128);
     update.emit(&member.name, &mut message);

@@ -28,8 +28,16 @@ pub(super) struct BroadcastQueue {
 #[derive(Clone, Debug)]
 pub(super) enum MemberUpdate {
     Alive(Arc<Member>),
-    Suspect { incarnation: u32, by: NodeName, refused: bool, probed: bool },
-    Dead { incarnation: u32, by: NodeName },
+    Suspect {
+        incarnation: u32,
+        by: NodeName,
+        refused: bool,
+        probed: bool,
+    },
+    Dead {
+        incarnation: u32,
+        by: NodeName,
+    },
 }
 
 /// Position in the queue: messages with a low rank are sent first.
@@ -69,7 +77,12 @@ impl MemberUpdate {
         let node = name.as_str();
         match self {
             Self::Alive(member) => emit_alive(member, out),
-            Self::Suspect { incarnation, by, refused, probed } => Message::Suspect(FailureReport {
+            Self::Suspect {
+                incarnation,
+                by,
+                refused,
+                probed,
+            } => Message::Suspect(FailureReport {
                 incarnation: *incarnation,
                 node,
                 from: by.as_str(),
@@ -118,27 +131,46 @@ impl BroadcastQueue {
 
     /// Whether each message has been sent at least `transmits` times.
     pub(super) fn all_sent(&self, transmits: u32) -> bool {
-        [Priority::Urgent, Priority::Normal].into_iter().all(|priority| {
-            let next = self.order.range(Rank::first(priority, 0)..).next();
-            next.is_none_or(|(rank, _)| rank.transmits >= transmits)
-        })
+        [Priority::Urgent, Priority::Normal]
+            .into_iter()
+            .all(|priority| {
+                let next = self.order.range(Rank::first(priority, 0)..).next();
+                next.is_none_or(|(rank, _)| rank.transmits >= transmits)
+            })
     }
 
     /// Queues a message that makes all others about the member obsolete.
     pub(super) fn replace(&mut self, name: &NodeName, update: MemberUpdate) {
         self.remove_all(name);
-        self.push(Topic { member: name.clone(), suspected_by: None }, update, Priority::Normal);
+        self.push(
+            Topic {
+                member: name.clone(),
+                suspected_by: None,
+            },
+            update,
+            Priority::Normal,
+        );
     }
 
     /// As [`replace`](Self::replace), ahead of all other messages.
     pub(super) fn replace_urgently(&mut self, name: &NodeName, update: MemberUpdate) {
         self.remove_all(name);
-        self.push(Topic { member: name.clone(), suspected_by: None }, update, Priority::Urgent);
+        self.push(
+            Topic {
+                member: name.clone(),
+                suspected_by: None,
+            },
+            update,
+            Priority::Urgent,
+        );
     }
 
     /// Queues the suspicion of `by` beside those of other members.
     pub(super) fn add_suspicion(&mut self, name: &NodeName, by: &NodeName, update: MemberUpdate) {
-        let topic = Topic { member: name.clone(), suspected_by: Some(by.clone()) };
+        let topic = Topic {
+            member: name.clone(),
+            suspected_by: Some(by.clone()),
+        };
         self.remove(&topic);
         self.push(topic, update, Priority::Normal);
     }
@@ -146,8 +178,16 @@ impl BroadcastQueue {
     /// Queues a message and keeps those that it makes obsolete. Only nodes that violate a rule on purpose do this.
     pub(super) fn push_without_replacing(&mut self, name: &NodeName, update: MemberUpdate) {
         self.last_seq += 1;
-        let unique = NodeName::new(format!("{name} {}", self.last_seq)).unwrap_or_else(|_| name.clone());
-        self.push(Topic { member: name.clone(), suspected_by: Some(unique) }, update, Priority::Normal);
+        let unique =
+            NodeName::new(format!("{name} {}", self.last_seq)).unwrap_or_else(|_| name.clone());
+        self.push(
+            Topic {
+                member: name.clone(),
+                suspected_by: Some(unique),
+            },
+            update,
+            Priority::Normal,
+        );
     }
 
     /// Takes messages for one datagram with `room` bytes; each needs `overhead` more. Messages that have been sent `max_transmits`
@@ -162,35 +202,61 @@ impl BroadcastQueue {
             self.requeue(*rank, *id, max_transmits);
         }
         let mut bytes = Bytes::from(bytes);
-        selected.iter().map(|(rank, _)| bytes.split_to(rank.len.0)).collect()
+        selected
+            .iter()
+            .map(|(rank, _)| bytes.split_to(rank.len.0))
+            .collect()
     }
 
     /// Removes the least sent messages that fit from the order, longest first.
     fn select(&mut self, mut room: usize, overhead: usize) -> Vec<(Rank, u32)> {
         let mut selected: Vec<(Rank, u32)> = Vec::new();
         let mut next = self.order.keys().next().copied();
-        while let Some(Rank { priority, transmits, .. }) = next {
-            while let Some(free) = room.checked_sub(overhead).filter(|_| selected.len() < MAX_PER_DATAGRAM) {
+        while let Some(Rank {
+            priority,
+            transmits,
+            ..
+        }) = next
+        {
+            while let Some(free) = room
+                .checked_sub(overhead)
+                .filter(|_| selected.len() < MAX_PER_DATAGRAM)
+            {
                 if free < MIN_MESSAGE_LEN {
                     return selected;
                 }
-                let longest = Rank { len: Reverse(free), ..Rank::first(priority, transmits) };
+                let longest = Rank {
+                    len: Reverse(free),
+                    ..Rank::first(priority, transmits)
+                };
                 let fitting = longest..Rank::first(priority, transmits + 1);
-                let Some((rank, id)) = self.order.range(fitting).next().map(|(rank, id)| (*rank, *id)) else {
+                let Some((rank, id)) = self
+                    .order
+                    .range(fitting)
+                    .next()
+                    .map(|(rank, id)| (*rank, *id))
+                else {
                     break;
                 };
                 self.order.remove(&rank);
                 room = free - rank.len.0;
                 selected.push((rank, id));
             }
-            next = self.order.range(Rank::first(priority, transmits + 1)..).next().map(|(rank, _)| *rank);
+            next = self
+                .order
+                .range(Rank::first(priority, transmits + 1)..)
+                .next()
+                .map(|(rank, _)| *rank);
         }
         selected
     }
 
     /// Puts a message that was sent back into the order, unless it was sent often enough.
     fn requeue(&mut self, rank: Rank, id: u32, max_transmits: u32) {
-        let rank = Rank { transmits: rank.transmits + 1, ..rank };
+        let rank = Rank {
+            transmits: rank.transmits + 1,
+            ..rank
+        };
         if rank.transmits < max_transmits {
             self.order.insert(rank, id);
             if let Some(item) = self.item_mut(id) {
@@ -206,8 +272,17 @@ impl BroadcastQueue {
         let mut bytes = Vec::with_capacity(160);
         update.emit(&topic.member, &mut bytes);
         self.total_len += bytes.len();
-        let rank = Rank { priority, transmits: 0, len: Reverse(bytes.len()), seq: Reverse(self.last_seq) };
-        let item = Some(Item { topic: topic.clone(), update, rank });
+        let rank = Rank {
+            priority,
+            transmits: 0,
+            len: Reverse(bytes.len()),
+            seq: Reverse(self.last_seq),
+        };
+        let item = Some(Item {
+            topic: topic.clone(),
+            update,
+            rank,
+        });
         let id = match self.free_ids.pop() {
             Some(id) => {
                 if let Some(slot) = self.items.get_mut(to_usize(id)) {
@@ -216,7 +291,9 @@ impl BroadcastQueue {
                 id
             }
             None => {
-                let Ok(id) = u32::try_from(self.items.len()) else { return };
+                let Ok(id) = u32::try_from(self.items.len()) else {
+                    return;
+                };
                 self.items.push(item);
                 id
             }
@@ -226,7 +303,10 @@ impl BroadcastQueue {
     }
 
     fn remove_all(&mut self, name: &NodeName) {
-        let first = Topic { member: name.clone(), suspected_by: None };
+        let first = Topic {
+            member: name.clone(),
+            suspected_by: None,
+        };
         while let Some((topic, _)) = self.by_topic.range(&first..).next()
             && topic.member == *name
         {
@@ -236,7 +316,10 @@ impl BroadcastQueue {
     }
 
     fn remove(&mut self, topic: &Topic) {
-        let removed = self.by_topic.remove(topic).and_then(|id| self.remove_item(id));
+        let removed = self
+            .by_topic
+            .remove(topic)
+            .and_then(|id| self.remove_item(id));
         if let Some(item) = removed {
             self.order.remove(&item.rank);
         }
@@ -269,9 +352,15 @@ impl BroadcastQueue {
 
     /// Uses this allocation for the member if its content is the same, so that simulated nodes share memory.
     pub(super) fn intern(&mut self, member: &Arc<Member>) {
-        let topic = Topic { member: member.name.clone(), suspected_by: None };
+        let topic = Topic {
+            member: member.name.clone(),
+            suspected_by: None,
+        };
         let id = self.by_topic.get(&topic).copied();
-        if let Some(Item { update: MemberUpdate::Alive(queued), .. }) = id.and_then(|id| self.item_mut(id))
+        if let Some(Item {
+            update: MemberUpdate::Alive(queued),
+            ..
+        }) = id.and_then(|id| self.item_mut(id))
             && queued == member
         {
             *queued = Arc::clone(member);
@@ -282,7 +371,12 @@ impl BroadcastQueue {
 impl Rank {
     /// The lowest rank of messages that were sent this often.
     fn first(priority: Priority, transmits: u32) -> Self {
-        Self { priority, transmits, len: Reverse(usize::MAX), seq: Reverse(u64::MAX) }
+        Self {
+            priority,
+            transmits,
+            len: Reverse(usize::MAX),
+            seq: Reverse(u64::MAX),
+        }
     }
 }
 
@@ -305,11 +399,19 @@ mod tests {
     }
 
     fn dead(by: &str) -> MemberUpdate {
-        MemberUpdate::Dead { incarnation: 1, by: name(by) }
+        MemberUpdate::Dead {
+            incarnation: 1,
+            by: name(by),
+        }
     }
 
     fn suspect(by: &str) -> MemberUpdate {
-        MemberUpdate::Suspect { incarnation: 1, by: name(by), refused: false, probed: false }
+        MemberUpdate::Suspect {
+            incarnation: 1,
+            by: name(by),
+            refused: false,
+            probed: false,
+        }
     }
 
     #[test]

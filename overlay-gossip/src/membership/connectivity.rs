@@ -20,7 +20,10 @@ pub(super) struct Connectivity {
 
 impl Connectivity {
     pub(super) fn new(now: Instant) -> Self {
-        Self { last_received: now, connected_since: now }
+        Self {
+            last_received: now,
+            connected_since: now,
+        }
     }
 }
 
@@ -38,7 +41,10 @@ impl Membership {
 
     /// Whether messages have arrived without a gap for a while.
     pub(super) fn is_connected(&self, now: Instant) -> bool {
-        let Connectivity { last_received, connected_since } = self.connectivity;
+        let Connectivity {
+            last_received,
+            connected_since,
+        } = self.connectivity;
         !self.config.detect_isolation
             || (now.saturating_duration_since(last_received) <= self.max_gap()
                 && now.saturating_duration_since(connected_since) >= self.max_gap())
@@ -56,8 +62,12 @@ impl Membership {
     /// After a gap, suspects get another chance to refute.
     fn probe_suspects(&mut self, now: Instant) {
         if self.config.detect_isolation {
-            let suspects: Vec<NodeName> =
-                self.suspicions.names().take(MAX_PROBED_SUSPECTS).cloned().collect();
+            let suspects: Vec<NodeName> = self
+                .suspicions
+                .names()
+                .take(MAX_PROBED_SUSPECTS)
+                .cloned()
+                .collect();
             for name in &suspects {
                 self.probe_out_of_turn(now, name, self.config.probe_timeout);
             }

@@ -37,14 +37,25 @@ impl Membership {
         self.dials.insert(id, purpose);
         let payload = self.envelope.wrap_stream(message, true, &mut self.rng);
         let reply = !matches!(purpose, DialPurpose::TableMessage);
-        self.outputs.push_back(Output::Action(Action::Dial { id, to, payload, reply, timeout }));
+        self.outputs.push_back(Output::Action(Action::Dial {
+            id,
+            to,
+            payload,
+            reply,
+            timeout,
+        }));
         id
     }
 
     /// Sends a message of the tables that is too long for a datagram.
     pub(super) fn dial_with_table_message(&mut self, to: SocketAddr, body: &[u8]) {
         let message = stream::user_message(body);
-        self.dial(to, &message, DialPurpose::TableMessage, self.config.tcp_timeout);
+        self.dial(
+            to,
+            &message,
+            DialPurpose::TableMessage,
+            self.config.tcp_timeout,
+        );
     }
 
     pub(super) fn on_dial_replied(
@@ -60,15 +71,18 @@ impl Membership {
                 self.on_monitor_ended(now, id, false);
                 Ok(())
             }
-            DialPurpose::Ping { .. } | DialPurpose::PushPull { .. } | DialPurpose::Reconnect { .. } => {
-                self.on_reply_message(now, id, purpose, payload)
-            }
+            DialPurpose::Ping { .. }
+            | DialPurpose::PushPull { .. }
+            | DialPurpose::Reconnect { .. } => self.on_reply_message(now, id, purpose, payload),
         };
         self.send_table_messages();
         result.map_err(|error| {
             self.stats.count(error);
             if let DialPurpose::PushPull { seed: Some(peer) } = purpose {
-                self.event(Event::JoinFailed { peer, error: DialError::Broken });
+                self.event(Event::JoinFailed {
+                    peer,
+                    error: DialError::Broken,
+                });
             }
             error.into()
         })
@@ -110,8 +124,13 @@ impl Membership {
         {
             seed.is_dialled = false;
         }
-        let plain = self.envelope.unwrap_stream(payload, false, self.config.max_stream_len)?;
-        match (purpose, StreamMessage::parse(&plain, self.config.max_members)?) {
+        let plain = self
+            .envelope
+            .unwrap_stream(payload, false, self.config.max_stream_len)?;
+        match (
+            purpose,
+            StreamMessage::parse(&plain, self.config.max_members)?,
+        ) {
             (DialPurpose::Ping { .. }, StreamMessage::Message(Message::Ack(ack))) => {
                 self.on_ack_over_tcp(now, id, &ack);
                 Ok(())

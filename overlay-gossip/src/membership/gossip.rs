@@ -19,13 +19,19 @@ impl Membership {
         }
         self.next_gossip = now + self.config.gossip_interval;
         self.last_gossip = now;
-        let (dead_time, count) = (self.config.gossip_to_the_dead_time, self.config.gossip_nodes);
+        let (dead_time, count) = (
+            self.config.gossip_to_the_dead_time,
+            self.config.gossip_nodes,
+        );
         let tick = self.members.tick(now);
-        let targets =
-            self.members.random(&mut self.rng, count, |entry| entry.receives_gossip(tick, dead_time));
+        let targets = self.members.random(&mut self.rng, count, |entry| {
+            entry.receives_gossip(tick, dead_time)
+        });
         for name in targets {
             let messages = self.take_gossip(self.compound_room());
-            let Some(entry) = self.members.get(name.as_str()) else { continue };
+            let Some(entry) = self.members.get(name.as_str()) else {
+                continue;
+            };
             let (to, checksum) = (entry.member.addr, entry.member.versions.has_checksums());
             if messages.is_empty() {
                 return;
@@ -36,7 +42,11 @@ impl Membership {
 
     pub(super) fn has_gossip(&self) -> bool {
         #[cfg(feature = "serf")]
-        if self.serf.as_ref().is_some_and(|serf| !serf.queue.is_empty()) {
+        if self
+            .serf
+            .as_ref()
+            .is_some_and(|serf| !serf.queue.is_empty())
+        {
             return true;
         }
         !self.broadcasts.is_empty()
@@ -50,7 +60,11 @@ impl Membership {
 
     /// Time that it takes to send each waiting message once.
     pub(super) fn gossip_backlog(&self) -> Duration {
-        let len_per_round = self.config.max_datagram_len.saturating_mul(self.config.gossip_nodes).max(1);
+        let len_per_round = self
+            .config
+            .max_datagram_len
+            .saturating_mul(self.config.gossip_nodes)
+            .max(1);
         let rounds = self.broadcasts.total_len() / len_per_round;
         self.config.gossip_interval * u32::try_from(rounds).unwrap_or(u32::MAX)
     }
@@ -63,7 +77,9 @@ impl Membership {
     /// Sends the waiting messages of the tables.
     pub(super) fn send_table_messages(&mut self) {
         while let Some(message) = self.tables.poll_message() {
-            let Some(entry) = self.members.get(message.to.as_str()) else { continue };
+            let Some(entry) = self.members.get(message.to.as_str()) else {
+                continue;
+            };
             let (to, checksum) = (entry.member.addr, entry.member.versions.has_checksums());
             self.stats.table_messages_out += 1;
             if message.body.len() < self.datagram_room() {
@@ -76,7 +92,10 @@ impl Membership {
 
     /// Sends messages with as much gossip as fits into the same datagram.
     pub(super) fn transmit_with_gossip(&mut self, to: SocketAddr, mut messages: Vec<Bytes>) {
-        let used: usize = messages.iter().map(|message| message.len() + COMPOUND_OVERHEAD).sum();
+        let used: usize = messages
+            .iter()
+            .map(|message| message.len() + COMPOUND_OVERHEAD)
+            .sum();
         messages.append(&mut self.take_gossip(self.compound_room().saturating_sub(used)));
         if !messages.is_empty() {
             self.transmit(to, &packet::compound(&messages), false);
@@ -87,7 +106,8 @@ impl Membership {
         let payload = self.envelope.wrap(message, checksum, &mut self.rng);
         self.stats.datagrams_out += 1;
         self.stats.bytes_out += u64::try_from(payload.len()).unwrap_or(u64::MAX);
-        self.outputs.push_back(Output::Transmit(Transmit { to, payload }));
+        self.outputs
+            .push_back(Output::Transmit(Transmit { to, payload }));
     }
 
     pub(super) fn event(&mut self, event: Event) {
@@ -103,7 +123,9 @@ impl Membership {
 
     /// Bytes that a datagram has for a message.
     pub(super) fn datagram_room(&self) -> usize {
-        self.config.max_datagram_len.saturating_sub(self.envelope.overhead())
+        self.config
+            .max_datagram_len
+            .saturating_sub(self.envelope.overhead())
     }
 
     fn take_gossip(&mut self, room: usize) -> Vec<Bytes> {

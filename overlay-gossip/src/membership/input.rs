@@ -37,7 +37,9 @@ impl Membership {
         let result = self.on_messages(now, from, &mut decoder, payload);
         self.decoder = decoder;
         self.send_table_messages();
-        result.inspect_err(|error| self.stats.count(*error)).map_err(InputError::from)
+        result
+            .inspect_err(|error| self.stats.count(*error))
+            .map_err(InputError::from)
     }
 
     /// Handles the messages of a datagram. After the first one, an error is counted and ends the datagram.
@@ -95,7 +97,9 @@ impl Membership {
             return;
         }
         if self.config.user_messages && !crate::table::is_table_message(body) {
-            self.event(Event::Message { payload: Bytes::copy_from_slice(body) });
+            self.event(Event::Message {
+                payload: Bytes::copy_from_slice(body),
+            });
             return;
         }
         self.stats.table_messages_in += 1;
@@ -112,7 +116,11 @@ impl Membership {
     ) -> Result<(), InputError> {
         self.stats.streams_in += 1;
         let has_left = self.leave_state == LeaveState::Left;
-        let result = if has_left { Ok(StreamReply::Close) } else { self.reply_to(now, id, payload) };
+        let result = if has_left {
+            Ok(StreamReply::Close)
+        } else {
+            self.reply_to(now, id, payload)
+        };
         let payload = match &result {
             Ok(StreamReply::Message(message)) => {
                 Some(self.envelope.wrap_stream(message, false, &mut self.rng))
@@ -121,7 +129,8 @@ impl Membership {
             Ok(StreamReply::Close) | Err(_) => Some(Bytes::new()),
         };
         if let Some(payload) = payload {
-            self.outputs.push_back(Output::Action(Action::Reply { id, payload }));
+            self.outputs
+                .push_back(Output::Action(Action::Reply { id, payload }));
         }
         self.send_table_messages();
         result.map(drop).map_err(|error| {
@@ -130,8 +139,15 @@ impl Membership {
         })
     }
 
-    fn reply_to(&mut self, now: Instant, id: StreamId, payload: &[u8]) -> Result<StreamReply, WireError> {
-        let plain = self.envelope.unwrap_stream(payload, true, self.config.max_stream_len)?;
+    fn reply_to(
+        &mut self,
+        now: Instant,
+        id: StreamId,
+        payload: &[u8],
+    ) -> Result<StreamReply, WireError> {
+        let plain = self
+            .envelope
+            .unwrap_stream(payload, true, self.config.max_stream_len)?;
         match StreamMessage::parse(&plain, self.config.max_members)? {
             StreamMessage::PushPull(remote) => {
                 let user = remote.user;
@@ -143,7 +159,9 @@ impl Membership {
                 Ok(StreamReply::Message(reply))
             }
             StreamMessage::Message(Message::Ping(ping)) => Ok(match self.reply_over_tcp(&ping) {
-                Some(_) if ping.monitor && self.keep_open(now, id, ping.seq) => StreamReply::KeepOpen,
+                Some(_) if ping.monitor && self.keep_open(now, id, ping.seq) => {
+                    StreamReply::KeepOpen
+                }
                 Some(ack) => StreamReply::Message(ack),
                 None => StreamReply::Close,
             }),
@@ -165,7 +183,10 @@ impl Stats {
             WireError::Undecryptable => self.undecryptable += 1,
             WireError::WrongLabel => self.wrong_label += 1,
             WireError::UnknownType(_) => self.ignored += 1,
-            WireError::Truncated | WireError::Malformed | WireError::WrongChecksum | WireError::Limit => {
+            WireError::Truncated
+            | WireError::Malformed
+            | WireError::WrongChecksum
+            | WireError::Limit => {
                 self.malformed += 1;
             }
         }

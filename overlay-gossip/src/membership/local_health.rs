@@ -10,7 +10,10 @@ pub(super) struct LocalHealth {
 
 impl LocalHealth {
     pub(super) fn new(max_factor: u32) -> Self {
-        Self { score: 0, max_score: max_factor.saturating_sub(1) }
+        Self {
+            score: 0,
+            max_score: max_factor.saturating_sub(1),
+        }
     }
 
     pub(super) fn score(self) -> u32 {

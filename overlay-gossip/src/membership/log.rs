@@ -11,12 +11,22 @@ use crate::{Event, Evidence, Member, NodeName};
 pub(super) fn event(node: &NodeName, event: &Event) {
     match event {
         Event::MemberUp { name, addr } => info!(%node, peer = %name, %addr, "member is up"),
-        Event::AddrChanged { name, old_addr, addr } => {
+        Event::AddrChanged {
+            name,
+            old_addr,
+            addr,
+        } => {
             info!(%node, peer = %name, %old_addr, %addr, "member has a new address");
         }
-        Event::MemberUpdated { name, .. } => debug!(%node, peer = %name, "member changed its metadata"),
+        Event::MemberUpdated { name, .. } => {
+            debug!(%node, peer = %name, "member changed its metadata")
+        }
         Event::MemberLeft { name } => info!(%node, peer = %name, "member has left"),
-        Event::NameConflict { name, known, claimed } => {
+        Event::NameConflict {
+            name,
+            known,
+            claimed,
+        } => {
             warn!(%node, peer = %name, %known, %claimed, "two nodes use the same name");
         }
         Event::Joined { peer, members } => info!(%node, %peer, members, "joined the cluster"),
@@ -26,18 +36,32 @@ pub(super) fn event(node: &NodeName, event: &Event) {
         Event::SelfSuspected { by, incarnation } => {
             warn!(%node, peer = %by, incarnation, "refuted a suspicion of this node");
         }
-        Event::UdpBlocked { name } => warn!(%node, peer = %name, "member replies over TCP but not over UDP"),
+        Event::UdpBlocked { name } => {
+            warn!(%node, peer = %name, "member replies over TCP but not over UDP")
+        }
         Event::Message { payload } => debug!(%node, len = payload.len(), "received a message"),
         Event::Left => info!(%node, "left the cluster"),
-        Event::MemberSuspect { .. } | Event::SuspicionRefuted { .. } | Event::MemberDead { .. } => {}
+        Event::MemberSuspect { .. } | Event::SuspicionRefuted { .. } | Event::MemberDead { .. } => {
+        }
         #[cfg(feature = "serf")]
         Event::Serf(event) => debug!(%node, ?event, "serf"),
     }
 }
 
 pub(super) fn suspected(node: &NodeName, member: &Member, suspicion: &Suspicion) {
-    let Member { name, addr, incarnation, .. } = member;
-    let Suspicion { by, refused, unanswered, timeouts, .. } = suspicion;
+    let Member {
+        name,
+        addr,
+        incarnation,
+        ..
+    } = member;
+    let Suspicion {
+        by,
+        refused,
+        unanswered,
+        timeouts,
+        ..
+    } = suspicion;
     let reason = if !refused.is_empty() {
         "connection refused"
     } else if !unanswered.is_empty() {
@@ -50,8 +74,20 @@ pub(super) fn suspected(node: &NodeName, member: &Member, suspicion: &Suspicion)
 }
 
 pub(super) fn refuted(node: &NodeName, now: Instant, member: &Member, suspicion: &Suspicion) {
-    let Member { name, addr, incarnation, .. } = member;
-    let Suspicion { by, confirmed_by, refused, unanswered, started, .. } = suspicion;
+    let Member {
+        name,
+        addr,
+        incarnation,
+        ..
+    } = member;
+    let Suspicion {
+        by,
+        confirmed_by,
+        refused,
+        unanswered,
+        started,
+        ..
+    } = suspicion;
     let after = now.saturating_duration_since(*started);
     info!(
         %node, peer = %name, %addr, incarnation, ?after, %by, ?confirmed_by, ?refused, ?unanswered,
@@ -67,7 +103,12 @@ pub(super) fn dead(
     evidence: &Evidence,
     suspicion: Option<&Suspicion>,
 ) {
-    let Member { name, addr, incarnation, .. } = member;
+    let Member {
+        name,
+        addr,
+        incarnation,
+        ..
+    } = member;
     let reason = match evidence {
         Evidence::Unresponsive { .. } => "did not refute the suspicion in time",
         Evidence::ConnectionRefused { .. } => {
@@ -75,8 +116,20 @@ pub(super) fn dead(
         }
         Evidence::Reported { .. } => "declared dead by another member",
     };
-    let reported_by = if let Evidence::Reported { by } = evidence { Some(by.as_str()) } else { None };
-    let Some(Suspicion { by, confirmed_by, refused, unanswered, started, .. }) = suspicion else {
+    let reported_by = if let Evidence::Reported { by } = evidence {
+        Some(by.as_str())
+    } else {
+        None
+    };
+    let Some(Suspicion {
+        by,
+        confirmed_by,
+        refused,
+        unanswered,
+        started,
+        ..
+    }) = suspicion
+    else {
         warn!(%node, peer = %name, %addr, incarnation, reason, reported_by, "member is dead");
         return;
     };

@@ -24,7 +24,9 @@ impl Membership {
         // Most messages are known already. The check needs no allocation.
         if entry.is_some_and(|entry| {
             let member = &entry.member;
-            let revives = self.config.breaks(ProtocolRule::ReviveOnlyWithNewerIncarnation)
+            let revives = self
+                .config
+                .breaks(ProtocolRule::ReviveOnlyWithNewerIncarnation)
                 && member.state == MemberState::Dead;
             member.addr == addr && is_outdated(member, alive.incarnation) && !revives
         }) {
@@ -78,7 +80,9 @@ impl Membership {
     }
 
     pub(super) fn on_suspect(&mut self, now: Instant, report: &FailureReport<'_>) {
-        let Some(entry) = self.members.get(report.node) else { return };
+        let Some(entry) = self.members.get(report.node) else {
+            return;
+        };
         if report.incarnation < entry.member.incarnation || !entry.member.state.is_up() {
             return;
         }
@@ -89,18 +93,33 @@ impl Membership {
         }
         let is_suspect = suspicion.is_some();
         let member = Arc::clone(&entry.member);
-        let Some(by) = self.shared_name(report.from) else { return };
+        let Some(by) = self.shared_name(report.from) else {
+            return;
+        };
         if member.name == self.config.name {
             if self.leave_state == LeaveState::Member {
                 self.refute(now, report.incarnation, &by);
             }
             return;
         }
-        let FailureReport { incarnation, refused, probed, .. } = *report;
-        let update = MemberUpdate::Suspect { incarnation, by: by.clone(), refused, probed };
+        let FailureReport {
+            incarnation,
+            refused,
+            probed,
+            ..
+        } = *report;
+        let update = MemberUpdate::Suspect {
+            incarnation,
+            by: by.clone(),
+            refused,
+            probed,
+        };
         let name = member.name.clone();
         if is_suspect {
-            if self.suspicions.add_report(now, &name, &by, report, &quorums) {
+            if self
+                .suspicions
+                .add_report(now, &name, &by, report, &quorums)
+            {
                 self.broadcasts.add_suspicion(&name, &by, update);
             }
             return;
@@ -111,12 +130,22 @@ impl Membership {
         #[cfg(feature = "tracing")]
         super::log::suspected(&self.config.name, &member, &suspicion);
         let state = MemberState::Suspect;
-        self.update_member(now, Member { state, incarnation, ..Member::clone(&member) });
+        self.update_member(
+            now,
+            Member {
+                state,
+                incarnation,
+                ..Member::clone(&member)
+            },
+        );
         self.suspicions.insert(name.clone(), suspicion);
         self.broadcasts.add_suspicion(&name, &by, update);
         self.advance_gossip(now);
         let is_own = by == self.config.name;
-        self.event(Event::MemberSuspect { name: name.clone(), by });
+        self.event(Event::MemberSuspect {
+            name: name.clone(),
+            by,
+        });
         if !is_own {
             self.verify_suspicion(now, &name, refused);
         }
@@ -136,8 +165,15 @@ impl Membership {
         }
     }
 
-    pub(super) fn declare_dead(&mut self, now: Instant, report: &FailureReport<'_>, evidence: Evidence) {
-        let Some(entry) = self.members.get(report.node) else { return };
+    pub(super) fn declare_dead(
+        &mut self,
+        now: Instant,
+        report: &FailureReport<'_>,
+        evidence: Evidence,
+    ) {
+        let Some(entry) = self.members.get(report.node) else {
+            return;
+        };
         if report.incarnation < entry.member.incarnation {
             return;
         }
@@ -151,7 +187,9 @@ impl Membership {
             MemberState::Dead => leaves,
             MemberState::Left => false,
         };
-        let Some(by) = self.shared_name(report.from).filter(|_| is_new) else { return };
+        let Some(by) = self.shared_name(report.from).filter(|_| is_new) else {
+            return;
+        };
         let name = member.name.clone();
         let is_local = name == self.config.name;
         if is_local
@@ -163,19 +201,40 @@ impl Membership {
         }
         #[cfg(feature = "tracing")]
         if !leaves {
-            super::log::dead(&self.config.name, now, &member, &evidence, self.suspicions.get(report.node));
+            super::log::dead(
+                &self.config.name,
+                now,
+                &member,
+                &evidence,
+                self.suspicions.get(report.node),
+            );
         }
         self.suspicions.remove(&name);
         let incarnation = report.incarnation;
-        self.broadcasts.replace(&name, MemberUpdate::Dead { incarnation, by });
-        let state = if leaves { MemberState::Left } else { MemberState::Dead };
-        self.update_member(now, Member { state, incarnation, ..Member::clone(&member) });
+        self.broadcasts
+            .replace(&name, MemberUpdate::Dead { incarnation, by });
+        let state = if leaves {
+            MemberState::Left
+        } else {
+            MemberState::Dead
+        };
+        self.update_member(
+            now,
+            Member {
+                state,
+                incarnation,
+                ..Member::clone(&member)
+            },
+        );
         if is_local {
             return;
         }
         self.event(match leaves {
             true => Event::MemberLeft { name: name.clone() },
-            false => Event::MemberDead { name: name.clone(), evidence },
+            false => Event::MemberDead {
+                name: name.clone(),
+                evidence,
+            },
         });
         self.transfer_name(now, &name);
     }
@@ -188,9 +247,13 @@ impl Membership {
             super::log::refuted(&self.config.name, now, &new, suspicion);
         }
         self.suspicions.remove(&name);
-        let old_addr = old.as_ref().map(|old| old.addr).filter(|old_addr| *old_addr != addr);
-        let is_updated =
-            old.as_ref().is_none_or(|old| old.metadata != new.metadata || old.versions != new.versions);
+        let old_addr = old
+            .as_ref()
+            .map(|old| old.addr)
+            .filter(|old_addr| *old_addr != addr);
+        let is_updated = old
+            .as_ref()
+            .is_none_or(|old| old.metadata != new.metadata || old.versions != new.versions);
         self.update_member(now, new);
         let old_state = old.map(|old| old.state);
         if let Some(entry) = self.members.get(name.as_str()) {
@@ -205,14 +268,20 @@ impl Membership {
             }
         }
         if let Some(old_addr) = old_addr {
-            self.event(Event::AddrChanged { name: name.clone(), old_addr, addr });
+            self.event(Event::AddrChanged {
+                name: name.clone(),
+                old_addr,
+                addr,
+            });
         }
         match old_state {
             None | Some(MemberState::Dead | MemberState::Left) => {
                 self.event(Event::MemberUp { name, addr });
                 return;
             }
-            Some(MemberState::Suspect) => self.event(Event::SuspicionRefuted { name: name.clone() }),
+            Some(MemberState::Suspect) => {
+                self.event(Event::SuspicionRefuted { name: name.clone() })
+            }
             Some(MemberState::Alive) => {}
         }
         if is_updated {
@@ -223,7 +292,10 @@ impl Membership {
     /// Replaces a member in the list, and informs the tables and the connections that monitor members.
     pub(super) fn update_member(&mut self, now: Instant, member: Member) {
         let (name, state) = (member.name.clone(), member.state);
-        let old_state = self.members.get(name.as_str()).map(|entry| entry.member.state);
+        let old_state = self
+            .members
+            .get(name.as_str())
+            .map(|entry| entry.member.state);
         self.members.update(now, Arc::new(member), &mut self.rng);
         self.members_changed = true;
         if old_state.is_none_or(|old| old.is_up() != state.is_up()) {

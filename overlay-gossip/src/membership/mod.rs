@@ -49,8 +49,8 @@ use crate::table::Tables;
 use crate::wire::packet::Envelope;
 use crate::wire::{Decoder, WireError};
 use crate::{
-    Changes, Config, DialId, Event, Input, Key, Member, MemberState, Metadata, NetworkId, NodeName, Output,
-    Phase, PublishError, Record, RecordKey, Stats, TableSnapshot,
+    Changes, Config, DialId, Event, Input, Key, Member, MemberState, Metadata, NetworkId, NodeName,
+    Output, Phase, PublishError, Record, RecordKey, Stats, TableSnapshot,
 };
 
 /// Membership and tables of one node, without sockets, clock or threads.
@@ -134,7 +134,9 @@ impl Membership {
     /// derived from it.
     #[must_use]
     pub fn new(mut config: Config, now: Instant, seed: u64) -> Self {
-        config.advertise.set_ip(config.advertise.ip().to_canonical());
+        config
+            .advertise
+            .set_ip(config.advertise.ip().to_canonical());
         let mut rng = StdRng::seed_from_u64(seed);
         let mut members = MemberList::new(config.name.clone(), now, &mut rng);
         let local = Member {
@@ -368,7 +370,14 @@ impl Membership {
             return;
         };
         for (owner, key) in records {
-            match self.record(owner, RecordKey { network, table, key }) {
+            match self.record(
+                owner,
+                RecordKey {
+                    network,
+                    table,
+                    key,
+                },
+            ) {
                 Some(record) => snapshot.set(record),
                 None => snapshot.remove(owner, key),
             }

@@ -47,15 +47,19 @@ struct IncomingMonitor {
 impl Membership {
     /// Monitors a member that came up if it is one of the next successors.
     pub(super) fn consider_monitoring(&mut self, now: Instant, name: &NodeName) {
-        let has_extensions =
-            self.members.get(name.as_str()).is_some_and(|entry| entry.member.versions.has_extensions());
+        let has_extensions = self
+            .members
+            .get(name.as_str())
+            .is_some_and(|entry| entry.member.versions.has_extensions());
         let count = self.config.monitored_members;
         if !has_extensions || count == 0 || *name == self.config.name {
             return;
         }
         let distance = self.distance_to(name);
         let successors = &mut self.monitors.successors;
-        let is_next = successors.last_key_value().is_none_or(|(last, _)| distance < *last);
+        let is_next = successors
+            .last_key_value()
+            .is_none_or(|(last, _)| distance < *last);
         if !is_next && successors.len() >= count {
             return;
         }
@@ -83,17 +87,37 @@ impl Membership {
     /// Completes the list of monitored members and dials one of them. Runs with each probe.
     pub(super) fn run_monitors(&mut self, now: Instant) {
         if std::mem::take(&mut self.monitors.is_incomplete) {
-            let up = self.members.iter().filter(|entry| entry.member.state.is_up());
+            let up = self
+                .members
+                .iter()
+                .filter(|entry| entry.member.state.is_up());
             let up: Vec<NodeName> = up.map(|entry| entry.member.name.clone()).collect();
-            up.iter().for_each(|name| self.consider_monitoring(now, name));
+            up.iter()
+                .for_each(|name| self.consider_monitoring(now, name));
         }
         let mut monitors = self.monitors.successors.values();
         let due = monitors.find(|monitor| monitor.dial.is_none() && monitor.next_dial <= now);
-        let Some(name) = due.map(|monitor| monitor.name.clone()) else { return };
-        let Some(to) = self.members.get(name.as_str()).map(|entry| entry.member.addr) else { return };
-        let ping = Ping { monitor: true, ..Ping::new(0, name.as_str(), Source::default()) };
+        let Some(name) = due.map(|monitor| monitor.name.clone()) else {
+            return;
+        };
+        let Some(to) = self
+            .members
+            .get(name.as_str())
+            .map(|entry| entry.member.addr)
+        else {
+            return;
+        };
+        let ping = Ping {
+            monitor: true,
+            ..Ping::new(0, name.as_str(), Source::default())
+        };
         let timeout = CONNECTION_TIME * 2;
-        let id = self.dial(to, &Message::Ping(ping).to_vec(), DialPurpose::Monitor, timeout);
+        let id = self.dial(
+            to,
+            &Message::Ping(ping).to_vec(),
+            DialPurpose::Monitor,
+            timeout,
+        );
         let distance = self.distance_to(&name);
         if let Some(monitor) = self.monitors.successors.get_mut(&distance) {
             monitor.dial = Some(id);
@@ -104,14 +128,21 @@ impl Membership {
     pub(super) fn keep_open(&mut self, now: Instant, id: StreamId, seq: u32) -> bool {
         let has_room = self.monitors.incoming.len() < MAX_INCOMING;
         if has_room {
-            self.monitors.incoming.insert(IncomingMonitor { since: now, id, seq });
+            self.monitors.incoming.insert(IncomingMonitor {
+                since: now,
+                id,
+                seq,
+            });
         }
         has_room
     }
 
     /// Time at which the next incoming connection is closed.
     pub(super) fn next_monitor_end(&self) -> Option<Instant> {
-        self.monitors.incoming.first().map(|monitor| monitor.since + CONNECTION_TIME)
+        self.monitors
+            .incoming
+            .first()
+            .map(|monitor| monitor.since + CONNECTION_TIME)
     }
 
     /// Closes incoming connections that are old enough, or all of them. The ack shows that this process still runs.
@@ -123,14 +154,19 @@ impl Membership {
             self.monitors.incoming.pop_first();
             let ack = Message::Ack(Ack::new(monitor.seq)).to_vec();
             let payload = self.envelope.wrap_stream(&ack, false, &mut self.rng);
-            self.outputs.push_back(Output::Action(Action::Reply { id: monitor.id, payload }));
+            self.outputs.push_back(Output::Action(Action::Reply {
+                id: monitor.id,
+                payload,
+            }));
         }
     }
 
     /// The connection to a monitored member has ended; `is_broken`: without an ack.
     pub(super) fn on_monitor_ended(&mut self, now: Instant, id: DialId, is_broken: bool) {
         let mut monitors = self.monitors.successors.values_mut();
-        let Some(monitor) = monitors.find(|monitor| monitor.dial == Some(id)) else { return };
+        let Some(monitor) = monitors.find(|monitor| monitor.dial == Some(id)) else {
+            return;
+        };
         monitor.dial = None;
         monitor.next_dial = now + REDIAL_PAUSE;
         let name = monitor.name.clone();

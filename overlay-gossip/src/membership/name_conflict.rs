@@ -35,10 +35,20 @@ impl Membership {
     /// Remembers the claim and pings the known member.
     pub(super) fn on_name_conflict(&mut self, now: Instant, known: &Member, claimant: Member) {
         let name = known.name.clone();
-        let event = Event::NameConflict { name: name.clone(), known: known.addr, claimed: claimant.addr };
+        let event = Event::NameConflict {
+            name: name.clone(),
+            known: known.addr,
+            claimed: claimant.addr,
+        };
         self.name_claims.remove_expired(now);
         if self.name_claims.0.len() < MAX_CLAIMS || self.name_claims.0.contains_key(&name) {
-            self.name_claims.0.insert(name.clone(), NameClaim { expires: now + CLAIM_RETENTION, claimant });
+            self.name_claims.0.insert(
+                name.clone(),
+                NameClaim {
+                    expires: now + CLAIM_RETENTION,
+                    claimant,
+                },
+            );
         }
         self.event(event);
         self.probe_out_of_turn(now, &name, self.config.probe_timeout);
@@ -50,12 +60,25 @@ impl Membership {
         if !self.config.dead_reclaim_time.is_zero() {
             return;
         }
-        let Some(NameClaim { claimant, .. }) = self.name_claims.0.remove(name) else { return };
-        let old = self.members.get(name.as_str()).map(|entry| Arc::clone(&entry.member));
+        let Some(NameClaim { claimant, .. }) = self.name_claims.0.remove(name) else {
+            return;
+        };
+        let old = self
+            .members
+            .get(name.as_str())
+            .map(|entry| Arc::clone(&entry.member));
         match old.as_deref() {
             // The claimant itself may have left. If it has not, it refutes this.
-            Some(left) if left.state == MemberState::Left && claimant.incarnation <= left.incarnation => {
-                self.update_member(now, Member { addr: claimant.addr, ..left.clone() });
+            Some(left)
+                if left.state == MemberState::Left && claimant.incarnation <= left.incarnation =>
+            {
+                self.update_member(
+                    now,
+                    Member {
+                        addr: claimant.addr,
+                        ..left.clone()
+                    },
+                );
             }
             Some(_) | None => self.accept_alive(now, claimant, old),
         }

@@ -24,13 +24,16 @@ pub(super) struct Seed {
 impl Membership {
     pub(super) fn add_seed(&mut self, now: Instant, peer: SocketAddr) {
         let peer = SocketAddr::new(peer.ip().to_canonical(), peer.port());
-        if peer == self.config.advertise || (self.seeds.len() >= MAX_SEEDS && !self.seeds.contains_key(&peer))
+        if peer == self.config.advertise
+            || (self.seeds.len() >= MAX_SEEDS && !self.seeds.contains_key(&peer))
         {
             return;
         }
         self.seeds.entry(peer).or_default().has_replied = false;
         self.dial_seed(peer);
-        self.next_reconnect = self.next_reconnect.or(next_time(now, self.config.reconnect_interval));
+        self.next_reconnect = self
+            .next_reconnect
+            .or(next_time(now, self.config.reconnect_interval));
     }
 
     /// Starts the exchanges that are due.
@@ -38,14 +41,26 @@ impl Membership {
         if self.next_push_pull.is_some_and(|at| at <= now) {
             let interval = self.config.push_pull_interval * interval_factor(self.members.up());
             self.next_push_pull = next_time(now, interval);
-            let members = self.members.random(&mut self.rng, 1, |e| e.member.state == MemberState::Alive);
+            let members = self
+                .members
+                .random(&mut self.rng, 1, |e| e.member.state == MemberState::Alive);
             members.iter().for_each(|name| self.sync_with(now, name));
         }
-        while let Some((_, name)) = self.sync_queue.first().filter(|(at, _)| *at <= now).cloned() {
+        while let Some((_, name)) = self
+            .sync_queue
+            .first()
+            .filter(|(at, _)| *at <= now)
+            .cloned()
+        {
             self.sync_queue.pop_first();
             self.sync_with(now, &name);
         }
-        while let Some((_, name)) = self.push_pull_queue.first().filter(|(at, _)| *at <= now).cloned() {
+        while let Some((_, name)) = self
+            .push_pull_queue
+            .first()
+            .filter(|(at, _)| *at <= now)
+            .cloned()
+        {
             self.push_pull_queue.pop_first();
             self.push_pull_with(&name);
         }
@@ -63,8 +78,11 @@ impl Membership {
         if with_tables {
             user.append(&mut self.tables.summary());
         }
-        let ips: Vec<IpBytes> =
-            self.members.iter().map(|entry| IpBytes::new(entry.member.addr.ip())).collect();
+        let ips: Vec<IpBytes> = self
+            .members
+            .iter()
+            .map(|entry| IpBytes::new(entry.member.addr.ip()))
+            .collect();
         let nodes = self.members.iter().zip(&ips).map(|(entry, ip)| {
             let member = &entry.member;
             NodeState {
@@ -77,7 +95,12 @@ impl Membership {
                 versions: Some(member.versions),
             }
         });
-        PushPull { join, nodes: nodes.collect(), user: &user }.to_vec()
+        PushPull {
+            join,
+            nodes: nodes.collect(),
+            user: &user,
+        }
+        .to_vec()
     }
 
     /// Merges the state of another node. Members that are dead there become suspects here, so that they can refute.
@@ -93,7 +116,11 @@ impl Membership {
         let local_name = self.config.name.clone();
         for node in &remote.nodes {
             let (incarnation, name) = (node.incarnation, node.name);
-            let report = FailureReport { incarnation, node: name, ..FailureReport::default() };
+            let report = FailureReport {
+                incarnation,
+                node: name,
+                ..FailureReport::default()
+            };
             match node.state {
                 MemberState::Alive => {
                     let alive = Alive {
@@ -106,9 +133,21 @@ impl Membership {
                     };
                     self.on_alive(now, &alive);
                 }
-                MemberState::Left => self.on_dead(now, &FailureReport { from: name, ..report }),
+                MemberState::Left => self.on_dead(
+                    now,
+                    &FailureReport {
+                        from: name,
+                        ..report
+                    },
+                ),
                 MemberState::Dead | MemberState::Suspect => {
-                    self.on_suspect(now, &FailureReport { from: local_name.as_str(), ..report });
+                    self.on_suspect(
+                        now,
+                        &FailureReport {
+                            from: local_name.as_str(),
+                            ..report
+                        },
+                    );
                 }
             }
         }
@@ -132,49 +171,86 @@ impl Membership {
         self.send_join_intent(now);
         self.announce();
         let count = self.config.join_sync_peers;
-        for name in self.members.random(&mut self.rng, count, |e| e.member.state == MemberState::Alive) {
+        for name in self.members.random(&mut self.rng, count, |e| {
+            e.member.state == MemberState::Alive
+        }) {
             let jitter = random_part(&mut self.rng, self.config.probe_interval * 3 / 4);
-            self.sync_queue.insert((now + self.config.gossip_interval * 2 + jitter, name));
+            self.sync_queue
+                .insert((now + self.config.gossip_interval * 2 + jitter, name));
         }
     }
 
     pub(super) fn push_pull_with(&mut self, name: &NodeName) {
-        let Some(entry) = self.members.get(name.as_str()) else { return };
+        let Some(entry) = self.members.get(name.as_str()) else {
+            return;
+        };
         let (to, with_tables) = (entry.member.addr, entry.member.versions.has_extensions());
         let message = self.push_pull_message(false, with_tables);
-        self.dial(to, &message, DialPurpose::PushPull { seed: None }, self.config.tcp_timeout);
+        self.dial(
+            to,
+            &message,
+            DialPurpose::PushPull { seed: None },
+            self.config.tcp_timeout,
+        );
     }
 
     fn dial_seed(&mut self, peer: SocketAddr) {
-        let Some(seed) = self.seeds.get_mut(&peer).filter(|seed| !seed.is_dialled) else { return };
+        let Some(seed) = self.seeds.get_mut(&peer).filter(|seed| !seed.is_dialled) else {
+            return;
+        };
         seed.is_dialled = true;
         let message = self.push_pull_message(true, true);
-        self.dial(peer, &message, DialPurpose::PushPull { seed: Some(peer) }, self.config.tcp_timeout);
+        self.dial(
+            peer,
+            &message,
+            DialPurpose::PushPull { seed: Some(peer) },
+            self.config.tcp_timeout,
+        );
     }
 
     /// Dials the seeds that have not replied yet, or all of them if this node is alone; and sometimes a dead member.
     fn reconnect(&mut self) {
         let is_alone = self.members.up() <= 1;
-        let seeds = self.seeds.iter().filter(|(_, seed)| is_alone || !seed.has_replied);
+        let seeds = self
+            .seeds
+            .iter()
+            .filter(|(_, seed)| is_alone || !seed.has_replied);
         let seeds: Vec<SocketAddr> = seeds.map(|(peer, _)| *peer).collect();
         seeds.into_iter().for_each(|peer| self.dial_seed(peer));
         // All members do this: the probability keeps the number of connections to each dead member constant.
         let (dead, up) = (self.members.dead(), self.members.up().max(1));
         if self.rng.random_range(0..up) < dead.saturating_mul(DIALS_PER_DEAD_MEMBER)
             && let Some(name) = self.members.random_dead(&mut self.rng)
-            && let Some(to) = self.members.get(name.as_str()).map(|entry| entry.member.addr)
+            && let Some(to) = self
+                .members
+                .get(name.as_str())
+                .map(|entry| entry.member.addr)
         {
             let ping = Message::Ping(Ping::new(0, name.as_str(), Source::default())).to_vec();
-            self.dial(to, &ping, DialPurpose::Reconnect { to }, self.config.tcp_timeout);
+            self.dial(
+                to,
+                &ping,
+                DialPurpose::Reconnect { to },
+                self.config.tcp_timeout,
+            );
         }
     }
 
     /// Whether each live member, here and there, speaks versions that all others understand.
     fn is_compatible(&self, remote: &PushPull<'_>) -> bool {
-        let remote = remote.nodes.iter().filter(|n| n.state == MemberState::Alive).filter_map(|n| n.versions);
-        let local = self.members.iter().filter(|e| e.member.state == MemberState::Alive);
-        let all: Vec<_> =
-            remote.chain(local.map(|e| e.member.versions)).filter(|versions| versions.is_valid()).collect();
+        let remote = remote
+            .nodes
+            .iter()
+            .filter(|n| n.state == MemberState::Alive)
+            .filter_map(|n| n.versions);
+        let local = self
+            .members
+            .iter()
+            .filter(|e| e.member.state == MemberState::Alive);
+        let all: Vec<_> = remote
+            .chain(local.map(|e| e.member.versions))
+            .filter(|versions| versions.is_valid())
+            .collect();
         let protocol_min = all.iter().map(|v| v.protocol_min).max().unwrap_or(0);
         let protocol_max = all.iter().map(|v| v.protocol_max).min().unwrap_or(u8::MAX);
         let delegate_min = all.iter().map(|v| v.delegate_min).max().unwrap_or(0);
@@ -198,7 +274,10 @@ pub(super) fn random_part(rng: &mut StdRng, interval: Duration) -> Duration {
 
 /// As memberlist: from 32 members on, the interval between push-pulls grows by one with each doubling.
 fn interval_factor(members: usize) -> u32 {
-    members.saturating_sub(1).checked_ilog2().map_or(1, |log| log.saturating_sub(3).max(1))
+    members
+        .saturating_sub(1)
+        .checked_ilog2()
+        .map_or(1, |log| log.saturating_sub(3).max(1))
 }
 
 const MAX_SEEDS: usize = 64;

@@ -9,8 +9,8 @@ use rand::Rng;
 use super::{LeaveState, Membership};
 use crate::member_list::log_scale;
 use crate::serf::{
-    self, Effect, EventError, LocalNode, Options, Query, QueryContext, QueryError, QueryId, ReceivedQuery,
-    ResponseError, Serf, Tags,
+    self, Effect, EventError, LocalNode, Options, Query, QueryContext, QueryError, QueryId,
+    ReceivedQuery, ResponseError, Serf, Tags,
 };
 use crate::wire::message::{FailureReport, Message};
 use crate::wire::packet::COMPOUND_OVERHEAD;
@@ -97,7 +97,10 @@ impl Membership {
 
     pub(super) fn on_serf_message(&mut self, now: Instant, body: &[u8]) {
         let is_leaving = self.leave_state != LeaveState::Member;
-        let local = LocalNode { is_leaving, metadata: &self.config.metadata };
+        let local = LocalNode {
+            is_leaving,
+            metadata: &self.config.metadata,
+        };
         let Some(serf) = &mut self.serf else { return };
         serf.remove_unused_statuses(now, |name| self.members.get(name.as_str()).is_some());
         match serf.handle_message(now, body, local) {
@@ -107,23 +110,39 @@ impl Membership {
     }
 
     pub(super) fn run_serf(&mut self, now: Instant) {
-        let effects = self.serf.as_mut().map(|serf| serf.handle_timeout(now)).unwrap_or_default();
+        let effects = self
+            .serf
+            .as_mut()
+            .map(|serf| serf.handle_timeout(now))
+            .unwrap_or_default();
         self.apply_effects(now, effects, &[]);
     }
 
     /// serf's part of a push-pull.
     pub(super) fn serf_state(&self) -> Vec<u8> {
         let members = self.members.iter().map(|entry| &*entry.member);
-        self.serf.as_ref().map(|serf| serf.state(members)).unwrap_or_default()
+        self.serf
+            .as_ref()
+            .map(|serf| serf.state(members))
+            .unwrap_or_default()
     }
 
     /// The part of a push-pull after serf's part.
     pub(super) fn after_serf_state<'a>(&self, state: &'a [u8]) -> &'a [u8] {
-        if self.serf.is_some() { serf::after_serf_state(state) } else { state }
+        if self.serf.is_some() {
+            serf::after_serf_state(state)
+        } else {
+            state
+        }
     }
 
     /// Merges serf's part of a push-pull and returns the rest.
-    pub(super) fn merge_serf_state<'a>(&mut self, now: Instant, state: &'a [u8], joining: bool) -> &'a [u8] {
+    pub(super) fn merge_serf_state<'a>(
+        &mut self,
+        now: Instant,
+        state: &'a [u8],
+        joining: bool,
+    ) -> &'a [u8] {
         let rest = self.after_serf_state(state);
         if rest.len() < state.len()
             && let Some(serf) = &mut self.serf
@@ -146,7 +165,9 @@ impl Membership {
 
     /// Announces that this node leaves; `false` if serf is not enabled.
     pub(super) fn send_leave_intent(&mut self, now: Instant) -> bool {
-        let Some(serf) = &mut self.serf else { return false };
+        let Some(serf) = &mut self.serf else {
+            return false;
+        };
         let intent = serf.leave_intent();
         self.queue_serf_message(&intent, false);
         self.next_gossip = now;
@@ -167,19 +188,38 @@ impl Membership {
 
     /// Whether a member has announced that it leaves.
     pub(super) fn has_announced_leave(&self, name: &NodeName) -> bool {
-        self.serf.as_ref().is_some_and(|serf| serf.is_leaving(name.as_str()))
+        self.serf
+            .as_ref()
+            .is_some_and(|serf| serf.is_leaving(name.as_str()))
     }
 
     /// Gossip for one datagram if messages of serf are waiting. They get a third of the room, and what is left of the rest.
-    pub(super) fn take_gossip_with_serf(&mut self, room: usize, max_transmits: u32) -> Option<Vec<Bytes>> {
+    pub(super) fn take_gossip_with_serf(
+        &mut self,
+        room: usize,
+        max_transmits: u32,
+    ) -> Option<Vec<Bytes>> {
         let serf = self.serf.as_mut().filter(|serf| !serf.queue.is_empty())?;
         let reserved = serf.queue.pending_len(COMPOUND_OVERHEAD).min(room / 3);
-        let mut messages = self.broadcasts.take(room - reserved, COMPOUND_OVERHEAD, max_transmits);
-        let used: usize = messages.iter().map(|message| message.len() + COMPOUND_OVERHEAD).sum();
+        let mut messages = self
+            .broadcasts
+            .take(room - reserved, COMPOUND_OVERHEAD, max_transmits);
+        let used: usize = messages
+            .iter()
+            .map(|message| message.len() + COMPOUND_OVERHEAD)
+            .sum();
         // Push-pulls repeat lost messages. With anti-entropy there are no regular push-pulls: messages are sent more often instead.
-        let additional = if self.config.anti_entropy { ADDITIONAL_TRANSMITS } else { 0 };
+        let additional = if self.config.anti_entropy {
+            ADDITIONAL_TRANSMITS
+        } else {
+            0
+        };
         let max_transmits = max_transmits + additional;
-        messages.append(&mut serf.queue.take(room - used, COMPOUND_OVERHEAD, max_transmits));
+        messages.append(
+            &mut serf
+                .queue
+                .take(room - used, COMPOUND_OVERHEAD, max_transmits),
+        );
         Some(messages)
     }
 
@@ -187,7 +227,8 @@ impl Membership {
     fn queue_serf_message(&mut self, body: &[u8], is_relayed: bool) {
         let max_len = self.compound_room().saturating_sub(COMPOUND_OVERHEAD);
         if let Some(serf) = self.serf.as_mut().filter(|_| body.len() < max_len) {
-            serf.queue.push(Message::User(body).to_vec().into(), is_relayed);
+            serf.queue
+                .push(Message::User(body).to_vec().into(), is_relayed);
         }
     }
 
@@ -224,13 +265,21 @@ impl Membership {
             return;
         }
         let name = query.from.as_ref().map_or("", NodeName::as_str);
-        let Some(message) = serf::relay_message(to, name, response) else { return };
+        let Some(message) = serf::relay_message(to, name, response) else {
+            return;
+        };
         let relays = self.members.random(&mut self.rng, relays, |entry| {
             let member = &entry.member;
-            member.state == MemberState::Alive && member.versions.has_checksums() && member.addr != to
+            member.state == MemberState::Alive
+                && member.versions.has_checksums()
+                && member.addr != to
         });
         for name in relays {
-            if let Some(addr) = self.members.get(name.as_str()).map(|entry| entry.member.addr) {
+            if let Some(addr) = self
+                .members
+                .get(name.as_str())
+                .map(|entry| entry.member.addr)
+            {
                 self.send_serf_message(addr, &message);
             }
         }
@@ -257,7 +306,9 @@ impl Membership {
 
     /// Responds with the member that has the name. A node whose own name is in question does not respond.
     fn respond_to_name_conflict(&mut self, now: Instant, query: &ReceivedQuery) {
-        let Ok(name) = std::str::from_utf8(&query.payload) else { return };
+        let Ok(name) = std::str::from_utf8(&query.payload) else {
+            return;
+        };
         if name == self.config.name.as_str() {
             return;
         }
@@ -270,7 +321,11 @@ impl Membership {
     fn handle_key_query(&mut self, name: &str, payload: &[u8]) -> Option<Vec<u8>> {
         // While plain text is accepted, senders are not authenticated and must not change keys.
         let mut no_keys = Vec::new();
-        let keys = if self.config.verify_incoming { &mut self.config.keys } else { &mut no_keys };
+        let keys = if self.config.verify_incoming {
+            &mut self.config.keys
+        } else {
+            &mut no_keys
+        };
         let response = serf::handle_key_query(name, payload, keys)?;
         if response.has_changed_keys {
             self.envelope.set_keys(&self.config.keys);
@@ -282,10 +337,17 @@ impl Membership {
 
     /// A member leaves, or an operator declares that a dead one has left.
     fn on_member_left(&mut self, now: Instant, name: &NodeName, prune: bool) {
-        let Some(entry) = self.members.get(name.as_str()) else { return };
+        let Some(entry) = self.members.get(name.as_str()) else {
+            return;
+        };
         if entry.member.state == MemberState::Dead {
             let (incarnation, name) = (entry.member.incarnation, name.as_str());
-            let report = FailureReport { incarnation, node: name, from: name, ..FailureReport::default() };
+            let report = FailureReport {
+                incarnation,
+                node: name,
+                from: name,
+                ..FailureReport::default()
+            };
             self.on_dead(now, &report);
         }
         if prune && !self.members.is_up(name.as_str()) {

@@ -9,7 +9,8 @@ use crate::{Member, MemberState};
 impl Membership {
     /// Adds members without messages and events.
     pub(crate) fn preload(&mut self, now: Instant, members: &[Arc<Member>]) {
-        self.members.reserve(members.len().min(self.config.max_members));
+        self.members
+            .reserve(members.len().min(self.config.max_members));
         for member in members {
             let has_room = self.members.len() < self.config.max_members;
             if has_room && self.members.get(member.name.as_str()).is_none() {
@@ -42,6 +43,8 @@ impl Membership {
     /// Incarnation and state of this node.
     pub(crate) fn local_state(&self) -> (u32, MemberState) {
         let local = self.members.local();
-        local.map_or((0, MemberState::Dead), |entry| (entry.member.incarnation, entry.member.state))
+        local.map_or((0, MemberState::Dead), |entry| {
+            (entry.member.incarnation, entry.member.state)
+        })
     }
 }

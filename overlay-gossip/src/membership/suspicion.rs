@@ -98,7 +98,9 @@ impl Suspicions {
         report: &FailureReport<'_>,
         quorums: &Quorums,
     ) -> bool {
-        let Some(suspicion) = self.by_name.get_mut(suspect) else { return false };
+        let Some(suspicion) = self.by_name.get_mut(suspect) else {
+            return false;
+        };
         let old_deadline = suspicion.deadline;
         let is_new = suspicion.add_report(now, by, report, quorums);
         if suspicion.deadline != old_deadline {
@@ -132,10 +134,15 @@ impl Suspicion {
     /// Why the suspect is declared dead now.
     pub(super) fn evidence(&self, quorums: &Quorums) -> Evidence {
         if self.refused.len() >= quorums.refusals {
-            Evidence::ConnectionRefused { reports: self.refused.len() }
+            Evidence::ConnectionRefused {
+                reports: self.refused.len(),
+            }
         } else {
             let (suspected_by, probed_by) = (self.confirmed_by.len() + 1, self.unanswered.len());
-            Evidence::Unresponsive { suspected_by, probed_by }
+            Evidence::Unresponsive {
+                suspected_by,
+                probed_by,
+            }
         }
     }
 
@@ -163,7 +170,11 @@ impl Suspicion {
             || !quorums.counts_probe_failures()
             || is_counted(report.from, &self.unanswered, quorums.probe_failures);
         let confirmation_known = self.by.as_str() == report.from
-            || is_counted(report.from, &self.confirmed_by, self.timeouts.expected_confirmations);
+            || is_counted(
+                report.from,
+                &self.confirmed_by,
+                self.timeouts.expected_confirmations,
+            );
         refusal_known && probe_failure_known && confirmation_known
     }
 
@@ -174,8 +185,9 @@ impl Suspicion {
         {
             return false;
         }
-        self.deadline =
-            self.deadline.min(self.started + self.timeouts.after_confirmations(self.confirmed_by.len()));
+        self.deadline = self
+            .deadline
+            .min(self.started + self.timeouts.after_confirmations(self.confirmed_by.len()));
         true
     }
 
@@ -207,7 +219,9 @@ impl Suspicion {
 
     /// Reduces the time to `timeout` after the start, but leaves at least a quarter of it from now on.
     fn limit_time(&mut self, now: Instant, timeout: Duration) {
-        self.deadline = self.deadline.min((self.started + timeout).max(now + timeout / 4));
+        self.deadline = self
+            .deadline
+            .min((self.started + timeout).max(now + timeout / 4));
     }
 }
 
@@ -215,18 +229,33 @@ impl SuspicionTimeouts {
     /// The limits in a cluster with this number of live members.
     pub(super) fn new(members: usize, config: &Config) -> Self {
         let confirmations = usize::try_from(config.expected_confirmations).unwrap_or(usize::MAX);
-        let expected_confirmations =
-            if members.saturating_sub(2) < confirmations { 0 } else { confirmations };
-        let factor = f64::from(config.suspicion_multiplier) * f64::max(1.0, to_f64(members).log10());
+        let expected_confirmations = if members.saturating_sub(2) < confirmations {
+            0
+        } else {
+            confirmations
+        };
+        let factor =
+            f64::from(config.suspicion_multiplier) * f64::max(1.0, to_f64(members).log10());
         let min = config.probe_interval.mul_f64(factor);
-        let max_factor = if expected_confirmations == 0 { 1 } else { config.suspicion_max_multiplier.max(1) };
-        Self { expected_confirmations, min, max: min * max_factor }
+        let max_factor = if expected_confirmations == 0 {
+            1
+        } else {
+            config.suspicion_max_multiplier.max(1)
+        };
+        Self {
+            expected_confirmations,
+            min,
+            max: min * max_factor,
+        }
     }
 
     /// As memberlist: the time shrinks with the logarithm of the number of confirmations.
     fn after_confirmations(&self, count: usize) -> Duration {
         let share = to_f64(count + 1).ln() / to_f64(self.expected_confirmations + 1).ln();
-        let reduction = self.max.saturating_sub(self.min).mul_f64(share.clamp(0.0, 1.0));
+        let reduction = self
+            .max
+            .saturating_sub(self.min)
+            .mul_f64(share.clamp(0.0, 1.0));
         self.max.saturating_sub(reduction).max(self.min)
     }
 }
@@ -248,7 +277,10 @@ fn to_f64(n: usize) -> f64 {
 }
 
 #[cfg(test)]
-#[expect(clippy::disallowed_methods, reason = "tests need a moment to start from")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "tests need a moment to start from"
+)]
 mod tests {
     use super::*;
     use crate::Profile;
@@ -296,7 +328,11 @@ mod tests {
             (true, true, 9000, 9125),
         ] {
             let mut suspicion = suspicion(now);
-            let report = FailureReport { refused, probed, ..FailureReport::default() };
+            let report = FailureReport {
+                refused,
+                probed,
+                ..FailureReport::default()
+            };
             let at = now + Duration::from_millis(report_after);
             for by in ["a", "b", "c"] {
                 assert!(suspicion.add_report(at, &name(by), &report, &QUORUMS));

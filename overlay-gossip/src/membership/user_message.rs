@@ -37,12 +37,17 @@ impl Membership {
         }
         let max = self.datagram_room().saturating_sub(1); // the first byte is the type
         if payload.len() > max {
-            return Err(SendError::TooLong { len: payload.len(), max });
+            return Err(SendError::TooLong {
+                len: payload.len(),
+                max,
+            });
         }
         if is_table_message(payload) {
             return Err(SendError::ReservedPrefix);
         }
-        let member = self.member(to).ok_or_else(|| SendError::UnknownMember { name: to.clone() })?;
+        let member = self
+            .member(to)
+            .ok_or_else(|| SendError::UnknownMember { name: to.clone() })?;
         let (addr, checksum) = (member.addr, member.versions.has_checksums());
         self.transmit(addr, &Message::User(payload).to_vec(), checksum);
         Ok(())
@@ -62,16 +67,38 @@ mod tests {
     fn messages_that_fit_into_a_datagram_reach_members_that_want_them() {
         let (now, name) = (Instant::now(), NodeName::new("a").unwrap());
         for user_messages in [false, true] {
-            let config = Config { user_messages, ..Config::new(name.clone(), Profile::Fast) };
+            let config = Config {
+                user_messages,
+                ..Config::new(name.clone(), Profile::Fast)
+            };
             let mut node = Membership::new(config, now, 1);
-            let Err(SendError::TooLong { max, .. }) = node.send_message(&name, &[0; 1400]) else { panic!() };
-            assert_eq!(node.send_message(&name, b"\xc7og"), Err(SendError::ReservedPrefix));
-            assert!(node.send_message(&NodeName::new("b").unwrap(), b"").is_err());
+            let Err(SendError::TooLong { max, .. }) = node.send_message(&name, &[0; 1400]) else {
+                panic!()
+            };
+            assert_eq!(
+                node.send_message(&name, b"\xc7og"),
+                Err(SendError::ReservedPrefix)
+            );
+            assert!(
+                node.send_message(&NodeName::new("b").unwrap(), b"")
+                    .is_err()
+            );
             node.send_message(&name, &vec![7; max]).unwrap();
-            let Some(Output::Transmit(sent)) = from_fn(|| node.poll_output()).last() else { panic!() };
+            let Some(Output::Transmit(sent)) = from_fn(|| node.poll_output()).last() else {
+                panic!()
+            };
             assert!(sent.payload.len() <= 1400);
-            node.handle_input(now, Input::Datagram { from: sent.to, payload: &sent.payload }).unwrap();
-            let message = Event::Message { payload: vec![7; max].into() };
+            node.handle_input(
+                now,
+                Input::Datagram {
+                    from: sent.to,
+                    payload: &sent.payload,
+                },
+            )
+            .unwrap();
+            let message = Event::Message {
+                payload: vec![7; max].into(),
+            };
             let mut outputs = from_fn(|| node.poll_output());
             assert_eq!(
                 outputs.any(|it| matches!(it, Output::Event(event) if event == message)),

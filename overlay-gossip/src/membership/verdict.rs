@@ -20,7 +20,9 @@ pub(super) enum SuspicionReason {
 impl Membership {
     /// Suspects a member, or confirms the suspicion of others.
     pub(super) fn suspect(&mut self, now: Instant, name: &NodeName, failure: SuspicionReason) {
-        let Some(entry) = self.members.get(name.as_str()) else { return };
+        let Some(entry) = self.members.get(name.as_str()) else {
+            return;
+        };
         if *name == self.config.name {
             return;
         }
@@ -43,10 +45,15 @@ impl Membership {
             }
             if self.was_paused(now, deadline) {
                 // A refutation may have arrived meanwhile and not been read yet.
-                self.suspicions.postpone(&name, now + self.config.probe_interval * 2);
+                self.suspicions
+                    .postpone(&name, now + self.config.probe_interval * 2);
                 continue;
             }
-            let Some(latest) = self.suspicions.get(name.as_str()).map(|s| s.latest_deadline()) else {
+            let Some(latest) = self
+                .suspicions
+                .get(name.as_str())
+                .map(|s| s.latest_deadline())
+            else {
                 return;
             };
             if let Some(delay) = self.defer_verdict(now, &name).filter(|_| now < latest) {
@@ -54,12 +61,22 @@ impl Membership {
                 continue;
             }
             let quorums = self.quorums();
-            let Some(suspicion) = self.suspicions.get(name.as_str()) else { return };
+            let Some(suspicion) = self.suspicions.get(name.as_str()) else {
+                return;
+            };
             let evidence = suspicion.evidence(&quorums);
-            let incarnation = self.members.get(name.as_str()).map_or(0, |entry| entry.member.incarnation);
+            let incarnation = self
+                .members
+                .get(name.as_str())
+                .map_or(0, |entry| entry.member.incarnation);
             let local_name = self.config.name.clone();
             let (node, from) = (name.as_str(), local_name.as_str());
-            let report = FailureReport { incarnation, node, from, ..FailureReport::default() };
+            let report = FailureReport {
+                incarnation,
+                node,
+                from,
+                ..FailureReport::default()
+            };
             self.notify_dead_member(&report);
             self.declare_dead(now, &report, evidence);
         }
@@ -82,7 +99,10 @@ impl Membership {
             return None;
         }
         let interval = self.config.probe_interval;
-        let last_received = self.members.get(name.as_str()).and_then(Entry::last_received);
+        let last_received = self
+            .members
+            .get(name.as_str())
+            .and_then(Entry::last_received);
         let is_active = last_received.is_some_and(|at| self.members.tick(now).since(at) < interval);
         let is_connected = self.is_connected(now);
         let suspicion = self.suspicions.get_mut(name)?;
@@ -101,7 +121,9 @@ impl Membership {
 
     /// With a bad health score, sends the verdict to the member itself first, so that it can refute before others learn of it.
     fn notify_dead_member(&mut self, report: &FailureReport<'_>) {
-        let Some(to) = self.members.get(report.node).map(|entry| entry.member.addr) else { return };
+        let Some(to) = self.members.get(report.node).map(|entry| entry.member.addr) else {
+            return;
+        };
         if self.config.detect_isolation && self.health.score() > 0 {
             self.transmit(to, &Message::Dead(*report).to_vec(), false);
         }

@@ -13,7 +13,10 @@ pub(super) struct LamportClock {
 
 impl LamportClock {
     pub(super) fn starting_at(time: u64) -> Self {
-        Self { time, is_synchronized: false }
+        Self {
+            time,
+            is_synchronized: false,
+        }
     }
 
     pub(super) fn now(self) -> u64 {

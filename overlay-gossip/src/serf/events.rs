@@ -19,7 +19,9 @@ pub enum EventError {
     #[error("name and payload of the event have {len} bytes; {max} are allowed")]
     TooLong { len: usize, max: usize },
     /// This node was not created with [`Membership::with_serf`](crate::Membership::with_serf).
-    #[error("serf is not enabled; create the node with `Membership::with_serf` or `Agent::bind_serf`")]
+    #[error(
+        "serf is not enabled; create the node with `Membership::with_serf` or `Agent::bind_serf`"
+    )]
     Disabled,
 }
 
@@ -59,7 +61,10 @@ impl RecentEvent {
 
 impl WaitingEvents {
     fn len(&self) -> usize {
-        self.events.iter().map(|event| event.name.len() + event.payload.len()).sum()
+        self.events
+            .iter()
+            .map(|event| event.name.len() + event.payload.len())
+            .sum()
     }
 }
 
@@ -89,12 +94,17 @@ impl Events {
         }
         let events = self.recent.entry(event.ltime).or_default();
         if events.len() >= MAX_EVENTS_PER_TICK
-            || events.iter().any(|known| &*known.name == event.name && known.payload == event.payload)
+            || events
+                .iter()
+                .any(|known| &*known.name == event.name && known.payload == event.payload)
         {
             return false;
         }
         self.recent_len += len;
-        events.push(RecentEvent { name: event.name.into(), payload: Bytes::copy_from_slice(event.payload) });
+        events.push(RecentEvent {
+            name: event.name.into(),
+            payload: Bytes::copy_from_slice(event.payload),
+        });
         self.remove_old();
         true
     }
@@ -107,7 +117,10 @@ impl Events {
         options: &Options,
     ) -> Option<UserEvent> {
         let len = event.name.len() + event.payload.len();
-        if !event.coalesce || options.quiescent_period.is_zero() || self.waiting_len + len > MAX_TOTAL_LEN {
+        if !event.coalesce
+            || options.quiescent_period.is_zero()
+            || self.waiting_len + len > MAX_TOTAL_LEN
+        {
             return Some(event);
         }
         self.first_waiting.get_or_insert(now);
@@ -120,9 +133,13 @@ impl Events {
             }
             _ => {
                 let name = event.name.clone();
-                let waiting = WaitingEvents { ltime: event.ltime, events: vec![event] };
+                let waiting = WaitingEvents {
+                    ltime: event.ltime,
+                    events: vec![event],
+                };
                 let replaced = self.waiting.insert(name, waiting);
-                self.waiting_len = self.waiting_len + len - replaced.map_or(0, |replaced| replaced.len());
+                self.waiting_len =
+                    self.waiting_len + len - replaced.map_or(0, |replaced| replaced.len());
             }
         }
         None
@@ -141,7 +158,10 @@ impl Events {
             return Vec::new();
         }
         (self.first_waiting, self.last_waiting, self.waiting_len) = (None, None, 0);
-        std::mem::take(&mut self.waiting).into_values().flat_map(|waiting| waiting.events).collect()
+        std::mem::take(&mut self.waiting)
+            .into_values()
+            .flat_map(|waiting| waiting.events)
+            .collect()
     }
 
     /// Writes the recent events as serf's push-pull has them: one slot for each of the last ticks, most of them empty.
@@ -150,7 +170,11 @@ impl Events {
         let clock = self.clock.now();
         let base = clock / MAX_AGE * MAX_AGE;
         for slot in 0..MAX_AGE {
-            let ltime = if base + slot < clock { base + slot } else { (base + slot).wrapping_sub(MAX_AGE) };
+            let ltime = if base + slot < clock {
+                base + slot
+            } else {
+                (base + slot).wrapping_sub(MAX_AGE)
+            };
             let Some(events) = self.recent.get(&ltime).filter(|events| !events.is_empty()) else {
                 w.optional(None);
                 continue;
@@ -182,7 +206,14 @@ impl Events {
 /// Checks whether serf nodes accept an event.
 pub(crate) fn check_event(name: &str, payload: &[u8]) -> Result<(), EventError> {
     let len = name.len() + payload.len();
-    if len > MAX_SENT_LEN { Err(EventError::TooLong { len, max: MAX_SENT_LEN }) } else { Ok(()) }
+    if len > MAX_SENT_LEN {
+        Err(EventError::TooLong {
+            len,
+            max: MAX_SENT_LEN,
+        })
+    } else {
+        Ok(())
+    }
 }
 
 /// As serf's default.
@@ -195,17 +226,30 @@ const MAX_EVENTS_PER_TICK: usize = 64;
 const MAX_TOTAL_LEN: usize = 256 << 10;
 
 #[cfg(test)]
-#[expect(clippy::disallowed_methods, reason = "tests need a moment to start from")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "tests need a moment to start from"
+)]
 mod tests {
     use super::*;
 
     fn event(ltime: u64, name: &str, payload: &str) -> UserEvent {
         let payload = Bytes::copy_from_slice(payload.as_bytes());
-        UserEvent { ltime, name: name.into(), payload, coalesce: true }
+        UserEvent {
+            ltime,
+            name: name.into(),
+            payload,
+            coalesce: true,
+        }
     }
 
     fn add(events: &mut Events, ltime: u64, payload: &str) -> bool {
-        events.add(&UserEventMessage { ltime, name: "e", payload: payload.as_bytes(), coalesce: false })
+        events.add(&UserEventMessage {
+            ltime,
+            name: "e",
+            payload: payload.as_bytes(),
+            coalesce: false,
+        })
     }
 
     #[test]
@@ -225,11 +269,17 @@ mod tests {
 
     #[test]
     fn the_length_of_waiting_events_is_limited() {
-        let options = Options { quiescent_period: Duration::from_secs(1), ..Options::default() };
+        let options = Options {
+            quiescent_period: Duration::from_secs(1),
+            ..Options::default()
+        };
         let (now, mut events) = (Instant::now(), Events::new());
         let large = "x".repeat(4000);
         for ltime in 0..1000 {
-            assert_eq!(events.coalesce(now, event(ltime, "same", &large), &options), None);
+            assert_eq!(
+                events.coalesce(now, event(ltime, "same", &large), &options),
+                None
+            );
         }
         for i in 0..1000 {
             events.coalesce(now, event(1, &i.to_string(), &large), &options);
@@ -251,9 +301,18 @@ mod tests {
             let event = event(u64::try_from(i).unwrap(), "deploy", payload);
             assert_eq!(events.coalesce(at, event, &options), None);
         }
-        assert_eq!(events.coalesce(start, event(1, "deploy", "late"), &options), None);
-        assert_eq!(events.coalesce(start, event(1, "other", "x"), &options), None);
-        assert_eq!(events.take_due(start + Duration::from_millis(900), &options), []);
+        assert_eq!(
+            events.coalesce(start, event(1, "deploy", "late"), &options),
+            None
+        );
+        assert_eq!(
+            events.coalesce(start, event(1, "other", "x"), &options),
+            None
+        );
+        assert_eq!(
+            events.take_due(start + Duration::from_millis(900), &options),
+            []
+        );
         let delivered = events.take_due(start + Duration::from_millis(1200), &options);
         let payloads: Vec<&[u8]> = delivered.iter().map(|event| &*event.payload).collect();
         assert_eq!(payloads, [b"3", b"x"]);

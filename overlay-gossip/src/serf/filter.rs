@@ -19,14 +19,16 @@ fn try_match(filters: &[u8], name: &str, metadata: &[u8]) -> Result<bool, WireEr
         return Ok(false);
     }
     let tags = Tags::parse(metadata);
-    let max_len = usize::try_from(count).map_or(MAX_COMPILED_LEN, |count| MAX_COMPILED_LEN / count.max(1));
+    let max_len =
+        usize::try_from(count).map_or(MAX_COMPILED_LEN, |count| MAX_COMPILED_LEN / count.max(1));
     for _ in 0..count {
         let matches = match r.raw()?.split_first() {
             Some((&NODES, names)) => contains(names, name)?,
             Some((&TAG, filter)) => {
                 let (tag, pattern) = parse_tag_filter(filter)?;
                 // A missing tag counts as empty.
-                pattern::is_match(pattern, tags.get(tag).unwrap_or_default(), max_len).unwrap_or(false)
+                pattern::is_match(pattern, tags.get(tag).unwrap_or_default(), max_len)
+                    .unwrap_or(false)
             }
             _ => false,
         };
@@ -74,7 +76,9 @@ pub(super) fn to_vec(nodes: &[NodeName], tags: &BTreeMap<String, String>) -> Vec
         let mut filter = vec![NODES];
         let mut names = Writer(&mut filter);
         names.array(nodes.len());
-        nodes.iter().for_each(|name| names.raw(name.as_str().as_bytes()));
+        nodes
+            .iter()
+            .for_each(|name| names.raw(name.as_str().as_bytes()));
         w.raw(&filter);
     }
     for (tag, pattern) in tags {
@@ -105,7 +109,9 @@ mod tests {
         assert!(matches_node(&[], &[("role", "^w.b$")]) && !matches_node(&[], &[("role", "^db$")]));
         assert!(matches_node(&["a"], &[("role", "web"), ("none", "^$")]));
         assert!(!matches_node(&["a"], &[("none", ".")]));
-        assert!(!matches_node(&["b"], &[("role", "web")]) && !matches_node(&["a"], &[("role", "db")]));
+        assert!(
+            !matches_node(&["b"], &[("role", "web")]) && !matches_node(&["a"], &[("role", "db")])
+        );
         assert!(!matches_node(&[], &[("role", "(")]), "invalid pattern");
         let invalid: [&[u8]; 6] = [
             b"\xc1",
@@ -122,8 +128,14 @@ mod tests {
 
     /// Whether a query with these nodes and tags matches the node `a` with the tag `role=web`.
     fn matches_node(nodes: &[&str], tags: &[(&str, &str)]) -> bool {
-        let nodes: Vec<NodeName> = nodes.iter().map(|name| NodeName::new(*name).unwrap()).collect();
-        let tags = tags.iter().map(|(tag, pattern)| ((*tag).into(), (*pattern).into())).collect();
+        let nodes: Vec<NodeName> = nodes
+            .iter()
+            .map(|name| NodeName::new(*name).unwrap())
+            .collect();
+        let tags = tags
+            .iter()
+            .map(|(tag, pattern)| ((*tag).into(), (*pattern).into()))
+            .collect();
         matches(&to_vec(&nodes, &tags), "a", &metadata())
     }
 

@@ -12,7 +12,11 @@ pub(crate) struct KeyResponse {
 }
 
 /// Handles a query about keys; `None` if the query has another name.
-pub(crate) fn handle_key_query(name: &str, payload: &[u8], keys: &mut Vec<Key>) -> Option<KeyResponse> {
+pub(crate) fn handle_key_query(
+    name: &str,
+    payload: &[u8],
+    keys: &mut Vec<Key>,
+) -> Option<KeyResponse> {
     let operation = match name {
         "install-key" => Operation::Install,
         "use-key" => Operation::Use,
@@ -26,7 +30,11 @@ pub(crate) fn handle_key_query(name: &str, payload: &[u8], keys: &mut Vec<Key>) 
     } else {
         change_keys(operation, payload, keys)
     };
-    let listed: &[Key] = if operation == Operation::List { keys } else { &[] };
+    let listed: &[Key] = if operation == Operation::List {
+        keys
+    } else {
+        &[]
+    };
     let mut out = vec![KEY_RESPONSE];
     let mut w = Writer(&mut out);
     w.map(4);
@@ -34,12 +42,24 @@ pub(crate) fn handle_key_query(name: &str, payload: &[u8], keys: &mut Vec<Key>) 
         w.key("Keys").optional(None);
     } else {
         w.key("Keys").array(listed.len());
-        listed.iter().for_each(|key| w.raw(key.to_base64().as_bytes()));
+        listed
+            .iter()
+            .for_each(|key| w.raw(key.to_base64().as_bytes()));
     }
-    w.key("Message").raw(result.err().unwrap_or_default().as_bytes());
-    w.key("PrimaryKey").raw(listed.first().map(Key::to_base64).unwrap_or_default().as_bytes());
+    w.key("Message")
+        .raw(result.err().unwrap_or_default().as_bytes());
+    w.key("PrimaryKey").raw(
+        listed
+            .first()
+            .map(Key::to_base64)
+            .unwrap_or_default()
+            .as_bytes(),
+    );
     w.key("Result").bool(result.is_ok());
-    Some(KeyResponse { payload: out, has_changed_keys: old_keys != *keys })
+    Some(KeyResponse {
+        payload: out,
+        has_changed_keys: old_keys != *keys,
+    })
 }
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -50,7 +70,11 @@ enum Operation {
     List,
 }
 
-fn change_keys(operation: Operation, payload: &[u8], keys: &mut Vec<Key>) -> Result<(), &'static str> {
+fn change_keys(
+    operation: Operation,
+    payload: &[u8],
+    keys: &mut Vec<Key>,
+) -> Result<(), &'static str> {
     if operation == Operation::List {
         return Ok(());
     }
@@ -76,7 +100,9 @@ fn change_keys(operation: Operation, payload: &[u8], keys: &mut Vec<Key>) -> Res
 }
 
 fn parse_request(payload: &[u8]) -> Result<&[u8], WireError> {
-    let Some((&KEY_REQUEST, map)) = payload.split_first() else { return Err(WireError::Malformed) };
+    let Some((&KEY_REQUEST, map)) = payload.split_first() else {
+        return Err(WireError::Malformed);
+    };
     let mut requested: &[u8] = &[];
     Reader(map).map(|key, r| {
         if key != b"Key" {

@@ -107,5 +107,9 @@ pub struct UserEvent {
 
 impl ProtocolVersions {
     /// The versions of serf, and [`EXTENSIONS`](Self::EXTENSIONS).
-    pub const SERF: Self = Self { delegate_min: 2, delegate: 5, ..Self::MEMBERLIST };
+    pub const SERF: Self = Self {
+        delegate_min: 2,
+        delegate: 5,
+        ..Self::MEMBERLIST
+    };
 }

@@ -23,9 +23,16 @@ fn compile(pattern: &str, max_len: usize) -> Option<Regex> {
     if pattern.len() > MAX_PATTERN_LEN {
         return None;
     }
-    let mut translator = Translator { rest: pattern.chars().peekable(), out: String::new(), repeated: false };
+    let mut translator = Translator {
+        rest: pattern.chars().peekable(),
+        out: String::new(),
+        repeated: false,
+    };
     translator.run()?;
-    RegexBuilder::new(&translator.out).size_limit(max_len).build().ok()
+    RegexBuilder::new(&translator.out)
+        .size_limit(max_len)
+        .build()
+        .ok()
 }
 
 /// Methods return `None` if the expression is invalid.
@@ -84,12 +91,22 @@ impl Translator<'_> {
 
     /// After `{`: the count with braces, or `None` if the brace is a literal.
     fn count(&mut self) -> Option<Option<String>> {
-        let text: String = self.rest.clone().take_while(|c| c.is_ascii_digit() || *c == ',').collect();
+        let text: String = self
+            .rest
+            .clone()
+            .take_while(|c| c.is_ascii_digit() || *c == ',')
+            .collect();
         let len = text.chars().count();
         let (min, max) = text.split_once(',').unwrap_or((&text, &text));
         let closed = self.rest.clone().nth(len) == Some('}');
-        let (Some(min), true) = (number(min), closed) else { return Some(None) };
-        let max = if max.is_empty() { Some(min) } else { number(max) };
+        let (Some(min), true) = (number(min), closed) else {
+            return Some(None);
+        };
+        let max = if max.is_empty() {
+            Some(min)
+        } else {
+            number(max)
+        };
         let Some(max) = max else { return Some(None) };
         if min > max || max > MAX_COUNT {
             return None;
@@ -195,7 +212,9 @@ impl Translator<'_> {
             [self.rest.next()?, self.rest.next()?].iter().collect()
         };
         let hex = !digits.is_empty() && digits.bytes().all(|b| b.is_ascii_hexdigit());
-        hex.then(|| u32::from_str_radix(&digits, 16).ok()).flatten().and_then(char::from_u32)
+        hex.then(|| u32::from_str_radix(&digits, 16).ok())
+            .flatten()
+            .and_then(char::from_u32)
     }
 
     /// `\123`. A single digit other than zero is a back reference, which RE2 does not support.
@@ -205,7 +224,9 @@ impl Translator<'_> {
         }
         let mut value = first.to_digit(8)?;
         for _ in 0..2 {
-            let Some(next) = self.rest.next_if(is_octal_digit) else { break };
+            let Some(next) = self.rest.next_if(is_octal_digit) else {
+                break;
+            };
             value = value * 8 + next.to_digit(8)?;
         }
         char::from_u32(value)
@@ -237,7 +258,11 @@ impl Translator<'_> {
     }
 
     fn item(&mut self, c: char) -> Option<Item> {
-        if c == '\\' { self.escaped() } else { Some(Item::Char(c)) }
+        if c == '\\' {
+            self.escaped()
+        } else {
+            Some(Item::Char(c))
+        }
     }
 
     /// A character of a class, or a range that begins with it.
@@ -249,7 +274,9 @@ impl Translator<'_> {
         }
         self.rest = ahead;
         let c = self.rest.next()?;
-        let Item::Char(high) = self.item(c)? else { return None };
+        let Item::Char(high) = self.item(c)? else {
+            return None;
+        };
         self.out.push('-');
         push_literal(&mut self.out, high);
         (low <= high).then_some(())
@@ -262,7 +289,9 @@ impl Translator<'_> {
             return Some(false);
         }
         let rest: String = ahead.clone().take(16).collect();
-        let Some((name, _)) = rest.split_once(":]") else { return Some(false) };
+        let Some((name, _)) = rest.split_once(":]") else {
+            return Some(false);
+        };
         if !CLASSES.contains(&name.trim_start_matches('^')) {
             return None;
         }
@@ -298,8 +327,8 @@ fn push_literal(out: &mut String, c: char) {
 }
 
 const CLASSES: [&str; 14] = [
-    "alnum", "alpha", "ascii", "blank", "cntrl", "digit", "graph", "lower", "print", "punct", "space",
-    "upper", "word", "xdigit",
+    "alnum", "alpha", "ascii", "blank", "cntrl", "digit", "graph", "lower", "print", "punct",
+    "space", "upper", "word", "xdigit",
 ];
 /// As Go.
 const MAX_COUNT: u32 = 1000;
@@ -349,12 +378,24 @@ mod tests {
             ("a # b", "a # b"),
         ];
         for (pattern, text) in matching {
-            assert_eq!(is_match(pattern, text, MAX_COMPILED_LEN), Some(true), "{pattern} in {text}");
+            assert_eq!(
+                is_match(pattern, text, MAX_COMPILED_LEN),
+                Some(true),
+                "{pattern} in {text}"
+            );
         }
-        for (pattern, text) in
-            [("^web$", "web1"), (".", "\n"), ("a$", "a\n"), (r"^\s$", "\x0b"), ("web", "WEB")]
-        {
-            assert_eq!(is_match(pattern, text, MAX_COMPILED_LEN), Some(false), "{pattern} in {text}");
+        for (pattern, text) in [
+            ("^web$", "web1"),
+            (".", "\n"),
+            ("a$", "a\n"),
+            (r"^\s$", "\x0b"),
+            ("web", "WEB"),
+        ] {
+            assert_eq!(
+                is_match(pattern, text, MAX_COMPILED_LEN),
+                Some(false),
+                "{pattern} in {text}"
+            );
         }
         let invalid = [
             "(",
@@ -415,8 +456,15 @@ mod tests {
         ];
         for pattern in patterns {
             let start = std::time::Instant::now();
-            assert_ne!(is_match(&pattern, &text, MAX_COMPILED_LEN), Some(true), "{pattern}");
-            assert!(start.elapsed() < std::time::Duration::from_secs(1), "{pattern}");
+            assert_ne!(
+                is_match(&pattern, &text, MAX_COMPILED_LEN),
+                Some(true),
+                "{pattern}"
+            );
+            assert!(
+                start.elapsed() < std::time::Duration::from_secs(1),
+                "{pattern}"
+            );
         }
     }
 

@@ -12,7 +12,10 @@ impl Serf {
     /// Encodes the state of this node.
     pub(crate) fn state<'a>(&self, members: impl Iterator<Item = &'a Member>) -> Vec<u8> {
         let members: Vec<&Member> = members.collect();
-        let left: Vec<&&Member> = members.iter().filter(|member| member.state == MemberState::Left).collect();
+        let left: Vec<&&Member> = members
+            .iter()
+            .filter(|member| member.state == MemberState::Left)
+            .collect();
         let mut out = vec![PUSH_PULL];
         let mut w = Writer(&mut out);
         w.map(6);
@@ -26,7 +29,8 @@ impl Serf {
         w.key("QueryLTime").uint(self.query_clock.now());
         w.key("StatusLTimes").long_map(members.len());
         for member in members {
-            w.key(member.name.as_str()).uint(self.status_time(&member.name));
+            w.key(member.name.as_str())
+                .uint(self.status_time(&member.name));
         }
         out
     }
@@ -41,18 +45,42 @@ impl Serf {
         let remote = RemoteState::parse(state)?;
         let mut effects = Vec::new();
         self.clock.witness(remote.clock.saturating_sub(1));
-        self.query_clock.witness(remote.query_clock.saturating_sub(1));
-        let is_event_clock_plausible = self.events.clock.witness(remote.event_clock.saturating_sub(1));
+        self.query_clock
+            .witness(remote.query_clock.saturating_sub(1));
+        let is_event_clock_plausible = self
+            .events
+            .clock
+            .witness(remote.event_clock.saturating_sub(1));
         for name in &remote.left {
             // The status time may be that of the join before the leave.
-            let ltime = remote.status_times.get(name).copied().unwrap_or(0).saturating_add(1);
+            let ltime = remote
+                .status_times
+                .get(name)
+                .copied()
+                .unwrap_or(0)
+                .saturating_add(1);
             if !self.is_leaving(name) {
-                self.on_leave_intent(Intent { ltime, node: name, prune: false }, false, &mut effects);
+                self.on_leave_intent(
+                    Intent {
+                        ltime,
+                        node: name,
+                        prune: false,
+                    },
+                    false,
+                    &mut effects,
+                );
             }
         }
-        let others = remote.status_times.iter().filter(|(name, _)| !remote.left.contains(*name));
+        let others = remote
+            .status_times
+            .iter()
+            .filter(|(name, _)| !remote.left.contains(*name));
         for (name, ltime) in others {
-            self.on_join_intent(Intent { ltime: *ltime, node: name, prune: false });
+            self.on_join_intent(Intent {
+                ltime: *ltime,
+                node: name,
+                prune: false,
+            });
         }
         if joining && is_event_clock_plausible {
             self.events.min_time = self.events.min_time.max(remote.event_clock);
@@ -80,7 +108,9 @@ struct RemoteState<'a> {
 
 impl<'a> RemoteState<'a> {
     fn parse(state: &'a [u8]) -> Result<Self, WireError> {
-        let Some((&PUSH_PULL, rest)) = state.split_first() else { return Err(WireError::Malformed) };
+        let Some((&PUSH_PULL, rest)) = state.split_first() else {
+            return Err(WireError::Malformed);
+        };
         let mut remote = Self::default();
         Reader(rest).map(|key, r| {
             match key {
@@ -117,7 +147,10 @@ impl<'a> RemoteState<'a> {
 }
 
 /// Parses the events of one tick; nil if there are none.
-fn parse_event_slot<'a>(r: &mut Reader<'a>, events: &mut Vec<UserEventMessage<'a>>) -> Result<(), WireError> {
+fn parse_event_slot<'a>(
+    r: &mut Reader<'a>,
+    events: &mut Vec<UserEventMessage<'a>>,
+) -> Result<(), WireError> {
     if let [0xc0, rest @ ..] = r.0 {
         r.0 = rest;
         return Ok(());
@@ -147,7 +180,9 @@ fn parse_event_slot<'a>(r: &mut Reader<'a>, events: &mut Vec<UserEventMessage<'a
 
 /// The part of a push-pull after serf's part.
 pub(crate) fn after_serf_state(state: &[u8]) -> &[u8] {
-    let Some((&PUSH_PULL, rest)) = state.split_first() else { return state };
+    let Some((&PUSH_PULL, rest)) = state.split_first() else {
+        return state;
+    };
     let mut r = Reader(rest);
     match r.skip() {
         Ok(()) => r.0,

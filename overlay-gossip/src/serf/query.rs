@@ -84,7 +84,9 @@ pub enum QueryError {
     #[error("{running} queries are running already")]
     TooManyQueries { running: usize },
     /// This node was not created with [`Membership::with_serf`](crate::Membership::with_serf).
-    #[error("serf is not enabled; create the node with `Membership::with_serf` or `Agent::bind_serf`")]
+    #[error(
+        "serf is not enabled; create the node with `Membership::with_serf` or `Agent::bind_serf`"
+    )]
     Disabled,
     /// The agent has been shut down.
     #[error("this node has been shut down")]
@@ -103,7 +105,9 @@ pub enum ResponseError {
     #[error("the timeout of the query has passed")]
     Late,
     /// This node was not created with [`Membership::with_serf`](crate::Membership::with_serf).
-    #[error("serf is not enabled; create the node with `Membership::with_serf` or `Agent::bind_serf`")]
+    #[error(
+        "serf is not enabled; create the node with `Membership::with_serf` or `Agent::bind_serf`"
+    )]
     Disabled,
 }
 
@@ -111,7 +115,11 @@ impl Query {
     /// A query to all members, without acknowledgements.
     #[must_use]
     pub fn new(name: impl Into<String>, payload: impl Into<Bytes>) -> Self {
-        Self { name: name.into(), payload: payload.into(), ..Self::default() }
+        Self {
+            name: name.into(),
+            payload: payload.into(),
+            ..Self::default()
+        }
     }
 
     /// Checks and encodes the filters.
@@ -121,8 +129,15 @@ impl Query {
         if count > max {
             return Err(QueryError::TooManyFilters { count, max });
         }
-        if let Some((tag, pattern)) = self.tags.iter().find(|(_, pattern)| !pattern::is_valid(pattern)) {
-            return Err(QueryError::Pattern { tag: tag.clone(), pattern: pattern.clone() });
+        if let Some((tag, pattern)) = self
+            .tags
+            .iter()
+            .find(|(_, pattern)| !pattern::is_valid(pattern))
+        {
+            return Err(QueryError::Pattern {
+                tag: tag.clone(),
+                pattern: pattern.clone(),
+            });
         }
         Ok(filter::to_vec(&self.nodes, &self.tags))
     }
@@ -141,7 +156,10 @@ impl ReceivedQuery {
             payload: Bytes::copy_from_slice(query.payload),
             from: NodeName::new(query.from).ok(),
             deadline: now + query.timeout.min(MAX_TIMEOUT),
-            id: QueryId { ltime: query.ltime, id: query.id },
+            id: QueryId {
+                ltime: query.ltime,
+                id: query.id,
+            },
             reply_to,
             relay: query.relay.min(MAX_RELAY),
         }
@@ -180,13 +198,32 @@ impl RunningQueries {
         let (acks, responses) = (BTreeSet::new(), BTreeSet::new());
         // There may be members that this node does not know yet.
         let max_replies = members + members / 4 + 16;
-        self.0.insert(id, RunningQuery { deadline, wants_acks, max_replies, acks, responses });
+        self.0.insert(
+            id,
+            RunningQuery {
+                deadline,
+                wants_acks,
+                max_replies,
+                acks,
+                responses,
+            },
+        );
     }
 
     /// The event of an ack or response; `None` if it is late or a duplicate.
-    pub(super) fn on_response(&mut self, now: Instant, response: &ResponseMessage<'_>) -> Option<Event> {
-        let query = QueryId { ltime: response.ltime, id: response.id };
-        let running = self.0.get_mut(&query).filter(|running| now <= running.deadline)?;
+    pub(super) fn on_response(
+        &mut self,
+        now: Instant,
+        response: &ResponseMessage<'_>,
+    ) -> Option<Event> {
+        let query = QueryId {
+            ltime: response.ltime,
+            id: response.id,
+        };
+        let running = self
+            .0
+            .get_mut(&query)
+            .filter(|running| now <= running.deadline)?;
         let from = NodeName::new(response.from).ok()?;
         let replies = match response.payload {
             Some(_) => &mut running.responses,
@@ -197,7 +234,11 @@ impl RunningQueries {
             return None;
         }
         Some(match response.payload {
-            Some(payload) => Event::QueryResponse { query, from, payload: Bytes::copy_from_slice(payload) },
+            Some(payload) => Event::QueryResponse {
+                query,
+                from,
+                payload: Bytes::copy_from_slice(payload),
+            },
             None => Event::QueryAck { query, from },
         })
     }
@@ -214,7 +255,11 @@ impl RunningQueries {
             let is_running = running.deadline > now;
             if !is_running {
                 let (acks, responses) = (running.acks.len(), running.responses.len());
-                finished.push(Event::QueryFinished { query: *query, acks, responses });
+                finished.push(Event::QueryFinished {
+                    query: *query,
+                    acks,
+                    responses,
+                });
             }
             is_running
         });

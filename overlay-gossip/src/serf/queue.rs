@@ -34,16 +34,30 @@ impl BroadcastQueue {
     pub(crate) fn push(&mut self, message: Bytes, relayed: bool) {
         self.last_id += 1;
         self.total_len += message.len();
-        self.messages.insert(Rank { transmits: 0, relayed, id: self.last_id }, message);
+        self.messages.insert(
+            Rank {
+                transmits: 0,
+                relayed,
+                id: self.last_id,
+            },
+            message,
+        );
         while self.messages.len() > MAX_MESSAGES || self.total_len > MAX_TOTAL_LEN {
-            let Some((_, dropped)) = self.messages.pop_last() else { return };
+            let Some((_, dropped)) = self.messages.pop_last() else {
+                return;
+            };
             self.total_len -= dropped.len();
         }
     }
 
     /// Takes messages for one datagram with `room` bytes; each needs `overhead` more. Messages that have been sent
     /// `max_transmits` times leave the queue.
-    pub(crate) fn take(&mut self, mut room: usize, overhead: usize, max_transmits: u32) -> Vec<Bytes> {
+    pub(crate) fn take(
+        &mut self,
+        mut room: usize,
+        overhead: usize,
+        max_transmits: u32,
+    ) -> Vec<Bytes> {
         let mut taken = Vec::new();
         for (&rank, message) in &self.messages {
             let len = message.len() + overhead;
@@ -59,7 +73,8 @@ impl BroadcastQueue {
             self.messages.remove(rank);
             let transmits = rank.transmits + 1;
             if transmits < max_transmits {
-                self.messages.insert(Rank { transmits, ..*rank }, message.clone());
+                self.messages
+                    .insert(Rank { transmits, ..*rank }, message.clone());
             } else {
                 self.total_len -= message.len();
             }

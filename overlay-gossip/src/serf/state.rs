@@ -10,9 +10,12 @@ use super::clock::LamportClock;
 use super::events::{Events, check_event};
 use super::query::{MAX_RUNNING_QUERIES, MAX_TIMEOUT, RunningQueries};
 use super::queue::BroadcastQueue;
-use super::wire::{Intent, MAX_MESSAGE_LEN, Message, QueryMessage, ResponseMessage, UserEventMessage};
+use super::wire::{
+    Intent, MAX_MESSAGE_LEN, Message, QueryMessage, ResponseMessage, UserEventMessage,
+};
 use super::{
-    Event, EventError, Options, Query, QueryError, QueryId, ReceivedQuery, ResponseError, UserEvent, filter,
+    Event, EventError, Options, Query, QueryError, QueryId, ReceivedQuery, ResponseError,
+    UserEvent, filter,
 };
 use crate::NodeName;
 use crate::wire::WireError;
@@ -131,10 +134,17 @@ impl Serf {
             }
             Message::Query(query) => self.on_query(now, &query, local, &mut effects),
             Message::Response(response) => {
-                effects.extend(self.running_queries.on_response(now, &response).map(Effect::Event));
+                effects.extend(
+                    self.running_queries
+                        .on_response(now, &response)
+                        .map(Effect::Event),
+                );
             }
             Message::Relay(relay) => {
-                effects.push(Effect::Send { to: relay.to, message: relay.response.to_vec() });
+                effects.push(Effect::Send {
+                    to: relay.to,
+                    message: relay.response.to_vec(),
+                });
             }
             Message::Other => {}
         }
@@ -150,7 +160,12 @@ impl Serf {
         coalesce: bool,
     ) -> Result<Vec<Effect>, EventError> {
         check_event(name, payload)?;
-        let event = UserEventMessage { ltime: self.events.clock.now(), name, payload, coalesce };
+        let event = UserEventMessage {
+            ltime: self.events.clock.now(),
+            name,
+            payload,
+            coalesce,
+        };
         self.events.add(&event);
         let mut effects = vec![Effect::Broadcast(event.to_vec())];
         effects.extend(self.deliver(now, &event).map(Effect::Event));
@@ -173,21 +188,31 @@ impl Serf {
             from: local_name.as_str(),
             flags: if query.ack { QueryMessage::ACK } else { 0 },
             relay: query.relay,
-            timeout: query.timeout.unwrap_or(context.default_timeout).min(MAX_TIMEOUT),
+            timeout: query
+                .timeout
+                .unwrap_or(context.default_timeout)
+                .min(MAX_TIMEOUT),
             name: &query.name,
             payload: &query.payload,
             filters: &filters,
         };
         let encoded = message.to_vec();
         if encoded.len() > MAX_MESSAGE_LEN {
-            return Err(QueryError::TooLong { len: encoded.len(), max: MAX_MESSAGE_LEN });
+            return Err(QueryError::TooLong {
+                len: encoded.len(),
+                max: MAX_MESSAGE_LEN,
+            });
         }
         let running = self.running_queries.len();
         if running >= MAX_RUNNING_QUERIES {
             return Err(QueryError::TooManyQueries { running });
         }
-        let id = QueryId { ltime: message.ltime, id: message.id };
-        self.running_queries.add(id, now + message.timeout, query.ack, context.members);
+        let id = QueryId {
+            ltime: message.ltime,
+            id: message.id,
+        };
+        self.running_queries
+            .add(id, now + message.timeout, query.ack, context.members);
         let mut effects = vec![Effect::Broadcast(encoded)];
         self.on_query(now, &message, context.local, &mut effects);
         effects.retain(|effect| !matches!(effect, Effect::Relay));
@@ -206,10 +231,18 @@ impl Serf {
         }
         let QueryId { ltime, id } = query.id;
         let local_name = self.local_name.clone();
-        let response = ResponseMessage { ltime, id, from: local_name.as_str(), payload: Some(payload) };
+        let response = ResponseMessage {
+            ltime,
+            id,
+            from: local_name.as_str(),
+            payload: Some(payload),
+        };
         let encoded = response.to_vec();
         if encoded.len() > MAX_MESSAGE_LEN {
-            return Err(ResponseError::TooLong { len: encoded.len(), max: MAX_MESSAGE_LEN });
+            return Err(ResponseError::TooLong {
+                len: encoded.len(),
+                max: MAX_MESSAGE_LEN,
+            });
         }
         Ok(self.respond(now, query, &response, encoded))
     }
@@ -226,7 +259,9 @@ impl Serf {
 
     /// Whether a member has announced that it leaves.
     pub(crate) fn is_leaving(&self, name: &str) -> bool {
-        self.statuses.get(name).is_some_and(|status| status.is_leaving)
+        self.statuses
+            .get(name)
+            .is_some_and(|status| status.is_leaving)
     }
 
     /// A member is new, or has returned.
@@ -237,9 +272,14 @@ impl Serf {
     }
 
     /// If the limit of statuses is reached, removes those without a member.
-    pub(crate) fn remove_unused_statuses(&mut self, now: Instant, is_member: impl Fn(&NodeName) -> bool) {
-        let is_recent =
-            self.last_cleanup.is_some_and(|at| now.saturating_duration_since(at) < CLEANUP_INTERVAL);
+    pub(crate) fn remove_unused_statuses(
+        &mut self,
+        now: Instant,
+        is_member: impl Fn(&NodeName) -> bool,
+    ) {
+        let is_recent = self
+            .last_cleanup
+            .is_some_and(|at| now.saturating_duration_since(at) < CLEANUP_INTERVAL);
         if self.statuses.len() >= MAX_STATUSES && !is_recent {
             self.last_cleanup = Some(now);
             self.statuses.retain(|name, _| is_member(name));
@@ -254,18 +294,36 @@ impl Serf {
     }
 
     pub(crate) fn poll_timeout(&self) -> Option<Instant> {
-        let postponed = self.postponed_queries.first_key_value().map(|((at, _), _)| *at);
+        let postponed = self
+            .postponed_queries
+            .first_key_value()
+            .map(|((at, _), _)| *at);
         let events = self.events.due(&self.options);
-        [events, self.running_queries.due(), postponed].into_iter().flatten().min()
+        [events, self.running_queries.due(), postponed]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
     pub(crate) fn handle_timeout(&mut self, now: Instant) -> Vec<Effect> {
         let mut effects = Vec::new();
-        while let Some(first) = self.postponed_queries.first_entry().filter(|first| first.key().0 <= now) {
+        while let Some(first) = self
+            .postponed_queries
+            .first_entry()
+            .filter(|first| first.key().0 <= now)
+        {
             effects.push(Effect::NameConflict(first.remove()));
         }
-        let events = self.events.take_due(now, &self.options).into_iter().map(Event::User);
-        effects.extend(events.chain(self.running_queries.finish(now)).map(Effect::Event));
+        let events = self
+            .events
+            .take_due(now, &self.options)
+            .into_iter()
+            .map(Event::User);
+        effects.extend(
+            events
+                .chain(self.running_queries.finish(now))
+                .map(Effect::Event),
+        );
         effects
     }
 
@@ -278,8 +336,13 @@ impl Serf {
         if !self.clock.witness(intent.ltime) {
             return false;
         }
-        let Some(status) = self.outdated_status(intent) else { return false };
-        *status = Status { ltime: intent.ltime, is_leaving: false };
+        let Some(status) = self.outdated_status(intent) else {
+            return false;
+        };
+        *status = Status {
+            ltime: intent.ltime,
+            is_leaving: false,
+        };
         true
     }
 
@@ -295,19 +358,30 @@ impl Serf {
         }
         let is_own = intent.node == self.local_name.as_str();
         let ltime = self.clock.now();
-        let Some(status) = self.outdated_status(intent) else { return };
+        let Some(status) = self.outdated_status(intent) else {
+            return;
+        };
         if is_own {
             if !is_leaving {
                 // This node refutes it.
-                *status = Status { ltime, is_leaving: false };
+                *status = Status {
+                    ltime,
+                    is_leaving: false,
+                };
                 effects.push(Effect::Broadcast(self.join_intent()));
             }
             return;
         }
-        *status = Status { ltime: intent.ltime, is_leaving: true };
+        *status = Status {
+            ltime: intent.ltime,
+            is_leaving: true,
+        };
         effects.push(Effect::Relay);
         if let Ok(name) = NodeName::new(intent.node) {
-            effects.push(Effect::MemberLeft { name, prune: intent.prune });
+            effects.push(Effect::MemberLeft {
+                name,
+                prune: intent.prune,
+            });
         }
     }
 
@@ -319,14 +393,21 @@ impl Serf {
             payload: Bytes::copy_from_slice(event.payload),
             coalesce: event.coalesce,
         };
-        self.events.coalesce(now, event, &self.options).map(Event::User)
+        self.events
+            .coalesce(now, event, &self.options)
+            .map(Event::User)
     }
 
     fn new_intent(&mut self, is_leaving: bool) -> Intent<'_> {
         let ltime = self.clock.now();
         self.clock.tick();
-        self.statuses.insert(self.local_name.clone(), Status { ltime, is_leaving });
-        Intent { ltime, node: self.local_name.as_str(), prune: false }
+        self.statuses
+            .insert(self.local_name.clone(), Status { ltime, is_leaving });
+        Intent {
+            ltime,
+            node: self.local_name.as_str(),
+            prune: false,
+        }
     }
 
     /// The status that an intent replaces; `None` if the intent is outdated, or there are too many statuses.
@@ -350,26 +431,42 @@ impl Serf {
         if !self.query_clock.witness(query.ltime) {
             return;
         }
-        let id = QueryId { ltime: query.ltime, id: query.id };
-        let min_time = self.query_clock.now().saturating_sub(MAX_QUERY_AGE).max(self.min_query_time);
+        let id = QueryId {
+            ltime: query.ltime,
+            id: query.id,
+        };
+        let min_time = self
+            .query_clock
+            .now()
+            .saturating_sub(MAX_QUERY_AGE)
+            .max(self.min_query_time);
         if query.ltime < min_time || !self.received_queries.insert(id) {
             return;
         }
         while self.received_queries.len() > MAX_RECEIVED_QUERIES {
-            let Some(oldest) = self.received_queries.pop_first() else { break };
+            let Some(oldest) = self.received_queries.pop_first() else {
+                break;
+            };
             self.min_query_time = oldest.ltime.saturating_add(1);
         }
         if query.is_broadcast() {
             effects.push(Effect::Relay);
         }
-        let Some(reply_to) = query.reply_to else { return };
+        let Some(reply_to) = query.reply_to else {
+            return;
+        };
         if !filter::matches(query.filters, self.local_name.as_str(), local.metadata) {
             return;
         }
         let received = ReceivedQuery::new(now, query, reply_to);
         if query.wants_ack() {
             let name = self.local_name.clone();
-            let ack = ResponseMessage { ltime: id.ltime, id: id.id, from: name.as_str(), payload: None };
+            let ack = ResponseMessage {
+                ltime: id.ltime,
+                id: id.id,
+                from: name.as_str(),
+                payload: None,
+            };
             effects.extend(self.respond(now, &received, &ack, ack.to_vec()));
         }
         effects.push(match received.internal_name() {
@@ -387,9 +484,15 @@ impl Serf {
         encoded: Vec<u8>,
     ) -> Option<Effect> {
         if self.running_queries.contains(query.id) {
-            return self.running_queries.on_response(now, response).map(Effect::Event);
+            return self
+                .running_queries
+                .on_response(now, response)
+                .map(Effect::Event);
         }
-        Some(Effect::Respond { query: Box::new(query.clone()), response: encoded })
+        Some(Effect::Respond {
+            query: Box::new(query.clone()),
+            response: encoded,
+        })
     }
 }
 
@@ -402,7 +505,10 @@ const MAX_POSTPONED_QUERIES: usize = 64;
 const MAX_QUERY_AGE: u64 = 512;
 
 #[cfg(test)]
-#[expect(clippy::disallowed_methods, reason = "tests need a moment to start from")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "tests need a moment to start from"
+)]
 mod tests {
     use super::*;
 
@@ -411,13 +517,28 @@ mod tests {
         let (now, local_name) = (Instant::now(), NodeName::new("me").unwrap());
         let mut serf = Serf::new(local_name, Options::default());
         let members = [NodeName::new("a").unwrap(), NodeName::new("b").unwrap()];
-        serf.on_join_intent(Intent { ltime: 1, node: "a", prune: false });
+        serf.on_join_intent(Intent {
+            ltime: 1,
+            node: "a",
+            prune: false,
+        });
         for i in 0..2 * MAX_STATUSES {
-            serf.on_join_intent(Intent { ltime: 2, node: &format!("unknown-{i}"), prune: false });
+            serf.on_join_intent(Intent {
+                ltime: 2,
+                node: &format!("unknown-{i}"),
+                prune: false,
+            });
         }
         assert!(serf.statuses.len() <= MAX_STATUSES);
         serf.remove_unused_statuses(now, |name| members.contains(name));
-        assert!(serf.on_join_intent(Intent { ltime: 3, node: "b", prune: false }));
-        assert_eq!((serf.status_time(&members[0]), serf.status_time(&members[1])), (1, 3));
+        assert!(serf.on_join_intent(Intent {
+            ltime: 3,
+            node: "b",
+            prune: false
+        }));
+        assert_eq!(
+            (serf.status_time(&members[0]), serf.status_time(&members[1])),
+            (1, 3)
+        );
     }
 }

@@ -21,7 +21,10 @@ use crate::wire::{Reader, WireError, Writer};
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[cfg_attr(
     feature = "serde",
-    serde(try_from = "BTreeMap<String, String>", into = "BTreeMap<String, String>")
+    serde(
+        try_from = "BTreeMap<String, String>",
+        into = "BTreeMap<String, String>"
+    )
 )]
 pub struct Tags(BTreeMap<String, String>);
 
@@ -47,7 +50,11 @@ impl Tags {
     /// # Errors
     ///
     /// [`TagsError::TooLong`] when all tags together would exceed the 512 bytes of a member's metadata.
-    pub fn insert(&mut self, key: impl Into<String>, value: impl Into<String>) -> Result<(), TagsError> {
+    pub fn insert(
+        &mut self,
+        key: impl Into<String>,
+        value: impl Into<String>,
+    ) -> Result<(), TagsError> {
         let key = key.into();
         let old = self.0.insert(key.clone(), value.into());
         let len = self.encode().len();
@@ -58,7 +65,10 @@ impl Tags {
             Some(old) => self.0.insert(key, old),
             None => self.0.remove(&key),
         };
-        Err(TagsError::TooLong { len, max: Metadata::MAX_LEN })
+        Err(TagsError::TooLong {
+            len,
+            max: Metadata::MAX_LEN,
+        })
     }
 
     /// Removes a tag.
@@ -74,7 +84,9 @@ impl Tags {
 
     /// All tags, ordered by key.
     pub fn iter(&self) -> impl Iterator<Item = (&str, &str)> {
-        self.0.iter().map(|(key, value)| (key.as_str(), value.as_str()))
+        self.0
+            .iter()
+            .map(|(key, value)| (key.as_str(), value.as_str()))
     }
 
     /// Encodes the tags as metadata of a member.
@@ -100,7 +112,10 @@ impl Tags {
         let tags = match metadata {
             [] => Self::default(),
             [MAGIC, rest @ ..] => Self::parse_map(rest).unwrap_or_default(),
-            role => Self(BTreeMap::from([("role".into(), String::from_utf8_lossy(role).into_owned())])),
+            role => Self(BTreeMap::from([(
+                "role".into(),
+                String::from_utf8_lossy(role).into_owned(),
+            )])),
         };
         Self::try_from(tags.0).unwrap_or_default()
     }
@@ -108,7 +123,10 @@ impl Tags {
     fn parse_map(map: &[u8]) -> Result<Self, WireError> {
         let mut tags = BTreeMap::new();
         Reader(map).map(|key, r| {
-            let (key, value) = (String::from_utf8_lossy(key), String::from_utf8_lossy(r.raw()?));
+            let (key, value) = (
+                String::from_utf8_lossy(key),
+                String::from_utf8_lossy(r.raw()?),
+            );
             tags.insert(key.into_owned(), value.into_owned());
             Ok(true)
         })?;
@@ -122,7 +140,11 @@ impl TryFrom<BTreeMap<String, String>> for Tags {
     fn try_from(tags: BTreeMap<String, String>) -> Result<Self, TagsError> {
         let (tags, max) = (Self(tags), Metadata::MAX_LEN);
         let len = tags.encode().len();
-        if len > max { Err(TagsError::TooLong { len, max }) } else { Ok(tags) }
+        if len > max {
+            Err(TagsError::TooLong { len, max })
+        } else {
+            Ok(tags)
+        }
     }
 }
 

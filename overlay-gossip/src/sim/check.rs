@@ -84,7 +84,11 @@ impl World {
     pub(super) fn add_violation(&mut self, node: usize, what: impl Into<String>) {
         if self.checks.violations.len() < MAX_VIOLATIONS {
             let at = self.elapsed();
-            self.checks.violations.push(Violation { node, at, what: what.into() });
+            self.checks.violations.push(Violation {
+                node,
+                at,
+                what: what.into(),
+            });
         }
     }
 
@@ -96,15 +100,20 @@ impl World {
 
     /// Runs after each step of a node.
     pub(super) fn check(&mut self, node: usize) {
-        let Some(membership) = &mut self.nodes[node].membership else { return };
+        let Some(membership) = &mut self.nodes[node].membership else {
+            return;
+        };
         let changes = membership.take_changes();
         let (queued, members) = (membership.queued_broadcasts(), membership.member_count());
-        let is_contradictory =
-            self.views.len() <= MAX_NODES_FOR_SLOW_CHECKS && membership.has_contradictory_broadcasts();
+        let is_contradictory = self.views.len() <= MAX_NODES_FOR_SLOW_CHECKS
+            && membership.has_contradictory_broadcasts();
         let (incarnation, state) = membership.local_state();
         let known = &mut self.checks.incarnations[node];
         let is_lower = incarnation < known.last;
-        *known = Incarnations { last: incarnation, highest: known.highest.max(incarnation) };
+        *known = Incarnations {
+            last: incarnation,
+            highest: known.highest.max(incarnation),
+        };
         if is_lower {
             self.add_violation(node, "lowers its own incarnation");
         }
@@ -113,7 +122,10 @@ impl World {
         }
         // One message about the state of each member, and a few suspicions.
         if queued > 4 * members + 64 {
-            self.add_violation(node, format!("queues {queued} messages about {members} members"));
+            self.add_violation(
+                node,
+                format!("queues {queued} messages about {members} members"),
+            );
         }
         if is_contradictory {
             self.add_violation(node, "queues several states of one member");
@@ -128,8 +140,15 @@ impl World {
 
     /// The reported changes of a table lead to its content.
     fn check_changes(&mut self, node: usize, network: &NetworkId, table: &str, changes: &Changes) {
-        let Some(membership) = &self.nodes[node].membership else { return };
-        let key = (node, self.nodes[node].runs, network.clone(), table.to_owned());
+        let Some(membership) = &self.nodes[node].membership else {
+            return;
+        };
+        let key = (
+            node,
+            self.nodes[node].runs,
+            network.clone(),
+            table.to_owned(),
+        );
         let snapshot = self.checks.snapshots.entry(key).or_default();
         membership.update_snapshot(snapshot, network, table, changes);
         if !snapshot.iter().eq(&membership.records(network, table)) {
@@ -138,8 +157,17 @@ impl World {
     }
 
     /// Runs after each event about a member. `is_up`: the new state, if it has changed.
-    pub(super) fn check_member(&mut self, node: usize, subject: usize, name: &NodeName, is_up: Option<bool>) {
-        let Some(member) = self.membership(node).and_then(|membership| membership.member(name)) else {
+    pub(super) fn check_member(
+        &mut self,
+        node: usize,
+        subject: usize,
+        name: &NodeName,
+        is_up: Option<bool>,
+    ) {
+        let Some(member) = self
+            .membership(node)
+            .and_then(|membership| membership.member(name))
+        else {
             return;
         };
         let (incarnation, addr, state) = (member.incarnation, member.addr, member.state);
@@ -153,7 +181,8 @@ impl World {
             Some(false) => drop(self.checks.deaths.insert((node, subject), incarnation)),
             Some(true) if state.is_up() => {
                 let death = self.checks.deaths.remove(&(node, subject));
-                if death.is_some_and(|death| incarnation <= death) && self.nodes[subject].runs == 1 {
+                if death.is_some_and(|death| incarnation <= death) && self.nodes[subject].runs == 1
+                {
                     self.add_violation(node, format!("revives {name} without a newer incarnation"));
                 }
             }
@@ -163,16 +192,40 @@ impl World {
 
     /// Records are as their owners wrote them, and never replaced by older versions.
     fn check_table(&mut self, node: usize, network: &NetworkId, table: &str) {
-        let Some(membership) = self.membership(node) else { return };
+        let Some(membership) = self.membership(node) else {
+            return;
+        };
         let local_name = super::name(node);
         for record in membership.records(network, table) {
-            let Record { network, table, key, owner, version, phase, value, .. } = record;
+            let Record {
+                network,
+                table,
+                key,
+                owner,
+                version,
+                phase,
+                value,
+                ..
+            } = record;
             let is_own = owner == local_name;
-            let id = RecordId { owner, network, table, key };
+            let id = RecordId {
+                owner,
+                network,
+                table,
+                key,
+            };
             if is_own {
-                self.checks.written.entry(id.clone()).or_default().insert(version, (phase, value));
+                self.checks
+                    .written
+                    .entry(id.clone())
+                    .or_default()
+                    .insert(version, (phase, value));
             } else {
-                let written = self.checks.written.get(&id).and_then(|versions| versions.get(&version));
+                let written = self
+                    .checks
+                    .written
+                    .get(&id)
+                    .and_then(|versions| versions.get(&version));
                 if written.is_none_or(|written| *written != (phase, value)) {
                     self.add_violation(node, format!("stores what the owner never wrote: {id}"));
                 }

@@ -10,7 +10,8 @@ use rand::Rng;
 use super::queue::Delivery;
 use super::{Stream, World};
 use crate::{
-    Action, DialError, DialId, Event, FrameScanner, Input, Membership, NodeName, Output, StreamId, Transmit,
+    Action, DialError, DialId, Event, FrameScanner, Input, Membership, NodeName, Output, StreamId,
+    Transmit,
 };
 
 impl World {
@@ -31,21 +32,50 @@ impl World {
         match delivery {
             Delivery::Timeout { .. } | Delivery::DialTimeout { .. } => {}
             Delivery::Datagram { from, to, payload } => {
-                self.input(to, Input::Datagram { from, payload: &payload });
+                self.input(
+                    to,
+                    Input::Datagram {
+                        from,
+                        payload: &payload,
+                    },
+                );
             }
-            Delivery::Request { stream, from, to, payload } => {
+            Delivery::Request {
+                stream,
+                from,
+                to,
+                payload,
+            } => {
                 if let Some(open) = self.streams.get_mut(&stream) {
                     open.target_run = self.nodes[to].runs;
                 }
                 if self.nodes[to].membership.is_some() {
-                    self.input(to, Input::Request { id: StreamId(stream), from, payload: &payload });
+                    self.input(
+                        to,
+                        Input::Request {
+                            id: StreamId(stream),
+                            from,
+                            payload: &payload,
+                        },
+                    );
                 } else if self.nodes[to].is_powered {
                     self.fail_stream(stream, DialError::Refused);
                 }
             }
-            Delivery::Reply { to, run, id, payload } => {
+            Delivery::Reply {
+                to,
+                run,
+                id,
+                payload,
+            } => {
                 if self.nodes[to].runs == run {
-                    self.input(to, Input::Replied { id, payload: &payload });
+                    self.input(
+                        to,
+                        Input::Replied {
+                            id,
+                            payload: &payload,
+                        },
+                    );
                 }
             }
             Delivery::DialFailed { to, run, id, error } => {
@@ -58,11 +88,21 @@ impl World {
 
     /// Handles the outputs of a node and schedules its next timeout.
     pub(super) fn handle_outputs(&mut self, node: usize) {
-        while let Some(output) = self.nodes[node].membership.as_mut().and_then(Membership::poll_output) {
+        while let Some(output) = self.nodes[node]
+            .membership
+            .as_mut()
+            .and_then(Membership::poll_output)
+        {
             match output {
                 Output::Event(event) => self.on_event(node, event),
                 Output::Transmit(transmit) => self.transmit(node, transmit),
-                Output::Action(Action::Dial { id, to, payload, reply, timeout }) => {
+                Output::Action(Action::Dial {
+                    id,
+                    to,
+                    payload,
+                    reply,
+                    timeout,
+                }) => {
                     let stream = self.open_stream(node, id, to, reply);
                     self.schedule(timeout, Delivery::DialTimeout { stream });
                     self.send_request(stream, payload);
@@ -72,11 +112,18 @@ impl World {
         }
         self.check(node);
         let membership = self.nodes[node].membership.as_ref();
-        let Some(at) = membership.and_then(Membership::poll_timeout) else { return };
+        let Some(at) = membership.and_then(Membership::poll_timeout) else {
+            return;
+        };
         // The clock must advance even if the timeout is due at once.
         let at = at.max(self.now + Duration::from_micros(10));
-        let at = self.process_stalled_until(node).map_or(at, |until| at.max(until));
-        if self.nodes[node].next_timeout.is_none_or(|scheduled| at < scheduled) {
+        let at = self
+            .process_stalled_until(node)
+            .map_or(at, |until| at.max(until));
+        if self.nodes[node]
+            .next_timeout
+            .is_none_or(|scheduled| at < scheduled)
+        {
             self.nodes[node].next_timeout = Some(at);
             self.queue.push(at, Delivery::Timeout { node });
         }
@@ -86,9 +133,14 @@ impl World {
     pub(super) fn break_streams(&mut self, node: usize) {
         let run = self.nodes[node].runs;
         self.streams.retain(|_, stream| stream.dialler != node);
-        let broken = self.streams.iter().filter(|(_, s)| s.target == Some(node) && s.target_run == run);
+        let broken = self
+            .streams
+            .iter()
+            .filter(|(_, s)| s.target == Some(node) && s.target_run == run);
         let broken: Vec<u64> = broken.map(|(id, _)| *id).collect();
-        broken.into_iter().for_each(|stream| self.fail_stream(stream, DialError::Broken));
+        broken
+            .into_iter()
+            .for_each(|stream| self.fail_stream(stream, DialError::Broken));
     }
 
     fn on_timeout(&mut self, node: usize) {
@@ -112,11 +164,16 @@ impl World {
         }
     }
 
-    #[expect(clippy::wildcard_enum_match_arm, reason = "most events do not change a member")]
+    #[expect(
+        clippy::wildcard_enum_match_arm,
+        reason = "most events do not change a member"
+    )]
     fn on_event(&mut self, node: usize, event: Event) {
         let change = match &event {
             Event::MemberUp { name, .. } => Some((name, Some(true))),
-            Event::MemberDead { name, .. } | Event::MemberLeft { name } => Some((name, Some(false))),
+            Event::MemberDead { name, .. } | Event::MemberLeft { name } => {
+                Some((name, Some(false)))
+            }
             Event::MemberUpdated { name, .. }
             | Event::MemberSuspect { name, .. }
             | Event::SuspicionRefuted { name } => Some((name, None)),
@@ -139,8 +196,12 @@ impl World {
 
     /// Lets nodes share the memory of equal member descriptions.
     fn share_member(&mut self, node: usize, subject: usize, name: &NodeName) {
-        let Some(membership) = &mut self.nodes[node].membership else { return };
-        let Some(member) = membership.member(name) else { return };
+        let Some(membership) = &mut self.nodes[node].membership else {
+            return;
+        };
+        let Some(member) = membership.member(name) else {
+            return;
+        };
         let pool = &mut self.shared_members[subject];
         let shared = match pool.iter().find(|shared| ***shared == *member) {
             Some(shared) => Arc::clone(shared),
@@ -160,27 +221,56 @@ impl World {
         self.traffic.datagram_bytes += HEADER_LEN + payload.len() as u64;
         self.check_datagram(node, payload.len());
         let to = self.by_addr.get(&to).copied();
-        let Some(to) = to.filter(|to| self.is_reachable_by_udp(node, *to)) else { return };
+        let Some(to) = to.filter(|to| self.is_reachable_by_udp(node, *to)) else {
+            return;
+        };
         let (from, send_delay) = (self.nodes[node].addr, self.send_delay(node));
         let duplicate = self.network.duplicate;
         let is_duplicated = duplicate > 0.0 && self.rng.random_bool(duplicate);
         for _ in 0..1 + u8::from(is_duplicated) {
             if let Some(delay) = self.datagram_delay() {
-                self.schedule(send_delay + delay, Delivery::Datagram { from, to, payload: payload.clone() });
+                self.schedule(
+                    send_delay + delay,
+                    Delivery::Datagram {
+                        from,
+                        to,
+                        payload: payload.clone(),
+                    },
+                );
             }
         }
     }
 
-    fn open_stream(&mut self, dialler: usize, id: DialId, to: SocketAddr, wants_reply: bool) -> u64 {
+    fn open_stream(
+        &mut self,
+        dialler: usize,
+        id: DialId,
+        to: SocketAddr,
+        wants_reply: bool,
+    ) -> u64 {
         self.last_stream += 1;
         let (run, target) = (self.nodes[dialler].runs, self.by_addr.get(&to).copied());
-        self.streams
-            .insert(self.last_stream, Stream { dialler, run, id, target, target_run: 0, wants_reply });
+        self.streams.insert(
+            self.last_stream,
+            Stream {
+                dialler,
+                run,
+                id,
+                target,
+                target_run: 0,
+                wants_reply,
+            },
+        );
         self.last_stream
     }
 
     fn send_request(&mut self, stream: u64, payload: Bytes) {
-        let Some(Stream { dialler, target, .. }) = self.streams.get(&stream).copied() else { return };
+        let Some(Stream {
+            dialler, target, ..
+        }) = self.streams.get(&stream).copied()
+        else {
+            return;
+        };
         self.traffic.dials += 1;
         self.traffic.stream_bytes += payload.len() as u64;
         if FrameScanner::new(usize::MAX).frame_len(&payload) != Ok(Some(payload.len())) {
@@ -190,13 +280,31 @@ impl World {
         if self.is_reachable(dialler, to) && self.is_reachable(to, dialler) {
             let delay = self.send_delay(dialler) + self.stream_delay(true);
             let from = self.nodes[dialler].addr;
-            self.schedule(delay, Delivery::Request { stream, from, to, payload });
+            self.schedule(
+                delay,
+                Delivery::Request {
+                    stream,
+                    from,
+                    to,
+                    payload,
+                },
+            );
         }
     }
 
     fn send_reply(&mut self, id: StreamId, payload: Bytes) {
-        let Some(stream) = self.streams.get(&id.0).copied() else { return };
-        let Stream { dialler: to, target: Some(target), run, id: dial, wants_reply, .. } = stream else {
+        let Some(stream) = self.streams.get(&id.0).copied() else {
+            return;
+        };
+        let Stream {
+            dialler: to,
+            target: Some(target),
+            run,
+            id: dial,
+            wants_reply,
+            ..
+        } = stream
+        else {
             return;
         };
         if !self.is_reachable(target, to) {
@@ -208,16 +316,37 @@ impl World {
         self.schedule(
             delay,
             match wants_reply && payload.is_empty() {
-                true => Delivery::DialFailed { to, run, id: dial, error: DialError::Broken },
-                false => Delivery::Reply { to, run, id: dial, payload },
+                true => Delivery::DialFailed {
+                    to,
+                    run,
+                    id: dial,
+                    error: DialError::Broken,
+                },
+                false => Delivery::Reply {
+                    to,
+                    run,
+                    id: dial,
+                    payload,
+                },
             },
         );
     }
 
     /// Ends a TCP connection on the side of the target.
     fn fail_stream(&mut self, stream: u64, error: DialError) {
-        let Some(open) = self.streams.get(&stream).copied() else { return };
-        let Stream { dialler: to, target: Some(target), run, id, .. } = open else { return };
+        let Some(open) = self.streams.get(&stream).copied() else {
+            return;
+        };
+        let Stream {
+            dialler: to,
+            target: Some(target),
+            run,
+            id,
+            ..
+        } = open
+        else {
+            return;
+        };
         if self.is_reachable(target, to) {
             self.streams.remove(&stream);
             let delay = self.stream_delay(false);
@@ -226,8 +355,19 @@ impl World {
     }
 
     fn on_dial_timeout(&mut self, stream: u64) {
-        if let Some(Stream { dialler: to, run, id, .. }) = self.streams.remove(&stream) {
-            self.deliver(Delivery::DialFailed { to, run, id, error: DialError::TimedOut });
+        if let Some(Stream {
+            dialler: to,
+            run,
+            id,
+            ..
+        }) = self.streams.remove(&stream)
+        {
+            self.deliver(Delivery::DialFailed {
+                to,
+                run,
+                id,
+                error: DialError::TimedOut,
+            });
         }
     }
 }

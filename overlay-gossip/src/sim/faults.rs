@@ -23,7 +23,12 @@ pub struct NetworkQuality {
 impl Default for NetworkQuality {
     /// Delays of 0.4 to 0.8 ms and no faults.
     fn default() -> Self {
-        Self { delay: Duration::from_micros(400), loss: 0.0, duplicate: 0.0, reorder: 0.0 }
+        Self {
+            delay: Duration::from_micros(400),
+            loss: 0.0,
+            duplicate: 0.0,
+            reorder: 0.0,
+        }
     }
 }
 
@@ -84,7 +89,11 @@ impl World {
 
     /// End of the time in which a node receives nothing.
     pub(super) fn stalled_until(&self, node: usize) -> Option<Instant> {
-        self.faults.stalled.get(&node).map(|(until, _)| *until).filter(|until| *until > self.now)
+        self.faults
+            .stalled
+            .get(&node)
+            .map(|(until, _)| *until)
+            .filter(|until| *until > self.now)
     }
 
     /// End of the time in which a node's timers do not run.
@@ -95,11 +104,14 @@ impl World {
 
     /// Time until a message that is sent now leaves the node.
     pub(super) fn send_delay(&self, node: usize) -> Duration {
-        self.stalled_until(node).map_or(Duration::ZERO, |until| until - self.now)
+        self.stalled_until(node)
+            .map_or(Duration::ZERO, |until| until - self.now)
     }
 
     pub(super) fn is_reachable(&self, from: usize, to: usize) -> bool {
-        self.nodes[to].is_powered && self.nodes[from].is_powered && !self.faults.cut.contains(&(from, to))
+        self.nodes[to].is_powered
+            && self.nodes[from].is_powered
+            && !self.faults.cut.contains(&(from, to))
     }
 
     pub(super) fn is_reachable_by_udp(&self, from: usize, to: usize) -> bool {
@@ -108,12 +120,21 @@ impl World {
 
     /// The random delay of a datagram; `None`: it is lost.
     pub(super) fn datagram_delay(&mut self) -> Option<Duration> {
-        let NetworkQuality { delay, loss, reorder, .. } = self.network;
+        let NetworkQuality {
+            delay,
+            loss,
+            reorder,
+            ..
+        } = self.network;
         if loss > 0.0 && self.rng.random_bool(loss) {
             return None;
         }
         let is_late = reorder > 0.0 && self.rng.random_bool(reorder);
-        let additional = if is_late { self.rng.random_range(0..50_000) } else { 0 };
+        let additional = if is_late {
+            self.rng.random_range(0..50_000)
+        } else {
+            0
+        };
         Some(delay.mul_f64(self.rng.random_range(1.0..2.0)) + Duration::from_micros(additional))
     }
 

@@ -36,7 +36,9 @@ use self::check::Checks;
 use self::faults::Faults;
 use self::queue::{Delivery, DeliveryQueue};
 use self::view::Views;
-use crate::{Config, DialId, Event, Member, MemberState, Membership, Metadata, NodeName, ProtocolVersions};
+use crate::{
+    Config, DialId, Event, Member, MemberState, Membership, Metadata, NodeName, ProtocolVersions,
+};
 
 /// A simulated cluster and its network. Nodes have numbers from 0 on.
 #[derive(Debug)]
@@ -116,7 +118,10 @@ pub fn name(node: usize) -> NodeName {
 impl World {
     /// Starts `count` nodes that do not know each other. They use `config` with their own name, address and generation.
     #[must_use]
-    #[expect(clippy::disallowed_methods, reason = "the virtual clock needs a moment to start from")]
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "the virtual clock needs a moment to start from"
+    )]
     pub fn new(seed: u64, count: usize, config: &Config) -> Self {
         let now = Instant::now();
         let mut world = Self {
@@ -151,8 +156,13 @@ impl World {
         let mut world = Self::new(seed, 0, config);
         world.keep_events = count <= 1000;
         let versions = config.versions;
-        let members: Vec<Arc<Member>> = (0..count).map(|node| Arc::new(member(node, versions))).collect();
-        world.shared_members = members.iter().map(|member| vec![Arc::clone(member)]).collect();
+        let members: Vec<Arc<Member>> = (0..count)
+            .map(|node| Arc::new(member(node, versions)))
+            .collect();
+        world.shared_members = members
+            .iter()
+            .map(|member| vec![Arc::clone(member)])
+            .collect();
         for _ in 0..count {
             let (node, now) = (world.add_node(), world.now);
             if let Some(membership) = &mut world.nodes[node].membership {
@@ -255,7 +265,10 @@ impl World {
     /// If the node does not run.
     pub fn with<R>(&mut self, node: usize, call: impl FnOnce(&mut Membership, Instant) -> R) -> R {
         let now = self.now;
-        let result = call(self.nodes[node].membership.as_mut().expect("the node runs"), now);
+        let result = call(
+            self.nodes[node].membership.as_mut().expect("the node runs"),
+            now,
+        );
         self.handle_outputs(node);
         result
     }
@@ -310,7 +323,9 @@ impl World {
     /// The state of one node in the member list of another one.
     #[must_use]
     pub fn state(&self, observer: usize, subject: usize) -> Option<MemberState> {
-        self.membership(observer)?.member(&name(subject)).map(|member| member.state)
+        self.membership(observer)?
+            .member(&name(subject))
+            .map(|member| member.state)
     }
 
     /// Whether each running node considers exactly the running nodes up.
@@ -367,7 +382,10 @@ impl World {
 
 fn first_addr(node: usize) -> SocketAddr {
     let host = u32::try_from(node).unwrap_or(u32::MAX);
-    SocketAddr::new(IpAddr::V4(Ipv4Addr::from(0x0a00_0001u32.saturating_add(host))), 7946)
+    SocketAddr::new(
+        IpAddr::V4(Ipv4Addr::from(0x0a00_0001u32.saturating_add(host))),
+        7946,
+    )
 }
 
 fn member(node: usize, versions: ProtocolVersions) -> Member {

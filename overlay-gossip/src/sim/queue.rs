@@ -13,9 +13,7 @@ use crate::{DialError, DialId};
 #[derive(Clone, Debug)]
 pub(super) enum Delivery {
     /// A timeout of the node is due.
-    Timeout {
-        node: usize,
-    },
+    Timeout { node: usize },
     Datagram {
         from: SocketAddr,
         to: usize,
@@ -42,9 +40,7 @@ pub(super) enum Delivery {
         error: DialError,
     },
     /// The timeout of a TCP exchange has passed.
-    DialTimeout {
-        stream: u64,
-    },
+    DialTimeout { stream: u64 },
 }
 
 /// Deliveries at the same time keep their order.

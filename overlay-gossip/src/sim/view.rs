@@ -43,7 +43,8 @@ impl Views {
         self.running[node] = false;
         self.running_count -= 1;
         // Observers that consider it up are wrong now; the others were wrong and are right now.
-        self.errors = self.errors + self.observers[node] - (self.running_count - self.observers[node]);
+        self.errors =
+            self.errors + self.observers[node] - (self.running_count - self.observers[node]);
     }
 
     pub(super) fn set(&mut self, observer: usize, subject: usize, is_up: bool) {
@@ -95,7 +96,9 @@ impl Views {
     }
 
     fn get(&self, observer: usize, subject: usize) -> bool {
-        self.rows[observer].get(subject / 64).is_some_and(|word| word & (1u64 << (subject % 64)) != 0)
+        self.rows[observer]
+            .get(subject / 64)
+            .is_some_and(|word| word & (1u64 << (subject % 64)) != 0)
     }
 }
 
@@ -121,7 +124,9 @@ mod tests {
             }
             let running = (0..count).filter(|i| views.running[*i]);
             let errors = running.flat_map(|i| (0..count).map(move |j| (i, j)));
-            let errors = errors.filter(|(i, j)| views.get(*i, *j) != views.running[*j]).count();
+            let errors = errors
+                .filter(|(i, j)| views.get(*i, *j) != views.running[*j])
+                .count();
             assert_eq!(views.errors(), errors);
         }
     }

@@ -22,17 +22,27 @@ impl Changes {
     /// [`Membership::record`](crate::Membership::record). `None`: any record may have, for example after more than 256 changes.
     #[must_use]
     pub fn records(&self, network: &NetworkId, table: &str) -> Option<&[(NodeName, String)]> {
-        self.records.get(&(network.clone(), table.to_owned())).map(Vec::as_slice)
+        self.records
+            .get(&(network.clone(), table.to_owned()))
+            .map(Vec::as_slice)
     }
 
-    pub(super) fn add_record(&mut self, network: &NetworkId, table: &str, owner: &NodeName, key: &str) {
+    pub(super) fn add_record(
+        &mut self,
+        network: &NetworkId,
+        table: &str,
+        owner: &NodeName,
+        key: &str,
+    ) {
         let table = (network.clone(), table.to_owned());
         if !self.tables.contains(&table) {
             self.tables.insert(table.clone());
             self.records.insert(table.clone(), Vec::new());
         }
         match self.records.get_mut(&table) {
-            Some(records) if records.len() < MAX_RECORDS => records.push((owner.clone(), key.to_owned())),
+            Some(records) if records.len() < MAX_RECORDS => {
+                records.push((owner.clone(), key.to_owned()))
+            }
             Some(_) | None => drop(self.records.remove(&table)),
         }
     }

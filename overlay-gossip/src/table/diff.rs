@@ -50,7 +50,11 @@ impl TableDiff {
     /// Starts with an empty snapshot.
     #[must_use]
     pub fn new(network: &NetworkId, table: &str) -> Self {
-        Self { network: network.clone(), table: table.to_owned(), records: TableSnapshot::default() }
+        Self {
+            network: network.clone(),
+            table: table.to_owned(),
+            records: TableSnapshot::default(),
+        }
     }
 
     /// The last snapshot.
@@ -62,7 +66,8 @@ impl TableDiff {
     /// are ignored.
     pub fn update(&mut self, snapshot: impl Into<TableSnapshot>) -> Vec<RecordChange> {
         let old = std::mem::replace(&mut self.records, snapshot.into());
-        let is_own = |record: &&Record| record.network == self.network && record.table == self.table;
+        let is_own =
+            |record: &&Record| record.network == self.network && record.table == self.table;
         let mut new = self.records.not_shared_with(&old).filter(is_own).peekable();
         let mut old = old.not_shared_with(&self.records).filter(is_own).peekable();
         let mut changes = Vec::new();
@@ -73,10 +78,16 @@ impl TableDiff {
                 (None, Some(_)) => Ordering::Greater,
                 (Some(old), Some(new)) => (&old.owner, &old.key).cmp(&(&new.owner, &new.key)),
             };
-            match (old.next_if(|_| order.is_le()), new.next_if(|_| order.is_ge())) {
+            match (
+                old.next_if(|_| order.is_le()),
+                new.next_if(|_| order.is_ge()),
+            ) {
                 (Some(old), Some(new)) if old == new => {}
                 (Some(old), Some(new)) => {
-                    changes.push(RecordChange::Changed { old: old.clone(), new: new.clone() });
+                    changes.push(RecordChange::Changed {
+                        old: old.clone(),
+                        new: new.clone(),
+                    });
                 }
                 (Some(old), None) => changes.push(RecordChange::Removed(old.clone())),
                 (None, new) => changes.extend(new.cloned().map(RecordChange::Added)),

@@ -68,26 +68,42 @@ impl Tables {
             }
             let record = self.store.get(&id.network, &id.owner, &id.key);
             total_len += record.map_or(0, |record| record.value.len() + 64);
-            by_network.entry(id.network.clone()).or_default().push((*transmits, id.clone()));
+            by_network
+                .entry(id.network.clone())
+                .or_default()
+                .push((*transmits, id.clone()));
         }
         for (network, records) in by_network {
             self.distribute_in(&network, records, members);
         }
         if let Some((transmits, _)) = self.distribution.order.first() {
             let is_new = *transmits == 0;
-            let delay = if is_new { self.settings.batch_delay } else { self.settings.gossip_interval };
+            let delay = if is_new {
+                self.settings.batch_delay
+            } else {
+                self.settings.gossip_interval
+            };
             self.distribution.set_due(now + delay);
         }
     }
 
-    fn distribute_in(&mut self, network: &NetworkId, records: Vec<(u32, RecordId)>, members: &MemberList) {
+    fn distribute_in(
+        &mut self,
+        network: &NetworkId,
+        records: Vec<(u32, RecordId)>,
+        members: &MemberList,
+    ) {
         let size = self.network_size(network, members);
         let has_new = records.iter().any(|(transmits, _)| *transmits == 0);
         let max_transmits = self.settings.retransmit_multiplier * log_scale(size);
         let receivers = if has_new && size <= MAX_DIRECT_RECEIVERS {
             self.subscribers(network, members)
         } else {
-            self.random_subscribers(network, members, self.settings.gossip_nodes + usize::from(has_new))
+            self.random_subscribers(
+                network,
+                members,
+                self.settings.gossip_nodes + usize::from(has_new),
+            )
         };
         let mut messages = self.pack(&records, self.settings.max_message_len);
         if messages.len() > MAX_DATAGRAMS {
@@ -96,7 +112,10 @@ impl Tables {
         }
         for to in receivers {
             let messages = messages.iter().cloned();
-            self.outgoing.extend(messages.map(|body| OutgoingMessage { to: to.clone(), body }));
+            self.outgoing.extend(messages.map(|body| OutgoingMessage {
+                to: to.clone(),
+                body,
+            }));
         }
         for (transmits, id) in records {
             self.distribution.remove(&id);
@@ -123,7 +142,11 @@ impl Tables {
 
     /// Approximate number of nodes that store the records of a network.
     fn network_size(&self, network: &NetworkId, members: &MemberList) -> usize {
-        if network.is_cluster() { members.up() } else { self.attached.get(network).map_or(0, BTreeSet::len) }
+        if network.is_cluster() {
+            members.up()
+        } else {
+            self.attached.get(network).map_or(0, BTreeSet::len)
+        }
     }
 
     /// The other live nodes that store the records of a network.
@@ -132,10 +155,13 @@ impl Tables {
             members.iter().collect()
         } else {
             let attached = self.attached.get(network).into_iter().flatten();
-            attached.filter_map(|name| members.get(name.as_str())).collect()
+            attached
+                .filter_map(|name| members.get(name.as_str()))
+                .collect()
         };
-        let subscribers =
-            entries.into_iter().filter(|entry| entry.member.name != self.local_name && has_tables(entry));
+        let subscribers = entries
+            .into_iter()
+            .filter(|entry| entry.member.name != self.local_name && has_tables(entry));
         subscribers.map(|entry| entry.member.name.clone()).collect()
     }
 

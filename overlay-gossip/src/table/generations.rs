@@ -27,7 +27,11 @@ pub(super) struct OwnerGenerations {
 impl OwnerGenerations {
     /// Whether a record of this generation is accepted.
     fn accepts(&self, generation: u64) -> bool {
-        let max = if self.current == 0 { MAX_GENERATION } else { max_next(self.current) };
+        let max = if self.current == 0 {
+            MAX_GENERATION
+        } else {
+            max_next(self.current)
+        };
         generation >= self.current && generation > self.ended && generation <= max
     }
 }
@@ -56,7 +60,11 @@ impl Tables {
             }
             MemberState::Alive => {
                 // After it had left, the owner may return with any generation: its clock may have been set back.
-                if let Some(generations) = self.generations.get_mut(owner).filter(|known| known.ended != 0) {
+                if let Some(generations) = self
+                    .generations
+                    .get_mut(owner)
+                    .filter(|known| known.ended != 0)
+                {
                     *generations = OwnerGenerations::default();
                 }
                 self.add_new_peer(now, owner, members);
@@ -73,7 +81,11 @@ impl Tables {
 
     /// Starts a new generation of this node, after it had left.
     pub(crate) fn start_new_generation(&mut self, now: Instant) {
-        self.set_generation(now, self.generation.saturating_add(1).min(MAX_GENERATION), self.version);
+        self.set_generation(
+            now,
+            self.generation.saturating_add(1).min(MAX_GENERATION),
+            self.version,
+        );
     }
 
     /// Writes all records of this node again, in a generation and with versions above `min_version`.
@@ -82,9 +94,14 @@ impl Tables {
         self.version = self.version.max(min_version).max(first_version(generation));
         let owner = self.local_name.clone();
         for network in self.store.networks_of(&owner) {
-            let records = self.store.owner(&network, &owner).into_iter().flat_map(|owner| &owner.records);
-            let records: Vec<(TableKey, StoredRecord)> =
-                records.map(|(key, record)| (key.clone(), record.clone())).collect();
+            let records = self
+                .store
+                .owner(&network, &owner)
+                .into_iter()
+                .flat_map(|owner| &owner.records);
+            let records: Vec<(TableKey, StoredRecord)> = records
+                .map(|(key, record)| (key.clone(), record.clone()))
+                .collect();
             for (key, record) in records {
                 self.write(now, &network, key, record.phase, record.value);
             }
@@ -93,8 +110,15 @@ impl Tables {
 
     /// Whether records of this generation of another node are accepted. The first one of a new generation limits the time of older
     /// records.
-    pub(super) fn accept_generation(&mut self, now: Instant, owner: &NodeName, generation: u64) -> bool {
-        if self.generations.len() >= self.settings.max_records && !self.generations.contains_key(owner) {
+    pub(super) fn accept_generation(
+        &mut self,
+        now: Instant,
+        owner: &NodeName,
+        generation: u64,
+    ) -> bool {
+        if self.generations.len() >= self.settings.max_records
+            && !self.generations.contains_key(owner)
+        {
             return false;
         }
         let generations = self.generations.entry(owner.clone()).or_default();
@@ -118,7 +142,9 @@ impl Tables {
         if *owner == self.local_name {
             return self.generation;
         }
-        self.generations.get(owner).map_or(0, |generations| generations.current)
+        self.generations
+            .get(owner)
+            .map_or(0, |generations| generations.current)
     }
 
     /// Removes old tombstones, records of old generations, and records of unknown members.
@@ -127,10 +153,17 @@ impl Tables {
         let retention = self.settings.tombstone_retention;
         let networks: Vec<NetworkId> = self.store.networks().cloned().collect();
         for network in networks {
-            let owners: Vec<NodeName> = self.store.owners(&network).map(|(owner, _)| owner.clone()).collect();
+            let owners: Vec<NodeName> = self
+                .store
+                .owners(&network)
+                .map(|(owner, _)| owner.clone())
+                .collect();
             for owner in owners {
                 let current = self.generation_of(&owner);
-                let remove_older_at = self.generations.get(&owner).and_then(|known| known.remove_older_at);
+                let remove_older_at = self
+                    .generations
+                    .get(&owner)
+                    .and_then(|known| known.remove_older_at);
                 let remove_older = remove_older_at.is_some_and(|at| at <= now);
                 let is_unknown = members.get(owner.as_str()).is_none();
                 self.remove_records(&network, &owner, |record| {
@@ -141,7 +174,8 @@ impl Tables {
             }
         }
         let store = &self.store;
-        self.generations.retain(|owner, _| members.get(owner.as_str()).is_some() || store.has_owner(owner));
+        self.generations
+            .retain(|owner, _| members.get(owner.as_str()).is_some() || store.has_owner(owner));
         for generations in self.generations.values_mut() {
             match generations.remove_older_at {
                 Some(at) if at <= now => generations.remove_older_at = None,
@@ -164,10 +198,16 @@ impl Tables {
                 self.changes.members = true;
                 continue;
             }
-            let records =
-                self.store.owner(&network, owner).into_iter().flat_map(|owner| owner.records.keys());
-            let tables: BTreeSet<String> = records.map(|key| key.table.as_ref().to_owned()).collect();
-            tables.into_iter().for_each(|table| self.changes.add_table(&network, table));
+            let records = self
+                .store
+                .owner(&network, owner)
+                .into_iter()
+                .flat_map(|owner| owner.records.keys());
+            let tables: BTreeSet<String> =
+                records.map(|key| key.table.as_ref().to_owned()).collect();
+            tables
+                .into_iter()
+                .for_each(|table| self.changes.add_table(&network, table));
         }
     }
 }

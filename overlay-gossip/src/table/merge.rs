@@ -14,7 +14,12 @@ use crate::{MemberState, NetworkId, NodeName};
 
 impl Tables {
     pub(super) fn merge_batch(&mut self, now: Instant, batch: RecordBatch, members: &MemberList) {
-        let RecordBatch { network, owner, generation, records } = batch;
+        let RecordBatch {
+            network,
+            owner,
+            generation,
+            records,
+        } = batch;
         if generation > MAX_GENERATION {
             self.records_refused += records.len() as u64;
             return;
@@ -25,9 +30,13 @@ impl Tables {
             }
             return;
         }
-        let has_left =
-            members.get(owner.as_str()).is_some_and(|entry| entry.member.state == MemberState::Left);
-        if has_left || !self.joined.contains(&network) || !self.accept_generation(now, &owner, generation) {
+        let has_left = members
+            .get(owner.as_str())
+            .is_some_and(|entry| entry.member.state == MemberState::Left);
+        if has_left
+            || !self.joined.contains(&network)
+            || !self.accept_generation(now, &owner, generation)
+        {
             return;
         }
         // The owner sends new records to all nodes of a small network itself: relaying them is less urgent there.
@@ -37,16 +46,22 @@ impl Tables {
         };
         let attached_at = self.attachment_version(&network, &owner);
         for record in records {
-            let is_older_than_attachment = attached_at.is_some_and(|at| (generation, record.version) < at);
+            let is_older_than_attachment =
+                attached_at.is_some_and(|at| (generation, record.version) < at);
             if record.phase != Phase::Gone && is_older_than_attachment {
                 continue;
             }
-            if record.version > max_version(generation) || record.value.len() > self.settings.max_value_len {
+            if record.version > max_version(generation)
+                || record.value.len() > self.settings.max_value_len
+            {
                 self.records_refused += 1;
                 continue;
             }
             let key = TableKey::new(&record.table, &record.key);
-            let old = self.store.get(&network, &owner, &key).map(|old| (old.generation, old.version));
+            let old = self
+                .store
+                .get(&network, &owner, &key)
+                .map(|old| (old.generation, old.version));
             if old.is_some_and(|old| old >= (generation, record.version))
                 && !self.breaks(ProtocolRule::ReplaceOnlyOlderRecords)
             {
@@ -57,25 +72,46 @@ impl Tables {
                 continue;
             }
             self.records_in += 1;
-            let RecordUpdate { version, phase, mut value, .. } = record;
+            let RecordUpdate {
+                version,
+                phase,
+                mut value,
+                ..
+            } = record;
             if self.breaks(ProtocolRule::RelayRecordsUnchanged) {
                 value = Bytes::from_static(b"changed");
             }
             if self.on_record_change(&network, &owner, &key, phase) {
                 self.add_new_peer(now, &owner, members);
             }
-            let record = StoredRecord { generation, version, phase, value, changed_at: now };
+            let record = StoredRecord {
+                generation,
+                version,
+                phase,
+                value,
+                changed_at: now,
+            };
             self.store.insert(&network, &owner, key.clone(), record);
             if phase == Phase::Gone && network.is_cluster() && &*key.table == ATTACHMENT_TABLE {
                 self.remove_detached(&key, &owner, version);
             }
-            let id = RecordId { network: network.clone(), owner: owner.clone(), key };
+            let id = RecordId {
+                network: network.clone(),
+                owner: owner.clone(),
+                key,
+            };
             self.distribution.add(id, transmits, due);
         }
     }
 
     /// Another node has sent a record of this node: of an older generation, or one that was withdrawn and removed here.
-    fn on_own_record(&mut self, now: Instant, network: &NetworkId, generation: u64, record: RecordUpdate) {
+    fn on_own_record(
+        &mut self,
+        now: Instant,
+        network: &NetworkId,
+        generation: u64,
+        record: RecordUpdate,
+    ) {
         if record.version > max_version(generation) || generation > max_next(self.generation) {
             return;
         }
@@ -83,14 +119,24 @@ impl Tables {
             // Other nodes learn of the new generation by any of its records.
             let cluster = NetworkId::cluster();
             if self.store.owner(&cluster, &self.local_name).is_none() {
-                self.write(now, &cluster, TableKey::new(PRESENCE_TABLE, ""), Phase::Ready, Bytes::new());
+                self.write(
+                    now,
+                    &cluster,
+                    TableKey::new(PRESENCE_TABLE, ""),
+                    Phase::Ready,
+                    Bytes::new(),
+                );
             }
             return;
         }
         if generation > self.generation || record.version > self.version {
             // Continues above the record, and in the next generation if few versions are left in this one.
             let is_used_up = record.version > max_version(generation) - MARGIN;
-            let next = if generation > self.generation || is_used_up { generation + 1 } else { generation };
+            let next = if generation > self.generation || is_used_up {
+                generation + 1
+            } else {
+                generation
+            };
             self.set_generation(now, next.min(MAX_GENERATION), record.version);
             return;
         }
@@ -118,7 +164,10 @@ impl Tables {
 }
 
 #[cfg(test)]
-#[expect(clippy::disallowed_methods, reason = "tests need a moment to start from")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "tests need a moment to start from"
+)]
 mod tests {
     use rand::SeedableRng;
     use rand::rngs::StdRng;
@@ -136,7 +185,10 @@ mod tests {
             (generation, max_version(generation)),
             (generation, max_version(generation) - 1),
             (MAX_CLOCK_GENERATION, first_version(MAX_CLOCK_GENERATION)),
-            (MAX_CLOCK_GENERATION + MARGIN, max_version(MAX_CLOCK_GENERATION + MARGIN)),
+            (
+                MAX_CLOCK_GENERATION + MARGIN,
+                max_version(MAX_CLOCK_GENERATION + MARGIN),
+            ),
             (MAX_GENERATION, first_version(MAX_GENERATION)),
             (MAX_GENERATION, max_version(MAX_GENERATION)),
         ];
@@ -145,14 +197,31 @@ mod tests {
             let (mut owner, owner_members) = tables("x", generation, now);
             let (mut reader, reader_members) = tables("w", generation, now);
             let (network, name) = (NetworkId::new("net").unwrap(), NodeName::new("x").unwrap());
-            let key = RecordKey { network: &network, table: "t", key: "k" };
-            owner.publish(now, key, Phase::Ready, "genuine".into()).unwrap();
+            let key = RecordKey {
+                network: &network,
+                table: "t",
+                key: "k",
+            };
+            owner
+                .publish(now, key, Phase::Ready, "genuine".into())
+                .unwrap();
             reader.join_network(now, &network, &reader_members);
             reader.merge_batch(now, record_of(&owner), &reader_members);
-            owner.merge_batch(now, batch(forged_generation, version, "forged".into()), &owner_members);
-            reader.merge_batch(now, batch(forged_generation, version, "forged".into()), &reader_members);
+            owner.merge_batch(
+                now,
+                batch(forged_generation, version, "forged".into()),
+                &owner_members,
+            );
+            reader.merge_batch(
+                now,
+                batch(forged_generation, version, "forged".into()),
+                &reader_members,
+            );
             reader.merge_batch(now, record_of(&owner), &reader_members);
-            let stored = reader.store.get(&network, &name, &TableKey::new("t", "k")).unwrap();
+            let stored = reader
+                .store
+                .get(&network, &name, &TableKey::new("t", "k"))
+                .unwrap();
             assert_eq!(&*stored.value, b"genuine", "{forged_generation} {version}");
         }
     }
@@ -168,7 +237,10 @@ mod tests {
     /// The record of node x as it sends it.
     fn record_of(owner: &Tables) -> RecordBatch {
         let (network, name) = (NetworkId::new("net").unwrap(), NodeName::new("x").unwrap());
-        let record = owner.store.get(&network, &name, &TableKey::new("t", "k")).unwrap();
+        let record = owner
+            .store
+            .get(&network, &name, &TableKey::new("t", "k"))
+            .unwrap();
         batch(record.generation, record.version, record.value.clone())
     }
 
@@ -180,7 +252,13 @@ mod tests {
             network,
             owner,
             generation,
-            records: vec![RecordUpdate { table, key, version, phase, value }],
+            records: vec![RecordUpdate {
+                table,
+                key,
+                version,
+                phase,
+                value,
+            }],
         }
     }
 }

@@ -81,7 +81,10 @@ pub(super) fn parse(body: &[u8]) -> Result<(NodeName, TableMessage), WireError> 
         SUMMARY => TableMessage::Summary(r.until_end(|r| Ok((r.network_id()?, r.u64()?)))?),
         DIGEST => {
             let wants_reply = r.byte()? != 0;
-            TableMessage::Digest { wants_reply, networks: r.until_end(Reader::network_digest)? }
+            TableMessage::Digest {
+                wants_reply,
+                networks: r.until_end(Reader::network_digest)?,
+            }
         }
         other => return Err(WireError::UnknownType(other)),
     };
@@ -100,7 +103,11 @@ pub(super) fn emit_summary<'a>(
     out
 }
 
-pub(super) fn emit_digest(from: &NodeName, wants_reply: bool, networks: &[NetworkDigest]) -> Vec<u8> {
+pub(super) fn emit_digest(
+    from: &NodeName,
+    wants_reply: bool,
+    networks: &[NetworkDigest],
+) -> Vec<u8> {
     let mut out = header(DIGEST, from);
     out.push(u8::from(wants_reply));
     for digest in networks {
@@ -137,7 +144,13 @@ struct OpenBatch {
 
 impl<'a> RecordPacker<'a> {
     pub(super) fn new(from: &'a NodeName, max_len: usize) -> Self {
-        Self { from, max_len, finished: Vec::new(), message: header(RECORDS, from), batch: None }
+        Self {
+            from,
+            max_len,
+            finished: Vec::new(),
+            message: header(RECORDS, from),
+            batch: None,
+        }
     }
 
     pub(super) fn push(
@@ -147,7 +160,8 @@ impl<'a> RecordPacker<'a> {
         key: &TableKey,
         record: &StoredRecord,
     ) {
-        let mut bytes = Vec::with_capacity(record.value.len() + key.key.len() + key.table.len() + 24);
+        let mut bytes =
+            Vec::with_capacity(record.value.len() + key.key.len() + key.table.len() + 24);
         put_bytes(&mut bytes, key.table.as_bytes());
         put_bytes(&mut bytes, key.key.as_bytes());
         put_int(&mut bytes, record.version);
@@ -166,7 +180,8 @@ impl<'a> RecordPacker<'a> {
         }
         if is_full && self.message.len() > header(RECORDS, self.from).len() {
             let next = header(RECORDS, self.from);
-            self.finished.push(std::mem::replace(&mut self.message, next).into());
+            self.finished
+                .push(std::mem::replace(&mut self.message, next).into());
         }
         let batch = self.batch.get_or_insert_with(|| OpenBatch {
             network: network.clone(),
@@ -256,7 +271,10 @@ impl<'a> Reader<'a> {
     }
 
     fn u64(&mut self) -> Result<u64, WireError> {
-        let (bytes, rest) = self.0.split_first_chunk::<8>().ok_or(WireError::Truncated)?;
+        let (bytes, rest) = self
+            .0
+            .split_first_chunk::<8>()
+            .ok_or(WireError::Truncated)?;
         self.0 = rest;
         Ok(u64::from_be_bytes(*bytes))
     }
@@ -270,7 +288,11 @@ impl<'a> Reader<'a> {
 
     fn text(&mut self) -> Result<&'a str, WireError> {
         let text = std::str::from_utf8(self.bytes()?).map_err(|_| WireError::Malformed)?;
-        if text.len() > MAX_NAME_LEN { Err(WireError::Limit) } else { Ok(text) }
+        if text.len() > MAX_NAME_LEN {
+            Err(WireError::Limit)
+        } else {
+            Ok(text)
+        }
     }
 
     fn node_name(&mut self) -> Result<NodeName, WireError> {
@@ -285,8 +307,12 @@ impl<'a> Reader<'a> {
     }
 
     fn batch(&mut self) -> Result<RecordBatch, WireError> {
-        let (network, owner, generation, count) =
-            (self.network_id()?, self.node_name()?, self.int()?, self.int()?);
+        let (network, owner, generation, count) = (
+            self.network_id()?,
+            self.node_name()?,
+            self.int()?,
+            self.int()?,
+        );
         let mut records = Vec::new();
         for _ in 0..count {
             records.push(RecordUpdate {
@@ -297,14 +323,23 @@ impl<'a> Reader<'a> {
                 value: Bytes::copy_from_slice(self.bytes()?),
             });
         }
-        Ok(RecordBatch { network, owner, generation, records })
+        Ok(RecordBatch {
+            network,
+            owner,
+            generation,
+            records,
+        })
     }
 
     fn network_digest(&mut self) -> Result<NetworkDigest, WireError> {
         let (network, count) = (self.network_id()?, self.int()?);
         let mut owners = Vec::new();
         for _ in 0..count {
-            owners.push(OwnerDigest { name: self.node_name()?, generation: self.int()?, hash: self.u64()? });
+            owners.push(OwnerDigest {
+                name: self.node_name()?,
+                generation: self.int()?,
+                hash: self.u64()?,
+            });
         }
         Ok(NetworkDigest { network, owners })
     }
@@ -321,7 +356,10 @@ const SUMMARY: u8 = 2;
 const DIGEST: u8 = 3;
 
 #[cfg(test)]
-#[expect(clippy::disallowed_methods, reason = "tests need a moment to start from")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "tests need a moment to start from"
+)]
 mod tests {
     use std::time::Instant;
 
@@ -335,17 +373,34 @@ mod tests {
         let mut packer = RecordPacker::new(&local_name, 200);
         for i in 0..40u64 {
             let (phase, value) = (Phase::Ready, Bytes::from_static(&[7; 10]));
-            let record =
-                StoredRecord { generation: 9, version: i << 20, phase, value, changed_at: Instant::now() };
-            packer.push(&network, &local_name, &TableKey::new("t", &format!("k{i}")), &record);
+            let record = StoredRecord {
+                generation: 9,
+                version: i << 20,
+                phase,
+                value,
+                changed_at: Instant::now(),
+            };
+            packer.push(
+                &network,
+                &local_name,
+                &TableKey::new("t", &format!("k{i}")),
+                &record,
+            );
         }
         let messages = packer.finish();
         assert!(messages.len() > 2 && messages.iter().all(|message| message.len() <= 200));
         let mut keys = Vec::new();
         for message in messages {
-            let (from, TableMessage::Records(batches)) = parse(&message).unwrap() else { panic!() };
+            let (from, TableMessage::Records(batches)) = parse(&message).unwrap() else {
+                panic!()
+            };
             assert_eq!(from, local_name);
-            keys.extend(batches.into_iter().flat_map(|batch| batch.records).map(|record| record.key));
+            keys.extend(
+                batches
+                    .into_iter()
+                    .flat_map(|batch| batch.records)
+                    .map(|record| record.key),
+            );
         }
         assert_eq!(keys, (0..40).map(|i| format!("k{i}")).collect::<Vec<_>>());
     }

@@ -82,7 +82,9 @@ pub(crate) struct OutgoingMessage {
 #[non_exhaustive]
 pub enum PublishError {
     /// The name of a table has 1 to 255 bytes, a key at most 255.
-    #[error("the name of the table has {table} bytes and the key {key}; 1 to 255 and 0 to 255 are allowed")]
+    #[error(
+        "the name of the table has {table} bytes and the key {key}; 1 to 255 and 0 to 255 are allowed"
+    )]
     NameLength { table: usize, key: usize },
     /// The value is longer than [`Config::max_value_len`].
     #[error("the value has {len} bytes; {max} are allowed")]
@@ -119,7 +121,10 @@ impl Settings {
     fn new(config: &Config) -> Self {
         Self {
             // Leaves room for the type byte, checksum, encryption and label.
-            max_message_len: config.max_datagram_len.saturating_sub(40 + config.label.len()).max(256),
+            max_message_len: config
+                .max_datagram_len
+                .saturating_sub(40 + config.label.len())
+                .max(256),
             max_records: config.max_records,
             max_value_len: config.max_value_len,
             tombstone_retention: config.tombstone_retention,
@@ -167,7 +172,11 @@ impl Tables {
 
     pub(crate) fn poll_timeout(&self) -> Option<Instant> {
         let optional = [self.distribution.due(), self.new_peers_due];
-        optional.into_iter().flatten().chain([self.next_sync, self.next_cleanup]).min()
+        optional
+            .into_iter()
+            .flatten()
+            .chain([self.next_sync, self.next_cleanup])
+            .min()
     }
 
     pub(crate) fn handle_timeout(&mut self, now: Instant, members: &MemberList) {
@@ -199,16 +208,26 @@ impl Tables {
             return;
         }
         let local_name = self.local_name.clone();
-        let records = self.store.owner(network, &local_name).into_iter().flat_map(|owner| &owner.records);
-        let keys: Vec<TableKey> =
-            records.filter(|(_, record)| record.phase != Phase::Gone).map(|(key, _)| key.clone()).collect();
+        let records = self
+            .store
+            .owner(network, &local_name)
+            .into_iter()
+            .flat_map(|owner| &owner.records);
+        let keys: Vec<TableKey> = records
+            .filter(|(_, record)| record.phase != Phase::Gone)
+            .map(|(key, _)| key.clone())
+            .collect();
         for key in keys {
             self.write(now, network, key, Phase::Gone, Bytes::new());
         }
         let key = TableKey::new(ATTACHMENT_TABLE, network.as_str());
         self.write(now, &NetworkId::cluster(), key, Phase::Gone, Bytes::new());
         self.joined.remove(network);
-        let owners: Vec<NodeName> = self.store.owners(network).map(|(owner, _)| owner.clone()).collect();
+        let owners: Vec<NodeName> = self
+            .store
+            .owners(network)
+            .map(|(owner, _)| owner.clone())
+            .collect();
         for owner in owners.into_iter().filter(|owner| *owner != local_name) {
             self.remove_records(network, &owner, |_| true);
         }
@@ -221,28 +240,47 @@ impl Tables {
         phase: Phase,
         value: Bytes,
     ) -> Result<(), PublishError> {
-        let RecordKey { network, table, key } = key;
+        let RecordKey {
+            network,
+            table,
+            key,
+        } = key;
         if table.is_empty() || table.len() > MAX_NAME_LEN || key.len() > MAX_NAME_LEN {
-            return Err(PublishError::NameLength { table: table.len(), key: key.len() });
+            return Err(PublishError::NameLength {
+                table: table.len(),
+                key: key.len(),
+            });
         }
         if value.len() > self.settings.max_value_len {
-            return Err(PublishError::ValueTooLong { len: value.len(), max: self.settings.max_value_len });
+            return Err(PublishError::ValueTooLong {
+                len: value.len(),
+                max: self.settings.max_value_len,
+            });
         }
         let key = TableKey::new(table, key);
         let stored = self.store.get(network, &self.local_name, &key);
         match stored.filter(|stored| stored.phase != Phase::Gone) {
             None if phase == Phase::Gone => return Ok(()),
             Some(old) if phase < old.phase => {
-                return Err(PublishError::PhaseBackwards { from: old.phase, to: phase });
+                return Err(PublishError::PhaseBackwards {
+                    from: old.phase,
+                    to: phase,
+                });
             }
             Some(old) if old.phase == phase && old.value == value => return Ok(()),
             None if stored.is_none() && self.store.len() >= self.settings.max_records => {
-                return Err(PublishError::TooManyRecords { max: self.settings.max_records });
+                return Err(PublishError::TooManyRecords {
+                    max: self.settings.max_records,
+                });
             }
             Some(_) | None => {}
         }
         self.attach(now, network);
-        let value = if phase == Phase::Gone { Bytes::new() } else { value };
+        let value = if phase == Phase::Gone {
+            Bytes::new()
+        } else {
+            value
+        };
         self.write(now, network, key, phase, value);
         Ok(())
     }
@@ -268,9 +306,10 @@ impl Tables {
                 }
             }
             TableMessage::Summary(hashes) => self.on_summary(&from, &hashes),
-            TableMessage::Digest { wants_reply, networks } => {
-                self.on_digest(&from, wants_reply, &networks, members)
-            }
+            TableMessage::Digest {
+                wants_reply,
+                networks,
+            } => self.on_digest(&from, wants_reply, &networks, members),
         }
         Ok(())
     }
@@ -286,7 +325,14 @@ impl Tables {
     }
 
     /// Writes a record of this node.
-    fn write(&mut self, now: Instant, network: &NetworkId, key: TableKey, phase: Phase, value: Bytes) {
+    fn write(
+        &mut self,
+        now: Instant,
+        network: &NetworkId,
+        key: TableKey,
+        phase: Phase,
+        value: Bytes,
+    ) {
         self.version += 1;
         let owner = self.local_name.clone();
         let (generation, version) = (self.generation, self.version);
@@ -295,10 +341,20 @@ impl Tables {
             network,
             &owner,
             key.clone(),
-            StoredRecord { generation, version, phase, value, changed_at: now },
+            StoredRecord {
+                generation,
+                version,
+                phase,
+                value,
+                changed_at: now,
+            },
         );
         self.distribution.add(
-            RecordId { network: network.clone(), owner, key },
+            RecordId {
+                network: network.clone(),
+                owner,
+                key,
+            },
             0,
             now + self.settings.batch_delay,
         );
@@ -313,14 +369,17 @@ impl Tables {
         phase: Phase,
     ) -> bool {
         if !network.is_cluster() {
-            self.changes.add_record(network, &key.table, owner, &key.key);
+            self.changes
+                .add_record(network, &key.table, owner, &key.key);
             return false;
         }
         self.changes.members = true;
         if &*key.table != ATTACHMENT_TABLE {
             return false;
         }
-        let Ok(network) = NetworkId::new(&*key.key) else { return false };
+        let Ok(network) = NetworkId::new(&*key.key) else {
+            return false;
+        };
         if phase == Phase::Gone {
             if let Some(nodes) = self.attached.get_mut(&network) {
                 nodes.remove(owner);
@@ -331,7 +390,11 @@ impl Tables {
             return false;
         }
         let is_shared = self.joined.contains(&network) && *owner != self.local_name;
-        self.attached.entry(network).or_default().insert(owner.clone()) && is_shared
+        self.attached
+            .entry(network)
+            .or_default()
+            .insert(owner.clone())
+            && is_shared
     }
 
     fn remove_records(

@@ -16,14 +16,25 @@ pub(crate) struct TableStats {
 impl Tables {
     pub(crate) fn stats(&self) -> TableStats {
         let (records_in, records_refused) = (self.records_in, self.records_refused);
-        TableStats { records: self.store.len(), records_in, records_refused }
+        TableStats {
+            records: self.store.len(),
+            records_in,
+            records_refused,
+        }
     }
 
     /// The records of a table that are not withdrawn.
-    pub(crate) fn records(&self, network: &NetworkId, table: &str, members: &MemberList) -> Vec<Record> {
+    pub(crate) fn records(
+        &self,
+        network: &NetworkId,
+        table: &str,
+        members: &MemberList,
+    ) -> Vec<Record> {
         let owners = self.store.owners(network);
         owners
-            .flat_map(|(owner, records)| self.visible(network, owner, records.table(table), members))
+            .flat_map(|(owner, records)| {
+                self.visible(network, owner, records.table(table), members)
+            })
             .collect()
     }
 
@@ -34,9 +45,13 @@ impl Tables {
         key: RecordKey<'_>,
         members: &MemberList,
     ) -> Option<Record> {
-        let stored =
-            self.store.owner(key.network, owner)?.records.get_key_value(&TableKey::new(key.table, key.key));
-        self.visible(key.network, owner, stored.into_iter(), members).next()
+        let stored = self
+            .store
+            .owner(key.network, owner)?
+            .records
+            .get_key_value(&TableKey::new(key.table, key.key));
+        self.visible(key.network, owner, stored.into_iter(), members)
+            .next()
     }
 
     /// Stored records as readers get them.
@@ -48,22 +63,27 @@ impl Tables {
         members: &MemberList,
     ) -> impl Iterator<Item = Record> {
         let (is_up, generation) = (self.is_up(owner, members), self.generation_of(owner));
-        records.filter(|(_, record)| record.phase != Phase::Gone).map(move |(key, record)| Record {
-            network: network.clone(),
-            table: key.table.as_ref().to_owned(),
-            key: key.key.as_ref().to_owned(),
-            owner: owner.clone(),
-            version: record.version,
-            phase: record.phase,
-            value: record.value.clone(),
-            stale: !is_up || record.generation < generation,
-        })
+        records
+            .filter(|(_, record)| record.phase != Phase::Gone)
+            .map(move |(key, record)| Record {
+                network: network.clone(),
+                table: key.table.as_ref().to_owned(),
+                key: key.key.as_ref().to_owned(),
+                owner: owner.clone(),
+                version: record.version,
+                phase: record.phase,
+                value: record.value.clone(),
+                stale: !is_up || record.generation < generation,
+            })
     }
 
     /// The live nodes that are attached to a network.
     pub(crate) fn peers(&self, network: &NetworkId, members: &MemberList) -> Vec<NodeName> {
         let attached = self.attached.get(network).into_iter().flatten();
-        attached.filter(|name| self.is_up(name, members)).cloned().collect()
+        attached
+            .filter(|name| self.is_up(name, members))
+            .cloned()
+            .collect()
     }
 
     /// Networks with attached nodes.

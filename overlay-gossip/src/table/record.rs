@@ -97,6 +97,9 @@ impl FromStr for Phase {
     type Err = PhaseError;
 
     fn from_str(text: &str) -> Result<Self, PhaseError> {
-        Self::ALL.into_iter().find(|phase| phase.as_str() == text).ok_or(PhaseError)
+        Self::ALL
+            .into_iter()
+            .find(|phase| phase.as_str() == text)
+            .ok_or(PhaseError)
     }
 }

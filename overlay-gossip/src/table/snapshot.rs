@@ -57,7 +57,9 @@ impl TableSnapshot {
         let Some(chunk) = chunks.get_mut(index).map(Arc::make_mut) else {
             return chunks.push(Arc::new(vec![record]));
         };
-        let replaced = chunk.binary_search_by_key(&id(&record), id).map_or_else(|at| at..at, |at| at..at + 1);
+        let replaced = chunk
+            .binary_search_by_key(&id(&record), id)
+            .map_or_else(|at| at..at, |at| at..at + 1);
         chunk.splice(replaced, [record]);
         if chunk.len() > MAX_CHUNK_LEN {
             let second_half = chunk.split_off(MAX_CHUNK_LEN / 2);
@@ -69,7 +71,9 @@ impl TableSnapshot {
     pub fn remove(&mut self, owner: &NodeName, key: &str) {
         let index = self.chunk_of(owner, key);
         let chunks = Arc::make_mut(&mut self.chunks);
-        let Some(chunk) = chunks.get_mut(index).map(Arc::make_mut) else { return };
+        let Some(chunk) = chunks.get_mut(index).map(Arc::make_mut) else {
+            return;
+        };
         chunk.retain(|record| id(record) != (owner, key));
         if chunk.is_empty() {
             chunks.remove(index);
@@ -79,13 +83,18 @@ impl TableSnapshot {
     /// The records that are not in memory shared with the other snapshot.
     pub(super) fn not_shared_with(&self, other: &Self) -> impl Iterator<Item = &Record> + use<'_> {
         let shared: BTreeSet<_> = other.chunks.iter().map(Arc::as_ptr).collect();
-        let own = self.chunks.iter().filter(move |chunk| !shared.contains(&Arc::as_ptr(chunk)));
+        let own = self
+            .chunks
+            .iter()
+            .filter(move |chunk| !shared.contains(&Arc::as_ptr(chunk)));
         own.flat_map(|chunk| chunk.iter())
     }
 
     /// The index of the chunk into which this record belongs.
     fn chunk_of(&self, owner: &NodeName, key: &str) -> usize {
-        self.chunks.partition_point(|chunk| chunk.first().map(id) <= Some((owner, key))).saturating_sub(1)
+        self.chunks
+            .partition_point(|chunk| chunk.first().map(id) <= Some((owner, key)))
+            .saturating_sub(1)
     }
 }
 
@@ -96,7 +105,9 @@ impl From<Vec<Record>> for TableSnapshot {
         while records.len() > 0 {
             chunks.push(Arc::new(records.by_ref().take(MAX_CHUNK_LEN).collect()));
         }
-        Self { chunks: Arc::new(chunks) }
+        Self {
+            chunks: Arc::new(chunks),
+        }
     }
 }
 
@@ -129,7 +140,10 @@ mod tests {
         // Three times through all keys: to add them, to replace or remove them, and to remove them.
         for version in 0..3000 {
             let number = version * 7919 % 1000;
-            let (owner, key) = (NodeName::new(format!("node{}", number % 3)).unwrap(), number.to_string());
+            let (owner, key) = (
+                NodeName::new(format!("node{}", number % 3)).unwrap(),
+                number.to_string(),
+            );
             let before = snapshot.clone();
             let has_changed = if version >= 2000 || version >= 1000 && number % 2 == 0 {
                 snapshot.remove(&owner, &key);
@@ -152,7 +166,10 @@ mod tests {
                 true
             };
             assert!(snapshot.iter().eq(model.values()));
-            assert_eq!(snapshot.get(&owner, &key), model.get(&(owner.clone(), key.clone())));
+            assert_eq!(
+                snapshot.get(&owner, &key),
+                model.get(&(owner.clone(), key.clone()))
+            );
             assert!(before.not_shared_with(&snapshot).count() <= MAX_CHUNK_LEN);
             assert_eq!(
                 (diff.update(snapshot.clone()).len(), snapshot != before),

@@ -49,7 +49,10 @@ pub(super) struct StoredRecord {
 
 impl TableKey {
     pub(super) fn new(table: &str, key: &str) -> Self {
-        Self { table: Arc::from(table), key: Arc::from(key) }
+        Self {
+            table: Arc::from(table),
+            key: Arc::from(key),
+        }
     }
 }
 
@@ -62,15 +65,26 @@ impl Store {
         self.networks.keys()
     }
 
-    pub(super) fn owners(&self, network: &NetworkId) -> impl Iterator<Item = (&NodeName, &OwnerRecords)> {
-        self.networks.get(network).into_iter().flat_map(|network| &network.owners)
+    pub(super) fn owners(
+        &self,
+        network: &NetworkId,
+    ) -> impl Iterator<Item = (&NodeName, &OwnerRecords)> {
+        self.networks
+            .get(network)
+            .into_iter()
+            .flat_map(|network| &network.owners)
     }
 
     pub(super) fn owner(&self, network: &NetworkId, owner: &NodeName) -> Option<&OwnerRecords> {
         self.networks.get(network)?.owners.get(owner)
     }
 
-    pub(super) fn get(&self, network: &NetworkId, owner: &NodeName, key: &TableKey) -> Option<&StoredRecord> {
+    pub(super) fn get(
+        &self,
+        network: &NetworkId,
+        owner: &NodeName,
+        key: &TableKey,
+    ) -> Option<&StoredRecord> {
         self.owner(network, owner)?.records.get(key)
     }
 
@@ -100,8 +114,12 @@ impl Store {
         owner: &NodeName,
         mut matches: impl FnMut(&StoredRecord) -> bool,
     ) -> Vec<TableKey> {
-        let Some(records_of_network) = self.networks.get_mut(network) else { return Vec::new() };
-        let Some(records) = records_of_network.owners.get_mut(owner) else { return Vec::new() };
+        let Some(records_of_network) = self.networks.get_mut(network) else {
+            return Vec::new();
+        };
+        let Some(records) = records_of_network.owners.get_mut(owner) else {
+            return Vec::new();
+        };
         let old_share = records.share_of_network_hash(owner);
         let mut removed = Vec::new();
         let hash = &mut records.hash;
@@ -115,7 +133,10 @@ impl Store {
         });
         self.len -= removed.len();
         let share = records.share_of_network_hash(owner);
-        records_of_network.hash = records_of_network.hash.wrapping_sub(old_share).wrapping_add(share);
+        records_of_network.hash = records_of_network
+            .hash
+            .wrapping_sub(old_share)
+            .wrapping_add(share);
         if records.records.is_empty() {
             records_of_network.owners.remove(owner);
         }
@@ -127,11 +148,16 @@ impl Store {
 
     /// Networks in which an owner has records.
     pub(super) fn has_owner(&self, owner: &NodeName) -> bool {
-        self.networks.values().any(|network| network.owners.contains_key(owner))
+        self.networks
+            .values()
+            .any(|network| network.owners.contains_key(owner))
     }
 
     pub(super) fn networks_of(&self, owner: &NodeName) -> Vec<NetworkId> {
-        let networks = self.networks.iter().filter(|(_, network)| network.owners.contains_key(owner));
+        let networks = self
+            .networks
+            .iter()
+            .filter(|(_, network)| network.owners.contains_key(owner));
         networks.map(|(id, _)| id.clone()).collect()
     }
 
@@ -145,12 +171,18 @@ impl OwnerRecords {
     pub(super) fn table(&self, table: &str) -> impl Iterator<Item = (&TableKey, &StoredRecord)> {
         let first = TableKey::new(table, "");
         let table = Arc::clone(&first.table);
-        self.records.range(first..).take_while(move |(key, _)| key.table == table)
+        self.records
+            .range(first..)
+            .take_while(move |(key, _)| key.table == table)
     }
 
     /// What these records add to the hash of their network.
     fn share_of_network_hash(&self, owner: &NodeName) -> u64 {
-        if self.hash == 0 { 0 } else { hash(&[owner.as_str().as_bytes(), &self.hash.to_be_bytes()]) }
+        if self.hash == 0 {
+            0
+        } else {
+            hash(&[owner.as_str().as_bytes(), &self.hash.to_be_bytes()])
+        }
     }
 }
 

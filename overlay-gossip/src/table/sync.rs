@@ -27,7 +27,10 @@ impl Tables {
                 continue;
             }
             for peer in self.random_subscribers(&network, members, 1) {
-                networks_by_peer.entry(peer).or_default().insert(network.clone());
+                networks_by_peer
+                    .entry(peer)
+                    .or_default()
+                    .insert(network.clone());
             }
         }
         for (peer, networks) in networks_by_peer {
@@ -50,13 +53,18 @@ impl Tables {
         self.new_peers_due = None;
         for peer in std::mem::take(&mut self.new_peers) {
             let entry = members.get(peer.as_str());
-            let is_ready = entry
-                .is_some_and(|entry| entry.member.versions.has_extensions() && entry.member.state.is_up());
+            let is_ready = entry.is_some_and(|entry| {
+                entry.member.versions.has_extensions() && entry.member.state.is_up()
+            });
             if !is_ready {
                 continue;
             }
             let shared = self.joined.iter().filter(|network| {
-                network.is_cluster() || self.attached.get(*network).is_some_and(|nodes| nodes.contains(&peer))
+                network.is_cluster()
+                    || self
+                        .attached
+                        .get(*network)
+                        .is_some_and(|nodes| nodes.contains(&peer))
             });
             let summary = self.summary_of(shared);
             self.send(peer, summary);
@@ -72,13 +80,20 @@ impl Tables {
     }
 
     pub(super) fn on_summary(&mut self, from: &NodeName, hashes: &[(NetworkId, u64)]) {
-        let hashes: BTreeMap<_, _> = hashes.iter().map(|(network, hash)| (network, hash)).collect(); // each network once
-        let different = hashes
+        let hashes: BTreeMap<_, _> = hashes
             .iter()
-            .filter(|(network, hash)| self.joined.contains(**network) && self.store.hash(network) != ***hash);
-        let digests: Vec<NetworkDigest> = different.map(|(network, _)| self.digest(network)).collect();
+            .map(|(network, hash)| (network, hash))
+            .collect(); // each network once
+        let different = hashes.iter().filter(|(network, hash)| {
+            self.joined.contains(**network) && self.store.hash(network) != ***hash
+        });
+        let digests: Vec<NetworkDigest> =
+            different.map(|(network, _)| self.digest(network)).collect();
         if !digests.is_empty() && !self.breaks(ProtocolRule::SyncTables) {
-            self.send(from.clone(), message::emit_digest(&self.local_name, true, &digests));
+            self.send(
+                from.clone(),
+                message::emit_digest(&self.local_name, true, &digests),
+            );
         }
     }
 
@@ -94,16 +109,26 @@ impl Tables {
         let local_name = self.local_name.clone();
         let mut packer = RecordPacker::new(&local_name, MAX_STREAM_MESSAGE_LEN);
         let mut replies = Vec::new();
-        let networks: BTreeMap<_, _> = networks.iter().map(|digest| (&digest.network, digest)).collect(); // each one once
-        for remote in networks.into_values().filter(|digest| self.joined.contains(&digest.network)) {
+        let networks: BTreeMap<_, _> = networks
+            .iter()
+            .map(|digest| (&digest.network, digest))
+            .collect(); // each one once
+        for remote in networks
+            .into_values()
+            .filter(|digest| self.joined.contains(&digest.network))
+        {
             let network = &remote.network;
-            let remote_owners: BTreeMap<&NodeName, &OwnerDigest> =
-                remote.owners.iter().map(|owner| (&owner.name, owner)).collect();
+            let remote_owners: BTreeMap<&NodeName, &OwnerDigest> = remote
+                .owners
+                .iter()
+                .map(|owner| (&owner.name, owner))
+                .collect();
             let mut differs = false;
             for (owner, records) in self.store.owners(network) {
                 let generation = self.generation_of(owner);
-                let (remote_generation, remote_hash) =
-                    remote_owners.get(owner).map_or((0, 0), |remote| (remote.generation, remote.hash));
+                let (remote_generation, remote_hash) = remote_owners
+                    .get(owner)
+                    .map_or((0, 0), |remote| (remote.generation, remote.hash));
                 if remote_hash == records.hash {
                     continue;
                 }
@@ -112,38 +137,59 @@ impl Tables {
                 if remote_generation > generation || is_removed {
                     continue;
                 }
-                let current = records.records.iter().filter(|(_, record)| record.generation == generation);
+                let current = records
+                    .records
+                    .iter()
+                    .filter(|(_, record)| record.generation == generation);
                 current.for_each(|(key, record)| packer.push(network, owner, key, record));
             }
-            differs |= remote_owners
-                .values()
-                .any(|remote| remote.hash != 0 && self.store.owner(network, &remote.name).is_none());
+            differs |= remote_owners.values().any(|remote| {
+                remote.hash != 0 && self.store.owner(network, &remote.name).is_none()
+            });
             if differs && wants_reply {
                 replies.push(self.digest(network));
             }
         }
         let messages = packer.finish().into_iter();
-        self.outgoing.extend(messages.map(|body| OutgoingMessage { to: from.clone(), body }));
+        self.outgoing.extend(messages.map(|body| OutgoingMessage {
+            to: from.clone(),
+            body,
+        }));
         if !replies.is_empty() {
-            self.send(from.clone(), message::emit_digest(&local_name, false, &replies));
+            self.send(
+                from.clone(),
+                message::emit_digest(&local_name, false, &replies),
+            );
         }
     }
 
     fn send(&mut self, to: NodeName, body: Vec<u8>) {
-        self.outgoing.push_back(OutgoingMessage { to, body: body.into() });
+        self.outgoing.push_back(OutgoingMessage {
+            to,
+            body: body.into(),
+        });
     }
 
     fn summary_of<'a>(&self, networks: impl Iterator<Item = &'a NetworkId>) -> Vec<u8> {
-        message::emit_summary(&self.local_name, networks.map(|network| (network, self.store.hash(network))))
+        message::emit_summary(
+            &self.local_name,
+            networks.map(|network| (network, self.store.hash(network))),
+        )
     }
 
     fn digest(&self, network: &NetworkId) -> NetworkDigest {
-        let owners = self.store.owners(network).map(|(owner, records)| OwnerDigest {
-            name: owner.clone(),
-            generation: self.generation_of(owner),
-            hash: records.hash,
-        });
-        NetworkDigest { network: network.clone(), owners: owners.collect() }
+        let owners = self
+            .store
+            .owners(network)
+            .map(|(owner, records)| OwnerDigest {
+                name: owner.clone(),
+                generation: self.generation_of(owner),
+                hash: records.hash,
+            });
+        NetworkDigest {
+            network: network.clone(),
+            owners: owners.collect(),
+        }
     }
 }
 

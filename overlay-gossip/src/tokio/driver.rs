@@ -55,7 +55,9 @@ impl Driver {
         handles: Handles,
     ) -> Self {
         if config.generation == 0 {
-            let since_1970 = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+            let since_1970 = SystemTime::now()
+                .duration_since(SystemTime::UNIX_EPOCH)
+                .unwrap_or_default();
             config.generation = u64::try_from(since_1970.as_millis()).unwrap_or(u64::MAX);
         }
         let (sender, stream_events) = unbounded_channel();
@@ -147,8 +149,15 @@ impl Driver {
                         let _ = reply.send(payload);
                     }
                 }
-                Output::Action(Action::Dial { id, to, payload, reply, timeout }) => {
-                    self.tasks.spawn(self.streams.clone().dial(id, to, payload, reply, timeout));
+                Output::Action(Action::Dial {
+                    id,
+                    to,
+                    payload,
+                    reply,
+                    timeout,
+                }) => {
+                    self.tasks
+                        .spawn(self.streams.clone().dial(id, to, payload, reply, timeout));
                 }
             }
         }
@@ -160,7 +169,9 @@ impl Driver {
         for remaining in (0..MAX_DATAGRAMS_PER_TURN).rev() {
             let Ok((len, from)) = received else { return };
             let payload = buf.get(..len).unwrap_or_default();
-            let _ = self.membership.handle_input(now(), Input::Datagram { from, payload }); // errors are counted
+            let _ = self
+                .membership
+                .handle_input(now(), Input::Datagram { from, payload }); // errors are counted
             if remaining == 0 {
                 return;
             }
@@ -171,24 +182,42 @@ impl Driver {
     fn on_stream_event(&mut self, event: StreamEvent) {
         // Errors are counted in the statistics.
         let _ = match event {
-            StreamEvent::Request { from, payload, reply } => {
+            StreamEvent::Request {
+                from,
+                payload,
+                reply,
+            } => {
                 self.last_stream += 1;
                 let id = StreamId(self.last_stream);
                 self.replies.insert(id, reply);
-                self.membership.handle_input(now(), Input::Request { id, from, payload: &payload })
+                self.membership.handle_input(
+                    now(),
+                    Input::Request {
+                        id,
+                        from,
+                        payload: &payload,
+                    },
+                )
             }
-            StreamEvent::Replied { id, payload } => {
-                self.membership.handle_input(now(), Input::Replied { id, payload: &payload })
-            }
-            StreamEvent::Failed { id, error } => {
-                self.membership.handle_input(now(), Input::DialFailed { id, error })
-            }
+            StreamEvent::Replied { id, payload } => self.membership.handle_input(
+                now(),
+                Input::Replied {
+                    id,
+                    payload: &payload,
+                },
+            ),
+            StreamEvent::Failed { id, error } => self
+                .membership
+                .handle_input(now(), Input::DialFailed { id, error }),
         };
     }
 
     fn on_connection(&mut self, stream: TcpStream, from: SocketAddr) {
         match self.streams.try_open() {
-            Some(permit) => drop(self.tasks.spawn(self.streams.clone().serve(stream, from, permit))),
+            Some(permit) => drop(
+                self.tasks
+                    .spawn(self.streams.clone().serve(stream, from, permit)),
+            ),
             None => self.streams_refused += 1,
         }
     }
@@ -212,7 +241,8 @@ impl Driver {
                 continue;
             }
             let mut records = self.handles.snapshot.records(network, table);
-            self.membership.update_snapshot(&mut records, network, table, &changes);
+            self.membership
+                .update_snapshot(&mut records, network, table, &changes);
             tables.push((network.clone(), table.clone(), records));
         }
         let start = now();
@@ -228,7 +258,9 @@ impl Driver {
         let members = changes.members.then(|| {
             let members: Vec<Member> = self.membership.members().cloned().collect();
             let networks = self.membership.networks();
-            let peers = networks.map(|network| (network.clone(), self.membership.peers(network))).collect();
+            let peers = networks
+                .map(|network| (network.clone(), self.membership.peers(network)))
+                .collect();
             (Arc::new(members), peers)
         });
         let mut snapshot = self.handles.snapshot.write();
@@ -248,7 +280,11 @@ impl Driver {
 
     fn deadline(&self) -> Option<Instant> {
         let next_snapshot = (!self.outdated_tables.is_empty()).then_some(self.next_snapshot);
-        self.membership.poll_timeout().into_iter().chain(next_snapshot).min()
+        self.membership
+            .poll_timeout()
+            .into_iter()
+            .chain(next_snapshot)
+            .min()
     }
 }
 

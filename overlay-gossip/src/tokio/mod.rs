@@ -33,8 +33,8 @@ use bytes::Bytes;
 use self::driver::{Driver, Handles};
 use self::snapshot::SharedSnapshot;
 use crate::{
-    Config, Event, Key, Member, Membership, Metadata, NetworkId, NodeName, Phase, PublishError, RecordKey,
-    SendError, Stats, TableSnapshot,
+    Config, Event, Key, Member, Membership, Metadata, NetworkId, NodeName, Phase, PublishError,
+    RecordKey, SendError, Stats, TableSnapshot,
 };
 
 /// A running member: a task with a UDP and a TCP socket on one port.
@@ -88,22 +88,43 @@ impl Agent {
     ) -> io::Result<(Self, UnboundedReceiver<Event>)> {
         let (udp, tcp) = sockets::bind(bind).await?;
         let addr = tcp.local_addr()?;
-        let ip = if advertise.ip().is_unspecified() { addr.ip() } else { advertise.ip() };
+        let ip = if advertise.ip().is_unspecified() {
+            addr.ip()
+        } else {
+            advertise.ip()
+        };
         if ip.is_unspecified() {
             let error = format!("no address to advertise: {bind} and {advertise} are unspecified");
             return Err(io::Error::new(io::ErrorKind::InvalidInput, error));
         }
-        let port = if advertise.port() == 0 { addr.port() } else { advertise.port() };
+        let port = if advertise.port() == 0 {
+            addr.port()
+        } else {
+            advertise.port()
+        };
         config.advertise = SocketAddr::new(ip, port);
         let name = config.name.clone();
         let snapshot = Arc::new(SharedSnapshot::default());
         let (events, received_events) = unbounded_channel();
         let (commands, received_commands) = unbounded_channel();
         let (change_count, changed) = watch::channel(0);
-        let handles =
-            Handles { commands: received_commands, events, change_count, snapshot: Arc::clone(&snapshot) };
+        let handles = Handles {
+            commands: received_commands,
+            events,
+            change_count,
+            snapshot: Arc::clone(&snapshot),
+        };
         ::tokio::spawn(Driver::new(config, new_membership, udp, tcp, handles).run());
-        Ok((Self { snapshot, commands, changed, name, addr }, received_events))
+        Ok((
+            Self {
+                snapshot,
+                commands,
+                changed,
+                name,
+                addr,
+            },
+            received_events,
+        ))
     }
 
     /// The member's name.
@@ -120,7 +141,11 @@ impl Agent {
 
     /// Joins the cluster of these nodes. Tries each one again until it has replied once.
     pub fn join(&self, peers: Vec<SocketAddr>) {
-        self.call(move |membership, now| peers.into_iter().for_each(|peer| membership.join(now, peer)));
+        self.call(move |membership, now| {
+            peers
+                .into_iter()
+                .for_each(|peer| membership.join(now, peer))
+        });
     }
 
     /// Leaves the cluster. Returns when the message has been gossiped, or after [`Config::leave_timeout`]. The node sends nothing
@@ -161,7 +186,11 @@ impl Agent {
     pub fn publish(&self, network: NetworkId, table: &str, key: &str, phase: Phase, value: Bytes) {
         let (table, key) = (table.to_owned(), key.to_owned());
         self.call(move |membership, now| {
-            let key = RecordKey { network: &network, table: &table, key: &key };
+            let key = RecordKey {
+                network: &network,
+                table: &table,
+                key: &key,
+            };
             let _ = membership.publish(now, key, phase, value);
         });
     }
@@ -182,7 +211,11 @@ impl Agent {
         let (table, key) = (table.to_owned(), key.to_owned());
         let (done, published) = oneshot::channel();
         self.call(move |membership, now| {
-            let key = RecordKey { network: &network, table: &table, key: &key };
+            let key = RecordKey {
+                network: &network,
+                table: &table,
+                key: &key,
+            };
             let _ = done.send(membership.publish(now, key, phase, value));
         });
         published.await.unwrap_or(Err(PublishError::Stopped))

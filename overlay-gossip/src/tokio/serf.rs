@@ -8,7 +8,9 @@ use ::tokio::sync::oneshot;
 use bytes::Bytes;
 
 use super::Agent;
-use crate::serf::{EventError, Options, Query, QueryError, QueryId, ReceivedQuery, Tags, check_event};
+use crate::serf::{
+    EventError, Options, Query, QueryError, QueryId, ReceivedQuery, Tags, check_event,
+};
 use crate::{Config, Event, Membership};
 
 impl Agent {

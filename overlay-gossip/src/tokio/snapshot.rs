@@ -30,7 +30,8 @@ impl SharedSnapshot {
     }
 
     pub(super) fn records(&self, network: &NetworkId, table: &str) -> TableSnapshot {
-        self.read(|snapshot| snapshot.tables.get(network)?.get(table).cloned()).unwrap_or_default()
+        self.read(|snapshot| snapshot.tables.get(network)?.get(table).cloned())
+            .unwrap_or_default()
     }
 
     pub(super) fn stats(&self) -> Stats {

@@ -17,9 +17,19 @@ use crate::{DialError, DialId, FrameScanner};
 /// What the tasks of the connections report to the driver.
 #[derive(Debug)]
 pub(super) enum StreamEvent {
-    Request { from: SocketAddr, payload: Vec<u8>, reply: oneshot::Sender<Bytes> },
-    Replied { id: DialId, payload: Vec<u8> },
-    Failed { id: DialId, error: DialError },
+    Request {
+        from: SocketAddr,
+        payload: Vec<u8>,
+        reply: oneshot::Sender<Bytes>,
+    },
+    Replied {
+        id: DialId,
+        payload: Vec<u8>,
+    },
+    Failed {
+        id: DialId,
+        error: DialError,
+    },
 }
 
 /// State that all connections share.
@@ -48,7 +58,13 @@ impl Streams {
     ) -> Self {
         let incoming = Arc::new(Semaphore::new(MAX_INCOMING));
         let memory = Arc::new(Semaphore::new(MAX_CHUNKS));
-        Self { events, incoming, memory, max_message_len, timeout }
+        Self {
+            events,
+            incoming,
+            memory,
+            max_message_len,
+            timeout,
+        }
     }
 
     /// A permit for an incoming connection, if there are not too many.
@@ -57,12 +73,27 @@ impl Streams {
     }
 
     /// Serves an incoming connection. On errors it is closed; the other side tries again.
-    pub(super) async fn serve(self, mut stream: TcpStream, from: SocketAddr, _permit: OwnedSemaphorePermit) {
-        let Ok(Ok(Received { payload, memory })) = timeout(self.timeout, self.read(&mut stream)).await else {
+    pub(super) async fn serve(
+        self,
+        mut stream: TcpStream,
+        from: SocketAddr,
+        _permit: OwnedSemaphorePermit,
+    ) {
+        let Ok(Ok(Received { payload, memory })) =
+            timeout(self.timeout, self.read(&mut stream)).await
+        else {
             return;
         };
         let (reply, mut received_reply) = oneshot::channel();
-        if self.events.send(StreamEvent::Request { from, payload, reply }).is_err() {
+        if self
+            .events
+            .send(StreamEvent::Request {
+                from,
+                payload,
+                reply,
+            })
+            .is_err()
+        {
             return;
         }
         // The reply to a member that monitors this node comes when the connection shall end. The member may close it earlier.
@@ -95,20 +126,37 @@ impl Streams {
         let event = match timeout(max_time, self.exchange(to, &payload, wants_reply)).await {
             Ok(Ok(payload)) => StreamEvent::Replied { id, payload },
             Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => {
-                StreamEvent::Failed { id, error: DialError::Refused }
+                StreamEvent::Failed {
+                    id,
+                    error: DialError::Refused,
+                }
             }
-            Ok(Err(_)) => StreamEvent::Failed { id, error: DialError::Broken },
-            Err(_) => StreamEvent::Failed { id, error: DialError::TimedOut },
+            Ok(Err(_)) => StreamEvent::Failed {
+                id,
+                error: DialError::Broken,
+            },
+            Err(_) => StreamEvent::Failed {
+                id,
+                error: DialError::TimedOut,
+            },
         };
         let _ = self.events.send(event);
     }
 
-    async fn exchange(&self, to: SocketAddr, payload: &[u8], wants_reply: bool) -> io::Result<Vec<u8>> {
+    async fn exchange(
+        &self,
+        to: SocketAddr,
+        payload: &[u8],
+        wants_reply: bool,
+    ) -> io::Result<Vec<u8>> {
         let mut stream = TcpStream::connect(to).await?;
         let _ = stream.set_nodelay(true);
         stream.write_all(payload).await?;
         if wants_reply {
-            return self.read(&mut stream).await.map(|received| received.payload);
+            return self
+                .read(&mut stream)
+                .await
+                .map(|received| received.payload);
         }
         stream.shutdown().await?;
         // If this side closed first, the other one could lose the message.

@@ -36,9 +36,17 @@ impl Decoder {
         envelope: &Envelope,
         payload: &'d [u8],
     ) -> Result<Messages<'d>, WireError> {
-        let Self { decrypted, decompressed, table } = self;
+        let Self {
+            decrypted,
+            decompressed,
+            table,
+        } = self;
         let body = packet::strip_label(payload, &envelope.label)?;
-        let mut plain = if envelope.open_into(body, decrypted)? { &**decrypted } else { body };
+        let mut plain = if envelope.open_into(body, decrypted)? {
+            &**decrypted
+        } else {
+            body
+        };
         if let [tag::CRC, a, b, c, d, rest @ ..] = plain {
             if crc32fast::hash(rest) != u32::from_be_bytes([*a, *b, *c, *d]) {
                 return Err(WireError::WrongChecksum);
@@ -94,7 +102,9 @@ impl<'d> Iterator for Messages<'d> {
 impl<'d> Messages<'d> {
     fn advance(&mut self) -> Result<Option<&'d [u8]>, WireError> {
         loop {
-            let Some(message) = self.next.take().or_else(|| self.next_part()) else { return Ok(None) };
+            let Some(message) = self.next.take().or_else(|| self.next_part()) else {
+                return Ok(None);
+            };
             match message.split_first() {
                 None => {}
                 Some((&tag::COMPOUND, body)) => self.enter(Compound::parse(body)?)?,
@@ -110,7 +120,11 @@ impl<'d> Messages<'d> {
 
     /// The next part of the innermost compound that has one left.
     fn next_part(&mut self) -> Option<&'d [u8]> {
-        while let Some(compound) = self.depth.checked_sub(1).and_then(|top| self.compounds.get_mut(top)) {
+        while let Some(compound) = self
+            .depth
+            .checked_sub(1)
+            .and_then(|top| self.compounds.get_mut(top))
+        {
             if let Some(part) = compound.next() {
                 return Some(part);
             }
@@ -129,7 +143,9 @@ impl<'d> Messages<'d> {
         let compressed = compressed_content(body)?;
         let len = lzw::decompressed_len(compressed, self.free_space.len(), self.table)?;
         let free_space = std::mem::take(&mut self.free_space);
-        let (content, rest) = free_space.split_at_mut_checked(len).ok_or(WireError::Limit)?;
+        let (content, rest) = free_space
+            .split_at_mut_checked(len)
+            .ok_or(WireError::Limit)?;
         self.free_space = rest;
         lzw::decompress_into(compressed, content, self.table)?;
         Ok(content)
@@ -139,14 +155,18 @@ impl<'d> Messages<'d> {
 impl<'d> Compound<'d> {
     fn parse(body: &'d [u8]) -> Result<Self, WireError> {
         let (&count, rest) = body.split_first().ok_or(WireError::Truncated)?;
-        let (lens, bodies) = rest.split_at_checked(usize::from(count) * 2).ok_or(WireError::Truncated)?;
+        let (lens, bodies) = rest
+            .split_at_checked(usize::from(count) * 2)
+            .ok_or(WireError::Truncated)?;
         Ok(Self { lens, bodies })
     }
 
     /// The next part. A truncated last part is ignored.
     fn next(&mut self) -> Option<&'d [u8]> {
         let (len, lens) = self.lens.split_first_chunk::<2>()?;
-        let (part, bodies) = self.bodies.split_at_checked(usize::from(u16::from_be_bytes(*len)))?;
+        let (part, bodies) = self
+            .bodies
+            .split_at_checked(usize::from(u16::from_be_bytes(*len)))?;
         (self.lens, self.bodies) = (lens, bodies);
         Some(part)
     }
@@ -163,14 +183,20 @@ pub(crate) fn compressed_content(body: &[u8]) -> Result<&[u8], WireError> {
         }
         Ok(true)
     })?;
-    if algorithm == 0 { Ok(content) } else { Err(WireError::Malformed) }
+    if algorithm == 0 {
+        Ok(content)
+    } else {
+        Err(WireError::Malformed)
+    }
 }
 
 fn may_contain_compressed(plain: &[u8]) -> bool {
     match plain {
         [tag::COMPRESS, ..] => true,
         [tag::COMPOUND, body @ ..] => {
-            let Ok(mut compound) = Compound::parse(body) else { return false };
+            let Ok(mut compound) = Compound::parse(body) else {
+                return false;
+            };
             std::iter::from_fn(|| compound.next())
                 .any(|part| matches!(part, [tag::COMPRESS | tag::COMPOUND, ..]))
         }

@@ -26,7 +26,9 @@ type Aes192Gcm = aes_gcm::AesGcm<aes_gcm::aes::Aes192, aes_gcm::aead::consts::U1
 
 impl Keyring {
     pub(crate) fn new(keys: &[Key]) -> Self {
-        Self { keys: keys.iter().filter_map(Cipher::new).collect() }
+        Self {
+            keys: keys.iter().filter_map(Cipher::new).collect(),
+        }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -41,7 +43,12 @@ impl Keyring {
     }
 
     /// As [`seal`](Self::seal), with a given nonce.
-    pub(crate) fn seal_with(&self, plain: &[u8], aad: &[u8], nonce: [u8; NONCE_LEN]) -> Option<Vec<u8>> {
+    pub(crate) fn seal_with(
+        &self,
+        plain: &[u8],
+        aad: &[u8],
+        nonce: [u8; NONCE_LEN],
+    ) -> Option<Vec<u8>> {
         let key = self.keys.first()?;
         let mut sealed = Vec::with_capacity(plain.len() + OVERHEAD);
         sealed.push(VERSION);
@@ -60,8 +67,15 @@ impl Keyring {
     }
 
     /// As [`open`](Self::open), into an existing buffer.
-    pub(crate) fn open_into(&self, sealed: &[u8], aad: &[u8], plain: &mut Vec<u8>) -> Result<(), WireError> {
-        let Some((&version, rest)) = sealed.split_first() else { return Err(WireError::Truncated) };
+    pub(crate) fn open_into(
+        &self,
+        sealed: &[u8],
+        aad: &[u8],
+        plain: &mut Vec<u8>,
+    ) -> Result<(), WireError> {
+        let Some((&version, rest)) = sealed.split_first() else {
+            return Err(WireError::Truncated);
+        };
         let Some((nonce, body)) = rest.split_first_chunk::<NONCE_LEN>() else {
             return Err(WireError::Truncated);
         };
@@ -71,9 +85,17 @@ impl Keyring {
         for key in &self.keys {
             plain.clear();
             plain.extend_from_slice(body);
-            let Some(mut len) = key.open(*nonce, aad, plain) else { continue };
+            let Some(mut len) = key.open(*nonce, aad, plain) else {
+                continue;
+            };
             if version == 0 {
-                let pad = usize::from(plain.get(..len).and_then(<[u8]>::last).copied().unwrap_or(0));
+                let pad = usize::from(
+                    plain
+                        .get(..len)
+                        .and_then(<[u8]>::last)
+                        .copied()
+                        .unwrap_or(0),
+                );
                 if pad == 0 || pad > 16 || pad > len {
                     return Err(WireError::Undecryptable);
                 }
@@ -93,11 +115,15 @@ impl Cipher {
             #[cfg(feature = "aes192")]
             24 => {
                 use aes_gcm::KeyInit;
-                return Aes192Gcm::new_from_slice(key.as_bytes()).ok().map(|key| Self::Aes192(Box::new(key)));
+                return Aes192Gcm::new_from_slice(key.as_bytes())
+                    .ok()
+                    .map(|key| Self::Aes192(Box::new(key)));
             }
             _ => &AES_256_GCM,
         };
-        UnboundKey::new(algorithm, key.as_bytes()).ok().map(|key| Self::Ring(Box::new(LessSafeKey::new(key))))
+        UnboundKey::new(algorithm, key.as_bytes())
+            .ok()
+            .map(|key| Self::Ring(Box::new(LessSafeKey::new(key))))
     }
 
     /// Encrypts in place and appends the tag.
@@ -105,7 +131,8 @@ impl Cipher {
         match self {
             Self::Ring(key) => {
                 let nonce = Nonce::assume_unique_for_key(nonce);
-                key.seal_in_place_append_tag(nonce, Aad::from(aad), body).ok()
+                key.seal_in_place_append_tag(nonce, Aad::from(aad), body)
+                    .ok()
             }
             #[cfg(feature = "aes192")]
             Self::Aes192(key) => {
@@ -120,14 +147,20 @@ impl Cipher {
         match self {
             Self::Ring(key) => {
                 let nonce = Nonce::assume_unique_for_key(nonce);
-                key.open_in_place(nonce, Aad::from(aad), body).ok().map(|plain| plain.len())
+                key.open_in_place(nonce, Aad::from(aad), body)
+                    .ok()
+                    .map(|plain| plain.len())
             }
             #[cfg(feature = "aes192")]
             Self::Aes192(key) => {
                 use aes_gcm::AeadInOut;
                 let (text, tag) = body.split_last_chunk_mut::<16>()?;
-                let opened =
-                    key.decrypt_inout_detached(&nonce.into(), aad, (&mut *text).into(), &(*tag).into());
+                let opened = key.decrypt_inout_detached(
+                    &nonce.into(),
+                    aad,
+                    (&mut *text).into(),
+                    &(*tag).into(),
+                );
                 opened.ok().map(|()| text.len())
             }
         }
@@ -162,7 +195,14 @@ mod tests {
         let zeros = "00".repeat(16);
         let aad = "feedfacedeadbeeffeedfacedeadbeefabaddad2";
         let cases = [
-            (&*zero_key, &*zero_iv, "", "", "", "cd33b28ac773f74ba00ed1f312572435"),
+            (
+                &*zero_key,
+                &*zero_iv,
+                "",
+                "",
+                "",
+                "cd33b28ac773f74ba00ed1f312572435",
+            ),
             (
                 &zero_key,
                 &zero_iv,
@@ -171,17 +211,37 @@ mod tests {
                 "98e7247c07f0fe411c267e4384b0f600",
                 "2ff58d80033927ab8ef4d4587514f0fb",
             ),
-            (key, iv, "", plain, sealed, "9924a7c8587336bfb118024db8674a14"),
-            (key, iv, aad, &plain[..120], &sealed[..120], "2519498e80f1478f37ba55bd6d27618c"),
+            (
+                key,
+                iv,
+                "",
+                plain,
+                sealed,
+                "9924a7c8587336bfb118024db8674a14",
+            ),
+            (
+                key,
+                iv,
+                aad,
+                &plain[..120],
+                &sealed[..120],
+                "2519498e80f1478f37ba55bd6d27618c",
+            ),
         ];
         for (key, iv, aad, plain, sealed, tag) in cases {
             let ring = Keyring::new(&[Key::new([9; 16]).unwrap(), Key::new(hex(key)).unwrap()]);
             let only = Keyring::new(&[Key::new(hex(key)).unwrap()]);
             let iv: [u8; NONCE_LEN] = hex(iv).try_into().unwrap();
             let expected = [vec![VERSION], iv.to_vec(), hex(sealed), hex(tag)].concat();
-            assert_eq!(only.seal_with(&hex(plain), &hex(aad), iv).unwrap(), expected);
+            assert_eq!(
+                only.seal_with(&hex(plain), &hex(aad), iv).unwrap(),
+                expected
+            );
             assert_eq!(ring.open(&expected, &hex(aad)).unwrap(), hex(plain));
-            assert_eq!(ring.open(&expected, b"other"), Err(WireError::Undecryptable));
+            assert_eq!(
+                ring.open(&expected, b"other"),
+                Err(WireError::Undecryptable)
+            );
             let mut broken = expected;
             *broken.last_mut().unwrap() ^= 1;
             assert_eq!(ring.open(&broken, &hex(aad)), Err(WireError::Undecryptable));
@@ -189,6 +249,9 @@ mod tests {
     }
 
     fn hex(text: &str) -> Vec<u8> {
-        (0..text.len()).step_by(2).map(|at| u8::from_str_radix(&text[at..at + 2], 16).unwrap()).collect()
+        (0..text.len())
+            .step_by(2)
+            .map(|at| u8::from_str_radix(&text[at..at + 2], 16).unwrap())
+            .collect()
     }
 }

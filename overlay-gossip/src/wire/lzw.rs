@@ -12,11 +12,17 @@ use weezl::BitOrder;
 use super::WireError;
 
 pub(crate) fn compress(plain: &[u8]) -> Option<Vec<u8>> {
-    weezl::encode::Encoder::new(BitOrder::Lsb, 8).encode(plain).ok()
+    weezl::encode::Encoder::new(BitOrder::Lsb, 8)
+        .encode(plain)
+        .ok()
 }
 
 /// Decompresses at most `max_len` bytes.
-pub(crate) fn decompress(compressed: &[u8], max_len: usize, table: &mut Table) -> Result<Vec<u8>, WireError> {
+pub(crate) fn decompress(
+    compressed: &[u8],
+    max_len: usize,
+    table: &mut Table,
+) -> Result<Vec<u8>, WireError> {
     let mut out = vec![0; decompressed_len(compressed, max_len, table)?];
     decompress_into(compressed, &mut out, table)?;
     Ok(out)
@@ -38,7 +44,11 @@ pub(crate) fn decompressed_len(
 }
 
 /// Decompresses into a buffer of the right length.
-pub(crate) fn decompress_into(compressed: &[u8], out: &mut [u8], table: &mut Table) -> Result<(), WireError> {
+pub(crate) fn decompress_into(
+    compressed: &[u8],
+    out: &mut [u8],
+    table: &mut Table,
+) -> Result<(), WireError> {
     let mut decoder = Decoder::new(compressed, table);
     let mut at = 0;
     while let Some(sequence) = decoder.next()? {
@@ -46,9 +56,13 @@ pub(crate) fn decompress_into(compressed: &[u8], out: &mut [u8], table: &mut Tab
             Sequence::Byte(byte) => *out.get_mut(at).ok_or(WireError::Limit)? = byte,
             Sequence::Copy { start } => {
                 let (written, rest) = out.split_at_mut_checked(at).ok_or(WireError::Limit)?;
-                let target = rest.get_mut(..decoder.out_len - at).ok_or(WireError::Limit)?;
+                let target = rest
+                    .get_mut(..decoder.out_len - at)
+                    .ok_or(WireError::Limit)?;
                 let (target, overlap) = target.split_at_mut((at - start).min(target.len()));
-                let source = written.get(start..start + target.len()).ok_or(WireError::Malformed)?;
+                let source = written
+                    .get(start..start + target.len())
+                    .ok_or(WireError::Malformed)?;
                 target.copy_from_slice(source);
                 // A sequence can overlap itself by one byte, which is equal to its first one.
                 if let (Some(last), Some(first)) = (overlap.first_mut(), target.first()) {
@@ -125,20 +139,30 @@ impl<'a> Decoder<'a> {
 
     fn sequence(&mut self, code: usize) -> Result<Sequence, WireError> {
         // The new code stands for the last sequence and the first byte of this one, which follows it in the output.
-        let new = self.last.map(|last| Span { len: last.len + 1, ..last });
+        let new = self.last.map(|last| Span {
+            len: last.len + 1,
+            ..last
+        });
         let (sequence, len) = if let Ok(byte) = u8::try_from(code) {
             (Sequence::Byte(byte), 1)
         } else {
-            let known = code.checked_sub(FIRST_CODE).and_then(|i| self.table.0.get(i).copied());
+            let known = code
+                .checked_sub(FIRST_CODE)
+                .and_then(|i| self.table.0.get(i).copied());
             let is_new = code == self.next_code && self.next_code < MAX_CODES;
-            let Span { start, len } = known.or(new.filter(|_| is_new)).ok_or(WireError::Malformed)?;
+            let Span { start, len } = known
+                .or(new.filter(|_| is_new))
+                .ok_or(WireError::Malformed)?;
             (Sequence::Copy { start }, len)
         };
         if let Some(new) = new.filter(|_| self.next_code < MAX_CODES) {
             self.table.0.push(new);
             self.next_code += 1;
         }
-        self.last = Some(Span { start: self.out_len, len });
+        self.last = Some(Span {
+            start: self.out_len,
+            len,
+        });
         self.out_len += len;
         if self.next_code >= 1 << self.code_width && self.code_width < MAX_WIDTH {
             self.code_width += 1;
@@ -200,6 +224,9 @@ mod tests {
     fn sequences_that_overlap_themselves_are_decompressed() {
         let plain = vec![7; 100_000];
         let compressed = compress(&plain).unwrap();
-        assert_eq!(decompress(&compressed, 100_000, &mut Table::default()).unwrap(), plain);
+        assert_eq!(
+            decompress(&compressed, 100_000, &mut Table::default()).unwrap(),
+            plain
+        );
     }
 }

@@ -18,7 +18,11 @@ impl Writer<'_> {
     }
 
     pub(crate) fn raw(&mut self, bytes: &[u8]) {
-        match (u8::try_from(bytes.len()), u16::try_from(bytes.len()), u32::try_from(bytes.len())) {
+        match (
+            u8::try_from(bytes.len()),
+            u16::try_from(bytes.len()),
+            u32::try_from(bytes.len()),
+        ) {
             (Ok(len @ 0..=31), _, _) => self.0.push(0xa0 | len),
             (_, Ok(len), _) => {
                 self.0.push(0xda);
@@ -26,7 +30,8 @@ impl Writer<'_> {
             }
             (_, _, len) => {
                 self.0.push(0xdb);
-                self.0.extend_from_slice(&len.unwrap_or(u32::MAX).to_be_bytes());
+                self.0
+                    .extend_from_slice(&len.unwrap_or(u32::MAX).to_be_bytes());
             }
         }
         self.0.extend_from_slice(bytes);
@@ -206,7 +211,11 @@ impl<'a> Reader<'a> {
         if let Token::Array(len) = token {
             return Ok(len);
         }
-        if token == Token::Nil { Ok(0) } else { Err(WireError::Malformed) }
+        if token == Token::Nil {
+            Ok(0)
+        } else {
+            Err(WireError::Malformed)
+        }
     }
 
     /// Skips one value. Needs no recursion, and time in proportion to the length.
@@ -288,7 +297,10 @@ impl<'a> Reader<'a> {
     /// Bytes whose length precedes them in `N` bytes.
     fn prefixed<const N: usize>(&mut self) -> Result<&'a [u8], WireError> {
         let len: [u8; N] = self.take_array()?;
-        self.take(len.iter().fold(0, |len, byte| (len << 8) | u32::from(*byte)))
+        self.take(
+            len.iter()
+                .fold(0, |len, byte| (len << 8) | u32::from(*byte)),
+        )
     }
 
     #[inline]
@@ -308,7 +320,10 @@ impl<'a> Reader<'a> {
 
     #[inline]
     fn take_array<const N: usize>(&mut self) -> Result<[u8; N], WireError> {
-        let (taken, rest) = self.0.split_first_chunk::<N>().ok_or(WireError::Truncated)?;
+        let (taken, rest) = self
+            .0
+            .split_first_chunk::<N>()
+            .ok_or(WireError::Truncated)?;
         self.0 = rest;
         Ok(*taken)
     }

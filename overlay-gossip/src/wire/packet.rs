@@ -47,8 +47,16 @@ impl Envelope {
 
     /// Largest length that the layers add to a message.
     pub(crate) fn overhead(&self) -> usize {
-        let label = if self.label.is_empty() { 0 } else { self.label.len() + 2 };
-        let encryption = if self.encrypts() { keyring::OVERHEAD } else { 0 };
+        let label = if self.label.is_empty() {
+            0
+        } else {
+            self.label.len() + 2
+        };
+        let encryption = if self.encrypts() {
+            keyring::OVERHEAD
+        } else {
+            0
+        };
         label + encryption + CHECKSUM_LEN
     }
 
@@ -59,14 +67,21 @@ impl Envelope {
     /// Wraps a message for a datagram. `checksum`: the receiver supports checksums.
     pub(crate) fn wrap(&self, message: &[u8], checksum: bool, rng: &mut impl RngCore) -> Bytes {
         let compressed = self.compress.then(|| compress_message(message)).flatten();
-        let message = compressed.as_deref().filter(|c| c.len() < message.len()).unwrap_or(message);
+        let message = compressed
+            .as_deref()
+            .filter(|c| c.len() < message.len())
+            .unwrap_or(message);
         let mut body = Vec::with_capacity(message.len() + CHECKSUM_LEN);
         if checksum {
             body.push(tag::CRC);
             body.extend_from_slice(&crc32fast::hash(message).to_be_bytes());
         }
         body.extend_from_slice(message);
-        let sealed = if self.encrypts() { self.keyring.seal(&body, &self.label, rng) } else { None };
+        let sealed = if self.encrypts() {
+            self.keyring.seal(&body, &self.label, rng)
+        } else {
+            None
+        };
         let body = sealed.unwrap_or(body);
         if self.label.is_empty() {
             return body.into();
@@ -87,7 +102,11 @@ impl Envelope {
     }
 
     /// Decrypts the body of a datagram into a buffer; `false` if it is plain text and that is allowed.
-    pub(super) fn open_into(&self, body: &[u8], decrypted: &mut Vec<u8>) -> Result<bool, WireError> {
+    pub(super) fn open_into(
+        &self,
+        body: &[u8],
+        decrypted: &mut Vec<u8>,
+    ) -> Result<bool, WireError> {
         if self.keyring.is_empty() {
             return Ok(false);
         }
@@ -109,7 +128,9 @@ pub fn compound(messages: &[Bytes]) -> Bytes {
     let mut bodies = Vec::new();
     let mut count = 0u8;
     for message in messages {
-        let Ok(len) = u16::try_from(message.len()) else { continue };
+        let Ok(len) = u16::try_from(message.len()) else {
+            continue;
+        };
         if count == u8::MAX {
             break;
         }
@@ -148,12 +169,16 @@ pub(super) fn label_header(label: &[u8]) -> Vec<u8> {
 pub(super) fn strip_label<'a>(payload: &'a [u8], expected: &[u8]) -> Result<&'a [u8], WireError> {
     let (label, body): (&[u8], _) = match payload {
         [tag::LABEL, 0, ..] => return Err(WireError::Malformed),
-        [tag::LABEL, len, rest @ ..] => {
-            rest.split_at_checked(usize::from(*len)).ok_or(WireError::Truncated)?
-        }
+        [tag::LABEL, len, rest @ ..] => rest
+            .split_at_checked(usize::from(*len))
+            .ok_or(WireError::Truncated)?,
         _ => (&[], payload),
     };
-    if label == expected { Ok(body) } else { Err(WireError::WrongLabel) }
+    if label == expected {
+        Ok(body)
+    } else {
+        Err(WireError::WrongLabel)
+    }
 }
 
 /// Length that each part adds to a compound message.

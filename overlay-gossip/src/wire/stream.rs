@@ -44,7 +44,11 @@ impl FrameScanner {
     /// For a message of at most `max_len` bytes.
     #[must_use]
     pub fn new(max_len: usize) -> Self {
-        Self { max_len, scanned: 0, next: Part::Label }
+        Self {
+            max_len,
+            scanned: 0,
+            next: Part::Label,
+        }
     }
 
     /// The length of the message at the start of `buf`; `None` if it is incomplete. `buf` must start with the bytes of the previous
@@ -74,7 +78,9 @@ impl FrameScanner {
                     self.next = Part::Header;
                 }
                 Part::Header => match self.scan_header(rest) {
-                    Err(WireError::Truncated) if rest.len() > MAX_HEADER_LEN => return Err(WireError::Limit),
+                    Err(WireError::Truncated) if rest.len() > MAX_HEADER_LEN => {
+                        return Err(WireError::Limit);
+                    }
                     scanned => scanned?,
                 },
                 Part::Values { mut left, user_len } => {
@@ -99,13 +105,17 @@ impl FrameScanner {
         self.next = match tag {
             tag::ENCRYPT => {
                 let len = body.first_chunk::<4>().ok_or(WireError::Truncated)?;
-                let len = usize::try_from(u32::from_be_bytes(*len)).map_err(|_| WireError::Limit)?;
+                let len =
+                    usize::try_from(u32::from_be_bytes(*len)).map_err(|_| WireError::Limit)?;
                 Part::End(self.scanned.saturating_add(5).saturating_add(len))
             }
             tag::PUSH_PULL => {
                 let header = Header::parse(&mut reader)?;
                 self.scanned = received_len - reader.0.len();
-                Part::Values { left: header.nodes, user_len: header.user_len }
+                Part::Values {
+                    left: header.nodes,
+                    user_len: header.user_len,
+                }
             }
             tag::USER => {
                 let len = user_header(&mut reader)?;
@@ -113,7 +123,10 @@ impl FrameScanner {
             }
             tag::COMPRESS | tag::PING | tag::ACK | tag::ERROR | tag::NACK => {
                 self.scanned += 1;
-                Part::Values { left: 1, user_len: 0 }
+                Part::Values {
+                    left: 1,
+                    user_len: 0,
+                }
             }
             other => return Err(WireError::UnknownType(other)),
         };
@@ -164,10 +177,22 @@ pub struct NodeState<'a> {
 
 impl Envelope {
     /// Wraps a message for a stream. Only requests carry the label; replies authenticate it.
-    pub(crate) fn wrap_stream(&self, message: &[u8], is_request: bool, rng: &mut impl RngCore) -> Bytes {
-        let compressed = self.compress.then(|| packet::compress_message(message)).flatten();
+    pub(crate) fn wrap_stream(
+        &self,
+        message: &[u8],
+        is_request: bool,
+        rng: &mut impl RngCore,
+    ) -> Bytes {
+        let compressed = self
+            .compress
+            .then(|| packet::compress_message(message))
+            .flatten();
         let message = compressed.as_deref().unwrap_or(message);
-        let mut out = if is_request { packet::label_header(&self.label) } else { Vec::new() };
+        let mut out = if is_request {
+            packet::label_header(&self.label)
+        } else {
+            Vec::new()
+        };
         if self.encrypts() {
             let len = u32::try_from(message.len() + keyring::OVERHEAD).unwrap_or(u32::MAX);
             let mut header = vec![tag::ENCRYPT];
@@ -208,11 +233,17 @@ impl Envelope {
                 let aad = [&header, &*self.label].concat();
                 self.keyring.open(sealed, &aad)?
             }
-            _ if !self.keyring.is_empty() && self.verify_incoming => return Err(WireError::Undecryptable),
+            _ if !self.keyring.is_empty() && self.verify_incoming => {
+                return Err(WireError::Undecryptable);
+            }
             _ => body.to_vec(),
         };
         if let Some((&tag::COMPRESS, body)) = plain.split_first() {
-            plain = lzw::decompress(decoder::compressed_content(body)?, max_len, &mut lzw::Table::default())?;
+            plain = lzw::decompress(
+                decoder::compressed_content(body)?,
+                max_len,
+                &mut lzw::Table::default(),
+            )?;
         }
         Ok(plain)
     }
@@ -231,7 +262,11 @@ impl<'a> StreamMessage<'a> {
             tag::PUSH_PULL => PushPull::parse(&mut reader, max_nodes).map(Self::PushPull),
             tag::USER => {
                 let len = user_header(&mut reader)?;
-                reader.0.get(..len).map(Self::User).ok_or(WireError::Truncated)
+                reader
+                    .0
+                    .get(..len)
+                    .map(Self::User)
+                    .ok_or(WireError::Truncated)
             }
             tag::PING | tag::ACK | tag::ERROR => Message::parse(plain).map(Self::Message),
             other => Err(WireError::UnknownType(other)),
@@ -251,7 +286,11 @@ impl<'a> PushPull<'a> {
             nodes.push(NodeState::parse(r)?);
         }
         let user = r.0.get(..header.user_len).ok_or(WireError::Truncated)?;
-        Ok(Self { join: header.join, nodes, user })
+        Ok(Self {
+            join: header.join,
+            nodes,
+            user,
+        })
     }
 
     /// The encoded message, without layers.
@@ -261,8 +300,10 @@ impl<'a> PushPull<'a> {
         let mut w = Writer(&mut out);
         w.map(3);
         w.key("Join").bool(self.join);
-        w.key("Nodes").uint(u64::try_from(self.nodes.len()).unwrap_or(u64::MAX));
-        w.key("UserStateLen").uint(u64::try_from(self.user.len()).unwrap_or(u64::MAX));
+        w.key("Nodes")
+            .uint(u64::try_from(self.nodes.len()).unwrap_or(u64::MAX));
+        w.key("UserStateLen")
+            .uint(u64::try_from(self.user.len()).unwrap_or(u64::MAX));
         for node in &self.nodes {
             node.emit(&mut w);
         }
@@ -289,7 +330,9 @@ impl<'a> NodeState<'a> {
                 b"Port" => node.port = r.u16()?,
                 b"Meta" => node.metadata = r.optional()?,
                 b"Incarnation" => node.incarnation = r.u32()?,
-                b"State" => node.state = MemberState::from_wire(r.uint()?).ok_or(WireError::Malformed)?,
+                b"State" => {
+                    node.state = MemberState::from_wire(r.uint()?).ok_or(WireError::Malformed)?
+                }
                 b"Vsn" => node.versions = r.optional()?.and_then(ProtocolVersions::from_bytes),
                 _ => return Ok(false),
             }
@@ -319,7 +362,8 @@ pub(crate) fn user_message(body: &[u8]) -> Vec<u8> {
     let mut out = vec![tag::USER];
     let mut w = Writer(&mut out);
     w.map(1);
-    w.key("UserMsgLen").uint(u64::try_from(body.len()).unwrap_or(u64::MAX));
+    w.key("UserMsgLen")
+        .uint(u64::try_from(body.len()).unwrap_or(u64::MAX));
     out.extend_from_slice(body);
     out
 }
@@ -333,7 +377,11 @@ struct Header {
 
 impl Header {
     fn parse(r: &mut Reader<'_>) -> Result<Self, WireError> {
-        let mut header = Self { join: false, nodes: 0, user_len: 0 };
+        let mut header = Self {
+            join: false,
+            nodes: 0,
+            user_len: 0,
+        };
         r.map(|key, r| {
             match key {
                 b"Join" => header.join = r.bool()?,

@@ -30,9 +30,13 @@ fn plain_datagrams_are_encoded_to_the_same_bytes() {
         let mut decoder = Decoder::default();
         let envelope = Envelope::default();
         let messages = decoder.datagram(&envelope, payload).unwrap();
-        let leaves: Vec<Bytes> = messages.map(|m| Bytes::copy_from_slice(m.unwrap())).collect();
-        let written: Vec<Bytes> =
-            leaves.iter().map(|leaf| Message::parse(leaf).unwrap().to_vec().into()).collect();
+        let leaves: Vec<Bytes> = messages
+            .map(|m| Bytes::copy_from_slice(m.unwrap()))
+            .collect();
+        let written: Vec<Bytes> = leaves
+            .iter()
+            .map(|leaf| Message::parse(leaf).unwrap().to_vec().into())
+            .collect();
         assert_eq!(written, leaves, "{name}");
         let message = packet::compound(&written);
         assert_eq!(&*message, body, "{name}");
@@ -58,7 +62,11 @@ fn plain_streams_are_encoded_to_the_same_bytes() {
         assert_eq!(state.to_vec(), plain, "{name}");
         envelope.compress = name.starts_with("comp");
         let mut rng = rand::rngs::StdRng::seed_from_u64(0);
-        assert_eq!(&*envelope.wrap_stream(&plain, true, &mut rng), payload, "{name}");
+        assert_eq!(
+            &*envelope.wrap_stream(&plain, true, &mut rng),
+            payload,
+            "{name}"
+        );
     }
 }
 
@@ -72,7 +80,11 @@ fn encrypted_datagrams_are_encrypted_to_the_same_bytes() {
         let ring = Keyring::new(&[Key::new(vector.key().unwrap()).unwrap()]);
         let plain = ring.open(payload, &[]).unwrap();
         let nonce = <[u8; 12]>::try_from(&payload[1..13]).unwrap();
-        assert_eq!(ring.seal_with(&plain, &[], nonce).unwrap(), *payload, "{name}");
+        assert_eq!(
+            ring.seal_with(&plain, &[], nonce).unwrap(),
+            *payload,
+            "{name}"
+        );
     }
 }
 
@@ -82,7 +94,9 @@ fn compressed_messages_are_compressed_to_the_same_bytes() {
         if !name.starts_with("comp-0") {
             continue;
         }
-        let body = payload.strip_prefix(&[tag::CRC]).map_or(&*payload, |rest| &rest[4..]);
+        let body = payload
+            .strip_prefix(&[tag::CRC])
+            .map_or(&*payload, |rest| &rest[4..]);
         let plain = decompress(decoder::compressed_content(&body[1..]).unwrap(), 1 << 20).unwrap();
         assert_eq!(packet::compress_message(&plain).unwrap(), body, "{name}");
         assert!(decompress(&lzw::compress(&plain).unwrap(), plain.len() - 1).is_err());
@@ -92,6 +106,8 @@ fn compressed_messages_are_compressed_to_the_same_bytes() {
 #[test]
 fn the_new_messagepack_format_and_unknown_keys_are_accepted() {
     let modern = b"\x00\x83\xd9\x04Node\xc4\x02n1\xa3New\x92\x01\x81\xa1x\xcb\x00\x00\x00\x00\x00\x00\x00\x00\xa5SeqNo\xd1\x01\x00";
-    let Message::Ping(ping) = Message::parse(modern).unwrap() else { panic!() };
+    let Message::Ping(ping) = Message::parse(modern).unwrap() else {
+        panic!()
+    };
     assert_eq!((ping.node, ping.seq), ("n1", 256));
 }

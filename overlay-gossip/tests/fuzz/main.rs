@@ -24,7 +24,10 @@ use vectors::Vector;
 
 #[test]
 fn invalid_input_causes_no_panic_no_loop_and_no_memory_growth() {
-    let mut messages: Vec<Vec<u8>> = Vector::all().into_iter().map(|vector| vector.payload).collect();
+    let mut messages: Vec<Vec<u8>> = Vector::all()
+        .into_iter()
+        .map(|vector| vector.payload)
+        .collect();
     let mut rng = StdRng::seed_from_u64(0);
     messages.extend((0..12).map(|_| expanding_message(&mut rng)));
     let start = Instant::now();
@@ -36,15 +39,27 @@ fn invalid_input_causes_no_panic_no_loop_and_no_memory_growth() {
         let step_start = Instant::now();
         let summary = steps::run(&bytes);
         let growth = PEAK.get() - before;
-        assert!(growth <= MAX_GROWTH, "seed {seed}: {growth} additional bytes");
-        assert!(summary.max_outputs <= 3000, "seed {seed}: {} outputs after one step", summary.max_outputs);
-        assert!(step_start.elapsed() < Duration::from_secs(5), "seed {seed} takes too long");
+        assert!(
+            growth <= MAX_GROWTH,
+            "seed {seed}: {growth} additional bytes"
+        );
+        assert!(
+            summary.max_outputs <= 3000,
+            "seed {seed}: {} outputs after one step",
+            summary.max_outputs
+        );
+        assert!(
+            step_start.elapsed() < Duration::from_secs(5),
+            "seed {seed} takes too long"
+        );
         steps += summary.steps;
         outputs += summary.outputs;
         max_growth = max_growth.max(growth);
     }
     let time = start.elapsed();
-    println!("{steps} steps, {outputs} outputs, at most {max_growth} additional bytes, in {time:?}");
+    println!(
+        "{steps} steps, {outputs} outputs, at most {max_growth} additional bytes, in {time:?}"
+    );
 }
 
 /// Mostly captured messages with some changed bytes, and some random bytes.
@@ -53,7 +68,9 @@ fn random_steps(seed: u64, messages: &[Vec<u8>]) -> Vec<u8> {
     let mut steps = Vec::new();
     for _ in 0..rng.random_range(1..150) {
         let mut content = match rng.random_range(0..10) {
-            0 => (0..rng.random_range(0..300)).map(|_| rng.random()).collect(),
+            0 => (0..rng.random_range(0..300))
+                .map(|_| rng.random())
+                .collect(),
             _ => messages[rng.random_range(0..messages.len())].clone(),
         };
         if !content.is_empty() {
@@ -82,8 +99,15 @@ fn expanding_message(rng: &mut StdRng) -> Vec<u8> {
         // Compressed zeros.
         1 => {
             let zeros = vec![0; rng.random_range(1..400_000)];
-            let packed = weezl::encode::Encoder::new(weezl::BitOrder::Lsb, 8).encode(&zeros).unwrap();
-            [b"\x09\x82\xa4Algo\x00\xa3Buf\xda", &(packed.len() as u16).to_be_bytes()[..], &*packed].concat()
+            let packed = weezl::encode::Encoder::new(weezl::BitOrder::Lsb, 8)
+                .encode(&zeros)
+                .unwrap();
+            [
+                b"\x09\x82\xa4Algo\x00\xa3Buf\xda",
+                &(packed.len() as u16).to_be_bytes()[..],
+                &*packed,
+            ]
+            .concat()
         }
         // A push/pull message that announces 4 billion members.
         2 => b"\x06\x83\xa4Join\xc2\xa5Nodes\xce\xff\xff\xff\xff\xacUserStateLen\x00".to_vec(),
@@ -91,13 +115,19 @@ fn expanding_message(rng: &mut StdRng) -> Vec<u8> {
         3 => {
             let events = vec![0x80; rng.random_range(1..60_000)];
             let len = (events.len() as u16).to_be_bytes();
-            let state = [b"\x02\x81\xa6Events\x91\x81\xa6Events\xdc".as_slice(), &len, &*events].concat();
+            let state = [
+                b"\x02\x81\xa6Events\x91\x81\xa6Events\xdc".as_slice(),
+                &len,
+                &*events,
+            ]
+            .concat();
             push_pull(&state)
         }
         // Times of serf's intents for 15,000 unknown members.
         4 => {
-            let names: Vec<u8> =
-                (0..15_000u16).flat_map(|i| [0xa2, i.to_be_bytes()[0] & 0x7f, i as u8 & 0x7f, 1]).collect();
+            let names: Vec<u8> = (0..15_000u16)
+                .flat_map(|i| [0xa2, i.to_be_bytes()[0] & 0x7f, i as u8 & 0x7f, 1])
+                .collect();
             push_pull(&[b"\x02\x81\xacStatusLTimes\xde\x3a\x98".as_slice(), &*names].concat())
         }
         // A serf message that announces 4 billion events.

@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use overlay_gossip::serf::Options;
 use overlay_gossip::{
-    Action, Config, DialError, DialId, Input, Membership, NetworkId, NodeName, Output, Phase, Profile,
-    RecordKey, StreamId,
+    Action, Config, DialError, DialId, Input, Membership, NetworkId, NodeName, Output, Phase,
+    Profile, RecordKey, StreamId,
 };
 
 #[derive(Debug, Default)]
@@ -39,26 +39,54 @@ pub fn run(mut bytes: &[u8]) -> Summary {
         // Errors are expected.
         match kind & 15 {
             0..=5 => {
-                let _ = node.handle_input(now, Input::Datagram { from, payload: content });
+                let _ = node.handle_input(
+                    now,
+                    Input::Datagram {
+                        from,
+                        payload: content,
+                    },
+                );
             }
             6 | 7 => {
-                let input = Input::Request { id: StreamId(len as u64), from, payload: content };
+                let input = Input::Request {
+                    id: StreamId(len as u64),
+                    from,
+                    payload: content,
+                };
                 let _ = node.handle_input(now, input);
             }
             8 | 9 => {
                 if let Some(id) = dials.pop() {
-                    let _ = node.handle_input(now, Input::Replied { id, payload: content });
+                    let _ = node.handle_input(
+                        now,
+                        Input::Replied {
+                            id,
+                            payload: content,
+                        },
+                    );
                 }
             }
             10 => {
                 if let Some(id) = dials.pop() {
-                    let error = if len % 2 == 0 { DialError::Refused } else { DialError::TimedOut };
+                    let error = if len % 2 == 0 {
+                        DialError::Refused
+                    } else {
+                        DialError::TimedOut
+                    };
                     let _ = node.handle_input(now, Input::DialFailed { id, error });
                 }
             }
             11 => {
-                let key = RecordKey { network: &network, table: "t", key: "k" };
-                let phase = if len % 2 == 0 { Phase::Ready } else { Phase::Gone };
+                let key = RecordKey {
+                    network: &network,
+                    table: "t",
+                    key: "k",
+                };
+                let phase = if len % 2 == 0 {
+                    Phase::Ready
+                } else {
+                    Phase::Gone
+                };
                 let _ = node.publish(now, key, phase, content.to_vec().into());
             }
             12 => {

@@ -13,9 +13,14 @@ fn serf_changes_the_keys_of_a_mixed_cluster() {
 }
 
 async fn change_keys_of_32_bytes() {
-    let (old, new) = (Key::new((0..32).collect::<Vec<u8>>()).unwrap(), Key::new([7; 32]).unwrap());
+    let (old, new) = (
+        Key::new((0..32).collect::<Vec<u8>>()).unwrap(),
+        Key::new([7; 32]).unwrap(),
+    );
     let (old_text, new_text) = (old.to_base64(), new.to_base64());
-    let Some(serf) = SerfAgent::start(&ip(78, 1), "real", &["-encrypt", &old_text]) else { return skip() };
+    let Some(serf) = SerfAgent::start(&ip(78, 1), "real", &["-encrypt", &old_text]) else {
+        return skip();
+    };
     let (a, mut events) = start_agent("a", 78, 2, std::slice::from_ref(&old)).await;
     let (b, _b_events) = start_agent("b", 78, 3, &[old]).await;
     a.join(vec![serf.addr]);
@@ -30,15 +35,25 @@ async fn change_keys_of_32_bytes() {
     let list = keys_command(&serf, &["-list"]);
     assert_eq!(list.matches("[3/3]").count(), 2, "{list}");
     keys_command(&serf, &["-use", &new_text]);
-    a.send_event("encrypted", "with the new key".into(), false).unwrap();
-    wait_until("serf receives the event", 5, || serf.log().contains("user-event: encrypted")).await;
+    a.send_event("encrypted", "with the new key".into(), false)
+        .unwrap();
+    wait_until("serf receives the event", 5, || {
+        serf.log().contains("user-event: encrypted")
+    })
+    .await;
     keys_command(&serf, &["-remove", &old_text]);
     let list = keys_command(&serf, &["-list"]);
-    assert!(list.contains(&new_text) && !list.contains(&old_text), "{list}");
+    assert!(
+        list.contains(&new_text) && !list.contains(&old_text),
+        "{list}"
+    );
     tokio::time::sleep(Duration::from_millis(1500)).await;
     for agent in [&a, &b] {
         let stats = agent.stats();
-        assert_eq!((stats.malformed, stats.undecryptable, stats.members_up), (0, 0, 3));
+        assert_eq!(
+            (stats.malformed, stats.undecryptable, stats.members_up),
+            (0, 0, 3)
+        );
     }
     let mut changes = Vec::new();
     while let Ok(event) = events.try_recv() {
@@ -52,17 +67,28 @@ async fn change_keys_of_32_bytes() {
     assert_eq!(changes[2], [new]);
     assert_eq!(serf.errors(), Vec::<String>::new());
     serf.call(&["leave"]);
-    wait_until("serf has left", 15, || state(&a, "real") == Some(MemberState::Left)).await;
+    wait_until("serf has left", 15, || {
+        state(&a, "real") == Some(MemberState::Left)
+    })
+    .await;
 }
 
 async fn change_keys_of_24_bytes() {
-    let (old, new) = (Key::new((0..24).collect::<Vec<u8>>()).unwrap(), Key::new([24; 24]).unwrap());
+    let (old, new) = (
+        Key::new((0..24).collect::<Vec<u8>>()).unwrap(),
+        Key::new([24; 24]).unwrap(),
+    );
     let (old_text, new_text) = (old.to_base64(), new.to_base64());
-    let Some(serf) = SerfAgent::start(&ip(82, 1), "real", &["-encrypt", &old_text]) else { return skip() };
+    let Some(serf) = SerfAgent::start(&ip(82, 1), "real", &["-encrypt", &old_text]) else {
+        return skip();
+    };
     let (a, _a_events) = start_agent("a", 82, 2, std::slice::from_ref(&old)).await;
     let (b, mut events) = start_agent("b", 82, 3, &[old]).await;
     a.join(vec![serf.addr]);
-    wait_until("a knows serf", 15, || state(&a, "real") == Some(MemberState::Alive)).await;
+    wait_until("a knows serf", 15, || {
+        state(&a, "real") == Some(MemberState::Alive)
+    })
+    .await;
     let join = ["join", &b.local_addr().to_string()];
     wait_until("serf joins b", 15, || serf.call(&join).contains("Success")).await;
     wait_until("all know each other", 15, || {
@@ -74,8 +100,12 @@ async fn change_keys_of_24_bytes() {
     keys_command(&serf, &["-install", &new_text]);
     keys_command(&serf, &["-use", &new_text]);
     keys_command(&serf, &["-remove", &old_text]);
-    a.send_event("encrypted", "with 24 bytes".into(), false).unwrap();
-    wait_until("serf receives the event", 5, || serf.log().contains("user-event: encrypted")).await;
+    a.send_event("encrypted", "with 24 bytes".into(), false)
+        .unwrap();
+    wait_until("serf receives the event", 5, || {
+        serf.log().contains("user-event: encrypted")
+    })
+    .await;
     let mut received = Vec::new();
     wait_until("b receives the event", 5, || {
         receive_user_events(&mut events, &mut received);
@@ -84,7 +114,10 @@ async fn change_keys_of_24_bytes() {
     .await;
     for agent in [&a, &b] {
         let stats = agent.stats();
-        assert_eq!((stats.malformed, stats.undecryptable, stats.members_up), (0, 0, 3));
+        assert_eq!(
+            (stats.malformed, stats.undecryptable, stats.members_up),
+            (0, 0, 3)
+        );
     }
     assert_eq!(serf.errors(), Vec::<String>::new());
 }
@@ -92,6 +125,9 @@ async fn change_keys_of_24_bytes() {
 /// Runs `serf keys`, which must succeed.
 fn keys_command(serf: &SerfAgent, args: &[&str]) -> String {
     let output = serf.call(&[&["keys"], args].concat());
-    assert!(!output.contains("rror") && !output.contains("fail"), "{args:?}: {output}");
+    assert!(
+        !output.contains("rror") && !output.contains("fail"),
+        "{args:?}: {output}"
+    );
     output
 }

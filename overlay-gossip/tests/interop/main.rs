@@ -34,19 +34,29 @@ fn a_mixed_cluster_exchanges_members_events_and_queries() {
 }
 
 async fn members_tags_and_events() {
-    let Some(mut serf) = SerfAgent::start(&ip(77, 1), "real", &["-tag", "role=db"]) else { return skip() };
+    let Some(mut serf) = SerfAgent::start(&ip(77, 1), "real", &["-tag", "role=db"]) else {
+        return skip();
+    };
     let (a, mut events) = start_agent("a", 77, 2, &[]).await;
     let (b, _b_events) = start_agent("b", 77, 3, &[]).await;
     let (c, _c_events) = start_agent("c", 77, 4, &[]).await;
     a.join(vec![serf.addr]);
     c.join(vec![serf.addr]);
-    wait_until("a knows serf", 15, || state(&a, "real") == Some(MemberState::Alive)).await;
-    wait_until("serf joins b", 15, || serf.call(&["join", &addr(77, 3).to_string()]).contains("Success"))
-        .await;
+    wait_until("a knows serf", 15, || {
+        state(&a, "real") == Some(MemberState::Alive)
+    })
+    .await;
+    wait_until("serf joins b", 15, || {
+        serf.call(&["join", &addr(77, 3).to_string()])
+            .contains("Success")
+    })
+    .await;
     wait_until("all know each other", 15, || {
         state(&b, "a") == Some(MemberState::Alive)
             && state(&a, "b") == Some(MemberState::Alive)
-            && ["a", "b", "c"].iter().all(|name| serf.status(name) == "alive")
+            && ["a", "b", "c"]
+                .iter()
+                .all(|name| serf.status(name) == "alive")
     })
     .await;
     // Tags.
@@ -56,8 +66,14 @@ async fn members_tags_and_events() {
     new_tags.insert("kind", "changed").unwrap();
     a.set_tags(&new_tags);
     serf.call(&["tags", "-set", "role=web"]);
-    wait_until("serf has new tags of a", 5, || serf.member("a").contains("kind=changed")).await;
-    wait_until("b has new tags of serf", 5, || tags(&b, "real").get("role") == Some("web")).await;
+    wait_until("serf has new tags of a", 5, || {
+        serf.member("a").contains("kind=changed")
+    })
+    .await;
+    wait_until("b has new tags of serf", 5, || {
+        tags(&b, "real").get("role") == Some("web")
+    })
+    .await;
     // User events. Each is received once.
     serf.call(&["event", "-coalesce=false", "deploy", "from serf"]);
     b.send_event("hello", "from b".into(), false).unwrap();
@@ -67,23 +83,41 @@ async fn members_tags_and_events() {
         received.len() >= 2
     })
     .await;
-    wait_until("serf receives the event", 5, || serf.log().contains("user-event: hello")).await;
+    wait_until("serf receives the event", 5, || {
+        serf.log().contains("user-event: hello")
+    })
+    .await;
     let acks = serf.call(&["query", "-timeout=1s", "uptime"]);
-    assert!(acks.contains("Ack from 'a'") && acks.contains("Ack from 'b'"), "{acks}");
+    assert!(
+        acks.contains("Ack from 'a'") && acks.contains("Ack from 'b'"),
+        "{acks}"
+    );
     // Tables of a and b.
     let network = NetworkId::new("net").unwrap();
     a.publish(network.clone(), "t", "k", Phase::Ready, "v".into());
     b.join_network(network.clone());
-    wait_until("b has the record", 5, || b.records(&network, "t").len() == 1).await;
+    wait_until("b has the record", 5, || {
+        b.records(&network, "t").len() == 1
+    })
+    .await;
     receive_user_events(&mut events, &mut received);
     received.sort();
-    assert_eq!(received, [("deploy".into(), "from serf".into()), ("hello".into(), "from b".into())]);
+    assert_eq!(
+        received,
+        [
+            ("deploy".into(), "from serf".into()),
+            ("hello".into(), "from b".into())
+        ]
+    );
     assert_eq!((a.stats().malformed, b.stats().malformed), (0, 0));
     // Leaving and failures.
     b.leave().await;
     b.shutdown().await;
     c.shutdown().await;
-    wait_until("serf knows that b has left", 10, || serf.status("b") == "left").await;
+    wait_until("serf knows that b has left", 10, || {
+        serf.status("b") == "left"
+    })
+    .await;
     let start = Instant::now();
     wait_until("serf and a know that c has failed", 25, || {
         serf.status("c") == "failed" && state(&a, "c") == Some(MemberState::Dead)
@@ -93,7 +127,10 @@ async fn members_tags_and_events() {
     assert_eq!(serf.errors(), Vec::<String>::new());
     serf.kill();
     let start = Instant::now();
-    wait_until("a knows that serf has failed", 25, || state(&a, "real") == Some(MemberState::Dead)).await;
+    wait_until("a knows that serf has failed", 25, || {
+        state(&a, "real") == Some(MemberState::Dead)
+    })
+    .await;
     println!("serf is declared dead after {:?}", start.elapsed());
 }
 
@@ -116,9 +153,16 @@ fn run_in_parallel(
 }
 
 /// Starts an agent of this crate.
-async fn start_agent(name: &str, net: u8, host: u8, keys: &[Key]) -> (Agent, UnboundedReceiver<Event>) {
+async fn start_agent(
+    name: &str,
+    net: u8,
+    host: u8,
+    keys: &[Key],
+) -> (Agent, UnboundedReceiver<Event>) {
     let (config, options) = config(name, keys);
-    Agent::bind_serf(config, options, addr(net, host), addr(net, host)).await.unwrap()
+    Agent::bind_serf(config, options, addr(net, host), addr(net, host))
+        .await
+        .unwrap()
 }
 
 fn config(name: &str, keys: &[Key]) -> (Config, Options) {
@@ -129,7 +173,13 @@ fn config(name: &str, keys: &[Key]) -> (Config, Options) {
     };
     let mut tags = Tags::new();
     tags.insert("kind", name).unwrap();
-    (config, Options { tags, ..Options::default() })
+    (
+        config,
+        Options {
+            tags,
+            ..Options::default()
+        },
+    )
 }
 
 /// A loopback address that other runs of these tests do not use.
@@ -142,16 +192,25 @@ fn addr(net: u8, host: u8) -> SocketAddr {
 }
 
 fn state(agent: &Agent, name: &str) -> Option<MemberState> {
-    agent.members().iter().find(|member| member.name.as_str() == name).map(|member| member.state)
+    agent
+        .members()
+        .iter()
+        .find(|member| member.name.as_str() == name)
+        .map(|member| member.state)
 }
 
 fn tags(agent: &Agent, name: &str) -> Tags {
     let members = agent.members();
     let member = members.iter().find(|member| member.name.as_str() == name);
-    member.map(|member| Tags::parse(&member.metadata)).unwrap_or_default()
+    member
+        .map(|member| Tags::parse(&member.metadata))
+        .unwrap_or_default()
 }
 
-fn receive_user_events(events: &mut UnboundedReceiver<Event>, received: &mut Vec<(String, bytes::Bytes)>) {
+fn receive_user_events(
+    events: &mut UnboundedReceiver<Event>,
+    received: &mut Vec<(String, bytes::Bytes)>,
+) {
     while let Ok(event) = events.try_recv() {
         if let Event::Serf(serf::Event::User(event)) = event {
             received.push((event.name, event.payload));
@@ -162,7 +221,10 @@ fn receive_user_events(events: &mut UnboundedReceiver<Event>, received: &mut Vec
 async fn wait_until(event: &str, seconds: u64, mut has_happened: impl FnMut() -> bool) {
     let start = Instant::now();
     while !has_happened() {
-        assert!(start.elapsed() < Duration::from_secs(seconds), "timeout: {event}");
+        assert!(
+            start.elapsed() < Duration::from_secs(seconds),
+            "timeout: {event}"
+        );
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
 }

@@ -15,8 +15,12 @@ fn members_can_rejoin_after_leaving_or_failing() {
 }
 
 async fn rejoin_after_leaving() {
-    let Some(real) = SerfAgent::start(&ip(84, 1), "real", &[]) else { return skip() };
-    let Some(mut moving) = SerfAgent::start(&ip(84, 2), "moving", &["-tag", "run=1"]) else { return skip() };
+    let Some(real) = SerfAgent::start(&ip(84, 1), "real", &[]) else {
+        return skip();
+    };
+    let Some(mut moving) = SerfAgent::start(&ip(84, 2), "moving", &["-tag", "run=1"]) else {
+        return skip();
+    };
     let (a, _a_events) = start_agent("a", 84, 3, &[]).await;
     let (b, _b_events) = start_agent("b", 84, 4, &[]).await;
     let (c, _c_events) = start_agent("c", 84, 5, &[]).await;
@@ -24,9 +28,14 @@ async fn rejoin_after_leaving() {
         agent.join(vec![real.addr]);
     }
     let join = ["join", &addr(84, 3).to_string()];
-    wait_until("moving joins", 15, || moving.call(&join).contains("Success")).await;
+    wait_until("moving joins", 15, || {
+        moving.call(&join).contains("Success")
+    })
+    .await;
     wait_until("all know each other", 15, || {
-        ["a", "b", "c", "moving"].iter().all(|name| real.status(name) == "alive")
+        ["a", "b", "c", "moving"]
+            .iter()
+            .all(|name| real.status(name) == "alive")
             && is_alive_at(&a, "moving", addr(84, 2))
             && state(&a, "b") == Some(MemberState::Alive)
     })
@@ -47,29 +56,44 @@ async fn rejoin_after_leaving() {
     let (b, _b_events) = start_agent("b", 84, 6, &[]).await;
     b.join(vec![real.addr]);
     let join = format!("-join={}", addr(84, 3));
-    let Some(moving) = SerfAgent::start(&ip(84, 7), "moving", &["-tag", "run=2", &join]) else { return };
+    let Some(moving) = SerfAgent::start(&ip(84, 7), "moving", &["-tag", "run=2", &join]) else {
+        return;
+    };
     let start = Instant::now();
     wait_until("serf knows the new address of b", 10, || {
         real.member("b").contains(&addr(84, 6).to_string()) && real.status("b") == "alive"
     })
     .await;
-    println!("serf knows the new address of b after {:?}", start.elapsed());
+    println!(
+        "serf knows the new address of b after {:?}",
+        start.elapsed()
+    );
     wait_until("all know the new address of moving", 10, || {
-        [&a, &b].iter().all(|agent| is_alive_at(agent, "moving", addr(84, 7)))
+        [&a, &b]
+            .iter()
+            .all(|agent| is_alive_at(agent, "moving", addr(84, 7)))
             && real.member("moving").contains("run=2")
     })
     .await;
-    println!("all know the new address of moving after {:?}", start.elapsed());
+    println!(
+        "all know the new address of moving after {:?}",
+        start.elapsed()
+    );
     // An operator removes a failed member.
     wait_until("c has failed", 20, || {
         real.status("c") == "failed" && state(&a, "c") == Some(MemberState::Dead)
     })
     .await;
     real.call(&["force-leave", "c"]);
-    wait_until("c has left", 5, || real.status("c") == "left" && state(&a, "c") == Some(MemberState::Left))
-        .await;
+    wait_until("c has left", 5, || {
+        real.status("c") == "left" && state(&a, "c") == Some(MemberState::Left)
+    })
+    .await;
     real.call(&["force-leave", "-prune", "c"]);
-    wait_until("c is removed", 5, || real.status("c") == "absent" && state(&a, "c").is_none()).await;
+    wait_until("c is removed", 5, || {
+        real.status("c") == "absent" && state(&a, "c").is_none()
+    })
+    .await;
     // A running member refutes that it has left.
     real.call(&["force-leave", "a"]);
     let (c, _c_events) = start_agent("c", 84, 5, &[]).await;
@@ -79,7 +103,10 @@ async fn rejoin_after_leaving() {
         real.status("c") == "alive" && state(&a, "c") == Some(MemberState::Alive)
     })
     .await;
-    wait_until("a is alive", 10, || real.status("a") == "alive" && moving.status("a") == "alive").await;
+    wait_until("a is alive", 10, || {
+        real.status("a") == "alive" && moving.status("a") == "alive"
+    })
+    .await;
     for agent in [&real, &moving] {
         assert_eq!(agent.errors(), Vec::<String>::new());
     }
@@ -87,7 +114,9 @@ async fn rejoin_after_leaving() {
 }
 
 async fn rejoin_after_failing() {
-    let Some(mut moving) = SerfAgent::start(&ip(85, 1), "moving", &[]) else { return skip() };
+    let Some(mut moving) = SerfAgent::start(&ip(85, 1), "moving", &[]) else {
+        return skip();
+    };
     let (a, _a_events) = start_agent("a", 85, 2, &[]).await;
     let (b, _b_events) = start_agent("b", 85, 3, &[]).await;
     a.join(vec![moving.addr]);
@@ -99,13 +128,20 @@ async fn rejoin_after_failing() {
     .await;
     moving.kill();
     let join = format!("-join={}", addr(85, 2));
-    let Some(mut moving) = SerfAgent::start(&ip(85, 4), "moving", &[&join]) else { return };
+    let Some(mut moving) = SerfAgent::start(&ip(85, 4), "moving", &[&join]) else {
+        return;
+    };
     let start = Instant::now();
     wait_until("a and b know the new address of serf", 60, || {
-        [&a, &b].iter().all(|agent| is_alive_at(agent, "moving", addr(85, 4)))
+        [&a, &b]
+            .iter()
+            .all(|agent| is_alive_at(agent, "moving", addr(85, 4)))
     })
     .await;
-    println!("a and b know the new address of serf after {:?}", start.elapsed());
+    println!(
+        "a and b know the new address of serf after {:?}",
+        start.elapsed()
+    );
     // `b` keeps its address: serf accepts a new one only 30 s after the failure.
     b.shutdown().await;
     let (b, _b_events) = start_agent("b", 85, 3, &[]).await;

@@ -28,8 +28,9 @@ async fn ten_percent_packet_loss_causes_no_false_deaths() {
     for i in AGENTS + 1..=2 * AGENTS {
         let (config, options) = config(&format!("ours{i}"), &[]);
         let index = usize::from(i) - 1;
-        let (agent, events) =
-            Agent::bind_serf(config, options, bound[index], advertised[index]).await.unwrap();
+        let (agent, events) = Agent::bind_serf(config, options, bound[index], advertised[index])
+            .await
+            .unwrap();
         agent.join(vec![seed]);
         agents.push((agent, events));
     }
@@ -38,14 +39,23 @@ async fn ten_percent_packet_loss_causes_no_false_deaths() {
         let advertise = format!("-advertise={}", ip(80, i));
         let join = format!("-retry-join={seed}");
         let args = [&*advertise, &*join, "-retry-interval=1s"];
-        let Some(agent) = SerfAgent::start(&ip(79, i), &format!("real{i}"), &args) else { return skip() };
+        let Some(agent) = SerfAgent::start(&ip(79, i), &format!("real{i}"), &args) else {
+            return skip();
+        };
         serf_agents.push(agent);
     }
     let count = usize::from(2 * AGENTS);
     let start = Instant::now();
-    wait_until("all know all", 30, || agents.iter().all(|(agent, _)| agent.stats().members_up == count))
-        .await;
-    println!("{count} members know each other after {:?}", start.elapsed());
+    wait_until("all know all", 30, || {
+        agents
+            .iter()
+            .all(|(agent, _)| agent.stats().members_up == count)
+    })
+    .await;
+    println!(
+        "{count} members know each other after {:?}",
+        start.elapsed()
+    );
     agents[0].0.send_event("lossy", "x".into(), false).unwrap();
     tokio::time::sleep(Duration::from_secs(15)).await;
     for (agent, events) in &mut agents {
@@ -58,7 +68,12 @@ async fn ten_percent_packet_loss_causes_no_false_deaths() {
                 _ => {}
             }
         }
-        assert_eq!((agent.stats().members_up, user_events), (count, 1), "{}", agent.name());
+        assert_eq!(
+            (agent.stats().members_up, user_events),
+            (count, 1),
+            "{}",
+            agent.name()
+        );
     }
     for agent in &serf_agents {
         assert_eq!(agent.errors(), Vec::<String>::new());
@@ -67,7 +82,9 @@ async fn ten_percent_packet_loss_causes_no_false_deaths() {
         assert_eq!(log.matches("user-event: lossy").count(), 1, "{log}");
     }
     let members = serf_agents[0].call(&["members"]);
-    let alive = members.lines().filter(|line| line.split_whitespace().nth(2) == Some("alive"));
+    let alive = members
+        .lines()
+        .filter(|line| line.split_whitespace().nth(2) == Some("alive"));
     assert_eq!(alive.count(), count, "{members}");
     let (forwarded, dropped) = relay.counts();
     println!("{forwarded} datagrams forwarded, {dropped} dropped");
@@ -82,12 +99,16 @@ struct Relay {
 impl Relay {
     /// Forwards what is sent to `advertised[i]` to `bound[i]`. The source address is the advertised one of the sender.
     async fn start(bound: &[SocketAddr], advertised: &[SocketAddr]) -> Self {
-        let relay = Self { forwarded: Arc::default(), dropped: Arc::default() };
+        let relay = Self {
+            forwarded: Arc::default(),
+            dropped: Arc::default(),
+        };
         let mut sockets = Vec::new();
         for addr in advertised {
             sockets.push(UdpSocket::bind(addr).await.unwrap());
         }
-        let (sockets, bound): (Arc<[UdpSocket]>, Arc<[SocketAddr]>) = (sockets.into(), bound.into());
+        let (sockets, bound): (Arc<[UdpSocket]>, Arc<[SocketAddr]>) =
+            (sockets.into(), bound.into());
         for i in 0..advertised.len() {
             let listener = TcpListener::bind(advertised[i]).await.unwrap();
             tokio::spawn(forward_streams(listener, bound[i]));
@@ -98,7 +119,9 @@ impl Relay {
                 let mut buffer = vec![0; 65_536];
                 loop {
                     // Errors are ICMP messages about stopped members.
-                    let Ok((len, from)) = sockets[i].recv_from(&mut buffer).await else { continue };
+                    let Ok((len, from)) = sockets[i].recv_from(&mut buffer).await else {
+                        continue;
+                    };
                     if rng.random_range(0..100) < LOSS_PERCENT {
                         dropped.fetch_add(1, Ordering::Relaxed);
                         continue;
@@ -114,7 +137,10 @@ impl Relay {
 
     /// Numbers of forwarded and dropped datagrams.
     fn counts(&self) -> (usize, usize) {
-        (self.forwarded.load(Ordering::Relaxed), self.dropped.load(Ordering::Relaxed))
+        (
+            self.forwarded.load(Ordering::Relaxed),
+            self.dropped.load(Ordering::Relaxed),
+        )
     }
 }
 

@@ -28,8 +28,12 @@ pub(crate) async fn both_directions() {
     wait_until("other joins", 15, || other.call(&join).contains("Success")).await;
     wait_until("all know each other", 15, || {
         ["a", "b", "real", "other"].iter().all(|name| {
-            [&a, &b].iter().all(|agent| state(agent, name) == Some(MemberState::Alive))
-                && [&real, &other].iter().all(|agent| agent.status(name) == "alive")
+            [&a, &b]
+                .iter()
+                .all(|agent| state(agent, name) == Some(MemberState::Alive))
+                && [&real, &other]
+                    .iter()
+                    .all(|agent| agent.status(name) == "alive")
         })
     })
     .await;
@@ -42,13 +46,23 @@ pub(crate) async fn both_directions() {
 
     // A second node uses the name `a`. serf asks all members which one is right, and the second one exits.
     let join = format!("-join={}", addr(83, 1));
-    let Some(mut second) = SerfAgent::start(&ip(83, 5), "a", &[&join]) else { return };
+    let Some(mut second) = SerfAgent::start(&ip(83, 5), "a", &[&join]) else {
+        return;
+    };
     wait_until("the second node exits", 15, || second.has_exited()).await;
     let log = second.log();
-    assert!(log.contains("minority in name conflict resolution, quitting [0 / 3]"), "{log}");
-    assert!(!log.contains("Failed to decode") && !log.contains("Invalid conflict"), "{log}");
-    wait_until("a is alive", 5, || state(&b, "a") == Some(MemberState::Alive) && real.status("a") == "alive")
-        .await;
+    assert!(
+        log.contains("minority in name conflict resolution, quitting [0 / 3]"),
+        "{log}"
+    );
+    assert!(
+        !log.contains("Failed to decode") && !log.contains("Invalid conflict"),
+        "{log}"
+    );
+    wait_until("a is alive", 5, || {
+        state(&b, "a") == Some(MemberState::Alive) && real.status("a") == "alive"
+    })
+    .await;
     for agent in [&real, &other] {
         assert_eq!(agent.errors(), Vec::<String>::new());
         assert!(!agent.log().contains("query reply ID mismatch"));
@@ -80,25 +94,53 @@ fn query_from_serf(serf: &SerfAgent) {
         assert_eq!(lines, expected, "{options:?}");
     }
     let output = serf.call(&["reachability"]);
-    assert!(output.contains("Successfully contacted all live nodes"), "{output}");
+    assert!(
+        output.contains("Successfully contacted all live nodes"),
+        "{output}"
+    );
 }
 
 async fn query_from_agent(agent: &Agent, results: &mut UnboundedReceiver<serf::Event>) {
     let timeout = Some(Duration::from_millis(500));
     let tags = BTreeMap::from([("role".to_owned(), "^(d|w)[[:alpha:]]+$".to_owned())]);
-    let query = Query { tags, ack: true, relay: 2, timeout, ..Query::new("uptime", "y") };
-    let expected =
-        ["ack of other", "ack of real", "other: answer of other to y", "real: answer of real to y"];
+    let query = Query {
+        tags,
+        ack: true,
+        relay: 2,
+        timeout,
+        ..Query::new("uptime", "y")
+    };
+    let expected = [
+        "ack of other",
+        "ack of real",
+        "other: answer of other to y",
+        "real: answer of real to y",
+    ];
     assert_eq!(run_query(agent, results, query).await, expected);
-    let query = Query { nodes: vec![NodeName::new("a").unwrap()], timeout, ..Query::new("uptime", "z") };
-    assert_eq!(run_query(agent, results, query).await, ["a: answer of a to z"]);
-    let query = Query { timeout, ack: true, ..Query::new("_serf_ping", "") };
+    let query = Query {
+        nodes: vec![NodeName::new("a").unwrap()],
+        timeout,
+        ..Query::new("uptime", "z")
+    };
+    assert_eq!(
+        run_query(agent, results, query).await,
+        ["a: answer of a to z"]
+    );
+    let query = Query {
+        timeout,
+        ack: true,
+        ..Query::new("_serf_ping", "")
+    };
     let expected = ["ack of a", "ack of b", "ack of other", "ack of real"];
     assert_eq!(run_query(agent, results, query).await, expected);
 }
 
 /// Responds to received queries. Forwards the results of own queries.
-async fn respond(agent: Agent, mut events: UnboundedReceiver<Event>, results: UnboundedSender<serf::Event>) {
+async fn respond(
+    agent: Agent,
+    mut events: UnboundedReceiver<Event>,
+    results: UnboundedSender<serf::Event>,
+) {
     while let Some(event) = events.recv().await {
         match event {
             Event::Serf(serf::Event::Query(query)) => {
@@ -115,20 +157,39 @@ async fn respond(agent: Agent, mut events: UnboundedReceiver<Event>, results: Un
 }
 
 /// Sends a query and returns the acknowledgements and responses, sorted.
-async fn run_query(agent: &Agent, results: &mut UnboundedReceiver<serf::Event>, query: Query) -> Vec<String> {
+async fn run_query(
+    agent: &Agent,
+    results: &mut UnboundedReceiver<serf::Event>,
+    query: Query,
+) -> Vec<String> {
     let id = agent.query(query).await.unwrap();
     let mut replies = Vec::new();
     loop {
-        match timeout(Duration::from_secs(5), results.recv()).await.unwrap().unwrap() {
+        match timeout(Duration::from_secs(5), results.recv())
+            .await
+            .unwrap()
+            .unwrap()
+        {
             serf::Event::QueryAck { query, from } => {
                 assert_eq!(query, id);
                 replies.push(format!("ack of {from}"));
             }
-            serf::Event::QueryResponse { query, from, payload } => {
+            serf::Event::QueryResponse {
+                query,
+                from,
+                payload,
+            } => {
                 assert_eq!(query, id);
-                replies.push(format!("{from}: {}", String::from_utf8_lossy(&payload).trim()));
+                replies.push(format!(
+                    "{from}: {}",
+                    String::from_utf8_lossy(&payload).trim()
+                ));
             }
-            serf::Event::QueryFinished { query, acks, responses } => {
+            serf::Event::QueryFinished {
+                query,
+                acks,
+                responses,
+            } => {
                 assert_eq!((query, acks + responses), (id, replies.len()));
                 replies.sort();
                 return replies;

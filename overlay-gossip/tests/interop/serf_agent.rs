@@ -20,7 +20,11 @@ impl SerfAgent {
         let log_file = std::env::temp_dir().join(file_name);
         let log = File::create(&log_file).unwrap();
         let child = Command::new("serf")
-            .args(["agent", &format!("-node={name}"), &format!("-bind={ip}:7946")])
+            .args([
+                "agent",
+                &format!("-node={name}"),
+                &format!("-bind={ip}:7946"),
+            ])
             .args([&format!("-rpc-addr={rpc_addr}"), "-log-level=info"])
             .args(args)
             .stdin(Stdio::null())
@@ -31,13 +35,21 @@ impl SerfAgent {
             let _ = std::fs::remove_file(&log_file);
             return None;
         };
-        Some(Self { child, rpc_addr, log_file, addr: format!("{ip}:7946").parse().unwrap() })
+        Some(Self {
+            child,
+            rpc_addr,
+            log_file,
+            addr: format!("{ip}:7946").parse().unwrap(),
+        })
     }
 
     /// Runs a command of the `serf` program for this agent and returns its output, with errors.
     pub(crate) fn call(&self, args: &[&str]) -> String {
         let mut command = Command::new("serf");
-        command.arg(args[0]).arg(format!("-rpc-addr={}", self.rpc_addr)).args(&args[1..]);
+        command
+            .arg(args[0])
+            .arg(format!("-rpc-addr={}", self.rpc_addr))
+            .args(&args[1..]);
         let output = command.output().unwrap();
         String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
     }
@@ -45,13 +57,19 @@ impl SerfAgent {
     /// The line of `serf members` about a node.
     pub(crate) fn member(&self, name: &str) -> String {
         let members = self.call(&["members"]);
-        let line = members.lines().find(|line| line.split_whitespace().next() == Some(name));
+        let line = members
+            .lines()
+            .find(|line| line.split_whitespace().next() == Some(name));
         line.unwrap_or_default().to_owned()
     }
 
     /// The state of a node in `serf members`, or `absent`.
     pub(crate) fn status(&self, name: &str) -> String {
-        self.member(name).split_whitespace().nth(2).unwrap_or("absent").to_owned()
+        self.member(name)
+            .split_whitespace()
+            .nth(2)
+            .unwrap_or("absent")
+            .to_owned()
     }
 
     pub(crate) fn log(&self) -> String {
@@ -72,9 +90,15 @@ impl SerfAgent {
             "crc",
         ];
         let log = self.log();
-        let lines = log.lines().filter(|line| line.contains("[ERR]") || line.contains("[WARN]"));
+        let lines = log
+            .lines()
+            .filter(|line| line.contains("[ERR]") || line.contains("[WARN]"));
         lines
-            .filter(|line| ERRORS.iter().any(|error| line.to_lowercase().contains(error)))
+            .filter(|line| {
+                ERRORS
+                    .iter()
+                    .any(|error| line.to_lowercase().contains(error))
+            })
             .map(str::to_owned)
             .collect()
     }

@@ -4,10 +4,12 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use overlay_gossip::serf::{Options, Query, QueryError, QueryId, ReceivedQuery, ResponseError, Tags};
+use overlay_gossip::serf::{
+    Options, Query, QueryError, QueryId, ReceivedQuery, ResponseError, Tags,
+};
 use overlay_gossip::{
-    Action, Config, DialError, DialId, Event, Input, MemberState, Membership, NodeName, Output, Profile,
-    StreamId, serf,
+    Action, Config, DialError, DialId, Event, Input, MemberState, Membership, NodeName, Output,
+    Profile, StreamId, serf,
 };
 
 pub struct Cluster {
@@ -29,16 +31,32 @@ impl Cluster {
             config.advertise = addr(i);
             let mut tags = Tags::new();
             tags.insert("role", *role).unwrap();
-            nodes.push(Membership::with_serf(config, Options { tags, ..Options::default() }, now, i as u64));
+            nodes.push(Membership::with_serf(
+                config,
+                Options {
+                    tags,
+                    ..Options::default()
+                },
+                now,
+                i as u64,
+            ));
         }
         let events = vec![Vec::new(); nodes.len()];
-        let mut cluster = Self { now, nodes, events, lost_responses: None, stopped: BTreeSet::new() };
+        let mut cluster = Self {
+            now,
+            nodes,
+            events,
+            lost_responses: None,
+            stopped: BTreeSet::new(),
+        };
         for i in 1..roles.len() {
             cluster.nodes[i].join(now, addr(0));
         }
         cluster.run(3000);
         for node in &cluster.nodes {
-            let alive = node.members().filter(|member| member.state == MemberState::Alive);
+            let alive = node
+                .members()
+                .filter(|member| member.state == MemberState::Alive);
             assert_eq!(alive.count(), roles.len());
         }
         cluster
@@ -50,7 +68,12 @@ impl Cluster {
         id
     }
 
-    pub fn respond(&mut self, i: usize, query: &ReceivedQuery, payload: &str) -> Result<(), ResponseError> {
+    pub fn respond(
+        &mut self,
+        i: usize,
+        query: &ReceivedQuery,
+        payload: &str,
+    ) -> Result<(), ResponseError> {
         let result = self.nodes[i].respond_to_query(self.now, query, payload.as_bytes());
         self.deliver_all();
         result
@@ -58,7 +81,13 @@ impl Cluster {
 
     /// Delivers a datagram from an unknown address.
     pub fn receive(&mut self, i: usize, payload: &[u8]) {
-        let _ = self.nodes[i].handle_input(self.now, Input::Datagram { from: addr(9), payload });
+        let _ = self.nodes[i].handle_input(
+            self.now,
+            Input::Datagram {
+                from: addr(9),
+                payload,
+            },
+        );
         self.deliver_all();
     }
 
@@ -133,12 +162,17 @@ impl Cluster {
                     let is_response = matches!(*transmit.payload, [8, 5, ..]);
                     let is_lost = is_response && self.lost_responses == Some((i, to));
                     if !is_lost && !self.stopped.contains(&to) {
-                        let input = Input::Datagram { from: addr(i), payload: &transmit.payload };
+                        let input = Input::Datagram {
+                            from: addr(i),
+                            payload: &transmit.payload,
+                        };
                         let _ = self.nodes[to].handle_input(self.now, input);
                     }
                 }
                 Output::Event(event) => self.events[i].push(event),
-                Output::Action(Action::Dial { id, to, payload, .. }) => {
+                Output::Action(Action::Dial {
+                    id, to, payload, ..
+                }) => {
                     self.dial(i, id, index(to), &payload);
                 }
                 Output::Action(Action::Reply { .. }) => {}
@@ -153,17 +187,30 @@ impl Cluster {
 
     fn dial(&mut self, i: usize, id: DialId, to: usize, payload: &[u8]) {
         if self.stopped.contains(&to) {
-            let refused = Input::DialFailed { id, error: DialError::Refused };
+            let refused = Input::DialFailed {
+                id,
+                error: DialError::Refused,
+            };
             let _ = self.nodes[i].handle_input(self.now, refused);
             return;
         }
-        let request = Input::Request { id: StreamId(0), from: addr(i), payload };
+        let request = Input::Request {
+            id: StreamId(0),
+            from: addr(i),
+            payload,
+        };
         let _ = self.nodes[to].handle_input(self.now, request);
         let mut transmits = Vec::new();
         while let Some(output) = self.nodes[to].poll_output() {
             match output {
                 Output::Action(Action::Reply { payload, .. }) => {
-                    let _ = self.nodes[i].handle_input(self.now, Input::Replied { id, payload: &payload });
+                    let _ = self.nodes[i].handle_input(
+                        self.now,
+                        Input::Replied {
+                            id,
+                            payload: &payload,
+                        },
+                    );
                 }
                 Output::Event(event) => self.events[to].push(event),
                 Output::Transmit(transmit) => transmits.push(transmit),
@@ -171,7 +218,10 @@ impl Cluster {
             }
         }
         for transmit in transmits {
-            let input = Input::Datagram { from: addr(to), payload: &transmit.payload };
+            let input = Input::Datagram {
+                from: addr(to),
+                payload: &transmit.payload,
+            };
             let _ = self.nodes[index(transmit.to)].handle_input(self.now, input);
         }
     }
@@ -186,6 +236,8 @@ pub fn addr(i: usize) -> SocketAddr {
 }
 
 fn index(addr: SocketAddr) -> usize {
-    let SocketAddr::V4(addr) = addr else { panic!("{addr} is not an address of the cluster") };
+    let SocketAddr::V4(addr) = addr else {
+        panic!("{addr} is not an address of the cluster")
+    };
     usize::from(addr.ip().octets()[3]) - 1
 }

@@ -14,7 +14,11 @@ fn events_queries_and_intents_work_after_messages_with_large_times() {
         let mut cluster = Cluster::new(&["x"; 3]);
         let ltime = [b"\xa5LTime\xcf".as_slice(), &time.to_be_bytes()].concat();
         for message in [
-            [b"\x08\x03\x83\xa4Name\xa1e\xa7Payload\xa1x".as_slice(), &ltime].concat(),
+            [
+                b"\x08\x03\x83\xa4Name\xa1e\xa7Payload\xa1x".as_slice(),
+                &ltime,
+            ]
+            .concat(),
             [b"\x08\x04\x83\xa4Name\xa1q\xa2ID\x05".as_slice(), &ltime].concat(),
             [b"\x08\x00\x82\xa4Node\xa2n1".as_slice(), &ltime].concat(),
             [b"\x08\x01\x82\xa4Node\xa2n7".as_slice(), &ltime].concat(),
@@ -24,10 +28,20 @@ fn events_queries_and_intents_work_after_messages_with_large_times() {
         cluster.run(2000);
         cluster.events.iter_mut().for_each(Vec::clear);
         for i in 0..100 {
-            cluster.nodes[0].send_event(cluster.now, "after", &[i], false).unwrap();
+            cluster.nodes[0]
+                .send_event(cluster.now, "after", &[i], false)
+                .unwrap();
             cluster.run(20);
         }
-        cluster.query(0, &Query { ack: true, ..Query::new("q", "") }).unwrap();
+        cluster
+            .query(
+                0,
+                &Query {
+                    ack: true,
+                    ..Query::new("q", "")
+                },
+            )
+            .unwrap();
         cluster.run(2000);
         for events in &cluster.events {
             let received = events.iter().filter(
@@ -49,7 +63,16 @@ fn a_query_is_received_once_however_many_others_arrive() {
     let query = |name: &[u8; 1], id: u16, ltime: u8| {
         let addr = b"\xa4Addr\xa4\x7f\0\0\x01\xa4Port\xcd\x1f\x0a";
         let (id, ltime) = (id.to_be_bytes(), [ltime]);
-        [b"\x08\x04\x85\xa4Name\xa1", &name[..], addr, b"\xa2ID\xcd", &id, b"\xa5LTime\xcc", &ltime].concat()
+        [
+            b"\x08\x04\x85\xa4Name\xa1",
+            &name[..],
+            addr,
+            b"\xa2ID\xcd",
+            &id,
+            b"\xa5LTime\xcc",
+            &ltime,
+        ]
+        .concat()
     };
     cluster.receive(0, &query(b"a", 7, 200));
     for id in 0..5000 {
@@ -63,7 +86,10 @@ fn a_query_is_received_once_however_many_others_arrive() {
     let received = cluster.received_queries(0);
     let count = |name: &str, id: &str| {
         let id = format!("id: {id} ");
-        received.iter().filter(|query| query.name == name && format!("{query:?}").contains(&id)).count()
+        received
+            .iter()
+            .filter(|query| query.name == name && format!("{query:?}").contains(&id))
+            .count()
     };
     assert_eq!((count("a", "7"), count("b", "8")), (1, 1));
     assert!(count("c", "9") <= 1);

@@ -17,11 +17,16 @@ fn matching_nodes_respond_once() {
     query.ack = true;
     let id = cluster.query(0, &query).unwrap();
     cluster.run(500);
-    let matching: Vec<usize> = (0..4).filter(|i| !cluster.received_queries(*i).is_empty()).collect();
+    let matching: Vec<usize> = (0..4)
+        .filter(|i| !cluster.received_queries(*i).is_empty())
+        .collect();
     assert_eq!(matching, [0, 1, 3]);
     for i in matching {
         let [received] = cluster.received_queries(i).try_into().unwrap();
-        assert_eq!((&*received.name, &*received.payload), ("uptime", b"in seconds".as_slice()));
+        assert_eq!(
+            (&*received.name, &*received.payload),
+            ("uptime", b"in seconds".as_slice())
+        );
         assert_eq!(received.from, Some(name(0)));
         cluster.respond(i, &received, "12").unwrap();
         cluster.respond(i, &received, "again").unwrap();
@@ -30,20 +35,39 @@ fn matching_nodes_respond_once() {
     assert_eq!(cluster.acks(0), ["n0", "n1", "n3"]);
     assert_eq!(cluster.responses(0), ["n0 12", "n1 12", "n3 12"]);
     cluster.run(5000);
-    let finished = Event::Serf(serf::Event::QueryFinished { query: id, acks: 3, responses: 3 });
-    assert_eq!(cluster.events[0].iter().filter(|event| **event == finished).count(), 1);
+    let finished = Event::Serf(serf::Event::QueryFinished {
+        query: id,
+        acks: 3,
+        responses: 3,
+    });
+    assert_eq!(
+        cluster.events[0]
+            .iter()
+            .filter(|event| **event == finished)
+            .count(),
+        1
+    );
     let received = cluster.received_queries(1).remove(0);
-    assert_eq!(cluster.respond(1, &received, "late"), Err(ResponseError::Late));
+    assert_eq!(
+        cluster.respond(1, &received, "late"),
+        Err(ResponseError::Late)
+    );
     assert!((0..4).all(|i| cluster.nodes[i].stats().malformed == 0));
 }
 
 #[test]
 fn a_query_with_names_reaches_only_these_nodes() {
     let mut cluster = Cluster::new(&["a", "b", "c"]);
-    let query = Query { nodes: vec![name(2), name(7)], ..Query::new("q", "") };
+    let query = Query {
+        nodes: vec![name(2), name(7)],
+        ..Query::new("q", "")
+    };
     cluster.query(1, &query).unwrap();
     cluster.run(500);
-    assert_eq!([0, 1, 2].map(|i| cluster.received_queries(i).len()), [0, 0, 1]);
+    assert_eq!(
+        [0, 1, 2].map(|i| cluster.received_queries(i).len()),
+        [0, 0, 1]
+    );
     let received = cluster.received_queries(2).remove(0);
     cluster.respond(2, &received, "me").unwrap();
     cluster.run(100);
@@ -55,11 +79,28 @@ fn a_query_with_names_reaches_only_these_nodes() {
 fn relayed_responses_arrive_if_direct_ones_are_lost() {
     let mut cluster = Cluster::new(&["x"; 6]);
     cluster.lost_responses = Some((5, 0));
-    cluster.query(0, &Query { ack: true, ..Query::new("q", "") }).unwrap();
+    cluster
+        .query(
+            0,
+            &Query {
+                ack: true,
+                ..Query::new("q", "")
+            },
+        )
+        .unwrap();
     cluster.run(1000);
     assert_eq!(cluster.acks(0).len(), 5);
     cluster.events.iter_mut().for_each(Vec::clear);
-    cluster.query(0, &Query { relay: 3, ack: true, ..Query::new("q", "") }).unwrap();
+    cluster
+        .query(
+            0,
+            &Query {
+                relay: 3,
+                ack: true,
+                ..Query::new("q", "")
+            },
+        )
+        .unwrap();
     cluster.run(1000);
     let received = cluster.received_queries(5).remove(0);
     cluster.respond(5, &received, "relayed").unwrap();
@@ -73,21 +114,48 @@ fn invalid_queries_and_responses_are_rejected() {
     let mut cluster = Cluster::new(&["x"]);
     for pattern in ["(", "(x{999}){999}"] {
         let tags = BTreeMap::from([("role".to_owned(), pattern.to_owned())]);
-        let result = cluster.query(0, &Query { tags, ..Query::new("q", "") });
-        assert!(matches!(result, Err(QueryError::Pattern { .. })), "{result:?}");
+        let result = cluster.query(
+            0,
+            &Query {
+                tags,
+                ..Query::new("q", "")
+            },
+        );
+        assert!(
+            matches!(result, Err(QueryError::Pattern { .. })),
+            "{result:?}"
+        );
     }
     let long = Query::new("q", vec![0; 1000]);
-    assert!(matches!(cluster.query(0, &long), Err(QueryError::TooLong { max: 1024, .. })));
+    assert!(matches!(
+        cluster.query(0, &long),
+        Err(QueryError::TooLong { max: 1024, .. })
+    ));
     let tags = (0..20).map(|i| (i.to_string(), String::new())).collect();
-    let result = cluster.query(0, &Query { tags, ..Query::new("q", "") });
-    assert_eq!(result, Err(QueryError::TooManyFilters { count: 20, max: 16 }));
+    let result = cluster.query(
+        0,
+        &Query {
+            tags,
+            ..Query::new("q", "")
+        },
+    );
+    assert_eq!(
+        result,
+        Err(QueryError::TooManyFilters { count: 20, max: 16 })
+    );
     for _ in 0..64 {
         cluster.query(0, &Query::new("q", "")).unwrap();
     }
-    assert_eq!(cluster.query(0, &Query::new("q", "")), Err(QueryError::TooManyQueries { running: 64 }));
+    assert_eq!(
+        cluster.query(0, &Query::new("q", "")),
+        Err(QueryError::TooManyQueries { running: 64 })
+    );
     let received = cluster.received_queries(0).remove(0);
     let result = cluster.respond(0, &received, &"x".repeat(1024));
-    assert!(matches!(result, Err(ResponseError::TooLong { .. })), "{result:?}");
+    assert!(
+        matches!(result, Err(ResponseError::TooLong { .. })),
+        "{result:?}"
+    );
     cluster.run(5000);
     cluster.query(0, &Query::new("q", "")).unwrap();
 }
@@ -115,7 +183,10 @@ fn nothing_is_sent_to_addresses_outside_the_cluster() {
     ]
     .concat();
     for (payload, ignored, malformed) in [(query, 1, 0), (relay, 2, 0), (intent, 2, 1)] {
-        let input = Input::Datagram { from: "192.168.1.1:7946".parse().unwrap(), payload: &payload };
+        let input = Input::Datagram {
+            from: "192.168.1.1:7946".parse().unwrap(),
+            payload: &payload,
+        };
         cluster.nodes[0].handle_input(cluster.now, input).unwrap();
         while let Some(output) = cluster.nodes[0].poll_output() {
             assert!(!matches!(output, Output::Transmit(_)), "{output:?}");

@@ -8,11 +8,17 @@ use crate::world::{World, joined, ms, name};
 
 #[test]
 fn a_silent_node_is_declared_dead_in_time() {
-    let three = detection_times(20, 3, Profile::Fast, MemberState::Dead, |w, i| w.power_off(i));
+    let three = detection_times(20, 3, Profile::Fast, MemberState::Dead, |w, i| {
+        w.power_off(i)
+    });
     assert!(three[10] <= ms(2500) && three[19] <= ms(3500), "{three:?}");
-    let ten = detection_times(10, 10, Profile::Fast, MemberState::Dead, |w, i| w.power_off(i));
+    let ten = detection_times(10, 10, Profile::Fast, MemberState::Dead, |w, i| {
+        w.power_off(i)
+    });
     assert!(ten[9] < ms(4000), "{ten:?}");
-    let lan = detection_times(4, 10, Profile::Lan, MemberState::Dead, |w, i| w.power_off(i));
+    let lan = detection_times(4, 10, Profile::Lan, MemberState::Dead, |w, i| {
+        w.power_off(i)
+    });
     assert!(lan[3] < ms(12_000), "{lan:?}");
 }
 
@@ -41,14 +47,21 @@ fn reports_of_refused_connections_are_evidence_that_a_running_node_refutes() {
     assert!(world.run_until(ms(1000), is_dead).is_some());
     let mut events = world.events(0).iter().chain(world.events(1));
     assert!(events.any(|(_, event)| {
-        matches!(event, Event::MemberDead { evidence: Evidence::ConnectionRefused { reports: 2 }, .. })
+        matches!(
+            event,
+            Event::MemberDead {
+                evidence: Evidence::ConnectionRefused { reports: 2 },
+                ..
+            }
+        )
     }));
 }
 
 #[test]
 fn a_leaving_node_is_not_declared_dead() {
-    let times =
-        detection_times(10, 5, Profile::Fast, MemberState::Left, |w, i| w.with(i, |m, now| m.leave(now)));
+    let times = detection_times(10, 5, Profile::Fast, MemberState::Left, |w, i| {
+        w.with(i, |m, now| m.leave(now))
+    });
     assert!(times[9] < ms(1500), "{times:?}");
 }
 
@@ -59,10 +72,15 @@ fn nodes_that_leave_together_are_not_declared_dead_when_datagrams_are_lost() {
         let mut world = joined(seed, 20, Profile::Fast);
         world.network.loss = 0.05;
         (0..4).for_each(|i| world.with(i, |m, now| m.leave(now)));
-        assert!(world.run_until(ms(20_000), |w| (0..4).all(|i| w.membership(i).has_left())).is_some());
+        assert!(
+            world
+                .run_until(ms(20_000), |w| (0..4).all(|i| w.membership(i).has_left()))
+                .is_some()
+        );
         (0..4).for_each(|i| world.power_off(i));
         world.run_for(ms(30_000));
-        let have_left = (4..20).all(|i| (0..4).all(|j| world.state(i, j) == Some(MemberState::Left)));
+        let have_left =
+            (4..20).all(|i| (0..4).all(|j| world.state(i, j) == Some(MemberState::Left)));
         assert!(have_left, "seed {seed}");
     }
 }
@@ -99,9 +117,15 @@ fn a_paused_process_does_not_declare_others_dead_when_it_continues() {
             world.run_for(ms(15_000));
         }
         for (i, dead) in deaths(&world) {
-            assert!([name(0), name(1)].contains(&dead), "n{i} declares {dead} dead, seed {seed}");
+            assert!(
+                [name(0), name(1)].contains(&dead),
+                "n{i} declares {dead} dead, seed {seed}"
+            );
         }
-        assert!(world.run_until(ms(30_000), World::all_agree).is_some(), "seed {seed}");
+        assert!(
+            world.run_until(ms(30_000), World::all_agree).is_some(),
+            "seed {seed}"
+        );
     }
 }
 
@@ -138,7 +162,11 @@ fn detection_times(
         times.push(time.unwrap_or_else(|| panic!("not detected, seed {seed}")));
         for i in 0..victim {
             for j in 0..victim {
-                assert_ne!(world.state(i, j), Some(MemberState::Dead), "false death, seed {seed}");
+                assert_ne!(
+                    world.state(i, j),
+                    Some(MemberState::Dead),
+                    "false death, seed {seed}"
+                );
             }
         }
     }

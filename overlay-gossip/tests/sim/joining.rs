@@ -8,9 +8,13 @@ use crate::world::{World, joined, ms, name};
 
 #[test]
 fn nodes_that_join_at_the_same_time_soon_know_each_other() {
-    for (count, seeds, limit) in
-        [(3, 20, 1000), (10, 10, 2000), (50, 6, 2000), (100, 2, 2000), (300, 1, 3000)]
-    {
+    for (count, seeds, limit) in [
+        (3, 20, 1000),
+        (10, 10, 2000),
+        (50, 6, 2000),
+        (100, 2, 2000),
+        (300, 1, 3000),
+    ] {
         let mut longest = Duration::ZERO;
         for seed in 0..seeds {
             let mut world = World::new(seed, count, Profile::Lan);
@@ -36,13 +40,19 @@ fn a_partition_heals() {
         assert_eq!(rows.iter().filter(|row| row.stale).count(), 1, "{rows:?}");
         world.publish(5, "net", "b", Phase::Draining, "2");
         world.heal();
-        let time = world.run_until(ms(30_000), World::all_agree).unwrap_or_else(|| panic!("seed {seed}"));
+        let time = world
+            .run_until(ms(30_000), World::all_agree)
+            .unwrap_or_else(|| panic!("seed {seed}"));
         println!("agreed {time:?} after healing");
         let tables_agree = |w: &World| {
             let rows = w.rows(0, "net");
             rows == w.rows(5, "net") && rows.iter().all(|row| !row.stale)
         };
-        assert!(world.run_until(ms(5000), tables_agree).is_some(), "seed {seed}: {:?}", world.rows(0, "net"));
+        assert!(
+            world.run_until(ms(5000), tables_agree).is_some(),
+            "seed {seed}: {:?}",
+            world.rows(0, "net")
+        );
         assert!(world.rows(0, "net").iter().any(|row| row.value == "2"));
     }
 }
@@ -69,12 +79,23 @@ fn a_node_can_leave_and_rejoin_repeatedly_without_a_restart() {
     let mut world = joined(2, 5, Profile::Fast);
     for round in 0..3 {
         world.with(2, |m, now| m.leave(now));
-        assert!(world.run_until(ms(20_000), |w| w.membership(2).has_left()).is_some());
+        assert!(
+            world
+                .run_until(ms(20_000), |w| w.membership(2).has_left())
+                .is_some()
+        );
         world.run_for(ms(5000));
-        assert!([0, 1, 3, 4].into_iter().all(|i| world.state(i, 2) == Some(MemberState::Left)));
+        assert!(
+            [0, 1, 3, 4]
+                .into_iter()
+                .all(|i| world.state(i, 2) == Some(MemberState::Left))
+        );
         world.join(2, 0);
         let is_back = |w: &World| (0..5).all(|i| w.state(i, 2) == Some(MemberState::Alive));
-        assert!(world.run_until(ms(5000), is_back).is_some(), "round {round}");
+        assert!(
+            world.run_until(ms(5000), is_back).is_some(),
+            "round {round}"
+        );
     }
 }
 
@@ -105,7 +126,10 @@ fn a_node_refutes_a_suspicion_with_the_largest_incarnation() {
     let suspect = b"\x03\x83\xa4From\xa2n0\xabIncarnation\xce\xff\xff\xff\xff\xa4Node\xa2n2";
     let from = world.addr(0);
     for i in 0..3 {
-        let input = Input::Datagram { from, payload: suspect };
+        let input = Input::Datagram {
+            from,
+            payload: suspect,
+        };
         world.with(i, |m, now| m.handle_input(now, input)).unwrap();
     }
     world.run_for(ms(10_000));
@@ -121,7 +145,9 @@ fn the_seed_determines_a_simulation() {
         world.run_for(ms(10_000));
         world.power_off(3);
         world.run_for(ms(10_000));
-        let events: Vec<_> = (0..world.len()).flat_map(|i| world.events(i).to_vec()).collect();
+        let events: Vec<_> = (0..world.len())
+            .flat_map(|i| world.events(i).to_vec())
+            .collect();
         (world.traffic, format!("{events:?}"))
     };
     assert!(run(9) == run(9));

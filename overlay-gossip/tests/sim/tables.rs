@@ -26,10 +26,17 @@ fn a_record_is_distributed_within_50_ms() {
         let mut world = joined(seed, 3, Profile::Lan);
         world.join_network_all("net");
         world.run_for(ms(1000));
-        assert_eq!(world.membership(1).peers(&network_id("net")).len(), 3, "seed {seed}");
+        assert_eq!(
+            world.membership(1).peers(&network_id("net")).len(),
+            3,
+            "seed {seed}"
+        );
         world.publish(0, "net", "k", Phase::Ready, "v");
         let time = world.run_until(ms(250), |w| (0..3).all(|i| w.rows(i, "net").len() == 1));
-        assert!(time.is_some_and(|time| time < ms(50)), "{time:?}, seed {seed}");
+        assert!(
+            time.is_some_and(|time| time < ms(50)),
+            "{time:?}, seed {seed}"
+        );
     }
 }
 
@@ -41,12 +48,27 @@ fn tables_agree_although_datagrams_are_lost() {
         world.join_network_all("net");
         for round in 0..20 {
             for i in 0..5 {
-                let phase = if round % 7 == 6 { Phase::Gone } else { Phase::Ready };
-                world.publish(i, "net", &format!("k{}", round % 3), phase, &round.to_string());
+                let phase = if round % 7 == 6 {
+                    Phase::Gone
+                } else {
+                    Phase::Ready
+                };
+                world.publish(
+                    i,
+                    "net",
+                    &format!("k{}", round % 3),
+                    phase,
+                    &round.to_string(),
+                );
             }
             world.run_for(ms(100));
         }
-        assert!(world.run_until(ms(20_000), |w| w.tables_agree("net")).is_some(), "seed {seed}");
+        assert!(
+            world
+                .run_until(ms(20_000), |w| w.tables_agree("net"))
+                .is_some(),
+            "seed {seed}"
+        );
     }
 }
 
@@ -56,9 +78,19 @@ fn a_thousand_records_reach_ten_nodes_within_a_second() {
     world.join_network_all("net");
     world.run_for(ms(1000));
     for k in 0..1000 {
-        world.publish(0, "net", &format!("endpoint-{k}"), Phase::Ready, &"x".repeat(60));
+        world.publish(
+            0,
+            "net",
+            &format!("endpoint-{k}"),
+            Phase::Ready,
+            &"x".repeat(60),
+        );
     }
-    let time = world.run_until(ms(5000), |w| (0..10).all(|i| w.rows(i, "net").len() == 1000)).unwrap();
+    let time = world
+        .run_until(ms(5000), |w| {
+            (0..10).all(|i| w.rows(i, "net").len() == 1000)
+        })
+        .unwrap();
     println!("1000 records at 10 nodes after {time:?}");
     assert!(time < ms(1000));
 }
@@ -75,7 +107,10 @@ fn records_are_suspended_or_removed_with_their_owner() {
     // The owner fails: its records are stale.
     world.power_off(3);
     world.run_for(ms(5000));
-    assert_eq!(world.rows(0, "net").iter().filter(|row| row.stale).count(), 2);
+    assert_eq!(
+        world.rows(0, "net").iter().filter(|row| row.stale).count(),
+        2
+    );
     assert_eq!(world.membership(0).peers(&network_id("net")).len(), 3);
     // The owner restarts: records that it does not publish again are removed after a while.
     world.start_node(3);
@@ -92,17 +127,34 @@ fn records_are_suspended_or_removed_with_their_owner() {
     assert!(rows.contains(&row("k", "new", false)), "{rows:?}");
     assert!(rows.contains(&row("old", "3", true)), "{rows:?}");
     world.run_for(ms(30_000));
-    assert_eq!(world.rows(0, "net").iter().filter(|row| row.owner == "n3").count(), 1);
+    assert_eq!(
+        world
+            .rows(0, "net")
+            .iter()
+            .filter(|row| row.owner == "n3")
+            .count(),
+        1
+    );
     // The owner leaves the cluster: its records are removed.
     world.with(3, |m, now| m.leave(now));
     world.run_for(ms(2000));
-    assert_eq!(world.rows(0, "net").iter().filter(|row| row.owner == "n3").count(), 0);
+    assert_eq!(
+        world
+            .rows(0, "net")
+            .iter()
+            .filter(|row| row.owner == "n3")
+            .count(),
+        0
+    );
     // The owner leaves the network: its records are removed there.
     world.leave_network(2, "net");
     world.run_for(ms(1000));
     assert_eq!(world.rows(0, "net").len(), 4);
     assert_eq!(world.rows(2, "net").len(), 0);
-    assert_eq!(world.membership(0).peers(&network_id("net")), vec![name(0), name(1)]);
+    assert_eq!(
+        world.membership(0).peers(&network_id("net")),
+        vec![name(0), name(1)]
+    );
 }
 
 #[test]
@@ -117,9 +169,16 @@ fn records_of_a_restarted_node_are_accepted_although_its_clock_was_set_back() {
     world.join(2, 0);
     world.publish(2, "net", "k2", Phase::Ready, "new");
     world.run_for(ms(20_000));
-    let rows: Vec<Row> = world.rows(0, "net").into_iter().filter(|row| row.owner == "n2").collect();
+    let rows: Vec<Row> = world
+        .rows(0, "net")
+        .into_iter()
+        .filter(|row| row.owner == "n2")
+        .collect();
     assert_eq!(rows.len(), 1, "{rows:?}");
-    assert_eq!((&*rows[0].key, &*rows[0].value, rows[0].stale), ("k2", "new", false));
+    assert_eq!(
+        (&*rows[0].key, &*rows[0].value, rows[0].stale),
+        ("k2", "new", false)
+    );
 }
 
 #[test]
@@ -127,14 +186,28 @@ fn a_phase_cannot_go_backwards() {
     let mut world = joined(1, 2, Profile::Fast);
     let network = network_id("net");
     world.publish(0, "net", "k", Phase::Draining, "v");
-    let key = RecordKey { network: &network, table: "t", key: "k" };
+    let key = RecordKey {
+        network: &network,
+        table: "t",
+        key: "k",
+    };
     let result = world.with(0, |m, now| m.publish(now, key, Phase::Ready, "v".into()));
-    assert_eq!(result, Err(PublishError::PhaseBackwards { from: Phase::Draining, to: Phase::Ready }));
+    assert_eq!(
+        result,
+        Err(PublishError::PhaseBackwards {
+            from: Phase::Draining,
+            to: Phase::Ready
+        })
+    );
     // A record that is gone can be created again.
     world.publish(0, "net", "k", Phase::Gone, "");
     world.publish(0, "net", "k", Phase::Starting, "again");
     world.run_for(ms(500));
-    assert_eq!(world.rows(1, "net"), [], "nodes outside the network store no records");
+    assert_eq!(
+        world.rows(1, "net"),
+        [],
+        "nodes outside the network store no records"
+    );
     world.join_network(1, "net");
     world.run_for(ms(200));
     assert_eq!(world.rows(1, "net").len(), 1);

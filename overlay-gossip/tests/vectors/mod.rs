@@ -20,10 +20,14 @@ pub struct Vector {
 impl Vector {
     /// All captured messages, sorted by name.
     pub fn all() -> Vec<Self> {
-        let files = fs::read_dir(directory()).unwrap().map(|entry| entry.unwrap().path());
-        let files = files.filter(|file| file.extension().is_some_and(|extension| extension == "hex"));
-        let mut all: Vec<Self> =
-            files.map(|file| Self::load(file.file_stem().unwrap().to_str().unwrap())).collect();
+        let files = fs::read_dir(directory())
+            .unwrap()
+            .map(|entry| entry.unwrap().path());
+        let files =
+            files.filter(|file| file.extension().is_some_and(|extension| extension == "hex"));
+        let mut all: Vec<Self> = files
+            .map(|file| Self::load(file.file_stem().unwrap().to_str().unwrap()))
+            .collect();
         all.sort_by(|a, b| a.name.cmp(&b.name));
         all
     }
@@ -31,9 +35,18 @@ impl Vector {
     pub fn load(name: &str) -> Self {
         let text = fs::read_to_string(directory().join(format!("{name}.hex"))).unwrap();
         let lines = text.lines().filter(|line| !line.starts_with('#'));
-        let digits: Vec<u32> = lines.flat_map(str::chars).filter_map(|c| c.to_digit(16)).collect();
-        let payload = digits.chunks(2).map(|pair| u8::try_from(pair[0] * 16 + pair[1]).unwrap()).collect();
-        Self { name: name.to_owned(), payload }
+        let digits: Vec<u32> = lines
+            .flat_map(str::chars)
+            .filter_map(|c| c.to_digit(16))
+            .collect();
+        let payload = digits
+            .chunks(2)
+            .map(|pair| u8::try_from(pair[0] * 16 + pair[1]).unwrap())
+            .collect();
+        Self {
+            name: name.to_owned(),
+            payload,
+        }
     }
 
     /// The content as JSON.
@@ -47,12 +60,20 @@ impl Vector {
     }
 
     pub fn label(&self) -> &'static str {
-        if self.name.contains("label") { "blue" } else { "" }
+        if self.name.contains("label") {
+            "blue"
+        } else {
+            ""
+        }
     }
 
     /// The bytes of the key that encrypts it.
     pub fn key(&self) -> Option<Vec<u8>> {
-        let len = if self.name.starts_with("enc-") { 32 } else { 16 };
+        let len = if self.name.starts_with("enc-") {
+            32
+        } else {
+            16
+        };
         self.name.contains("enc").then(|| (0..len).collect())
     }
 }

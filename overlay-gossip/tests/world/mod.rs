@@ -68,7 +68,11 @@ impl World {
 
     /// A cluster whose nodes all know each other.
     pub fn connected(seed: u64, count: usize, profile: Profile) -> Self {
-        Self(sim::World::connected(seed, count, &Config::new(name(0), profile)))
+        Self(sim::World::connected(
+            seed,
+            count,
+            &Config::new(name(0), profile),
+        ))
     }
 
     pub fn membership(&self, node: usize) -> &Membership {
@@ -103,11 +107,15 @@ impl World {
     }
 
     pub fn join_network(&mut self, node: usize, network: &str) {
-        self.with(node, |membership, now| membership.join_network(now, &network_id(network)));
+        self.with(node, |membership, now| {
+            membership.join_network(now, &network_id(network))
+        });
     }
 
     pub fn leave_network(&mut self, node: usize, network: &str) {
-        self.with(node, |membership, now| membership.leave_network(now, &network_id(network)));
+        self.with(node, |membership, now| {
+            membership.leave_network(now, &network_id(network))
+        });
     }
 
     /// All nodes join a network.
@@ -119,7 +127,18 @@ impl World {
         let network = network_id(network);
         let value = Bytes::copy_from_slice(value.as_bytes());
         self.with(node, |membership, now| {
-            membership.publish(now, RecordKey { network: &network, table: "t", key }, phase, value).unwrap();
+            membership
+                .publish(
+                    now,
+                    RecordKey {
+                        network: &network,
+                        table: "t",
+                        key,
+                    },
+                    phase,
+                    value,
+                )
+                .unwrap();
         });
     }
 
@@ -144,7 +163,11 @@ impl World {
     pub fn published_rows(&self, network: &str) -> Vec<Row> {
         let mut rows = Vec::new();
         for node in 0..self.len() {
-            rows.extend(self.rows(node, network).into_iter().filter(|row| row.owner == format!("n{node}")));
+            rows.extend(
+                self.rows(node, network)
+                    .into_iter()
+                    .filter(|row| row.owner == format!("n{node}")),
+            );
         }
         rows.sort();
         rows
@@ -158,8 +181,14 @@ impl World {
 
     /// Whether each running node considers exactly the running nodes alive.
     pub fn all_agree(&self) -> bool {
-        let running: Vec<usize> = (0..self.len()).filter(|node| self.is_running(*node)).collect();
+        let running: Vec<usize> = (0..self.len())
+            .filter(|node| self.is_running(*node))
+            .collect();
         self.agree()
-            && running.iter().all(|i| running.iter().all(|j| self.state(*i, *j) == Some(MemberState::Alive)))
+            && running.iter().all(|i| {
+                running
+                    .iter()
+                    .all(|j| self.state(*i, *j) == Some(MemberState::Alive))
+            })
     }
 }

@@ -20,10 +20,23 @@ pub(crate) fn release_acquire_16() -> f64 {
         .map(|_| {
             let index = random(&mut state) % live.len();
             next += 1;
-            let old = live.get_mut(index).map(|old| std::mem::replace(old, owner(next)));
-            let request = AddressRequest { network: "n".into(), owner: owner(next), addr: None };
-            let release = Command::ReleaseOwner { owner: old.unwrap_or(Owner::Gateway) };
-            (release, Command::Acquire { requests: vec![request] })
+            let old = live
+                .get_mut(index)
+                .map(|old| std::mem::replace(old, owner(next)));
+            let request = AddressRequest {
+                network: "n".into(),
+                owner: owner(next),
+                addr: None,
+            };
+            let release = Command::ReleaseOwner {
+                owner: old.unwrap_or(Owner::Gateway),
+            };
+            (
+                release,
+                Command::Acquire {
+                    requests: vec![request],
+                },
+            )
         })
         .collect();
     let mut steps = steps.iter();
@@ -40,11 +53,19 @@ pub(crate) fn release_acquire_16() -> f64 {
 pub(crate) fn networks() -> f64 {
     let mut ipam = Ipam::default();
     let create: Vec<Command> = (0..65_536)
-        .map(|index| Command::CreateNetwork { network: format!("{index:025}").into(), subnets: vec![] })
+        .map(|index| Command::CreateNetwork {
+            network: format!("{index:025}").into(),
+            subnets: vec![],
+        })
         .collect();
     let mut create = create.iter();
-    let each =
-        nanos_per_call(65_536, || assert!(create.next().is_some_and(|create| ipam.apply(0, create).is_ok())));
+    let each = nanos_per_call(65_536, || {
+        assert!(
+            create
+                .next()
+                .is_some_and(|create| ipam.apply(0, create).is_ok())
+        )
+    });
     each * 65_536.0 / 1e6
 }
 
@@ -61,9 +82,20 @@ pub(crate) fn applies() -> f64 {
                 let network = network.unwrap_or_else(|| NetworkKey::new(""));
                 let old = million.live.get_mut(index);
                 let old = old.map(|old| std::mem::replace(old, owner(million.next)));
-                let release = Command::ReleaseOwner { owner: old.unwrap_or(Owner::Gateway) };
-                let request = AddressRequest { network, owner: owner(million.next), addr: None };
-                [release, Command::Acquire { requests: vec![request] }]
+                let release = Command::ReleaseOwner {
+                    owner: old.unwrap_or(Owner::Gateway),
+                };
+                let request = AddressRequest {
+                    network,
+                    owner: owner(million.next),
+                    addr: None,
+                };
+                [
+                    release,
+                    Command::Acquire {
+                        requests: vec![request],
+                    },
+                ]
             })
             .collect();
         let start = cpu_time();
@@ -101,7 +133,9 @@ pub(crate) fn restore_time() -> f64 {
         let start = cpu_time();
         let restored = black_box(Ipam::restore(&snapshot));
         let time = (cpu_time() - start) * 1e3;
-        assert!(restored.is_ok_and(|restored| restored.lease_count() == million.ipam.lease_count()));
+        assert!(
+            restored.is_ok_and(|restored| restored.lease_count() == million.ipam.lease_count())
+        );
         time
     })
 }
@@ -128,44 +162,95 @@ fn million_leases() -> Million {
     let mut ipam = ipam();
     for (index, name) in (0..).zip(&names) {
         create(&mut ipam, name, index);
-        let owners: Vec<Owner> = live.iter().skip(usize::from(index)).step_by(NETWORKS).cloned().collect();
+        let owners: Vec<Owner> = live
+            .iter()
+            .skip(usize::from(index))
+            .step_by(NETWORKS)
+            .cloned()
+            .collect();
         fill(&mut ipam, name, &owners);
     }
     let resident = (resident_pages() - before) * 4096.0 / ipam.lease_count() as f64;
-    Million { ipam, networks, live, next: 1_000_000, now: 0, resident }
+    Million {
+        ipam,
+        networks,
+        live,
+        next: 1_000_000,
+        now: 0,
+        resident,
+    }
 }
 
 /// With a short quarantine, so that it ends during the benchmark.
 fn ipam() -> Ipam {
-    let quarantine = QuarantineTimes { address_ms: 8, ..QuarantineTimes::default() };
-    Ipam::new(Config { quarantine, ..Config::default() }).unwrap_or_default()
+    let quarantine = QuarantineTimes {
+        address_ms: 8,
+        ..QuarantineTimes::default()
+    };
+    Ipam::new(Config {
+        quarantine,
+        ..Config::default()
+    })
+    .unwrap_or_default()
 }
 
 fn create(ipam: &mut Ipam, network: &str, index: u8) {
     let subnet = Some(v4((10 << 24) + (u32::from(index) << 16), 16));
-    let subnets = vec![SubnetRequest { subnet, ..SubnetRequest::default() }];
-    assert!(ipam.apply(0, &Command::CreateNetwork { network: network.into(), subnets }).is_ok());
+    let subnets = vec![SubnetRequest {
+        subnet,
+        ..SubnetRequest::default()
+    }];
+    assert!(
+        ipam.apply(
+            0,
+            &Command::CreateNetwork {
+                network: network.into(),
+                subnets
+            }
+        )
+        .is_ok()
+    );
 }
 
 fn fill(ipam: &mut Ipam, network: &str, owners: &[Owner]) {
     for owner in owners {
-        let request = AddressRequest { network: network.into(), owner: owner.clone(), addr: None };
-        assert!(ipam.apply(0, &Command::Acquire { requests: vec![request] }).is_ok());
+        let request = AddressRequest {
+            network: network.into(),
+            owner: owner.clone(),
+            addr: None,
+        };
+        assert!(
+            ipam.apply(
+                0,
+                &Command::Acquire {
+                    requests: vec![request]
+                }
+            )
+            .is_ok()
+        );
     }
 }
 
 /// An owner with a random id, as in a real cluster.
 fn owner(number: u64) -> Owner {
     let mut state = number.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
-    let digits = (0..24).map(|_| char::from_digit(u32::try_from(random(&mut state) % 36).unwrap_or(0), 36));
-    let text: String = std::iter::once(Some('0')).chain(digits).map(Option::unwrap_or_default).collect();
+    let digits =
+        (0..24).map(|_| char::from_digit(u32::try_from(random(&mut state) % 36).unwrap_or(0), 36));
+    let text: String = std::iter::once(Some('0'))
+        .chain(digits)
+        .map(Option::unwrap_or_default)
+        .collect();
     Owner::Task(text.into())
 }
 
 /// Resident memory of the process in pages.
 fn resident_pages() -> f64 {
     let statm = fs::read_to_string("/proc/self/statm").unwrap_or_default();
-    statm.split(' ').nth(1).and_then(|pages| pages.parse().ok()).unwrap_or(0.0)
+    statm
+        .split(' ')
+        .nth(1)
+        .and_then(|pages| pages.parse().ok())
+        .unwrap_or(0.0)
 }
 
 thread_local! {

@@ -47,9 +47,27 @@ const ROWS: [Row; 14] = [
         aim: 0.0,
         run: parts::release_allocate_v6,
     },
-    Row { what: "set/release_allocate/16_90_percent", unit: "ns", must: 0.0, aim: 0.0, run: parts::set_16 },
-    Row { what: "subnets/all_24_of_8", unit: "ms", must: 50.0, aim: 20.0, run: parts::all_subnets },
-    Row { what: "subnets/overlap_among_59000", unit: "ns", must: 300.0, aim: 120.0, run: parts::overlap },
+    Row {
+        what: "set/release_allocate/16_90_percent",
+        unit: "ns",
+        must: 0.0,
+        aim: 0.0,
+        run: parts::set_16,
+    },
+    Row {
+        what: "subnets/all_24_of_8",
+        unit: "ms",
+        must: 50.0,
+        aim: 20.0,
+        run: parts::all_subnets,
+    },
+    Row {
+        what: "subnets/overlap_among_59000",
+        unit: "ns",
+        must: 300.0,
+        aim: 120.0,
+        run: parts::overlap,
+    },
     Row {
         what: "ipam/release_acquire/16_90_percent",
         unit: "ns",
@@ -57,8 +75,20 @@ const ROWS: [Row; 14] = [
         aim: 0.0,
         run: cluster::release_acquire_16,
     },
-    Row { what: "ipam/networks/all_24_of_8", unit: "ms", must: 0.0, aim: 0.0, run: cluster::networks },
-    Row { what: "ipam/million/applies_per_s", unit: "k/s", must: 300.0, aim: 800.0, run: cluster::applies },
+    Row {
+        what: "ipam/networks/all_24_of_8",
+        unit: "ms",
+        must: 0.0,
+        aim: 0.0,
+        run: cluster::networks,
+    },
+    Row {
+        what: "ipam/million/applies_per_s",
+        unit: "k/s",
+        must: 300.0,
+        aim: 800.0,
+        run: cluster::applies,
+    },
     Row {
         what: "ipam/million/resident_per_lease",
         unit: "B",
@@ -73,8 +103,20 @@ const ROWS: [Row; 14] = [
         aim: 20.0,
         run: cluster::snapshot_size,
     },
-    Row { what: "ipam/million/snapshot", unit: "ms", must: 0.0, aim: 0.0, run: cluster::snapshot_time },
-    Row { what: "ipam/million/restore", unit: "ms", must: 500.0, aim: 200.0, run: cluster::restore_time },
+    Row {
+        what: "ipam/million/snapshot",
+        unit: "ms",
+        must: 0.0,
+        aim: 0.0,
+        run: cluster::snapshot_time,
+    },
+    Row {
+        what: "ipam/million/restore",
+        unit: "ms",
+        must: 500.0,
+        aim: 200.0,
+        run: cluster::restore_time,
+    },
 ];
 
 fn main() {
@@ -85,26 +127,68 @@ fn main() {
             times.push((row.run)());
         }
     }
-    results.iter_mut().for_each(|times| times.sort_by(f64::total_cmp));
+    results
+        .iter_mut()
+        .for_each(|times| times.sort_by(f64::total_cmp));
     let rows = ROWS.iter().zip(&results).map(|(row, times)| {
-        let [min, .., max] = times.as_slice() else { return (row, [0.0; 3]) };
-        (row, [times.get(ROUNDS / 2).copied().unwrap_or(*min), *min, *max])
+        let [min, .., max] = times.as_slice() else {
+            return (row, [0.0; 3]);
+        };
+        (
+            row,
+            [times.get(ROUNDS / 2).copied().unwrap_or(*min), *min, *max],
+        )
     });
     if std::env::args().any(|arg| arg == "--json") {
         let rows: Vec<String> = rows.map(|(row, numbers)| json(row, numbers)).collect();
-        println!(r#"{{"benchmark":"ipam","rounds":{ROUNDS},"rows":[{}]}}"#, rows.join(","));
+        println!(
+            r#"{{"benchmark":"ipam","rounds":{ROUNDS},"rows":[{}]}}"#,
+            rows.join(",")
+        );
     } else {
-        println!("{:38} {:>9} {:>9} {:>9}      {:>5} {:>5}", "", "median", "min", "max", "must", "aim");
-        for (Row { what, unit, must, aim, .. }, [median, min, max]) in rows {
-            let goal = if *must > 0.0 { format!("{must:5} {aim:5}") } else { String::new() };
+        println!(
+            "{:38} {:>9} {:>9} {:>9}      {:>5} {:>5}",
+            "", "median", "min", "max", "must", "aim"
+        );
+        for (
+            Row {
+                what,
+                unit,
+                must,
+                aim,
+                ..
+            },
+            [median, min, max],
+        ) in rows
+        {
+            let goal = if *must > 0.0 {
+                format!("{must:5} {aim:5}")
+            } else {
+                String::new()
+            };
             println!("{what:38} {median:9.1} {min:9.1} {max:9.1} {unit:4} {goal}");
         }
     }
 }
 
-fn json(Row { what, unit, must, aim, .. }: &Row, [median, min, max]: [f64; 3]) -> String {
-    let goal = if *must > 0.0 { format!(r#","must":{must},"aim":{aim}"#) } else { String::new() };
-    format!(r#"{{"what":"{what}","median":{median:.1},"min":{min:.1},"max":{max:.1},"unit":"{unit}"{goal}}}"#)
+fn json(
+    Row {
+        what,
+        unit,
+        must,
+        aim,
+        ..
+    }: &Row,
+    [median, min, max]: [f64; 3],
+) -> String {
+    let goal = if *must > 0.0 {
+        format!(r#","must":{must},"aim":{aim}"#)
+    } else {
+        String::new()
+    };
+    format!(
+        r#"{{"what":"{what}","median":{median:.1},"min":{min:.1},"max":{max:.1},"unit":"{unit}"{goal}}}"#
+    )
 }
 
 /// Nanoseconds per call in CPU time of the thread.

@@ -6,7 +6,9 @@ use std::{
 };
 
 use ipnet::{IpNet, Ipv4Net};
-use overlay_ipam::{AddrPool, AddressKind, NumberSet, PoolSpec, Quarantine, QuarantineClock, SubnetPool};
+use overlay_ipam::{
+    AddrPool, AddressKind, NumberSet, PoolSpec, Quarantine, QuarantineClock, SubnetPool,
+};
 
 use crate::{nanos_per_call, random};
 
@@ -23,11 +25,17 @@ pub(crate) fn release_allocate_8() -> f64 {
 }
 
 pub(crate) fn release_allocate_v6() -> f64 {
-    "fd00::/64".parse().map_or(f64::NAN, |net| release_allocate_of(net, 60_000, 300_000))
+    "fd00::/64"
+        .parse()
+        .map_or(f64::NAN, |net| release_allocate_of(net, 60_000, 300_000))
 }
 
 fn release_allocate(net: IpNet, percent: u32, times: u32) -> f64 {
-    release_allocate_of(net, (1_u32 << (net.max_prefix_len() - net.prefix_len())) / 100 * percent, times)
+    release_allocate_of(
+        net,
+        (1_u32 << (net.max_prefix_len() - net.prefix_len())) / 100 * percent,
+        times,
+    )
 }
 
 /// Releases a random address and allocates the next one. Released addresses are in quarantine for 8 steps.
@@ -39,9 +47,15 @@ fn release_allocate_of(net: IpNet, live: u32, times: u32) -> f64 {
         now_ms += 1;
         let index = random(&mut state) % live.len();
         if let Some(addr) = live.get_mut(index) {
-            let quarantine = Quarantine { free_at_ms: now_ms + 8, release_seq: now_ms };
+            let quarantine = Quarantine {
+                free_at_ms: now_ms + 8,
+                release_seq: now_ms,
+            };
             assert!(pool.release(*addr, AddressKind::Endpoint, Some(quarantine)));
-            pool.end_quarantines(&QuarantineClock { now_ms, acked_seq: 0 });
+            pool.end_quarantines(&QuarantineClock {
+                now_ms,
+                acked_seq: 0,
+            });
             *addr = pool.allocate().unwrap_or(*addr);
         }
     };
@@ -68,7 +82,10 @@ pub(crate) fn set_16() -> f64 {
 
 /// Milliseconds for the allocation of all /24 subnets of a /8.
 pub(crate) fn all_subnets() -> f64 {
-    let mut pool = SubnetPool::new(&[PoolSpec { base: v4(10 << 24, 8), subnet_len: 24 }]);
+    let mut pool = SubnetPool::new(&[PoolSpec {
+        base: v4(10 << 24, 8),
+        subnet_len: 24,
+    }]);
     let each = nanos_per_call(65_536, || {
         let net = pool.find_free(None, None, &[]);
         assert!(net.is_some_and(|net| pool.claim(net)));
@@ -87,7 +104,10 @@ pub(crate) fn overlap() -> f64 {
         .map(|_| {
             let number = random(&mut state);
             let at = u32::try_from(number % (1 << 24)).unwrap_or_default();
-            v4((10 << 24) + at, 20 + u8::try_from(number >> 30 & 7).unwrap_or_default())
+            v4(
+                (10 << 24) + at,
+                20 + u8::try_from(number >> 30 & 7).unwrap_or_default(),
+            )
         })
         .collect();
     let mut probe = probes.iter().cycle();

@@ -5,7 +5,8 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 
 use crate::{
-    IpVersion, NumberSet, Quarantine, QuarantineClock, Usage, addr_bits, quarantine::QuarantineQueue,
+    IpVersion, NumberSet, Quarantine, QuarantineClock, Usage, addr_bits,
+    quarantine::QuarantineQueue,
 };
 
 /// Allocates the addresses of a prefix. It searches from the last allocated address on, so a released address is
@@ -65,8 +66,11 @@ impl AddrPool {
         let net = net.trunc();
         let last = addr_bits::last_offset(net);
         // A sparse set needs memory only for used addresses, which matters for large IPv6 prefixes.
-        let new_set =
-            if matches!(net, IpNet::V6(_)) && last > 0xffff { NumberSet::sparse } else { NumberSet::new };
+        let new_set = if matches!(net, IpNet::V6(_)) && last > 0xffff {
+            NumberSet::sparse
+        } else {
+            NumberSet::new
+        };
         let mut pool = Self {
             net,
             used: new_set(last),
@@ -79,7 +83,10 @@ impl AddrPool {
         };
         if let Some(range) = range.filter(|range| pool.net.contains(range)) {
             let start = addr_bits::first(pool.net);
-            (pool.low, pool.high) = (addr_bits::first(range) - start, addr_bits::last(range) - start);
+            (pool.low, pool.high) = (
+                addr_bits::first(range) - start,
+                addr_bits::last(range) - start,
+            );
             pool.cursor = pool.low;
         }
         for offset in unassignable_offsets(pool.net) {
@@ -101,14 +108,22 @@ impl AddrPool {
 
     /// Allocates this address; returns whether it was free.
     pub fn claim(&mut self, addr: IpAddr) -> bool {
-        self.offset(addr).is_some_and(|offset| self.used.insert(offset))
+        self.offset(addr)
+            .is_some_and(|offset| self.used.insert(offset))
     }
 
     /// Releases an address, at once or with a quarantine; returns whether it was in use. For each kind, a quarantine
     /// must not end before the previous one.
     #[inline]
-    pub fn release(&mut self, addr: IpAddr, kind: AddressKind, quarantine: Option<Quarantine>) -> bool {
-        let Some(offset) = self.offset(addr).filter(|offset| self.is_in_use(*offset)) else { return false };
+    pub fn release(
+        &mut self,
+        addr: IpAddr,
+        kind: AddressKind,
+        quarantine: Option<Quarantine>,
+    ) -> bool {
+        let Some(offset) = self.offset(addr).filter(|offset| self.is_in_use(*offset)) else {
+            return false;
+        };
         self.release_offset(offset, kind, quarantine);
         true
     }
@@ -126,7 +141,8 @@ impl AddrPool {
 
     /// Whether the address is in use: neither free nor quarantined nor unassignable.
     pub fn contains(&self, addr: IpAddr) -> bool {
-        self.offset(addr).is_some_and(|offset| self.is_in_use(offset))
+        self.offset(addr)
+            .is_some_and(|offset| self.is_in_use(offset))
     }
 
     /// Counts the addresses by state.
@@ -147,14 +163,26 @@ impl AddrPool {
         let quarantined = self.quarantined.count() - over;
         let reserved = u128::from(self.unassignable);
         let in_use = capacity - free - quarantined - reserved;
-        Usage { subnet: self.net, capacity, in_use, quarantined, reserved, free, available }
+        Usage {
+            subnet: self.net,
+            capacity,
+            in_use,
+            quarantined,
+            reserved,
+            free,
+            available,
+        }
     }
 
     #[inline]
     pub(crate) fn allocate_offset(&mut self) -> Option<u128> {
         let offset = self.next_free()?;
         self.used.insert(offset);
-        self.cursor = if offset >= self.high { self.low } else { offset + 1 };
+        self.cursor = if offset >= self.high {
+            self.low
+        } else {
+            offset + 1
+        };
         Some(offset)
     }
 
@@ -171,7 +199,12 @@ impl AddrPool {
 
     /// Releases an offset that is in use.
     #[inline]
-    pub(crate) fn release_offset(&mut self, offset: u128, kind: AddressKind, quarantine: Option<Quarantine>) {
+    pub(crate) fn release_offset(
+        &mut self,
+        offset: u128,
+        kind: AddressKind,
+        quarantine: Option<Quarantine>,
+    ) {
         match quarantine {
             None => drop(self.used.remove(offset)),
             Some(quarantine) => {
@@ -210,8 +243,12 @@ impl AddrPool {
     #[inline]
     pub(crate) fn offset(&self, addr: IpAddr) -> Option<u128> {
         let offset = match (addr, self.net) {
-            (IpAddr::V4(addr), IpNet::V4(net)) => addr.to_bits().checked_sub(net.addr().to_bits())?.into(),
-            (IpAddr::V6(addr), IpNet::V6(net)) => addr.to_bits().checked_sub(net.addr().to_bits())?,
+            (IpAddr::V4(addr), IpNet::V4(net)) => {
+                addr.to_bits().checked_sub(net.addr().to_bits())?.into()
+            }
+            (IpAddr::V6(addr), IpNet::V6(net)) => {
+                addr.to_bits().checked_sub(net.addr().to_bits())?
+            }
             (IpAddr::V4(_), IpNet::V6(_)) | (IpAddr::V6(_), IpNet::V4(_)) => return None,
         };
         (offset <= self.used.last()).then_some(offset)
@@ -235,9 +272,14 @@ impl AddrPool {
 
     pub(crate) fn quarantines(&self) -> impl Iterator<Item = (AddressKind, u128, Quarantine)> {
         let [endpoint, virtual_] = &self.queues;
-        let endpoint =
-            endpoint.iter().map(|(offset, quarantine)| (AddressKind::Endpoint, offset, quarantine));
-        endpoint.chain(virtual_.iter().map(|(offset, quarantine)| (AddressKind::Virtual, offset, quarantine)))
+        let endpoint = endpoint
+            .iter()
+            .map(|(offset, quarantine)| (AddressKind::Endpoint, offset, quarantine));
+        endpoint.chain(
+            virtual_
+                .iter()
+                .map(|(offset, quarantine)| (AddressKind::Virtual, offset, quarantine)),
+        )
     }
 
     /// Quarantines that are not over: of each kind the oldest ones, at most `limit`.
@@ -246,7 +288,9 @@ impl AddrPool {
         clock: &QuarantineClock,
         limit: usize,
     ) -> impl Iterator<Item = (u128, Quarantine)> {
-        self.queues.iter().flat_map(move |queue| queue.pending(clock).take(limit))
+        self.queues
+            .iter()
+            .flat_map(move |queue| queue.pending(clock).take(limit))
     }
 
     /// The time at which the first quarantined address is free.
@@ -257,20 +301,27 @@ impl AddrPool {
 
     /// Whether [`end_quarantines`](Self::end_quarantines) would free an address.
     pub(crate) fn has_ended_quarantine(&self, clock: &QuarantineClock) -> bool {
-        self.queues.iter().any(|queue| queue.over(*clock).next().is_some())
+        self.queues
+            .iter()
+            .any(|queue| queue.over(*clock).next().is_some())
     }
 
     /// Whether this is the network, broadcast or anycast address.
     pub(crate) fn is_unassignable(&self, offset: u128) -> bool {
-        (self.unassignable > 0 && offset == 0) || (self.unassignable > 1 && offset == self.used.last())
+        (self.unassignable > 0 && offset == 0)
+            || (self.unassignable > 1 && offset == self.used.last())
     }
 
     /// Whether the used offsets are exactly the unassignable ones, `leased` and the quarantined ones, without overlap.
     pub(crate) fn is_consistent(&self, leased: impl Iterator<Item = u128>) -> bool {
         let mut rebuilt = Self::new(self.net, None);
-        leased.chain(self.quarantined_offsets()).all(|offset| rebuilt.claim_offset(offset))
+        leased
+            .chain(self.quarantined_offsets())
+            .all(|offset| rebuilt.claim_offset(offset))
             && rebuilt.used == self.used
-            && self.quarantined_offsets().all(|offset| self.quarantined.contains(offset))
+            && self
+                .quarantined_offsets()
+                .all(|offset| self.quarantined.contains(offset))
             && u128::try_from(self.quarantined_offsets().count()) == Ok(self.quarantined.count())
             && self.has_sorted_quarantines()
     }
@@ -285,7 +336,9 @@ impl AddrPool {
 
     #[inline]
     fn is_in_use(&self, offset: u128) -> bool {
-        self.used.contains(offset) && !self.quarantined.contains(offset) && !self.is_unassignable(offset)
+        self.used.contains(offset)
+            && !self.quarantined.contains(offset)
+            && !self.is_unassignable(offset)
     }
 }
 

@@ -19,7 +19,10 @@ use crate::{NumberSet, Quarantine, QuarantineClock, quarantine::QuarantineQueue}
 /// ```
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
-#[cfg_attr(feature = "serde", serde(from = "stored::StoredPool", into = "stored::StoredPool"))]
+#[cfg_attr(
+    feature = "serde",
+    serde(from = "stored::StoredPool", into = "stored::StoredPool")
+)]
 pub struct IdPool {
     first: u32,
     last: u32,
@@ -60,7 +63,9 @@ impl IdPool {
 
     /// Allocates the next free identifier, or returns `None` if all are in use.
     pub fn allocate(&mut self) -> Option<u32> {
-        let offset = self.used.next_fit(0, self.used.last(), (self.cursor - self.first).into())?;
+        let offset = self
+            .used
+            .next_fit(0, self.used.last(), (self.cursor - self.first).into())?;
         let id = self.first + u32::try_from(offset).ok()?;
         self.used.insert(offset);
         self.cursor = if id == self.last { self.first } else { id + 1 };
@@ -77,7 +82,11 @@ impl IdPool {
         if !(first..=last).contains(&id) {
             return Err(ClaimError::OutOfRange { id, first, last });
         }
-        if self.used.insert((id - first).into()) { Ok(()) } else { Err(ClaimError::InUse { id }) }
+        if self.used.insert((id - first).into()) {
+            Ok(())
+        } else {
+            Err(ClaimError::InUse { id })
+        }
     }
 
     /// Frees the identifier at once, even if it is in quarantine; returns whether it was in use.
@@ -121,12 +130,15 @@ impl IdPool {
 
     /// Whether the identifier is in quarantine.
     pub fn is_quarantined(&self, id: u32) -> bool {
-        self.quarantined.iter().any(|(quarantined, _)| quarantined == id)
+        self.quarantined
+            .iter()
+            .any(|(quarantined, _)| quarantined == id)
     }
 
     /// Whether the identifier is in use or in quarantine.
     pub fn contains(&self, id: u32) -> bool {
-        id.checked_sub(self.first).is_some_and(|offset| self.used.contains(offset.into()))
+        id.checked_sub(self.first)
+            .is_some_and(|offset| self.used.contains(offset.into()))
     }
 
     /// The number of identifiers in use or in quarantine.
@@ -135,12 +147,19 @@ impl IdPool {
     }
 
     fn free(&mut self, id: u32) -> bool {
-        id.checked_sub(self.first).is_some_and(|offset| self.used.remove(offset.into()))
+        id.checked_sub(self.first)
+            .is_some_and(|offset| self.used.remove(offset.into()))
     }
 
     fn between(first: u32, last: u32) -> Self {
         let last = last.max(first);
         let used = NumberSet::new((last - first).into());
-        Self { first, last, cursor: first, used, quarantined: QuarantineQueue::default() }
+        Self {
+            first,
+            last,
+            cursor: first,
+            used,
+            quarantined: QuarantineQueue::default(),
+        }
     }
 }

@@ -52,7 +52,11 @@ impl PrefixMap {
     /// All prefixes in order, IPv4 first.
     pub(crate) fn prefixes(&self) -> impl Iterator<Item = IpNet> {
         let v4 = self.v4.range_from(0).map(|(key, _)| v4_net(key));
-        v4.chain(self.v6.range_from(V6Key::default()).map(|(key, _)| v6_net(key)))
+        v4.chain(
+            self.v6
+                .range_from(V6Key::default())
+                .map(|(key, _)| v6_net(key)),
+        )
     }
 
     /// The entries that overlap `net`, in order.
@@ -61,7 +65,10 @@ impl PrefixMap {
             IpNet::V4(net) => {
                 let (first, last) = (net.network().to_bits(), net.broadcast().to_bits());
                 let key = v4_key(net);
-                let covering = self.v4.before(key).filter(|(before, _)| v4_last(*before) >= first);
+                let covering = self
+                    .v4
+                    .before(key)
+                    .filter(|(before, _)| v4_last(*before) >= first);
                 Overlapping::V4(Entries {
                     first: covering,
                     ..self.v4.range(key..=u64::from(last) << 8 | 0xff)
@@ -70,10 +77,17 @@ impl PrefixMap {
             IpNet::V6(net) => {
                 let key = v6_key(net);
                 let covering = self.v6.before(key).filter(|(before, _)| {
-                    before.first | u128::MAX.checked_shr(before.len.into()).unwrap_or(0) >= key.first
+                    before.first | u128::MAX.checked_shr(before.len.into()).unwrap_or(0)
+                        >= key.first
                 });
-                let end = V6Key { first: net.broadcast().to_bits(), len: u8::MAX };
-                Overlapping::V6(Entries { first: covering, ..self.v6.range(key..=end) })
+                let end = V6Key {
+                    first: net.broadcast().to_bits(),
+                    len: u8::MAX,
+                };
+                Overlapping::V6(Entries {
+                    first: covering,
+                    ..self.v6.range(key..=end)
+                })
             }
         }
     }
@@ -133,7 +147,10 @@ impl<K: Copy + Ord> SortedMap<K> {
         let at = self.lower_bound(key);
         let Some(chunk) = self.chunks.get_mut(at.chunk) else {
             self.firsts.push(key);
-            self.chunks.push(Chunk { keys: vec![key], values: vec![value] });
+            self.chunks.push(Chunk {
+                keys: vec![key],
+                values: vec![value],
+            });
             return;
         };
         chunk.keys.insert(at.entry, key);
@@ -146,8 +163,15 @@ impl<K: Copy + Ord> SortedMap<K> {
         if chunk.keys.len() > MAX_CHUNK_LEN {
             // Ascending insertion leaves full chunks behind.
             let is_last = at.entry + 1 == chunk.keys.len();
-            let middle = if is_last { at.entry } else { chunk.keys.len() / 2 };
-            let upper = Chunk { keys: chunk.keys.split_off(middle), values: chunk.values.split_off(middle) };
+            let middle = if is_last {
+                at.entry
+            } else {
+                chunk.keys.len() / 2
+            };
+            let upper = Chunk {
+                keys: chunk.keys.split_off(middle),
+                values: chunk.values.split_off(middle),
+            };
             if let Some(first) = upper.keys.first() {
                 self.firsts.insert(at.chunk + 1, *first);
                 self.chunks.insert(at.chunk + 1, upper);
@@ -177,7 +201,9 @@ impl<K: Copy + Ord> SortedMap<K> {
     }
 
     fn get(&self, key: K) -> Option<u32> {
-        self.at(self.lower_bound(key)).filter(|(found, _)| *found == key).map(|(_, value)| value)
+        self.at(self.lower_bound(key))
+            .filter(|(found, _)| *found == key)
+            .map(|(_, value)| value)
     }
 
     /// The last entry below the key.
@@ -187,25 +213,43 @@ impl<K: Copy + Ord> SortedMap<K> {
             Some(entry) => self.at(Position { chunk, entry }),
             None => {
                 let chunk = chunk.checked_sub(1)?;
-                self.at(Position { chunk, entry: self.chunks.get(chunk)?.keys.len().checked_sub(1)? })
+                self.at(Position {
+                    chunk,
+                    entry: self.chunks.get(chunk)?.keys.len().checked_sub(1)?,
+                })
             }
         }
     }
 
     fn range_from(&self, key: K) -> Entries<'_, K> {
-        Entries { map: self, first: None, next: self.lower_bound(key), end: None }
+        Entries {
+            map: self,
+            first: None,
+            next: self.lower_bound(key),
+            end: None,
+        }
     }
 
     fn range(&self, keys: RangeInclusive<K>) -> Entries<'_, K> {
         let (start, end) = keys.into_inner();
-        Entries { map: self, first: None, next: self.lower_bound(start), end: Some(end) }
+        Entries {
+            map: self,
+            first: None,
+            next: self.lower_bound(start),
+            end: Some(end),
+        }
     }
 
     /// The position of the first key that is at least `key`. It can be the end of a chunk.
     fn lower_bound(&self, key: K) -> Position {
-        let chunk = self.firsts.partition_point(|first| *first <= key).saturating_sub(1);
-        let entry =
-            self.chunks.get(chunk).map_or(0, |chunk| chunk.keys.partition_point(|found| *found < key));
+        let chunk = self
+            .firsts
+            .partition_point(|first| *first <= key)
+            .saturating_sub(1);
+        let entry = self
+            .chunks
+            .get(chunk)
+            .map_or(0, |chunk| chunk.keys.partition_point(|found| *found < key));
         Position { chunk, entry }
     }
 
@@ -226,18 +270,28 @@ impl<K: Copy + Ord> Iterator for Entries<'_, K> {
         let found = match self.map.at(at) {
             Some(found) => found,
             None => {
-                at = Position { chunk: at.chunk + 1, entry: 0 };
+                at = Position {
+                    chunk: at.chunk + 1,
+                    entry: 0,
+                };
                 self.map.at(at)?
             }
         };
-        self.next = Position { entry: at.entry + 1, ..at };
+        self.next = Position {
+            entry: at.entry + 1,
+            ..at
+        };
         Some(found).filter(|(key, _)| self.end.is_none_or(|end| *key <= end))
     }
 }
 
 impl<K> Default for SortedMap<K> {
     fn default() -> Self {
-        Self { firsts: Vec::new(), chunks: Vec::new(), len: 0 }
+        Self {
+            firsts: Vec::new(),
+            chunks: Vec::new(),
+            len: 0,
+        }
     }
 }
 
@@ -247,7 +301,9 @@ fn v4_key(net: Ipv4Net) -> u64 {
 
 fn v4_net(key: u64) -> IpNet {
     let [.., a, b, c, d, len] = key.to_be_bytes();
-    Ipv4Net::new([a, b, c, d].into(), len).unwrap_or_default().into()
+    Ipv4Net::new([a, b, c, d].into(), len)
+        .unwrap_or_default()
+        .into()
 }
 
 fn v4_last(key: u64) -> u32 {
@@ -256,11 +312,16 @@ fn v4_last(key: u64) -> u32 {
 }
 
 fn v6_key(net: Ipv6Net) -> V6Key {
-    V6Key { first: net.network().to_bits(), len: net.prefix_len() }
+    V6Key {
+        first: net.network().to_bits(),
+        len: net.prefix_len(),
+    }
 }
 
 fn v6_net(key: V6Key) -> IpNet {
-    Ipv6Net::new(key.first.into(), key.len).unwrap_or_default().into()
+    Ipv6Net::new(key.first.into(), key.len)
+        .unwrap_or_default()
+        .into()
 }
 
 /// A lower value makes `firsts` longer; a higher one makes insertions move more keys.

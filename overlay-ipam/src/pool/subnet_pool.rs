@@ -2,7 +2,9 @@
 
 use ipnet::IpNet;
 
-use crate::{IpVersion, NumberSet, PoolSpec, addr_bits, pool::prefix_map::PrefixMap, set::ranges::Ranges};
+use crate::{
+    IpVersion, NumberSet, PoolSpec, addr_bits, pool::prefix_map::PrefixMap, set::ranges::Ranges,
+};
 
 /// Disjoint subnets in use, and the pools from which new ones are allocated.
 ///
@@ -32,19 +34,30 @@ impl SubnetPool {
     /// No subnet is in use. Pools are searched in the order of their addresses, IPv4 first; a pool inside of another one
     /// is ignored, and so is one of length 0.
     pub fn new(pools: &[PoolSpec]) -> Self {
-        let mut pool = Self { pools: Vec::new(), used: PrefixMap::default(), exclusions: Default::default() };
+        let mut pool = Self {
+            pools: Vec::new(),
+            used: PrefixMap::default(),
+            exclusions: Default::default(),
+        };
         pool.set_pools(pools);
         pool
     }
 
     /// Replaces the pools; subnets in use stay.
     pub fn set_pools(&mut self, pools: &[PoolSpec]) {
-        let mut sorted: Vec<_> =
-            pools.iter().filter(|pool| pool.base.prefix_len() > 0).map(Pool::new).collect();
+        let mut sorted: Vec<_> = pools
+            .iter()
+            .filter(|pool| pool.base.prefix_len() > 0)
+            .map(Pool::new)
+            .collect();
         sorted.sort_by_key(|pool| pool.base);
         self.pools.clear();
         for pool in sorted {
-            if self.pools.last().is_none_or(|previous| !previous.base.contains(&pool.base)) {
+            if self
+                .pools
+                .last()
+                .is_none_or(|previous| !previous.base.contains(&pool.base))
+            {
                 self.pools.push(pool);
             }
         }
@@ -58,7 +71,11 @@ impl SubnetPool {
         self.exclusions = Default::default();
         let [v4, v6] = &mut self.exclusions;
         for net in nets {
-            let ranges = if matches!(net, IpNet::V4(_)) { &mut *v4 } else { &mut *v6 };
+            let ranges = if matches!(net, IpNet::V4(_)) {
+                &mut *v4
+            } else {
+                &mut *v6
+            };
             ranges.insert(addr_bits::first(net), addr_bits::last(net));
         }
     }
@@ -76,7 +93,9 @@ impl SubnetPool {
             for pool in &mut self.pools {
                 pool.unblock(net);
                 // A pool's subnet stays blocked as long as another part of it is in use.
-                let sibling = pool.parent(net).and_then(|parent| self.used.overlapping(parent).next());
+                let sibling = pool
+                    .parent(net)
+                    .and_then(|parent| self.used.overlapping(parent).next());
                 if let Some((sibling, _)) = sibling {
                     pool.block(sibling);
                 }
@@ -120,7 +139,10 @@ impl SubnetPool {
 
     /// The pool that contains the prefix.
     pub(crate) fn pool_of(&self, net: IpNet) -> Option<IpNet> {
-        self.pools.iter().map(|pool| pool.base).find(|base| base.contains(&net))
+        self.pools
+            .iter()
+            .map(|pool| pool.base)
+            .find(|base| base.contains(&net))
     }
 
     pub(crate) fn claim_for(&mut self, net: IpNet, network: u32) -> bool {
@@ -185,10 +207,19 @@ impl SubnetPool {
     /// The last address of an exclusion that overlaps the candidate.
     fn end_of_exclusion(&self, candidate: IpNet, avoid: &[IpNet]) -> Option<u128> {
         let [v4, v6] = &self.exclusions;
-        let ranges = if matches!(candidate, IpNet::V4(_)) { v4 } else { v6 };
-        ranges.end_of_overlap(addr_bits::first(candidate), addr_bits::last(candidate)).or_else(|| {
-            avoid.iter().find(|net| addr_bits::overlap(candidate, **net)).map(|net| addr_bits::last(*net))
-        })
+        let ranges = if matches!(candidate, IpNet::V4(_)) {
+            v4
+        } else {
+            v6
+        };
+        ranges
+            .end_of_overlap(addr_bits::first(candidate), addr_bits::last(candidate))
+            .or_else(|| {
+                avoid
+                    .iter()
+                    .find(|net| addr_bits::overlap(candidate, **net))
+                    .map(|net| addr_bits::last(*net))
+            })
     }
 }
 
@@ -214,13 +245,25 @@ struct Pool {
 impl Pool {
     fn new(spec: &PoolSpec) -> Self {
         let base = spec.base.trunc();
-        let subnet_len = spec.subnet_len.clamp(base.prefix_len(), base.max_prefix_len());
-        let pool = Self { base, subnet_len, blocked: NumberSet::new(0) };
-        Self { blocked: NumberSet::new(addr_bits::last_offset(base) >> pool.subnet_bits()), ..pool }
+        let subnet_len = spec
+            .subnet_len
+            .clamp(base.prefix_len(), base.max_prefix_len());
+        let pool = Self {
+            base,
+            subnet_len,
+            blocked: NumberSet::new(0),
+        };
+        Self {
+            blocked: NumberSet::new(addr_bits::last_offset(base) >> pool.subnet_bits()),
+            ..pool
+        }
     }
 
     fn without_blocked(&self) -> Self {
-        Self { blocked: NumberSet::new(self.blocked.last()), ..*self }
+        Self {
+            blocked: NumberSet::new(self.blocked.last()),
+            ..*self
+        }
     }
 
     fn block(&mut self, net: IpNet) {
@@ -239,7 +282,9 @@ impl Pool {
 
     /// The subnet of the pool that contains `net` and more.
     fn parent(&self, net: IpNet) -> Option<IpNet> {
-        let (first, _) = self.indices(net).filter(|_| net.prefix_len() > self.subnet_len)?;
+        let (first, _) = self
+            .indices(net)
+            .filter(|_| net.prefix_len() > self.subnet_len)?;
         Some(self.subnet(first))
     }
 

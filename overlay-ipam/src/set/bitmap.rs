@@ -27,7 +27,10 @@ impl Bitmap {
 
     /// An empty set for `0..=last`. Callers must not use higher numbers.
     pub(crate) fn new(last: u32) -> Self {
-        Self { leaf_len: index(last >> 6).min(63) + 1, ..Self::default() }
+        Self {
+            leaf_len: index(last >> 6).min(63) + 1,
+            ..Self::default()
+        }
     }
 
     #[inline]
@@ -42,7 +45,9 @@ impl Bitmap {
     /// Returns whether the number was absent.
     #[inline]
     pub(crate) fn insert(&mut self, n: u32) -> bool {
-        let Some(word) = self.word_mut(n >> 6).filter(|word| **word & bit(n) == 0) else { return false };
+        let Some(word) = self.word_mut(n >> 6).filter(|word| **word & bit(n) == 0) else {
+            return false;
+        };
         *word |= bit(n);
         if *word == u64::MAX {
             self.set_full(n >> 6);
@@ -54,8 +59,13 @@ impl Bitmap {
     /// Returns whether the number was a member.
     #[inline]
     pub(crate) fn remove(&mut self, n: u32) -> bool {
-        let word = self.leaves.get_mut(index(n >> 12)).and_then(|leaf| leaf.get_mut(index(n >> 6 & 63)));
-        let Some(word) = word.filter(|word| **word & bit(n) != 0) else { return false };
+        let word = self
+            .leaves
+            .get_mut(index(n >> 12))
+            .and_then(|leaf| leaf.get_mut(index(n >> 6 & 63)));
+        let Some(word) = word.filter(|word| **word & bit(n) != 0) else {
+            return false;
+        };
         let was_full = *word == u64::MAX;
         *word &= !bit(n);
         if was_full {
@@ -67,7 +77,9 @@ impl Bitmap {
 
     pub(crate) fn insert_range(&mut self, first: u32, last: u32) {
         for (number, mask) in masked_words(first, last) {
-            let Some(word) = self.word_mut(number) else { return };
+            let Some(word) = self.word_mut(number) else {
+                return;
+            };
             let added = mask & !*word;
             *word |= mask;
             if *word == u64::MAX {
@@ -92,7 +104,9 @@ impl Bitmap {
 
     /// The number of members in `first..=last`.
     pub(crate) fn count_range(&self, first: u32, last: u32) -> u32 {
-        masked_words(first, last).map(|(number, mask)| (self.word(number) & mask).count_ones()).sum()
+        masked_words(first, last)
+            .map(|(number, mask)| (self.word(number) & mask).count_ones())
+            .sum()
     }
 
     /// The lowest absent number that is at least `n`. It can be higher than the `last` of [`new`](Self::new).
@@ -143,7 +157,9 @@ impl Bitmap {
     #[inline]
     fn word(&self, number: u32) -> u64 {
         let leaf = self.leaves.get(index(number >> 6));
-        leaf.and_then(|leaf| leaf.get(index(number & 63))).copied().unwrap_or(0)
+        leaf.and_then(|leaf| leaf.get(index(number & 63)))
+            .copied()
+            .unwrap_or(0)
     }
 
     /// Allocates the leaf if necessary. `None` if the number is too high.
@@ -171,7 +187,9 @@ impl Bitmap {
     #[cold]
     fn set_full(&mut self, word: u32) {
         let (leaf, group) = (word >> 6, word >> 12);
-        let Some(words) = self.full_words.get_mut(index(leaf)) else { return };
+        let Some(words) = self.full_words.get_mut(index(leaf)) else {
+            return;
+        };
         *words |= bit(word);
         if *words == u64::MAX
             && let Some(leaves) = self.full_leaves.get_mut(index(group))
@@ -199,7 +217,8 @@ impl PartialEq for Bitmap {
     /// A leaf without members is equal to one that was never allocated.
     fn eq(&self, other: &Self) -> bool {
         let leaves = u32::try_from(self.leaves.len().max(other.leaves.len())).unwrap_or(u32::MAX);
-        self.count == other.count && (0..leaves << 6).all(|number| self.word(number) == other.word(number))
+        self.count == other.count
+            && (0..leaves << 6).all(|number| self.word(number) == other.word(number))
     }
 }
 
@@ -224,8 +243,16 @@ fn word_at(words: &[u64], number: u32) -> u64 {
 /// The indices of the words that contain `first..=last`, each with a mask of the bits in that range.
 fn masked_words(first: u32, last: u32) -> impl Iterator<Item = (u32, u64)> {
     (first >> 6..=last >> 6).map(move |number| {
-        let low = if number == first >> 6 { u64::MAX << (first & 63) } else { u64::MAX };
-        let high = if number == last >> 6 { u64::MAX >> (63 - (last & 63)) } else { u64::MAX };
+        let low = if number == first >> 6 {
+            u64::MAX << (first & 63)
+        } else {
+            u64::MAX
+        };
+        let high = if number == last >> 6 {
+            u64::MAX >> (63 - (last & 63))
+        } else {
+            u64::MAX
+        };
         (number, low & high)
     })
 }

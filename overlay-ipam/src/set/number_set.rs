@@ -25,9 +25,10 @@ impl NumberSet {
     /// An empty set for `0..=last`. `u128::MAX` itself cannot be a member.
     pub fn new(last: u128) -> Self {
         match u32::try_from(last) {
-            Ok(last) if last <= Bitmap::LAST => {
-                Self { last: last.into(), members: Members::Dense(Bitmap::new(last)) }
-            }
+            Ok(last) if last <= Bitmap::LAST => Self {
+                last: last.into(),
+                members: Members::Dense(Bitmap::new(last)),
+            },
             _ => Self::sparse(last),
         }
     }
@@ -40,7 +41,10 @@ impl NumberSet {
     /// assert_eq!(set.next_absent(7), Some((1 << 100) + 1));
     /// ```
     pub fn sparse(last: u128) -> Self {
-        Self { last: last.min(u128::MAX - 1), members: Members::Sparse(Ranges::default()) }
+        Self {
+            last: last.min(u128::MAX - 1),
+            members: Members::Sparse(Ranges::default()),
+        }
     }
 
     /// The highest number that can be a member.
@@ -157,8 +161,10 @@ impl NumberSet {
                 let mut ranges = Vec::new();
                 let mut next = bitmap.next_present(0);
                 while let Some(first) = next {
-                    let end =
-                        bitmap.next_absent(first).unwrap_or(Bitmap::LAST + 1).min(to_u32(self.last) + 1);
+                    let end = bitmap
+                        .next_absent(first)
+                        .unwrap_or(Bitmap::LAST + 1)
+                        .min(to_u32(self.last) + 1);
                     ranges.push((first.into(), u128::from(end) - 1));
                     next = bitmap.next_present(end);
                 }

@@ -66,14 +66,18 @@ impl Ranges {
 
     /// The last number of the last range that overlaps `first..=last`.
     pub(crate) fn end_of_overlap(&self, first: u128, last: u128) -> Option<u128> {
-        self.before(last).map(|(_, end)| end).filter(|end| *end >= first)
+        self.before(last)
+            .map(|(_, end)| end)
+            .filter(|end| *end >= first)
     }
 
     /// The number of members in `first..=last`.
     pub(crate) fn count_range(&self, first: u128, last: u128) -> u128 {
         let start = self.covering(first).map_or(first, |(start, _)| start);
         let overlapping = self.ranges.range(start..=last);
-        overlapping.map(|(from, to)| (*to).min(last) - (*from).max(first) + 1).sum()
+        overlapping
+            .map(|(from, to)| (*to).min(last) - (*from).max(first) + 1)
+            .sum()
     }
 
     fn covering(&self, n: u128) -> Option<(u128, u128)> {
@@ -82,6 +86,9 @@ impl Ranges {
 
     /// The last range that starts at or before `n`.
     fn before(&self, n: u128) -> Option<(u128, u128)> {
-        self.ranges.range(..=n).next_back().map(|(first, last)| (*first, *last))
+        self.ranges
+            .range(..=n)
+            .next_back()
+            .map(|(first, last)| (*first, *last))
     }
 }

@@ -47,7 +47,9 @@ impl Acks {
 
     /// Records an acknowledgement. Nodes that are not in the set are ignored.
     pub(crate) fn ack(&mut self, node: &OwnerKey, release_seq: u64) {
-        let Some(acked) = self.nodes.get_mut(node) else { return };
+        let Some(acked) = self.nodes.get_mut(node) else {
+            return;
+        };
         let before = *acked;
         if before < release_seq {
             *acked = release_seq;
@@ -58,7 +60,9 @@ impl Acks {
 
     pub(crate) fn is_consistent(&self) -> bool {
         let mut counts = BTreeMap::new();
-        self.nodes.values().for_each(|acked| *counts.entry(*acked).or_default() += 1);
+        self.nodes
+            .values()
+            .for_each(|acked| *counts.entry(*acked).or_default() += 1);
         counts == self.counts
     }
 

@@ -6,8 +6,8 @@ use std::{
 };
 
 use crate::{
-    AddrPool, AddressKind, AddressRequest, IpVersion, Ipam, IpamError, Lease, Owner, QuarantineClock, Reply,
-    addr_bits, state::leases::NewLease,
+    AddrPool, AddressKind, AddressRequest, IpVersion, Ipam, IpamError, Lease, Owner,
+    QuarantineClock, Reply, addr_bits, state::leases::NewLease,
 };
 
 /// Position of an address in a network.
@@ -30,7 +30,10 @@ trait Allocator {
 impl Ipam {
     pub(crate) fn acquire(&mut self, requests: &[AddressRequest]) -> Result<Reply, IpamError> {
         let generation = self.generation;
-        let mut transaction = Transaction { ipam: self, journal: Vec::with_capacity(requests.len()) };
+        let mut transaction = Transaction {
+            ipam: self,
+            journal: Vec::with_capacity(requests.len()),
+        };
         let mut leases = Vec::with_capacity(requests.len());
         for request in requests {
             if let Err(error) = transaction.acquire(request, &mut leases) {
@@ -48,7 +51,12 @@ impl Ipam {
         clock: QuarantineClock,
         requests: &[AddressRequest],
     ) -> Result<(), IpamError> {
-        let mut dry_run = DryRun { ipam: self, clock, pools: BTreeMap::new(), holders: BTreeMap::new() };
+        let mut dry_run = DryRun {
+            ipam: self,
+            clock,
+            pools: BTreeMap::new(),
+            holders: BTreeMap::new(),
+        };
         let mut checked = BTreeSet::new();
         for request in requests {
             let (id, _) = self.require(&request.network)?;
@@ -56,19 +64,26 @@ impl Ipam {
                 continue;
             }
             for position in allocate(&mut dry_run, id, request)?.into_iter().flatten() {
-                dry_run.holders.insert((id, position.subnet, position.offset), request.owner.clone());
+                dry_run.holders.insert(
+                    (id, position.subnet, position.offset),
+                    request.owner.clone(),
+                );
             }
         }
         Ok(())
     }
 
     fn has_lease(&self, id: u32, owner: &Owner) -> bool {
-        self.leases.pack(owner).is_some_and(|owner| self.leases.of_owner_in(id, owner).next().is_some())
+        self.leases
+            .pack(owner)
+            .is_some_and(|owner| self.leases.of_owner_in(id, owner).next().is_some())
     }
 
     fn holder_at(&self, network: u32, position: Position) -> Option<Owner> {
         let subnet = self.network(network)?.subnet_states.get(position.subnet)?;
-        self.leases.get(subnet.lease_at(position.offset)?).map(|entry| self.leases.owner(entry))
+        self.leases
+            .get(subnet.lease_at(position.offset)?)
+            .map(|entry| self.leases.owner(entry))
     }
 }
 
@@ -88,7 +103,11 @@ struct Change {
 }
 
 impl Transaction<'_> {
-    fn acquire(&mut self, request: &AddressRequest, leases: &mut Vec<Lease>) -> Result<(), IpamError> {
+    fn acquire(
+        &mut self,
+        request: &AddressRequest,
+        leases: &mut Vec<Lease>,
+    ) -> Result<(), IpamError> {
         let (id, _) = self.ipam.require(&request.network)?;
         if self.ipam.has_lease(id, &request.owner) {
             leases.extend(self.ipam.leases(&request.network, &request.owner));
@@ -101,15 +120,24 @@ impl Transaction<'_> {
         let generation = self.ipam.generation;
         for change in self.journal.iter_mut().skip(first_change) {
             let subnet = u16::try_from(change.position.subnet).unwrap_or(u16::MAX);
-            let lease = NewLease { network: id, subnet, offset: change.position.offset, generation };
+            let lease = NewLease {
+                network: id,
+                subnet,
+                offset: change.position.offset,
+                generation,
+            };
             let lease = self.ipam.insert_lease(&request.owner, lease);
             change.lease = Some(lease);
             let entry = self.ipam.leases.get(lease).zip(self.ipam.network(id));
-            leases.extend(entry.map(|(entry, network)| network.lease(entry, request.owner.clone())));
+            leases
+                .extend(entry.map(|(entry, network)| network.lease(entry, request.owner.clone())));
         }
         if let Some(network) = self.ipam.network(id) {
             let first_lease = leases.len() - (self.journal.len() - first_change);
-            network.sort_leases(&request.owner, leases.get_mut(first_lease..).unwrap_or_default());
+            network.sort_leases(
+                &request.owner,
+                leases.get_mut(first_lease..).unwrap_or_default(),
+            );
         }
         Ok(())
     }
@@ -122,7 +150,9 @@ impl Transaction<'_> {
                 if change.lease.is_some() {
                     subnet.remove_lease(offset, false);
                 }
-                subnet.pool.release_offset(offset, AddressKind::Endpoint, None);
+                subnet
+                    .pool
+                    .release_offset(offset, AddressKind::Endpoint, None);
                 subnet.pool.set_cursor(change.cursor);
             }
             if let Some(lease) = change.lease {
@@ -138,7 +168,14 @@ impl Allocator for Transaction<'_> {
     }
 
     fn pool(&mut self, network: u32, subnet: usize) -> Option<&mut AddrPool> {
-        Some(&mut self.ipam.network_mut(network)?.subnet_states.get_mut(subnet)?.pool)
+        Some(
+            &mut self
+                .ipam
+                .network_mut(network)?
+                .subnet_states
+                .get_mut(subnet)?
+                .pool,
+        )
     }
 
     fn holder(&self, network: u32, position: Position) -> Option<Owner> {
@@ -146,7 +183,12 @@ impl Allocator for Transaction<'_> {
     }
 
     fn allocated(&mut self, network: u32, position: Position, cursor: u128) {
-        self.journal.push(Change { network, position, cursor, lease: None });
+        self.journal.push(Change {
+            network,
+            position,
+            cursor,
+            lease: None,
+        });
     }
 }
 
@@ -167,14 +209,21 @@ impl Allocator for DryRun<'_> {
 
     fn pool(&mut self, network: u32, subnet: usize) -> Option<&mut AddrPool> {
         if !self.pools.contains_key(&(network, subnet)) {
-            let pool = self.ipam.network(network)?.pool_at(subnet, &self.clock)?.into_owned();
+            let pool = self
+                .ipam
+                .network(network)?
+                .pool_at(subnet, &self.clock)?
+                .into_owned();
             self.pools.insert((network, subnet), pool);
         }
         self.pools.get_mut(&(network, subnet))
     }
 
     fn holder(&self, network: u32, position: Position) -> Option<Owner> {
-        let in_batch = self.holders.get(&(network, position.subnet, position.offset)).cloned();
+        let in_batch = self
+            .holders
+            .get(&(network, position.subnet, position.offset))
+            .cloned();
         in_batch.or_else(|| self.ipam.holder_at(network, position))
     }
 
@@ -192,13 +241,22 @@ fn allocate(
         return Err(IpamError::FixedOwner { network, owner });
     }
     let named = match request.addr {
-        Some(addr) => Some((addr_bits::ip_version(addr), allocate_addr(allocator, id, request, addr)?)),
+        Some(addr) => Some((
+            addr_bits::ip_version(addr),
+            allocate_addr(allocator, id, request, addr)?,
+        )),
         None => None,
     };
     let mut positions = [None, None];
-    let ip_versions = allocator.ipam().network(id).map(|network| network.ip_versions()).unwrap_or_default();
+    let ip_versions = allocator
+        .ipam()
+        .network(id)
+        .map(|network| network.ip_versions())
+        .unwrap_or_default();
     for (position, ip_version) in positions.iter_mut().zip(ip_versions) {
-        let Some(ip_version) = ip_version else { continue };
+        let Some(ip_version) = ip_version else {
+            continue;
+        };
         *position = match named {
             Some((named_version, named)) if named_version == ip_version => Some(named),
             _ => match allocate_next(allocator, id, ip_version) {
@@ -220,11 +278,25 @@ fn allocate_addr(
     let network = request.network.clone();
     let position = allocator.ipam().network(id).and_then(|network| {
         let mut subnets = network.subnet_states.iter().enumerate();
-        subnets.find_map(|(subnet, state)| Some(Position { subnet, offset: state.offset(addr)? }))
+        subnets.find_map(|(subnet, state)| {
+            Some(Position {
+                subnet,
+                offset: state.offset(addr)?,
+            })
+        })
     });
     let Some(position) = position else {
-        let subnets = allocator.ipam().subnets(&network).iter().map(|subnet| subnet.net).collect();
-        return Err(IpamError::OutsideNetwork { network, addr, subnets });
+        let subnets = allocator
+            .ipam()
+            .subnets(&network)
+            .iter()
+            .map(|subnet| subnet.net)
+            .collect();
+        return Err(IpamError::OutsideNetwork {
+            network,
+            addr,
+            subnets,
+        });
     };
     if let Some(pool) = allocator.pool(id, position.subnet) {
         let cursor = pool.cursor();
@@ -234,25 +306,47 @@ fn allocate_addr(
         }
     }
     let holder = allocator.holder(id, position);
-    let quarantine = allocator.pool(id, position.subnet).and_then(|pool| pool.quarantine(position.offset));
+    let quarantine = allocator
+        .pool(id, position.subnet)
+        .and_then(|pool| pool.quarantine(position.offset));
     let next_free = next_free(allocator, id, addr_bits::ip_version(addr));
     Err(match (holder, quarantine) {
-        (Some(holder), _) => IpamError::InUse { network, addr, holder, next_free },
-        (None, Some(quarantine)) => {
-            IpamError::Quarantined { network, addr, free_at_ms: quarantine.free_at_ms, next_free }
-        }
+        (Some(holder), _) => IpamError::InUse {
+            network,
+            addr,
+            holder,
+            next_free,
+        },
+        (None, Some(quarantine)) => IpamError::Quarantined {
+            network,
+            addr,
+            free_at_ms: quarantine.free_at_ms,
+            next_free,
+        },
         (None, None) => {
-            let subnet = allocator.pool(id, position.subnet).map(|pool| pool.net()).unwrap_or_default();
+            let subnet = allocator
+                .pool(id, position.subnet)
+                .map(|pool| pool.net())
+                .unwrap_or_default();
             IpamError::Unassignable { addr, subnet }
         }
     })
 }
 
 /// Allocates the next free address of the first subnet that has one.
-fn allocate_next(allocator: &mut impl Allocator, id: u32, ip_version: IpVersion) -> Option<Position> {
-    let subnets = allocator.ipam().network(id).map_or(0, |network| network.subnets.len());
+fn allocate_next(
+    allocator: &mut impl Allocator,
+    id: u32,
+    ip_version: IpVersion,
+) -> Option<Position> {
+    let subnets = allocator
+        .ipam()
+        .network(id)
+        .map_or(0, |network| network.subnets.len());
     for subnet in 0..subnets {
-        let Some(pool) = pool_of_version(allocator, id, subnet, ip_version) else { continue };
+        let Some(pool) = pool_of_version(allocator, id, subnet, ip_version) else {
+            continue;
+        };
         let cursor = pool.cursor();
         if let Some(offset) = pool.allocate_offset() {
             let position = Position { subnet, offset };
@@ -265,7 +359,10 @@ fn allocate_next(allocator: &mut impl Allocator, id: u32, ip_version: IpVersion)
 
 /// The address that [`allocate_next`] would allocate.
 fn next_free(allocator: &mut impl Allocator, id: u32, ip_version: IpVersion) -> Option<IpAddr> {
-    let subnets = allocator.ipam().network(id).map_or(0, |network| network.subnets.len());
+    let subnets = allocator
+        .ipam()
+        .network(id)
+        .map_or(0, |network| network.subnets.len());
     (0..subnets).find_map(|subnet| {
         let pool = pool_of_version(allocator, id, subnet, ip_version)?;
         pool.next_free().map(|offset| pool.addr(offset))
@@ -278,7 +375,9 @@ fn pool_of_version(
     subnet: usize,
     ip_version: IpVersion,
 ) -> Option<&mut AddrPool> {
-    allocator.pool(id, subnet).filter(|pool| IpVersion::of(pool.net()) == ip_version)
+    allocator
+        .pool(id, subnet)
+        .filter(|pool| IpVersion::of(pool.net()) == ip_version)
 }
 
 fn exhausted(
@@ -289,10 +388,15 @@ fn exhausted(
 ) -> IpamError {
     let (mut in_use, mut quarantined, mut reserved, mut outside_range) = (0, 0, 0, 0);
     let mut free_at_ms = None;
-    let subnets = allocator.ipam().network(id).map_or(&[][..], |network| &network.subnet_states);
+    let subnets = allocator
+        .ipam()
+        .network(id)
+        .map_or(&[][..], |network| &network.subnet_states);
     let fixed_counts: Vec<u32> = subnets.iter().map(|subnet| subnet.fixed_count()).collect();
     for (subnet, fixed_count) in fixed_counts.into_iter().enumerate() {
-        let Some(pool) = pool_of_version(allocator, id, subnet, ip_version) else { continue };
+        let Some(pool) = pool_of_version(allocator, id, subnet, ip_version) else {
+            continue;
+        };
         let usage = pool.usage(&QuarantineClock::default());
         in_use += usage.in_use - u128::from(fixed_count);
         quarantined += usage.quarantined;

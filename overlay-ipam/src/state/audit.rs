@@ -16,10 +16,16 @@ use crate::{
 #[non_exhaustive]
 pub enum AuditError {
     #[error("{addr} in network {network} has more than one lease; one is that of {owner}")]
-    Holder { network: NetworkKey, addr: IpAddr, owner: Owner },
+    Holder {
+        network: NetworkKey,
+        addr: IpAddr,
+        owner: Owner,
+    },
     #[error("the address counts of {subnet} in network {network} do not add up to its capacity")]
     Count { network: NetworkKey, subnet: IpNet },
-    #[error("{addr} in network {network} is leased, but is a network, broadcast or anycast address")]
+    #[error(
+        "{addr} in network {network} is leased, but is a network, broadcast or anycast address"
+    )]
     Unassignable { network: NetworkKey, addr: IpAddr },
     #[error("{addr} is leased in network {network}, but is in none of its subnets")]
     Outside { network: NetworkKey, addr: IpAddr },
@@ -30,7 +36,11 @@ pub enum AuditError {
     #[error("the indices of networks and leases do not match the leases")]
     Index,
     #[error("generation {generation} of {owner} in network {network} was never assigned")]
-    Generation { network: NetworkKey, owner: Owner, generation: u64 },
+    Generation {
+        network: NetworkKey,
+        owner: Owner,
+        generation: u64,
+    },
     #[error("the subnet pool does not match the subnets of the networks")]
     Pool,
     #[error("the acknowledgements or exclusions of nodes are inconsistent")]
@@ -55,9 +65,14 @@ impl Ipam {
     pub fn audit(&self) -> Result<(), AuditError> {
         let mut lease_count = 0;
         for (key, id) in &self.network_ids {
-            let network = self.network(*id).filter(|network| network.key == *key).ok_or(AuditError::Index)?;
+            let network = self
+                .network(*id)
+                .filter(|network| network.key == *key)
+                .ok_or(AuditError::Index)?;
             if network.subnets.is_empty() || network.subnet_states.len() != network.subnets.len() {
-                return Err(AuditError::Gateway { network: key.clone() });
+                return Err(AuditError::Gateway {
+                    network: key.clone(),
+                });
             }
             for index in 0..network.subnets.len() {
                 lease_count += self.audit_subnet(*id, network, index)?;
@@ -77,9 +92,12 @@ impl Ipam {
 
     /// Returns the number of leases in the subnet.
     fn audit_subnet(&self, id: u32, network: &Network, index: usize) -> Result<usize, AuditError> {
-        let (Some(subnet), Some(state)) = (network.subnets.get(index), network.subnet_states.get(index))
+        let (Some(subnet), Some(state)) =
+            (network.subnets.get(index), network.subnet_states.get(index))
         else {
-            return Err(AuditError::Gateway { network: network.key.clone() });
+            return Err(AuditError::Gateway {
+                network: network.key.clone(),
+            });
         };
         let (mut count, mut fixed_count) = (0, 0);
         for lease in state.leases() {
@@ -91,15 +109,27 @@ impl Ipam {
             count += 1;
             fixed_count += usize::from(entry.is_fixed());
         }
-        let gateway = state.offset(subnet.gateway).and_then(|offset| state.lease_at(offset));
-        let gateway = gateway.and_then(|lease| self.leases.get(lease)).map(|entry| self.leases.owner(entry));
+        let gateway = state
+            .offset(subnet.gateway)
+            .and_then(|offset| state.lease_at(offset));
+        let gateway = gateway
+            .and_then(|lease| self.leases.get(lease))
+            .map(|entry| self.leases.owner(entry));
         if gateway != Some(Owner::Gateway) || subnet.net != state.net() {
-            return Err(AuditError::Gateway { network: network.key.clone() });
+            return Err(AuditError::Gateway {
+                network: network.key.clone(),
+            });
         }
         let usage = state.usage(&self.clock);
         let sum = usage.in_use + usage.quarantined + usage.reserved + usage.free;
-        if !state.is_consistent(fixed_count) || sum != usage.capacity || usage.available > usage.free {
-            return Err(AuditError::Count { network: network.key.clone(), subnet: subnet.net });
+        if !state.is_consistent(fixed_count)
+            || sum != usage.capacity
+            || usage.available > usage.free
+        {
+            return Err(AuditError::Count {
+                network: network.key.clone(),
+                subnet: subnet.net,
+            });
         }
         Ok(count)
     }
@@ -120,18 +150,31 @@ impl Ipam {
             return Err(AuditError::Unassignable { network: key, addr });
         }
         if state.lease_at(offset) != Some(lease) {
-            return Err(AuditError::Holder { network: key, addr, owner });
+            return Err(AuditError::Holder {
+                network: key,
+                addr,
+                owner,
+            });
         }
         let generation = entry.generation;
         if generation > self.generation {
-            return Err(AuditError::Generation { network: key, owner, generation });
+            return Err(AuditError::Generation {
+                network: key,
+                owner,
+                generation,
+            });
         }
         let packed = self.leases.pack(&owner).ok_or(AuditError::Index)?;
         let leases = self.leases.of_owner_in(entry.network, packed);
         let ip_version = self.ip_version(entry);
-        let same_version = leases.filter(|(_, other)| self.ip_version(other) == ip_version).count();
+        let same_version = leases
+            .filter(|(_, other)| self.ip_version(other) == ip_version)
+            .count();
         if same_version > 1 && !owner.is_fixed() {
-            return Err(AuditError::DuplicateLease { network: key, owner });
+            return Err(AuditError::DuplicateLease {
+                network: key,
+                owner,
+            });
         }
         Ok(())
     }
@@ -143,12 +186,17 @@ impl Ipam {
                 count += 1;
                 let mut overlapping = self.subnet_pool.overlapping_networks(subnet.net);
                 if overlapping.next() != Some((subnet.net, *id)) || overlapping.next().is_some() {
-                    return Err(AuditError::Overlap { network: key.clone(), subnet: subnet.net });
+                    return Err(AuditError::Overlap {
+                        network: key.clone(),
+                        subnet: subnet.net,
+                    });
                 }
             }
         }
         let quarantined = self.quarantined_subnets.iter().all(|(net, _)| {
-            self.subnet_pool.overlapping_networks(net).eq(std::iter::once((net, NO_NETWORK)))
+            self.subnet_pool
+                .overlapping_networks(net)
+                .eq(std::iter::once((net, NO_NETWORK)))
         });
         // The pool is a set, so equal counts mean that it contains no other subnets.
         if quarantined
@@ -167,7 +215,10 @@ impl Ipam {
         for net in self.exclusions.values().flatten() {
             *exclusion_counts.entry(*net).or_insert(0) += 1;
         }
-        if self.has_valid_acks() && self.acks.is_consistent() && exclusion_counts == self.exclusion_counts {
+        if self.has_valid_acks()
+            && self.acks.is_consistent()
+            && exclusion_counts == self.exclusion_counts
+        {
             Ok(())
         } else {
             Err(AuditError::Nodes)
@@ -177,7 +228,10 @@ impl Ipam {
     /// Whether no acknowledgement is later than the last release, and the clock contains those of all nodes.
     pub(crate) fn has_valid_acks(&self) -> bool {
         self.acks.iter().all(|(_, acked)| acked <= self.release_seq)
-            && self.acks.acked_by_all().is_none_or(|acked| acked <= self.clock.acked_seq)
+            && self
+                .acks
+                .acked_by_all()
+                .is_none_or(|acked| acked <= self.clock.acked_seq)
             && self.clock.acked_seq <= self.release_seq
     }
 }

@@ -124,7 +124,11 @@ impl<'b> Reader<'b> {
     /// The number of following items, each of which needs at least one byte.
     pub(crate) fn count(&mut self) -> Result<usize, RestoreError> {
         let count = usize::try_from(self.number()?).unwrap_or(usize::MAX);
-        if count <= self.remaining() { Ok(count) } else { Err(RestoreError::Truncated) }
+        if count <= self.remaining() {
+            Ok(count)
+        } else {
+            Err(RestoreError::Truncated)
+        }
     }
 
     #[inline]
@@ -135,14 +139,20 @@ impl<'b> Reader<'b> {
     }
 
     pub(crate) fn array<const N: usize>(&mut self) -> Result<[u8; N], RestoreError> {
-        let (first, rest) = self.bytes.split_first_chunk().ok_or(RestoreError::Truncated)?;
+        let (first, rest) = self
+            .bytes
+            .split_first_chunk()
+            .ok_or(RestoreError::Truncated)?;
         self.bytes = rest;
         Ok(*first)
     }
 
     pub(crate) fn text(&mut self) -> Result<&'b str, RestoreError> {
         let count = self.count()?;
-        let (text, rest) = self.bytes.split_at_checked(count).ok_or(RestoreError::Truncated)?;
+        let (text, rest) = self
+            .bytes
+            .split_at_checked(count)
+            .ok_or(RestoreError::Truncated)?;
         self.bytes = rest;
         str::from_utf8(text).map_err(|_| RestoreError::Text)
     }
@@ -174,7 +184,10 @@ impl<'b> Reader<'b> {
         if offset > addr_bits::last_offset(net) {
             return Err(RestoreError::Number);
         }
-        Ok(addr_bits::to_addr(IpVersion::of(net), addr_bits::first(net).saturating_add(offset)))
+        Ok(addr_bits::to_addr(
+            IpVersion::of(net),
+            addr_bits::first(net).saturating_add(offset),
+        ))
     }
 }
 
@@ -188,7 +201,9 @@ mod tests {
         let mut writer = Writer::default();
         numbers.iter().for_each(|number| writer.wide(*number));
         let differences = [(3, 9), (9, 3), (0, u64::MAX), (u64::MAX, 0)];
-        differences.iter().for_each(|(number, previous)| writer.difference(*number, *previous));
+        differences
+            .iter()
+            .for_each(|(number, previous)| writer.difference(*number, *previous));
         let mut reader = Reader::new(&writer.bytes);
         for number in numbers {
             assert_eq!(reader.wide(), Ok(number));

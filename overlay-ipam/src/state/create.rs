@@ -5,8 +5,8 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 
 use crate::{
-    AddrPool, IpVersion, Ipam, IpamError, NetworkKey, Owner, OwnerKey, QuarantineClock, Reply, Subnet,
-    SubnetPool, SubnetRequest, addr_bits,
+    AddrPool, IpVersion, Ipam, IpamError, NetworkKey, Owner, OwnerKey, QuarantineClock, Reply,
+    Subnet, SubnetPool, SubnetRequest, addr_bits,
     state::{
         ipam::{NO_NETWORK, check_purpose},
         leases::NewLease,
@@ -50,10 +50,20 @@ impl Ipam {
         requests: &[SubnetRequest],
     ) -> Result<SubnetPlan, IpamError> {
         if self.network_ids.contains_key(network) {
-            return Err(IpamError::NetworkExists { network: network.clone() });
+            return Err(IpamError::NetworkExists {
+                network: network.clone(),
+            });
         }
         let default = [SubnetRequest::default()];
-        self.plan_subnets(clock, network, if requests.is_empty() { &default } else { requests })
+        self.plan_subnets(
+            clock,
+            network,
+            if requests.is_empty() {
+                &default
+            } else {
+                requests
+            },
+        )
     }
 
     /// Plans subnets for a new or existing network.
@@ -64,7 +74,9 @@ impl Ipam {
         requests: &[SubnetRequest],
     ) -> Result<SubnetPlan, IpamError> {
         if self.subnets(network).len() + requests.len() > usize::from(u16::MAX) {
-            return Err(IpamError::TooManySubnets { network: network.clone() });
+            return Err(IpamError::TooManySubnets {
+                network: network.clone(),
+            });
         }
         let pool = self.subnet_pool_at(clock);
         let mut plan = SubnetPlan::default();
@@ -81,14 +93,31 @@ impl Ipam {
             self.claim_subnet(id, subnet.net);
         }
         self.generation = self.generation.saturating_add(1);
-        let Some(network) = self.network_mut(id) else { return Vec::new() };
+        let Some(network) = self.network_mut(id) else {
+            return Vec::new();
+        };
         let before = network.subnets.len();
         network.subnets.extend(plan.subnets);
-        network.subnet_states.extend(plan.pools.into_iter().map(SubnetState::new));
+        network
+            .subnet_states
+            .extend(plan.pools.into_iter().map(SubnetState::new));
         let subnets = network.subnets.clone();
-        for FixedAddress { owner, subnet, offset } in plan.fixed {
+        for FixedAddress {
+            owner,
+            subnet,
+            offset,
+        } in plan.fixed
+        {
             let subnet = u16::try_from(before + subnet).unwrap_or(u16::MAX); // `plan_subnets` checks the number
-            self.insert_lease(&owner, NewLease { network: id, subnet, offset, generation: self.generation });
+            self.insert_lease(
+                &owner,
+                NewLease {
+                    network: id,
+                    subnet,
+                    offset,
+                    generation: self.generation,
+                },
+            );
         }
         subnets
     }
@@ -123,12 +152,15 @@ impl Ipam {
         let planned: Vec<IpNet> = plan.subnets.iter().map(|subnet| subnet.net).collect();
         let (ip_version, len) = match request.subnet {
             None => (request.ip_version(), None),
-            Some(any) if any.network().is_unspecified() => {
-                (Some(IpVersion::of(any)), Some(any.prefix_len()).filter(|len| *len > 0))
-            }
+            Some(any) if any.network().is_unspecified() => (
+                Some(IpVersion::of(any)),
+                Some(any.prefix_len()).filter(|len| *len > 0),
+            ),
             Some(named) => {
                 let net = named.trunc();
-                let overlapping = planned.iter().find(|planned| addr_bits::overlap(**planned, net));
+                let overlapping = planned
+                    .iter()
+                    .find(|planned| addr_bits::overlap(**planned, net));
                 let result = match overlapping {
                     Some(subnet) => Err(IpamError::SubnetOverlap {
                         requested: net,
@@ -144,7 +176,8 @@ impl Ipam {
                 };
             }
         };
-        pool.find_free(ip_version, len, &planned).ok_or_else(|| self.pools_exhausted(clock, ip_version, len))
+        pool.find_free(ip_version, len, &planned)
+            .ok_or_else(|| self.pools_exhausted(clock, ip_version, len))
     }
 
     /// Checks a subnet that was requested by name. It may contain `grown_from`, the subnet that it replaces.
@@ -160,13 +193,21 @@ impl Ipam {
             // A quarantined subnet can be requested by name.
             if let Some(holder) = self.network(id).filter(|_| id != NO_NETWORK) {
                 let network = holder.key.clone();
-                return Err(IpamError::SubnetOverlap { requested, network, subnet, next_free: None });
+                return Err(IpamError::SubnetOverlap {
+                    requested,
+                    network,
+                    subnet,
+                    next_free: None,
+                });
             }
         }
         match self.overlapping_exclusion(requested, grown_from) {
-            Some((node, route)) => {
-                Err(IpamError::RouteOverlap { requested, node: node.clone(), route, next_free: None })
-            }
+            Some((node, route)) => Err(IpamError::RouteOverlap {
+                requested,
+                node: node.clone(),
+                route,
+                next_free: None,
+            }),
             None => Ok(()),
         }
     }
@@ -178,7 +219,11 @@ impl Ipam {
         prefix_len: Option<u8>,
     ) -> IpamError {
         let ip_version = ip_version.unwrap_or(IpVersion::V4);
-        let subnets = self.networks.iter().flatten().flat_map(|network| &network.subnets);
+        let subnets = self
+            .networks
+            .iter()
+            .flatten()
+            .flat_map(|network| &network.subnets);
         let mut quarantined = self
             .quarantined_subnets
             .pending(&clock)
@@ -187,34 +232,62 @@ impl Ipam {
         IpamError::PoolsExhausted {
             ip_version,
             prefix_len,
-            in_use: subnets.filter(|subnet| IpVersion::of(subnet.net) == ip_version).count(),
-            free_at_ms: quarantined.peek().map(|(_, quarantine)| quarantine.free_at_ms),
+            in_use: subnets
+                .filter(|subnet| IpVersion::of(subnet.net) == ip_version)
+                .count(),
+            free_at_ms: quarantined
+                .peek()
+                .map(|(_, quarantine)| quarantine.free_at_ms),
             quarantined: quarantined.count(),
         }
     }
 }
 
 impl SubnetPlan {
-    fn add(&mut self, network: &NetworkKey, request: &SubnetRequest, net: IpNet) -> Result<(), IpamError> {
+    fn add(
+        &mut self,
+        network: &NetworkKey,
+        request: &SubnetRequest,
+        net: IpNet,
+    ) -> Result<(), IpamError> {
         let range = range_in(net, request.range)?;
         let mut pool = AddrPool::new(net, range);
         if let Some(gateway) = request.gateway {
-            let offset = pool.offset(gateway).ok_or(IpamError::GatewayOutside { gateway, subnet: net })?;
+            let offset = pool.offset(gateway).ok_or(IpamError::GatewayOutside {
+                gateway,
+                subnet: net,
+            })?;
             self.claim_fixed(network, &mut pool, Owner::Gateway, offset)?;
         }
         for (name, addr) in &request.aux {
             let Some(offset) = pool.offset(*addr) else {
-                return Err(IpamError::AuxOutside { name: name.clone(), addr: *addr, subnet: net });
+                return Err(IpamError::AuxOutside {
+                    name: name.clone(),
+                    addr: *addr,
+                    subnet: net,
+                });
             };
-            self.claim_fixed(network, &mut pool, Owner::Aux(OwnerKey::new(name.as_str())), offset)?;
+            self.claim_fixed(
+                network,
+                &mut pool,
+                Owner::Aux(OwnerKey::new(name.as_str())),
+                offset,
+            )?;
         }
         let gateway = match request.gateway {
             Some(gateway) => gateway,
             None => self.allocate_gateway(network, &mut pool)?,
         };
-        let named = request.subnet.filter(|named| !named.network().is_unspecified());
+        let named = request
+            .subnet
+            .filter(|named| !named.network().is_unspecified());
         let normalised_from = named.filter(|named| *named != net);
-        self.subnets.push(Subnet { net, gateway, normalised_from, range });
+        self.subnets.push(Subnet {
+            net,
+            gateway,
+            normalised_from,
+            range,
+        });
         self.pools.push(pool);
         Ok(())
     }
@@ -228,22 +301,45 @@ impl SubnetPlan {
     ) -> Result<(), IpamError> {
         let addr = pool.addr(offset);
         if pool.is_unassignable(offset) {
-            return Err(IpamError::Unassignable { addr, subnet: pool.net() });
+            return Err(IpamError::Unassignable {
+                addr,
+                subnet: pool.net(),
+            });
         }
         let subnet = self.pools.len();
         if !pool.claim_offset(offset) {
-            let holder = self.fixed.iter().find(|fixed| (fixed.subnet, fixed.offset) == (subnet, offset));
+            let holder = self
+                .fixed
+                .iter()
+                .find(|fixed| (fixed.subnet, fixed.offset) == (subnet, offset));
             let holder = holder.map_or(Owner::Gateway, |fixed| fixed.owner.clone());
             let next_free = pool.next_free().map(|offset| pool.addr(offset));
-            return Err(IpamError::InUse { network: network.clone(), addr, holder, next_free });
+            return Err(IpamError::InUse {
+                network: network.clone(),
+                addr,
+                holder,
+                next_free,
+            });
         }
-        self.fixed.push(FixedAddress { owner, subnet, offset });
+        self.fixed.push(FixedAddress {
+            owner,
+            subnet,
+            offset,
+        });
         Ok(())
     }
 
-    fn allocate_gateway(&mut self, network: &NetworkKey, pool: &mut AddrPool) -> Result<IpAddr, IpamError> {
+    fn allocate_gateway(
+        &mut self,
+        network: &NetworkKey,
+        pool: &mut AddrPool,
+    ) -> Result<IpAddr, IpamError> {
         if let Some(offset) = pool.allocate_offset() {
-            self.fixed.push(FixedAddress { owner: Owner::Gateway, subnet: self.pools.len(), offset });
+            self.fixed.push(FixedAddress {
+                owner: Owner::Gateway,
+                subnet: self.pools.len(),
+                offset,
+            });
             return Ok(pool.addr(offset));
         }
         let usage = pool.usage(&QuarantineClock::default());
@@ -271,15 +367,28 @@ impl SubnetRequest {
     /// The IP version of the range, the gateway or an auxiliary address.
     fn ip_version(&self) -> Option<IpVersion> {
         let addr = self.gateway.or_else(|| self.aux.values().next().copied());
-        self.range.map(IpVersion::of).or_else(|| addr.map(addr_bits::ip_version))
+        self.range
+            .map(IpVersion::of)
+            .or_else(|| addr.map(addr_bits::ip_version))
     }
 }
 
 impl IpamError {
     /// Adds the lowest free subnet of the same length to an overlap error.
-    pub(crate) fn with_next_free(mut self, pool: &SubnetPool, requested: IpNet, avoid: &[IpNet]) -> Self {
-        if let Self::SubnetOverlap { next_free, .. } | Self::RouteOverlap { next_free, .. } = &mut self {
-            *next_free = pool.find_free(Some(IpVersion::of(requested)), Some(requested.prefix_len()), avoid);
+    pub(crate) fn with_next_free(
+        mut self,
+        pool: &SubnetPool,
+        requested: IpNet,
+        avoid: &[IpNet],
+    ) -> Self {
+        if let Self::SubnetOverlap { next_free, .. } | Self::RouteOverlap { next_free, .. } =
+            &mut self
+        {
+            *next_free = pool.find_free(
+                Some(IpVersion::of(requested)),
+                Some(requested.prefix_len()),
+                avoid,
+            );
         }
         self
     }

@@ -47,19 +47,40 @@ pub enum AddressState {
     /// The network, broadcast or anycast address.
     Unassignable { network: NetworkKey, subnet: IpNet },
     /// Free. `dynamic`: the address is in the range of dynamic allocation.
-    Free { network: NetworkKey, subnet: IpNet, dynamic: bool },
+    Free {
+        network: NetworkKey,
+        subnet: IpNet,
+        dynamic: bool,
+    },
     /// Released and in quarantine until that time, or until all nodes have acknowledged the release.
-    Quarantined { network: NetworkKey, subnet: IpNet, free_at_ms: u64, release_seq: u64 },
+    Quarantined {
+        network: NetworkKey,
+        subnet: IpNet,
+        free_at_ms: u64,
+        release_seq: u64,
+    },
     /// Leased to an owner.
-    Leased { network: NetworkKey, subnet: IpNet, owner: Owner, generation: u64 },
+    Leased {
+        network: NetworkKey,
+        subnet: IpNet,
+        owner: Owner,
+        generation: u64,
+    },
 }
 
 impl Ipam {
     /// Describes the state of an address.
     pub fn explain(&self, addr: IpAddr) -> Explanation {
         let net = IpNet::from(addr);
-        let excluded = self.overlapping_exclusion(net, None).map(|(node, prefix)| (node.clone(), prefix));
-        Explanation { addr, pool: self.subnet_pool.pool_of(net), excluded, state: self.address_state(addr) }
+        let excluded = self
+            .overlapping_exclusion(net, None)
+            .map(|(node, prefix)| (node.clone(), prefix));
+        Explanation {
+            addr,
+            pool: self.subnet_pool.pool_of(net),
+            excluded,
+            state: self.address_state(addr),
+        }
     }
 
     fn address_state(&self, addr: IpAddr) -> AddressState {
@@ -67,31 +88,63 @@ impl Ipam {
             return AddressState::Outside;
         };
         if id == NO_NETWORK {
-            let quarantine = self.quarantined_subnets.iter().find(|(net, _)| *net == subnet);
+            let quarantine = self
+                .quarantined_subnets
+                .iter()
+                .find(|(net, _)| *net == subnet);
             let free_at_ms = quarantine.map_or(0, |(_, quarantine)| quarantine.free_at_ms);
             return AddressState::SubnetQuarantined { subnet, free_at_ms };
         }
-        let Some(known) = self.network(id) else { return AddressState::Outside };
-        let Some(state) = known.subnet_states.iter().find(|state| state.net() == subnet) else {
+        let Some(known) = self.network(id) else {
             return AddressState::Outside;
         };
-        let Some(offset) = state.offset(addr) else { return AddressState::Outside };
+        let Some(state) = known
+            .subnet_states
+            .iter()
+            .find(|state| state.net() == subnet)
+        else {
+            return AddressState::Outside;
+        };
+        let Some(offset) = state.offset(addr) else {
+            return AddressState::Outside;
+        };
         let network = known.key.clone();
         if let Some(entry) = state.lease_at(offset).and_then(|id| self.leases.get(id)) {
             let (owner, generation) = (self.leases.owner(entry), entry.generation);
-            return AddressState::Leased { network, subnet, owner, generation };
+            return AddressState::Leased {
+                network,
+                subnet,
+                owner,
+                generation,
+            };
         }
-        let quarantine = state.pool.quarantine(offset).filter(|quarantine| !quarantine.is_over(&self.clock));
+        let quarantine = state
+            .pool
+            .quarantine(offset)
+            .filter(|quarantine| !quarantine.is_over(&self.clock));
         if let Some(quarantine) = quarantine {
             let (free_at_ms, release_seq) = (quarantine.free_at_ms, quarantine.release_seq);
-            return AddressState::Quarantined { network, subnet, free_at_ms, release_seq };
+            return AddressState::Quarantined {
+                network,
+                subnet,
+                free_at_ms,
+                release_seq,
+            };
         }
         if state.pool.is_unassignable(offset) {
             return AddressState::Unassignable { network, subnet };
         }
-        let range = known.subnets.iter().find(|known| known.net == subnet).and_then(|known| known.range);
+        let range = known
+            .subnets
+            .iter()
+            .find(|known| known.net == subnet)
+            .and_then(|known| known.range);
         let dynamic = range.is_none_or(|range| range.contains(&addr));
-        AddressState::Free { network, subnet, dynamic }
+        AddressState::Free {
+            network,
+            subnet,
+            dynamic,
+        }
     }
 }
 
@@ -105,19 +158,36 @@ impl fmt::Display for Explanation {
                 "{addr} is in {subnet}, whose network was deleted and which is in quarantine until {free_at_ms} ms"
             )?,
             AddressState::Unassignable { network, subnet } => {
-                write!(f, "{addr} is the first or last address of {subnet} of network {network}")?;
+                write!(
+                    f,
+                    "{addr} is the first or last address of {subnet} of network {network}"
+                )?;
             }
-            AddressState::Free { network, subnet, dynamic } => {
+            AddressState::Free {
+                network,
+                subnet,
+                dynamic,
+            } => {
                 write!(f, "{addr} is in {subnet} of network {network} and is free")?;
                 if !dynamic {
                     f.write_str(", but outside of the range of dynamic allocation")?;
                 }
             }
-            AddressState::Quarantined { network, subnet, free_at_ms, release_seq } => write!(
+            AddressState::Quarantined {
+                network,
+                subnet,
+                free_at_ms,
+                release_seq,
+            } => write!(
                 f,
                 "{addr} is in {subnet} of network {network} and in quarantine until {free_at_ms} ms or until all nodes acknowledge release {release_seq}"
             )?,
-            AddressState::Leased { network, subnet, owner, generation } => write!(
+            AddressState::Leased {
+                network,
+                subnet,
+                owner,
+                generation,
+            } => write!(
                 f,
                 "{addr} is in {subnet} of network {network} and is leased to {owner} (generation {generation})"
             )?,

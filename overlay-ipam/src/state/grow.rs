@@ -5,8 +5,8 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 
 use crate::{
-    AddrPool, Ipam, IpamError, NetworkKey, Owner, OwnerKey, QuarantineClock, Reply, Subnet, SubnetRequest,
-    addr_bits,
+    AddrPool, Ipam, IpamError, NetworkKey, Owner, OwnerKey, QuarantineClock, Reply, Subnet,
+    SubnetRequest, addr_bits,
     state::{
         create::{SubnetPlan, range_in},
         leases::NewLease,
@@ -36,7 +36,11 @@ pub(crate) struct GrownSubnet {
 }
 
 impl Ipam {
-    pub(crate) fn grow(&mut self, key: &NetworkKey, request: &SubnetRequest) -> Result<Reply, IpamError> {
+    pub(crate) fn grow(
+        &mut self,
+        key: &NetworkKey,
+        request: &SubnetRequest,
+    ) -> Result<Reply, IpamError> {
         let (id, _) = self.require(key)?;
         self.end_quarantines(id);
         match self.plan_grow(self.clock, key, request)? {
@@ -54,13 +58,28 @@ impl Ipam {
         request: &SubnetRequest,
     ) -> Result<Growth, IpamError> {
         let (_, network) = self.require(key)?;
-        let named = request.subnet.filter(|named| !named.network().is_unspecified()).map(|net| net.trunc());
-        let contained =
-            named.and_then(|net| network.subnets.iter().position(|subnet| net.contains(&subnet.net)));
+        let named = request
+            .subnet
+            .filter(|named| !named.network().is_unspecified())
+            .map(|net| net.trunc());
+        let contained = named.and_then(|net| {
+            network
+                .subnets
+                .iter()
+                .position(|subnet| net.contains(&subnet.net))
+        });
         let Some((net, index)) = named.zip(contained) else {
-            return Ok(Growth::NewSubnet(self.plan_subnets(clock, key, std::slice::from_ref(request))?));
+            return Ok(Growth::NewSubnet(self.plan_subnets(
+                clock,
+                key,
+                std::slice::from_ref(request),
+            )?));
         };
-        if network.subnets.get(index).is_some_and(|subnet| subnet.net == net) {
+        if network
+            .subnets
+            .get(index)
+            .is_some_and(|subnet| subnet.net == net)
+        {
             return Ok(Growth::Unchanged);
         }
         self.plan_in_place(clock, key, request, index, net)
@@ -75,19 +94,29 @@ impl Ipam {
         net: IpNet,
     ) -> Result<Growth, IpamError> {
         let (_, network) = self.require(key)?;
-        let (Some(old), Some(state), Some(old_pool)) =
-            (network.subnets.get(index), network.subnet_states.get(index), network.pool_at(index, &clock))
-        else {
-            return Err(IpamError::NetworkNotFound { network: key.clone() });
+        let (Some(old), Some(state), Some(old_pool)) = (
+            network.subnets.get(index),
+            network.subnet_states.get(index),
+            network.pool_at(index, &clock),
+        ) else {
+            return Err(IpamError::NetworkNotFound {
+                network: key.clone(),
+            });
         };
         let subnet_pool = self.subnet_pool_at(clock);
         self.check_subnet(&subnet_pool, net, Some(old.net))
             .map_err(|error| error.with_next_free(&subnet_pool, net, &[]))?;
         if let Some(gateway) = request.gateway.filter(|gateway| *gateway != old.gateway) {
             return Err(if net.contains(&gateway) {
-                IpamError::GatewayChange { subnet: net, gateway: old.gateway }
+                IpamError::GatewayChange {
+                    subnet: net,
+                    gateway: old.gateway,
+                }
             } else {
-                IpamError::GatewayOutside { gateway, subnet: net }
+                IpamError::GatewayOutside {
+                    gateway,
+                    subnet: net,
+                }
             });
         }
         let range = range_in(net, request.range.or(old.range))?;
@@ -126,7 +155,10 @@ impl Ipam {
             let offset = entry.offset() + shift;
             if !new.claim_offset(offset) {
                 // A /31 or /32 has no network and broadcast address, but a larger subnet has.
-                return Err(IpamError::Unassignable { addr: new.addr(offset), subnet: new.net() });
+                return Err(IpamError::Unassignable {
+                    addr: new.addr(offset),
+                    subnet: new.net(),
+                });
             }
         }
         for (kind, offset, quarantine) in old.quarantines() {
@@ -143,12 +175,21 @@ impl Ipam {
         name: &str,
         addr: IpAddr,
     ) -> Result<(), IpamError> {
-        let GrownSubnet { subnet, pool, aux, .. } = grown;
+        let GrownSubnet {
+            subnet, pool, aux, ..
+        } = grown;
         let Some(offset) = pool.offset(addr) else {
-            return Err(IpamError::AuxOutside { name: name.to_owned(), addr, subnet: subnet.net });
+            return Err(IpamError::AuxOutside {
+                name: name.to_owned(),
+                addr,
+                subnet: subnet.net,
+            });
         };
         if pool.is_unassignable(offset) {
-            return Err(IpamError::Unassignable { addr, subnet: subnet.net });
+            return Err(IpamError::Unassignable {
+                addr,
+                subnet: subnet.net,
+            });
         }
         let quarantine = pool.quarantine(offset);
         if pool.claim_offset(offset) {
@@ -159,26 +200,55 @@ impl Ipam {
         let next_free = pool.next_free().map(|offset| pool.addr(offset));
         if let Some(quarantine) = quarantine {
             let free_at_ms = quarantine.free_at_ms;
-            return Err(IpamError::Quarantined { network, addr, free_at_ms, next_free });
+            return Err(IpamError::Quarantined {
+                network,
+                addr,
+                free_at_ms,
+                next_free,
+            });
         }
-        let in_request = aux.iter().find(|(_, other)| *other == offset).map(|(owner, _)| owner.clone());
-        let holder = in_request.or_else(|| self.holder(key, addr)).unwrap_or(Owner::Gateway);
-        Err(IpamError::InUse { network, addr, holder, next_free })
+        let in_request = aux
+            .iter()
+            .find(|(_, other)| *other == offset)
+            .map(|(owner, _)| owner.clone());
+        let holder = in_request
+            .or_else(|| self.holder(key, addr))
+            .unwrap_or(Owner::Gateway);
+        Err(IpamError::InUse {
+            network,
+            addr,
+            holder,
+            next_free,
+        })
     }
 
     fn commit_in_place(&mut self, id: u32, grown: GrownSubnet) {
-        let GrownSubnet { index, subnet, pool, shift, aux } = grown;
+        let GrownSubnet {
+            index,
+            subnet,
+            pool,
+            shift,
+            aux,
+        } = grown;
         let subnet_index = u16::try_from(index).unwrap_or(u16::MAX);
         let net = subnet.net;
-        let Some(network) = self.network_mut(id) else { return };
-        let Some(old_subnet) = network.subnets.get_mut(index) else { return };
+        let Some(network) = self.network_mut(id) else {
+            return;
+        };
+        let Some(old_subnet) = network.subnets.get_mut(index) else {
+            return;
+        };
         let old_net = std::mem::replace(old_subnet, subnet).net;
-        let Some(state) = network.subnet_states.get_mut(index) else { return };
+        let Some(state) = network.subnet_states.get_mut(index) else {
+            return;
+        };
         let old_state = std::mem::replace(state, SubnetState::new(pool));
         self.subnet_pool.release(old_net);
         self.claim_subnet(id, net);
         for lease in old_state.leases() {
-            let Some(entry) = self.leases.get(lease).copied() else { continue };
+            let Some(entry) = self.leases.get(lease).copied() else {
+                continue;
+            };
             let offset = entry.offset() + shift;
             self.leases.set_offset(lease, offset);
             if let Some(state) = self.subnet_state_mut(id, subnet_index) {
@@ -190,7 +260,15 @@ impl Ipam {
         }
         for (owner, offset) in aux {
             let generation = self.generation;
-            self.insert_lease(&owner, NewLease { network: id, subnet: subnet_index, offset, generation });
+            self.insert_lease(
+                &owner,
+                NewLease {
+                    network: id,
+                    subnet: subnet_index,
+                    offset,
+                    generation,
+                },
+            );
         }
     }
 }

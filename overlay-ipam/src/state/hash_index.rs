@@ -38,7 +38,10 @@ impl HashIndex {
 
     /// An empty index that has enough slots for `len` ids.
     pub(crate) fn with_capacity(len: usize) -> Self {
-        Self { slots: vec![EMPTY; (len * 4 / 3 + 1).next_power_of_two().max(16)], len: 0 }
+        Self {
+            slots: vec![EMPTY; (len * 4 / 3 + 1).next_power_of_two().max(16)],
+            len: 0,
+        }
     }
 
     /// Sorts ids with their hashes nearly by slot, those with the same hash next to each other. If they are pushed in this
@@ -51,10 +54,14 @@ impl HashIndex {
                 *count += 1;
             }
         }
-        positions.iter_mut().fold(0, |start, position| std::mem::replace(position, start) + start);
+        positions.iter_mut().fold(0, |start, position| {
+            std::mem::replace(position, start) + start
+        });
         let mut sorted = vec![(0, 0); items.len()];
         for item in items {
-            let Some(position) = positions.get_mut(self.region(item.0)) else { continue };
+            let Some(position) = positions.get_mut(self.region(item.0)) else {
+                continue;
+            };
             if let Some(entry) = sorted.get_mut(*position) {
                 *entry = item;
             }
@@ -84,7 +91,9 @@ impl HashIndex {
     /// Removes an id. The ids after it move back, so there are no tombstones.
     #[inline]
     pub(crate) fn remove(&mut self, hash: u64, id: u32, hash_of: impl Fn(u32) -> u64) {
-        let Some(mut hole) = self.slot_of(hash, id) else { return };
+        let Some(mut hole) = self.slot_of(hash, id) else {
+            return;
+        };
         self.len -= 1;
         let mask = self.slots.len() - 1;
         let mut slot = self.next_slot(hole);
@@ -137,7 +146,8 @@ impl HashIndex {
     /// The preferred slot of a hash. The number of slots is zero or a power of two.
     #[inline]
     fn home(&self, hash: u64) -> usize {
-        usize::try_from(hash & u64::from(u32::MAX)).unwrap_or(0) & self.slots.len().saturating_sub(1)
+        usize::try_from(hash & u64::from(u32::MAX)).unwrap_or(0)
+            & self.slots.len().saturating_sub(1)
     }
 
     #[inline]
@@ -188,7 +198,10 @@ mod tests {
                 index.insert(hash(n), n, hash);
             }
             let probe = random >> 9 & 0xff;
-            assert_eq!(index.find(hash(probe), |found| found == probe).is_some(), set.contains(&probe));
+            assert_eq!(
+                index.find(hash(probe), |found| found == probe).is_some(),
+                set.contains(&probe)
+            );
             assert_eq!(index.len(), set.len());
         }
     }

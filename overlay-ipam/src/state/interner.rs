@@ -16,7 +16,9 @@ impl Interner {
     }
 
     pub(crate) fn text(&self, number: u64) -> Arc<str> {
-        self.texts.get(&number).map_or_else(|| "".into(), |(text, _)| text.clone())
+        self.texts
+            .get(&number)
+            .map_or_else(|| "".into(), |(text, _)| text.clone())
     }
 
     /// Counts one more use of the text.
@@ -26,13 +28,18 @@ impl Interner {
             self.numbers.insert(text.clone(), self.last);
             self.last
         });
-        self.texts.entry(number).or_insert_with(|| (text.clone(), 0)).1 += 1;
+        self.texts
+            .entry(number)
+            .or_insert_with(|| (text.clone(), 0))
+            .1 += 1;
         number
     }
 
     /// Counts one use less, and removes the text after its last use.
     pub(crate) fn remove(&mut self, number: u64) {
-        let Some((text, uses)) = self.texts.get_mut(&number) else { return };
+        let Some((text, uses)) = self.texts.get_mut(&number) else {
+            return;
+        };
         *uses -= 1;
         if *uses == 0 {
             self.numbers.remove(text);

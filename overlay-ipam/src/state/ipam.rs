@@ -5,8 +5,8 @@ use std::{borrow::Cow, collections::BTreeMap};
 use ipnet::IpNet;
 
 use crate::{
-    AddressKind, Command, Config, IpVersion, IpamError, NetworkKey, OwnerKey, Quarantine, QuarantineClock,
-    Reply, SpecialPurpose, SubnetPool,
+    AddressKind, Command, Config, IpVersion, IpamError, NetworkKey, OwnerKey, Quarantine,
+    QuarantineClock, Reply, SpecialPurpose, SubnetPool,
     quarantine::QuarantineQueue,
     state::{
         acks::Acks,
@@ -64,7 +64,10 @@ impl Ipam {
     ///
     /// A pool contains [special-purpose](crate::SpecialPurpose) addresses.
     pub fn new(config: Config) -> Result<Self, IpamError> {
-        config.pools.iter().try_for_each(|pool| check_purpose(pool.base))?;
+        config
+            .pools
+            .iter()
+            .try_for_each(|pool| check_purpose(pool.base))?;
         Ok(Self::with_valid_config(config))
     }
 
@@ -98,11 +101,17 @@ impl Ipam {
             self.subnet_pool.release(net);
         }
         match command {
-            Command::CreateNetwork { network, subnets } => return self.create_network(network, subnets),
+            Command::CreateNetwork { network, subnets } => {
+                return self.create_network(network, subnets);
+            }
             Command::GrowNetwork { network, subnet } => return self.grow(network, subnet),
             Command::DeleteNetwork { network } => self.delete_network(network)?,
             Command::Acquire { requests } => return self.acquire(requests),
-            Command::Release { network, owner, generation } => self.release(network, owner, *generation),
+            Command::Release {
+                network,
+                owner,
+                generation,
+            } => self.release(network, owner, *generation),
             Command::ReleaseOwner { owner } => self.release_owner(owner),
             Command::SetExclusions { node, prefixes } => self.set_exclusions(node, prefixes),
             Command::AddPool { .. } | Command::DisablePool { .. } => {
@@ -128,15 +137,22 @@ impl Ipam {
     ///
     /// The error of [`apply`](Self::apply).
     pub fn check(&self, at_ms: u64, command: &Command) -> Result<(), IpamError> {
-        let clock = QuarantineClock { now_ms: self.clock.now_ms.max(at_ms), ..self.clock };
+        let clock = QuarantineClock {
+            now_ms: self.clock.now_ms.max(at_ms),
+            ..self.clock
+        };
         match command {
             Command::CreateNetwork { network, subnets } => {
                 self.plan_create(clock, network, subnets).map(|_| ())
             }
-            Command::GrowNetwork { network, subnet } => self.plan_grow(clock, network, subnet).map(|_| ()),
+            Command::GrowNetwork { network, subnet } => {
+                self.plan_grow(clock, network, subnet).map(|_| ())
+            }
             Command::DeleteNetwork { network } => self.require(network).map(|_| ()),
             Command::Acquire { requests } => self.check_acquire(clock, requests),
-            Command::AddPool { .. } | Command::DisablePool { .. } => self.plan_pools(command).map(|_| ()),
+            Command::AddPool { .. } | Command::DisablePool { .. } => {
+                self.plan_pools(command).map(|_| ())
+            }
             Command::Release { .. }
             | Command::ReleaseOwner { .. }
             | Command::SetExclusions { .. }
@@ -153,7 +169,10 @@ impl Ipam {
     }
 
     pub(crate) fn require(&self, network: &NetworkKey) -> Result<(u32, &Network), IpamError> {
-        self.find(network).ok_or_else(|| IpamError::NetworkNotFound { network: network.clone() })
+        self.find(network)
+            .ok_or_else(|| IpamError::NetworkNotFound {
+                network: network.clone(),
+            })
     }
 
     #[inline]
@@ -168,12 +187,17 @@ impl Ipam {
 
     #[inline]
     pub(crate) fn subnet_state_mut(&mut self, id: u32, subnet: u16) -> Option<&mut SubnetState> {
-        self.network_mut(id)?.subnet_states.get_mut(usize::from(subnet))
+        self.network_mut(id)?
+            .subnet_states
+            .get_mut(usize::from(subnet))
     }
 
     /// The prefix of the subnet that contains a leased address.
     pub(crate) fn net_of(&self, entry: &LeaseEntry) -> Option<IpNet> {
-        let subnet = self.network(entry.network)?.subnets.get(usize::from(entry.subnet))?;
+        let subnet = self
+            .network(entry.network)?
+            .subnets
+            .get(usize::from(entry.subnet))?;
         Some(subnet.net)
     }
 
@@ -189,7 +213,10 @@ impl Ipam {
             u32::try_from(self.networks.len() - 1).unwrap_or(NO_NETWORK)
         });
         self.network_ids.insert(network.key.clone(), id);
-        if let Some(entry) = usize::try_from(id).ok().and_then(|id| self.networks.get_mut(id)) {
+        if let Some(entry) = usize::try_from(id)
+            .ok()
+            .and_then(|id| self.networks.get_mut(id))
+        {
             *entry = Some(network);
         }
         id
@@ -206,7 +233,11 @@ impl Ipam {
 
     pub(crate) fn end_quarantines(&mut self, id: u32) {
         let clock = self.clock;
-        for subnet in self.network_mut(id).into_iter().flat_map(|network| &mut network.subnet_states) {
+        for subnet in self
+            .network_mut(id)
+            .into_iter()
+            .flat_map(|network| &mut network.subnet_states)
+        {
             subnet.pool.end_quarantines(&clock);
         }
     }
@@ -232,11 +263,17 @@ impl Ipam {
     fn quarantine_for(&self, duration_ms: u64) -> Option<Quarantine> {
         let free_at_ms = self.clock.now_ms.saturating_add(duration_ms);
         let release_seq = self.release_seq.saturating_add(1);
-        (duration_ms > 0).then_some(Quarantine { free_at_ms, release_seq })
+        (duration_ms > 0).then_some(Quarantine {
+            free_at_ms,
+            release_seq,
+        })
     }
 
     fn update_acked_seq(&mut self) {
-        self.clock.acked_seq = self.clock.acked_seq.max(self.acks.acked_by_all().unwrap_or(0));
+        self.clock.acked_seq = self
+            .clock
+            .acked_seq
+            .max(self.acks.acked_by_all().unwrap_or(0));
     }
 }
 

@@ -14,7 +14,11 @@ type Page = [u32; 64];
 impl LeaseMap {
     /// An empty map for the offsets `0..=last`.
     pub(crate) fn new(last: u128) -> Self {
-        if last < 1 << 24 { Self::Dense(Vec::new()) } else { Self::Sparse(BTreeMap::new()) }
+        if last < 1 << 24 {
+            Self::Dense(Vec::new())
+        } else {
+            Self::Sparse(BTreeMap::new())
+        }
     }
 
     #[inline]
@@ -23,7 +27,12 @@ impl LeaseMap {
             Self::Sparse(map) => map.get(&offset).copied(),
             Self::Dense(pages) => {
                 let (page, index) = split(offset);
-                pages.get(page)?.as_ref()?.get(index).copied().filter(|lease| *lease != NO_LEASE)
+                pages
+                    .get(page)?
+                    .as_ref()?
+                    .get(index)
+                    .copied()
+                    .filter(|lease| *lease != NO_LEASE)
             }
         }
     }
@@ -37,8 +46,9 @@ impl LeaseMap {
                 if pages.len() <= page {
                     pages.resize_with(page + 1, || None);
                 }
-                let page =
-                    pages.get_mut(page).map(|page| page.get_or_insert_with(|| Box::new([NO_LEASE; 64])));
+                let page = pages
+                    .get_mut(page)
+                    .map(|page| page.get_or_insert_with(|| Box::new([NO_LEASE; 64])));
                 if let Some(entry) = page.and_then(|page| page.get_mut(index)) {
                     *entry = lease;
                 }
@@ -68,10 +78,20 @@ impl LeaseMap {
         };
         let pages = (0_u128..).step_by(64).zip(pages);
         let dense = pages.flat_map(|(start, page)| {
-            let entries = (start..).zip(page.as_ref().map(|page| page.as_slice()).unwrap_or_default());
-            entries.filter(|(_, lease)| **lease != NO_LEASE).map(|(offset, lease)| (offset, *lease))
+            let entries = (start..).zip(
+                page.as_ref()
+                    .map(|page| page.as_slice())
+                    .unwrap_or_default(),
+            );
+            entries
+                .filter(|(_, lease)| **lease != NO_LEASE)
+                .map(|(offset, lease)| (offset, *lease))
         });
-        dense.chain(map.into_iter().flatten().map(|(offset, lease)| (*offset, *lease)))
+        dense.chain(
+            map.into_iter()
+                .flatten()
+                .map(|(offset, lease)| (*offset, *lease)),
+        )
     }
 }
 

@@ -90,9 +90,10 @@ impl Leases {
         match owner.key().map(|key| &key.0) {
             None => Some(PackedOwner { kind, key: [0, 0] }),
             Some(KeyRepr::Id(key)) => Some(PackedOwner { kind, key: *key }),
-            Some(KeyRepr::Text(text)) => {
-                Some(PackedOwner { kind: kind | TEXT_KEY, key: [0, self.key_texts.number(text)?] })
-            }
+            Some(KeyRepr::Text(text)) => Some(PackedOwner {
+                kind: kind | TEXT_KEY,
+                key: [0, self.key_texts.number(text)?],
+            }),
         }
     }
 
@@ -104,14 +105,16 @@ impl Leases {
         owner: PackedOwner,
     ) -> impl Iterator<Item = (u32, &LeaseEntry)> {
         let first = self.first_of_owner_in(network, owner);
-        self.linked(first).take_while(move |(_, entry)| entry.network == network)
+        self.linked(first)
+            .take_while(move |(_, entry)| entry.network == network)
     }
 
     /// The leases of an owner in all networks; not for gateways and auxiliary addresses.
     pub(crate) fn of_owner(&self, owner: PackedOwner) -> impl Iterator<Item = (u32, &LeaseEntry)> {
-        let first = self
-            .by_owner
-            .find(hash_owner(owner), |id| self.get(id).is_some_and(|entry| packed_owner(entry) == owner));
+        let first = self.by_owner.find(hash_owner(owner), |id| {
+            self.get(id)
+                .is_some_and(|entry| packed_owner(entry) == owner)
+        });
         self.linked(first)
     }
 
@@ -126,9 +129,18 @@ impl Leases {
     /// Adds a lease. If the owner has one in the network already, the new one gets the same generation.
     pub(crate) fn insert(&mut self, owner: &Owner, lease: NewLease) -> u32 {
         let owner = self.intern(owner);
-        let last = self.of_owner_in(lease.network, owner).last().map(|(id, entry)| (id, *entry));
+        let last = self
+            .of_owner_in(lease.network, owner)
+            .last()
+            .map(|(id, entry)| (id, *entry));
         let generation = last.map_or(lease.generation, |(_, entry)| entry.generation);
-        let entry = LeaseEntry::new(owner, NewLease { generation, ..lease });
+        let entry = LeaseEntry::new(
+            owner,
+            NewLease {
+                generation,
+                ..lease
+            },
+        );
         let id = self.store(entry);
         self.link(id, &entry, last.map(|(id, _)| id));
         self.len += 1;
@@ -136,7 +148,9 @@ impl Leases {
     }
 
     pub(crate) fn remove(&mut self, id: u32) {
-        let Some(entry) = self.get(id).copied() else { return };
+        let Some(entry) = self.get(id).copied() else {
+            return;
+        };
         let owner = packed_owner(&entry);
         self.unlink(id, &entry, owner);
         if let Some(removed) = self.get_mut(id) {
@@ -161,12 +175,17 @@ impl Leases {
     pub(crate) fn is_consistent(&self) -> bool {
         let mut key_texts: BTreeMap<u64, u32> = BTreeMap::new();
         let (mut len, mut network_owners, mut owners) = (0, 0, 0);
-        let entries = (0..).zip(self.chunks.iter().flatten()).filter(|(_, entry)| entry.is_used());
+        let entries = (0..)
+            .zip(self.chunks.iter().flatten())
+            .filter(|(_, entry)| entry.is_used());
         for (index, entry) in entries {
             let id = to_id(index);
             len += 1;
             let owner = packed_owner(entry);
-            if !self.of_owner_in(entry.network, owner).any(|(found, _)| found == id) {
+            if !self
+                .of_owner_in(entry.network, owner)
+                .any(|(found, _)| found == id)
+            {
                 return false;
             }
             network_owners += usize::from(self.first_of_owner_in(entry.network, owner) == Some(id));
@@ -181,14 +200,17 @@ impl Leases {
                 *key_texts.entry(number).or_default() += 1;
             }
         }
-        (len, network_owners, owners) == (self.len, self.by_network_owner.len(), self.by_owner.len())
+        (len, network_owners, owners)
+            == (self.len, self.by_network_owner.len(), self.by_owner.len())
             && self.key_texts.has_counts(&key_texts)
     }
 
     fn first_of_owner_in(&self, network: u32, owner: PackedOwner) -> Option<u32> {
-        self.by_network_owner.find(hash_network_owner(network, owner), |id| {
-            self.get(id).is_some_and(|entry| entry.network == network && packed_owner(entry) == owner)
-        })
+        self.by_network_owner
+            .find(hash_network_owner(network, owner), |id| {
+                self.get(id)
+                    .is_some_and(|entry| entry.network == network && packed_owner(entry) == owner)
+            })
     }
 
     /// A lease and those that are linked after it.
@@ -206,9 +228,10 @@ impl Leases {
         match owner.key().map(|key| &key.0) {
             None => PackedOwner { kind, key: [0, 0] },
             Some(KeyRepr::Id(key)) => PackedOwner { kind, key: *key },
-            Some(KeyRepr::Text(text)) => {
-                PackedOwner { kind: kind | TEXT_KEY, key: [0, self.key_texts.add(text)] }
-            }
+            Some(KeyRepr::Text(text)) => PackedOwner {
+                kind: kind | TEXT_KEY,
+                key: [0, self.key_texts.add(text)],
+            },
         }
     }
 
@@ -221,7 +244,11 @@ impl Leases {
             self.unused = (next != NO_LEASE).then_some(next);
             return id;
         }
-        if self.chunks.last().is_none_or(|chunk| chunk.len() == CHUNK_LEN) {
+        if self
+            .chunks
+            .last()
+            .is_none_or(|chunk| chunk.len() == CHUNK_LEN)
+        {
             let capacity = if self.chunks.is_empty() { 4 } else { CHUNK_LEN }; // a small state stays small
             self.chunks.push(Vec::with_capacity(capacity));
         }
@@ -234,16 +261,24 @@ impl Leases {
 
     /// Links a lease after `last`, the last one of its owner in the network, or else before all leases of its owner.
     fn link(&mut self, id: u32, entry: &LeaseEntry, last: Option<u32>) {
-        if let Some((before, &LeaseEntry { next: after, .. })) = last.and_then(|last| self.with_id(last)) {
+        if let Some((before, &LeaseEntry { next: after, .. })) =
+            last.and_then(|last| self.with_id(last))
+        {
             self.set_next(before, id);
             self.set_prev(id, before);
             self.set_next(id, after);
             self.set_prev(after, id);
             return;
         }
-        let Self { chunks, by_network_owner, by_owner, .. } = self;
-        by_network_owner
-            .insert(hash_in_network(entry), id, |id| self::entry(chunks, id).map_or(0, hash_in_network));
+        let Self {
+            chunks,
+            by_network_owner,
+            by_owner,
+            ..
+        } = self;
+        by_network_owner.insert(hash_in_network(entry), id, |id| {
+            self::entry(chunks, id).map_or(0, hash_in_network)
+        });
         if entry.is_fixed() {
             return;
         }
@@ -264,16 +299,23 @@ impl Leases {
 
     fn unlink(&mut self, id: u32, entry: &LeaseEntry, owner: PackedOwner) {
         let is_first = self.first_of_owner_in(entry.network, owner) == Some(id);
-        let next_in_network = self.get(entry.next).filter(|next| next.network == entry.network);
+        let next_in_network = self
+            .get(entry.next)
+            .filter(|next| next.network == entry.network);
         let next_in_network = next_in_network.map(|_| entry.next);
-        let Self { chunks, by_network_owner, by_owner, .. } = self;
+        let Self {
+            chunks,
+            by_network_owner,
+            by_owner,
+            ..
+        } = self;
         if is_first {
             let hash = hash_in_network(entry);
             match next_in_network {
                 Some(next) => by_network_owner.replace(hash, id, next),
-                None => {
-                    by_network_owner.remove(hash, id, |id| self::entry(chunks, id).map_or(0, hash_in_network))
-                }
+                None => by_network_owner.remove(hash, id, |id| {
+                    self::entry(chunks, id).map_or(0, hash_in_network)
+                }),
             }
         }
         if entry.prev == NO_LEASE && !entry.is_fixed() {
@@ -333,7 +375,11 @@ impl LeaseEntry {
     }
 
     pub(crate) fn address_kind(&self) -> AddressKind {
-        if self.kind & !TEXT_KEY == 1 { AddressKind::Virtual } else { AddressKind::Endpoint }
+        if self.kind & !TEXT_KEY == 1 {
+            AddressKind::Virtual
+        } else {
+            AddressKind::Endpoint
+        }
     }
 
     fn is_used(&self) -> bool {
@@ -347,7 +393,10 @@ fn entry(chunks: &[Vec<LeaseEntry>], id: u32) -> Option<&LeaseEntry> {
 }
 
 fn packed_owner(entry: &LeaseEntry) -> PackedOwner {
-    PackedOwner { kind: entry.kind, key: entry.key }
+    PackedOwner {
+        kind: entry.kind,
+        key: entry.key,
+    }
 }
 
 fn hash_in_network(entry: &LeaseEntry) -> u64 {
@@ -355,12 +404,23 @@ fn hash_in_network(entry: &LeaseEntry) -> u64 {
 }
 
 #[inline]
-fn hash_network_owner(network: u32, PackedOwner { kind, key: [high, low] }: PackedOwner) -> u64 {
+fn hash_network_owner(
+    network: u32,
+    PackedOwner {
+        kind,
+        key: [high, low],
+    }: PackedOwner,
+) -> u64 {
     mix(high ^ u64::from(kind) << 56, low, u64::from(network) + 1)
 }
 
 #[inline]
-fn hash_owner(PackedOwner { kind, key: [high, low] }: PackedOwner) -> u64 {
+fn hash_owner(
+    PackedOwner {
+        kind,
+        key: [high, low],
+    }: PackedOwner,
+) -> u64 {
     mix(high ^ u64::from(kind) << 56, low, 0)
 }
 

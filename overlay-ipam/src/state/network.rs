@@ -17,7 +17,11 @@ pub(crate) struct Network {
 
 impl Network {
     pub(crate) fn new(key: NetworkKey) -> Self {
-        Self { key, subnets: Vec::new(), subnet_states: Vec::new() }
+        Self {
+            key,
+            subnets: Vec::new(),
+            subnet_states: Vec::new(),
+        }
     }
 
     pub(crate) fn lease(&self, entry: &LeaseEntry, owner: Owner) -> Lease {
@@ -49,14 +53,25 @@ impl Network {
 
     pub(crate) fn sort_key(&self, owner: &Owner, addr: IpAddr) -> usize {
         if owner.is_fixed() {
-            return self.subnets.iter().position(|subnet| subnet.net.contains(&addr)).unwrap_or(0);
+            return self
+                .subnets
+                .iter()
+                .position(|subnet| subnet.net.contains(&addr))
+                .unwrap_or(0);
         }
-        let first = self.subnets.first().map(|subnet| subnet.net.addr().is_ipv4());
+        let first = self
+            .subnets
+            .first()
+            .map(|subnet| subnet.net.addr().is_ipv4());
         usize::from(first != Some(addr.is_ipv4()))
     }
 
     /// The pool of a subnet without the addresses whose quarantine is over.
-    pub(crate) fn pool_at(&self, subnet: usize, clock: &QuarantineClock) -> Option<Cow<'_, AddrPool>> {
+    pub(crate) fn pool_at(
+        &self,
+        subnet: usize,
+        clock: &QuarantineClock,
+    ) -> Option<Cow<'_, AddrPool>> {
         let mut pool = Cow::Borrowed(&self.subnet_states.get(subnet)?.pool);
         if pool.has_ended_quarantine(clock) {
             pool.to_mut().end_quarantines(clock);

@@ -8,18 +8,30 @@ use crate::{Command, Ipam, IpamError, OwnerKey, PoolSpec, addr_bits, state::ipam
 
 impl Ipam {
     /// The pools after a command that adds or disables one.
-    #[expect(clippy::wildcard_enum_match_arm, reason = "other commands do not change the pools")]
+    #[expect(
+        clippy::wildcard_enum_match_arm,
+        reason = "other commands do not change the pools"
+    )]
     pub(crate) fn plan_pools(&self, command: &Command) -> Result<Vec<PoolSpec>, IpamError> {
         let mut pools = self.config.pools.clone();
         match command {
             Command::AddPool { pool } => {
-                let pool = PoolSpec { base: pool.base.trunc(), ..*pool };
+                let pool = PoolSpec {
+                    base: pool.base.trunc(),
+                    ..*pool
+                };
                 if pools.contains(&pool) {
                     return Ok(pools);
                 }
                 check_purpose(pool.base)?;
-                if let Some(other) = pools.iter().find(|other| addr_bits::overlap(other.base, pool.base)) {
-                    return Err(IpamError::PoolOverlap { base: pool.base, pool: other.base });
+                if let Some(other) = pools
+                    .iter()
+                    .find(|other| addr_bits::overlap(other.base, pool.base))
+                {
+                    return Err(IpamError::PoolOverlap {
+                        base: pool.base,
+                        pool: other.base,
+                    });
                 }
                 pools.push(pool);
             }
@@ -32,15 +44,19 @@ impl Ipam {
     pub(crate) fn set_exclusions(&mut self, node: &OwnerKey, prefixes: &[IpNet]) {
         // Most nodes of a cluster exclude the same prefixes, so the pool changes rarely.
         if self.count_exclusions(node, prefixes) {
-            self.subnet_pool.set_exclusions(self.exclusion_counts.keys().copied());
+            self.subnet_pool
+                .set_exclusions(self.exclusion_counts.keys().copied());
         }
     }
 
     /// Replaces the exclusions of a node without updating the subnet pool. Returns whether the pool must be updated: a
     /// prefix is excluded by the first node, or by no node any more.
     pub(crate) fn count_exclusions(&mut self, node: &OwnerKey, prefixes: &[IpNet]) -> bool {
-        let prefixes: BTreeSet<IpNet> =
-            prefixes.iter().map(IpNet::trunc).filter(|prefix| prefix.prefix_len() > 0).collect();
+        let prefixes: BTreeSet<IpNet> = prefixes
+            .iter()
+            .map(IpNet::trunc)
+            .filter(|prefix| prefix.prefix_len() > 0)
+            .collect();
         let mut changed = false;
         for prefix in &prefixes {
             let count = self.exclusion_counts.entry(*prefix).or_default();
@@ -56,7 +72,8 @@ impl Ipam {
             }
         }
         if !prefixes.is_empty() {
-            self.exclusions.insert(node.clone(), prefixes.into_iter().collect());
+            self.exclusions
+                .insert(node.clone(), prefixes.into_iter().collect());
         }
         changed
     }
@@ -72,7 +89,10 @@ impl Ipam {
             addr_bits::overlap(**prefix, net)
                 && !grown_from.is_some_and(|old| addr_bits::overlap(**prefix, old))
         })?;
-        let node = self.exclusions.iter().find(|(_, prefixes)| prefixes.contains(prefix));
+        let node = self
+            .exclusions
+            .iter()
+            .find(|(_, prefixes)| prefixes.contains(prefix));
         node.map(|(node, _)| (node, *prefix))
     }
 }

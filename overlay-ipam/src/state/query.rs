@@ -27,7 +27,8 @@ impl Ipam {
 
     /// The subnets of a network, in the order of the requests; empty if the network does not exist.
     pub fn subnets(&self, network: &NetworkKey) -> &[Subnet] {
-        self.find(network).map_or(&[], |(_, network)| &network.subnets)
+        self.find(network)
+            .map_or(&[], |(_, network)| &network.subnets)
     }
 
     /// The lease of an owner in a network. If the owner has an IPv4 and an IPv6 address, it is the one of the first subnet's
@@ -39,10 +40,16 @@ impl Ipam {
     /// The leases of an owner in a network: one for each IP version; for gateways and auxiliary addresses one for each
     /// subnet.
     pub fn leases(&self, network: &NetworkKey, owner: &Owner) -> Vec<Lease> {
-        let Some((id, network)) = self.find(network) else { return Vec::new() };
-        let Some(packed) = self.leases.pack(owner) else { return Vec::new() };
+        let Some((id, network)) = self.find(network) else {
+            return Vec::new();
+        };
+        let Some(packed) = self.leases.pack(owner) else {
+            return Vec::new();
+        };
         let entries = self.leases.of_owner_in(id, packed);
-        let mut leases: Vec<Lease> = entries.map(|(_, entry)| network.lease(entry, owner.clone())).collect();
+        let mut leases: Vec<Lease> = entries
+            .map(|(_, entry)| network.lease(entry, owner.clone()))
+            .collect();
         network.sort_leases(owner, &mut leases);
         leases
     }
@@ -55,7 +62,11 @@ impl Ipam {
             let entries = ids.filter_map(|id| self.leases.get(id));
             leases.extend(entries.map(|entry| network.lease(entry, self.leases.owner(entry))));
             leases.sort_by_cached_key(|lease| {
-                (lease.owner.clone(), network.sort_key(&lease.owner, lease.addr), lease.addr)
+                (
+                    lease.owner.clone(),
+                    network.sort_key(&lease.owner, lease.addr),
+                    lease.addr,
+                )
             });
         }
         leases.into_iter()
@@ -64,7 +75,10 @@ impl Ipam {
     /// The owner of an address in a network.
     pub fn holder(&self, network: &NetworkKey, addr: IpAddr) -> Option<Owner> {
         let (_, network) = self.find(network)?;
-        let id = network.subnet_states.iter().find_map(|subnet| subnet.lease_at(subnet.offset(addr)?))?;
+        let id = network
+            .subnet_states
+            .iter()
+            .find_map(|subnet| subnet.lease_at(subnet.offset(addr)?))?;
         self.leases.get(id).map(|entry| self.leases.owner(entry))
     }
 
@@ -81,13 +95,19 @@ impl Ipam {
 
     /// The usage of each subnet of a network at the time of the last command.
     pub fn usage(&self, network: &NetworkKey) -> Vec<Usage> {
-        self.subnet_states(network).iter().map(|subnet| subnet.usage(&self.clock)).collect()
+        self.subnet_states(network)
+            .iter()
+            .map(|subnet| subnet.usage(&self.clock))
+            .collect()
     }
 
     /// The usage of each subnet of a network by kind of owner, at `at_ms` or the time of the last command, whichever is
     /// later. Takes time linear in the number of leases.
     pub fn usage_by_owner(&self, network: &NetworkKey, at_ms: u64) -> Vec<UsageByOwner> {
-        let clock = QuarantineClock { now_ms: self.clock.now_ms.max(at_ms), ..self.clock };
+        let clock = QuarantineClock {
+            now_ms: self.clock.now_ms.max(at_ms),
+            ..self.clock
+        };
         self.subnet_states(network)
             .iter()
             .map(|subnet| {
@@ -139,7 +159,9 @@ impl Ipam {
 
     /// The prefixes that new subnets must not overlap, by node.
     pub fn exclusions(&self) -> impl Iterator<Item = (&OwnerKey, &[IpNet])> {
-        self.exclusions.iter().map(|(node, prefixes)| (node, prefixes.as_slice()))
+        self.exclusions
+            .iter()
+            .map(|(node, prefixes)| (node, prefixes.as_slice()))
     }
 
     /// Quarantined addresses of a network that were released after `acked_seq`, in the order of their release. A node that
@@ -160,7 +182,12 @@ impl Ipam {
     /// assert!(ipam.quarantined(&"web".into(), ipam.release_seq(), 10).is_empty());
     /// # Ok::<(), overlay_ipam::IpamError>(())
     /// ```
-    pub fn quarantined(&self, network: &NetworkKey, acked_seq: u64, limit: usize) -> Vec<QuarantinedAddress> {
+    pub fn quarantined(
+        &self,
+        network: &NetworkKey,
+        acked_seq: u64,
+        limit: usize,
+    ) -> Vec<QuarantinedAddress> {
         let clock = self.clock_with_ack(acked_seq);
         let mut addresses = Vec::new();
         for subnet in self.subnet_states(network) {
@@ -183,36 +210,55 @@ impl Ipam {
     /// releases have no effect.
     pub fn first_quarantined_seq_of_all(&self) -> Option<u64> {
         let networks = self.networks.iter().flatten();
-        let addresses = networks.filter_map(|network| self.first_seq(&network.subnet_states, 0)).min();
+        let addresses = networks
+            .filter_map(|network| self.first_seq(&network.subnet_states, 0))
+            .min();
         let subnet = self.quarantined_subnets.pending(&self.clock).next();
-        addresses.into_iter().chain(subnet.map(|(_, quarantine)| quarantine.release_seq)).min()
+        addresses
+            .into_iter()
+            .chain(subnet.map(|(_, quarantine)| quarantine.release_seq))
+            .min()
     }
 
     /// The time at which the first quarantined address of a network is free.
     pub fn next_free_at_ms(&self, network: &NetworkKey) -> Option<u64> {
         let subnets = self.subnet_states(network).iter();
-        let quarantines = subnets.flat_map(|subnet| subnet.pool.pending_quarantines(&self.clock, 1));
-        quarantines.map(|(_, quarantine)| quarantine.free_at_ms).min()
+        let quarantines =
+            subnets.flat_map(|subnet| subnet.pool.pending_quarantines(&self.clock, 1));
+        quarantines
+            .map(|(_, quarantine)| quarantine.free_at_ms)
+            .min()
     }
 
     /// The subnets that overlap a prefix, in order, with their networks; `None` for quarantined subnets.
-    pub fn overlapping_subnets(&self, net: IpNet) -> impl Iterator<Item = (IpNet, Option<&NetworkKey>)> {
+    pub fn overlapping_subnets(
+        &self,
+        net: IpNet,
+    ) -> impl Iterator<Item = (IpNet, Option<&NetworkKey>)> {
         let overlapping = self.subnet_pool.overlapping_networks(net);
         overlapping.map(|(net, id)| (net, self.network(id).map(|network| &network.key)))
     }
 
     fn subnet_states(&self, network: &NetworkKey) -> &[SubnetState] {
-        self.find(network).map_or(&[], |(_, network)| &network.subnet_states)
+        self.find(network)
+            .map_or(&[], |(_, network)| &network.subnet_states)
     }
 
     /// The clock as if all nodes had acknowledged up to `acked_seq`.
     fn clock_with_ack(&self, acked_seq: u64) -> QuarantineClock {
-        QuarantineClock { acked_seq: self.clock.acked_seq.max(acked_seq), ..self.clock }
+        QuarantineClock {
+            acked_seq: self.clock.acked_seq.max(acked_seq),
+            ..self.clock
+        }
     }
 
     fn first_seq(&self, subnets: &[SubnetState], acked_seq: u64) -> Option<u64> {
         let clock = self.clock_with_ack(acked_seq);
-        let quarantines = subnets.iter().flat_map(|subnet| subnet.pool.pending_quarantines(&clock, 1));
-        quarantines.map(|(_, quarantine)| quarantine.release_seq).min()
+        let quarantines = subnets
+            .iter()
+            .flat_map(|subnet| subnet.pool.pending_quarantines(&clock, 1));
+        quarantines
+            .map(|(_, quarantine)| quarantine.release_seq)
+            .min()
     }
 }

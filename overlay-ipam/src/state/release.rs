@@ -10,13 +10,20 @@ use crate::{
 impl Ipam {
     pub(crate) fn delete_network(&mut self, key: &NetworkKey) -> Result<(), IpamError> {
         let (id, network) = self.require(key)?;
-        let leases: Vec<u32> = network.subnet_states.iter().flat_map(SubnetState::leases).collect();
+        let leases: Vec<u32> = network
+            .subnet_states
+            .iter()
+            .flat_map(SubnetState::leases)
+            .collect();
         let nets: Vec<IpNet> = network.subnets.iter().map(|subnet| subnet.net).collect();
         for lease in leases {
             self.leases.remove(lease);
         }
         self.network_ids.remove(key);
-        if let Some(entry) = usize::try_from(id).ok().and_then(|id| self.networks.get_mut(id)) {
+        if let Some(entry) = usize::try_from(id)
+            .ok()
+            .and_then(|id| self.networks.get_mut(id))
+        {
             *entry = None;
         }
         self.free_ids.push(id);
@@ -35,12 +42,21 @@ impl Ipam {
     }
 
     pub(crate) fn release(&mut self, network: &NetworkKey, owner: &Owner, generation: u64) {
-        let Some((id, _)) = self.find(network).filter(|_| !owner.is_fixed()) else { return };
-        let Some(owner) = self.leases.pack(owner) else { return };
+        let Some((id, _)) = self.find(network).filter(|_| !owner.is_fixed()) else {
+            return;
+        };
+        let Some(owner) = self.leases.pack(owner) else {
+            return;
+        };
         let mut released = false;
         loop {
-            let next = self.leases.of_owner_in(id, owner).next().map(|(lease, entry)| (lease, *entry));
-            let Some((lease, entry)) = next.filter(|(_, entry)| entry.generation == generation) else {
+            let next = self
+                .leases
+                .of_owner_in(id, owner)
+                .next()
+                .map(|(lease, entry)| (lease, *entry));
+            let Some((lease, entry)) = next.filter(|(_, entry)| entry.generation == generation)
+            else {
                 break;
             };
             self.release_lease(lease, &entry);
@@ -52,10 +68,16 @@ impl Ipam {
     }
 
     pub(crate) fn release_owner(&mut self, owner: &Owner) {
-        let Some(owner) = self.leases.pack(owner).filter(|_| !owner.is_fixed()) else { return };
+        let Some(owner) = self.leases.pack(owner).filter(|_| !owner.is_fixed()) else {
+            return;
+        };
         let mut released = false;
         loop {
-            let next = self.leases.of_owner(owner).next().map(|(lease, entry)| (lease, *entry));
+            let next = self
+                .leases
+                .of_owner(owner)
+                .next()
+                .map(|(lease, entry)| (lease, *entry));
             let Some((lease, entry)) = next else { break };
             self.release_lease(lease, &entry);
             released = true;

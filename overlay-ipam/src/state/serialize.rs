@@ -19,7 +19,8 @@ impl<'de> Deserialize<'de> for Ipam {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let bytes = if deserializer.is_human_readable() {
             let text = String::deserialize(deserializer)?;
-            from_base64(&text).ok_or_else(|| D::Error::custom("the snapshot is not valid base 64"))?
+            from_base64(&text)
+                .ok_or_else(|| D::Error::custom("the snapshot is not valid base 64"))?
         } else {
             Vec::deserialize(deserializer)?
         };
@@ -31,10 +32,13 @@ impl<'de> Deserialize<'de> for Ipam {
 fn to_base64(bytes: &[u8]) -> String {
     let mut text = String::with_capacity(bytes.len() * 4 / 3 + 3);
     for group in bytes.chunks(3) {
-        let [a, b, c] = [group.first(), group.get(1), group.get(2)].map(|byte| byte.copied().unwrap_or(0));
+        let [a, b, c] =
+            [group.first(), group.get(1), group.get(2)].map(|byte| byte.copied().unwrap_or(0));
         let word = u32::from_be_bytes([0, a, b, c]);
         for shift in [18, 12, 6, 0].iter().take(group.len() + 1) {
-            let digit = usize::try_from(word >> shift & 63).ok().and_then(|at| ALPHABET.get(at));
+            let digit = usize::try_from(word >> shift & 63)
+                .ok()
+                .and_then(|at| ALPHABET.get(at));
             text.push(digit.copied().map_or('?', char::from));
         }
     }

@@ -1,8 +1,8 @@
 //! Snapshots of the state. They contain only what cannot be derived, and the leases in the order of their addresses.
 
 use crate::{
-    AddrPool, AddressKind, Config, Ipam, NetworkKey, Owner, OwnerKey, PoolSpec, Quarantine, QuarantineTimes,
-    RestoreError, Subnet,
+    AddrPool, AddressKind, Config, Ipam, NetworkKey, Owner, OwnerKey, PoolSpec, Quarantine,
+    QuarantineTimes, RestoreError, Subnet,
     key::KeyRepr,
     state::{
         codec::{Reader, Writer},
@@ -32,8 +32,18 @@ impl Ipam {
             writer.net(pool.base);
             writer.byte(pool.subnet_len);
         }
-        let QuarantineTimes { address_ms, vip_ms, subnet_ms } = self.config.quarantine;
-        for number in [address_ms, vip_ms, subnet_ms, self.clock.now_ms, self.clock.acked_seq] {
+        let QuarantineTimes {
+            address_ms,
+            vip_ms,
+            subnet_ms,
+        } = self.config.quarantine;
+        for number in [
+            address_ms,
+            vip_ms,
+            subnet_ms,
+            self.clock.now_ms,
+            self.clock.acked_seq,
+        ] {
             writer.number(number);
         }
         writer.number(self.generation);
@@ -78,7 +88,10 @@ impl Ipam {
         }
         let mut pools = Vec::new();
         for _ in 0..reader.count()? {
-            pools.push(PoolSpec { base: reader.net()?, subnet_len: reader.byte()? });
+            pools.push(PoolSpec {
+                base: reader.net()?,
+                subnet_len: reader.byte()?,
+            });
         }
         let quarantine = QuarantineTimes {
             address_ms: reader.number()?,
@@ -89,12 +102,16 @@ impl Ipam {
         (ipam.clock.now_ms, ipam.clock.acked_seq) = (reader.number()?, reader.number()?);
         (ipam.generation, ipam.release_seq) = (reader.number()?, reader.number()?);
         for _ in 0..reader.count()? {
-            ipam.acks.insert(OwnerKey::new(reader.text()?), reader.number()?);
+            ipam.acks
+                .insert(OwnerKey::new(reader.text()?), reader.number()?);
         }
         ipam.read_exclusions(&mut reader)?;
         for _ in 0..reader.count()? {
             let net = reader.net()?;
-            let quarantine = Quarantine { free_at_ms: reader.number()?, release_seq: reader.number()? };
+            let quarantine = Quarantine {
+                free_at_ms: reader.number()?,
+                release_seq: reader.number()?,
+            };
             if net.prefix_len() == 0 || !ipam.subnet_pool.claim_for(net, NO_NETWORK) {
                 return Err(RestoreError::Subnet { net });
             }
@@ -122,7 +139,8 @@ impl Ipam {
             }
             self.count_exclusions(&node, &prefixes);
         }
-        self.subnet_pool.set_exclusions(self.exclusion_counts.keys().copied());
+        self.subnet_pool
+            .set_exclusions(self.exclusion_counts.keys().copied());
         Ok(())
     }
 
@@ -135,7 +153,11 @@ impl Ipam {
         writer.count(state.pool.quarantines().count());
         let (mut free_at_ms, mut release_seq) = (0, 0);
         for (kind, offset, quarantine) in state.pool.quarantines() {
-            writer.byte(if kind == AddressKind::Virtual { VIRTUAL } else { 0 });
+            writer.byte(if kind == AddressKind::Virtual {
+                VIRTUAL
+            } else {
+                0
+            });
             writer.wide(offset);
             writer.wide(0); // reserved
             writer.difference(quarantine.free_at_ms, free_at_ms);
@@ -147,13 +169,19 @@ impl Ipam {
         for entry in state.leases().filter_map(|lease| self.leases.get(lease)) {
             let owner = self.leases.owner(entry);
             let key = owner.key().map(|key| &key.0);
-            let text_flag = if matches!(key, Some(KeyRepr::Text(_))) { TEXT_KEY } else { 0 };
+            let text_flag = if matches!(key, Some(KeyRepr::Text(_))) {
+                TEXT_KEY
+            } else {
+                0
+            };
             writer.byte(owner.kind() | text_flag);
             match key {
                 None => {}
                 Some(KeyRepr::Text(text)) => writer.text(text),
                 Some(KeyRepr::Id(halves)) => {
-                    halves.iter().for_each(|half| writer.bytes.extend(half.to_be_bytes()));
+                    halves
+                        .iter()
+                        .for_each(|half| writer.bytes.extend(half.to_be_bytes()));
                 }
             }
             writer.wide(entry.offset() - next_offset);
@@ -178,11 +206,17 @@ impl Ipam {
         Ok(())
     }
 
-    fn read_subnet(&mut self, reader: &mut Reader<'_>, id: u32, index: u16) -> Result<(), RestoreError> {
+    fn read_subnet(
+        &mut self,
+        reader: &mut Reader<'_>,
+        id: u32,
+        index: u16,
+    ) -> Result<(), RestoreError> {
         let net = reader.net()?;
         let gateway = reader.addr_in(net)?;
         let (normalised_from, range, cursor) = (reader.option()?, reader.option()?, reader.wide()?);
-        let is_valid_range = range.is_none_or(|range| range == range.trunc() && net.contains(&range));
+        let is_valid_range =
+            range.is_none_or(|range| range == range.trunc() && net.contains(&range));
         if net != net.trunc()
             || net.prefix_len() == 0
             || !is_valid_range
@@ -197,14 +231,26 @@ impl Ipam {
         }
         read_quarantines(reader, &mut pool)?;
         let network = self.network_mut(id).ok_or(RestoreError::Subnet { net })?;
-        network.subnets.push(Subnet { net, gateway, normalised_from, range });
+        network.subnets.push(Subnet {
+            net,
+            gateway,
+            normalised_from,
+            range,
+        });
         network.subnet_states.push(SubnetState::new(pool));
         let (mut next_offset, mut generation) = (0_u128, 0);
         for _ in 0..reader.count()? {
             let owner = read_owner(reader)?;
-            let offset = next_offset.checked_add(reader.wide()?).ok_or(RestoreError::Number)?;
+            let offset = next_offset
+                .checked_add(reader.wide()?)
+                .ok_or(RestoreError::Number)?;
             generation = reader.difference(generation)?;
-            let lease = NewLease { network: id, subnet: index, offset, generation };
+            let lease = NewLease {
+                network: id,
+                subnet: index,
+                offset,
+                generation,
+            };
             if !self.append_lease(&owner, lease) {
                 return Err(RestoreError::Lease { net });
             }
@@ -226,7 +272,9 @@ impl Ipam {
             return false;
         }
         let id = self.leases.append(owner, lease);
-        let Some(state) = self.subnet_state_mut(lease.network, lease.subnet) else { return false };
+        let Some(state) = self.subnet_state_mut(lease.network, lease.subnet) else {
+            return false;
+        };
         let is_free = state.pool.claim_offset(lease.offset);
         if is_free {
             state.insert_lease(lease.offset, id, owner.is_fixed());
@@ -237,10 +285,13 @@ impl Ipam {
     fn build_lease_indices(&mut self) -> Result<(), RestoreError> {
         let mut leases = std::mem::take(&mut self.leases);
         let result = leases.build_indices(|a, b| {
-            a.generation != b.generation || (self.ip_version(a) == self.ip_version(b) && !a.is_fixed())
+            a.generation != b.generation
+                || (self.ip_version(a) == self.ip_version(b) && !a.is_fixed())
         });
         self.leases = leases;
-        result.map_err(|entry| RestoreError::Lease { net: self.net_of(&entry).unwrap_or_default() })
+        result.map_err(|entry| RestoreError::Lease {
+            net: self.net_of(&entry).unwrap_or_default(),
+        })
     }
 }
 
@@ -254,13 +305,23 @@ fn read_quarantines(reader: &mut Reader<'_>, pool: &mut AddrPool) -> Result<(), 
             _ => return Err(RestoreError::Number),
         };
         let (offset, reserved) = (reader.wide()?, reader.wide()?);
-        (free_at_ms, release_seq) = (reader.difference(free_at_ms)?, reader.difference(release_seq)?);
-        let quarantine = Quarantine { free_at_ms, release_seq };
+        (free_at_ms, release_seq) = (
+            reader.difference(free_at_ms)?,
+            reader.difference(release_seq)?,
+        );
+        let quarantine = Quarantine {
+            free_at_ms,
+            release_seq,
+        };
         if reserved != 0 || !pool.restore_quarantine(offset, kind, quarantine) {
             return Err(RestoreError::Lease { net });
         }
     }
-    if pool.has_sorted_quarantines() { Ok(()) } else { Err(RestoreError::Order) }
+    if pool.has_sorted_quarantines() {
+        Ok(())
+    } else {
+        Err(RestoreError::Order)
+    }
 }
 
 fn read_owner(reader: &mut Reader<'_>) -> Result<Owner, RestoreError> {
@@ -271,7 +332,10 @@ fn read_owner(reader: &mut Reader<'_>) -> Result<Owner, RestoreError> {
     } else if tag & TEXT_KEY != 0 {
         Some(OwnerKey::new(reader.text()?))
     } else {
-        let halves = [u64::from_be_bytes(reader.array()?), u64::from_be_bytes(reader.array()?)];
+        let halves = [
+            u64::from_be_bytes(reader.array()?),
+            u64::from_be_bytes(reader.array()?),
+        ];
         Some(OwnerKey(KeyRepr::Id(halves)))
     };
     Owner::from_kind(kind, key).ok_or(RestoreError::Number)

@@ -17,7 +17,11 @@ pub(crate) struct SubnetState {
 impl SubnetState {
     /// A state without leases.
     pub(crate) fn new(pool: AddrPool) -> Self {
-        Self { leases: LeaseMap::new(addr_bits::last_offset(pool.net())), pool, fixed_count: 0 }
+        Self {
+            leases: LeaseMap::new(addr_bits::last_offset(pool.net())),
+            pool,
+            fixed_count: 0,
+        }
     }
 
     pub(crate) fn net(&self) -> IpNet {
@@ -59,12 +63,17 @@ impl SubnetState {
     pub(crate) fn usage(&self, clock: &QuarantineClock) -> Usage {
         let usage = self.pool.usage(clock);
         let fixed = u128::from(self.fixed_count);
-        Usage { in_use: usage.in_use - fixed, reserved: usage.reserved + fixed, ..usage }
+        Usage {
+            in_use: usage.in_use - fixed,
+            reserved: usage.reserved + fixed,
+            ..usage
+        }
     }
 
     /// Whether the pool and the leases agree.
     pub(crate) fn is_consistent(&self, fixed_count: usize) -> bool {
-        self.pool.is_consistent(self.leases.iter().map(|(offset, _)| offset))
+        self.pool
+            .is_consistent(self.leases.iter().map(|(offset, _)| offset))
             && usize::try_from(self.fixed_count) == Ok(fixed_count)
     }
 }

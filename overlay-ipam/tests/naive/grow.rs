@@ -5,18 +5,30 @@ use super::*;
 impl Model {
     pub(super) fn grow(&mut self, key: &NetworkKey, request: &SubnetRequest) -> Answer {
         let mut network = self.networks.get(key).ok_or("NetworkNotFound")?.clone();
-        let given = request.subnet.filter(|given| !given.network().is_unspecified());
+        let given = request
+            .subnet
+            .filter(|given| !given.network().is_unspecified());
         let net = given.map(|given| given.trunc());
-        let index =
-            net.and_then(|net| network.subnets.iter().position(|known| net.contains(&known.subnet.net)));
+        let index = net.and_then(|net| {
+            network
+                .subnets
+                .iter()
+                .position(|known| net.contains(&known.subnet.net))
+        });
         let Some((net, index)) = net.zip(index) else {
             return self.add_subnets(key, network, std::slice::from_ref(request));
         };
         let old = network.subnets[index].subnet.clone();
         if old.net != net {
-            let nets =
-                self.networks.values().flat_map(|network| &network.subnets).map(|known| known.subnet.net);
-            if nets.filter(|other| *other != old.net).any(|other| overlap(other, net)) {
+            let nets = self
+                .networks
+                .values()
+                .flat_map(|network| &network.subnets)
+                .map(|known| known.subnet.net);
+            if nets
+                .filter(|other| *other != old.net)
+                .any(|other| overlap(other, net))
+            {
                 return Err("SubnetOverlap");
             }
             let mut prefixes = self.exclusions.values().flatten();
@@ -24,7 +36,11 @@ impl Model {
                 return Err("RouteOverlap");
             }
             if let Some(gateway) = request.gateway.filter(|gateway| *gateway != old.gateway) {
-                return Err(if net.contains(&gateway) { "GatewayChange" } else { "GatewayOutside" });
+                return Err(if net.contains(&gateway) {
+                    "GatewayChange"
+                } else {
+                    "GatewayOutside"
+                });
             }
             let range = request.range.or(old.range).map(|range| range.trunc());
             if range.is_some_and(|range| !net.contains(&range)) {
@@ -35,15 +51,28 @@ impl Model {
                 return Err("Unassignable");
             }
             let subnet = &mut network.subnets[index];
-            subnet.quarantined.retain(|(addr, _)| !is_unassignable(net, *addr));
+            subnet
+                .quarantined
+                .retain(|(addr, _)| !is_unassignable(net, *addr));
             let bounds = range.unwrap_or(net);
-            subnet.cursor = subnet.cursor.clamp(bits(bounds.network()), bits(bounds.broadcast()));
+            subnet.cursor = subnet
+                .cursor
+                .clamp(bits(bounds.network()), bits(bounds.broadcast()));
             let normalised_from = given.filter(|given| *given != net).or(old.normalised_from);
-            subnet.subnet = Subnet { net, gateway: old.gateway, normalised_from, range };
+            subnet.subnet = Subnet {
+                net,
+                gateway: old.gateway,
+                normalised_from,
+                range,
+            };
             let generation = self.generation + 1;
             for (name, addr) in &request.aux {
                 let owner = Owner::Aux(name.as_str().into());
-                if network.leases.get(&owner).is_some_and(|(_, addrs)| addrs.contains(addr)) {
+                if network
+                    .leases
+                    .get(&owner)
+                    .is_some_and(|(_, addrs)| addrs.contains(addr))
+                {
                     continue;
                 }
                 if !net.contains(addr) {
@@ -51,11 +80,21 @@ impl Model {
                 }
                 network.check_free(*addr, "AuxOutside")?;
                 self.generation = generation;
-                network.leases.entry(owner).or_insert((generation, Vec::new())).1.push(*addr);
+                network
+                    .leases
+                    .entry(owner)
+                    .or_insert((generation, Vec::new()))
+                    .1
+                    .push(*addr);
             }
-            self.quarantined_subnets.retain(|(other, _)| !overlap(*other, net));
+            self.quarantined_subnets
+                .retain(|(other, _)| !overlap(*other, net));
         }
-        let subnets = network.subnets.iter().map(|known| known.subnet.clone()).collect();
+        let subnets = network
+            .subnets
+            .iter()
+            .map(|known| known.subnet.clone())
+            .collect();
         self.networks.insert(key.clone(), network);
         Ok(Reply::Subnets(subnets))
     }

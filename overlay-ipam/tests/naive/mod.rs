@@ -4,8 +4,8 @@ use std::{collections::BTreeMap, net::IpAddr};
 
 use ipnet::IpNet;
 use overlay_ipam::{
-    AddressRequest, Command, Config, Ipam, IpamError, Lease, NetworkKey, Owner, OwnerKey, PoolSpec, Reply,
-    SpecialPurpose, Subnet, SubnetRequest,
+    AddressRequest, Command, Config, Ipam, IpamError, Lease, NetworkKey, Owner, OwnerKey, PoolSpec,
+    Reply, SpecialPurpose, Subnet, SubnetRequest,
 };
 
 mod grow;
@@ -66,9 +66,16 @@ impl Model {
     pub(crate) fn apply(&mut self, now: u64, command: &Command) -> Answer {
         self.now = self.now.max(now);
         let (now, acked_seq) = (self.now, self.acked_seq);
-        self.quarantined_subnets.retain(|(_, quarantine)| !quarantine.is_over(now, acked_seq));
-        for subnet in self.networks.values_mut().flat_map(|network| &mut network.subnets) {
-            subnet.quarantined.retain(|(_, quarantine)| !quarantine.is_over(now, acked_seq));
+        self.quarantined_subnets
+            .retain(|(_, quarantine)| !quarantine.is_over(now, acked_seq));
+        for subnet in self
+            .networks
+            .values_mut()
+            .flat_map(|network| &mut network.subnets)
+        {
+            subnet
+                .quarantined
+                .retain(|(_, quarantine)| !quarantine.is_over(now, acked_seq));
         }
         match command {
             Command::CreateNetwork { network, subnets } => {
@@ -76,7 +83,11 @@ impl Model {
                     return Err("NetworkExists");
                 }
                 let default = [SubnetRequest::default()];
-                let requests = if subnets.is_empty() { &default } else { subnets.as_slice() };
+                let requests = if subnets.is_empty() {
+                    &default
+                } else {
+                    subnets.as_slice()
+                };
                 self.add_subnets(network, Network::default(), requests)
             }
             Command::GrowNetwork { network, subnet } => self.grow(network, subnet),
@@ -84,7 +95,10 @@ impl Model {
                 let removed = self.networks.remove(network).ok_or("NetworkNotFound")?;
                 self.release_seq += 1;
                 if let Some(quarantine) = self.quarantine(self.config.quarantine.subnet_ms) {
-                    let nets = removed.subnets.iter().map(|subnet| (subnet.subnet.net, quarantine));
+                    let nets = removed
+                        .subnets
+                        .iter()
+                        .map(|subnet| (subnet.subnet.net, quarantine));
                     self.quarantined_subnets.extend(nets);
                 }
                 Ok(Reply::Done)
@@ -98,7 +112,11 @@ impl Model {
                 *self = next;
                 Ok(Reply::Leases(leases))
             }
-            Command::Release { network, owner, generation } => {
+            Command::Release {
+                network,
+                owner,
+                generation,
+            } => {
                 if self.generation(network, owner) == Some(*generation) {
                     self.release(std::slice::from_ref(network), owner);
                 }
@@ -110,7 +128,10 @@ impl Model {
                 Ok(Reply::Done)
             }
             Command::AddPool { pool } => {
-                let pool = PoolSpec { base: pool.base.trunc(), ..*pool };
+                let pool = PoolSpec {
+                    base: pool.base.trunc(),
+                    ..*pool
+                };
                 let pools = &mut self.config.pools;
                 if !pools.contains(&pool) {
                     if pools.iter().any(|other| overlap(other.base, pool.base)) {
@@ -131,14 +152,20 @@ impl Model {
     fn apply_setting(&mut self, command: &Command) {
         match command {
             Command::SetExclusions { node, prefixes } => {
-                let prefixes = prefixes.iter().map(IpNet::trunc).filter(|net| net.prefix_len() > 0);
+                let prefixes = prefixes
+                    .iter()
+                    .map(IpNet::trunc)
+                    .filter(|net| net.prefix_len() > 0);
                 self.exclusions.insert(node.clone(), prefixes.collect());
             }
             Command::DisablePool { base } => self.config.pools.retain(|pool| pool.base != *base),
             Command::SetNodes { nodes } => {
                 let old = std::mem::take(&mut self.nodes);
                 let acked = |node: &OwnerKey| old.get(node).copied().unwrap_or(0);
-                self.nodes = nodes.iter().map(|node| (node.clone(), acked(node))).collect();
+                self.nodes = nodes
+                    .iter()
+                    .map(|node| (node.clone(), acked(node)))
+                    .collect();
                 self.update_acked_seq();
             }
             Command::Ack { node, release_seq } => {
@@ -153,7 +180,11 @@ impl Model {
     }
 
     pub(crate) fn generation(&self, network: &NetworkKey, owner: &Owner) -> Option<u64> {
-        self.networks.get(network)?.leases.get(owner).map(|(generation, _)| *generation)
+        self.networks
+            .get(network)?
+            .leases
+            .get(owner)
+            .map(|(generation, _)| *generation)
     }
 
     pub(crate) fn release_seq(&self) -> u64 {
@@ -164,7 +195,10 @@ impl Model {
     pub(crate) fn some_addr(&self, network: &NetworkKey, c: u16) -> Option<IpAddr> {
         let net = self.some_net(network, c)?;
         let first = bits(net.network());
-        Some(addr(net, first + u128::from(c >> 8) % (bits(net.broadcast()) - first + 2)))
+        Some(addr(
+            net,
+            first + u128::from(c >> 8) % (bits(net.broadcast()) - first + 2),
+        ))
     }
 
     /// One of the network's subnets.
@@ -174,16 +208,26 @@ impl Model {
     }
 
     fn update_acked_seq(&mut self) {
-        self.acked_seq = self.acked_seq.max(self.nodes.values().min().copied().unwrap_or(0));
+        self.acked_seq = self
+            .acked_seq
+            .max(self.nodes.values().min().copied().unwrap_or(0));
     }
 
     /// The quarantine of what the last release has released.
     fn quarantine(&self, duration_ms: u64) -> Option<Quarantine> {
-        let quarantine = Quarantine { free_at: self.now + duration_ms, release_seq: self.release_seq };
+        let quarantine = Quarantine {
+            free_at: self.now + duration_ms,
+            release_seq: self.release_seq,
+        };
         (duration_ms > 0).then_some(quarantine)
     }
 
-    fn add_subnets(&mut self, key: &NetworkKey, mut network: Network, requests: &[SubnetRequest]) -> Answer {
+    fn add_subnets(
+        &mut self,
+        key: &NetworkKey,
+        mut network: Network,
+        requests: &[SubnetRequest],
+    ) -> Answer {
         let (before, generation) = (network.subnets.len(), self.generation + 1);
         for request in requests {
             let net = self.choose_subnet(&network.subnets[before..], request)?;
@@ -193,15 +237,30 @@ impl Model {
             }
             let cursor = bits(range.unwrap_or(net).network());
             let gateway = request.gateway.unwrap_or(net.network());
-            let normalised_from =
-                request.subnet.filter(|given| !given.network().is_unspecified() && *given != net);
-            let subnet = Subnet { net, gateway, normalised_from, range };
-            network.subnets.push(SubnetModel { subnet, cursor, quarantined: Vec::new() });
+            let normalised_from = request
+                .subnet
+                .filter(|given| !given.network().is_unspecified() && *given != net);
+            let subnet = Subnet {
+                net,
+                gateway,
+                normalised_from,
+                range,
+            };
+            network.subnets.push(SubnetModel {
+                subnet,
+                cursor,
+                quarantined: Vec::new(),
+            });
             if let Some(gateway) = request.gateway {
                 network.add_fixed(Owner::Gateway, gateway, generation, "GatewayOutside")?;
             }
             for (name, addr) in &request.aux {
-                network.add_fixed(Owner::Aux(name.as_str().into()), *addr, generation, "AuxOutside")?;
+                network.add_fixed(
+                    Owner::Aux(name.as_str().into()),
+                    *addr,
+                    generation,
+                    "AuxOutside",
+                )?;
             }
             if request.gateway.is_none() {
                 let index = network.subnets.len() - 1;
@@ -211,20 +270,41 @@ impl Model {
             }
         }
         self.generation += 1;
-        let subnets: Vec<Subnet> = network.subnets.iter().map(|subnet| subnet.subnet.clone()).collect();
-        self.quarantined_subnets
-            .retain(|(net, _)| !subnets[before..].iter().any(|subnet| overlap(subnet.net, *net)));
+        let subnets: Vec<Subnet> = network
+            .subnets
+            .iter()
+            .map(|subnet| subnet.subnet.clone())
+            .collect();
+        self.quarantined_subnets.retain(|(net, _)| {
+            !subnets[before..]
+                .iter()
+                .any(|subnet| overlap(subnet.net, *net))
+        });
         self.networks.insert(key.clone(), network);
         Ok(Reply::Subnets(subnets))
     }
 
-    fn choose_subnet(&self, planned: &[SubnetModel], request: &SubnetRequest) -> Result<IpNet, &'static str> {
+    fn choose_subnet(
+        &self,
+        planned: &[SubnetModel],
+        request: &SubnetRequest,
+    ) -> Result<IpNet, &'static str> {
         let is_used = |net| {
             let existing = self.networks.values().flat_map(|network| &network.subnets);
-            existing.chain(planned).any(|subnet| overlap(subnet.subnet.net, net))
+            existing
+                .chain(planned)
+                .any(|subnet| overlap(subnet.subnet.net, net))
         };
-        let is_excluded = |net| self.exclusions.values().flatten().any(|prefix| overlap(*prefix, net));
-        if let Some(given) = request.subnet.filter(|given| !given.network().is_unspecified()) {
+        let is_excluded = |net| {
+            self.exclusions
+                .values()
+                .flatten()
+                .any(|prefix| overlap(*prefix, net))
+        };
+        if let Some(given) = request
+            .subnet
+            .filter(|given| !given.network().is_unspecified())
+        {
             let net = given.trunc();
             return match () {
                 () if SpecialPurpose::of(net).is_some() => Err("SpecialPurpose"),
@@ -236,14 +316,24 @@ impl Model {
         let mut pools = self.config.pools.clone();
         pools.sort_by_key(|pool| pool.base);
         let is_free = |net| {
-            let quarantined = self.quarantined_subnets.iter().any(|(other, _)| overlap(*other, net));
+            let quarantined = self
+                .quarantined_subnets
+                .iter()
+                .any(|(other, _)| overlap(*other, net));
             !quarantined && !is_excluded(net) && !is_used(net)
         };
         for (index, pool) in pools.iter().enumerate() {
-            let is_inside = pools[..index].iter().any(|before| before.base.contains(&pool.base));
+            let is_inside = pools[..index]
+                .iter()
+                .any(|before| before.base.contains(&pool.base));
             let is_ipv4 = pool.base.addr().is_ipv4();
-            let is_other_version = request.subnet.is_some_and(|any| any.addr().is_ipv4() != is_ipv4);
-            let len = request.subnet.map(|any| any.prefix_len()).filter(|len| *len > 0);
+            let is_other_version = request
+                .subnet
+                .is_some_and(|any| any.addr().is_ipv4() != is_ipv4);
+            let len = request
+                .subnet
+                .map(|any| any.prefix_len())
+                .filter(|len| *len > 0);
             let len = len.unwrap_or(pool.subnet_len);
             if is_inside || is_other_version || len < pool.base.prefix_len() {
                 continue;
@@ -256,7 +346,10 @@ impl Model {
     }
 
     fn acquire(&mut self, request: &AddressRequest) -> Result<Vec<Lease>, &'static str> {
-        let network = self.networks.get_mut(&request.network).ok_or("NetworkNotFound")?;
+        let network = self
+            .networks
+            .get_mut(&request.network)
+            .ok_or("NetworkNotFound")?;
         if !network.leases.contains_key(&request.owner) {
             if request.owner.is_fixed() {
                 return Err("FixedOwner");
@@ -264,7 +357,11 @@ impl Model {
             if let Some(addr) = request.addr {
                 network.check_free(addr, "OutsideNetwork")?;
             }
-            let mut is_ipv4: Vec<bool> = network.subnets.iter().map(|subnet| subnet.is_ipv4()).collect();
+            let mut is_ipv4: Vec<bool> = network
+                .subnets
+                .iter()
+                .map(|subnet| subnet.is_ipv4())
+                .collect();
             is_ipv4.sort_by_key(|is_ipv4| *is_ipv4 != network.is_ipv4_first());
             is_ipv4.dedup();
             let mut addrs = Vec::new();
@@ -273,11 +370,17 @@ impl Model {
                 let subnets: Vec<usize> = (0..network.subnets.len())
                     .filter(|index| network.subnets[*index].is_ipv4() == is_ipv4)
                     .collect();
-                let addr = named.or_else(|| subnets.into_iter().find_map(|index| network.allocate(index)));
+                let addr = named.or_else(|| {
+                    subnets
+                        .into_iter()
+                        .find_map(|index| network.allocate(index))
+                });
                 addrs.push(addr.ok_or("AddressesExhausted")?);
             }
             self.generation += 1;
-            network.leases.insert(request.owner.clone(), (self.generation, addrs));
+            network
+                .leases
+                .insert(request.owner.clone(), (self.generation, addrs));
         }
         Ok(network.leases_of(&request.network, &request.owner))
     }
@@ -290,14 +393,23 @@ impl Model {
         }
         self.release_seq += 1;
         let times = self.config.quarantine;
-        let quarantine =
-            self.quarantine(if matches!(owner, Owner::Vip(_)) { times.vip_ms } else { times.address_ms });
+        let quarantine = self.quarantine(if matches!(owner, Owner::Vip(_)) {
+            times.vip_ms
+        } else {
+            times.address_ms
+        });
         for network in networks {
             let network = self.networks.get_mut(network).unwrap();
             let (_, addrs) = network.leases.remove(owner).unwrap();
             for addr in addrs {
-                let subnet = network.subnets.iter_mut().find(|subnet| subnet.subnet.net.contains(&addr));
-                subnet.unwrap().quarantined.extend(quarantine.map(|quarantine| (addr, quarantine)));
+                let subnet = network
+                    .subnets
+                    .iter_mut()
+                    .find(|subnet| subnet.subnet.net.contains(&addr));
+                subnet
+                    .unwrap()
+                    .quarantined
+                    .extend(quarantine.map(|quarantine| (addr, quarantine)));
             }
         }
     }
@@ -313,7 +425,10 @@ impl Quarantine {
 pub(crate) fn error_name(error: &IpamError) -> &'static str {
     let text = format!("{error:?}");
     let name = text.split(' ').next().unwrap().to_owned();
-    ERROR_NAMES.into_iter().find(|known| *known == name).unwrap_or("unknown")
+    ERROR_NAMES
+        .into_iter()
+        .find(|known| *known == name)
+        .unwrap_or("unknown")
 }
 
 /// All errors except `TooManySubnets`, which needs 65,536 subnets.

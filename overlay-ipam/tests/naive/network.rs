@@ -5,8 +5,12 @@ use super::*;
 impl Network {
     pub(super) fn leases_of(&self, key: &NetworkKey, owner: &Owner) -> Vec<Lease> {
         let (generation, addrs) = &self.leases[owner];
-        let subnet_index =
-            |addr: IpAddr| self.subnets.iter().position(|subnet| subnet.subnet.net.contains(&addr)).unwrap();
+        let subnet_index = |addr: IpAddr| {
+            self.subnets
+                .iter()
+                .position(|subnet| subnet.subnet.net.contains(&addr))
+                .unwrap()
+        };
         let mut addrs = addrs.clone();
         addrs.sort_by_key(|addr| match owner.is_fixed() {
             true => (subnet_index(*addr), *addr),
@@ -27,13 +31,25 @@ impl Network {
     }
 
     /// `outside` is the error for an address that is in no subnet.
-    pub(super) fn check_free(&self, addr: IpAddr, outside: &'static str) -> Result<(), &'static str> {
-        let subnet = self.subnets.iter().find(|subnet| subnet.subnet.net.contains(&addr)).ok_or(outside)?;
+    pub(super) fn check_free(
+        &self,
+        addr: IpAddr,
+        outside: &'static str,
+    ) -> Result<(), &'static str> {
+        let subnet = self
+            .subnets
+            .iter()
+            .find(|subnet| subnet.subnet.net.contains(&addr))
+            .ok_or(outside)?;
         if is_unassignable(subnet.subnet.net, addr) {
             Err("Unassignable")
         } else if self.leases.values().any(|(_, addrs)| addrs.contains(&addr)) {
             Err("InUse")
-        } else if subnet.quarantined.iter().any(|(quarantined, _)| *quarantined == addr) {
+        } else if subnet
+            .quarantined
+            .iter()
+            .any(|(quarantined, _)| *quarantined == addr)
+        {
             Err("Quarantined")
         } else {
             Ok(())
@@ -45,9 +61,15 @@ impl Network {
         let SubnetModel { subnet, cursor, .. } = &self.subnets[index];
         let range = subnet.range.unwrap_or(subnet.net);
         let (low, high) = (bits(range.network()), bits(range.broadcast()));
-        let mut candidates = (*cursor..=high).chain(low..*cursor).map(|bits| addr(range, bits));
+        let mut candidates = (*cursor..=high)
+            .chain(low..*cursor)
+            .map(|bits| addr(range, bits));
         let found = candidates.find(|candidate| self.check_free(*candidate, "").is_ok())?;
-        self.subnets[index].cursor = if bits(found) == high { low } else { bits(found) + 1 };
+        self.subnets[index].cursor = if bits(found) == high {
+            low
+        } else {
+            bits(found) + 1
+        };
         Some(found)
     }
 
@@ -63,7 +85,11 @@ impl Network {
             return Err(outside);
         }
         self.check_free(addr, outside)?;
-        self.leases.entry(owner).or_insert((generation, Vec::new())).1.push(addr);
+        self.leases
+            .entry(owner)
+            .or_insert((generation, Vec::new()))
+            .1
+            .push(addr);
         Ok(())
     }
 }

@@ -42,19 +42,33 @@ struct Network {
 
 impl SwarmAllocator {
     pub(crate) fn new(rules: Rules) -> Self {
-        Self { rules, networks: BTreeMap::new(), tasks: BTreeMap::new(), log: Vec::new() }
+        Self {
+            rules,
+            networks: BTreeMap::new(),
+            tasks: BTreeMap::new(),
+            log: Vec::new(),
+        }
     }
 
     /// The lowest free subnet, without quarantine.
     fn lowest_free(&self) -> Option<IpNet> {
         let mut candidates = "10.0.0.0/20".parse::<IpNet>().unwrap().subnets(24).unwrap();
         candidates.find(|net| {
-            !self.networks.values().flat_map(|network| &network.subnets).any(|used| overlap(used, net))
+            !self
+                .networks
+                .values()
+                .flat_map(|network| &network.subnets)
+                .any(|used| overlap(used, net))
         })
     }
 
     /// Runs after the user got the answer.
-    fn allocate_network(&mut self, name: &str, subnets: &[&str], range: &str) -> Result<(), String> {
+    fn allocate_network(
+        &mut self,
+        name: &str,
+        subnets: &[&str],
+        range: &str,
+    ) -> Result<(), String> {
         let mut nets: Vec<IpNet> = subnets.iter().map(|net| net.parse().unwrap()).collect();
         if nets.is_empty() {
             nets.extend(self.lowest_free());
@@ -78,9 +92,17 @@ impl SwarmAllocator {
     /// Allocates an address of the first subnet only.
     fn allocate_task(&mut self, task: &str, network: &str) -> Result<(), String> {
         let node = task.split('/').next().unwrap().to_owned();
-        let on_node = self.tasks.keys().filter(|other| other.starts_with(&node) && *other != task).count();
+        let on_node = self
+            .tasks
+            .keys()
+            .filter(|other| other.starts_with(&node) && *other != task)
+            .count();
         let known = self.networks.get_mut(network).ok_or("network not found")?;
-        let ipv6 = known.subnets.iter().copied().find(|net| net.addr().is_ipv6());
+        let ipv6 = known
+            .subnets
+            .iter()
+            .copied()
+            .find(|net| net.addr().is_ipv6());
         let mut addrs = Vec::new();
         match (self.rules, ipv6) {
             (Rules::OneAddressSpace, Some(net)) => {
@@ -89,10 +111,21 @@ impl SwarmAllocator {
             (Rules::NodesAllocateIpv6, Some(net)) => addrs.push(addr_at(net, 2 + on_node as u128)),
             _ => {}
         }
-        let first = known.subnets.first().copied().ok_or("network is not allocated")?;
-        addrs.push(known.allocate(first).ok_or("could not find an available IP")?);
+        let first = known
+            .subnets
+            .first()
+            .copied()
+            .ok_or("network is not allocated")?;
+        addrs.push(
+            known
+                .allocate(first)
+                .ok_or("could not find an available IP")?,
+        );
         let attachments = addrs.into_iter().map(|addr| (network.to_owned(), addr));
-        self.tasks.entry(task.to_owned()).or_default().extend(attachments);
+        self.tasks
+            .entry(task.to_owned())
+            .or_default()
+            .extend(attachments);
         Ok(())
     }
 }
@@ -101,8 +134,9 @@ impl Network {
     fn allocate(&mut self, net: IpNet) -> Option<IpAddr> {
         let last = bits(net.broadcast()) - bits(net.network());
         let cursor = *self.cursors.get(&net).unwrap_or(&1);
-        let offset =
-            (cursor..last).chain(1..cursor).find(|offset| !self.used.contains(&addr_at(net, *offset)))?;
+        let offset = (cursor..last)
+            .chain(1..cursor)
+            .find(|offset| !self.used.contains(&addr_at(net, *offset)))?;
         self.cursors.insert(net, offset + 1);
         self.used.insert(addr_at(net, offset));
         Some(addr_at(net, offset))
@@ -111,21 +145,34 @@ impl Network {
 
 impl Allocator for SwarmAllocator {
     /// Always succeeds, because the allocation happens later.
-    fn create_network(&mut self, network: &str, subnets: &[&str], range: &str) -> Result<(), String> {
+    fn create_network(
+        &mut self,
+        network: &str,
+        subnets: &[&str],
+        range: &str,
+    ) -> Result<(), String> {
         let result = self.allocate_network(network, subnets, range);
         self.log.extend(result.err());
         Ok(())
     }
 
     fn subnets(&self, network: &str) -> Vec<IpNet> {
-        self.networks.get(network).map(|network| network.subnets.clone()).unwrap_or_default()
+        self.networks
+            .get(network)
+            .map(|network| network.subnets.clone())
+            .unwrap_or_default()
     }
 
     fn remove_network(&mut self, network: &str) {
         self.networks.remove(network);
     }
 
-    fn start_task(&mut self, task: &str, networks: &[&str], addr: Option<&str>) -> Result<(), String> {
+    fn start_task(
+        &mut self,
+        task: &str,
+        networks: &[&str],
+        addr: Option<&str>,
+    ) -> Result<(), String> {
         if addr.is_some() {
             return Err("there is no such option".to_owned());
         }
@@ -163,13 +210,21 @@ impl Allocator for SwarmAllocator {
             }
             if let Some((_, name)) = pending.iter().find(|(pending, _)| pending == task) {
                 let network = self.networks.get_mut(*name).unwrap();
-                attachments.push(((*name).to_owned(), network.allocate(network.subnets[0]).unwrap()));
+                attachments.push((
+                    (*name).to_owned(),
+                    network.allocate(network.subnets[0]).unwrap(),
+                ));
             }
         }
     }
 
     fn addrs(&self, task: &str) -> Vec<IpAddr> {
-        self.tasks.get(task).into_iter().flatten().map(|(_, addr)| *addr).collect()
+        self.tasks
+            .get(task)
+            .into_iter()
+            .flatten()
+            .map(|(_, addr)| *addr)
+            .collect()
     }
 
     fn stop_task(&mut self, task: &str) {
@@ -188,7 +243,9 @@ impl Allocator for SwarmAllocator {
 
     /// Without the gateways.
     fn in_use(&self, network: &str) -> usize {
-        self.networks.get(network).map_or(0, |network| network.used.len() - network.subnets.len())
+        self.networks
+            .get(network)
+            .map_or(0, |network| network.used.len() - network.subnets.len())
     }
 
     fn add_pool(&mut self, _base: &str) -> Result<(), String> {

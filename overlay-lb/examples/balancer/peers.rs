@@ -31,7 +31,11 @@ pub(crate) fn serve<T, U>(
 pub(crate) fn start_server(number: u8) -> io::Result<SocketAddr> {
     serve(
         move |mut client| {
-            while client.read_exact(&mut [0]).and_then(|()| client.write_all(&[number])).is_ok() {}
+            while client
+                .read_exact(&mut [0])
+                .and_then(|()| client.write_all(&[number]))
+                .is_ok()
+            {}
         },
         move |socket, client, _| socket.send_to(&[number], client),
     )
@@ -40,7 +44,9 @@ pub(crate) fn start_server(number: u8) -> io::Result<SocketAddr> {
 /// The number of the server that has a connection.
 pub(crate) fn ask(connection: &mut TcpStream) -> io::Result<u8> {
     let mut answer = [0];
-    connection.write_all(&[0]).and_then(|()| connection.read_exact(&mut answer))?;
+    connection
+        .write_all(&[0])
+        .and_then(|()| connection.read_exact(&mut answer))?;
     Ok(answer[0])
 }
 

@@ -18,13 +18,22 @@ pub fn query(data: &[u8]) {
         }
     };
     let view = view();
-    let answer = answer(&[&view], query.question().with_rotation(data.len() as u64).with_stack("shop"));
+    let answer = answer(
+        &[&view],
+        query
+            .question()
+            .with_rotation(data.len() as u64)
+            .with_stack("shop"),
+    );
     let max_len = query.max_udp_len();
     let reply = query.reply(&answer, max_len);
     assert!(reply.len() <= usize::from(max_len), "{} bytes", reply.len());
     let code = query.code_in(&reply).expect("it answers the query");
     assert_eq!(code == ResponseCode::NxDomain, answer == Answer::NxDomain);
-    assert_eq!(query.code_in(&query.empty_reply(ResponseCode::ServFail)), Some(ResponseCode::ServFail));
+    assert_eq!(
+        query.code_in(&query.empty_reply(ResponseCode::ServFail)),
+        Some(ResponseCode::ServFail)
+    );
 }
 
 /// Executes the data as commands of four bytes. Each flow must stay with its backend while this one is there and healthy.
@@ -37,8 +46,12 @@ pub fn balancer(data: &[u8]) {
     let mut flows: BTreeMap<(u8, u16), u8> = BTreeMap::new();
     for [command, service, id, value] in data.as_chunks().0 {
         let (service, id) = (service % 3, id % 8);
-        let flow =
-            |client: u16| Flow::tcp(([198, 51, 100, 1], client).into(), ([192, 0, 2, service], 80).into());
+        let flow = |client: u16| {
+            Flow::tcp(
+                ([198, 51, 100, 1], client).into(),
+                ([192, 0, 2, service], 80).into(),
+            )
+        };
         let address = SocketAddr::new(IpAddr::from([10, 0, service, id]), 80);
         let backend = Backend::new(address).with_weight((value % 4).into());
         match command % 8 {
@@ -47,7 +60,9 @@ pub fn balancer(data: &[u8]) {
                     Policy::Maglev,
                     Policy::RoundRobin,
                     Policy::LeastConnections,
-                    Policy::ClientAffinity { timeout: Duration::from_secs((*value).into()) },
+                    Policy::ClientAffinity {
+                        timeout: Duration::from_secs((*value).into()),
+                    },
                 ];
                 balancer
                     .set_service(service, &[], policies[usize::from(id % 4)])
@@ -64,7 +79,11 @@ pub fn balancer(data: &[u8]) {
                     now,
                     service,
                     id,
-                    if value % 4 == 0 { Outcome::Succeeded } else { Outcome::Failed },
+                    if value % 4 == 0 {
+                        Outcome::Succeeded
+                    } else {
+                        Outcome::Failed
+                    },
                 );
                 flows.retain(|(of, _), _| *of != service); // it may have failed
             }
@@ -82,7 +101,9 @@ pub fn balancer(data: &[u8]) {
                 match verdict {
                     Verdict::Forward(id) => {
                         assert!(
-                            balancer.backend(service, id).is_some_and(|known| known.address.port() == 80)
+                            balancer
+                                .backend(service, id)
+                                .is_some_and(|known| known.address.port() == 80)
                         );
                         flows.insert((service, client), id);
                     }
@@ -102,7 +123,10 @@ fn view() -> View {
         task.service_name = "web".into();
         task.stack = (index % 2 == 0).then(|| "shop".into());
         task.container_name = format!("web.{index}.x");
-        task.addresses = vec![[10, 0, 1, index].into(), [0xfd, 0, 0, 0, 0, 0, 0, index.into()].into()];
+        task.addresses = vec![
+            [10, 0, 1, index].into(),
+            [0xfd, 0, 0, 0, 0, 0, 0, index.into()].into(),
+        ];
         task.aliases = vec!["www".into()];
         task.named_ports = vec![NamedPort::new("http", Protocol::Tcp, 80)];
         task

@@ -71,14 +71,23 @@ impl<'a, S, B: Copy> SlotChanges<'a, S, B> {
 
     /// The changed slots with their backends; `None`: new flows have no backend.
     pub fn iter(&self) -> impl Iterator<Item = (usize, Option<B>)> + use<'a, S, B> {
-        let Self { slots, changed, members, .. } = *self;
+        let Self {
+            slots,
+            changed,
+            members,
+            ..
+        } = *self;
         slots
             .iter()
             .enumerate()
             .filter(move |(position, _)| {
-                changed.get(position / 64).is_some_and(|bits| bits >> (position % 64) & 1 == 1)
+                changed
+                    .get(position / 64)
+                    .is_some_and(|bits| bits >> (position % 64) & 1 == 1)
             })
-            .map(move |(position, index)| (position, (*index != NO_OWNER).then(|| members[*index].id)))
+            .map(move |(position, index)| {
+                (position, (*index != NO_OWNER).then(|| members[*index].id))
+            })
     }
 }
 
@@ -123,13 +132,21 @@ impl<S: Copy + Ord, B: Copy + Eq> Balancer<S, B> {
                 });
             }
             if let Some(backend) = service.removed.pop() {
-                return Some(Change::BackendRemoved { service: id, backend });
+                return Some(Change::BackendRemoved {
+                    service: id,
+                    backend,
+                });
             }
             for index in &service.members {
                 let member = &mut self.members[*index];
                 let (address, weight) = (member.backend.address, member.share);
                 if member.reported.replace((address, weight)) != Some((address, weight)) {
-                    return Some(Change::Backend { service: id, backend: member.id, address, weight });
+                    return Some(Change::Backend {
+                        service: id,
+                        backend: member.id,
+                        address,
+                        weight,
+                    });
                 }
             }
             service.refresh_slots(&mut self.members, &mut self.builder);

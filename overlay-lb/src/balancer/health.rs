@@ -20,12 +20,22 @@ impl<S: Copy + Ord, B: Copy + Eq> Balancer<S, B> {
     /// or on trial after [`Config::retry_interval`](crate::Config::retry_interval) without reports. If all backends of a
     /// service have failed, they are used as if none had.
     pub fn report(&mut self, now: Duration, service: S, backend: B, outcome: Outcome) {
-        let Some(index) = self.index_of(service, backend) else { return };
+        let Some(index) = self.index_of(service, backend) else {
+            return;
+        };
         let member = &mut self.members[index];
         let has_failed = member.failed_until.is_some();
-        let threshold = if has_failed { self.config.rise } else { self.config.fall };
+        let threshold = if has_failed {
+            self.config.rise
+        } else {
+            self.config.fall
+        };
         let is_against = has_failed == (outcome == Outcome::Succeeded);
-        member.reports = if is_against { member.reports.saturating_add(1) } else { 0 };
+        member.reports = if is_against {
+            member.reports.saturating_add(1)
+        } else {
+            0
+        };
         let changes = is_against && member.reports >= threshold;
         if changes {
             member.reports = 0;

@@ -160,12 +160,15 @@ impl<S: Copy + Ord, B: Copy + Eq> Balancer<S, B> {
 
     /// Removes a service with its backends.
     pub fn remove_service(&mut self, id: S) {
-        let Some(service) = self.services.remove(&id) else { return };
+        let Some(service) = self.services.remove(&id) else {
+            return;
+        };
         self.frontends.remove(&service.frontends);
         for index in service.members {
             self.members.remove(index);
         }
-        self.pending.retain(|pending| *pending != Pending::Service(id));
+        self.pending
+            .retain(|pending| *pending != Pending::Service(id));
         if self.is_polled {
             self.pending.push_back(Pending::Removed(id));
         }
@@ -175,10 +178,22 @@ impl<S: Copy + Ord, B: Copy + Eq> Balancer<S, B> {
     ///
     /// # Errors
     /// The service is unknown.
-    pub fn set_backend(&mut self, service: S, id: B, backend: Backend) -> Result<(), ConfigureError> {
-        let known = self.services.get_mut(&service).ok_or(ConfigureError::UnknownService)?;
+    pub fn set_backend(
+        &mut self,
+        service: S,
+        id: B,
+        backend: Backend,
+    ) -> Result<(), ConfigureError> {
+        let known = self
+            .services
+            .get_mut(&service)
+            .ok_or(ConfigureError::UnknownService)?;
         let key = self.hasher.socket(backend.address);
-        let index = known.members.iter().copied().find(|index| self.members[*index].id == id);
+        let index = known
+            .members
+            .iter()
+            .copied()
+            .find(|index| self.members[*index].id == id);
         match index {
             Some(index) => {
                 let member = &mut self.members[index];
@@ -192,20 +207,29 @@ impl<S: Copy + Ord, B: Copy + Eq> Balancer<S, B> {
             None => {
                 let member = Member::new(service, id, backend, key);
                 known.members.push(self.members.insert(member, |index| {
-                    self.clients.iter().chain([&self.flows]).any(|table| table.flows_of(index) > 0)
+                    self.clients
+                        .iter()
+                        .chain([&self.flows])
+                        .any(|table| table.flows_of(index) > 0)
                 }));
             }
         }
         // The order of backends decides between equals, and must be the same on all nodes.
-        known.members.sort_unstable_by_key(|index| self.members[*index].key);
+        known
+            .members
+            .sort_unstable_by_key(|index| self.members[*index].key);
         self.update_shares(service);
         Ok(())
     }
 
     /// Removes a backend. Clients with connections to it get [`Verdict::Reset`]; UDP flows move to other backends.
     pub fn remove_backend(&mut self, service: S, id: B) {
-        let Some(index) = self.index_of(service, id) else { return };
-        let Some(known) = self.services.get_mut(&service) else { return };
+        let Some(index) = self.index_of(service, id) else {
+            return;
+        };
+        let Some(known) = self.services.get_mut(&service) else {
+            return;
+        };
         known.members.retain(|member| *member != index);
         if self.members[index].reported.is_some() {
             known.removed.push(id);
@@ -224,20 +248,26 @@ impl<S: Copy + Ord, B: Copy + Eq> Balancer<S, B> {
     /// A backend as it was set.
     #[must_use]
     pub fn backend(&self, service: S, id: B) -> Option<&Backend> {
-        self.index_of(service, id).map(|index| &self.members[index].backend)
+        self.index_of(service, id)
+            .map(|index| &self.members[index].backend)
     }
 
     /// How many flows a backend has. Expired ones count for up to 10 s more if [`Balancer::handle_timeout`] is called before, or
     /// if new flows arrive often.
     #[must_use]
     pub fn flows_of(&self, service: S, id: B) -> u32 {
-        self.index_of(service, id).map_or(0, |index| self.flows.flows_of(index))
+        self.index_of(service, id)
+            .map_or(0, |index| self.flows.flows_of(index))
     }
 
     /// Counters.
     #[must_use]
     pub fn stats(&self) -> Stats {
-        Stats { flows: self.flows.len(), evicted: self.flows.evicted(), ..self.stats }
+        Stats {
+            flows: self.flows.len(),
+            evicted: self.flows.evicted(),
+            ..self.stats
+        }
     }
 
     fn index_of(&self, service: S, id: B) -> Option<u32> {

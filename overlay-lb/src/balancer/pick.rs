@@ -33,7 +33,12 @@ impl<S: Copy + Ord, B: Copy + Eq> Balancer<S, B> {
     /// Chooses the backends of several packets, which is faster than one by one when there are many flows.
     ///
     /// `verdicts` is cleared and gets one verdict for each packet.
-    pub fn pick_batch(&mut self, now: Duration, packets: &[(S, Flow)], verdicts: &mut Vec<Verdict<B>>) {
+    pub fn pick_batch(
+        &mut self,
+        now: Duration,
+        packets: &[(S, Flow)],
+        verdicts: &mut Vec<Verdict<B>>,
+    ) {
         let now = Seconds::new(now);
         verdicts.clear();
         for packets in packets.chunks(BATCH) {
@@ -70,7 +75,8 @@ impl<S: Copy + Ord, B: Copy + Eq> Balancer<S, B> {
             if linger.is_zero() {
                 self.flows.remove(position);
             } else {
-                self.flows.close(position, now.after(Seconds::timeout(linger)));
+                self.flows
+                    .close(position, now.after(Seconds::timeout(linger)));
             }
         }
     }
@@ -92,7 +98,8 @@ impl<S: Copy + Ord, B: Copy + Eq> Balancer<S, B> {
         if let Some((position, index)) = self.flows.find(now, hash) {
             let member = &self.members[index];
             if member.keeps_flows && member.service == service {
-                self.flows.set_expiry(position, now.after(self.timeout(&flow)));
+                self.flows
+                    .set_expiry(position, now.after(self.timeout(&flow)));
                 return Verdict::Forward(member.id);
             }
             let is_reset = member.service == service && flow.protocol.has_connections();
@@ -110,7 +117,8 @@ impl<S: Copy + Ord, B: Copy + Eq> Balancer<S, B> {
             self.stats.without_backend += 1;
             return Verdict::NoBackend;
         };
-        self.flows.insert(now, hash, index, now.after(self.timeout(flow)));
+        self.flows
+            .insert(now, hash, index, now.after(self.timeout(flow)));
         Verdict::Forward(self.members[index].id)
     }
 
@@ -124,12 +132,16 @@ impl<S: Copy + Ord, B: Copy + Eq> Balancer<S, B> {
             Policy::ClientAffinity { timeout } => {
                 let client = self.hasher.address(flow.source.ip());
                 let known = mix(client ^ service.serial);
-                let clients = self.clients.get_or_insert_with(|| FlowTable::new(self.config.max_flows));
+                let clients = self
+                    .clients
+                    .get_or_insert_with(|| FlowTable::new(self.config.max_flows));
                 let found = clients.find(now, known);
                 if let Some((position, _)) = found {
                     clients.remove(position);
                 }
-                let kept = found.map(|(_, index)| index).filter(|index| self.members[*index].share > 0);
+                let kept = found
+                    .map(|(_, index)| index)
+                    .filter(|index| self.members[*index].share > 0);
                 let index = kept.or_else(|| service.at_slot(client))?;
                 clients.insert(now, known, index, now.after(Seconds::timeout(timeout)));
                 Some(index)
@@ -139,7 +151,11 @@ impl<S: Copy + Ord, B: Copy + Eq> Balancer<S, B> {
 
     #[inline]
     fn timeout(&self, flow: &Flow) -> Seconds {
-        if flow.protocol.has_connections() { self.timeouts.connection } else { self.timeouts.datagram }
+        if flow.protocol.has_connections() {
+            self.timeouts.connection
+        } else {
+            self.timeouts.datagram
+        }
     }
 }
 

@@ -91,11 +91,16 @@ impl<B> Service<B> {
     pub(super) fn update_shares<S>(&mut self, members: &mut Members<S, B>) {
         let mut backends = self.members.iter().map(|index| &members[*index]);
         // If all backends have failed, the checks are more likely to be wrong than all backends are to be down.
-        let ignores_health = !backends.any(|member| member.is_active() && member.failed_until.is_none());
+        let ignores_health =
+            !backends.any(|member| member.is_active() && member.failed_until.is_none());
         for index in &self.members {
             let member = &mut members[*index];
             let is_healthy = member.failed_until.is_none() || ignores_health;
-            let share = if member.is_active() && is_healthy { member.backend.weight } else { 0 };
+            let share = if member.is_active() && is_healthy {
+                member.backend.weight
+            } else {
+                0
+            };
             member.keeps_flows = is_healthy || member.backend.state == BackendState::Draining;
             if member.share != share {
                 member.share = share;
@@ -106,7 +111,11 @@ impl<B> Service<B> {
     }
 
     /// Computes the slots if something has changed, and marks those with another backend.
-    pub(super) fn refresh_slots<S>(&mut self, members: &mut Members<S, B>, builder: &mut TableBuilder) {
+    pub(super) fn refresh_slots<S>(
+        &mut self,
+        members: &mut Members<S, B>,
+        builder: &mut TableBuilder,
+    ) {
         if !self.is_stale {
             return;
         }
@@ -125,7 +134,11 @@ impl<B> Service<B> {
         }
         let owners = self.members.iter().map(|index| {
             let member = &members[*index];
-            Owner { id: *index, key: member.key, weight: member.share.into() }
+            Owner {
+                id: *index,
+                key: member.key,
+                weight: member.share.into(),
+            }
         });
         let table = builder.build(owners);
         self.slots.resize(table.len(), NO_OWNER);
@@ -142,7 +155,10 @@ impl<B> Service<B> {
     /// The backend for a hash.
     pub(super) fn at_slot(&self, hash: u64) -> Option<u32> {
         let position = hash % (self.slots.len() as u64).max(1);
-        self.slots.get(usize::try_from(position).ok()?).copied().filter(|index| *index != NO_OWNER)
+        self.slots
+            .get(usize::try_from(position).ok()?)
+            .copied()
+            .filter(|index| *index != NO_OWNER)
     }
 
     /// The next backend in smooth weighted round robin: each backend adds its share to its counter; the largest counter
@@ -173,8 +189,14 @@ impl<B> Service<B> {
         hash: u64,
     ) -> Option<u32> {
         let start = hash % (self.members.len() as u64).max(1);
-        let (end, begin) = self.members.split_at_checked(usize::try_from(start).ok()?)?;
-        let available = begin.iter().chain(end).copied().filter(|index| members[*index].share > 0);
+        let (end, begin) = self
+            .members
+            .split_at_checked(usize::try_from(start).ok()?)?;
+        let available = begin
+            .iter()
+            .chain(end)
+            .copied()
+            .filter(|index| members[*index].share > 0);
         available.min_by(|one, other| {
             // Compares flows / share without a division.
             let load = u64::from(flows.flows_of(*one)) * u64::from(members[*other].share);
@@ -208,7 +230,10 @@ impl<S, B> Member<S, B> {
 
 impl<S, B> Members<S, B> {
     pub(super) const fn new() -> Self {
-        Self { members: Vec::new(), removed: VecDeque::new() }
+        Self {
+            members: Vec::new(),
+            removed: VecDeque::new(),
+        }
     }
 
     /// `has_flows` tells whether a flow refers to an index.
@@ -221,7 +246,8 @@ impl<S, B> Members<S, B> {
             self.removed.push_back(index);
         }
         self.members.push(member);
-        u32::try_from(self.members.len() - 1).expect("each of them takes more than one byte of memory")
+        u32::try_from(self.members.len() - 1)
+            .expect("each of them takes more than one byte of memory")
     }
 
     pub(super) fn remove(&mut self, index: u32) {
@@ -232,7 +258,10 @@ impl<S, B> Members<S, B> {
     }
 }
 
-#[expect(clippy::indexing_slicing, reason = "indices come from `insert` and stay valid")]
+#[expect(
+    clippy::indexing_slicing,
+    reason = "indices come from `insert` and stay valid"
+)]
 impl<S, B> Index<u32> for Members<S, B> {
     type Output = Member<S, B>;
 
@@ -242,7 +271,10 @@ impl<S, B> Index<u32> for Members<S, B> {
     }
 }
 
-#[expect(clippy::indexing_slicing, reason = "indices come from `insert` and stay valid")]
+#[expect(
+    clippy::indexing_slicing,
+    reason = "indices come from `insert` and stay valid"
+)]
 impl<S, B> IndexMut<u32> for Members<S, B> {
     #[inline]
     fn index_mut(&mut self, index: u32) -> &mut Member<S, B> {

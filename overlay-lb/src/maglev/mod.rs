@@ -91,12 +91,16 @@ impl TableBuilder {
     pub(crate) fn build(&mut self, owners: impl Iterator<Item = Owner> + Clone) -> &[u32] {
         let len = self.table.len();
         let heaviest = owners.clone().map(|owner| owner.weight).max().unwrap_or(0);
-        let total = owners.clone().map(|owner| u64::from(owner.weight)).sum::<u64>();
+        let total = owners
+            .clone()
+            .map(|owner| u64::from(owner.weight))
+            .sum::<u64>();
         self.claims.clear();
-        self.claims.extend(owners.filter(|owner| owner.weight > 0).map(|owner| {
-            let fair_share = len as u64 * u64::from(owner.weight) * 256 / total;
-            Claim::new(owner, len, heaviest, fair_share + fair_share / OVERLOAD)
-        }));
+        self.claims
+            .extend(owners.filter(|owner| owner.weight > 0).map(|owner| {
+                let fair_share = len as u64 * u64::from(owner.weight) * 256 / total;
+                Claim::new(owner, len, heaviest, fair_share + fair_share / OVERLOAD)
+            }));
         match *self.claims {
             [] => self.table.fill(NO_OWNER),
             [Claim { id, .. }] => self.table.fill(id),
@@ -111,7 +115,12 @@ impl TableBuilder {
 
     /// Fills the table until most attempts fail.
     fn take_turns(&mut self) {
-        let Self { table, schedule, claims, .. } = self;
+        let Self {
+            table,
+            schedule,
+            claims,
+            ..
+        } = self;
         claims.sort_unstable_by_key(|claim| (claim.permutation.slot(0), claim.id));
         let mut free = table.len();
         for claim in claims.iter_mut() {
@@ -136,17 +145,32 @@ impl TableBuilder {
 
     /// Gives the free slots to the owners that would reach them first: the same result as more turns, in less time.
     fn finish(&mut self) {
-        let Self { table, schedule, claims, contests } = self;
+        let Self {
+            table,
+            schedule,
+            claims,
+            contests,
+        } = self;
         let free = (0..).zip(&*table).filter(|(_, id)| **id == NO_OWNER);
         contests.clear();
         contests.extend(free.map(|(slot, _)| Contest::new(slot, claims, schedule)));
-        contests
-            .sort_unstable_by(|one, other| one.time.total_cmp(&other.time).then(one.slot.cmp(&other.slot)));
+        contests.sort_unstable_by(|one, other| {
+            one.time
+                .total_cmp(&other.time)
+                .then(one.slot.cmp(&other.slot))
+        });
         for contest in &*contests {
-            let has_room = claims.get(contest.winner).is_some_and(|claim| claim.room > 0);
-            let winner =
-                if has_room { contest.winner } else { Contest::new(contest.slot, claims, schedule).winner };
-            if let (Some(claim), Some(id)) = (claims.get_mut(winner), table.get_mut(contest.slot as usize)) {
+            let has_room = claims
+                .get(contest.winner)
+                .is_some_and(|claim| claim.room > 0);
+            let winner = if has_room {
+                contest.winner
+            } else {
+                Contest::new(contest.slot, claims, schedule).winner
+            };
+            if let (Some(claim), Some(id)) =
+                (claims.get_mut(winner), table.get_mut(contest.slot as usize))
+            {
                 claim.room = claim.room.saturating_sub(1);
                 *id = claim.id;
             }
@@ -157,11 +181,19 @@ impl TableBuilder {
 impl Contest {
     /// Owners without room win only where no other one is.
     fn new(slot: u32, claims: &[Claim], schedule: &[f32]) -> Self {
-        let mut first = Self { slot, winner: 0, time: f32::INFINITY };
+        let mut first = Self {
+            slot,
+            winner: 0,
+            time: f32::INFINITY,
+        };
         for (index, claim) in claims.iter().enumerate() {
             let time = claim.time_of(claim.permutation.position(slot), schedule);
             if claim.room > 0 && time < first.time {
-                first = Self { slot, winner: index, time };
+                first = Self {
+                    slot,
+                    winner: index,
+                    time,
+                };
             }
         }
         first
@@ -187,7 +219,9 @@ impl Claim {
     /// Takes the next slot of the permutation if it is free.
     #[inline]
     fn attempt(&mut self, table: &mut [u32], schedule: &[f32]) -> bool {
-        let Some(slot) = table.get_mut(self.permutation.slot(self.attempts) as usize) else { return false };
+        let Some(slot) = table.get_mut(self.permutation.slot(self.attempts) as usize) else {
+            return false;
+        };
         let is_free = *slot == NO_OWNER;
         *slot = select_unpredictable(is_free, self.id, *slot);
         self.room -= u32::from(is_free);
@@ -198,7 +232,9 @@ impl Claim {
 
     #[inline]
     fn time_of(&self, attempt: u32, schedule: &[f32]) -> f32 {
-        schedule.get(attempt as usize).map_or(f32::INFINITY, |time| time * self.slowness)
+        schedule
+            .get(attempt as usize)
+            .map_or(f32::INFINITY, |time| time * self.slowness)
     }
 }
 
@@ -222,12 +258,22 @@ impl Claim {
 pub fn slots<K: Ord + Clone + AsRef<[u8]>>(weights: &BTreeMap<K, u32>, len: usize) -> Vec<K> {
     let keys: Vec<&K> = weights.keys().collect();
     let mut builder = TableBuilder::new(len);
-    builder.build(owners(weights)).iter().filter_map(|id| keys.get(*id as usize).copied().cloned()).collect()
+    builder
+        .build(owners(weights))
+        .iter()
+        .filter_map(|id| keys.get(*id as usize).copied().cloned())
+        .collect()
 }
 
 /// The keys as owners whose ids are their positions.
-pub(crate) fn owners<K: AsRef<[u8]>>(weights: &BTreeMap<K, u32>) -> impl Iterator<Item = Owner> + Clone {
-    (0..).zip(weights).map(|(id, (key, weight))| Owner { id, key: key_of(key.as_ref()), weight: *weight })
+pub(crate) fn owners<K: AsRef<[u8]>>(
+    weights: &BTreeMap<K, u32>,
+) -> impl Iterator<Item = Owner> + Clone {
+    (0..).zip(weights).map(|(id, (key, weight))| Owner {
+        id,
+        key: key_of(key.as_ref()),
+        weight: *weight,
+    })
 }
 
 /// FNV-1a: the same number on every platform and in every release.

@@ -10,7 +10,10 @@ pub(super) struct Permutation {
 
 impl Permutation {
     /// `len` is at most 2³¹.
-    #[expect(clippy::cast_possible_truncation, reason = "the parts of a hash; a length that is in range")]
+    #[expect(
+        clippy::cast_possible_truncation,
+        reason = "the parts of a hash; a length that is in range"
+    )]
     pub(super) const fn new(key: u64, len: usize) -> Self {
         let factors = [key as u32 | 1, (key >> 32) as u32 | 1];
         let [first, second] = factors;
@@ -35,7 +38,10 @@ impl Permutation {
     pub(super) const fn position(&self, slot: u32) -> u32 {
         let [first, second] = self.inverses;
         let number = slot.wrapping_mul(second) & self.mask;
-        (number ^ number >> self.shift).wrapping_sub(self.offset).wrapping_mul(first) & self.mask
+        (number ^ number >> self.shift)
+            .wrapping_sub(self.offset)
+            .wrapping_mul(first)
+            & self.mask
     }
 }
 
@@ -56,7 +62,9 @@ mod tests {
 
     #[test]
     fn each_position_has_its_own_slot() {
-        for (key, power) in (0..100_u64).map(|key| (key.wrapping_mul(0x9e37_79b9_7f4a_7c15), key % 13)) {
+        for (key, power) in
+            (0..100_u64).map(|key| (key.wrapping_mul(0x9e37_79b9_7f4a_7c15), key % 13))
+        {
             let len = 1 << power;
             let permutation = Permutation::new(key, len);
             let mut seen = alloc::vec![false; len];

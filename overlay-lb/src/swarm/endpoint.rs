@@ -131,7 +131,11 @@ impl PublishedPort {
     /// Clients of `published` on any node reach `target` on a task.
     #[must_use]
     pub const fn new(protocol: Protocol, published: u16, target: u16) -> Self {
-        Self { protocol, published, target }
+        Self {
+            protocol,
+            published,
+            target,
+        }
     }
 }
 
@@ -147,7 +151,11 @@ impl NamedPort {
     /// `_NAME._PROTOCOL.SERVICE` is this port.
     #[must_use]
     pub fn new(name: impl Into<String>, protocol: Protocol, port: u16) -> Self {
-        Self { name: name.into(), protocol, port }
+        Self {
+            name: name.into(),
+            protocol,
+            port,
+        }
     }
 }
 
@@ -155,7 +163,9 @@ impl NamedPort {
 pub(super) fn published_ports(endpoint: &Endpoint) -> BTreeMap<PortKey, u16> {
     let mut ports = BTreeMap::new();
     for port in &endpoint.ports {
-        let target = ports.entry(PortKey::new(port.protocol, port.published)).or_insert(port.target);
+        let target = ports
+            .entry(PortKey::new(port.protocol, port.published))
+            .or_insert(port.target);
         *target = port.target.min(*target);
     }
     ports

@@ -16,7 +16,10 @@ pub enum RecordError {
     Stale { key: String },
     /// The value is not one of [`Endpoint::to_record_value`].
     #[error("record {key} is not an endpoint: {source}")]
-    Value { key: String, source: serde_json::Error },
+    Value {
+        key: String,
+        source: serde_json::Error,
+    },
 }
 
 impl Endpoint {

@@ -52,7 +52,9 @@ impl MeshTable {
     /// A table with these ports.
     #[must_use]
     pub fn new(ports: impl IntoIterator<Item = (PortKey, PortTable)>) -> Self {
-        Self { ports: ports.into_iter().collect() }
+        Self {
+            ports: ports.into_iter().collect(),
+        }
     }
 
     /// The addresses of the [`serving`](PortTable::serving) tasks, by protocol number and published port.
@@ -73,8 +75,11 @@ impl MeshTable {
     pub fn servers(&self) -> BTreeMap<(u8, u16), Vec<SocketAddr>> {
         let ports = self.ports.iter().map(|(key, table)| {
             let tasks = table.serving.iter();
-            let sockets =
-                tasks.flat_map(|task| task.addresses.iter().map(|addr| SocketAddr::new(*addr, task.port)));
+            let sockets = tasks.flat_map(|task| {
+                task.addresses
+                    .iter()
+                    .map(|addr| SocketAddr::new(*addr, task.port))
+            });
             ((key.protocol.number(), key.port), sockets.collect())
         });
         ports.collect()
@@ -84,16 +89,35 @@ impl MeshTable {
 impl PortTable {
     /// See the fields.
     #[must_use]
-    pub fn new(service: impl Into<String>, nodes: BTreeMap<String, u16>, local: Vec<(String, u16)>) -> Self {
-        Self { service: service.into(), nodes, local, serving: Vec::new() }
+    pub fn new(
+        service: impl Into<String>,
+        nodes: BTreeMap<String, u16>,
+        local: Vec<(String, u16)>,
+    ) -> Self {
+        Self {
+            service: service.into(),
+            nodes,
+            local,
+            serving: Vec::new(),
+        }
     }
 }
 
 impl ServingTask {
     /// See the fields.
     #[must_use]
-    pub fn new(id: impl Into<String>, node: impl Into<String>, addresses: Vec<IpAddr>, port: u16) -> Self {
-        Self { id: id.into(), node: node.into(), addresses, port }
+    pub fn new(
+        id: impl Into<String>,
+        node: impl Into<String>,
+        addresses: Vec<IpAddr>,
+        port: u16,
+    ) -> Self {
+        Self {
+            id: id.into(),
+            node: node.into(),
+            addresses,
+            port,
+        }
     }
 }
 
@@ -103,7 +127,9 @@ impl View {
     /// If several services publish a port, one of them has it.
     #[must_use]
     pub fn mesh_table(&self, this_node: &str) -> MeshTable {
-        let tables = self.ports().filter_map(|port| Some((port, self.port_table(port, this_node)?)));
+        let tables = self
+            .ports()
+            .filter_map(|port| Some((port, self.port_table(port, this_node)?)));
         MeshTable::new(tables)
     }
 
@@ -125,21 +151,44 @@ impl View {
         }
         let total = serving_per_node.values().sum::<u64>();
         let nodes = serving_per_node.into_iter().map(|(node, tasks)| {
-            let weight = if total > MAX_TOTAL_WEIGHT { tasks * MAX_TOTAL_WEIGHT / total } else { tasks };
-            (node.to_owned(), u16::try_from(weight.max(1)).unwrap_or(u16::MAX))
+            let weight = if total > MAX_TOTAL_WEIGHT {
+                tasks * MAX_TOTAL_WEIGHT / total
+            } else {
+                tasks
+            };
+            (
+                node.to_owned(),
+                u16::try_from(weight.max(1)).unwrap_or(u16::MAX),
+            )
         });
         let nodes = nodes.collect();
-        let own: Vec<&Endpoint> = tasks.into_iter().filter(|task| task.node == this_node).collect();
+        let own: Vec<&Endpoint> = tasks
+            .into_iter()
+            .filter(|task| task.node == this_node)
+            .collect();
         // Other nodes may not know yet that a task is draining, and may learn earlier than this one that a task is ready.
         let local = in_first_phase(&own, &[Phase::Ready, Phase::Draining, Phase::Starting]);
-        let local =
-            local.filter_map(|task| Some((task.id.clone(), *published_ports(task).get(&port)?))).collect();
-        Some(PortTable { serving, ..PortTable::new(service, nodes, local) })
+        let local = local
+            .filter_map(|task| Some((task.id.clone(), *published_ports(task).get(&port)?)))
+            .collect();
+        Some(PortTable {
+            serving,
+            ..PortTable::new(service, nodes, local)
+        })
     }
 }
 
 /// The tasks in the first of these phases that a task is in.
-fn in_first_phase<'t>(tasks: &[&'t Endpoint], phases: &[Phase]) -> impl Iterator<Item = &'t Endpoint> {
-    let phase = phases.iter().copied().find(|phase| tasks.iter().any(|task| task.phase == *phase));
-    tasks.iter().copied().filter(move |task| Some(task.phase) == phase)
+fn in_first_phase<'t>(
+    tasks: &[&'t Endpoint],
+    phases: &[Phase],
+) -> impl Iterator<Item = &'t Endpoint> {
+    let phase = phases
+        .iter()
+        .copied()
+        .find(|phase| tasks.iter().any(|task| task.phase == *phase));
+    tasks
+        .iter()
+        .copied()
+        .filter(move |task| Some(task.phase) == phase)
 }

@@ -50,7 +50,10 @@ impl View {
                 view.replace(endpoint);
             }
         }
-        let ended = view.endpoints.values().filter(|endpoint| endpoint.phase == Phase::Gone);
+        let ended = view
+            .endpoints
+            .values()
+            .filter(|endpoint| endpoint.phase == Phase::Gone);
         let ended: Vec<String> = ended.map(|endpoint| endpoint.id.clone()).collect();
         for id in ended {
             view.remove(&id);
@@ -60,7 +63,11 @@ impl View {
 
     /// Adds an endpoint, or replaces the one with its id, and returns that. An endpoint of an ended task is removed.
     pub fn insert(&mut self, endpoint: Endpoint) -> Option<Endpoint> {
-        if endpoint.phase == Phase::Gone { self.remove(&endpoint.id) } else { self.replace(sorted(endpoint)) }
+        if endpoint.phase == Phase::Gone {
+            self.remove(&endpoint.id)
+        } else {
+            self.replace(sorted(endpoint))
+        }
     }
 
     /// Sets the aliases of all services as pairs of stack and alias. For the tasks of that stack, such an alias never means a service of
@@ -68,7 +75,10 @@ impl View {
     pub fn reserve_aliases<'a>(&mut self, aliases: impl IntoIterator<Item = (&'a str, &'a str)>) {
         self.reserved_aliases.clear();
         for (stack, alias) in aliases {
-            self.reserved_aliases.entry(stack.into()).or_default().insert(alias.to_ascii_lowercase());
+            self.reserved_aliases
+                .entry(stack.into())
+                .or_default()
+                .insert(alias.to_ascii_lowercase());
         }
     }
 
@@ -139,7 +149,10 @@ impl View {
 
     /// Each virtual IP with the tasks behind it.
     pub(super) fn vips(&self) -> impl Iterator<Item = (IpAddr, Vec<&Endpoint>)> {
-        self.by_vip.0.iter().map(|(vip, ids)| (*vip, self.of_one_service(Some(ids))))
+        self.by_vip
+            .0
+            .iter()
+            .map(|(vip, ids)| (*vip, self.of_one_service(Some(ids))))
     }
 
     /// All published ports.
@@ -153,14 +166,19 @@ impl View {
     }
 
     fn at<'v>(&'v self, ids: Option<&'v BTreeSet<Arc<str>>>) -> impl Iterator<Item = &'v Endpoint> {
-        ids.into_iter().flatten().filter_map(|id| self.endpoints.get(id))
+        ids.into_iter()
+            .flatten()
+            .filter_map(|id| self.endpoints.get(id))
     }
 
     /// If several services claim a virtual IP or port, one of them has it: of those with a ready task, else of all, the one with
     /// the lowest id. Traffic of two services is never mixed.
     fn of_one_service<'v>(&'v self, ids: Option<&'v BTreeSet<Arc<str>>>) -> Vec<&'v Endpoint> {
         let mut tasks: Vec<&Endpoint> = self.at(ids).collect();
-        let owner = tasks.iter().map(|task| (!task.takes_new_flows(), &task.service_id)).min();
+        let owner = tasks
+            .iter()
+            .map(|task| (!task.takes_new_flows(), &task.service_id))
+            .min();
         if let Some((_, owner)) = owner {
             tasks.retain(|task| task.service_id == *owner);
         }
@@ -179,20 +197,34 @@ impl View {
 
     /// Changes the ids at everything that the endpoint has.
     fn index(&mut self, endpoint: &Endpoint, change: impl Fn(&mut BTreeSet<Arc<str>>)) {
-        let names = endpoint.aliases.iter().chain([&endpoint.service_name]).filter(|name| !name.is_empty());
+        let names = endpoint
+            .aliases
+            .iter()
+            .chain([&endpoint.service_name])
+            .filter(|name| !name.is_empty());
         for name in names {
             self.by_name.change(name.to_ascii_lowercase(), &change);
             if let Some(slot) = slot_of(endpoint) {
-                self.by_container_name.change(format!("{slot}.{name}").to_ascii_lowercase(), &change);
+                self.by_container_name
+                    .change(format!("{slot}.{name}").to_ascii_lowercase(), &change);
             }
         }
         if !endpoint.container_name.is_empty() {
-            self.by_container_name.change(endpoint.container_name.to_ascii_lowercase(), &change);
+            self.by_container_name
+                .change(endpoint.container_name.to_ascii_lowercase(), &change);
         }
-        endpoint.addresses.iter().for_each(|addr| self.by_address.change(*addr, &change));
+        endpoint
+            .addresses
+            .iter()
+            .for_each(|addr| self.by_address.change(*addr, &change));
         if !endpoint.service_id.is_empty() {
-            endpoint.vips.iter().for_each(|vip| self.by_vip.change(*vip, &change));
-            published_ports(endpoint).into_keys().for_each(|port| self.by_port.change(port, &change));
+            endpoint
+                .vips
+                .iter()
+                .for_each(|vip| self.by_vip.change(*vip, &change));
+            published_ports(endpoint)
+                .into_keys()
+                .for_each(|port| self.by_port.change(port, &change));
         }
     }
 }
@@ -215,7 +247,10 @@ impl<K> Default for Index<K> {
 
 /// The slot in a task's name, which is `SERVICE.SLOT.ID`.
 fn slot_of(endpoint: &Endpoint) -> Option<&str> {
-    let rest = endpoint.container_name.strip_prefix(&endpoint.service_name)?.strip_prefix('.')?;
+    let rest = endpoint
+        .container_name
+        .strip_prefix(&endpoint.service_name)?
+        .strip_prefix('.')?;
     rest.split_once('.').map(|(slot, _)| slot)
 }
 

@@ -32,7 +32,12 @@ impl View {
     /// If several services claim a virtual IP, one of them has it.
     #[must_use]
     pub fn virtual_ip_table(&self) -> VirtualIpTable {
-        VirtualIpTable { vips: self.vips().map(|(vip, tasks)| (vip, ready_addresses(vip, tasks))).collect() }
+        VirtualIpTable {
+            vips: self
+                .vips()
+                .map(|(vip, tasks)| (vip, ready_addresses(vip, tasks)))
+                .collect(),
+        }
     }
 
     /// One virtual IP of [`virtual_ip_table`](Self::virtual_ip_table), at a cost that does not depend on the others; `None` if no task has it.
@@ -47,13 +52,16 @@ impl VirtualIpTable {
     /// Takes one virtual IP from the view again, at a cost that does not depend on the others. Call it for those of a changed endpoint.
     pub fn update(&mut self, view: &View, vip: IpAddr) {
         self.vips.remove(&vip);
-        self.vips.extend(view.virtual_ip(vip).map(|addresses| (vip, addresses)));
+        self.vips
+            .extend(view.virtual_ip(vip).map(|addresses| (vip, addresses)));
     }
 }
 
 fn ready_addresses(vip: IpAddr, tasks: Vec<&Endpoint>) -> Vec<IpAddr> {
     let ready = tasks.into_iter().filter(|task| task.takes_new_flows());
     let addrs = ready.flat_map(|task| task.addresses.iter().copied());
-    let addrs: BTreeSet<IpAddr> = addrs.filter(|addr| addr.is_ipv4() == vip.is_ipv4()).collect();
+    let addrs: BTreeSet<IpAddr> = addrs
+        .filter(|addr| addr.is_ipv4() == vip.is_ipv4())
+        .collect();
     addrs.into_iter().collect()
 }

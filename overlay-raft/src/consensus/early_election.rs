@@ -38,30 +38,45 @@ struct Heard {
 
 impl LeaderContact {
     fn recent_gap(&self, now: u64) -> u64 {
-        if now - self.longest_gap_at < GAP_MEMORY_TICKS { self.longest_gap } else { 0 }
+        if now - self.longest_gap_at < GAP_MEMORY_TICKS {
+            self.longest_gap
+        } else {
+            0
+        }
     }
 }
 
 impl Consensus {
     /// Records the time of a message if a leader has sent it.
     pub(crate) fn record_leader_message(&mut self, message: &Message) {
-        let kinds = [MessageType::MsgHeartbeat, MessageType::MsgAppend, MessageType::MsgSnapshot];
+        let kinds = [
+            MessageType::MsgHeartbeat,
+            MessageType::MsgAppend,
+            MessageType::MsgSnapshot,
+        ];
         if !kinds.contains(&message.get_msg_type()) {
             return;
         }
         // Longer gaps are failures, not delays.
         let max_delay = u64::from(self.config.election_ticks) * 2;
         let contact = &mut self.leader_contact;
-        let last =
-            [contact.last, contact.replaced].into_iter().flatten().find(|last| last.term == message.term);
+        let last = [contact.last, contact.replaced]
+            .into_iter()
+            .flatten()
+            .find(|last| last.term == message.term);
         let gap = last.map_or(0, |last| self.ticks - last.at);
         if gap <= max_delay && gap >= contact.recent_gap(self.ticks) {
             (contact.longest_gap, contact.longest_gap_at) = (gap, self.ticks);
         }
-        let heard = Some(Heard { term: message.term, at: self.ticks });
+        let heard = Some(Heard {
+            term: message.term,
+            at: self.ticks,
+        });
         match contact.last {
             Some(last) if last.term > message.term => contact.replaced = None,
-            Some(last) if last.term < message.term => (contact.replaced, contact.last) = (Some(last), heard),
+            Some(last) if last.term < message.term => {
+                (contact.replaced, contact.last) = (Some(last), heard)
+            }
             Some(_) | None => contact.last = heard,
         }
     }
@@ -69,9 +84,15 @@ impl Consensus {
     /// Forgets a leader that has been silent for too long, if the other voters can elect another one.
     pub(crate) fn suspect_silent_leader(&mut self) {
         let (engine, contact) = (&self.engine.raft, &self.leader_contact);
-        let Some(leader) = MemberId::from_engine(engine.leader_id) else { return };
-        let Some(last) = contact.last.filter(|last| last.term == engine.term) else { return };
-        let gap = contact.recent_gap(self.ticks).max(self.config.heartbeat_ticks.into());
+        let Some(leader) = MemberId::from_engine(engine.leader_id) else {
+            return;
+        };
+        let Some(last) = contact.last.filter(|last| last.term == engine.term) else {
+            return;
+        };
+        let gap = contact
+            .recent_gap(self.ticks)
+            .max(self.config.heartbeat_ticks.into());
         let timeout = u64::from(self.config.suspicion_ticks).max(gap * 2);
         if self.ticks - last.at >= timeout
             && timeout < u64::from(self.config.election_ticks)
@@ -90,8 +111,14 @@ impl Consensus {
         }
         engine.become_follower(engine.term, INVALID_ID);
         let term = engine.term;
-        let voters: Vec<MemberId> = self.membership.voters().filter(|voter| *voter != ended).collect();
-        let position = (0..).zip(&voters).find(|(_, voter)| **voter == self.config.id);
+        let voters: Vec<MemberId> = self
+            .membership
+            .voters()
+            .filter(|voter| *voter != ended)
+            .collect();
+        let position = (0..)
+            .zip(&voters)
+            .find(|(_, voter)| **voter == self.config.id);
         self.early_election = position.map(|(position, _)| EarlyElection {
             next: start + position,
             interval: u64::try_from(voters.len()).unwrap_or(u64::MAX),
@@ -102,7 +129,9 @@ impl Consensus {
 
     /// Starts an election if it is this member's turn. Returns whether it did.
     pub(crate) fn start_early_election(&mut self) -> bool {
-        let Some(election) = &mut self.early_election else { return false };
+        let Some(election) = &mut self.early_election else {
+            return false;
+        };
         if self.engine.raft.leader_id != INVALID_ID || self.ticks > election.end {
             self.early_election = None;
             return false;
@@ -111,7 +140,10 @@ impl Consensus {
             // A candidate has won the pre-vote. Its votes need two writes to disk, which can take longer than the interval.
             election.term = self.engine.raft.term;
             election.interval = election.interval.saturating_mul(2);
-            election.next = election.next.max(self.ticks).saturating_add(election.interval);
+            election.next = election
+                .next
+                .max(self.ticks)
+                .saturating_add(election.interval);
         }
         if self.ticks < election.next {
             return false;

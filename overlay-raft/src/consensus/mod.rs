@@ -111,7 +111,9 @@ pub(crate) struct PendingProposal {
 
 impl fmt::Debug for Consensus {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Consensus").field("status", &self.status()).finish_non_exhaustive()
+        f.debug_struct("Consensus")
+            .field("status", &self.status())
+            .finish_non_exhaustive()
     }
 }
 
@@ -125,28 +127,46 @@ impl Consensus {
     /// # Errors
     ///
     /// The state is inconsistent or the configuration is invalid.
-    pub fn new(config: Config, state: PersistentState, now: Instant, seed: u64) -> Result<Self, ResumeError> {
+    pub fn new(
+        config: Config,
+        state: PersistentState,
+        now: Instant,
+        seed: u64,
+    ) -> Result<Self, ResumeError> {
         let (hard_state, snapshot) = (state.hard_state, state.snapshot.clone());
         let applied = snapshot.as_ref().map_or(0, |snapshot| snapshot.index);
         let engine_config = config.to_engine(applied)?;
         #[cfg(feature = "tracing")]
-        let logger = slog::Logger::root(crate::trace::EngineRecords { member: config.id }, slog::o!());
+        let logger = slog::Logger::root(
+            crate::trace::EngineRecords { member: config.id },
+            slog::o!(),
+        );
         #[cfg(not(feature = "tracing"))]
         let logger = slog::Logger::root(slog::Discard, slog::o!());
-        let engine = RawNode::new(&engine_config, EngineStorage::new(state)?, &logger)
-            .map_err(|error| ResumeError::Config { reason: error.to_string() })?;
+        let engine =
+            RawNode::new(&engine_config, EngineStorage::new(state)?, &logger).map_err(|error| {
+                ResumeError::Config {
+                    reason: error.to_string(),
+                }
+            })?;
         let mut consensus = Self {
             timer: ElectionTimer::new(seed, config.election_ticks),
             next_tick: now + config.tick,
             reads: ReadQueue::new(config.id.get(), seed),
             config,
             engine,
-            membership: snapshot.as_ref().map(|snapshot| snapshot.membership.clone()).unwrap_or_default(),
+            membership: snapshot
+                .as_ref()
+                .map(|snapshot| snapshot.membership.clone())
+                .unwrap_or_default(),
             applied,
             applied_bytes: 0,
             hard_state,
             persisted_commit: hard_state.commit,
-            outputs: snapshot.map(|snapshot| Output::Action(Action::Restore(snapshot))).into_iter().collect(),
+            outputs: snapshot
+                .map(|snapshot| Output::Action(Action::Restore(snapshot)))
+                .into_iter()
+                .collect(),
             pending_writes: VecDeque::new(),
             next_persist: 1,
             membership_write: PersistId(0),
@@ -169,7 +189,8 @@ impl Consensus {
         consensus.stop_if_removed();
         // First apply the committed entries: they can contain changes of the members.
         consensus.process_ready();
-        if consensus.final_role.is_none() && consensus.membership.voters().eq([consensus.config.id]) {
+        if consensus.final_role.is_none() && consensus.membership.voters().eq([consensus.config.id])
+        {
             consensus.stats.elections += 1;
             let _ = consensus.engine.campaign();
         }
@@ -199,12 +220,17 @@ impl Consensus {
             Input::Unreachable { member } => {
                 self.engine.report_unreachable(member.get());
                 if self.snapshots_sent.remove(&member).is_some() {
-                    self.engine.report_snapshot(member.get(), SnapshotStatus::Failure);
+                    self.engine
+                        .report_snapshot(member.get(), SnapshotStatus::Failure);
                 }
             }
             Input::Ended { member } => self.replace_leader(member, self.ticks + 1),
-            Input::SetSnapshotInterval { snapshot_every, keep_entries } => {
-                (self.config.snapshot_every, self.config.keep_entries) = (snapshot_every, keep_entries);
+            Input::SetSnapshotInterval {
+                snapshot_every,
+                keep_entries,
+            } => {
+                (self.config.snapshot_every, self.config.keep_entries) =
+                    (snapshot_every, keep_entries);
             }
             Input::Persisted { id } => self.handle_persisted(id),
             Input::SnapshotTaken { index, data } => self.handle_snapshot_taken(index, data),
@@ -226,7 +252,8 @@ impl Consensus {
         self.suspect_silent_leader();
         // As in `delayed_election`.
         if self.is_leader() || self.pending_writes.is_empty() {
-            let has_started_election = self.start_early_election() || self.timer.tick(&mut self.engine);
+            let has_started_election =
+                self.start_early_election() || self.timer.tick(&mut self.engine);
             self.stats.elections += u64::from(has_started_election);
             #[cfg(feature = "tracing")]
             if has_started_election {
@@ -281,9 +308,13 @@ impl Consensus {
     /// The cluster from the point of view of this member.
     #[must_use]
     pub fn status(&self) -> Status {
-        let leader = MemberId::from_engine(self.engine.raft.leader_id).filter(|_| self.final_role.is_none());
+        let leader =
+            MemberId::from_engine(self.engine.raft.leader_id).filter(|_| self.final_role.is_none());
         let members = &self.membership.members;
-        let stalled = self.peers.iter().filter(|(_, peer)| self.is_leader() && peer.is_stalled);
+        let stalled = self
+            .peers
+            .iter()
+            .filter(|(_, peer)| self.is_leader() && peer.is_stalled);
         Status {
             id: self.config.id,
             term: self.engine.raft.term,
@@ -293,7 +324,10 @@ impl Consensus {
             commit: self.engine.raft.raft_log.committed,
             members: members.clone(),
             voters: self.membership.voters().collect(),
-            reachable: members.keys().map(|id| (*id, self.is_reachable(*id))).collect(),
+            reachable: members
+                .keys()
+                .map(|id| (*id, self.is_reachable(*id)))
+                .collect(),
             stalled: stalled.map(|(id, _)| *id).collect(),
         }
     }
@@ -307,20 +341,33 @@ impl Consensus {
     /// The index of the latest snapshot, or 0.
     #[must_use]
     pub fn snapshot_index(&self) -> u64 {
-        self.engine.store().snapshot().map_or(0, |snapshot| snapshot.index)
+        self.engine
+            .store()
+            .snapshot()
+            .map_or(0, |snapshot| snapshot.index)
     }
 
     /// The snapshot of all applied entries, with the state `data` after them.
     #[must_use]
     pub fn snapshot(&self, data: Bytes) -> Snapshot {
         let (index, membership) = (self.applied, self.membership.clone());
-        Snapshot { index, term: self.term_of(index).unwrap_or_default(), membership, data }
+        Snapshot {
+            index,
+            term: self.term_of(index).unwrap_or_default(),
+            membership,
+            data,
+        }
     }
 
     /// The term of an entry; `None` if the log does not contain the entry.
     #[must_use]
     pub fn term_of(&self, index: u64) -> Option<u64> {
-        self.engine.raft.raft_log.term(index).ok().filter(|term| *term > 0)
+        self.engine
+            .raft
+            .raft_log
+            .term(index)
+            .ok()
+            .filter(|term| *term > 0)
     }
 
     /// The minimum election timeout.
@@ -399,7 +446,10 @@ impl Consensus {
     }
 
     fn handle_persisted(&mut self, id: PersistId) {
-        while self.pending_writes.front().is_some_and(|write| write.id <= id)
+        while self
+            .pending_writes
+            .front()
+            .is_some_and(|write| write.id <= id)
             && let Some(write) = self.pending_writes.pop_front()
         {
             self.finish_write(write);
@@ -408,7 +458,10 @@ impl Consensus {
     }
 
     fn handle_snapshot_taken(&mut self, index: u64, data: Bytes) {
-        let Some(mut snapshot) = self.pending_snapshot.take_if(|snapshot| snapshot.index == index) else {
+        let Some(mut snapshot) = self
+            .pending_snapshot
+            .take_if(|snapshot| snapshot.index == index)
+        else {
             return;
         };
         if data.len() > MAX_SNAPSHOT_LEN {
@@ -438,7 +491,8 @@ impl Consensus {
             let sent = *self.snapshots_sent.entry(id).or_insert(self.ticks);
             if self.ticks - sent >= u64::from(self.config.snapshot_resend_ticks) {
                 self.snapshots_sent.remove(&id);
-                self.engine.report_snapshot(id.get(), SnapshotStatus::Failure);
+                self.engine
+                    .report_snapshot(id.get(), SnapshotStatus::Failure);
             }
         }
     }

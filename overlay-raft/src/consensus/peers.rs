@@ -32,14 +32,18 @@ struct Target {
 impl Consensus {
     /// A message of `from` arrived. `context` is empty if the message does not contain it.
     pub(crate) fn record_message(&mut self, from: MemberId, context: Bytes) {
-        let new = Peer { progressed: self.ticks, ..Peer::default() };
+        let new = Peer {
+            progressed: self.ticks,
+            ..Peer::default()
+        };
         let peer = self.peers.entry(from).or_insert(new);
         peer.heard = self.ticks;
         if !context.is_empty() {
             peer.context = Some(context);
         }
         // A sender can be a member that is not in the log yet.
-        self.peers.retain(|id, _| *id == from || self.membership.members.contains_key(id));
+        self.peers
+            .retain(|id, _| *id == from || self.membership.members.contains_key(id));
     }
 
     /// Members count as reachable until the election timeout has passed.
@@ -47,14 +51,25 @@ impl Consensus {
         for id in self.membership.members.keys() {
             let context = self.peers.remove(id).and_then(|peer| peer.context);
             let now = self.ticks;
-            self.peers.insert(*id, Peer { heard: now, progressed: now, context, ..Peer::default() });
+            self.peers.insert(
+                *id,
+                Peer {
+                    heard: now,
+                    progressed: now,
+                    context,
+                    ..Peer::default()
+                },
+            );
         }
     }
 
     /// Whether a message of a member arrived recently. Followers know this only for the leader.
     pub(crate) fn is_reachable(&self, id: MemberId) -> bool {
         let election_ticks = u64::from(self.config.election_ticks);
-        let is_recent = self.peers.get(&id).is_some_and(|peer| self.ticks - peer.heard <= election_ticks);
+        let is_recent = self
+            .peers
+            .get(&id)
+            .is_some_and(|peer| self.ticks - peer.heard <= election_ticks);
         id == self.config.id
             || (self.is_leader() && is_recent)
             || (self.final_role.is_none() && self.engine.raft.leader_id == id.get())
@@ -64,7 +79,9 @@ impl Consensus {
     pub(crate) fn context_of(&self, id: MemberId) -> Bytes {
         let from_messages = self.peers.get(&id).and_then(|peer| peer.context.clone());
         let in_log = self.membership.members.get(&id);
-        from_messages.or_else(|| in_log.map(|context| Bytes::copy_from_slice(context))).unwrap_or_default()
+        from_messages
+            .or_else(|| in_log.map(|context| Bytes::copy_from_slice(context)))
+            .unwrap_or_default()
     }
 
     /// The log contains a new context of this member.
@@ -90,9 +107,14 @@ impl Consensus {
     /// the entry that was the last one when this time began.
     fn has_caught_up(&mut self, id: MemberId) -> bool {
         let acknowledged = self.acknowledged_by(id);
-        let end = Target { index: self.engine.raft.raft_log.last_index(), since: self.ticks };
+        let end = Target {
+            index: self.engine.raft.raft_log.last_index(),
+            since: self.ticks,
+        };
         let is_reachable = self.is_reachable(id);
-        let Some(peer) = self.peers.get_mut(&id) else { return false };
+        let Some(peer) = self.peers.get_mut(&id) else {
+            return false;
+        };
         let target = *peer.target.get_or_insert(end);
         if acknowledged < target.index {
             return false;
@@ -107,21 +129,35 @@ impl Consensus {
             return;
         }
         let commit = self.engine.raft.raft_log.committed;
-        let others = self.membership.members.keys().copied().filter(|id| *id != self.config.id);
+        let others = self
+            .membership
+            .members
+            .keys()
+            .copied()
+            .filter(|id| *id != self.config.id);
         for id in others.collect::<Vec<_>>() {
             let acknowledged = self.acknowledged_by(id);
             let is_reachable = self.is_reachable(id);
-            let new = Peer { progressed: self.ticks, ..Peer::default() };
+            let new = Peer {
+                progressed: self.ticks,
+                ..Peer::default()
+            };
             let peer = self.peers.entry(id).or_insert(new);
             let has_progress = acknowledged > peer.acknowledged || acknowledged >= commit;
             peer.acknowledged = acknowledged;
             if has_progress {
                 peer.progressed = self.ticks;
             }
-            let is_stalled = self.ticks - peer.progressed >= u64::from(self.config.snapshot_resend_ticks) * 2;
+            let is_stalled =
+                self.ticks - peer.progressed >= u64::from(self.config.snapshot_resend_ticks) * 2;
             if is_stalled && !peer.is_stalled {
                 peer.is_stalled = true;
-                self.report(Event::MemberStalled { id, acknowledged, commit, is_reachable });
+                self.report(Event::MemberStalled {
+                    id,
+                    acknowledged,
+                    commit,
+                    is_reachable,
+                });
             } else if has_progress && peer.is_stalled {
                 peer.is_stalled = false;
                 self.report(Event::MemberRecovered { id });
@@ -130,6 +166,10 @@ impl Consensus {
     }
 
     fn acknowledged_by(&self, id: MemberId) -> u64 {
-        self.engine.raft.prs().get(id.get()).map_or(0, |progress| progress.matched)
+        self.engine
+            .raft
+            .prs()
+            .get(id.get())
+            .map_or(0, |progress| progress.matched)
     }
 }

@@ -66,13 +66,21 @@ impl Applier {
         let (queue, jobs) = mpsc::channel();
         let (result_sender, results) = async_mpsc::unbounded_channel();
         let thread = std::thread::spawn(move || {
-            let worker = Worker { shared, publisher, results: result_sender };
+            let worker = Worker {
+                shared,
+                publisher,
+                results: result_sender,
+            };
             if let Err(error) = worker.run(&jobs) {
                 let _ = worker.shared.fatal_error.set(error.clone());
                 let _ = worker.results.send(Err(error));
             }
         });
-        Self { queue: Some(queue), results, thread: Some(thread) }
+        Self {
+            queue: Some(queue),
+            results,
+            thread: Some(thread),
+        }
     }
 
     pub(super) fn push(&self, job: Job) {
@@ -105,18 +113,48 @@ impl<S: StateMachine> Worker<S> {
     }
 
     /// Returns what to report when the state machine is free for readers again.
-    fn handle(&self, state_machine: &mut MutexGuard<'_, S>, job: Job) -> Result<Option<Done>, FatalError> {
+    fn handle(
+        &self,
+        state_machine: &mut MutexGuard<'_, S>,
+        job: Job,
+    ) -> Result<Option<Done>, FatalError> {
         match job {
-            Job::Apply { index, command, reply } => {
-                let result =
-                    state_machine.apply(index, &command).map_err(FatalError::from).inspect_err(|error| {
+            Job::Apply {
+                index,
+                command,
+                reply,
+            } => {
+                let result = state_machine
+                    .apply(index, &command)
+                    .map_err(FatalError::from)
+                    .inspect_err(|error| {
                         let _ = self.shared.fatal_error.set(error.clone()); // before the caller gets its error
                     })?;
-                Ok(reply.map(|reply| Done::Applied(reply, Applied { index, reply: result })))
+                Ok(reply.map(|reply| {
+                    Done::Applied(
+                        reply,
+                        Applied {
+                            index,
+                            reply: result,
+                        },
+                    )
+                }))
             }
-            Job::UpdateMembers { index, members, reply } => {
+            Job::UpdateMembers {
+                index,
+                members,
+                reply,
+            } => {
                 state_machine.members_changed(index, &members);
-                Ok(reply.map(|reply| Done::Applied(reply, Applied { index, reply: Vec::new() })))
+                Ok(reply.map(|reply| {
+                    Done::Applied(
+                        reply,
+                        Applied {
+                            index,
+                            reply: Vec::new(),
+                        },
+                    )
+                }))
             }
             Job::Restore(snapshot) => {
                 state_machine.restore(&snapshot.data)?;
@@ -134,7 +172,10 @@ impl<S: StateMachine> Worker<S> {
             Job::CompleteSnapshot { snapshot, reply } => {
                 let serialise = state_machine.start_snapshot();
                 std::thread::spawn(move || {
-                    let _ = reply.send(Ok(Snapshot { data: serialise().into(), ..snapshot })); // fails if nobody waits
+                    let _ = reply.send(Ok(Snapshot {
+                        data: serialise().into(),
+                        ..snapshot
+                    })); // fails if nobody waits
                 });
                 Ok(None)
             }

@@ -39,7 +39,11 @@ impl DiskWriter {
                 }
             }
         });
-        Self { queue: Some(queue), results, thread: Some(thread) }
+        Self {
+            queue: Some(queue),
+            results,
+            thread: Some(thread),
+        }
     }
 
     pub(super) fn write(&self, persist: Persist) {

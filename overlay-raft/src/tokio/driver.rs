@@ -136,9 +136,18 @@ impl<S: StateMachine> Driver<S> {
                 let _ = reply.send(self.consensus.election_timeout() * 2);
                 self.input(Input::TransferLeadership { to });
             }
-            Request::Receive { message, is_from_former_member } => {
-                self.shared.queued_bytes.fetch_sub(message.len(), Ordering::Relaxed);
-                let input = if is_from_former_member { Input::FormerMemberMessage } else { Input::Message };
+            Request::Receive {
+                message,
+                is_from_former_member,
+            } => {
+                self.shared
+                    .queued_bytes
+                    .fetch_sub(message.len(), Ordering::Relaxed);
+                let input = if is_from_former_member {
+                    Input::FormerMemberMessage
+                } else {
+                    Input::Message
+                };
                 self.input(input(message));
             }
             Request::Input(input) => self.input(input),
@@ -168,7 +177,11 @@ impl<S: StateMachine> Driver<S> {
             Event::ProposalFailed { id, error } => self.waiting.fail(id, error),
             Event::ReadConfirmed { id, index } => {
                 if let Some(reply) = self.waiting.reads.remove(&id) {
-                    self.waiting.confirmed_reads.entry(index).or_default().push(reply);
+                    self.waiting
+                        .confirmed_reads
+                        .entry(index)
+                        .or_default()
+                        .push(reply);
                 }
             }
             // Callers see these in the status and in the statistics.
@@ -184,12 +197,24 @@ impl<S: StateMachine> Driver<S> {
     fn handle_action(&mut self, action: Action) {
         let job = match action {
             Action::Persist(persist) => return self.disk.write(persist),
-            Action::Apply { index, command, proposal } => {
-                Job::Apply { index, command, reply: self.waiting.take(proposal) }
-            }
-            Action::UpdateMembers { index, members, proposal } => {
-                Job::UpdateMembers { index, members, reply: self.waiting.take(proposal) }
-            }
+            Action::Apply {
+                index,
+                command,
+                proposal,
+            } => Job::Apply {
+                index,
+                command,
+                reply: self.waiting.take(proposal),
+            },
+            Action::UpdateMembers {
+                index,
+                members,
+                proposal,
+            } => Job::UpdateMembers {
+                index,
+                members,
+                reply: self.waiting.take(proposal),
+            },
             Action::Restore(snapshot) => Job::Restore(snapshot),
             Action::TakeSnapshot { index } => Job::TakeSnapshot { index },
         };
@@ -210,7 +235,11 @@ impl<S: StateMachine> Driver<S> {
             self.status = status.clone();
             self.applier.push(Job::Publish(status));
         }
-        *self.shared.stats.lock().unwrap_or_else(PoisonError::into_inner) = self.consensus.stats();
+        *self
+            .shared
+            .stats
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner) = self.consensus.stats();
     }
 }
 
@@ -228,7 +257,9 @@ impl WaitingCallers {
     fn take_reads(&mut self, applied: u64) -> impl Iterator<Item = (u64, Reply<u64>)> + use<> {
         let later = self.confirmed_reads.split_off(&(applied + 1));
         let ready = std::mem::replace(&mut self.confirmed_reads, later);
-        ready.into_iter().flat_map(|(index, replies)| replies.into_iter().map(move |reply| (index, reply)))
+        ready
+            .into_iter()
+            .flat_map(|(index, replies)| replies.into_iter().map(move |reply| (index, reply)))
     }
 
     fn fail(&mut self, id: ProposalId, error: ProposeError) {

@@ -8,7 +8,9 @@ use bytes::Bytes;
 
 use super::request::{Applied, FatalError, Reply, Request, Shared};
 use crate::output::{Input, Stats, Status};
-use crate::{MAX_COMMAND_LEN, MAX_CONTEXT_LEN, MemberChange, MemberId, ProposeError, Snapshot, StateMachine};
+use crate::{
+    MAX_COMMAND_LEN, MAX_CONTEXT_LEN, MemberChange, MemberId, ProposeError, Snapshot, StateMachine,
+};
 
 /// A handle to a running member. It can be cloned. The member stops when the last handle is dropped.
 ///
@@ -40,7 +42,11 @@ impl<S: StateMachine> Raft<S> {
     /// See [`ProposeError`]. After `LeadershipLost`, `Stopped` and `Timeout` the command may still be committed.
     pub async fn propose(&self, command: Vec<u8>) -> Result<Applied, ProposeError> {
         check_len(command.len(), MAX_COMMAND_LEN)?;
-        self.request(|reply| Request::Propose { command: command.into(), reply }).await
+        self.request(|reply| Request::Propose {
+            command: command.into(),
+            reply,
+        })
+        .await
     }
 
     /// Handles a message of another member. Invalid messages are counted and ignored. A message is dropped if more than
@@ -57,7 +63,9 @@ impl<S: StateMachine> Raft<S> {
 
     /// Reports that a message could not be delivered. The leader then sends less to this member until it replies.
     pub fn report_unreachable(&self, member: MemberId) {
-        let _ = self.requests.send(Request::Input(Input::Unreachable { member }));
+        let _ = self
+            .requests
+            .send(Request::Input(Input::Unreachable { member }));
     }
 
     /// Reports that the process of a member has ended, for instance because its port refuses connections. If it was the leader, this
@@ -69,8 +77,12 @@ impl<S: StateMachine> Raft<S> {
     /// Replaces [`Config::snapshot_every`](crate::Config::snapshot_every) and [`Config::keep_entries`](crate::Config::keep_entries) of
     /// this member.
     pub fn set_snapshot_interval(&self, snapshot_every: u64, keep_entries: u64) {
-        let _ =
-            self.requests.send(Request::Input(Input::SetSnapshotInterval { snapshot_every, keep_entries }));
+        let _ = self
+            .requests
+            .send(Request::Input(Input::SetSnapshotInterval {
+                snapshot_every,
+                keep_entries,
+            }));
     }
 
     /// Adds a member, or replaces its context. Returns the log index of the change.
@@ -101,12 +113,18 @@ impl<S: StateMachine> Raft<S> {
     /// Transfers the leadership. Returns when the other member leads, or without success after twice the election timeout.
     pub async fn transfer_leadership(&self, to: MemberId) {
         let (reply, timeout) = oneshot::channel();
-        if self.requests.send(Request::TransferLeadership { to, reply }).is_err() {
+        if self
+            .requests
+            .send(Request::TransferLeadership { to, reply })
+            .is_err()
+        {
             return;
         }
         let timeout = timeout.await.unwrap_or_default();
         let mut status = self.status.clone();
-        let _ = ::tokio::time::timeout(timeout, status.wait_for(|status| status.leader == Some(to))).await;
+        let _ =
+            ::tokio::time::timeout(timeout, status.wait_for(|status| status.leader == Some(to)))
+                .await;
     }
 
     /// Waits until this member has applied all commands that were confirmed before the call. Works on all members.
@@ -140,7 +158,11 @@ impl<S: StateMachine> Raft<S> {
 
     /// Waits until this member has applied this index, or has stopped.
     pub async fn wait_applied(&self, index: u64) {
-        let _ = self.applied.clone().wait_for(|applied| *applied >= index).await;
+        let _ = self
+            .applied
+            .clone()
+            .wait_for(|applied| *applied >= index)
+            .await;
     }
 
     /// Stops the member. Pending writes are completed and the log is closed when this returns.
@@ -160,7 +182,11 @@ impl<S: StateMachine> Raft<S> {
     /// Counters since the start.
     #[must_use]
     pub fn stats(&self) -> Stats {
-        *self.shared.stats.lock().unwrap_or_else(PoisonError::into_inner)
+        *self
+            .shared
+            .stats
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The number of messages that [`receive`](Self::receive) has dropped because too many were waiting.
@@ -175,7 +201,10 @@ impl<S: StateMachine> Raft<S> {
             self.shared.queued_bytes.fetch_sub(len, Ordering::Relaxed);
             self.shared.dropped_messages.fetch_add(1, Ordering::Relaxed);
         } else {
-            let _ = self.requests.send(Request::Receive { message, is_from_former_member });
+            let _ = self.requests.send(Request::Receive {
+                message,
+                is_from_former_member,
+            });
         }
     }
 
@@ -185,9 +214,14 @@ impl<S: StateMachine> Raft<S> {
             .map(|applied: Applied| applied.index)
     }
 
-    async fn request<T>(&self, request: impl FnOnce(Reply<T>) -> Request) -> Result<T, ProposeError> {
+    async fn request<T>(
+        &self,
+        request: impl FnOnce(Reply<T>) -> Request,
+    ) -> Result<T, ProposeError> {
         let (reply, result) = oneshot::channel();
-        self.requests.send(request(reply)).map_err(|_| ProposeError::Stopped)?;
+        self.requests
+            .send(request(reply))
+            .map_err(|_| ProposeError::Stopped)?;
         match ::tokio::time::timeout(self.proposal_timeout, result).await {
             Ok(Ok(result)) => result,
             Ok(Err(_)) => Err(ProposeError::Stopped),
@@ -210,12 +244,18 @@ impl<S> Clone for Raft<S> {
 
 impl<S> fmt::Debug for Raft<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Raft").field("status", &*self.status.borrow()).finish_non_exhaustive()
+        f.debug_struct("Raft")
+            .field("status", &*self.status.borrow())
+            .finish_non_exhaustive()
     }
 }
 
 fn check_len(len: usize, max: usize) -> Result<(), ProposeError> {
-    if len > max { Err(ProposeError::TooLarge { len, max }) } else { Ok(()) }
+    if len > max {
+        Err(ProposeError::TooLarge { len, max })
+    } else {
+        Ok(())
+    }
 }
 
 const MAX_QUEUED_BYTES: usize = 128 << 20;

@@ -105,7 +105,9 @@ impl<S> Shared<S> {
     }
 
     pub(super) fn state_machine(&self) -> MutexGuard<'_, S> {
-        self.state_machine.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state_machine
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 }
 

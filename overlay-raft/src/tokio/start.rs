@@ -48,7 +48,9 @@ pub enum StartError {
     #[error(transparent)]
     Restore(#[from] RestoreError),
     /// A new member needs an empty store.
-    #[error("the store contains the log of a member already; resume this member, or delete its log first")]
+    #[error(
+        "the store contains the log of a member already; resume this member, or delete its log first"
+    )]
     NotEmpty,
     /// The log of this member does not exist any more. Without it, the member could elect a leader that lacks committed entries.
     #[error("{LOG_LOST}")]
@@ -116,10 +118,16 @@ pub fn start_with_store<S: StateMachine>(
     let (request_sender, requests) = mpsc::unbounded_channel();
     let (outgoing_sender, outgoing) = mpsc::unbounded_channel();
     // The entries that `consensus` has applied are still in its outputs.
-    let first_status = Status { applied: 0, ..consensus.status() };
+    let first_status = Status {
+        applied: 0,
+        ..consensus.status()
+    };
     let (status_sender, status) = watch::channel(first_status.clone());
     let (applied_sender, applied) = watch::channel(0);
-    let publisher = Publisher { status: status_sender, applied: applied_sender };
+    let publisher = Publisher {
+        status: status_sender,
+        applied: applied_sender,
+    };
     let driver = Driver {
         consensus,
         shared: Arc::clone(&shared),
@@ -132,7 +140,16 @@ pub fn start_with_store<S: StateMachine>(
         is_disk_full: false,
     };
     runtime.spawn(driver.run());
-    Ok((Raft { requests: request_sender, shared, status, applied, proposal_timeout }, outgoing))
+    Ok((
+        Raft {
+            requests: request_sender,
+            shared,
+            status,
+            applied,
+            proposal_timeout,
+        },
+        outgoing,
+    ))
 }
 
 /// The state to start with. It is on disk when this returns.
@@ -171,5 +188,9 @@ fn random(config: &Config) -> u64 {
 }
 
 fn check_len(object: &'static str, len: usize, max: usize) -> Result<(), StartError> {
-    if len > max { Err(StartError::TooLarge { object, len, max }) } else { Ok(()) }
+    if len > max {
+        Err(StartError::TooLarge { object, len, max })
+    } else {
+        Ok(())
+    }
 }

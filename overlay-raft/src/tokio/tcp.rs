@@ -12,7 +12,9 @@ use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
 
-use ::tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader, BufWriter, split};
+use ::tokio::io::{
+    AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader, BufWriter, split,
+};
 use ::tokio::net::{TcpListener, TcpStream};
 use ::tokio::sync::mpsc::{self, error::TrySendError};
 use ::tokio::task::JoinSet;
@@ -87,7 +89,10 @@ impl TcpTransport {
     /// A transport without encryption. Other members connect to `listener`.
     #[must_use]
     pub fn new(listener: TcpListener) -> Self {
-        Self { listener, encryption: Encryption::None }
+        Self {
+            listener,
+            encryption: Encryption::None,
+        }
     }
 
     /// Encrypts all connections, and accepts only members with a certificate. All members must do this.
@@ -100,7 +105,11 @@ impl TcpTransport {
 
     /// Transports messages until the member [stops](Raft::shutdown). `outgoing` is the receiver that [`start`](super::start) has
     /// returned. Dropping the future closes all connections.
-    pub async fn run<S: StateMachine>(self, raft: Raft<S>, mut outgoing: mpsc::UnboundedReceiver<Transmit>) {
+    pub async fn run<S: StateMachine>(
+        self,
+        raft: Raft<S>,
+        mut outgoing: mpsc::UnboundedReceiver<Transmit>,
+    ) {
         let mut connections = BTreeMap::new();
         let mut senders = JoinSet::new();
         let mut receivers = JoinSet::new();
@@ -133,11 +142,24 @@ fn queue_message(
     connections: &mut BTreeMap<Route, Connection>,
     transmit: &Transmit,
 ) -> Option<mpsc::Receiver<Bytes>> {
-    let Transmit { to, context, message, is_snapshot } = transmit;
-    let route = Route { to: *to, is_for_snapshots: *is_snapshot };
+    let Transmit {
+        to,
+        context,
+        message,
+        is_snapshot,
+    } = transmit;
+    let route = Route {
+        to: *to,
+        is_for_snapshots: *is_snapshot,
+    };
     // Raft repeats what does not fit into the queue.
-    if let Some(connection) = connections.get(&route).filter(|connection| connection.addr == *context)
-        && !matches!(connection.queue.try_send(message.clone()), Err(TrySendError::Closed(_)))
+    if let Some(connection) = connections
+        .get(&route)
+        .filter(|connection| connection.addr == *context)
+        && !matches!(
+            connection.queue.try_send(message.clone()),
+            Err(TrySendError::Closed(_))
+        )
     {
         return None;
     }
@@ -147,7 +169,13 @@ fn queue_message(
     }
     let (queue, messages) = mpsc::channel(if *is_snapshot { 1 } else { MAX_QUEUED_MESSAGES });
     let _ = queue.try_send(message.clone()); // the queue is empty
-    connections.insert(route, Connection { addr: context.clone(), queue });
+    connections.insert(
+        route,
+        Connection {
+            addr: context.clone(),
+            queue,
+        },
+    );
     Some(messages)
 }
 
@@ -185,7 +213,9 @@ impl Connector {
             match &self.encryption {
                 Encryption::None => Ok(Box::new(stream) as Box<dyn ByteStream>),
                 #[cfg(feature = "tls")]
-                Encryption::Tls(tls) => Ok(Box::new(tls.connect(stream).await?) as Box<dyn ByteStream>),
+                Encryption::Tls(tls) => {
+                    Ok(Box::new(tls.connect(stream).await?) as Box<dyn ByteStream>)
+                }
             }
         };
         timeout(CONNECT_TIMEOUT, connect).await?
@@ -240,7 +270,10 @@ async fn receive_messages<S: StateMachine>(
         }
         // Memory is allocated as the bytes arrive, because the length is untrusted.
         let mut message = Vec::new();
-        (&mut reader).take(len.into()).read_to_end(&mut message).await?;
+        (&mut reader)
+            .take(len.into())
+            .read_to_end(&mut message)
+            .await?;
         raft.receive(message.into()); // ignores truncated messages
     }
 }

@@ -5,7 +5,9 @@ use std::sync::Arc;
 use ::tokio::net::TcpStream;
 use tokio_rustls::rustls::client::verify_server_name;
 use tokio_rustls::rustls::crypto::ring;
-use tokio_rustls::rustls::pki_types::{CertificateDer, InvalidDnsNameError, PrivateKeyDer, ServerName};
+use tokio_rustls::rustls::pki_types::{
+    CertificateDer, InvalidDnsNameError, PrivateKeyDer, ServerName,
+};
 use tokio_rustls::rustls::server::{ParsedCertificate, VerifierBuilderError, WebPkiClientVerifier};
 use tokio_rustls::rustls::{self, ClientConfig, RootCertStore, ServerConfig};
 use tokio_rustls::{TlsAcceptor, TlsConnector, client, server};
@@ -54,7 +56,8 @@ impl Tls {
         roots.add(authority)?;
         let roots = Arc::new(roots);
         let verifier =
-            WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider)).build()?;
+            WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider))
+                .build()?;
         let server = ServerConfig::builder_with_provider(Arc::clone(&provider))
             .with_safe_default_protocol_versions()?
             .with_client_cert_verifier(verifier)
@@ -70,14 +73,22 @@ impl Tls {
         })
     }
 
-    pub(super) async fn connect(&self, stream: TcpStream) -> io::Result<client::TlsStream<TcpStream>> {
+    pub(super) async fn connect(
+        &self,
+        stream: TcpStream,
+    ) -> io::Result<client::TlsStream<TcpStream>> {
         self.connector.connect(self.name.clone(), stream).await
     }
 
-    pub(super) async fn accept(&self, stream: TcpStream) -> io::Result<server::TlsStream<TcpStream>> {
+    pub(super) async fn accept(
+        &self,
+        stream: TcpStream,
+    ) -> io::Result<server::TlsStream<TcpStream>> {
         let stream = self.acceptor.accept(stream).await?;
         let certificates = stream.get_ref().1.peer_certificates().unwrap_or_default();
-        let certificate = certificates.first().ok_or(io::ErrorKind::PermissionDenied)?;
+        let certificate = certificates
+            .first()
+            .ok_or(io::ErrorKind::PermissionDenied)?;
         let certificate = ParsedCertificate::try_from(certificate).map_err(io::Error::other)?;
         verify_server_name(&certificate, &self.name).map_err(io::Error::other)?;
         Ok(stream)
@@ -86,7 +97,9 @@ impl Tls {
 
 impl fmt::Debug for Tls {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Tls").field("name", &self.name).finish_non_exhaustive()
+        f.debug_struct("Tls")
+            .field("name", &self.name)
+            .finish_non_exhaustive()
     }
 }
 
@@ -121,16 +134,32 @@ mod tests {
         for n in 1..=2 {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
             let addr = listener.local_addr().unwrap().to_string().into_bytes();
-            let how = if n == 1 { Start::Bootstrap { context: addr.clone() } } else { Start::Join };
+            let how = if n == 1 {
+                Start::Bootstrap {
+                    context: addr.clone(),
+                }
+            } else {
+                Start::Join
+            };
             let config = Config::new(MemberId::new(n).unwrap());
-            let (raft, outgoing) = start_with_store(config, MemoryLog::default(), how, Count(0)).unwrap();
+            let (raft, outgoing) =
+                start_with_store(config, MemoryLog::default(), how, Count(0)).unwrap();
             let transport = TcpTransport::new(listener).with_tls(authority.issue("raft.example"));
             ::tokio::spawn(transport.run(raft.clone(), outgoing));
             members.push((raft, addr));
         }
-        let [(first, _), (second, addr)] = &members[..] else { unreachable!() };
-        first.status().wait_for(|status| status.leader.is_some()).await.unwrap();
-        first.add_member(MemberId::new(2).unwrap(), addr.clone()).await.unwrap();
+        let [(first, _), (second, addr)] = &members[..] else {
+            unreachable!()
+        };
+        first
+            .status()
+            .wait_for(|status| status.leader.is_some())
+            .await
+            .unwrap();
+        first
+            .add_member(MemberId::new(2).unwrap(), addr.clone())
+            .await
+            .unwrap();
         let index = first.propose(vec![]).await.unwrap().index;
         second.wait_applied(index).await;
         assert_eq!(second.with(|count| count.0), 1);
@@ -139,7 +168,9 @@ mod tests {
     /// Whether a byte arrives in both directions.
     async fn are_connected(server: &Tls, client: &Tls) -> bool {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let stream = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let stream = TcpStream::connect(listener.local_addr().unwrap())
+            .await
+            .unwrap();
         let accept = async {
             let mut stream = server.accept(listener.accept().await?.0).await?;
             stream.write_u8(1).await?;
@@ -165,7 +196,10 @@ mod tests {
             let mut params = CertificateParams::default();
             params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
             let certificate = params.self_signed(&key).unwrap().der().clone();
-            Self { certificate, issuer: Issuer::new(params, key) }
+            Self {
+                certificate,
+                issuer: Issuer::new(params, key),
+            }
         }
 
         fn issue(&self, name: &str) -> Tls {
@@ -190,8 +224,11 @@ mod tests {
         }
 
         fn restore(&mut self, snapshot: &[u8]) -> Result<(), RestoreError> {
-            self.0 =
-                u64::from_be_bytes(snapshot.try_into().map_err(|_| RestoreError::new("expected 8 bytes"))?);
+            self.0 = u64::from_be_bytes(
+                snapshot
+                    .try_into()
+                    .map_err(|_| RestoreError::new("expected 8 bytes"))?,
+            );
             Ok(())
         }
     }

@@ -50,7 +50,10 @@ fn a_silent_leader_is_replaced_within_half_a_second() {
     }
     times.sort_unstable();
     let median = times[times.len() / 2];
-    assert!(median <= 500 && times.iter().all(|time| *time <= 1_000), "{times:?}");
+    assert!(
+        median <= 500 && times.iter().all(|time| *time <= 1_000),
+        "{times:?}"
+    );
 }
 
 #[test]
@@ -62,9 +65,15 @@ fn an_early_election_waits_for_slow_disks() {
         let leader = world.leader().unwrap();
         world.crash(leader);
         for _ in 0..7 {
-            world.nodes.iter_mut().for_each(|node| node.is_disk_blocked = true);
+            world
+                .nodes
+                .iter_mut()
+                .for_each(|node| node.is_disk_blocked = true);
             world.run(140);
-            world.nodes.iter_mut().for_each(|node| node.is_disk_blocked = false);
+            world
+                .nodes
+                .iter_mut()
+                .for_each(|node| node.is_disk_blocked = false);
             world.run(1);
         }
         assert!(world.leader().is_some(), "seed {seed}");
@@ -112,7 +121,10 @@ fn a_wrong_report_about_the_leader_does_not_replace_it() {
     let term = world.status(leader).term;
     world.input((leader + 1) % 3, Input::Ended { member: id(leader) });
     world.run(2_000);
-    assert_eq!((world.leader(), world.status(leader).term), (Some(leader), term));
+    assert_eq!(
+        (world.leader(), world.status(leader).term),
+        (Some(leader), term)
+    );
 }
 
 #[test]
@@ -120,14 +132,23 @@ fn a_member_that_returns_does_not_cause_an_election() {
     let mut world = World::new(3, 3);
     world.add_all();
     let leader = world.leader().unwrap();
-    let term = world.nodes[leader].consensus.as_ref().unwrap().status().term;
+    let term = world.nodes[leader]
+        .consensus
+        .as_ref()
+        .unwrap()
+        .status()
+        .term;
     let other = (leader + 1) % 3;
     world.disconnect(other);
     world.run(4_000);
     world.reconnect_all();
     world.run(3_000);
     let status = world.nodes[leader].consensus.as_ref().unwrap().status();
-    assert_eq!((status.role, status.term), (Role::Leader, term), "PreVote does not change the term");
+    assert_eq!(
+        (status.role, status.term),
+        (Role::Leader, term),
+        "PreVote does not change the term"
+    );
 }
 
 #[test]
@@ -138,7 +159,11 @@ fn the_leadership_can_be_transferred_during_a_write() {
         world.propose(0);
         world.run(50);
         // The commit index is written later than the command.
-        while !world.nodes[1].consensus.as_ref().is_some_and(Consensus::is_persisting) {
+        while !world.nodes[1]
+            .consensus
+            .as_ref()
+            .is_some_and(Consensus::is_persisting)
+        {
             world.step();
         }
         world.input(0, Input::TransferLeadership { to: id(1) });

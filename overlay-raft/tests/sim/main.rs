@@ -8,7 +8,10 @@
     unreachable_pub,
     reason = "tests"
 )]
-#![allow(clippy::disallowed_methods, reason = "virtual time begins at the current time")]
+#![allow(
+    clippy::disallowed_methods,
+    reason = "virtual time begins at the current time"
+)]
 
 mod faults;
 mod membership;

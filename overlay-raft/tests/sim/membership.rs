@@ -16,11 +16,19 @@ fn a_removed_member_cannot_be_added_again() {
     world.run(3_000);
     assert_eq!(world.role(removed), Role::Removed);
     world.events.clear();
-    world.change(leader, MemberChange::Add { id: id(removed), context: vec![] });
+    world.change(
+        leader,
+        MemberChange::Add {
+            id: id(removed),
+            context: vec![],
+        },
+    );
     world.run(1_000);
     assert!(!world.status(leader).members.contains_key(&id(removed)));
     let error = ProposeError::MemberRemoved { id: id(removed) };
-    assert!(matches!(&world.events[..], [(_, Event::ProposalFailed { error: e, .. })] if *e == error));
+    assert!(
+        matches!(&world.events[..], [(_, Event::ProposalFailed { error: e, .. })] if *e == error)
+    );
 }
 
 /// The other member needs the vote of the removed one until it knows that the removal is committed.
@@ -37,7 +45,10 @@ fn the_last_member_continues_after_a_crash_during_the_removal_of_the_other_one()
             world.run(1_000);
             world.start(last);
             world.run(3_000);
-            assert!(world.leader().is_some(), "crash of member {last} after {millis} ms");
+            assert!(
+                world.leader().is_some(),
+                "crash of member {last} after {millis} ms"
+            );
         }
     }
 }
@@ -46,14 +57,37 @@ fn the_last_member_continues_after_a_crash_during_the_removal_of_the_other_one()
 fn a_member_that_never_starts_does_not_stop_the_cluster() {
     let mut world = World::new(1, 2);
     world.crash(1);
-    world.change(0, MemberChange::Add { id: id(1), context: b"wrong address".to_vec() });
+    world.change(
+        0,
+        MemberChange::Add {
+            id: id(1),
+            context: b"wrong address".to_vec(),
+        },
+    );
     world.run(5_000);
     assert_eq!(world.leader(), Some(0));
     world.propose(0);
     world.run(500);
-    assert_eq!(world.nodes[0].replica.values.len(), 1, "{:?}", world.status(0));
-    let is_stalled = |event: &Event| matches!(event, Event::MemberStalled { is_reachable: false, .. });
-    assert!(matches!(&world.events[..], [(0, event)] if is_stalled(event)), "{:?}", world.events);
+    assert_eq!(
+        world.nodes[0].replica.values.len(),
+        1,
+        "{:?}",
+        world.status(0)
+    );
+    let is_stalled = |event: &Event| {
+        matches!(
+            event,
+            Event::MemberStalled {
+                is_reachable: false,
+                ..
+            }
+        )
+    };
+    assert!(
+        matches!(&world.events[..], [(0, event)] if is_stalled(event)),
+        "{:?}",
+        world.events
+    );
 }
 
 /// The leader repeats what a crash of the new member has deleted.
@@ -63,7 +97,13 @@ fn a_new_member_gets_the_log_without_a_change_of_the_leader() {
         let mut world = World::new(seed, 2);
         world.propose(0);
         world.run(100);
-        world.change(0, MemberChange::Add { id: id(1), context: vec![] });
+        world.change(
+            0,
+            MemberChange::Add {
+                id: id(1),
+                context: vec![],
+            },
+        );
         world.nodes[1].is_disk_blocked = true; // the first snapshot arrives, but is not written
         world.run(1_000 + seed * 50);
         world.crash(1);
@@ -71,7 +111,11 @@ fn a_new_member_gets_the_log_without_a_change_of_the_leader() {
         world.start(1);
         world.run(4_000);
         assert_eq!(world.nodes[1].replica.values.len(), 1, "seed {seed}");
-        assert_eq!((world.role(1), world.status(0).term), (Role::Follower, 2), "seed {seed}");
+        assert_eq!(
+            (world.role(1), world.status(0).term),
+            (Role::Follower, 2),
+            "seed {seed}"
+        );
     }
 }
 
@@ -88,11 +132,26 @@ fn a_member_that_cannot_catch_up_is_reported() {
     world.reconnect_all();
     world.run(5_000);
     assert_eq!(world.status(0).stalled, BTreeSet::from([id(2)]));
-    let is_stalled = |event: &Event| matches!(event, Event::MemberStalled { is_reachable: true, .. });
-    assert!(matches!(&world.events[..], [(0, event)] if is_stalled(event)), "{:?}", world.events);
+    let is_stalled = |event: &Event| {
+        matches!(
+            event,
+            Event::MemberStalled {
+                is_reachable: true,
+                ..
+            }
+        )
+    };
+    assert!(
+        matches!(&world.events[..], [(0, event)] if is_stalled(event)),
+        "{:?}",
+        world.events
+    );
     world.max_message_len = usize::MAX;
     world.run(1_000);
-    assert_eq!(world.events.last(), Some(&(0, Event::MemberRecovered { id: id(2) })));
+    assert_eq!(
+        world.events.last(),
+        Some(&(0, Event::MemberRecovered { id: id(2) }))
+    );
     assert!(world.status(0).stalled.is_empty());
 }
 
@@ -112,7 +171,11 @@ fn a_member_without_its_log_takes_no_part() {
         world.start(0);
         world.run(5_000);
         assert_eq!(world.role(2), Role::LogLost, "seed {seed}");
-        assert!(world.events.contains(&(2, Event::LogLost)), "seed {seed}: {:?}", world.events);
+        assert!(
+            world.events.contains(&(2, Event::LogLost)),
+            "seed {seed}: {:?}",
+            world.events
+        );
         let leader = world.leader().unwrap();
         world.propose(leader);
         world.run(500);
@@ -129,7 +192,11 @@ fn an_empty_member_does_not_vote() {
         world.disconnect(2);
         world.propose(0);
         world.run(1_000);
-        assert_eq!(world.nodes[0].replica.values.len(), 1, "members 0 and 1 have the command");
+        assert_eq!(
+            world.nodes[0].replica.values.len(),
+            1,
+            "members 0 and 1 have the command"
+        );
         world.delete_log(1);
         world.crash(0);
         world.reconnect_all();

@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use overlay_raft::{
-    Action, Config, Consensus, Event, Input, LogStore, MemberChange, MemberId, MemoryLog, Output, Persist,
-    PersistentState, ProposalId, Role, Status,
+    Action, Config, Consensus, Event, Input, LogStore, MemberChange, MemberId, MemoryLog, Output,
+    Persist, PersistentState, ProposalId, Role, Status,
 };
 
 /// The replicated state: all applied values, and a digest of them in their order.
@@ -20,7 +20,10 @@ pub struct Replica {
 
 impl Replica {
     fn apply(&mut self, index: u64, value: u64) {
-        assert!(index > self.index, "an entry is applied twice or in the wrong order");
+        assert!(
+            index > self.index,
+            "an entry is applied twice or in the wrong order"
+        );
         let mut hasher = DefaultHasher::new();
         (self.digest, index, value).hash(&mut hasher);
         (self.index, self.digest) = (index, hasher.finish());
@@ -34,9 +37,15 @@ impl Replica {
     }
 
     fn restore(data: &[u8]) -> Self {
-        let mut words = data.chunks(8).map(|word| u64::from_be_bytes(word.try_into().unwrap()));
+        let mut words = data
+            .chunks(8)
+            .map(|word| u64::from_be_bytes(word.try_into().unwrap()));
         let (index, digest) = (words.next().unwrap_or(0), words.next().unwrap_or(0));
-        Self { index, digest, values: words.collect() }
+        Self {
+            index,
+            digest,
+            values: words.collect(),
+        }
     }
 }
 
@@ -115,7 +124,12 @@ impl World {
         };
         for member in 0..size {
             let state = if member == 0 {
-                PersistentState::bootstrap(id(0), b"first".to_vec(), Replica::default().snapshot(), 1)
+                PersistentState::bootstrap(
+                    id(0),
+                    b"first".to_vec(),
+                    Replica::default().snapshot(),
+                    1,
+                )
             } else {
                 PersistentState::default()
             };
@@ -134,12 +148,23 @@ impl World {
     /// Adds all members, one after another, and waits until they have the log.
     pub fn add_all(&mut self) {
         for member in 1..self.size {
-            self.change(0, MemberChange::Add { id: id(member), context: vec![member as u8] });
+            self.change(
+                0,
+                MemberChange::Add {
+                    id: id(member),
+                    context: vec![member as u8],
+                },
+            );
             self.run(2_000);
         }
         for member in 0..self.size {
             let status = self.status(member);
-            assert_eq!(status.voters.len(), self.size, "member {member}, seed {}", self.seed);
+            assert_eq!(
+                status.voters.len(),
+                self.size,
+                "member {member}, seed {}",
+                self.seed
+            );
         }
     }
 
@@ -173,9 +198,16 @@ impl World {
                 }
                 20..=22 => {
                     // Reports that are usually wrong.
-                    let (member, ended) =
-                        (self.random_below(self.size as u64), self.random_below(self.size as u64));
-                    self.input(member as usize, Input::Ended { member: id(ended as usize) });
+                    let (member, ended) = (
+                        self.random_below(self.size as u64),
+                        self.random_below(self.size as u64),
+                    );
+                    self.input(
+                        member as usize,
+                        Input::Ended {
+                            member: id(ended as usize),
+                        },
+                    );
                 }
                 23..=150 => {
                     let member = self.random_below(self.size as u64) as usize;
@@ -190,8 +222,9 @@ impl World {
             self.start(member);
         }
         self.run(3_000);
-        let leader =
-            self.leader().unwrap_or_else(|| panic!("no leader after the faults, seed {}", self.seed));
+        let leader = self
+            .leader()
+            .unwrap_or_else(|| panic!("no leader after the faults, seed {}", self.seed));
         self.propose(leader);
         self.run(1_000);
         self.check_final_state();
@@ -200,19 +233,35 @@ impl World {
     /// A random member, more often the leader.
     fn victim(&mut self) -> usize {
         let member = self.random_below(self.size as u64) as usize;
-        if self.random_below(2) == 0 { self.leader().unwrap_or(member) } else { member }
+        if self.random_below(2) == 0 {
+            self.leader().unwrap_or(member)
+        } else {
+            member
+        }
     }
 
     fn check_final_state(&self) {
         let first = &self.nodes[0].replica;
         for (member, node) in self.nodes.iter().enumerate() {
-            assert_eq!(node.replica.digest, first.digest, "state of member {member}, seed {}", self.seed);
+            assert_eq!(
+                node.replica.digest, first.digest,
+                "state of member {member}, seed {}",
+                self.seed
+            );
         }
         let expected = self.millis_with_majority / 500;
         let confirmed = self.confirmed.len() as u64;
-        assert!(confirmed >= expected, "only {confirmed} of {expected} confirmed, seed {}", self.seed);
+        assert!(
+            confirmed >= expected,
+            "only {confirmed} of {expected} confirmed, seed {}",
+            self.seed
+        );
         for (value, index) in &self.confirmed {
-            assert!(first.values.contains(value), "value {value} at {index} was lost, seed {}", self.seed);
+            assert!(
+                first.values.contains(value),
+                "value {value} at {index} was lost, seed {}",
+                self.seed
+            );
         }
     }
 
@@ -222,13 +271,25 @@ impl World {
         let proposal = ProposalId(value);
         self.proposals.insert(proposal, value);
         let command = Bytes::copy_from_slice(&value.to_be_bytes());
-        self.input(member, Input::Proposal { id: proposal, command });
+        self.input(
+            member,
+            Input::Proposal {
+                id: proposal,
+                command,
+            },
+        );
     }
 
     pub fn change(&mut self, member: usize, change: MemberChange) {
         let proposal = ProposalId(1_000_000 + self.next_value);
         self.next_value += 1;
-        self.input(member, Input::ChangeMembers { id: proposal, change });
+        self.input(
+            member,
+            Input::ChangeMembers {
+                id: proposal,
+                change,
+            },
+        );
     }
 
     pub fn run(&mut self, millis: u64) {
@@ -245,7 +306,11 @@ impl World {
             .count();
         self.millis_with_majority += u64::from(up > self.size / 2 && self.loss > 0);
         let now = self.now();
-        while let Some(entry) = self.messages.first_entry().filter(|entry| entry.key().0 <= self.millis) {
+        while let Some(entry) = self
+            .messages
+            .first_entry()
+            .filter(|entry| entry.key().0 <= self.millis)
+        {
             let (from, to, message) = entry.remove();
             if !self.disconnected.contains(&from) && !self.disconnected.contains(&to) {
                 self.input(to, Input::Message(message));
@@ -269,7 +334,9 @@ impl World {
         while !node.is_disk_blocked && node.writes.front().is_some_and(|(at, _)| *at <= millis) {
             batch.extend(node.writes.pop_front().map(|(_, persist)| persist));
         }
-        let Some(last) = batch.last().map(|persist| persist.id) else { return };
+        let Some(last) = batch.last().map(|persist| persist.id) else {
+            return;
+        };
         node.disk.save(&batch).unwrap();
         self.input(member, Input::Persisted { id: last });
     }
@@ -284,8 +351,12 @@ impl World {
 
     fn handle_outputs(&mut self, member: usize) {
         loop {
-            let Some(consensus) = &mut self.nodes[member].consensus else { return };
-            let Some(output) = consensus.poll_output() else { break };
+            let Some(consensus) = &mut self.nodes[member].consensus else {
+                return;
+            };
+            let Some(output) = consensus.poll_output() else {
+                break;
+            };
             self.trace(&(member, format!("{output:?}")));
             match output {
                 Output::Transmit(transmit) => {
@@ -299,7 +370,11 @@ impl World {
         let status = self.nodes[member].consensus.as_ref().map(Consensus::status);
         if let Some(status) = status.filter(|status| status.role == Role::Leader) {
             let known = *self.leaders.entry(status.term).or_insert(member);
-            assert_eq!(known, member, "two leaders in term {}, seed {}", status.term, self.seed);
+            assert_eq!(
+                known, member,
+                "two leaders in term {}, seed {}",
+                status.term, self.seed
+            );
         }
     }
 
@@ -308,21 +383,38 @@ impl World {
             Action::Persist(persist) => {
                 let delay = 1 + self.random_below(if self.loss > 0 { 25 } else { 5 });
                 let node = &mut self.nodes[member];
-                let at = node.writes.back().map_or(0, |(at, _)| *at).max(self.millis + delay);
+                let at = node
+                    .writes
+                    .back()
+                    .map_or(0, |(at, _)| *at)
+                    .max(self.millis + delay);
                 node.writes.push_back((at, persist));
             }
-            Action::Apply { index, command, proposal } => {
+            Action::Apply {
+                index,
+                command,
+                proposal,
+            } => {
                 let value = u64::from_be_bytes(command.as_ref().try_into().unwrap());
                 let known = *self.applied.entry(index).or_insert(value);
-                assert_eq!(known, value, "index {index} has two values, seed {}", self.seed);
+                assert_eq!(
+                    known, value,
+                    "index {index} has two values, seed {}",
+                    self.seed
+                );
                 self.nodes[member].replica.apply(index, value);
                 if let Some(proposal) = proposal {
-                    assert_eq!(self.proposals[&proposal], value, "the result is for another proposal");
+                    assert_eq!(
+                        self.proposals[&proposal], value,
+                        "the result is for another proposal"
+                    );
                     self.confirmed.insert(value, index);
                 }
             }
             Action::UpdateMembers { .. } => {}
-            Action::Restore(snapshot) => self.nodes[member].replica = Replica::restore(&snapshot.data),
+            Action::Restore(snapshot) => {
+                self.nodes[member].replica = Replica::restore(&snapshot.data)
+            }
             Action::TakeSnapshot { index } => {
                 let data = self.nodes[member].replica.snapshot();
                 self.input(member, Input::SnapshotTaken { index, data });
@@ -331,14 +423,20 @@ impl World {
     }
 
     fn send(&mut self, from: usize, to: usize, message: Bytes) {
-        if to >= self.size || message.len() > self.max_message_len || self.random_below(100) < self.loss {
+        if to >= self.size
+            || message.len() > self.max_message_len
+            || self.random_below(100) < self.loss
+        {
             return;
         }
         let delay = 1 + self.random_below(if self.loss > 0 { 40 } else { 5 });
         self.sent += 1;
         let copies = 1 + u64::from(self.loss > 0 && self.random_below(50) == 0);
         for copy in 0..copies {
-            self.messages.insert((self.millis + delay + copy, self.sent), (from, to, message.clone()));
+            self.messages.insert(
+                (self.millis + delay + copy, self.sent),
+                (from, to, message.clone()),
+            );
         }
     }
 
@@ -363,8 +461,12 @@ impl World {
         }
         node.replica = Replica::default();
         let state = node.disk.load().unwrap().unwrap_or_default();
-        let config =
-            Config { snapshot_every: 25, keep_entries: 5, tick: self.tick, ..Config::new(id(member)) };
+        let config = Config {
+            snapshot_every: 25,
+            keep_entries: 5,
+            tick: self.tick,
+            ..Config::new(id(member))
+        };
         node.consensus = Some(Consensus::new(config, state, now, seed).unwrap());
         self.handle_outputs(member);
     }
@@ -378,7 +480,12 @@ impl World {
         let mut delayed = Vec::new();
         for _ in 0..millis {
             self.step();
-            delayed.extend(self.messages.clone().into_iter().filter(|(_, (from, ..))| *from == member));
+            delayed.extend(
+                self.messages
+                    .clone()
+                    .into_iter()
+                    .filter(|(_, (from, ..))| *from == member),
+            );
             self.messages.retain(|_, (from, ..)| *from != member);
         }
         self.messages.extend(delayed);
@@ -400,7 +507,12 @@ impl World {
     pub fn leader(&self) -> Option<usize> {
         (0..self.size)
             .filter(|member| !self.disconnected.contains(member))
-            .find(|member| self.nodes[*member].consensus.as_ref().is_some_and(Consensus::is_leader))
+            .find(|member| {
+                self.nodes[*member]
+                    .consensus
+                    .as_ref()
+                    .is_some_and(Consensus::is_leader)
+            })
     }
 
     fn now(&self) -> Instant {

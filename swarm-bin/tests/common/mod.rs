@@ -33,7 +33,11 @@ pub enum User {
 impl User {
     /// The user who runs the tests.
     pub fn current() -> Self {
-        if nix::unistd::geteuid().is_root() { Self::Root } else { Self::Ordinary }
+        if nix::unistd::geteuid().is_root() {
+            Self::Root
+        } else {
+            Self::Ordinary
+        }
     }
 }
 
@@ -98,7 +102,9 @@ pub fn cluster_lock() -> File {
 /// Whether all these programs are installed. Prints the name of a missing one.
 pub fn are_installed(programs: &[&str]) -> bool {
     let missing = programs.iter().find(|program| {
-        let found = Command::new("sh").args(["-c", &format!("command -v {program}")]).output();
+        let found = Command::new("sh")
+            .args(["-c", &format!("command -v {program}")])
+            .output();
         !found.is_ok_and(|output| output.status.success())
     });
     if let Some(missing) = missing {
@@ -119,7 +125,11 @@ impl UserSession {
             User::Ordinary if root && !are_installed(&["setpriv"]) => return None,
             User::Root | User::Ordinary => {}
         }
-        let home = tempfile::Builder::new().prefix("swarm-e2e").tempdir_in("/tmp").unwrap().keep();
+        let home = tempfile::Builder::new()
+            .prefix("swarm-e2e")
+            .tempdir_in("/tmp")
+            .unwrap()
+            .keep();
         fs::set_permissions(&home, fs::Permissions::from_mode(0o755)).unwrap();
         let mut program = PathBuf::from(env!("CARGO_BIN_EXE_swarm-bin"));
         if user == User::Ordinary && root {
@@ -146,7 +156,12 @@ impl UserSession {
             .process_group(0)
             .spawn()
             .unwrap();
-        Some(Self { user, home, program, cleanup })
+        Some(Self {
+            user,
+            home,
+            program,
+            cleanup,
+        })
     }
 
     pub fn command(&self, program: &str) -> Command {
@@ -155,7 +170,10 @@ impl UserSession {
 
     /// Runs `swarm-bin` with these arguments, separated by spaces.
     pub fn swarm_bin(&self, line: &str) -> CommandOutput {
-        CommandOutput::run(self.command(self.program.to_str().unwrap()).args(line.split_whitespace()))
+        CommandOutput::run(
+            self.command(self.program.to_str().unwrap())
+                .args(line.split_whitespace()),
+        )
     }
 
     /// Starts a program in all namespaces of a node without waiting for its end.
@@ -163,9 +181,18 @@ impl UserSession {
         let [stdout, stderr] = [tempfile::tempfile().unwrap(), tempfile::tempfile().unwrap()];
         let mut command = self.nsenter(pid, ALL_NAMESPACES);
         command.args(args).stdin(Stdio::null()).process_group(0);
-        command.stdout(stdout.try_clone().unwrap()).stderr(stderr.try_clone().unwrap());
-        let child = command.spawn().unwrap_or_else(|error| panic!("{command:?}: {error}"));
-        BackgroundCommand { command: format!("{command:?}"), child, stdout, stderr }
+        command
+            .stdout(stdout.try_clone().unwrap())
+            .stderr(stderr.try_clone().unwrap());
+        let child = command
+            .spawn()
+            .unwrap_or_else(|error| panic!("{command:?}: {error}"));
+        BackgroundCommand {
+            command: format!("{command:?}"),
+            child,
+            stdout,
+            stderr,
+        }
     }
 
     /// Runs a program in the network namespace of a node or the client.
@@ -193,7 +220,8 @@ impl Drop for UserSession {
     fn drop(&mut self) {
         drop(self.cleanup.stdin.take());
         let begin = Instant::now();
-        while begin.elapsed() < slow(COMMAND_TIMEOUT) && matches!(self.cleanup.try_wait(), Ok(None)) {
+        while begin.elapsed() < slow(COMMAND_TIMEOUT) && matches!(self.cleanup.try_wait(), Ok(None))
+        {
             sleep(Duration::from_millis(20));
         }
         let clean = matches!(self.cleanup.try_wait(), Ok(Some(_))) && !self.home.exists();
@@ -208,12 +236,24 @@ fn command(user: User, program: &str, home: &Path) -> Command {
     let mut command = if user == User::Ordinary && nix::unistd::geteuid().is_root() {
         let id = ORDINARY.to_string();
         let mut command = Command::new("setpriv");
-        command.args(["--reuid", &id, "--regid", &id, "--clear-groups", "--", program]);
+        command.args([
+            "--reuid",
+            &id,
+            "--regid",
+            &id,
+            "--clear-groups",
+            "--",
+            program,
+        ]);
         command
     } else {
         Command::new(program)
     };
-    command.env("HOME", home).env("TMPDIR", home).env_remove("DOCKER_HOST").current_dir(home);
+    command
+        .env("HOME", home)
+        .env("TMPDIR", home)
+        .env_remove("DOCKER_HOST")
+        .current_dir(home);
     command
 }
 
@@ -223,7 +263,10 @@ impl Cluster {
         let session = UserSession::start(user)?;
         let output = session.swarm_bin(&format!("demo --bare --keep --json --nodes {nodes}"));
         if !output.succeeded && user == User::Ordinary && output.stderr.contains("user namespace") {
-            println!("skipped: user namespaces are not allowed here: {}", output.stderr);
+            println!(
+                "skipped: user namespaces are not allowed here: {}",
+                output.stderr
+            );
             return None;
         }
         Some(Self::from_description(session, &output.expect_success()))
@@ -233,14 +276,24 @@ impl Cluster {
     pub fn from_description(session: UserSession, description: &str) -> Self {
         let description: Value = serde_json::from_str(description).expect("one JSON object");
         let pid = |value: &Value| u32::try_from(value.as_u64().expect("a number")).unwrap();
-        let nodes = description["nodes"].as_array().unwrap().iter().enumerate().map(|(i, node)| Node {
-            name: node["name"].as_str().unwrap().to_owned(),
-            docker_host: node["docker_host"].as_str().unwrap().to_owned(),
-            pid: pid(&node["pid"]),
-            daemon_pid: pid(&node["daemon_pid"]),
-            addr: format!("192.168.99.{}", 100 + i),
-        });
-        Self { nodes: nodes.collect(), client_pid: pid(&description["client"]["pid"]), description, session }
+        let nodes = description["nodes"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .enumerate()
+            .map(|(i, node)| Node {
+                name: node["name"].as_str().unwrap().to_owned(),
+                docker_host: node["docker_host"].as_str().unwrap().to_owned(),
+                pid: pid(&node["pid"]),
+                daemon_pid: pid(&node["daemon_pid"]),
+                addr: format!("192.168.99.{}", 100 + i),
+            });
+        Self {
+            nodes: nodes.collect(),
+            client_pid: pid(&description["client"]["pid"]),
+            description,
+            session,
+        }
     }
 
     pub const fn session(&self) -> &UserSession {
@@ -255,15 +308,27 @@ impl Cluster {
 
     pub fn docker_args(&self, node: usize, args: &[&str]) -> CommandOutput {
         let host = &self.nodes[node].docker_host;
-        CommandOutput::run(self.session.command("docker").args(args).env("DOCKER_HOST", host))
+        CommandOutput::run(
+            self.session
+                .command("docker")
+                .args(args)
+                .env("DOCKER_HOST", host),
+        )
     }
 
     /// Creates a swarm on the first node; the others join with this role.
     pub fn create_swarm(&self, role: &str) {
-        self.docker(0, "swarm init --advertise-addr eth1").expect_success();
-        let token = self.docker(0, &format!("swarm join-token -q {role}")).expect_success();
+        self.docker(0, "swarm init --advertise-addr eth1")
+            .expect_success();
+        let token = self
+            .docker(0, &format!("swarm join-token -q {role}"))
+            .expect_success();
         for node in 1..self.nodes.len() {
-            let join = format!("swarm join --token {} {}:2377", token.trim(), self.nodes[0].addr);
+            let join = format!(
+                "swarm join --token {} {}:2377",
+                token.trim(),
+                self.nodes[0].addr
+            );
             self.docker(node, &join).expect_success();
         }
     }
@@ -275,7 +340,10 @@ impl Cluster {
 
     /// The data directory of a node's daemon.
     pub fn data_dir(&self, node: usize) -> String {
-        let socket = self.nodes[node].docker_host.strip_prefix("unix://").unwrap();
+        let socket = self.nodes[node]
+            .docker_host
+            .strip_prefix("unix://")
+            .unwrap();
         format!("{}/data", socket.strip_suffix("/docker.sock").unwrap())
     }
 
@@ -283,8 +351,16 @@ impl Cluster {
     pub fn start_daemon_of(&self, node: usize, program: &Path) -> BackgroundCommand {
         let (data, node) = (self.data_dir(node), &self.nodes[node]);
         let program = program.to_str().unwrap();
-        let args =
-            [program, "daemon", "--hostname", &node.name, "--data-dir", &data, "--host", &node.docker_host];
+        let args = [
+            program,
+            "daemon",
+            "--hostname",
+            &node.name,
+            "--data-dir",
+            &data,
+            "--host",
+            &node.docker_host,
+        ];
         self.session.start_on_node(node.pid, &args)
     }
 
@@ -302,12 +378,24 @@ impl Cluster {
     pub fn start_requests(&self, nodes: &[usize]) -> BackgroundRequests {
         let output = tempfile::tempfile().unwrap();
         let mut command = self.session.nsenter(self.client_pid, &["-n"]);
-        command.arg(&self.session.program).args(["demo-client", "--every", "20", "--timeout", "5000"]);
+        command.arg(&self.session.program).args([
+            "demo-client",
+            "--every",
+            "20",
+            "--timeout",
+            "5000",
+        ]);
         for node in nodes {
             command.args(["--target", &format!("{}:8080", self.nodes[*node].addr)]);
         }
-        command.stdin(Stdio::piped()).stdout(output.try_clone().unwrap()).process_group(0);
-        BackgroundRequests { child: command.spawn().unwrap(), output }
+        command
+            .stdin(Stdio::piped())
+            .stdout(output.try_clone().unwrap())
+            .process_group(0);
+        BackgroundRequests {
+            child: command.spawn().unwrap(),
+            output,
+        }
     }
 
     /// IDs of the processes that run the built-in image.
@@ -324,11 +412,15 @@ impl Cluster {
     pub fn processes(&self) -> BTreeSet<u32> {
         let parents = parents();
         let own = std::process::id();
-        let mut tree: BTreeSet<u32> = parents.get(&self.nodes[0].pid).copied().into_iter().collect();
+        let mut tree: BTreeSet<u32> = parents
+            .get(&self.nodes[0].pid)
+            .copied()
+            .into_iter()
+            .collect();
         loop {
-            let children = parents
-                .iter()
-                .filter(|(pid, parent)| (tree.contains(parent) || **parent == own) && !tree.contains(pid));
+            let children = parents.iter().filter(|(pid, parent)| {
+                (tree.contains(parent) || **parent == own) && !tree.contains(pid)
+            });
             let children: Vec<u32> = children.map(|(pid, _)| *pid).collect();
             if children.is_empty() {
                 break;
@@ -363,10 +455,18 @@ impl Drop for Cluster {
             return self.print_timeline();
         }
         for node in &self.nodes {
-            let audit = self.session.swarm_bin(&format!("-H {} ipam audit", node.docker_host));
+            let audit = self
+                .session
+                .swarm_bin(&format!("-H {} ipam audit", node.docker_host));
             // Killed daemons and workers cannot answer.
-            let expected_errors = ["cannot reach a daemon", "not a swarm manager", ": the connection to "];
-            let is_expected = expected_errors.iter().any(|error| audit.stderr.contains(error));
+            let expected_errors = [
+                "cannot reach a daemon",
+                "not a swarm manager",
+                ": the connection to ",
+            ];
+            let is_expected = expected_errors
+                .iter()
+                .any(|error| audit.stderr.contains(error));
             assert!(audit.succeeded || is_expected, "{}: {audit:?}", node.name);
         }
     }
@@ -376,10 +476,13 @@ impl BackgroundRequests {
     /// Sends no further requests, waits for the pending answers, and returns all outcomes.
     pub fn finish(mut self) -> Vec<Request> {
         drop(self.child.stdin.take());
-        wait_until("the client ends", COMMAND_TIMEOUT, || self.child.try_wait().unwrap().is_some());
+        wait_until("the client ends", COMMAND_TIMEOUT, || {
+            self.child.try_wait().unwrap().is_some()
+        });
         let output = read_all(&mut self.output);
         let requests = output.lines().map(|line| {
-            let value: Value = serde_json::from_str(line).unwrap_or_else(|error| panic!("{error}: {line}"));
+            let value: Value =
+                serde_json::from_str(line).unwrap_or_else(|error| panic!("{error}: {line}"));
             let text = |key: &str| value[key].as_str().map(str::to_owned);
             Request {
                 at: value["at"].as_u64().unwrap(),
@@ -403,32 +506,48 @@ impl Drop for BackgroundRequests {
 
 /// Milliseconds since 1970.
 pub fn unix_millis() -> u64 {
-    let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap();
+    let since = std::time::SystemTime::now()
+        .duration_since(std::time::UNIX_EPOCH)
+        .unwrap();
     u64::try_from(since.as_millis()).unwrap()
 }
 
 /// Returns the failed requests among those that were sent in this time.
 pub fn failed_requests(requests: &[Request], from: u64, to: u64) -> Vec<&Request> {
-    requests.iter().filter(|request| (from..to).contains(&request.at) && request.error.is_some()).collect()
+    requests
+        .iter()
+        .filter(|request| (from..to).contains(&request.at) && request.error.is_some())
+        .collect()
 }
 
 /// The parent ID of every process.
 fn parents() -> std::collections::BTreeMap<u32, u32> {
     let parent = |pid: u32| {
         let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-        stat.rsplit_once(") ")?.1.split(' ').nth(1)?.parse::<u32>().ok()
+        stat.rsplit_once(") ")?
+            .1
+            .split(' ')
+            .nth(1)?
+            .parse::<u32>()
+            .ok()
     };
     pids().filter_map(|pid| Some((pid, parent(pid)?))).collect()
 }
 
 fn pids() -> impl Iterator<Item = u32> {
-    fs::read_dir("/proc").unwrap().flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok())
+    fs::read_dir("/proc")
+        .unwrap()
+        .flatten()
+        .filter_map(|entry| entry.file_name().to_str()?.parse().ok())
 }
 
 /// The namespaces of these processes, without those of this process.
 pub fn namespaces(pids: &BTreeSet<u32>) -> BTreeSet<PathBuf> {
     let own = namespaces_of(std::process::id());
-    pids.iter().flat_map(|pid| namespaces_of(*pid)).filter(|namespace| !own.contains(namespace)).collect()
+    pids.iter()
+        .flat_map(|pid| namespaces_of(*pid))
+        .filter(|namespace| !own.contains(namespace))
+        .collect()
 }
 
 /// The namespaces of all processes, without those of this process.
@@ -438,13 +557,17 @@ pub fn all_namespaces() -> BTreeSet<PathBuf> {
 
 fn namespaces_of(pid: u32) -> BTreeSet<PathBuf> {
     let kinds = ["net", "mnt", "pid", "uts", "ipc", "user"];
-    kinds.iter().filter_map(|kind| fs::read_link(format!("/proc/{pid}/ns/{kind}")).ok()).collect()
+    kinds
+        .iter()
+        .filter_map(|kind| fs::read_link(format!("/proc/{pid}/ns/{kind}")).ok())
+        .collect()
 }
 
 /// Whether a process runs; false for a zombie.
 pub fn is_running(pid: u32) -> bool {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-    stat.rsplit_once(") ").is_some_and(|(_, rest)| !rest.starts_with(['Z', 'X']))
+    stat.rsplit_once(") ")
+        .is_some_and(|(_, rest)| !rest.starts_with(['Z', 'X']))
 }
 
 /// Sends SIGKILL.
@@ -462,22 +585,42 @@ impl CommandOutput {
     pub fn run(command: &mut Command) -> Self {
         let [stdout, stderr] = [tempfile::tempfile().unwrap(), tempfile::tempfile().unwrap()];
         command.stdin(Stdio::null()).process_group(0);
-        command.stdout(stdout.try_clone().unwrap()).stderr(stderr.try_clone().unwrap());
-        let child = command.spawn().unwrap_or_else(|error| panic!("{command:?}: {error}"));
-        BackgroundCommand { command: format!("{command:?}"), child, stdout, stderr }.finish()
+        command
+            .stdout(stdout.try_clone().unwrap())
+            .stderr(stderr.try_clone().unwrap());
+        let child = command
+            .spawn()
+            .unwrap_or_else(|error| panic!("{command:?}: {error}"));
+        BackgroundCommand {
+            command: format!("{command:?}"),
+            child,
+            stdout,
+            stderr,
+        }
+        .finish()
     }
 
     /// Returns the standard output. Panics if the command failed.
     pub fn expect_success(self) -> String {
-        assert!(self.succeeded, "{}\n{}{}", self.command, self.stdout, self.stderr);
+        assert!(
+            self.succeeded,
+            "{}\n{}{}",
+            self.command, self.stdout, self.stderr
+        );
         self.stdout
     }
 
     /// Returns the daemon's error message. Panics if the command succeeded.
     pub fn expect_error(self) -> String {
-        assert!(!self.succeeded, "unexpected success: {}\n{}", self.command, self.stdout);
+        assert!(
+            !self.succeeded,
+            "unexpected success: {}\n{}",
+            self.command, self.stdout
+        );
         let text = self.stderr.trim();
-        text.strip_prefix("Error response from daemon: ").unwrap_or(text).to_owned()
+        text.strip_prefix("Error response from daemon: ")
+            .unwrap_or(text)
+            .to_owned()
     }
 }
 
@@ -494,7 +637,11 @@ impl BackgroundCommand {
     /// The process of a program that runs on a node: the child of `nsenter`.
     pub fn program_pid(&self) -> u32 {
         let pid = self.child.id();
-        fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).unwrap().trim().parse().unwrap()
+        fs::read_to_string(format!("/proc/{pid}/task/{pid}/children"))
+            .unwrap()
+            .trim()
+            .parse()
+            .unwrap()
     }
 
     /// Waits for the end of the command. Panics if it does not end in time.
@@ -505,7 +652,10 @@ impl BackgroundCommand {
                 break Some(status);
             }
             if begin.elapsed() > slow(COMMAND_TIMEOUT) {
-                let _ = killpg(Pid::from_raw(i32::try_from(self.child.id()).unwrap()), Signal::SIGKILL);
+                let _ = killpg(
+                    Pid::from_raw(i32::try_from(self.child.id()).unwrap()),
+                    Signal::SIGKILL,
+                );
                 self.child.wait().unwrap();
                 break None;
             }
@@ -517,7 +667,10 @@ impl BackgroundCommand {
             stderr: read_all(&mut self.stderr),
             command: self.command,
         };
-        assert!(status.is_some(), "not within {COMMAND_TIMEOUT:?}: {output:?}");
+        assert!(
+            status.is_some(),
+            "not within {COMMAND_TIMEOUT:?}: {output:?}"
+        );
         output
     }
 }
@@ -530,11 +683,18 @@ fn read_all(file: &mut File) -> String {
 }
 
 /// Waits until `condition` returns true; returns the time that passed. Panics after `timeout`, extended by [`slow`].
-pub fn wait_until(description: &str, timeout: Duration, mut condition: impl FnMut() -> bool) -> Duration {
+pub fn wait_until(
+    description: &str,
+    timeout: Duration,
+    mut condition: impl FnMut() -> bool,
+) -> Duration {
     let timeout = slow(timeout);
     let start = Instant::now();
     while !condition() {
-        assert!(start.elapsed() < timeout, "not within {timeout:?}: {description}");
+        assert!(
+            start.elapsed() < timeout,
+            "not within {timeout:?}: {description}"
+        );
         sleep(Duration::from_millis(50));
     }
     start.elapsed()

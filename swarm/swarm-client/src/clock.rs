@@ -20,5 +20,7 @@ pub fn unix_millis() -> u64 {
 
 #[expect(clippy::disallowed_methods, reason = "this program shows real time")]
 fn since_1970() -> Duration {
-    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
+    SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .unwrap_or_default()
 }

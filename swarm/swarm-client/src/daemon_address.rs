@@ -58,12 +58,16 @@ impl FromStr for DaemonAddress {
             Some(("unix", path)) if path.starts_with('/') => Some(Self::Unix(path.into())),
             Some(("tcp", address)) => {
                 let address = address.trim_end_matches('/');
-                let port = address.rsplit_once(':').and_then(|(_, port)| port.parse::<u16>().ok());
+                let port = address
+                    .rsplit_once(':')
+                    .and_then(|(_, port)| port.parse::<u16>().ok());
                 port.map(|_| Self::Tcp(address.to_owned()))
             }
             _ => None,
         };
-        address.ok_or_else(|| DaemonAddressError { text: text.to_owned() })
+        address.ok_or_else(|| DaemonAddressError {
+            text: text.to_owned(),
+        })
     }
 }
 
@@ -73,10 +77,21 @@ mod tests {
 
     #[test]
     fn addresses_round_trip_and_other_texts_are_refused() {
-        for text in ["unix:///run/a.sock", "tcp://192.0.2.1:2375", "tcp://[2001:db8::1]:2375"] {
+        for text in [
+            "unix:///run/a.sock",
+            "tcp://192.0.2.1:2375",
+            "tcp://[2001:db8::1]:2375",
+        ] {
             assert_eq!(text.parse::<DaemonAddress>().unwrap().to_string(), text);
         }
-        for text in ["", "/run/a.sock", "unix://a.sock", "tcp://192.0.2.1", "http://a:1", "tcp://a:99999"] {
+        for text in [
+            "",
+            "/run/a.sock",
+            "unix://a.sock",
+            "tcp://192.0.2.1",
+            "http://a:1",
+            "tcp://a:99999",
+        ] {
             assert!(text.parse::<DaemonAddress>().is_err(), "{text}");
         }
     }

@@ -9,7 +9,9 @@ pub struct Table<const COLUMNS: usize> {
 impl<const COLUMNS: usize> Table<COLUMNS> {
     /// Creates a table that has only the header row.
     pub fn new(header: [&str; COLUMNS]) -> Self {
-        Self { rows: vec![header.map(str::to_owned)] }
+        Self {
+            rows: vec![header.map(str::to_owned)],
+        }
     }
 
     /// Adds a row.
@@ -26,7 +28,10 @@ impl<const COLUMNS: usize> Table<COLUMNS> {
             }
         }
         let lines = self.rows.iter().map(|row| {
-            let cells = row.iter().zip(widths).map(|(cell, width)| format!("{cell:width$}"));
+            let cells = row
+                .iter()
+                .zip(widths)
+                .map(|(cell, width)| format!("{cell:width$}"));
             cells.collect::<Vec<_>>().join("   ").trim_end().to_owned()
         });
         lines.collect::<Vec<_>>().join("\n")
@@ -40,7 +45,11 @@ mod tests {
     #[test]
     fn columns_are_as_wide_as_their_widest_cell() {
         let mut table = Table::new(["NETWORK ID", "NAME", "DRIVER"]);
-        table.row(["1b5b8be20cab".into(), "docker_gwbridge".into(), "bridge".into()]);
+        table.row([
+            "1b5b8be20cab".into(),
+            "docker_gwbridge".into(),
+            "bridge".into(),
+        ]);
         table.row(["ay93svswep4z".into(), "ingress".into(), String::new()]);
         let expected = "\
 NETWORK ID     NAME              DRIVER

@@ -52,7 +52,9 @@ impl ClientArgs {
     /// No thread can be started.
     pub fn run(self) -> Result<(), DemoError> {
         let client = hello_client(Duration::from_millis(self.timeout));
-        let load = client.start(self.targets, Duration::from_millis(self.every)).context("send requests")?;
+        let load = client
+            .start(self.targets, Duration::from_millis(self.every))
+            .context("send requests")?;
         let _ = io::stdin().lock().read(&mut [0]);
         for outcome in load.finish() {
             out::line(serde_json::to_string(&Outcome::from(outcome)).unwrap_or_default());
@@ -63,7 +65,10 @@ impl ClientArgs {
 
 impl From<overlay_lab::Outcome> for Outcome {
     fn from(request: overlay_lab::Outcome) -> Self {
-        let since_1970 = request.started.duration_since(UNIX_EPOCH).unwrap_or_default();
+        let since_1970 = request
+            .started
+            .duration_since(UNIX_EPOCH)
+            .unwrap_or_default();
         let outcome = Self {
             target: request.server.to_string(),
             at: u64::try_from(since_1970.as_millis()).unwrap_or(u64::MAX),
@@ -76,7 +81,10 @@ impl From<overlay_lab::Outcome> for Outcome {
                 client: text(&answer, "/client").to_owned(),
                 ..outcome
             },
-            Err(error) => Self { error: Some(error.to_string()), ..outcome },
+            Err(error) => Self {
+                error: Some(error.to_string()),
+                ..outcome
+            },
         }
     }
 }
@@ -88,8 +96,13 @@ pub(crate) fn hello_client(timeout: Duration) -> HttpClient {
 
 fn parse_answer(body: &str) -> io::Result<Value> {
     let answer: Value = serde_json::from_str(body)?;
-    if ["/task", "/node", "/address"].iter().any(|field| text(&answer, field).is_empty()) {
-        return Err(io::Error::other(format!("the answer does not name its task: {body}")));
+    if ["/task", "/node", "/address"]
+        .iter()
+        .any(|field| text(&answer, field).is_empty())
+    {
+        return Err(io::Error::other(format!(
+            "the answer does not name its task: {body}"
+        )));
     }
     Ok(answer)
 }
@@ -100,8 +113,10 @@ mod tests {
 
     #[test]
     fn an_answer_must_name_its_task() {
-        parse_answer(r#"{"task":"web.1.x","node":"node01","address":"10.0.0.6","client":"192.168.99.10"}"#)
-            .unwrap();
+        parse_answer(
+            r#"{"task":"web.1.x","node":"node01","address":"10.0.0.6","client":"192.168.99.10"}"#,
+        )
+        .unwrap();
         for body in ["", "{", "{}", r#"{"task":"web.1.x"}"#] {
             assert!(parse_answer(body).is_err(), "{body}");
         }

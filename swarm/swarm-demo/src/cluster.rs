@@ -48,7 +48,12 @@ impl Cluster {
         let nodes = start_all(&mut lab, DemoNode::nodes(dir, count))?;
         let client = RunningNode::start(&mut lab, DemoNode::client(dir))?;
         let others = start_all(&mut lab, others)?;
-        Ok(Self { lab, nodes, client, others })
+        Ok(Self {
+            lab,
+            nodes,
+            client,
+            others,
+        })
     }
 
     /// Simulates a power failure: disconnects a node and kills its first process, with which the kernel ends all others.
@@ -58,15 +63,21 @@ impl Cluster {
     /// There is no such node, it has ended already, or the kernel refused.
     pub(crate) fn kill_node(&mut self, name: &str) -> Result<(), DemoError> {
         let node = self.nodes.iter_mut().find(|node| node.node.name == name);
-        let node = node.ok_or_else(|| DemoError::UnknownNode { node: name.to_owned() })?;
+        let node = node.ok_or_else(|| DemoError::UnknownNode {
+            node: name.to_owned(),
+        })?;
         if !node.is_running() {
-            return Err(DemoError::NodeEnded { node: name.to_owned() });
+            return Err(DemoError::NodeEnded {
+                node: name.to_owned(),
+            });
         }
         // First, because the node's kernel would refuse connections to the killed tasks.
         self.lab.disconnect(name)?;
         node.first_process.kill().context("kill a node")?;
         self.lab.remove_host(name)?;
-        node.first_process.wait().context("wait for a killed node")?;
+        node.first_process
+            .wait()
+            .context("wait for a killed node")?;
         Ok(())
     }
 }
@@ -76,7 +87,11 @@ impl RunningNode {
         fs::create_dir_all(&node.dir).context("create a node's directory")?;
         let host = lab.add_host(&node.name, &[node.interface_address()])?;
         let first_process = first_process(&node).and_then(|command| host.spawn_isolated(command));
-        Ok(Self { node, host, first_process: first_process.context("start a node")? })
+        Ok(Self {
+            node,
+            host,
+            first_process: first_process.context("start a node")?,
+        })
     }
 
     /// ID of its first process in the supervisor's PID namespace.
@@ -91,7 +106,11 @@ impl RunningNode {
 
     /// Its daemon, with IDs of the supervisor's PID namespace.
     pub fn daemon(&self, processes: &Processes) -> Option<Process> {
-        processes.tree(self.pid()).into_iter().find(|process| process.subcommand == "daemon").cloned()
+        processes
+            .tree(self.pid())
+            .into_iter()
+            .find(|process| process.subcommand == "daemon")
+            .cloned()
     }
 
     pub(crate) const fn host(&self) -> &Host {
@@ -108,21 +127,36 @@ impl RunningNode {
         work: impl FnOnce() -> R + Send + 'static,
     ) -> Result<R, DemoError> {
         let (sender, result) = oneshot::channel();
-        let started = self.host.run(|| thread::Builder::new().spawn(move || drop(sender.send(work()))));
+        let started = self
+            .host
+            .run(|| thread::Builder::new().spawn(move || drop(sender.send(work()))));
         started.flatten().context("start a thread")?;
-        Ok(result.await.map_err(io::Error::other).context("wait for a thread")?)
+        Ok(result
+            .await
+            .map_err(io::Error::other)
+            .context("wait for a thread")?)
     }
 }
 
 fn start_all(lab: &mut Lab, nodes: Vec<DemoNode>) -> Result<Vec<RunningNode>, DemoError> {
-    nodes.into_iter().map(|node| RunningNode::start(lab, node)).collect()
+    nodes
+        .into_iter()
+        .map(|node| RunningNode::start(lab, node))
+        .collect()
 }
 
 /// The command for the first process of a node. It and the daemon write to the node's log.
 fn first_process(node: &DemoNode) -> io::Result<Command> {
-    let log = fs::File::options().create(true).append(true).open(node.log())?;
+    let log = fs::File::options()
+        .create(true)
+        .append(true)
+        .open(node.log())?;
     let mut command = Command::new("/proc/self/exe");
-    command.args(NodeArgs::command_line(node)).stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
+    command
+        .args(NodeArgs::command_line(node))
+        .stdin(Stdio::null())
+        .stdout(log.try_clone()?)
+        .stderr(log);
     Ok(command)
 }
 
@@ -131,7 +165,10 @@ pub(crate) fn log_tail(node: &DemoNode) -> String {
     let log = fs::read(node.log()).unwrap_or_default();
     let log = String::from_utf8_lossy(&log);
     let lines = log.lines().collect::<Vec<_>>();
-    lines.get(lines.len().saturating_sub(LOG_TAIL_LINES)..).unwrap_or_default().join("\n")
+    lines
+        .get(lines.len().saturating_sub(LOG_TAIL_LINES)..)
+        .unwrap_or_default()
+        .join("\n")
 }
 
 const LOG_TAIL_LINES: usize = 20;

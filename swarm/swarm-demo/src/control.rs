@@ -58,7 +58,10 @@ impl StopArgs {
         }
         for dir in dirs {
             stop(&dir)?;
-            out::stderr_line(format_args!("stopped the demo in {} and removed its files", dir.display()));
+            out::stderr_line(format_args!(
+                "stopped the demo in {} and removed its files",
+                dir.display()
+            ));
         }
         Ok(())
     }
@@ -74,10 +77,14 @@ impl KillArgs {
         let mut dirs = self.dir.map_or_else(running_demos, |dir| vec![dir]);
         let dir = dirs.pop().ok_or(DemoError::NoneRunning)?;
         if !dirs.is_empty() {
-            return Err(DemoError::SeveralRunning { example: dir.display().to_string() });
+            return Err(DemoError::SeveralRunning {
+                example: dir.display().to_string(),
+            });
         }
         if !read_process_id(&dir).is_some_and(ProcessId::is_alive) {
-            return Err(DemoError::NotRunning { dir: dir.display().to_string() });
+            return Err(DemoError::NotRunning {
+                dir: dir.display().to_string(),
+            });
         }
         let node = self.node.map_or_else(|| worker_with_task(&dir), Ok)?;
         match request_kill(&dir, &node).context("reach the demo")? {
@@ -85,7 +92,10 @@ impl KillArgs {
             answer if answer.is_empty() => return Err(DemoError::SupervisorKilled),
             reason => return Err(DemoError::NotKilled { reason }),
         }
-        let consequence = if DemoNode::nodes(&dir, 1).iter().any(|first| first.name == node) {
+        let consequence = if DemoNode::nodes(&dir, 1)
+            .iter()
+            .any(|first| first.name == node)
+        {
             "the other nodes keep their tasks, but unless there are other managers, tasks are not replaced and commands fail"
         } else {
             "`docker node ls` shows it as Down soon"
@@ -113,11 +123,17 @@ impl KillRequests {
                 continue;
             };
             let mut node = String::new();
-            if let Ok(Ok(_)) =
-                timeout(REQUEST_TIMEOUT, (&mut stream).take(MAX_REQUEST_LEN).read_to_string(&mut node)).await
+            if let Ok(Ok(_)) = timeout(
+                REQUEST_TIMEOUT,
+                (&mut stream)
+                    .take(MAX_REQUEST_LEN)
+                    .read_to_string(&mut node),
+            )
+            .await
             {
-                let answer =
-                    cluster.kill_node(&node).map_or_else(|error| error.to_string(), |()| KILLED.to_owned());
+                let answer = cluster
+                    .kill_node(&node)
+                    .map_or_else(|error| error.to_string(), |()| KILLED.to_owned());
                 let _ = stream.write_all(answer.as_bytes()).await;
             }
         }
@@ -134,22 +150,35 @@ fn request_kill(dir: &Path, node: &str) -> io::Result<String> {
 
 fn worker_with_task(dir: &Path) -> Result<String, DemoError> {
     let manager = Client::new(DemoNode::nodes(dir, 1).remove(0).docker_host());
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let worker =
-        runtime.context("start the asynchronous runtime")?.block_on(scenario::worker_with_task(&manager));
-    let worker =
-        worker.map_err(|source| DemoError::Api { step: "find a worker that runs a task", source })?;
-    worker.map(|(name, _)| name).ok_or(DemoError::NoWorkerWithTask)
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build();
+    let worker = runtime
+        .context("start the asynchronous runtime")?
+        .block_on(scenario::worker_with_task(&manager));
+    let worker = worker.map_err(|source| DemoError::Api {
+        step: "find a worker that runs a task",
+        source,
+    })?;
+    worker
+        .map(|(name, _)| name)
+        .ok_or(DemoError::NoWorkerWithTask)
 }
 
 fn stop(dir: &Path) -> Result<(), DemoError> {
-    let process =
-        read_process_id(dir).ok_or_else(|| DemoError::NotRunning { dir: dir.display().to_string() })?;
+    let process = read_process_id(dir).ok_or_else(|| DemoError::NotRunning {
+        dir: dir.display().to_string(),
+    })?;
     if let Some(process) = process.open().context("find the supervisor")? {
         process.kill(Signal::SIGTERM).context("stop the demo")?;
-        if !process.wait_ended(CLEANUP_TIMEOUT).context("wait for the supervisor")? {
+        if !process
+            .wait_ended(CLEANUP_TIMEOUT)
+            .context("wait for the supervisor")?
+        {
             process.kill(Signal::SIGKILL).context("stop the demo")?;
-            process.wait_ended(CLEANUP_TIMEOUT).context("wait for the supervisor")?;
+            process
+                .wait_ended(CLEANUP_TIMEOUT)
+                .context("wait for the supervisor")?;
         }
     }
     sandbox::remove_files(dir);
@@ -158,24 +187,35 @@ fn stop(dir: &Path) -> Result<(), DemoError> {
 
 /// Directories of this user's demos that run in the background.
 fn running_demos() -> Vec<PathBuf> {
-    let dirs = fs::read_dir(std::env::temp_dir()).into_iter().flatten().flatten().map(|entry| entry.path());
+    let dirs = fs::read_dir(std::env::temp_dir())
+        .into_iter()
+        .flatten()
+        .flatten()
+        .map(|entry| entry.path());
     let named = dirs.filter(|dir| {
-        dir.file_name().is_some_and(|name| name.to_string_lossy().starts_with(DIRECTORY_PREFIX))
+        dir.file_name()
+            .is_some_and(|name| name.to_string_lossy().starts_with(DIRECTORY_PREFIX))
     });
-    named.filter(|dir| read_process_id(dir).is_some_and(ProcessId::is_alive)).collect()
+    named
+        .filter(|dir| read_process_id(dir).is_some_and(ProcessId::is_alive))
+        .collect()
 }
 
 /// Writes the identity of the supervisor into the directory of its demo.
 pub(crate) fn write_process_id(dir: &Path, pid: u32) -> Result<(), SystemError> {
     let id = ProcessId::of(pid).context("identify a process of the demo")?;
-    let written: io::Result<()> = fs::write(dir.join(ID_FILE), format!("{} {}\n", id.pid, id.start_time));
+    let written: io::Result<()> =
+        fs::write(dir.join(ID_FILE), format!("{} {}\n", id.pid, id.start_time));
     written.context("write the process ID of the demo")
 }
 
 fn read_process_id(dir: &Path) -> Option<ProcessId> {
     let text = fs::read_to_string(dir.join(ID_FILE)).ok()?;
     let (pid, start_time) = text.trim().split_once(' ')?;
-    Some(ProcessId { pid: pid.parse().ok()?, start_time: start_time.parse().ok()? })
+    Some(ProcessId {
+        pid: pid.parse().ok()?,
+        start_time: start_time.parse().ok()?,
+    })
 }
 
 /// Start of the names of the demos' directories.

@@ -59,7 +59,11 @@ impl DoctorArgs {
         } else {
             out::line(format_results(&results));
         }
-        if can_run_demo(&results) { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+        if can_run_demo(&results) {
+            ExitCode::SUCCESS
+        } else {
+            ExitCode::FAILURE
+        }
     }
 }
 
@@ -67,19 +71,36 @@ impl ProbeArgs {
     /// Runs the checks. Must be called before there are threads.
     pub fn run(self) -> ExitCode {
         if self.mount_proc {
-            return if mount_proc().is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE };
+            return if mount_proc().is_ok() {
+                ExitCode::SUCCESS
+            } else {
+                ExitCode::FAILURE
+            };
         }
         let is_required = !geteuid().is_root();
         let entered = userns::enter_as_root().map(|()| "the demo needs no root".to_owned());
-        print_result("user namespaces", is_required, entered.map_err(|error| error.to_string()));
-        let created =
-            unshare(Namespaces::NETWORK | Namespaces::MOUNT | Namespaces::HOSTNAME | Namespaces::IPC);
+        print_result(
+            "user namespaces",
+            is_required,
+            entered.map_err(|error| error.to_string()),
+        );
+        let created = unshare(
+            Namespaces::NETWORK | Namespaces::MOUNT | Namespaces::HOSTNAME | Namespaces::IPC,
+        );
         let in_namespaces = created.is_ok();
-        print_result("namespaces for network, mounts, host name, IPC", true, explain_namespaces(created));
+        print_result(
+            "namespaces for network, mounts, host name, IPC",
+            true,
+            explain_namespaces(created),
+        );
         if !in_namespaces {
             return ExitCode::SUCCESS;
         }
-        print_result("links, firewall rules and sockets of a node", true, check_kernel());
+        print_result(
+            "links, firewall rules and sockets of a node",
+            true,
+            check_kernel(),
+        );
         // Last: a process whose children are in another PID namespace cannot start threads.
         let created = unshare(Namespaces::PID);
         let has_pid_namespace = created.is_ok();
@@ -107,36 +128,64 @@ fn check_root() -> CheckResult {
     } else {
         "needed only for `swarm-bin daemon` outside of the demo: run it with sudo"
     };
-    CheckResult { name: "root".to_owned(), passed, required: false, note: note.to_owned() }
+    CheckResult {
+        name: "root".to_owned(),
+        passed,
+        required: false,
+        note: note.to_owned(),
+    }
 }
 
 /// The errors and warnings of a daemon; `None` if none runs there.
 fn check_daemon(address: DaemonAddress) -> Option<CheckResult> {
     let (name, client) = (format!("daemon at {address}"), Client::new(address));
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().ok()?;
-    let note = match runtime.block_on(async { timeout(DAEMON_TIMEOUT, client.get("/info")).await }) {
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .ok()?;
+    let note = match runtime.block_on(async { timeout(DAEMON_TIMEOUT, client.get("/info")).await })
+    {
         Ok(info) => {
             let info = info.ok()?;
-            let warnings = items(&info, "/Warnings").iter().map(|warning| text(warning, ""));
-            let all = warnings.chain([text(&info, "/Swarm/Error")]).filter(|text| !text.is_empty());
+            let warnings = items(&info, "/Warnings")
+                .iter()
+                .map(|warning| text(warning, ""));
+            let all = warnings
+                .chain([text(&info, "/Swarm/Error")])
+                .filter(|text| !text.is_empty());
             all.collect::<Vec<_>>().join("\n")
         }
         Err(_) => format!("no answer within {DAEMON_TIMEOUT:?}; see its log"),
     };
-    Some(CheckResult { name, passed: note.is_empty(), required: false, note })
+    Some(CheckResult {
+        name,
+        passed: note.is_empty(),
+        required: false,
+        note,
+    })
 }
 
 const DAEMON_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Runs `swarm-bin doctor-probe` and returns its results.
 fn run_probe() -> Vec<CheckResult> {
-    let output = Command::new("/proc/self/exe").arg("doctor-probe").stdin(Stdio::null()).output();
+    let output = Command::new("/proc/self/exe")
+        .arg("doctor-probe")
+        .stdin(Stdio::null())
+        .output();
     let output = output.map(|output| output.stdout).unwrap_or_default();
     let lines = output.split(|byte| *byte == b'\n');
-    let results: Vec<CheckResult> = lines.filter_map(|line| serde_json::from_slice(line).ok()).collect();
+    let results: Vec<CheckResult> = lines
+        .filter_map(|line| serde_json::from_slice(line).ok())
+        .collect();
     if results.is_empty() {
         let note = "swarm-bin cannot start itself again: mount /proc".to_owned();
-        return vec![CheckResult { name: "/proc".to_owned(), passed: false, required: true, note }];
+        return vec![CheckResult {
+            name: "/proc".to_owned(),
+            passed: false,
+            required: true,
+            note,
+        }];
     }
     results
 }
@@ -144,7 +193,12 @@ fn run_probe() -> Vec<CheckResult> {
 fn print_result(name: &str, required: bool, result: Result<String, String>) {
     let passed = result.is_ok();
     let note = result.unwrap_or_else(|reason| reason);
-    let result = CheckResult { name: name.to_owned(), passed, required, note };
+    let result = CheckResult {
+        name: name.to_owned(),
+        passed,
+        required,
+        note,
+    };
     out::line(serde_json::to_string(&result).unwrap_or_default());
 }
 
@@ -156,17 +210,24 @@ fn explain_namespaces(created: io::Result<()>) -> Result<String, String> {
 
 /// Configures the kernel like a node does. After a failure, the note lists everything that the kernel refused.
 fn check_kernel() -> Result<String, String> {
-    swarm_node::check_kernel().map(|()| String::new()).map_err(|failures| {
-        let lines = failures.iter().map(|failure| format!("{failure}\n"));
-        lines.collect::<String>() + kernel_remedy(&failures)
-    })
+    swarm_node::check_kernel()
+        .map(|()| String::new())
+        .map_err(|failures| {
+            let lines = failures.iter().map(|failure| format!("{failure}\n"));
+            lines.collect::<String>() + kernel_remedy(&failures)
+        })
 }
 
 /// Mounts `/proc` in the first process of the new PID namespace.
 fn check_proc() -> Result<String, String> {
-    match Command::new("/proc/self/exe").args(["doctor-probe", "--mount-proc"]).status() {
+    match Command::new("/proc/self/exe")
+        .args(["doctor-probe", "--mount-proc"])
+        .status()
+    {
         Ok(status) if status.success() => Ok(String::new()),
-        Ok(_) => Err("parts of this computer's /proc are hidden: run outside of a container".to_owned()),
+        Ok(_) => {
+            Err("parts of this computer's /proc are hidden: run outside of a container".to_owned())
+        }
         Err(error) => Err(error.to_string()),
     }
 }
@@ -179,7 +240,9 @@ fn mount_proc() -> io::Result<()> {
 }
 
 fn can_run_demo(results: &[CheckResult]) -> bool {
-    results.iter().all(|result| result.passed || !result.required)
+    results
+        .iter()
+        .all(|result| result.passed || !result.required)
 }
 
 fn format_results(results: &[CheckResult]) -> String {
@@ -190,7 +253,11 @@ fn format_results(results: &[CheckResult]) -> String {
             (false, true) => "MISSING",
             (false, false) => "no",
         };
-        table.row([result.name.clone(), status.to_owned(), result.note.replace('\n', "; ")]);
+        table.row([
+            result.name.clone(),
+            status.to_owned(),
+            result.note.replace('\n', "; "),
+        ]);
     }
     let conclusion = if can_run_demo(results) {
         "The demo can run on this computer: swarm-bin demo"
@@ -205,13 +272,21 @@ mod tests {
     use super::*;
 
     fn failed(name: &str, required: bool) -> CheckResult {
-        CheckResult { name: name.into(), passed: false, required, note: "reason".into() }
+        CheckResult {
+            name: name.into(),
+            passed: false,
+            required,
+            note: "reason".into(),
+        }
     }
 
     #[test]
     fn only_required_checks_prevent_the_demo() {
         let text = format_results(&[failed("root", false)]);
-        assert!(text.contains("no ") && text.ends_with("swarm-bin demo"), "{text}");
+        assert!(
+            text.contains("no ") && text.ends_with("swarm-bin demo"),
+            "{text}"
+        );
         let text = format_results(&[failed("root", false), failed("VXLAN", true)]);
         assert!(text.contains("MISSING") && text.ends_with("yet."), "{text}");
     }

@@ -24,17 +24,26 @@ pub enum DemoError {
         kernel_remedy(failures)
     )]
     Kernel { failures: Vec<DataPlaneFailure> },
-    #[error("the network between the nodes: {0}\n`swarm-bin doctor` checks everything that the demo needs")]
+    #[error(
+        "the network between the nodes: {0}\n`swarm-bin doctor` checks everything that the demo needs"
+    )]
     Lab(#[from] LabError),
     #[error("{path} is too long for the sockets of the nodes; set TMPDIR to a shorter directory")]
     LongPath { path: String },
     #[error("{step}: {source}")]
-    Api { step: &'static str, source: ApiError },
+    Api {
+        step: &'static str,
+        source: ApiError,
+    },
     #[error("{step}: {reason}")]
     StepFailed { step: &'static str, reason: String },
     /// The step did not succeed in time; `reason` is from the last attempt.
     #[error("{step}: not within {seconds} s; {reason}")]
-    StepTimeout { step: &'static str, seconds: u64, reason: String },
+    StepTimeout {
+        step: &'static str,
+        seconds: u64,
+        reason: String,
+    },
     #[error("the demo did not finish within {seconds} s; use a longer --timeout")]
     Timeout { seconds: u64 },
     #[error("{dir} is not the directory of a running demo")]

@@ -15,7 +15,10 @@ use crate::topology::SERVICE_PORT;
 
 /// Listens on the user's computer.
 #[derive(Debug)]
-#[expect(clippy::disallowed_types, reason = "the socket is opened before the demo enters its own network")]
+#[expect(
+    clippy::disallowed_types,
+    reason = "the socket is opened before the demo enters its own network"
+)]
 pub(crate) struct Forwarder {
     listener: std::net::TcpListener,
     port: u16,
@@ -53,7 +56,10 @@ impl Forwarder {
         let mut result = Err(io::ErrorKind::AddrInUse.into());
         for port in PORTS {
             result = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, port));
-            if !result.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse) {
+            if !result
+                .as_ref()
+                .is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse)
+            {
                 break;
             }
         }
@@ -75,7 +81,11 @@ impl Forwarder {
     /// The runtime cannot use the socket.
     pub(crate) fn start(self, client: Host, addresses: Vec<Ipv4Addr>) -> io::Result<()> {
         let listener = TcpListener::from_std(self.listener)?;
-        let nodes = Arc::new(Nodes { client, addresses, last: AtomicUsize::new(0) });
+        let nodes = Arc::new(Nodes {
+            client,
+            addresses,
+            last: AtomicUsize::new(0),
+        });
         let permits = Arc::new(Semaphore::new(MAX_CONNECTIONS));
         tokio::spawn(async move {
             while let Ok(permit) = Arc::clone(&permits).acquire_owned().await {
@@ -85,7 +95,9 @@ impl Forwarder {
                 };
                 let nodes = Arc::clone(&nodes);
                 tokio::spawn(async move {
-                    let connected = spawn_blocking(move || nodes.connect()).await.map_err(io::Error::other);
+                    let connected = spawn_blocking(move || nodes.connect())
+                        .await
+                        .map_err(io::Error::other);
                     if let Ok(mut server) = connected.flatten().and_then(TcpStream::from_std) {
                         let _ = tokio::io::copy_bidirectional(&mut browser, &mut server).await;
                     }
@@ -99,7 +111,10 @@ impl Forwarder {
 
 impl Nodes {
     /// Connects to the published port of a node that runs, first of the one that accepted the last connection.
-    #[expect(clippy::disallowed_types, reason = "the socket is opened in the client's network")]
+    #[expect(
+        clippy::disallowed_types,
+        reason = "the socket is opened in the client's network"
+    )]
     fn connect(&self) -> io::Result<std::net::TcpStream> {
         let last = self.last.load(Ordering::Relaxed);
         let mut result = Err(io::ErrorKind::NotFound.into());
@@ -112,8 +127,10 @@ impl Nodes {
             .take(CONNECT_ATTEMPTS.max(self.addresses.len()))
         {
             let target = SocketAddr::from((*address, SERVICE_PORT));
-            result =
-                self.client.run(|| std::net::TcpStream::connect_timeout(&target, CONNECT_TIMEOUT)).flatten();
+            result = self
+                .client
+                .run(|| std::net::TcpStream::connect_timeout(&target, CONNECT_TIMEOUT))
+                .flatten();
             if result.is_ok() {
                 self.last.store(index, Ordering::Relaxed);
                 break;

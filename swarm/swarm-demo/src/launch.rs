@@ -57,8 +57,10 @@ impl DemoArgs {
     /// The demo did not start, or its supervisor was killed.
     pub fn run(self) -> Result<ExitCode, DemoError> {
         let sandbox = Sandbox::create(DIRECTORY_PREFIX)?;
-        let Some(Supervisor { mut process, output }) =
-            sandbox.run("demo-supervisor", self.supervisor_args())?
+        let Some(Supervisor {
+            mut process,
+            output,
+        }) = sandbox.run("demo-supervisor", self.supervisor_args())?
         else {
             return Ok(ExitCode::FAILURE);
         };
@@ -83,11 +85,22 @@ impl DemoArgs {
     }
 
     fn supervisor_args(self) -> impl Iterator<Item = OsString> {
-        let Self { nodes, requests, timeout, .. } = self;
-        let values =
-            [format!("--nodes={nodes}"), format!("--requests={requests}"), format!("--timeout={timeout}")];
+        let Self {
+            nodes,
+            requests,
+            timeout,
+            ..
+        } = self;
+        let values = [
+            format!("--nodes={nodes}"),
+            format!("--requests={requests}"),
+            format!("--timeout={timeout}"),
+        ];
         let flags = [self.keep.then_some("--keep"), self.bare.then_some("--bare")];
-        values.into_iter().map(OsString::from).chain(flags.into_iter().flatten().map(OsString::from))
+        values
+            .into_iter()
+            .map(OsString::from)
+            .chain(flags.into_iter().flatten().map(OsString::from))
     }
 
     /// Prints how to use a running demo, with process IDs of this PID namespace.
@@ -102,7 +115,9 @@ impl DemoArgs {
         let program = shell_quoted(&program);
         let stop_command = format!("{program} demo-stop {}", shell_quoted(sandbox.dir()));
         let processes = Processes::read();
-        let demo = with_outer_pids(demo, &stop_command, |pid| processes.outer_pid(supervisor_pid, pid));
+        let demo = with_outer_pids(demo, &stop_command, |pid| {
+            processes.outer_pid(supervisor_pid, pid)
+        });
         let kill_command = (!self.bare).then(|| format!("{program} demo-kill"));
         out::line(if self.json {
             demo.to_string()
@@ -114,9 +129,16 @@ impl DemoArgs {
 }
 
 /// Returns the supervisor's description of the demo with process IDs of this PID namespace and the command to stop it.
-fn with_outer_pids(demo: &Value, stop_command: &str, outer_pid: impl Fn(u32) -> Option<u32>) -> Value {
-    let outer_pid =
-        |value: &Value, pointer: &str| u32::try_from(number(value, pointer)).ok().and_then(&outer_pid);
+fn with_outer_pids(
+    demo: &Value,
+    stop_command: &str,
+    outer_pid: impl Fn(u32) -> Option<u32>,
+) -> Value {
+    let outer_pid = |value: &Value, pointer: &str| {
+        u32::try_from(number(value, pointer))
+            .ok()
+            .and_then(&outer_pid)
+    };
     let nodes = items(demo, "/nodes").iter().map(|node| {
         json!({
             "name": text(node, "/name"),
@@ -135,9 +157,16 @@ fn with_outer_pids(demo: &Value, stop_command: &str, outer_pid: impl Fn(u32) -> 
 
 /// Returns the text that explains how to use a running demo.
 fn instructions(demo: &Value, in_user_namespace: bool, kill_command: Option<&str>) -> String {
-    let nsenter = if in_user_namespace { "nsenter --preserve-credentials -U" } else { "nsenter" };
+    let nsenter = if in_user_namespace {
+        "nsenter --preserve-credentials -U"
+    } else {
+        "nsenter"
+    };
     let mut lines = vec!["\nThe swarm runs in the background.".to_owned()];
-    lines.push(format!("Its port 8080 is at {} on this computer.", text(demo, "/url")));
+    lines.push(format!(
+        "Its port 8080 is at {} on this computer.",
+        text(demo, "/url")
+    ));
     if let Some(kill_command) = kill_command {
         lines.push(format!(
             "Open it in a browser, and cut the power of a node; the page continues:\n  {kill_command}"
@@ -163,7 +192,10 @@ fn instructions(demo: &Value, in_user_namespace: bool, kill_command: Option<&str
 /// Quotes a path for a shell if necessary.
 fn shell_quoted(path: &Path) -> String {
     let text = path.display().to_string();
-    if text.chars().all(|c| c.is_ascii_alphanumeric() || "/._-+=:@%".contains(c)) {
+    if text
+        .chars()
+        .all(|c| c.is_ascii_alphanumeric() || "/._-+=:@%".contains(c))
+    {
         text
     } else {
         format!("'{}'", text.replace('\'', "'\\''"))
@@ -183,15 +215,27 @@ mod tests {
         let demo = with_outer_pids(&demo, "swarm-bin demo-stop /t", |pid| Some(pid + 500));
         assert_eq!(demo["nodes"][0]["pid"], 507);
         assert_eq!(demo["nodes"][0]["daemon_pid"], 509);
-        assert_eq!((&demo["client"]["pid"], &demo["stop"]), (&json!(508), &json!("swarm-bin demo-stop /t")));
+        assert_eq!(
+            (&demo["client"]["pid"], &demo["stop"]),
+            (&json!(508), &json!("swarm-bin demo-stop /t"))
+        );
         let text = instructions(&demo, true, None);
-        assert!(text.contains("export DOCKER_HOST=unix:///t/master/docker.sock"), "{text}");
-        assert!(text.contains("nsenter --preserve-credentials -U -t 507 -n -m -u -p"), "{text}");
+        assert!(
+            text.contains("export DOCKER_HOST=unix:///t/master/docker.sock"),
+            "{text}"
+        );
+        assert!(
+            text.contains("nsenter --preserve-credentials -U -t 507 -n -m -u -p"),
+            "{text}"
+        );
     }
 
     #[test]
     fn paths_are_quoted_for_a_shell() {
-        assert_eq!(shell_quoted(Path::new("/tmp/swarm-demo.x")), "/tmp/swarm-demo.x");
+        assert_eq!(
+            shell_quoted(Path::new("/tmp/swarm-demo.x")),
+            "/tmp/swarm-demo.x"
+        );
         assert_eq!(shell_quoted(Path::new("/a b/it's")), "'/a b/it'\\''s'");
     }
 }

@@ -62,22 +62,52 @@ impl Measurements {
             ("all daemons ready", duration(self.ready_s)),
             ("swarm init", duration(self.init_s)),
             ("swarm join, slowest", duration(self.join_s)),
-            ("create -> 2 tasks running", duration(self.create_to_running_s)),
-            ("running -> served by every node", duration(self.running_to_served_s)),
+            (
+                "create -> 2 tasks running",
+                duration(self.create_to_running_s),
+            ),
+            (
+                "running -> served by every node",
+                duration(self.running_to_served_s),
+            ),
             ("requests answered", answered(before_failure)),
             (
                 "client's own address seen",
-                format!("{} of {}", before_failure.client_address_seen, before_failure.sent),
+                format!(
+                    "{} of {}",
+                    before_failure.client_address_seen, before_failure.sent
+                ),
             ),
-            ("share of each task", format!("{min_share} to {max_share} %")),
-            ("answer, median", format!("{:.2} ms", before_failure.median_ms)),
+            (
+                "share of each task",
+                format!("{min_share} to {max_share} %"),
+            ),
+            (
+                "answer, median",
+                format!("{:.2} ms", before_failure.median_ms),
+            ),
             ("power cut -> node is Down", duration(self.kill.detected_s)),
-            ("power cut -> tasks run elsewhere", duration(self.kill.replaced_s)),
+            (
+                "power cut -> tasks run elsewhere",
+                duration(self.kill.replaced_s),
+            ),
             ("requests answered meanwhile", answered(during_failure)),
-            ("slowest of them", format!("{:.0} ms", during_failure.slowest_ms)),
-            ("failed of those sent after Down", self.kill.failed_after_detection.to_string()),
-            ("memory of a daemon, largest", megabytes(self.daemon_kib.values().max())),
-            ("memory of a node, largest", megabytes(self.node_kib.values().max())),
+            (
+                "slowest of them",
+                format!("{:.0} ms", during_failure.slowest_ms),
+            ),
+            (
+                "failed of those sent after Down",
+                self.kill.failed_after_detection.to_string(),
+            ),
+            (
+                "memory of a daemon, largest",
+                megabytes(self.daemon_kib.values().max()),
+            ),
+            (
+                "memory of a node, largest",
+                megabytes(self.node_kib.values().max()),
+            ),
             ("the whole demo", duration(self.total_s)),
         ] {
             table.row([label.to_owned(), measured]);
@@ -116,7 +146,9 @@ mod tests {
         };
         let table = measurements.table();
         assert!(
-            table.lines().any(|line| line.contains("memory of a daemon") && line.contains("21.5 MB")),
+            table
+                .lines()
+                .any(|line| line.contains("memory of a daemon") && line.contains("21.5 MB")),
             "{table}"
         );
     }

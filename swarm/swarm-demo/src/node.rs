@@ -47,7 +47,12 @@ impl NodeArgs {
     pub fn run(self) -> Result<(), DemoError> {
         let signals = signals::open_signalfd(&[Signal::SIGTERM, Signal::SIGINT, Signal::SIGCHLD]);
         let signals = signals.context("handle signals")?;
-        let daemon = self.dir.as_deref().map(start_daemon).transpose().context("start the daemon")?;
+        let daemon = self
+            .dir
+            .as_deref()
+            .map(start_daemon)
+            .transpose()
+            .context("start the daemon")?;
         Ok(wait_for_termination(&signals, daemon).context("wait for processes")?)
     }
 }
@@ -56,9 +61,15 @@ fn start_daemon(dir: &Path) -> io::Result<Pid> {
     let mut host = OsString::from("unix://");
     host.push(dir.join("docker.sock"));
     let mut daemon = Command::new("/proc/self/exe");
-    let child =
-        daemon.args(["daemon", "--data-dir"]).arg(dir.join("data")).arg("--host").arg(host).spawn()?;
-    Ok(Pid::from_raw(i32::try_from(child.id()).map_err(io::Error::other)?))
+    let child = daemon
+        .args(["daemon", "--data-dir"])
+        .arg(dir.join("data"))
+        .arg("--host")
+        .arg(host)
+        .spawn()?;
+    Ok(Pid::from_raw(
+        i32::try_from(child.id()).map_err(io::Error::other)?,
+    ))
 }
 
 /// Reaps ended processes. Forwards SIGTERM to the daemon and returns when the daemon has ended.

@@ -30,10 +30,16 @@ impl Processes {
     pub fn read() -> Self {
         let mut by_pid = BTreeMap::new();
         for entry in fs::read_dir("/proc").into_iter().flatten().flatten() {
-            let Some(pid) = entry.file_name().to_str().and_then(|name| name.parse::<u32>().ok()) else {
+            let Some(pid) = entry
+                .file_name()
+                .to_str()
+                .and_then(|name| name.parse::<u32>().ok())
+            else {
                 continue;
             };
-            let Ok(status) = fs::read_to_string(entry.path().join("status")) else { continue };
+            let Ok(status) = fs::read_to_string(entry.path().join("status")) else {
+                continue;
+            };
             let args = fs::read(entry.path().join("cmdline")).unwrap_or_default();
             if let Some(process) = parse(pid, &status, &args) {
                 by_pid.insert(pid, process);
@@ -48,7 +54,9 @@ impl Processes {
         let mut next = 0;
         while let Some(parent) = tree.get(next).map(|process| process.pid) {
             tree.extend(
-                self.by_pid.values().filter(|process| process.parent_pid == parent && process.pid != root),
+                self.by_pid
+                    .values()
+                    .filter(|process| process.parent_pid == parent && process.pid != root),
             );
             next += 1;
         }
@@ -58,14 +66,26 @@ impl Processes {
     /// Resident memory in KiB of a process and all its descendants; the shared program counts once.
     pub(crate) fn memory_kib(&self, root: u32) -> u64 {
         let tree = self.tree(root);
-        let private: u64 =
-            tree.iter().map(|process| process.resident_kib.saturating_sub(process.file_kib)).sum();
-        private + tree.iter().map(|process| process.file_kib).max().unwrap_or_default()
+        let private: u64 = tree
+            .iter()
+            .map(|process| process.resident_kib.saturating_sub(process.file_kib))
+            .sum();
+        private
+            + tree
+                .iter()
+                .map(|process| process.file_kib)
+                .max()
+                .unwrap_or_default()
     }
 
     /// Converts `inner_pid`, an ID in the PID namespace of the process `first_pid`, into an ID of this namespace.
     pub(crate) fn outer_pid(&self, first_pid: u32, inner_pid: u32) -> Option<u32> {
-        let depth = self.by_pid.get(&first_pid)?.nested_pids.len().checked_sub(1)?;
+        let depth = self
+            .by_pid
+            .get(&first_pid)?
+            .nested_pids
+            .len()
+            .checked_sub(1)?;
         self.tree(first_pid)
             .into_iter()
             .find(|process| process.nested_pids.get(depth) == Some(&inner_pid))
@@ -89,7 +109,9 @@ fn parse(pid: u32, status: &str, args: &[u8]) -> Option<Process> {
 /// Returns the value of a line such as `VmRSS:    21012 kB`.
 fn field<'a>(status: &'a str, name: &str) -> Option<&'a str> {
     let mut lines = status.lines().filter_map(|line| line.split_once(':'));
-    lines.find(|(key, _)| *key == name).map(|(_, value)| value.trim())
+    lines
+        .find(|(key, _)| *key == name)
+        .map(|(_, value)| value.trim())
 }
 
 fn size_kib(status: &str, name: &str) -> Option<u64> {
@@ -114,13 +136,17 @@ mod tests {
             let args = format!("/proc/self/exe\0{subcommand}\0--x\0");
             (pid, parse(pid, &status, args.as_bytes()).unwrap())
         });
-        let processes = Processes { by_pid: by_pid.into() };
+        let processes = Processes {
+            by_pid: by_pid.into(),
+        };
         assert_eq!(processes.outer_pid(500, 7), Some(510));
         assert_eq!(processes.outer_pid(500, 8), Some(511));
         assert_eq!(processes.outer_pid(500, 9), None);
         let tree = processes.tree(510);
         assert_eq!(
-            tree.iter().map(|process| process.subcommand.as_str()).collect::<Vec<_>>(),
+            tree.iter()
+                .map(|process| process.subcommand.as_str())
+                .collect::<Vec<_>>(),
             ["demo-node", "daemon"]
         );
         assert_eq!(tree[1].resident_kib, 21012);

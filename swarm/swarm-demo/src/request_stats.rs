@@ -32,7 +32,10 @@ pub(crate) struct RequestStats {
 impl RequestStats {
     /// Computes the statistics; `client` is the client's own address.
     pub(crate) fn new(outcomes: &[Outcome], client: &str) -> Self {
-        let mut stats = Self { sent: outcomes.len(), ..Self::default() };
+        let mut stats = Self {
+            sent: outcomes.len(),
+            ..Self::default()
+        };
         let mut durations = Vec::new();
         for outcome in outcomes {
             if let Some(error) = &outcome.error {
@@ -47,7 +50,12 @@ impl RequestStats {
             durations.push(outcome.ms);
         }
         durations.sort_by(f64::total_cmp);
-        stats.median_ms = round(durations.get(durations.len() / 2).copied().unwrap_or_default());
+        stats.median_ms = round(
+            durations
+                .get(durations.len() / 2)
+                .copied()
+                .unwrap_or_default(),
+        );
         stats.slowest_ms = round(durations.last().copied().unwrap_or_default());
         stats
     }
@@ -70,7 +78,10 @@ impl RequestStats {
 
     /// The errors with their counts.
     pub(crate) fn error_summary(&self) -> String {
-        let errors = self.errors.iter().map(|(error, count)| format!("{count} × {error}"));
+        let errors = self
+            .errors
+            .iter()
+            .map(|(error, count)| format!("{count} × {error}"));
         errors.collect::<Vec<_>>().join(", ")
     }
 }
@@ -86,10 +97,27 @@ mod tests {
 
     #[test]
     fn answers_and_errors_are_counted() {
-        let failure = Outcome { target: "b".into(), error: Some("timed out".into()), ..Outcome::default() };
-        let outcomes = [answer("one", 1.0, "c"), answer("two", 3.005, "c"), answer("one", 2.0, "x"), failure];
+        let failure = Outcome {
+            target: "b".into(),
+            error: Some("timed out".into()),
+            ..Outcome::default()
+        };
+        let outcomes = [
+            answer("one", 1.0, "c"),
+            answer("two", 3.005, "c"),
+            answer("one", 2.0, "x"),
+            failure,
+        ];
         let stats = RequestStats::new(&outcomes, "c");
-        assert_eq!((stats.sent, stats.answered, stats.failed, stats.client_address_seen), (4, 3, 1, 2));
+        assert_eq!(
+            (
+                stats.sent,
+                stats.answered,
+                stats.failed,
+                stats.client_address_seen
+            ),
+            (4, 3, 1, 2)
+        );
         assert_eq!(stats.min_max_share(), Some((33, 67)));
         assert_eq!((stats.median_ms, stats.slowest_ms), (2.0, 3.01));
         assert_eq!(stats.error_summary(), "1 × timed out");
@@ -99,6 +127,12 @@ mod tests {
     }
 
     fn answer(task: &str, ms: f64, client: &str) -> Outcome {
-        Outcome { target: "a".into(), task: task.into(), client: client.into(), ms, ..Outcome::default() }
+        Outcome {
+            target: "a".into(),
+            task: task.into(),
+            client: client.into(),
+            ms,
+            ..Outcome::default()
+        }
     }
 }

@@ -59,10 +59,20 @@ impl Sandbox {
         let dir = dir
             .map_err(io::Error::from)
             .context("create a temporary directory (set TMPDIR to a writable one)")?;
-        let sandbox = Self { dir, signals, in_user_namespace, is_kept: false };
+        let sandbox = Self {
+            dir,
+            signals,
+            in_user_namespace,
+            is_kept: false,
+        };
         let nodes = DemoNode::nodes(&sandbox.dir, MAX_NODES);
-        if nodes.iter().any(|node| node.socket().as_os_str().len() > MAX_SOCKET_PATH_LEN) {
-            return Err(DemoError::LongPath { path: sandbox.dir.display().to_string() });
+        if nodes
+            .iter()
+            .any(|node| node.socket().as_os_str().len() > MAX_SOCKET_PATH_LEN)
+        {
+            return Err(DemoError::LongPath {
+                path: sandbox.dir.display().to_string(),
+            });
         }
         Ok(sandbox)
     }
@@ -79,14 +89,28 @@ impl Sandbox {
         args: impl Iterator<Item = OsString>,
     ) -> Result<Option<Supervisor>, SystemError> {
         let mut command = Command::new("/proc/self/exe");
-        command.arg(subcommand).arg("--dir").arg(&self.dir).args(args);
-        let mut process =
-            command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().context("start the supervisor")?;
-        match self.read_output(&mut process).context("watch the supervisor")? {
+        command
+            .arg(subcommand)
+            .arg("--dir")
+            .arg(&self.dir)
+            .args(args);
+        let mut process = command
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .spawn()
+            .context("start the supervisor")?;
+        match self
+            .read_output(&mut process)
+            .context("watch the supervisor")?
+        {
             Some(output) => Ok(Some(Supervisor { process, output })),
             None => {
                 out::stderr_line("\ninterrupted, cleaning up");
-                process.kill().and_then(|()| process.wait()).map(|_| None).context("stop the supervisor")
+                process
+                    .kill()
+                    .and_then(|()| process.wait())
+                    .map(|_| None)
+                    .context("stop the supervisor")
             }
         }
     }
@@ -110,7 +134,8 @@ impl Sandbox {
         let mut stdout = process.stdout.take().ok_or(io::ErrorKind::BrokenPipe)?;
         let (mut output, mut chunk) = (Vec::new(), [0; 4096]);
         loop {
-            let mut fds = [self.signals.as_fd(), stdout.as_fd()].map(|fd| PollFd::new(fd, PollFlags::POLLIN));
+            let mut fds =
+                [self.signals.as_fd(), stdout.as_fd()].map(|fd| PollFd::new(fd, PollFlags::POLLIN));
             match poll(&mut fds, PollTimeout::NONE) {
                 Err(Errno::EINTR) => continue,
                 ready => drop(ready?),
@@ -160,7 +185,9 @@ pub fn remove_files(dir: &Path) {
     }
     for _ in 0..20 {
         match fs::remove_dir_all(dir) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => thread::sleep(Duration::from_millis(50)),
+            Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                thread::sleep(Duration::from_millis(50))
+            }
             _ => return,
         }
     }
@@ -170,7 +197,10 @@ pub fn remove_files(dir: &Path) {
 fn create_pid_namespace() -> Result<bool, DemoError> {
     let result = unshare(Namespaces::PID);
     // An ordinary user, or root without capabilities in a container.
-    if result.as_ref().is_err_and(|error| error.raw_os_error() == Some(Errno::EPERM as i32)) {
+    if result
+        .as_ref()
+        .is_err_and(|error| error.raw_os_error() == Some(Errno::EPERM as i32))
+    {
         userns::enter_as_root()?;
         unshare(Namespaces::PID).context("create a PID namespace in a user namespace")?;
         return Ok(true);

@@ -32,13 +32,20 @@ pub struct Scenario {
 impl Scenario {
     /// Starts the time measurement.
     pub fn new(requests_per_node: usize) -> Self {
-        Self { begin: clock::now(), requests_per_node, slowness: 1, measurements: Measurements::default() }
+        Self {
+            begin: clock::now(),
+            requests_per_node,
+            slowness: 1,
+            measurements: Measurements::default(),
+        }
     }
 
     /// Extends the time limits of the steps if that of the whole demo, in seconds, is longer than usual.
     #[must_use]
     pub(crate) fn with_time_limit(mut self, seconds: u64) -> Self {
-        self.slowness = u32::try_from(seconds.div_ceil(DEFAULT_TIMEOUT)).unwrap_or(u32::MAX).max(1);
+        self.slowness = u32::try_from(seconds.div_ceil(DEFAULT_TIMEOUT))
+            .unwrap_or(u32::MAX)
+            .max(1);
         self
     }
 
@@ -64,7 +71,11 @@ impl Scenario {
     /// # Errors
     ///
     /// The first failed step.
-    pub async fn create_swarm(&mut self, cluster: &Cluster, prefix_len: u8) -> Result<(), DemoError> {
+    pub async fn create_swarm(
+        &mut self,
+        cluster: &Cluster,
+        prefix_len: u8,
+    ) -> Result<(), DemoError> {
         self.wait_for_daemons(cluster).await?;
         self.init_swarm(cluster, prefix_len).await?;
         self.join_workers(cluster).await?;
@@ -80,16 +91,26 @@ impl Scenario {
         for node in &cluster.nodes {
             let client = Client::new(node.node.docker_host());
             wait_until("the daemons answer", self.step_timeout(15), async || {
-                client.get("/_ping").await.map(drop).map_err(|error| error.to_string())
+                client
+                    .get("/_ping")
+                    .await
+                    .map(drop)
+                    .map_err(|error| error.to_string())
             })
             .await?;
         }
         let duration = self.begin.elapsed();
         self.measurements.nodes = cluster.nodes.len();
         self.measurements.ready_s = seconds(duration);
-        let nodes = cluster.nodes.iter().map(|node| format!("{} {}", node.node.name, node.node.addr));
+        let nodes = cluster
+            .nodes
+            .iter()
+            .map(|node| format!("{} {}", node.node.name, node.node.addr));
         let nodes = nodes.collect::<Vec<_>>().join(", ");
-        self.log(format_args!("{} daemons ready, each in its own namespaces: {nodes}", cluster.nodes.len()));
+        self.log(format_args!(
+            "{} daemons ready, each in its own namespaces: {nodes}",
+            cluster.nodes.len()
+        ));
         Ok(())
     }
 
@@ -101,13 +122,20 @@ impl Scenario {
     pub(crate) async fn kill_worker(&mut self, cluster: &mut Cluster) -> Result<(), DemoError> {
         let manager = manager(cluster);
         let step = "power cut";
-        let (victim, victim_id) =
-            worker_with_task(&manager).await.map_err(api_error(step))?.ok_or_else(|| {
-                DemoError::StepFailed { step, reason: "no worker runs a task of the service".to_owned() }
+        let (victim, victim_id) = worker_with_task(&manager)
+            .await
+            .map_err(api_error(step))?
+            .ok_or_else(|| DemoError::StepFailed {
+                step,
+                reason: "no worker runs a task of the service".to_owned(),
             })?;
-        let survivors = published_ports(cluster.nodes.iter().filter(|node| node.node.name != victim));
+        let survivors =
+            published_ports(cluster.nodes.iter().filter(|node| node.node.name != victim));
         let client = hello_client(REQUEST_TIMEOUT);
-        let load = cluster.client.host().run(|| client.start(survivors.clone(), REQUEST_INTERVAL));
+        let load = cluster
+            .client
+            .host()
+            .run(|| client.start(survivors.clone(), REQUEST_INTERVAL));
         let load = load.flatten().context("send requests")?;
         tokio::time::sleep(Duration::from_secs(1)).await;
         self.log(format_args!(
@@ -115,28 +143,64 @@ impl Scenario {
         ));
         let killed = clock::now();
         cluster.kill_node(&victim)?;
-        wait_until("the manager reports the node as down", self.step_timeout(30), async || {
-            let node =
-                manager.get(&format!("/nodes/{victim_id}")).await.map_err(|error| error.to_string())?;
-            let state = text(&node, "/Status/State");
-            if state == "down" { Ok(()) } else { Err(format!("its state is {state}")) }
-        })
+        wait_until(
+            "the manager reports the node as down",
+            self.step_timeout(30),
+            async || {
+                let node = manager
+                    .get(&format!("/nodes/{victim_id}"))
+                    .await
+                    .map_err(|error| error.to_string())?;
+                let state = text(&node, "/Status/State");
+                if state == "down" {
+                    Ok(())
+                } else {
+                    Err(format!("its state is {state}"))
+                }
+            },
+        )
         .await?;
         let (detected, detected_at) = (killed.elapsed(), clock::unix_millis());
-        self.log(format_args!("{victim} is Down after {:.2} s", detected.as_secs_f64()));
-        wait_until("its task runs on another node", self.step_timeout(30), async || {
-            let nodes = nodes_with_tasks(&manager).await?;
-            if nodes.contains(&victim_id) { Err("the task is not replaced yet".to_owned()) } else { Ok(()) }
-        })
+        self.log(format_args!(
+            "{victim} is Down after {:.2} s",
+            detected.as_secs_f64()
+        ));
+        wait_until(
+            "its task runs on another node",
+            self.step_timeout(30),
+            async || {
+                let nodes = nodes_with_tasks(&manager).await?;
+                if nodes.contains(&victim_id) {
+                    Err("the task is not replaced yet".to_owned())
+                } else {
+                    Ok(())
+                }
+            },
+        )
         .await?;
         let replaced = killed.elapsed();
-        self.log(format_args!("its task runs on another node after {:.2} s", replaced.as_secs_f64()));
+        self.log(format_args!(
+            "its task runs on another node after {:.2} s",
+            replaced.as_secs_f64()
+        ));
         tokio::time::sleep(Duration::from_secs(1)).await;
-        let outcomes: Vec<_> =
-            cluster.client.run(|| load.finish()).await?.into_iter().map(Outcome::from).collect();
-        let late_failures = outcomes.iter().filter(|one| one.error.is_some() && one.at > detected_at).count();
+        let outcomes: Vec<_> = cluster
+            .client
+            .run(|| load.finish())
+            .await?
+            .into_iter()
+            .map(Outcome::from)
+            .collect();
+        let late_failures = outcomes
+            .iter()
+            .filter(|one| one.error.is_some() && one.at > detected_at)
+            .count();
         let stats = RequestStats::new(&outcomes, &cluster.client.node.addr.to_string());
-        let errors = if stats.failed > 0 { format!(" ({})", stats.error_summary()) } else { String::new() };
+        let errors = if stats.failed > 0 {
+            format!(" ({})", stats.error_summary())
+        } else {
+            String::new()
+        };
         self.log(format_args!(
             "meanwhile {} of {} requests were answered, the slowest after {:.0} ms{errors}",
             stats.answered, stats.sent, stats.slowest_ms,
@@ -148,9 +212,13 @@ impl Scenario {
             failed_after_detection: late_failures,
             requests: stats,
         };
-        expect_answers("requests after the power cut", cluster, survivors.repeat(REQUESTS_AFTER_FAILURE))
-            .await
-            .map(drop)
+        expect_answers(
+            "requests after the power cut",
+            cluster,
+            survivors.repeat(REQUESTS_AFTER_FAILURE),
+        )
+        .await
+        .map(drop)
     }
 
     /// Measures the memory of the running nodes.
@@ -161,22 +229,33 @@ impl Scenario {
                 continue;
             }
             let name = node.node.name.clone();
-            self.measurements.node_kib.insert(name.clone(), processes.memory_kib(node.pid()));
+            self.measurements
+                .node_kib
+                .insert(name.clone(), processes.memory_kib(node.pid()));
             if let Some(daemon) = node.daemon(&processes) {
-                self.measurements.daemon_kib.insert(name, daemon.resident_kib);
+                self.measurements
+                    .daemon_kib
+                    .insert(name, daemon.resident_kib);
             }
         }
     }
 
     /// Returns all measurements.
     pub(crate) fn finish(self) -> Measurements {
-        Measurements { total_s: seconds(self.begin.elapsed()), ..self.measurements }
+        Measurements {
+            total_s: seconds(self.begin.elapsed()),
+            ..self.measurements
+        }
     }
 
     async fn init_swarm(&mut self, cluster: &Cluster, prefix_len: u8) -> Result<(), DemoError> {
         let step = "swarm init --advertise-addr eth1";
         let manager = manager(cluster);
-        if network_names(&manager).await.map_err(api_error(step))?.contains("ingress") {
+        if network_names(&manager)
+            .await
+            .map_err(api_error(step))?
+            .contains("ingress")
+        {
             return Err(DemoError::StepFailed {
                 step,
                 reason: "the network ingress exists before".to_owned(),
@@ -188,10 +267,16 @@ impl Scenario {
             "ForceNewCluster": false, "AutoLockManagers": false, "Availability": "", "DefaultAddrPool": [],
             "SubnetSize": prefix_len, "Spec": default_spec(),
         });
-        let id = manager.post("/swarm/init", &body).await.map_err(api_error(step))?;
+        let id = manager
+            .post("/swarm/init", &body)
+            .await
+            .map_err(api_error(step))?;
         let id = id.as_str().unwrap_or_default();
         // The docker command sends these two requests, too.
-        let node = manager.get(&format!("/nodes/{id}")).await.map_err(api_error(step))?;
+        let node = manager
+            .get(&format!("/nodes/{id}"))
+            .await
+            .map_err(api_error(step))?;
         manager.get("/swarm").await.map_err(api_error(step))?;
         let duration = begin.elapsed();
         self.measurements.init_s = seconds(duration);
@@ -206,9 +291,14 @@ impl Scenario {
     async fn join_workers(&mut self, cluster: &Cluster) -> Result<(), DemoError> {
         let step = "swarm join";
         let manager = manager(cluster);
-        let swarm = manager.get("/swarm").await.map_err(api_error("swarm join-token worker"))?;
+        let swarm = manager
+            .get("/swarm")
+            .await
+            .map_err(api_error("swarm join-token worker"))?;
         let token = text(&swarm, "/JoinTokens/Worker");
-        let Some(first) = cluster.nodes.first() else { return Ok(()) };
+        let Some(first) = cluster.nodes.first() else {
+            return Ok(());
+        };
         let remote = format!("{}:2377", first.node.addr);
         for node in cluster.nodes.iter().skip(1) {
             let client = Client::new(node.node.docker_host());
@@ -217,7 +307,10 @@ impl Scenario {
                 "ListenAddr": "0.0.0.0:2377", "AdvertiseAddr": "", "DataPathAddr": "", "RemoteAddrs": [remote],
                 "JoinToken": token, "Availability": "",
             });
-            client.post("/swarm/join", &body).await.map_err(api_error(step))?;
+            client
+                .post("/swarm/join", &body)
+                .await
+                .map_err(api_error(step))?;
             client.get("/info").await.map_err(api_error(step))?;
             let duration = begin.elapsed();
             self.measurements.join_s = self.measurements.join_s.max(seconds(duration));
@@ -229,10 +322,19 @@ impl Scenario {
         }
         let count = cluster.nodes.len();
         let (_, duration) = wait_until("all nodes are Ready", self.step_timeout(15), async || {
-            let nodes = manager.get("/nodes").await.map_err(|error| error.to_string())?;
-            let ready =
-                items(&nodes, "").iter().filter(|node| text(node, "/Status/State") == "ready").count();
-            if ready == count { Ok(()) } else { Err(format!("{ready} of {count} are Ready")) }
+            let nodes = manager
+                .get("/nodes")
+                .await
+                .map_err(|error| error.to_string())?;
+            let ready = items(&nodes, "")
+                .iter()
+                .filter(|node| text(node, "/Status/State") == "ready")
+                .count();
+            if ready == count {
+                Ok(())
+            } else {
+                Err(format!("{ready} of {count} are Ready"))
+            }
         })
         .await?;
         self.measurements.nodes_ready_s = seconds(duration);
@@ -243,24 +345,49 @@ impl Scenario {
     async fn check_networks(&mut self, cluster: &Cluster) -> Result<(), DemoError> {
         for node in &cluster.nodes {
             let client = Client::new(node.node.docker_host());
-            wait_until("every node has ingress and docker_gwbridge", self.step_timeout(10), async || {
-                let names = network_names(&client).await.map_err(|error| error.to_string())?;
-                let has_both = names.contains("ingress") && names.contains("docker_gwbridge");
-                if has_both { Ok(()) } else { Err(format!("{} has {names:?}", node.node.name)) }
-            })
+            wait_until(
+                "every node has ingress and docker_gwbridge",
+                self.step_timeout(10),
+                async || {
+                    let names = network_names(&client)
+                        .await
+                        .map_err(|error| error.to_string())?;
+                    let has_both = names.contains("ingress") && names.contains("docker_gwbridge");
+                    if has_both {
+                        Ok(())
+                    } else {
+                        Err(format!("{} has {names:?}", node.node.name))
+                    }
+                },
+            )
             .await?;
         }
         self.log("network ls: every node has ingress and docker_gwbridge");
         let (manager, count) = (manager(cluster), cluster.nodes.len());
-        let (peers, _) = wait_until("every node is a peer of ingress", self.step_timeout(10), async || {
-            let ingress = manager.get("/networks/ingress").await.map_err(|error| error.to_string())?;
-            let peers = items(&ingress, "/Peers").iter();
-            let peers = peers.map(|peer| format!("{{{} {}}}", text(peer, "/Name"), text(peer, "/IP")));
-            let peers = peers.collect::<Vec<_>>();
-            if peers.len() == count { Ok(peers) } else { Err(format!("its peers are {peers:?}")) }
-        })
+        let (peers, _) = wait_until(
+            "every node is a peer of ingress",
+            self.step_timeout(10),
+            async || {
+                let ingress = manager
+                    .get("/networks/ingress")
+                    .await
+                    .map_err(|error| error.to_string())?;
+                let peers = items(&ingress, "/Peers").iter();
+                let peers =
+                    peers.map(|peer| format!("{{{} {}}}", text(peer, "/Name"), text(peer, "/IP")));
+                let peers = peers.collect::<Vec<_>>();
+                if peers.len() == count {
+                    Ok(peers)
+                } else {
+                    Err(format!("its peers are {peers:?}"))
+                }
+            },
+        )
         .await?;
-        self.log(format_args!("network inspect ingress -f {{{{.Peers}}}}: [{}]", peers.join(" ")));
+        self.log(format_args!(
+            "network inspect ingress -f {{{{.Peers}}}}: [{}]",
+            peers.join(" ")
+        ));
         Ok(())
     }
 
@@ -279,13 +406,19 @@ impl Scenario {
             }]},
         });
         let begin = clock::now();
-        manager.post("/services/create", &body).await.map_err(api_error(step))?;
-        let (node_ids, _) =
-            wait_until("all tasks run", self.step_timeout(20), async || nodes_with_tasks(&manager).await)
-                .await?;
+        manager
+            .post("/services/create", &body)
+            .await
+            .map_err(api_error(step))?;
+        let (node_ids, _) = wait_until("all tasks run", self.step_timeout(20), async || {
+            nodes_with_tasks(&manager).await
+        })
+        .await?;
         let duration = begin.elapsed();
         self.measurements.create_to_running_s = seconds(duration);
-        let nodes = node_names(&manager, &node_ids).await.map_err(api_error(step))?;
+        let nodes = node_names(&manager, &node_ids)
+            .await
+            .map_err(api_error(step))?;
         self.log(format_args!(
             "{step}: {REPLICAS} replicas on port {SERVICE_PORT}, on the nodes {nodes} ({:.2} s)",
             duration.as_secs_f64(),
@@ -296,15 +429,20 @@ impl Scenario {
     async fn send_requests(&mut self, cluster: &Cluster) -> Result<(), DemoError> {
         let targets = published_ports(cluster.nodes.iter());
         let begin = clock::now();
-        wait_until("every node forwards requests", self.step_timeout(10), async || {
-            let outcomes = request_each(cluster, targets.clone(), Duration::from_millis(250)).await;
-            for outcome in outcomes.map_err(|error| error.to_string())? {
-                if let Some(error) = outcome.error {
-                    return Err(format!("{}: {error}", outcome.target));
+        wait_until(
+            "every node forwards requests",
+            self.step_timeout(10),
+            async || {
+                let outcomes =
+                    request_each(cluster, targets.clone(), Duration::from_millis(250)).await;
+                for outcome in outcomes.map_err(|error| error.to_string())? {
+                    if let Some(error) = outcome.error {
+                        return Err(format!("{}: {error}", outcome.target));
+                    }
                 }
-            }
-            Ok(())
-        })
+                Ok(())
+            },
+        )
         .await?;
         self.measurements.running_to_served_s = seconds(begin.elapsed());
         let step = "requests from the client through every node";
@@ -333,19 +471,28 @@ impl Scenario {
         let manager = manager(cluster);
         for (name, config) in [
             ("helloNet", json!([])),
-            ("helloNew", json!([{"Subnet": "172.19.0.1/24", "Gateway": "172.19.0.1"}])),
+            (
+                "helloNew",
+                json!([{"Subnet": "172.19.0.1/24", "Gateway": "172.19.0.1"}]),
+            ),
         ] {
             let body = json!({
                 "Name": name, "Driver": "overlay", "Scope": "", "Internal": false, "Attachable": false,
                 "Ingress": false, "ConfigOnly": false, "ConfigFrom": null, "Options": {}, "Labels": {},
                 "IPAM": {"Driver": "default", "Options": {}, "Config": config},
             });
-            let created = manager.post("/networks/create", &body).await.map_err(api_error(step))?;
+            let created = manager
+                .post("/networks/create", &body)
+                .await
+                .map_err(api_error(step))?;
             let path = format!("/networks/{}", text(&created, "/Id"));
             let network = manager.get(&path).await.map_err(api_error(step))?;
             let subnet = text(&network, "/IPAM/Config/0/Subnet");
             if subnet.is_empty() {
-                return Err(DemoError::StepFailed { step, reason: format!("{name} has no subnet") });
+                return Err(DemoError::StepFailed {
+                    step,
+                    reason: format!("{name} has no subnet"),
+                });
             }
             let gateway = text(&network, "/IPAM/Config/0/Gateway");
             self.log(format_args!("{step} {name}: {subnet}, gateway {gateway}"));
@@ -354,7 +501,10 @@ impl Scenario {
     }
 
     fn log(&self, message: impl std::fmt::Display) {
-        out::stderr_line(format_args!("[{:5.2} s] {message}", self.begin.elapsed().as_secs_f64()));
+        out::stderr_line(format_args!(
+            "[{:5.2} s] {message}",
+            self.begin.elapsed().as_secs_f64()
+        ));
     }
 }
 
@@ -370,7 +520,9 @@ fn api_error(step: &'static str) -> impl Fn(ApiError) -> DemoError {
 
 /// The service's port on these nodes.
 fn published_ports<'a>(nodes: impl Iterator<Item = &'a RunningNode>) -> Vec<SocketAddr> {
-    nodes.map(|node| (node.node.addr, SERVICE_PORT).into()).collect()
+    nodes
+        .map(|node| (node.node.addr, SERVICE_PORT).into())
+        .collect()
 }
 
 /// Sends one request after another from the client.
@@ -380,7 +532,15 @@ async fn request_each(
     timeout: Duration,
 ) -> Result<Vec<Outcome>, DemoError> {
     let client = hello_client(timeout);
-    cluster.client.run(move || targets.into_iter().map(|target| client.get(target).into()).collect()).await
+    cluster
+        .client
+        .run(move || {
+            targets
+                .into_iter()
+                .map(|target| client.get(target).into())
+                .collect()
+        })
+        .await
 }
 
 /// Sends requests that must all be answered by tasks that see the client's own address.
@@ -407,24 +567,35 @@ async fn expect_answers(
 /// The names of a node's networks.
 async fn network_names(client: &Client) -> Result<BTreeSet<String>, ApiError> {
     let networks = client.get("/networks").await?;
-    Ok(items(&networks, "").iter().map(|network| text(network, "/Name").to_owned()).collect())
+    Ok(items(&networks, "")
+        .iter()
+        .map(|network| text(network, "/Name").to_owned())
+        .collect())
 }
 
 /// Returns the IDs of the nodes that run the service's tasks; an error while fewer than [`REPLICAS`] tasks run.
 async fn nodes_with_tasks(manager: &Client) -> Result<Vec<String>, String> {
-    let tasks = manager.get(&format!("/tasks?{}", filters(&[("service", SERVICE)]))).await;
+    let tasks = manager
+        .get(&format!("/tasks?{}", filters(&[("service", SERVICE)])))
+        .await;
     let tasks = tasks.map_err(|error| error.to_string())?;
     let tasks = items(&tasks, "");
-    let running = tasks
-        .iter()
-        .filter(|task| text(task, "/Status/State") == "running" && text(task, "/DesiredState") == "running");
-    let nodes = running.map(|task| text(task, "/NodeID").to_owned()).collect::<Vec<_>>();
+    let running = tasks.iter().filter(|task| {
+        text(task, "/Status/State") == "running" && text(task, "/DesiredState") == "running"
+    });
+    let nodes = running
+        .map(|task| text(task, "/NodeID").to_owned())
+        .collect::<Vec<_>>();
     if nodes.len() == usize::from(REPLICAS) {
         return Ok(nodes);
     }
     let states = tasks.iter().map(|task| {
         let error = text(task, "/Status/Err");
-        format!("slot {} is {} {error}", number(task, "/Slot"), text(task, "/Status/State"))
+        format!(
+            "slot {} is {} {error}",
+            number(task, "/Slot"),
+            text(task, "/Status/State")
+        )
     });
     Err(states.collect::<Vec<_>>().join(", "))
 }
@@ -440,7 +611,9 @@ async fn node_names(manager: &Client, ids: &[String]) -> Result<String, ApiError
 }
 
 /// Returns the name and the ID of a worker that runs a task.
-pub(crate) async fn worker_with_task(manager: &Client) -> Result<Option<(String, String)>, ApiError> {
+pub(crate) async fn worker_with_task(
+    manager: &Client,
+) -> Result<Option<(String, String)>, ApiError> {
     for id in nodes_with_tasks(manager).await.unwrap_or_default() {
         let node = manager.get(&format!("/nodes/{id}")).await?;
         if text(&node, "/Spec/Role") == "worker" {

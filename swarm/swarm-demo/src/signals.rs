@@ -22,7 +22,10 @@ pub fn open_signalfd(signals: &[Signal]) -> io::Result<SignalFd> {
         set.add(*signal);
     }
     set.thread_block()?;
-    Ok(SignalFd::with_flags(&set, SfdFlags::SFD_CLOEXEC | SfdFlags::SFD_NONBLOCK)?)
+    Ok(SignalFd::with_flags(
+        &set,
+        SfdFlags::SFD_CLOEXEC | SfdFlags::SFD_NONBLOCK,
+    )?)
 }
 
 #[cfg(test)]

@@ -70,17 +70,30 @@ impl SupervisorArgs {
     }
 
     fn run_demo(&self) -> Result<(), DemoError> {
-        let forwarder = self.keep.then(Forwarder::bind).transpose().context("listen at port 8080")?;
+        let forwarder = self
+            .keep
+            .then(Forwarder::bind)
+            .transpose()
+            .context("listen at port 8080")?;
         sandbox::enter()?;
         swarm_node::check_kernel().map_err(|failures| DemoError::Kernel { failures })?;
-        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
-        runtime.context("start the asynchronous runtime")?.block_on(self.run_until_interrupted(forwarder))
+        let runtime = tokio::runtime::Builder::new_multi_thread()
+            .worker_threads(1)
+            .enable_all()
+            .build();
+        runtime
+            .context("start the asynchronous runtime")?
+            .block_on(self.run_until_interrupted(forwarder))
     }
 
     async fn run_until_interrupted(&self, forwarder: Option<Forwarder>) -> Result<(), DemoError> {
         let mut terminate = signal(SignalKind::terminate()).context("handle SIGTERM")?;
-        let stdin = io::stdin().as_fd().try_clone_to_owned().context("watch standard input")?;
-        let mut stdin = pipe::Receiver::from_file(File::from(stdin)).context("watch standard input")?;
+        let stdin = io::stdin()
+            .as_fd()
+            .try_clone_to_owned()
+            .context("watch standard input")?;
+        let mut stdin =
+            pipe::Receiver::from_file(File::from(stdin)).context("watch standard input")?;
         let mut cluster = None;
         let result = tokio::select! {
             result = self.run_scenario(&mut cluster, forwarder) => result,
@@ -119,7 +132,9 @@ impl SupervisorArgs {
             if let Some(forwarder) = forwarder {
                 out::line(describe(cluster, &forwarder.url()));
                 let nodes = cluster.nodes.iter().map(|node| node.node.addr).collect();
-                forwarder.start(cluster.client.host().clone(), nodes).context("forward port 8080")?;
+                forwarder
+                    .start(cluster.client.host().clone(), nodes)
+                    .context("forward port 8080")?;
             } else {
                 scenario.kill_worker(cluster).await?;
                 scenario.measure_memory(cluster);
@@ -131,14 +146,19 @@ impl SupervisorArgs {
         };
         tokio::time::timeout(Duration::from_secs(self.timeout), steps)
             .await
-            .unwrap_or(Err(DemoError::Timeout { seconds: self.timeout }))
+            .unwrap_or(Err(DemoError::Timeout {
+                seconds: self.timeout,
+            }))
     }
 
     fn print_daemon_logs(&self) {
         for node in DemoNode::nodes(&self.dir, self.nodes) {
             let tail = log_tail(&node);
             if !tail.is_empty() {
-                out::stderr_line(format_args!("\n--- the end of {}'s log ---\n{tail}", node.name));
+                out::stderr_line(format_args!(
+                    "\n--- the end of {}'s log ---\n{tail}",
+                    node.name
+                ));
             }
         }
     }
@@ -164,7 +184,10 @@ fn describe(cluster: &Cluster, url: &str) -> Value {
 
 /// Replaces standard input, output and error by files.
 fn detach(dir: &Path) -> io::Result<()> {
-    let log = File::options().create(true).append(true).open(dir.join("supervisor.log"))?;
+    let log = File::options()
+        .create(true)
+        .append(true)
+        .open(dir.join("supervisor.log"))?;
     nix::unistd::dup2_stdin(File::open("/dev/null")?)?;
     nix::unistd::dup2_stderr(&log)?;
     nix::unistd::dup2_stdout(&log)?; // last: the launching process waits for the end of this output

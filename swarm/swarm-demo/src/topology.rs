@@ -29,9 +29,18 @@ impl DemoNode {
     /// The nodes `master`, `node01`, `node02`, …, with directories below `dir`.
     pub(crate) fn nodes(dir: &Path, count: u8) -> Vec<Self> {
         let nodes = (0..count.min(MAX_NODES)).map(|i| {
-            let name = if i == 0 { "master".to_owned() } else { format!("node{i:02}") };
+            let name = if i == 0 {
+                "master".to_owned()
+            } else {
+                format!("node{i:02}")
+            };
             let addr = Ipv4Addr::new(192, 168, 99, 100_u8.saturating_add(i));
-            Self { dir: dir.join(&name), name, addr, has_daemon: true }
+            Self {
+                dir: dir.join(&name),
+                name,
+                addr,
+                has_daemon: true,
+            }
         });
         nodes.collect()
     }
@@ -44,7 +53,12 @@ impl DemoNode {
     /// A computer that is no node: 192.168.99.`host`.
     pub fn without_daemon(dir: &Path, name: &str, host: u8) -> Self {
         let addr = Ipv4Addr::new(192, 168, 99, host);
-        Self { dir: dir.join(name), name: name.to_owned(), addr, has_daemon: false }
+        Self {
+            dir: dir.join(name),
+            name: name.to_owned(),
+            addr,
+            has_daemon: false,
+        }
     }
 
     /// Its address with its prefix length.
@@ -75,10 +89,24 @@ mod tests {
     #[test]
     fn nodes_have_the_names_and_addresses_of_the_tutorial() {
         let nodes = DemoNode::nodes(Path::new("/tmp/d"), 3);
-        let names = nodes.iter().map(|node| format!("{} {}", node.name, node.interface_address()));
-        let expected = ["master 192.168.99.100/24", "node01 192.168.99.101/24", "node02 192.168.99.102/24"];
+        let names = nodes
+            .iter()
+            .map(|node| format!("{} {}", node.name, node.interface_address()));
+        let expected = [
+            "master 192.168.99.100/24",
+            "node01 192.168.99.101/24",
+            "node02 192.168.99.102/24",
+        ];
         assert!(names.eq(expected));
-        assert_eq!(nodes[1].docker_host().to_string(), "unix:///tmp/d/node01/docker.sock");
-        assert_eq!(DemoNode::client(Path::new("/tmp/d")).interface_address().to_string(), "192.168.99.10/24");
+        assert_eq!(
+            nodes[1].docker_host().to_string(),
+            "unix:///tmp/d/node01/docker.sock"
+        );
+        assert_eq!(
+            DemoNode::client(Path::new("/tmp/d"))
+                .interface_address()
+                .to_string(),
+            "192.168.99.10/24"
+        );
     }
 }

@@ -21,7 +21,11 @@ pub async fn wait_until<T>(
         match check().await {
             Ok(value) => return Ok((value, begin.elapsed())),
             Err(reason) if begin.elapsed() > timeout => {
-                return Err(DemoError::StepTimeout { step, seconds: timeout.as_secs(), reason });
+                return Err(DemoError::StepTimeout {
+                    step,
+                    seconds: timeout.as_secs(),
+                    reason,
+                });
             }
             Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
         }
@@ -39,10 +43,17 @@ mod tests {
         let mut calls = 0;
         let success = wait_until("x", Duration::from_secs(5), async || {
             calls += 1;
-            if calls == 3 { Ok(calls) } else { Err(format!("call {calls}")) }
+            if calls == 3 {
+                Ok(calls)
+            } else {
+                Err(format!("call {calls}"))
+            }
         });
         assert_eq!(success.await.unwrap().0, 3);
-        let never = wait_until("x", Duration::ZERO, async || Err::<(), _>("no answer".to_owned())).await;
+        let never = wait_until("x", Duration::ZERO, async || {
+            Err::<(), _>("no answer".to_owned())
+        })
+        .await;
         assert!(never.unwrap_err().to_string().ends_with("no answer"));
     }
 }

@@ -23,7 +23,11 @@ pub(crate) struct AppState {
 impl AppState {
     pub(crate) fn start(node: Node) -> Self {
         let event_log = EventLog::start(node.changes());
-        Self { node, event_log, started: clock::now() }
+        Self {
+            node,
+            event_log,
+            started: clock::now(),
+        }
     }
 
     /// Reads the swarm's state. Fails if this node is not a manager.
@@ -71,7 +75,10 @@ pub(crate) fn sha256_hex(parts: &[&[u8]]) -> String {
         hash.update(part);
         hash.update([0]);
     }
-    hash.finalize().iter().map(|byte| format!("{byte:02x}")).collect()
+    hash.finalize()
+        .iter()
+        .map(|byte| format!("{byte:02x}"))
+        .collect()
 }
 
 impl FromRef<AppState> for Arc<EventLog> {

@@ -7,7 +7,9 @@ use swarm_state::Timestamp;
 /// The current time.
 #[expect(clippy::disallowed_methods, reason = "a driver: it reads the clock")]
 pub(crate) fn now() -> Timestamp {
-    let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let since_1970 = SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .unwrap_or_default();
     Timestamp::from_nanos(i64::try_from(since_1970.as_nanos()).unwrap_or(i64::MAX))
 }
 
@@ -27,7 +29,9 @@ pub(crate) fn parse_time(text: &str) -> Option<Timestamp> {
         return None;
     }
     let nanos: i64 = format!("{fraction:0<9}").parse().ok()?;
-    Some(Timestamp::from_nanos(seconds.checked_mul(1_000_000_000)?.checked_add(nanos)?))
+    Some(Timestamp::from_nanos(
+        seconds.checked_mul(1_000_000_000)?.checked_add(nanos)?,
+    ))
 }
 
 /// Parses a time, or a duration before now such as `24h` or `1h30m`.
@@ -54,7 +58,11 @@ fn parse_duration(mut text: &str) -> Option<Duration> {
 pub(crate) fn rfc3339_nano_fixed(nanos: u64) -> String {
     let nanos = i64::try_from(nanos).unwrap_or(i64::MAX);
     let whole = Timestamp::from_nanos(nanos - nanos.rem_euclid(1_000_000_000)).to_string();
-    format!("{}.{:09}Z", whole.trim_end_matches('Z'), nanos.rem_euclid(1_000_000_000))
+    format!(
+        "{}.{:09}Z",
+        whole.trim_end_matches('Z'),
+        nanos.rem_euclid(1_000_000_000)
+    )
 }
 
 #[cfg(test)]
@@ -63,10 +71,22 @@ mod tests {
 
     #[test]
     fn times_are_parsed_from_seconds_and_rfc_3339() {
-        assert_eq!(parse_time("1795316511.5"), Some(Timestamp::from_millis(1_795_316_511_500)));
-        assert_eq!(parse_time("1795316511"), Some(Timestamp::from_millis(1_795_316_511_000)));
+        assert_eq!(
+            parse_time("1795316511.5"),
+            Some(Timestamp::from_millis(1_795_316_511_500))
+        );
+        assert_eq!(
+            parse_time("1795316511"),
+            Some(Timestamp::from_millis(1_795_316_511_000))
+        );
         assert_eq!(parse_time("2026-11-22T03:01:51Z"), parse_time("1795316511"));
-        for text in ["", "yesterday", "1.0000000001", "1.-1", "99999999999999999999"] {
+        for text in [
+            "",
+            "yesterday",
+            "1.0000000001",
+            "1.-1",
+            "99999999999999999999",
+        ] {
             assert_eq!(parse_time(text), None, "{text}");
         }
     }
@@ -82,7 +102,13 @@ mod tests {
 
     #[test]
     fn formatted_times_have_nine_decimal_places() {
-        assert_eq!(rfc3339_nano_fixed(1_795_316_511_500_000_000), "2026-11-22T03:01:51.500000000Z");
-        assert_eq!(rfc3339_nano_fixed(u64::MAX).len(), "2026-11-22T03:01:51.500000000Z".len());
+        assert_eq!(
+            rfc3339_nano_fixed(1_795_316_511_500_000_000),
+            "2026-11-22T03:01:51.500000000Z"
+        );
+        assert_eq!(
+            rfc3339_nano_fixed(u64::MAX).len(),
+            "2026-11-22T03:01:51.500000000Z".len()
+        );
     }
 }

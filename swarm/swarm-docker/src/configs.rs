@@ -35,7 +35,9 @@ pub(crate) async fn inspect(
     State(app): State<AppState>,
     Path(term): Path<String>,
 ) -> Result<Json<ConfigView>, ApiError> {
-    Ok(Json(app.find(|state| state.find_config(&term).map(ConfigView::new))?))
+    Ok(Json(app.find(|state| {
+        state.find_config(&term).map(ConfigView::new)
+    })?))
 }
 
 /// `docker config create`.
@@ -61,7 +63,12 @@ pub(crate) async fn update(
         let text = "rpc error: code = InvalidArgument desc = only updates to Labels are allowed";
         return Err(ApiError::bad_request(text));
     }
-    app.propose(Action::UpdateConfig { id: config.id, version, labels: spec.labels }).await?;
+    app.propose(Action::UpdateConfig {
+        id: config.id,
+        version,
+        labels: spec.labels,
+    })
+    .await?;
     Ok(StatusCode::OK)
 }
 

@@ -16,7 +16,10 @@ pub(crate) struct ApiError {
 
 impl ApiError {
     pub(crate) fn new(status: StatusCode, message: impl Into<String>) -> Self {
-        Self { status, message: message.into() }
+        Self {
+            status,
+            message: message.into(),
+        }
     }
 
     pub(crate) fn bad_request(message: impl Into<String>) -> Self {
@@ -39,14 +42,27 @@ impl ApiError {
 impl From<RequestError> for ApiError {
     fn from(error: RequestError) -> Self {
         let status = StatusCode::from_u16(error.kind.http_status());
-        Self::new(status.unwrap_or(StatusCode::INTERNAL_SERVER_ERROR), error.message)
+        Self::new(
+            status.unwrap_or(StatusCode::INTERNAL_SERVER_ERROR),
+            error.message,
+        )
     }
 }
 
 impl IntoResponse for ApiError {
     fn into_response(self) -> Response {
-        tracing::debug!(status = self.status.as_u16(), error = self.message, "request failed");
-        (self.status, Json(ErrorBody { message: &self.message })).into_response()
+        tracing::debug!(
+            status = self.status.as_u16(),
+            error = self.message,
+            "request failed"
+        );
+        (
+            self.status,
+            Json(ErrorBody {
+                message: &self.message,
+            }),
+        )
+            .into_response()
     }
 }
 

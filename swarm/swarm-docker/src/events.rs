@@ -20,11 +20,16 @@ use crate::extract::Params;
 use crate::filters::Filters;
 
 /// `docker events`.
-pub(crate) async fn events(State(log): State<Arc<EventLog>>, params: Params) -> Result<Response, ApiError> {
+pub(crate) async fn events(
+    State(log): State<Arc<EventLog>>,
+    params: Params,
+) -> Result<Response, ApiError> {
     let filters = params.filters(&filter_keys())?;
     let (since, until) = (params.time("since")?, params.time("until")?);
     let mut subscription = log.subscribe(filters, until);
-    subscription.history.retain(|event| since.is_some_and(|since| event.timestamp() >= since));
+    subscription
+        .history
+        .retain(|event| since.is_some_and(|since| event.timestamp() >= since));
     let lines = Body::from_stream(json_lines(subscription));
     Ok(([(header::CONTENT_TYPE, "application/json")], lines).into_response())
 }
@@ -47,12 +52,20 @@ impl EventLog {
     /// Starts a task that converts changes into events. It ends with the channel, or when the log is dropped.
     pub(crate) fn start(changes: broadcast::Receiver<Change>) -> Arc<Self> {
         let mut wakeups = changes.resubscribe();
-        let history = Mutex::new(History { changes, events: VecDeque::new() });
-        let log = Arc::new(Self { history, new_events: broadcast::channel(HISTORY_LEN).0 });
+        let history = Mutex::new(History {
+            changes,
+            events: VecDeque::new(),
+        });
+        let log = Arc::new(Self {
+            history,
+            new_events: broadcast::channel(HISTORY_LEN).0,
+        });
         let weak_log = Arc::downgrade(&log);
         tokio::spawn(async move {
             while !matches!(wakeups.recv().await, Err(RecvError::Closed)) {
-                let Some(log) = weak_log.upgrade() else { return };
+                let Some(log) = weak_log.upgrade() else {
+                    return;
+                };
                 drop(log.update());
             }
         });
@@ -73,7 +86,9 @@ impl EventLog {
                 Err(TryRecvError::Lagged(_)) => continue, // clients may miss events, as in Docker
                 Err(TryRecvError::Empty | TryRecvError::Closed) => return history,
             };
-            let Some(event) = Event::from_change(&change, clock::now()).map(Arc::new) else { continue };
+            let Some(event) = Event::from_change(&change, clock::now()).map(Arc::new) else {
+                continue;
+            };
             history.events.push_back(Arc::clone(&event));
             if history.events.len() > HISTORY_LEN {
                 history.events.pop_front();
@@ -86,7 +101,12 @@ impl EventLog {
     fn subscribe(&self, filters: Filters, until: Option<Timestamp>) -> Subscription {
         let history = self.update();
         let new_events = self.new_events.subscribe();
-        Subscription { history: history.events.clone(), new_events, filters, until }
+        Subscription {
+            history: history.events.clone(),
+            new_events,
+            filters,
+            until,
+        }
     }
 }
 
@@ -128,7 +148,10 @@ impl Event {
         Some(Self {
             kind: change.kind.as_str(),
             action: change.event.as_str(),
-            actor: Actor { id: change.id.clone(), attributes },
+            actor: Actor {
+                id: change.id.clone(),
+                attributes,
+            },
             scope: "swarm",
             time: now.as_nanos().div_euclid(1_000_000_000),
             time_nano: now.as_nanos(),
@@ -144,7 +167,9 @@ impl Event {
             && filters.exact("event", self.action)
             && filters.exact("scope", self.scope)
             && OBJECT_KINDS.iter().all(|kind| {
-                filters.any_value(kind, |name_or_id| self.kind == *kind && self.actor.is(name_or_id))
+                filters.any_value(kind, |name_or_id| {
+                    self.kind == *kind && self.actor.is(name_or_id)
+                })
             })
     }
 }
@@ -153,7 +178,10 @@ impl Actor {
     /// Whether its id or name begins with this text, as in Docker.
     fn is(&self, name_or_id: &str) -> bool {
         self.id.starts_with(name_or_id)
-            || self.attributes.get("name").is_some_and(|name| name.starts_with(name_or_id))
+            || self
+                .attributes
+                .get("name")
+                .is_some_and(|name| name.starts_with(name_or_id))
     }
 }
 
@@ -198,7 +226,9 @@ impl Subscription {
                 None => self.new_events.recv().await,
                 Some(until) => {
                     let remaining = until.since(clock::now());
-                    tokio::time::timeout(remaining, self.new_events.recv()).await.ok()?
+                    tokio::time::timeout(remaining, self.new_events.recv())
+                        .await
+                        .ok()?
                 }
             };
             match received {
@@ -241,7 +271,13 @@ mod tests {
 
     fn change(kind: ObjectKind, name: &str) -> Change {
         let details = vec![("state".to_owned(), "ready".to_owned(), "down".to_owned())];
-        Change { kind, id: "1".repeat(25), name: name.to_owned(), event: ChangeEvent::Updated, details }
+        Change {
+            kind,
+            id: "1".repeat(25),
+            name: name.to_owned(),
+            event: ChangeEvent::Updated,
+            details,
+        }
     }
 
     fn filters(json: &str) -> Filters {
@@ -250,8 +286,11 @@ mod tests {
 
     #[test]
     fn an_event_has_the_old_and_the_new_values() {
-        let event =
-            Event::from_change(&change(ObjectKind::Node, "n1"), Timestamp::from_millis(1500)).unwrap();
+        let event = Event::from_change(
+            &change(ObjectKind::Node, "n1"),
+            Timestamp::from_millis(1500),
+        )
+        .unwrap();
         let json = serde_json::to_value(&event).unwrap();
         assert_eq!(
             json,
@@ -260,20 +299,29 @@ mod tests {
                 "Actor": {"ID": "1".repeat(25), "Attributes": {"name": "n1", "state.new": "down", "state.old": "ready"}},
             })
         );
-        assert!(Event::from_change(&change(ObjectKind::Task, "web.1"), Timestamp::default()).is_none());
+        assert!(
+            Event::from_change(&change(ObjectKind::Task, "web.1"), Timestamp::default()).is_none()
+        );
     }
 
     #[test]
     fn events_are_filtered() {
-        let event = Event::from_change(&change(ObjectKind::Node, "n1"), Timestamp::default()).unwrap();
-        for matching in
-            [r#"{"type":["node"]}"#, r#"{"node":["n1"]}"#, r#"{"event":["update","create"]}"#, "{}"]
-        {
+        let event =
+            Event::from_change(&change(ObjectKind::Node, "n1"), Timestamp::default()).unwrap();
+        for matching in [
+            r#"{"type":["node"]}"#,
+            r#"{"node":["n1"]}"#,
+            r#"{"event":["update","create"]}"#,
+            "{}",
+        ] {
             assert!(event.matches(&filters(matching)), "{matching}");
         }
-        for other in
-            [r#"{"type":["network"]}"#, r#"{"node":["n2"]}"#, r#"{"network":["n1"]}"#, r#"{"label":["a"]}"#]
-        {
+        for other in [
+            r#"{"type":["network"]}"#,
+            r#"{"node":["n2"]}"#,
+            r#"{"network":["n1"]}"#,
+            r#"{"label":["a"]}"#,
+        ] {
             assert!(!event.matches(&filters(other)), "{other}");
         }
     }
@@ -285,10 +333,16 @@ mod tests {
         sender.send(change(ObjectKind::Network, "one")).unwrap();
         let until = clock::now().plus(std::time::Duration::from_millis(200));
         let subscription = event_log.subscribe(filters("{}"), Some(until));
-        assert_eq!(subscription.history.len(), 1, "although the task of the log has not run yet");
+        assert_eq!(
+            subscription.history.len(),
+            1,
+            "although the task of the log has not run yet"
+        );
         sender.send(change(ObjectKind::Network, "two")).unwrap();
         let lines: Vec<Bytes> = json_lines(subscription).map(Result::unwrap).collect().await;
-        let [one, two] = &lines[..] else { panic!("{lines:?}") };
+        let [one, two] = &lines[..] else {
+            panic!("{lines:?}")
+        };
         let (one, two) = (str::from_utf8(one).unwrap(), str::from_utf8(two).unwrap());
         assert!(one.contains("one") && two.contains("two") && two.ends_with("}\n"));
     }

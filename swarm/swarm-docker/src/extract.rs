@@ -46,7 +46,9 @@ impl Params {
     pub(crate) fn version(&self, kind: &str) -> Result<u64, ApiError> {
         let text = self.text("version");
         let version = text.parse();
-        version.map_err(|_| ApiError::bad_request(format!("invalid {kind} version '{}'", truncated(text))))
+        version.map_err(|_| {
+            ApiError::bad_request(format!("invalid {kind} version '{}'", truncated(text)))
+        })
     }
 
     /// Parses the filters. Other keys than `known` are errors.
@@ -74,14 +76,21 @@ impl<S: Send + Sync, T: DeserializeOwned> FromRequest<S> for Body<T> {
 
     async fn from_request(request: Request, _: &S) -> Result<Self, ApiError> {
         let (parts, body) = request.into_parts();
-        let bytes = axum::body::to_bytes(body, BODY_LIMIT)
-            .await
-            .map_err(|_| ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, "http: request body too large"))?;
+        let bytes = axum::body::to_bytes(body, BODY_LIMIT).await.map_err(|_| {
+            ApiError::new(
+                StatusCode::PAYLOAD_TOO_LARGE,
+                "http: request body too large",
+            )
+        })?;
         if bytes.is_empty() {
-            return Err(ApiError::bad_request("invalid JSON: got EOF while reading request body"));
+            return Err(ApiError::bad_request(
+                "invalid JSON: got EOF while reading request body",
+            ));
         }
         let content_type = parts.headers.get(header::CONTENT_TYPE);
-        let content_type = content_type.and_then(|value| value.to_str().ok()).unwrap_or_default();
+        let content_type = content_type
+            .and_then(|value| value.to_str().ok())
+            .unwrap_or_default();
         if content_type.split(';').next().map(str::trim) != Some("application/json") {
             return Err(ApiError::bad_request(format!(
                 "unsupported Content-Type header ({content_type}): must be 'application/json'"

@@ -21,12 +21,17 @@ impl Filters {
         let mut filters = BTreeMap::new();
         for (key, values) in parsed {
             if !known.contains(&key.as_str()) {
-                return Err(ApiError::bad_request(format!("invalid filter '{}'", truncated(&key))));
+                return Err(ApiError::bad_request(format!(
+                    "invalid filter '{}'",
+                    truncated(&key)
+                )));
             }
             let values: BTreeSet<String> = match values {
-                Some(Values::Set(set)) => {
-                    set.into_iter().filter(|(_, selected)| *selected).map(|(value, _)| value).collect()
-                }
+                Some(Values::Set(set)) => set
+                    .into_iter()
+                    .filter(|(_, selected)| *selected)
+                    .map(|(value, _)| value)
+                    .collect(),
                 Some(Values::List(list)) => list.into_iter().collect(),
                 None => BTreeSet::new(),
             };
@@ -44,7 +49,9 @@ impl Filters {
 
     /// Whether the key is absent, or one of its values matches.
     pub(crate) fn any_value(&self, key: &str, matches: impl Fn(&str) -> bool) -> bool {
-        self.0.get(key).is_none_or(|values| values.iter().any(|value| matches(value)))
+        self.0
+            .get(key)
+            .is_none_or(|values| values.iter().any(|value| matches(value)))
     }
 
     /// Whether the key is absent, or one of its values equals the text.
@@ -60,7 +67,9 @@ impl Filters {
     /// Whether the key is absent, or the text contains one of its values. `^` and `$` match the start and the end of the text.
     pub(crate) fn substring(&self, key: &str, text: &str) -> bool {
         self.any_value(key, |value| {
-            let (value, at_start) = value.strip_prefix('^').map_or((value, false), |rest| (rest, true));
+            let (value, at_start) = value
+                .strip_prefix('^')
+                .map_or((value, false), |rest| (rest, true));
             match (at_start, value.strip_suffix('$')) {
                 (true, Some(whole)) => text == whole,
                 (true, None) => text.starts_with(value),
@@ -133,14 +142,21 @@ mod tests {
         let filters = parse(r#"{"name":{"web":true,"off":false}}"#);
         assert_eq!(filters, parse(r#"{"name":["web"]}"#));
         assert!(filters.prefix("name", "web2") && !filters.exact("name", "web2"));
-        assert!(filters.exact("id", "anything"), "an absent key matches everything");
+        assert!(
+            filters.exact("id", "anything"),
+            "an absent key matches everything"
+        );
     }
 
     #[test]
     fn unknown_keys_and_malformed_filters_are_errors() {
         for text in [r#"{"colour":{"red":true}}"#, "{", r#"{"name":"web"}"#, "[]"] {
             let error = Filters::parse(text, &["name"]).unwrap_err();
-            assert!(error.message.starts_with("invalid filter"), "{}", error.message);
+            assert!(
+                error.message.starts_with("invalid filter"),
+                "{}",
+                error.message
+            );
             assert_eq!(error.status, 400);
         }
         assert_eq!(Filters::parse("", &[]), Ok(Filters::default()));
@@ -149,7 +165,10 @@ mod tests {
 
     #[test]
     fn all_labels_must_match() {
-        let labels = BTreeMap::from([("a".to_owned(), "1".to_owned()), ("b".to_owned(), String::new())]);
+        let labels = BTreeMap::from([
+            ("a".to_owned(), "1".to_owned()),
+            ("b".to_owned(), String::new()),
+        ]);
         assert!(parse(r#"{"label":{"a=1":true,"b":true}}"#).labels("label", &labels));
         assert!(!parse(r#"{"label":{"a=1":true,"c":true}}"#).labels("label", &labels));
         assert!(!parse(r#"{"label":{"a=2":true}}"#).labels("label", &labels));
@@ -157,9 +176,13 @@ mod tests {
 
     #[test]
     fn substrings_can_be_anchored() {
-        for (value, matches) in
-            [("ell", true), ("^hello", true), ("^helloNet$", true), ("^ell", false), ("hello$", false)]
-        {
+        for (value, matches) in [
+            ("ell", true),
+            ("^hello", true),
+            ("^helloNet$", true),
+            ("^ell", false),
+            ("hello$", false),
+        ] {
             let filters = parse(&serde_json::json!({"name": [value]}).to_string());
             assert_eq!(filters.substring("name", "helloNet"), matches, "{value}");
         }
@@ -168,8 +191,14 @@ mod tests {
     #[test]
     fn booleans_have_one_value() {
         assert_eq!(parse("{}").boolean("dangling"), Ok(None));
-        assert_eq!(parse(r#"{"dangling":["true"]}"#).boolean("dangling"), Ok(Some(true)));
-        for invalid in [r#"{"dangling":["true","false"]}"#, r#"{"dangling":["maybe"]}"#] {
+        assert_eq!(
+            parse(r#"{"dangling":["true"]}"#).boolean("dangling"),
+            Ok(Some(true))
+        );
+        for invalid in [
+            r#"{"dangling":["true","false"]}"#,
+            r#"{"dangling":["maybe"]}"#,
+        ] {
             assert!(parse(invalid).boolean("dangling").is_err(), "{invalid}");
         }
     }

@@ -22,7 +22,10 @@ pub(crate) async fn explain(
 ) -> Result<Json<ExplanationView>, ApiError> {
     let text = params.text("address");
     let addr: IpAddr = text.parse().map_err(|_| {
-        ApiError::bad_request(format!("invalid address '{}': use one such as 10.0.1.5", truncated(text)))
+        ApiError::bad_request(format!(
+            "invalid address '{}': use one such as 10.0.1.5",
+            truncated(text)
+        ))
     })?;
     Ok(Json(app.read(|state| ExplanationView::new(state, addr))?))
 }

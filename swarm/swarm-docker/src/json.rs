@@ -18,7 +18,9 @@ fn restore_case(value: &mut Value) {
     match value {
         Value::Object(fields) => {
             for (name, mut value) in std::mem::take(fields) {
-                let name = FIELDS.get(&name.to_ascii_lowercase()).map_or(name, |known| (*known).to_owned());
+                let name = FIELDS
+                    .get(&name.to_ascii_lowercase())
+                    .map_or(name, |known| (*known).to_owned());
                 if !USER_MAPS.contains(&name.as_str()) {
                     restore_case(&mut value);
                 }
@@ -31,11 +33,21 @@ fn restore_case(value: &mut Value) {
 }
 
 /// The documented names by their names in lower case.
-static FIELDS: LazyLock<BTreeMap<String, &str>> =
-    LazyLock::new(|| NAMES.split_whitespace().map(|name| (name.to_ascii_lowercase(), name)).collect());
+static FIELDS: LazyLock<BTreeMap<String, &str>> = LazyLock::new(|| {
+    NAMES
+        .split_whitespace()
+        .map(|name| (name.to_ascii_lowercase(), name))
+        .collect()
+});
 
 /// Fields that are maps, with keys from the user.
-const USER_MAPS: [&str; 5] = ["AuxiliaryAddresses", "DriverOpts", "Labels", "Options", "Sysctls"];
+const USER_MAPS: [&str; 5] = [
+    "AuxiliaryAddresses",
+    "DriverOpts",
+    "Labels",
+    "Options",
+    "Sysctls",
+];
 
 /// The fields of all request bodies.
 const NAMES: &str = "
@@ -75,11 +87,9 @@ mod tests {
 
     #[test]
     fn keys_of_maps_keep_their_case() {
-        let mut value =
-            json!({"LABELS": {"name": "a", "Mode": "b"}, "ipam": {"options": {"driver": "x"}}, "New": 1});
+        let mut value = json!({"LABELS": {"name": "a", "Mode": "b"}, "ipam": {"options": {"driver": "x"}}, "New": 1});
         restore_case(&mut value);
-        let expected =
-            json!({"Labels": {"name": "a", "Mode": "b"}, "IPAM": {"Options": {"driver": "x"}}, "New": 1});
+        let expected = json!({"Labels": {"name": "a", "Mode": "b"}, "IPAM": {"Options": {"driver": "x"}}, "New": 1});
         assert_eq!(value, expected);
     }
 
@@ -91,10 +101,15 @@ mod tests {
             include_str!("../tests/transcripts/net_create_helloNew.json"),
         ] {
             let transcript: Value = serde_json::from_str(transcript).unwrap();
-            let bodies = transcript["exchanges"].as_array().unwrap().iter().map(|e| &e["request"]["body"]);
+            let bodies = transcript["exchanges"]
+                .as_array()
+                .unwrap()
+                .iter()
+                .map(|e| &e["request"]["body"]);
             let mut compared = 0;
             for body in bodies.filter(|body| body.is_object()) {
-                let mut read: Value = serde_json::from_str(&body.to_string().to_lowercase()).unwrap();
+                let mut read: Value =
+                    serde_json::from_str(&body.to_string().to_lowercase()).unwrap();
                 restore_case(&mut read);
                 assert_eq!(names(&read), names(body));
                 compared += 1;
@@ -106,9 +121,10 @@ mod tests {
     /// The names of all fields at all levels.
     fn names(value: &Value) -> Vec<&str> {
         match value {
-            Value::Object(fields) => {
-                fields.iter().flat_map(|(name, value)| [vec![name.as_str()], names(value)].concat()).collect()
-            }
+            Value::Object(fields) => fields
+                .iter()
+                .flat_map(|(name, value)| [vec![name.as_str()], names(value)].concat())
+                .collect(),
             Value::Array(items) => items.iter().flat_map(names).collect(),
             Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => Vec::new(),
         }

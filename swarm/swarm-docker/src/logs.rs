@@ -35,9 +35,15 @@ pub(crate) async fn service_logs(
         Ok((service.id, has_terminal(&service.spec.task_template), tasks))
     })?;
     let options = options(&params)?;
-    let lines =
-        if options.follow { follow(&app, service, options) } else { app.node.logs(tasks, options).await? };
-    Ok(respond(lines, LogFormat::new(&params, service, has_terminal)))
+    let lines = if options.follow {
+        follow(&app, service, options)
+    } else {
+        app.node.logs(tasks, options).await?
+    };
+    Ok(respond(
+        lines,
+        LogFormat::new(&params, service, has_terminal),
+    ))
 }
 
 /// `docker service logs TASK`.
@@ -48,7 +54,10 @@ pub(crate) async fn task_logs(
 ) -> Result<Response, ApiError> {
     let task = app.find(|state| state.find_task(&term).cloned())?;
     let lines = app.node.logs(vec![task.id], options(&params)?).await?;
-    Ok(respond(lines, LogFormat::new(&params, task.service_id, has_terminal(&task.spec))))
+    Ok(respond(
+        lines,
+        LogFormat::new(&params, task.service_id, has_terminal(&task.spec)),
+    ))
 }
 
 /// The output of all tasks of a service, also of those that start later. Ends when the service is removed.
@@ -56,17 +65,31 @@ fn follow(app: &AppState, service: ServiceId, mut options: LogOptions) -> mpsc::
     let (sender, receiver) = mpsc::channel(256);
     let node = app.node.clone();
     tokio::spawn(async move {
-        let (mut changes, mut known, mut streams) = (node.changes(), BTreeSet::new(), JoinSet::new());
-        while node.read(|state| state.service(service).is_some()).unwrap_or(false) {
+        let (mut changes, mut known, mut streams) =
+            (node.changes(), BTreeSet::new(), JoinSet::new());
+        while node
+            .read(|state| state.service(service).is_some())
+            .unwrap_or(false)
+        {
             let new = node.read(|state| {
-                let with_output =
-                    state.tasks_of(service).filter(|task| task.status.state >= TaskState::Running);
-                with_output.map(|task| task.id).filter(|task| known.insert(*task)).collect::<Vec<_>>()
+                let with_output = state
+                    .tasks_of(service)
+                    .filter(|task| task.status.state >= TaskState::Running);
+                with_output
+                    .map(|task| task.id)
+                    .filter(|task| known.insert(*task))
+                    .collect::<Vec<_>>()
             });
             let Ok(new) = new else { return };
-            let read_until = if options.tail == Some(0) { clock::now_ns() } else { options.since_ns };
+            let read_until = if options.tail == Some(0) {
+                clock::now_ns()
+            } else {
+                options.since_ns
+            };
             for task in new {
-                let Ok(lines) = node.logs(vec![task], options).await else { return };
+                let Ok(lines) = node.logs(vec![task], options).await else {
+                    return;
+                };
                 streams.spawn(forward(task, lines, sender.clone(), read_until));
             }
             options.tail = None; // applies to earlier output only
@@ -109,17 +132,25 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 fn respond(lines: mpsc::Receiver<TaskLine>, format: LogFormat) -> Response {
     let content_type = if format.multiplexed { MULTIPLEXED } else { RAW };
-    ([(header::CONTENT_TYPE, content_type)], Body::from_stream(frames(lines, format))).into_response()
+    (
+        [(header::CONTENT_TYPE, content_type)],
+        Body::from_stream(frames(lines, format)),
+    )
+        .into_response()
 }
 
 fn has_terminal(spec: &TaskSpec) -> bool {
-    spec.container_spec.as_ref().is_some_and(|container| container.tty)
+    spec.container_spec
+        .as_ref()
+        .is_some_and(|container| container.tty)
 }
 
 fn options(params: &Params) -> Result<LogOptions, ApiError> {
     let (stdout, stderr) = (params.flag("stdout"), params.flag("stderr"));
     if !stdout && !stderr {
-        return Err(ApiError::bad_request("Bad parameters: you must choose at least one stream"));
+        return Err(ApiError::bad_request(
+            "Bad parameters: you must choose at least one stream",
+        ));
     }
     let since_ns = match params.text("since") {
         "" => 0,
@@ -131,7 +162,13 @@ fn options(params: &Params) -> Result<LogOptions, ApiError> {
         }
     };
     let tail = params.text("tail").parse().ok(); // as in Docker, any other text means all lines
-    Ok(LogOptions { follow: params.flag("follow"), tail, since_ns, stdout, stderr })
+    Ok(LogOptions {
+        follow: params.flag("follow"),
+        tail,
+        since_ns,
+        stdout,
+        stderr,
+    })
 }
 
 /// Format of the lines in the answer.
@@ -147,7 +184,12 @@ struct LogFormat {
 impl LogFormat {
     fn new(params: &Params, service: ServiceId, has_terminal: bool) -> Self {
         let [details, timestamps] = ["details", "timestamps"].map(|name| params.flag(name));
-        Self { details, timestamps, multiplexed: !has_terminal, service }
+        Self {
+            details,
+            timestamps,
+            multiplexed: !has_terminal,
+            service,
+        }
     }
 }
 
@@ -210,7 +252,12 @@ mod tests {
 
     fn format(details: bool, timestamps: bool) -> LogFormat {
         let service = "trsijjxxivbaus0h3gu8k5l1r".parse().unwrap();
-        LogFormat { details, timestamps, multiplexed: true, service }
+        LogFormat {
+            details,
+            timestamps,
+            multiplexed: true,
+            service,
+        }
     }
 
     #[test]
@@ -218,9 +265,12 @@ mod tests {
         let transcript = include_str!("../tests/transcripts/service_logs.json");
         let transcript: serde_json::Value = serde_json::from_str(transcript).unwrap();
         let exchanges = transcript["exchanges"].as_array().unwrap();
-        let body =
-            exchanges.iter().find_map(|exchange| exchange["response"]["body"]["_base64"].as_str()).unwrap();
-        let recorded = base64::Engine::decode(&base64::engine::general_purpose::STANDARD, body).unwrap();
+        let body = exchanges
+            .iter()
+            .find_map(|exchange| exchange["response"]["body"]["_base64"].as_str())
+            .unwrap();
+        let recorded =
+            base64::Engine::decode(&base64::engine::general_purpose::STANDARD, body).unwrap();
         assert_eq!(frame(&line(Stream::Stderr), &format(true, false)), recorded);
     }
 
@@ -233,12 +283,21 @@ mod tests {
             framed.len() - 8
         );
         let text = String::from_utf8(framed[8..].to_vec()).unwrap();
-        assert!(text.starts_with("2026-11-22T03:07:05.221022526Z com.docker.swarm.node.id=vdwu"), "{text}");
+        assert!(
+            text.starts_with("2026-11-22T03:07:05.221022526Z com.docker.swarm.node.id=vdwu"),
+            "{text}"
+        );
     }
 
     #[test]
     fn output_of_a_terminal_has_no_header() {
-        let raw = frame(&line(Stream::Stdout), &LogFormat { multiplexed: false, ..format(false, false) });
+        let raw = frame(
+            &line(Stream::Stdout),
+            &LogFormat {
+                multiplexed: false,
+                ..format(false, false)
+            },
+        );
         assert_eq!(raw, line(Stream::Stdout).line);
     }
 }

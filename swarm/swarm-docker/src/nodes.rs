@@ -45,7 +45,8 @@ pub(crate) async fn inspect(
     let health = app.node.managers();
     let id = find(&app, &term)?;
     let view = app.read(|state| state.node(id).map(|node| NodeView::new(node, &health)))?;
-    view.map(Json).ok_or_else(|| ApiError::not_found(format!("node {term} not found")))
+    view.map(Json)
+        .ok_or_else(|| ApiError::not_found(format!("node {term} not found")))
 }
 
 /// `docker node update`, `promote`, `demote`.
@@ -57,13 +58,20 @@ pub(crate) async fn update(
 ) -> Result<StatusCode, ApiError> {
     let version = params.version("node")?;
     let id = find(&app, &term)?;
-    let is_manager =
-        app.read(|state| state.node(id).is_some_and(|node| node.spec.role == NodeRole::Manager))?;
-    if is_manager && spec.role == NodeRole::Worker && !has_majority_without(&app.node.managers(), id) {
+    let is_manager = app.read(|state| {
+        state
+            .node(id)
+            .is_some_and(|node| node.spec.role == NodeRole::Manager)
+    })?;
+    if is_manager
+        && spec.role == NodeRole::Worker
+        && !has_majority_without(&app.node.managers(), id)
+    {
         let text = "can't remove member from the raft: this would result in a loss of quorum";
         return Err(RequestError::rpc(RequestErrorKind::FailedPrecondition, text).into());
     }
-    app.propose(Action::UpdateNode { id, version, spec }).await?;
+    app.propose(Action::UpdateNode { id, version, spec })
+        .await?;
     Ok(StatusCode::OK)
 }
 
@@ -74,14 +82,21 @@ pub(crate) async fn remove(
     params: Params,
 ) -> Result<StatusCode, ApiError> {
     let id = find(&app, &term)?;
-    app.propose(Action::RemoveNode { id, force: params.flag("force") }).await?;
+    app.propose(Action::RemoveNode {
+        id,
+        force: params.flag("force"),
+    })
+    .await?;
     Ok(StatusCode::OK)
 }
 
 /// Whether the other managers can work without this node. True for the last manager, for which the state has another error.
 fn has_majority_without(managers: &BTreeMap<NodeId, ManagerHealth>, id: NodeId) -> bool {
     let others = managers.iter().filter(|(other, _)| **other != id);
-    let reachable = others.clone().filter(|(_, health)| health.reachable).count();
+    let reachable = others
+        .clone()
+        .filter(|(_, health)| health.reachable)
+        .count();
     !managers.contains_key(&id) || managers.len() == 1 || reachable > others.count() / 2
 }
 
@@ -110,11 +125,20 @@ mod tests {
             ("01110", true),
         ] {
             let managers = reachable.bytes().zip(0..).map(|(digit, number)| {
-                (NodeId::from_random([number; 16]), ManagerHealth { leader: false, reachable: digit == b'1' })
+                (
+                    NodeId::from_random([number; 16]),
+                    ManagerHealth {
+                        leader: false,
+                        reachable: digit == b'1',
+                    },
+                )
             });
             let result = has_majority_without(&managers.collect(), NodeId::from_random([0; 16]));
             assert_eq!(result, first_can_leave, "{reachable}");
         }
-        assert!(has_majority_without(&BTreeMap::new(), NodeId::from_random([0; 16])), "a worker");
+        assert!(
+            has_majority_without(&BTreeMap::new(), NodeId::from_random([0; 16])),
+            "a worker"
+        );
     }
 }

@@ -79,7 +79,10 @@ fn network_routes() -> Router<AppState> {
         .route("/networks", get(networks::list))
         .route("/networks/create", post(networks::create))
         .route("/networks/prune", post(networks::prune))
-        .route("/networks/{id}", get(networks::inspect).delete(networks::remove))
+        .route(
+            "/networks/{id}",
+            get(networks::inspect).delete(networks::remove),
+        )
         .route("/networks/{id}/connect", post(networks::connect))
         .route("/networks/{id}/disconnect", post(networks::disconnect))
         .route("/networks/{id}/grow", post(networks::grow)) // extension
@@ -92,7 +95,10 @@ fn service_routes() -> Router<AppState> {
     Router::new()
         .route("/services", get(services::list))
         .route("/services/create", post(services::create))
-        .route("/services/{id}", get(services::inspect).delete(services::remove))
+        .route(
+            "/services/{id}",
+            get(services::inspect).delete(services::remove),
+        )
         .route("/services/{id}/update", post(services::update))
         .route("/services/{id}/logs", get(logs::service_logs))
         .route("/tasks", get(tasks::list))
@@ -103,10 +109,16 @@ fn service_routes() -> Router<AppState> {
 fn secret_routes() -> Router<AppState> {
     Router::new()
         .route("/secrets", get(secrets::list))
-        .route("/secrets/{id}", get(secrets::inspect).delete(secrets::remove))
+        .route(
+            "/secrets/{id}",
+            get(secrets::inspect).delete(secrets::remove),
+        )
         .route("/secrets/{id}/update", post(secrets::update))
         .route("/configs", get(configs::list))
-        .route("/configs/{id}", get(configs::inspect).delete(configs::remove))
+        .route(
+            "/configs/{id}",
+            get(configs::inspect).delete(configs::remove),
+        )
         .route("/configs/{id}/update", post(configs::update))
 }
 

@@ -35,7 +35,9 @@ pub(crate) async fn inspect(
     State(app): State<AppState>,
     Path(term): Path<String>,
 ) -> Result<Json<SecretView>, ApiError> {
-    Ok(Json(app.find(|state| state.find_secret(&term).map(SecretView::new))?))
+    Ok(Json(app.find(|state| {
+        state.find_secret(&term).map(SecretView::new)
+    })?))
 }
 
 /// `docker secret create`.
@@ -61,7 +63,12 @@ pub(crate) async fn update(
         let text = "rpc error: code = InvalidArgument desc = only updates to Labels are allowed";
         return Err(ApiError::bad_request(text));
     }
-    app.propose(Action::UpdateSecret { id: secret.id, version, labels: spec.labels }).await?;
+    app.propose(Action::UpdateSecret {
+        id: secret.id,
+        version,
+        labels: spec.labels,
+    })
+    .await?;
     Ok(StatusCode::OK)
 }
 

@@ -21,7 +21,10 @@ pub(crate) async fn list(
     params: Params,
 ) -> Result<Json<Vec<ServiceView>>, ApiError> {
     let filters = params.filters(&["id", "label", "mode", "name", "runtime"])?;
-    filters.check_values("mode", &["replicated", "global", "replicated-job", "global-job"])?;
+    filters.check_values(
+        "mode",
+        &["replicated", "global", "replicated-job", "global-job"],
+    )?;
     let with_status = params.flag("status");
     let services = app.read(|state| {
         let matching = state.services().values().filter(|service| {
@@ -33,7 +36,11 @@ pub(crate) async fn list(
         });
         let views = matching.map(|service| {
             let view = ServiceView::new(service);
-            if with_status { view.with_status(state, service) } else { view }
+            if with_status {
+                view.with_status(state, service)
+            } else {
+                view
+            }
         });
         views.collect()
     })?;
@@ -47,7 +54,11 @@ pub(crate) async fn inspect(
     params: Params,
 ) -> Result<Json<ServiceView>, ApiError> {
     let view = app.find(|state| state.find_service(&term).map(ServiceView::new))?;
-    Ok(Json(if params.flag("insertDefaults") { view.with_defaults() } else { view }))
+    Ok(Json(if params.flag("insertDefaults") {
+        view.with_defaults()
+    } else {
+        view
+    }))
 }
 
 /// `docker service create`.
@@ -64,7 +75,10 @@ pub(crate) async fn create(
     let reply = app.propose(Action::CreateService { id, spec }).await?;
     Ok((
         StatusCode::CREATED,
-        Json(CreateResponse { warnings: warnings(reply, rejection), ..CreateResponse::new(&id) }),
+        Json(CreateResponse {
+            warnings: warnings(reply, rejection),
+            ..CreateResponse::new(&id)
+        }),
     ))
 }
 
@@ -87,8 +101,17 @@ pub(crate) async fn update(
     let id = app.find(|state| Ok(state.find_service(&term)?.id))?;
     let spec = Box::new(normalise(&app, spec)?);
     let rejection = rejection_warning(&app, &spec).filter(|_| !rollback);
-    let reply = app.propose(Action::UpdateService { id, version, spec, rollback }).await?;
-    Ok(Json(UpdateResponse { warnings: warnings(reply, rejection) }))
+    let reply = app
+        .propose(Action::UpdateService {
+            id,
+            version,
+            spec,
+            rollback,
+        })
+        .await?;
+    Ok(Json(UpdateResponse {
+        warnings: warnings(reply, rejection),
+    }))
 }
 
 /// `docker service rm`.
@@ -104,7 +127,9 @@ pub(crate) async fn remove(
 /// Why nodes will reject the tasks of a service.
 fn rejection_warning(app: &AppState, spec: &ServiceSpec) -> Option<String> {
     if let Some(reason) = unsupported_option(&spec.task_template) {
-        return Some(format!("no node can run this service. Each will answer: {reason}"));
+        return Some(format!(
+            "no node can run this service. Each will answer: {reason}"
+        ));
     }
     let image = &spec.task_template.container_spec.as_ref()?.image;
     (!app.node.knows_image(image)).then(|| {
@@ -127,7 +152,12 @@ fn warnings(reply: Reply, rejection: Option<String>) -> Option<Vec<String>> {
 fn normalise(app: &AppState, spec: ServiceSpec) -> Result<ServiceSpec, ApiError> {
     let mut spec = without_fixed_values(spec);
     check_service(&spec)?;
-    for network in spec.task_template.networks.iter_mut().chain(&mut spec.networks) {
+    for network in spec
+        .task_template
+        .networks
+        .iter_mut()
+        .chain(&mut spec.networks)
+    {
         network.target = networks::service_network(app, &network.target)?;
     }
     Ok(spec)
@@ -145,7 +175,10 @@ pub(crate) struct CreateResponse {
 
 impl CreateResponse {
     pub(crate) fn new(id: &impl ToString) -> Self {
-        Self { id: id.to_string(), warnings: None }
+        Self {
+            id: id.to_string(),
+            warnings: None,
+        }
     }
 }
 

@@ -24,10 +24,16 @@ pub fn listen(socket: impl AsRef<Path>) -> io::Result<UnixListener> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
         Err(error) => return Err(error),
         Ok(metadata) if !metadata.file_type().is_socket() => {
-            return Err(io::Error::new(io::ErrorKind::AlreadyExists, "the file exists and is not a socket"));
+            return Err(io::Error::new(
+                io::ErrorKind::AlreadyExists,
+                "the file exists and is not a socket",
+            ));
         }
         Ok(_) if UnixStream::connect(socket).is_ok() => {
-            return Err(io::Error::new(io::ErrorKind::AddrInUse, "another daemon listens there"));
+            return Err(io::Error::new(
+                io::ErrorKind::AddrInUse,
+                "another daemon listens there",
+            ));
         }
         Ok(_) => fs::remove_file(socket)?,
     }
@@ -50,11 +56,17 @@ mod tests {
         let listener = listen(&socket).unwrap();
         let mode = fs::metadata(&socket).unwrap().permissions().mode();
         assert_eq!(mode & 0o777, 0o660);
-        assert_eq!(listen(&socket).unwrap_err().kind(), io::ErrorKind::AddrInUse);
+        assert_eq!(
+            listen(&socket).unwrap_err().kind(),
+            io::ErrorKind::AddrInUse
+        );
         drop(listener);
         drop(listen(&socket).unwrap());
         fs::remove_file(&socket).unwrap();
         fs::write(&socket, "").unwrap();
-        assert_eq!(listen(&socket).unwrap_err().kind(), io::ErrorKind::AlreadyExists);
+        assert_eq!(
+            listen(&socket).unwrap_err().kind(),
+            io::ErrorKind::AlreadyExists
+        );
     }
 }

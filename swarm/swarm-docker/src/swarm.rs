@@ -45,7 +45,10 @@ pub(crate) async fn join(
 }
 
 /// `docker swarm leave`.
-pub(crate) async fn leave(State(app): State<AppState>, params: Params) -> Result<StatusCode, ApiError> {
+pub(crate) async fn leave(
+    State(app): State<AppState>,
+    params: Params,
+) -> Result<StatusCode, ApiError> {
     app.node.leave(params.flag("force")).await?;
     Ok(StatusCode::OK)
 }
@@ -71,7 +74,12 @@ pub(crate) async fn update(
     if params.flag("rotateManagerToken") {
         tokens.get_or_insert_with(|| cluster.tokens.clone()).manager = new_token(&cluster);
     }
-    app.propose(Action::UpdateCluster { version, spec: Box::new(spec), tokens }).await?;
+    app.propose(Action::UpdateCluster {
+        version,
+        spec: Box::new(spec),
+        tokens,
+    })
+    .await?;
     if params.flag("rotateManagerUnlockKey") {
         app.propose(Action::RotateUnlockKey {}).await?;
     }
@@ -79,9 +87,16 @@ pub(crate) async fn update(
 }
 
 /// `docker swarm unlock-key`. The key is empty if managers are not locked.
-pub(crate) async fn unlock_key(State(app): State<AppState>) -> Result<Json<UnlockKeyBody>, ApiError> {
-    let key = cluster(&app)?.unlock_key.as_ref().and_then(|key| UnlockKey::try_from(key).ok());
-    Ok(Json(UnlockKeyBody { unlock_key: key.map(|key| key.to_string()).unwrap_or_default() }))
+pub(crate) async fn unlock_key(
+    State(app): State<AppState>,
+) -> Result<Json<UnlockKeyBody>, ApiError> {
+    let key = cluster(&app)?
+        .unlock_key
+        .as_ref()
+        .and_then(|key| UnlockKey::try_from(key).ok());
+    Ok(Json(UnlockKeyBody {
+        unlock_key: key.map(|key| key.to_string()).unwrap_or_default(),
+    }))
 }
 
 /// `docker swarm unlock`.
@@ -95,7 +110,10 @@ pub(crate) async fn unlock(
 
 fn cluster(app: &AppState) -> Result<Cluster, ApiError> {
     app.read(|state| state.cluster().cloned())?.ok_or_else(|| {
-        ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "the swarm is not initialized yet; try again")
+        ApiError::new(
+            StatusCode::SERVICE_UNAVAILABLE,
+            "the swarm is not initialized yet; try again",
+        )
     })
 }
 
@@ -118,21 +136,34 @@ fn check_spec(spec: &SwarmSpec) -> Result<(), ApiError> {
             "managers keep only the newest snapshot; use `swarm-bin backup` to save earlier states",
         ));
     }
-    let external = spec.ca_config.extra.get("ExternalCAs").and_then(Value::as_array);
+    let external = spec
+        .ca_config
+        .extra
+        .get("ExternalCAs")
+        .and_then(Value::as_array);
     if external.is_some_and(|list| !list.is_empty()) {
-        return Err(ApiError::unimplemented("external certificate authorities are not supported"));
+        return Err(ApiError::unimplemented(
+            "external certificate authorities are not supported",
+        ));
     }
     Ok(())
 }
 
 fn has_pem(spec: &SwarmSpec, name: &str) -> bool {
-    spec.ca_config.extra.get(name).and_then(Value::as_str).is_some_and(|pem| !pem.is_empty())
+    spec.ca_config
+        .extra
+        .get(name)
+        .and_then(Value::as_str)
+        .is_some_and(|pem| !pem.is_empty())
 }
 
 fn check_availability(text: &str) -> Result<(), ApiError> {
     match text.parse::<Availability>() {
         Ok(_) => Ok(()),
-        Err(_) => Err(ApiError::bad_request(format!("invalid Availability: \"{}\"", truncated(text)))),
+        Err(_) => Err(ApiError::bad_request(format!(
+            "invalid Availability: \"{}\"",
+            truncated(text)
+        ))),
     }
 }
 
@@ -171,18 +202,28 @@ impl InitBody {
         let default_pools = self.default_addr_pool.iter().map(|text| {
             text.parse::<IpNet>().map_err(|_| {
                 let text = truncated(text);
-                ApiError::bad_request(format!("invalid default address pool: invalid CIDR address: {text}"))
+                ApiError::bad_request(format!(
+                    "invalid default address pool: invalid CIDR address: {text}"
+                ))
             })
         });
         Ok(InitRequest {
             default_pools: default_pools.collect::<Result<_, _>>()?,
             data_path_port: match u16::try_from(self.data_path_port) {
                 Ok(port @ (0 | 1024..=49151)) => port,
-                _ => return Err(ApiError::bad_request("Datapath port must be between 1024 and 49151")),
+                _ => {
+                    return Err(ApiError::bad_request(
+                        "Datapath port must be between 1024 and 49151",
+                    ));
+                }
             },
             subnet_size: match u8::try_from(self.subnet_size) {
                 Ok(size @ 0..=29) => size,
-                _ => return Err(ApiError::bad_request("subnet size must be between 1 and 29")),
+                _ => {
+                    return Err(ApiError::bad_request(
+                        "subnet size must be between 1 and 29",
+                    ));
+                }
             },
             listen_addr: self.listen_addr,
             advertise_addr: self.advertise_addr,
@@ -244,7 +285,10 @@ mod tests {
         let json = r#"{"ListenAddr":"0.0.0.0:2377","AdvertiseAddr":"eth1","DataPathPort":0,"DefaultAddrPool":[],
             "SubnetSize":24,"Spec":{"Labels":null,"Orchestration":{},"TaskDefaults":{}}}"#;
         let request = request(json).unwrap();
-        assert_eq!((request.advertise_addr.as_str(), request.subnet_size), ("eth1", 24));
+        assert_eq!(
+            (request.advertise_addr.as_str(), request.subnet_size),
+            ("eth1", 24)
+        );
     }
 
     #[test]
@@ -255,8 +299,14 @@ mod tests {
             (r#"{"SubnetSize":30}"#, 400),
             (r#"{"DefaultAddrPool":["10.0.0.0"]}"#, 400),
             (r#"{"Availability":"maybe"}"#, 400),
-            (r#"{"Spec":{"CAConfig":{"SigningCACert":"-----BEGIN CERTIFICATE-----"}}}"#, 501),
-            (r#"{"Spec":{"CAConfig":{"NodeCertExpiry":60000000000}}}"#, 400),
+            (
+                r#"{"Spec":{"CAConfig":{"SigningCACert":"-----BEGIN CERTIFICATE-----"}}}"#,
+                501,
+            ),
+            (
+                r#"{"Spec":{"CAConfig":{"NodeCertExpiry":60000000000}}}"#,
+                400,
+            ),
         ] {
             assert_eq!(request(json).unwrap_err().status, status, "{json}");
         }

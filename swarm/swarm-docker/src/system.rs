@@ -25,7 +25,11 @@ pub(crate) async fn ping(State(app): State<AppState>) -> Response {
 
 /// `HEAD /_ping`.
 pub(crate) async fn ping_head(State(app): State<AppState>) -> Response {
-    (ping_headers(&app.node.local_status()), [(header::CONTENT_LENGTH, "0")]).into_response()
+    (
+        ping_headers(&app.node.local_status()),
+        [(header::CONTENT_LENGTH, "0")],
+    )
+        .into_response()
 }
 
 fn ping_headers(local: &LocalStatus) -> [(&'static str, &'static str); 4] {
@@ -53,10 +57,17 @@ pub(crate) async fn version(State(app): State<AppState>) -> Json<VersionView> {
         ("MinAPIVersion", MIN_API_VERSION.to_owned()),
         ("Os", "linux".to_owned()),
     ];
-    let details = details.into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
+    let details = details
+        .into_iter()
+        .map(|(name, value)| (name.to_owned(), value))
+        .collect();
     Json(VersionView {
         platform: PlatformView { name: PLATFORM },
-        components: vec![ComponentView { name: "Engine", version: version.clone(), details }],
+        components: vec![ComponentView {
+            name: "Engine",
+            version: version.clone(),
+            details,
+        }],
         version,
         api_version: MAX_API_VERSION,
         min_api_version: MIN_API_VERSION,
@@ -88,7 +99,12 @@ pub(crate) async fn info(State(app): State<AppState>) -> Json<InfoView> {
         images: 0,
         driver: "none",
         driver_status: Vec::new(),
-        plugins: PluginsView { volume: [], network: ["overlay"], authorization: None, log: ["local"] },
+        plugins: PluginsView {
+            volume: [],
+            network: ["overlay"],
+            authorization: None,
+            log: ["local"],
+        },
         debug: false,
         system_time: clock::now(),
         logging_driver: "local",
@@ -122,19 +138,31 @@ pub(crate) async fn info(State(app): State<AppState>) -> Json<InfoView> {
 fn warnings(app: &AppState) -> Vec<String> {
     let failures = app.node.data_plane_failures();
     let mut warnings: Vec<String> = failures.iter().map(ToString::to_string).collect();
-    let root_ca =
-        app.node.read(|state| Some([former_managers_warning(state.cluster()?), rotation_warning(state)]));
+    let root_ca = app.node.read(|state| {
+        Some([
+            former_managers_warning(state.cluster()?),
+            rotation_warning(state),
+        ])
+    });
     warnings.extend(root_ca.ok().flatten().into_iter().flatten().flatten());
     warnings
 }
 
 /// A warning while nodes that are down delay the replacement of the certificate authority.
 fn rotation_warning(state: &SwarmState) -> Option<String> {
-    let cluster = state.cluster().filter(|cluster| cluster.is_rotating_root())?;
+    let cluster = state
+        .cluster()
+        .filter(|cluster| cluster.is_rotating_root())?;
     let wanted = tls_info("", &cluster.root_ca.issuer().certificate).cert_issuer_public_key;
-    let absent = state.nodes().values().filter(|node| node.status.state != NodeState::Ready);
+    let absent = state
+        .nodes()
+        .values()
+        .filter(|node| node.status.state != NodeState::Ready);
     let delaying = absent.filter(|node| {
-        node.description.tls_info.as_ref().is_none_or(|tls_info| tls_info.cert_issuer_public_key != wanted)
+        node.description
+            .tls_info
+            .as_ref()
+            .is_none_or(|tls_info| tls_info.cert_issuer_public_key != wanted)
     });
     let nodes: Vec<&str> = delaying.map(Node::display_name).collect();
     (!nodes.is_empty()).then(|| {
@@ -147,8 +175,13 @@ fn rotation_warning(state: &SwarmState) -> Option<String> {
 
 /// A warning while nodes that are not managers any more may have the key of the certificate authority.
 fn former_managers_warning(cluster: &Cluster) -> Option<String> {
-    let nodes: Vec<&str> =
-        cluster.root_ca.issuer().former_managers.iter().map(|node| node.as_str()).collect();
+    let nodes: Vec<&str> = cluster
+        .root_ca
+        .issuer()
+        .former_managers
+        .iter()
+        .map(|node| node.as_str())
+        .collect();
     (!nodes.is_empty()).then(|| {
         format!(
             "WARNING: former managers may still have the key of the swarm's certificate authority: {}. Replace it with \"docker swarm ca --rotate\"",
@@ -167,15 +200,25 @@ async fn swarm_info(app: &AppState) -> SwarmInfoView {
     }
     let from_state = app.node.read(|state| {
         let managers = state.nodes().values();
-        let managers = managers.filter_map(|node| Some((node.id, node.manager.as_ref()?.addr.clone())));
-        (state.cluster().map(ClusterView::new), state.nodes().len(), managers.collect())
+        let managers =
+            managers.filter_map(|node| Some((node.id, node.manager.as_ref()?.addr.clone())));
+        (
+            state.cluster().map(ClusterView::new),
+            state.nodes().len(),
+            managers.collect(),
+        )
     });
     // Workers do not have the state.
     let from_state = from_state.ok().filter(|_| local.error.is_empty());
     let (cluster, nodes, managers) = from_state.unwrap_or((None, 0, local.managers));
     let manager_count = if cluster.is_some() { managers.len() } else { 0 };
-    let remote_managers: Vec<_> =
-        managers.into_iter().map(|(id, addr)| RemoteManagerView { node_id: id.to_string(), addr }).collect();
+    let remote_managers: Vec<_> = managers
+        .into_iter()
+        .map(|(id, addr)| RemoteManagerView {
+            node_id: id.to_string(),
+            addr,
+        })
+        .collect();
     SwarmInfoView {
         node_id: local.node_id.map(|id| id.to_string()).unwrap_or_default(),
         node_addr: local.addr.map(|addr| addr.to_string()).unwrap_or_default(),
@@ -214,7 +257,9 @@ fn operating_system() -> (String, String) {
 }
 
 fn os_release_field<'a>(os_release: &'a str, key: &str) -> Option<&'a str> {
-    let value = os_release.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix('='));
+    let value = os_release
+        .lines()
+        .find_map(|line| line.strip_prefix(key)?.strip_prefix('='));
     value.map(|value| value.trim_matches('"'))
 }
 
@@ -231,7 +276,10 @@ fn arch() -> &'static str {
 fn host_id(seed: &str) -> String {
     let digits = sha256_hex(&[seed.as_bytes()]).to_ascii_uppercase();
     let groups = digits.as_bytes().chunks(4).take(12);
-    groups.map(String::from_utf8_lossy).collect::<Vec<_>>().join(":")
+    groups
+        .map(String::from_utf8_lossy)
+        .collect::<Vec<_>>()
+        .join(":")
 }
 
 /// The answer of `GET /version`.
@@ -357,4 +405,5 @@ fn is_zero(number: &usize) -> bool {
     *number == 0
 }
 
-const PLATFORM: &str = "swarm-docker (a swarm node in Rust behind the Docker Engine API; not Docker)";
+const PLATFORM: &str =
+    "swarm-docker (a swarm node in Rust behind the Docker Engine API; not Docker)";

@@ -19,7 +19,10 @@ pub(crate) async fn list(
 ) -> Result<Json<Vec<TaskView>>, ApiError> {
     let filter = TaskFilter::new(&app, &params)?;
     let tasks = app.read(|state| {
-        let matching = state.tasks().values().filter(|task| filter.matches(state, task));
+        let matching = state
+            .tasks()
+            .values()
+            .filter(|task| filter.matches(state, task));
         matching.map(|task| TaskView::new(state, task)).collect()
     })?;
     Ok(Json(tasks))
@@ -30,7 +33,11 @@ pub(crate) async fn inspect(
     State(app): State<AppState>,
     Path(term): Path<String>,
 ) -> Result<Json<TaskView>, ApiError> {
-    let view = app.find(|state| state.find_task(&term).map(|task| TaskView::new(state, task)))?;
+    let view = app.find(|state| {
+        state
+            .find_task(&term)
+            .map(|task| TaskView::new(state, task))
+    })?;
     Ok(Json(view))
 }
 
@@ -60,7 +67,12 @@ impl TaskFilter {
     }
 
     fn matches(&self, state: &SwarmState, task: &Task) -> bool {
-        let Self { filters, services, nodes, up_to_date } = self;
+        let Self {
+            filters,
+            services,
+            nodes,
+            up_to_date,
+        } = self;
         filters.prefix("id", task.id.as_str())
             && filters.prefix("name", &task.container_name())
             && filters.exact("desired-state", task.desired_state.as_str())
@@ -80,8 +92,16 @@ impl TaskFilter {
     }
 }
 
-const FILTER_KEYS: &[&str] =
-    &["_up-to-date", "desired-state", "id", "label", "name", "node", "runtime", "service"];
+const FILTER_KEYS: &[&str] = &[
+    "_up-to-date",
+    "desired-state",
+    "id",
+    "label",
+    "name",
+    "node",
+    "runtime",
+    "service",
+];
 
 const STATE_NAMES: &[&str] = &[
     TaskState::New.as_str(),

@@ -46,7 +46,9 @@ pub(crate) async fn container(method: Method, Path(rest): Path<String>) -> ApiEr
         None if method == Method::DELETE && !is_command => {
             ApiError::not_found(format!("No such container: {}", truncated(&rest)))
         }
-        None => ApiError::unimplemented(format!("containers are not provided here; {SERVICE_HINT}")),
+        None => {
+            ApiError::unimplemented(format!("containers are not provided here; {SERVICE_HINT}"))
+        }
     }
 }
 
@@ -82,12 +84,17 @@ pub(crate) async fn plugin(method: Method, Path(rest): Path<String>) -> ApiError
 /// continues without one after this error.
 pub(crate) async fn distribution(Path(rest): Path<String>) -> ApiError {
     let name = rest.strip_suffix("/json").unwrap_or(&rest);
-    ApiError::not_found(format!("{}: image digests are not provided here", truncated(name)))
+    ApiError::not_found(format!(
+        "{}: image digests are not provided here",
+        truncated(name)
+    ))
 }
 
 /// Other requests that need containers or images, such as `docker build`.
 pub(crate) async fn other() -> ApiError {
-    ApiError::unimplemented(format!("containers and images are not provided here; {SERVICE_HINT}"))
+    ApiError::unimplemented(format!(
+        "containers and images are not provided here; {SERVICE_HINT}"
+    ))
 }
 
 /// Unknown paths.

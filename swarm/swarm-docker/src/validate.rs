@@ -8,14 +8,21 @@ use swarm_state::{RequestError, RequestErrorKind};
 /// Checks the values of a service.
 pub(crate) fn check_service(spec: &ServiceSpec) -> Result<(), RequestError> {
     let template = &spec.task_template;
-    for resources in template.resources.iter().flat_map(|it| [&it.limits, &it.reservations]) {
+    for resources in template
+        .resources
+        .iter()
+        .flat_map(|it| [&it.limits, &it.reservations])
+    {
         resources.as_ref().map_or(Ok(()), check_resources)?;
     }
     let policy = template.restart_policy();
     check_duration("restart-delay", policy.delay)?;
     check_duration("restart-window", policy.window)?;
     if let Some(container) = &template.container_spec {
-        let values = Placeholders { service_labels: Some(&spec.labels), ..Placeholders::default() };
+        let values = Placeholders {
+            service_labels: Some(&spec.labels),
+            ..Placeholders::default()
+        };
         values.expand(&mut container.clone()).map_err(invalid)?;
     }
     if spec.mode.is_job() && spec.update_config.is_some() {
@@ -26,13 +33,21 @@ pub(crate) fn check_service(spec: &ServiceSpec) -> Result<(), RequestError> {
 }
 
 fn check_resources(resources: &ResourceLimits) -> Result<(), RequestError> {
-    let ResourceLimits { nano_cpus, memory_bytes, .. } = *resources;
+    let ResourceLimits {
+        nano_cpus,
+        memory_bytes,
+        ..
+    } = *resources;
     if nano_cpus != 0 && nano_cpus < MIN_NANO_CPUS {
         let cpus = nano_cpus as f64 / 1e9;
-        return Err(invalid(format!("invalid cpu value {cpus}: Must be at least 0.001")));
+        return Err(invalid(format!(
+            "invalid cpu value {cpus}: Must be at least 0.001"
+        )));
     }
     if memory_bytes != 0 && memory_bytes < MIN_MEMORY_BYTES {
-        return Err(invalid(format!("invalid memory value {memory_bytes}: Must be at least 4MiB")));
+        return Err(invalid(format!(
+            "invalid memory value {memory_bytes}: Must be at least 4MiB"
+        )));
     }
     Ok(())
 }
@@ -42,7 +57,8 @@ fn check_update(kind: &str, config: Option<&UpdateConfig>) -> Result<(), Request
     check_duration(&format!("{kind}-delay"), Some(config.delay))?;
     check_duration(&format!("{kind}-monitor"), config.monitor)?;
     if !(0.0..=1.0).contains(&config.max_failure_ratio()) {
-        let text = format!("TaskSpec: {kind}-maxfailureratio cannot be less than 0 or bigger than 1");
+        let text =
+            format!("TaskSpec: {kind}-maxfailureratio cannot be less than 0 or bigger than 1");
         return Err(invalid(text));
     }
     Ok(())
@@ -74,7 +90,10 @@ mod tests {
         for (change, text) in [
             (json!({}), ""),
             (json!({"Mode": job}), ""),
-            (json!({"Mode": job, "UpdateConfig": {}}), "Jobs may not have an update config"),
+            (
+                json!({"Mode": job, "UpdateConfig": {}}),
+                "Jobs may not have an update config",
+            ),
             (json!({"UpdateConfig": {"MaxFailureRatio": 1}}), ""),
             (
                 json!({"UpdateConfig": {"MaxFailureRatio": 1.1}}),
@@ -84,10 +103,22 @@ mod tests {
                 json!({"RollbackConfig": {"MaxFailureRatio": -0.1}}),
                 "TaskSpec: rollback-maxfailureratio cannot be less than 0 or bigger than 1",
             ),
-            (json!({"UpdateConfig": {"Delay": -1}}), "TaskSpec: update-delay cannot be negative"),
-            (json!({"RollbackConfig": {"Monitor": -1}}), "TaskSpec: rollback-monitor cannot be negative"),
-            (template("RestartPolicy", json!({"Delay": -1})), "TaskSpec: restart-delay cannot be negative"),
-            (template("RestartPolicy", json!({"Window": -1})), "TaskSpec: restart-window cannot be negative"),
+            (
+                json!({"UpdateConfig": {"Delay": -1}}),
+                "TaskSpec: update-delay cannot be negative",
+            ),
+            (
+                json!({"RollbackConfig": {"Monitor": -1}}),
+                "TaskSpec: rollback-monitor cannot be negative",
+            ),
+            (
+                template("RestartPolicy", json!({"Delay": -1})),
+                "TaskSpec: restart-delay cannot be negative",
+            ),
+            (
+                template("RestartPolicy", json!({"Window": -1})),
+                "TaskSpec: restart-window cannot be negative",
+            ),
             (
                 template(
                     "Resources",
@@ -103,7 +134,10 @@ mod tests {
                 template("Resources", json!({"Limits": {"NanoCPUs": 500_000}})),
                 "invalid cpu value 0.0005: Must be at least 0.001",
             ),
-            (template("ContainerSpec", json!({"Hostname": "{{.Node.Hostname}}"})), ""),
+            (
+                template("ContainerSpec", json!({"Hostname": "{{.Node.Hostname}}"})),
+                "",
+            ),
             (
                 template("ContainerSpec", json!({"Env": ["A={{.Name}}"]})),
                 "expanding \"{{.Name}}\" failed: can't evaluate \".Name\"",
@@ -111,7 +145,11 @@ mod tests {
         ] {
             let result = check_service(&serde_json::from_value(change.clone()).unwrap());
             let message = result.map_or_else(|error| error.message, |()| String::new());
-            let expected = if text.is_empty() { String::new() } else { format!("{PREFIX}{text}") };
+            let expected = if text.is_empty() {
+                String::new()
+            } else {
+                format!("{PREFIX}{text}")
+            };
             assert!(
                 message.starts_with(&expected) && message.is_empty() == text.is_empty(),
                 "{change}: {message}"

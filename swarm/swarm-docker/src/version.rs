@@ -47,8 +47,13 @@ fn add_headers(headers: &mut HeaderMap) {
 
 /// Removes the version from the request's path. Fails if the version is not supported.
 fn strip_version(mut request: Request) -> Result<Request, ApiError> {
-    let path = request.uri().path_and_query().map_or("/", |path| path.as_str());
-    let Some((version, rest)) = split_version(path) else { return Ok(request) };
+    let path = request
+        .uri()
+        .path_and_query()
+        .map_or("/", |path| path.as_str());
+    let Some((version, rest)) = split_version(path) else {
+        return Ok(request);
+    };
     check_version(version)?;
     let uri = Uri::try_from(rest).map_err(|_| ApiError::not_found("page not found"))?;
     *request.uri_mut() = uri;
@@ -63,12 +68,18 @@ fn split_version(path: &str) -> Option<(ApiVersion, &str)> {
 }
 
 fn check_version(version: ApiVersion) -> Result<(), ApiError> {
-    if MIN_API_VERSION.parse().is_ok_and(|min: ApiVersion| version < min) {
+    if MIN_API_VERSION
+        .parse()
+        .is_ok_and(|min: ApiVersion| version < min)
+    {
         return Err(ApiError::bad_request(format!(
             "client version {version} is too old. Minimum supported API version is {MIN_API_VERSION}, please upgrade your client to a newer version"
         )));
     }
-    if MAX_API_VERSION.parse().is_ok_and(|max: ApiVersion| version > max) {
+    if MAX_API_VERSION
+        .parse()
+        .is_ok_and(|max: ApiVersion| version > max)
+    {
         return Err(ApiError::bad_request(format!(
             "client version {version} is too new. Maximum supported API version is {MAX_API_VERSION}"
         )));
@@ -103,14 +114,18 @@ mod tests {
 
     #[test]
     fn versions_are_compared_as_numbers() {
-        let versions = ["1.9", "1.24", "1.45", "1.100"].map(|text| text.parse::<ApiVersion>().unwrap());
+        let versions =
+            ["1.9", "1.24", "1.45", "1.100"].map(|text| text.parse::<ApiVersion>().unwrap());
         assert!(versions.is_sorted());
         assert!("1".parse::<ApiVersion>().is_err() && "1.x".parse::<ApiVersion>().is_err());
     }
 
     #[test]
     fn the_version_is_removed_from_the_path() {
-        assert_eq!(split_version("/v1.41/info?a=b"), Some((ApiVersion(1, 41), "/info?a=b")));
+        assert_eq!(
+            split_version("/v1.41/info?a=b"),
+            Some((ApiVersion(1, 41), "/info?a=b"))
+        );
         for path in ["/info", "/volumes/v1.41", "/v1.41", "/vx/info"] {
             assert_eq!(split_version(path), None, "{path}");
         }
@@ -122,10 +137,15 @@ mod tests {
         assert_eq!(check_version(ApiVersion(1, 45)), Ok(()));
         let old = check_version(ApiVersion(1, 23)).unwrap_err().message;
         assert!(
-            old.starts_with("client version 1.23 is too old. Minimum supported API version is 1.24"),
+            old.starts_with(
+                "client version 1.23 is too old. Minimum supported API version is 1.24"
+            ),
             "{old}"
         );
         let new = check_version(ApiVersion(1, 46)).unwrap_err().message;
-        assert_eq!(new, "client version 1.46 is too new. Maximum supported API version is 1.45");
+        assert_eq!(
+            new,
+            "client version 1.46 is too new. Maximum supported API version is 1.45"
+        );
     }
 }

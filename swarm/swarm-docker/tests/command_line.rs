@@ -1,5 +1,11 @@
 //! The `docker` command as a client.
-#![allow(clippy::unwrap_used, clippy::indexing_slicing, clippy::print_stdout, missing_docs, reason = "tests")]
+#![allow(
+    clippy::unwrap_used,
+    clippy::indexing_slicing,
+    clippy::print_stdout,
+    missing_docs,
+    reason = "tests"
+)]
 
 mod support;
 
@@ -15,7 +21,11 @@ use tokio::sync::oneshot;
 
 #[tokio::test]
 async fn the_docker_command_works_outside_of_a_swarm() {
-    if std::process::Command::new("docker").arg("--version").output().is_err() {
+    if std::process::Command::new("docker")
+        .arg("--version")
+        .output()
+        .is_err()
+    {
         println!("skipped: docker not found");
         return;
     }
@@ -30,29 +40,65 @@ async fn the_docker_command_works_outside_of_a_swarm() {
     let version = docker(&socket, &["version"]).await;
     assert!(version.status.success(), "{version:?}");
     assert!(text(&version.stdout).contains("not Docker"), "{version:?}");
-    assert!(text(&version.stdout).contains("1.45 (minimum version 1.24)"), "{version:?}");
+    assert!(
+        text(&version.stdout).contains("1.45 (minimum version 1.24)"),
+        "{version:?}"
+    );
 
-    let networks = docker(&socket, &["network", "ls", "--format", "{{.Name}} {{.Driver}} {{.Scope}}"]).await;
-    assert_eq!(text(&networks.stdout), "bridge bridge local\nhost host local\nnone null local\n");
+    let networks = docker(
+        &socket,
+        &[
+            "network",
+            "ls",
+            "--format",
+            "{{.Name}} {{.Driver}} {{.Scope}}",
+        ],
+    )
+    .await;
+    assert_eq!(
+        text(&networks.stdout),
+        "bridge bridge local\nhost host local\nnone null local\n"
+    );
 
     let info = docker(&socket, &["info"]).await;
-    assert!(info.status.success() && text(&info.stdout).contains(" Swarm: inactive\n"), "{info:?}");
+    assert!(
+        info.status.success() && text(&info.stdout).contains(" Swarm: inactive\n"),
+        "{info:?}"
+    );
 
     let nodes = docker(&socket, &["node", "ls"]).await;
-    assert_eq!(text(&nodes.stderr), format!("Error response from daemon: {NO_SWARM}\n"));
+    assert_eq!(
+        text(&nodes.stderr),
+        format!("Error response from daemon: {NO_SWARM}\n")
+    );
 
     let inspected = docker(&socket, &["inspect", "nope"]).await;
-    assert!(text(&inspected.stderr).to_lowercase().contains("no such object: nope"), "{inspected:?}");
+    assert!(
+        text(&inspected.stderr)
+            .to_lowercase()
+            .contains("no such object: nope"),
+        "{inspected:?}"
+    );
     let ran = docker(&socket, &["run", "busybox"]).await;
-    assert!(text(&ran.stderr).contains("containers are not provided here"), "{ran:?}");
-    for list in [["ps"].as_slice(), &["images"], &["volume", "ls"], &["plugin", "ls"], &["system", "df"]] {
+    assert!(
+        text(&ran.stderr).contains("containers are not provided here"),
+        "{ran:?}"
+    );
+    for list in [
+        ["ps"].as_slice(),
+        &["images"],
+        &["volume", "ls"],
+        &["plugin", "ls"],
+        &["system", "df"],
+    ] {
         let listed = docker(&socket, list).await;
         assert!(listed.status.success(), "{listed:?}");
     }
 
     // A client that is still sending its request gets the error, not a broken connection.
     let mut create = UnixStream::connect(&socket).await.unwrap();
-    let request_head = "POST /containers/create HTTP/1.1\r\nHost: docker\r\nContent-Length: 300000\r\n\r\n";
+    let request_head =
+        "POST /containers/create HTTP/1.1\r\nHost: docker\r\nContent-Length: 300000\r\n\r\n";
     create.write_all(request_head.as_bytes()).await.unwrap();
     for _ in 0..3 {
         tokio::time::sleep(Duration::from_millis(20)).await;
@@ -63,10 +109,15 @@ async fn the_docker_command_works_outside_of_a_swarm() {
     assert_eq!(&head, b"HTTP/1.1 501");
 
     let mut events = UnixStream::connect(&socket).await.unwrap();
-    events.write_all(b"GET /events HTTP/1.1\r\nHost: docker\r\n\r\n").await.unwrap();
+    events
+        .write_all(b"GET /events HTTP/1.1\r\nHost: docker\r\n\r\n")
+        .await
+        .unwrap();
     let mut head = [0; 12];
     let read = tokio::time::timeout(Duration::from_secs(5), events.read_exact(&mut head));
-    read.await.expect("the headers are sent before the first event").unwrap();
+    read.await
+        .expect("the headers are sent before the first event")
+        .unwrap();
     assert_eq!(&head, b"HTTP/1.1 200");
 
     stop.send(()).unwrap(); // the server ends although the stream of events does not
@@ -75,10 +126,20 @@ async fn the_docker_command_works_outside_of_a_swarm() {
 
 async fn docker(socket: &Path, arguments: &[&str]) -> Output {
     let mut command = Command::new("docker");
-    command.arg("-H").arg(format!("unix://{}", socket.display())).args(arguments).kill_on_drop(true);
-    command.env_remove("DOCKER_HOST").env_remove("DOCKER_CONTEXT").env_remove("DOCKER_API_VERSION");
+    command
+        .arg("-H")
+        .arg(format!("unix://{}", socket.display()))
+        .args(arguments)
+        .kill_on_drop(true);
+    command
+        .env_remove("DOCKER_HOST")
+        .env_remove("DOCKER_CONTEXT")
+        .env_remove("DOCKER_API_VERSION");
     let output = tokio::time::timeout(Duration::from_secs(20), command.output());
-    output.await.unwrap_or_else(|_| panic!("docker {arguments:?} hangs")).unwrap()
+    output
+        .await
+        .unwrap_or_else(|_| panic!("docker {arguments:?} hangs"))
+        .unwrap()
 }
 
 fn text(bytes: &[u8]) -> String {

@@ -37,7 +37,10 @@ fn the_swarm_equals_the_recorded_one() {
 #[test]
 fn nodes_equal_the_recorded_ones_without_plugins() {
     let world = recorded_cluster();
-    let health = ManagerHealth { leader: true, reachable: true };
+    let health = ManagerHealth {
+        leader: true,
+        reachable: true,
+    };
     let health = BTreeMap::from([(world.nodes[0], health)]);
     let [ours_master, ours_worker] = [world.nodes[0], world.nodes[1]].map(|id| {
         let node = world.state.node(id).unwrap();
@@ -47,7 +50,10 @@ fn nodes_equal_the_recorded_ones_without_plugins() {
     let engine = master["Description"]["Engine"].take();
     master["Description"]["Engine"] = json!({});
     assert_eq!(ours_master, master);
-    assert!(engine["Plugins"].is_array(), "Docker lists the engine's plugins; this daemon has none");
+    assert!(
+        engine["Plugins"].is_array(),
+        "Docker lists the engine's plugins; this daemon has none"
+    );
 
     let listed = recorded("node_ls_2", "/nodes");
     let mut worker = scrub(listed[0].clone());
@@ -66,11 +72,18 @@ fn encrypted_networks_have_the_option_encrypted_and_no_keys() {
         "CheckDuplicate": true}));
     world.ok(Action::RotateNetworkKeys { id, grace: None });
     let network = world.state.network(id).unwrap();
-    assert_eq!(network.keys.as_ref().unwrap().keyring.keys[&2].0, KEY_BYTES[..16], "the network has keys");
-    let service = world.create_service(json!({"Name": "s", "TaskTemplate": {"ContainerSpec": {"Image": "i"},
-        "Networks": [{"Target": "enc"}]}}));
+    assert_eq!(
+        network.keys.as_ref().unwrap().keyring.keys[&2].0,
+        KEY_BYTES[..16],
+        "the network has keys"
+    );
+    let service = world.create_service(
+        json!({"Name": "s", "TaskTemplate": {"ContainerSpec": {"Image": "i"},
+        "Networks": [{"Target": "enc"}]}}),
+    );
     let network = world.state.network(id).unwrap();
-    let view = NetworkView::new(network).with_containers(&world.state, network, Some(world.nodes[0]));
+    let view =
+        NetworkView::new(network).with_containers(&world.state, network, Some(world.nodes[0]));
     let options = serde_json::to_value(&view).unwrap()["Options"].clone();
     assert_eq!(options["encrypted"], "");
     let service = ServiceView::new(world.state.service(service).unwrap());
@@ -89,8 +102,8 @@ fn encrypted_networks_have_the_option_encrypted_and_no_keys() {
 #[test]
 fn networks_equal_the_recorded_ones() {
     let mut world = recorded_cluster();
-    let hello =
-        world.create_network(json!({"Name": "helloNet", "Driver": "overlay", "CheckDuplicate": true}));
+    let hello = world
+        .create_network(json!({"Name": "helloNet", "Driver": "overlay", "CheckDuplicate": true}));
     let master = world.nodes[0];
     let [ours_ingress, ours_hello] = [world.state.ingress().unwrap().id, hello].map(|id| {
         let network = world.state.network(id).unwrap();
@@ -117,7 +130,10 @@ fn networks_equal_the_recorded_ones() {
     let listed = recorded("network_ls_post", "/networks");
     let mut theirs = scrub(listed[0].clone());
     theirs["Labels"] = json!({});
-    assert_eq!(scrubbed(&NetworkView::new(world.state.ingress().unwrap())), theirs);
+    assert_eq!(
+        scrubbed(&NetworkView::new(world.state.ingress().unwrap())),
+        theirs
+    );
 }
 
 #[test]
@@ -128,7 +144,10 @@ fn a_subnet_is_shown_as_requested() {
         "IPAM": {"Driver": "default", "Options": {}, "Config": [{"Subnet": "172.19.0.1/24", "Gateway": "172.19.0.1"}]},
     }));
     let view = scrubbed(&NetworkView::new(world.state.network(id).unwrap()));
-    assert_eq!(view["IPAM"]["Config"], json!([{"Subnet": "172.19.0.1/24", "Gateway": "172.19.0.1"}]));
+    assert_eq!(
+        view["IPAM"]["Config"],
+        json!([{"Subnet": "172.19.0.1/24", "Gateway": "172.19.0.1"}])
+    );
     assert_eq!(view["IPAM"]["Options"], Value::Null);
 }
 
@@ -139,13 +158,20 @@ fn services_equal_the_recorded_ones() {
     world.run_for(Duration::from_secs(60));
     let service = world.state.service(id).unwrap();
     let listed = recorded("service_ls", "/services");
-    let theirs =
-        listed.as_array().unwrap().iter().find(|service| service["Spec"]["Name"] == "helloworld").unwrap();
+    let theirs = listed
+        .as_array()
+        .unwrap()
+        .iter()
+        .find(|service| service["Spec"]["Name"] == "helloworld")
+        .unwrap();
     let ours = ServiceView::new(service).with_status(&world.state, service);
     assert_eq!(scrubbed(&ours), scrub(theirs.clone()));
 
     let hello = world.create_network(json!({"Name": "helloNet", "Driver": "overlay"}));
-    let target = NetworkTarget { target: hello.to_string(), ..Default::default() };
+    let target = NetworkTarget {
+        target: hello.to_string(),
+        ..Default::default()
+    };
     world.update_service(id, |spec| spec.task_template.networks = vec![target]);
     world.run_for(Duration::from_secs(120));
     let ours = ServiceView::new(world.state.service(id).unwrap()).with_defaults();
@@ -162,13 +188,22 @@ fn jobs_have_the_numbers_that_dockers_client_dereferences() {
     world.run_for(Duration::from_secs(5));
     let service = world.state.service(id).unwrap();
     let view = scrubbed(&ServiceView::new(service).with_status(&world.state, service));
-    assert_eq!(view["Spec"]["Mode"], json!({"ReplicatedJob": {"MaxConcurrent": 1, "TotalCompletions": 1}}));
-    assert_eq!(view["ServiceStatus"], json!({"RunningTasks": 1, "DesiredTasks": 1, "CompletedTasks": 0}));
+    assert_eq!(
+        view["Spec"]["Mode"],
+        json!({"ReplicatedJob": {"MaxConcurrent": 1, "TotalCompletions": 1}})
+    );
+    assert_eq!(
+        view["ServiceStatus"],
+        json!({"RunningTasks": 1, "DesiredTasks": 1, "CompletedTasks": 0})
+    );
     assert!(view["JobStatus"]["JobIteration"].is_object(), "{view}");
     let task = world.state.tasks_of(id).next().unwrap();
     let task = serde_json::to_value(TaskView::new(&world.state, task)).unwrap();
     assert_eq!(task["JobIteration"], json!({"Index": 0}));
-    assert!(task.get("Slot").is_none(), "Docker counts the slots of jobs from 0: {task}");
+    assert!(
+        task.get("Slot").is_none(),
+        "Docker counts the slots of jobs from 0: {task}"
+    );
 }
 
 #[test]
@@ -189,7 +224,10 @@ fn tasks_have_the_fields_of_docker() {
     let mut world = recorded_cluster();
     let hello = world.create_network(json!({"Name": "helloNet", "Driver": "overlay"}));
     let id = helloworld(&mut world);
-    let target = NetworkTarget { target: hello.to_string(), ..Default::default() };
+    let target = NetworkTarget {
+        target: hello.to_string(),
+        ..Default::default()
+    };
     world.update_service(id, |spec| spec.task_template.networks = vec![target]);
     world.run_for(Duration::from_secs(120));
     let mut tasks = world.state.tasks_of(id).filter(|task| task.should_run());
@@ -206,23 +244,37 @@ fn tasks_have_the_fields_of_docker() {
 #[test]
 fn secrets_are_shown_without_and_configs_with_their_data() {
     let mut world = recorded_cluster();
-    let (secret, config) = (SecretId::from_random(world.bits()), ConfigId::from_random(world.bits()));
+    let (secret, config) = (
+        SecretId::from_random(world.bits()),
+        ConfigId::from_random(world.bits()),
+    );
     let labels = json!({"com.docker.stack.namespace": "sec"});
     let spec = json!({"Name": "sec_s1", "Labels": labels, "Data": "aGkK"});
-    world.ok(Action::CreateSecret { id: secret, spec: serde_json::from_value(spec).unwrap() });
+    world.ok(Action::CreateSecret {
+        id: secret,
+        spec: serde_json::from_value(spec).unwrap(),
+    });
     let spec = json!({"Name": "mycfg", "Labels": {}, "Data": "aGkK"});
-    world.ok(Action::CreateConfig { id: config, spec: serde_json::from_value(spec).unwrap() });
+    world.ok(Action::CreateConfig {
+        id: config,
+        spec: serde_json::from_value(spec).unwrap(),
+    });
     let ours = SecretView::new(world.state.secret(secret).unwrap());
-    assert_eq!(scrubbed(&ours), scrub(recorded("secret_ls", "/secrets")[0].clone()));
+    assert_eq!(
+        scrubbed(&ours),
+        scrub(recorded("secret_ls", "/secrets")[0].clone())
+    );
     let ours = ConfigView::new(world.state.config(config).unwrap());
-    assert_eq!(scrubbed(&ours), scrub(recorded("config_inspect", "/configs/mycfg")));
+    assert_eq!(
+        scrubbed(&ours),
+        scrub(recorded("config_inspect", "/configs/mycfg"))
+    );
 }
 
 /// Creates the service `helloworld` of the recordings.
 fn helloworld(world: &mut World) -> ServiceId {
     let mut spec = spec("helloworld");
-    let port =
-        json!({"Protocol": "tcp", "TargetPort": 8080, "PublishedPort": 8080, "PublishMode": "ingress"});
+    let port = json!({"Protocol": "tcp", "TargetPort": 8080, "PublishedPort": 8080, "PublishMode": "ingress"});
     spec["EndpointSpec"] = json!({"Mode": "vip", "Ports": [port]});
     world.create_service(spec)
 }
@@ -247,7 +299,11 @@ fn scrub(value: Value) -> Value {
     match value {
         Value::Object(fields) => {
             let scrubbed = fields.into_iter().map(|(name, value)| {
-                let value = if VARYING.contains(&name.as_str()) { json!("*") } else { scrub(value) };
+                let value = if VARYING.contains(&name.as_str()) {
+                    json!("*")
+                } else {
+                    scrub(value)
+                };
                 (name, value)
             });
             Value::Object(scrubbed.collect())
@@ -264,7 +320,8 @@ fn missing(theirs: &Value, ours: &Value, path: &str) -> Vec<String> {
             .iter()
             .flat_map(|(name, value)| {
                 let path = format!("{path}/{name}");
-                ours.get(name).map_or_else(|| vec![path.clone()], |our| missing(value, our, &path))
+                ours.get(name)
+                    .map_or_else(|| vec![path.clone()], |our| missing(value, our, &path))
             })
             .collect(),
         (Value::Array(theirs), Value::Array(ours)) => match (theirs.first(), ours.first()) {

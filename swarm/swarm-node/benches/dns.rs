@@ -54,13 +54,25 @@ fn main() {
     }
     userns::unshare(Namespaces::NETWORK).unwrap();
     let mut desired = Desired::default();
-    desired.links.insert(LinkName::new("lo").unwrap(), Link::existing());
-    assert!(Netlink::open().unwrap().reconcile(&Ownership::links(["lo"]), &desired).unwrap().is_ok());
+    desired
+        .links
+        .insert(LinkName::new("lo").unwrap(), Link::existing());
+    assert!(
+        Netlink::open()
+            .unwrap()
+            .reconcile(&Ownership::links(["lo"]), &desired)
+            .unwrap()
+            .is_ok()
+    );
     let mut rules = Ruleset::default();
     port_rules::translate_port(&mut rules, TableKey::ip("dns"));
     Nft::open().unwrap().reconcile(&rules).unwrap();
 
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(2)
+        .enable_all()
+        .build()
+        .unwrap();
     let netns = NetNs::current().unwrap();
     let view = view();
     let resolver = move |question: dns::Question<'_>| dns::answer(&[&view], question);
@@ -69,15 +81,19 @@ fn main() {
     let is_served = (0..100).any(|_| {
         thread::sleep(Duration::from_millis(10));
         let client = client();
-        client.send(&query(0)).and_then(|_| client.recv(&mut [0; 1500])).is_ok()
+        client
+            .send(&query(0))
+            .and_then(|_| client.recv(&mut [0; 1500]))
+            .is_ok()
     });
     assert!(is_served, "the name server does not answer");
     let mut results: [Vec<f64>; 3] = Default::default();
     for _ in 0..ROUNDS {
         let mut latencies = thread::spawn(latencies).join().unwrap();
         latencies.sort();
-        for (numbers, latency) in
-            results.iter_mut().zip([latencies[QUERIES / 2], latencies[QUERIES * 99 / 100]])
+        for (numbers, latency) in results
+            .iter_mut()
+            .zip([latencies[QUERIES / 2], latencies[QUERIES * 99 / 100]])
         {
             numbers.push(latency.as_secs_f64() * 1e6);
         }
@@ -90,7 +106,9 @@ fn main() {
 }
 
 fn print(mut results: [Vec<f64>; 3]) {
-    results.iter_mut().for_each(|numbers| numbers.sort_by(f64::total_cmp));
+    results
+        .iter_mut()
+        .for_each(|numbers| numbers.sort_by(f64::total_cmp));
     let rows = ROWS.iter().zip(&results).map(|((what, unit, must, aim), numbers)| {
         let [median, min, max] = [ROUNDS / 2, 0, ROUNDS - 1].map(|at| numbers[at]);
         if std::env::args().any(|arg| arg == "--json") {
@@ -103,9 +121,15 @@ fn print(mut results: [Vec<f64>; 3]) {
     });
     let rows: Vec<String> = rows.collect();
     if std::env::args().any(|arg| arg == "--json") {
-        println!(r#"{{"benchmark":"dns","rounds":{ROUNDS},"rows":[{}]}}"#, rows.join(","));
+        println!(
+            r#"{{"benchmark":"dns","rounds":{ROUNDS},"rows":[{}]}}"#,
+            rows.join(",")
+        );
     } else {
-        println!("{:34} {:>9} {:>9} {:>9} {:>12} {:>7}", "", "median", "min", "max", "must", "aim");
+        println!(
+            "{:34} {:>9} {:>9} {:>9} {:>12} {:>7}",
+            "", "median", "min", "max", "must", "aim"
+        );
         println!("{}", rows.join("\n"));
     }
 }
@@ -138,7 +162,9 @@ fn flood() -> Duration {
 
 fn client() -> UdpSocket {
     let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
-    socket.set_read_timeout(Some(Duration::from_secs(5))).unwrap();
+    socket
+        .set_read_timeout(Some(Duration::from_secs(5)))
+        .unwrap();
     socket.connect((server::ADDR, 53)).unwrap();
     socket
 }
@@ -146,7 +172,11 @@ fn client() -> UdpSocket {
 /// Asks for a virtual IP, the tasks of a service, or one task.
 fn query(number: usize) -> Vec<u8> {
     let service = format!("service-{}", number % 100);
-    let labels = [vec![&*service], vec!["tasks", &service], vec!["3", &service]];
+    let labels = [
+        vec![&*service],
+        vec!["tasks", &service],
+        vec!["3", &service],
+    ];
     let mut packet = b"\x12\x34\x01\x00\x00\x01\x00\x00\x00\x00\x00\x00".to_vec();
     for label in &labels[number % 3] {
         packet.push(label.len().try_into().unwrap());

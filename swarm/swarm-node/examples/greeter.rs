@@ -18,19 +18,35 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         let listener = TcpListener::bind("0.0.0.0:80").await?;
         loop {
             let (mut client, from) = listener.accept().await?;
-            client.write_all(format!("{} greets {from}\n", task.name).as_bytes()).await?;
+            client
+                .write_all(format!("{} greets {from}\n", task.name).as_bytes())
+                .await?;
         }
     });
-    let node =
-        Node::start(NodeConfig { runtime: Some(Arc::new(runtime)), ..NodeConfig::new("swarm-data") }).await?;
+    let node = Node::start(NodeConfig {
+        runtime: Some(Arc::new(runtime)),
+        ..NodeConfig::new("swarm-data")
+    })
+    .await?;
     if let Some((manager, token)) = std::env::args().nth(1).zip(std::env::args().nth(2)) {
-        node.join(JoinRequest { remote_addrs: vec![manager], token, ..JoinRequest::default() }).await?;
+        node.join(JoinRequest {
+            remote_addrs: vec![manager],
+            token,
+            ..JoinRequest::default()
+        })
+        .await?;
     } else {
         node.init(InitRequest::default()).await?;
-        let (id, spec) = (ServiceId::from_random([7; 16]), serde_json::from_str(SERVICE)?);
+        let (id, spec) = (
+            ServiceId::from_random([7; 16]),
+            serde_json::from_str(SERVICE)?,
+        );
         node.propose(Action::CreateService { id, spec }).await?;
         let token = node.read(|state| Some(state.cluster()?.tokens.worker.clone()))?;
-        println!("arguments for other machines: THIS-ADDRESS:2377 {}", token.unwrap_or_default());
+        println!(
+            "arguments for other machines: THIS-ADDRESS:2377 {}",
+            token.unwrap_or_default()
+        );
     }
     tokio::signal::ctrl_c().await?;
     Ok(node.leave(true).await?)

@@ -31,7 +31,9 @@ pub(crate) fn instant() -> Instant {
 /// Cryptographically secure random bytes.
 pub(crate) fn random<const N: usize>() -> [u8; N] {
     let mut bytes = [0; N];
-    SystemRandom::new().fill(&mut bytes).expect("the kernel has random bytes after boot");
+    SystemRandom::new()
+        .fill(&mut bytes)
+        .expect("the kernel has random bytes after boot");
     bytes
 }
 

@@ -33,7 +33,9 @@ pub struct NodeConfig {
 impl NodeConfig {
     /// The default settings for a node that keeps its state in `data_dir`.
     pub fn new(data_dir: impl Into<PathBuf>) -> Self {
-        let hostname = nix::unistd::gethostname().ok().and_then(|name| name.into_string().ok());
+        let hostname = nix::unistd::gethostname()
+            .ok()
+            .and_then(|name| name.into_string().ok());
         Self {
             data_dir: data_dir.into(),
             hostname: hostname.unwrap_or_else(|| "localhost".to_owned()),
@@ -49,7 +51,9 @@ impl NodeConfig {
 
     /// The configured runtime, or a new one of the default type.
     pub(crate) fn task_runtime(&self) -> Arc<dyn TaskRuntime> {
-        self.runtime.clone().unwrap_or_else(|| Arc::new(ProcessRuntime::new(self.data_dir.join("tasks"))))
+        self.runtime
+            .clone()
+            .unwrap_or_else(|| Arc::new(ProcessRuntime::new(self.data_dir.join("tasks"))))
     }
 }
 

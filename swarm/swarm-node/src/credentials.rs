@@ -24,11 +24,19 @@ impl Credentials {
     pub(crate) fn new(identity: NodeIdentity) -> Result<Self, TlsError> {
         let client = tls::client_config(&identity)?;
         let server = tls::server_config(&identity)?;
-        Ok(Self { identity: Arc::new(identity), client, server })
+        Ok(Self {
+            identity: Arc::new(identity),
+            client,
+            server,
+        })
     }
 
     /// Connects to a manager and sends the purpose of the connection.
-    pub(crate) async fn dial(&self, addr: SocketAddr, hello: &Hello) -> Result<Connection, DialError> {
+    pub(crate) async fn dial(
+        &self,
+        addr: SocketAddr,
+        hello: &Hello,
+    ) -> Result<Connection, DialError> {
         let mut connection =
             Connection::dial(addr, self.client.clone(), tls::SERVER_NAME, DIAL_TIMEOUT).await?;
         let _ = connection.send(hello).await; // after an error the first `recv` fails

@@ -1,6 +1,8 @@
 //! The description of this node that `docker node inspect` shows.
 
-use swarm_state::spec::{EngineDescription, EnginePlugin, NodeDescription, Platform, ResourceLimits};
+use swarm_state::spec::{
+    EngineDescription, EnginePlugin, NodeDescription, Platform, ResourceLimits,
+};
 
 use crate::config::NodeConfig;
 
@@ -16,7 +18,9 @@ impl NodeConfig {
                 ..Platform::default()
             },
             resources: ResourceLimits {
-                nano_cpus: i64::try_from(cores).unwrap_or(1).saturating_mul(1_000_000_000),
+                nano_cpus: i64::try_from(cores)
+                    .unwrap_or(1)
+                    .saturating_mul(1_000_000_000),
                 memory_bytes: total_memory().unwrap_or(0),
                 ..ResourceLimits::default()
             },
@@ -32,12 +36,24 @@ impl NodeConfig {
 }
 
 fn plugin(kind: &str, name: &str) -> EnginePlugin {
-    EnginePlugin { kind: kind.to_owned(), name: name.to_owned(), ..EnginePlugin::default() }
+    EnginePlugin {
+        kind: kind.to_owned(),
+        name: name.to_owned(),
+        ..EnginePlugin::default()
+    }
 }
 
 /// In bytes.
 fn total_memory() -> Option<i64> {
     let text = std::fs::read_to_string("/proc/meminfo").ok()?;
-    let total = text.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;
-    total.trim().strip_suffix("kB")?.trim().parse::<i64>().ok()?.checked_mul(1024)
+    let total = text
+        .lines()
+        .find_map(|line| line.strip_prefix("MemTotal:"))?;
+    total
+        .trim()
+        .strip_suffix("kB")?
+        .trim()
+        .parse::<i64>()
+        .ok()?
+        .checked_mul(1024)
 }

@@ -19,46 +19,87 @@ use overlay_lab::Lab;
 
 #[test]
 fn each_node_of_the_example_answers_twice() {
-    let Some(program) = example("functions") else { return };
-    let output = Command::new("timeout").arg("60").arg(program).output().unwrap();
+    let Some(program) = example("functions") else {
+        return;
+    };
+    let output = Command::new("timeout")
+        .arg("60")
+        .arg(program)
+        .output()
+        .unwrap();
     assert!(output.status.success(), "{output:?}");
     let answers = String::from_utf8(output.stdout).unwrap();
     let expected = (0..6).map(|i| format!("192.0.2.{}:8080: greeter.", i % 3 + 1));
     assert_eq!(answers.lines().count(), 6, "{answers}");
-    assert!(answers.lines().zip(expected).all(|(line, start)| line.starts_with(&start)), "{answers}");
+    assert!(
+        answers
+            .lines()
+            .zip(expected)
+            .all(|(line, start)| line.starts_with(&start)),
+        "{answers}"
+    );
 }
 
 #[test]
 fn the_example_of_the_readme_makes_a_swarm_of_two_hosts() {
-    let (_, code) = include_str!("../examples/greeter.rs").split_once("\n\n").unwrap();
+    let (_, code) = include_str!("../examples/greeter.rs")
+        .split_once("\n\n")
+        .unwrap();
     assert!(include_str!("../README.md").contains(code));
-    let Some(program) = example("greeter") else { return };
+    let Some(program) = example("greeter") else {
+        return;
+    };
     if !nix::unistd::geteuid().is_root() {
         return println!("skipped: needs root");
     }
     let (mut lab, mut args, mut nodes) = (Lab::new().unwrap(), Vec::new(), Vec::new());
-    let client = lab.add_host("client", &["192.0.2.9/24".parse().unwrap()]).unwrap();
+    let client = lab
+        .add_host("client", &["192.0.2.9/24".parse().unwrap()])
+        .unwrap();
     for number in 1..=2 {
         let host = lab
-            .add_host(&format!("node{number}"), &[format!("192.0.2.{number}/24").parse().unwrap()])
+            .add_host(
+                &format!("node{number}"),
+                &[format!("192.0.2.{number}/24").parse().unwrap()],
+            )
             .unwrap();
         let dir = tempfile::tempdir().unwrap();
         let (mut command, output) = (Command::new(&program), dir.path().join("output"));
-        command.args(&args).current_dir(&dir).stdout(File::create(&output).unwrap());
+        command
+            .args(&args)
+            .current_dir(&dir)
+            .stdout(File::create(&output).unwrap());
         let (process, addr) = (host.spawn(command).unwrap(), host.addr());
         nodes.push((process, host, dir));
-        let answer = retry(|| client.run(|| read_to_string(TcpStream::connect((addr, 8080))?)).ok()?.ok());
+        let answer = retry(|| {
+            client
+                .run(|| read_to_string(TcpStream::connect((addr, 8080))?))
+                .ok()?
+                .ok()
+        });
         assert!(answer.contains(" greets 192.0.2.9:"), "{answer}");
         if number == 1 {
-            let token =
-                retry(|| Some(fs::read_to_string(&output).ok()?.split_whitespace().last()?.to_owned()));
+            let token = retry(|| {
+                Some(
+                    fs::read_to_string(&output)
+                        .ok()?
+                        .split_whitespace()
+                        .last()?
+                        .to_owned(),
+                )
+            });
             args = vec!["192.0.2.1:2377".to_owned(), token];
         }
     }
 }
 
 fn example(name: &str) -> Option<PathBuf> {
-    let program = std::env::current_exe().ok()?.parent()?.parent()?.join("examples").join(name);
+    let program = std::env::current_exe()
+        .ok()?
+        .parent()?
+        .parent()?
+        .join("examples")
+        .join(name);
     if !program.exists() {
         println!("skipped: build the example first, with `cargo test -p swarm-node`");
     }

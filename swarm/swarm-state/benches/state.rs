@@ -15,8 +15,8 @@ use std::time::Instant;
 use serde_json::{Value, json};
 use swarm_state::object::{Cluster, TaskState, TaskStatus};
 use swarm_state::{
-    Action, ClusterId, ConfigId, CreateTask, NetworkId, NewNode, NodeId, PlanStep, ServiceId, State, TaskId,
-    TaskStatusUpdate, Timestamp, assignment, reconcile,
+    Action, ClusterId, ConfigId, CreateTask, NetworkId, NewNode, NodeId, PlanStep, ServiceId,
+    State, TaskId, TaskStatusUpdate, Timestamp, assignment, reconcile,
 };
 
 fn main() {
@@ -26,12 +26,18 @@ fn main() {
         for _ in 0..count {
             world.create_config();
         }
-        rows.push((format!("create_config/{count}_configs"), median(100, || world.create_config())));
+        rows.push((
+            format!("create_config/{count}_configs"),
+            median(100, || world.create_config()),
+        ));
     }
     for count in [100, 1_000, 10_000] {
         let mut world = World::new(100);
         let services: Vec<ServiceId> = (0..count).map(|_| world.create_service()).collect();
-        let tasks: Vec<TaskId> = services.iter().map(|service| world.run_task(*service)).collect();
+        let tasks: Vec<TaskId> = services
+            .iter()
+            .map(|service| world.run_task(*service))
+            .collect();
         rows.push((
             format!("create_service/{count}_services"),
             median(100, || {
@@ -41,7 +47,9 @@ fn main() {
         let mut next = tasks.iter();
         rows.push((
             format!("end_task/{count}_services"),
-            median(50, || world.report(*next.next().unwrap(), TaskState::Failed)),
+            median(50, || {
+                world.report(*next.next().unwrap(), TaskState::Failed)
+            }),
         ));
         let node = world.nodes[0];
         rows.push((
@@ -64,19 +72,27 @@ fn main() {
         }
         let mut steps = Vec::new();
         let plan = median(3, || {
-            steps = reconcile::plan(&world.state, world.state.now(), &mut || TaskId::from_random([0; 16]));
+            steps = reconcile::plan(&world.state, world.state.now(), &mut || {
+                TaskId::from_random([0; 16])
+            });
             assert!(steps.len() > 99_999);
         });
         rows.push((format!("plan/100000_tasks_on_1000_nodes{name}"), plan));
-        let apply = median(1, || world.apply(Action::Plan { steps: std::mem::take(&mut steps) }));
+        let apply = median(1, || {
+            world.apply(Action::Plan {
+                steps: std::mem::take(&mut steps),
+            })
+        });
         rows.push((format!("assign/100000_tasks_on_1000_nodes{name}"), apply));
         let mut snapshots = Vec::new();
         let pause = median(5, || snapshots.push(world.state.to_snapshot()));
         rows.push((format!("snapshot_pause/100000_tasks{name}"), pause));
     }
     if std::env::args().any(|argument| argument == "--json") {
-        let rows: Vec<Value> =
-            rows.iter().map(|(what, median)| json!({"what": what, "median": median, "unit": "us"})).collect();
+        let rows: Vec<Value> = rows
+            .iter()
+            .map(|(what, median)| json!({"what": what, "median": median, "unit": "us"}))
+            .collect();
         println!("{}", json!({"benchmark": "state", "rows": rows}));
         return;
     }
@@ -106,25 +122,50 @@ struct World {
 
 impl World {
     fn new(nodes: u16) -> Self {
-        let mut world = Self { state: State::new(), nodes: Vec::new(), count: 0 };
+        let mut world = Self {
+            state: State::new(),
+            nodes: Vec::new(),
+            count: 0,
+        };
         for number in 0..nodes {
             let [high, low] = number.to_be_bytes();
-            let (id, addr) = (NodeId::from_random(world.bits()), [192, 168, high, low].into());
+            let (id, addr) = (
+                NodeId::from_random(world.bits()),
+                [192, 168, high, low].into(),
+            );
             let hostname = format!("n{number}");
             let role = Default::default();
-            let node = NewNode { id, role, availability: Default::default(), hostname, addr: Some(addr) };
+            let node = NewNode {
+                id,
+                role,
+                availability: Default::default(),
+                hostname,
+                addr: Some(addr),
+            };
             if number == 0 {
                 let cluster = Box::new(Cluster::new(ClusterId::from_random(world.bits())));
                 let ingress = NetworkId::from_random(world.bits());
-                world.apply(Action::InitCluster { cluster, node, ingress });
+                world.apply(Action::InitCluster {
+                    cluster,
+                    node,
+                    ingress,
+                });
                 let subnet = serde_json::from_value(json!({"Subnet": "10.0.0.0/20"})).unwrap();
-                world.apply(Action::GrowNetwork { id: ingress, subnet: Box::new(subnet) });
+                world.apply(Action::GrowNetwork {
+                    id: ingress,
+                    subnet: Box::new(subnet),
+                });
             } else {
                 world.apply(Action::JoinNode { node });
             }
             let engine = json!({"Engine": {"Labels": {"rack": (number % 25).to_string()}}});
             let description = serde_json::from_value(engine).unwrap();
-            world.apply(Action::RegisterNode { id, description, addr, data_path_addr: None });
+            world.apply(Action::RegisterNode {
+                id,
+                description,
+                addr,
+                data_path_addr: None,
+            });
             world.nodes.push(id);
         }
         world
@@ -137,13 +178,21 @@ impl World {
 
     fn apply(&mut self, action: Action) {
         self.count += 1;
-        self.state.apply(self.count, &action.at(Timestamp::from_millis(1_790_000_000_000))).unwrap();
+        self.state
+            .apply(
+                self.count,
+                &action.at(Timestamp::from_millis(1_790_000_000_000)),
+            )
+            .unwrap();
     }
 
     fn create_config(&mut self) {
         let id = ConfigId::from_random(self.bits());
         let spec = json!({"Name": format!("c{}", self.count), "Data": ""});
-        self.apply(Action::CreateConfig { id, spec: serde_json::from_value(spec).unwrap() });
+        self.apply(Action::CreateConfig {
+            id,
+            spec: serde_json::from_value(spec).unwrap(),
+        });
     }
 
     fn create_service(&mut self) -> ServiceId {
@@ -154,7 +203,10 @@ impl World {
         let id = ServiceId::from_random(self.bits());
         let template = json!({"ContainerSpec": {"Image": "hello"}, "Placement": placement});
         let spec = json!({"Name": format!("s{}", self.count), "TaskTemplate": template});
-        self.apply(Action::CreateService { id, spec: Box::new(serde_json::from_value(spec).unwrap()) });
+        self.apply(Action::CreateService {
+            id,
+            spec: Box::new(serde_json::from_value(spec).unwrap()),
+        });
         id
     }
 
@@ -162,7 +214,9 @@ impl World {
     fn run_task(&mut self, service: ServiceId) -> TaskId {
         let task = self.create_task(service, 1);
         let node = self.nodes[usize::try_from(self.count).unwrap() % self.nodes.len()];
-        self.apply(Action::Plan { steps: vec![PlanStep::Assign { task, node }] });
+        self.apply(Action::Plan {
+            steps: vec![PlanStep::Assign { task, node }],
+        });
         task
     }
 
@@ -180,13 +234,21 @@ impl World {
             not_before: Timestamp::default(),
             runs_alongside: None,
         };
-        self.apply(Action::Plan { steps: vec![PlanStep::Create(create)] });
+        self.apply(Action::Plan {
+            steps: vec![PlanStep::Create(create)],
+        });
         task
     }
 
     fn report(&mut self, task: TaskId, state: TaskState) {
         let node = self.state.task(task).unwrap().node_id.unwrap();
-        let status = TaskStatus { state, ..TaskStatus::default() };
-        self.apply(Action::UpdateTaskStatuses { node, updates: vec![TaskStatusUpdate { task, status }] });
+        let status = TaskStatus {
+            state,
+            ..TaskStatus::default()
+        };
+        self.apply(Action::UpdateTaskStatuses {
+            node,
+            updates: vec![TaskStatusUpdate { task, status }],
+        });
     }
 }

@@ -33,8 +33,9 @@ impl State {
                 for (subnet, network) in self.ipam.overlapping_subnets(*route) {
                     let Some(network) = network else { continue };
                     let name = self.name_of(network);
-                    conflicts
-                        .push(format!("node {node} uses {route}, which overlaps {subnet} of network {name}"));
+                    conflicts.push(format!(
+                        "node {node} uses {route}, which overlaps {subnet} of network {name}"
+                    ));
                 }
             }
         }
@@ -47,8 +48,13 @@ impl State {
     /// directions: each address of a node, task, container or service is a lease of that owner, and each lease belongs to an
     /// object that has the address.
     pub fn audit_addresses(&self) -> Vec<String> {
-        let mut findings: Vec<String> =
-            self.ipam.audit().err().map(|error| error.to_string()).into_iter().collect();
+        let mut findings: Vec<String> = self
+            .ipam
+            .audit()
+            .err()
+            .map(|error| error.to_string())
+            .into_iter()
+            .collect();
         for network in self.networks.values() {
             let key = network_key(network.id);
             if self.ipam.subnets(&key) != network.subnets {
@@ -60,20 +66,30 @@ impl State {
         }
         for key in self.ipam.networks() {
             if self.network_of(key).is_none() {
-                findings.push(format!("the allocator has a network {key} that does not exist"));
+                findings.push(format!(
+                    "the allocator has a network {key} that does not exist"
+                ));
             }
         }
         let object_addresses = self.object_addresses();
         for (network, owner, addr) in &object_addresses {
             if self.ipam.holder(network, *addr).as_ref() != Some(owner) {
-                findings.push(format!("{owner} has {addr} in network {network} without a lease"));
+                findings.push(format!(
+                    "{owner} has {addr} in network {network} without a lease"
+                ));
             }
         }
         for key in self.ipam.networks() {
-            for lease in self.ipam.all_leases(key).filter(|lease| !lease.owner.is_fixed()) {
+            for lease in self
+                .ipam
+                .all_leases(key)
+                .filter(|lease| !lease.owner.is_fixed())
+            {
                 if !object_addresses.contains(&(key.clone(), lease.owner.clone(), lease.addr)) {
                     let (owner, addr) = (lease.owner, lease.addr);
-                    findings.push(format!("{owner} does not use its lease of {addr} in network {key}"));
+                    findings.push(format!(
+                        "{owner} does not use its lease of {addr} in network {key}"
+                    ));
                 }
             }
         }
@@ -84,7 +100,9 @@ impl State {
         let mut holders = BTreeMap::new();
         for network in self.networks.values() {
             let name = network.spec.name.as_str();
-            if network.vnis.first() != Some(&network.vni) || network.vnis.len() != network.subnets.len() {
+            if network.vnis.first() != Some(&network.vni)
+                || network.vnis.len() != network.subnets.len()
+            {
                 findings.push(format!(
                     "network {name} has {} VNIs for {} subnets",
                     network.vnis.len(),
@@ -93,18 +111,23 @@ impl State {
             }
             for vni in network.vnis.iter().map(|vni| vni.get()) {
                 if let Some(other) = holders.insert(vni, name) {
-                    findings.push(format!("networks {other} and {name} have the same VNI {vni}"));
+                    findings.push(format!(
+                        "networks {other} and {name} have the same VNI {vni}"
+                    ));
                 }
                 if !self.vnis.contains(vni) || self.vnis.is_quarantined(vni) {
-                    findings.push(format!("network {name} has VNI {vni}, which is not allocated"));
+                    findings.push(format!(
+                        "network {name} has VNI {vni}, which is not allocated"
+                    ));
                 }
             }
         }
         let allocated = usize::try_from(self.vnis.count()).unwrap_or(usize::MAX);
         let (used, quarantined) = (holders.len(), self.vnis.quarantined().count());
         if allocated != used + quarantined {
-            findings
-                .push(format!("{allocated} VNIs are allocated: {used} in use, {quarantined} in quarantine"));
+            findings.push(format!(
+                "{allocated} VNIs are allocated: {used} in use, {quarantined} in quarantine"
+            ));
         }
     }
 
@@ -114,36 +137,59 @@ impl State {
             let ports = service.endpoint.ports.iter();
             for port in ports.filter(|port| port.mode() == PublishMode::Ingress) {
                 let (protocol, number) = (port.protocol(), port.published_port);
-                if let Some(other) = holders.insert((protocol, number), service.spec.name.as_str()) {
+                if let Some(other) = holders.insert((protocol, number), service.spec.name.as_str())
+                {
                     let name = &service.spec.name;
-                    findings.push(format!("services {other} and {name} publish the same port {number}"));
+                    findings.push(format!(
+                        "services {other} and {name} publish the same port {number}"
+                    ));
                 }
             }
         }
         for (protocol, pool) in &self.ports {
-            let ports = holders.keys().filter(|(of, _)| of == protocol).map(|(_, port)| u32::from(*port));
+            let ports = holders
+                .keys()
+                .filter(|(of, _)| of == protocol)
+                .map(|(_, port)| u32::from(*port));
             let published: Vec<u32> = ports.filter(|port| DYNAMIC_PORTS.contains(port)).collect();
             let (allocated, count) = (pool.count(), published.len());
-            if u64::try_from(count) != Ok(allocated) || !published.iter().all(|port| pool.contains(*port)) {
-                findings.push(format!("{allocated} {protocol} ports are allocated, {count} are published"));
+            if u64::try_from(count) != Ok(allocated)
+                || !published.iter().all(|port| pool.contains(*port))
+            {
+                findings.push(format!(
+                    "{allocated} {protocol} ports are allocated, {count} are published"
+                ));
             }
         }
     }
 
     fn audit_nodes(&self, findings: &mut Vec<String>) {
-        for (node, _) in self.ipam.exclusions().filter(|(node, _)| !self.has_node(node)) {
+        for (node, _) in self
+            .ipam
+            .exclusions()
+            .filter(|(node, _)| !self.has_node(node))
+        {
             findings.push(format!("node {node} has routes, but does not exist"));
         }
         for (node, _) in self.ipam.nodes().filter(|(node, _)| !self.has_node(node)) {
-            findings.push(format!("acknowledgements of node {node} are needed, but it does not exist"));
+            findings.push(format!(
+                "acknowledgements of node {node} are needed, but it does not exist"
+            ));
         }
-        for node in self.detached_networks.keys().filter(|node| !self.nodes.contains_key(node)) {
-            findings.push(format!("node {node} has detached networks, but does not exist"));
+        for node in self
+            .detached_networks
+            .keys()
+            .filter(|node| !self.nodes.contains_key(node))
+        {
+            findings.push(format!(
+                "node {node} has detached networks, but does not exist"
+            ));
         }
     }
 
     fn name_of<'a>(&'a self, network: &'a NetworkKey) -> &'a str {
-        self.network_of(network).map_or(network.as_str(), |network| network.spec.name.as_str())
+        self.network_of(network)
+            .map_or(network.as_str(), |network| network.spec.name.as_str())
     }
 
     fn network_of(&self, key: &NetworkKey) -> Option<&Network> {
@@ -151,7 +197,9 @@ impl State {
     }
 
     fn has_node(&self, key: &OwnerKey) -> bool {
-        key.to_string().parse().is_ok_and(|id| self.nodes.contains_key(&id))
+        key.to_string()
+            .parse()
+            .is_ok_and(|id| self.nodes.contains_key(&id))
     }
 
     /// All addresses that objects have.
@@ -160,21 +208,38 @@ impl State {
         for node in self.nodes.values() {
             for (network, addresses) in &node.attachments {
                 object_addresses.extend(
-                    addresses.iter().map(|net| (network_key(*network), node_owner(node.id), net.addr())),
+                    addresses
+                        .iter()
+                        .map(|net| (network_key(*network), node_owner(node.id), net.addr())),
                 );
             }
         }
-        let tasks = self.tasks.values().flat_map(|task| task.networks.iter().map(|at| (task.id, at)));
-        let containers = self.containers.values().map(|container| (container.id, &container.attachment));
+        let tasks = self
+            .tasks
+            .values()
+            .flat_map(|task| task.networks.iter().map(|at| (task.id, at)));
+        let containers = self
+            .containers
+            .values()
+            .map(|container| (container.id, &container.attachment));
         for (id, attachment) in tasks.chain(containers) {
             let network = network_key(attachment.network_id);
-            object_addresses
-                .extend(attachment.addresses.iter().map(|net| (network.clone(), task_owner(id), net.addr())));
+            object_addresses.extend(
+                attachment
+                    .addresses
+                    .iter()
+                    .map(|net| (network.clone(), task_owner(id), net.addr())),
+            );
         }
         for service in self.services.values() {
             let vips = service.endpoint.virtual_ips.iter();
-            object_addresses
-                .extend(vips.map(|vip| (network_key(vip.network), vip_owner(service.id), vip.addr.addr())));
+            object_addresses.extend(vips.map(|vip| {
+                (
+                    network_key(vip.network),
+                    vip_owner(service.id),
+                    vip.addr.addr(),
+                )
+            }));
         }
         object_addresses
     }

@@ -8,7 +8,9 @@ use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::object::{Cluster, GossipKey, JoinTokens, KeyBytes, RootCa, TaskState, TaskStatus, UpdateStatus};
+use crate::object::{
+    Cluster, GossipKey, JoinTokens, KeyBytes, RootCa, TaskState, TaskStatus, UpdateStatus,
+};
 use crate::spec::{
     Availability, ConfigSpec, IpamConfig, Labels, NetworkSpec, NodeDescription, NodeRole, NodeSpec,
     NodeState, SecretSpec, ServiceSpec, SwarmSpec, is_default,
@@ -33,7 +35,9 @@ impl Command {
     /// Adds random bytes, if the action creates keys.
     #[must_use]
     pub fn with_random(mut self, mut draw: impl FnMut() -> [u8; 32]) -> Self {
-        self.random = (0..self.action.random_blocks()).map(|_| KeyBytes(draw().to_vec())).collect();
+        self.random = (0..self.action.random_blocks())
+            .map(|_| KeyBytes(draw().to_vec()))
+            .collect();
         self
     }
 
@@ -63,7 +67,8 @@ impl Command {
     /// A newer version has written the command, and this one does not know all parts of it. Without them, the states of the managers
     /// would differ.
     pub fn from_json(bytes: &[u8]) -> Result<Self, CommandError> {
-        let command: Self = serde_json::from_slice(bytes).map_err(|error| CommandError::Unknown { error })?;
+        let command: Self =
+            serde_json::from_slice(bytes).map_err(|error| CommandError::Unknown { error })?;
         let known = command.to_json();
         if known != bytes {
             // Either an older version has written the command, or a part of it is lost.
@@ -116,16 +121,19 @@ const MAX_NESTING: usize = 100;
 /// The path of the first value in `written` that is missing or different in `known`. The values can be secret.
 fn lost_part(path: &str, written: &Value, known: &Value) -> Option<String> {
     match (written, known) {
-        (Value::Object(written), Value::Object(known)) => written.iter().find_map(|(key, value)| {
-            let path = format!("{path}/{key}");
-            match known.get(key) {
-                Some(known) => lost_part(&path, value, known),
-                None => (!value.is_null()).then_some(path),
-            }
-        }),
+        (Value::Object(written), Value::Object(known)) => {
+            written.iter().find_map(|(key, value)| {
+                let path = format!("{path}/{key}");
+                match known.get(key) {
+                    Some(known) => lost_part(&path, value, known),
+                    None => (!value.is_null()).then_some(path),
+                }
+            })
+        }
         (Value::Array(written), Value::Array(known)) if written.len() == known.len() => {
             let mut values = written.iter().zip(known).enumerate();
-            values.find_map(|(i, (written, known))| lost_part(&format!("{path}/{i}"), written, known))
+            values
+                .find_map(|(i, (written, known))| lost_part(&format!("{path}/{i}"), written, known))
         }
         _ => (written != known).then(|| path.to_owned()),
     }
@@ -309,15 +317,23 @@ pub enum Action {
 impl Action {
     /// A command with this time. Actions that create keys also need [`Command::with_random`].
     pub const fn at(self, at: Timestamp) -> Command {
-        Command { at, action: self, random: Vec::new() }
+        Command {
+            at,
+            action: self,
+            random: Vec::new(),
+        }
     }
 
     /// The number of blocks of random bytes that the command needs.
     #[expect(clippy::wildcard_enum_match_arm, reason = "few actions create keys")]
     pub fn random_blocks(&self) -> usize {
         match self {
-            Self::CreateNetwork { .. } | Self::RotateNetworkKeys { .. } | Self::RotateUnlockKey {} => 1,
-            Self::UpdateCluster { spec, .. } => usize::from(spec.encryption_config.auto_lock_managers),
+            Self::CreateNetwork { .. }
+            | Self::RotateNetworkKeys { .. }
+            | Self::RotateUnlockKey {} => 1,
+            Self::UpdateCluster { spec, .. } => {
+                usize::from(spec.encryption_config.auto_lock_managers)
+            }
             Self::Plan { steps } => steps.iter().filter(|step| step.creates_key()).count(),
             _ => 0,
         }
@@ -397,11 +413,20 @@ pub enum PlanStep {
     /// Sets a later desired state.
     SetDesired { task: TaskId, state: TaskState },
     /// Sets the status of a task that no node reports: why it waits, or that it has ended. `state: None` keeps the state.
-    SetStatus { task: TaskId, state: Option<TaskState>, message: String, err: String },
+    SetStatus {
+        task: TaskId,
+        state: Option<TaskState>,
+        message: String,
+        err: String,
+    },
     /// Deletes a task that has ended or was never assigned.
     Remove { task: TaskId },
     /// Sets the progress of an update, unless the service has changed since `spec_version`.
-    SetUpdateStatus { service: ServiceId, spec_version: u64, status: Option<UpdateStatus> },
+    SetUpdateStatus {
+        service: ServiceId,
+        spec_version: u64,
+        status: Option<UpdateStatus>,
+    },
     /// Returns to the previous specification, unless the service has changed since `spec_version`. With `discard_failed`, the failed
     /// specification does not become the previous one. Otherwise it does, as in entries of earlier versions.
     Rollback {
@@ -412,14 +437,20 @@ pub enum PlanStep {
         discard_failed: bool,
     },
     /// Takes the next step of a network's key rotation, unless one was taken after `since`.
-    StepNetworkKeys { network: NetworkId, since: Timestamp },
+    StepNetworkKeys {
+        network: NetworkId,
+        since: Timestamp,
+    },
     /// Takes the next step of the gossip's key rotation, unless one was taken after `since`.
     StepGossipKeys { since: Timestamp },
 }
 
 impl PlanStep {
     const fn creates_key(&self) -> bool {
-        matches!(self, Self::StepNetworkKeys { .. } | Self::StepGossipKeys { .. })
+        matches!(
+            self,
+            Self::StepNetworkKeys { .. } | Self::StepGossipKeys { .. }
+        )
     }
 }
 

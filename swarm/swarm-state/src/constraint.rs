@@ -37,19 +37,37 @@ pub enum ConstraintError {
 /// The text is not a constraint.
 pub fn parse_constraint(text: &str) -> Result<Constraint, ConstraintError> {
     let (key, equal, value) = match (text.split_once("=="), text.split_once("!=")) {
-        (Some((key, value)), Some((other_key, _))) if key.len() < other_key.len() => (key, true, value),
+        (Some((key, value)), Some((other_key, _))) if key.len() < other_key.len() => {
+            (key, true, value)
+        }
         (_, Some((key, value))) => (key, false, value),
         (Some((key, value)), None) => (key, true, value),
-        (None, None) => return Err(ConstraintError::Operator { text: text.to_owned() }),
+        (None, None) => {
+            return Err(ConstraintError::Operator {
+                text: text.to_owned(),
+            });
+        }
     };
     let (key, value) = (key.trim(), value.trim());
-    if key.is_empty() || !key.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_./".contains(&b)) {
-        return Err(ConstraintError::Key { key: key.to_owned() });
+    if key.is_empty()
+        || !key
+            .bytes()
+            .all(|b| b.is_ascii_alphanumeric() || b"-_./".contains(&b))
+    {
+        return Err(ConstraintError::Key {
+            key: key.to_owned(),
+        });
     }
     if value.is_empty() || value.contains("==") || value.contains("!=") {
-        return Err(ConstraintError::Value { value: value.to_owned() });
+        return Err(ConstraintError::Value {
+            value: value.to_owned(),
+        });
     }
-    Ok(Constraint { key: key.to_owned(), equal, value: value.to_owned() })
+    Ok(Constraint {
+        key: key.to_owned(),
+        equal,
+        value: value.to_owned(),
+    })
 }
 
 impl Constraint {
@@ -72,7 +90,9 @@ impl Constraint {
     }
 
     fn has_address(&self, node: &Node) -> bool {
-        let Some(addr) = node.status.addr else { return false };
+        let Some(addr) = node.status.addr else {
+            return false;
+        };
         match self.value.parse::<IpNet>() {
             Ok(net) => net.contains(&addr),
             Err(_) => self.value.parse() == Ok(addr),
@@ -85,7 +105,10 @@ impl Constraint {
 pub(crate) fn label<'a>(node: &'a Node, key: &str) -> Option<&'a str> {
     let (labels, name) = match strip_prefix_ignore_case(key, "node.labels.") {
         Some(name) => (&node.spec.labels, name),
-        None => (&node.description.engine.labels, strip_prefix_ignore_case(key, "engine.labels.")?),
+        None => (
+            &node.description.engine.labels,
+            strip_prefix_ignore_case(key, "engine.labels.")?,
+        ),
     };
     Some(labels.get(name).map_or("", String::as_str))
 }
@@ -97,5 +120,7 @@ fn strip_prefix_ignore_case<'a>(text: &'a str, prefix: &str) -> Option<&'a str> 
 
 /// Whether the node meets all constraints.
 pub(crate) fn meets_constraints(node: &Node, constraints: &[String]) -> bool {
-    constraints.iter().all(|text| parse_constraint(text).is_ok_and(|constraint| constraint.admits(node)))
+    constraints
+        .iter()
+        .all(|text| parse_constraint(text).is_ok_and(|constraint| constraint.admits(node)))
 }

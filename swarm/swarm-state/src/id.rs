@@ -52,10 +52,16 @@ impl FromStr for Id {
 
     fn from_str(text: &str) -> Result<Self, IdError> {
         match text.as_bytes().try_into() {
-            Ok(bytes) if text.bytes().all(|b| b.is_ascii_digit() || b.is_ascii_lowercase()) => {
+            Ok(bytes)
+                if text
+                    .bytes()
+                    .all(|b| b.is_ascii_digit() || b.is_ascii_lowercase()) =>
+            {
                 Ok(Self(bytes))
             }
-            Ok(_) | Err(_) => Err(IdError { text: text.chars().take(64).collect() }),
+            Ok(_) | Err(_) => Err(IdError {
+                text: text.chars().take(64).collect(),
+            }),
         }
     }
 }
@@ -87,7 +93,11 @@ impl<'de> Deserialize<'de> for Id {
 
 fn digit(value: u128) -> u8 {
     let value = u8::try_from(value).unwrap_or(0);
-    if value < 10 { b'0'.saturating_add(value) } else { b'a'.saturating_add(value.saturating_sub(10)) }
+    if value < 10 {
+        b'0'.saturating_add(value)
+    } else {
+        b'a'.saturating_add(value.saturating_sub(10))
+    }
 }
 
 macro_rules! ids {
@@ -159,7 +169,13 @@ mod tests {
 
     #[test]
     fn the_largest_number_fits() {
-        assert_eq!(Id::from_random([255; 16]).as_str(), "f5lxx1zz5pnorynqglhzmsp33");
-        assert_eq!(Id::from_random([0; 16]).as_str(), "0000000000000000000000000");
+        assert_eq!(
+            Id::from_random([255; 16]).as_str(),
+            "f5lxx1zz5pnorynqglhzmsp33"
+        );
+        assert_eq!(
+            Id::from_random([0; 16]).as_str(),
+            "0000000000000000000000000"
+        );
     }
 }

@@ -46,17 +46,19 @@ mod time;
 mod usage;
 
 pub use assignment::{
-    AssignedNetwork, AssignedNode, AssignedService, AssignedTask, Assignment, AssignmentChanges, ListChanges,
-    ServiceTask, assignment,
+    AssignedNetwork, AssignedNode, AssignedService, AssignedTask, Assignment, AssignmentChanges,
+    ListChanges, ServiceTask, assignment,
 };
 pub use command::{
-    Action, AttachContainer, Command, CommandError, CreateTask, NewNode, NodeStatusUpdate, PlanStep,
-    TaskStatusUpdate,
+    Action, AttachContainer, Command, CommandError, CreateTask, NewNode, NodeStatusUpdate,
+    PlanStep, TaskStatusUpdate,
 };
 pub use id::{ClusterId, ConfigId, Id, IdError, NetworkId, NodeId, SecretId, ServiceId, TaskId};
 pub use quarantine::{DetachedNetwork, QuarantinedAddress};
 pub use query::{NetworkUser, TaskCounts};
-pub use reply::{Change, ChangeEvent, ObjectKind, Reply, ReplyValue, RequestError, RequestErrorKind};
+pub use reply::{
+    Change, ChangeEvent, ObjectKind, Reply, ReplyValue, RequestError, RequestErrorKind,
+};
 pub use state::State;
 pub use table::Table;
 pub use time::{Timestamp, TimestampError};

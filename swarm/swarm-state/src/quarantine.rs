@@ -42,35 +42,57 @@ impl PendingReleases {
     /// The releases that the node has to acknowledge; none if no acknowledgement of it is needed.
     pub(crate) fn of_node(state: &State, node: NodeId) -> Self {
         let mut pending = Self::default();
-        let Some((acked, known)) = state.ipam.acked_seq(&node_key(node)).zip(state.node(node)) else {
+        let Some((acked, known)) = state.ipam.acked_seq(&node_key(node)).zip(state.node(node))
+        else {
             return pending;
         };
         let now_ms = state.now.as_millis();
         let detached = state.detached_networks.get(&node).into_iter().flatten();
         let detached = detached.filter(|(_, detachment)| detachment.is_pending(acked, now_ms));
-        for network in known.attachments.keys().chain(detached.clone().map(|(network, _)| network)) {
-            let released = state.ipam.quarantined(&network_key(*network), acked, MAX_ENTRIES_PER_KIND + 1);
-            pending.addresses.extend(released.into_iter().map(|released| QuarantinedAddress {
-                network: *network,
-                addr: released.addr,
-                release_seq: released.quarantine.release_seq,
-            }));
+        for network in known
+            .attachments
+            .keys()
+            .chain(detached.clone().map(|(network, _)| network))
+        {
+            let released =
+                state
+                    .ipam
+                    .quarantined(&network_key(*network), acked, MAX_ENTRIES_PER_KIND + 1);
+            pending
+                .addresses
+                .extend(released.into_iter().map(|released| QuarantinedAddress {
+                    network: *network,
+                    addr: released.addr,
+                    release_seq: released.quarantine.release_seq,
+                }));
         }
-        pending.networks.extend(detached.map(|(network, detachment)| DetachedNetwork {
-            network: *network,
-            vnis: detachment.vnis.clone(),
-            release_seq: detachment.release_seq,
-        }));
-        pending.addresses.sort_by_key(|released| (released.release_seq, released.network, released.addr));
-        pending.networks.sort_by_key(|detached| (detached.release_seq, detached.network));
+        pending
+            .networks
+            .extend(detached.map(|(network, detachment)| DetachedNetwork {
+                network: *network,
+                vnis: detachment.vnis.clone(),
+                release_seq: detachment.release_seq,
+            }));
+        pending
+            .addresses
+            .sort_by_key(|released| (released.release_seq, released.network, released.addr));
+        pending
+            .networks
+            .sort_by_key(|detached| (detached.release_seq, detached.network));
         pending.truncate();
         pending
     }
 
     /// Keeps at most [`MAX_ENTRIES_PER_KIND`] entries of each kind, the oldest ones. Entries of one release stay together.
     fn truncate(&mut self) {
-        let excess_address = self.addresses.get(MAX_ENTRIES_PER_KIND).map(|released| released.release_seq);
-        let excess_network = self.networks.get(MAX_ENTRIES_PER_KIND).map(|detached| detached.release_seq);
+        let excess_address = self
+            .addresses
+            .get(MAX_ENTRIES_PER_KIND)
+            .map(|released| released.release_seq);
+        let excess_network = self
+            .networks
+            .get(MAX_ENTRIES_PER_KIND)
+            .map(|detached| detached.release_seq);
         if let Some(end) = excess_address.into_iter().chain(excess_network).min() {
             self.addresses.retain(|released| released.release_seq < end);
             self.networks.retain(|detached| detached.release_seq < end);

@@ -7,8 +7,8 @@ use crate::object::{Cluster, Config, Network, Node, Secret, Service, Task, TaskS
 use crate::spec::{NodeRole, ServiceMode};
 use crate::table::{Indexed, Key, Table};
 use crate::{
-    ConfigId, Id, NetworkId, NodeId, ObjectKind, RequestError, RequestErrorKind, SecretId, ServiceId, State,
-    TaskId, reconcile,
+    ConfigId, Id, NetworkId, NodeId, ObjectKind, RequestError, RequestErrorKind, SecretId,
+    ServiceId, State, TaskId, reconcile,
 };
 
 /// Numbers of a service's tasks.
@@ -40,7 +40,10 @@ impl State {
     /// No object matches, or several do.
     pub fn find_node(&self, term: &str) -> Result<&Node, RequestError> {
         find(ObjectKind::Node, term, &self.nodes, |table| {
-            table.values().filter(|node| node.description.hostname == term).collect()
+            table
+                .values()
+                .filter(|node| node.description.hostname == term)
+                .collect()
         })
     }
 
@@ -50,7 +53,9 @@ impl State {
     ///
     /// No object matches, or several do.
     pub fn find_service(&self, term: &str) -> Result<&Service, RequestError> {
-        find(ObjectKind::Service, term, &self.services, |table| named(table, term))
+        find(ObjectKind::Service, term, &self.services, |table| {
+            named(table, term)
+        })
     }
 
     /// Finds a task.
@@ -70,7 +75,9 @@ impl State {
     ///
     /// No object matches, or several do.
     pub fn find_network(&self, term: &str) -> Result<&Network, RequestError> {
-        find(ObjectKind::Network, term, &self.networks, |table| named(table, term))
+        find(ObjectKind::Network, term, &self.networks, |table| {
+            named(table, term)
+        })
     }
 
     /// Finds a secret.
@@ -79,7 +86,9 @@ impl State {
     ///
     /// No object matches, or several do.
     pub fn find_secret(&self, term: &str) -> Result<&Secret, RequestError> {
-        find(ObjectKind::Secret, term, &self.secrets, |table| named(table, term))
+        find(ObjectKind::Secret, term, &self.secrets, |table| {
+            named(table, term)
+        })
     }
 
     /// Finds a config.
@@ -88,7 +97,9 @@ impl State {
     ///
     /// No object matches, or several do.
     pub fn find_config(&self, term: &str) -> Result<&Config, RequestError> {
-        find(ObjectKind::Config, term, &self.configs, |table| named(table, term))
+        find(ObjectKind::Config, term, &self.configs, |table| {
+            named(table, term)
+        })
     }
 
     /// The node of that id.
@@ -138,20 +149,28 @@ impl State {
 
     /// All nodes whose desired role is manager.
     pub fn managers(&self) -> impl Iterator<Item = &Node> {
-        self.nodes.values().filter(|node| node.spec.role == NodeRole::Manager)
+        self.nodes
+            .values()
+            .filter(|node| node.spec.role == NodeRole::Manager)
     }
 
     /// Ended tasks that are kept per slot; `None`: all.
     pub fn history_limit(&self) -> Option<usize> {
-        self.cluster.as_ref().map_or(Some(5), |cluster: &Cluster| cluster.spec.history_limit())
+        self.cluster
+            .as_ref()
+            .map_or(Some(5), |cluster: &Cluster| cluster.spec.history_limit())
     }
 
     /// The numbers of a service's tasks, as `docker service ls` shows them.
     pub fn task_counts(&self, service: &Service) -> TaskCounts {
         let mut counts = TaskCounts::default();
         let mut desired = 0;
-        for task in self.tasks_of(service.id).filter(|task| task.job_iteration == service.job_iteration()) {
-            counts.running += u64::from(task.status.state == TaskState::Running && task.should_run());
+        for task in self
+            .tasks_of(service.id)
+            .filter(|task| task.job_iteration == service.job_iteration())
+        {
+            counts.running +=
+                u64::from(task.status.state == TaskState::Running && task.should_run());
             counts.completed += u64::from(task.status.state == TaskState::Complete);
             desired += u64::from(task.should_run());
         }
@@ -168,15 +187,22 @@ impl State {
 
     /// Whether the task has the current specification of its service (the filter `_up-to-date`).
     pub fn is_up_to_date(&self, task: &Task) -> bool {
-        self.services.get(&task.service_id).is_some_and(|service| !reconcile::is_dirty(self, service, task))
+        self.services
+            .get(&task.service_id)
+            .is_some_and(|service| !reconcile::is_dirty(self, service, task))
     }
 
     /// The services and tasks that use a network.
     pub fn network_users(&self, network: NetworkId) -> Vec<NetworkUser> {
         let key = Key::Network(network);
-        let services = self.services.find(&key).map(|service| NetworkUser::Service(service.id));
+        let services = self
+            .services
+            .find(&key)
+            .map(|service| NetworkUser::Service(service.id));
         let tasks = self.tasks.find(&key);
-        services.chain(tasks.map(|task| NetworkUser::Task(task.id))).collect()
+        services
+            .chain(tasks.map(|task| NetworkUser::Task(task.id)))
+            .collect()
     }
 }
 
@@ -202,14 +228,22 @@ where
         && !term.is_empty()
         && let Ok(first) = format!("{term:0<width$}", width = Id::LEN).parse::<I>()
     {
-        let with_prefix = objects.from(first).take_while(|(id, _)| id.to_string().starts_with(term));
+        let with_prefix = objects
+            .from(first)
+            .take_while(|(id, _)| id.to_string().starts_with(term));
         found = with_prefix.map(|(_, object)| object).collect();
     }
     match found.as_slice() {
-        [] => Err(RequestError::new(RequestErrorKind::NotFound, format!("{kind} {term} not found"))),
+        [] => Err(RequestError::new(
+            RequestErrorKind::NotFound,
+            format!("{kind} {term} not found"),
+        )),
         [one] => Ok(one),
         several => {
-            let text = format!("{kind} {term} is ambiguous ({} matches found)", several.len());
+            let text = format!(
+                "{kind} {term} is ambiguous ({} matches found)",
+                several.len()
+            );
             Err(RequestError::new(RequestErrorKind::InvalidArgument, text))
         }
     }

@@ -18,7 +18,8 @@ impl RecentChanges {
     /// Adds the changes of the entry `index`. The one before it was `previous`.
     pub(crate) fn record(&mut self, previous: u64, index: u64, affected: &BTreeSet<Affected>) {
         self.complete_after.get_or_insert(previous);
-        self.changes.extend(affected.iter().map(|affected| (index, *affected)));
+        self.changes
+            .extend(affected.iter().map(|affected| (index, *affected)));
         while self.changes.len() > CAPACITY {
             self.complete_after = self.changes.pop_front().map(|(index, _)| index);
         }
@@ -27,8 +28,15 @@ impl RecentChanges {
     /// What has changed after the entry `index`; `None` if that is not known any more.
     pub(crate) fn after(&self, index: u64) -> Option<BTreeSet<Affected>> {
         self.complete_after.filter(|first| *first <= index)?;
-        let first = self.changes.partition_point(|(changed, _)| *changed <= index);
-        Some(self.changes.range(first..).map(|(_, affected)| *affected).collect())
+        let first = self
+            .changes
+            .partition_point(|(changed, _)| *changed <= index);
+        Some(
+            self.changes
+                .range(first..)
+                .map(|(_, affected)| *affected)
+                .collect(),
+        )
     }
 }
 

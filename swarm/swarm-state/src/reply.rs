@@ -109,12 +109,18 @@ pub struct RequestError {
 impl RequestError {
     /// An error with this text.
     pub fn new(kind: RequestErrorKind, message: impl Into<String>) -> Self {
-        Self { kind, message: message.into() }
+        Self {
+            kind,
+            message: message.into(),
+        }
     }
 
     /// An error whose text begins with `rpc error: code = … desc = `, as errors of Docker's managers do.
     pub fn rpc(kind: RequestErrorKind, text: impl fmt::Display) -> Self {
-        Self { kind, message: format!("rpc error: code = {} desc = {text}", kind.code()) }
+        Self {
+            kind,
+            message: format!("rpc error: code = {} desc = {text}", kind.code()),
+        }
     }
 }
 

@@ -19,26 +19,35 @@ struct Group {
     tasks: Vec<Task>,
 }
 
-pub(crate) fn serialize<S: Serializer>(table: &Table<TaskId, Task>, to: S) -> Result<S::Ok, S::Error> {
+pub(crate) fn serialize<S: Serializer>(
+    table: &Table<TaskId, Task>,
+    to: S,
+) -> Result<S::Ok, S::Error> {
     let (spec, endpoint_spec) = (Arc::default(), Arc::default());
     let mut tasks: Vec<&Task> = table.values().collect();
     tasks.sort_by_key(|task| (task.service_id, task.spec_version, task.id));
-    to.collect_seq(tasks.chunk_by(|a, b| has_same_spec(a, b)).filter_map(|tasks| {
-        let first = tasks.first()?;
-        let without_spec = tasks.iter().map(|task| Task {
-            spec: Arc::clone(&spec),
-            endpoint_spec: Arc::clone(&endpoint_spec),
-            ..(*task).clone()
-        });
-        Some(Group {
-            spec: (*first.spec).clone(),
-            endpoint_spec: (*first.endpoint_spec).clone(),
-            tasks: without_spec.collect(),
-        })
-    }))
+    to.collect_seq(
+        tasks
+            .chunk_by(|a, b| has_same_spec(a, b))
+            .filter_map(|tasks| {
+                let first = tasks.first()?;
+                let without_spec = tasks.iter().map(|task| Task {
+                    spec: Arc::clone(&spec),
+                    endpoint_spec: Arc::clone(&endpoint_spec),
+                    ..(*task).clone()
+                });
+                Some(Group {
+                    spec: (*first.spec).clone(),
+                    endpoint_spec: (*first.endpoint_spec).clone(),
+                    tasks: without_spec.collect(),
+                })
+            }),
+    )
 }
 
-pub(crate) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Table<TaskId, Task>, D::Error> {
+pub(crate) fn deserialize<'de, D: Deserializer<'de>>(
+    from: D,
+) -> Result<Table<TaskId, Task>, D::Error> {
     from.deserialize_any(TasksVisitor)
 }
 
@@ -57,11 +66,23 @@ impl<'de> Visitor<'de> for TasksVisitor {
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut groups: A) -> Result<Self::Value, A::Error> {
         let mut all = Vec::new();
-        while let Some(Group { spec, endpoint_spec, tasks }) = groups.next_element()? {
+        while let Some(Group {
+            spec,
+            endpoint_spec,
+            tasks,
+        }) = groups.next_element()?
+        {
             let (spec, endpoint_spec) = (Arc::new(spec), Arc::new(endpoint_spec));
             for task in tasks {
                 let (spec, endpoint_spec) = (Arc::clone(&spec), Arc::clone(&endpoint_spec));
-                all.push((task.id, Arc::new(Task { spec, endpoint_spec, ..task })));
+                all.push((
+                    task.id,
+                    Arc::new(Task {
+                        spec,
+                        endpoint_spec,
+                        ..task
+                    }),
+                ));
             }
         }
         Ok(Table::with(all))

@@ -109,7 +109,9 @@ impl<I: Ord, T> Table<I, T> {
 
     /// The objects from this id on, in the order of the ids.
     pub(crate) fn from(&self, first: I) -> impl Iterator<Item = (&I, &T)> {
-        self.objects.range(first..).map(|(id, object)| (id, &**object))
+        self.objects
+            .range(first..)
+            .map(|(id, object)| (id, &**object))
     }
 
     /// The object of that id, for a copy that does not change.
@@ -131,13 +133,20 @@ impl<I: Ord, T> Table<I, T> {
 #[expect(private_bounds, reason = "these functions are not public")]
 impl<I: Copy + Ord, T: Indexed> Table<I, T> {
     pub(crate) const fn new() -> Self {
-        Self { objects: BTreeMap::new(), index: BTreeMap::new(), affected: BTreeSet::new(), version: 0 }
+        Self {
+            objects: BTreeMap::new(),
+            index: BTreeMap::new(),
+            affected: BTreeSet::new(),
+            version: 0,
+        }
     }
 
     /// A table with these objects. This is faster than inserting one after the other.
     pub(crate) fn with(objects: Vec<(I, Arc<T>)>) -> Self {
         let objects: BTreeMap<I, Arc<T>> = objects.into_iter().collect();
-        let keys = objects.iter().flat_map(|(id, object)| object.keys().into_iter().map(|key| (key, *id)));
+        let keys = objects
+            .iter()
+            .flat_map(|(id, object)| object.keys().into_iter().map(|key| (key, *id)));
         let mut keys: Vec<(Key, I)> = keys.collect();
         keys.sort_unstable();
         let index = keys.chunk_by(|(a, _), (b, _)| a == b).filter_map(|same| {
@@ -149,12 +158,20 @@ impl<I: Copy + Ord, T: Indexed> Table<I, T> {
             };
             Some((key.clone(), ids))
         });
-        Self { index: index.collect(), objects, ..Self::new() }
+        Self {
+            index: index.collect(),
+            objects,
+            ..Self::new()
+        }
     }
 
     /// The objects with this key, by id.
     pub(crate) fn find<'a>(&'a self, key: &Key) -> impl Iterator<Item = &'a T> + use<'a, I, T> {
-        self.index.get(key).into_iter().flat_map(Ids::iter).filter_map(|id| self.get(id))
+        self.index
+            .get(key)
+            .into_iter()
+            .flat_map(Ids::iter)
+            .filter_map(|id| self.get(id))
     }
 
     pub(crate) fn has_name(&self, name: &str) -> bool {
@@ -163,7 +180,10 @@ impl<I: Copy + Ord, T: Indexed> Table<I, T> {
 
     /// A copy that shares the objects and finds none of them by their keys. It is cheap.
     pub(crate) fn without_index(&self) -> Self {
-        Self { objects: self.objects.clone(), ..Self::new() }
+        Self {
+            objects: self.objects.clone(),
+            ..Self::new()
+        }
     }
 
     pub(crate) fn insert(&mut self, id: I, object: T) {
@@ -204,7 +224,8 @@ impl<I: Copy + Ord, T: Indexed> Table<I, T> {
 
     /// All objects for changes that do not concern their keys.
     pub(crate) fn values_mut(&mut self) -> impl Iterator<Item = &mut T> {
-        self.affected.extend(self.objects.values().map(|object| object.affected()));
+        self.affected
+            .extend(self.objects.values().map(|object| object.affected()));
         self.version += 1;
         self.objects.values_mut().map(Arc::make_mut)
     }
@@ -218,7 +239,10 @@ impl<I: Copy + Ord, T: Indexed> Table<I, T> {
 
     fn add_keys(&mut self, id: I, keys: Vec<Key>) {
         for key in keys {
-            self.index.entry(key).and_modify(|ids| ids.insert(id)).or_insert(Ids::One(id));
+            self.index
+                .entry(key)
+                .and_modify(|ids| ids.insert(id))
+                .or_insert(Ids::One(id));
         }
     }
 
@@ -292,13 +316,21 @@ where
 {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let objects = BTreeMap::<I, T>::deserialize(deserializer)?;
-        Ok(Self::with(objects.into_iter().map(|(id, object)| (id, Arc::new(object))).collect()))
+        Ok(Self::with(
+            objects
+                .into_iter()
+                .map(|(id, object)| (id, Arc::new(object)))
+                .collect(),
+        ))
     }
 }
 
 impl Indexed for Node {
     fn keys(&self) -> Vec<Key> {
-        self.attachments.keys().map(|network| Key::Network(*network)).collect()
+        self.attachments
+            .keys()
+            .map(|network| Key::Network(*network))
+            .collect()
     }
 }
 
@@ -313,42 +345,74 @@ impl Indexed for Network {
 impl Indexed for Service {
     fn keys(&self) -> Vec<Key> {
         let mut keys = vec![Key::Name(self.spec.name.clone())];
-        keys.extend(self.endpoint.ports.iter().map(|port| Key::Port(port.protocol(), port.published_port)));
-        keys.extend(self.endpoint.spec.ingress_ports().next().map(|_| Key::Published));
+        keys.extend(
+            self.endpoint
+                .ports
+                .iter()
+                .map(|port| Key::Port(port.protocol(), port.published_port)),
+        );
+        keys.extend(
+            self.endpoint
+                .spec
+                .ingress_ports()
+                .next()
+                .map(|_| Key::Published),
+        );
         let networks = self.spec.task_networks().iter();
         keys.extend(networks.filter_map(|target| target.target.parse().ok().map(Key::Network)));
         if let Some(container) = &self.spec.task_template.container_spec {
-            let secrets = container.secrets.iter().filter_map(|secret| secret.secret_id.parse().ok());
-            let configs = container.configs.iter().filter_map(|config| config.config_id.parse().ok());
+            let secrets = container
+                .secrets
+                .iter()
+                .filter_map(|secret| secret.secret_id.parse().ok());
+            let configs = container
+                .configs
+                .iter()
+                .filter_map(|config| config.config_id.parse().ok());
             keys.extend(secrets.map(Key::Secret).chain(configs.map(Key::Config)));
         }
         keys
     }
 
     fn affected(&self) -> Affected {
-        Affected { service: Some(self.id), node: None }
+        Affected {
+            service: Some(self.id),
+            node: None,
+        }
     }
 }
 
 impl Indexed for Task {
     fn keys(&self) -> Vec<Key> {
-        let networks = self.networks.iter().map(|attachment| Key::Network(attachment.network_id));
-        [Key::Service(self.service_id), Key::Slot(self.service_id, self.slot)]
-            .into_iter()
-            .chain(self.node_id.map(Key::Node))
-            .chain(self.is_unassigned().then_some(Key::Unassigned))
-            .chain(networks)
-            .collect()
+        let networks = self
+            .networks
+            .iter()
+            .map(|attachment| Key::Network(attachment.network_id));
+        [
+            Key::Service(self.service_id),
+            Key::Slot(self.service_id, self.slot),
+        ]
+        .into_iter()
+        .chain(self.node_id.map(Key::Node))
+        .chain(self.is_unassigned().then_some(Key::Unassigned))
+        .chain(networks)
+        .collect()
     }
 
     fn affected(&self) -> Affected {
-        Affected { service: Some(self.service_id), node: self.node_id }
+        Affected {
+            service: Some(self.service_id),
+            node: self.node_id,
+        }
     }
 }
 
 impl Indexed for AttachedContainer {
     fn keys(&self) -> Vec<Key> {
-        vec![Key::Node(self.node_id), Key::Network(self.attachment.network_id)]
+        vec![
+            Key::Node(self.node_id),
+            Key::Network(self.attachment.network_id),
+        ]
     }
 }
 

@@ -47,7 +47,10 @@ impl Timestamp {
     /// This time plus `duration`; saturates in the year 2262.
     #[must_use]
     pub fn plus(self, duration: Duration) -> Self {
-        Self(self.0.saturating_add(i64::try_from(duration.as_nanos()).unwrap_or(i64::MAX)))
+        Self(
+            self.0
+                .saturating_add(i64::try_from(duration.as_nanos()).unwrap_or(i64::MAX)),
+        )
     }
 
     /// The time from `earlier` to this one; zero if `earlier` is later.
@@ -66,7 +69,8 @@ pub struct TimestampError {
 
 impl fmt::Display for Timestamp {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let time = OffsetDateTime::from_unix_timestamp_nanos(self.0.into()).map_err(|_| fmt::Error)?;
+        let time =
+            OffsetDateTime::from_unix_timestamp_nanos(self.0.into()).map_err(|_| fmt::Error)?;
         f.write_str(&time.format(&Rfc3339).map_err(|_| fmt::Error)?)
     }
 }
@@ -77,7 +81,9 @@ impl FromStr for Timestamp {
     fn from_str(text: &str) -> Result<Self, TimestampError> {
         let time = OffsetDateTime::parse(text, &Rfc3339).ok();
         let nanos = time.and_then(|time| i64::try_from(time.unix_timestamp_nanos()).ok());
-        nanos.map(Self).ok_or_else(|| TimestampError { text: text.chars().take(64).collect() })
+        nanos.map(Self).ok_or_else(|| TimestampError {
+            text: text.chars().take(64).collect(),
+        })
     }
 }
 
@@ -100,7 +106,11 @@ mod tests {
 
     #[test]
     fn texts_round_trip() {
-        for text in ["2024-02-29T23:59:59.000000001Z", "2026-12-31T00:00:00.5Z", "1970-01-01T00:00:00Z"] {
+        for text in [
+            "2024-02-29T23:59:59.000000001Z",
+            "2026-12-31T00:00:00.5Z",
+            "1970-01-01T00:00:00Z",
+        ] {
             assert_eq!(text.parse::<Timestamp>().unwrap().to_string(), text);
         }
         for nanos in [i64::MIN, i64::MAX] {
@@ -112,9 +122,14 @@ mod tests {
     fn offsets_are_applied_and_invalid_texts_are_errors() {
         let utc: Timestamp = "2026-01-01T00:00:00Z".parse().unwrap();
         assert_eq!("2026-01-01T02:00:00+02:00".parse(), Ok(utc));
-        for text in
-            ["", "2026", "2026-13-01T00:00:00Z", "2026-01-01T00:00:00", "2026-01-01T+1:00:00Z", "é-–TZ"]
-        {
+        for text in [
+            "",
+            "2026",
+            "2026-13-01T00:00:00Z",
+            "2026-01-01T00:00:00",
+            "2026-01-01T+1:00:00Z",
+            "é-–TZ",
+        ] {
             assert!(text.parse::<Timestamp>().is_err(), "{text}");
         }
     }

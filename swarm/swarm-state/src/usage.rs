@@ -55,7 +55,11 @@ impl State {
     }
 
     fn network_usage_at_ms(&self, network: NetworkId, now_ms: u64) -> Vec<SubnetUsage> {
-        self.ipam.usage_by_owner(&network_key(network), now_ms).into_iter().map(usage).collect()
+        self.ipam
+            .usage_by_owner(&network_key(network), now_ms)
+            .into_iter()
+            .map(usage)
+            .collect()
     }
 }
 

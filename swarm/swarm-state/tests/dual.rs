@@ -1,5 +1,10 @@
 //! Networks with IPv4 and IPv6: each service, task and node has addresses of both versions or none.
-#![allow(clippy::unwrap_used, clippy::indexing_slicing, missing_docs, reason = "tests")]
+#![allow(
+    clippy::unwrap_used,
+    clippy::indexing_slicing,
+    missing_docs,
+    reason = "tests"
+)]
 
 mod support;
 
@@ -23,8 +28,13 @@ fn a_cluster_has_a_unique_ipv6_prefix() {
             world.state.network(network).unwrap().clone()
         });
         let nets = networks.map(|network| {
-            let [v4, v6] = &network.subnets[..] else { panic!("{network:?}") };
-            assert!(v4.net.addr().is_ipv4() && v4.net.prefix_len() == 24, "IPv4 is there too");
+            let [v4, v6] = &network.subnets[..] else {
+                panic!("{network:?}")
+            };
+            assert!(
+                v4.net.addr().is_ipv4() && v4.net.prefix_len() == 24,
+                "IPv4 is there too"
+            );
             assert_eq!((v6.net.prefix_len(), network.vnis.len()), (64, 2));
             assert!(v6.net.to_string().starts_with("fd") && v6.net.contains(&v6.gateway));
             v6.net
@@ -44,15 +54,31 @@ fn each_ip_version_can_be_disabled() {
     let mut world = World::new(1);
     let families = |world: &mut World, body: &str| -> Vec<String> {
         let network = world.create_network(body);
-        world.state.network(network).unwrap().subnets.iter().map(|subnet| subnet.net.to_string()).collect()
+        world
+            .state
+            .network(network)
+            .unwrap()
+            .subnets
+            .iter()
+            .map(|subnet| subnet.net.to_string())
+            .collect()
     };
-    let only_v6 = families(&mut world, r#"{"Name":"a","EnableIPv6":true,"EnableIPv4":false}"#);
-    assert!(only_v6.len() == 1 && only_v6[0].ends_with("::/64"), "{only_v6:?}");
+    let only_v6 = families(
+        &mut world,
+        r#"{"Name":"a","EnableIPv6":true,"EnableIPv4":false}"#,
+    );
+    assert!(
+        only_v6.len() == 1 && only_v6[0].ends_with("::/64"),
+        "{only_v6:?}"
+    );
     let named = r#"{"Name":"b","EnableIPv6":true,"IPAM":{"Config":[{"Subnet":"fd12::/64"}]}}"#;
     assert_eq!(families(&mut world, named), ["fd12::/64", "10.0.1.0/24"]);
     let named = r#"{"Name":"c","EnableIPv6":true,"IPAM":{"Config":[{"Subnet":"10.7.0.0/24"}]}}"#;
     let both = families(&mut world, named);
-    assert!(both[0] == "10.7.0.0/24" && both[1].starts_with("fd"), "{both:?}");
+    assert!(
+        both[0] == "10.7.0.0/24" && both[1].starts_with("fd"),
+        "{both:?}"
+    );
 }
 
 #[test]
@@ -65,10 +91,20 @@ fn services_tasks_and_nodes_have_both_addresses() {
     let families = |addresses: &[IpNet]| {
         let v6: Vec<bool> = addresses.iter().map(|net| net.addr().is_ipv6()).collect();
         assert_eq!(v6, [false, true]);
-        assert_eq!((addresses[0].prefix_len(), addresses[1].prefix_len()), (24, 64));
+        assert_eq!(
+            (addresses[0].prefix_len(), addresses[1].prefix_len()),
+            (24, 64)
+        );
     };
-    let vips: Vec<IpNet> =
-        world.state.service(service).unwrap().endpoint.virtual_ips.iter().map(|vip| vip.addr).collect();
+    let vips: Vec<IpNet> = world
+        .state
+        .service(service)
+        .unwrap()
+        .endpoint
+        .virtual_ips
+        .iter()
+        .map(|vip| vip.addr)
+        .collect();
     families(&vips);
     assert_eq!(world.running(service).len(), 4);
     for task in world.running(service) {
@@ -77,7 +113,16 @@ fn services_tasks_and_nodes_have_both_addresses() {
     for node in world.state.nodes().values() {
         families(&node.attachments[&network]);
     }
-    families(&world.state.containers().values().next().unwrap().attachment.addresses);
+    families(
+        &world
+            .state
+            .containers()
+            .values()
+            .next()
+            .unwrap()
+            .attachment
+            .addresses,
+    );
 }
 
 #[test]
@@ -95,7 +140,10 @@ fn if_one_ip_version_is_exhausted_no_address_of_the_other_is_allocated() {
         let refused = loop {
             let id = ServiceId::from_random(world.bits());
             let before = used(&world, network);
-            match world.apply(Action::CreateService { id, spec: spec(made) }) {
+            match world.apply(Action::CreateService {
+                id,
+                spec: spec(made),
+            }) {
                 Ok(_) => made += 1,
                 Err(refused) => {
                     assert_eq!(used(&world, network), before, "nothing leaks");
@@ -115,7 +163,8 @@ fn if_one_ip_version_is_exhausted_no_address_of_the_other_is_allocated() {
         world.settle();
         assert_eq!(used(&world, network), before);
         assert!(world.state.tasks().values().all(|task| {
-            task.status.state == TaskState::New && task.status.err.contains(&format!("has no free {full}"))
+            task.status.state == TaskState::New
+                && task.status.err.contains(&format!("has no free {full}"))
         }));
         // neither does a container, whose node also needs an address
         let first = *world.state.services().keys().next().unwrap();
@@ -123,7 +172,10 @@ fn if_one_ip_version_is_exhausted_no_address_of_the_other_is_allocated() {
         world.plan();
         let before = used(&world, network);
         let refused = attach(&mut world, network, 0).unwrap_err();
-        assert!(refused.contains(&format!("has no free {full}")), "{refused}");
+        assert!(
+            refused.contains(&format!("has no free {full}")),
+            "{refused}"
+        );
         assert_eq!(used(&world, network), before);
     }
 }
@@ -146,15 +198,25 @@ fn a_node_without_both_addresses_cannot_join() {
         addr: None,
     };
     let refused = world.refused(Action::JoinNode { node });
-    assert!(refused.contains("the ingress network has no address for the node: network in has no free IPv6"));
+    assert!(
+        refused.contains(
+            "the ingress network has no address for the node: network in has no free IPv6"
+        )
+    );
     assert_eq!(used(&world, ingress), before);
 
     // an ingress network that is too small for the nodes is not created
     world.ok(Action::RemoveNetwork { id: ingress });
-    let tight = body.to_string().replace("fd12::/126", "fd13::/127").replace("10.9.", "10.8.");
+    let tight = body
+        .to_string()
+        .replace("fd12::/126", "fd13::/127")
+        .replace("10.9.", "10.8.");
     let before = world.state.ipam().snapshot();
     let refused = world.create_network_or(tight).unwrap_err();
-    assert!(refused.message.contains("has no free IPv6 address"), "{refused}");
+    assert!(
+        refused.message.contains("has no free IPv6 address"),
+        "{refused}"
+    );
     assert_eq!(world.state.ipam().snapshot(), before);
     let next = world.create_network(r#"{"Name":"next"}"#);
     assert_eq!(world.state.network(next).unwrap().vni.get(), 4099);
@@ -162,12 +224,28 @@ fn a_node_without_both_addresses_cannot_join() {
 
 fn used(world: &World, network: NetworkId) -> Vec<(u128, u128)> {
     let each = |usage: &SubnetUsage| (usage.free, usage.quarantined);
-    world.state.network_usage(network).iter().map(each).collect()
+    world
+        .state
+        .network_usage(network)
+        .iter()
+        .map(each)
+        .collect()
 }
 
 fn attach(world: &mut World, network: NetworkId, node: usize) -> Result<(), String> {
     let id = TaskId::from_random(world.bits());
     let (node, container, name) = (world.nodes[node], "c".repeat(64), "box".to_owned());
-    let attach = AttachContainer { id, network, node, container, name, address: None, aliases: Vec::new() };
-    world.apply(Action::AttachContainer(attach)).map(|_| ()).map_err(|rejection| rejection.message)
+    let attach = AttachContainer {
+        id,
+        network,
+        node,
+        container,
+        name,
+        address: None,
+        aliases: Vec::new(),
+    };
+    world
+        .apply(Action::AttachContainer(attach))
+        .map(|_| ())
+        .map_err(|rejection| rejection.message)
 }

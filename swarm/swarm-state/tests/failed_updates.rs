@@ -1,5 +1,10 @@
 //! Failures during an update: tolerated ones, pauses and rollbacks.
-#![allow(clippy::unwrap_used, clippy::indexing_slicing, missing_docs, reason = "tests")]
+#![allow(
+    clippy::unwrap_used,
+    clippy::indexing_slicing,
+    missing_docs,
+    reason = "tests"
+)]
 
 mod support;
 
@@ -14,7 +19,10 @@ use swarm_state::{Action, ServiceId};
 
 #[test]
 fn a_failing_update_pauses_or_rolls_back() {
-    for (action, end) in [("pause", UpdateState::Paused), ("rollback", UpdateState::RollbackCompleted)] {
+    for (action, end) in [
+        ("pause", UpdateState::Paused),
+        ("rollback", UpdateState::RollbackCompleted),
+    ] {
         let mut world = World::new(2);
         let service = world.create_service(web("web", 3, 0, &[]));
         world.settle();
@@ -30,9 +38,19 @@ fn a_failing_update_pauses_or_rolls_back() {
         }
         world.run_for(Duration::from_secs(30));
         assert_eq!(update_state(&world, service), Some(end), "{action}");
-        let status = world.state.service(service).unwrap().update_status.clone().unwrap();
+        let status = world
+            .state
+            .service(service)
+            .unwrap()
+            .update_status
+            .clone()
+            .unwrap();
         if action == "pause" {
-            assert!(status.message.starts_with("update paused due to failure or early termination of task "));
+            assert!(
+                status
+                    .message
+                    .starts_with("update paused due to failure or early termination of task ")
+            );
         } else {
             assert_eq!(world.running(service).len(), 3);
             assert_eq!(status.message, "rollback completed");
@@ -43,7 +61,10 @@ fn a_failing_update_pauses_or_rolls_back() {
 /// As in SwarmKit: the failures are tolerated, and no task is started any more.
 #[test]
 fn an_update_with_tolerated_failures_ends() {
-    for mode in [json!({"Replicated": {"Replicas": 2}}), json!({"Global": {}})] {
+    for mode in [
+        json!({"Replicated": {"Replicas": 2}}),
+        json!({"Global": {}}),
+    ] {
         let mut world = World::new(2);
         let policy = json!({"Condition": "on-failure", "MaxAttempts": 2, "Delay": 0});
         let service = create(&mut world, "sleep", &policy, &mode);
@@ -65,21 +86,36 @@ fn an_update_with_tolerated_failures_ends() {
 #[test]
 fn tolerated_failures_do_not_stop_an_update() {
     for (config, history) in [
-        (json!({"Parallelism": 1, "Delay": 60_000_000_000_u64, "FailureAction": "continue"}), 5),
+        (
+            json!({"Parallelism": 1, "Delay": 60_000_000_000_u64, "FailureAction": "continue"}),
+            5,
+        ),
         (json!({"Parallelism": 1, "FailureAction": "continue"}), 0),
-        (json!({"Parallelism": 1, "FailureAction": "pause", "MaxFailureRatio": 1}), 1),
+        (
+            json!({"Parallelism": 1, "FailureAction": "pause", "MaxFailureRatio": 1}),
+            1,
+        ),
     ] {
         let mut world = World::with(2, |cluster| {
             cluster.spec.orchestration.task_history_retention_limit = Some(history);
         });
-        let service = create(&mut world, "sleep", &json!({}), &json!({"Replicated": {"Replicas": 3}}));
+        let service = create(
+            &mut world,
+            "sleep",
+            &json!({}),
+            &json!({"Replicated": {"Replicas": 3}}),
+        );
         world.settle();
         world.update_service(service, |spec| {
             spec.update_config = Some(serde_json::from_value(config.clone()).unwrap());
             image(spec, "false");
         });
         world.run_for(Duration::from_secs(300));
-        assert_eq!(update_state(&world, service), Some(UpdateState::Completed), "{config}");
+        assert_eq!(
+            update_state(&world, service),
+            Some(UpdateState::Completed),
+            "{config}"
+        );
         assert_eq!(images(&world, service), [""; 0], "{config}");
     }
 }
@@ -92,9 +128,15 @@ fn an_update_pauses_when_too_many_replicas_have_failed() {
         (0.4, vec![1, 3], UpdateState::Paused),
         (0.5, vec![1, 3], UpdateState::Completed),
     ] {
-        let mut world =
-            World::with(1, |cluster| cluster.spec.orchestration.task_history_retention_limit = Some(1));
-        let service = create(&mut world, "sleep", &json!({}), &json!({"Replicated": {"Replicas": 4}}));
+        let mut world = World::with(1, |cluster| {
+            cluster.spec.orchestration.task_history_retention_limit = Some(1)
+        });
+        let service = create(
+            &mut world,
+            "sleep",
+            &json!({}),
+            &json!({"Replicated": {"Replicas": 4}}),
+        );
         world.settle();
         world.update_service(service, |spec| {
             let config = json!({"Parallelism": 1, "MaxFailureRatio": ratio});
@@ -103,10 +145,16 @@ fn an_update_pauses_when_too_many_replicas_have_failed() {
         });
         for _ in 0..30 {
             world.settle();
-            fail(&mut world, service, |task| crashing.contains(&task.slot) && image_of(task) == "new");
+            fail(&mut world, service, |task| {
+                crashing.contains(&task.slot) && image_of(task) == "new"
+            });
             world.run_for(Duration::from_secs(1));
         }
-        assert_eq!(update_state(&world, service), Some(end), "{ratio} {crashing:?}");
+        assert_eq!(
+            update_state(&world, service),
+            Some(end),
+            "{ratio} {crashing:?}"
+        );
     }
 }
 
@@ -114,12 +162,26 @@ fn an_update_pauses_when_too_many_replicas_have_failed() {
 #[test]
 fn start_first_continues_with_the_next_replica_after_a_failure() {
     for (config, tried, end) in [
-        (json!({"FailureAction": "pause", "MaxFailureRatio": 0.2}), 3, UpdateState::Paused),
-        (json!({"FailureAction": "continue"}), 10, UpdateState::Completed),
+        (
+            json!({"FailureAction": "pause", "MaxFailureRatio": 0.2}),
+            3,
+            UpdateState::Paused,
+        ),
+        (
+            json!({"FailureAction": "continue"}),
+            10,
+            UpdateState::Completed,
+        ),
     ] {
-        let mut world =
-            World::with(2, |cluster| cluster.spec.orchestration.task_history_retention_limit = Some(0));
-        let service = create(&mut world, "sleep", &json!({}), &json!({"Replicated": {"Replicas": 10}}));
+        let mut world = World::with(2, |cluster| {
+            cluster.spec.orchestration.task_history_retention_limit = Some(0)
+        });
+        let service = create(
+            &mut world,
+            "sleep",
+            &json!({}),
+            &json!({"Replicated": {"Replicas": 10}}),
+        );
         world.settle();
         world.update_service(service, |spec| {
             let mut config = config.clone();
@@ -129,36 +191,67 @@ fn start_first_continues_with_the_next_replica_after_a_failure() {
             image(spec, "missing");
         });
         world.run_for(Duration::from_secs(300));
-        let new = world.state.tasks_of(service).filter(|task| image_of(task) == "missing");
+        let new = world
+            .state
+            .tasks_of(service)
+            .filter(|task| image_of(task) == "missing");
         let slots: BTreeSet<u64> = new.map(|task| task.slot).collect();
-        assert_eq!((slots.len(), update_state(&world, service)), (tried, Some(end)), "{config}");
+        assert_eq!(
+            (slots.len(), update_state(&world, service)),
+            (tried, Some(end)),
+            "{config}"
+        );
         assert_eq!(images(&world, service), ["sleep"; 10], "{config}");
 
         world.update_service(service, |spec| spec.task_template.force_update += 1);
         world.run_for(Duration::from_secs(300));
-        assert_eq!(images(&world, service), ["sleep"; 10], "the running tasks stay, {config}");
+        assert_eq!(
+            images(&world, service),
+            ["sleep"; 10],
+            "the running tasks stay, {config}"
+        );
     }
 }
 
 #[test]
 fn start_first_updates_a_replica_whose_first_attempt_has_failed() {
     for history in [0, 5] {
-        let mut world =
-            World::with(1, |cluster| cluster.spec.orchestration.task_history_retention_limit = Some(history));
-        let service = create(&mut world, "sleep", &json!({}), &json!({"Replicated": {"Replicas": 2}}));
+        let mut world = World::with(1, |cluster| {
+            cluster.spec.orchestration.task_history_retention_limit = Some(history)
+        });
+        let service = create(
+            &mut world,
+            "sleep",
+            &json!({}),
+            &json!({"Replicated": {"Replicas": 2}}),
+        );
         world.settle();
         world.update_service(service, |spec| {
-            let config = json!({"Parallelism": 1, "FailureAction": "continue", "Order": "start-first"});
+            let config =
+                json!({"Parallelism": 1, "FailureAction": "continue", "Order": "start-first"});
             spec.update_config = Some(serde_json::from_value(config).unwrap());
             image(spec, "new");
         });
         world.plan();
-        let first = world.state.tasks_of(service).find(|task| image_of(task) == "new").unwrap().id;
+        let first = world
+            .state
+            .tasks_of(service)
+            .find(|task| image_of(task) == "new")
+            .unwrap()
+            .id;
         world.report(first, TaskState::Rejected);
         world.settle();
-        assert_eq!(images(&world, service), ["new", "sleep"], "history limit {history}");
+        assert_eq!(
+            images(&world, service),
+            ["new", "sleep"],
+            "history limit {history}"
+        );
         world.run_for(Duration::from_secs(60));
-        assert_eq!(images(&world, service), ["new", "new"], "history limit {history}");
+        assert_eq!(
+            images(&world, service),
+            ["new", "new"],
+            "history limit {history}"
+        );
         assert_eq!(update_state(&world, service), Some(UpdateState::Completed));
     }
 }
@@ -167,7 +260,12 @@ fn start_first_updates_a_replica_whose_first_attempt_has_failed() {
 #[test]
 fn start_first_updates_a_replica_whose_restart_was_skipped() {
     let mut world = World::new(1);
-    let service = create(&mut world, "sleep", &json!({}), &json!({"Replicated": {"Replicas": 1}}));
+    let service = create(
+        &mut world,
+        "sleep",
+        &json!({}),
+        &json!({"Replicated": {"Replicas": 1}}),
+    );
     world.settle();
     world.update_service(service, |spec| {
         let config = json!({"FailureAction": "continue", "Order": "start-first"});
@@ -175,7 +273,12 @@ fn start_first_updates_a_replica_whose_restart_was_skipped() {
         image(spec, "new");
     });
     world.plan();
-    let first = world.state.tasks_of(service).find(|task| image_of(task) == "new").unwrap().id;
+    let first = world
+        .state
+        .tasks_of(service)
+        .find(|task| image_of(task) == "new")
+        .unwrap()
+        .id;
     world.report(first, TaskState::Rejected);
     let steps = world.next_steps();
     world.ok(Action::Plan { steps: Vec::new() });
@@ -187,7 +290,12 @@ fn start_first_updates_a_replica_whose_restart_was_skipped() {
 #[test]
 fn failures_before_a_paused_node_is_activated_do_not_undo_the_update() {
     let mut world = World::new(3);
-    let service = create(&mut world, "sleep", &json!({"Delay": 0}), &json!({"Global": {}}));
+    let service = create(
+        &mut world,
+        "sleep",
+        &json!({"Delay": 0}),
+        &json!({"Global": {}}),
+    );
     world.settle();
     let paused = world.nodes[2];
     world.set_availability(paused, Availability::Pause);
@@ -218,13 +326,20 @@ fn failures_before_a_paused_node_is_activated_do_not_undo_the_update() {
 #[test]
 fn a_completed_program_is_not_started_again_during_an_update() {
     for history in [0, 1] {
-        let mut world =
-            World::with(1, |cluster| cluster.spec.orchestration.task_history_retention_limit = Some(history));
+        let mut world = World::with(1, |cluster| {
+            cluster.spec.orchestration.task_history_retention_limit = Some(history)
+        });
         let policy = json!({"Condition": "on-failure", "Delay": 0});
-        let service = create(&mut world, "sleep", &policy, &json!({"Replicated": {"Replicas": 2}}));
+        let service = create(
+            &mut world,
+            "sleep",
+            &policy,
+            &json!({"Replicated": {"Replicas": 2}}),
+        );
         world.settle();
         world.update_service(service, |spec| {
-            let config = json!({"Parallelism": 1, "Delay": 60_000_000_000_u64, "FailureAction": "continue"});
+            let config =
+                json!({"Parallelism": 1, "Delay": 60_000_000_000_u64, "FailureAction": "continue"});
             spec.update_config = Some(serde_json::from_value(config).unwrap());
             image(spec, "new");
         });
@@ -232,24 +347,40 @@ fn a_completed_program_is_not_started_again_during_an_update() {
         fail(&mut world, service, |task| image_of(task) == "new");
         world.settle();
         assert_eq!(images(&world, service), ["new", "sleep"]);
-        let new = world.running(service).into_iter().find(|task| image_of(task) == "new").unwrap().id;
+        let new = world
+            .running(service)
+            .into_iter()
+            .find(|task| image_of(task) == "new")
+            .unwrap()
+            .id;
         world.report(new, TaskState::Complete);
         world.run_for(Duration::from_secs(30));
         assert_eq!(update_state(&world, service), Some(UpdateState::Updating));
-        assert_eq!(images(&world, service), ["sleep"], "history limit {history}");
+        assert_eq!(
+            images(&world, service),
+            ["sleep"],
+            "history limit {history}"
+        );
     }
 }
 
 #[test]
 fn a_rollback_that_fails_pauses_or_continues() {
-    for (action, end) in
-        [("pause", UpdateState::RollbackPaused), ("continue", UpdateState::RollbackCompleted)]
-    {
+    for (action, end) in [
+        ("pause", UpdateState::RollbackPaused),
+        ("continue", UpdateState::RollbackCompleted),
+    ] {
         let mut world = World::new(2);
-        let service = create(&mut world, "sleep", &json!({}), &json!({"Replicated": {"Replicas": 3}}));
+        let service = create(
+            &mut world,
+            "sleep",
+            &json!({}),
+            &json!({"Replicated": {"Replicas": 3}}),
+        );
         world.settle();
         world.update_service(service, |spec| {
-            let config = |action| serde_json::from_value(json!({"Parallelism": 1, "FailureAction": action}));
+            let config =
+                |action| serde_json::from_value(json!({"Parallelism": 1, "FailureAction": action}));
             spec.update_config = Some(config("rollback").unwrap());
             spec.rollback_config = Some(config(action).unwrap());
         });
@@ -257,8 +388,11 @@ fn a_rollback_that_fails_pauses_or_continues() {
         for _ in 0..30 {
             world.settle();
             let rollback = world.state.service(service).unwrap();
-            let version = Some(rollback.spec_version).filter(|_| rollback.is_rollback_in_progress());
-            fail(&mut world, service, |task| Some(task.spec_version) == version);
+            let version =
+                Some(rollback.spec_version).filter(|_| rollback.is_rollback_in_progress());
+            fail(&mut world, service, |task| {
+                Some(task.spec_version) == version
+            });
             world.run_for(Duration::from_secs(1));
         }
         assert_eq!(update_state(&world, service), Some(end), "{action}");
@@ -268,7 +402,12 @@ fn a_rollback_that_fails_pauses_or_continues() {
 #[test]
 fn an_automatic_rollback_cannot_be_rolled_back() {
     let mut world = World::new(1);
-    let service = create(&mut world, "sleep", &json!({}), &json!({"Replicated": {"Replicas": 1}}));
+    let service = create(
+        &mut world,
+        "sleep",
+        &json!({}),
+        &json!({"Replicated": {"Replicas": 1}}),
+    );
     world.settle();
     world.update_service(service, |spec| {
         let config = json!({"Parallelism": 1, "FailureAction": "rollback"});
@@ -276,10 +415,18 @@ fn an_automatic_rollback_cannot_be_rolled_back() {
         image(spec, "false");
     });
     world.run_for(Duration::from_secs(60));
-    assert_eq!(update_state(&world, service), Some(UpdateState::RollbackCompleted));
+    assert_eq!(
+        update_state(&world, service),
+        Some(UpdateState::RollbackCompleted)
+    );
     let known = world.state.service(service).unwrap();
     let (version, spec) = (known.meta.version, Box::new(known.spec.clone()));
-    let text = world.refused(Action::UpdateService { id: service, version, spec, rollback: true });
+    let text = world.refused(Action::UpdateService {
+        id: service,
+        version,
+        spec,
+        rollback: true,
+    });
     assert!(text.ends_with("does not have a previous spec"), "{text}");
 }
 
@@ -287,19 +434,39 @@ fn an_automatic_rollback_cannot_be_rolled_back() {
 #[test]
 fn an_automatic_rollback_of_an_earlier_version_keeps_the_failed_specification() {
     let mut world = World::new(1);
-    let service = create(&mut world, "sleep", &json!({}), &json!({"Replicated": {"Replicas": 1}}));
+    let service = create(
+        &mut world,
+        "sleep",
+        &json!({}),
+        &json!({"Replicated": {"Replicas": 1}}),
+    );
     world.update_service(service, |spec| image(spec, "failed"));
     let spec_version = world.state.service(service).unwrap().spec_version;
-    let step = json!({"Rollback": {"service": service, "spec_version": spec_version, "message": ""}});
-    world.ok(Action::Plan { steps: vec![serde_json::from_value(step).unwrap()] });
-    let previous = world.state.service(service).unwrap().previous_spec.clone().unwrap();
-    assert_eq!(previous.task_template.container_spec.unwrap().image, "failed");
+    let step =
+        json!({"Rollback": {"service": service, "spec_version": spec_version, "message": ""}});
+    world.ok(Action::Plan {
+        steps: vec![serde_json::from_value(step).unwrap()],
+    });
+    let previous = world
+        .state
+        .service(service)
+        .unwrap()
+        .previous_spec
+        .clone()
+        .unwrap();
+    assert_eq!(
+        previous.task_template.container_spec.unwrap().image,
+        "failed"
+    );
 }
 
 /// The programs of these running tasks end with an error.
 fn fail(world: &mut World, service: ServiceId, is_failing: impl Fn(&Task) -> bool) {
     let running = world.running(service).into_iter();
-    let failing: Vec<_> = running.filter(|task| is_failing(task)).map(|task| task.id).collect();
+    let failing: Vec<_> = running
+        .filter(|task| is_failing(task))
+        .map(|task| task.id)
+        .collect();
     for task in failing {
         world.report(task, TaskState::Failed);
     }

@@ -1,5 +1,10 @@
 //! Recorded requests and replies of Docker keep all their fields.
-#![allow(clippy::unwrap_used, clippy::indexing_slicing, missing_docs, reason = "tests")]
+#![allow(
+    clippy::unwrap_used,
+    clippy::indexing_slicing,
+    missing_docs,
+    reason = "tests"
+)]
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -12,7 +17,11 @@ fn recorded_bodies_lose_no_field() {
     let bodies: Vec<Value> = serde_json::from_str(include_str!("golden/bodies.json")).unwrap();
     assert!(bodies.len() > 60);
     for entry in &bodies {
-        let (kind, from, body) = (entry["kind"].as_str().unwrap(), &entry["from"], &entry["body"]);
+        let (kind, from, body) = (
+            entry["kind"].as_str().unwrap(),
+            &entry["from"],
+            &entry["body"],
+        );
         let again = match kind {
             "ServiceSpec" => round_trip::<ServiceSpec>(body),
             "TaskSpec" => round_trip::<TaskSpec>(body),
@@ -36,17 +45,26 @@ fn commands_of_newer_managers_are_refused_if_a_part_is_unknown() {
     let bodies: Vec<Value> = serde_json::from_str(include_str!("golden/bodies.json")).unwrap();
     for entry in bodies.iter().filter(|entry| entry["kind"] == "ServiceSpec") {
         let spec = serde_json::from_value(entry["body"].clone()).unwrap();
-        let create = Action::CreateService { id: ServiceId::from_random([7; 16]), spec };
+        let create = Action::CreateService {
+            id: ServiceId::from_random([7; 16]),
+            spec,
+        };
         let command = create.at(Timestamp::default()).to_entry().unwrap();
         Command::from_json(&command).unwrap();
 
         let mut newer: Value = serde_json::from_slice(&command).unwrap();
         newer["action"]["CreateService"]["colour"] = "blue".into();
         let error = Command::from_json(&serde_json::to_vec(&newer).unwrap()).unwrap_err();
-        assert_eq!(error.to_string(), "unknown part of a command: /action/CreateService/colour");
+        assert_eq!(
+            error.to_string(),
+            "unknown part of a command: /action/CreateService/colour"
+        );
     }
     let unknown = br#"{"at":0,"action":{"PaintService":{}}}"#;
-    assert!(matches!(Command::from_json(unknown), Err(CommandError::Unknown { .. })));
+    assert!(matches!(
+        Command::from_json(unknown),
+        Err(CommandError::Unknown { .. })
+    ));
 }
 
 #[test]
@@ -60,22 +78,35 @@ fn a_snapshot_of_a_newer_format_is_refused() {
 #[test]
 fn null_absent_and_empty_are_the_same() {
     let absent: ServiceSpec = serde_json::from_str("{}").unwrap();
-    let null =
-        r#"{"Name":null,"Labels":null,"TaskTemplate":null,"Mode":null,"EndpointSpec":null,"Networks":null}"#;
+    let null = r#"{"Name":null,"Labels":null,"TaskTemplate":null,"Mode":null,"EndpointSpec":null,"Networks":null}"#;
     let empty = r#"{"Name":"","Labels":{},"TaskTemplate":{},"Mode":{},"Networks":[]}"#;
     assert_eq!(serde_json::from_str::<ServiceSpec>(null).unwrap(), absent);
     assert_eq!(serde_json::from_str::<ServiceSpec>(empty).unwrap(), absent);
-    let network = r#"{"Name":"app_default","Driver":"overlay","IPAM":null,"Options":null,"Labels":null}"#;
-    assert!(serde_json::from_str::<NetworkSpec>(network).unwrap().subnets().is_empty());
+    let network =
+        r#"{"Name":"app_default","Driver":"overlay","IPAM":null,"Options":null,"Labels":null}"#;
+    assert!(
+        serde_json::from_str::<NetworkSpec>(network)
+            .unwrap()
+            .subnets()
+            .is_empty()
+    );
     let node: NodeSpec = serde_json::from_str(r#"{"Role":"","Availability":""}"#).unwrap();
-    assert_eq!((node.role, node.availability), (NodeRole::Worker, Availability::Active));
+    assert_eq!(
+        (node.role, node.availability),
+        (NodeRole::Worker, Availability::Active)
+    );
 }
 
 #[test]
 fn a_service_has_one_mode() {
     let two = r#"{"Mode":{"Replicated":{},"Global":{}}}"#;
     let error = serde_json::from_str::<ServiceSpec>(two).unwrap_err();
-    assert!(error.to_string().contains("must specify only one service mode"), "{error}");
+    assert!(
+        error
+            .to_string()
+            .contains("must specify only one service mode"),
+        "{error}"
+    );
     assert!(serde_json::from_str::<ServiceSpec>(r#"{"EndpointSpec":{"Mode":"magic"}}"#).is_err());
     assert!(serde_json::from_str::<PortConfig>(r#"{"TargetPort":70000}"#).is_err());
 }
@@ -94,8 +125,11 @@ fn zero_means_dockers_default() {
     assert_eq!(again, docker);
 }
 
-fn round_trip<T: Serialize + DeserializeOwned + PartialEq + std::fmt::Debug>(body: &Value) -> Value {
-    let read: T = serde_json::from_value(body.clone()).unwrap_or_else(|error| panic!("{error}: {body}"));
+fn round_trip<T: Serialize + DeserializeOwned + PartialEq + std::fmt::Debug>(
+    body: &Value,
+) -> Value {
+    let read: T =
+        serde_json::from_value(body.clone()).unwrap_or_else(|error| panic!("{error}: {body}"));
     let written = serde_json::to_value(&read).unwrap();
     assert_eq!(serde_json::from_value::<T>(written.clone()).unwrap(), read);
     written
@@ -106,12 +140,22 @@ fn compare(path: &str, before: &Value, after: &Value, lost: &mut Vec<String>) {
     match before {
         Value::Object(fields) => {
             for (key, value) in fields.iter().filter(|(_, value)| !is_empty(value)) {
-                compare(&format!("{path}.{key}"), value, after.get(key).unwrap_or(&Value::Null), lost);
+                compare(
+                    &format!("{path}.{key}"),
+                    value,
+                    after.get(key).unwrap_or(&Value::Null),
+                    lost,
+                );
             }
         }
         Value::Array(items) => {
             for (index, item) in items.iter().enumerate() {
-                compare(&format!("{path}[{index}]"), item, after.get(index).unwrap_or(&Value::Null), lost);
+                compare(
+                    &format!("{path}[{index}]"),
+                    item,
+                    after.get(index).unwrap_or(&Value::Null),
+                    lost,
+                );
             }
         }
         Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) if before == after => {}

@@ -1,5 +1,10 @@
 //! Keys of encrypted networks and of the gossip: creation, distribution and rotation.
-#![allow(clippy::unwrap_used, clippy::indexing_slicing, missing_docs, reason = "tests")]
+#![allow(
+    clippy::unwrap_used,
+    clippy::indexing_slicing,
+    missing_docs,
+    reason = "tests"
+)]
 
 mod support;
 
@@ -27,19 +32,32 @@ fn options_select_the_data_plane_and_the_cipher() {
         (json!({}), Auto, None),
         (json!({"plane": "kernel"}), Kernel, None),
         (json!({"plane": "user"}), User, None),
-        (json!({"plane": "auto", "encrypted": "false"}), Auto, Some(Aes128Gcm)),
+        (
+            json!({"plane": "auto", "encrypted": "false"}),
+            Auto,
+            Some(Aes128Gcm),
+        ),
         (json!({"encrypted": "0"}), Auto, Some(Aes128Gcm)),
         (json!({"encrypted": ""}), Auto, Some(Aes128Gcm)),
         (json!({"encrypted": "true"}), Auto, Some(Aes128Gcm)),
-        (json!({"encrypted": "1", "plane": "user"}), User, Some(Aes128Gcm)),
+        (
+            json!({"encrypted": "1", "plane": "user"}),
+            User,
+            Some(Aes128Gcm),
+        ),
         (json!({"encrypted": "aes-128-gcm"}), Auto, Some(Aes128Gcm)),
         (json!({"encrypted": "aes-256-gcm"}), Auto, Some(Aes256Gcm)),
-        (json!({"encrypted": "chacha20-poly1305"}), Auto, Some(ChaCha20Poly1305)),
+        (
+            json!({"encrypted": "chacha20-poly1305"}),
+            Auto,
+            Some(ChaCha20Poly1305),
+        ),
     ]
     .into_iter()
     .enumerate()
     {
-        let id = world.create_network(json!({"Name": format!("n{number}"), "Options": options}).to_string());
+        let id = world
+            .create_network(json!({"Name": format!("n{number}"), "Options": options}).to_string());
         let network = world.state.network(id).unwrap();
         let keys = network.keys.as_ref();
         assert_eq!(
@@ -51,7 +69,10 @@ fn options_select_the_data_plane_and_the_cipher() {
             assert_eq!((*id, key.0.len()), (1, algorithm.unwrap().key_len()));
         }
         for (name, value) in options.as_object().unwrap() {
-            assert_eq!(network.driver_options().get(name).map(String::as_str), value.as_str());
+            assert_eq!(
+                network.driver_options().get(name).map(String::as_str),
+                value.as_str()
+            );
         }
     }
 }
@@ -60,32 +81,45 @@ fn options_select_the_data_plane_and_the_cipher() {
 fn any_value_encrypts_a_network_and_unusual_ones_cause_a_warning() {
     let mut world = World::new(1);
     let mut warning = |value: &str| {
-        let id = world.create_network(json!({"Name": format!("n{value}"), "Options": {"encrypted": value}}));
+        let id = world
+            .create_network(json!({"Name": format!("n{value}"), "Options": {"encrypted": value}}));
         let network = world.state.network(id).unwrap();
         assert!(network.keys.is_some(), "{value}");
         network.warning.clone()
     };
     let text = "option encrypted=false: any value encrypts the network, this one with aes-128-gcm";
     assert_eq!(warning("false"), text);
-    assert_eq!([warning(""), warning("true"), warning("aes-256-gcm")], ["", "", ""]);
+    assert_eq!(
+        [warning(""), warning("true"), warning("aes-256-gcm")],
+        ["", "", ""]
+    );
 }
 
 #[test]
 fn unsupported_options_are_refused() {
     let mut world = World::new(1);
     for (options, text) in [
-        (json!({"layout": "tree"}), "invalid layout \"tree\": use macvlan or bridge"),
+        (
+            json!({"layout": "tree"}),
+            "invalid layout \"tree\": use macvlan or bridge",
+        ),
         (
             json!({"layout": "bridge", "encrypted": ""}),
             "--opt layout needs the kernel's data plane: leave it out, or leave out --opt plane=user and --opt encrypted",
         ),
-        (json!({"plane": "ebpf"}), "invalid plane \"ebpf\": use auto, kernel or user"),
+        (
+            json!({"plane": "ebpf"}),
+            "invalid plane \"ebpf\": use auto, kernel or user",
+        ),
         (
             json!({"encrypted": "", "plane": "kernel"}),
             "encrypted networks need the user-space data plane: leave out --opt plane=kernel, or --opt encrypted",
         ),
     ] {
-        assert_eq!(refused(&mut world, &json!({"Name": "n", "Options": options})), text);
+        assert_eq!(
+            refused(&mut world, &json!({"Name": "n", "Options": options})),
+            text
+        );
     }
     let ingress = world.state.ingress().unwrap().id;
     world.ok(Action::RemoveNetwork { id: ingress });
@@ -107,9 +141,19 @@ fn keys_come_from_the_command_and_are_never_printed() {
     let mut world = World::new(1);
     let id = NetworkId::from_random(world.bits());
     let spec = serde_json::from_value(json!({"Name": "n", "Options": {"encrypted": ""}})).unwrap();
-    let create = Action::CreateNetwork { id, spec: Box::new(spec) };
-    let bare = world.state.clone().apply(100, &create.clone().at(world.now)).unwrap_err();
-    assert_eq!(bare.message, "the command contains no random bytes for the new key");
+    let create = Action::CreateNetwork {
+        id,
+        spec: Box::new(spec),
+    };
+    let bare = world
+        .state
+        .clone()
+        .apply(100, &create.clone().at(world.now))
+        .unwrap_err();
+    assert_eq!(
+        bare.message,
+        "the command contains no random bytes for the new key"
+    );
 
     let command = create.at(world.now).with_random(|| [0xab; 32]);
     let text = String::from_utf8(command.to_entry().unwrap()).unwrap();
@@ -137,9 +181,16 @@ fn a_node_gets_the_keys_of_the_networks_of_its_tasks_only() {
             .filter_map(|network| network.keyring.map(|keyring| (network.id, keyring)))
             .collect()
     };
-    let all: Vec<BTreeMap<NetworkId, Keyring>> = world.nodes.iter().map(|node| seals(*node)).collect();
+    let all: Vec<BTreeMap<NetworkId, Keyring>> =
+        world.nodes.iter().map(|node| seals(*node)).collect();
     let with: Vec<_> = all.iter().filter(|seals| !seals.is_empty()).collect();
-    assert_eq!(with, [&BTreeMap::from([(id, keys(&world.state, id).keyring.clone())])]);
+    assert_eq!(
+        with,
+        [&BTreeMap::from([(
+            id,
+            keys(&world.state, id).keyring.clone()
+        )])]
+    );
 }
 
 #[test]
@@ -150,13 +201,29 @@ fn keys_are_rotated_every_twelve_hours() {
     for round in 1..=3_u16 {
         seen.insert(keys(&world.state, id).keyring.keys[&round].0.clone());
         world.run_for(KeyRotation::INTERVAL - MINUTE);
-        assert_eq!(ring(&world.state, id), (round, vec![round]), "not before its time");
+        assert_eq!(
+            ring(&world.state, id),
+            (round, vec![round]),
+            "not before its time"
+        );
         world.run_for(MINUTE);
-        assert_eq!(ring(&world.state, id), (round, vec![round, round + 1]), "installed");
+        assert_eq!(
+            ring(&world.state, id),
+            (round, vec![round, round + 1]),
+            "installed"
+        );
         world.run_for(MINUTE);
-        assert_eq!(ring(&world.state, id), (round + 1, vec![round, round + 1]), "used");
+        assert_eq!(
+            ring(&world.state, id),
+            (round + 1, vec![round, round + 1]),
+            "used"
+        );
         world.run_for(MINUTE);
-        assert_eq!(ring(&world.state, id), (round + 1, vec![round + 1]), "retired");
+        assert_eq!(
+            ring(&world.state, id),
+            (round + 1, vec![round + 1]),
+            "retired"
+        );
     }
     assert_eq!(seen.len(), 3, "each key is another one");
 }
@@ -166,22 +233,34 @@ fn a_rotation_can_be_requested_at_any_time() {
     let mut world = World::new(1);
     let plain = world.create_network(r#"{"Name":"plain"}"#);
     let id = world.create_network(r#"{"Name":"n","Options":{"encrypted":""}}"#);
-    let rotate =
-        |id, seconds: Option<u64>| Action::RotateNetworkKeys { id, grace: seconds.map(Duration::from_secs) };
+    let rotate = |id, seconds: Option<u64>| Action::RotateNetworkKeys {
+        id,
+        grace: seconds.map(Duration::from_secs),
+    };
     assert_eq!(
         world.refused(rotate(plain, None)),
         "network plain is not encrypted: it was created without --opt encrypted"
     );
-    assert_eq!(world.refused(rotate(id, Some(90_000))), "a grace of 90000 s is too long: use at most 24 h");
+    assert_eq!(
+        world.refused(rotate(id, Some(90_000))),
+        "a grace of 90000 s is too long: use at most 24 h"
+    );
     let missing = NetworkId::from_random(world.bits());
-    assert_eq!(world.refused(rotate(missing, None)), format!("network {missing} not found"));
+    assert_eq!(
+        world.refused(rotate(missing, None)),
+        format!("network {missing} not found")
+    );
 
     world.ok(rotate(id, Some(10)));
     assert_eq!(ring(&world.state, id), (1, vec![1, 2]));
     world.ok(rotate(id, Some(5)));
     assert_eq!(ring(&world.state, id), (1, vec![1, 2]), "it is on its way");
     world.run_for(Duration::from_secs(5));
-    assert_eq!(ring(&world.state, id), (2, vec![1, 2]), "with the grace of the second");
+    assert_eq!(
+        ring(&world.state, id),
+        (2, vec![1, 2]),
+        "with the grace of the second"
+    );
     world.ok(rotate(id, Some(5)));
     assert_eq!(
         ring(&world.state, id),
@@ -225,61 +304,98 @@ fn the_key_of_the_gossip_is_rotated() {
     let mut world = World::new(1);
     world.run_for(KeyRotation::INTERVAL * 2);
     assert!(gossip(&world.state).is_empty(), "plain stays plain");
-    world.ok(Action::SetGossipKeys { keys: vec![GossipKey([1; 16])] });
+    world.ok(Action::SetGossipKeys {
+        keys: vec![GossipKey([1; 16])],
+    });
     let version = world.state.cluster().unwrap().meta.version;
     world.run_for(KeyRotation::INTERVAL);
-    let [old, new] = gossip(&world.state)[..] else { panic!("installed") };
+    let [old, new] = gossip(&world.state)[..] else {
+        panic!("installed")
+    };
     assert_eq!(old, GossipKey([1; 16]));
     world.run_for(MINUTE);
     assert_eq!(gossip(&world.state), [new, old], "used");
     world.run_for(MINUTE);
     assert_eq!(gossip(&world.state), [new], "retired");
-    assert_eq!(assignment(&world.state, world.nodes[0]).unwrap().gossip_keys, [new]);
-    assert_eq!(world.state.cluster().unwrap().meta.version, version, "nobody's update is out of sequence");
+    assert_eq!(
+        assignment(&world.state, world.nodes[0])
+            .unwrap()
+            .gossip_keys,
+        [new]
+    );
+    assert_eq!(
+        world.state.cluster().unwrap().meta.version,
+        version,
+        "nobody's update is out of sequence"
+    );
 }
 
 #[test]
 fn keys_that_a_removed_node_knows_are_not_accepted_for_more_than_a_minute() {
     let scenarios: [(&str, Preparation); 6] = [
         ("no rotation is running", &|_, _| {}),
-        ("a new key is installed", &|world, _| world.run_for(KeyRotation::INTERVAL)),
-        ("a new key is used", &|world, _| world.run_for(KeyRotation::INTERVAL + MINUTE)),
+        ("a new key is installed", &|world, _| {
+            world.run_for(KeyRotation::INTERVAL)
+        }),
+        ("a new key is used", &|world, _| {
+            world.run_for(KeyRotation::INTERVAL + MINUTE)
+        }),
         ("a slow rotation begins", &|world, id| {
-            world.ok(Action::RotateNetworkKeys { id, grace: Some(DAY) });
+            world.ok(Action::RotateNetworkKeys {
+                id,
+                grace: Some(DAY),
+            });
         }),
         ("a slow rotation ends", &|world, id| {
-            world.ok(Action::RotateNetworkKeys { id, grace: Some(DAY) });
+            world.ok(Action::RotateNetworkKeys {
+                id,
+                grace: Some(DAY),
+            });
             world.run_for(DAY + MINUTE);
         }),
-        ("the leader's clock was 30 days ahead for one command", &|world, _| {
-            let right = world.now;
-            world.now = right.plus(DAY * 30);
-            world.ok(Action::Tick {});
-            world.settle();
-            world.now = right;
-        }),
+        (
+            "the leader's clock was 30 days ahead for one command",
+            &|world, _| {
+                let right = world.now;
+                world.now = right.plus(DAY * 30);
+                world.ok(Action::Tick {});
+                world.settle();
+                world.now = right;
+            },
+        ),
     ];
     for (scenario, prepare) in scenarios {
         let mut world = World::new(2);
-        world.ok(Action::SetGossipKeys { keys: vec![GossipKey([1; 16])] });
+        world.ok(Action::SetGossipKeys {
+            keys: vec![GossipKey([1; 16])],
+        });
         let id = world.create_network(r#"{"Name":"n","Options":{"encrypted":""}}"#);
         prepare(&mut world, id);
         let removed = Removed::new(&mut world, id, 1);
         world.plan();
-        let slow = Action::RotateNetworkKeys { id, grace: Some(DAY) };
+        let slow = Action::RotateNetworkKeys {
+            id,
+            grace: Some(DAY),
+        };
         world.ok(slow); // does not delay the revocation
         world.run_for(MINUTE);
         assert!(!removed.has_keys(&world, id), "{scenario}");
         world.run_for(MINUTE);
         let rotation = keys(&world.state, id).rotation;
-        assert_eq!((rotation.step, rotation.revoked), (KeyRotationStep::Idle, false), "{scenario}");
+        assert_eq!(
+            (rotation.step, rotation.revoked),
+            (KeyRotationStep::Idle, false),
+            "{scenario}"
+        );
     }
 }
 
 #[test]
 fn nodes_that_are_removed_one_after_another_do_not_delay_the_revocation() {
     let mut world = World::new(12);
-    world.ok(Action::SetGossipKeys { keys: vec![GossipKey([1; 16])] });
+    world.ok(Action::SetGossipKeys {
+        keys: vec![GossipKey([1; 16])],
+    });
     let id = world.create_network(r#"{"Name":"n","Options":{"encrypted":""}}"#);
     let mut removed = Vec::new();
     for second in 0..180 {
@@ -287,7 +403,10 @@ fn nodes_that_are_removed_one_after_another_do_not_delay_the_revocation() {
             removed.push(Removed::new(&mut world, id, removed.len() + 1));
         }
         world.run_for(Duration::from_secs(1));
-        for node in removed.iter().filter(|node| world.now.since(node.at) >= MINUTE) {
+        for node in removed
+            .iter()
+            .filter(|node| world.now.since(node.at) >= MINUTE)
+        {
             assert!(!node.has_keys(&world, id), "second {second}");
         }
         assert!(keys(&world.state, id).keyring.keys.len() <= 3);
@@ -306,18 +425,33 @@ struct Removed {
 
 impl Removed {
     fn new(world: &mut World, network: NetworkId, node: usize) -> Self {
-        let network_keys = keys(&world.state, network).keyring.keys.values().cloned().collect();
+        let network_keys = keys(&world.state, network)
+            .keyring
+            .keys
+            .values()
+            .cloned()
+            .collect();
         let gossip_keys = gossip(&world.state).to_vec();
         let id = world.nodes[node];
         world.set_node(id, NodeState::Down);
         world.ok(Action::RemoveNode { id, force: false });
-        Self { at: world.now, network_keys, gossip_keys }
+        Self {
+            at: world.now,
+            network_keys,
+            gossip_keys,
+        }
     }
 
     /// Whether other nodes accept a key that the node knows.
     fn has_keys(&self, world: &World, network: NetworkId) -> bool {
-        keys(&world.state, network).keyring.keys.values().any(|key| self.network_keys.contains(key))
-            || gossip(&world.state).iter().any(|key| self.gossip_keys.contains(key))
+        keys(&world.state, network)
+            .keyring
+            .keys
+            .values()
+            .any(|key| self.network_keys.contains(key))
+            || gossip(&world.state)
+                .iter()
+                .any(|key| self.gossip_keys.contains(key))
     }
 }
 
@@ -363,7 +497,10 @@ proptest! {
 
 fn refused(world: &mut World, spec: &Value) -> String {
     let id = NetworkId::from_random(world.bits());
-    world.refused(Action::CreateNetwork { id, spec: Box::new(serde_json::from_value(spec.clone()).unwrap()) })
+    world.refused(Action::CreateNetwork {
+        id,
+        spec: Box::new(serde_json::from_value(spec.clone()).unwrap()),
+    })
 }
 
 fn keys(state: &State, id: NetworkId) -> &NetworkKeys {

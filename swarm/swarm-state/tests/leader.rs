@@ -1,5 +1,10 @@
 //! The decisions of the leader, without a network.
-#![allow(clippy::unwrap_used, clippy::indexing_slicing, missing_docs, reason = "tests")]
+#![allow(
+    clippy::unwrap_used,
+    clippy::indexing_slicing,
+    missing_docs,
+    reason = "tests"
+)]
 #![allow(clippy::disallowed_methods, reason = "the origin of virtual time")]
 
 mod support;
@@ -10,7 +15,9 @@ use std::time::{Duration, Instant};
 use support::{World, web};
 use swarm_state::leader::{AbsentMembers, Input, Leader, Output, SessionId, SessionOutput};
 use swarm_state::spec::{NodeRole, NodeSpec, NodeState};
-use swarm_state::{Action, Assignment, AttachContainer, NodeId, PlanStep, ReplyValue, TaskId, Timestamp};
+use swarm_state::{
+    Action, Assignment, AttachContainer, NodeId, PlanStep, ReplyValue, TaskId, Timestamp,
+};
 
 #[test]
 fn a_dead_node_is_down_after_1500_ms_without_a_message() {
@@ -26,7 +33,10 @@ fn a_dead_node_is_down_after_1500_ms_without_a_message() {
     assert_eq!(test.down(), []);
     test.run(200);
     assert_eq!(test.down(), [(node, "heartbeat failure".to_owned())]);
-    assert!(matches!(test.poll_session(session), SessionOutput::Close), "a new session makes the node ready");
+    assert!(
+        matches!(test.poll_session(session), SessionOutput::Close),
+        "a new session makes the node ready"
+    );
     test.open_session(node);
     assert_eq!(test.down(), []);
 }
@@ -47,9 +57,12 @@ fn the_heartbeat_period_determines_when_a_silent_node_is_down() {
     for (seconds, is_dead, millis) in [(2, false, 6000), (20, false, 60_000), (20, true, 60_000)] {
         let mut test = LeaderTest::new(2);
         let period = serde_json::json!(seconds * 1_000_000_000_u64);
-        test.world.edit(|state| state["cluster"]["spec"]["Dispatcher"]["HeartbeatPeriod"] = period);
+        test.world
+            .edit(|state| state["cluster"]["spec"]["Dispatcher"]["HeartbeatPeriod"] = period);
         test.open_session(test.world.nodes[1]);
-        test.absent.dead.extend(is_dead.then_some(test.world.nodes[1]));
+        test.absent
+            .dead
+            .extend(is_dead.then_some(test.world.nodes[1]));
         test.run(millis - 100);
         assert_eq!(test.down(), [], "{seconds} s");
         test.run(200);
@@ -65,7 +78,10 @@ fn failed_proposals_do_not_extend_the_time_of_silent_nodes() {
         test.run(4000);
         test.leader.lead(test.now, 1);
     }
-    assert_eq!(test.down(), [(test.world.nodes[1], "heartbeat failure".to_owned())]);
+    assert_eq!(
+        test.down(),
+        [(test.world.nodes[1], "heartbeat failure".to_owned())]
+    );
 }
 
 #[test]
@@ -90,7 +106,10 @@ fn a_node_that_restarts_stays_ready_for_15_s() {
     test.absent.dead.insert(node);
     test.run(14_900);
     assert_eq!(test.down(), []);
-    assert!(test.lost_connections.is_empty(), "the restart was announced");
+    assert!(
+        test.lost_connections.is_empty(),
+        "the restart was announced"
+    );
     test.run(200);
     assert_eq!(test.down().len(), 1);
 }
@@ -151,7 +170,9 @@ fn skipped_steps_are_proposed_again_after_a_second() {
     test.skip_plans = false;
     test.run(100);
     assert!(test.plans.len() > 2, "other steps are not delayed");
-    let created = test.plans[2].iter().filter(|step| matches!(step, PlanStep::Create(_)));
+    let created = test.plans[2]
+        .iter()
+        .filter(|step| matches!(step, PlanStep::Create(_)));
     assert_eq!(created.count(), 1);
     test.run(1000);
     assert_eq!(test.world.state.tasks().len(), 3);
@@ -160,18 +181,31 @@ fn skipped_steps_are_proposed_again_after_a_second() {
 #[test]
 fn acknowledgements_are_committed_at_most_once_per_second() {
     let mut test = LeaderTest::new(2);
-    let network = test.world.create_network(r#"{"Name":"apps","Attachable":true}"#);
+    let network = test
+        .world
+        .create_network(r#"{"Name":"apps","Attachable":true}"#);
     let node = test.world.nodes[1];
     let sessions = [test.world.nodes[0], node].map(|node| test.open_session(node));
     let release_address = |test: &mut LeaderTest| {
         let id = TaskId::from_random(test.world.bits());
         let (container, name) = (id.to_string(), id.to_string());
         let (address, aliases) = (None, Vec::new());
-        let attach = AttachContainer { id, network, node, container, name, address, aliases };
+        let attach = AttachContainer {
+            id,
+            network,
+            node,
+            container,
+            name,
+            address,
+            aliases,
+        };
         test.world.ok(Action::AttachContainer(attach));
         test.world.ok(Action::DetachContainer { id });
         for session in sessions {
-            test.handle(Input::Released { session, release_seq: u64::MAX });
+            test.handle(Input::Released {
+                session,
+                release_seq: u64::MAX,
+            });
         }
     };
     release_address(&mut test);
@@ -204,8 +238,14 @@ fn a_session_gets_changed_assignments_and_heartbeats() {
     assert!(matches!(test.poll_session(session), SessionOutput::Close));
     assert!(test.sent(replaced_by).0.is_some());
     test.world.set_node(node, NodeState::Down);
-    test.world.ok(Action::RemoveNode { id: node, force: false });
-    assert!(matches!(test.poll_session(replaced_by), SessionOutput::Removed));
+    test.world.ok(Action::RemoveNode {
+        id: node,
+        force: false,
+    });
+    assert!(matches!(
+        test.poll_session(replaced_by),
+        SessionOutput::Removed
+    ));
 }
 
 #[test]
@@ -214,16 +254,33 @@ fn a_demoted_manager_is_removed_from_the_raft_group() {
     let node = test.world.nodes[1];
     let set_role = |test: &mut LeaderTest, role| {
         let known = test.world.state.node(node).unwrap();
-        let (version, spec) = (known.meta.version, NodeSpec { role, ..known.spec.clone() });
-        test.world.ok(Action::UpdateNode { id: node, version, spec });
+        let (version, spec) = (
+            known.meta.version,
+            NodeSpec {
+                role,
+                ..known.spec.clone()
+            },
+        );
+        test.world.ok(Action::UpdateNode {
+            id: node,
+            version,
+            spec,
+        });
     };
     set_role(&mut test, NodeRole::Manager);
-    test.world.ok(Action::SetManager { node, raft_id: 2, addr: "192.168.99.101:2377".to_owned() });
+    test.world.ok(Action::SetManager {
+        node,
+        raft_id: 2,
+        addr: "192.168.99.101:2377".to_owned(),
+    });
     test.run(200);
     assert!(test.removals.is_empty());
     set_role(&mut test, NodeRole::Worker);
     test.run(250);
-    assert_eq!(test.removals, [node; 3], "it is repeated every 100 ms until it succeeds");
+    assert_eq!(
+        test.removals, [node; 3],
+        "it is repeated every 100 ms until it succeeds"
+    );
 }
 
 #[test]
@@ -232,11 +289,19 @@ fn demoted_managers_are_removed_in_turn() {
     let mut demoted = [test.world.nodes[1], test.world.nodes[2]];
     demoted.sort();
     for (node, raft_id) in demoted.into_iter().zip(2..) {
-        test.world.ok(Action::SetManager { node, raft_id, addr: format!("192.168.99.{raft_id}:2377") });
+        test.world.ok(Action::SetManager {
+            node,
+            raft_id,
+            addr: format!("192.168.99.{raft_id}:2377"),
+        });
     }
     test.run(350);
     let [first, second] = demoted;
-    assert_eq!(test.removals, [first, second, first, second], "one of them may have to wait for the other");
+    assert_eq!(
+        test.removals,
+        [first, second, first, second],
+        "one of them may have to wait for the other"
+    );
 }
 
 #[test]
@@ -297,16 +362,21 @@ impl LeaderTest {
     }
 
     fn poll_session(&mut self, session: SessionId) -> SessionOutput {
-        self.leader.poll_session(self.now, session, &self.world.state)
+        self.leader
+            .poll_session(self.now, session, &self.world.state)
     }
 
     /// The assignment that is sent now, and whether a heartbeat is.
     fn sent(&mut self, session: SessionId) -> (Option<Assignment>, bool) {
         match self.poll_session(session) {
-            SessionOutput::Send { assignment: update, heartbeat } => {
+            SessionOutput::Send {
+                assignment: update,
+                heartbeat,
+            } => {
                 let known = self.assignments.get(&session);
                 let assignment = update.map(|update| update.apply(known).unwrap());
-                self.assignments.extend(assignment.clone().map(|assignment| (session, assignment)));
+                self.assignments
+                    .extend(assignment.clone().map(|assignment| (session, assignment)));
                 (assignment, heartbeat)
             }
             other @ (SessionOutput::Removed | SessionOutput::Close) => panic!("{other:?}"),
@@ -335,7 +405,10 @@ impl LeaderTest {
                 TaskId::from_random(bits)
             };
             let state = &self.world.state;
-            let Some(output) = self.leader.poll_output(self.now, self.world.now, state, &mut ids) else {
+            let Some(output) = self
+                .leader
+                .poll_output(self.now, self.world.now, state, &mut ids)
+            else {
                 return;
             };
             let answer = match output {
@@ -368,6 +441,7 @@ impl LeaderTest {
     fn down(&self) -> Vec<(NodeId, String)> {
         let nodes = self.world.state.nodes().values();
         let down = nodes.filter(|node| node.status.state == NodeState::Down);
-        down.map(|node| (node.id, node.status.message.clone())).collect()
+        down.map(|node| (node.id, node.status.message.clone()))
+            .collect()
     }
 }

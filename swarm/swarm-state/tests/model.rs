@@ -19,7 +19,9 @@ use support::{World, web};
 use swarm_state::leader::{HEARTBEAT_INTERVAL, Leader, SessionId, SessionOutput};
 use swarm_state::object::TaskState;
 use swarm_state::spec::{Availability, NodeState, ServiceMode};
-use swarm_state::{Action, Assignment, NetworkId, NodeId, PlanStep, ServiceId, State, TaskId, assignment};
+use swarm_state::{
+    Action, Assignment, NetworkId, NodeId, PlanStep, ServiceId, State, TaskId, assignment,
+};
 
 #[derive(Clone, Debug)]
 enum Step {
@@ -125,10 +127,21 @@ proptest! {
 }
 
 fn step() -> impl Strategy<Value = Step> {
-    let state = prop_oneof![Just(NodeState::Ready), Just(NodeState::Down), Just(NodeState::Unknown)];
-    let availability =
-        prop_oneof![Just(Availability::Active), Just(Availability::Pause), Just(Availability::Drain)];
-    let end = prop_oneof![Just(TaskState::Failed), Just(TaskState::Complete), Just(TaskState::Rejected)];
+    let state = prop_oneof![
+        Just(NodeState::Ready),
+        Just(NodeState::Down),
+        Just(NodeState::Unknown)
+    ];
+    let availability = prop_oneof![
+        Just(Availability::Active),
+        Just(Availability::Pause),
+        Just(Availability::Drain)
+    ];
+    let end = prop_oneof![
+        Just(TaskState::Failed),
+        Just(TaskState::Complete),
+        Just(TaskState::Rejected)
+    ];
     prop_oneof![
         3 => (0..6_u64, any::<bool>(), 0..4_u8)
             .prop_map(|(replicas, publish, network)| Step::CreateService { replicas, publish, network }),
@@ -157,12 +170,26 @@ fn step() -> impl Strategy<Value = Step> {
 
 fn take(world: &mut World, step: &Step, stale: &mut Vec<PlanStep>) {
     match *step {
-        Step::CreateService { replicas, publish, network } => {
+        Step::CreateService {
+            replicas,
+            publish,
+            network,
+        } => {
             let name = format!("s{}", world.log.len());
-            let names: Vec<String> = world.state.networks().values().map(|n| n.spec.name.clone()).collect();
-            let user: Vec<&str> =
-                names.iter().map(String::as_str).filter(|name| *name != "ingress").collect();
-            let picked = user.get(usize::from(network)).map_or(vec![], |name| vec![*name]);
+            let names: Vec<String> = world
+                .state
+                .networks()
+                .values()
+                .map(|n| n.spec.name.clone())
+                .collect();
+            let user: Vec<&str> = names
+                .iter()
+                .map(String::as_str)
+                .filter(|name| *name != "ingress")
+                .collect();
+            let picked = user
+                .get(usize::from(network))
+                .map_or(vec![], |name| vec![*name]);
             let mut body = web(&name, replicas, 1, &picked).replace(r#""PublishedPort":1,"#, "");
             if !publish {
                 body = web(&name, replicas, 0, &picked);
@@ -170,7 +197,10 @@ fn take(world: &mut World, step: &Step, stale: &mut Vec<PlanStep>) {
             let id = ServiceId::from_random(world.bits());
             attempt(
                 world,
-                Action::CreateService { id, spec: Box::new(serde_json::from_str(&body).unwrap()) },
+                Action::CreateService {
+                    id,
+                    spec: Box::new(serde_json::from_str(&body).unwrap()),
+                },
             );
         }
         Step::CreateGlobal => {
@@ -187,10 +217,18 @@ fn take(world: &mut World, step: &Step, stale: &mut Vec<PlanStep>) {
                 }
             });
         }
-        Step::Update { service, start_first } => change_service(world, service, |spec| {
+        Step::Update {
+            service,
+            start_first,
+        } => change_service(world, service, |spec| {
             spec.task_template.force_update += 1;
-            let order = if start_first { "start-first" } else { "stop-first" };
-            let config = format!(r#"{{"Parallelism":2,"FailureAction":"continue","Order":"{order}"}}"#);
+            let order = if start_first {
+                "start-first"
+            } else {
+                "stop-first"
+            };
+            let config =
+                format!(r#"{{"Parallelism":2,"FailureAction":"continue","Order":"{order}"}}"#);
             spec.update_config = serde_json::from_str(&config).unwrap();
         }),
         Step::RemoveService { service } => {
@@ -199,14 +237,26 @@ fn take(world: &mut World, step: &Step, stale: &mut Vec<PlanStep>) {
             }
         }
         Step::CreateNetwork { encrypted, dual } => {
-            let options = if encrypted { r#"{"encrypted":""}"# } else { "{}" };
-            let body =
-                format!(r#"{{"Name":"n{}","EnableIPv6":{dual},"Options":{options}}}"#, world.log.len());
+            let options = if encrypted {
+                r#"{"encrypted":""}"#
+            } else {
+                "{}"
+            };
+            let body = format!(
+                r#"{{"Name":"n{}","EnableIPv6":{dual},"Options":{options}}}"#,
+                world.log.len()
+            );
             world.create_network(body);
         }
         Step::Rotate { network, grace } => {
             if let Some(id) = pick(world.state.networks().keys(), network) {
-                attempt(world, Action::RotateNetworkKeys { id, grace: Some(Duration::from_secs(grace)) });
+                attempt(
+                    world,
+                    Action::RotateNetworkKeys {
+                        id,
+                        grace: Some(Duration::from_secs(grace)),
+                    },
+                );
             }
         }
         Step::RemoveNetwork { network } => {
@@ -228,7 +278,13 @@ fn take(world: &mut World, step: &Step, stale: &mut Vec<PlanStep>) {
         }
         Step::RemoveNode { node } => {
             if let Some(id) = pick(world.state.nodes().keys(), node) {
-                attempt(world, Action::RemoveNode { id, force: node % 2 == 0 });
+                attempt(
+                    world,
+                    Action::RemoveNode {
+                        id,
+                        force: node % 2 == 0,
+                    },
+                );
             }
         }
         Step::AddNode => {
@@ -245,8 +301,15 @@ fn take(world: &mut World, step: &Step, stale: &mut Vec<PlanStep>) {
         }
         Step::Routes { node, ref nets } => {
             if let Some(node) = pick(world.state.nodes().keys(), node) {
-                let net = |n: u8| format!("10.{}.{n}.0/{}", n / 8, 22 + n % 4).parse().unwrap();
-                world.ok(Action::ReportRoutes { node, nets: nets.iter().copied().map(net).collect() });
+                let net = |n: u8| {
+                    format!("10.{}.{n}.0/{}", n / 8, 22 + n % 4)
+                        .parse()
+                        .unwrap()
+                };
+                world.ok(Action::ReportRoutes {
+                    node,
+                    nets: nets.iter().copied().map(net).collect(),
+                });
             }
         }
         Step::Acknowledge { nodes } => {
@@ -264,16 +327,25 @@ fn take(world: &mut World, step: &Step, stale: &mut Vec<PlanStep>) {
         }
         Step::StalePlan => {
             let steps = world.next_steps();
-            world.ok(Action::Plan { steps: stale.clone() });
-            world.ok(Action::Plan { steps: steps.clone() });
-            world.ok(Action::Plan { steps: steps.clone() });
+            world.ok(Action::Plan {
+                steps: stale.clone(),
+            });
+            world.ok(Action::Plan {
+                steps: steps.clone(),
+            });
+            world.ok(Action::Plan {
+                steps: steps.clone(),
+            });
             *stale = steps;
         }
         Step::Work => {
             world.work();
         }
         Step::Wait { seconds } => world.now = world.now.plus(Duration::from_secs(seconds)),
-        Step::Snapshot => assert_eq!(State::from_json(&world.state.to_json()).unwrap(), world.state),
+        Step::Snapshot => assert_eq!(
+            State::from_json(&world.state.to_json()).unwrap(),
+            world.state
+        ),
     }
 }
 
@@ -298,7 +370,11 @@ struct Workers {
 impl Workers {
     fn new(world: &World) -> Self {
         let now = Instant::now();
-        Self { leader: Leader::new(world.nodes[0], now), now, sessions: BTreeMap::new() }
+        Self {
+            leader: Leader::new(world.nodes[0], now),
+            now,
+            sessions: BTreeMap::new(),
+        }
     }
 
     /// All workers have their complete assignments after a heartbeat.
@@ -310,7 +386,9 @@ impl Workers {
                 .entry(*node)
                 .or_insert_with(|| (self.leader.open_session(self.now, *node), None));
             match self.leader.poll_session(self.now, *session, &world.state) {
-                SessionOutput::Send { assignment: update, .. } => {
+                SessionOutput::Send {
+                    assignment: update, ..
+                } => {
                     if let Some(update) = update {
                         *known = Some(update.apply(known.as_ref()).unwrap());
                     }
@@ -353,24 +431,46 @@ impl Watch {
                 .for_each(|v| hold(v.network, v.addr.addr(), service.spec.name.clone()));
         }
         for node in state.nodes().values() {
-            let mut all =
-                node.attachments.iter().flat_map(|(n, nets)| nets.iter().map(move |net| (*n, net.addr())));
-            all.by_ref().for_each(|(network, addr)| hold(network, addr, node.id.to_string()));
+            let mut all = node
+                .attachments
+                .iter()
+                .flat_map(|(n, nets)| nets.iter().map(move |net| (*n, net.addr())));
+            all.by_ref()
+                .for_each(|(network, addr)| hold(network, addr, node.id.to_string()));
         }
-        for seal in state.networks().values().filter_map(|network| Some(&network.keys.as_ref()?.keyring)) {
-            assert!(seal.keys.contains_key(&seal.active) && seal.keys.len() <= 3, "{seal:?}");
+        for seal in state
+            .networks()
+            .values()
+            .filter_map(|network| Some(&network.keys.as_ref()?.keyring))
+        {
+            assert!(
+                seal.keys.contains_key(&seal.active) && seal.keys.len() <= 3,
+                "{seal:?}"
+            );
         }
         let mut ports = BTreeSet::new();
-        for port in state.services().values().flat_map(|service| &service.endpoint.ports) {
-            assert!(ports.insert((port.protocol(), port.published_port)), "{port:?} twice");
+        for port in state
+            .services()
+            .values()
+            .flat_map(|service| &service.endpoint.ports)
+        {
+            assert!(
+                ports.insert((port.protocol(), port.published_port)),
+                "{port:?} twice"
+            );
         }
         for task in state.tasks().values() {
             assert!(!self.gone.contains(&task.id), "{} came back", task.id);
             let now = (task.status.state, task.desired_state);
             let before = self.states.insert(task.id, now).unwrap_or(now);
-            assert!(before.0 <= now.0 && before.1 <= now.1, "{} went from {before:?} to {now:?}", task.id);
+            assert!(
+                before.0 <= now.0 && before.1 <= now.1,
+                "{} went from {before:?} to {now:?}",
+                task.id
+            );
         }
-        self.gone.extend(self.states.keys().filter(|id| state.task(**id).is_none()));
+        self.gone
+            .extend(self.states.keys().filter(|id| state.task(**id).is_none()));
     }
 }
 
@@ -390,21 +490,31 @@ fn replay(world: &World) {
 }
 
 fn live(state: &State) -> Vec<TaskId> {
-    let tasks =
-        state.tasks().values().filter(|task| !task.has_ended() && task.status.state >= TaskState::Assigned);
+    let tasks = state
+        .tasks()
+        .values()
+        .filter(|task| !task.has_ended() && task.status.state >= TaskState::Assigned);
     tasks.map(|task| task.id).collect()
 }
 
 fn pick<'a, T: Copy + 'a>(mut all: impl ExactSizeIterator<Item = &'a T>, which: u8) -> Option<T> {
     let count = all.len();
-    if count == 0 { None } else { all.nth(usize::from(which) % count).copied() }
+    if count == 0 {
+        None
+    } else {
+        all.nth(usize::from(which) % count).copied()
+    }
 }
 
 fn is_ingress(world: &World, id: NetworkId) -> bool {
     world.state.network(id).unwrap().is_ingress()
 }
 
-fn change_service(world: &mut World, which: u8, change: impl FnOnce(&mut swarm_state::spec::ServiceSpec)) {
+fn change_service(
+    world: &mut World,
+    which: u8,
+    change: impl FnOnce(&mut swarm_state::spec::ServiceSpec),
+) {
     if let Some(id) = pick(world.state.services().keys(), which) {
         world.update_service(id, change);
     }

@@ -1,5 +1,10 @@
 //! Which nodes the tasks of a service get.
-#![allow(clippy::unwrap_used, clippy::indexing_slicing, missing_docs, reason = "tests")]
+#![allow(
+    clippy::unwrap_used,
+    clippy::indexing_slicing,
+    missing_docs,
+    reason = "tests"
+)]
 
 mod support;
 
@@ -13,8 +18,10 @@ use swarm_state::{Action, NodeId, ServiceId};
 
 #[test]
 fn of_equal_nodes_the_oldest_gets_the_task() {
-    for placement in [json!({}), json!({"Preferences": [{"Spread": {"SpreadDescriptor": "node.labels.dc"}}]})]
-    {
+    for placement in [
+        json!({}),
+        json!({"Preferences": [{"Spread": {"SpreadDescriptor": "node.labels.dc"}}]}),
+    ] {
         let mut world = World::new(1);
         let id = NodeId::from_random([0; 16]);
         assert!(id < world.nodes[0]);
@@ -39,12 +46,20 @@ fn replicas_are_spread_over_labels() {
         let mut world = World::new(4);
         for (node, (dc, rack)) in world.nodes.clone().into_iter().zip(nodes) {
             world.update_node(node, |spec| {
-                spec.labels = [("dc", dc), ("rack", rack)].map(|(k, v)| (k.to_owned(), v.to_owned())).into();
+                spec.labels = [("dc", dc), ("rack", rack)]
+                    .map(|(k, v)| (k.to_owned(), v.to_owned()))
+                    .into();
             });
         }
-        let spread = |label| json!({"Spread": {"SpreadDescriptor": format!("node.labels.{label}")}});
+        let spread =
+            |label| json!({"Spread": {"SpreadDescriptor": format!("node.labels.{label}")}});
         let preferences: Vec<Value> = labels.iter().map(spread).collect();
-        let service = create(&mut world, 4, json!({"Preferences": preferences}), json!([]));
+        let service = create(
+            &mut world,
+            4,
+            json!({"Preferences": preferences}),
+            json!([]),
+        );
         world.settle();
         assert_eq!(per_node(&world, service), before, "{labels:?}");
         world.scale(service, 12);
@@ -71,14 +86,20 @@ fn host_ports_with_the_same_number_conflict_only_within_a_protocol() {
             create_named(&mut world, name, 1, json!({}), json!(ports))
         });
         world.settle();
-        assert_eq!([first, second].map(|id| world.running(id).len()), [1, nodes]);
+        assert_eq!(
+            [first, second].map(|id| world.running(id).len()),
+            [1, nodes]
+        );
     }
 }
 
 #[test]
 fn tasks_run_only_on_platforms_of_their_image() {
     for (platforms, expected) in [
-        (json!([{"Architecture": "arm64", "OS": "linux"}, {"Architecture": "amd64", "OS": "linux"}]), ""),
+        (
+            json!([{"Architecture": "arm64", "OS": "linux"}, {"Architecture": "amd64", "OS": "linux"}]),
+            "",
+        ),
         (json!([{"OS": "linux"}]), ""),
         (
             json!([{"Architecture": "arm64", "OS": "linux"}]),
@@ -92,8 +113,16 @@ fn tasks_run_only_on_platforms_of_their_image() {
         let mut world = World::new(2);
         let service = create(&mut world, 1, json!({"Platforms": platforms}), json!([]));
         world.settle();
-        assert_eq!(world.state.tasks_of(service).next().unwrap().status.err, expected, "{platforms}");
-        assert_eq!(world.running(service).len(), usize::from(expected.is_empty()), "{platforms}");
+        assert_eq!(
+            world.state.tasks_of(service).next().unwrap().status.err,
+            expected,
+            "{platforms}"
+        );
+        assert_eq!(
+            world.running(service).len(),
+            usize::from(expected.is_empty()),
+            "{platforms}"
+        );
     }
 }
 
@@ -107,8 +136,15 @@ fn reserved_memory_is_used_once() {
     }));
     world.settle();
     assert_eq!(per_node(&world, service), [2, 2]);
-    let pending = world.state.tasks_of(service).find(|task| task.node_id.is_none()).unwrap();
-    assert_eq!(pending.status.err, "no suitable node (insufficient resources on 2 nodes)");
+    let pending = world
+        .state
+        .tasks_of(service)
+        .find(|task| task.node_id.is_none())
+        .unwrap();
+    assert_eq!(
+        pending.status.err,
+        "no suitable node (insufficient resources on 2 nodes)"
+    );
 }
 
 #[test]
@@ -129,7 +165,10 @@ fn constraints_on_the_platform_and_the_address() {
         ("node.ip==2001:db8::/32", [false, false]),
     ] {
         let parsed = parse_constraint(constraint).unwrap();
-        let nodes = world.nodes.iter().map(|node| parsed.admits(world.state.node(*node).unwrap()));
+        let nodes = world
+            .nodes
+            .iter()
+            .map(|node| parsed.admits(world.state.node(*node).unwrap()));
         assert_eq!(nodes.collect::<Vec<_>>(), admitted, "{constraint}");
     }
 }
@@ -139,10 +178,17 @@ fn tasks_leave_nodes_that_lose_a_label() {
     let mut world = World::new(3);
     let nodes = world.nodes.clone();
     let set_disk = |world: &mut World, node: usize, value: &str| {
-        world.update_node(nodes[node], |spec| drop(spec.labels.insert("disk".to_owned(), value.to_owned())));
+        world.update_node(nodes[node], |spec| {
+            drop(spec.labels.insert("disk".to_owned(), value.to_owned()))
+        });
     };
     set_disk(&mut world, 0, "ssd");
-    let service = create(&mut world, 2, json!({"Constraints": ["node.labels.disk==ssd"]}), json!([]));
+    let service = create(
+        &mut world,
+        2,
+        json!({"Constraints": ["node.labels.disk==ssd"]}),
+        json!([]),
+    );
     world.settle();
     assert_eq!(per_node(&world, service), [2, 0, 0]);
     set_disk(&mut world, 1, "ssd");
@@ -177,14 +223,26 @@ fn an_update_of_the_placement_moves_only_tasks_on_other_nodes() {
         world.run_for(Duration::from_secs(60));
         assert_eq!(per_node(&world, service), after, "{constraint}");
         let running = world.running(service);
-        assert_eq!(running.iter().filter(|task| before.contains(&task.id)).count(), kept, "{constraint}");
+        assert_eq!(
+            running
+                .iter()
+                .filter(|task| before.contains(&task.id))
+                .count(),
+            kept,
+            "{constraint}"
+        );
     }
 }
 
 #[test]
 fn unassigned_tasks_disappear_with_their_service() {
     let mut world = World::new(1);
-    let service = create(&mut world, 3, json!({"Constraints": ["node.hostname==n2"]}), json!([]));
+    let service = create(
+        &mut world,
+        3,
+        json!({"Constraints": ["node.hostname==n2"]}),
+        json!([]),
+    );
     world.settle();
     assert_eq!(world.state.tasks_of(service).count(), 3);
     world.ok(Action::RemoveService { id: service });
@@ -201,15 +259,27 @@ fn a_node_on_which_a_service_fails_again_and_again_is_selected_last() {
         let service = create(&mut world, 1, json!({}), json!([]));
         for _ in 0..failures {
             world.run_for(Duration::from_secs(6));
-            assert_eq!(per_node(&world, service), [1, 0], "history limit {history_limit}");
+            assert_eq!(
+                per_node(&world, service),
+                [1, 0],
+                "history limit {history_limit}"
+            );
             let task = world.running(service)[0].id;
             world.report(task, TaskState::Failed);
         }
         world.run_for(Duration::from_secs(6));
-        assert_eq!(per_node(&world, service), [0, 1], "history limit {history_limit}");
+        assert_eq!(
+            per_node(&world, service),
+            [0, 1],
+            "history limit {history_limit}"
+        );
         world.update_service(service, |spec| image(spec, "new"));
         world.run_for(Duration::from_secs(6));
-        assert_eq!(per_node(&world, service), [1, 0], "the new version has not failed there");
+        assert_eq!(
+            per_node(&world, service),
+            [1, 0],
+            "the new version has not failed there"
+        );
     }
 }
 
@@ -217,7 +287,13 @@ fn create(world: &mut World, replicas: u64, placement: Value, ports: Value) -> S
     create_named(world, "web", replicas, placement, ports)
 }
 
-fn create_named(world: &mut World, name: &str, replicas: u64, placement: Value, ports: Value) -> ServiceId {
+fn create_named(
+    world: &mut World,
+    name: &str,
+    replicas: u64,
+    placement: Value,
+    ports: Value,
+) -> ServiceId {
     world.create_service(json!({
         "Name": name, "Mode": {"Replicated": {"Replicas": replicas}}, "EndpointSpec": {"Ports": ports},
         "TaskTemplate": {"ContainerSpec": {"Image": "sleep"}, "Placement": placement},
@@ -227,6 +303,11 @@ fn create_named(world: &mut World, name: &str, replicas: u64, placement: Value, 
 /// The number of running tasks on each node.
 fn per_node(world: &World, service: ServiceId) -> Vec<usize> {
     let running = world.running(service);
-    let on = |node| running.iter().filter(|task| task.node_id == Some(node)).count();
+    let on = |node| {
+        running
+            .iter()
+            .filter(|task| task.node_id == Some(node))
+            .count()
+    };
     world.nodes.iter().map(|node| on(*node)).collect()
 }

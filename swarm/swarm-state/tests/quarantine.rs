@@ -1,5 +1,10 @@
 //! Released addresses, subnets and VNIs are in quarantine for 30 s or 60 s, or until all nodes have acknowledged the release.
-#![allow(clippy::unwrap_used, clippy::indexing_slicing, missing_docs, reason = "tests")]
+#![allow(
+    clippy::unwrap_used,
+    clippy::indexing_slicing,
+    missing_docs,
+    reason = "tests"
+)]
 
 mod support;
 
@@ -15,7 +20,9 @@ use swarm_state::{Action, AttachContainer, NetworkId, NodeId, State, TaskId, ass
 fn an_address_is_free_when_all_its_nodes_have_acknowledged_the_release() {
     let mut world = World::new(3);
     let network = world.create_network(r#"{"Name":"apps","Attachable":true}"#);
-    let [first, second, stranger] = world.nodes[..] else { panic!() };
+    let [first, second, stranger] = world.nodes[..] else {
+        panic!()
+    };
     attach(&mut world, network, first, None).unwrap();
     let (other, _) = attach(&mut world, network, second, None).unwrap();
     let (mine, address) = attach(&mut world, network, first, Some("10.0.1.77")).unwrap();
@@ -26,12 +33,19 @@ fn an_address_is_free_when_all_its_nodes_have_acknowledged_the_release() {
         refused.contains("10.0.1.77 in network apps was released recently; 10.0.1.6 is free"),
         "{refused}"
     );
-    assert!(refused.ends_with("or when all nodes have acknowledged its release"), "{refused}");
+    assert!(
+        refused.ends_with("or when all nodes have acknowledged its release"),
+        "{refused}"
+    );
 
     for node in [first, second] {
         let assigned = assignment(&world.state, node).unwrap();
         assert_eq!(
-            (assigned.quarantined.len(), assigned.quarantined[0].network, assigned.quarantined[0].addr),
+            (
+                assigned.quarantined.len(),
+                assigned.quarantined[0].network,
+                assigned.quarantined[0].addr
+            ),
             (1, network, address)
         );
         assert_eq!(
@@ -40,9 +54,17 @@ fn an_address_is_free_when_all_its_nodes_have_acknowledged_the_release() {
         );
     }
     let assigned = assignment(&world.state, stranger).unwrap();
-    assert_eq!((assigned.release_seq, assigned.quarantined.len()), (0, 0), "it is not in the network");
+    assert_eq!(
+        (assigned.release_seq, assigned.quarantined.len()),
+        (0, 0),
+        "it is not in the network"
+    );
 
-    assert_eq!(world.acknowledge_by(&[first]), 0, "nothing is written down that frees nothing");
+    assert_eq!(
+        world.acknowledge_by(&[first]),
+        0,
+        "nothing is written down that frees nothing"
+    );
     assert_eq!(world.acknowledge_by(&[first, second]), 2);
     attach(&mut world, network, first, Some("10.0.1.77")).unwrap();
     assert_eq!(world.acknowledge(), 0);
@@ -50,7 +72,13 @@ fn an_address_is_free_when_all_its_nodes_have_acknowledged_the_release() {
     // a node that leaves the network has to acknowledge this
     world.ok(Action::DetachContainer { id: other });
     let assigned = assignment(&world.state, second).unwrap();
-    assert_eq!((assigned.detached_networks.len(), assigned.detached_networks[0].network), (1, network));
+    assert_eq!(
+        (
+            assigned.detached_networks.len(),
+            assigned.detached_networks[0].network
+        ),
+        (1, network)
+    );
     assert!(
         !assigned.attachments.contains_key(&network)
             && assigned.quarantined.len() == 2
@@ -59,27 +87,40 @@ fn an_address_is_free_when_all_its_nodes_have_acknowledged_the_release() {
     assert!(assigned.detached_networks[0].vnis.is_empty());
     assert_eq!(world.acknowledge(), 2);
     assert_eq!(assignment(&world.state, second).unwrap().release_seq, 0);
-    assert_eq!(world.state.ipam().quarantine_clock().acked_seq, world.state.ipam().release_seq());
+    assert_eq!(
+        world.state.ipam().quarantine_clock().acked_seq,
+        world.state.ipam().release_seq()
+    );
 }
 
 #[test]
 fn acknowledgements_of_nodes_that_are_down_are_not_needed() {
     let mut world = World::new(2);
     let network = world.create_network(r#"{"Name":"apps","Attachable":true}"#);
-    let [first, second] = world.nodes[..] else { panic!() };
+    let [first, second] = world.nodes[..] else {
+        panic!()
+    };
     attach(&mut world, network, second, None).unwrap();
     let (mine, _) = attach(&mut world, network, first, Some("10.0.1.77")).unwrap();
     world.ok(Action::DetachContainer { id: mine });
     assert_eq!(world.acknowledge_by(&[first]), 0);
     world.set_node(second, NodeState::Down);
-    assert_eq!(assignment(&world.state, second).unwrap().release_seq, 0, "nobody waits for it");
+    assert_eq!(
+        assignment(&world.state, second).unwrap().release_seq,
+        0,
+        "nobody waits for it"
+    );
     assert_eq!(world.acknowledge_by(&[first]), 1);
     let (mine, _) = attach(&mut world, network, first, Some("10.0.1.77")).unwrap();
     world.ok(Action::DetachContainer { id: mine });
     world.set_node(second, NodeState::Ready);
     let assigned = assignment(&world.state, second).unwrap();
     assert_eq!(
-        assigned.quarantined.iter().filter(|released| released.addr.to_string() == "10.0.1.77").count(),
+        assigned
+            .quarantined
+            .iter()
+            .filter(|released| released.addr.to_string() == "10.0.1.77")
+            .count(),
         1
     );
     assert_eq!(world.acknowledge(), 2);
@@ -94,7 +135,10 @@ fn unused_addresses_need_no_acknowledgement() {
     let idle = world.create_service(web("idle", 0, 0, &["small"]));
     world.ok(Action::RemoveService { id: idle });
     world.create_service(web("next", 0, 0, &["small"])); // the only free address
-    assert_eq!(world.state.ipam().quarantine_clock().acked_seq, world.state.ipam().release_seq());
+    assert_eq!(
+        world.state.ipam().quarantine_clock().acked_seq,
+        world.state.ipam().release_seq()
+    );
 }
 
 #[test]
@@ -108,21 +152,33 @@ fn an_assignment_contains_only_the_oldest_releases() {
     let assigned = assignment(&world.state, world.nodes[0]).unwrap();
     assert!(
         assigned.quarantined.len() <= 1024
-            && assigned.quarantined.is_sorted_by_key(|released| released.release_seq)
+            && assigned
+                .quarantined
+                .is_sorted_by_key(|released| released.release_seq)
     );
-    assert_eq!(assigned.release_seq, assigned.quarantined.last().unwrap().release_seq);
+    assert_eq!(
+        assigned.release_seq,
+        assigned.quarantined.last().unwrap().release_seq
+    );
     assert!(assigned.release_seq < world.state.ipam().release_seq());
     assert_eq!(world.acknowledge(), 1);
     let assigned = assignment(&world.state, world.nodes[0]).unwrap();
     assert!(assigned.quarantined.len() < 100 && assigned.quarantined.len() > 50);
     assert_eq!(world.acknowledge(), 1);
     assert_eq!(world.acknowledge(), 0);
-    assert_eq!(assignment(&world.state, world.nodes[0]).unwrap().quarantined, []);
+    assert_eq!(
+        assignment(&world.state, world.nodes[0])
+            .unwrap()
+            .quarantined,
+        []
+    );
 }
 
 #[test]
 fn subnet_and_vni_of_a_removed_network_are_in_quarantine() {
-    let mut world = World::with(1, |cluster| cluster.default_pools = vec!["10.0.0.0/23".parse().unwrap()]);
+    let mut world = World::with(1, |cluster| {
+        cluster.default_pools = vec!["10.0.0.0/23".parse().unwrap()]
+    });
     let first = world.create_network(r#"{"Name":"first"}"#);
     world.create_service(web("web", 1, 0, &["first"]));
     world.settle();
@@ -131,13 +187,18 @@ fn subnet_and_vni_of_a_removed_network_are_in_quarantine() {
     world.ok(Action::RemoveNetwork { id: first }); // while its task is still shutting down
     let assigned = assignment(&world.state, world.nodes[0]).unwrap();
     assert_eq!(
-        (assigned.detached_networks[0].network, assigned.detached_networks[0].vnis[0].get()),
+        (
+            assigned.detached_networks[0].network,
+            assigned.detached_networks[0].vnis[0].get()
+        ),
         (first, 4097)
     );
 
     let refused = world.create_network_or(r#"{"Name":"next"}"#).unwrap_err();
     assert!(
-        refused.message.starts_with("all predefined address pools have been fully subnetted"),
+        refused
+            .message
+            .starts_with("all predefined address pools have been fully subnetted"),
         "{refused}"
     );
     let named = r#"{"Name":"named","IPAM":{"Config":[{"Subnet":"10.77.0.0/24"}]}}"#;
@@ -146,7 +207,10 @@ fn subnet_and_vni_of_a_removed_network_are_in_quarantine() {
     world.settle();
     assert_eq!(world.acknowledge(), 1);
     let next = world.create_network(r#"{"Name":"next"}"#);
-    assert_eq!((world.subnet(next).as_str(), world.acknowledge()), ("10.0.1.0/24", 0));
+    assert_eq!(
+        (world.subnet(next).as_str(), world.acknowledge()),
+        ("10.0.1.0/24", 0)
+    );
 
     // no node has used this network
     world.ok(Action::RemoveNetwork { id: next });
@@ -166,8 +230,14 @@ fn a_vni_is_not_assigned_during_its_quarantine() {
     world.ok(Action::RemoveNetwork { id: first });
     let refused = world.create_network_or(r#"{"Name":"third"}"#).unwrap_err();
     let text = "no VXLAN id is free (2 in use, 1 in quarantine until 2026-09-21T14:14:20Z)";
-    assert_eq!(refused.message, format!("rpc error: code = ResourceExhausted desc = {text}"));
-    assert_eq!(State::from_json(&world.state.to_json()).unwrap(), world.state);
+    assert_eq!(
+        refused.message,
+        format!("rpc error: code = ResourceExhausted desc = {text}")
+    );
+    assert_eq!(
+        State::from_json(&world.state.to_json()).unwrap(),
+        world.state
+    );
 
     let mut patient = world.clone();
     patient.run_for(Duration::from_secs(61));
@@ -175,7 +245,8 @@ fn a_vni_is_not_assigned_during_its_quarantine() {
     assert_eq!(patient.state.network(third).unwrap().vni.get(), 4097);
 
     let mut asked = world.clone();
-    let body = r#"{"Name":"third","Options":{"com.docker.network.driver.overlay.vxlanid_list":"4097"}}"#;
+    let body =
+        r#"{"Name":"third","Options":{"com.docker.network.driver.overlay.vxlanid_list":"4097"}}"#;
     asked.create_network(body); // it can be requested explicitly, like a subnet
 
     assert_eq!(world.acknowledge(), 1);
@@ -186,7 +257,8 @@ fn a_vni_is_not_assigned_during_its_quarantine() {
 #[test]
 fn a_task_without_an_address_has_the_reason_in_its_status_and_runs_later() {
     let mut world = World::new(2);
-    let network = world.create_network(r#"{"Name":"tiny","IPAM":{"Config":[{"Subnet":"10.9.0.0/29"}]}}"#);
+    let network =
+        world.create_network(r#"{"Name":"tiny","IPAM":{"Config":[{"Subnet":"10.9.0.0/29"}]}}"#);
     let service = world.create_service(web("web", 1, 0, &["tiny"]));
     world.settle(); // 6 addresses: gateway, virtual IP, node and task; two are left
     world.scale(service, 9);
@@ -194,7 +266,11 @@ fn a_task_without_an_address_has_the_reason_in_its_status_and_runs_later() {
     // more tasks than addresses: the status of the others contains the reason
     let runs = world.running(service).len();
     assert!((2..=3).contains(&runs), "{runs} run");
-    let waiting: Vec<_> = world.state.tasks_of(service).filter(|task| task.node_id.is_none()).collect();
+    let waiting: Vec<_> = world
+        .state
+        .tasks_of(service)
+        .filter(|task| task.node_id.is_none())
+        .collect();
     assert_eq!(waiting.len(), 9 - runs);
     let reason = "could not find an available IP: network tiny has no free IPv4 address (";
     for task in &waiting {
@@ -245,15 +321,30 @@ fn the_usage_of_a_network_is_counted() {
     world.settle();
     world.scale(service, 2);
     world.settle();
-    let [v4, v6] = &world.state.network_usage(network)[..] else { panic!() };
-    assert_eq!((v4.subnet.to_string().as_str(), v4.capacity, v4.unassignable), ("10.9.0.0/24", 256, 2));
+    let [v4, v6] = &world.state.network_usage(network)[..] else {
+        panic!()
+    };
+    assert_eq!(
+        (v4.subnet.to_string().as_str(), v4.capacity, v4.unassignable),
+        ("10.9.0.0/24", 256, 2)
+    );
     assert_eq!((v4.gateways, v4.aux, v4.vips, v4.nodes), (1, 1, 1, 2));
     assert_eq!((v4.tasks, v4.quarantined), (2, 1));
     assert_eq!((v4.free, v4.available, v4.unavailable()), (246, 120, 10));
-    assert_eq!((v6.capacity, v6.unassignable, v6.tasks, v6.quarantined), (1 << 64, 1, 2, 1));
-    let later = world.state.network_usage_at(network, world.now.plus(Duration::from_secs(30)));
+    assert_eq!(
+        (v6.capacity, v6.unassignable, v6.tasks, v6.quarantined),
+        (1 << 64, 1, 2, 1)
+    );
+    let later = world
+        .state
+        .network_usage_at(network, world.now.plus(Duration::from_secs(30)));
     assert_eq!((later[0].quarantined, later[0].free), (0, 247));
-    assert!(world.state.network_usage(NetworkId::from_random([1; 16])).is_empty());
+    assert!(
+        world
+            .state
+            .network_usage(NetworkId::from_random([1; 16]))
+            .is_empty()
+    );
 }
 
 /// Attaches a container to the network. Returns its attachment and address.
@@ -266,7 +357,20 @@ fn attach(
     let id = TaskId::from_random(world.bits());
     let address = address.map(|address| address.parse().unwrap());
     let (container, name, aliases) = ("c".repeat(64), format!("c{}", world.log.len()), Vec::new());
-    let attach = AttachContainer { id, network, node, container, name, address, aliases };
-    world.apply(Action::AttachContainer(attach)).map_err(|rejection| rejection.message)?;
-    Ok((id, world.state.containers()[&id].attachment.addresses[0].addr()))
+    let attach = AttachContainer {
+        id,
+        network,
+        node,
+        container,
+        name,
+        address,
+        aliases,
+    };
+    world
+        .apply(Action::AttachContainer(attach))
+        .map_err(|rejection| rejection.message)?;
+    Ok((
+        id,
+        world.state.containers()[&id].attachment.addresses[0].addr(),
+    ))
 }

@@ -1,5 +1,10 @@
 //! Plans lead to the desired state, and are empty then.
-#![allow(clippy::unwrap_used, clippy::indexing_slicing, missing_docs, reason = "tests")]
+#![allow(
+    clippy::unwrap_used,
+    clippy::indexing_slicing,
+    missing_docs,
+    reason = "tests"
+)]
 
 mod support;
 
@@ -16,10 +21,16 @@ use swarm_state::{Action, NodeId, ReplyValue, ServiceId, TaskStatusUpdate, assig
 #[test]
 fn tasks_of_a_removed_node_move_whatever_the_restart_policy_is() {
     let mut world = World::new(2);
-    let (policy, mode) = (json!({"Condition": "none"}), json!({"Replicated": {"Replicas": 2}}));
+    let (policy, mode) = (
+        json!({"Condition": "none"}),
+        json!({"Replicated": {"Replicas": 2}}),
+    );
     let service = support::create(&mut world, "sleep", &policy, &mode);
     world.settle();
-    world.ok(Action::RemoveNode { id: world.nodes[1], force: true });
+    world.ok(Action::RemoveNode {
+        id: world.nodes[1],
+        force: true,
+    });
     world.run_for(Duration::from_secs(10));
     assert_eq!(world.running(service).len(), 2);
 }
@@ -40,7 +51,9 @@ fn replicas_spread_and_scaling_keeps_the_balance() {
     world.scale(service, 2);
     world.settle();
     assert_eq!(slots(&world, service), [1, 2]);
-    let counts = world.state.task_counts(world.state.service(service).unwrap());
+    let counts = world
+        .state
+        .task_counts(world.state.service(service).unwrap());
     assert_eq!((counts.running, counts.desired), (2, 2));
 }
 
@@ -55,7 +68,14 @@ fn a_global_service_has_a_task_on_each_node() {
     let late = world.add_node(2);
     world.settle();
     assert_eq!(per_node(&world, service), [1, 1, 1]);
-    assert_eq!(world.running(service).iter().filter(|t| t.name == format!("glob.{late}")).count(), 1);
+    assert_eq!(
+        world
+            .running(service)
+            .iter()
+            .filter(|t| t.name == format!("glob.{late}"))
+            .count(),
+        1
+    );
     world.set_availability(late, Availability::Drain);
     world.settle();
     assert_eq!(per_node(&world, service), [1, 1]);
@@ -64,9 +84,18 @@ fn a_global_service_has_a_task_on_each_node() {
     assert_eq!(per_node(&world, service), [1, 1, 1]);
     world.set_node(late, NodeState::Down);
     world.settle();
-    world.ok(Action::RemoveNode { id: late, force: false });
+    world.ok(Action::RemoveNode {
+        id: late,
+        force: false,
+    });
     world.settle();
-    assert!(world.state.tasks().values().all(|task| task.node_id != Some(late)));
+    assert!(
+        world
+            .state
+            .tasks()
+            .values()
+            .all(|task| task.node_id != Some(late))
+    );
 }
 
 #[test]
@@ -78,13 +107,23 @@ fn a_failed_task_starts_again_after_its_delay() {
     world.report(first, TaskState::Failed);
     world.settle();
     assert!(world.running(service).is_empty());
-    let next = world.state.tasks_of(service).find(|task| task.should_run()).unwrap();
-    assert_eq!((next.status.state, next.desired_state, next.slot), (TaskState::Ready, TaskState::Ready, 1));
+    let next = world
+        .state
+        .tasks_of(service)
+        .find(|task| task.should_run())
+        .unwrap();
+    assert_eq!(
+        (next.status.state, next.desired_state, next.slot),
+        (TaskState::Ready, TaskState::Ready, 1)
+    );
     let deadline = reconcile::next_deadline(&world.state, world.now).unwrap();
     assert_eq!(deadline.since(world.now), Duration::from_secs(5));
     world.run_for(Duration::from_secs(5));
     assert_eq!(world.running(service).len(), 1);
-    assert_eq!(world.state.task(first).unwrap().desired_state, TaskState::Shutdown);
+    assert_eq!(
+        world.state.task(first).unwrap().desired_state,
+        TaskState::Shutdown
+    );
 }
 
 #[test]
@@ -100,20 +139,33 @@ fn a_leader_whose_clock_was_ahead_does_not_delay_restarts() {
     world.report(task, TaskState::Failed);
     world.run_for(Duration::from_secs(6)); // the delay is 5 s
     assert_eq!(world.running(service).len(), 1);
-    assert!(world.state.now() > world.now, "the time of the state does not go back");
+    assert!(
+        world.state.now() > world.now,
+        "the time of the state does not go back"
+    );
 }
 
 #[test]
 fn restarts_end_with_the_policy() {
     for (policy, end, runs) in [
         (r#"{"Condition":"none"}"#, TaskState::Failed, 1),
-        (r#"{"Condition":"on-failure","Delay":0}"#, TaskState::Complete, 1),
-        (r#"{"Condition":"on-failure","MaxAttempts":3}"#, TaskState::Failed, 4),
+        (
+            r#"{"Condition":"on-failure","Delay":0}"#,
+            TaskState::Complete,
+            1,
+        ),
+        (
+            r#"{"Condition":"on-failure","MaxAttempts":3}"#,
+            TaskState::Failed,
+            4,
+        ),
         (r#"{"MaxAttempts":1,"Delay":0}"#, TaskState::Complete, 2),
     ] {
         let mut world = World::new(1);
-        let body = web("web", 1, 0, &[])
-            .replace("\"TaskTemplate\":{", &format!("\"TaskTemplate\":{{\"RestartPolicy\":{policy},"));
+        let body = web("web", 1, 0, &[]).replace(
+            "\"TaskTemplate\":{",
+            &format!("\"TaskTemplate\":{{\"RestartPolicy\":{policy},"),
+        );
         let service = world.create_service(body);
         world.settle();
         let mut ran = BTreeSet::new();
@@ -137,7 +189,13 @@ fn a_service_that_has_reached_its_restart_limit_stays_down_after_the_window() {
         json!({"MaxAttempts": 2, "Delay": 1_000_000_000_u64, "Window": 30_000_000_000_u64}),
     ));
     world.run_for(Duration::from_secs(600));
-    assert_eq!((world.state.tasks_of(service).count(), world.running(service).len()), (3, 0));
+    assert_eq!(
+        (
+            world.state.tasks_of(service).count(),
+            world.running(service).len()
+        ),
+        (3, 0)
+    );
 }
 
 #[test]
@@ -161,7 +219,9 @@ fn restarts_before_the_window_do_not_count() {
 fn keys_of_labels_are_case_sensitive_in_constraints() {
     let mut world = World::new(1);
     let node = world.nodes[0];
-    world.update_node(node, |spec| drop(spec.labels.insert("Zone".to_owned(), "a".to_owned())));
+    world.update_node(node, |spec| {
+        drop(spec.labels.insert("Zone".to_owned(), "a".to_owned()))
+    });
     for (constraint, is_met) in [
         ("node.labels.Zone==a", true),
         ("Node.Labels.Zone==A", true),
@@ -171,7 +231,11 @@ fn keys_of_labels_are_case_sensitive_in_constraints() {
         ("node.label.Zone==a", false),
     ] {
         let constraint = parse_constraint(constraint).unwrap();
-        assert_eq!(constraint.admits(world.state.node(node).unwrap()), is_met, "{constraint:?}");
+        assert_eq!(
+            constraint.admits(world.state.node(node).unwrap()),
+            is_met,
+            "{constraint:?}"
+        );
     }
 }
 
@@ -195,22 +259,45 @@ fn tasks_of_a_failed_node_are_replaced_at_once_and_keep_their_addresses() {
     let service = world.create_service(web("web", 3, 0, &["n"]));
     world.settle();
     let dead = world.nodes[2];
-    let lost = world.running(service).iter().find(|task| task.node_id == Some(dead)).unwrap().id;
-    let addr = world.state.task(lost).unwrap().attachment(network).unwrap().addresses[0];
+    let lost = world
+        .running(service)
+        .iter()
+        .find(|task| task.node_id == Some(dead))
+        .unwrap()
+        .id;
+    let addr = world
+        .state
+        .task(lost)
+        .unwrap()
+        .attachment(network)
+        .unwrap()
+        .addresses[0];
     world.set_node(dead, NodeState::Down);
     world.settle();
-    assert_eq!((world.running(service).len(), slots(&world, service)), (3, vec![1, 2, 3]));
+    assert_eq!(
+        (world.running(service).len(), slots(&world, service)),
+        (3, vec![1, 2, 3])
+    );
     let task = world.state.task(lost).unwrap();
-    assert_eq!((task.status.state, task.desired_state), (TaskState::Running, TaskState::Shutdown));
+    assert_eq!(
+        (task.status.state, task.desired_state),
+        (TaskState::Running, TaskState::Shutdown)
+    );
     assert_eq!(task.attachment(network).unwrap().addresses[0], addr);
 
     let mut back = world.clone();
     back.set_node(dead, NodeState::Ready);
     back.settle();
-    assert_eq!(back.state.task(lost).unwrap().status.state, TaskState::Shutdown);
+    assert_eq!(
+        back.state.task(lost).unwrap().status.state,
+        TaskState::Shutdown
+    );
 
     world.run_for(Duration::from_secs(25 * 3600));
-    assert_eq!(world.state.task(lost).unwrap().status.state, TaskState::Orphaned);
+    assert_eq!(
+        world.state.task(lost).unwrap().status.state,
+        TaskState::Orphaned
+    );
     assert!(world.state.task(lost).unwrap().networks.is_empty());
     assert_eq!(world.running(service).len(), 3);
 }
@@ -246,12 +333,24 @@ fn the_new_task_of_a_drained_node_waits_until_the_old_one_has_stopped() {
         let old = world.running(service)[0].clone();
         world.set_availability(old.node_id.unwrap(), Availability::Drain);
         world.plan();
-        let new = world.state.tasks_of(service).find(|task| task.should_run()).unwrap().clone();
-        assert_eq!((new.desired_state, new.node_id == old.node_id), (TaskState::Ready, false));
+        let new = world
+            .state
+            .tasks_of(service)
+            .find(|task| task.should_run())
+            .unwrap()
+            .clone();
+        assert_eq!(
+            (new.desired_state, new.node_id == old.node_id),
+            (TaskState::Ready, false)
+        );
         let mut late = world.clone();
         late.now = late.now.plus(Duration::from_secs(60));
         late.plan();
-        assert_eq!(late.state.task(new.id).unwrap().desired_state, TaskState::Running, "after one minute");
+        assert_eq!(
+            late.state.task(new.id).unwrap().desired_state,
+            TaskState::Running,
+            "after one minute"
+        );
         world.settle();
         assert_eq!(world.running(service)[0].id, new.id);
     }
@@ -274,32 +373,49 @@ fn tasks_without_a_node_are_removed_first() {
 
 #[test]
 fn a_program_that_runs_once_is_not_started_again_without_history() {
-    let mut world =
-        World::with(1, |cluster| cluster.spec.orchestration.task_history_retention_limit = Some(0));
+    let mut world = World::with(1, |cluster| {
+        cluster.spec.orchestration.task_history_retention_limit = Some(0)
+    });
     let service = world.create_service(service("true", 1, json!({"Condition": "none"})));
     world.settle();
     let first = world.state.tasks_of(service).next().unwrap().id;
     world.run_for(Duration::from_secs(60));
-    assert_eq!(world.state.tasks_of(service).map(|task| task.id).collect::<Vec<_>>(), [first]);
+    assert_eq!(
+        world
+            .state
+            .tasks_of(service)
+            .map(|task| task.id)
+            .collect::<Vec<_>>(),
+        [first]
+    );
 }
 
 #[test]
 fn tasks_run_on_suitable_nodes_or_have_the_reason_in_their_status() {
     let mut world = World::new(3);
     let body = |constraint: &str| {
-        let placement = format!("\"TaskTemplate\":{{\"Placement\":{{\"Constraints\":[\"{constraint}\"]}},");
+        let placement =
+            format!("\"TaskTemplate\":{{\"Placement\":{{\"Constraints\":[\"{constraint}\"]}},");
         web("web", 2, 0, &[]).replace("\"TaskTemplate\":{", &placement)
     };
     let nowhere = world.create_service(body("node.labels.zone==moon"));
     world.settle();
-    let errs = world.state.tasks_of(nowhere).map(|task| task.status.err.clone());
+    let errs = world
+        .state
+        .tasks_of(nowhere)
+        .map(|task| task.status.err.clone());
     let expected = "no suitable node (scheduling constraints not satisfied on 3 nodes)";
     assert!(errs.into_iter().all(|err| err == expected));
     world.ok(Action::RemoveService { id: nowhere });
     let manager = world.create_service(body("node.role == manager"));
     world.settle();
     let here = world.nodes[0];
-    assert!(world.running(manager).iter().all(|task| task.node_id == Some(here)));
+    assert!(
+        world
+            .running(manager)
+            .iter()
+            .all(|task| task.node_id == Some(here))
+    );
     assert_eq!(world.running(manager).len(), 2);
     let greedy = web("big", 1, 0, &[]).replace(
         "\"TaskTemplate\":{",
@@ -317,14 +433,37 @@ fn only_the_node_of_a_task_can_report_its_status_which_is_truncated() {
     let service = world.create_service(web("web", 1, 0, &[]));
     world.settle();
     let task = world.running(service)[0].clone();
-    let other = *world.nodes.iter().find(|node| Some(**node) != task.node_id).unwrap();
-    let status = TaskStatus { state: TaskState::Failed, err: "x".repeat(1 << 20), ..task.status.clone() };
-    let updates = vec![TaskStatusUpdate { task: task.id, status }];
-    let reply = world.ok(Action::UpdateTaskStatuses { node: other, updates: updates.clone() });
-    assert_eq!((reply.value, reply.changes.len()), (ReplyValue::SkippedCount(1), 0));
-    world.ok(Action::UpdateTaskStatuses { node: task.node_id.unwrap(), updates });
+    let other = *world
+        .nodes
+        .iter()
+        .find(|node| Some(**node) != task.node_id)
+        .unwrap();
+    let status = TaskStatus {
+        state: TaskState::Failed,
+        err: "x".repeat(1 << 20),
+        ..task.status.clone()
+    };
+    let updates = vec![TaskStatusUpdate {
+        task: task.id,
+        status,
+    }];
+    let reply = world.ok(Action::UpdateTaskStatuses {
+        node: other,
+        updates: updates.clone(),
+    });
+    assert_eq!(
+        (reply.value, reply.changes.len()),
+        (ReplyValue::SkippedCount(1), 0)
+    );
+    world.ok(Action::UpdateTaskStatuses {
+        node: task.node_id.unwrap(),
+        updates,
+    });
     let failed = world.state.task(task.id).unwrap();
-    assert_eq!((failed.status.state, failed.status.err.len()), (TaskState::Failed, 1024));
+    assert_eq!(
+        (failed.status.state, failed.status.err.len()),
+        (TaskState::Failed, 1024)
+    );
 }
 
 #[test]
@@ -338,14 +477,28 @@ fn an_assignment_contains_everything_that_a_worker_needs() {
     let node = world.running(web_service)[0].node_id.unwrap();
     let work = assignment(&world.state, node).unwrap();
     assert_eq!(work.tasks.len(), 1);
-    assert_eq!((work.tasks[0].service_name.as_str(), work.tasks[0].task.networks.len()), ("web", 2));
+    assert_eq!(
+        (
+            work.tasks[0].service_name.as_str(),
+            work.tasks[0].task.networks.len()
+        ),
+        ("web", 2)
+    );
     let names = |work: &swarm_state::Assignment| -> Vec<String> {
-        let mut names: Vec<_> = work.services.iter().map(|service| service.name.clone()).collect();
+        let mut names: Vec<_> = work
+            .services
+            .iter()
+            .map(|service| service.name.clone())
+            .collect();
         names.sort();
         names
     };
     assert_eq!(names(&work), ["db", "web"]);
-    let vnis: BTreeMap<_, _> = work.networks.iter().map(|n| (n.name.as_str(), n.vni.get())).collect();
+    let vnis: BTreeMap<_, _> = work
+        .networks
+        .iter()
+        .map(|n| (n.name.as_str(), n.vni.get()))
+        .collect();
     assert_eq!(vnis, BTreeMap::from([("app", 4097), ("ingress", 4096)]));
     assert!(work.attachments.contains_key(&network));
     assert_eq!((work.nodes.len(), work.managers.len()), (3, 1));
@@ -353,7 +506,12 @@ fn an_assignment_contains_everything_that_a_worker_needs() {
     let other = world
         .nodes
         .iter()
-        .find(|id| world.state.tasks_on(**id).all(|task| task.networks.is_empty()))
+        .find(|id| {
+            world
+                .state
+                .tasks_on(**id)
+                .all(|task| task.networks.is_empty())
+        })
         .unwrap();
     assert_eq!(
         names(&assignment(&world.state, *other).unwrap()),
@@ -361,13 +519,19 @@ fn an_assignment_contains_everything_that_a_worker_needs() {
         "every node carries published ports"
     );
     let json = serde_json::to_string(&work).unwrap();
-    assert_eq!(serde_json::from_str::<swarm_state::Assignment>(&json).unwrap(), work);
+    assert_eq!(
+        serde_json::from_str::<swarm_state::Assignment>(&json).unwrap(),
+        work
+    );
 }
 
 #[test]
 fn tasks_that_open_the_same_port_run_on_different_nodes() {
     // Without a published port, a task opens the target port on its node.
-    for port in [json!({"TargetPort": 80}), json!({"TargetPort": 80, "PublishedPort": 8080})] {
+    for port in [
+        json!({"TargetPort": 80}),
+        json!({"TargetPort": 80, "PublishedPort": 8080}),
+    ] {
         let mut world = World::new(2);
         let mut port = port;
         port["PublishMode"] = json!("host");
@@ -376,7 +540,11 @@ fn tasks_that_open_the_same_port_run_on_different_nodes() {
             "TaskTemplate": {"ContainerSpec": {"Image": "sleep"}}, "EndpointSpec": {"Ports": [port]},
         }));
         world.settle();
-        assert_eq!(world.running(service).len(), 2, "the third one finds no free node");
+        assert_eq!(
+            world.running(service).len(),
+            2,
+            "the third one finds no free node"
+        );
     }
 }
 
@@ -389,7 +557,11 @@ fn per_node(world: &World, service: ServiceId) -> Vec<usize> {
 }
 
 fn slots(world: &World, service: ServiceId) -> Vec<u64> {
-    world.running(service).iter().map(|task| task.slot).collect()
+    world
+        .running(service)
+        .iter()
+        .map(|task| task.slot)
+        .collect()
 }
 
 /// A service with a restart policy.

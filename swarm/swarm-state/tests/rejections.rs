@@ -1,5 +1,10 @@
 //! Errors have Docker's texts, and change no object.
-#![allow(clippy::unwrap_used, clippy::indexing_slicing, missing_docs, reason = "tests")]
+#![allow(
+    clippy::unwrap_used,
+    clippy::indexing_slicing,
+    missing_docs,
+    reason = "tests"
+)]
 
 mod support;
 
@@ -9,8 +14,8 @@ use support::{World, web};
 use swarm_state::object::Cluster;
 use swarm_state::spec::{NodeRole, NodeState};
 use swarm_state::{
-    Action, AttachContainer, ClusterId, ConfigId, NetworkId, NewNode, NodeId, RequestErrorKind, SecretId,
-    ServiceId, State, TaskId, Timestamp,
+    Action, AttachContainer, ClusterId, ConfigId, NetworkId, NewNode, NodeId, RequestErrorKind,
+    SecretId, ServiceId, State, TaskId, Timestamp,
 };
 
 #[test]
@@ -21,19 +26,26 @@ fn networks() {
     let mut refused = |body: &str| {
         let before = world.state.clone();
         let id = NetworkId::from_random(world.bits());
-        let text =
-            world.refused(Action::CreateNetwork { id, spec: Box::new(serde_json::from_str(body).unwrap()) });
+        let text = world.refused(Action::CreateNetwork {
+            id,
+            spec: Box::new(serde_json::from_str(body).unwrap()),
+        });
         assert_eq!(world.state.networks(), before.networks());
         text
     };
-    assert_eq!(refused(r#"{"Name":"helloNet"}"#), "network with name helloNet already exists");
+    assert_eq!(
+        refused(r#"{"Name":"helloNet"}"#),
+        "network with name helloNet already exists"
+    );
     assert_eq!(
         refused(r#"{"Name":"bad/name"}"#),
         "rpc error: code = InvalidArgument desc = name must be valid as a DNS name component"
     );
     assert_eq!(
         refused(r#"{"Name":"my-ingress","Ingress":true}"#),
-        format!("rpc error: code = AlreadyExists desc = ingress network ({ingress}) is already present")
+        format!(
+            "rpc error: code = AlreadyExists desc = ingress network ({ingress}) is already present"
+        )
     );
     assert_eq!(
         refused(r#"{"Name":"bad","IPAM":{"Config":[{"Subnet":"10.0.16.0/40"}]}}"#),
@@ -45,7 +57,9 @@ fn networks() {
          10.0.1.128/25 overlaps 10.0.1.0/24 of network helloNet; 10.0.2.0/25 is free"
     );
     assert_eq!(
-        refused(r#"{"Name":"gw","IPAM":{"Config":[{"Subnet":"10.9.0.0/24","Gateway":"10.8.0.1"}]}}"#),
+        refused(
+            r#"{"Name":"gw","IPAM":{"Config":[{"Subnet":"10.9.0.0/24","Gateway":"10.8.0.1"}]}}"#
+        ),
         "invalid network config:\ninvalid gateway 10.8.0.1: parent subnet 10.9.0.0/24 doesn't contain this address"
     );
     for (subnet, purpose) in [
@@ -57,8 +71,9 @@ fn networks() {
         ("ff05::/64", "multicast"),
     ] {
         let body = format!(r#"{{"Name":"nowhere","IPAM":{{"Config":[{{"Subnet":"{subnet}"}}]}}}}"#);
-        let text =
-            format!("invalid network config:\ninvalid subnet {subnet}: it contains {purpose} addresses");
+        let text = format!(
+            "invalid network config:\ninvalid subnet {subnet}: it contains {purpose} addresses"
+        );
         assert_eq!(refused(&body), text);
     }
     let config = |config: &str| format!(r#"{{"Name":"gw","IPAM":{{"Config":[{config}]}}}}"#);
@@ -69,15 +84,22 @@ fn networks() {
         "invalid network config:\n10.9.0.1 is in use by the gateway; 10.9.0.2 is free"
     );
     assert_eq!(
-        refused(&config(r#"{"Subnet":"10.9.0.0/32","AuxiliaryAddresses":{"a":"10.9.0.0"}}"#)),
+        refused(&config(
+            r#"{"Subnet":"10.9.0.0/32","AuxiliaryAddresses":{"a":"10.9.0.0"}}"#
+        )),
         "invalid network config:\nno IPv4 address is left for the gateway"
     );
     let service = world.create_service(web("web", 1, 0, &["helloNet"]));
-    let in_use =
-        format!("rpc error: code = FailedPrecondition desc = network {hello} is in use by service {service}");
+    let in_use = format!(
+        "rpc error: code = FailedPrecondition desc = network {hello} is in use by service {service}"
+    );
     assert_eq!(world.refused(Action::RemoveNetwork { id: hello }), in_use);
     let next = world.create_network(r#"{"Name":"after"}"#);
-    assert_eq!(world.state.network(next).unwrap().vni.get(), 4098, "the refused ones took no VNI");
+    assert_eq!(
+        world.state.network(next).unwrap().vni.get(),
+        4098,
+        "the refused ones took no VNI"
+    );
 }
 
 #[test]
@@ -87,8 +109,10 @@ fn services() {
     let mut refused = |body: &str| {
         let before = world.state.clone();
         let id = ServiceId::from_random(world.bits());
-        let text =
-            world.refused(Action::CreateService { id, spec: Box::new(serde_json::from_str(body).unwrap()) });
+        let text = world.refused(Action::CreateService {
+            id,
+            spec: Box::new(serde_json::from_str(body).unwrap()),
+        });
         assert_eq!(world.state.services(), before.services());
         text
     };
@@ -106,7 +130,10 @@ fn services() {
         refused(&web("helloworld", 1, 0, &[])),
         "rpc error: code = AlreadyExists desc = name conflicts with an existing object: service helloworld already exists"
     );
-    assert_eq!(refused(&web("web", 1, 0, &["nope"])), "network nope not found");
+    assert_eq!(
+        refused(&web("web", 1, 0, &["nope"])),
+        "network nope not found"
+    );
     assert_eq!(
         refused(&web("web", 1, 0, &["ingress"])),
         "rpc error: code = InvalidArgument desc = Service cannot be explicitly attached to the ingress network \"ingress\""
@@ -121,7 +148,10 @@ fn services() {
         ),
         "rpc error: code = InvalidArgument desc = constraint expected one operator from ==, !="
     );
-    assert_eq!(world.state.find_service("nope").unwrap_err().message, "service nope not found");
+    assert_eq!(
+        world.state.find_service("nope").unwrap_err().message,
+        "service nope not found"
+    );
 }
 
 #[test]
@@ -131,22 +161,56 @@ fn updates_need_the_current_version() {
     let service = world.state.service(id).unwrap().clone();
     let spec = || Box::new(service.spec.clone());
     let version = service.meta.version;
-    let stale = Action::UpdateService { id, version: version - 1, spec: spec(), rollback: false };
+    let stale = Action::UpdateService {
+        id,
+        version: version - 1,
+        spec: spec(),
+        rollback: false,
+    };
     let rejection = world.apply(stale).unwrap_err();
-    assert_eq!(rejection.message, "rpc error: code = Unknown desc = update out of sequence");
-    assert_eq!((rejection.kind, rejection.kind.http_status()), (RequestErrorKind::OutOfSequence, 500));
+    assert_eq!(
+        rejection.message,
+        "rpc error: code = Unknown desc = update out of sequence"
+    );
+    assert_eq!(
+        (rejection.kind, rejection.kind.http_status()),
+        (RequestErrorKind::OutOfSequence, 500)
+    );
     let mut renamed = spec();
     renamed.name = "other".to_owned();
-    let text = world.refused(Action::UpdateService { id, version, spec: renamed, rollback: false });
-    assert_eq!(text, "rpc error: code = Unimplemented desc = renaming services is not supported");
-    let mut global = spec();
-    global.mode = serde_json::from_str(r#"{"Global":{}}"#).unwrap();
-    let text = world.refused(Action::UpdateService { id, version, spec: global, rollback: false });
-    assert_eq!(text, "rpc error: code = Unimplemented desc = service mode change is not allowed");
-    let text = world.refused(Action::UpdateService { id, version, spec: spec(), rollback: true });
+    let text = world.refused(Action::UpdateService {
+        id,
+        version,
+        spec: renamed,
+        rollback: false,
+    });
     assert_eq!(
         text,
-        format!("rpc error: code = FailedPrecondition desc = service {id} does not have a previous spec")
+        "rpc error: code = Unimplemented desc = renaming services is not supported"
+    );
+    let mut global = spec();
+    global.mode = serde_json::from_str(r#"{"Global":{}}"#).unwrap();
+    let text = world.refused(Action::UpdateService {
+        id,
+        version,
+        spec: global,
+        rollback: false,
+    });
+    assert_eq!(
+        text,
+        "rpc error: code = Unimplemented desc = service mode change is not allowed"
+    );
+    let text = world.refused(Action::UpdateService {
+        id,
+        version,
+        spec: spec(),
+        rollback: true,
+    });
+    assert_eq!(
+        text,
+        format!(
+            "rpc error: code = FailedPrecondition desc = service {id} does not have a previous spec"
+        )
     );
 }
 
@@ -160,16 +224,34 @@ fn changes_of_the_status_do_not_conflict_with_updates() {
     let node = world.state.node(world.nodes[0]).unwrap().clone();
     world.run_for(Duration::from_secs(60));
     let now = world.state.service(service).unwrap();
-    assert!(now.meta.version > read.meta.version, "the status of the update has changed");
+    assert!(
+        now.meta.version > read.meta.version,
+        "the status of the update has changed"
+    );
     let (id, version) = (service, read.meta.version);
-    let update = Action::UpdateService { id, version, spec: Box::new(read.spec), rollback: false };
+    let update = Action::UpdateService {
+        id,
+        version,
+        spec: Box::new(read.spec),
+        rollback: false,
+    };
     world.ok(update.clone());
-    assert_eq!(world.apply(update).unwrap_err().kind, RequestErrorKind::OutOfSequence);
+    assert_eq!(
+        world.apply(update).unwrap_err().kind,
+        RequestErrorKind::OutOfSequence
+    );
 
     world.set_node(node.id, NodeState::Disconnected);
-    let update = Action::UpdateNode { id: node.id, version: node.meta.version, spec: node.spec };
+    let update = Action::UpdateNode {
+        id: node.id,
+        version: node.meta.version,
+        spec: node.spec,
+    };
     world.ok(update.clone());
-    assert_eq!(world.apply(update).unwrap_err().kind, RequestErrorKind::OutOfSequence);
+    assert_eq!(
+        world.apply(update).unwrap_err().kind,
+        RequestErrorKind::OutOfSequence
+    );
 }
 
 #[test]
@@ -184,7 +266,13 @@ fn published_ports_need_the_ingress_network() {
         "rpc error: code = FailedPrecondition desc = service needs ingress network, but no ingress network is present"
     );
     let new = world.create_network(r#"{"Name":"my-ingress","Ingress":true}"#);
-    assert!(world.state.nodes().values().all(|node| node.address(new).is_some()));
+    assert!(
+        world
+            .state
+            .nodes()
+            .values()
+            .all(|node| node.address(new).is_some())
+    );
 }
 
 #[test]
@@ -195,17 +283,35 @@ fn nodes() {
     let (version, mut spec) = (node.meta.version, node.spec.clone());
     spec.role = NodeRole::Worker;
     assert_eq!(
-        world.refused(Action::UpdateNode { id: manager, version, spec }),
+        world.refused(Action::UpdateNode {
+            id: manager,
+            version,
+            spec
+        }),
         "rpc error: code = FailedPrecondition desc = attempting to demote the last manager of the swarm"
     );
     assert_eq!(
-        world.refused(Action::RemoveNode { id: worker, force: false }),
-        format!("rpc error: code = FailedPrecondition desc = node {worker} is not down and can't be removed")
+        world.refused(Action::RemoveNode {
+            id: worker,
+            force: false
+        }),
+        format!(
+            "rpc error: code = FailedPrecondition desc = node {worker} is not down and can't be removed"
+        )
     );
-    let text = world.refused(Action::RemoveNode { id: manager, force: true });
-    assert!(text.ends_with("It must be demoted to worker before removal"), "{text}");
+    let text = world.refused(Action::RemoveNode {
+        id: manager,
+        force: true,
+    });
+    assert!(
+        text.ends_with("It must be demoted to worker before removal"),
+        "{text}"
+    );
     world.set_node(worker, NodeState::Down);
-    world.ok(Action::RemoveNode { id: worker, force: false });
+    world.ok(Action::RemoveNode {
+        id: worker,
+        force: false,
+    });
     let again = NewNode {
         id: worker,
         role: NodeRole::Worker,
@@ -213,8 +319,15 @@ fn nodes() {
         hostname: String::new(),
         addr: None,
     };
-    assert!(world.refused(Action::JoinNode { node: again }).contains("was removed from the swarm"));
-    assert_eq!(world.state.find_node("nope").unwrap_err().message, "node nope not found");
+    assert!(
+        world
+            .refused(Action::JoinNode { node: again })
+            .contains("was removed from the swarm")
+    );
+    assert_eq!(
+        world.state.find_node("nope").unwrap_err().message,
+        "node nope not found"
+    );
     assert_eq!(world.state.find_node("n1").unwrap().id, manager);
 }
 
@@ -242,11 +355,16 @@ fn containers_outside_of_services() {
     );
     world.ok(attach(open));
     let work = swarm_state::assignment(&world.state, node).unwrap();
-    assert_eq!(work.containers[0].attachment.addresses[0].to_string(), "10.0.2.2/24");
+    assert_eq!(
+        work.containers[0].attachment.addresses[0].to_string(),
+        "10.0.2.2/24"
+    );
     assert!(work.attachments.contains_key(&open));
     assert_eq!(
         world.refused(Action::RemoveNetwork { id: open }),
-        format!("rpc error: code = FailedPrecondition desc = network {open} is in use by task {id}")
+        format!(
+            "rpc error: code = FailedPrecondition desc = network {open} is in use by task {id}"
+        )
     );
     world.ok(Action::DetachContainer { id });
     assert!(world.state.node(node).unwrap().address(open).is_none());
@@ -256,13 +374,30 @@ fn containers_outside_of_services() {
 #[test]
 fn secrets_and_configs() {
     let mut world = World::new(1);
-    let (secret, config) = (SecretId::from_random([1; 16]), ConfigId::from_random([2; 16]));
-    let spec = |name: &str| serde_json::from_str(&format!(r#"{{"Name":"{name}","Data":"aGkK"}}"#)).unwrap();
-    world.ok(Action::CreateSecret { id: secret, spec: spec("sec_s1") });
-    let twice = Action::CreateSecret { id: SecretId::from_random([3; 16]), spec: spec("sec_s1") };
-    assert_eq!(world.refused(twice), "rpc error: code = AlreadyExists desc = secret sec_s1 already exists");
+    let (secret, config) = (
+        SecretId::from_random([1; 16]),
+        ConfigId::from_random([2; 16]),
+    );
+    let spec = |name: &str| {
+        serde_json::from_str(&format!(r#"{{"Name":"{name}","Data":"aGkK"}}"#)).unwrap()
+    };
+    world.ok(Action::CreateSecret {
+        id: secret,
+        spec: spec("sec_s1"),
+    });
+    let twice = Action::CreateSecret {
+        id: SecretId::from_random([3; 16]),
+        spec: spec("sec_s1"),
+    };
+    assert_eq!(
+        world.refused(twice),
+        "rpc error: code = AlreadyExists desc = secret sec_s1 already exists"
+    );
     let file = r#"{"Name":"cfg","Data":"aGkK"}"#;
-    world.ok(Action::CreateConfig { id: config, spec: serde_json::from_str(file).unwrap() });
+    world.ok(Action::CreateConfig {
+        id: config,
+        spec: serde_json::from_str(file).unwrap(),
+    });
     let body = serde_json::json!({"Name": "sec_web", "TaskTemplate": {"ContainerSpec": {"Image": "i",
         "Secrets": [{"SecretID": secret, "SecretName": "sec_s1"}], "Configs": [{"ConfigID": config, "ConfigName": "cfg"}]}}});
     world.create_service(body.to_string());
@@ -270,19 +405,35 @@ fn secrets_and_configs() {
         world.refused(Action::RemoveSecret { id: secret }),
         "rpc error: code = InvalidArgument desc = secret 'sec_s1' is in use by the following service: sec_web"
     );
-    assert!(world.refused(Action::RemoveConfig { id: config }).contains("config 'cfg' is in use"));
+    assert!(
+        world
+            .refused(Action::RemoveConfig { id: config })
+            .contains("config 'cfg' is in use")
+    );
     world.settle();
     let assignment = swarm_state::assignment(&world.state, world.nodes[0]).unwrap();
     assert_eq!((assignment.secrets.len(), assignment.configs.len()), (1, 1));
-    assert!(!format!("{:?}", assignment.secrets).contains("aGkK"), "secrets do not appear in logs");
+    assert!(
+        !format!("{:?}", assignment.secrets).contains("aGkK"),
+        "secrets do not appear in logs"
+    );
 }
 
 #[test]
 fn the_cluster_is_created_first_and_only_once() {
     let mut state = State::new();
-    let action = Action::RemoveService { id: ServiceId::from_random([1; 16]) };
-    let rejection = state.apply(1, &action.at(Timestamp::default())).unwrap_err();
-    assert!(rejection.message.starts_with("This node is not a swarm manager."), "{rejection}");
+    let action = Action::RemoveService {
+        id: ServiceId::from_random([1; 16]),
+    };
+    let rejection = state
+        .apply(1, &action.at(Timestamp::default()))
+        .unwrap_err();
+    assert!(
+        rejection
+            .message
+            .starts_with("This node is not a swarm manager."),
+        "{rejection}"
+    );
     assert_eq!(rejection.kind.http_status(), 503);
     let mut world = World::new(1);
     let node = NewNode {
@@ -293,22 +444,37 @@ fn the_cluster_is_created_first_and_only_once() {
         addr: None,
     };
     let cluster = Box::new(Cluster::new(ClusterId::from_random([1; 16])));
-    let again = Action::InitCluster { cluster, node, ingress: NetworkId::from_random([1; 16]) };
-    assert!(world.refused(again).starts_with("This node is already part of a swarm."));
+    let again = Action::InitCluster {
+        cluster,
+        node,
+        ingress: NetworkId::from_random([1; 16]),
+    };
+    assert!(
+        world
+            .refused(again)
+            .starts_with("This node is already part of a swarm.")
+    );
 }
 
 #[test]
 fn prefixes_must_be_unique() {
     let mut world = World::new(1);
-    let ids = [[1; 16], [1, 1, 1, 1, 1, 1, 1, 1, 1, 1, 1, 1, 1, 1, 1, 2]].map(ServiceId::from_random);
+    let ids =
+        [[1; 16], [1, 1, 1, 1, 1, 1, 1, 1, 1, 1, 1, 1, 1, 1, 1, 2]].map(ServiceId::from_random);
     for (id, name) in ids.iter().zip(["a", "b"]) {
         let spec = Box::new(serde_json::from_str(&web(name, 1, 0, &[])).unwrap());
         world.ok(Action::CreateService { id: *id, spec });
     }
     let common = &ids[0].as_str()[..10];
     let text = world.state.find_service(common).unwrap_err().message;
-    assert_eq!(text, format!("service {common} is ambiguous (2 matches found)"));
-    assert_eq!(world.state.find_service(ids[0].as_str()).unwrap().spec.name, "a");
+    assert_eq!(
+        text,
+        format!("service {common} is ambiguous (2 matches found)")
+    );
+    assert_eq!(
+        world.state.find_service(ids[0].as_str()).unwrap().spec.name,
+        "a"
+    );
     assert_eq!(world.state.find_service("b").unwrap().id, ids[1]);
 }
 
@@ -320,8 +486,15 @@ fn unknown_fields_that_cannot_be_read_again() {
         let description = serde_json::from_str(&format!(r#"{{"Unknown":{value}}}"#)).unwrap();
         let id = NodeId::from_random([1; 16]);
         let addr = "192.0.2.1".parse().unwrap();
-        let action =
-            Action::RegisterNode { id, description: Box::new(description), addr, data_path_addr: None };
-        assert!(action.at(Timestamp::default()).to_entry().is_err(), "{value}");
+        let action = Action::RegisterNode {
+            id,
+            description: Box::new(description),
+            addr,
+            data_path_addr: None,
+        };
+        assert!(
+            action.at(Timestamp::default()).to_entry().is_err(),
+            "{value}"
+        );
     }
 }

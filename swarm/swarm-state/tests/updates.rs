@@ -1,5 +1,10 @@
 //! Rolling updates and rollbacks.
-#![allow(clippy::unwrap_used, clippy::indexing_slicing, missing_docs, reason = "tests")]
+#![allow(
+    clippy::unwrap_used,
+    clippy::indexing_slicing,
+    missing_docs,
+    reason = "tests"
+)]
 
 mod support;
 
@@ -31,8 +36,18 @@ fn an_update_replaces_one_task_at_a_time() {
     assert_eq!(update_state(&world, service), Some(UpdateState::Updating));
     world.run_for(Duration::from_secs(10));
     assert_eq!(update_state(&world, service), Some(UpdateState::Completed));
-    assert!(world.running(service).iter().all(|task| !before.contains(&task.id)));
-    assert!(world.running(service).iter().all(|task| world.state.is_up_to_date(task)));
+    assert!(
+        world
+            .running(service)
+            .iter()
+            .all(|task| !before.contains(&task.id))
+    );
+    assert!(
+        world
+            .running(service)
+            .iter()
+            .all(|task| world.state.is_up_to_date(task))
+    );
 }
 
 #[test]
@@ -45,10 +60,13 @@ fn explicit_default_values_replace_no_task() {
         let template = &mut spec.task_template;
         template.runtime = "container".to_owned();
         template.restart_policy =
-            serde_json::from_str(r#"{"Condition":"any","Delay":5000000000,"MaxAttempts":0}"#).unwrap();
+            serde_json::from_str(r#"{"Condition":"any","Delay":5000000000,"MaxAttempts":0}"#)
+                .unwrap();
         template.placement = Some(Default::default());
         let container = template.container_spec.as_mut().unwrap();
-        container.extra.insert("Isolation".to_owned(), "default".into());
+        container
+            .extra
+            .insert("Isolation".to_owned(), "default".into());
         container.extra.insert(
             "Privileges".to_owned(),
             serde_json::json!({"CredentialSpec": null, "NoNewPrivileges": false}),
@@ -57,7 +75,14 @@ fn explicit_default_values_replace_no_task() {
         spec.update_config = serde_json::from_str(r#"{"Parallelism":2}"#).unwrap();
     });
     world.run_for(Duration::from_secs(20));
-    assert_eq!(world.running(service).iter().map(|task| task.id).collect::<Vec<_>>(), before);
+    assert_eq!(
+        world
+            .running(service)
+            .iter()
+            .map(|task| task.id)
+            .collect::<Vec<_>>(),
+        before
+    );
     assert_eq!(update_state(&world, service), None);
 }
 
@@ -69,16 +94,27 @@ fn a_rollback_to_an_invalid_specification_pauses() {
     world.settle();
     world.update_service(service, |spec| {
         spec.task_template.networks.clear();
-        spec.update_config = serde_json::from_str(r#"{"Parallelism":1,"FailureAction":"rollback"}"#).unwrap();
+        spec.update_config =
+            serde_json::from_str(r#"{"Parallelism":1,"FailureAction":"rollback"}"#).unwrap();
     });
     world.settle();
     world.ok(Action::RemoveNetwork { id: network });
     let task = world.running(service)[0].id;
     world.report(task, TaskState::Failed);
     world.run_for(Duration::from_secs(30));
-    let status = world.state.service(service).unwrap().update_status.clone().unwrap();
+    let status = world
+        .state
+        .service(service)
+        .unwrap()
+        .update_status
+        .clone()
+        .unwrap();
     assert_eq!(status.state, UpdateState::Paused);
-    assert!(status.message.contains("cannot be rolled back: network"), "{}", status.message);
+    assert!(
+        status.message.contains("cannot be rolled back: network"),
+        "{}",
+        status.message
+    );
 }
 
 #[test]
@@ -94,10 +130,19 @@ fn only_a_failure_within_the_monitor_time_pauses_an_update() {
             image(spec, "new");
         });
         world.run_for(Duration::from_secs(fails_after));
-        let new = world.running(service).into_iter().find(|task| world.state.is_up_to_date(task)).unwrap().id;
+        let new = world
+            .running(service)
+            .into_iter()
+            .find(|task| world.state.is_up_to_date(task))
+            .unwrap()
+            .id;
         world.report(new, TaskState::Failed);
         world.run_for(Duration::from_secs(300));
-        assert_eq!(update_state(&world, service), Some(expected), "after {fails_after} s");
+        assert_eq!(
+            update_state(&world, service),
+            Some(expected),
+            "after {fails_after} s"
+        );
     }
 }
 
@@ -107,7 +152,8 @@ fn start_first_never_has_fewer_tasks() {
     let service = world.create_service(web("web", 2, 0, &[]));
     world.settle();
     world.update_service(service, |spec| {
-        spec.update_config = serde_json::from_str(r#"{"Parallelism":0,"Order":"start-first"}"#).unwrap();
+        spec.update_config =
+            serde_json::from_str(r#"{"Parallelism":0,"Order":"start-first"}"#).unwrap();
         image(spec, "new");
     });
     for _ in 0..200 {
@@ -131,19 +177,31 @@ fn an_update_starts_services_that_are_not_restarted() {
         ("false", json!({"MaxAttempts": 1, "Delay": 0})),
         ("true", json!({"Condition": "on-failure"})),
     ] {
-        for mode in [json!({"Replicated": {"Replicas": 3}}), json!({"Global": {}})] {
+        for mode in [
+            json!({"Replicated": {"Replicas": 3}}),
+            json!({"Global": {}}),
+        ] {
             let mut world = World::new(3);
             let service = create(&mut world, program, &policy, &mode);
             world.run_for(Duration::from_secs(60));
             assert_eq!(world.running(service).len(), 0);
             let ended = world.state.tasks().len();
-            world.update_service(service, |spec| spec.labels = [("a".to_owned(), "b".to_owned())].into());
+            world.update_service(service, |spec| {
+                spec.labels = [("a".to_owned(), "b".to_owned())].into()
+            });
             world.run_for(Duration::from_secs(60));
-            assert_eq!(world.state.tasks().len(), ended, "a new label starts no task");
+            assert_eq!(
+                world.state.tasks().len(),
+                ended,
+                "a new label starts no task"
+            );
 
             world.update_service(service, |spec| spec.task_template.force_update += 1);
             world.run_for(Duration::from_secs(60));
-            assert!(world.state.tasks().len() > ended, "`--force` starts the tasks again");
+            assert!(
+                world.state.tasks().len() > ended,
+                "`--force` starts the tasks again"
+            );
 
             world.update_service(service, |spec| image(spec, "sleep"));
             world.run_for(Duration::from_secs(60));
@@ -162,7 +220,12 @@ fn a_rollback_starts_services_that_are_not_restarted() {
         (json!({"MaxAttempts": 1, "Delay": 0}), "rollback"),
     ] {
         let mut world = World::new(2);
-        let service = create(&mut world, "sleep", &policy, &json!({"Replicated": {"Replicas": 2}}));
+        let service = create(
+            &mut world,
+            "sleep",
+            &policy,
+            &json!({"Replicated": {"Replicas": 2}}),
+        );
         world.settle();
         world.update_service(service, |spec| {
             let config = json!({"Parallelism": 0, "FailureAction": action});
@@ -174,12 +237,24 @@ fn a_rollback_starts_services_that_are_not_restarted() {
             assert_eq!(update_state(&world, service), Some(UpdateState::Paused));
             let known = world.state.service(service).unwrap();
             let (version, spec) = (known.meta.version, Box::new(known.spec.clone()));
-            world.ok(Action::UpdateService { id: service, version, spec, rollback: true });
+            world.ok(Action::UpdateService {
+                id: service,
+                version,
+                spec,
+                rollback: true,
+            });
             world.settle();
-            assert_eq!(update_state(&world, service), Some(UpdateState::RollbackStarted));
+            assert_eq!(
+                update_state(&world, service),
+                Some(UpdateState::RollbackStarted)
+            );
             world.run_for(Duration::from_secs(60));
         }
-        assert_eq!(update_state(&world, service), Some(UpdateState::RollbackCompleted), "{policy} {action}");
+        assert_eq!(
+            update_state(&world, service),
+            Some(UpdateState::RollbackCompleted),
+            "{policy} {action}"
+        );
         assert_eq!(world.running(service).len(), 2, "{policy} {action}");
     }
 }
@@ -187,7 +262,12 @@ fn a_rollback_starts_services_that_are_not_restarted() {
 #[test]
 fn an_update_is_completed_when_all_replicas_run() {
     let mut world = World::new(1);
-    let service = create(&mut world, "sleep", &json!({}), &json!({"Replicated": {"Replicas": 2}}));
+    let service = create(
+        &mut world,
+        "sleep",
+        &json!({}),
+        &json!({"Replicated": {"Replicas": 2}}),
+    );
     world.settle();
     world.update_service(service, |spec| {
         let resources = json!({"Reservations": {"NanoCPUs": 1_500_000_000}});
@@ -227,10 +307,17 @@ fn an_update_of_a_global_service_skips_paused_nodes() {
     let mut world = World::new(3);
     let service = create(&mut world, "sleep", &json!({}), &json!({"Global": {}}));
     world.settle();
-    let [_, paused, failing] = world.nodes[..] else { unreachable!() };
+    let [_, paused, failing] = world.nodes[..] else {
+        unreachable!()
+    };
     world.set_availability(paused, Availability::Pause);
     world.set_availability(failing, Availability::Pause);
-    let failed = world.running(service).iter().find(|task| task.node_id == Some(failing)).unwrap().id;
+    let failed = world
+        .running(service)
+        .iter()
+        .find(|task| task.node_id == Some(failing))
+        .unwrap()
+        .id;
     world.report(failed, TaskState::Failed);
     world.update_service(service, |spec| image(spec, "new"));
     world.run_for(Duration::from_secs(60));
@@ -261,7 +348,11 @@ fn replicas_without_a_node_do_not_delay_the_update_of_the_others() {
 #[test]
 fn start_first_pauses_if_new_tasks_need_the_place_of_old_ones() {
     for (placement, ports, reason) in [
-        (json!({"MaxReplicas": 1}), json!([]), "max replicas per node limit exceed"),
+        (
+            json!({"MaxReplicas": 1}),
+            json!([]),
+            "max replicas per node limit exceed",
+        ),
         (
             json!({}),
             json!([{"TargetPort": 80, "PublishedPort": 8080, "PublishMode": "host"}]),
@@ -277,10 +368,20 @@ fn start_first_pauses_if_new_tasks_need_the_place_of_old_ones() {
         world.settle();
         world.update_service(service, |spec| image(spec, "new"));
         world.run_for(Duration::from_secs(60));
-        let status = world.state.service(service).unwrap().update_status.clone().unwrap();
+        let status = world
+            .state
+            .service(service)
+            .unwrap()
+            .update_status
+            .clone()
+            .unwrap();
         assert_eq!(status.state, UpdateState::Paused);
         assert!(status.message.contains(reason), "{}", status.message);
-        assert!(status.message.ends_with("; use the order stop-first"), "{}", status.message);
+        assert!(
+            status.message.ends_with("; use the order stop-first"),
+            "{}",
+            status.message
+        );
         assert_eq!(world.running(service).len(), 2);
 
         world.update_service(service, |spec| {
@@ -288,8 +389,15 @@ fn start_first_pauses_if_new_tasks_need_the_place_of_old_ones() {
         });
         world.run_for(Duration::from_secs(60));
         let updated = world.running(service);
-        assert_eq!((updated.len(), update_state(&world, service)), (2, Some(UpdateState::Completed)));
-        assert!(updated.iter().all(|task| task.spec.container_spec.as_ref().unwrap().image == "new"));
+        assert_eq!(
+            (updated.len(), update_state(&world, service)),
+            (2, Some(UpdateState::Completed))
+        );
+        assert!(
+            updated
+                .iter()
+                .all(|task| task.spec.container_spec.as_ref().unwrap().image == "new")
+        );
     }
 }
 
@@ -299,17 +407,26 @@ fn a_paused_update_leaves_no_additional_tasks_of_the_update_before_it() {
     let service = world.create_service(web("web", 3, 0, &[]));
     world.settle();
     world.update_service(service, |spec| {
-        spec.update_config = serde_json::from_str(r#"{"Parallelism":0,"Order":"start-first"}"#).unwrap();
+        spec.update_config =
+            serde_json::from_str(r#"{"Parallelism":0,"Order":"start-first"}"#).unwrap();
         image(spec, "new");
     });
     world.plan();
     world.update_service(service, |spec| {
-        spec.update_config = serde_json::from_str(r#"{"Parallelism":1,"Order":"start-first"}"#).unwrap();
+        spec.update_config =
+            serde_json::from_str(r#"{"Parallelism":1,"Order":"start-first"}"#).unwrap();
         image(spec, "false");
     });
     world.run_for(Duration::from_secs(60));
     assert_eq!(update_state(&world, service), Some(UpdateState::Paused));
-    assert_eq!(world.running(service).iter().filter(|task| task.slot == 3).count(), 1);
+    assert_eq!(
+        world
+            .running(service)
+            .iter()
+            .filter(|task| task.slot == 3)
+            .count(),
+        1
+    );
 }
 
 #[test]

@@ -1,5 +1,10 @@
 //! The worker's side of a session, without a network.
-#![allow(clippy::unwrap_used, clippy::indexing_slicing, missing_docs, reason = "tests")]
+#![allow(
+    clippy::unwrap_used,
+    clippy::indexing_slicing,
+    missing_docs,
+    reason = "tests"
+)]
 #![allow(clippy::disallowed_methods, reason = "the origin of virtual time")]
 
 mod support;
@@ -35,7 +40,10 @@ fn managers_are_tried_in_turn_until_one_names_the_leader() {
 fn a_session_gets_all_task_states_once_and_heartbeats_until_it_is_silent_for_3_s() {
     let mut test = SessionTest::new(1);
     let task = TaskId::from_random([1; 16]);
-    let status = |state| TaskStatus { state, ..TaskStatus::default() };
+    let status = |state| TaskStatus {
+        state,
+        ..TaskStatus::default()
+    };
     test.tasks.insert(task, status(TaskState::Running));
     for _ in 0..2 {
         assert_eq!(test.dial(), Some(addr(0)));
@@ -72,19 +80,30 @@ fn a_manager_that_has_failed_or_moved_is_left_at_once() {
         has_left: false,
     };
     assert_eq!(test.dial(), Some(addr(0)));
-    test.session.set_members(test.now, [member(0, 0, false), member(1, 1, true)]);
+    test.session
+        .set_members(test.now, [member(0, 0, false), member(1, 1, true)]);
     test.now += Duration::from_millis(200);
     assert_eq!(test.dial(), Some(addr(1)));
-    test.session.set_members(test.now, [member(0, 0, false), member(1, 8, true)]);
+    test.session
+        .set_members(test.now, [member(0, 0, false), member(1, 8, true)]);
     test.now += Duration::from_millis(200);
-    assert_eq!(test.dial(), Some(addr(8)), "the assignment has its former address");
-    test.session.set_members(test.now, [member(0, 0, false), member(1, 8, false)]);
+    assert_eq!(
+        test.dial(),
+        Some(addr(8)),
+        "the assignment has its former address"
+    );
+    test.session
+        .set_members(test.now, [member(0, 0, false), member(1, 8, false)]);
     let all_dead = [member(0, 0, false), member(1, 1, false)];
     test.session.set_members(test.now, all_dead);
     test.now += Duration::from_millis(200);
     let last = test.dial().unwrap();
     test.session.set_members(test.now, all_dead);
-    assert_eq!(test.session.manager(), Some(last), "no manager is better according to the gossip");
+    assert_eq!(
+        test.session.manager(),
+        Some(last),
+        "no manager is better according to the gossip"
+    );
 }
 
 struct SessionTest {
@@ -100,9 +119,17 @@ impl SessionTest {
         let (world, now) = (World::new(1), Instant::now());
         let mut assignment = assignment(&world.state, world.nodes[0]).unwrap();
         let ids = (0..managers).map(|i| NodeId::from_random([u8::try_from(i).unwrap(); 16]));
-        assignment.managers = ids.enumerate().map(|(i, id)| (id, addr(i).to_string())).collect();
+        assignment.managers = ids
+            .enumerate()
+            .map(|(i, id)| (id, addr(i).to_string()))
+            .collect();
         let session = WorkerSession::new(now, Vec::new(), Some(&assignment));
-        Self { session, assignment, now, tasks: BTreeMap::new() }
+        Self {
+            session,
+            assignment,
+            now,
+            tasks: BTreeMap::new(),
+        }
     }
 
     fn dial(&mut self) -> Option<SocketAddr> {
@@ -114,11 +141,18 @@ impl SessionTest {
     }
 
     fn reports(&mut self) -> Vec<Report> {
-        let reports = Reports { tasks: &self.tasks, release_seq: 7, routes: None };
+        let reports = Reports {
+            tasks: &self.tasks,
+            release_seq: 7,
+            routes: None,
+        };
         std::iter::from_fn(|| self.session.poll_report(self.now, &reports)).collect()
     }
 }
 
 fn addr(host: usize) -> SocketAddr {
-    SocketAddr::new(IpAddr::from([10, 0, 0, u8::try_from(host + 1).unwrap()]), 2377)
+    SocketAddr::new(
+        IpAddr::from([10, 0, 0, u8::try_from(host + 1).unwrap()]),
+        2377,
+    )
 }

@@ -27,18 +27,30 @@ impl Fault {
     /// # Errors
     ///
     /// The kernel refused.
-    pub(super) fn begin(self, lab: &mut Lab, managers: &mut [ManagerHost]) -> Result<(), BenchError> {
-        let Some(manager) = managers.first_mut() else { return Ok(()) };
+    pub(super) fn begin(
+        self,
+        lab: &mut Lab,
+        managers: &mut [ManagerHost],
+    ) -> Result<(), BenchError> {
+        let Some(manager) = managers.first_mut() else {
+            return Ok(());
+        };
         match self {
             Self::Kill => manager.kill(),
             Self::Pause => manager.signal(Signal::SIGSTOP)?,
-            Self::Disconnect => lab.disconnect(manager.host.name()).map_err(DemoError::from)?,
+            Self::Disconnect => lab
+                .disconnect(manager.host.name())
+                .map_err(DemoError::from)?,
             Self::ReceiveNothing => {
                 let mut rules = Ruleset::default();
-                let hook = Hook::Ingress { device: "eth1".to_owned() };
-                let chain =
-                    Chain::base(BaseChain::filter(hook, -500)).rule(Rule::new().verdict(Verdict::Drop));
-                rules.table(TableKey::netdev("fault")).chain("receive-nothing", chain);
+                let hook = Hook::Ingress {
+                    device: "eth1".to_owned(),
+                };
+                let chain = Chain::base(BaseChain::filter(hook, -500))
+                    .rule(Rule::new().verdict(Verdict::Drop));
+                rules
+                    .table(TableKey::netdev("fault"))
+                    .chain("receive-nothing", chain);
                 set_rules(manager, &rules)?;
             }
             Self::FullDisk => fill(manager).context("fill a disk")?,
@@ -51,14 +63,20 @@ impl Fault {
     ///
     /// The kernel refused.
     pub(super) fn end(self, lab: &mut Lab, managers: &mut [ManagerHost]) -> Result<(), BenchError> {
-        let Some(manager) = managers.first_mut() else { return Ok(()) };
+        let Some(manager) = managers.first_mut() else {
+            return Ok(());
+        };
         match self {
             Self::Kill => manager.start_daemon()?,
             Self::Pause => manager.signal(Signal::SIGCONT)?,
-            Self::Disconnect => lab.reconnect(manager.host.name()).map_err(DemoError::from)?,
+            Self::Disconnect => lab
+                .reconnect(manager.host.name())
+                .map_err(DemoError::from)?,
             Self::ReceiveNothing => set_rules(manager, &Ruleset::default())?,
             Self::FullDisk => fs::remove_file(manager.dir.join(FILLER)).context("empty a disk")?,
-            Self::PowerOff => managers.iter_mut().try_for_each(ManagerHost::start_daemon)?,
+            Self::PowerOff => managers
+                .iter_mut()
+                .try_for_each(ManagerHost::start_daemon)?,
         }
         Ok(())
     }
@@ -78,7 +96,9 @@ impl fmt::Display for Fault {
 }
 
 fn set_rules(manager: &ManagerHost, rules: &Ruleset) -> Result<(), BenchError> {
-    Nft::open_in(manager.host.netns())?.with_owner("bench").reconcile(rules)?;
+    Nft::open_in(manager.host.netns())?
+        .with_owner("bench")
+        .reconcile(rules)?;
     Ok(())
 }
 

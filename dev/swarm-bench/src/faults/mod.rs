@@ -99,7 +99,11 @@ impl FaultsArgs {
     /// It did not start.
     pub(crate) fn run(self) -> Result<ExitCode, BenchError> {
         let args = ["--count".into(), self.count.to_string().into()];
-        launch("bench-faults-run", args.into_iter().chain(self.json.then(|| OsString::from("--json"))))
+        launch(
+            "bench-faults-run",
+            args.into_iter()
+                .chain(self.json.then(|| OsString::from("--json"))),
+        )
     }
 }
 
@@ -113,11 +117,21 @@ impl FaultsRunArgs {
         let FaultsArgs { count, json } = self.plan;
         let (rows, lost) = run_with_swarms(&self.dir, self.cause_faults())?;
         let parameters = vec![("faults", count.into())];
-        out::line(SwarmReport { benchmark: "faults", parameters, rows }.render(json));
+        out::line(
+            SwarmReport {
+                benchmark: "faults",
+                parameters,
+                rows,
+            }
+            .render(json),
+        );
         let lost: Vec<&str> = lost.iter().map(String::as_str).collect();
         match lost.as_slice() {
             [] => Ok(()),
-            lost => Err(BenchError::program("managers", format!("lost writes: {}", lost.join(", ")))),
+            lost => Err(BenchError::program(
+                "managers",
+                format!("lost writes: {}", lost.join(", ")),
+            )),
         }
     }
 
@@ -127,7 +141,12 @@ impl FaultsRunArgs {
         let all = Fault::value_variants().iter().copied().cycle();
         for (number, fault) in (1..=self.plan.count).zip(all) {
             let mut outcome = swarm.cause(fault).await?;
-            let Outcome { no_writes, recovery, failed, .. } = outcome;
+            let Outcome {
+                no_writes,
+                recovery,
+                failed,
+                ..
+            } = outcome;
             out::stderr_line(format_args!(
                 "{number} of {}   {fault}: {no_writes:.1?} without writes, all managers answer after {recovery:.1?}, {failed} \
                  requests failed",
@@ -141,11 +160,16 @@ impl FaultsRunArgs {
         }
         let lost_count = f64::from(u32::try_from(lost.len()).unwrap_or(u32::MAX));
         let rows = outcomes.iter().flat_map(|(fault, outcomes)| {
-            let seconds =
-                |of: fn(&Outcome) -> Duration| outcomes.iter().map(|it| of(it).as_secs_f64()).collect();
+            let seconds = |of: fn(&Outcome) -> Duration| {
+                outcomes.iter().map(|it| of(it).as_secs_f64()).collect()
+            };
             let failed = outcomes.iter().map(|it| it.failed.into()).collect();
             [
-                Row::new(format!("{fault}/no_writes"), seconds(|it| it.no_writes), "s"),
+                Row::new(
+                    format!("{fault}/no_writes"),
+                    seconds(|it| it.no_writes),
+                    "s",
+                ),
                 Row::new(format!("{fault}/recovery"), seconds(|it| it.recovery), "s"),
                 Row::new(format!("{fault}/failed"), failed, "requests"),
             ]
@@ -172,7 +196,11 @@ impl Swarm {
                 other.join_swarm(first).await?;
             }
         }
-        Ok(Self { lab, managers, rounds: 0 })
+        Ok(Self {
+            lab,
+            managers,
+            rounds: 0,
+        })
     }
 
     /// Causes a fault of the first manager, and ends it.
@@ -189,9 +217,13 @@ impl Swarm {
             let (missing, _) = wait_until("all managers answer", RECOVERY_TIMEOUT, async || {
                 let expected = writers.acknowledged();
                 let stored = timeout(READ_TIMEOUT, read(&manager.client())).await;
-                let stored =
-                    stored.map_err(|_| "no answer".to_owned())?.map_err(|error| error.to_string())?;
-                Ok(expected.into_iter().filter(|write| !stored.contains_key(write)).collect::<Vec<_>>())
+                let stored = stored
+                    .map_err(|_| "no answer".to_owned())?
+                    .map_err(|error| error.to_string())?;
+                Ok(expected
+                    .into_iter()
+                    .filter(|write| !stored.contains_key(write))
+                    .collect::<Vec<_>>())
             })
             .await?;
             lost.extend(missing);
@@ -200,13 +232,28 @@ impl Swarm {
         let written = writers.stop().await;
         for manager in &self.managers {
             let stored = read(&manager.client()).await;
-            let stored = stored.map_err(|source| DemoError::Api { step: "config ls", source })?;
-            lost.extend(written.acknowledged.iter().filter(|write| !stored.contains_key(*write)).cloned());
+            let stored = stored.map_err(|source| DemoError::Api {
+                step: "config ls",
+                source,
+            })?;
+            lost.extend(
+                written
+                    .acknowledged
+                    .iter()
+                    .filter(|write| !stored.contains_key(*write))
+                    .cloned(),
+            );
         }
         writers::remove_all(&self.managers).await?;
         // The next fault of this kind is that of another manager.
-        self.managers.rotate_left(if fault == Fault::PowerOff { 2 } else { 1 });
-        Ok(Outcome { no_writes: written.longest_pause, recovery, failed: written.failed, lost })
+        self.managers
+            .rotate_left(if fault == Fault::PowerOff { 2 } else { 1 });
+        Ok(Outcome {
+            no_writes: written.longest_pause,
+            recovery,
+            failed: written.failed,
+            lost,
+        })
     }
 }
 

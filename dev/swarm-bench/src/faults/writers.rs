@@ -35,23 +35,39 @@ pub(super) struct Written {
 impl Writers {
     pub(super) fn start(managers: &[ManagerHost], round: u32) -> Self {
         let (acknowledged, failed, longest_pause) = Default::default();
-        let written = Written { acknowledged, failed, longest_pause, last: clock::now() };
+        let written = Written {
+            acknowledged,
+            failed,
+            longest_pause,
+            last: clock::now(),
+        };
         let written = Arc::new(Mutex::new(written));
         let mut tasks = JoinSet::new();
         for manager in managers {
-            tasks.spawn(write(manager.client(), format!("{}.{round}", manager.name), Arc::clone(&written)));
+            tasks.spawn(write(
+                manager.client(),
+                format!("{}.{round}", manager.name),
+                Arc::clone(&written),
+            ));
         }
         Self { tasks, written }
     }
 
     /// The configs that every reader must find from now on.
     pub(super) fn acknowledged(&self) -> Vec<String> {
-        self.written.lock().unwrap_or_else(PoisonError::into_inner).acknowledged.clone()
+        self.written
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .acknowledged
+            .clone()
     }
 
     pub(super) async fn stop(mut self) -> Written {
         self.tasks.shutdown().await;
-        self.written.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.written
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone()
     }
 }
 
@@ -84,7 +100,12 @@ pub(super) async fn read(manager: &Client) -> Result<BTreeMap<String, String>, A
     let configs = manager.get("/configs").await?;
     let configs = items(&configs, "").iter();
     Ok(configs
-        .map(|config| (text(config, "/Spec/Name").to_owned(), text(config, "/ID").to_owned()))
+        .map(|config| {
+            (
+                text(config, "/Spec/Name").to_owned(),
+                text(config, "/ID").to_owned(),
+            )
+        })
         .collect())
 }
 
@@ -94,10 +115,18 @@ pub(super) async fn read(manager: &Client) -> Result<BTreeMap<String, String>, A
 ///
 /// A request failed.
 pub(super) async fn remove_all(managers: &[ManagerHost]) -> Result<(), BenchError> {
-    let Some(manager) = managers.first().map(ManagerHost::client) else { return Ok(()) };
-    let failed = |source| DemoError::Api { step: "config rm", source };
+    let Some(manager) = managers.first().map(ManagerHost::client) else {
+        return Ok(());
+    };
+    let failed = |source| DemoError::Api {
+        step: "config rm",
+        source,
+    };
     for id in read(&manager).await.map_err(failed)?.values() {
-        manager.delete(&format!("/configs/{id}")).await.map_err(failed)?;
+        manager
+            .delete(&format!("/configs/{id}"))
+            .await
+            .map_err(failed)?;
     }
     Ok(())
 }

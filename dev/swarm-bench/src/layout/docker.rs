@@ -11,7 +11,9 @@ use overlay_linux::netns::NetNs;
 
 use crate::error::BenchError;
 use crate::process::{BRIDGE, IP, run_to_end};
-use crate::testbed::{Side, Testbed, TestbedConfig, VXLAN_MTU, create_netns, netns_path, vni, with_prefix};
+use crate::testbed::{
+    Side, Testbed, TestbedConfig, VXLAN_MTU, create_netns, netns_path, vni, with_prefix,
+};
 
 /// Builds the testbed.
 ///
@@ -55,10 +57,29 @@ fn build_side(local: &Side, remote: &Side) -> Result<Arc<NetNs>, BenchError> {
         remote_mac = remote.container.mac,
     );
     run_ip_commands(&overlay_netns, &commands)?;
-    let (mac, dst) = (remote.container.mac.to_string(), remote.node.addr.to_string());
-    BRIDGE.run(&overlay_netns, &["fdb", "add", &mac, "dev", "vxlan0", "dst", &dst, "self", "permanent"])?;
+    let (mac, dst) = (
+        remote.container.mac.to_string(),
+        remote.node.addr.to_string(),
+    );
+    BRIDGE.run(
+        &overlay_netns,
+        &[
+            "fdb",
+            "add",
+            &mac,
+            "dev",
+            "vxlan0",
+            "dst",
+            &dst,
+            "self",
+            "permanent",
+        ],
+    )?;
     let address = with_prefix(local.container.addr);
-    run_ip_commands(&local.container.netns, &format!("addr add {address} dev eth0\nlink set eth0 up\n"))?;
+    run_ip_commands(
+        &local.container.netns,
+        &format!("addr add {address} dev eth0\nlink set eth0 up\n"),
+    )?;
     Ok(overlay_netns)
 }
 

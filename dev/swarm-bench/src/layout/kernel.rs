@@ -24,7 +24,10 @@ pub(super) fn macvlan(config: &TestbedConfig) -> Result<Testbed, BenchError> {
 ///
 /// The kernel refused.
 pub(super) fn many_forwarding_entries(config: &TestbedConfig) -> Result<Testbed, BenchError> {
-    let unused = UnusedEntries { forwarding_entries: 10_000, networks: 0 };
+    let unused = UnusedEntries {
+        forwarding_entries: 10_000,
+        networks: 0,
+    };
     build(config, Attachment::Macvlan, unused)
 }
 
@@ -34,7 +37,14 @@ pub(super) fn many_forwarding_entries(config: &TestbedConfig) -> Result<Testbed,
 ///
 /// The kernel refused.
 pub(super) fn many_networks(config: &TestbedConfig) -> Result<Testbed, BenchError> {
-    build(config, Attachment::Macvlan, UnusedEntries { forwarding_entries: 0, networks: 255 })
+    build(
+        config,
+        Attachment::Macvlan,
+        UnusedEntries {
+            forwarding_entries: 0,
+            networks: 255,
+        },
+    )
 }
 
 /// Builds the testbed with bridges.
@@ -67,11 +77,19 @@ fn build(
         let (ip, mac) = (remote.container.addr.into(), remote.container.mac);
         desired.add_remote(&dev, RemoteEndpoint { ip, mac, vtep });
         for mac in (0..unused.forwarding_entries).map(unused_mac) {
-            desired.fdb.insert(FdbEntry { dev: dev.clone(), mac, dst: vtep, vni: None });
+            desired.fdb.insert(FdbEntry {
+                dev: dev.clone(),
+                mac,
+                dst: vtep,
+                vni: None,
+            });
         }
         for network in 1..=unused.networks {
-            let tunnel = Link::vxlan(Vxlan::new(vni(network)?, local.node.addr.into()).with_proxy());
-            desired.links.insert(link_name(&format!("of{network}"))?, tunnel);
+            let tunnel =
+                Link::vxlan(Vxlan::new(vni(network)?, local.node.addr.into()).with_proxy());
+            desired
+                .links
+                .insert(link_name(&format!("of{network}"))?, tunnel);
         }
         reconcile(&local.node.netns, &["ov", "of", "ob", "ve"], &desired)?;
     }
@@ -79,18 +97,25 @@ fn build(
 }
 
 fn desired_links(side: &Side, attachment: Attachment) -> Result<Desired, BenchError> {
-    let tunnel = Link::vxlan(Vxlan::new(vni(0)?, side.node.addr.into()).with_proxy()).with_mtu(VXLAN_MTU);
+    let tunnel =
+        Link::vxlan(Vxlan::new(vni(0)?, side.node.addr.into()).with_proxy()).with_mtu(VXLAN_MTU);
     let eth0 = side.container.eth0(VXLAN_MTU)?;
     let mut desired = Desired::default();
     match attachment {
         Attachment::Macvlan => {
             desired.links.insert(link_name(TUNNEL)?, tunnel);
-            desired.links.insert(link_name("ve1")?, Link::macvlan(link_name(TUNNEL)?, eth0));
+            desired
+                .links
+                .insert(link_name("ve1")?, Link::macvlan(link_name(TUNNEL)?, eth0));
         }
         Attachment::Bridge => {
             let bridge = link_name("ob1")?;
-            desired.links.insert(bridge.clone(), Link::bridge().with_mtu(VXLAN_MTU));
-            desired.links.insert(link_name(TUNNEL)?, tunnel.with_master(bridge.clone()));
+            desired
+                .links
+                .insert(bridge.clone(), Link::bridge().with_mtu(VXLAN_MTU));
+            desired
+                .links
+                .insert(link_name(TUNNEL)?, tunnel.with_master(bridge.clone()));
             let veth = Link::veth(eth0).with_mtu(VXLAN_MTU).with_master(bridge);
             desired.links.insert(link_name("ve1")?, veth);
         }

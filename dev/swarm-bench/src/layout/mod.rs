@@ -9,7 +9,9 @@ mod user;
 use swarm_client::system_error::Context as _;
 
 use crate::error::BenchError;
-use crate::process::{BRIDGE, ETHTOOL, FASTD, IP, NEBULA, NEBULA_CERT, Program, TINCD, WG, WIREGUARD_GO};
+use crate::process::{
+    BRIDGE, ETHTOOL, FASTD, IP, NEBULA, NEBULA_CERT, Program, TINCD, WG, WIREGUARD_GO,
+};
 use crate::testbed::{Testbed, TestbedConfig};
 use crate::tuning::Tuning;
 
@@ -40,11 +42,31 @@ pub(crate) struct Baseline {
 impl Layout {
     /// All layouts, in the order in which they are measured.
     pub(crate) const ALL: &[Self] = &[
-        Self::new("raw", "no overlay: a veth pair between the containers", raw::build, &[]),
-        Self::new("docker", "Docker's layout: VXLAN, bridge, veth", docker::build, &[])
-            .requires(&[IP, BRIDGE]),
-        Self::new("kernel_plane", "kernel data plane: VXLAN, macvlan", kernel::macvlan, VS_DOCKER),
-        Self::new("kernel_plane_bridge", "the same with Docker's layout", kernel::bridge, VS_DOCKER),
+        Self::new(
+            "raw",
+            "no overlay: a veth pair between the containers",
+            raw::build,
+            &[],
+        ),
+        Self::new(
+            "docker",
+            "Docker's layout: VXLAN, bridge, veth",
+            docker::build,
+            &[],
+        )
+        .requires(&[IP, BRIDGE]),
+        Self::new(
+            "kernel_plane",
+            "kernel data plane: VXLAN, macvlan",
+            kernel::macvlan,
+            VS_DOCKER,
+        ),
+        Self::new(
+            "kernel_plane_bridge",
+            "the same with Docker's layout",
+            kernel::bridge,
+            VS_DOCKER,
+        ),
         Self::new(
             "kernel_plane_fdb_10000",
             "10 000 more entries",
@@ -52,33 +74,116 @@ impl Layout {
             VS_KERNEL,
         )
         .optional(),
-        Self::new("kernel_plane_networks_256", "255 more networks", kernel::many_networks, VS_KERNEL)
-            .optional(),
-        Self::new("user_plane", "user-space data plane on a veth pair", user::packet, VS_ALL),
-        Self::new("user_plane_fdb_10000", "10 000 more entries", user::many_forwarding_entries, VS_USER)
-            .optional(),
-        Self::new("user_plane_networks_256", "255 more networks", user::many_networks, VS_USER).optional(),
-        Self::new("user_plane_tap", "the same on a TAP device", user::tap, VS_DOCKER),
-        Self::new("user_plane_sealed", "the same, AES-128-GCM", user::aes_128_gcm, VS_ENCRYPTED),
-        Self::new("user_plane_sealed_256", "the same, AES-256-GCM", user::aes_256_gcm, VS_ENCRYPTED)
-            .optional(),
-        Self::new("user_plane_sealed_chacha", "ChaCha20-Poly1305", user::chacha20_poly1305, VS_ENCRYPTED)
-            .optional(),
-        Self::new("docker_no_tnl", "Docker's, no tunnel offload", docker::build, &[])
-            .without_tunnel_offload()
-            .requires(&[IP, BRIDGE, ETHTOOL]),
-        Self::new("kernel_plane_no_tnl", "kernel, no tunnel offload", kernel::macvlan, VS_DOCKER_NO_TNL)
-            .without_tunnel_offload(),
-        Self::new("user_plane_no_tnl", "user space, no tunnel offload", user::packet, VS_DOCKER_NO_TNL)
-            .without_tunnel_offload(),
-        Self::new("user_plane_sealed_no_tnl", "the same, AES-128-GCM", user::aes_128_gcm, VS_USER_NO_TNL)
-            .without_tunnel_offload(),
-        Self::new("nebula", "nebula (encrypts, TUN)", third_party::nebula, VS_DOCKER)
-            .requires(&[NEBULA, NEBULA_CERT]),
-        Self::new("fastd", "fastd, null cipher, TAP", third_party::fastd, VS_DOCKER).requires(&[FASTD]),
-        Self::new("wireguard_go", "wireguard-go (encrypts, TUN)", third_party::wireguard_go, VS_DOCKER)
-            .requires(&[WIREGUARD_GO, WG]),
-        Self::new("tinc", "tinc 1.0 (encrypts, TAP)", third_party::tinc, VS_DOCKER).requires(&[TINCD]),
+        Self::new(
+            "kernel_plane_networks_256",
+            "255 more networks",
+            kernel::many_networks,
+            VS_KERNEL,
+        )
+        .optional(),
+        Self::new(
+            "user_plane",
+            "user-space data plane on a veth pair",
+            user::packet,
+            VS_ALL,
+        ),
+        Self::new(
+            "user_plane_fdb_10000",
+            "10 000 more entries",
+            user::many_forwarding_entries,
+            VS_USER,
+        )
+        .optional(),
+        Self::new(
+            "user_plane_networks_256",
+            "255 more networks",
+            user::many_networks,
+            VS_USER,
+        )
+        .optional(),
+        Self::new(
+            "user_plane_tap",
+            "the same on a TAP device",
+            user::tap,
+            VS_DOCKER,
+        ),
+        Self::new(
+            "user_plane_sealed",
+            "the same, AES-128-GCM",
+            user::aes_128_gcm,
+            VS_ENCRYPTED,
+        ),
+        Self::new(
+            "user_plane_sealed_256",
+            "the same, AES-256-GCM",
+            user::aes_256_gcm,
+            VS_ENCRYPTED,
+        )
+        .optional(),
+        Self::new(
+            "user_plane_sealed_chacha",
+            "ChaCha20-Poly1305",
+            user::chacha20_poly1305,
+            VS_ENCRYPTED,
+        )
+        .optional(),
+        Self::new(
+            "docker_no_tnl",
+            "Docker's, no tunnel offload",
+            docker::build,
+            &[],
+        )
+        .without_tunnel_offload()
+        .requires(&[IP, BRIDGE, ETHTOOL]),
+        Self::new(
+            "kernel_plane_no_tnl",
+            "kernel, no tunnel offload",
+            kernel::macvlan,
+            VS_DOCKER_NO_TNL,
+        )
+        .without_tunnel_offload(),
+        Self::new(
+            "user_plane_no_tnl",
+            "user space, no tunnel offload",
+            user::packet,
+            VS_DOCKER_NO_TNL,
+        )
+        .without_tunnel_offload(),
+        Self::new(
+            "user_plane_sealed_no_tnl",
+            "the same, AES-128-GCM",
+            user::aes_128_gcm,
+            VS_USER_NO_TNL,
+        )
+        .without_tunnel_offload(),
+        Self::new(
+            "nebula",
+            "nebula (encrypts, TUN)",
+            third_party::nebula,
+            VS_DOCKER,
+        )
+        .requires(&[NEBULA, NEBULA_CERT]),
+        Self::new(
+            "fastd",
+            "fastd, null cipher, TAP",
+            third_party::fastd,
+            VS_DOCKER,
+        )
+        .requires(&[FASTD]),
+        Self::new(
+            "wireguard_go",
+            "wireguard-go (encrypts, TUN)",
+            third_party::wireguard_go,
+            VS_DOCKER,
+        )
+        .requires(&[WIREGUARD_GO, WG]),
+        Self::new(
+            "tinc",
+            "tinc 1.0 (encrypts, TAP)",
+            third_party::tinc,
+            VS_DOCKER,
+        )
+        .requires(&[TINCD]),
     ];
 
     const fn new(
@@ -88,19 +193,37 @@ impl Layout {
         baselines: &'static [Baseline],
     ) -> Self {
         let (is_optional, tunnel_offload, required_programs) = (false, true, &[]);
-        Self { name, description, baselines, is_optional, tunnel_offload, required_programs, build }
+        Self {
+            name,
+            description,
+            baselines,
+            is_optional,
+            tunnel_offload,
+            required_programs,
+            build,
+        }
     }
 
     const fn optional(self) -> Self {
-        Self { is_optional: true, ..self }
+        Self {
+            is_optional: true,
+            ..self
+        }
     }
 
     const fn requires(self, required_programs: &'static [Program]) -> Self {
-        Self { required_programs, ..self }
+        Self {
+            required_programs,
+            ..self
+        }
     }
 
     const fn without_tunnel_offload(self) -> Self {
-        Self { tunnel_offload: false, required_programs: &[ETHTOOL], ..self }
+        Self {
+            tunnel_offload: false,
+            required_programs: &[ETHTOOL],
+            ..self
+        }
     }
 
     /// Returns the command that installs missing programs; `None` if all are installed.
@@ -113,11 +236,22 @@ impl Layout {
     /// # Errors
     ///
     /// A program is not installed, or the kernel refused.
-    pub(crate) fn build(&self, dir: &std::path::Path, tuning: Tuning) -> Result<Testbed, BenchError> {
+    pub(crate) fn build(
+        &self,
+        dir: &std::path::Path,
+        tuning: Tuning,
+    ) -> Result<Testbed, BenchError> {
         if let Some(remedy) = self.install_command() {
-            return Err(BenchError::Absent { name: self.name.to_owned(), remedy });
+            return Err(BenchError::Absent {
+                name: self.name.to_owned(),
+                remedy,
+            });
         }
-        let config = TestbedConfig { dir: dir.join(self.name), tunnel_offload: self.tunnel_offload, tuning };
+        let config = TestbedConfig {
+            dir: dir.join(self.name),
+            tunnel_offload: self.tunnel_offload,
+            tuning,
+        };
         std::fs::create_dir_all(&config.dir).context("create a directory")?;
         (self.build)(&config)
     }
@@ -129,9 +263,14 @@ const fn baseline(layout: &'static str, label: &'static str) -> Baseline {
 
 const VS_DOCKER: &[Baseline] = &[baseline("docker", "vs_docker")];
 const VS_DOCKER_NO_TNL: &[Baseline] = &[baseline("docker_no_tnl", "vs_docker")];
-const VS_KERNEL: &[Baseline] =
-    &[baseline("docker", "vs_docker"), baseline("kernel_plane", "vs_kernel_plane")];
-const VS_USER: &[Baseline] = &[baseline("docker", "vs_docker"), baseline("user_plane", "vs_user_plane")];
+const VS_KERNEL: &[Baseline] = &[
+    baseline("docker", "vs_docker"),
+    baseline("kernel_plane", "vs_kernel_plane"),
+];
+const VS_USER: &[Baseline] = &[
+    baseline("docker", "vs_docker"),
+    baseline("user_plane", "vs_user_plane"),
+];
 const VS_ALL: &[Baseline] = &[
     baseline("docker", "vs_docker"),
     baseline("nebula", "vs_nebula"),
@@ -145,5 +284,7 @@ const VS_ENCRYPTED: &[Baseline] = &[
     baseline("nebula", "vs_nebula"),
     baseline("wireguard_go", "vs_wireguard_go"),
 ];
-const VS_USER_NO_TNL: &[Baseline] =
-    &[baseline("docker_no_tnl", "vs_docker"), baseline("user_plane_no_tnl", "vs_user_plane")];
+const VS_USER_NO_TNL: &[Baseline] = &[
+    baseline("docker_no_tnl", "vs_docker"),
+    baseline("user_plane_no_tnl", "vs_user_plane"),
+];

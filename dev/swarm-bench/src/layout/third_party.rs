@@ -55,9 +55,17 @@ pub(super) fn nebula(config: &TestbedConfig) -> Result<Testbed, BenchError> {
             peer_tunnel_addr = tunnel_addr(peer),
         );
         let mut command = NEBULA.command()?;
-        command.arg("-config").arg(write_config(config, &format!("{name}.yml"), &settings)?);
-        processes.push(BackgroundProcess::start(&node.netns, command, &config.log())?);
-        wait_for_link(&node.netns, "bench", |dev| dev.up && !dev.addresses.is_empty())?;
+        command
+            .arg("-config")
+            .arg(write_config(config, &format!("{name}.yml"), &settings)?);
+        processes.push(BackgroundProcess::start(
+            &node.netns,
+            command,
+            &config.log(),
+        )?);
+        wait_for_link(&node.netns, "bench", |dev| {
+            dev.up && !dev.addresses.is_empty()
+        })?;
     }
     Ok(testbed(nodes, processes))
 }
@@ -79,10 +87,19 @@ pub(super) fn fastd(config: &TestbedConfig) -> Result<Testbed, BenchError> {
             node.addr, peer.addr,
         );
         let mut command = FASTD.command()?;
-        command.arg("--config").arg(write_config(config, &format!("{}.conf", node.addr), &settings)?);
-        processes.push(BackgroundProcess::start(&node.netns, command, &config.log())?);
+        command.arg("--config").arg(write_config(
+            config,
+            &format!("{}.conf", node.addr),
+            &settings,
+        )?);
+        processes.push(BackgroundProcess::start(
+            &node.netns,
+            command,
+            &config.log(),
+        )?);
         configure_link(&node.netns, "bench", |link| {
-            link.with_mtu(1450_u16).with_address(with_prefix(tunnel_addr(node)))
+            link.with_mtu(1450_u16)
+                .with_address(with_prefix(tunnel_addr(node)))
         })?;
     }
     Ok(testbed(nodes, processes))
@@ -98,23 +115,41 @@ pub(super) fn wireguard_go(config: &TestbedConfig) -> Result<Testbed, BenchError
     WG.find()?;
     let nodes = config.create_nodes()?;
     let [a, b] = &nodes;
-    let [(secret_a, public_a), (secret_b, public_b)] = &[wireguard_key_pair(a)?, wireguard_key_pair(b)?];
+    let [(secret_a, public_a), (secret_b, public_b)] =
+        &[wireguard_key_pair(a)?, wireguard_key_pair(b)?];
     let mut processes = Vec::new();
     // The names differ because both processes create a control socket, named after the interface, in the same directory.
-    for (node, peer, secret, public, dev) in
-        [(a, b, secret_a, public_b, "bench1"), (b, a, secret_b, public_a, "bench2")]
-    {
+    for (node, peer, secret, public, dev) in [
+        (a, b, secret_a, public_b, "bench1"),
+        (b, a, secret_b, public_a, "bench2"),
+    ] {
         let mut command = WIREGUARD_GO.command()?;
         command.args(["-f", dev]).env("LOG_LEVEL", "error");
-        processes.push(BackgroundProcess::start(&node.netns, command, &config.log())?);
+        processes.push(BackgroundProcess::start(
+            &node.netns,
+            command,
+            &config.log(),
+        )?);
         configure_link(&node.netns, dev, |link| {
-            link.with_mtu(1420_u16).with_address(with_prefix(tunnel_addr(node)))
+            link.with_mtu(1420_u16)
+                .with_address(with_prefix(tunnel_addr(node)))
         })?;
         let key = write_config(config, &format!("{dev}.key"), secret)?;
-        let (endpoint, allowed) = (format!("{}:51820", peer.addr), format!("{}/32", tunnel_addr(peer)));
+        let (endpoint, allowed) = (
+            format!("{}:51820", peer.addr),
+            format!("{}/32", tunnel_addr(peer)),
+        );
         let mut set = WG.command()?;
-        set.args(["set", dev, "listen-port", "51820", "private-key"]).arg(key);
-        set.args(["peer", public, "endpoint", &endpoint, "allowed-ips", &allowed]);
+        set.args(["set", dev, "listen-port", "51820", "private-key"])
+            .arg(key);
+        set.args([
+            "peer",
+            public,
+            "endpoint",
+            &endpoint,
+            "allowed-ips",
+            &allowed,
+        ]);
         retry_until_success(node, &set)?;
     }
     Ok(testbed(nodes, processes))
@@ -129,12 +164,19 @@ pub(super) fn tinc(config: &TestbedConfig) -> Result<Testbed, BenchError> {
     let nodes = config.create_nodes()?;
     let [a, b] = &nodes;
     let mut processes = Vec::new();
-    let [dir_a, dir_b] = &[config.create_directory("one")?, config.create_directory("two")?];
+    let [dir_a, dir_b] = &[
+        config.create_directory("one")?,
+        config.create_directory("two")?,
+    ];
     for (node, dir, name, peer) in [(a, dir_a, "one", "two"), (b, dir_b, "two", "one")] {
-        let settings = format!("Name = {name}\nMode = switch\nInterface = bench\nConnectTo = {peer}\n");
+        let settings =
+            format!("Name = {name}\nMode = switch\nInterface = bench\nConnectTo = {peer}\n");
         fs::create_dir_all(dir.join("hosts")).context("create a directory")?;
         write(&dir.join("tinc.conf"), &settings)?;
-        write(&dir.join("hosts").join(name), &format!("Address = {}\n", node.addr))?;
+        write(
+            &dir.join("hosts").join(name),
+            &format!("Address = {}\n", node.addr),
+        )?;
         let mut keys = TINCD.command()?;
         keys.arg("-c").arg(dir).arg("-K2048");
         run_to_end(&node.netns, keys, "\n\n")?;
@@ -145,10 +187,19 @@ pub(super) fn tinc(config: &TestbedConfig) -> Result<Testbed, BenchError> {
     }
     for (node, dir) in [(a, dir_a), (b, dir_b)] {
         let mut command = TINCD.command()?;
-        command.arg("-D").arg("-c").arg(dir).arg(format!("--pidfile={}/pid", dir.display()));
-        processes.push(BackgroundProcess::start(&node.netns, command, &config.log())?);
+        command
+            .arg("-D")
+            .arg("-c")
+            .arg(dir)
+            .arg(format!("--pidfile={}/pid", dir.display()));
+        processes.push(BackgroundProcess::start(
+            &node.netns,
+            command,
+            &config.log(),
+        )?);
         configure_link(&node.netns, "bench", |link| {
-            link.with_mtu(1400_u16).with_address(with_prefix(tunnel_addr(node)))
+            link.with_mtu(1400_u16)
+                .with_address(with_prefix(tunnel_addr(node)))
         })?;
     }
     Ok(testbed(nodes, processes))
@@ -162,7 +213,10 @@ fn tunnel_addr(node: &Node) -> Ipv4Addr {
 
 fn testbed([client, server]: [Node; 2], processes: Vec<BackgroundProcess>) -> Testbed {
     let server_addr = tunnel_addr(&server);
-    Testbed { processes, ..Testbed::new(client.netns, server.netns, server_addr) }
+    Testbed {
+        processes,
+        ..Testbed::new(client.netns, server.netns, server_addr)
+    }
 }
 
 /// Returns a secret key and its public key.

@@ -8,8 +8,8 @@ use crate::error::BenchError;
 use crate::load::{CONNECT_TIMEOUT, READY};
 use crate::process::PipedProcess;
 use crate::testbed::{
-    Side, Testbed, TestbedConfig, UnusedEntries, VXLAN_MTU, configure_link, link_name, netns_path, reconcile,
-    with_prefix,
+    Side, Testbed, TestbedConfig, UnusedEntries, VXLAN_MTU, configure_link, link_name, netns_path,
+    reconcile, with_prefix,
 };
 use crate::user_plane::{ContainerDevice, NetworkOptions, UserPlaneArgs};
 
@@ -28,7 +28,10 @@ pub(super) fn packet(config: &TestbedConfig) -> Result<Testbed, BenchError> {
 ///
 /// The kernel refused.
 pub(super) fn many_forwarding_entries(config: &TestbedConfig) -> Result<Testbed, BenchError> {
-    let unused = UnusedEntries { forwarding_entries: 10_000, networks: 0 };
+    let unused = UnusedEntries {
+        forwarding_entries: 10_000,
+        networks: 0,
+    };
     build(config, false, NetworkOptions { unused, ..PLAIN })
 }
 
@@ -38,7 +41,10 @@ pub(super) fn many_forwarding_entries(config: &TestbedConfig) -> Result<Testbed,
 ///
 /// The kernel refused.
 pub(super) fn many_networks(config: &TestbedConfig) -> Result<Testbed, BenchError> {
-    let unused = UnusedEntries { forwarding_entries: 0, networks: 255 };
+    let unused = UnusedEntries {
+        forwarding_entries: 0,
+        networks: 255,
+    };
     build(config, false, NetworkOptions { unused, ..PLAIN })
 }
 
@@ -83,10 +89,18 @@ pub(super) fn chacha20_poly1305(config: &TestbedConfig) -> Result<Testbed, Bench
 }
 
 const fn encrypted(algorithm: Algorithm) -> NetworkOptions {
-    NetworkOptions { algorithm: Some(algorithm), mtu: VXLAN_MTU - Seal::OVERHEAD, ..PLAIN }
+    NetworkOptions {
+        algorithm: Some(algorithm),
+        mtu: VXLAN_MTU - Seal::OVERHEAD,
+        ..PLAIN
+    }
 }
 
-fn build(config: &TestbedConfig, use_tap: bool, options: NetworkOptions) -> Result<Testbed, BenchError> {
+fn build(
+    config: &TestbedConfig,
+    use_tap: bool,
+    options: NetworkOptions,
+) -> Result<Testbed, BenchError> {
     let sides = config.create_sides()?;
     let [a, b] = &sides;
     let mtu = options.mtu;
@@ -94,10 +108,14 @@ fn build(config: &TestbedConfig, use_tap: bool, options: NetworkOptions) -> Resu
     for (local, remote) in [(a, b), (b, a)] {
         let container = &local.container;
         let device = if use_tap {
-            ContainerDevice::Tap { netns: netns_path(&container.netns).into() }
+            ContainerDevice::Tap {
+                netns: netns_path(&container.netns).into(),
+            }
         } else {
             create_veth(local, mtu)?;
-            ContainerDevice::Veth { dev: VETH.to_owned() }
+            ContainerDevice::Veth {
+                dev: VETH.to_owned(),
+            }
         };
         let command = UserPlaneArgs::command(config.tuning, &device, local, remote, options);
         let mut user_plane = PipedProcess::start(&local.node.netns, command, Some(&config.log()))?;
@@ -107,7 +125,10 @@ fn build(config: &TestbedConfig, use_tap: bool, options: NetworkOptions) -> Resu
         }
         if use_tap {
             configure_link(&container.netns, "eth0", |link| {
-                let link = link.with_mac(container.mac).with_mtu(mtu).with_gso_max_size(GSO_MAX_SIZE);
+                let link = link
+                    .with_mac(container.mac)
+                    .with_mtu(mtu)
+                    .with_gso_max_size(GSO_MAX_SIZE);
                 link.with_address(with_prefix(container.addr))
             })?;
         }
@@ -121,9 +142,16 @@ fn build(config: &TestbedConfig, use_tap: bool, options: NetworkOptions) -> Resu
 fn create_veth(side: &Side, mtu: u16) -> Result<(), BenchError> {
     let eth0 = side.container.eth0(mtu)?.with_gso_max_size(GSO_MAX_SIZE);
     let mut desired = Desired::default();
-    desired.links.insert(link_name(VETH)?, Link::veth(eth0).with_mtu(mtu));
-    for (key, value) in [("ipv6/conf/ve1/disable_ipv6", "1"), ("ipv4/conf/ve1/arp_ignore", "8")] {
-        desired.sysctls.insert(format!("net/{key}"), value.to_owned());
+    desired
+        .links
+        .insert(link_name(VETH)?, Link::veth(eth0).with_mtu(mtu));
+    for (key, value) in [
+        ("ipv6/conf/ve1/disable_ipv6", "1"),
+        ("ipv4/conf/ve1/arp_ignore", "8"),
+    ] {
+        desired
+            .sysctls
+            .insert(format!("net/{key}"), value.to_owned());
     }
     reconcile(&side.node.netns, &["ve"], &desired)
 }
@@ -131,6 +159,9 @@ fn create_veth(side: &Side, mtu: u16) -> Result<(), BenchError> {
 const PLAIN: NetworkOptions = NetworkOptions {
     mtu: VXLAN_MTU,
     algorithm: None,
-    unused: UnusedEntries { forwarding_entries: 0, networks: 0 },
+    unused: UnusedEntries {
+        forwarding_entries: 0,
+        networks: 0,
+    },
 };
 const VETH: &str = "ve1";

@@ -28,9 +28,14 @@ pub(super) fn receive(at: SocketAddr, streams: u16) -> io::Result<Received> {
     }
     let mut count = 0;
     for reader in readers {
-        count += reader.join().map_err(|_| io::Error::other("a reading thread panicked"))??;
+        count += reader
+            .join()
+            .map_err(|_| io::Error::other("a reading thread panicked"))??;
     }
-    Ok(Received { count, seconds: start.map_or(0.0, |start| start.elapsed().as_secs_f64()) })
+    Ok(Received {
+        count,
+        seconds: start.map_or(0.0, |start| start.elapsed().as_secs_f64()),
+    })
 }
 
 /// Sends for `duration` over `streams` connections at the same time.
@@ -39,7 +44,9 @@ pub(super) fn receive(at: SocketAddr, streams: u16) -> io::Result<Received> {
 ///
 /// A socket operation failed.
 pub(super) fn send(to: SocketAddr, duration: Duration, streams: u16) -> io::Result<()> {
-    let streams = (0..streams).map(|_| connect(to)).collect::<io::Result<Vec<_>>>()?;
+    let streams = (0..streams)
+        .map(|_| connect(to))
+        .collect::<io::Result<Vec<_>>>()?;
     let end = clock::now() + duration;
     let writers = streams.into_iter().map(|mut stream| {
         thread::spawn(move || {
@@ -52,7 +59,9 @@ pub(super) fn send(to: SocketAddr, duration: Duration, streams: u16) -> io::Resu
     });
     let writers: Vec<_> = writers.collect();
     for writer in writers {
-        writer.join().map_err(|_| io::Error::other("a writing thread panicked"))??;
+        writer
+            .join()
+            .map_err(|_| io::Error::other("a writing thread panicked"))??;
     }
     Ok(())
 }

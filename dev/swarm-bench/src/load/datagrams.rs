@@ -32,9 +32,18 @@ pub(super) fn count(at: SocketAddr, duration: Duration) -> io::Result<Received> 
     let mut headers = MultiHeaders::<SockaddrStorage>::preallocate(BATCH_SIZE, None);
     let mut received = Received::default();
     while start.elapsed() < duration {
-        let mut slices: Vec<_> = buffers.iter_mut().map(|buffer| [IoSliceMut::new(buffer)]).collect();
+        let mut slices: Vec<_> = buffers
+            .iter_mut()
+            .map(|buffer| [IoSliceMut::new(buffer)])
+            .collect();
         let flags = MsgFlags::MSG_WAITFORONE;
-        match recvmmsg(socket.as_raw_fd(), &mut headers, slices.iter_mut(), flags, None) {
+        match recvmmsg(
+            socket.as_raw_fd(),
+            &mut headers,
+            slices.iter_mut(),
+            flags,
+            None,
+        ) {
             Ok(datagrams) => received.count += u64::try_from(datagrams.count()).unwrap_or_default(),
             Err(Errno::EAGAIN | Errno::EINTR) => {}
             Err(errno) => return Err(errno.into()),
@@ -58,7 +67,14 @@ pub(super) fn flood(to: SocketAddr, duration: Duration) -> io::Result<()> {
     let mut headers = MultiHeaders::<SockaddrStorage>::preallocate(BATCH_SIZE, None);
     let start = clock::now();
     while start.elapsed() < duration {
-        match sendmmsg(socket.as_raw_fd(), &mut headers, slices.iter(), no_addresses, [], MsgFlags::empty()) {
+        match sendmmsg(
+            socket.as_raw_fd(),
+            &mut headers,
+            slices.iter(),
+            no_addresses,
+            [],
+            MsgFlags::empty(),
+        ) {
             Ok(_) | Err(Errno::EAGAIN | Errno::EINTR | Errno::ECONNREFUSED) => {}
             Err(Errno::ENOBUFS) => thread::sleep(Duration::from_micros(50)),
             Err(errno) => return Err(errno.into()),

@@ -137,7 +137,11 @@ impl Received {
     pub(crate) fn rate(self) -> f64 {
         #[expect(clippy::cast_precision_loss, reason = "15 digits are enough")]
         let count = self.count as f64;
-        if self.seconds > 0.0 { count / self.seconds } else { 0.0 }
+        if self.seconds > 0.0 {
+            count / self.seconds
+        } else {
+            0.0
+        }
     }
 }
 
@@ -149,8 +153,14 @@ impl LoadArgs {
     /// A socket operation failed.
     pub fn run(self) -> Result<(), BenchError> {
         let result = match self.role {
-            Role::Sink { at, streams } => bulk::receive(at, streams).map(|result| print_json(&result)),
-            Role::Source { to, seconds, streams } => bulk::send(to, duration(seconds), streams),
+            Role::Sink { at, streams } => {
+                bulk::receive(at, streams).map(|result| print_json(&result))
+            }
+            Role::Source {
+                to,
+                seconds,
+                streams,
+            } => bulk::send(to, duration(seconds), streams),
             Role::Count { at, seconds } => {
                 datagrams::count(at, duration(seconds)).map(|result| print_json(&result))
             }
@@ -160,10 +170,15 @@ impl LoadArgs {
                 .and_then(|()| round_trips::ping(to, duration(seconds)))
                 .map(|result| print_json(&result)),
             Role::Answer { at } => requests::answer(at),
-            Role::Request { to, seconds, connections, reconnect, rate, from } => {
-                requests::send(to, duration(seconds), connections, reconnect, rate, &from)
-                    .map(|result| print_json(&result))
-            }
+            Role::Request {
+                to,
+                seconds,
+                connections,
+                reconnect,
+                rate,
+                from,
+            } => requests::send(to, duration(seconds), connections, reconnect, rate, &from)
+                .map(|result| print_json(&result)),
         };
         Ok(result.context("generate traffic")?)
     }
@@ -192,7 +207,9 @@ fn print_json(result: &impl Serialize) {
 
 /// At most an hour.
 fn duration(seconds: f64) -> Duration {
-    Duration::try_from_secs_f64(seconds).unwrap_or_default().min(Duration::from_secs(3600))
+    Duration::try_from_secs_f64(seconds)
+        .unwrap_or_default()
+        .min(Duration::from_secs(3600))
 }
 
 /// Line that a server prints when it listens.

@@ -49,13 +49,22 @@ pub(super) fn send(
         let mut clients = JoinSet::new();
         for client in 0..connections.into() {
             let from = sources.get::<usize>(client).copied();
-            clients.spawn(send_in_turn(from, to, start + duration, reconnect, interval));
+            clients.spawn(send_in_turn(
+                from,
+                to,
+                start + duration,
+                reconnect,
+                interval,
+            ));
         }
         let mut count = 0;
         while let Some(client) = clients.join_next().await {
             count += client.map_err(io::Error::other)??;
         }
-        Ok(Received { count, seconds: start.elapsed().as_secs_f64() })
+        Ok(Received {
+            count,
+            seconds: start.elapsed().as_secs_f64(),
+        })
     })
 }
 
@@ -107,7 +116,11 @@ async fn send_in_turn(
 }
 
 async fn connect(from: Option<IpAddr>, to: SocketAddr) -> io::Result<TcpStream> {
-    let socket = if to.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    let socket = if to.is_ipv4() {
+        TcpSocket::new_v4()
+    } else {
+        TcpSocket::new_v6()
+    }?;
     if let Some(from) = from {
         socket.bind((from, 0).into())?;
     }
@@ -115,7 +128,9 @@ async fn connect(from: Option<IpAddr>, to: SocketAddr) -> io::Result<TcpStream> 
 }
 
 fn runtime() -> io::Result<tokio::runtime::Runtime> {
-    tokio::runtime::Builder::new_current_thread().enable_all().build()
+    tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
 }
 
 const REQUEST_LEN: usize = 100;
@@ -130,9 +145,15 @@ mod tests {
     use super::*;
 
     #[test]
-    #[expect(clippy::disallowed_types, reason = "finds a free port, and waits for the server")]
+    #[expect(
+        clippy::disallowed_types,
+        reason = "finds a free port, and waits for the server"
+    )]
     fn requests_are_answered_over_old_and_new_connections() {
-        let at = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+        let at = std::net::TcpListener::bind("127.0.0.1:0")
+            .unwrap()
+            .local_addr()
+            .unwrap();
         std::thread::spawn(move || answer(at));
         while std::net::TcpStream::connect(at).is_err() {
             std::thread::sleep(Duration::from_millis(1));
@@ -141,7 +162,15 @@ mod tests {
             let received = send(at, Duration::from_millis(20), 4, reconnect, None, &[]).unwrap();
             assert!(received.count >= 4, "{received:?}");
         }
-        let limited = send(at, Duration::from_millis(100), 1, true, NonZeroU32::new(50), &[at.ip()]).unwrap();
+        let limited = send(
+            at,
+            Duration::from_millis(100),
+            1,
+            true,
+            NonZeroU32::new(50),
+            &[at.ip()],
+        )
+        .unwrap();
         assert!(limited.count <= 7, "{limited:?}");
     }
 }

@@ -50,13 +50,19 @@ pub(super) fn ping(to: SocketAddr, duration: Duration) -> io::Result<RoundTrips>
 
 fn statistics(mut times: Vec<Duration>) -> RoundTrips {
     times.sort_unstable();
-    RoundTrips { count: times.len(), p50_us: percentile_us(&times, 50), p99_us: percentile_us(&times, 99) }
+    RoundTrips {
+        count: times.len(),
+        p50_us: percentile_us(&times, 50),
+        p99_us: percentile_us(&times, 99),
+    }
 }
 
 /// Returns a percentile of sorted times in microseconds; 0 if there are none.
 fn percentile_us(times: &[Duration], percent: usize) -> f64 {
     let index = (times.len() * percent / 100).min(times.len().saturating_sub(1));
-    times.get(index).map_or(0.0, |time| time.as_secs_f64() * 1e6)
+    times
+        .get(index)
+        .map_or(0.0, |time| time.as_secs_f64() * 1e6)
 }
 
 #[cfg(test)]

@@ -39,7 +39,9 @@ pub(super) async fn measure(dir: &Path, count: u32) -> Result<Vec<Row>, BenchErr
         let leader = wait_for_leader(&any.client()).await?;
         managers.sort_by_key(|manager| manager.name != leader);
         sleep(PAUSE + HEARTBEAT_INTERVAL * (number * 37 % 101) / 101).await; // at any time between two heartbeats
-        let [leader, other, ..] = managers.as_mut_slice() else { break };
+        let [leader, other, ..] = managers.as_mut_slice() else {
+            break;
+        };
         let is_silent = number % 2 == 0;
         let begin = clock::now();
         if is_silent {
@@ -51,28 +53,45 @@ pub(super) async fn measure(dir: &Path, count: u32) -> Result<Vec<Row>, BenchErr
         if is_silent { &mut silent } else { &mut killed }.push(time);
         lab.reconnect(&leader.name).map_err(DemoError::from)?;
         leader.start_daemon()?;
-        out::stderr_line(format_args!("election {number} of {}   {} ms", count * 2, format_number(time)));
+        out::stderr_line(format_args!(
+            "election {number} of {}   {} ms",
+            count * 2,
+            format_number(time)
+        ));
         managers.rotate_left(1);
     }
-    Ok([rows("election", killed), rows("election/silent", silent)].into_iter().flatten().flatten().collect())
+    Ok([rows("election", killed), rows("election/silent", silent)]
+        .into_iter()
+        .flatten()
+        .flatten()
+        .collect())
 }
 
 fn rows(name: &str, mut times: Vec<f64>) -> [Option<Row>; 2] {
     times.sort_by(f64::total_cmp);
     let p99 = times.get(times.len().saturating_mul(99) / 100).copied();
-    [Row::new(name, times, "ms"), Row::new(format!("{name}/p99"), p99.into_iter().collect(), "ms")]
+    [
+        Row::new(name, times, "ms"),
+        Row::new(format!("{name}/p99"), p99.into_iter().collect(), "ms"),
+    ]
 }
 
 /// Returns the name of the leader when all managers are reachable.
 async fn wait_for_leader(client: &Client) -> Result<String, BenchError> {
     let (leader, _) = wait_until("all managers are reachable", REJOIN_TIMEOUT, async || {
-        let nodes = client.get("/nodes").await.map_err(|error| error.to_string())?;
+        let nodes = client
+            .get("/nodes")
+            .await
+            .map_err(|error| error.to_string())?;
         let nodes = items(&nodes, "");
         let reachable = nodes.iter().filter(|node| {
-            text(node, "/ManagerStatus/Reachability") == "reachable" && text(node, "/Status/State") == "ready"
+            text(node, "/ManagerStatus/Reachability") == "reachable"
+                && text(node, "/Status/State") == "ready"
         });
         let reachable = reachable.count();
-        let leader = nodes.iter().find(|node| node.pointer("/ManagerStatus/Leader") == Some(&true.into()));
+        let leader = nodes
+            .iter()
+            .find(|node| node.pointer("/ManagerStatus/Leader") == Some(&true.into()));
         match leader {
             Some(leader) if reachable == 3 => Ok(text(leader, "/Description/Hostname").to_owned()),
             _ => Err(format!("{reachable} of 3")),
@@ -89,7 +108,8 @@ async fn first_write(manager: &ManagerHost, election: u32) -> Result<(), BenchEr
         for attempt in 0.. {
             let body = format!(r#"{{"Name":"election{election}.{attempt}","Data":""}}"#);
             let (socket, request) = (manager.socket(), post("/v1.41/configs/create", &body));
-            attempts.spawn(async move { Connection::open(&socket).await?.exchange(&request).await });
+            attempts
+                .spawn(async move { Connection::open(&socket).await?.exchange(&request).await });
             sleep(ATTEMPT_INTERVAL).await;
             while let Some(finished) = attempts.try_join_next() {
                 if matches!(finished, Ok(Ok(()))) {
@@ -99,7 +119,10 @@ async fn first_write(manager: &ManagerHost, election: u32) -> Result<(), BenchEr
         }
     });
     let seconds = REJOIN_TIMEOUT.as_secs();
-    written.await.map_err(|_| BenchError::Timeout { action: "the election".to_owned(), seconds })?;
+    written.await.map_err(|_| BenchError::Timeout {
+        action: "the election".to_owned(),
+        seconds,
+    })?;
     Ok(())
 }
 

@@ -43,14 +43,25 @@ impl ManagerHost {
     pub(crate) async fn start(lab: &mut Lab, dir: &Path, number: u8) -> Result<Self, BenchError> {
         let name = Self::name_of(number);
         let address = format!("192.168.99.{number}/24");
-        let address = address.parse().map_err(|error| BenchError::program(name.clone(), error))?;
+        let address = address
+            .parse()
+            .map_err(|error| BenchError::program(name.clone(), error))?;
         let host = lab.add_host(&name, &[address]).map_err(DemoError::from)?;
-        let mut manager = Self { host, dir: dir.join(&name), name, daemon: None };
+        let mut manager = Self {
+            host,
+            dir: dir.join(&name),
+            name,
+            daemon: None,
+        };
         fs::create_dir_all(&manager.dir).context("create a directory")?;
         manager.start_daemon()?;
         let client = manager.client();
         wait_until("the daemon answers", START_TIMEOUT, async || {
-            client.get("/_ping").await.map(drop).map_err(|error| error.to_string())
+            client
+                .get("/_ping")
+                .await
+                .map(drop)
+                .map_err(|error| error.to_string())
         })
         .await?;
         Ok(manager)
@@ -64,7 +75,14 @@ impl ManagerHost {
     pub(crate) fn start_daemon(&mut self) -> Result<(), BenchError> {
         let mut command = own_program();
         let socket = format!("unix://{}", self.socket().display());
-        command.args(["daemon", "--hostname", &self.name, "--host", &socket, "--data-dir"]);
+        command.args([
+            "daemon",
+            "--hostname",
+            &self.name,
+            "--host",
+            &socket,
+            "--data-dir",
+        ]);
         command.arg(self.dir.join("data"));
         self.daemon = Some(spawn(&self.host, command, &self.dir)?);
         Ok(())
@@ -81,8 +99,13 @@ impl ManagerHost {
     ///
     /// The daemon does not run.
     pub(crate) fn signal(&self, signal: Signal) -> Result<(), BenchError> {
-        let pid = self.daemon.as_ref().and_then(|daemon| i32::try_from(daemon.id()).ok());
-        let sent = pid.ok_or(Errno::ESRCH).and_then(|pid| kill(Pid::from_raw(pid), signal));
+        let pid = self
+            .daemon
+            .as_ref()
+            .and_then(|daemon| i32::try_from(daemon.id()).ok());
+        let sent = pid
+            .ok_or(Errno::ESRCH)
+            .and_then(|pid| kill(Pid::from_raw(pid), signal));
         Ok(sent.map_err(io::Error::from).context("send a signal")?)
     }
 
@@ -97,7 +120,10 @@ impl ManagerHost {
             "ForceNewCluster": false, "AutoLockManagers": false, "Availability": "", "DefaultAddrPool": [],
             "SubnetSize": 0, "Spec": default_spec(),
         });
-        self.client().post("/swarm/init", &body).await.map_err(api_error("swarm init"))?;
+        self.client()
+            .post("/swarm/init", &body)
+            .await
+            .map_err(api_error("swarm init"))?;
         Ok(())
     }
 
@@ -107,12 +133,19 @@ impl ManagerHost {
     ///
     /// A request failed.
     pub(crate) async fn join_swarm(&self, first: &Self) -> Result<(), BenchError> {
-        let swarm = first.client().get("/swarm").await.map_err(api_error("swarm join-token"))?;
+        let swarm = first
+            .client()
+            .get("/swarm")
+            .await
+            .map_err(api_error("swarm join-token"))?;
         let body = json!({
             "ListenAddr": "0.0.0.0:2377", "AdvertiseAddr": "", "DataPathAddr": "", "Availability": "",
             "RemoteAddrs": [format!("{}:2377", first.host.addr())], "JoinToken": text(&swarm, "/JoinTokens/Manager"),
         });
-        self.client().post("/swarm/join", &body).await.map_err(api_error("swarm join"))?;
+        self.client()
+            .post("/swarm/join", &body)
+            .await
+            .map_err(api_error("swarm join"))?;
         Ok(())
     }
 
@@ -128,8 +161,12 @@ impl ManagerHost {
     pub(crate) fn memory(&self) -> f64 {
         let pid = self.daemon.as_ref().map_or(0, |daemon| daemon.id());
         let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
-        let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")?.trim().strip_suffix(" kB"));
-        line.and_then(|kib| kib.parse::<f64>().ok()).unwrap_or_default() * 1024.0
+        let line = status
+            .lines()
+            .find_map(|line| line.strip_prefix("VmRSS:")?.trim().strip_suffix(" kB"));
+        line.and_then(|kib| kib.parse::<f64>().ok())
+            .unwrap_or_default()
+            * 1024.0
     }
 }
 
@@ -139,7 +176,11 @@ impl ManagerHost {
 ///
 /// The process did not start.
 pub(crate) fn spawn(host: &Host, mut command: Command, dir: &Path) -> Result<Process, BenchError> {
-    let log = File::options().create(true).append(true).open(dir.join("log")).context("open a log file")?;
+    let log = File::options()
+        .create(true)
+        .append(true)
+        .open(dir.join("log"))
+        .context("open a log file")?;
     let stdout = log.try_clone().context("open a log file")?;
     command.stdin(Stdio::null()).stdout(stdout).stderr(log);
     Ok(host.spawn(command).context("start a process")?)

@@ -32,7 +32,13 @@ impl Load {
         let mut clients = JoinSet::new();
         for _ in 0..self.connections {
             let connection = Connection::open(&self.socket).await?;
-            clients.spawn(send_in_turn(connection, self.request, Arc::clone(&next), to, end));
+            clients.spawn(send_in_turn(
+                connection,
+                self.request,
+                Arc::clone(&next),
+                to,
+                end,
+            ));
         }
         while let Some(client) = clients.join_next().await {
             client.map_err(io::Error::other)??;
@@ -73,7 +79,10 @@ impl Connection {
     ///
     /// It does not listen.
     pub(super) async fn open(socket: &Path) -> io::Result<Self> {
-        Ok(Self { stream: UnixStream::connect(socket).await?, buffer: Vec::with_capacity(4096) })
+        Ok(Self {
+            stream: UnixStream::connect(socket).await?,
+            buffer: Vec::with_capacity(4096),
+        })
     }
 
     /// Sends a request and waits for the answer.
@@ -97,7 +106,9 @@ impl Connection {
         if self.buffer.starts_with(b"HTTP/1.1 2") {
             return Ok(());
         }
-        Err(io::Error::other(String::from_utf8_lossy(&self.buffer).into_owned()))
+        Err(io::Error::other(
+            String::from_utf8_lossy(&self.buffer).into_owned(),
+        ))
     }
 }
 
@@ -114,10 +125,18 @@ fn answer_len(answer: &[u8]) -> Option<usize> {
     let head = answer.windows(4).position(|window| window == b"\r\n\r\n")? + 4;
     let lines = answer.get(..head)?.split(|byte| *byte == b'\n');
     let name = b"content-length:";
-    let mut fields =
-        lines.filter(|line| line.get(..name.len()).is_some_and(|start| start.eq_ignore_ascii_case(name)));
+    let mut fields = lines.filter(|line| {
+        line.get(..name.len())
+            .is_some_and(|start| start.eq_ignore_ascii_case(name))
+    });
     let value = fields.next().and_then(|line| line.get(name.len()..));
-    let len = value.and_then(|value| std::str::from_utf8(value).ok()?.trim().parse::<usize>().ok());
+    let len = value.and_then(|value| {
+        std::str::from_utf8(value)
+            .ok()?
+            .trim()
+            .parse::<usize>()
+            .ok()
+    });
     Some(head + len.unwrap_or(0))
 }
 
@@ -130,6 +149,9 @@ mod tests {
         let answer = b"HTTP/1.1 201 Created\r\nContent-Length: 12\r\n\r\n{";
         assert_eq!(answer_len(answer), Some(answer.len() - 1 + 12));
         assert_eq!(answer_len(b"HTTP/1.1 200 OK\r\n\r\n"), Some(19));
-        assert_eq!(answer_len(b"HTTP/1.1 200 OK\r\ncontent-length: 12\r\n"), None);
+        assert_eq!(
+            answer_len(b"HTTP/1.1 200 OK\r\ncontent-length: 12\r\n"),
+            None
+        );
     }
 }

@@ -61,10 +61,20 @@ struct ManagersPlan {
     #[arg(long, default_value_t = 2.0)]
     seconds: f64,
     /// Numbers of existing configs, in ascending order
-    #[arg(long, value_delimiter = ',', value_name = "COUNT,…", default_value = "1000,100000")]
+    #[arg(
+        long,
+        value_delimiter = ',',
+        value_name = "COUNT,…",
+        default_value = "1000,100000"
+    )]
     objects: Vec<u32>,
     /// Numbers of connections
-    #[arg(long, value_delimiter = ',', value_name = "COUNT,…", default_value = "64,256")]
+    #[arg(
+        long,
+        value_delimiter = ',',
+        value_name = "COUNT,…",
+        default_value = "64,256"
+    )]
     clients: Vec<u16>,
     /// Number of services with ten pending tasks each
     #[arg(long, default_value_t = 10_000)]
@@ -100,16 +110,26 @@ impl ManagersArgs {
     /// It did not start.
     pub(crate) fn run(self) -> Result<ExitCode, BenchError> {
         let json = self.json.then(|| "--json".into());
-        launch("bench-managers-run", self.plan.command_line().into_iter().chain(json))
+        launch(
+            "bench-managers-run",
+            self.plan.command_line().into_iter().chain(json),
+        )
     }
 }
 
 impl ManagersPlan {
     /// Returns the arguments that describe this plan.
     fn command_line(&self) -> Vec<OsString> {
-        let Self { rounds, seconds, services, elections, .. } = self;
-        let mut line =
-            format!("--rounds {rounds} --seconds {seconds} --services {services} --elections {elections}");
+        let Self {
+            rounds,
+            seconds,
+            services,
+            elections,
+            ..
+        } = self;
+        let mut line = format!(
+            "--rounds {rounds} --seconds {seconds} --services {services} --elections {elections}"
+        );
         for count in &self.objects {
             line += &format!(" --objects {count}");
         }
@@ -132,14 +152,27 @@ impl ManagersRunArgs {
     /// A manager did not start, or a request failed.
     pub fn run(self) -> Result<(), BenchError> {
         let rows = run_with_swarms(&self.dir, self.measure())?;
-        let ManagersPlan { rounds, seconds, services, elections, .. } = self.plan;
+        let ManagersPlan {
+            rounds,
+            seconds,
+            services,
+            elections,
+            ..
+        } = self.plan;
         let parameters = vec![
             ("rounds", rounds.into()),
             ("seconds", seconds.into()),
             ("services", services.into()),
             ("elections", elections.into()),
         ];
-        out::line(SwarmReport { benchmark: "managers", parameters, rows }.render(self.json));
+        out::line(
+            SwarmReport {
+                benchmark: "managers",
+                parameters,
+                rows,
+            }
+            .render(self.json),
+        );
         Ok(())
     }
 
@@ -172,8 +205,7 @@ mod tests {
 
     #[test]
     fn a_plan_round_trips_through_the_command_line() {
-        let words =
-            "x --rounds 3 --seconds 0.5 --objects 7,8 --clients 9 --services 1 --elections 2 --etcd /a";
+        let words = "x --rounds 3 --seconds 0.5 --objects 7,8 --clients 9 --services 1 --elections 2 --etcd /a";
         let plan = CommandLine::parse_from(words.split(' ')).plan;
         let args = std::iter::once("x".into()).chain(plan.command_line());
         let parsed = CommandLine::parse_from(args).plan;

@@ -32,15 +32,26 @@ pub(super) async fn measure(dir: &Path, services: u32) -> Result<Vec<Row>, Bench
     wait_for_tasks(&manager, services).await?;
     let tasks = f64::from(services * REPLICAS);
     let memory = (manager.memory() - before) / tasks / 1024.0;
-    out::stderr_line(format_args!("{tasks} tasks: {} KiB per task", format_number(memory)));
+    out::stderr_line(format_args!(
+        "{tasks} tasks: {} KiB per task",
+        format_number(memory)
+    ));
     let mut restarts = Vec::new();
     for number in 0..RESTARTS {
         manager.kill();
         let begin = clock::now();
         manager.start_daemon()?;
-        let request = post("/v1.41/configs/create", &format!(r#"{{"Name":"restart{number}","Data":""}}"#));
+        let request = post(
+            "/v1.41/configs/create",
+            &format!(r#"{{"Name":"restart{number}","Data":""}}"#),
+        );
         wait_until("the daemon stores a write", RESTART_TIMEOUT, async || {
-            let answer = async { Connection::open(&manager.socket()).await?.exchange(&request).await };
+            let answer = async {
+                Connection::open(&manager.socket())
+                    .await?
+                    .exchange(&request)
+                    .await
+            };
             answer.await.map_err(|error| error.to_string())
         })
         .await?;
@@ -63,7 +74,10 @@ async fn create(manager: &ManagerHost, from: u32, to: u32) -> Result<Vec<f64>, B
     let mut times = Vec::new();
     for number in from..to {
         let begin = clock::now();
-        connection.exchange(&create_service(number)).await.map_err(failed)?;
+        connection
+            .exchange(&create_service(number))
+            .await
+            .map_err(failed)?;
         times.push(begin.elapsed().as_secs_f64() * 1e3);
     }
     Ok(times)
@@ -77,7 +91,11 @@ async fn wait_for_tasks(manager: &ManagerHost, services: u32) -> Result<(), Benc
     wait_until("all tasks exist", TASKS_TIMEOUT, async || {
         let tasks = client.get(&path).await.map_err(|error| error.to_string())?;
         let count = items(&tasks, "").len();
-        if u32::try_from(count) == Ok(REPLICAS) { Ok(()) } else { Err(format!("{count} of {name}")) }
+        if u32::try_from(count) == Ok(REPLICAS) {
+            Ok(())
+        } else {
+            Err(format!("{count} of {name}"))
+        }
     })
     .await?;
     Ok(())

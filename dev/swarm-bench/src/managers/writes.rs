@@ -38,11 +38,21 @@ pub(super) async fn measure(dir: &Path, plan: &ManagersPlan) -> Result<Vec<Row>,
     let mut lab = Lab::new().map_err(DemoError::from)?;
     let manager = ManagerHost::start(&mut lab, dir, 1).await?;
     manager.init_swarm().await?;
-    let mut sides = vec![Side { name: "swarm", socket: manager.socket(), create: create_config, created: 0 }];
+    let mut sides = vec![Side {
+        name: "swarm",
+        socket: manager.socket(),
+        create: create_config,
+        created: 0,
+    }];
     let etcd = Etcd::start(&mut lab, dir, plan.etcd.as_deref()).await;
     match &etcd {
         Ok(etcd) => {
-            sides.push(Side { name: "etcd", socket: etcd.socket.clone(), create: put, created: 0 });
+            sides.push(Side {
+                name: "etcd",
+                socket: etcd.socket.clone(),
+                create: put,
+                created: 0,
+            });
         }
         Err(error @ BenchError::Absent { .. }) => out::stderr_line(error),
         Err(error) => return Err(BenchError::program("etcd", error)),
@@ -69,7 +79,11 @@ pub(super) async fn measure(dir: &Path, plan: &ManagersPlan) -> Result<Vec<Row>,
             let name = format!("writes/{objects}/{clients}");
             let [ours, etcd] =
                 ["swarm", "etcd"].map(|side| samples.remove(&(*clients, side)).unwrap_or_default());
-            let ratios = ours.iter().zip(&etcd).map(|(ours, etcd)| ours / etcd).collect();
+            let ratios = ours
+                .iter()
+                .zip(&etcd)
+                .map(|(ours, etcd)| ours / etcd)
+                .collect();
             rows.extend(Row::new(format!("{name}/vs_etcd"), ratios, RATIO));
             rows.extend(Row::new(name.clone(), ours, "per second"));
             rows.extend(Row::new(format!("{name}/etcd"), etcd, "per second"));
@@ -81,18 +95,29 @@ pub(super) async fn measure(dir: &Path, plan: &ManagersPlan) -> Result<Vec<Row>,
 impl Side {
     /// Creates objects until there are at least `count`.
     async fn fill(&mut self, count: u32) -> Result<(), BenchError> {
-        self.send(FILL_CONNECTIONS, count.max(self.created), FILL_TIMEOUT).await
+        self.send(FILL_CONNECTIONS, count.max(self.created), FILL_TIMEOUT)
+            .await
     }
 
     /// Returns the number of objects created per second.
     async fn measure(&mut self, connections: u16, seconds: f64) -> Result<f64, BenchError> {
         let (before, begin) = (self.created, clock::now());
-        self.send(connections, u32::MAX, Duration::from_secs_f64(seconds)).await?;
+        self.send(connections, u32::MAX, Duration::from_secs_f64(seconds))
+            .await?;
         Ok(f64::from(self.created - before) / begin.elapsed().as_secs_f64())
     }
 
-    async fn send(&mut self, connections: u16, to: u32, duration: Duration) -> Result<(), BenchError> {
-        let load = Load { socket: self.socket.clone(), connections, request: self.create };
+    async fn send(
+        &mut self,
+        connections: u16,
+        to: u32,
+        duration: Duration,
+    ) -> Result<(), BenchError> {
+        let load = Load {
+            socket: self.socket.clone(),
+            connections,
+            request: self.create,
+        };
         let next = load.send(self.created, to, duration).await;
         self.created = next.map_err(|error| BenchError::program(self.name, error))?;
         Ok(())
@@ -115,13 +140,31 @@ impl Etcd {
         let host = lab.add_host("etcd", &[]).map_err(DemoError::from)?;
         let mut command = Command::new(program);
         // etcd creates the socket `localhost:1` in its working directory.
-        command.current_dir(&dir).args(["--data-dir", "data", "--listen-client-urls", "unix://localhost:1"]);
-        command.args(["--advertise-client-urls", "http://localhost:1", "--log-level", "error"]);
+        command.current_dir(&dir).args([
+            "--data-dir",
+            "data",
+            "--listen-client-urls",
+            "unix://localhost:1",
+        ]);
+        command.args([
+            "--advertise-client-urls",
+            "http://localhost:1",
+            "--log-level",
+            "error",
+        ]);
         command.args(["--quota-backend-bytes", "8589934592"]);
-        let etcd =
-            Self { socket: dir.join("localhost:1"), _process: spawn(&host, command, &dir)?, _host: host };
+        let etcd = Self {
+            socket: dir.join("localhost:1"),
+            _process: spawn(&host, command, &dir)?,
+            _host: host,
+        };
         wait_until("etcd answers", START_TIMEOUT, async || {
-            let answer = async { Connection::open(&etcd.socket).await?.exchange(&put(0)).await };
+            let answer = async {
+                Connection::open(&etcd.socket)
+                    .await?
+                    .exchange(&put(0))
+                    .await
+            };
             answer.await.map_err(|error| error.to_string())
         })
         .await?;
@@ -137,10 +180,16 @@ fn create_config(number: u32) -> String {
 
 /// Stores a value of 96 bytes. The key is valid base 64.
 fn put(number: u32) -> String {
-    post("/v3/kv/put", &format!(r#"{{"key":"key{number:09}","value":"{VALUE}"}}"#))
+    post(
+        "/v3/kv/put",
+        &format!(r#"{{"key":"key{number:09}","value":"{VALUE}"}}"#),
+    )
 }
 
-const ETCD: Program = Program { name: "etcd", package: "etcd-server" };
+const ETCD: Program = Program {
+    name: "etcd",
+    package: "etcd-server",
+};
 /// 96 bytes in base 64.
 const VALUE: &str = "c3dhcm0gb3ZlcmxheSBuZXR3b3JrIGFzIGNyYXRlc3N3YXJtIG92ZXJsYXkgbmV0d29yayBhcyBjcmF0ZXNzd2FybSBvdmVybGF5IG5ldHdvcmsgYXMg";
 /// Connections that create the existing objects.

@@ -26,17 +26,27 @@ use crate::rows::Row;
 /// # Errors
 ///
 /// A node has no task left, or cannot be observed.
-pub(super) fn measure(cluster: &Cluster, changes: u16, in_tasks: bool) -> Result<Vec<Row>, BenchError> {
+pub(super) fn measure(
+    cluster: &Cluster,
+    changes: u16,
+    in_tasks: bool,
+) -> Result<Vec<Row>, BenchError> {
     let nodes = cluster.nodes.iter().map(|node| {
-        let daemon = node.daemon(&Processes::read()).map_or(0, |daemon| daemon.pid);
+        let daemon = node
+            .daemon(&Processes::read())
+            .map_or(0, |daemon| daemon.pid);
         let cpu = ClockId::pid_cpu_clock_id(pid(daemon)).map_err(std::io::Error::from);
-        let mut notifications = vec![Notifications::open_in(node.netns()).context("watch nf_tables")?];
+        let mut notifications =
+            vec![Notifications::open_in(node.netns()).context("watch nf_tables")?];
         for task in tasks(node.pid()).into_iter().filter(|_| in_tasks) {
-            let netns =
-                NetNs::open(format!("/proc/{task}/ns/net")).context("open the namespace of a task")?;
+            let netns = NetNs::open(format!("/proc/{task}/ns/net"))
+                .context("open the namespace of a task")?;
             notifications.push(Notifications::open_in(&netns).context("watch nf_tables")?);
         }
-        Ok(Node { notifications, cpu: cpu.context("read the CPU time of a daemon")? })
+        Ok(Node {
+            notifications,
+            cpu: cpu.context("read the CPU time of a daemon")?,
+        })
     });
     let nodes = nodes.collect::<Result<Vec<Node>, BenchError>>()?;
     wait_until_idle(&nodes)?;
@@ -49,24 +59,42 @@ pub(super) fn measure(cluster: &Cluster, changes: u16, in_tasks: bool) -> Result
     let (mut times, mut costs) = (Vec::new(), Vec::new());
     for number in 0..changes {
         let node = usize::from(number) % cluster.nodes.len();
-        let Some(task) = cluster.nodes.get(node).and_then(|node| tasks(node.pid()).into_iter().next()) else {
-            return Err(BenchError::Testbed { report: "a node has no task; use more --services".to_owned() });
+        let Some(task) = cluster
+            .nodes
+            .get(node)
+            .and_then(|node| tasks(node.pid()).into_iter().next())
+        else {
+            return Err(BenchError::Testbed {
+                report: "a node has no task; use more --services".to_owned(),
+            });
         };
         let killed = clock::now();
-        kill(task, Signal::SIGKILL).map_err(std::io::Error::from).context("end a task's program")?;
+        kill(task, Signal::SIGKILL)
+            .map_err(std::io::Error::from)
+            .context("end a task's program")?;
         let Observation { applied, cpu_ms } = observe(&nodes, killed)?;
         // The slowest node counts.
-        let applied = applied.into_iter().map(|time| time.unwrap_or(WINDOW)).max().unwrap_or(WINDOW);
+        let applied = applied
+            .into_iter()
+            .map(|time| time.unwrap_or(WINDOW))
+            .max()
+            .unwrap_or(WINDOW);
         times.push(applied.as_secs_f64() * 1e3);
         costs.push((cpu_ms - idle).max(0.0));
         let number = number + 1;
         let [time, cost] = [applied.as_secs_f64() * 1e3, cpu_ms - idle].map(format_number);
-        out::stderr_line(format_args!("change {number} of {changes}   {time} ms   CPU {cost} ms per daemon"));
+        out::stderr_line(format_args!(
+            "change {number} of {changes}   {time} ms   CPU {cost} ms per daemon"
+        ));
     }
     let rows = [
         Row::new("change/all_nodes", times, "ms"),
         Row::new("change/daemon_cpu", costs, "ms"),
-        Row::new("idle/daemon_cpu", vec![idle / WINDOW.as_secs_f64()], "ms per second"),
+        Row::new(
+            "idle/daemon_cpu",
+            vec![idle / WINDOW.as_secs_f64()],
+            "ms per second",
+        ),
     ];
     Ok(rows.into_iter().flatten().collect())
 }
@@ -94,12 +122,18 @@ fn observe(nodes: &[Node], begin: Instant) -> Result<Observation, BenchError> {
     let before = cpu_time(nodes)?;
     let mut applied = vec![None; nodes.len()];
     while begin.elapsed() < WINDOW {
-        let rest = PollTimeout::try_from(WINDOW.saturating_sub(begin.elapsed())).unwrap_or(PollTimeout::ZERO);
+        let rest = PollTimeout::try_from(WINDOW.saturating_sub(begin.elapsed()))
+            .unwrap_or(PollTimeout::ZERO);
         let sockets = nodes.iter().enumerate();
-        let sockets = sockets.flat_map(|(index, node)| node.notifications.iter().map(move |it| (index, it)));
-        let mut fds: Vec<_> =
-            sockets.clone().map(|(_, it)| PollFd::new(it.as_fd(), PollFlags::POLLIN)).collect();
-        poll(&mut fds, rest).map_err(std::io::Error::from).context("watch nf_tables")?;
+        let sockets =
+            sockets.flat_map(|(index, node)| node.notifications.iter().map(move |it| (index, it)));
+        let mut fds: Vec<_> = sockets
+            .clone()
+            .map(|(_, it)| PollFd::new(it.as_fd(), PollFlags::POLLIN))
+            .collect();
+        poll(&mut fds, rest)
+            .map_err(std::io::Error::from)
+            .context("watch nf_tables")?;
         for ((index, socket), _) in sockets.zip(&fds).filter(|(_, fd)| fd.any().unwrap_or(true)) {
             if let Some(applied) = applied.get_mut(index)
                 && socket.drain().context("watch nf_tables")?.nftables
@@ -116,14 +150,21 @@ fn observe(nodes: &[Node], begin: Instant) -> Result<Observation, BenchError> {
 
 /// Waits until no node has changed its rules for [`WINDOW`].
 fn wait_until_idle(nodes: &[Node]) -> Result<(), BenchError> {
-    while observe(nodes, clock::now())?.applied.iter().any(Option::is_some) {}
+    while observe(nodes, clock::now())?
+        .applied
+        .iter()
+        .any(Option::is_some)
+    {}
     Ok(())
 }
 
 /// The CPU time of all daemons.
 fn cpu_time(nodes: &[Node]) -> Result<Duration, BenchError> {
     let times = nodes.iter().map(|node| node.cpu.now().map(Duration::from));
-    Ok(times.sum::<nix::Result<Duration>>().map_err(std::io::Error::from).context("read the CPU time")?)
+    Ok(times
+        .sum::<nix::Result<Duration>>()
+        .map_err(std::io::Error::from)
+        .context("read the CPU time")?)
 }
 
 /// The programs of the tasks on the node whose first process has this ID.

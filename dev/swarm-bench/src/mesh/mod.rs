@@ -102,12 +102,27 @@ impl MeshArgs {
     ///
     /// It did not start.
     pub(crate) fn run(self) -> Result<ExitCode, BenchError> {
-        let MeshPlan { rounds, seconds, changes, services, overlay, soak } = self.plan;
+        let MeshPlan {
+            rounds,
+            seconds,
+            changes,
+            services,
+            overlay,
+            soak,
+        } = self.plan;
         let args = format!(
             "--rounds {rounds} --seconds {seconds} --changes {changes} --services {services} --soak {soak}"
         );
-        let flags = [overlay.then_some("--overlay"), self.json.then_some("--json")].into_iter().flatten();
-        launch("bench-mesh-run", args.split(' ').chain(flags).map(OsString::from))
+        let flags = [
+            overlay.then_some("--overlay"),
+            self.json.then_some("--json"),
+        ]
+        .into_iter()
+        .flatten();
+        launch(
+            "bench-mesh-run",
+            args.split(' ').chain(flags).map(OsString::from),
+        )
     }
 }
 
@@ -119,7 +134,14 @@ impl MeshRunArgs {
     /// The swarm did not start, or a measurement failed.
     pub fn run(self) -> Result<(), BenchError> {
         let rows = run_with_swarms(&self.dir, self.measure())?;
-        let MeshPlan { rounds, seconds, changes, services, overlay, soak } = self.plan;
+        let MeshPlan {
+            rounds,
+            seconds,
+            changes,
+            services,
+            overlay,
+            soak,
+        } = self.plan;
         let parameters = vec![
             ("rounds", rounds.into()),
             ("seconds", seconds.into()),
@@ -128,12 +150,26 @@ impl MeshRunArgs {
             ("overlay", overlay.into()),
             ("soak", soak.into()),
         ];
-        out::line(SwarmReport { benchmark: "mesh", parameters, rows }.render(self.json));
+        out::line(
+            SwarmReport {
+                benchmark: "mesh",
+                parameters,
+                rows,
+            }
+            .render(self.json),
+        );
         Ok(())
     }
 
     async fn measure(&self) -> Result<Vec<Row>, BenchError> {
-        let MeshPlan { rounds, seconds, changes, services, overlay, soak } = self.plan;
+        let MeshPlan {
+            rounds,
+            seconds,
+            changes,
+            services,
+            overlay,
+            soak,
+        } = self.plan;
         let cluster = Cluster::start(&self.dir, NODES, MasqueradeHosts::list(&self.dir))?;
         // The ingress network needs two addresses for each service.
         let prefix_len = if services <= 2000 { 20 } else { 17 };
@@ -142,15 +178,27 @@ impl MeshRunArgs {
         if overlay {
             let body = json!({"Name": NETWORK, "Driver": "overlay", "IPAM": {"Config": [{"Subnet": "10.200.0.0/16"}]}});
             let created = manager(&cluster).post("/networks/create", &body).await;
-            created.map_err(|source| DemoError::Api { step: "network create", source })?;
+            created.map_err(|source| DemoError::Api {
+                step: "network create",
+                source,
+            })?;
         }
         let begin = clock::now();
         for number in 0..services {
-            create_service(&cluster, &format!("service{number}"), FIRST_PORT + number, &[], networks).await?;
+            create_service(
+                &cluster,
+                &format!("service{number}"),
+                FIRST_PORT + number,
+                &[],
+                networks,
+            )
+            .await?;
         }
         wait_for_tasks(&cluster, services.into()).await?;
         let started = begin.elapsed().as_secs_f64();
-        out::stderr_line(format_args!("{services} published services started in {started:.1} s"));
+        out::stderr_line(format_args!(
+            "{services} published services started in {started:.1} s"
+        ));
         let mut rows = Vec::new();
         if changes > 0 {
             rows.extend(changes::measure(&cluster, changes, overlay)?);
@@ -187,17 +235,32 @@ async fn create_service(
         }]},
     });
     let created = manager(cluster).post("/services/create", &body).await;
-    created.map(drop).map_err(|source| DemoError::Api { step: "service create", source }.into())
+    created.map(drop).map_err(|source| {
+        DemoError::Api {
+            step: "service create",
+            source,
+        }
+        .into()
+    })
 }
 
 /// Waits until this number of tasks run.
 async fn wait_for_tasks(cluster: &Cluster, count: usize) -> Result<(), BenchError> {
     let manager = manager(cluster);
     wait_until("all tasks run", TASKS_TIMEOUT, async || {
-        let tasks = manager.get("/tasks").await.map_err(|error| error.to_string())?;
-        let states = items(&tasks, "").iter().map(|task| text(task, "/Status/State"));
+        let tasks = manager
+            .get("/tasks")
+            .await
+            .map_err(|error| error.to_string())?;
+        let states = items(&tasks, "")
+            .iter()
+            .map(|task| text(task, "/Status/State"));
         let running = states.filter(|state| *state == "running").count();
-        if running == count { Ok(()) } else { Err(format!("{running} of {count} run")) }
+        if running == count {
+            Ok(())
+        } else {
+            Err(format!("{running} of {count} run"))
+        }
     })
     .await?;
     Ok(())
@@ -205,7 +268,14 @@ async fn wait_for_tasks(cluster: &Cluster, count: usize) -> Result<(), BenchErro
 
 /// A client of the first node's daemon.
 fn manager(cluster: &Cluster) -> Client {
-    Client::new(cluster.nodes.first().unwrap_or(&cluster.client).node.docker_host())
+    Client::new(
+        cluster
+            .nodes
+            .first()
+            .unwrap_or(&cluster.client)
+            .node
+            .docker_host(),
+    )
 }
 
 const NODES: u8 = 3;

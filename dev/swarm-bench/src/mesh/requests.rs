@@ -39,22 +39,35 @@ pub(super) async fn measure(
     soak: u16,
 ) -> Result<Vec<Row>, BenchError> {
     let [_, backend, ingress] = cluster.nodes.as_slice() else {
-        return Err(BenchError::Testbed { report: "the swarm needs three nodes".to_owned() });
+        return Err(BenchError::Testbed {
+            report: "the swarm needs three nodes".to_owned(),
+        });
     };
     let constraint = format!("node.hostname=={}", backend.node.name);
     create_service(cluster, "web", PORT, &[&constraint], &[]).await?;
     let hosts = MasqueradeHosts::start(cluster, PORT)?;
     let mut paths = [
-        NetworkPath { name: "mesh", to: (ingress.node.addr, PORT).into() },
-        NetworkPath { name: "masquerade", to: hosts.address },
-        NetworkPath { name: "direct", to: (backend.node.addr, PORT).into() },
+        NetworkPath {
+            name: "mesh",
+            to: (ingress.node.addr, PORT).into(),
+        },
+        NetworkPath {
+            name: "masquerade",
+            to: hosts.address,
+        },
+        NetworkPath {
+            name: "direct",
+            to: (backend.node.addr, PORT).into(),
+        },
     ];
     let client = cluster.client.netns();
     for path in paths {
         wait_until("requests are answered", CONNECT_TIMEOUT, async || {
             // The client prints why it failed.
             let log = Some(Path::new("/dev/null"));
-            run_client(client, path, 0.01, false, log).map(drop).map_err(|error| error.to_string())
+            run_client(client, path, 0.01, false, log)
+                .map(drop)
+                .map_err(|error| error.to_string())
         })
         .await?;
     }
@@ -73,7 +86,12 @@ pub(super) async fn measure(
     }
     let mut rows = rows(&samples);
     if soak > 0 {
-        rows.extend(super::soak::measure(client, ingress.netns(), (ingress.node.addr, PORT).into(), soak)?);
+        rows.extend(super::soak::measure(
+            client,
+            ingress.netns(),
+            (ingress.node.addr, PORT).into(),
+            soak,
+        )?);
     }
     Ok(rows)
 }
@@ -87,10 +105,17 @@ fn run_client(
     log: Option<&Path>,
 ) -> Result<f64, BenchError> {
     let mut command = own_program();
-    command.args(["bench-load", "request", &path.to.to_string(), "--seconds", &seconds.to_string()]);
+    command.args([
+        "bench-load",
+        "request",
+        &path.to.to_string(),
+        "--seconds",
+        &seconds.to_string(),
+    ]);
     command.args(reconnect.then_some("--reconnect"));
     let timeout = Duration::from_secs_f64(seconds) + CONNECT_TIMEOUT;
-    let received: Received = parse_result(&PipedProcess::start(netns, command, log)?.finish(timeout)?)?;
+    let received: Received =
+        parse_result(&PipedProcess::start(netns, command, log)?.finish(timeout)?)?;
     Ok(received.rate())
 }
 
@@ -99,8 +124,16 @@ fn rows(samples: &Samples) -> Vec<Row> {
     for (test, _) in TESTS {
         let of = |path| samples.get(&(path, test)).cloned().unwrap_or_default();
         for baseline in ["masquerade", "direct"] {
-            let ratios = of("mesh").iter().zip(of(baseline)).map(|(mesh, other)| mesh / other).collect();
-            rows.extend(Row::new(format!("mesh/{test}/vs_{baseline}"), ratios, RATIO));
+            let ratios = of("mesh")
+                .iter()
+                .zip(of(baseline))
+                .map(|(mesh, other)| mesh / other)
+                .collect();
+            rows.extend(Row::new(
+                format!("mesh/{test}/vs_{baseline}"),
+                ratios,
+                RATIO,
+            ));
         }
         for path in ["mesh", "masquerade", "direct"] {
             rows.extend(Row::new(format!("{path}/{test}"), of(path), "per second"));

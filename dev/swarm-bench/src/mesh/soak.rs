@@ -28,16 +28,22 @@ pub(super) fn measure(
 ) -> Result<Vec<Row>, BenchError> {
     let before = repeated_syns(client)?;
     let mut command = own_program();
-    command.args(format!("bench-load request {to} --reconnect --rate {RATE} --seconds {seconds}").split(' '));
+    command.args(
+        format!("bench-load request {to} --reconnect --rate {RATE} --seconds {seconds}").split(' '),
+    );
     // One address has too few ports to fill the table: its connections would replace each other's entries.
     let netlink = Netlink::open_in(client).context("open netlink")?;
     let dev = LinkName::new("eth1").expect("the name is valid");
     for host in 200..232 {
         let source = IpAddr::from([192, 168, 99, host]);
-        let report =
-            netlink.apply(&[Op::new(Change::AddAddress { dev: dev.clone(), address: source.into() })]);
+        let report = netlink.apply(&[Op::new(Change::AddAddress {
+            dev: dev.clone(),
+            address: source.into(),
+        })]);
         if !report.is_ok() {
-            return Err(BenchError::Testbed { report: report.to_string() });
+            return Err(BenchError::Testbed {
+                report: report.to_string(),
+            });
         }
         command.args(["--from", &source.to_string()]);
     }
@@ -58,7 +64,11 @@ pub(super) fn measure(
     let received: Received = parse_result(&process.finish(CONNECT_TIMEOUT)?)?;
     let rows = [
         Row::new("soak/connections", vec![received.rate()], "per second"),
-        Row::new("soak/repeated_syns", vec![repeated_syns(client)? - before], "packets"),
+        Row::new(
+            "soak/repeated_syns",
+            vec![repeated_syns(client)? - before],
+            "packets",
+        ),
         Row::new("soak/conntrack", entries, "entries"),
     ];
     Ok(rows.into_iter().flatten().collect())
@@ -67,15 +77,27 @@ pub(super) fn measure(
 /// How often the first packet of a connection, or its answer, was lost.
 fn repeated_syns(netns: &NetNs) -> Result<f64, BenchError> {
     let text = read(netns, "/proc/thread-self/net/netstat")?;
-    let mut lines = text.lines().filter(|line| line.starts_with("TcpExt:")).map(str::split_whitespace);
-    let counters = lines.next().zip(lines.next()).map(|(names, values)| names.zip(values));
-    let counter = counters.and_then(|mut counters| counters.find(|(name, _)| *name == "TCPSynRetrans"));
+    let mut lines = text
+        .lines()
+        .filter(|line| line.starts_with("TcpExt:"))
+        .map(str::split_whitespace);
+    let counters = lines
+        .next()
+        .zip(lines.next())
+        .map(|(names, values)| names.zip(values));
+    let counter =
+        counters.and_then(|mut counters| counters.find(|(name, _)| *name == "TCPSynRetrans"));
     let count = counter.and_then(|(_, value)| value.parse().ok());
-    count.ok_or_else(|| BenchError::Testbed { report: "the kernel has no counter TCPSynRetrans".to_owned() })
+    count.ok_or_else(|| BenchError::Testbed {
+        report: "the kernel has no counter TCPSynRetrans".to_owned(),
+    })
 }
 
 fn read(netns: &NetNs, path: &str) -> Result<String, BenchError> {
-    Ok(netns.run(|| fs::read_to_string(path)).flatten().context("read a counter of the kernel")?)
+    Ok(netns
+        .run(|| fs::read_to_string(path))
+        .flatten()
+        .context("read a counter of the kernel")?)
 }
 
 const RATE: u32 = 10_000;

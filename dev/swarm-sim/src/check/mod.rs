@@ -30,35 +30,88 @@ pub enum Violation {
     ReplyDiffers { index: u64, node: NodeIndex },
     /// An entry was applied twice.
     #[error("{node} applied entry {index} after entry {last}")]
-    Order { index: u64, last: u64, node: NodeIndex },
+    Order {
+        index: u64,
+        last: u64,
+        node: NodeIndex,
+    },
     /// The log of a leader lacks a committed entry.
     #[error("{node} leads in term {term} without the committed entry {index}")]
-    EntryLost { index: u64, term: u64, node: NodeIndex },
+    EntryLost {
+        index: u64,
+        term: u64,
+        node: NodeIndex,
+    },
     #[error("{first} and {second} both lead in term {term}")]
-    TwoLeaders { first: NodeIndex, second: NodeIndex, term: u64 },
+    TwoLeaders {
+        first: NodeIndex,
+        second: NodeIndex,
+        term: u64,
+    },
     #[error("the state of task {task} decreases from {from} to {to}")]
-    TaskStateDecreased { task: TaskId, from: TaskState, to: TaskState },
+    TaskStateDecreased {
+        task: TaskId,
+        from: TaskState,
+        to: TaskState,
+    },
     /// Two objects of the state have the same address.
     #[error("{address} in network {network} is allocated to {first} and to {second}")]
-    AddressAllocatedTwice { network: NetworkId, address: IpAddr, first: String, second: String },
+    AddressAllocatedTwice {
+        network: NetworkId,
+        address: IpAddr,
+        first: String,
+        second: String,
+    },
     /// The allocator's data are inconsistent.
     #[error("the address allocator is inconsistent: {reason}")]
     Allocator { reason: String },
     /// Two processes have the same address.
     #[error("{address} in network {network} is used by {first} and by {second}")]
-    AddressUsedTwice { network: NetworkId, address: IpAddr, first: TaskId, second: TaskId },
+    AddressUsedTwice {
+        network: NetworkId,
+        address: IpAddr,
+        first: TaskId,
+        second: TaskId,
+    },
     #[error("endpoint {task} of network {network} reappears on {node} as {phase}")]
-    EndpointReappeared { node: NodeIndex, network: String, task: String, phase: Phase },
+    EndpointReappeared {
+        node: NodeIndex,
+        network: String,
+        task: String,
+        phase: Phase,
+    },
     #[error("endpoint {task} of network {network} goes from phase {from} to {to} on {node}")]
-    PhaseDecreased { node: NodeIndex, network: String, task: String, from: Phase, to: Phase },
+    PhaseDecreased {
+        node: NodeIndex,
+        network: String,
+        task: String,
+        from: Phase,
+        to: Phase,
+    },
     #[error("endpoint {task} of network {network} goes from version {from} to {to} on {node}")]
-    VersionDecreased { node: NodeIndex, network: String, task: String, from: u64, to: u64 },
+    VersionDecreased {
+        node: NodeIndex,
+        network: String,
+        task: String,
+        from: u64,
+        to: u64,
+    },
     /// A read returned an older state than a client had seen before it began.
-    #[error("a read through {node} returns entry {seen}, although entry {expected} was confirmed before")]
-    StaleRead { node: NodeIndex, seen: u64, expected: u64 },
+    #[error(
+        "a read through {node} returns entry {seen}, although entry {expected} was confirmed before"
+    )]
+    StaleRead {
+        node: NodeIndex,
+        seen: u64,
+        expected: u64,
+    },
     #[error("the confirmed config {config} does not exist any more")]
     WriteLost { config: ConfigId },
     /// The gossip refused a record of a worker.
     #[error("{node} cannot publish the endpoint {task}: {reason}")]
-    PublishFailed { node: NodeIndex, task: TaskId, reason: String },
+    PublishFailed {
+        node: NodeIndex,
+        task: TaskId,
+        reason: String,
+    },
 }

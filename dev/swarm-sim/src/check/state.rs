@@ -51,7 +51,9 @@ impl StateCheck {
         let digests = (digest(entry.command), digest(entry.reply));
         if let Some(known) = self.entries.get(&index) {
             return match *known {
-                (command, _) if command != digests.0 => Err(Violation::EntryChanged { index, node }),
+                (command, _) if command != digests.0 => {
+                    Err(Violation::EntryChanged { index, node })
+                }
                 (_, reply) if reply != digests.1 => Err(Violation::ReplyDiffers { index, node }),
                 _ => Ok(()),
             };
@@ -70,7 +72,11 @@ impl StateCheck {
     /// Checks a state that was restored from a snapshot.
     pub(crate) fn restored(&mut self, node: NodeIndex, index: u64) -> Result<(), Violation> {
         let last = self.applied.insert(node, index).unwrap_or(0);
-        if last > index { Err(Violation::Order { index, last, node }) } else { Ok(()) }
+        if last > index {
+            Err(Violation::Order { index, last, node })
+        } else {
+            Ok(())
+        }
     }
 
     /// Checks a new leader. `has_entry` returns whether its log contains an entry.
@@ -82,7 +88,11 @@ impl StateCheck {
     ) -> Result<(), Violation> {
         let first = *self.leaders.entry(term).or_insert(node);
         if first != node {
-            return Err(Violation::TwoLeaders { first, second: node, term });
+            return Err(Violation::TwoLeaders {
+                first,
+                second: node,
+                term,
+            });
         }
         let (index, committed_in) = self.newest;
         if term > committed_in && index > 0 && !has_entry(index) {
@@ -100,8 +110,15 @@ impl StateCheck {
         for attachment in networks {
             let network = attachment.network_id;
             for address in attachment.addresses.iter().map(IpNet::addr) {
-                if let Some((_, first)) = self.used_addresses.insert((network, address), (node, task)) {
-                    return Err(Violation::AddressUsedTwice { network, address, first, second: task });
+                if let Some((_, first)) =
+                    self.used_addresses.insert((network, address), (node, task))
+                {
+                    return Err(Violation::AddressUsedTwice {
+                        network,
+                        address,
+                        first,
+                        second: task,
+                    });
                 }
             }
         }
@@ -133,10 +150,18 @@ impl StateCheck {
             let to = task.status.state;
             match self.tasks.insert(*id, Some(to)) {
                 Some(Some(from)) if from > to => {
-                    return Err(Violation::TaskStateDecreased { task: *id, from, to });
+                    return Err(Violation::TaskStateDecreased {
+                        task: *id,
+                        from,
+                        to,
+                    });
                 }
                 Some(None) => {
-                    return Err(Violation::TaskStateDecreased { task: *id, from: TaskState::Remove, to });
+                    return Err(Violation::TaskStateDecreased {
+                        task: *id,
+                        from: TaskState::Remove,
+                        to,
+                    });
                 }
                 Some(Some(_)) | None => {}
             }
@@ -152,16 +177,24 @@ impl StateCheck {
 
 /// Checks that no two tasks, nodes or services have the same address.
 fn check_leases(state: &State) -> Result<(), Violation> {
-    let tasks = state.tasks().values().filter(|task| !task.has_ended()).flat_map(|task| {
-        let attachments = task.networks.iter();
-        attachments.flat_map(move |a| {
-            a.addresses.iter().map(move |net| (a.network_id, net.addr(), task.id.to_string()))
-        })
-    });
+    let tasks = state
+        .tasks()
+        .values()
+        .filter(|task| !task.has_ended())
+        .flat_map(|task| {
+            let attachments = task.networks.iter();
+            attachments.flat_map(move |a| {
+                a.addresses
+                    .iter()
+                    .map(move |net| (a.network_id, net.addr(), task.id.to_string()))
+            })
+        });
     let nodes = state.nodes().values().flat_map(|node| {
         let attachments = node.attachments.iter();
-        attachments
-            .flat_map(move |(id, nets)| nets.iter().map(move |net| (*id, net.addr(), node.id.to_string())))
+        attachments.flat_map(move |(id, nets)| {
+            nets.iter()
+                .map(move |net| (*id, net.addr(), node.id.to_string()))
+        })
     });
     let services = state.services().values().flat_map(|service| {
         let vips = service.endpoint.virtual_ips.iter();
@@ -170,10 +203,17 @@ fn check_leases(state: &State) -> Result<(), Violation> {
     let mut holders = BTreeMap::new();
     for (network, address, holder) in tasks.chain(nodes).chain(services) {
         if let Some(first) = holders.insert((network, address), holder.clone()) {
-            return Err(Violation::AddressAllocatedTwice { network, address, first, second: holder });
+            return Err(Violation::AddressAllocatedTwice {
+                network,
+                address,
+                first,
+                second: holder,
+            });
         }
     }
-    state.ipam().audit().map_err(|error| Violation::Allocator { reason: error.to_string() })
+    state.ipam().audit().map_err(|error| Violation::Allocator {
+        reason: error.to_string(),
+    })
 }
 
 fn digest(bytes: &[u8]) -> u64 {

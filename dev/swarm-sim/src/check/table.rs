@@ -39,19 +39,38 @@ impl TableCheck {
                 is_stale: record.stale,
                 has_vanished: false,
             };
-            let Some(last) = seen.insert(record.key.clone(), next) else { continue };
+            let Some(last) = seen.insert(record.key.clone(), next) else {
+                continue;
+            };
             let (network, task) = (network.to_string(), record.key.clone());
             let is_published_again = last.is_stale && record.version > last.version;
             if last.has_vanished && !is_published_again {
-                return Err(Violation::EndpointReappeared { node, network, task, phase: record.phase });
+                return Err(Violation::EndpointReappeared {
+                    node,
+                    network,
+                    task,
+                    phase: record.phase,
+                });
             }
             let (from, to) = (last.phase, record.phase);
             if from > to {
-                return Err(Violation::PhaseDecreased { node, network, task, from, to });
+                return Err(Violation::PhaseDecreased {
+                    node,
+                    network,
+                    task,
+                    from,
+                    to,
+                });
             }
             let (from, to) = (last.version, record.version);
             if from > to {
-                return Err(Violation::VersionDecreased { node, network, task, from, to });
+                return Err(Violation::VersionDecreased {
+                    node,
+                    network,
+                    task,
+                    from,
+                    to,
+                });
             }
         }
         for (key, last) in seen.iter_mut() {

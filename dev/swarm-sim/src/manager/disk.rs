@@ -33,7 +33,11 @@ impl ManagerDisk {
 
     fn new(member: MemberId, state: PersistentState) -> Self {
         let log = MemoryLog::from(state);
-        Self { member, first: log.clone(), log }
+        Self {
+            member,
+            first: log.clone(),
+            log,
+        }
     }
 }
 
@@ -54,14 +58,19 @@ impl Manager {
     /// The time at which the next write is finished.
     pub(super) fn write_timeout(&self) -> Option<Instant> {
         let is_waiting = self.is_disk_full && self.mutation != Some(Mutation::FullDiskIgnored);
-        self.writes.front().filter(|_| !is_waiting).map(|(at, _)| *at)
+        self.writes
+            .front()
+            .filter(|_| !is_waiting)
+            .map(|(at, _)| *at)
     }
 
     pub(super) fn begin_write(&mut self, now: Instant, persist: Persist) {
         let takes = Duration::from_micros(self.rng.random_range(500..5_000));
         let behind = self.writes.back().map_or(now, |(at, _)| *at);
         if self.mutation == Some(Mutation::ConfirmsBeforeWriting) {
-            let _ = self.raft.handle_input(now, Input::Persisted { id: persist.id });
+            let _ = self
+                .raft
+                .handle_input(now, Input::Persisted { id: persist.id });
         }
         self.writes.push_back((behind.max(now + takes), persist));
     }
@@ -71,9 +80,14 @@ impl Manager {
         while self.write_timeout().is_some_and(|at| at <= now) {
             batch.extend(self.writes.pop_front().map(|(_, persist)| persist));
         }
-        let Some(last) = batch.last().map(|persist| persist.id) else { return };
+        let Some(last) = batch.last().map(|persist| persist.id) else {
+            return;
+        };
         if !self.is_disk_full {
-            self.disk.log.save(&batch).expect("a log in memory accepts all writes");
+            self.disk
+                .log
+                .save(&batch)
+                .expect("a log in memory accepts all writes");
         }
         if self.mutation != Some(Mutation::ConfirmsBeforeWriting) {
             let _ = self.raft.handle_input(now, Input::Persisted { id: last });

@@ -35,18 +35,31 @@ impl Manager {
             return leadership.due;
         }
         let next = self.leader.poll_timeout().filter(|_| leadership.acts);
-        [leadership.due, leadership.sessions_due, next, self.next_heartbeat()].into_iter().flatten().min()
+        [
+            leadership.due,
+            leadership.sessions_due,
+            next,
+            self.next_heartbeat(),
+        ]
+        .into_iter()
+        .flatten()
+        .min()
     }
 
     /// Does what the leader has to do now. `absent` are the members that are not alive according to the gossip.
     pub(crate) fn run_leader(&mut self, time: Time, absent: &AbsentMembers) {
         let is_ready = self.is_ready();
-        let Some(leadership) = &mut self.leadership else { return };
+        let Some(leadership) = &mut self.leadership else {
+            return;
+        };
         leadership.due = None;
         if !is_ready {
             return;
         }
-        let poll_sessions = leadership.sessions_due.take_if(|due| *due <= time.now).is_some();
+        let poll_sessions = leadership
+            .sessions_due
+            .take_if(|due| *due <= time.now)
+            .is_some();
         if !leadership.acts {
             leadership.acts = true;
             self.leader.lead(time.now, self.raft.status().term);
@@ -54,12 +67,16 @@ impl Manager {
         self.expire_sessions(time.now);
         loop {
             let mut ids = || TaskId::from_random(self.rng.random());
-            let Some(output) = self.leader.poll_output(time.now, time.at, &self.state, &mut ids) else {
+            let Some(output) = self
+                .leader
+                .poll_output(time.now, time.at, &self.state, &mut ids)
+            else {
                 break;
             };
             match output {
                 Output::ListAbsentMembers => {
-                    self.leader.handle_input(time.now, Input::AbsentMembers(absent.clone()));
+                    self.leader
+                        .handle_input(time.now, Input::AbsentMembers(absent.clone()));
                 }
                 Output::ReportLostConnection(node) => {
                     self.out.push_back(ManagerOutput::LostConnection(node));
@@ -79,7 +96,10 @@ impl Manager {
 
     /// Whether all entries that earlier leaders committed are applied.
     pub(super) fn is_ready(&self) -> bool {
-        let ready_at = self.leadership.as_ref().and_then(|leadership| leadership.ready_at);
+        let ready_at = self
+            .leadership
+            .as_ref()
+            .and_then(|leadership| leadership.ready_at);
         ready_at.is_some_and(|index| self.raft.applied() >= index)
     }
 
@@ -96,7 +116,10 @@ impl Manager {
         } else {
             self.leadership = None;
             self.redirect_sessions(time.now);
-            self.out.push_back(ManagerOutput::Note(format!("{} has lost the leadership", self.me)));
+            self.out.push_back(ManagerOutput::Note(format!(
+                "{} has lost the leadership",
+                self.me
+            )));
         }
         true
     }
@@ -104,7 +127,12 @@ impl Manager {
     /// Lets the leader act when it has applied everything that earlier leaders have committed.
     pub(super) fn request_barrier(&mut self, time: Time) {
         if self.raft.is_leader() {
-            self.leadership = Some(Leadership { ready_at: None, acts: false, due: None, sessions_due: None });
+            self.leadership = Some(Leadership {
+                ready_at: None,
+                acts: false,
+                due: None,
+                sessions_due: None,
+            });
             let id = self.proposal(Purpose::Barrier);
             let _ = self.raft.handle_input(time.now, RaftInput::Read { id });
         }
@@ -113,11 +141,21 @@ impl Manager {
     fn propose_for_leader(&mut self, time: Time, action: Action) {
         if let Action::SetNodeStatus { nodes } = &action {
             if self.mutation == Some(Mutation::FailuresIgnored) {
-                return self.leader.handle_input(time.now, Input::Applied(ReplyValue::Done));
+                return self
+                    .leader
+                    .handle_input(time.now, Input::Applied(ReplyValue::Done));
             }
             for update in nodes {
-                let host = self.state.node(update.id).map(|node| node.description.hostname.clone());
-                let text = format!("{}: {} is down: {}", self.me, host.unwrap_or_default(), update.message);
+                let host = self
+                    .state
+                    .node(update.id)
+                    .map(|node| node.description.hostname.clone());
+                let text = format!(
+                    "{}: {} is down: {}",
+                    self.me,
+                    host.unwrap_or_default(),
+                    update.message
+                );
                 self.out.push_back(ManagerOutput::Note(text));
             }
         }

@@ -17,7 +17,8 @@ use rand::SeedableRng;
 use rand::rngs::StdRng;
 use swarm_state::leader::{CHANGE_DEBOUNCE, Input as LeaderInput, Leader, ManagerState};
 use swarm_state::{
-    Action, Assignment, Command, NodeId, ObjectKind, Reply, RequestError, RequestErrorKind, State, Timestamp,
+    Action, Assignment, Command, NodeId, ObjectKind, Reply, RequestError, RequestErrorKind, State,
+    Timestamp,
 };
 
 use crate::message::{Frame, LeaderMessage};
@@ -121,8 +122,10 @@ impl Manager {
             keep_entries: 10,
             ..overlay_raft::Config::new(disk.member)
         };
-        let raft = Consensus::new(raft_config, saved, now, seed).expect("a log in memory is not damaged");
-        let join_deadline = (!raft.status().voters.contains(&disk.member)).then(|| now + JOIN_RAFT_TIMEOUT);
+        let raft =
+            Consensus::new(raft_config, saved, now, seed).expect("a log in memory is not damaged");
+        let join_deadline =
+            (!raft.status().voters.contains(&disk.member)).then(|| now + JOIN_RAFT_TIMEOUT);
         Self {
             me,
             join_deadline,
@@ -169,15 +172,24 @@ impl Manager {
     }
 
     pub(crate) fn poll_timeout(&self) -> Option<Instant> {
-        [self.raft.poll_timeout(), self.write_timeout(), self.leader_timeout(), self.join_deadline]
-            .into_iter()
-            .flatten()
-            .min()
+        [
+            self.raft.poll_timeout(),
+            self.write_timeout(),
+            self.leader_timeout(),
+            self.join_deadline,
+        ]
+        .into_iter()
+        .flatten()
+        .min()
     }
 
     pub(crate) fn handle_timeout(&mut self, now: Instant) {
         self.finish_writes(now);
-        if self.join_deadline.take_if(|deadline| *deadline <= now).is_some() {
+        if self
+            .join_deadline
+            .take_if(|deadline| *deadline <= now)
+            .is_some()
+        {
             self.is_excluded |= !self.raft.status().voters.contains(&self.disk.member);
         }
         if self.raft.poll_timeout().is_some_and(|at| at <= now) {
@@ -233,41 +245,66 @@ impl Manager {
     fn handle_action(&mut self, time: Time, action: RaftAction) {
         match action {
             RaftAction::Persist(persist) => self.begin_write(time.now, persist),
-            RaftAction::Apply { index, command, proposal } => self.apply(time, index, command, proposal),
+            RaftAction::Apply {
+                index,
+                command,
+                proposal,
+            } => self.apply(time, index, command, proposal),
             RaftAction::UpdateMembers { proposal, .. } => {
                 if let Some(purpose) = proposal.and_then(|id| self.proposals.remove(&id)) {
                     self.proposal_finished(time, purpose, Ok(Reply::default()));
                 }
             }
             RaftAction::Restore(snapshot) => {
-                self.state = State::from_json(&snapshot.data).expect("snapshots are written by `to_json`");
-                self.out.push_back(ManagerOutput::Restored { index: snapshot.index });
+                self.state =
+                    State::from_json(&snapshot.data).expect("snapshots are written by `to_json`");
+                self.out.push_back(ManagerOutput::Restored {
+                    index: snapshot.index,
+                });
             }
             RaftAction::TakeSnapshot { index } => {
                 let data = Bytes::from(mutations::snapshot(&self.state, self.mutation));
-                let _ = self.raft.handle_input(time.now, Input::SnapshotTaken { index, data });
+                let _ = self
+                    .raft
+                    .handle_input(time.now, Input::SnapshotTaken { index, data });
             }
         }
     }
 
     fn apply(&mut self, time: Time, index: u64, command: Bytes, proposal: Option<ProposalId>) {
         let result = match Command::from_json(&command) {
-            Ok(parsed) if self.mutation == Some(Mutation::LocalClockInApply) => {
-                self.state.apply(index, &Command { at: time.at, ..parsed })
-            }
+            Ok(parsed) if self.mutation == Some(Mutation::LocalClockInApply) => self.state.apply(
+                index,
+                &Command {
+                    at: time.at,
+                    ..parsed
+                },
+            ),
             Ok(parsed) => self.state.apply(index, &parsed),
-            Err(error) => Err(RequestError::new(RequestErrorKind::Internal, error.to_string())),
+            Err(error) => Err(RequestError::new(
+                RequestErrorKind::Internal,
+                error.to_string(),
+            )),
         };
         if let Some(mutation) = self.mutation {
             mutations::apply_mutation(&mut self.state, mutation);
         }
         let changes = result.iter().flat_map(|reply| &reply.changes);
-        let tasks_changed = changes.into_iter().any(|change| change.kind == ObjectKind::Task);
+        let tasks_changed = changes
+            .into_iter()
+            .any(|change| change.kind == ObjectKind::Task);
         let reply = Bytes::from(serde_json::to_vec(&result).unwrap_or_default());
-        self.out.push_back(ManagerOutput::Applied { index, command, reply, tasks_changed });
+        self.out.push_back(ManagerOutput::Applied {
+            index,
+            command,
+            reply,
+            tasks_changed,
+        });
         if let Some(leadership) = &mut self.leadership {
             leadership.due = Some(time.now);
-            leadership.sessions_due.get_or_insert(time.now + CHANGE_DEBOUNCE);
+            leadership
+                .sessions_due
+                .get_or_insert(time.now + CHANGE_DEBOUNCE);
         }
         if let Some(purpose) = proposal.and_then(|id| self.proposals.remove(&id)) {
             self.proposal_finished(time, purpose, result);
@@ -277,7 +314,9 @@ impl Manager {
     fn propose(&mut self, time: Time, action: Action, purpose: Purpose) {
         let id = self.proposal(purpose);
         let command = Bytes::from(action.at(time.at).to_entry().unwrap_or_default());
-        let _ = self.raft.handle_input(time.now, Input::Proposal { id, command });
+        let _ = self
+            .raft
+            .handle_input(time.now, Input::Proposal { id, command });
     }
 
     fn proposal(&mut self, purpose: Purpose) -> ProposalId {
@@ -287,23 +326,38 @@ impl Manager {
         id
     }
 
-    fn proposal_finished(&mut self, time: Time, purpose: Purpose, result: Result<Reply, RequestError>) {
+    fn proposal_finished(
+        &mut self,
+        time: Time,
+        purpose: Purpose,
+        result: Result<Reply, RequestError>,
+    ) {
         match purpose {
             Purpose::User(id) => {
-                self.out.push_back(ManagerOutput::Reply(id, result.map_err(RequestFailure::Rejected)));
+                self.out.push_back(ManagerOutput::Reply(
+                    id,
+                    result.map_err(RequestFailure::Rejected),
+                ));
             }
-            Purpose::Register(node, session) => self.registered(time.now, node, session, result.is_ok()),
+            Purpose::Register(node, session) => {
+                self.registered(time.now, node, session, result.is_ok())
+            }
             Purpose::Leader => match result {
-                Ok(reply) => self.leader.handle_input(time.now, LeaderInput::Applied(reply.value)),
+                Ok(reply) => self
+                    .leader
+                    .handle_input(time.now, LeaderInput::Applied(reply.value)),
                 Err(_) => self.request_barrier(time),
             },
             Purpose::ReplaceMember(id) => {
-                self.out.push_back(ManagerOutput::Reply(id, Err(RequestFailure::Unavailable)));
+                self.out
+                    .push_back(ManagerOutput::Reply(id, Err(RequestFailure::Unavailable)));
             }
             Purpose::Remove(node) => {
                 self.propose(time, Action::UnsetManager { node }, Purpose::UnsetManager);
             }
-            Purpose::UnsetManager => self.leader.handle_input(time.now, LeaderInput::RemovalFinished),
+            Purpose::UnsetManager => self
+                .leader
+                .handle_input(time.now, LeaderInput::RemovalFinished),
             Purpose::Barrier | Purpose::Statuses(..) | Purpose::Read(_) => {}
         }
     }
@@ -311,10 +365,12 @@ impl Manager {
     fn proposal_failed(&mut self, time: Time, purpose: Purpose) {
         match purpose {
             Purpose::User(id) | Purpose::ReplaceMember(id) => {
-                self.out.push_back(ManagerOutput::Reply(id, Err(RequestFailure::Unavailable)));
+                self.out
+                    .push_back(ManagerOutput::Reply(id, Err(RequestFailure::Unavailable)));
             }
             Purpose::Remove(_) | Purpose::UnsetManager => {
-                self.leader.handle_input(time.now, LeaderInput::RemovalFinished);
+                self.leader
+                    .handle_input(time.now, LeaderInput::RemovalFinished);
             }
             Purpose::Read(_) => {}
             Purpose::Register(node, session) | Purpose::Statuses(node, session) => {

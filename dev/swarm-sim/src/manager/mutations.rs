@@ -9,7 +9,8 @@ use crate::Mutation;
 pub(super) fn apply_mutation(state: &mut State, mutation: Mutation) {
     let broken = if mutation == Mutation::TaskStateDecreases {
         edit(state, |image| {
-            let running = tasks(image).find(|task| task.pointer("/status/state") == Some(&"running".into()));
+            let running =
+                tasks(image).find(|task| task.pointer("/status/state") == Some(&"running".into()));
             if let Some(found) = running.and_then(|task| task.pointer_mut("/status/state")) {
                 *found = "accepted".into();
             }
@@ -48,8 +49,14 @@ pub(super) fn snapshot(state: &State, mutation: Option<Mutation>) -> Vec<u8> {
 
 /// The tasks in a snapshot, which are stored in groups.
 fn tasks(image: &mut Value) -> impl Iterator<Item = &mut Value> {
-    let groups = image.get_mut("tasks").and_then(Value::as_array_mut).into_iter().flatten();
-    groups.filter_map(|group| group.get_mut("tasks")?.as_array_mut()).flatten()
+    let groups = image
+        .get_mut("tasks")
+        .and_then(Value::as_array_mut)
+        .into_iter()
+        .flatten();
+    groups
+        .filter_map(|group| group.get_mut("tasks")?.as_array_mut())
+        .flatten()
 }
 
 fn edit(state: &State, change: impl FnOnce(&mut Value)) -> Option<State> {

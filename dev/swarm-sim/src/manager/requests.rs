@@ -57,12 +57,15 @@ impl Manager {
             return self.add_member(time.now, id, node, member);
         }
         let Some(action) = resolve(&self.state, request) else {
-            return self.out.push_back(ManagerOutput::Reply(id, Ok(Reply::default())));
+            return self
+                .out
+                .push_back(ManagerOutput::Reply(id, Ok(Reply::default())));
         };
         let is_write = matches!(action, Action::CreateConfig { .. });
         self.propose(time, action, Purpose::User(id));
         if is_write && self.mutation == Some(Mutation::ConfirmsBeforeCommit) {
-            self.out.push_back(ManagerOutput::Reply(id, Ok(Reply::default())));
+            self.out
+                .push_back(ManagerOutput::Reply(id, Ok(Reply::default())));
         }
     }
 
@@ -78,7 +81,12 @@ impl Manager {
     /// Completes the reads whose entries are applied.
     pub(super) fn complete_reads(&mut self) {
         let applied = self.raft.applied();
-        while let Some((_, id)) = self.reads.first().copied().filter(|(index, _)| *index <= applied) {
+        while let Some((_, id)) = self
+            .reads
+            .first()
+            .copied()
+            .filter(|(index, _)| *index <= applied)
+        {
             self.reads.pop_first();
             self.out.push_back(ManagerOutput::Read(id));
         }
@@ -86,7 +94,9 @@ impl Manager {
 
     pub(crate) fn transfer(&mut self, now: Instant, to: NodeIndex) {
         if let Some(to) = self.members_of(to).first().copied() {
-            let _ = self.raft.handle_input(now, Input::TransferLeadership { to });
+            let _ = self
+                .raft
+                .handle_input(now, Input::TransferLeadership { to });
         }
     }
 
@@ -101,13 +111,16 @@ impl Manager {
     pub(crate) fn successor(&self) -> Option<NodeIndex> {
         let status = self.raft.status();
         let mut others = status.voters.iter().filter(|voter| **voter != status.id);
-        let successor = others.find(|voter| status.reachable.get(voter).copied().unwrap_or_default())?;
+        let successor =
+            others.find(|voter| status.reachable.get(voter).copied().unwrap_or_default())?;
         NodeIndex::of_member(*successor)
     }
 
     /// Transfers the leadership, at most once per second. Returns whether it tried.
     pub(crate) fn hand_over(&mut self, now: Instant, to: NodeIndex) -> bool {
-        let is_due = self.last_transfer.is_none_or(|last| now >= last + TRANSFER_INTERVAL);
+        let is_due = self
+            .last_transfer
+            .is_none_or(|last| now >= last + TRANSFER_INTERVAL);
         if is_due {
             self.last_transfer = Some(now);
             self.transfer(now, to);
@@ -121,36 +134,53 @@ impl Manager {
         let mut members =
             members.filter(|id| NodeIndex::of_member(*id).is_some_and(|it| it.node_id() == node));
         match members.next() {
-            Some(member) => {
-                self.change_members(time.now, MemberChange::Remove { id: member }, Purpose::Remove(node))
-            }
+            Some(member) => self.change_members(
+                time.now,
+                MemberChange::Remove { id: member },
+                Purpose::Remove(node),
+            ),
             None => self.propose(time, Action::UnsetManager { node }, Purpose::UnsetManager),
         }
     }
 
     pub(super) fn change_members(&mut self, now: Instant, change: MemberChange, purpose: Purpose) {
         let id = self.proposal(purpose);
-        let _ = self.raft.handle_input(now, Input::ChangeMembers { id, change });
+        let _ = self
+            .raft
+            .handle_input(now, Input::ChangeMembers { id, change });
     }
 
     fn add_member(&mut self, now: Instant, id: RequestId, node: NodeIndex, member: MemberId) {
-        let is_wanted =
-            self.state.node(node.node_id()).is_some_and(|node| node.spec.role == NodeRole::Manager);
+        let is_wanted = self
+            .state
+            .node(node.node_id())
+            .is_some_and(|node| node.spec.role == NodeRole::Manager);
         let members = self.members_of(node);
         if !is_wanted || members.contains(&member) {
-            return self.out.push_back(ManagerOutput::Reply(id, Ok(Reply::default())));
+            return self
+                .out
+                .push_back(ManagerOutput::Reply(id, Ok(Reply::default())));
         }
         let change = match members.first() {
             Some(former) => MemberChange::Remove { id: *former },
-            None => MemberChange::Add { id: member, context: node.manager_addr().into_bytes() },
+            None => MemberChange::Add {
+                id: member,
+                context: node.manager_addr().into_bytes(),
+            },
         };
-        let purpose = if members.is_empty() { Purpose::User(id) } else { Purpose::ReplaceMember(id) };
+        let purpose = if members.is_empty() {
+            Purpose::User(id)
+        } else {
+            Purpose::ReplaceMember(id)
+        };
         self.change_members(now, change, purpose);
     }
 
     fn members_of(&self, node: NodeIndex) -> Vec<MemberId> {
         let members = self.raft.status().members.into_keys();
-        members.filter(|id| NodeIndex::of_member(*id) == Some(node)).collect()
+        members
+            .filter(|id| NodeIndex::of_member(*id) == Some(node))
+            .collect()
     }
 }
 
@@ -175,8 +205,12 @@ fn resolve(state: &State, request: Request) -> Option<Action> {
             let mut spec = Box::new(service.spec.clone());
             spec.task_template.force_update += 1;
             let (order, monitor) = (Some(order), Some(Nanos::from_secs(1)));
-            spec.update_config =
-                Some(UpdateConfig { parallelism: 2, order, monitor, ..UpdateConfig::docker_default() });
+            spec.update_config = Some(UpdateConfig {
+                parallelism: 2,
+                order,
+                monitor,
+                ..UpdateConfig::docker_default()
+            });
             Some(Action::UpdateService {
                 id: service.id,
                 version: service.meta.version,
@@ -186,16 +220,32 @@ fn resolve(state: &State, request: Request) -> Option<Action> {
         }
         Request::SetAvailability { node, availability } => {
             let node = state.node(node.node_id())?;
-            let spec = NodeSpec { availability, ..node.spec.clone() };
-            Some(Action::UpdateNode { id: node.id, version: node.meta.version, spec })
+            let spec = NodeSpec {
+                availability,
+                ..node.spec.clone()
+            };
+            Some(Action::UpdateNode {
+                id: node.id,
+                version: node.meta.version,
+                spec,
+            })
         }
-        Request::RemoveService { service } => {
-            Some(Action::RemoveService { id: state.find_service(&service).ok()?.id })
-        }
+        Request::RemoveService { service } => Some(Action::RemoveService {
+            id: state.find_service(&service).ok()?.id,
+        }),
         Request::SetRole { node, role } => {
-            let node = state.node(node.node_id()).filter(|node| node.spec.role != role)?;
-            let spec = NodeSpec { role, ..node.spec.clone() };
-            Some(Action::UpdateNode { id: node.id, version: node.meta.version, spec })
+            let node = state
+                .node(node.node_id())
+                .filter(|node| node.spec.role != role)?;
+            let spec = NodeSpec {
+                role,
+                ..node.spec.clone()
+            };
+            Some(Action::UpdateNode {
+                id: node.id,
+                version: node.meta.version,
+                spec,
+            })
         }
         Request::AddManager { .. } => None,
     }

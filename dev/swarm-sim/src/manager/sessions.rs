@@ -24,7 +24,12 @@ pub(super) struct Connection {
 }
 
 impl Manager {
-    pub(crate) fn handle_worker_message(&mut self, time: Time, from: NodeIndex, frame: Frame<WorkerMessage>) {
+    pub(crate) fn handle_worker_message(
+        &mut self,
+        time: Time,
+        from: NodeIndex,
+        frame: Frame<WorkerMessage>,
+    ) {
         let (node, number) = (from.node_id(), frame.session);
         if !self.is_ready() {
             let leader = self.raft.status().leader.and_then(NodeIndex::of_member);
@@ -32,12 +37,16 @@ impl Manager {
             return self.send_control(from, number, LeaderMessage::Redirect(leader));
         }
         if let WorkerMessage::Register(addr) = frame.body {
-            if self.state.was_removed(node) && self.mutation != Some(Mutation::RemovalsNotReported) {
+            if self.state.was_removed(node) && self.mutation != Some(Mutation::RemovalsNotReported)
+            {
                 return self.send_control(from, number, LeaderMessage::Removed);
             }
             return self.open(time, from, number, addr);
         }
-        let connection = self.connections.get_mut(&node).filter(|connection| connection.number == number);
+        let connection = self
+            .connections
+            .get_mut(&node)
+            .filter(|connection| connection.number == number);
         let Some(connection) = connection else {
             return self.send_control(from, number, LeaderMessage::Closed);
         };
@@ -52,10 +61,18 @@ impl Manager {
             WorkerMessage::Register(_) | WorkerMessage::Heartbeat => {}
             WorkerMessage::Released(_) if self.mutation == Some(Mutation::AcksIgnored) => {}
             WorkerMessage::Released(release_seq) => {
-                self.leader.handle_input(time.now, Input::Released { session, release_seq });
+                self.leader.handle_input(
+                    time.now,
+                    Input::Released {
+                        session,
+                        release_seq,
+                    },
+                );
             }
             WorkerMessage::Restarting if self.mutation == Some(Mutation::RestartsIgnored) => {}
-            WorkerMessage::Restarting => self.leader.handle_input(time.now, Input::Restarting(session)),
+            WorkerMessage::Restarting => self
+                .leader
+                .handle_input(time.now, Input::Restarting(session)),
             WorkerMessage::Closed => self.close(time.now, node, number),
             WorkerMessage::Statuses(updates) => {
                 let action = Action::UpdateTaskStatuses { node, updates };
@@ -68,7 +85,10 @@ impl Manager {
         if !accepted {
             return self.close(now, node, number);
         }
-        let connection = self.connections.get_mut(&node).filter(|connection| connection.number == number);
+        let connection = self
+            .connections
+            .get_mut(&node)
+            .filter(|connection| connection.number == number);
         if let Some(connection) = connection {
             connection.registered = true;
         }
@@ -76,10 +96,14 @@ impl Manager {
 
     /// Ends a session and informs the worker.
     pub(super) fn close(&mut self, now: Instant, node: NodeId, number: u64) {
-        if self.connections.get(&node).is_some_and(|connection| connection.number == number)
+        if self
+            .connections
+            .get(&node)
+            .is_some_and(|connection| connection.number == number)
             && let Some(connection) = self.connections.remove(&node)
         {
-            self.leader.handle_input(now, Input::Closed(connection.session));
+            self.leader
+                .handle_input(now, Input::Closed(connection.session));
             self.send_control(connection.worker, number, LeaderMessage::Closed);
         }
     }
@@ -88,7 +112,8 @@ impl Manager {
         self.connections.retain(|_, connection| {
             let is_expired = connection.last_received + SESSION_READ_TIMEOUT <= now;
             if is_expired {
-                self.leader.handle_input(now, Input::Closed(connection.session));
+                self.leader
+                    .handle_input(now, Input::Closed(connection.session));
             }
             !is_expired
         });
@@ -97,28 +122,50 @@ impl Manager {
     pub(super) fn redirect_sessions(&mut self, now: Instant) {
         let leader = self.raft.status().leader.and_then(NodeIndex::of_member);
         for connection in std::mem::take(&mut self.connections).into_values() {
-            self.leader.handle_input(now, Input::Closed(connection.session));
-            self.send_control(connection.worker, connection.number, LeaderMessage::Redirect(leader));
+            self.leader
+                .handle_input(now, Input::Closed(connection.session));
+            self.send_control(
+                connection.worker,
+                connection.number,
+                LeaderMessage::Redirect(leader),
+            );
         }
     }
 
     /// The time of the next heartbeat.
     pub(super) fn next_heartbeat(&self) -> Option<Instant> {
-        let registered = self.connections.values().filter(|connection| connection.registered);
-        registered.filter_map(|connection| self.leader.next_heartbeat(connection.session)).min()
+        let registered = self
+            .connections
+            .values()
+            .filter(|connection| connection.registered);
+        registered
+            .filter_map(|connection| self.leader.next_heartbeat(connection.session))
+            .min()
     }
 
     /// Sends assignments and heartbeats: in all sessions after a change of the state, otherwise in those with a timeout.
     pub(super) fn serve_sessions(&mut self, now: Instant, all: bool) {
         let (mut closed, mut removed) = (Vec::new(), Vec::new());
-        for (node, connection) in self.connections.iter_mut().filter(|(_, connection)| connection.registered)
+        for (node, connection) in self
+            .connections
+            .iter_mut()
+            .filter(|(_, connection)| connection.registered)
         {
             let session = connection.session;
-            if !all && self.leader.next_heartbeat(session).is_some_and(|at| at > now) {
+            if !all
+                && self
+                    .leader
+                    .next_heartbeat(session)
+                    .is_some_and(|at| at > now)
+            {
                 continue;
             }
-            let (assignment, heartbeat) = match self.leader.poll_session(now, session, &self.state) {
-                SessionOutput::Send { assignment, heartbeat } => (assignment, heartbeat),
+            let (assignment, heartbeat) = match self.leader.poll_session(now, session, &self.state)
+            {
+                SessionOutput::Send {
+                    assignment,
+                    heartbeat,
+                } => (assignment, heartbeat),
                 SessionOutput::Removed if self.mutation != Some(Mutation::RemovalsNotReported) => {
                     removed.push((connection.worker, connection.number));
                     continue;
@@ -128,12 +175,23 @@ impl Manager {
                     continue;
                 }
             };
-            let is_lost = self.mutation == Some(Mutation::AssignmentsNotUpdated) && connection.next_sent > 0;
-            let assignment = assignment.filter(|_| !is_lost).map(LeaderMessage::Assignment);
-            for body in assignment.into_iter().chain(heartbeat.then_some(LeaderMessage::Heartbeat)) {
-                let frame = Frame { session: connection.number, sequence: connection.next_sent, body };
+            let is_lost =
+                self.mutation == Some(Mutation::AssignmentsNotUpdated) && connection.next_sent > 0;
+            let assignment = assignment
+                .filter(|_| !is_lost)
+                .map(LeaderMessage::Assignment);
+            for body in assignment
+                .into_iter()
+                .chain(heartbeat.then_some(LeaderMessage::Heartbeat))
+            {
+                let frame = Frame {
+                    session: connection.number,
+                    sequence: connection.next_sent,
+                    body,
+                };
                 connection.next_sent += 1;
-                self.out.push_back(ManagerOutput::Send(connection.worker, frame));
+                self.out
+                    .push_back(ManagerOutput::Send(connection.worker, frame));
             }
         }
         for (worker, number) in removed {
@@ -157,13 +215,27 @@ impl Manager {
             next_sent: 0,
         };
         self.connections.insert(node, connection);
-        let description =
-            Box::new(NodeDescription { hostname: from.to_string(), ..NodeDescription::default() });
-        let register = Action::RegisterNode { id: node, description, addr, data_path_addr: None };
+        let description = Box::new(NodeDescription {
+            hostname: from.to_string(),
+            ..NodeDescription::default()
+        });
+        let register = Action::RegisterNode {
+            id: node,
+            description,
+            addr,
+            data_path_addr: None,
+        };
         self.propose(time, register, Purpose::Register(node, number));
     }
 
     fn send_control(&mut self, to: NodeIndex, session: u64, body: LeaderMessage) {
-        self.out.push_back(ManagerOutput::Send(to, Frame { session, sequence: 0, body }));
+        self.out.push_back(ManagerOutput::Send(
+            to,
+            Frame {
+                session,
+                sequence: 0,
+                body,
+            },
+        ));
     }
 }

@@ -93,9 +93,18 @@ impl WorkerDisk {
 
 impl Worker {
     /// Starts a worker with the content of its disk.
-    pub(crate) fn new(me: NodeIndex, disk: WorkerDisk, config: &Config, time: Time, seed: u64) -> Self {
+    pub(crate) fn new(
+        me: NodeIndex,
+        disk: WorkerDisk,
+        config: &Config,
+        time: Time,
+        seed: u64,
+    ) -> Self {
         let Time { now, at } = time;
-        let managers = disk.managers.iter().filter_map(|manager| manager.manager_addr().parse().ok());
+        let managers = disk
+            .managers
+            .iter()
+            .filter_map(|manager| manager.manager_addr().parse().ok());
         let session = WorkerSession::new(now, managers.collect(), disk.assignment.as_ref());
         let mut worker = Self {
             me,
@@ -136,7 +145,8 @@ impl Worker {
 
     pub(crate) fn poll_timeout(&self) -> Option<Instant> {
         let runs = self.runs.values().filter_map(|task_run| task_run.due);
-        runs.chain(self.session.poll_timeout().filter(|_| !self.has_left)).min()
+        runs.chain(self.session.poll_timeout().filter(|_| !self.has_left))
+            .min()
     }
 
     pub(crate) fn handle_timeout(&mut self, now: Instant, at: Timestamp) {
@@ -160,12 +170,18 @@ impl Worker {
 
     /// The tasks that are running.
     pub(crate) fn running(&self) -> impl Iterator<Item = TaskId> {
-        self.runs.iter().filter(|(_, task_run)| task_run.is_running()).map(|(id, _)| *id)
+        self.runs
+            .iter()
+            .filter(|(_, task_run)| task_run.is_running())
+            .map(|(id, _)| *id)
     }
 
     /// All tasks with a process.
     pub(crate) fn processes(&self) -> impl Iterator<Item = TaskId> {
-        self.runs.iter().filter(|(_, task_run)| task_run.has_process()).map(|(id, _)| *id)
+        self.runs
+            .iter()
+            .filter(|(_, task_run)| task_run.has_process())
+            .map(|(id, _)| *id)
     }
 
     fn note(&mut self, text: String) {

@@ -24,13 +24,25 @@ impl Worker {
         if self.has_left {
             return;
         }
-        if let Some(manager) = self.session.poll_dial(now).and_then(|addr| NodeIndex::of_ip(addr.ip())) {
+        if let Some(manager) = self
+            .session
+            .poll_dial(now)
+            .and_then(|addr| NodeIndex::of_ip(addr.ip()))
+        {
             self.sessions += 1;
-            self.connection =
-                Some(Connection { manager, number: self.sessions, next_sent: 0, next_received: 0 });
+            self.connection = Some(Connection {
+                manager,
+                number: self.sessions,
+                next_sent: 0,
+                next_received: 0,
+            });
             self.session.handle_input(now, WorkerInput::Connected);
         }
-        let reports = Reports { tasks: &self.statuses, release_seq: self.release_seq, routes: None };
+        let reports = Reports {
+            tasks: &self.statuses,
+            release_seq: self.release_seq,
+            routes: None,
+        };
         let mut messages = Vec::new();
         while let Some(report) = self.session.poll_report(now, &reports) {
             messages.push(match report {
@@ -53,15 +65,22 @@ impl Worker {
         self.session.set_members(now, members);
     }
 
-    pub(crate) fn handle_leader_message(&mut self, now: Instant, at: Timestamp, frame: Frame<LeaderMessage>) {
-        let Some(connection) = &mut self.connection else { return };
+    pub(crate) fn handle_leader_message(
+        &mut self,
+        now: Instant,
+        at: Timestamp,
+        frame: Frame<LeaderMessage>,
+    ) {
+        let Some(connection) = &mut self.connection else {
+            return;
+        };
         if connection.number != frame.session || self.session.manager().is_none() {
             return;
         }
         let input = match &frame.body {
-            LeaderMessage::Redirect(leader) => {
-                WorkerInput::Redirected(leader.and_then(|leader| leader.manager_addr().parse().ok()))
-            }
+            LeaderMessage::Redirect(leader) => WorkerInput::Redirected(
+                leader.and_then(|leader| leader.manager_addr().parse().ok()),
+            ),
             LeaderMessage::Closed => WorkerInput::Closed,
             LeaderMessage::Removed => WorkerInput::Removed,
             LeaderMessage::Assignment(_) | LeaderMessage::Heartbeat
@@ -111,16 +130,26 @@ impl Worker {
         if self.session.manager().is_none() {
             return;
         }
-        let Some(connection) = &mut self.connection else { return };
+        let Some(connection) = &mut self.connection else {
+            return;
+        };
         if let WorkerMessage::Statuses(updates) = &mut body
             && self.mutation == Some(Mutation::StatesNotRepeated)
         {
             updates.retain(|update| {
-                self.reported.insert(update.task, update.status.clone()).as_ref() != Some(&update.status)
+                self.reported
+                    .insert(update.task, update.status.clone())
+                    .as_ref()
+                    != Some(&update.status)
             });
         }
-        let frame = Frame { session: connection.number, sequence: connection.next_sent, body };
+        let frame = Frame {
+            session: connection.number,
+            sequence: connection.next_sent,
+            body,
+        };
         connection.next_sent += 1;
-        self.out.push_back(WorkerOutput::Send(connection.manager, frame));
+        self.out
+            .push_back(WorkerOutput::Send(connection.manager, frame));
     }
 }

@@ -49,10 +49,13 @@ impl Worker {
             return;
         }
         self.runs = std::mem::take(&mut self.disk.processes);
-        let adopted: Vec<(TaskId, Stage)> = self.runs.iter().map(|(id, run)| (*id, run.stage)).collect();
+        let adopted: Vec<(TaskId, Stage)> =
+            self.runs.iter().map(|(id, run)| (*id, run.stage)).collect();
         for (id, stage) in adopted {
             let (state, phase) = match stage {
-                Stage::Preparing | Stage::Ready | Stage::Starting => (TaskState::Starting, Phase::Starting),
+                Stage::Preparing | Stage::Ready | Stage::Starting => {
+                    (TaskState::Starting, Phase::Starting)
+                }
                 Stage::Running => (TaskState::Running, Phase::Ready),
                 Stage::Stopping => (TaskState::Running, Phase::Draining),
             };
@@ -73,9 +76,19 @@ impl Worker {
         for assigned in &assignment.tasks {
             self.accept(now, at, assigned);
         }
-        let assigned: BTreeSet<TaskId> = assignment.tasks.iter().map(|assigned| assigned.task.id).collect();
-        let removed: Vec<TaskId> = self.runs.keys().filter(|id| !assigned.contains(id)).copied().collect();
-        self.statuses.retain(|id, status| assigned.contains(id) || status.state <= TaskState::Running);
+        let assigned: BTreeSet<TaskId> = assignment
+            .tasks
+            .iter()
+            .map(|assigned| assigned.task.id)
+            .collect();
+        let removed: Vec<TaskId> = self
+            .runs
+            .keys()
+            .filter(|id| !assigned.contains(id))
+            .copied()
+            .collect();
+        self.statuses
+            .retain(|id, status| assigned.contains(id) || status.state <= TaskState::Running);
         for id in removed {
             self.set_desired(now, at, id, TaskState::Remove);
         }
@@ -88,7 +101,10 @@ impl Worker {
     }
 
     pub(super) fn handle_due_runs(&mut self, now: Instant, at: Timestamp) {
-        let due = self.runs.iter().filter(|(_, run)| run.due.is_some_and(|due| due <= now));
+        let due = self
+            .runs
+            .iter()
+            .filter(|(_, run)| run.due.is_some_and(|due| due <= now));
         let due: Vec<TaskId> = due.map(|(id, _)| *id).collect();
         for id in due {
             self.advance(now, at, id);
@@ -122,7 +138,9 @@ impl Worker {
     }
 
     fn set_desired(&mut self, now: Instant, at: Timestamp, id: TaskId, desired: TaskState) {
-        let Some(run) = self.runs.get_mut(&id) else { return };
+        let Some(run) = self.runs.get_mut(&id) else {
+            return;
+        };
         run.desired = run.desired.max(desired);
         match run.stage {
             Stage::Preparing | Stage::Ready if run.desired > TaskState::Running => {
@@ -135,12 +153,18 @@ impl Worker {
                 self.set_due(id, Some(now + stop));
                 self.publish(id, Phase::Draining);
             }
-            Stage::Preparing | Stage::Ready | Stage::Starting | Stage::Running | Stage::Stopping => {}
+            Stage::Preparing
+            | Stage::Ready
+            | Stage::Starting
+            | Stage::Running
+            | Stage::Stopping => {}
         }
     }
 
     fn advance(&mut self, now: Instant, at: Timestamp, id: TaskId) {
-        let Some(run) = self.runs.get_mut(&id) else { return };
+        let Some(run) = self.runs.get_mut(&id) else {
+            return;
+        };
         run.due = None;
         match run.stage {
             Stage::Preparing if self.rng.random_bool(self.processes.rejects) => {
@@ -171,12 +195,15 @@ impl Worker {
             return self.end(at, id, TaskState::Rejected);
         }
         let begins = now + self.random_duration(self.processes.start);
-        let Some(run) = self.runs.get_mut(&id) else { return };
+        let Some(run) = self.runs.get_mut(&id) else {
+            return;
+        };
         run.stage = Stage::Starting;
         run.due = Some(begins);
         let networks = run.networks.clone();
         self.disk.started.insert(id);
-        self.out.push_back(WorkerOutput::TaskStarted { task: id, networks });
+        self.out
+            .push_back(WorkerOutput::TaskStarted { task: id, networks });
         self.report(at, id, TaskState::Starting, "starting");
         self.publish(id, Phase::Starting);
     }
@@ -198,21 +225,44 @@ impl Worker {
 
     fn report(&mut self, at: Timestamp, id: TaskId, state: TaskState, message: &str) {
         if let Some(run) = self.runs.get(&id).filter(|_| state >= TaskState::Running) {
-            let addresses = run.networks.iter().flat_map(|attachment| &attachment.addresses);
+            let addresses = run
+                .networks
+                .iter()
+                .flat_map(|attachment| &attachment.addresses);
             let addresses: Vec<String> = addresses.map(|net| net.addr().to_string()).collect();
-            self.note(format!("{}: {} is {state} {}", self.me, run.name, addresses.join(" ")));
+            self.note(format!(
+                "{}: {} is {state} {}",
+                self.me,
+                run.name,
+                addresses.join(" ")
+            ));
         }
-        let status =
-            TaskStatus { timestamp: at, state, message: message.to_owned(), ..TaskStatus::default() };
+        let status = TaskStatus {
+            timestamp: at,
+            state,
+            message: message.to_owned(),
+            ..TaskStatus::default()
+        };
         self.statuses.insert(id, status);
     }
 
     fn publish(&mut self, id: TaskId, phase: Phase) {
-        let Some(run) = self.runs.get(&id) else { return };
+        let Some(run) = self.runs.get(&id) else {
+            return;
+        };
         for attachment in &run.networks {
-            let addresses: Vec<String> = attachment.addresses.iter().map(ToString::to_string).collect();
+            let addresses: Vec<String> = attachment
+                .addresses
+                .iter()
+                .map(ToString::to_string)
+                .collect();
             let (network, value) = (attachment.network_id, Bytes::from(addresses.join(" ")));
-            self.out.push_back(WorkerOutput::Publish { network, task: id, phase, value });
+            self.out.push_back(WorkerOutput::Publish {
+                network,
+                task: id,
+                phase,
+                value,
+            });
         }
     }
 

@@ -26,7 +26,10 @@ impl World {
     /// Writes a config. After its confirmation it must exist for ever.
     pub fn write(&mut self) {
         let id = ConfigId::from_random(self.rng.random());
-        let spec = ConfigSpec { name: id.to_string(), ..ConfigSpec::default() };
+        let spec = ConfigSpec {
+            name: id.to_string(),
+            ..ConfigSpec::default()
+        };
         let request = self.request(Action::CreateConfig { id, spec });
         self.clients.writes.insert(request, id);
     }
@@ -52,27 +55,43 @@ impl World {
 
     /// A manager has confirmed a request.
     pub(super) fn confirmed(&mut self, node: NodeIndex, request: RequestId) {
-        self.clients.confirmed.extend(self.clients.writes.remove(&request));
-        let index = self.node(node).manager().map_or(0, |manager| manager.state().index());
+        self.clients
+            .confirmed
+            .extend(self.clients.writes.remove(&request));
+        let index = self
+            .node(node)
+            .manager()
+            .map_or(0, |manager| manager.state().index());
         self.clients.seen = self.clients.seen.max(index);
     }
 
     /// A manager has answered a read.
     pub(super) fn read_finished(&mut self, node: NodeIndex, id: ReadId) {
-        let (Some(expected), Some(manager)) = (self.clients.reads.remove(&id), self.node(node).manager())
+        let (Some(expected), Some(manager)) =
+            (self.clients.reads.remove(&id), self.node(node).manager())
         else {
             return;
         };
         let seen = manager.state().index();
         self.clients.seen = self.clients.seen.max(seen);
         if seen < expected {
-            self.check(Err(Violation::StaleRead { node, seen, expected }));
+            self.check(Err(Violation::StaleRead {
+                node,
+                seen,
+                expected,
+            }));
         }
     }
 
     /// A confirmed write that a state lacks.
     pub(super) fn lost_write(&self, state: &State) -> Result<(), Violation> {
-        let lost = self.clients.confirmed.iter().find(|id| !state.configs().contains_key(id));
-        lost.map_or(Ok(()), |config| Err(Violation::WriteLost { config: *config }))
+        let lost = self
+            .clients
+            .confirmed
+            .iter()
+            .find(|id| !state.configs().contains_key(id));
+        lost.map_or(Ok(()), |config| {
+            Err(Violation::WriteLost { config: *config })
+        })
     }
 }

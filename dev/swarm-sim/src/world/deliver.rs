@@ -26,30 +26,75 @@ impl World {
 
     /// Opens a gossip connection. It needs both directions.
     pub(super) fn dial(&mut self, from: NodeIndex, to: NodeIndex, request: DialRequest) {
-        let DialRequest { id, addr, timeout, payload, reply } = request;
-        let Some(dialer_addr) = self.node(from).gossip_addr() else { return };
+        let DialRequest {
+            id,
+            addr,
+            timeout,
+            payload,
+            reply,
+        } = request;
+        let Some(dialer_addr) = self.node(from).gossip_addr() else {
+            return;
+        };
         let dialer = self.node(from).incarnation();
-        let is_up = self.nodes.get(to.index()).is_some_and(|node| node.gossip_addr() == Some(addr));
+        let is_up = self
+            .nodes
+            .get(to.index())
+            .is_some_and(|node| node.gossip_addr() == Some(addr));
         let is_connected = is_up && !self.net.is_cut(from, to) && !self.net.is_cut(to, from);
         match self.net.stream(self.now, from, to).filter(|_| is_connected) {
             Some(at) => {
                 self.last_sequence += 1;
                 let stream = self.last_sequence;
                 self.streams.insert(stream, (dialer, id));
-                self.enqueue(at, from, to, Message::Dial { stream, from: dialer_addr, payload, reply });
+                self.enqueue(
+                    at,
+                    from,
+                    to,
+                    Message::Dial {
+                        stream,
+                        from: dialer_addr,
+                        payload,
+                        reply,
+                    },
+                );
             }
             None => {
                 let failure = DialError::TimedOut;
-                self.enqueue(self.now + timeout, from, from, Message::DialFailed { dialer, id, failure });
+                self.enqueue(
+                    self.now + timeout,
+                    from,
+                    from,
+                    Message::DialFailed {
+                        dialer,
+                        id,
+                        failure,
+                    },
+                );
             }
         }
     }
 
     pub(super) fn reply(&mut self, from: NodeIndex, id: StreamId, payload: Bytes) {
-        let Some((dialer, id)) = self.streams.remove(&id.0) else { return };
+        let Some((dialer, id)) = self.streams.remove(&id.0) else {
+            return;
+        };
         let to = dialer.node;
-        match self.net.stream(self.now, from, to).filter(|_| !payload.is_empty()) {
-            Some(at) => self.enqueue(at, from, to, Message::DialReply { dialer, id, payload }),
+        match self
+            .net
+            .stream(self.now, from, to)
+            .filter(|_| !payload.is_empty())
+        {
+            Some(at) => self.enqueue(
+                at,
+                from,
+                to,
+                Message::DialReply {
+                    dialer,
+                    id,
+                    payload,
+                },
+            ),
             None => self.fail(dialer, id),
         }
     }
@@ -86,25 +131,67 @@ impl World {
             return;
         }
         match message {
-            Message::Raft { .. } | Message::RaftClosed | Message::FromWorker(_) | Message::FromLeader(_) => {
-                self.deliver_to_swarm(from, to, message)
-            }
-            Message::Dial { stream, from: addr, payload, reply } => {
-                self.gossip_input(to, Input::Request { id: StreamId(stream), from: addr, payload: &payload });
+            Message::Raft { .. }
+            | Message::RaftClosed
+            | Message::FromWorker(_)
+            | Message::FromLeader(_) => self.deliver_to_swarm(from, to, message),
+            Message::Dial {
+                stream,
+                from: addr,
+                payload,
+                reply,
+            } => {
+                self.gossip_input(
+                    to,
+                    Input::Request {
+                        id: StreamId(stream),
+                        from: addr,
+                        payload: &payload,
+                    },
+                );
                 if let Some((dialer, id)) = self.streams.get(&stream).copied().filter(|_| !reply) {
                     self.streams.remove(&stream);
                     if let Some(at) = self.net.stream(self.now, to, from) {
-                        self.enqueue(at, to, from, Message::DialReply { dialer, id, payload: Bytes::new() });
+                        self.enqueue(
+                            at,
+                            to,
+                            from,
+                            Message::DialReply {
+                                dialer,
+                                id,
+                                payload: Bytes::new(),
+                            },
+                        );
                     }
                 }
             }
             Message::Datagram { from, payload } => {
-                self.gossip_input(to, Input::Datagram { from, payload: &payload });
+                self.gossip_input(
+                    to,
+                    Input::Datagram {
+                        from,
+                        payload: &payload,
+                    },
+                );
             }
-            Message::DialReply { dialer, id, payload } if dialer == self.node(to).incarnation() => {
-                self.gossip_input(to, Input::Replied { id, payload: &payload });
+            Message::DialReply {
+                dialer,
+                id,
+                payload,
+            } if dialer == self.node(to).incarnation() => {
+                self.gossip_input(
+                    to,
+                    Input::Replied {
+                        id,
+                        payload: &payload,
+                    },
+                );
             }
-            Message::DialFailed { dialer, id, failure } if dialer == self.node(to).incarnation() => {
+            Message::DialFailed {
+                dialer,
+                id,
+                failure,
+            } if dialer == self.node(to).incarnation() => {
                 self.gossip_input(to, Input::DialFailed { id, error: failure });
             }
             Message::DialReply { .. } | Message::DialFailed { .. } => {} // the dialer has restarted
@@ -114,19 +201,30 @@ impl World {
 
     fn deliver_to_swarm(&mut self, from: NodeIndex, to: NodeIndex, message: Message) {
         let time = self.time_of(to);
-        let Some(running) = &mut self.node_mut(to).running else { return };
+        let Some(running) = &mut self.node_mut(to).running else {
+            return;
+        };
         match (message, &mut running.manager) {
             (Message::Raft { message }, Some(manager)) => manager.receive(time.now, message),
             (Message::RaftClosed, Some(manager)) => manager.report_ended(time.now, from),
-            (Message::FromWorker(frame), Some(manager)) => manager.handle_worker_message(time, from, frame),
-            (Message::FromLeader(frame), _) => running.worker.handle_leader_message(time.now, time.at, frame),
+            (Message::FromWorker(frame), Some(manager)) => {
+                manager.handle_worker_message(time, from, frame)
+            }
+            (Message::FromLeader(frame), _) => running
+                .worker
+                .handle_leader_message(time.now, time.at, frame),
             (_, _) => {}
         }
     }
 
     fn gossip_input(&mut self, to: NodeIndex, input: Input<'_>) {
         let now = self.now;
-        if let Some(gossip) = self.node_mut(to).running.as_mut().and_then(|running| running.gossip.as_mut()) {
+        if let Some(gossip) = self
+            .node_mut(to)
+            .running
+            .as_mut()
+            .and_then(|running| running.gossip.as_mut())
+        {
             let _ = gossip.handle_input(now, input); // counted inside
         } else if let Input::Request { id, .. } = input {
             self.reply(to, id, Bytes::new()); // the gossip does not run yet
@@ -137,23 +235,36 @@ impl World {
     fn fail(&mut self, dialer: Incarnation, id: DialId) {
         let failure = DialError::TimedOut;
         let at = self.now + DIAL_TIMEOUT;
-        self.enqueue(at, dialer.node, dialer.node, Message::DialFailed { dialer, id, failure });
+        self.enqueue(
+            at,
+            dialer.node,
+            dialer.node,
+            Message::DialFailed {
+                dialer,
+                id,
+                failure,
+            },
+        );
     }
 
     fn trace_delivery(&mut self, from: NodeIndex, to: NodeIndex, message: &Message, lost: bool) {
         let at = self.elapsed();
         let (word, text, payload) = message.describe();
         let lost = if lost { " (lost)" } else { "" };
-        let digest = self.trace.delivery(at, (from.0, to.0, word, lost, text), payload);
+        let digest = self
+            .trace
+            .delivery(at, (from.0, to.0, word, lost, text), payload);
         if self.config.trace_deliveries {
-            self.trace.line(at, &format!("{from} > {to} {word}{lost} {digest:016x}"));
+            self.trace
+                .line(at, &format!("{from} > {to} {word}{lost} {digest:016x}"));
         }
     }
 
     fn enqueue(&mut self, at: Instant, from: NodeIndex, to: NodeIndex, message: Message) {
         if to.index() < self.nodes.len() {
             self.last_sequence += 1;
-            self.queue.insert((at, self.last_sequence), (from, to, message));
+            self.queue
+                .insert((at, self.last_sequence), (from, to, message));
         }
     }
 }

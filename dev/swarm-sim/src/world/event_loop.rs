@@ -20,14 +20,25 @@ impl World {
     pub(super) fn advance(&mut self, end: Instant) -> Result<bool, Failure> {
         self.failed()?;
         let message = self.queue.keys().next().map(|(at, _)| *at);
-        let wakes = self.nodes.iter().filter_map(crate::node::Node::poll_timeout);
+        let wakes = self
+            .nodes
+            .iter()
+            .filter_map(crate::node::Node::poll_timeout);
         let request = self.poll_request_timeout();
-        let next = wakes.chain(message).chain(request).min().filter(|next| *next < end);
+        let next = wakes
+            .chain(message)
+            .chain(request)
+            .min()
+            .filter(|next| *next < end);
         self.now = self.now.max(next.unwrap_or(end));
         if next.is_none() {
             return Ok(false);
         }
-        while let Some(entry) = self.queue.first_entry().filter(|entry| entry.key().0 <= self.now) {
+        while let Some(entry) = self
+            .queue
+            .first_entry()
+            .filter(|entry| entry.key().0 <= self.now)
+        {
             let (from, to, message) = entry.remove();
             self.deliver(from, to, message);
         }
@@ -47,10 +58,13 @@ impl World {
     pub(super) fn drain_outputs(&mut self, node: NodeIndex) {
         loop {
             let time = self.time_of(node);
-            let Some(running) = &mut self.node_mut(node).running else { return };
+            let Some(running) = &mut self.node_mut(node).running else {
+                return;
+            };
             if let Some(output) = running.worker.poll_output() {
                 self.handle_worker_output(node, output);
-            } else if let Some(output) = running.manager.as_mut().and_then(|m| m.poll_output(time)) {
+            } else if let Some(output) = running.manager.as_mut().and_then(|m| m.poll_output(time))
+            {
                 self.handle_manager_output(node, output);
             } else if let Some(output) = running.gossip.as_mut().and_then(Membership::poll_output) {
                 self.handle_gossip_output(node, output);
@@ -63,8 +77,14 @@ impl World {
     /// Passes changes of the gossip to worker, manager and checks. Returns whether this can cause outputs.
     fn handle_changes(&mut self, node: NodeIndex) -> bool {
         let time = self.time_of(node);
-        let Some(running) = &mut self.node_mut(node).running else { return false };
-        if running.manager.as_ref().is_some_and(|manager| manager.is_due(time.now)) {
+        let Some(running) = &mut self.node_mut(node).running else {
+            return false;
+        };
+        if running
+            .manager
+            .as_ref()
+            .is_some_and(|manager| manager.is_due(time.now))
+        {
             let absent = running.members().into_iter().collect();
             if let Some(manager) = &mut running.manager {
                 manager.run_leader(time, &absent);
@@ -74,7 +94,9 @@ impl World {
         if running.acknowledge_releases(time.now) {
             return true;
         }
-        let Some(gossip) = &mut running.gossip else { return false };
+        let Some(gossip) = &mut running.gossip else {
+            return false;
+        };
         let changes = gossip.take_changes();
         if !changes.members && changes.tables.is_empty() {
             return false;
@@ -93,7 +115,9 @@ impl World {
     }
 
     fn check_table(&mut self, node: NodeIndex, network: &overlay_gossip::NetworkId) {
-        let Some(gossip) = self.node(node).gossip() else { return };
+        let Some(gossip) = self.node(node).gossip() else {
+            return;
+        };
         let records = gossip.records(network, ENDPOINTS);
         let looked = self.tables.check(node, network, &records);
         self.check(looked);
@@ -114,18 +138,28 @@ impl World {
         match output {
             WorkerOutput::Send(to, frame) => self.send(node, to, Message::FromWorker(frame)),
             WorkerOutput::Assigned => self.apply_assignment(node),
-            WorkerOutput::Publish { network, task, phase, value } => {
+            WorkerOutput::Publish {
+                network,
+                task,
+                phase,
+                value,
+            } => {
                 let now = self.now;
                 let gossip = self
                     .node_mut(node)
                     .running
                     .as_mut()
                     .and_then(|running: &mut RunningNode| running.gossip.as_mut());
-                let (Some(gossip), Ok(network)) = (gossip, overlay_gossip::NetworkId::new(network.as_str()))
+                let (Some(gossip), Ok(network)) =
+                    (gossip, overlay_gossip::NetworkId::new(network.as_str()))
                 else {
                     return;
                 };
-                let key = RecordKey { network: &network, table: ENDPOINTS, key: task.as_str() };
+                let key = RecordKey {
+                    network: &network,
+                    table: ENDPOINTS,
+                    key: task.as_str(),
+                };
                 let published = gossip.publish(now, key, phase, value);
                 // `take_changes` does not report the node's own changes.
                 self.check_table(node, &network);
@@ -152,24 +186,45 @@ impl World {
         match output {
             ManagerOutput::Raft(transmit) => {
                 if let Some(to) = NodeIndex::of_member(transmit.to) {
-                    self.send_datagram(node, to, &Message::Raft { message: transmit.message });
+                    self.send_datagram(
+                        node,
+                        to,
+                        &Message::Raft {
+                            message: transmit.message,
+                        },
+                    );
                 }
             }
             ManagerOutput::Send(to, frame) => self.send(node, to, Message::FromLeader(frame)),
             ManagerOutput::Reply(id, result) => self.handle_result(node, id, result),
             ManagerOutput::Read(id) => self.read_finished(node, id),
-            ManagerOutput::Applied { index, command, reply, tasks_changed } => {
+            ManagerOutput::Applied {
+                index,
+                command,
+                reply,
+                tasks_changed,
+            } => {
                 let at = node.index();
                 let manager = self.nodes.get(at).and_then(crate::node::Node::manager);
                 let Some(manager) = manager else { return };
                 let term = manager.raft().term_of(index).unwrap_or(0);
-                let entry = Applied { index, term, command: &command, reply: &reply, tasks_changed };
+                let entry = Applied {
+                    index,
+                    term,
+                    command: &command,
+                    reply: &reply,
+                    tasks_changed,
+                };
                 let applied = self.states.applied(node, entry, manager.state());
                 self.check(applied);
             }
             ManagerOutput::Leads { term } => {
                 self.note(format!("{node} leads in term {term}"));
-                let Some(manager) = self.nodes.get(node.index()).and_then(crate::node::Node::manager) else {
+                let Some(manager) = self
+                    .nodes
+                    .get(node.index())
+                    .and_then(crate::node::Node::manager)
+                else {
                     return;
                 };
                 let raft: &Consensus = manager.raft();
@@ -184,7 +239,11 @@ impl World {
             }
             ManagerOutput::LostConnection(to) => {
                 let now = self.now;
-                let gossip = self.node_mut(node).running.as_mut().and_then(|running| running.gossip.as_mut());
+                let gossip = self
+                    .node_mut(node)
+                    .running
+                    .as_mut()
+                    .and_then(|running| running.gossip.as_mut());
                 if let (Some(gossip), Ok(name)) = (gossip, to.as_str().parse()) {
                     gossip.report_lost_connection(now, &name);
                 }
@@ -208,9 +267,25 @@ impl World {
                     self.send_datagram(node, to, &Message::Datagram { from, payload });
                 }
             }
-            Output::Action(Action::Dial { id, to: addr, payload, reply, timeout }) => {
+            Output::Action(Action::Dial {
+                id,
+                to: addr,
+                payload,
+                reply,
+                timeout,
+            }) => {
                 if let Some(to) = NodeIndex::of_ip(addr.ip()) {
-                    self.dial(node, to, DialRequest { id, addr, timeout, payload, reply });
+                    self.dial(
+                        node,
+                        to,
+                        DialRequest {
+                            id,
+                            addr,
+                            timeout,
+                            payload,
+                            reply,
+                        },
+                    );
                 }
             }
             Output::Action(Action::Reply { id, payload }) => self.reply(node, id, payload),

@@ -82,14 +82,19 @@ impl World {
     pub fn set_clock(&mut self, node: NodeIndex, difference: Duration, is_behind: bool) {
         let millis = i64::try_from(difference.as_millis()).unwrap_or(i64::MAX);
         let direction = if is_behind { "behind" } else { "ahead of" };
-        self.note(format!("the clock of {node} is {difference:?} {direction} the others"));
+        self.note(format!(
+            "the clock of {node} is {difference:?} {direction} the others"
+        ));
         self.node_mut(node).clock_millis = if is_behind { -millis } else { millis };
     }
 
     /// Fills the disk of a node, or gives it space again.
     pub fn set_disk_full(&mut self, node: NodeIndex, is_full: bool) {
         if self.node(node).is_disk_full() != is_full {
-            self.note(format!("the disk of {node} {}", if is_full { "is full" } else { "has space" }));
+            self.note(format!(
+                "the disk of {node} {}",
+                if is_full { "is full" } else { "has space" }
+            ));
             self.node_mut(node).set_disk_full(is_full);
         }
     }
@@ -141,7 +146,10 @@ impl World {
     /// Separates these nodes from all others.
     pub fn partition(&mut self, island: &[NodeIndex]) {
         let names: Vec<String> = island.iter().map(ToString::to_string).collect();
-        self.note(format!("{} separated from the other nodes", names.join(" ")));
+        self.note(format!(
+            "{} separated from the other nodes",
+            names.join(" ")
+        ));
         let mainland: Vec<NodeIndex> = self.nodes().filter(|node| !island.contains(node)).collect();
         for one in island {
             for other in &mainland {

@@ -75,11 +75,23 @@ pub struct World {
 #[non_exhaustive]
 pub enum Failure {
     #[error("seed {seed}, after {at:?}: {violation}")]
-    Violated { seed: u64, at: Duration, violation: Violation },
+    Violated {
+        seed: u64,
+        at: Duration,
+        violation: Violation,
+    },
     #[error("seed {seed}, after {at:?}: not settled: {what}")]
-    Unsettled { seed: u64, at: Duration, what: Unsettled },
+    Unsettled {
+        seed: u64,
+        at: Duration,
+        what: Unsettled,
+    },
     #[error("seed {seed}, after {at:?}: the condition was not met within {limit:?}")]
-    TimedOut { seed: u64, at: Duration, limit: Duration },
+    TimedOut {
+        seed: u64,
+        at: Duration,
+        limit: Duration,
+    },
 }
 
 impl World {
@@ -129,7 +141,11 @@ impl World {
     /// # Errors
     ///
     /// An invariant is violated, or it takes longer than `limit`.
-    pub fn run_until(&mut self, limit: Duration, done: impl Fn(&Self) -> bool) -> Result<Duration, Failure> {
+    pub fn run_until(
+        &mut self,
+        limit: Duration,
+        done: impl Fn(&Self) -> bool,
+    ) -> Result<Duration, Failure> {
         let start = self.now;
         while self.now < start + limit {
             if done(self) {
@@ -137,7 +153,11 @@ impl World {
             }
             self.run_for(CONDITION_INTERVAL.min(start + limit - self.now))?;
         }
-        Err(Failure::TimedOut { seed: self.seed(), at: self.elapsed(), limit })
+        Err(Failure::TimedOut {
+            seed: self.seed(),
+            at: self.elapsed(),
+            limit,
+        })
     }
 
     /// Runs until the cluster is in its desired state for a second. Returns the time until then.
@@ -155,7 +175,11 @@ impl World {
             }
             match self.unsettled() {
                 Some(what) if self.now >= start + limit => {
-                    return Err(Failure::Unsettled { seed: self.seed(), at: self.elapsed(), what });
+                    return Err(Failure::Unsettled {
+                        seed: self.seed(),
+                        at: self.elapsed(),
+                        what,
+                    });
                 }
                 Some(_) => since = None,
                 None if self.now >= *since.get_or_insert(self.now) + STABLE_TIME => {
@@ -190,30 +214,49 @@ impl World {
 
     /// The leader; of several, the one with the latest term.
     pub fn leader(&self) -> Option<NodeIndex> {
-        let leaders = self.nodes.iter().filter_map(|node| Some((node.index, node.manager()?)));
-        let leaders = leaders.filter(|(node, manager)| manager.leads() && !self.node(*node).is_suspended());
-        leaders.max_by_key(|(_, manager)| manager.raft().status().term).map(|(node, _)| node)
+        let leaders = self
+            .nodes
+            .iter()
+            .filter_map(|node| Some((node.index, node.manager()?)));
+        let leaders =
+            leaders.filter(|(node, manager)| manager.leads() && !self.node(*node).is_suspended());
+        leaders
+            .max_by_key(|(_, manager)| manager.raft().status().term)
+            .map(|(node, _)| node)
     }
 
     /// The newest state of all managers that are powered on.
     pub fn state(&self) -> Option<&State> {
-        let states = self.nodes.iter().filter_map(|node| node.manager().map(Manager::state));
+        let states = self
+            .nodes
+            .iter()
+            .filter_map(|node| node.manager().map(Manager::state));
         states.max_by_key(|state| state.index())
     }
 
     /// The number of tasks of a service that should run and do run.
     pub fn running(&self, service: &str) -> usize {
         let Some(state) = self.state() else { return 0 };
-        let Ok(service) = state.find_service(service) else { return 0 };
+        let Ok(service) = state.find_service(service) else {
+            return 0;
+        };
         let workers = self.nodes.iter().filter_map(Node::worker);
-        let tasks = workers.flat_map(|worker| worker.running()).filter_map(|id| state.task(id));
-        tasks.filter(|task| task.service_id == service.id && task.should_run()).count()
+        let tasks = workers
+            .flat_map(|worker| worker.running())
+            .filter_map(|id| state.task(id));
+        tasks
+            .filter(|task| task.service_id == service.id && task.should_run())
+            .count()
     }
 
     /// The node with the most processes; a worker, if there is one.
     pub fn busiest(&self) -> Option<NodeIndex> {
-        let workers = self.nodes.iter().filter_map(|node| Some((node, node.worker()?.processes().count())));
-        let busiest = workers.max_by_key(|(node, count)| (node.manager().is_none(), *count, node.index));
+        let workers = self
+            .nodes
+            .iter()
+            .filter_map(|node| Some((node, node.worker()?.processes().count())));
+        let busiest =
+            workers.max_by_key(|(node, count)| (node.manager().is_none(), *count, node.index));
         busiest.map(|(node, _)| node.index)
     }
 
@@ -242,15 +285,22 @@ impl World {
     fn time_of(&self, node: NodeIndex) -> Time {
         let millis = i64::try_from(self.elapsed().as_millis()).unwrap_or(i64::MAX);
         let millis = millis.saturating_add(self.node(node).clock_millis);
-        Time { now: self.now, at: Timestamp::from_millis(START_MILLIS.saturating_add(millis)) }
+        Time {
+            now: self.now,
+            at: Timestamp::from_millis(START_MILLIS.saturating_add(millis)),
+        }
     }
 
     fn node(&self, node: NodeIndex) -> &Node {
-        self.nodes.get(node.index()).expect("the index comes from this world")
+        self.nodes
+            .get(node.index())
+            .expect("the index comes from this world")
     }
 
     fn node_mut(&mut self, node: NodeIndex) -> &mut Node {
-        self.nodes.get_mut(node.index()).expect("the index comes from this world")
+        self.nodes
+            .get_mut(node.index())
+            .expect("the index comes from this world")
     }
 
     fn running_mut(&mut self, node: NodeIndex) -> Option<&mut RunningNode> {
@@ -267,14 +317,21 @@ impl World {
         match &self.violation {
             Some(violation) => {
                 let violation = violation.clone();
-                Err(Failure::Violated { seed: self.seed(), at: self.elapsed(), violation })
+                Err(Failure::Violated {
+                    seed: self.seed(),
+                    at: self.elapsed(),
+                    violation,
+                })
             }
             None => Ok(()),
         }
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "the origin of virtual time; nothing depends on its value")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the origin of virtual time; nothing depends on its value"
+)]
 fn origin() -> Instant {
     Instant::now()
 }

@@ -6,7 +6,9 @@ use overlay_raft::MemberId;
 use serde_json::json;
 use swarm_state::object::Cluster;
 use swarm_state::spec::{NodeRole, UpdateOrder};
-use swarm_state::{Action, ClusterId, NetworkId, NewNode, Reply, RequestError, RequestErrorKind, ServiceId};
+use swarm_state::{
+    Action, ClusterId, NetworkId, NewNode, Reply, RequestError, RequestErrorKind, ServiceId,
+};
 
 use super::{RequestId, World};
 use crate::NodeIndex;
@@ -30,14 +32,25 @@ impl World {
         let spec = json!({"Name": name, "Driver": "overlay"});
         let spec = serde_json::from_value(spec).unwrap_or_default();
         self.note(format!("a user creates network {name}"));
-        self.request(Action::CreateNetwork { id, spec: Box::new(spec) });
+        self.request(Action::CreateNetwork {
+            id,
+            spec: Box::new(spec),
+        });
         id
     }
 
     /// Creates a replicated service in these networks.
-    pub fn create_service(&mut self, name: &str, replicas: u64, networks: &[NetworkId]) -> ServiceId {
+    pub fn create_service(
+        &mut self,
+        name: &str,
+        replicas: u64,
+        networks: &[NetworkId],
+    ) -> ServiceId {
         let id = ServiceId::from_random(self.rng.random());
-        let targets: Vec<_> = networks.iter().map(|id| json!({"Target": id.as_str()})).collect();
+        let targets: Vec<_> = networks
+            .iter()
+            .map(|id| json!({"Target": id.as_str()}))
+            .collect();
         let spec = json!({
             "Name": name,
             "TaskTemplate": {
@@ -48,35 +61,51 @@ impl World {
             "Mode": {"Replicated": {"Replicas": replicas}},
         });
         let spec = serde_json::from_value(spec).unwrap_or_default();
-        self.note(format!("a user creates service {name} with {replicas} replicas"));
-        self.request(Action::CreateService { id, spec: Box::new(spec) });
+        self.note(format!(
+            "a user creates service {name} with {replicas} replicas"
+        ));
+        self.request(Action::CreateService {
+            id,
+            spec: Box::new(spec),
+        });
         id
     }
 
     /// Changes the number of replicas.
     pub fn scale(&mut self, service: &str, replicas: u64) -> RequestId {
         self.note(format!("a user scales service {service} to {replicas}"));
-        self.queue_request(Request::Scale { service: service.to_owned(), replicas })
+        self.queue_request(Request::Scale {
+            service: service.to_owned(),
+            replicas,
+        })
     }
 
     /// Starts a rolling update, as `docker service update --force`.
     pub fn update_service(&mut self, service: &str, order: UpdateOrder) -> RequestId {
         self.note(format!("a user updates service {service}, {order}"));
-        self.queue_request(Request::Update { service: service.to_owned(), order })
+        self.queue_request(Request::Update {
+            service: service.to_owned(),
+            order,
+        })
     }
 
     /// Removes a service.
     pub fn remove_service(&mut self, service: &str) -> RequestId {
         self.note(format!("a user removes service {service}"));
-        self.queue_request(Request::RemoveService { service: service.to_owned() })
+        self.queue_request(Request::RemoveService {
+            service: service.to_owned(),
+        })
     }
 
     /// Asks the leader to transfer the leadership. This can fail.
     pub fn transfer_leadership(&mut self, to: NodeIndex) {
         let now = self.now;
         let Some(leader) = self.leader() else { return };
-        if let Some(manager) =
-            self.node_mut(leader).running.as_mut().and_then(|running| running.manager.as_mut())
+        if let Some(manager) = self
+            .node_mut(leader)
+            .running
+            .as_mut()
+            .and_then(|running| running.manager.as_mut())
         {
             manager.transfer(now, to);
         }
@@ -86,13 +115,23 @@ impl World {
     pub(super) fn request_cluster(&mut self, first: NodeIndex) {
         let cluster = Box::new(Cluster::new(ClusterId::from_random(self.rng.random())));
         let ingress = NetworkId::from_random(self.rng.random());
-        self.request(Action::InitCluster { cluster, node: new_node(first, NodeRole::Manager), ingress });
+        self.request(Action::InitCluster {
+            cluster,
+            node: new_node(first, NodeRole::Manager),
+            ingress,
+        });
         self.request_manager_status(first, first.member_id(0));
     }
 
     pub(super) fn request_join(&mut self, node: NodeIndex, manager: bool) {
-        let role = if manager { NodeRole::Manager } else { NodeRole::Worker };
-        self.request(Action::JoinNode { node: new_node(node, role) });
+        let role = if manager {
+            NodeRole::Manager
+        } else {
+            NodeRole::Worker
+        };
+        self.request(Action::JoinNode {
+            node: new_node(node, role),
+        });
         if manager {
             self.request_manager(node, node.member_id(0));
         }
@@ -119,13 +158,17 @@ impl World {
         }
         self.pending = None;
         self.next_request_at = self.now + RETRY_INTERVAL;
-        let (Some(leader), Some((id, request))) = (self.leader(), self.requests.front().cloned()) else {
+        let (Some(leader), Some((id, request))) = (self.leader(), self.requests.front().cloned())
+        else {
             return;
         };
         self.pending = Some((self.node(leader).incarnation(), self.now));
         let time = self.time_of(leader);
-        if let Some(manager) =
-            self.node_mut(leader).running.as_mut().and_then(|running| running.manager.as_mut())
+        if let Some(manager) = self
+            .node_mut(leader)
+            .running
+            .as_mut()
+            .and_then(|running| running.manager.as_mut())
         {
             manager.handle_request(time, id, request);
         }
@@ -138,7 +181,11 @@ impl World {
         id: RequestId,
         result: Result<Reply, RequestFailure>,
     ) {
-        if self.requests.front().is_none_or(|(waiting, _)| *waiting != id) {
+        if self
+            .requests
+            .front()
+            .is_none_or(|(waiting, _)| *waiting != id)
+        {
             return; // the result of an earlier attempt
         }
         self.pending = None;
@@ -147,7 +194,9 @@ impl World {
                 self.confirmed(node, id);
                 Ok(reply)
             }
-            Err(RequestFailure::Rejected(rejection)) if rejection.kind != RequestErrorKind::OutOfSequence => {
+            Err(RequestFailure::Rejected(rejection))
+                if rejection.kind != RequestErrorKind::OutOfSequence =>
+            {
                 Err(rejection)
             }
             Err(RequestFailure::Rejected(_) | RequestFailure::Unavailable) => {
@@ -162,7 +211,11 @@ impl World {
 
     fn request_manager_status(&mut self, node: NodeIndex, member: MemberId) {
         let raft_id = member.get();
-        self.request(Action::SetManager { node: node.node_id(), raft_id, addr: node.manager_addr() });
+        self.request(Action::SetManager {
+            node: node.node_id(),
+            raft_id,
+            addr: node.manager_addr(),
+        });
     }
 
     pub(super) fn queue_request(&mut self, request: Request) -> RequestId {

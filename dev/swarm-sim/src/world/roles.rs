@@ -15,10 +15,14 @@ impl World {
     /// Starts all nodes except the late ones. The first one creates a swarm, the others join it.
     pub fn start(&mut self) {
         let first = NodeIndex(0);
-        self.node_mut(first).set_up(vec![first], Some(ManagerDisk::first_manager(first)));
+        self.node_mut(first)
+            .set_up(vec![first], Some(ManagerDisk::first_manager(first)));
         self.power_on(first);
         self.request_cluster(first);
-        let at_start = self.nodes.len().saturating_sub(usize::from(self.config.late_nodes));
+        let at_start = self
+            .nodes
+            .len()
+            .saturating_sub(usize::from(self.config.late_nodes));
         for node in self.nodes().take(at_start).skip(1) {
             self.join(node);
         }
@@ -62,39 +66,56 @@ impl World {
     pub fn promote(&mut self, node: NodeIndex) -> RequestId {
         self.note(format!("a user promotes {node}"));
         self.promoted.insert(node);
-        self.queue_request(Request::SetRole { node, role: NodeRole::Manager })
+        self.queue_request(Request::SetRole {
+            node,
+            role: NodeRole::Manager,
+        })
     }
 
     /// Makes a node a worker.
     pub fn demote(&mut self, node: NodeIndex) -> RequestId {
         self.note(format!("a user demotes {node}"));
-        self.queue_request(Request::SetRole { node, role: NodeRole::Worker })
+        self.queue_request(Request::SetRole {
+            node,
+            role: NodeRole::Worker,
+        })
     }
 
     /// Drains or pauses a node, or makes it active.
     pub fn set_availability(&mut self, node: NodeIndex, availability: Availability) -> RequestId {
-        self.note(format!("a user sets the availability of {node} to {availability}"));
+        self.note(format!(
+            "a user sets the availability of {node} to {availability}"
+        ));
         self.queue_request(Request::SetAvailability { node, availability })
     }
 
     /// Whether a node runs, has completed its join, and has never been a manager or been asked to become one. Only such a node can [`leave`](Self::leave).
     pub fn can_leave(&self, node: NodeIndex) -> bool {
         let is_worker = node.0 >= self.config.managers && !self.promoted.contains(&node);
-        let has_joined = self.node(node).worker().is_some_and(|worker| worker.assignment().is_some());
+        let has_joined = self
+            .node(node)
+            .worker()
+            .is_some_and(|worker| worker.assignment().is_some());
         is_worker && has_joined && !self.node(node).is_suspended()
     }
 
     /// Removes a node that is down from the swarm. It learns this when it starts.
     pub fn remove_node(&mut self, node: NodeIndex) -> RequestId {
         self.note(format!("a user removes {node}"));
-        self.request(Action::RemoveNode { id: node.node_id(), force: false })
+        self.request(Action::RemoveNode {
+            id: node.node_id(),
+            force: false,
+        })
     }
 
     /// The `swarm join` of a node that has never got an assignment has failed. The user repeats it with the present managers.
     pub(super) fn repeat_joins(&mut self) {
         let managers = self.managers();
         for node in self.nodes() {
-            let is_waiting = self.node(node).worker().is_some_and(|worker| worker.assignment().is_none());
+            let is_waiting = self
+                .node(node)
+                .worker()
+                .is_some_and(|worker| worker.assignment().is_none());
             if is_waiting {
                 self.power_off(node);
                 self.node_mut(node).set_managers(managers.clone());
@@ -104,7 +125,11 @@ impl World {
     }
 
     pub(super) fn managers(&self) -> Vec<NodeIndex> {
-        self.nodes.iter().filter(|node| node.has_manager()).map(|node| node.index).collect()
+        self.nodes
+            .iter()
+            .filter(|node| node.has_manager())
+            .map(|node| node.index)
+            .collect()
     }
 
     pub(super) fn forget_swarm(&mut self, node: NodeIndex) {
@@ -115,12 +140,21 @@ impl World {
     /// Gives a node the role that the managers want. Returns whether it has changed.
     pub(super) fn follow_role(&mut self, node: NodeIndex) -> bool {
         let time = self.time_of(node);
-        let Some(running) = self.nodes.get(node.index()).and_then(|node| node.running.as_ref()) else {
+        let Some(running) = self
+            .nodes
+            .get(node.index())
+            .and_then(|node| node.running.as_ref())
+        else {
             return false;
         };
-        let Some(assignment) = running.worker.assignment() else { return false };
+        let Some(assignment) = running.worker.assignment() else {
+            return false;
+        };
         let manager = running.manager.as_ref();
-        match RoleChange::next(assignment, manager.map(|manager| manager.member_state(assignment))) {
+        match RoleChange::next(
+            assignment,
+            manager.map(|manager| manager.member_state(assignment)),
+        ) {
             None => return false,
             Some(RoleChange::Promote) => {
                 let member = self.node_mut(node).next_member();
@@ -132,8 +166,12 @@ impl World {
             }
             Some(RoleChange::TransferLeadership) => {
                 let successor = manager.and_then(Manager::successor);
-                let manager = self.running_mut(node).and_then(|running| running.manager.as_mut());
-                return successor.zip(manager).is_some_and(|(to, manager)| manager.hand_over(time.now, to));
+                let manager = self
+                    .running_mut(node)
+                    .and_then(|running| running.manager.as_mut());
+                return successor
+                    .zip(manager)
+                    .is_some_and(|(to, manager)| manager.hand_over(time.now, to));
             }
             Some(RoleChange::Demote) => {
                 self.note(format!("{node} becomes a worker"));

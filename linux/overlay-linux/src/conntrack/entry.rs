@@ -53,8 +53,13 @@ impl Entry {
     /// ```
     #[must_use]
     pub fn translated_destination(&self) -> Option<SocketAddr> {
-        let translated = self.status & Field::DNAT != 0 || self.reply.source != self.original.destination;
-        let port = if icmp_attributes(self.protocol).is_some() { 0 } else { self.reply.source_port };
+        let translated =
+            self.status & Field::DNAT != 0 || self.reply.source != self.original.destination;
+        let port = if icmp_attributes(self.protocol).is_some() {
+            0
+        } else {
+            self.reply.source_port
+        };
         translated.then(|| SocketAddr::new(self.reply.source, port))
     }
 
@@ -80,7 +85,9 @@ impl Entry {
     /// direction if the rules have changed, so the lookup is by the reply direction.
     pub(super) fn id_attributes(&self) -> Attributes {
         let mut attrs = Attributes::default();
-        attrs.nest(CTA_TUPLE_REPLY, &self.reply.emit(self.protocol)).put_u32(CTA_ID, self.id);
+        attrs
+            .nest(CTA_TUPLE_REPLY, &self.reply.emit(self.protocol))
+            .put_u32(CTA_ID, self.id);
         if self.zone != 0 {
             attrs.put_u16(CTA_ZONE, self.zone);
         }
@@ -124,22 +131,32 @@ impl Tuple {
         let proto = find(attrs, CTA_TUPLE_PROTO)?;
         let protocol = byte(proto, CTA_PROTO_NUM)?;
         let (source_port, destination_port) = match icmp_attributes(protocol) {
-            Some(IcmpAttributes { id, kind, code }) => {
-                (find_u16(proto, id)?, u16::from_be_bytes([byte(proto, kind)?, byte(proto, code)?]))
-            }
+            Some(IcmpAttributes { id, kind, code }) => (
+                find_u16(proto, id)?,
+                u16::from_be_bytes([byte(proto, kind)?, byte(proto, code)?]),
+            ),
             None => (
                 find_u16(proto, CTA_PROTO_SRC_PORT).unwrap_or_default(),
                 find_u16(proto, CTA_PROTO_DST_PORT).unwrap_or_default(),
             ),
         };
-        Some((protocol, Self { source, destination, source_port, destination_port }))
+        Some((
+            protocol,
+            Self {
+                source,
+                destination,
+                source_port,
+                destination_port,
+            },
+        ))
     }
 
     fn emit(&self, protocol: u8) -> Attributes {
         let (mut ip, mut proto, mut tuple) = <(Attributes, Attributes, Attributes)>::default();
-        for (addr, as_v4, as_v6) in
-            [(self.source, CTA_IP_V4_SRC, CTA_IP_V6_SRC), (self.destination, CTA_IP_V4_DST, CTA_IP_V6_DST)]
-        {
+        for (addr, as_v4, as_v6) in [
+            (self.source, CTA_IP_V4_SRC, CTA_IP_V6_SRC),
+            (self.destination, CTA_IP_V4_DST, CTA_IP_V6_DST),
+        ] {
             match addr {
                 IpAddr::V4(addr) => ip.put(as_v4, &addr.octets()),
                 IpAddr::V6(addr) => ip.put(as_v6, &addr.octets()),
@@ -149,7 +166,10 @@ impl Tuple {
         match icmp_attributes(protocol) {
             Some(IcmpAttributes { id, kind, code }) => {
                 let [kind_value, code_value] = self.destination_port.to_be_bytes();
-                proto.put_u16(id, self.source_port).put_u8(kind, kind_value).put_u8(code, code_value);
+                proto
+                    .put_u16(id, self.source_port)
+                    .put_u8(kind, kind_value)
+                    .put_u8(code, code_value);
             }
             None => {
                 proto.put_u16(CTA_PROTO_SRC_PORT, self.source_port);
@@ -170,18 +190,30 @@ struct IcmpAttributes {
 
 fn icmp_attributes(protocol: u8) -> Option<IcmpAttributes> {
     match i32::from(protocol) {
-        libc::IPPROTO_ICMP => Some(IcmpAttributes { id: 4, kind: 5, code: 6 }),
-        libc::IPPROTO_ICMPV6 => Some(IcmpAttributes { id: 7, kind: 8, code: 9 }),
+        libc::IPPROTO_ICMP => Some(IcmpAttributes {
+            id: 4,
+            kind: 5,
+            code: 6,
+        }),
+        libc::IPPROTO_ICMPV6 => Some(IcmpAttributes {
+            id: 7,
+            kind: 8,
+            code: 9,
+        }),
         _ => None,
     }
 }
 
 fn v4(value: &[u8]) -> Option<IpAddr> {
-    <[u8; 4]>::try_from(value).ok().map(|octets| Ipv4Addr::from(octets).into())
+    <[u8; 4]>::try_from(value)
+        .ok()
+        .map(|octets| Ipv4Addr::from(octets).into())
 }
 
 fn v6(value: &[u8]) -> Option<IpAddr> {
-    <[u8; 16]>::try_from(value).ok().map(|octets| Ipv6Addr::from(octets).into())
+    <[u8; 16]>::try_from(value)
+        .ok()
+        .map(|octets| Ipv6Addr::from(octets).into())
 }
 
 fn byte(bytes: &[u8], kind: u16) -> Option<u8> {
@@ -211,10 +243,17 @@ mod tests {
     use super::*;
 
     fn direction(v6: bool) -> impl Strategy<Value = Tuple> {
-        any::<([u8; 16], [u8; 16], u16, u16)>().prop_map(move |(from, to, source_port, destination_port)| {
-            let (source, destination) = (address(v6, from), address(v6, to));
-            Tuple { source, destination, source_port, destination_port }
-        })
+        any::<([u8; 16], [u8; 16], u16, u16)>().prop_map(
+            move |(from, to, source_port, destination_port)| {
+                let (source, destination) = (address(v6, from), address(v6, to));
+                Tuple {
+                    source,
+                    destination,
+                    source_port,
+                    destination_port,
+                }
+            },
+        )
     }
 
     fn address(v6: bool, bytes: [u8; 16]) -> IpAddr {
@@ -227,17 +266,23 @@ mod tests {
     fn entry() -> impl Strategy<Value = Entry> {
         any::<bool>().prop_flat_map(|v6| {
             let protocol = prop_oneof![Just(1), Just(6), Just(17), Just(58), any::<u8>()];
-            (protocol, direction(v6), direction(v6), any::<(u32, u32, u32, u16)>()).prop_map(
-                |(protocol, original, reply, (status, mark, id, zone))| Entry {
-                    protocol,
-                    original,
-                    reply,
-                    status,
-                    mark,
-                    id,
-                    zone,
-                },
+            (
+                protocol,
+                direction(v6),
+                direction(v6),
+                any::<(u32, u32, u32, u16)>(),
             )
+                .prop_map(|(protocol, original, reply, (status, mark, id, zone))| {
+                    Entry {
+                        protocol,
+                        original,
+                        reply,
+                        status,
+                        mark,
+                        id,
+                        zone,
+                    }
+                })
         })
     }
 
@@ -245,7 +290,9 @@ mod tests {
     fn listed(entry: &Entry) -> Vec<u8> {
         let mut attrs = entry.id_attributes();
         attrs.nest(CTA_TUPLE_ORIG, &entry.original.emit(entry.protocol));
-        attrs.put_u32(CTA_STATUS, entry.status).put_u32(CTA_MARK, entry.mark);
+        attrs
+            .put_u32(CTA_STATUS, entry.status)
+            .put_u32(CTA_MARK, entry.mark);
         attrs.finish().unwrap().to_vec()
     }
 

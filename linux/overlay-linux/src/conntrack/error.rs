@@ -12,14 +12,23 @@ use crate::netlink::{RequestError, explanation};
 #[non_exhaustive]
 pub enum ConntrackError {
     /// The kernel has no ctnetlink. Stale entries cannot be deleted; they end by their timeout.
-    #[error("the kernel has no access to connection tracking (module nf_conntrack_netlink): {errno:?}")]
+    #[error(
+        "the kernel has no access to connection tracking (module nf_conntrack_netlink): {errno:?}"
+    )]
     Unsupported { errno: Errno },
     /// The netlink socket failed.
     #[error("{operation}: {source}")]
-    Io { operation: &'static str, source: io::Error },
+    Io {
+        operation: &'static str,
+        source: io::Error,
+    },
     /// The kernel rejected an operation. `EPERM`: `CAP_NET_ADMIN` is missing in the network namespace.
     #[error("{operation}: {errno:?} ({}){}", errno.desc(), explanation(reason))]
-    Rejected { operation: &'static str, errno: Errno, reason: String },
+    Rejected {
+        operation: &'static str,
+        errno: Errno,
+        reason: String,
+    },
     /// The list of entries is incomplete, because entries changed meanwhile.
     #[error("{operation}: the entries changed meanwhile")]
     Interrupted { operation: &'static str },
@@ -32,7 +41,11 @@ impl ConntrackError {
     pub(super) fn new(operation: &'static str, error: impl Into<RequestError>) -> Self {
         match error.into() {
             RequestError::Io(source) => Self::Io { operation, source },
-            RequestError::Rejected { errno, reason } => Self::Rejected { operation, errno, reason },
+            RequestError::Rejected { errno, reason } => Self::Rejected {
+                operation,
+                errno,
+                reason,
+            },
             RequestError::Interrupted => Self::Interrupted { operation },
             RequestError::Malformed => Self::Malformed { operation },
         }
@@ -41,14 +54,20 @@ impl ConntrackError {
     /// An error of opening a socket.
     pub(super) fn open(error: io::Error) -> Self {
         match error.raw_os_error().map(Errno::from_raw) {
-            Some(errno @ (Errno::EPROTONOSUPPORT | Errno::EAFNOSUPPORT)) => Self::Unsupported { errno },
+            Some(errno @ (Errno::EPROTONOSUPPORT | Errno::EAFNOSUPPORT)) => {
+                Self::Unsupported { errno }
+            }
             _ => Self::new("open connection tracking", error),
         }
     }
 
     /// An error of listing all entries. Such a request has no argument that could be invalid.
     pub(super) fn list(operation: &'static str, error: RequestError) -> Self {
-        if let RequestError::Rejected { errno: errno @ (Errno::EINVAL | Errno::EOPNOTSUPP), .. } = error {
+        if let RequestError::Rejected {
+            errno: errno @ (Errno::EINVAL | Errno::EOPNOTSUPP),
+            ..
+        } = error
+        {
             return Self::Unsupported { errno };
         }
         Self::new(operation, error)
@@ -61,11 +80,22 @@ mod tests {
 
     #[test]
     fn a_missing_ctnetlink_is_reported_as_unsupported() {
-        assert!(is_unsupported(&ConntrackError::list("list", rejected(Errno::EINVAL))));
-        assert!(is_unsupported(&ConntrackError::open(Errno::EPROTONOSUPPORT.into())));
-        assert!(!is_unsupported(&ConntrackError::list("list", rejected(Errno::EPERM))));
+        assert!(is_unsupported(&ConntrackError::list(
+            "list",
+            rejected(Errno::EINVAL)
+        )));
+        assert!(is_unsupported(&ConntrackError::open(
+            Errno::EPROTONOSUPPORT.into()
+        )));
+        assert!(!is_unsupported(&ConntrackError::list(
+            "list",
+            rejected(Errno::EPERM)
+        )));
         assert!(!is_unsupported(&ConntrackError::open(Errno::EMFILE.into())));
-        assert!(!is_unsupported(&ConntrackError::new("delete", rejected(Errno::EINVAL))));
+        assert!(!is_unsupported(&ConntrackError::new(
+            "delete",
+            rejected(Errno::EINVAL)
+        )));
     }
 
     fn is_unsupported(error: &ConntrackError) -> bool {
@@ -73,6 +103,9 @@ mod tests {
     }
 
     fn rejected(errno: Errno) -> RequestError {
-        RequestError::Rejected { errno, reason: String::new() }
+        RequestError::Rejected {
+            errno,
+            reason: String::new(),
+        }
     }
 }

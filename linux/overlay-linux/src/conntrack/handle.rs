@@ -50,7 +50,9 @@ impl Conntrack {
     pub fn open() -> Result<Self, ConntrackError> {
         let list = Socket::open(NETLINK_NETFILTER).map_err(ConntrackError::open)?;
         let delete = Socket::open(NETLINK_NETFILTER).map_err(ConntrackError::open)?;
-        Ok(Self { sockets: Mutex::new(Sockets { list, delete }) })
+        Ok(Self {
+            sockets: Mutex::new(Sockets { list, delete }),
+        })
     }
 
     /// Opens another namespace.
@@ -71,7 +73,8 @@ impl Conntrack {
     /// [`ConntrackError::Unsupported`] if the kernel has no ctnetlink; the other errors.
     pub fn entries(&self, ip_version: IpVersion) -> Result<Vec<Entry>, ConntrackError> {
         let mut entries = Vec::new();
-        self.sockets().for_each_entry(family(ip_version), |_, entry| entries.push(entry))?;
+        self.sockets()
+            .for_each_entry(family(ip_version), |_, entry| entries.push(entry))?;
         Ok(entries)
     }
 
@@ -82,9 +85,14 @@ impl Conntrack {
     pub fn count(&self) -> Result<u32, ConntrackError> {
         let operation = "count the tracked connections";
         let (mut count, header) = (None, netfilter_header(ALL_FAMILIES, 0));
-        let replied = self.sockets().delete.request((SUBSYSTEM << 8) | GET_STATS, 0, &[&header], |message| {
-            count = message.netfilter().and_then(|(_, attributes)| find_u32(attributes, STATS_ENTRIES));
-        });
+        let replied =
+            self.sockets()
+                .delete
+                .request((SUBSYSTEM << 8) | GET_STATS, 0, &[&header], |message| {
+                    count = message
+                        .netfilter()
+                        .and_then(|(_, attributes)| find_u32(attributes, STATS_ENTRIES));
+                });
         replied.map_err(|error| ConntrackError::list(operation, error))?;
         count.ok_or(ConntrackError::Malformed { operation })
     }
@@ -106,20 +114,24 @@ impl Conntrack {
     /// # Errors
     /// Those of [`entries`](Self::entries) and [`delete`](Self::delete). An entry that is malformed or cannot be deleted does
     /// not keep the others from being deleted.
-    pub fn delete_matching(&self, mut is_stale: impl FnMut(&Entry) -> bool) -> Result<usize, ConntrackError> {
+    pub fn delete_matching(
+        &self,
+        mut is_stale: impl FnMut(&Entry) -> bool,
+    ) -> Result<usize, ConntrackError> {
         let mut deleted = 0;
         let mut last_error = None;
-        self.sockets().for_each_entry(ALL_FAMILIES, |socket, entry| {
-            // A broken socket stays broken.
-            let broken = matches!(last_error, Some(ConntrackError::Io { .. }));
-            if broken || !is_stale(&entry) {
-                return;
-            }
-            match delete(socket, &entry) {
-                Ok(existed) => deleted += usize::from(existed),
-                Err(error) => last_error = Some(error),
-            }
-        })?;
+        self.sockets()
+            .for_each_entry(ALL_FAMILIES, |socket, entry| {
+                // A broken socket stays broken.
+                let broken = matches!(last_error, Some(ConntrackError::Io { .. }));
+                if broken || !is_stale(&entry) {
+                    return;
+                }
+                match delete(socket, &entry) {
+                    Ok(existed) => deleted += usize::from(existed),
+                    Err(error) => last_error = Some(error),
+                }
+            })?;
         last_error.map_or(Ok(deleted), Err)
     }
 
@@ -149,18 +161,27 @@ impl Sockets {
         mut each: impl FnMut(&mut Socket, Entry),
     ) -> Result<(), ConntrackError> {
         let operation = "list the tracked connections";
-        self.list.discard_replies().map_err(|error| ConntrackError::new(operation, error))?;
+        self.list
+            .discard_replies()
+            .map_err(|error| ConntrackError::new(operation, error))?;
         let mut malformed = false;
-        let listed =
-            self.list.list((SUBSYSTEM << 8) | GET, &[&netfilter_header(family, 0)], |message| match message
+        let listed = self.list.list(
+            (SUBSYSTEM << 8) | GET,
+            &[&netfilter_header(family, 0)],
+            |message| match message
                 .netfilter()
                 .and_then(|(_, attributes)| Entry::parse(attributes))
             {
                 Some(entry) => each(&mut self.delete, entry),
                 None => malformed = true,
-            });
+            },
+        );
         listed.map_err(|error| ConntrackError::list(operation, error))?;
-        if malformed { Err(ConntrackError::Malformed { operation }) } else { Ok(()) }
+        if malformed {
+            Err(ConntrackError::Malformed { operation })
+        } else {
+            Ok(())
+        }
     }
 }
 
@@ -177,7 +198,10 @@ fn delete(socket: &mut Socket, entry: &Entry) -> Result<bool, ConntrackError> {
     };
     match socket.request((SUBSYSTEM << 8) | DELETE, 0, &[&header, id], |_| ()) {
         Ok(()) => Ok(true),
-        Err(RequestError::Rejected { errno: Errno::ENOENT, .. }) => Ok(false),
+        Err(RequestError::Rejected {
+            errno: Errno::ENOENT,
+            ..
+        }) => Ok(false),
         Err(error) => Err(ConntrackError::new(operation, error)),
     }
 }

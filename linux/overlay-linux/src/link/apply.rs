@@ -52,9 +52,15 @@ impl Report {
 /// One step per line, the failed ones first.
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.failed.iter().try_for_each(|(_, error)| writeln!(f, "failed: {error}"))?;
-        self.skipped.iter().try_for_each(|op| writeln!(f, "skipped: {op}"))?;
-        self.done.iter().try_for_each(|op| writeln!(f, "done: {op}"))
+        self.failed
+            .iter()
+            .try_for_each(|(_, error)| writeln!(f, "failed: {error}"))?;
+        self.skipped
+            .iter()
+            .try_for_each(|op| writeln!(f, "skipped: {op}"))?;
+        self.done
+            .iter()
+            .try_for_each(|op| writeln!(f, "done: {op}"))
     }
 }
 
@@ -68,7 +74,10 @@ impl Netlink {
         let observed = self.observe(ownership, desired)?;
         let report = self.apply(&plan(&observed, desired));
         #[cfg(feature = "tracing")]
-        report.done.iter().for_each(|op| tracing::debug!(%op, "links changed"));
+        report
+            .done
+            .iter()
+            .for_each(|op| tracing::debug!(%op, "links changed"));
         Ok(report)
     }
 
@@ -81,7 +90,10 @@ impl Netlink {
         let report = self.apply(&plan_update(from, to)?);
         self.close_others(to);
         #[cfg(feature = "tracing")]
-        report.done.iter().for_each(|op| tracing::debug!(%op, "links changed"));
+        report
+            .done
+            .iter()
+            .for_each(|op| tracing::debug!(%op, "links changed"));
         Some(report)
     }
 
@@ -92,7 +104,9 @@ impl Netlink {
         let mut missing = BTreeSet::new();
         let mut steps = Steps::new(self);
         for op in ops {
-            let required = op.required_link().map(|name| (namespace_key(op), name.clone()));
+            let required = op
+                .required_link()
+                .map(|name| (namespace_key(op), name.clone()));
             if required.is_some_and(|link| missing.contains(&link)) {
                 missing.extend(created_links(op));
                 report.skipped.push(op.clone());
@@ -126,9 +140,14 @@ fn namespace_key(op: &Op) -> Option<u64> {
 
 /// The links that a step creates.
 fn created_links(op: &Op) -> Vec<LinkKey> {
-    let Change::CreateLink { name, link } = &op.change else { return Vec::new() };
+    let Change::CreateLink { name, link } = &op.change else {
+        return Vec::new();
+    };
     let mut created = vec![(namespace_key(op), name.clone())];
-    created.extend(link.in_other_namespace().map(|link| (Some(link.netns.inode()), link.name.clone())));
+    created.extend(
+        link.in_other_namespace()
+            .map(|link| (Some(link.netns.inode()), link.name.clone())),
+    );
     created
 }
 
@@ -146,7 +165,10 @@ struct Request {
 
 impl<'a> Steps<'a> {
     const fn new(netlink: &'a Netlink) -> Self {
-        Self { netlink, indexes: BTreeMap::new() }
+        Self {
+            netlink,
+            indexes: BTreeMap::new(),
+        }
     }
 
     fn apply(&mut self, op: &Op) -> Result<(), LinkError> {
@@ -160,9 +182,13 @@ impl<'a> Steps<'a> {
             Err(LinkError::NoLink { .. }) if op.change.is_deletion() => return Ok(()),
             Err(error) => return Err(error),
         };
-        let Some(Request { message, flags }) = request else { return Ok(()) };
+        let Some(Request { message, flags }) = request else {
+            return Ok(());
+        };
         match self.netlink.request(&message, flags) {
-            Err(RequestError::Rejected { errno, .. }) if is_applied_already(&op.change, errno) => Ok(()),
+            Err(RequestError::Rejected { errno, .. }) if is_applied_already(&op.change, errno) => {
+                Ok(())
+            }
             Err(error) => Err(self.explain(op, error)),
             Ok(_) => Ok(()),
         }
@@ -173,11 +199,26 @@ impl<'a> Steps<'a> {
         const SET: u16 = NLM_F_CREATE | NLM_F_REPLACE;
         const NEW: u16 = NLM_F_CREATE | NLM_F_EXCL;
         let (message, flags) = match &op.change {
-            Change::CreateLink { link: Link { kind: LinkKind::Macvlan(macvlan), .. }, .. } => {
+            Change::CreateLink {
+                link:
+                    Link {
+                        kind: LinkKind::Macvlan(macvlan),
+                        ..
+                    },
+                ..
+            } => {
                 // With a number for its namespace, the macvlan is found again when it is not desired any more. Most
                 // namespaces have a number already, and then this request fails.
-                let _ = self.netlink.request(&Message::NewNsId(encode::new_nsid(&macvlan.link.netns)), 0);
-                (Message::NewLink(encode::new_macvlan(self.index(op, &macvlan.lower)?, macvlan)), NEW)
+                let _ = self
+                    .netlink
+                    .request(&Message::NewNsId(encode::new_nsid(&macvlan.link.netns)), 0);
+                (
+                    Message::NewLink(encode::new_macvlan(
+                        self.index(op, &macvlan.lower)?,
+                        macvlan,
+                    )),
+                    NEW,
+                )
             }
             Change::CreateLink { name, link } => match encode::new_link(name, link) {
                 Some(message) => (Message::NewLink(message), NEW),
@@ -187,16 +228,21 @@ impl<'a> Steps<'a> {
                 self.indexes.remove(name);
                 (Message::DelLink(encode::named_link(name)), 0)
             }
-            Change::DeleteOrphanMacvlan { macvlan } => (Message::DelLink(encode::orphan_macvlan(macvlan)), 0),
-            Change::SetMac { name, mac } => {
-                (set_attribute(name, LinkAttribute::Address(mac.octets().to_vec())), 0)
+            Change::DeleteOrphanMacvlan { macvlan } => {
+                (Message::DelLink(encode::orphan_macvlan(macvlan)), 0)
             }
+            Change::SetMac { name, mac } => (
+                set_attribute(name, LinkAttribute::Address(mac.octets().to_vec())),
+                0,
+            ),
             Change::SetMtu { name, mtu } => (set_attribute(name, LinkAttribute::Mtu(*mtu)), 0),
             Change::SetGsoMaxSize { name, size } => {
                 (set_attribute(name, LinkAttribute::GsoMaxSize(*size)), 0)
             }
             Change::SetMaster { name, master } => {
-                let master = master.as_ref().map_or(Ok(0), |master| self.index(op, master))?;
+                let master = master
+                    .as_ref()
+                    .map_or(Ok(0), |master| self.index(op, master))?;
                 (set_attribute(name, LinkAttribute::Controller(master)), 0)
             }
             Change::SetIsolated { name, isolated } => {
@@ -208,36 +254,64 @@ impl<'a> Steps<'a> {
                 (Message::NewLink(encode::link_with(name, options)), 0)
             }
             Change::SetUp { name, up } => (Message::SetLink(encode::link_up(name, *up)), 0),
-            Change::AddAddress { dev, address } => {
-                (Message::NewAddress(encode::address(self.index(op, dev)?, *address)), SET)
-            }
-            Change::DeleteAddress { dev, address } => {
-                (Message::DelAddress(encode::address(self.index(op, dev)?, *address)), 0)
-            }
-            Change::SetNeighbour { key, mac } => {
-                (Message::NewNeighbour(encode::neighbour(self.index(op, &key.dev)?, key.ip, Some(*mac))), SET)
-            }
-            Change::DeleteNeighbour { key } => {
-                (Message::DelNeighbour(encode::neighbour(self.index(op, &key.dev)?, key.ip, None)), 0)
-            }
+            Change::AddAddress { dev, address } => (
+                Message::NewAddress(encode::address(self.index(op, dev)?, *address)),
+                SET,
+            ),
+            Change::DeleteAddress { dev, address } => (
+                Message::DelAddress(encode::address(self.index(op, dev)?, *address)),
+                0,
+            ),
+            Change::SetNeighbour { key, mac } => (
+                Message::NewNeighbour(encode::neighbour(
+                    self.index(op, &key.dev)?,
+                    key.ip,
+                    Some(*mac),
+                )),
+                SET,
+            ),
+            Change::DeleteNeighbour { key } => (
+                Message::DelNeighbour(encode::neighbour(self.index(op, &key.dev)?, key.ip, None)),
+                0,
+            ),
             Change::SetFdb { entry } => {
-                let flags = if has_one_endpoint(entry.mac) { SET } else { NLM_F_CREATE | NLM_F_APPEND };
-                (Message::NewNeighbour(encode::fdb(self.index(op, &entry.dev)?, entry)), flags)
+                let flags = if has_one_endpoint(entry.mac) {
+                    SET
+                } else {
+                    NLM_F_CREATE | NLM_F_APPEND
+                };
+                (
+                    Message::NewNeighbour(encode::fdb(self.index(op, &entry.dev)?, entry)),
+                    flags,
+                )
             }
-            Change::DeleteFdb { entry } => {
-                (Message::DelNeighbour(encode::fdb(self.index(op, &entry.dev)?, entry)), 0)
-            }
+            Change::DeleteFdb { entry } => (
+                Message::DelNeighbour(encode::fdb(self.index(op, &entry.dev)?, entry)),
+                0,
+            ),
             Change::SetRoute { route } => {
-                let index = route.dev.as_ref().map(|dev| self.index(op, dev)).transpose()?;
+                let index = route
+                    .dev
+                    .as_ref()
+                    .map(|dev| self.index(op, dev))
+                    .transpose()?;
                 (Message::NewRoute(encode::route(index, route)), SET)
             }
             Change::DeleteRoute { route } => {
-                let index = route.dev.as_ref().map(|dev| self.index(op, dev)).transpose()?;
+                let index = route
+                    .dev
+                    .as_ref()
+                    .map(|dev| self.index(op, dev))
+                    .transpose()?;
                 (Message::DelRoute(encode::deleted_route(index, route)), 0)
             }
             Change::AddRule { rule } => {
                 let mut message = encode::rule(rule);
-                message.attributes.push(RuleAttribute::Protocol(RouteProtocol::from(Ownership::PROTOCOL)));
+                message
+                    .attributes
+                    .push(RuleAttribute::Protocol(RouteProtocol::from(
+                        Ownership::PROTOCOL,
+                    )));
                 (Message::NewRule(message), NEW)
             }
             Change::DeleteRule { rule } => (Message::DelRule(encode::rule(rule)), 0),
@@ -255,9 +329,15 @@ impl<'a> Steps<'a> {
             .request(&Message::GetLink(encode::named_link(name)), 0)
             .map_err(|error| LinkError::new(op.to_string(), Some(name), error))?;
         let index = reply.iter().find_map(|message| {
-            if let Message::NewLink(link) = message { Some(link.header.index) } else { None }
+            if let Message::NewLink(link) = message {
+                Some(link.header.index)
+            } else {
+                None
+            }
         });
-        let index = index.ok_or_else(|| LinkError::Malformed { operation: op.to_string() })?;
+        let index = index.ok_or_else(|| LinkError::Malformed {
+            operation: op.to_string(),
+        })?;
         self.indexes.insert(name.clone(), index);
         Ok(index)
     }
@@ -265,14 +345,30 @@ impl<'a> Steps<'a> {
     /// Adds what the kernel does not say: which device has the VNI of a new VXLAN device, and that an MTU is too small for IPv6.
     fn explain(&self, op: &Op, mut error: RequestError) -> LinkError {
         let operation = op.to_string();
-        if let Change::AddAddress { address: IpNet::V6(_), .. } = &op.change
-            && let RequestError::Rejected { errno: Errno::EINVAL, reason } = &mut error
+        if let Change::AddAddress {
+            address: IpNet::V6(_),
+            ..
+        } = &op.change
+            && let RequestError::Rejected {
+                errno: Errno::EINVAL,
+                reason,
+            } = &mut error
             && reason.is_empty()
         {
             *reason = format!("IPv6 requires an MTU of at least {} bytes", mtu::MIN_IPV6);
         }
-        if let Change::CreateLink { name, link: Link { kind: LinkKind::Vxlan(vxlan), .. } } = &op.change
-            && let RequestError::Rejected { errno: Errno::EEXIST, .. } = error
+        if let Change::CreateLink {
+            name,
+            link:
+                Link {
+                    kind: LinkKind::Vxlan(vxlan),
+                    ..
+                },
+        } = &op.change
+            && let RequestError::Rejected {
+                errno: Errno::EEXIST,
+                ..
+            } = error
         {
             let table = self.netlink.link_table().unwrap_or_default();
             let holder = table.links.values().find(|link| {
@@ -282,10 +378,19 @@ impl<'a> Steps<'a> {
             });
             if let Some(holder) = holder {
                 let holder = holder.name.clone();
-                return LinkError::VniTaken { operation, vni: vxlan.vni, port: vxlan.port, holder };
+                return LinkError::VniTaken {
+                    operation,
+                    vni: vxlan.vni,
+                    port: vxlan.port,
+                    holder,
+                };
             }
         }
-        let link = if let Change::CreateLink { .. } = op.change { None } else { op.required_link() };
+        let link = if let Change::CreateLink { .. } = op.change {
+            None
+        } else {
+            op.required_link()
+        };
         LinkError::new(operation, link, error)
     }
 }

@@ -25,10 +25,20 @@ pub(super) fn can_become(observed: &ObservedLink, desired: &Link) -> bool {
                 && (observed.l2miss, observed.l3miss) == (desired.l2miss, desired.l3miss)
                 && observed.checksums
         }
-        (ObservedKind::Veth { other_end: Some(observed) }, LinkKind::Veth(desired)) => {
-            observed.netns == desired.netns && observed.name == desired.name
-        }
-        (ObservedKind::Macvlan { lower, bridge_mode, link }, LinkKind::Macvlan(desired)) => {
+        (
+            ObservedKind::Veth {
+                other_end: Some(observed),
+            },
+            LinkKind::Veth(desired),
+        ) => observed.netns == desired.netns && observed.name == desired.name,
+        (
+            ObservedKind::Macvlan {
+                lower,
+                bridge_mode,
+                link,
+            },
+            LinkKind::Macvlan(desired),
+        ) => {
             *lower == desired.lower
                 && *bridge_mode
                 && link.netns == desired.link.netns
@@ -52,24 +62,38 @@ pub(super) fn without_links(observed: &Observed, deleted: &BTreeSet<LinkName>) -
         return state;
     }
     state.links.retain(|name, link| {
-        let on_deleted = matches!(&link.kind, ObservedKind::Macvlan { lower, .. } if deleted.contains(lower));
+        let on_deleted =
+            matches!(&link.kind, ObservedKind::Macvlan { lower, .. } if deleted.contains(lower));
         !on_deleted && !deleted.contains(name)
     });
     for link in state.links.values_mut() {
-        link.master = link.master.take().filter(|master| !deleted.contains(master));
+        link.master = link
+            .master
+            .take()
+            .filter(|master| !deleted.contains(master));
         link.isolated &= link.master.is_some();
     }
-    state.neighbours.retain(|key, _| !deleted.contains(&key.dev));
+    state
+        .neighbours
+        .retain(|key, _| !deleted.contains(&key.dev));
     state.fdb.retain(|entry| !deleted.contains(&entry.dev));
-    state.routes.retain(|route| route.dev.as_ref().is_none_or(|dev| !deleted.contains(dev)));
-    state.sysctls.retain(|name, _| !name.split(['/', '.']).any(|part| deleted.contains(part)));
+    state
+        .routes
+        .retain(|route| route.dev.as_ref().is_none_or(|dev| !deleted.contains(dev)));
+    state
+        .sysctls
+        .retain(|name, _| !name.split(['/', '.']).any(|part| deleted.contains(part)));
     state
 }
 
 /// The entry as the kernel lists it: without the VNI if it is that of the device.
 pub(super) fn as_listed(desired: &Desired, entry: &FdbEntry) -> FdbEntry {
     let mut listed = entry.clone();
-    if let Some(Link { kind: LinkKind::Vxlan(vxlan), .. }) = desired.links.get(&entry.dev) {
+    if let Some(Link {
+        kind: LinkKind::Vxlan(vxlan),
+        ..
+    }) = desired.links.get(&entry.dev)
+    {
         listed.vni = listed.vni.filter(|vni| *vni != vxlan.vni);
     }
     listed

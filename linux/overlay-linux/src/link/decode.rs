@@ -26,7 +26,13 @@ use super::route::{IpVersion, Mark, Route, Rule, all_addresses};
 /// The value of the first attribute that matches a pattern.
 macro_rules! first {
     ($attributes:expr, $pattern:pat => $value:expr) => {
-        $attributes.iter().find_map(|attribute| if let $pattern = attribute { $value } else { None })
+        $attributes.iter().find_map(|attribute| {
+            if let $pattern = attribute {
+                $value
+            } else {
+                None
+            }
+        })
     };
 }
 
@@ -54,16 +60,25 @@ pub(super) struct RawLink {
 
 pub(super) fn link(message: &LinkMessage) -> Option<RawLink> {
     let attributes = &message.attributes;
-    let name = first!(attributes, LinkAttribute::IfName(name) => LinkName::new(name.as_str()).ok())?;
+    let name =
+        first!(attributes, LinkAttribute::IfName(name) => LinkName::new(name.as_str()).ok())?;
     let info: &[LinkInfo] =
-        first!(attributes, LinkAttribute::LinkInfo(info) => Some(info.as_slice())).unwrap_or_default();
-    let kind_name = first!(info, LinkInfo::Kind(kind) => Some(kind.to_string())).unwrap_or_else(|| {
-        if message.header.link_layer_type == LinkLayerType::Loopback { "loopback" } else { "device" }
+        first!(attributes, LinkAttribute::LinkInfo(info) => Some(info.as_slice()))
+            .unwrap_or_default();
+    let kind_name =
+        first!(info, LinkInfo::Kind(kind) => Some(kind.to_string())).unwrap_or_else(|| {
+            if message.header.link_layer_type == LinkLayerType::Loopback {
+                "loopback"
+            } else {
+                "device"
+            }
             .to_owned()
-    });
+        });
     let data = first!(info, LinkInfo::Data(data) => Some(data));
     let kind = match data {
-        Some(InfoData::Bridge(options)) => ObservedKind::Bridge { plain: is_plain(options) },
+        Some(InfoData::Bridge(options)) => ObservedKind::Bridge {
+            plain: is_plain(options),
+        },
         Some(InfoData::Vxlan(options)) => ObservedKind::Vxlan(vxlan(options)),
         _ if kind_name == "veth" => ObservedKind::Veth { other_end: None },
         _ => ObservedKind::Other(kind_name.clone()),
@@ -75,11 +90,13 @@ pub(super) fn link(message: &LinkMessage) -> Option<RawLink> {
         kind_name,
         mac: first!(attributes, LinkAttribute::Address(mac) => mac_addr(mac)),
         mtu: first!(attributes, LinkAttribute::Mtu(mtu) => Some(*mtu)).unwrap_or_default(),
-        gso_max_size: first!(attributes, LinkAttribute::GsoMaxSize(size) => Some(*size)).unwrap_or_default(),
+        gso_max_size: first!(attributes, LinkAttribute::GsoMaxSize(size) => Some(*size))
+            .unwrap_or_default(),
         up: message.header.flags.contains(LinkFlags::Up),
         master: first!(attributes, LinkAttribute::Controller(index) => Some(*index)),
-        isolated: first!(info, LinkInfo::PortData(InfoPortData::BridgePort(options)) => Some(options))
-            .is_some_and(|options| options.contains(&InfoBridgePort::Isolated(true))),
+        isolated:
+            first!(info, LinkInfo::PortData(InfoPortData::BridgePort(options)) => Some(options))
+                .is_some_and(|options| options.contains(&InfoBridgePort::Isolated(true))),
         other_end: first!(attributes, LinkAttribute::Link(index) => Some(*index)),
         other_nsid: first!(attributes, LinkAttribute::LinkNetNsId(id) => Some(*id)),
         bridge_mode: matches!(data, Some(InfoData::MacVlan(options))
@@ -108,7 +125,8 @@ fn vxlan(options: &[InfoVxlan]) -> ObservedVxlan {
     ObservedVxlan {
         vni: first!(options, InfoVxlan::Id(id) => Vni::new(*id).ok())
             .filter(|_| !options.contains(&InfoVxlan::CollectMetadata(true))),
-        local: local.or_else(|| first!(options, InfoVxlan::Local6(local) => Some(IpAddr::V6(*local)))),
+        local: local
+            .or_else(|| first!(options, InfoVxlan::Local6(local) => Some(IpAddr::V6(*local)))),
         port: first!(options, InfoVxlan::Port(port) => Some(*port)).unwrap_or_default(),
         learning: options.contains(&InfoVxlan::Learning(true)),
         proxy: options.contains(&InfoVxlan::Proxy(true)),
@@ -127,8 +145,12 @@ pub(super) fn nsid(message: &NsidMessage) -> Option<i32> {
 pub(super) fn address(message: &AddressMessage) -> Option<(u32, IpNet)> {
     let attributes = &message.attributes;
     let local = first!(attributes, AddressAttribute::Local(addr) => Some(*addr));
-    let addr = local.or_else(|| first!(attributes, AddressAttribute::Address(addr) => Some(*addr)))?;
-    Some((message.header.index, IpNet::new(addr, message.header.prefix_len).ok()?))
+    let addr =
+        local.or_else(|| first!(attributes, AddressAttribute::Address(addr) => Some(*addr)))?;
+    Some((
+        message.header.index,
+        IpNet::new(addr, message.header.prefix_len).ok()?,
+    ))
 }
 
 /// A permanent neighbour, with the index of its link.
@@ -140,12 +162,19 @@ pub(super) struct RawNeighbour {
 }
 
 pub(super) fn neighbour(message: &NeighbourMessage) -> Option<RawNeighbour> {
-    if message.header.state != NeighbourState::Permanent || message.header.family == AddressFamily::Bridge {
+    if message.header.state != NeighbourState::Permanent
+        || message.header.family == AddressFamily::Bridge
+    {
         return None;
     }
     let ip = first!(message.attributes, NeighbourAttribute::Destination(addr) => ip_addr(addr))?;
-    let mac = first!(message.attributes, NeighbourAttribute::LinkLayerAddress(mac) => mac_addr(mac))?;
-    Some(RawNeighbour { index: message.header.ifindex, ip, mac })
+    let mac =
+        first!(message.attributes, NeighbourAttribute::LinkLayerAddress(mac) => mac_addr(mac))?;
+    Some(RawNeighbour {
+        index: message.header.ifindex,
+        ip,
+        mac,
+    })
 }
 
 /// A forwarding entry of a VXLAN device, with the index of the device.
@@ -180,18 +209,22 @@ pub(super) struct RawRoute {
 pub(super) fn route(message: &RouteMessage) -> Option<RawRoute> {
     let (header, attributes) = (&message.header, &message.attributes);
     let unicast = header.kind == RouteType::Unicast || header.kind == RouteType::Local;
-    if !unicast || header.flags.contains(RouteFlags::Cloned) && header.destination_prefix_length == 0 {
+    if !unicast
+        || header.flags.contains(RouteFlags::Cloned) && header.destination_prefix_length == 0
+    {
         return None;
     }
     let ip_version = ip_version(header.address_family)?;
     let dest = first!(attributes, RouteAttribute::Destination(addr) => route_addr(addr));
     let dest = dest.unwrap_or_else(|| all_addresses(ip_version).addr());
     let metrics: &[RouteMetric] =
-        first!(attributes, RouteAttribute::Metrics(metrics) => Some(metrics.as_slice())).unwrap_or_default();
+        first!(attributes, RouteAttribute::Metrics(metrics) => Some(metrics.as_slice()))
+            .unwrap_or_default();
     Some(RawRoute {
         index: first!(attributes, RouteAttribute::Oif(index) => Some(*index)),
         protocol: header.protocol,
-        metric: first!(attributes, RouteAttribute::Priority(metric) => Some(*metric)).unwrap_or_default(),
+        metric: first!(attributes, RouteAttribute::Priority(metric) => Some(*metric))
+            .unwrap_or_default(),
         route: Route {
             mtu: first!(metrics, RouteMetric::Mtu(mtu) => Some(*mtu)),
             table: first!(attributes, RouteAttribute::Table(table) => Some(*table))
@@ -213,13 +246,17 @@ pub(super) fn rule(message: &RuleMessage) -> Option<Rule> {
     let ip_version = ip_version(header.family)?;
     let mask = first!(attributes, RuleAttribute::FwMask(mask) => Some(*mask));
     let value = first!(attributes, RuleAttribute::FwMark(value) => Some(*value));
-    let from = first!(attributes, RuleAttribute::Source(addr) => IpNet::new(*addr, header.src_len).ok());
+    let from =
+        first!(attributes, RuleAttribute::Source(addr) => IpNet::new(*addr, header.src_len).ok());
     let to = first!(attributes, RuleAttribute::Destination(addr) => IpNet::new(*addr, header.dst_len).ok());
     Some(Rule {
         ip_version,
         pref: first!(attributes, RuleAttribute::Priority(pref) => Some(*pref)).unwrap_or_default(),
         iif: first!(attributes, RuleAttribute::Iifname(name) => LinkName::new(name.as_str()).ok()),
-        mark: mask.map(|mask| Mark { value: value.unwrap_or_default(), mask }),
+        mark: mask.map(|mask| Mark {
+            value: value.unwrap_or_default(),
+            mask,
+        }),
         from,
         to,
         table: first!(attributes, RuleAttribute::Table(table) => Some(*table))
@@ -238,7 +275,10 @@ fn ip_version(family: AddressFamily) -> Option<IpVersion> {
 }
 
 fn mac_addr(bytes: &[u8]) -> Option<MacAddr> {
-    bytes.try_into().ok().map(|octets: [u8; 6]| MacAddr::new(octets))
+    bytes
+        .try_into()
+        .ok()
+        .map(|octets: [u8; 6]| MacAddr::new(octets))
 }
 
 /// Forwarding entries do not tell the IP version of the tunnel endpoint. It follows from the length of the address.
@@ -249,7 +289,8 @@ fn ip_addr(addr: &NeighbourAddress) -> Option<IpAddr> {
         Some(IpAddr::V6(*addr))
     } else if let NeighbourAddress::Other(bytes) = addr {
         let v4 = <[u8; 4]>::try_from(bytes.as_slice()).map(IpAddr::from);
-        v4.or_else(|_| <[u8; 16]>::try_from(bytes.as_slice()).map(IpAddr::from)).ok()
+        v4.or_else(|_| <[u8; 16]>::try_from(bytes.as_slice()).map(IpAddr::from))
+            .ok()
     } else {
         None
     }

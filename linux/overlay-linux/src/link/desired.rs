@@ -78,8 +78,19 @@ pub struct RemoteEndpoint {
 impl Desired {
     /// Adds the neighbour and the forwarding entry with which a VXLAN device reaches an endpoint.
     pub fn add_remote(&mut self, dev: &LinkName, remote: RemoteEndpoint) {
-        self.neighbours.insert(NeighbourKey { dev: dev.clone(), ip: remote.ip }, remote.mac);
-        self.fdb.insert(FdbEntry { dev: dev.clone(), mac: remote.mac, dst: remote.vtep, vni: None });
+        self.neighbours.insert(
+            NeighbourKey {
+                dev: dev.clone(),
+                ip: remote.ip,
+            },
+            remote.mac,
+        );
+        self.fdb.insert(FdbEntry {
+            dev: dev.clone(),
+            mac: remote.mac,
+            dst: remote.vtep,
+            vni: None,
+        });
     }
 }
 

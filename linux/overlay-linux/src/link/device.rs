@@ -174,31 +174,46 @@ impl Link {
     /// Sets the MAC address.
     #[must_use]
     pub fn with_mac(self, mac: MacAddr) -> Self {
-        Self { mac: Some(mac), ..self }
+        Self {
+            mac: Some(mac),
+            ..self
+        }
     }
 
     /// Sets the MTU in bytes.
     #[must_use]
     pub fn with_mtu(self, mtu: impl Into<u32>) -> Self {
-        Self { mtu: Some(mtu.into()), ..self }
+        Self {
+            mtu: Some(mtu.into()),
+            ..self
+        }
     }
 
     /// Sets the maximum length of packets that the device segments, in bytes: at most 65536.
     #[must_use]
     pub fn with_gso_max_size(self, size: u32) -> Self {
-        Self { gso_max_size: Some(size), ..self }
+        Self {
+            gso_max_size: Some(size),
+            ..self
+        }
     }
 
     /// Makes the link a port of a bridge.
     #[must_use]
     pub fn with_master(self, master: LinkName) -> Self {
-        Self { master: Some(master), ..self }
+        Self {
+            master: Some(master),
+            ..self
+        }
     }
 
     /// Exchanges no frames with other isolated ports of the bridge.
     #[must_use]
     pub fn isolated(self) -> Self {
-        Self { isolated: true, ..self }
+        Self {
+            isolated: true,
+            ..self
+        }
     }
 
     /// Adds an address.
@@ -213,25 +228,43 @@ impl Vxlan {
     /// A device for port 4789, without proxy, learning and notifications.
     #[must_use]
     pub const fn new(vni: Vni, local: IpAddr) -> Self {
-        Self { vni, local, port: VXLAN_PORT, proxy: false, learning: false, l2miss: false, l3miss: false }
+        Self {
+            vni,
+            local,
+            port: VXLAN_PORT,
+            proxy: false,
+            learning: false,
+            l2miss: false,
+            l3miss: false,
+        }
     }
 
     /// Answers ARP and ND requests from the neighbour table.
     #[must_use]
     pub const fn with_proxy(self) -> Self {
-        Self { proxy: true, ..self }
+        Self {
+            proxy: true,
+            ..self
+        }
     }
 
     /// Learns forwarding entries from received packets.
     #[must_use]
     pub const fn with_learning(self) -> Self {
-        Self { learning: true, ..self }
+        Self {
+            learning: true,
+            ..self
+        }
     }
 
     /// Sends netlink notifications about missing entries, as Docker's VXLAN devices do.
     #[must_use]
     pub const fn with_miss_notifications(self) -> Self {
-        Self { l2miss: true, l3miss: true, ..self }
+        Self {
+            l2miss: true,
+            l3miss: true,
+            ..self
+        }
     }
 }
 
@@ -253,19 +286,28 @@ impl NetnsLink {
     /// Sets the MAC address.
     #[must_use]
     pub fn with_mac(self, mac: MacAddr) -> Self {
-        Self { mac: Some(mac), ..self }
+        Self {
+            mac: Some(mac),
+            ..self
+        }
     }
 
     /// Sets the MTU in bytes.
     #[must_use]
     pub fn with_mtu(self, mtu: impl Into<u32>) -> Self {
-        Self { mtu: Some(mtu.into()), ..self }
+        Self {
+            mtu: Some(mtu.into()),
+            ..self
+        }
     }
 
     /// Sets the maximum length of packets that the device segments, in bytes: at most 65536.
     #[must_use]
     pub fn with_gso_max_size(self, size: u32) -> Self {
-        Self { gso_max_size: Some(size), ..self }
+        Self {
+            gso_max_size: Some(size),
+            ..self
+        }
     }
 
     /// Adds an address.

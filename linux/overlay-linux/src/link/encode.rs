@@ -5,11 +5,13 @@ use std::os::fd::{AsFd, AsRawFd};
 
 use ipnet::IpNet;
 use netlink_packet_route::AddressFamily;
-use netlink_packet_route::address::{AddressAttribute, AddressFlags, AddressHeaderFlags, AddressMessage};
+use netlink_packet_route::address::{
+    AddressAttribute, AddressFlags, AddressHeaderFlags, AddressMessage,
+};
 use netlink_packet_route::link::{
-    BridgeStpState, InfoBridge, InfoBridgePort, InfoData, InfoKind, InfoMacVlan, InfoPortData, InfoPortKind,
-    InfoVeth, InfoVxlan, LinkAttribute, LinkExtentMask, LinkFlags, LinkInfo, LinkMessage, MacVlanMode,
-    VxlanDf,
+    BridgeStpState, InfoBridge, InfoBridgePort, InfoData, InfoKind, InfoMacVlan, InfoPortData,
+    InfoPortKind, InfoVeth, InfoVxlan, LinkAttribute, LinkExtentMask, LinkFlags, LinkInfo,
+    LinkMessage, MacVlanMode, VxlanDf,
 };
 use netlink_packet_route::neighbour::{
     NeighbourAddress, NeighbourAttribute, NeighbourFlags, NeighbourMessage, NeighbourState,
@@ -31,7 +33,9 @@ use crate::netns::NetNs;
 
 pub(super) fn named_link(name: &LinkName) -> LinkMessage {
     let mut message = LinkMessage::default();
-    message.attributes.push(LinkAttribute::IfName(name.to_string()));
+    message
+        .attributes
+        .push(LinkAttribute::IfName(name.to_string()));
     message
 }
 
@@ -44,7 +48,11 @@ pub(super) fn link_with(name: &LinkName, attribute: LinkAttribute) -> LinkMessag
 pub(super) fn link_up(name: &LinkName, up: bool) -> LinkMessage {
     let mut message = named_link(name);
     message.header.change_mask = LinkFlags::Up;
-    message.header.flags = if up { LinkFlags::Up } else { LinkFlags::empty() };
+    message.header.flags = if up {
+        LinkFlags::Up
+    } else {
+        LinkFlags::empty()
+    };
     message
 }
 
@@ -55,7 +63,10 @@ pub(super) fn new_link(name: &LinkName, link: &Link) -> Option<LinkMessage> {
     let info = match &link.kind {
         LinkKind::Bridge => bridge_options(),
         LinkKind::Vxlan(vxlan) => {
-            vec![LinkInfo::Kind(InfoKind::Vxlan), LinkInfo::Data(InfoData::Vxlan(vxlan_options(vxlan)))]
+            vec![
+                LinkInfo::Kind(InfoKind::Vxlan),
+                LinkInfo::Data(InfoData::Vxlan(vxlan_options(vxlan))),
+            ]
         }
         LinkKind::Veth(peer) => {
             let data = InfoData::Veth(InfoVeth::Peer(netns_link(peer)));
@@ -72,9 +83,10 @@ pub(super) fn new_macvlan(lower: u32, macvlan: &Macvlan) -> LinkMessage {
     let mut message = netns_link(&macvlan.link);
     message.attributes.push(LinkAttribute::Link(lower));
     let data = InfoData::MacVlan(vec![InfoMacVlan::Mode(MacVlanMode::Bridge)]);
-    message
-        .attributes
-        .push(LinkAttribute::LinkInfo(vec![LinkInfo::Kind(InfoKind::MacVlan), LinkInfo::Data(data)]));
+    message.attributes.push(LinkAttribute::LinkInfo(vec![
+        LinkInfo::Kind(InfoKind::MacVlan),
+        LinkInfo::Data(data),
+    ]));
     message
 }
 
@@ -86,7 +98,9 @@ pub(super) fn orphan_macvlan(macvlan: &OrphanMacvlan) -> LinkMessage {
 /// A request for all links, without their statistics.
 pub(super) fn all_links() -> LinkMessage {
     let mut message = LinkMessage::default();
-    message.attributes.push(LinkAttribute::ExtMask(vec![LinkExtentMask::SkipStats]));
+    message
+        .attributes
+        .push(LinkAttribute::ExtMask(vec![LinkExtentMask::SkipStats]));
     message
 }
 
@@ -94,7 +108,11 @@ pub(super) fn all_links() -> LinkMessage {
 pub(super) fn macvlans_in(nsid: i32) -> LinkMessage {
     let mut message = all_links();
     message.attributes.push(LinkAttribute::IfNetnsId(nsid));
-    message.attributes.push(LinkAttribute::LinkInfo(vec![LinkInfo::Kind(InfoKind::MacVlan)]));
+    message
+        .attributes
+        .push(LinkAttribute::LinkInfo(vec![LinkInfo::Kind(
+            InfoKind::MacVlan,
+        )]));
     message
 }
 
@@ -102,14 +120,18 @@ pub(super) fn macvlans_in(nsid: i32) -> LinkMessage {
 pub(super) fn nsid_request(netns: &NetNs) -> NsidMessage {
     let mut message = NsidMessage::default();
     // Descriptors are never negative.
-    message.attributes.extend(u32::try_from(netns.as_fd().as_raw_fd()).map(NsidAttribute::Fd));
+    message
+        .attributes
+        .extend(u32::try_from(netns.as_fd().as_raw_fd()).map(NsidAttribute::Fd));
     message
 }
 
 /// A request to give another namespace a free number.
 pub(super) fn new_nsid(netns: &NetNs) -> NsidMessage {
     let mut message = nsid_request(netns);
-    message.attributes.push(NsidAttribute::Id(NSID_NOT_ASSIGNED));
+    message
+        .attributes
+        .push(NsidAttribute::Id(NSID_NOT_ASSIGNED));
     message
 }
 
@@ -121,12 +143,18 @@ pub(super) fn bridge_options() -> Vec<LinkInfo> {
         InfoBridge::NfCallIp6Tables(false),
         InfoBridge::NfCallArpTables(false),
     ];
-    vec![LinkInfo::Kind(InfoKind::Bridge), LinkInfo::Data(InfoData::Bridge(options))]
+    vec![
+        LinkInfo::Kind(InfoKind::Bridge),
+        LinkInfo::Data(InfoData::Bridge(options)),
+    ]
 }
 
 pub(super) fn port_options(isolated: bool) -> Vec<LinkInfo> {
     let data = InfoPortData::BridgePort(vec![InfoBridgePort::Isolated(isolated)]);
-    vec![LinkInfo::PortKind(InfoPortKind::Bridge), LinkInfo::PortData(data)]
+    vec![
+        LinkInfo::PortKind(InfoPortKind::Bridge),
+        LinkInfo::PortData(data),
+    ]
 }
 
 fn vxlan_options(vxlan: &Vxlan) -> Vec<InfoVxlan> {
@@ -150,7 +178,9 @@ fn vxlan_options(vxlan: &Vxlan) -> Vec<InfoVxlan> {
 fn netns_link(peer: &NetnsLink) -> LinkMessage {
     let mut message = named_link(&peer.name);
     put_settings(&mut message, peer.mac, peer.mtu, peer.gso_max_size);
-    message.attributes.push(LinkAttribute::NetNsFd(peer.netns.as_fd().as_raw_fd()));
+    message
+        .attributes
+        .push(LinkAttribute::NetNsFd(peer.netns.as_fd().as_raw_fd()));
     message
 }
 
@@ -160,9 +190,13 @@ fn put_settings(
     mtu: Option<u32>,
     gso_max_size: Option<u32>,
 ) {
-    message.attributes.extend(mac.map(|mac| LinkAttribute::Address(mac.octets().to_vec())));
+    message
+        .attributes
+        .extend(mac.map(|mac| LinkAttribute::Address(mac.octets().to_vec())));
     message.attributes.extend(mtu.map(LinkAttribute::Mtu));
-    message.attributes.extend(gso_max_size.map(LinkAttribute::GsoMaxSize));
+    message
+        .attributes
+        .extend(gso_max_size.map(LinkAttribute::GsoMaxSize));
 }
 
 pub(super) fn address(index: u32, net: IpNet) -> AddressMessage {
@@ -170,11 +204,15 @@ pub(super) fn address(index: u32, net: IpNet) -> AddressMessage {
     message.header.index = index;
     message.header.family = address_family(IpVersion::of(net.addr()));
     message.header.prefix_len = net.prefix_len();
-    message.attributes.push(AddressAttribute::Address(net.addr()));
+    message
+        .attributes
+        .push(AddressAttribute::Address(net.addr()));
     message.attributes.push(AddressAttribute::Local(net.addr()));
     if net.addr().is_ipv6() {
         message.header.flags = AddressHeaderFlags::Nodad;
-        message.attributes.push(AddressAttribute::Flags(AddressFlags::Nodad));
+        message
+            .attributes
+            .push(AddressAttribute::Flags(AddressFlags::Nodad));
     }
     message
 }
@@ -184,8 +222,12 @@ pub(super) fn neighbour(index: u32, ip: IpAddr, mac: Option<MacAddr>) -> Neighbo
     message.header.family = address_family(IpVersion::of(ip));
     message.header.ifindex = index;
     message.header.state = NeighbourState::Permanent;
-    message.attributes.push(NeighbourAttribute::Destination(NeighbourAddress::from(ip)));
-    message.attributes.extend(mac.map(|mac| NeighbourAttribute::LinkLayerAddress(mac.octets().to_vec())));
+    message
+        .attributes
+        .push(NeighbourAttribute::Destination(NeighbourAddress::from(ip)));
+    message
+        .attributes
+        .extend(mac.map(|mac| NeighbourAttribute::LinkLayerAddress(mac.octets().to_vec())));
     message
 }
 
@@ -195,9 +237,19 @@ pub(super) fn fdb(index: u32, entry: &FdbEntry) -> NeighbourMessage {
     message.header.ifindex = index;
     message.header.state = NeighbourState::Permanent;
     message.header.flags = NeighbourFlags::Own;
-    message.attributes.push(NeighbourAttribute::LinkLayerAddress(entry.mac.octets().to_vec()));
-    message.attributes.push(NeighbourAttribute::Destination(NeighbourAddress::from(entry.dst)));
-    message.attributes.extend(entry.vni.map(|vni| NeighbourAttribute::Vni(vni.get())));
+    message
+        .attributes
+        .push(NeighbourAttribute::LinkLayerAddress(
+            entry.mac.octets().to_vec(),
+        ));
+    message
+        .attributes
+        .push(NeighbourAttribute::Destination(NeighbourAddress::from(
+            entry.dst,
+        )));
+    message
+        .attributes
+        .extend(entry.vni.map(|vni| NeighbourAttribute::Vni(vni.get())));
     message
 }
 
@@ -207,7 +259,8 @@ pub(super) fn route(index: Option<u32>, route: &Route) -> RouteMessage {
     message.header.destination_prefix_length = route.dest.prefix_len();
     message.header.table = header_table(route.table);
     message.header.protocol = RouteProtocol::from(Ownership::PROTOCOL);
-    let is_local = route.via.is_none() && route.dev.as_ref().is_some_and(|dev| dev.as_str() == "lo");
+    let is_local =
+        route.via.is_none() && route.dev.as_ref().is_some_and(|dev| dev.as_str() == "lo");
     (message.header.kind, message.header.scope) = match route.via {
         Some(_) => (RouteType::Unicast, RouteScope::Universe),
         None if is_local => (RouteType::Local, RouteScope::Host),
@@ -223,7 +276,11 @@ pub(super) fn route(index: Option<u32>, route: &Route) -> RouteMessage {
     attributes.extend(route.via.map(|via| RouteAttribute::Gateway(via.into())));
     attributes.extend(index.map(RouteAttribute::Oif));
     attributes.extend(route.src.map(|src| RouteAttribute::PrefSource(src.into())));
-    attributes.extend(route.mtu.map(|mtu| RouteAttribute::Metrics(vec![RouteMetric::Mtu(mtu)])));
+    attributes.extend(
+        route
+            .mtu
+            .map(|mtu| RouteAttribute::Metrics(vec![RouteMetric::Mtu(mtu)])),
+    );
     attributes.push(RouteAttribute::Table(route.table));
     message
 }
@@ -246,7 +303,11 @@ pub(super) fn rule(rule: &Rule) -> RuleMessage {
     let attributes = &mut message.attributes;
     attributes.push(RuleAttribute::Priority(rule.pref));
     attributes.push(RuleAttribute::Table(rule.table));
-    attributes.extend(rule.iif.as_ref().map(|iif| RuleAttribute::Iifname(iif.to_string())));
+    attributes.extend(
+        rule.iif
+            .as_ref()
+            .map(|iif| RuleAttribute::Iifname(iif.to_string())),
+    );
     if let Some(mark) = rule.mark {
         attributes.push(RuleAttribute::FwMark(mark.value));
         attributes.push(RuleAttribute::FwMask(mark.mask));

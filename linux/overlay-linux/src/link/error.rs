@@ -21,13 +21,21 @@ pub enum LinkError {
     },
     /// Another VXLAN device of the namespace has the same VNI and port, and is not ours to delete.
     #[error("{operation}: link {holder:?} has VNI {vni} on port {port} already")]
-    VniTaken { operation: String, vni: Vni, port: u16, holder: LinkName },
+    VniTaken {
+        operation: String,
+        vni: Vni,
+        port: u16,
+        holder: LinkName,
+    },
     /// There is no link of this name.
     #[error("{operation}: no link {name:?}")]
     NoLink { operation: String, name: LinkName },
     /// A socket, a namespace or a file failed.
     #[error("{operation}: {source}")]
-    Io { operation: String, source: io::Error },
+    Io {
+        operation: String,
+        source: io::Error,
+    },
     /// The kernel's reply is malformed.
     #[error("{operation}: malformed reply from the kernel")]
     Malformed { operation: String },
@@ -42,12 +50,25 @@ impl LinkError {
     ) -> Self {
         let operation = operation.into();
         match (error.into(), link) {
-            (RequestError::Rejected { errno: Errno::ENODEV, .. }, Some(name)) => {
-                Self::NoLink { operation, name: name.clone() }
-            }
-            (RequestError::Rejected { errno, reason }, _) => Self::Rejected { operation, errno, reason },
+            (
+                RequestError::Rejected {
+                    errno: Errno::ENODEV,
+                    ..
+                },
+                Some(name),
+            ) => Self::NoLink {
+                operation,
+                name: name.clone(),
+            },
+            (RequestError::Rejected { errno, reason }, _) => Self::Rejected {
+                operation,
+                errno,
+                reason,
+            },
             (RequestError::Io(source), _) => Self::Io { operation, source },
-            (RequestError::Interrupted | RequestError::Malformed, _) => Self::Malformed { operation },
+            (RequestError::Interrupted | RequestError::Malformed, _) => {
+                Self::Malformed { operation }
+            }
         }
     }
 }

@@ -49,7 +49,11 @@ impl Netlink {
     /// Those of opening a socket and `/proc/thread-self/ns/net`.
     pub fn open() -> io::Result<Self> {
         let socket = Mutex::new(Socket::open(NETLINK_ROUTE)?);
-        Ok(Self { netns: NetNs::current()?, socket, others: Mutex::default() })
+        Ok(Self {
+            netns: NetNs::current()?,
+            socket,
+            others: Mutex::default(),
+        })
     }
 
     /// Opens another namespace.
@@ -73,9 +77,12 @@ impl Netlink {
     ///
     /// [`LinkError::NoLink`] if there is no link of that name; [`LinkError::Rejected`].
     pub fn set_up(&self, name: &LinkName) -> Result<(), LinkError> {
-        self.request(&RouteNetlinkMessage::SetLink(encode::link_up(name, true)), 0)
-            .map_err(|error| LinkError::new(format!("link {name:?}: set up"), Some(name), error))
-            .map(drop)
+        self.request(
+            &RouteNetlinkMessage::SetLink(encode::link_up(name, true)),
+            0,
+        )
+        .map_err(|error| LinkError::new(format!("link {name:?}: set up"), Some(name), error))
+        .map(drop)
     }
 
     /// Deletes a link. `false`: there is no link of that name.
@@ -86,8 +93,15 @@ impl Netlink {
     pub fn delete_link(&self, name: &LinkName) -> Result<bool, LinkError> {
         match self.request(&RouteNetlinkMessage::DelLink(encode::named_link(name)), 0) {
             Ok(_) => Ok(true),
-            Err(RequestError::Rejected { errno: Errno::ENODEV, .. }) => Ok(false),
-            Err(error) => Err(LinkError::new(format!("link {name:?}: delete"), Some(name), error)),
+            Err(RequestError::Rejected {
+                errno: Errno::ENODEV,
+                ..
+            }) => Ok(false),
+            Err(error) => Err(LinkError::new(
+                format!("link {name:?}: delete"),
+                Some(name),
+                error,
+            )),
         }
     }
 
@@ -101,23 +115,35 @@ impl Netlink {
         change.attributes = vec![LinkAttribute::GsoMaxSize(max_frame_len), limit.clone()];
         // Older kernels ignore the limit of IPv4 without an error.
         let _ = self.request(&RouteNetlinkMessage::SetLink(change), 0);
-        let reply = self.request(&RouteNetlinkMessage::GetLink(query), 0).unwrap_or_default();
+        let reply = self
+            .request(&RouteNetlinkMessage::GetLink(query), 0)
+            .unwrap_or_default();
         matches!(reply.first(), Some(RouteNetlinkMessage::NewLink(link)) if link.attributes.contains(&limit))
     }
 
     /// Another namespace. Its socket stays open until [`close_others`](Self::close_others).
     pub(super) fn other(&self, netns: &NetNs) -> io::Result<Arc<Self>> {
-        Ok(match self.others.lock().unwrap_or_else(PoisonError::into_inner).entry(netns.inode()) {
-            Entry::Occupied(entry) => Arc::clone(entry.get()),
-            Entry::Vacant(entry) => Arc::clone(entry.insert(Arc::new(Self::open_in(netns)?))),
-        })
+        Ok(
+            match self
+                .others
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+                .entry(netns.inode())
+            {
+                Entry::Occupied(entry) => Arc::clone(entry.get()),
+                Entry::Vacant(entry) => Arc::clone(entry.insert(Arc::new(Self::open_in(netns)?))),
+            },
+        )
     }
 
     /// Closes the sockets in other namespaces that are not in use any more. A namespace exists as long as a socket in it.
     pub(super) fn close_others(&self, desired: &Desired) {
         let elsewhere = desired.links.values().filter_map(Link::in_other_namespace);
         let in_use: BTreeSet<u64> = elsewhere.map(|link| link.netns.inode()).collect();
-        self.others.lock().unwrap_or_else(PoisonError::into_inner).retain(|inode, _| in_use.contains(inode));
+        self.others
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .retain(|inode, _| in_use.contains(inode));
     }
 
     /// Sends a request. Returns the messages of the reply.
@@ -143,8 +169,9 @@ impl Netlink {
         let mut socket = self.socket.lock().unwrap_or_else(PoisonError::into_inner);
         for _ in 0..MAX_LIST_ATTEMPTS {
             list.clear();
-            let listed =
-                socket.list(message.message_type(), &[&body(message)], |entry| list.extend(parse(entry)));
+            let listed = socket.list(message.message_type(), &[&body(message)], |entry| {
+                list.extend(parse(entry))
+            });
             match listed {
                 Err(RequestError::Interrupted) => {}
                 listed => return listed.map(|()| list),

@@ -45,7 +45,10 @@ impl LinkTable {
     }
 
     pub(super) fn route(&self, raw: RawRoute) -> Route {
-        Route { dev: raw.index.and_then(|index| self.name(index)).cloned(), ..raw.route }
+        Route {
+            dev: raw.index.and_then(|index| self.name(index)).cloned(),
+            ..raw.route
+        }
     }
 
     /// The routes for which `is_owned` returns true, without those that the kernel has added.
@@ -115,9 +118,16 @@ impl Netlink {
 
     /// The permanent neighbours.
     pub(super) fn neighbours(&self) -> Result<Vec<RawNeighbour>, LinkError> {
-        let list = self.list_of("neighbours", &Message::GetNeighbour(NeighbourMessage::default()))?;
+        let list = self.list_of(
+            "neighbours",
+            &Message::GetNeighbour(NeighbourMessage::default()),
+        )?;
         let neighbours = list.into_iter().filter_map(|message| {
-            if let Message::NewNeighbour(message) = message { decode::neighbour(&message) } else { None }
+            if let Message::NewNeighbour(message) = message {
+                decode::neighbour(&message)
+            } else {
+                None
+            }
         });
         Ok(neighbours.collect())
     }
@@ -128,17 +138,26 @@ impl Netlink {
         request.header.family = AddressFamily::Bridge;
         let list = self.list_of("forwarding entries", &Message::GetNeighbour(request))?;
         let entries = list.into_iter().filter_map(|message| {
-            if let Message::NewNeighbour(message) = message { decode::fdb(&message) } else { None }
+            if let Message::NewNeighbour(message) = message {
+                decode::fdb(&message)
+            } else {
+                None
+            }
         });
         Ok(entries.collect())
     }
 
     /// A list; empty if the kernel was built without this protocol family.
-    pub(super) fn list_of(&self, objects: &str, request: &Message) -> Result<Vec<Message>, LinkError> {
+    pub(super) fn list_of(
+        &self,
+        objects: &str,
+        request: &Message,
+    ) -> Result<Vec<Message>, LinkError> {
         match self.list(request) {
-            Err(RequestError::Rejected { errno: Errno::EOPNOTSUPP | Errno::EAFNOSUPPORT, .. }) => {
-                Ok(Vec::new())
-            }
+            Err(RequestError::Rejected {
+                errno: Errno::EOPNOTSUPP | Errno::EAFNOSUPPORT,
+                ..
+            }) => Ok(Vec::new()),
             list => list.map_err(|error| LinkError::new(format!("list {objects}"), None, error)),
         }
     }

@@ -35,7 +35,9 @@ pub use device::{Link, LinkKind, Macvlan, NetnsLink, Vxlan};
 pub use error::LinkError;
 pub use handle::Netlink;
 pub use name::{LinkName, LinkNameError};
-pub use observed::{Observed, ObservedKind, ObservedLink, ObservedNetnsLink, ObservedVxlan, OrphanMacvlan};
+pub use observed::{
+    Observed, ObservedKind, ObservedLink, ObservedNetnsLink, ObservedVxlan, OrphanMacvlan,
+};
 pub use op::{Change, Op};
 pub use ownership::Ownership;
 pub use plan::plan;

@@ -28,7 +28,8 @@ impl LinkName {
     pub fn new(name: impl Into<String>) -> Result<Self, LinkNameError> {
         let name = name.into();
         let forbidden = name.contains(|c: char| matches!(c, '/' | ':' | '\0') || c.is_whitespace());
-        if name.is_empty() || name.len() > Self::MAX_LEN || name == "." || name == ".." || forbidden {
+        if name.is_empty() || name.len() > Self::MAX_LEN || name == "." || name == ".." || forbidden
+        {
             return Err(LinkNameError { name });
         }
         Ok(Self(name))

@@ -48,30 +48,49 @@ impl Netlink {
         observed.orphan_macvlans =
             self.orphan_macvlans(&table, |name| is_managed(name, ownership, desired), desired)?;
         for neighbour in self.neighbours()? {
-            let Some(dev) = table.name(neighbour.index).cloned() else { continue };
+            let Some(dev) = table.name(neighbour.index).cloned() else {
+                continue;
+            };
             let owned = ownership.owns_link(dev.as_str());
-            let key = NeighbourKey { dev, ip: neighbour.ip };
+            let key = NeighbourKey {
+                dev,
+                ip: neighbour.ip,
+            };
             if owned || desired.neighbours.contains_key(&key) {
                 observed.neighbours.insert(key, neighbour.mac);
             }
         }
         for entry in self.forwarding_entries()? {
-            let Some(dev) = table.name(entry.index) else { continue };
+            let Some(dev) = table.name(entry.index) else {
+                continue;
+            };
             let link = observed.links.get(dev);
             if link.is_some_and(|link| matches!(link.kind, ObservedKind::Vxlan(_))) {
-                let entry = FdbEntry { dev: dev.clone(), mac: entry.mac, dst: entry.dst, vni: entry.vni };
+                let entry = FdbEntry {
+                    dev: dev.clone(),
+                    mac: entry.mac,
+                    dst: entry.dst,
+                    vni: entry.vni,
+                };
                 observed.fdb.insert(entry);
             }
         }
-        let desired_dests: BTreeSet<_> =
-            desired.routes.iter().map(|route| (route.table, route.dest.trunc())).collect();
+        let desired_dests: BTreeSet<_> = desired
+            .routes
+            .iter()
+            .map(|route| (route.table, route.dest.trunc()))
+            .collect();
         observed.routes = table.owned_routes(self.raw_routes()?, |raw, dev| {
             let our_protocol = raw.protocol == RouteProtocol::from(Ownership::PROTOCOL);
             let is_desired = desired_dests.contains(&(raw.route.table, raw.route.dest));
             let over_owned = dev.is_some_and(|dev: &LinkName| ownership.owns_link(dev.as_str()));
             ownership.owns_table(raw.route.table) || our_protocol && (is_desired || over_owned)
         });
-        observed.rules = self.rules()?.into_iter().filter(|rule| ownership.owns_rule(rule.pref)).collect();
+        observed.rules = self
+            .rules()?
+            .into_iter()
+            .filter(|rule| ownership.owns_rule(rule.pref))
+            .collect();
         observed.rules.sort();
         observed.sysctls = sysctl::read(self.netns(), desired.sysctls.keys())
             .map_err(|error| LinkError::new("read /proc/sys", None, error))?;
@@ -82,5 +101,8 @@ impl Netlink {
 /// Whether a link is ours, or will be created by us.
 fn is_managed(name: &LinkName, ownership: &Ownership, desired: &Desired) -> bool {
     ownership.owns_link(name.as_str())
-        || desired.links.get(name).is_some_and(|link| link.kind != LinkKind::Existing)
+        || desired
+            .links
+            .get(name)
+            .is_some_and(|link| link.kind != LinkKind::Existing)
 }

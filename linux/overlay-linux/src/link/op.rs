@@ -38,7 +38,10 @@ pub enum Change {
     /// Sets the maximum length of packets that the device segments, in bytes.
     SetGsoMaxSize { name: LinkName, size: u32 },
     /// Makes the link a port of a bridge; `None`: removes it from its bridge.
-    SetMaster { name: LinkName, master: Option<LinkName> },
+    SetMaster {
+        name: LinkName,
+        master: Option<LinkName>,
+    },
     /// Sets whether a bridge port is isolated from other isolated ports.
     SetIsolated { name: LinkName, isolated: bool },
     /// Switches spanning tree, multicast snooping and the bridge's netfilter options off.
@@ -73,17 +76,27 @@ impl Op {
     /// A change of the namespace of the [`Netlink`](super::Netlink) that applies it.
     #[must_use]
     pub const fn new(change: Change) -> Self {
-        Self { netns: None, change }
+        Self {
+            netns: None,
+            change,
+        }
     }
 
     /// The link that must exist for this step; `None`: there is none, or the step deletes it.
     #[must_use]
     pub fn required_link(&self) -> Option<&LinkName> {
         match &self.change {
-            Change::CreateLink { link: Link { kind: LinkKind::Macvlan(macvlan), .. }, .. } => {
-                Some(&macvlan.lower)
+            Change::CreateLink {
+                link:
+                    Link {
+                        kind: LinkKind::Macvlan(macvlan),
+                        ..
+                    },
+                ..
+            } => Some(&macvlan.lower),
+            Change::CreateLink { .. } | Change::DeleteLink { .. } | Change::SetSysctl { .. } => {
+                None
             }
-            Change::CreateLink { .. } | Change::DeleteLink { .. } | Change::SetSysctl { .. } => None,
             Change::DeleteOrphanMacvlan { .. } => None,
             Change::AddRule { .. } | Change::DeleteRule { .. } => None,
             Change::SetMac { name, .. }
@@ -130,26 +143,47 @@ impl fmt::Display for Change {
         match self {
             Self::CreateLink { name, .. } => write!(f, "link {name:?}: create"),
             Self::DeleteLink { name } => write!(f, "link {name:?}: delete"),
-            Self::DeleteOrphanMacvlan { macvlan: OrphanMacvlan { nsid, name, lower } } => {
+            Self::DeleteOrphanMacvlan {
+                macvlan: OrphanMacvlan { nsid, name, lower },
+            } => {
                 write!(f, "link {name:?} on {lower:?}, in namespace {nsid}: delete")
             }
             Self::SetMac { name, mac } => write!(f, "link {name:?}: set MAC address {mac}"),
             Self::SetMtu { name, mtu } => write!(f, "link {name:?}: set MTU {mtu}"),
-            Self::SetGsoMaxSize { name, size } => write!(f, "link {name:?}: set gso_max_size {size}"),
-            Self::SetMaster { name, master: Some(master) } => {
+            Self::SetGsoMaxSize { name, size } => {
+                write!(f, "link {name:?}: set gso_max_size {size}")
+            }
+            Self::SetMaster {
+                name,
+                master: Some(master),
+            } => {
                 write!(f, "link {name:?}: add to bridge {master:?}")
             }
-            Self::SetMaster { name, master: None } => write!(f, "link {name:?}: remove from its bridge"),
-            Self::SetIsolated { name, isolated: true } => write!(f, "link {name:?}: set isolated"),
-            Self::SetIsolated { name, isolated: false } => write!(f, "link {name:?}: set not isolated"),
+            Self::SetMaster { name, master: None } => {
+                write!(f, "link {name:?}: remove from its bridge")
+            }
+            Self::SetIsolated {
+                name,
+                isolated: true,
+            } => write!(f, "link {name:?}: set isolated"),
+            Self::SetIsolated {
+                name,
+                isolated: false,
+            } => write!(f, "link {name:?}: set not isolated"),
             Self::SetBridgeOptions { name } => write!(f, "link {name:?}: set bridge options"),
-            Self::SetUp { name, up } => write!(f, "link {name:?}: set {}", if *up { "up" } else { "down" }),
+            Self::SetUp { name, up } => {
+                write!(f, "link {name:?}: set {}", if *up { "up" } else { "down" })
+            }
             Self::AddAddress { dev, address } => write!(f, "address {address} on {dev:?}: add"),
-            Self::DeleteAddress { dev, address } => write!(f, "address {address} on {dev:?}: delete"),
+            Self::DeleteAddress { dev, address } => {
+                write!(f, "address {address} on {dev:?}: delete")
+            }
             Self::SetNeighbour { key, mac } => {
                 write!(f, "neighbour {} at {mac} on {:?}: set", key.ip, key.dev)
             }
-            Self::DeleteNeighbour { key } => write!(f, "neighbour {} on {:?}: delete", key.ip, key.dev),
+            Self::DeleteNeighbour { key } => {
+                write!(f, "neighbour {} on {:?}: delete", key.ip, key.dev)
+            }
             Self::SetFdb { entry } => write!(f, "{entry}: set"),
             Self::DeleteFdb { entry } => write!(f, "{entry}: delete"),
             Self::SetRoute { route } => write!(f, "{route}: set"),

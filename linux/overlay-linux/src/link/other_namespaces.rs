@@ -37,7 +37,10 @@ struct OtherNamespace {
 
 impl<'n> OtherNamespaces<'n> {
     pub(super) const fn new(netlink: &'n Netlink) -> Self {
-        Self { netlink, namespaces: BTreeMap::new() }
+        Self {
+            netlink,
+            namespaces: BTreeMap::new(),
+        }
     }
 
     /// The other end of a veth pair, if its namespace and name are the desired ones.
@@ -47,7 +50,9 @@ impl<'n> OtherNamespaces<'n> {
         desired: &NetnsLink,
     ) -> Result<Option<ObservedNetnsLink>, LinkError> {
         let namespace = self.namespace(&desired.netns)?;
-        let raw = veth.other_end.and_then(|index| namespace.table.links.get(&index));
+        let raw = veth
+            .other_end
+            .and_then(|index| namespace.table.links.get(&index));
         let raw = raw.filter(|raw| raw.name == desired.name && raw.other_end == Some(veth.index));
         Ok(raw.map(|raw| namespace.observed(raw, &desired.netns)))
     }
@@ -59,15 +64,23 @@ impl<'n> OtherNamespaces<'n> {
         desired: &NetnsLink,
     ) -> Result<Option<ObservedLink>, LinkError> {
         let namespace = self.namespace(&desired.netns)?;
-        let raw = namespace.table.links.values().find(|raw| raw.name == desired.name && is_macvlan(raw));
-        let raw = raw.filter(|raw| raw.other_nsid.is_some() && raw.other_nsid == namespace.our_nsid);
+        let raw = namespace
+            .table
+            .links
+            .values()
+            .find(|raw| raw.name == desired.name && is_macvlan(raw));
+        let raw =
+            raw.filter(|raw| raw.other_nsid.is_some() && raw.other_nsid == namespace.our_nsid);
         Ok(raw.and_then(|raw| {
             let kind = ObservedKind::Macvlan {
                 lower: raw.other_end.and_then(|index| links.name(index))?.clone(),
                 bridge_mode: raw.bridge_mode,
                 link: namespace.observed(raw, &desired.netns),
             };
-            Some(ObservedLink { kind, ..namespace.table.observed(raw) })
+            Some(ObservedLink {
+                kind,
+                ..namespace.table.observed(raw)
+            })
         }))
     }
 
@@ -81,20 +94,35 @@ impl<'n> OtherNamespaces<'n> {
 
 impl OtherNamespace {
     fn read(netns: &NetNs, ours: &Netlink) -> Result<Self, LinkError> {
-        let netlink =
-            ours.other(netns).map_err(|error| LinkError::new(format!("open {netns:?}"), None, error))?;
+        let netlink = ours
+            .other(netns)
+            .map_err(|error| LinkError::new(format!("open {netns:?}"), None, error))?;
         let table = netlink.link_table()?;
         let protocol = RouteProtocol::from(Ownership::PROTOCOL);
         // Routes in other tables are not those of a `NetnsLink`.
         let routes = table.owned_routes(netlink.raw_routes()?, |raw, _| {
             raw.protocol == protocol && raw.route.table == Route::MAIN
         });
-        Ok(Self { table, routes, our_nsid: netlink.nsid(ours.netns())? })
+        Ok(Self {
+            table,
+            routes,
+            our_nsid: netlink.nsid(ours.netns())?,
+        })
     }
 
     fn observed(&self, raw: &RawLink, netns: &Arc<NetNs>) -> ObservedNetnsLink {
-        let ObservedLink { mac, mtu, gso_max_size, addresses, up, .. } = self.table.observed(raw);
-        let routes = self.routes.iter().filter(|route| route.dev.as_ref() == Some(&raw.name));
+        let ObservedLink {
+            mac,
+            mtu,
+            gso_max_size,
+            addresses,
+            up,
+            ..
+        } = self.table.observed(raw);
+        let routes = self
+            .routes
+            .iter()
+            .filter(|route| route.dev.as_ref() == Some(&raw.name));
         ObservedNetnsLink {
             netns: netns.clone(),
             name: raw.name.clone(),
@@ -131,17 +159,36 @@ impl Netlink {
         }
         let mut orphans = BTreeSet::new();
         for nsid in self.nsids()? {
-            let list = self.list(&Message::GetLink(encode::macvlans_in(nsid))).unwrap_or_default();
+            let list = self
+                .list(&Message::GetLink(encode::macvlans_in(nsid)))
+                .unwrap_or_default();
             // Listing macvlans can give this namespace a number for itself.
-            let our_nsid = if list.is_empty() { None } else { self.nsid(self.netns())? };
+            let our_nsid = if list.is_empty() {
+                None
+            } else {
+                self.nsid(self.netns())?
+            };
             for message in list {
-                let Message::NewLink(message) = message else { continue };
-                let Some(raw) = decode::link(&message).filter(is_macvlan) else { continue };
+                let Message::NewLink(message) = message else {
+                    continue;
+                };
+                let Some(raw) = decode::link(&message).filter(is_macvlan) else {
+                    continue;
+                };
                 let here = our_nsid.is_some() && raw.other_nsid == our_nsid;
-                let lower = raw.other_end.filter(|_| here).and_then(|index| links.name(index));
-                let Some(lower) = lower.filter(|lower| is_lower(lower)) else { continue };
+                let lower = raw
+                    .other_end
+                    .filter(|_| here)
+                    .and_then(|index| links.name(index));
+                let Some(lower) = lower.filter(|lower| is_lower(lower)) else {
+                    continue;
+                };
                 if !desired_links.contains(&(nsid, &raw.name)) {
-                    orphans.insert(OrphanMacvlan { nsid, name: raw.name, lower: lower.clone() });
+                    orphans.insert(OrphanMacvlan {
+                        nsid,
+                        name: raw.name,
+                        lower: lower.clone(),
+                    });
                 }
             }
         }
@@ -151,7 +198,8 @@ impl Netlink {
     /// The number that this namespace has for another one, or for itself.
     fn nsid(&self, netns: &NetNs) -> Result<Option<i32>, LinkError> {
         let reply = self.request(&Message::GetNsId(encode::nsid_request(netns)), 0);
-        let reply = reply.map_err(|error| LinkError::new("read the number of a namespace", None, error))?;
+        let reply =
+            reply.map_err(|error| LinkError::new("read the number of a namespace", None, error))?;
         Ok(reply.iter().find_map(nsid))
     }
 
@@ -163,7 +211,11 @@ impl Netlink {
 }
 
 fn nsid(message: &Message) -> Option<i32> {
-    if let Message::NewNsId(message) = message { decode::nsid(message) } else { None }
+    if let Message::NewNsId(message) = message {
+        decode::nsid(message)
+    } else {
+        None
+    }
 }
 
 fn is_macvlan(link: &RawLink) -> bool {
@@ -181,9 +233,19 @@ mod tests {
         let name = |name| LinkName::new(name).unwrap();
         let mut desired = Desired::default();
         let inside = NetnsLink::new(Arc::new(NetNs::that_cannot_be_entered()), name("eth0"));
-        desired.links.insert(name("ve1"), Link::macvlan(name("ov1"), inside));
+        desired
+            .links
+            .insert(name("ve1"), Link::macvlan(name("ov1"), inside));
         let netlink = Netlink::open().unwrap();
-        assert!(netlink.observe(&Ownership::links(["ve", "ov"]), &Desired::default()).is_ok());
-        assert!(netlink.observe(&Ownership::links(["ve", "ov"]), &desired).is_err());
+        assert!(
+            netlink
+                .observe(&Ownership::links(["ve", "ov"]), &Desired::default())
+                .is_ok()
+        );
+        assert!(
+            netlink
+                .observe(&Ownership::links(["ve", "ov"]), &desired)
+                .is_err()
+        );
     }
 }

@@ -33,13 +33,20 @@ impl Ownership {
     /// the beginning of a name. Do not use `ve`: links of other programs are named `veth0`.
     #[must_use]
     pub fn links<P: Into<String>>(patterns: impl IntoIterator<Item = P>) -> Self {
-        Self { link_patterns: patterns.into_iter().map(Into::into).collect(), tables: None, rules: None }
+        Self {
+            link_patterns: patterns.into_iter().map(Into::into).collect(),
+            tables: None,
+            rules: None,
+        }
     }
 
     /// All routes in these tables.
     #[must_use]
     pub fn with_tables(self, tables: RangeInclusive<u32>) -> Self {
-        Self { tables: Some(tables), ..self }
+        Self {
+            tables: Some(tables),
+            ..self
+        }
     }
 
     /// All policy rules with these preferences.
@@ -48,25 +55,34 @@ impl Ownership {
     /// selects the local table.
     #[must_use]
     pub fn with_rules(self, prefs: RangeInclusive<u32>) -> Self {
-        Self { rules: Some(prefs), ..self }
+        Self {
+            rules: Some(prefs),
+            ..self
+        }
     }
 
     /// Whether a link of this name is owned.
     #[must_use]
     pub fn owns_link(&self, name: &str) -> bool {
-        self.link_patterns.iter().any(|pattern| matches(pattern, name))
+        self.link_patterns
+            .iter()
+            .any(|pattern| matches(pattern, name))
     }
 
     /// Whether all routes of this table are owned.
     #[must_use]
     pub fn owns_table(&self, table: u32) -> bool {
-        self.tables.as_ref().is_some_and(|tables| tables.contains(&table))
+        self.tables
+            .as_ref()
+            .is_some_and(|tables| tables.contains(&table))
     }
 
     /// Whether policy rules with this preference are owned.
     #[must_use]
     pub fn owns_rule(&self, pref: u32) -> bool {
-        self.rules.as_ref().is_some_and(|prefs| prefs.contains(&pref))
+        self.rules
+            .as_ref()
+            .is_some_and(|prefs| prefs.contains(&pref))
     }
 }
 

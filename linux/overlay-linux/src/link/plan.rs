@@ -5,7 +5,8 @@ use ipnet::IpNet;
 use overlay_core::MacAddr;
 
 use super::compare::{
-    as_listed, can_become, has_one_endpoint, is_link_local, is_only_local_rule, is_same_route, without_links,
+    as_listed, can_become, has_one_endpoint, is_link_local, is_only_local_rule, is_same_route,
+    without_links,
 };
 use super::desired::{Desired, FdbEntry};
 use super::device::{Link, LinkKind, Macvlan, NetnsLink};
@@ -30,8 +31,16 @@ pub fn plan(observed: &Observed, desired: &Desired) -> Vec<Op> {
     for (name, link) in &desired.links {
         plan.link(observed.links.get(name), name, link);
     }
-    for name in observed.links.keys().filter(|name| !desired.links.contains_key(*name)) {
-        plan.push(Stage::DeleteLink, None, Change::DeleteLink { name: name.clone() });
+    for name in observed
+        .links
+        .keys()
+        .filter(|name| !desired.links.contains_key(*name))
+    {
+        plan.push(
+            Stage::DeleteLink,
+            None,
+            Change::DeleteLink { name: name.clone() },
+        );
     }
     plan.finish(&observed, desired)
 }
@@ -46,20 +55,37 @@ pub(super) fn plan_update(from: &Desired, to: &Desired) -> Option<Vec<Op>> {
             Some(_) => return None,
         }
     }
-    for (name, link) in from.links.iter().filter(|(name, _)| !to.links.contains_key(*name)) {
+    for (name, link) in from
+        .links
+        .iter()
+        .filter(|(name, _)| !to.links.contains_key(*name))
+    {
         let (stage, netns, name) = match &link.kind {
             LinkKind::Existing => return None,
             LinkKind::Macvlan(Macvlan { link, .. }) => {
                 (Stage::DeleteConflicting, Some(&link.netns), &link.name)
             }
-            LinkKind::Bridge | LinkKind::Vxlan(_) | LinkKind::Veth(_) => (Stage::DeleteLink, None, name),
+            LinkKind::Bridge | LinkKind::Vxlan(_) | LinkKind::Veth(_) => {
+                (Stage::DeleteLink, None, name)
+            }
         };
         plan.push(stage, netns, Change::DeleteLink { name: name.clone() });
     }
     let present = Observed {
         neighbours: from.neighbours.clone(),
-        fdb: from.fdb.iter().map(|entry| as_listed(from, entry)).collect(),
-        routes: from.routes.iter().map(|route| Route { dest: route.dest.trunc(), ..route.clone() }).collect(),
+        fdb: from
+            .fdb
+            .iter()
+            .map(|entry| as_listed(from, entry))
+            .collect(),
+        routes: from
+            .routes
+            .iter()
+            .map(|route| Route {
+                dest: route.dest.trunc(),
+                ..route.clone()
+            })
+            .collect(),
         rules: from.rules.iter().cloned().collect(),
         sysctls: from.sysctls.clone(),
         ..Observed::default()
@@ -108,37 +134,104 @@ struct Settings<'a> {
 
 impl<'a> Settings<'a> {
     fn desired(link: &'a Link) -> Self {
-        let Link { mac, mtu, gso_max_size, ref addresses, up, .. } = *link;
-        Self { mac, mtu, gso_max_size, addresses, up }
+        let Link {
+            mac,
+            mtu,
+            gso_max_size,
+            ref addresses,
+            up,
+            ..
+        } = *link;
+        Self {
+            mac,
+            mtu,
+            gso_max_size,
+            addresses,
+            up,
+        }
     }
 
     fn desired_in_netns(link: &'a NetnsLink) -> Self {
-        let NetnsLink { mac, mtu, gso_max_size, ref addresses, .. } = *link;
-        Self { mac, mtu, gso_max_size, addresses, up: true }
+        let NetnsLink {
+            mac,
+            mtu,
+            gso_max_size,
+            ref addresses,
+            ..
+        } = *link;
+        Self {
+            mac,
+            mtu,
+            gso_max_size,
+            addresses,
+            up: true,
+        }
     }
 
     fn observed(link: &'a ObservedLink) -> Self {
-        let ObservedLink { mac, mtu, gso_max_size, ref addresses, up, .. } = *link;
-        Self { mac, mtu: Some(mtu), gso_max_size: Some(gso_max_size), addresses, up }
+        let ObservedLink {
+            mac,
+            mtu,
+            gso_max_size,
+            ref addresses,
+            up,
+            ..
+        } = *link;
+        Self {
+            mac,
+            mtu: Some(mtu),
+            gso_max_size: Some(gso_max_size),
+            addresses,
+            up,
+        }
     }
 
     fn observed_in_netns(link: &'a ObservedNetnsLink) -> Self {
-        let ObservedNetnsLink { mac, mtu, gso_max_size, ref addresses, up, .. } = *link;
-        Self { mac, mtu: Some(mtu), gso_max_size: Some(gso_max_size), addresses, up }
+        let ObservedNetnsLink {
+            mac,
+            mtu,
+            gso_max_size,
+            ref addresses,
+            up,
+            ..
+        } = *link;
+        Self {
+            mac,
+            mtu: Some(mtu),
+            gso_max_size: Some(gso_max_size),
+            addresses,
+            up,
+        }
     }
 
     /// The settings of a link that was just created for these desired ones.
     const fn created(&self) -> Settings<'static> {
-        Settings { mac: self.mac, mtu: self.mtu, gso_max_size: self.gso_max_size, ..Self::NONE }
+        Settings {
+            mac: self.mac,
+            mtu: self.mtu,
+            gso_max_size: self.gso_max_size,
+            ..Self::NONE
+        }
     }
 
-    const NONE: Settings<'static> =
-        Settings { mac: None, mtu: None, gso_max_size: None, addresses: &BTreeSet::new(), up: false };
+    const NONE: Settings<'static> = Settings {
+        mac: None,
+        mtu: None,
+        gso_max_size: None,
+        addresses: &BTreeSet::new(),
+        up: false,
+    };
 }
 
 impl Plan {
     fn push(&mut self, stage: Stage, netns: Option<&Arc<NetNs>>, change: Change) {
-        self.steps.push((stage, Op { netns: netns.cloned(), change }));
+        self.steps.push((
+            stage,
+            Op {
+                netns: netns.cloned(),
+                change,
+            },
+        ));
     }
 
     /// Adds the steps for everything but links, and returns all steps in order.
@@ -153,11 +246,20 @@ impl Plan {
     }
 
     /// Deletes what prevents other steps. Returns the names of the deleted links.
-    fn delete_conflicting_links(&mut self, observed: &Observed, desired: &Desired) -> BTreeSet<LinkName> {
+    fn delete_conflicting_links(
+        &mut self,
+        observed: &Observed,
+        desired: &Desired,
+    ) -> BTreeSet<LinkName> {
         let mut deleted: BTreeSet<LinkName> = observed
             .links
             .iter()
-            .filter(|(name, link)| desired.links.get(*name).is_some_and(|desired| !can_become(link, desired)))
+            .filter(|(name, link)| {
+                desired
+                    .links
+                    .get(*name)
+                    .is_some_and(|desired| !can_become(link, desired))
+            })
             .map(|(name, _)| name.clone())
             .collect();
         let new_tunnels: BTreeSet<_> = desired
@@ -165,31 +267,51 @@ impl Plan {
             .iter()
             .filter(|(name, _)| !observed.links.contains_key(*name) || deleted.contains(*name))
             .filter_map(|(_, link)| {
-                if let LinkKind::Vxlan(vxlan) = &link.kind { Some((vxlan.vni, vxlan.port)) } else { None }
+                if let LinkKind::Vxlan(vxlan) = &link.kind {
+                    Some((vxlan.vni, vxlan.port))
+                } else {
+                    None
+                }
             })
             .collect();
         for (name, link) in &observed.links {
             if let ObservedKind::Vxlan(vxlan) = &link.kind
-                && vxlan.vni.is_some_and(|vni| new_tunnels.contains(&(vni, vxlan.port)))
+                && vxlan
+                    .vni
+                    .is_some_and(|vni| new_tunnels.contains(&(vni, vxlan.port)))
                 && !desired.links.contains_key(name)
             {
                 deleted.insert(name.clone());
             }
         }
         for macvlan in &observed.orphan_macvlans {
-            let change = Change::DeleteOrphanMacvlan { macvlan: macvlan.clone() };
+            let change = Change::DeleteOrphanMacvlan {
+                macvlan: macvlan.clone(),
+            };
             self.push(Stage::DeleteConflicting, None, change);
         }
         // Macvlans before their lower devices: those would delete them, too.
         let (macvlans, others): (Vec<_>, Vec<_>) = deleted.iter().partition(|name| {
-            observed.links.get(*name).is_some_and(|link| matches!(link.kind, ObservedKind::Macvlan { .. }))
+            observed
+                .links
+                .get(*name)
+                .is_some_and(|link| matches!(link.kind, ObservedKind::Macvlan { .. }))
         });
-        for macvlan in macvlans.into_iter().filter_map(|name| netns_link(observed.links.get(name))) {
-            let change = Change::DeleteLink { name: macvlan.name.clone() };
+        for macvlan in macvlans
+            .into_iter()
+            .filter_map(|name| netns_link(observed.links.get(name)))
+        {
+            let change = Change::DeleteLink {
+                name: macvlan.name.clone(),
+            };
             self.push(Stage::DeleteConflicting, Some(&macvlan.netns), change);
         }
         for name in others {
-            self.push(Stage::DeleteConflicting, None, Change::DeleteLink { name: name.clone() });
+            self.push(
+                Stage::DeleteConflicting,
+                None,
+                Change::DeleteLink { name: name.clone() },
+            );
         }
         deleted
     }
@@ -202,7 +324,14 @@ impl Plan {
                 LinkKind::Macvlan(_) => Stage::CreateMacvlan,
                 LinkKind::Vxlan(_) | LinkKind::Veth(_) | LinkKind::Existing => Stage::CreateLink,
             };
-            self.push(stage, None, Change::CreateLink { name: name.clone(), link: desired.clone() });
+            self.push(
+                stage,
+                None,
+                Change::CreateLink {
+                    name: name.clone(),
+                    link: desired.clone(),
+                },
+            );
         }
         if let LinkKind::Macvlan(Macvlan { link, .. }) = &desired.kind {
             self.netns_link(netns_link(observed), link);
@@ -222,7 +351,11 @@ impl Plan {
         let options_differ =
             observed.is_some_and(|link| matches!(link.kind, ObservedKind::Bridge { plain: false }));
         if options_differ && desired.kind == LinkKind::Bridge {
-            self.push(Stage::Settings, None, Change::SetBridgeOptions { name: name.clone() });
+            self.push(
+                Stage::Settings,
+                None,
+                Change::SetBridgeOptions { name: name.clone() },
+            );
         }
         if let LinkKind::Veth(other_end) = &desired.kind {
             self.netns_link(netns_link(observed), other_end);
@@ -230,15 +363,22 @@ impl Plan {
     }
 
     fn bridge_port(&mut self, observed: Option<&ObservedLink>, name: &LinkName, desired: &Link) {
-        let changes_master = observed.and_then(|link| link.master.as_ref()) != desired.master.as_ref();
+        let changes_master =
+            observed.and_then(|link| link.master.as_ref()) != desired.master.as_ref();
         if changes_master && !(desired.kind == LinkKind::Existing && desired.master.is_none()) {
-            let change = Change::SetMaster { name: name.clone(), master: desired.master.clone() };
+            let change = Change::SetMaster {
+                name: name.clone(),
+                master: desired.master.clone(),
+            };
             self.push(Stage::Settings, None, change);
         }
         // A new port is not isolated.
         let isolated = !changes_master && observed.is_some_and(|link| link.isolated);
         if isolated != desired.isolated && desired.master.is_some() {
-            let change = Change::SetIsolated { name: name.clone(), isolated: desired.isolated };
+            let change = Change::SetIsolated {
+                name: name.clone(),
+                isolated: desired.isolated,
+            };
             self.push(Stage::Settings, None, change);
         }
     }
@@ -249,9 +389,16 @@ impl Plan {
         let before = observed.map_or_else(|| after.created(), Settings::observed_in_netns);
         self.settings(netns, name, &before, &after);
         self.delete_addresses(netns, name, before.addresses, after.addresses);
-        let routes = desired.routes.iter().map(|route| Route { dev: Some(name.clone()), ..route.clone() });
+        let routes = desired.routes.iter().map(|route| Route {
+            dev: Some(name.clone()),
+            ..route.clone()
+        });
         let no_routes = BTreeSet::new();
-        self.routes(netns, observed.map_or(&no_routes, |link| &link.routes), &routes.collect());
+        self.routes(
+            netns,
+            observed.map_or(&no_routes, |link| &link.routes),
+            &routes.collect(),
+        );
     }
 
     fn settings(
@@ -261,21 +408,59 @@ impl Plan {
         before: &Settings<'_>,
         after: &Settings<'_>,
     ) {
-        let stage = if netns.is_none() { Stage::Settings } else { Stage::NetnsSettings };
+        let stage = if netns.is_none() {
+            Stage::Settings
+        } else {
+            Stage::NetnsSettings
+        };
         if let Some(mac) = after.mac.filter(|_| before.mac != after.mac) {
-            self.push(stage, netns, Change::SetMac { name: name.clone(), mac });
+            self.push(
+                stage,
+                netns,
+                Change::SetMac {
+                    name: name.clone(),
+                    mac,
+                },
+            );
         }
         if let Some(mtu) = after.mtu.filter(|_| before.mtu != after.mtu) {
-            self.push(stage, netns, Change::SetMtu { name: name.clone(), mtu });
+            self.push(
+                stage,
+                netns,
+                Change::SetMtu {
+                    name: name.clone(),
+                    mtu,
+                },
+            );
         }
-        if let Some(size) = after.gso_max_size.filter(|_| before.gso_max_size != after.gso_max_size) {
-            self.push(stage, netns, Change::SetGsoMaxSize { name: name.clone(), size });
+        if let Some(size) = after
+            .gso_max_size
+            .filter(|_| before.gso_max_size != after.gso_max_size)
+        {
+            self.push(
+                stage,
+                netns,
+                Change::SetGsoMaxSize {
+                    name: name.clone(),
+                    size,
+                },
+            );
         }
         if before.up != after.up {
-            self.push(Stage::Up, netns, Change::SetUp { name: name.clone(), up: after.up });
+            self.push(
+                Stage::Up,
+                netns,
+                Change::SetUp {
+                    name: name.clone(),
+                    up: after.up,
+                },
+            );
         }
         for address in after.addresses.difference(before.addresses) {
-            let change = Change::AddAddress { dev: name.clone(), address: *address };
+            let change = Change::AddAddress {
+                dev: name.clone(),
+                address: *address,
+            };
             self.push(Stage::AddAddress, netns, change);
         }
     }
@@ -287,16 +472,28 @@ impl Plan {
         before: &BTreeSet<IpNet>,
         after: &BTreeSet<IpNet>,
     ) {
-        let deleted: Vec<IpNet> =
-            before.difference(after).filter(|address| !is_link_local(address)).copied().collect();
+        let deleted: Vec<IpNet> = before
+            .difference(after)
+            .filter(|address| !is_link_local(address))
+            .copied()
+            .collect();
         for address in &deleted {
-            let change = Change::DeleteAddress { dev: name.clone(), address: *address };
+            let change = Change::DeleteAddress {
+                dev: name.clone(),
+                address: *address,
+            };
             self.push(Stage::DeleteAddress, netns, change);
         }
         // With the first address of a network the kernel deletes the others: add them again.
         for address in after {
-            if deleted.iter().any(|deleted| deleted.trunc() == address.trunc()) {
-                let change = Change::AddAddress { dev: name.clone(), address: *address };
+            if deleted
+                .iter()
+                .any(|deleted| deleted.trunc() == address.trunc())
+            {
+                let change = Change::AddAddress {
+                    dev: name.clone(),
+                    address: *address,
+                };
                 self.push(Stage::DeleteAddress, netns, change);
             }
         }
@@ -305,19 +502,34 @@ impl Plan {
     fn neighbours(&mut self, observed: &Observed, desired: &Desired) {
         for (key, mac) in &desired.neighbours {
             if observed.neighbours.get(key) != Some(mac) {
-                self.push(Stage::Neighbour, None, Change::SetNeighbour { key: key.clone(), mac: *mac });
+                self.push(
+                    Stage::Neighbour,
+                    None,
+                    Change::SetNeighbour {
+                        key: key.clone(),
+                        mac: *mac,
+                    },
+                );
             }
         }
         for key in observed.neighbours.keys() {
             // The entries of a deleted link are deleted with it.
             if !desired.neighbours.contains_key(key) && desired.links.contains_key(&key.dev) {
-                self.push(Stage::DeleteEntry, None, Change::DeleteNeighbour { key: key.clone() });
+                self.push(
+                    Stage::DeleteEntry,
+                    None,
+                    Change::DeleteNeighbour { key: key.clone() },
+                );
             }
         }
     }
 
     fn fdb(&mut self, observed: &Observed, desired: &Desired) {
-        let after: BTreeSet<FdbEntry> = desired.fdb.iter().map(|entry| as_listed(desired, entry)).collect();
+        let after: BTreeSet<FdbEntry> = desired
+            .fdb
+            .iter()
+            .map(|entry| as_listed(desired, entry))
+            .collect();
         let new: Vec<&FdbEntry> = after.difference(&observed.fdb).collect();
         let replaced: BTreeSet<(&LinkName, MacAddr)> = new
             .iter()
@@ -325,32 +537,79 @@ impl Plan {
             .map(|entry| (&entry.dev, entry.mac))
             .collect();
         for entry in observed.fdb.difference(&after) {
-            if !replaced.contains(&(&entry.dev, entry.mac)) && desired.links.contains_key(&entry.dev) {
-                self.push(Stage::DeleteEntry, None, Change::DeleteFdb { entry: entry.clone() });
+            if !replaced.contains(&(&entry.dev, entry.mac))
+                && desired.links.contains_key(&entry.dev)
+            {
+                self.push(
+                    Stage::DeleteEntry,
+                    None,
+                    Change::DeleteFdb {
+                        entry: entry.clone(),
+                    },
+                );
             }
         }
         for entry in new {
-            self.push(Stage::Fdb, None, Change::SetFdb { entry: entry.clone() });
+            self.push(
+                Stage::Fdb,
+                None,
+                Change::SetFdb {
+                    entry: entry.clone(),
+                },
+            );
         }
     }
 
-    fn routes(&mut self, netns: Option<&Arc<NetNs>>, before: &BTreeSet<Route>, after: &BTreeSet<Route>) {
+    fn routes(
+        &mut self,
+        netns: Option<&Arc<NetNs>>,
+        before: &BTreeSet<Route>,
+        after: &BTreeSet<Route>,
+    ) {
         let mut observed: BTreeMap<(u32, IpNet), Vec<&Route>> = BTreeMap::new();
         for route in before {
-            observed.entry((route.table, route.dest)).or_default().push(route);
+            observed
+                .entry((route.table, route.dest))
+                .or_default()
+                .push(route);
         }
         let mut surplus = Vec::new();
         for route in after {
-            let same_dest = observed.remove(&(route.table, route.dest.trunc())).unwrap_or_default();
-            if same_dest.iter().any(|observed| is_same_route(observed, route)) {
-                surplus.extend(same_dest.into_iter().filter(|observed| !is_same_route(observed, route)));
+            let same_dest = observed
+                .remove(&(route.table, route.dest.trunc()))
+                .unwrap_or_default();
+            if same_dest
+                .iter()
+                .any(|observed| is_same_route(observed, route))
+            {
+                surplus.extend(
+                    same_dest
+                        .into_iter()
+                        .filter(|observed| !is_same_route(observed, route)),
+                );
             } else {
-                let stage = if route.via.is_none() { Stage::RouteOnLink } else { Stage::RouteVia };
-                self.push(stage, netns, Change::SetRoute { route: route.clone() });
+                let stage = if route.via.is_none() {
+                    Stage::RouteOnLink
+                } else {
+                    Stage::RouteVia
+                };
+                self.push(
+                    stage,
+                    netns,
+                    Change::SetRoute {
+                        route: route.clone(),
+                    },
+                );
             }
         }
         for route in surplus.into_iter().chain(observed.into_values().flatten()) {
-            self.push(Stage::DeleteRoute, netns, Change::DeleteRoute { route: route.clone() });
+            self.push(
+                Stage::DeleteRoute,
+                netns,
+                Change::DeleteRoute {
+                    route: route.clone(),
+                },
+            );
         }
     }
 
@@ -359,7 +618,11 @@ impl Plan {
         for rule in &observed.rules {
             let duplicate = !found.insert(rule);
             if duplicate || !desired.rules.contains(rule) && !is_only_local_rule(rule, desired) {
-                self.push(Stage::DeleteRule, None, Change::DeleteRule { rule: rule.clone() });
+                self.push(
+                    Stage::DeleteRule,
+                    None,
+                    Change::DeleteRule { rule: rule.clone() },
+                );
             }
         }
         for rule in desired.rules.iter().filter(|rule| !found.contains(rule)) {
@@ -369,11 +632,16 @@ impl Plan {
 
     fn sysctls(&mut self, observed: &Observed, desired: &Desired) {
         // A value for all interfaces can change those of single ones, which therefore are written first.
-        let (all, single): (Vec<_>, Vec<_>) =
-            desired.sysctls.iter().partition(|(name, _)| name.split(['/', '.']).any(|part| part == "all"));
+        let (all, single): (Vec<_>, Vec<_>) = desired
+            .sysctls
+            .iter()
+            .partition(|(name, _)| name.split(['/', '.']).any(|part| part == "all"));
         for (name, value) in single.into_iter().chain(all) {
             if observed.sysctls.get(name) != Some(value) {
-                let change = Change::SetSysctl { name: name.clone(), value: value.clone() };
+                let change = Change::SetSysctl {
+                    name: name.clone(),
+                    value: value.clone(),
+                };
                 self.push(Stage::Sysctl, None, change);
             }
         }

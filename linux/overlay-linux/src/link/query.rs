@@ -76,7 +76,10 @@ impl Netlink {
     ///
     /// Those of [`interfaces`](Self::interfaces).
     pub fn interface(&self, name: &str) -> Result<Option<Interface>, LinkError> {
-        Ok(self.interfaces()?.into_iter().find(|interface| interface.name.as_str() == name))
+        Ok(self
+            .interfaces()?
+            .into_iter()
+            .find(|interface| interface.name.as_str() == name))
     }
 
     /// The route that the kernel selects for packets to `ip`; `None`: there is no route.
@@ -88,19 +91,32 @@ impl Netlink {
         let mut request = RouteMessage::default();
         request.header.address_family = address_family(IpVersion::of(ip));
         request.header.destination_prefix_length = IpNet::from(ip).prefix_len();
-        request.attributes.push(RouteAttribute::Destination(ip.into()));
+        request
+            .attributes
+            .push(RouteAttribute::Destination(ip.into()));
         let reply = match self.request(&RouteNetlinkMessage::GetRoute(request), 0) {
-            Err(RequestError::Rejected { errno: Errno::ENETUNREACH | Errno::EHOSTUNREACH, .. }) => {
+            Err(RequestError::Rejected {
+                errno: Errno::ENETUNREACH | Errno::EHOSTUNREACH,
+                ..
+            }) => {
                 return Ok(None);
             }
-            reply => reply.map_err(|error| LinkError::new(format!("route to {ip}"), None, error))?,
+            reply => {
+                reply.map_err(|error| LinkError::new(format!("route to {ip}"), None, error))?
+            }
         };
         let route = reply.into_iter().find_map(|message| {
-            if let RouteNetlinkMessage::NewRoute(message) = message { decode::route(&message) } else { None }
+            if let RouteNetlinkMessage::NewRoute(message) = message {
+                decode::route(&message)
+            } else {
+                None
+            }
         });
         let Some(route) = route else { return Ok(None) };
         let table = self.link_table()?;
-        let Some(link) = route.index.and_then(|index| table.links.get(&index)) else { return Ok(None) };
+        let Some(link) = route.index.and_then(|index| table.links.get(&index)) else {
+            return Ok(None);
+        };
         Ok(Some(ResolvedRoute {
             dev: link.name.clone(),
             src: route.route.src,

@@ -111,7 +111,11 @@ impl Route {
     /// Sets the outgoing interface, and treats the next hop as being on its link.
     #[must_use]
     pub fn onlink(self, dev: LinkName) -> Self {
-        Self { dev: Some(dev), onlink: true, ..self }
+        Self {
+            dev: Some(dev),
+            onlink: true,
+            ..self
+        }
     }
 }
 
@@ -119,19 +123,33 @@ impl Rule {
     /// A rule for all packets of an IP version.
     #[must_use]
     pub const fn new(ip_version: IpVersion, pref: u32, table: u32) -> Self {
-        Self { ip_version, pref, iif: None, mark: None, from: None, to: None, table }
+        Self {
+            ip_version,
+            pref,
+            iif: None,
+            mark: None,
+            from: None,
+            to: None,
+            table,
+        }
     }
 
     /// Selects packets from this interface only.
     #[must_use]
     pub fn with_iif(self, iif: LinkName) -> Self {
-        Self { iif: Some(iif), ..self }
+        Self {
+            iif: Some(iif),
+            ..self
+        }
     }
 
     /// Selects packets with this mark only.
     #[must_use]
     pub fn with_mark(self, value: u32, mask: u32) -> Self {
-        Self { mark: Some(Mark { value, mask }), ..self }
+        Self {
+            mark: Some(Mark { value, mask }),
+            ..self
+        }
     }
 }
 
@@ -144,7 +162,11 @@ impl fmt::Display for Route {
         if let Some(dev) = &self.dev {
             write!(f, " on {dev:?}")?;
         }
-        if self.table == Self::MAIN { Ok(()) } else { write!(f, " in table {}", self.table) }
+        if self.table == Self::MAIN {
+            Ok(())
+        } else {
+            write!(f, " in table {}", self.table)
+        }
     }
 }
 

@@ -13,7 +13,10 @@ pub(super) fn read<'a>(
     netns.run(|| {
         let values = names.filter_map(|name| {
             let text = fs::read_to_string(path(name).ok()?).ok()?;
-            Some((name.clone(), text.split_whitespace().collect::<Vec<_>>().join(" ")))
+            Some((
+                name.clone(),
+                text.split_whitespace().collect::<Vec<_>>().join(" "),
+            ))
         });
         values.collect()
     })
@@ -26,11 +29,21 @@ pub(super) fn write(netns: &NetNs, name: &str, value: &str) -> io::Result<()> {
 
 /// The file of a dotted or slashed name.
 fn path(name: &str) -> io::Result<PathBuf> {
-    let relative = if name.contains('/') { name.to_owned() } else { name.replace('.', "/") };
-    if Path::new(&relative).components().all(|part| matches!(part, Component::Normal(_))) {
+    let relative = if name.contains('/') {
+        name.to_owned()
+    } else {
+        name.replace('.', "/")
+    };
+    if Path::new(&relative)
+        .components()
+        .all(|part| matches!(part, Component::Normal(_)))
+    {
         Ok(Path::new("/proc/sys").join(relative))
     } else {
-        Err(io::Error::new(io::ErrorKind::InvalidInput, format!("{name:?} is not the name of a sysctl")))
+        Err(io::Error::new(
+            io::ErrorKind::InvalidInput,
+            format!("{name:?} is not the name of a sysctl"),
+        ))
     }
 }
 
@@ -40,7 +53,10 @@ mod tests {
 
     #[test]
     fn a_name_cannot_leave_proc_sys() {
-        assert_eq!(path("net.ipv4.ip_forward").unwrap().to_str(), Some("/proc/sys/net/ipv4/ip_forward"));
+        assert_eq!(
+            path("net.ipv4.ip_forward").unwrap().to_str(),
+            Some("/proc/sys/net/ipv4/ip_forward")
+        );
         assert_eq!(
             path("net/ipv4/conf/a.b/rp_filter").unwrap().to_str(),
             Some("/proc/sys/net/ipv4/conf/a.b/rp_filter")

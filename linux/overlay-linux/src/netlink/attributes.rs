@@ -69,7 +69,9 @@ pub(crate) fn attributes(mut bytes: &[u8]) -> impl Iterator<Item = (u16, &[u8])>
 
 /// The value of the first attribute of that kind.
 pub(crate) fn find(bytes: &[u8], kind: u16) -> Option<&[u8]> {
-    attributes(bytes).find(|(found, _)| *found == kind).map(|(_, value)| value)
+    attributes(bytes)
+        .find(|(found, _)| *found == kind)
+        .map(|(_, value)| value)
 }
 
 pub(crate) fn find_u16(bytes: &[u8], kind: u16) -> Option<u16> {
@@ -90,7 +92,10 @@ pub(crate) fn find_str(bytes: &[u8], kind: u16) -> Option<String> {
 
 /// A string up to its first NUL.
 pub(crate) fn text(value: &[u8]) -> Option<String> {
-    let end = value.iter().position(|byte| *byte == 0).unwrap_or(value.len());
+    let end = value
+        .iter()
+        .position(|byte| *byte == 0)
+        .unwrap_or(value.len());
     String::from_utf8(value.get(..end)?.to_vec()).ok()
 }
 

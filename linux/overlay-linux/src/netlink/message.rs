@@ -81,8 +81,13 @@ impl ErrorReply {
         let (errno, rest) = message.body.split_first_chunk::<4>()?;
         let errno = i32::from_ne_bytes(*errno).saturating_neg();
         // The header of the request follows, then the attributes of the extended acknowledgement.
-        let reason = rest.get(HEADER_LEN..).and_then(|attributes| find_str(attributes, NLMSGERR_ATTR_MSG));
-        Some(Self { errno: (errno != 0).then(|| Errno::from_raw(errno)), reason: reason.unwrap_or_default() })
+        let reason = rest
+            .get(HEADER_LEN..)
+            .and_then(|attributes| find_str(attributes, NLMSGERR_ATTR_MSG));
+        Some(Self {
+            errno: (errno != 0).then(|| Errno::from_raw(errno)),
+            reason: reason.unwrap_or_default(),
+        })
     }
 }
 

@@ -42,8 +42,15 @@ impl Socket {
         // Without them errors are longer and have no explanation.
         let _ = socket.set_cap_ack(true);
         let _ = socket.set_ext_ack(true);
-        setsockopt(&socket.as_fd(), sockopt::ReceiveTimeout, &TimeVal::seconds(REPLY_TIMEOUT_SECONDS))?;
-        Ok(Self { socket, sequence: 0 })
+        setsockopt(
+            &socket.as_fd(),
+            sockopt::ReceiveTimeout,
+            &TimeVal::seconds(REPLY_TIMEOUT_SECONDS),
+        )?;
+        Ok(Self {
+            socket,
+            sequence: 0,
+        })
     }
 
     /// Sends a request and passes the messages of the reply, if there are any, to `each`.
@@ -90,7 +97,9 @@ impl Socket {
                     NLMSG_ERROR => {
                         let ErrorReply { errno, reason } =
                             ErrorReply::parse(message).ok_or(RequestError::Malformed)?;
-                        return errno.map_or(Ok(()), |errno| Err(RequestError::Rejected { errno, reason }));
+                        return errno.map_or(Ok(()), |errno| {
+                            Err(RequestError::Rejected { errno, reason })
+                        });
                     }
                     _ => each(message),
                 }
@@ -115,7 +124,9 @@ impl Socket {
             match self.socket.recv(datagram, flags) {
                 Ok(_) => return Ok(true),
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock && flags != 0 => return Ok(false),
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock && flags != 0 => {
+                    return Ok(false);
+                }
                 Err(error) => return Err(error),
             }
         }
@@ -131,13 +142,15 @@ impl Socket {
     /// Makes room for replies of `len` bytes; without privilege `net.core.rmem_max` is the limit.
     pub(crate) fn set_receive_buffer(&self, len: usize) -> io::Result<()> {
         let fd = self.socket.as_fd();
-        Ok(setsockopt(&fd, sockopt::RcvBufForce, &len).or_else(|_| setsockopt(&fd, sockopt::RcvBuf, &len))?)
+        Ok(setsockopt(&fd, sockopt::RcvBufForce, &len)
+            .or_else(|_| setsockopt(&fd, sockopt::RcvBuf, &len))?)
     }
 
     /// Makes room for one request of `len` bytes; without privilege `net.core.wmem_max` is the limit.
     pub(crate) fn set_send_buffer(&self, len: usize) -> io::Result<()> {
         let fd = self.socket.as_fd();
-        Ok(setsockopt(&fd, sockopt::SndBufForce, &len).or_else(|_| setsockopt(&fd, sockopt::SndBuf, &len))?)
+        Ok(setsockopt(&fd, sockopt::SndBufForce, &len)
+            .or_else(|_| setsockopt(&fd, sockopt::SndBuf, &len))?)
     }
 }
 
@@ -166,7 +179,11 @@ impl From<RequestError> for io::Error {
 
 /// The kernel's explanation as the end of an error message: empty, or with a colon in front.
 pub(crate) fn explanation(reason: &str) -> String {
-    if reason.is_empty() { String::new() } else { format!(": {reason}") }
+    if reason.is_empty() {
+        String::new()
+    } else {
+        format!(": {reason}")
+    }
 }
 
 const REPLY_TIMEOUT_SECONDS: i64 = 5;

@@ -96,9 +96,14 @@ impl fmt::Display for Op {
             Action::SetPolicy { chain, .. } => write!(f, "set policy of chain {table} {chain}"),
             Action::DeleteChain { chain } => write!(f, "delete chain {table} {chain}"),
             Action::FlushChain { chain } => write!(f, "flush chain {table} {chain}"),
-            Action::AddRule { chain, index, .. } => write!(f, "add rule {index} of chain {table} {chain}"),
+            Action::AddRule { chain, index, .. } => {
+                write!(f, "add rule {index} of chain {table} {chain}")
+            }
             Action::DeleteRule { chain, handle } => {
-                write!(f, "delete rule with handle {handle} of chain {table} {chain}")
+                write!(
+                    f,
+                    "delete rule with handle {handle} of chain {table} {chain}"
+                )
             }
             Action::AddSet { set, .. } => write!(f, "add set {table} {set}"),
             Action::DeleteSet { set } => write!(f, "delete set {table} {set}"),

@@ -14,7 +14,10 @@ use crate::netlink::{RequestError, explanation};
 pub enum NftError {
     /// The netlink socket failed.
     #[error("{operation}: {source}")]
-    Io { operation: String, source: io::Error },
+    Io {
+        operation: String,
+        source: io::Error,
+    },
     /// The desired state is invalid.
     #[error(transparent)]
     Plan(#[from] PlanError),
@@ -42,7 +45,11 @@ impl NftError {
         let operation = operation.to_string();
         match error.into() {
             RequestError::Io(source) => Self::Io { operation, source },
-            RequestError::Rejected { errno, reason } => Self::Rejected { operation, errno, reason },
+            RequestError::Rejected { errno, reason } => Self::Rejected {
+                operation,
+                errno,
+                reason,
+            },
             RequestError::Interrupted => Self::Busy { operation },
             RequestError::Malformed => Self::Malformed { operation },
         }

@@ -67,19 +67,34 @@ impl Expression {
     /// The value of this key in a map of the table.
     #[must_use]
     pub fn lookup(self, map: impl Into<String>) -> Self {
-        Self::Lookup { key: Box::new(self), map: MapRef::Named(map.into()) }
+        Self::Lookup {
+            key: Box::new(self),
+            map: MapRef::Named(map.into()),
+        }
     }
 
     /// The value of this key in an anonymous map.
     #[must_use]
-    pub fn map<K: Into<Value>, V: Into<Value>>(self, pairs: impl IntoIterator<Item = (K, V)>) -> Self {
-        let pairs = pairs.into_iter().map(|(key, value)| (key.into(), value.into())).collect();
-        Self::Lookup { key: Box::new(self), map: MapRef::Anonymous(pairs) }
+    pub fn map<K: Into<Value>, V: Into<Value>>(
+        self,
+        pairs: impl IntoIterator<Item = (K, V)>,
+    ) -> Self {
+        let pairs = pairs
+            .into_iter()
+            .map(|(key, value)| (key.into(), value.into()))
+            .collect();
+        Self::Lookup {
+            key: Box::new(self),
+            map: MapRef::Anonymous(pairs),
+        }
     }
 
     /// One of these values.
     pub fn select<V: Into<Value>>(selector: Selector, values: impl IntoIterator<Item = V>) -> Self {
-        Self::Select { selector, values: values.into_iter().map(Into::into).collect() }
+        Self::Select {
+            selector,
+            values: values.into_iter().map(Into::into).collect(),
+        }
     }
 }
 
@@ -114,7 +129,10 @@ pub enum Selector {
 impl Selector {
     /// By the hash of these fields.
     pub fn hash(fields: impl Into<Vec<Field>>, seed: u32) -> Self {
-        Self::Hash { fields: fields.into(), seed }
+        Self::Hash {
+            fields: fields.into(),
+            seed,
+        }
     }
 }
 

@@ -10,8 +10,18 @@ pub(super) struct Fingerprint(u128);
 impl Fingerprint {
     /// The fingerprint of a set's definition, without its elements.
     pub(super) fn of_definition(set: &Set) -> Self {
-        let Set { key, data, dynamic, timeout, size, elements: _ } = set;
-        let text = format!("{dynamic} {:?} {size:?}", timeout.map(|timeout| timeout.as_millis()));
+        let Set {
+            key,
+            data,
+            dynamic,
+            timeout,
+            size,
+            elements: _,
+        } = set;
+        let text = format!(
+            "{dynamic} {:?} {size:?}",
+            timeout.map(|timeout| timeout.as_millis())
+        );
         let mut hasher = Hasher::default();
         hasher.types(key, data).field(text.as_bytes()).finish()
     }
@@ -21,7 +31,10 @@ impl Fingerprint {
     }
 
     pub(super) fn from_bytes(bytes: &[u8]) -> Option<Self> {
-        bytes.try_into().ok().map(|bytes| Self(u128::from_be_bytes(bytes)))
+        bytes
+            .try_into()
+            .ok()
+            .map(|bytes| Self(u128::from_be_bytes(bytes)))
     }
 }
 
@@ -61,7 +74,10 @@ impl Hasher {
 }
 
 fn type_numbers(types: &[Type]) -> Vec<u8> {
-    types.iter().flat_map(|ty| ty.number().to_be_bytes()).collect()
+    types
+        .iter()
+        .flat_map(|ty| ty.number().to_be_bytes())
+        .collect()
 }
 
 /// Increase it when fingerprints cover something else than before.

@@ -36,7 +36,11 @@ impl Nft {
             is_unchanged &= generation == self.known_generation;
             let mut tables: BTreeMap<TableKey, Vec<Op>> = BTreeMap::new();
             for (key, chain) in self.foreign_forward_chains()? {
-                let ops = plan_chain(&key, &chain.rules, if chain.is_firewall { devices } else { &[] })?;
+                let ops = plan_chain(
+                    &key,
+                    &chain.rules,
+                    if chain.is_firewall { devices } else { &[] },
+                )?;
                 tables.entry(key.table).or_default().extend(ops);
             }
             let mut errors = Vec::new();
@@ -45,7 +49,9 @@ impl Nft {
                 let batch = Batch { ops, generation };
                 match self.apply(&batch) {
                     Ok(()) => {
-                        report.ops.extend(batch.ops().iter().map(ToString::to_string));
+                        report
+                            .ops
+                            .extend(batch.ops().iter().map(ToString::to_string));
                         generation = self.known_generation;
                     }
                     Err(error) => errors.push(error),
@@ -53,11 +59,16 @@ impl Nft {
             }
             // Our own tables were not read: an earlier change by another program may have affected them.
             self.known_generation = generation.filter(|_| is_unchanged);
-            if !errors.iter().any(|error| matches!(error, NftError::Busy { .. })) {
+            if !errors
+                .iter()
+                .any(|error| matches!(error, NftError::Busy { .. }))
+            {
                 return errors.into_iter().next().map_or(Ok(report), Err);
             }
         }
-        Err(NftError::Busy { operation: "accept forwarded packets".to_owned() })
+        Err(NftError::Busy {
+            operation: "accept forwarded packets".to_owned(),
+        })
     }
 
     /// The base chains at the forward hook in tables of other owners, with their rules.
@@ -65,32 +76,58 @@ impl Nft {
         let tables = self.table_names()?;
         let mut chains = BTreeMap::new();
         let all = Attributes::default();
-        self.list("list chains", NFT_MSG_GETCHAIN, 0, &all, |family, attributes| {
-            let hook = find(attributes, NFTA_CHAIN_HOOK).unwrap_or_default();
-            if let Some(key) = ChainKey::parse(family, attributes, NFTA_CHAIN_NAME)
-                && matches!(key.table.family, Family::Ip | Family::Ip6 | Family::Inet)
-                && find_u32(hook, NFTA_HOOK_HOOKNUM) == Some(Hook::Forward.number(key.table.family))
-                && tables.foreign.contains(&key.table)
-            {
-                let priority = find_u32(hook, NFTA_HOOK_PRIORITY).unwrap_or_default().cast_signed();
-                let drops = find_u32(attributes, NFTA_CHAIN_POLICY) == Some(NF_DROP.cast_unsigned());
-                let is_firewall = drops || priority > MANGLE_PRIORITY;
-                chains.insert(key, ForwardChain { is_firewall, rules: Vec::new() });
-            }
-        })?;
+        self.list(
+            "list chains",
+            NFT_MSG_GETCHAIN,
+            0,
+            &all,
+            |family, attributes| {
+                let hook = find(attributes, NFTA_CHAIN_HOOK).unwrap_or_default();
+                if let Some(key) = ChainKey::parse(family, attributes, NFTA_CHAIN_NAME)
+                    && matches!(key.table.family, Family::Ip | Family::Ip6 | Family::Inet)
+                    && find_u32(hook, NFTA_HOOK_HOOKNUM)
+                        == Some(Hook::Forward.number(key.table.family))
+                    && tables.foreign.contains(&key.table)
+                {
+                    let priority = find_u32(hook, NFTA_HOOK_PRIORITY)
+                        .unwrap_or_default()
+                        .cast_signed();
+                    let drops =
+                        find_u32(attributes, NFTA_CHAIN_POLICY) == Some(NF_DROP.cast_unsigned());
+                    let is_firewall = drops || priority > MANGLE_PRIORITY;
+                    chains.insert(
+                        key,
+                        ForwardChain {
+                            is_firewall,
+                            rules: Vec::new(),
+                        },
+                    );
+                }
+            },
+        )?;
         if chains.is_empty() {
             return Ok(chains);
         }
-        self.list("list rules", NFT_MSG_GETRULE, 0, &all, |family, attributes| {
-            if let Some(key) = ChainKey::parse(family, attributes, NFTA_RULE_CHAIN)
-                && let Some(chain) = chains.get_mut(&key)
-                && let Some(handle) = find_u64(attributes, NFTA_RULE_HANDLE)
-            {
-                let fingerprint = fingerprint(attributes, NFTA_RULE_USERDATA);
-                let is_ours = comment(attributes).is_some_and(|comment| comment == COMMENT);
-                chain.rules.push(ForwardRule { handle, fingerprint, is_ours });
-            }
-        })?;
+        self.list(
+            "list rules",
+            NFT_MSG_GETRULE,
+            0,
+            &all,
+            |family, attributes| {
+                if let Some(key) = ChainKey::parse(family, attributes, NFTA_RULE_CHAIN)
+                    && let Some(chain) = chains.get_mut(&key)
+                    && let Some(handle) = find_u64(attributes, NFTA_RULE_HANDLE)
+                {
+                    let fingerprint = fingerprint(attributes, NFTA_RULE_USERDATA);
+                    let is_ours = comment(attributes).is_some_and(|comment| comment == COMMENT);
+                    chain.rules.push(ForwardRule {
+                        handle,
+                        fingerprint,
+                        is_ours,
+                    });
+                }
+            },
+        )?;
         Ok(chains)
     }
 }
@@ -117,9 +154,14 @@ struct ChainKey {
 impl ChainKey {
     /// `chain` is the number of the attribute with the chain's name.
     fn parse(family: u8, attributes: &[u8], chain: u16) -> Option<Self> {
-        let table =
-            TableKey { family: Family::from_number(family)?, name: find_str(attributes, NFTA_CHAIN_TABLE)? };
-        Some(Self { table, chain: find_str(attributes, chain)? })
+        let table = TableKey {
+            family: Family::from_number(family)?,
+            name: find_str(attributes, NFTA_CHAIN_TABLE)?,
+        };
+        Some(Self {
+            table,
+            chain: find_str(attributes, chain)?,
+        })
     }
 }
 
@@ -132,19 +174,26 @@ fn comment(rule: &[u8]) -> Option<String> {
                 find_str(expression, NFTA_EXPR_NAME).is_some_and(|name| name == "match")
             })
             .filter_map(|(_, expression)| find(expression, NFTA_EXPR_DATA));
-        let data =
-            matches.find(|data| find_str(data, NFTA_MATCH_NAME).is_some_and(|name| name == "comment"))?;
+        let data = matches
+            .find(|data| find_str(data, NFTA_MATCH_NAME).is_some_and(|name| name == "comment"))?;
         find(data, NFTA_MATCH_INFO)
     })?)
 }
 
 /// Replaces our rules, unless they are as desired and at the beginning of the chain.
-fn plan_chain(key: &ChainKey, rules: &[ForwardRule], devices: &[&str]) -> Result<Vec<Op>, NftError> {
+fn plan_chain(
+    key: &ChainKey,
+    rules: &[ForwardRule],
+    devices: &[&str],
+) -> Result<Vec<Op>, NftError> {
     let ChainKey { table, chain } = key;
     let mut programs: Vec<Program> = Vec::new();
     for device in devices {
         for direction in [Field::IifName, Field::OifName] {
-            let rule = Rule::new().when(direction, *device).verdict(Verdict::Accept).comment(COMMENT);
+            let rule = Rule::new()
+                .when(direction, *device)
+                .verdict(Verdict::Accept)
+                .comment(COMMENT);
             let program = compile(&rule, table.family, &BTreeMap::new());
             programs.push(program.map_err(|source| PlanError::Rule {
                 table: table.clone(),
@@ -154,20 +203,39 @@ fn plan_chain(key: &ChainKey, rules: &[ForwardRule], devices: &[&str]) -> Result
             })?);
         }
     }
-    let desired: Vec<Option<Fingerprint>> =
-        programs.iter().map(|program| Some(program.fingerprint)).collect();
+    let desired: Vec<Option<Fingerprint>> = programs
+        .iter()
+        .map(|program| Some(program.fingerprint))
+        .collect();
     let (ours, others): (Vec<&ForwardRule>, Vec<_>) = rules.iter().partition(|rule| rule.is_ours);
-    let first = rules.iter().take(desired.len()).map(|rule| rule.fingerprint);
+    let first = rules
+        .iter()
+        .take(desired.len())
+        .map(|rule| rule.fingerprint);
     if ours.len() == desired.len() && first.eq(desired) {
         return Ok(Vec::new());
     }
     let before = others.first().map(|rule| rule.handle);
-    let deleted = ours.iter().map(|rule| Action::DeleteRule { chain: chain.clone(), handle: rule.handle });
+    let deleted = ours.iter().map(|rule| Action::DeleteRule {
+        chain: chain.clone(),
+        handle: rule.handle,
+    });
     let added = programs.into_iter().enumerate().map(|(index, program)| {
         let program = Box::new(program);
-        Action::AddRule { chain: chain.clone(), index, before, program }
+        Action::AddRule {
+            chain: chain.clone(),
+            index,
+            before,
+            program,
+        }
     });
-    Ok(deleted.chain(added).map(|action| Op { table: table.clone(), action }).collect())
+    Ok(deleted
+        .chain(added)
+        .map(|action| Op {
+            table: table.clone(),
+            action,
+        })
+        .collect())
 }
 
 /// Identifies our rules.

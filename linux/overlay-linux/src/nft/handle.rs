@@ -13,7 +13,8 @@ use super::plan::{plan, plan_update};
 use super::ruleset::{Ruleset, TableKey};
 use super::uapi::*;
 use crate::netlink::{
-    Attributes, ErrorReply, RequestError, Socket, find_str, find_u32, messages, netfilter_header, put_request,
+    Attributes, ErrorReply, RequestError, Socket, find_str, find_u32, messages, netfilter_header,
+    put_request,
 };
 use crate::netns::NetNs;
 
@@ -61,7 +62,12 @@ impl Nft {
             Ok(socket)
         });
         let socket = socket.map_err(|error| NftError::new("open nf_tables", error))?;
-        Ok(Self { socket, owner: DEFAULT_OWNER.to_owned(), protect: false, known_generation: None })
+        Ok(Self {
+            socket,
+            owner: DEFAULT_OWNER.to_owned(),
+            protect: false,
+            known_generation: None,
+        })
     }
 
     /// Opens another namespace, as owner `overlay`.
@@ -69,7 +75,9 @@ impl Nft {
     /// # Errors
     /// Those of [`Nft::open`] and [`NetNs::run`].
     pub fn open_in(netns: &NetNs) -> Result<Self, NftError> {
-        netns.run(Self::open).map_err(|error| NftError::new("enter the network namespace", error))?
+        netns
+            .run(Self::open)
+            .map_err(|error| NftError::new("enter the network namespace", error))?
     }
 
     /// Sets the owner, 1 to 64 bytes. Tables of other owners are not changed.
@@ -96,15 +104,24 @@ impl Nft {
         for _ in 0..MAX_ATTEMPTS {
             let batch = plan(&self.observe()?, desired)?;
             match self.apply(&batch) {
-                Ok(()) => return Ok(Report { ops: batch.ops().iter().map(ToString::to_string).collect() }),
+                Ok(()) => {
+                    return Ok(Report {
+                        ops: batch.ops().iter().map(ToString::to_string).collect(),
+                    });
+                }
                 Err(NftError::Busy { .. }) => {}
-                Err(NftError::Rejected { errno: Errno::EOPNOTSUPP | Errno::EINVAL, .. }) if self.protect => {
+                Err(NftError::Rejected {
+                    errno: Errno::EOPNOTSUPP | Errno::EINVAL,
+                    ..
+                }) if self.protect => {
                     self.protect = false; // this kernel may not support it
                 }
                 Err(error) => return Err(error),
             }
         }
-        Err(NftError::Busy { operation: APPLY.to_owned() })
+        Err(NftError::Busy {
+            operation: APPLY.to_owned(),
+        })
     }
 
     /// Changes chains and elements of static sets without reading the tables: the cost depends only on the arguments.
@@ -116,12 +133,19 @@ impl Nft {
     /// [`NftError::Busy`] if any program has changed rules since the last call: then use [`reconcile`](Self::reconcile), which
     /// repairs them. Otherwise those of [`apply`](Self::apply).
     pub fn update(&mut self, from: &Ruleset, to: &Ruleset) -> Result<Report, NftError> {
-        let batch = Batch { ops: plan_update(from, to)?, generation: self.known_generation };
+        let batch = Batch {
+            ops: plan_update(from, to)?,
+            generation: self.known_generation,
+        };
         if !self.is_unchanged()? {
-            return Err(NftError::Busy { operation: APPLY.to_owned() });
+            return Err(NftError::Busy {
+                operation: APPLY.to_owned(),
+            });
         }
         self.apply(&batch)?;
-        Ok(Report { ops: batch.ops().iter().map(ToString::to_string).collect() })
+        Ok(Report {
+            ops: batch.ops().iter().map(ToString::to_string).collect(),
+        })
     }
 
     /// Whether no other program has changed rules since the last successful call of this value.
@@ -154,11 +178,20 @@ impl Nft {
                     return Ok(observed);
                 }
                 // ENOENT: a set was deleted between two lists.
-                Ok(_) | Err(NftError::Busy { .. } | NftError::Rejected { errno: Errno::ENOENT, .. }) => {}
+                Ok(_)
+                | Err(
+                    NftError::Busy { .. }
+                    | NftError::Rejected {
+                        errno: Errno::ENOENT,
+                        ..
+                    },
+                ) => {}
                 Err(error) => return Err(error),
             }
         }
-        Err(NftError::Busy { operation: "read nf_tables".to_owned() })
+        Err(NftError::Busy {
+            operation: "read nf_tables".to_owned(),
+        })
     }
 
     /// Applies a plan as one transaction.
@@ -173,16 +206,25 @@ impl Nft {
         }
         self.known_generation = None;
         let Transaction { bytes, ops } = self.transaction(batch)?;
-        let sent = self.socket.set_send_buffer(bytes.len() + SEND_BUFFER_OVERHEAD);
-        sent.and_then(|()| self.socket.send(&bytes)).map_err(|error| NftError::new(APPLY, error))?;
+        let sent = self
+            .socket
+            .set_send_buffer(bytes.len() + SEND_BUFFER_OVERHEAD);
+        sent.and_then(|()| self.socket.send(&bytes))
+            .map_err(|error| NftError::new(APPLY, error))?;
         // The kernel processes the transaction during `send`: all replies are there now.
         let mut succeeded = false;
         let mut first_error = None;
         let mut datagram = Vec::new();
-        while self.socket.receive(&mut datagram, MSG_DONTWAIT).map_err(|error| NftError::new(APPLY, error))? {
+        while self
+            .socket
+            .receive(&mut datagram, MSG_DONTWAIT)
+            .map_err(|error| NftError::new(APPLY, error))?
+        {
             for message in messages(&datagram).filter(|message| message.kind == NLMSG_ERROR) {
-                let ErrorReply { errno, reason } = ErrorReply::parse(message)
-                    .ok_or_else(|| NftError::Malformed { operation: APPLY.to_owned() })?;
+                let ErrorReply { errno, reason } =
+                    ErrorReply::parse(message).ok_or_else(|| NftError::Malformed {
+                        operation: APPLY.to_owned(),
+                    })?;
                 succeeded |= errno.is_none();
                 if let (Some(errno), None) = (errno, &first_error) {
                     first_error = Some((message.sequence, errno, reason));
@@ -190,24 +232,42 @@ impl Nft {
             }
         }
         match first_error {
-            Some((_, Errno::ERESTART, _)) => Err(NftError::Busy { operation: APPLY.to_owned() }),
+            Some((_, Errno::ERESTART, _)) => Err(NftError::Busy {
+                operation: APPLY.to_owned(),
+            }),
             Some((sequence, errno, reason)) => {
-                let operation = ops.get(&sequence).map_or_else(|| APPLY.to_owned(), ToString::to_string);
-                Err(NftError::Rejected { operation, errno, reason })
+                let operation = ops
+                    .get(&sequence)
+                    .map_or_else(|| APPLY.to_owned(), ToString::to_string);
+                Err(NftError::Rejected {
+                    operation,
+                    errno,
+                    reason,
+                })
             }
             None if succeeded => {
                 #[cfg(feature = "tracing")]
-                batch.ops().iter().for_each(|op| tracing::debug!(%op, "nf_tables changed"));
+                batch
+                    .ops()
+                    .iter()
+                    .for_each(|op| tracing::debug!(%op, "nf_tables changed"));
                 // The kernel skips 0.
-                self.known_generation = batch.generation.map(|generation| generation.wrapping_add(1).max(1));
+                self.known_generation = batch
+                    .generation
+                    .map(|generation| generation.wrapping_add(1).max(1));
                 Ok(())
             }
-            None => Err(NftError::Malformed { operation: APPLY.to_owned() }),
+            None => Err(NftError::Malformed {
+                operation: APPLY.to_owned(),
+            }),
         }
     }
 
     fn transaction<'b>(&mut self, batch: &'b Batch) -> Result<Transaction<'b>, NftError> {
-        let mut transaction = Transaction { bytes: Vec::new(), ops: BTreeMap::new() };
+        let mut transaction = Transaction {
+            bytes: Vec::new(),
+            ops: BTreeMap::new(),
+        };
         let mut begin = Attributes::default();
         if let Some(generation) = batch.generation {
             begin.put_u32(NFNL_BATCH_GENID, generation);
@@ -215,7 +275,13 @@ impl Nft {
         let header = netfilter_header(0, SUBSYSTEM);
         let begin = begin.finish().unwrap_or_default();
         let sequence = self.socket.next_sequence();
-        put_request(&mut transaction.bytes, NFNL_MSG_BATCH_BEGIN, 0, sequence, &[&header, begin]);
+        put_request(
+            &mut transaction.bytes,
+            NFNL_MSG_BATCH_BEGIN,
+            0,
+            sequence,
+            &[&header, begin],
+        );
         let mut set_id = 0;
         for (index, op) in batch.ops.iter().enumerate() {
             let mut requests = op.requests(&mut set_id);
@@ -233,11 +299,19 @@ impl Nft {
                         let body = [&header, attributes];
                         put_request(&mut transaction.bytes, kind, request.flags, sequence, &body)
                     })
-                    .ok_or_else(|| NftError::TooLong { operation: op.to_string() })?;
+                    .ok_or_else(|| NftError::TooLong {
+                        operation: op.to_string(),
+                    })?;
             }
         }
         let sequence = self.socket.next_sequence();
-        put_request(&mut transaction.bytes, NFNL_MSG_BATCH_END, 0, sequence, &[&header]);
+        put_request(
+            &mut transaction.bytes,
+            NFNL_MSG_BATCH_END,
+            0,
+            sequence,
+            &[&header],
+        );
         Ok(transaction)
     }
 
@@ -245,9 +319,16 @@ impl Nft {
     pub(super) fn generation(&mut self) -> Result<u32, NftError> {
         let mut generation = None;
         let header = netfilter_header(0, 0);
-        let reply = self.socket.request((SUBSYSTEM << 8) | NFT_MSG_GETGEN, 0, &[&header], |message| {
-            generation = message.netfilter().and_then(|(_, attributes)| find_u32(attributes, NFTA_GEN_ID));
-        });
+        let reply = self.socket.request(
+            (SUBSYSTEM << 8) | NFT_MSG_GETGEN,
+            0,
+            &[&header],
+            |message| {
+                generation = message
+                    .netfilter()
+                    .and_then(|(_, attributes)| find_u32(attributes, NFTA_GEN_ID));
+            },
+        );
         reply
             .and_then(|()| generation.ok_or(RequestError::Malformed))
             .map_err(|error| NftError::new("read the generation of nf_tables", error))
@@ -255,10 +336,19 @@ impl Nft {
 
     /// The names of all tables.
     pub(super) fn table_names(&mut self) -> Result<Observed, NftError> {
-        let mut observed = Observed { protect: self.protect, ..Observed::empty(self.owner.clone()) };
-        self.list("list tables", NFT_MSG_GETTABLE, 0, &Attributes::default(), |family, attributes| {
-            observed.add_table(family, attributes);
-        })?;
+        let mut observed = Observed {
+            protect: self.protect,
+            ..Observed::empty(self.owner.clone())
+        };
+        self.list(
+            "list tables",
+            NFT_MSG_GETTABLE,
+            0,
+            &Attributes::default(),
+            |family, attributes| {
+                observed.add_table(family, attributes);
+            },
+        )?;
         Ok(observed)
     }
 
@@ -271,7 +361,11 @@ impl Nft {
             let mut filter = Attributes::default();
             filter.put_str(NFTA_CHAIN_TABLE, &table.name);
             for (operation, kind, add) in [
-                ("list chains", NFT_MSG_GETCHAIN, Observed::add_chain as fn(&mut Observed, u8, &[u8])),
+                (
+                    "list chains",
+                    NFT_MSG_GETCHAIN,
+                    Observed::add_chain as fn(&mut Observed, u8, &[u8]),
+                ),
                 ("list rules", NFT_MSG_GETRULE, Observed::add_rule),
                 ("list sets", NFT_MSG_GETSET, Observed::add_set),
             ] {
@@ -284,11 +378,19 @@ impl Nft {
         }
         for (table, set) in observed.static_sets() {
             let mut filter = Attributes::default();
-            filter.put_str(NFTA_SET_ELEM_LIST_TABLE, &table.name).put_str(NFTA_SET_ELEM_LIST_SET, &set);
+            filter
+                .put_str(NFTA_SET_ELEM_LIST_TABLE, &table.name)
+                .put_str(NFTA_SET_ELEM_LIST_SET, &set);
             let family = table.family.number();
-            self.list("list elements", NFT_MSG_GETSETELEM, family, &filter, |family, attributes| {
-                observed.add_elements(family, attributes);
-            })?;
+            self.list(
+                "list elements",
+                NFT_MSG_GETSETELEM,
+                family,
+                &filter,
+                |family, attributes| {
+                    observed.add_elements(family, attributes);
+                },
+            )?;
         }
         Ok(observed)
     }
@@ -302,7 +404,9 @@ impl Nft {
         filter: &Attributes,
         mut each: impl FnMut(u8, &[u8]),
     ) -> Result<(), NftError> {
-        let filter = filter.finish().ok_or_else(|| NftError::TooLong { operation: operation.to_owned() })?;
+        let filter = filter.finish().ok_or_else(|| NftError::TooLong {
+            operation: operation.to_owned(),
+        })?;
         let body = [&netfilter_header(family, 0), filter];
         let listed = self.socket.list((SUBSYSTEM << 8) | kind, &body, |message| {
             if let Some((family, attributes)) = message.netfilter() {

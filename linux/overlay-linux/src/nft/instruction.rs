@@ -8,7 +8,10 @@ use crate::netlink::Attributes;
 #[derive(Clone, Debug)]
 pub(super) enum Instruction {
     /// An instruction whose attributes are complete.
-    Plain { name: &'static str, attributes: Attributes },
+    Plain {
+        name: &'static str,
+        attributes: Attributes,
+    },
     /// A lookup in an anonymous set of the rule. The batch adds the number of the set.
     LookupAnonymous { set: usize, attributes: Attributes },
 }
@@ -34,7 +37,8 @@ pub(super) fn meta(key: u32, dest: u32) -> Instruction {
 
 pub(super) fn meta_set(key: u32, source: u32) -> Instruction {
     plain("meta", |a| {
-        a.put_u32(NFTA_META_KEY, key).put_u32(NFTA_META_SREG, source);
+        a.put_u32(NFTA_META_KEY, key)
+            .put_u32(NFTA_META_SREG, source);
     })
 }
 
@@ -52,15 +56,19 @@ pub(super) fn ct_set(key: u32, source: u32) -> Instruction {
 
 pub(super) fn payload(base: u32, offset: u32, len: u32, dest: u32) -> Instruction {
     plain("payload", |a| {
-        a.put_u32(NFTA_PAYLOAD_DREG, dest).put_u32(NFTA_PAYLOAD_BASE, base);
-        a.put_u32(NFTA_PAYLOAD_OFFSET, offset).put_u32(NFTA_PAYLOAD_LEN, len);
+        a.put_u32(NFTA_PAYLOAD_DREG, dest)
+            .put_u32(NFTA_PAYLOAD_BASE, base);
+        a.put_u32(NFTA_PAYLOAD_OFFSET, offset)
+            .put_u32(NFTA_PAYLOAD_LEN, len);
     })
 }
 
 pub(super) fn tcp_option_write(option: u8, offset: u32, len: u32, source: u32) -> Instruction {
     plain("exthdr", |a| {
-        a.put_u32(NFTA_EXTHDR_SREG, source).put_u8(NFTA_EXTHDR_TYPE, option);
-        a.put_u32(NFTA_EXTHDR_OFFSET, offset).put_u32(NFTA_EXTHDR_LEN, len);
+        a.put_u32(NFTA_EXTHDR_SREG, source)
+            .put_u8(NFTA_EXTHDR_TYPE, option);
+        a.put_u32(NFTA_EXTHDR_OFFSET, offset)
+            .put_u32(NFTA_EXTHDR_LEN, len);
         a.put_u32(NFTA_EXTHDR_OP, NFT_EXTHDR_OP_TCPOPT);
     })
 }
@@ -68,20 +76,23 @@ pub(super) fn tcp_option_write(option: u8, offset: u32, len: u32, source: u32) -
 /// The route type of an address; `flags` says which one: `NFTA_FIB_F_SADDR` or `NFTA_FIB_F_DADDR`.
 pub(super) fn fib_type(flags: u32, dest: u32) -> Instruction {
     plain("fib", |a| {
-        a.put_u32(NFTA_FIB_DREG, dest).put_u32(NFTA_FIB_RESULT, NFT_FIB_RESULT_ADDRTYPE);
+        a.put_u32(NFTA_FIB_DREG, dest)
+            .put_u32(NFTA_FIB_RESULT, NFT_FIB_RESULT_ADDRTYPE);
         a.put_u32(NFTA_FIB_FLAGS, flags);
     })
 }
 
 pub(super) fn immediate(dest: u32, value: &[u8]) -> Instruction {
     plain("immediate", |a| {
-        a.put_u32(NFTA_IMMEDIATE_DREG, dest).nest(NFTA_IMMEDIATE_DATA, &value_data(value));
+        a.put_u32(NFTA_IMMEDIATE_DREG, dest)
+            .nest(NFTA_IMMEDIATE_DATA, &value_data(value));
     })
 }
 
 pub(super) fn verdict(verdict: &Verdict) -> Instruction {
     plain("immediate", |a| {
-        a.put_u32(NFTA_IMMEDIATE_DREG, NFT_REG_VERDICT).nest(NFTA_IMMEDIATE_DATA, &verdict_data(verdict));
+        a.put_u32(NFTA_IMMEDIATE_DREG, NFT_REG_VERDICT)
+            .nest(NFTA_IMMEDIATE_DATA, &verdict_data(verdict));
     })
 }
 
@@ -95,23 +106,29 @@ pub(super) fn compare(source: u32, op: CompareOp, value: &[u8]) -> Instruction {
         CompareOp::Ge => NFT_CMP_GTE,
     };
     plain("cmp", |a| {
-        a.put_u32(NFTA_CMP_SREG, source).put_u32(NFTA_CMP_OP, op).nest(NFTA_CMP_DATA, &value_data(value));
+        a.put_u32(NFTA_CMP_SREG, source)
+            .put_u32(NFTA_CMP_OP, op)
+            .nest(NFTA_CMP_DATA, &value_data(value));
     })
 }
 
 pub(super) fn range(source: u32, negate: bool, from: &[u8], to: &[u8]) -> Instruction {
     let op = if negate { NFT_RANGE_NEQ } else { NFT_RANGE_EQ };
     plain("range", |a| {
-        a.put_u32(NFTA_RANGE_SREG, source).put_u32(NFTA_RANGE_OP, op);
-        a.nest(NFTA_RANGE_FROM_DATA, &value_data(from)).nest(NFTA_RANGE_TO_DATA, &value_data(to));
+        a.put_u32(NFTA_RANGE_SREG, source)
+            .put_u32(NFTA_RANGE_OP, op);
+        a.nest(NFTA_RANGE_FROM_DATA, &value_data(from))
+            .nest(NFTA_RANGE_TO_DATA, &value_data(to));
     })
 }
 
 pub(super) fn mask(register: u32, mask: &[u8]) -> Instruction {
     let len = u32::try_from(mask.len()).unwrap_or(u32::MAX);
     plain("bitwise", |a| {
-        a.put_u32(NFTA_BITWISE_SREG, register).put_u32(NFTA_BITWISE_DREG, register);
-        a.put_u32(NFTA_BITWISE_LEN, len).nest(NFTA_BITWISE_MASK, &value_data(mask));
+        a.put_u32(NFTA_BITWISE_SREG, register)
+            .put_u32(NFTA_BITWISE_DREG, register);
+        a.put_u32(NFTA_BITWISE_LEN, len)
+            .nest(NFTA_BITWISE_MASK, &value_data(mask));
         a.nest(NFTA_BITWISE_XOR, &value_data(&vec![0; mask.len()]));
     })
 }
@@ -119,25 +136,37 @@ pub(super) fn mask(register: u32, mask: &[u8]) -> Instruction {
 /// Converts a number of 2 or 4 bytes from host to network byte order.
 pub(super) fn to_network_order(register: u32, len: u32) -> Instruction {
     plain("byteorder", |a| {
-        a.put_u32(NFTA_BYTEORDER_SREG, register).put_u32(NFTA_BYTEORDER_DREG, register);
+        a.put_u32(NFTA_BYTEORDER_SREG, register)
+            .put_u32(NFTA_BYTEORDER_DREG, register);
         a.put_u32(NFTA_BYTEORDER_OP, NFT_BYTEORDER_HTON);
-        a.put_u32(NFTA_BYTEORDER_LEN, len).put_u32(NFTA_BYTEORDER_SIZE, len);
+        a.put_u32(NFTA_BYTEORDER_LEN, len)
+            .put_u32(NFTA_BYTEORDER_SIZE, len);
     })
 }
 
 pub(super) fn hash(source: u32, len: u32, dest: u32, range: NumberRange, seed: u32) -> Instruction {
     plain("hash", |a| {
-        a.put_u32(NFTA_HASH_SREG, source).put_u32(NFTA_HASH_DREG, dest).put_u32(NFTA_HASH_LEN, len);
-        a.put_u32(NFTA_HASH_MODULUS, range.modulus).put_u32(NFTA_HASH_SEED, seed);
-        a.put_u32(NFTA_HASH_OFFSET, range.offset).put_u32(NFTA_HASH_TYPE, NFT_HASH_JENKINS);
+        a.put_u32(NFTA_HASH_SREG, source)
+            .put_u32(NFTA_HASH_DREG, dest)
+            .put_u32(NFTA_HASH_LEN, len);
+        a.put_u32(NFTA_HASH_MODULUS, range.modulus)
+            .put_u32(NFTA_HASH_SEED, seed);
+        a.put_u32(NFTA_HASH_OFFSET, range.offset)
+            .put_u32(NFTA_HASH_TYPE, NFT_HASH_JENKINS);
     })
 }
 
 pub(super) fn number_generator(dest: u32, random: bool, range: NumberRange) -> Instruction {
-    let kind = if random { NFT_NG_RANDOM } else { NFT_NG_INCREMENTAL };
+    let kind = if random {
+        NFT_NG_RANDOM
+    } else {
+        NFT_NG_INCREMENTAL
+    };
     plain("numgen", |a| {
-        a.put_u32(NFTA_NG_DREG, dest).put_u32(NFTA_NG_MODULUS, range.modulus);
-        a.put_u32(NFTA_NG_TYPE, kind).put_u32(NFTA_NG_OFFSET, range.offset);
+        a.put_u32(NFTA_NG_DREG, dest)
+            .put_u32(NFTA_NG_MODULUS, range.modulus);
+        a.put_u32(NFTA_NG_TYPE, kind)
+            .put_u32(NFTA_NG_OFFSET, range.offset);
     })
 }
 
@@ -150,7 +179,12 @@ pub(super) fn lookup(set: &str, source: u32, dest: Option<u32>, negate: bool) ->
 }
 
 /// Looks up a key in the rule's anonymous set with this index.
-pub(super) fn lookup_anonymous(set: usize, source: u32, dest: Option<u32>, negate: bool) -> Instruction {
+pub(super) fn lookup_anonymous(
+    set: usize,
+    source: u32,
+    dest: Option<u32>,
+    negate: bool,
+) -> Instruction {
     let mut attributes = Attributes::default();
     put_lookup_operands(&mut attributes, source, dest, negate);
     Instruction::LookupAnonymous { set, attributes }
@@ -174,7 +208,9 @@ pub(super) fn update(
     timeout_millis: Option<u64>,
 ) -> Instruction {
     plain("dynset", |a| {
-        a.put_str(NFTA_DYNSET_SET_NAME, set).put_u32(NFTA_DYNSET_OP, op).put_u32(NFTA_DYNSET_SREG_KEY, key);
+        a.put_str(NFTA_DYNSET_SET_NAME, set)
+            .put_u32(NFTA_DYNSET_OP, op)
+            .put_u32(NFTA_DYNSET_SREG_KEY, key);
         if let Some(value) = value {
             a.put_u32(NFTA_DYNSET_SREG_DATA, value);
         }
@@ -196,7 +232,8 @@ pub(super) struct NatRegisters {
 /// `kind` is `NFT_NAT_DNAT` or `NFT_NAT_SNAT`.
 pub(super) fn nat(kind: u32, family: u8, target: NatRegisters) -> Instruction {
     plain("nat", |a| {
-        a.put_u32(NFTA_NAT_TYPE, kind).put_u32(NFTA_NAT_FAMILY, family.into());
+        a.put_u32(NFTA_NAT_TYPE, kind)
+            .put_u32(NFTA_NAT_FAMILY, family.into());
         a.put_u32(NFTA_NAT_REG_ADDR_MIN, target.addr);
         if let Some(last_addr) = target.last_addr {
             a.put_u32(NFTA_NAT_REG_ADDR_MAX, last_addr);
@@ -228,7 +265,8 @@ pub(super) fn notrack() -> Instruction {
 
 pub(super) fn reject(kind: u32, code: u8) -> Instruction {
     plain("reject", |a| {
-        a.put_u32(NFTA_REJECT_TYPE, kind).put_u8(NFTA_REJECT_ICMP_CODE, code);
+        a.put_u32(NFTA_REJECT_TYPE, kind)
+            .put_u8(NFTA_REJECT_ICMP_CODE, code);
     })
 }
 
@@ -238,7 +276,8 @@ pub(super) fn counter() -> Instruction {
 
 pub(super) fn forward(device: u32, neighbour: u32, family: u8) -> Instruction {
     plain("fwd", |a| {
-        a.put_u32(NFTA_FWD_SREG_DEV, device).put_u32(NFTA_FWD_SREG_ADDR, neighbour);
+        a.put_u32(NFTA_FWD_SREG_DEV, device)
+            .put_u32(NFTA_FWD_SREG_ADDR, neighbour);
         a.put_u32(NFTA_FWD_NFPROTO, family.into());
     })
 }
@@ -246,15 +285,19 @@ pub(super) fn forward(device: u32, neighbour: u32, family: u8) -> Instruction {
 pub(super) fn transparent_proxy(family: u8, addr: u32, port: u32) -> Instruction {
     plain("tproxy", |a| {
         a.put_u32(NFTA_TPROXY_FAMILY, family.into());
-        a.put_u32(NFTA_TPROXY_REG_ADDR, addr).put_u32(NFTA_TPROXY_REG_PORT, port);
+        a.put_u32(NFTA_TPROXY_REG_ADDR, addr)
+            .put_u32(NFTA_TPROXY_REG_PORT, port);
     })
 }
 
 pub(super) fn limit(rate: u64, seconds: u64, burst: u32, over: bool) -> Instruction {
     let flags = if over { NFT_LIMIT_F_INV } else { 0 };
     plain("limit", |a| {
-        a.put_u64(NFTA_LIMIT_RATE, rate).put_u64(NFTA_LIMIT_UNIT, seconds).put_u32(NFTA_LIMIT_BURST, burst);
-        a.put_u32(NFTA_LIMIT_TYPE, NFT_LIMIT_PKTS).put_u32(NFTA_LIMIT_FLAGS, flags);
+        a.put_u64(NFTA_LIMIT_RATE, rate)
+            .put_u64(NFTA_LIMIT_UNIT, seconds)
+            .put_u32(NFTA_LIMIT_BURST, burst);
+        a.put_u32(NFTA_LIMIT_TYPE, NFT_LIMIT_PKTS)
+            .put_u32(NFTA_LIMIT_FLAGS, flags);
     })
 }
 

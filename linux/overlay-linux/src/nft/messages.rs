@@ -9,7 +9,8 @@ use super::program::{AnonymousSet, EncodedData, EncodedElement, Program};
 use super::ruleset::{BaseChain, Set, SetData};
 use super::uapi::*;
 use super::user_data::{
-    TAG_COMMENT, TAG_DATA_INTERVAL, TAG_DATA_ORDER, TAG_FINGERPRINT, TAG_KEY_ORDER, TAG_OWNER, put_tag,
+    TAG_COMMENT, TAG_DATA_INTERVAL, TAG_DATA_ORDER, TAG_FINGERPRINT, TAG_KEY_ORDER, TAG_OWNER,
+    put_tag,
 };
 use super::value::{Type, encoded_len};
 use crate::netlink::Attributes;
@@ -46,7 +47,8 @@ impl Op {
             }
             Action::SetPolicy { chain, policy } => {
                 let mut a = self.with_table(NFTA_CHAIN_TABLE);
-                a.put_str(NFTA_CHAIN_NAME, chain).put_u32(NFTA_CHAIN_POLICY, policy.number());
+                a.put_str(NFTA_CHAIN_NAME, chain)
+                    .put_u32(NFTA_CHAIN_POLICY, policy.number());
                 vec![self.request(NFT_MSG_NEWCHAIN, 0, a)]
             }
             Action::DeleteChain { chain } => {
@@ -59,12 +61,16 @@ impl Op {
                 a.put_str(NFTA_RULE_CHAIN, chain);
                 vec![self.request(NFT_MSG_DELRULE, 0, a)]
             }
-            Action::AddRule { chain, before, program, .. } => {
-                self.rule_requests(chain, *before, program, set_id)
-            }
+            Action::AddRule {
+                chain,
+                before,
+                program,
+                ..
+            } => self.rule_requests(chain, *before, program, set_id),
             Action::DeleteRule { chain, handle } => {
                 let mut a = self.with_table(NFTA_RULE_TABLE);
-                a.put_str(NFTA_RULE_CHAIN, chain).put_u64(NFTA_RULE_HANDLE, *handle);
+                a.put_str(NFTA_RULE_CHAIN, chain)
+                    .put_u64(NFTA_RULE_HANDLE, *handle);
                 vec![self.request(NFT_MSG_DELRULE, 0, a)]
             }
             Action::AddSet { set, definition } => {
@@ -79,14 +85,21 @@ impl Op {
             }
             Action::AddElements { set, elements } => self.add_element_requests(set, None, elements),
             Action::DeleteElements { set, keys } => {
-                let entries = keys.iter().map(|key| element_attributes(key, &EncodedData::Nothing));
+                let entries = keys
+                    .iter()
+                    .map(|key| element_attributes(key, &EncodedData::Nothing));
                 self.element_requests(NFT_MSG_DELSETELEM, 0, set, None, entries)
             }
         }
     }
 
     fn request(&self, kind: u16, flags: u16, attributes: Attributes) -> Request {
-        Request { kind, flags, family: self.table.family.number(), attributes }
+        Request {
+            kind,
+            flags,
+            family: self.table.family.number(),
+            attributes,
+        }
     }
 
     /// Attributes that begin with the table's name.
@@ -98,10 +111,15 @@ impl Op {
 
     fn table_attributes(&self, owner: &str, protected: bool) -> Attributes {
         let mut tags = Vec::new();
-        put_tag(&mut tags, TAG_COMMENT, format!("managed by {owner}\0").as_bytes());
+        put_tag(
+            &mut tags,
+            TAG_COMMENT,
+            format!("managed by {owner}\0").as_bytes(),
+        );
         put_tag(&mut tags, TAG_OWNER, owner.as_bytes());
         let mut a = self.with_table(NFTA_TABLE_NAME);
-        a.put_u32(NFTA_TABLE_FLAGS, table_flags(protected)).put(NFTA_TABLE_USERDATA, &tags);
+        a.put_u32(NFTA_TABLE_FLAGS, table_flags(protected))
+            .put(NFTA_TABLE_USERDATA, &tags);
         a
     }
 
@@ -115,7 +133,8 @@ impl Op {
             if let Some(device) = base.hook.device() {
                 hook.put_str(NFTA_HOOK_DEV, device);
             }
-            a.nest(NFTA_CHAIN_HOOK, &hook).put_u32(NFTA_CHAIN_POLICY, base.policy.number());
+            a.nest(NFTA_CHAIN_HOOK, &hook)
+                .put_u32(NFTA_CHAIN_POLICY, base.policy.number());
             a.put_str(NFTA_CHAIN_TYPE, base.kind.name());
         }
         a
@@ -134,33 +153,46 @@ impl Op {
             *set_id += 1;
             let attributes = self.anonymous_set_attributes(set, *set_id);
             requests.push(self.request(NFT_MSG_NEWSET, NLM_F_CREATE, attributes));
-            requests.extend(self.add_element_requests(anonymous_name(set), Some(*set_id), &set.elements));
+            requests.extend(self.add_element_requests(
+                anonymous_name(set),
+                Some(*set_id),
+                &set.elements,
+            ));
         }
         let mut list = Attributes::default();
         for instruction in &program.instructions {
             let mut entry = Attributes::default();
             match instruction {
-                Instruction::Plain { name, attributes } => {
-                    entry.put_str(NFTA_EXPR_NAME, name).nest(NFTA_EXPR_DATA, attributes)
-                }
+                Instruction::Plain { name, attributes } => entry
+                    .put_str(NFTA_EXPR_NAME, name)
+                    .nest(NFTA_EXPR_DATA, attributes),
                 Instruction::LookupAnonymous { set, attributes } => {
                     let id = first_set.saturating_add(u32::try_from(*set).unwrap_or(u32::MAX));
                     let name = program.anonymous_sets.get(*set).map_or("", anonymous_name);
                     let mut attributes = attributes.clone();
-                    attributes.put_str(NFTA_LOOKUP_SET, name).put_u32(NFTA_LOOKUP_SET_ID, id);
-                    entry.put_str(NFTA_EXPR_NAME, "lookup").nest(NFTA_EXPR_DATA, &attributes)
+                    attributes
+                        .put_str(NFTA_LOOKUP_SET, name)
+                        .put_u32(NFTA_LOOKUP_SET_ID, id);
+                    entry
+                        .put_str(NFTA_EXPR_NAME, "lookup")
+                        .nest(NFTA_EXPR_DATA, &attributes)
                 }
             };
             list.nest(NFTA_LIST_ELEM, &entry);
         }
         let mut a = self.with_table(NFTA_RULE_TABLE);
-        a.put_str(NFTA_RULE_CHAIN, chain).nest(NFTA_RULE_EXPRESSIONS, &list);
+        a.put_str(NFTA_RULE_CHAIN, chain)
+            .nest(NFTA_RULE_EXPRESSIONS, &list);
         if let Some(handle) = before {
             a.put_u64(NFTA_RULE_POSITION, handle);
         }
         a.put(NFTA_RULE_USERDATA, &rule_tags(program));
         // Without NLM_F_APPEND the rule is inserted before the given position.
-        let flags = if before.is_some() { NLM_F_CREATE } else { NLM_F_CREATE | NLM_F_APPEND };
+        let flags = if before.is_some() {
+            NLM_F_CREATE
+        } else {
+            NLM_F_CREATE | NLM_F_APPEND
+        };
         requests.push(self.request(NFT_MSG_NEWRULE, flags, a));
         requests
     }
@@ -177,13 +209,23 @@ impl Op {
         a.put_str(NFTA_SET_NAME, name).put_u32(NFTA_SET_ID, id);
         put_types(&mut a, &set.key, &set.data, flags);
         if let Some(size) = set.size.or(set.dynamic.then_some(DEFAULT_DYNAMIC_SIZE)) {
-            a.nest(NFTA_SET_DESC, Attributes::default().put_u32(NFTA_SET_DESC_SIZE, size));
+            a.nest(
+                NFTA_SET_DESC,
+                Attributes::default().put_u32(NFTA_SET_DESC_SIZE, size),
+            );
         }
         if let Some(timeout) = set.timeout {
-            a.put_u64(NFTA_SET_TIMEOUT, u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX));
+            a.put_u64(
+                NFTA_SET_TIMEOUT,
+                u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX),
+            );
         }
         let mut tags = set_tags(&set.key, &set.data);
-        put_tag(&mut tags, TAG_FINGERPRINT, &Fingerprint::of_definition(set).to_bytes());
+        put_tag(
+            &mut tags,
+            TAG_FINGERPRINT,
+            &Fingerprint::of_definition(set).to_bytes(),
+        );
         a.put(NFTA_SET_USERDATA, &tags);
         a
     }
@@ -191,16 +233,38 @@ impl Op {
     fn anonymous_set_attributes(&self, set: &AnonymousSet, id: u32) -> Attributes {
         let size = u32::try_from(set.elements.len()).unwrap_or(u32::MAX);
         let mut a = self.with_table(NFTA_SET_TABLE);
-        a.put_str(NFTA_SET_NAME, anonymous_name(set)).put_u32(NFTA_SET_ID, id);
-        put_types(&mut a, &set.key, &set.data, NFT_SET_ANONYMOUS | NFT_SET_CONSTANT);
-        a.nest(NFTA_SET_DESC, Attributes::default().put_u32(NFTA_SET_DESC_SIZE, size));
+        a.put_str(NFTA_SET_NAME, anonymous_name(set))
+            .put_u32(NFTA_SET_ID, id);
+        put_types(
+            &mut a,
+            &set.key,
+            &set.data,
+            NFT_SET_ANONYMOUS | NFT_SET_CONSTANT,
+        );
+        a.nest(
+            NFTA_SET_DESC,
+            Attributes::default().put_u32(NFTA_SET_DESC_SIZE, size),
+        );
         a.put(NFTA_SET_USERDATA, &set_tags(&set.key, &set.data));
         a
     }
 
-    fn add_element_requests(&self, set: &str, id: Option<u32>, elements: &[EncodedElement]) -> Vec<Request> {
-        let entries = elements.iter().map(|element| element_attributes(&element.key, &element.data));
-        self.element_requests(NFT_MSG_NEWSETELEM, NLM_F_CREATE | NLM_F_EXCL, set, id, entries)
+    fn add_element_requests(
+        &self,
+        set: &str,
+        id: Option<u32>,
+        elements: &[EncodedElement],
+    ) -> Vec<Request> {
+        let entries = elements
+            .iter()
+            .map(|element| element_attributes(&element.key, &element.data));
+        self.element_requests(
+            NFT_MSG_NEWSETELEM,
+            NLM_F_CREATE | NLM_F_EXCL,
+            set,
+            id,
+            entries,
+        )
     }
 
     /// Splits the elements into several messages: the list is one attribute, whose length has 16 bits.
@@ -214,10 +278,15 @@ impl Op {
     ) -> Vec<Request> {
         let mut lists = vec![Attributes::default()];
         for entry in entries {
-            if lists.last().is_none_or(|list| list.len() + entry.len() > MAX_ELEMENT_LIST_LEN) {
+            if lists
+                .last()
+                .is_none_or(|list| list.len() + entry.len() > MAX_ELEMENT_LIST_LEN)
+            {
                 lists.push(Attributes::default());
             }
-            lists.last_mut().map(|list| list.nest(NFTA_LIST_ELEM, &entry));
+            lists
+                .last_mut()
+                .map(|list| list.nest(NFTA_LIST_ELEM, &entry));
         }
         let lists = lists.iter().filter(|list| list.len() > 0);
         let requests = lists.map(|list| {
@@ -250,7 +319,11 @@ fn element_attributes(key: &[u8], data: &EncodedData) -> Attributes {
 
 /// With these flags only the socket that created the table can change it. The table outlives the socket.
 const fn table_flags(protected: bool) -> u32 {
-    if protected { NFT_TABLE_F_OWNER | NFT_TABLE_F_PERSIST } else { 0 }
+    if protected {
+        NFT_TABLE_F_OWNER | NFT_TABLE_F_PERSIST
+    } else {
+        0
+    }
 }
 
 fn rule_tags(program: &Program) -> Vec<u8> {
@@ -271,17 +344,26 @@ const fn anonymous_name(set: &AnonymousSet) -> &'static str {
 }
 
 fn put_types(a: &mut Attributes, key: &[Type], data: &SetData, flags: u32) {
-    let map = if *data == SetData::Nothing { 0 } else { NFT_SET_MAP };
-    a.put_u32(NFTA_SET_KEY_TYPE, type_number(key)).put_u32(NFTA_SET_KEY_LEN, encoded_len(key));
+    let map = if *data == SetData::Nothing {
+        0
+    } else {
+        NFT_SET_MAP
+    };
+    a.put_u32(NFTA_SET_KEY_TYPE, type_number(key))
+        .put_u32(NFTA_SET_KEY_LEN, encoded_len(key));
     a.put_u32(NFTA_SET_FLAGS, flags | map);
     match data {
         SetData::Nothing => {}
         SetData::Values(types) => {
-            a.put_u32(NFTA_SET_DATA_TYPE, type_number(interval_of(types).unwrap_or(types)));
+            a.put_u32(
+                NFTA_SET_DATA_TYPE,
+                type_number(interval_of(types).unwrap_or(types)),
+            );
             a.put_u32(NFTA_SET_DATA_LEN, encoded_len(types));
         }
         SetData::Verdicts => {
-            a.put_u32(NFTA_SET_DATA_TYPE, NFT_DATA_VERDICT).put_u32(NFTA_SET_DATA_LEN, 0);
+            a.put_u32(NFTA_SET_DATA_TYPE, NFT_DATA_VERDICT)
+                .put_u32(NFTA_SET_DATA_LEN, 0);
         }
     }
 }
@@ -290,8 +372,13 @@ fn put_types(a: &mut Attributes, key: &[Type], data: &SetData, flags: u32) {
 fn type_number(types: &[Type]) -> u32 {
     // For `nft` an integer has no length, and it crashes if one is a component. A mark has the same length and byte order.
     let is_concatenation = types.len() > 1;
-    let types =
-        types.iter().map(|ty| if is_concatenation && *ty == Type::Integer { Type::Mark } else { *ty });
+    let types = types.iter().map(|ty| {
+        if is_concatenation && *ty == Type::Integer {
+            Type::Mark
+        } else {
+            *ty
+        }
+    });
     types.fold(0, |number, ty| (number << 6) | ty.number())
 }
 

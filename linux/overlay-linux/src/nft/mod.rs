@@ -58,8 +58,11 @@ pub use plan::{PlanError, plan};
 pub use port_balancer::PortBalancer;
 pub use program::CompileError;
 pub use published_ports::SourceAddress;
-pub use rule::{CompareOp, NatTarget, Reject, Rule, SetRef, Statement, UpdateOp, Verdict, VerdictMapRef};
+pub use rule::{
+    CompareOp, NatTarget, Reject, Rule, SetRef, Statement, UpdateOp, Verdict, VerdictMapRef,
+};
 pub use ruleset::{
-    BaseChain, Chain, ChainKind, ElementData, Family, Hook, Policy, Ruleset, Set, SetData, Table, TableKey,
+    BaseChain, Chain, ChainKind, ElementData, Family, Hook, Policy, Ruleset, Set, SetData, Table,
+    TableKey,
 };
 pub use value::{Type, Value, ValueError};

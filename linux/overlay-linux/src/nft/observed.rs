@@ -24,7 +24,10 @@ pub struct Observed {
 impl Observed {
     /// No tables, observed for this owner.
     pub fn empty(owner: impl Into<String>) -> Self {
-        Self { owner: owner.into(), ..Self::default() }
+        Self {
+            owner: owner.into(),
+            ..Self::default()
+        }
     }
 
     /// The owner's tables.
@@ -38,7 +41,9 @@ impl Observed {
     }
 
     pub(super) fn add_table(&mut self, family: u8, message: &[u8]) {
-        let Some((family, name)) = Family::from_number(family).zip(find_str(message, NFTA_TABLE_NAME)) else {
+        let Some((family, name)) =
+            Family::from_number(family).zip(find_str(message, NFTA_TABLE_NAME))
+        else {
             return;
         };
         let key = TableKey { family, name };
@@ -58,8 +63,12 @@ impl Observed {
     }
 
     pub(super) fn add_chain(&mut self, family: u8, message: &[u8]) {
-        let Some(table) = self.table_of(family, message) else { return };
-        let Some(name) = find_str(message, NFTA_CHAIN_NAME) else { return };
+        let Some(table) = self.table_of(family, message) else {
+            return;
+        };
+        let Some(name) = find_str(message, NFTA_CHAIN_NAME) else {
+            return;
+        };
         let base = find(message, NFTA_CHAIN_HOOK).map(|hook| ObservedBaseChain {
             kind: find_str(message, NFTA_CHAIN_TYPE).unwrap_or_default(),
             hook: find_u32(hook, NFTA_HOOK_HOOKNUM).unwrap_or(u32::MAX),
@@ -71,23 +80,48 @@ impl Observed {
     }
 
     pub(super) fn add_rule(&mut self, family: u8, message: &[u8]) {
-        let Some(table) = self.table_of(family, message) else { return };
-        let Some(chain) = find_str(message, NFTA_RULE_CHAIN) else { return };
-        let Some(handle) = find_u64(message, NFTA_RULE_HANDLE) else { return };
+        let Some(table) = self.table_of(family, message) else {
+            return;
+        };
+        let Some(chain) = find_str(message, NFTA_RULE_CHAIN) else {
+            return;
+        };
+        let Some(handle) = find_u64(message, NFTA_RULE_HANDLE) else {
+            return;
+        };
         let fingerprint = fingerprint(message, NFTA_RULE_USERDATA);
-        table.chains.entry(chain).or_default().rules.push(ObservedRule { handle, fingerprint });
+        table
+            .chains
+            .entry(chain)
+            .or_default()
+            .rules
+            .push(ObservedRule {
+                handle,
+                fingerprint,
+            });
     }
 
     pub(super) fn add_set(&mut self, family: u8, message: &[u8]) {
-        let Some(table) = self.table_of(family, message) else { return };
-        let Some(name) = find_str(message, NFTA_SET_NAME) else { return };
+        let Some(table) = self.table_of(family, message) else {
+            return;
+        };
+        let Some(name) = find_str(message, NFTA_SET_NAME) else {
+            return;
+        };
         let flags = find_u32(message, NFTA_SET_FLAGS).unwrap_or(0);
         if flags & NFT_SET_ANONYMOUS != 0 {
             return;
         }
         let fingerprint = fingerprint(message, NFTA_SET_USERDATA);
         let dynamic = flags & NFT_SET_EVAL != 0;
-        table.sets.insert(name, ObservedSet { fingerprint, dynamic, elements: BTreeMap::new() });
+        table.sets.insert(
+            name,
+            ObservedSet {
+                fingerprint,
+                dynamic,
+                elements: BTreeMap::new(),
+            },
+        );
     }
 
     /// The static sets. The elements of each are listed by a request of their own.
@@ -102,10 +136,15 @@ impl Observed {
     }
 
     pub(super) fn add_elements(&mut self, family: u8, message: &[u8]) {
-        let Some(table) = self.table_of(family, message) else { return };
+        let Some(table) = self.table_of(family, message) else {
+            return;
+        };
         let name = find_str(message, NFTA_SET_ELEM_LIST_SET);
-        let Some(set) = name.and_then(|name| table.sets.get_mut(&name)) else { return };
-        for (_, entry) in attributes(find(message, NFTA_SET_ELEM_LIST_ELEMENTS).unwrap_or_default()) {
+        let Some(set) = name.and_then(|name| table.sets.get_mut(&name)) else {
+            return;
+        };
+        for (_, entry) in attributes(find(message, NFTA_SET_ELEM_LIST_ELEMENTS).unwrap_or_default())
+        {
             let key = find(entry, NFTA_SET_ELEM_KEY).and_then(|key| find(key, NFTA_DATA_VALUE));
             let Some(key) = key else { continue };
             set.elements.insert(key.to_vec(), element_data(entry));
@@ -115,7 +154,10 @@ impl Observed {
     /// The table that a chain, rule, set or list of elements belongs to. All of them name it in attribute 1.
     fn table_of(&mut self, family: u8, message: &[u8]) -> Option<&mut ObservedTable> {
         let name = find_str(message, NFTA_CHAIN_TABLE)?;
-        let key = TableKey { family: Family::from_number(family)?, name };
+        let key = TableKey {
+            family: Family::from_number(family)?,
+            name,
+        };
         self.tables.get_mut(&key)
     }
 }
@@ -173,11 +215,15 @@ fn hook_device(hook: &[u8]) -> Option<String> {
 }
 
 fn element_data(entry: &[u8]) -> EncodedData {
-    let Some(data) = find(entry, NFTA_SET_ELEM_DATA) else { return EncodedData::Nothing };
+    let Some(data) = find(entry, NFTA_SET_ELEM_DATA) else {
+        return EncodedData::Nothing;
+    };
     if let Some(value) = find(data, NFTA_DATA_VALUE) {
         return EncodedData::Value(value.to_vec());
     }
-    find(data, NFTA_DATA_VERDICT).and_then(verdict).map_or(EncodedData::Nothing, EncodedData::Verdict)
+    find(data, NFTA_DATA_VERDICT)
+        .and_then(verdict)
+        .map_or(EncodedData::Nothing, EncodedData::Verdict)
 }
 
 fn verdict(data: &[u8]) -> Option<Verdict> {

@@ -8,7 +8,9 @@ use super::fingerprint::Fingerprint;
 use super::observed::{Observed, ObservedBaseChain, ObservedChain, ObservedRule, ObservedTable};
 use super::program::{CompileError, EncodedData, EncodedElement, Program};
 use super::rule::{Statement, Verdict, VerdictMapRef};
-use super::ruleset::{BaseChain, Chain, ElementData, Family, Ruleset, Set, SetData, Table, TableKey};
+use super::ruleset::{
+    BaseChain, Chain, ElementData, Family, Ruleset, Set, SetData, Table, TableKey,
+};
 
 /// Why the desired state is invalid.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
@@ -20,10 +22,19 @@ pub enum PlanError {
     Foreign { table: TableKey },
     /// A rule is invalid.
     #[error("rule {index} of chain {table} {chain}: {source}")]
-    Rule { table: TableKey, chain: String, index: usize, source: CompileError },
+    Rule {
+        table: TableKey,
+        chain: String,
+        index: usize,
+        source: CompileError,
+    },
     /// A set is invalid.
     #[error("set {table} {set}: {source}")]
-    Set { table: TableKey, set: String, source: CompileError },
+    Set {
+        table: TableKey,
+        set: String,
+        source: CompileError,
+    },
     /// A name is empty, longer than 255 bytes or contains a NUL.
     #[error("{name:?} is not a valid name of a table, chain or set")]
     Name { name: String },
@@ -39,8 +50,15 @@ pub enum PlanError {
 /// [`PlanError`] if the desired state is invalid.
 pub fn plan(observed: &Observed, desired: &Ruleset) -> Result<Batch, PlanError> {
     let mut stages = Stages::default();
-    for key in observed.tables.keys().filter(|key| !desired.tables.contains_key(key)) {
-        stages.tables.push(Op { table: key.clone(), action: Action::DeleteTable });
+    for key in observed
+        .tables
+        .keys()
+        .filter(|key| !desired.tables.contains_key(key))
+    {
+        stages.tables.push(Op {
+            table: key.clone(),
+            action: Action::DeleteTable,
+        });
     }
     for (key, table) in &desired.tables {
         check_name(&key.name)?;
@@ -51,18 +69,38 @@ pub fn plan(observed: &Observed, desired: &Ruleset) -> Result<Batch, PlanError> 
         let current = match observed.tables.get(key) {
             Some(current) => current,
             None => {
-                let action = Action::AddTable { owner: observed.owner.clone(), protected: observed.protect };
-                stages.tables.push(Op { table: key.clone(), action });
+                let action = Action::AddTable {
+                    owner: observed.owner.clone(),
+                    protected: observed.protect,
+                };
+                stages.tables.push(Op {
+                    table: key.clone(),
+                    action,
+                });
                 &absent
             }
         };
         if current.dormant || current.persistent && !current.has_socket {
-            let action = Action::ActivateTable { protected: current.persistent };
-            stages.tables.push(Op { table: key.clone(), action });
+            let action = Action::ActivateTable {
+                protected: current.persistent,
+            };
+            stages.tables.push(Op {
+                table: key.clone(),
+                action,
+            });
         }
-        TablePlan { key, table, current, stages: &mut stages }.run()?;
+        TablePlan {
+            key,
+            table,
+            current,
+            stages: &mut stages,
+        }
+        .run()?;
     }
-    Ok(Batch { ops: stages.in_order(), generation: observed.generation })
+    Ok(Batch {
+        ops: stages.in_order(),
+        generation: observed.generation,
+    })
 }
 
 /// The operations that change the elements of existing static sets and the chains of existing tables, without an observation of the tables.
@@ -71,39 +109,88 @@ pub fn plan(observed: &Observed, desired: &Ruleset) -> Result<Batch, PlanError> 
 pub(super) fn plan_update(from: &Ruleset, to: &Ruleset) -> Result<Vec<Op>, PlanError> {
     let (mut deleted, mut added) = (Vec::new(), Vec::new());
     for (table, set) in &set_names(from) | &set_names(to) {
-        let (current, mut missing) = (elements_of(from, &table, &set)?, elements_of(to, &table, &set)?);
+        let (current, mut missing) = (
+            elements_of(from, &table, &set)?,
+            elements_of(to, &table, &set)?,
+        );
         let keys = difference(
-            &current.into_iter().map(|element| (element.key, element.data)).collect(),
+            &current
+                .into_iter()
+                .map(|element| (element.key, element.data))
+                .collect(),
             &mut missing,
         );
         if !keys.is_empty() {
-            let action = Action::DeleteElements { set: set.clone(), keys };
-            deleted.push(Op { table: table.clone(), action });
+            let action = Action::DeleteElements {
+                set: set.clone(),
+                keys,
+            };
+            deleted.push(Op {
+                table: table.clone(),
+                action,
+            });
         }
         if !missing.is_empty() {
-            added.push(Op { table, action: Action::AddElements { set, elements: missing } });
+            added.push(Op {
+                table,
+                action: Action::AddElements {
+                    set,
+                    elements: missing,
+                },
+            });
         }
     }
-    let mut stages = Stages { remove_references: deleted, add_elements: added, ..Stages::default() };
+    let mut stages = Stages {
+        remove_references: deleted,
+        add_elements: added,
+        ..Stages::default()
+    };
     let empty = Table::default();
-    for key in from.tables.keys().chain(to.tables.keys()).collect::<BTreeSet<_>>() {
+    for key in from
+        .tables
+        .keys()
+        .chain(to.tables.keys())
+        .collect::<BTreeSet<_>>()
+    {
         let table = to.tables.get(key).unwrap_or(&empty);
-        let mut plan = TablePlan { key, table, current: &ObservedTable::default(), stages: &mut stages };
-        plan.update_chains(from.tables.get(key).map_or(&BTreeMap::new(), |table| &table.chains))?;
+        let mut plan = TablePlan {
+            key,
+            table,
+            current: &ObservedTable::default(),
+            stages: &mut stages,
+        };
+        plan.update_chains(
+            from.tables
+                .get(key)
+                .map_or(&BTreeMap::new(), |table| &table.chains),
+        )?;
     }
     Ok(stages.in_order())
 }
 
 fn set_names(ruleset: &Ruleset) -> BTreeSet<(TableKey, String)> {
     let tables = ruleset.tables.iter();
-    tables.flat_map(|(key, table)| table.sets.keys().map(|set| (key.clone(), set.clone()))).collect()
+    tables
+        .flat_map(|(key, table)| table.sets.keys().map(|set| (key.clone(), set.clone())))
+        .collect()
 }
 
 /// The encoded elements of a set; none if the ruleset lacks it.
-fn elements_of(ruleset: &Ruleset, table: &TableKey, set: &str) -> Result<Vec<EncodedElement>, PlanError> {
-    let definition = ruleset.tables.get(table).and_then(|table| table.sets.get(set));
+fn elements_of(
+    ruleset: &Ruleset,
+    table: &TableKey,
+    set: &str,
+) -> Result<Vec<EncodedElement>, PlanError> {
+    let definition = ruleset
+        .tables
+        .get(table)
+        .and_then(|table| table.sets.get(set));
     let elements = definition.map_or_else(|| Ok(Vec::new()), encode_elements);
-    elements.map_err(|source| PlanError::Set { table: table.clone(), set: set.to_owned(), source })
+    elements.map_err(|source| PlanError::Set {
+        table: table.clone(),
+        set: set.to_owned(),
+        source,
+    })
 }
 
 /// The operations of all tables by stage. References are removed before their targets and added after them.
@@ -119,8 +206,23 @@ struct Stages {
 
 impl Stages {
     fn in_order(self) -> Vec<Op> {
-        let Self { tables, remove_references, delete, create, add_elements, add_rules } = self;
-        [tables, remove_references, delete, create, add_elements, add_rules].concat()
+        let Self {
+            tables,
+            remove_references,
+            delete,
+            create,
+            add_elements,
+            add_rules,
+        } = self;
+        [
+            tables,
+            remove_references,
+            delete,
+            create,
+            add_elements,
+            add_rules,
+        ]
+        .concat()
     }
 }
 
@@ -145,7 +247,12 @@ impl TablePlan<'_> {
                 replaced.insert(name.clone());
             }
         }
-        for name in self.current.sets.keys().filter(|name| !self.table.sets.contains_key(*name)) {
+        for name in self
+            .current
+            .sets
+            .keys()
+            .filter(|name| !self.table.sets.contains_key(*name))
+        {
             let op = self.op(Action::DeleteSet { set: name.clone() });
             self.stages.delete.push(op);
         }
@@ -165,18 +272,37 @@ impl TablePlan<'_> {
     /// Replaces the chains that differ from those in the kernel.
     fn update_chains(&mut self, present: &BTreeMap<String, Chain>) -> Result<(), PlanError> {
         let desired = &self.table.chains;
-        for (name, chain) in present.iter().filter(|(name, chain)| desired.get(*name) != Some(chain)) {
-            let flush = self.op(Action::FlushChain { chain: name.clone() });
+        for (name, chain) in present
+            .iter()
+            .filter(|(name, chain)| desired.get(*name) != Some(chain))
+        {
+            let flush = self.op(Action::FlushChain {
+                chain: name.clone(),
+            });
             self.stages.remove_references.push(flush);
-            if desired.get(name).is_none_or(|desired| desired.base != chain.base) {
-                let delete = self.op(Action::DeleteChain { chain: name.clone() });
+            if desired
+                .get(name)
+                .is_none_or(|desired| desired.base != chain.base)
+            {
+                let delete = self.op(Action::DeleteChain {
+                    chain: name.clone(),
+                });
                 self.stages.delete.push(delete);
             }
         }
-        for (name, chain) in desired.iter().filter(|(name, chain)| present.get(*name) != Some(chain)) {
-            if present.get(name).is_none_or(|present| present.base != chain.base) {
+        for (name, chain) in desired
+            .iter()
+            .filter(|(name, chain)| present.get(*name) != Some(chain))
+        {
+            if present
+                .get(name)
+                .is_none_or(|present| present.base != chain.base)
+            {
                 check_name(name)?;
-                let add = self.op(Action::AddChain { chain: name.clone(), base: chain.base.clone() });
+                let add = self.op(Action::AddChain {
+                    chain: name.clone(),
+                    base: chain.base.clone(),
+                });
                 self.stages.create.push(add);
             }
             self.add_rules(name, 0, self.compile_chain(name)?, None);
@@ -192,26 +318,45 @@ impl TablePlan<'_> {
                 self.check_chain(verdict)?;
             }
         }
-        let mut missing = if set.dynamic { Vec::new() } else { encode_elements(set)? };
+        let mut missing = if set.dynamic {
+            Vec::new()
+        } else {
+            encode_elements(set)?
+        };
         let current = self.current.sets.get(name);
-        let unchanged =
-            current.is_some_and(|current| current.fingerprint == Some(Fingerprint::of_definition(set)));
+        let unchanged = current
+            .is_some_and(|current| current.fingerprint == Some(Fingerprint::of_definition(set)));
         if let Some(current) = current.filter(|_| unchanged) {
-            let keys = if set.dynamic { Vec::new() } else { difference(&current.elements, &mut missing) };
+            let keys = if set.dynamic {
+                Vec::new()
+            } else {
+                difference(&current.elements, &mut missing)
+            };
             if !keys.is_empty() {
-                let op = self.op(Action::DeleteElements { set: name.to_owned(), keys });
+                let op = self.op(Action::DeleteElements {
+                    set: name.to_owned(),
+                    keys,
+                });
                 self.stages.remove_references.push(op);
             }
         } else {
             if current.is_some() {
-                let op = self.op(Action::DeleteSet { set: name.to_owned() });
+                let op = self.op(Action::DeleteSet {
+                    set: name.to_owned(),
+                });
                 self.stages.delete.push(op);
             }
-            let op = self.op(Action::AddSet { set: name.to_owned(), definition: Box::new(set.clone()) });
+            let op = self.op(Action::AddSet {
+                set: name.to_owned(),
+                definition: Box::new(set.clone()),
+            });
             self.stages.create.push(op);
         }
         if !missing.is_empty() {
-            let op = self.op(Action::AddElements { set: name.to_owned(), elements: missing });
+            let op = self.op(Action::AddElements {
+                set: name.to_owned(),
+                elements: missing,
+            });
             self.stages.add_elements.push(op);
         }
         Ok(current.is_some() && !unchanged)
@@ -220,8 +365,12 @@ impl TablePlan<'_> {
     /// Checks that the table has the chain that a verdict calls.
     fn check_chain(&self, verdict: &Verdict) -> Result<(), CompileError> {
         match verdict {
-            Verdict::Jump(chain) | Verdict::Goto(chain) if !self.table.chains.contains_key(chain) => {
-                Err(CompileError::NoChain { chain: chain.clone() })
+            Verdict::Jump(chain) | Verdict::Goto(chain)
+                if !self.table.chains.contains_key(chain) =>
+            {
+                Err(CompileError::NoChain {
+                    chain: chain.clone(),
+                })
             }
             Verdict::Jump(_)
             | Verdict::Goto(_)
@@ -236,16 +385,30 @@ impl TablePlan<'_> {
         if let Statement::Verdict(verdict) = statement {
             self.check_chain(verdict)?;
         }
-        if let Statement::VerdictMap { map: VerdictMapRef::Anonymous(pairs), .. } = statement {
-            pairs.values().try_for_each(|verdict| self.check_chain(verdict))?;
+        if let Statement::VerdictMap {
+            map: VerdictMapRef::Anonymous(pairs),
+            ..
+        } = statement
+        {
+            pairs
+                .values()
+                .try_for_each(|verdict| self.check_chain(verdict))?;
         }
         Ok(())
     }
 
     fn compile_chain(&self, name: &str) -> Result<Vec<Program>, PlanError> {
-        let rules = self.table.chains.get(name).map(|chain| chain.rules.as_slice()).unwrap_or_default();
+        let rules = self
+            .table
+            .chains
+            .get(name)
+            .map(|chain| chain.rules.as_slice())
+            .unwrap_or_default();
         let compiled = rules.iter().enumerate().map(|(index, rule)| {
-            let checked = rule.statements.iter().try_for_each(|statement| self.check_statement(statement));
+            let checked = rule
+                .statements
+                .iter()
+                .try_for_each(|statement| self.check_statement(statement));
             let program = checked.and_then(|()| compile(rule, self.key.family, &self.table.sets));
             program.map_err(|source| PlanError::Rule {
                 table: self.key.clone(),
@@ -265,12 +428,16 @@ impl TablePlan<'_> {
         replaced_sets: &BTreeSet<String>,
     ) {
         let current = self.current.chains.get(name);
-        let usable = current.filter(|current| same_hook(self.key.family, base, current.base.as_ref()));
+        let usable =
+            current.filter(|current| same_hook(self.key.family, base, current.base.as_ref()));
         let Some(current) = usable else {
             if let Some(current) = current {
                 self.delete_chain(name, current);
             }
-            let op = self.op(Action::AddChain { chain: name.to_owned(), base: base.cloned() });
+            let op = self.op(Action::AddChain {
+                chain: name.to_owned(),
+                base: base.cloned(),
+            });
             self.stages.create.push(op);
             self.add_rules(name, 0, programs, None);
             return;
@@ -278,7 +445,10 @@ impl TablePlan<'_> {
         if let (Some(base), Some(current)) = (base, &current.base)
             && current.policy != base.policy.number()
         {
-            let op = self.op(Action::SetPolicy { chain: name.to_owned(), policy: base.policy });
+            let op = self.op(Action::SetPolicy {
+                chain: name.to_owned(),
+                policy: base.policy,
+            });
             self.stages.create.push(op);
         }
         self.plan_rules(name, current, programs, replaced_sets);
@@ -294,20 +464,39 @@ impl TablePlan<'_> {
     ) {
         let shorter = programs.len().min(current.rules.len());
         let from_start = programs.iter().zip(&current.rules);
-        let head = from_start.take_while(|(program, rule)| is_current(program, rule, replaced_sets)).count();
-        let from_end = programs.iter().rev().zip(current.rules.iter().rev()).take(shorter - head);
-        let tail = from_end.take_while(|(program, rule)| is_current(program, rule, replaced_sets)).count();
-        let old = current.rules.get(head..current.rules.len() - tail).unwrap_or_default();
+        let head = from_start
+            .take_while(|(program, rule)| is_current(program, rule, replaced_sets))
+            .count();
+        let from_end = programs
+            .iter()
+            .rev()
+            .zip(current.rules.iter().rev())
+            .take(shorter - head);
+        let tail = from_end
+            .take_while(|(program, rule)| is_current(program, rule, replaced_sets))
+            .count();
+        let old = current
+            .rules
+            .get(head..current.rules.len() - tail)
+            .unwrap_or_default();
         if old.len() == current.rules.len() && old.len() > 1 {
-            let op = self.op(Action::FlushChain { chain: name.to_owned() });
+            let op = self.op(Action::FlushChain {
+                chain: name.to_owned(),
+            });
             self.stages.remove_references.push(op);
         } else {
             for rule in old {
-                let op = self.op(Action::DeleteRule { chain: name.to_owned(), handle: rule.handle });
+                let op = self.op(Action::DeleteRule {
+                    chain: name.to_owned(),
+                    handle: rule.handle,
+                });
                 self.stages.remove_references.push(op);
             }
         }
-        let before = current.rules.get(current.rules.len() - tail).map(|rule| rule.handle);
+        let before = current
+            .rules
+            .get(current.rules.len() - tail)
+            .map(|rule| rule.handle);
         let new = programs.drain(head..programs.len() - tail).collect();
         self.add_rules(name, head, new, before);
     }
@@ -316,22 +505,34 @@ impl TablePlan<'_> {
     fn add_rules(&mut self, name: &str, first: usize, programs: Vec<Program>, before: Option<u64>) {
         for (index, program) in programs.into_iter().enumerate() {
             let (chain, index, program) = (name.to_owned(), first + index, Box::new(program));
-            let op = self.op(Action::AddRule { chain, index, before, program });
+            let op = self.op(Action::AddRule {
+                chain,
+                index,
+                before,
+                program,
+            });
             self.stages.add_rules.push(op);
         }
     }
 
     fn delete_chain(&mut self, name: &str, current: &ObservedChain) {
         if !current.rules.is_empty() {
-            let op = self.op(Action::FlushChain { chain: name.to_owned() });
+            let op = self.op(Action::FlushChain {
+                chain: name.to_owned(),
+            });
             self.stages.remove_references.push(op);
         }
-        let op = self.op(Action::DeleteChain { chain: name.to_owned() });
+        let op = self.op(Action::DeleteChain {
+            chain: name.to_owned(),
+        });
         self.stages.delete.push(op);
     }
 
     fn op(&self, action: Action) -> Op {
-        Op { table: self.key.clone(), action }
+        Op {
+            table: self.key.clone(),
+            action,
+        }
     }
 }
 
@@ -341,16 +542,28 @@ fn is_current(program: &Program, rule: &ObservedRule, replaced_sets: &BTreeSet<S
 }
 
 /// Returns the keys to delete, and leaves in `desired` the elements to add. An element whose data changed is both.
-fn difference(current: &BTreeMap<Vec<u8>, EncodedData>, desired: &mut Vec<EncodedElement>) -> Vec<Vec<u8>> {
-    let data: BTreeMap<_, _> = desired.iter().map(|element| (&element.key, &element.data)).collect();
-    let stale = current.iter().filter(|(key, current)| data.get(key) != Some(current));
+fn difference(
+    current: &BTreeMap<Vec<u8>, EncodedData>,
+    desired: &mut Vec<EncodedElement>,
+) -> Vec<Vec<u8>> {
+    let data: BTreeMap<_, _> = desired
+        .iter()
+        .map(|element| (&element.key, &element.data))
+        .collect();
+    let stale = current
+        .iter()
+        .filter(|(key, current)| data.get(key) != Some(current));
     let keys = stale.map(|(key, _)| key.clone()).collect();
     desired.retain(|element| current.get(&element.key) != Some(&element.data));
     keys
 }
 
 /// Whether the chain can stay. The kernel cannot change the type, the hook, the priority or the device of a chain.
-fn same_hook(family: Family, desired: Option<&BaseChain>, current: Option<&ObservedBaseChain>) -> bool {
+fn same_hook(
+    family: Family,
+    desired: Option<&BaseChain>,
+    current: Option<&ObservedBaseChain>,
+) -> bool {
     match (desired, current) {
         (None, None) => true,
         (Some(desired), Some(current)) => {
@@ -365,7 +578,9 @@ fn same_hook(family: Family, desired: Option<&BaseChain>, current: Option<&Obser
 
 fn check_name(name: &str) -> Result<(), PlanError> {
     if name.is_empty() || name.len() > MAX_NAME_LEN || name.contains('\0') {
-        return Err(PlanError::Name { name: name.to_owned() });
+        return Err(PlanError::Name {
+            name: name.to_owned(),
+        });
     }
     Ok(())
 }
@@ -373,7 +588,10 @@ fn check_name(name: &str) -> Result<(), PlanError> {
 fn check_set(name: &str, set: &Set) -> Result<(), CompileError> {
     let no_values = matches!(&set.data, SetData::Values(types) if types.is_empty());
     if set.key.is_empty() || no_values {
-        return Err(CompileError::SetKind { set: name.to_owned(), expected: "of any type" });
+        return Err(CompileError::SetKind {
+            set: name.to_owned(),
+            expected: "of any type",
+        });
     }
     Ok(())
 }

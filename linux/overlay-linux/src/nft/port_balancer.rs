@@ -60,11 +60,22 @@ impl PortBalancer<'_> {
             let modulus = u32::try_from(count).unwrap_or(u32::MAX);
             // A hash, not round robin: ports share the chains, so clients that alternate between two ports would always get the same destinations.
             let input = Box::new(Expression::concat([self.source, Field::TransportSource]));
-            let hash = Expression::Hash { input, modulus, seed: self.seed, offset: 0 };
+            let hash = Expression::Hash {
+                input,
+                modulus,
+                seed: self.seed,
+                offset: 0,
+            };
             let slot = if count == 1 { 0_u32.into() } else { hash };
-            let key = vec![Field::L4Protocol.into(), Field::TransportDestination.into(), slot];
-            let to =
-                NatTarget { to: Expression::Concat(key).lookup(self.slots), types: self.destination.clone() };
+            let key = vec![
+                Field::L4Protocol.into(),
+                Field::TransportDestination.into(),
+                slot,
+            ];
+            let to = NatTarget {
+                to: Expression::Concat(key).lookup(self.slots),
+                types: self.destination.clone(),
+            };
             let translate = Rule::new().then(Statement::DestinationNat(to));
             table.chain(self.chain(count), Chain::regular().rule(translate));
         }
@@ -83,13 +94,20 @@ impl PortBalancer<'_> {
             && let Some(ports) = table.sets.get_mut(self.ports)
         {
             let to_chain = ElementData::Verdict(Verdict::Goto(self.chain(count)));
-            ports.elements.insert(Value::concat([protocol.into(), Value::from(port)]), to_chain);
+            ports.elements.insert(
+                Value::concat([protocol.into(), Value::from(port)]),
+                to_chain,
+            );
         }
-        let Some(slots) = table.sets.get_mut(self.slots) else { return };
+        let Some(slots) = table.sets.get_mut(self.slots) else {
+            return;
+        };
         for (slot, number) in (0..count).zip(0_u32..) {
             if let Some(destination) = destinations.get(slot * destinations.len() / count) {
                 let key = Value::concat([protocol.into(), port.into(), Value::from(number)]);
-                slots.elements.insert(key, ElementData::Value(destination.clone()));
+                slots
+                    .elements
+                    .insert(key, ElementData::Value(destination.clone()));
             }
         }
     }
@@ -98,13 +116,21 @@ impl PortBalancer<'_> {
     #[must_use]
     pub fn translate(&self) -> Statement {
         let key = Expression::concat([Field::L4Protocol, Field::TransportDestination]);
-        Statement::VerdictMap { key, map: VerdictMapRef::Named(self.ports.to_owned()) }
+        Statement::VerdictMap {
+            key,
+            map: VerdictMapRef::Named(self.ports.to_owned()),
+        }
     }
 
     fn add_maps(&self, table: &mut Table) {
         if !table.sets.contains_key(self.ports) {
-            let slots = Set::map([Type::Protocol, Type::Port, Type::Integer], self.destination.clone());
-            table.set(self.ports, Set::verdicts([Type::Protocol, Type::Port])).set(self.slots, slots);
+            let slots = Set::map(
+                [Type::Protocol, Type::Port, Type::Integer],
+                self.destination.clone(),
+            );
+            table
+                .set(self.ports, Set::verdicts([Type::Protocol, Type::Port]))
+                .set(self.slots, slots);
         }
     }
 
@@ -119,7 +145,10 @@ fn slot_count(destinations: usize) -> usize {
         return destinations;
     }
     let [.., last] = LARGE_SLOT_COUNTS;
-    LARGE_SLOT_COUNTS.into_iter().find(|count| *count >= destinations * 16).unwrap_or(last)
+    LARGE_SLOT_COUNTS
+        .into_iter()
+        .find(|count| *count >= destinations * 16)
+        .unwrap_or(last)
 }
 
 /// Up to this number of destinations each one has a slot. More destinations share one of [`LARGE_SLOT_COUNTS`].

@@ -18,7 +18,10 @@ pub enum CompileError {
     Value(#[from] ValueError),
     /// An expression has the wrong type.
     #[error("expected {expected:?}, found {found:?}")]
-    Type { found: Vec<Type>, expected: Vec<Type> },
+    Type {
+        found: Vec<Type>,
+        expected: Vec<Type>,
+    },
     /// The type of a constant does not follow from where it is used.
     #[error("the type of {value} is unknown")]
     Untyped { value: Value },
@@ -93,8 +96,9 @@ pub(super) fn rule_fingerprint(
             Instruction::Plain { name, attributes } => (*name, attributes),
             Instruction::LookupAnonymous { attributes, .. } => ("lookup anonymous", attributes),
         };
-        let attributes =
-            attributes.finish().ok_or_else(|| CompileError::TooLong { what: "rule".to_owned() })?;
+        let attributes = attributes.finish().ok_or_else(|| CompileError::TooLong {
+            what: "rule".to_owned(),
+        })?;
         hasher.field(name.as_bytes()).field(attributes);
     }
     for set in anonymous_sets {
@@ -106,7 +110,9 @@ pub(super) fn rule_fingerprint(
                 EncodedData::Value(value) => hasher.field(value),
                 EncodedData::Verdict(verdict) => {
                     let (code, chain) = verdict_code(verdict);
-                    hasher.field(&code.to_be_bytes()).field(chain.unwrap_or_default().as_bytes())
+                    hasher
+                        .field(&code.to_be_bytes())
+                        .field(chain.unwrap_or_default().as_bytes())
                 }
             };
         }

@@ -51,8 +51,12 @@ impl Ruleset {
         for version in versions {
             // Also without servers: the kernel stops translating established connections when the last `nat` chain is deleted.
             match version {
-                IpVersion::V4 => add_rules(ruleset.table(TableKey::ip(name)), IPV4, servers, source),
-                IpVersion::V6 => add_rules(ruleset.table(TableKey::ip6(name)), IPV6, servers, source),
+                IpVersion::V4 => {
+                    add_rules(ruleset.table(TableKey::ip(name)), IPV4, servers, source)
+                }
+                IpVersion::V6 => {
+                    add_rules(ruleset.table(TableKey::ip6(name)), IPV6, servers, source)
+                }
             }
         }
         ruleset
@@ -105,28 +109,47 @@ fn add_rules(
     }
     // Packets to these addresses cannot leave the loopback device.
     let [first, last] = ip.loopback;
-    let to_loopback = Rule::new().when_between(ip.destination, first, last).verdict(Verdict::Accept);
-    let translate = Rule::new().when(Field::RouteOfDestination, Field::LOCAL).then(balancer.translate());
-    for (name, hook) in [("incoming", Hook::Prerouting), ("local-output", Hook::Output)] {
+    let to_loopback = Rule::new()
+        .when_between(ip.destination, first, last)
+        .verdict(Verdict::Accept);
+    let translate = Rule::new()
+        .when(Field::RouteOfDestination, Field::LOCAL)
+        .then(balancer.translate());
+    for (name, hook) in [
+        ("incoming", Hook::Prerouting),
+        ("local-output", Hook::Output),
+    ] {
         table.chain(
             name,
-            Chain::base(BaseChain::nat(hook, -100)).rule(to_loopback.clone()).rule(translate.clone()),
+            Chain::base(BaseChain::nat(hook, -100))
+                .rule(to_loopback.clone())
+                .rule(translate.clone()),
         );
     }
     if source == SourceAddress::Host {
-        let server = Expression::concat([ip.destination, Field::L4Protocol, Field::TransportDestination]);
-        let translated =
-            Rule::new().when_any_bit(Field::CtStatus, Field::DNAT).when_in_set(server, "servers");
-        let chain =
-            Chain::base(BaseChain::nat(Hook::Postrouting, 100)).rule(translated.then(Statement::Masquerade));
-        table.set("servers", all_servers).chain("replace-source", chain);
+        let server = Expression::concat([
+            ip.destination,
+            Field::L4Protocol,
+            Field::TransportDestination,
+        ]);
+        let translated = Rule::new()
+            .when_any_bit(Field::CtStatus, Field::DNAT)
+            .when_in_set(server, "servers");
+        let chain = Chain::base(BaseChain::nat(Hook::Postrouting, 100))
+            .rule(translated.then(Statement::Masquerade));
+        table
+            .set("servers", all_servers)
+            .chain("replace-source", chain);
     }
 }
 
 const IPV4: IpFields = IpFields {
     source: Field::IpSource,
     destination: Field::IpDestination,
-    loopback: [IpAddr::V4(Ipv4Addr::new(127, 0, 0, 0)), IpAddr::V4(Ipv4Addr::new(127, 255, 255, 255))],
+    loopback: [
+        IpAddr::V4(Ipv4Addr::new(127, 0, 0, 0)),
+        IpAddr::V4(Ipv4Addr::new(127, 255, 255, 255)),
+    ],
 };
 const IPV6: IpFields = IpFields {
     source: Field::Ip6Source,

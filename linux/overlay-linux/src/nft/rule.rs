@@ -49,13 +49,21 @@ impl Rule {
     /// Continues if the field has this value.
     #[must_use]
     pub fn when(self, left: impl Into<Expression>, value: impl Into<Value>) -> Self {
-        self.then(Statement::Match { left: left.into(), op: CompareOp::Eq, right: value.into() })
+        self.then(Statement::Match {
+            left: left.into(),
+            op: CompareOp::Eq,
+            right: value.into(),
+        })
     }
 
     /// Continues if the field has another value.
     #[must_use]
     pub fn unless(self, left: impl Into<Expression>, value: impl Into<Value>) -> Self {
-        self.then(Statement::Match { left: left.into(), op: CompareOp::Ne, right: value.into() })
+        self.then(Statement::Match {
+            left: left.into(),
+            op: CompareOp::Ne,
+            right: value.into(),
+        })
     }
 
     /// Continues if at least one of these bits is set: `ct state new`.
@@ -72,13 +80,21 @@ impl Rule {
         values: impl IntoIterator<Item = V>,
     ) -> Self {
         let set = SetRef::Anonymous(values.into_iter().map(Into::into).collect());
-        self.then(Statement::In { left: left.into(), set, negate: false })
+        self.then(Statement::In {
+            left: left.into(),
+            set,
+            negate: false,
+        })
     }
 
     /// Continues if a set of the table contains the field's value.
     #[must_use]
     pub fn when_in_set(self, left: impl Into<Expression>, set: impl Into<String>) -> Self {
-        self.then(Statement::In { left: left.into(), set: SetRef::Named(set.into()), negate: false })
+        self.then(Statement::In {
+            left: left.into(),
+            set: SetRef::Named(set.into()),
+            negate: false,
+        })
     }
 
     /// Continues if the field's value is in a range, both ends included.
@@ -89,13 +105,21 @@ impl Rule {
         from: impl Into<Value>,
         to: impl Into<Value>,
     ) -> Self {
-        self.then(Statement::Between { left: left.into(), from: from.into(), to: to.into(), negate: false })
+        self.then(Statement::Between {
+            left: left.into(),
+            from: from.into(),
+            to: to.into(),
+            negate: false,
+        })
     }
 
     /// Writes a field.
     #[must_use]
     pub fn set(self, target: WritableField, to: impl Into<Expression>) -> Self {
-        self.then(Statement::Set { target, to: to.into() })
+        self.then(Statement::Set {
+            target,
+            to: to.into(),
+        })
     }
 
     /// Ends the rule with a verdict.
@@ -302,31 +326,52 @@ impl NatTarget {
     /// An address; the port stays.
     pub fn address(addr: impl Into<IpAddr>) -> Self {
         let addr = addr.into();
-        Self { to: addr.into(), types: vec![address_type(addr)] }
+        Self {
+            to: addr.into(),
+            types: vec![address_type(addr)],
+        }
     }
 
     /// An address and port.
     pub fn socket(socket: SocketAddr) -> Self {
-        Self { to: socket.into(), types: vec![address_type(socket.ip()), Type::Port] }
+        Self {
+            to: socket.into(),
+            types: vec![address_type(socket.ip()), Type::Port],
+        }
     }
 
     /// The address in this network whose host part is that of the packet's address, and a port.
     pub fn prefix(network: IpNet, port: u16) -> Self {
         let ty = address_type(network.addr());
-        let to = Value::concat([network.network().into(), network.broadcast().into(), port.into()]);
-        Self { to: to.into(), types: vec![ty, ty, Type::Port] }
+        let to = Value::concat([
+            network.network().into(),
+            network.broadcast().into(),
+            port.into(),
+        ]);
+        Self {
+            to: to.into(),
+            types: vec![ty, ty, Type::Port],
+        }
     }
 
     /// One of several addresses of the same IP version; the port stays.
     pub fn addresses(selector: Selector, addrs: &[IpAddr]) -> Self {
         let ty = addrs.first().map_or(Type::Ipv4, |addr| address_type(*addr));
-        Self { to: Expression::select(selector, addrs.iter().copied()), types: vec![ty] }
+        Self {
+            to: Expression::select(selector, addrs.iter().copied()),
+            types: vec![ty],
+        }
     }
 
     /// One of several addresses and ports of the same IP version.
     pub fn sockets(selector: Selector, sockets: &[SocketAddr]) -> Self {
-        let ty = sockets.first().map_or(Type::Ipv4, |socket| address_type(socket.ip()));
-        Self { to: Expression::select(selector, sockets.iter().copied()), types: vec![ty, Type::Port] }
+        let ty = sockets
+            .first()
+            .map_or(Type::Ipv4, |socket| address_type(socket.ip()));
+        Self {
+            to: Expression::select(selector, sockets.iter().copied()),
+            types: vec![ty, Type::Port],
+        }
     }
 }
 

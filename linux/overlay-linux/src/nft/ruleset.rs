@@ -98,7 +98,10 @@ pub struct TableKey {
 impl TableKey {
     /// A table of that family.
     pub fn new(family: Family, name: impl Into<String>) -> Self {
-        Self { family, name: name.into() }
+        Self {
+            family,
+            name: name.into(),
+        }
     }
 
     /// A table for IPv4.
@@ -168,7 +171,10 @@ impl Chain {
 
     /// An empty chain at a hook.
     pub fn base(base: BaseChain) -> Self {
-        Self { base: Some(base), rules: Vec::new() }
+        Self {
+            base: Some(base),
+            rules: Vec::new(),
+        }
     }
 
     /// Appends a rule.
@@ -195,12 +201,22 @@ pub struct BaseChain {
 impl BaseChain {
     /// A filter chain whose policy is accept.
     pub const fn filter(hook: Hook, priority: i32) -> Self {
-        Self { kind: ChainKind::Filter, hook, priority, policy: Policy::Accept }
+        Self {
+            kind: ChainKind::Filter,
+            hook,
+            priority,
+            policy: Policy::Accept,
+        }
     }
 
     /// A NAT chain whose policy is accept.
     pub const fn nat(hook: Hook, priority: i32) -> Self {
-        Self { kind: ChainKind::Nat, hook, priority, policy: Policy::Accept }
+        Self {
+            kind: ChainKind::Nat,
+            hook,
+            priority,
+            policy: Policy::Accept,
+        }
     }
 }
 
@@ -267,7 +283,9 @@ impl Hook {
     pub(super) fn device(&self) -> Option<&str> {
         match self {
             Self::Ingress { device } | Self::Egress { device } => Some(device),
-            Self::Prerouting | Self::Input | Self::Forward | Self::Output | Self::Postrouting => None,
+            Self::Prerouting | Self::Input | Self::Forward | Self::Output | Self::Postrouting => {
+                None
+            }
         }
     }
 }
@@ -345,19 +363,28 @@ impl Set {
     /// Adds a key and its value to a map.
     #[must_use]
     pub fn entry(mut self, key: impl Into<Value>, value: impl Into<Value>) -> Self {
-        self.elements.insert(key.into(), ElementData::Value(value.into()));
+        self.elements
+            .insert(key.into(), ElementData::Value(value.into()));
         self
     }
 
     /// Adds a key and its verdict to a verdict map.
     #[must_use]
     pub fn verdict(mut self, key: impl Into<Value>, verdict: Verdict) -> Self {
-        self.elements.insert(key.into(), ElementData::Verdict(verdict));
+        self.elements
+            .insert(key.into(), ElementData::Verdict(verdict));
         self
     }
 
     fn new(key: Vec<Type>, data: SetData) -> Self {
-        Self { key, data, dynamic: false, timeout: None, size: None, elements: BTreeMap::new() }
+        Self {
+            key,
+            data,
+            dynamic: false,
+            timeout: None,
+            size: None,
+            elements: BTreeMap::new(),
+        }
     }
 }
 

@@ -17,7 +17,9 @@ use crate::netlink::{ErrorReply, messages};
 
 #[test]
 fn a_port_match_is_encoded_as_by_nft() {
-    let rule = Rule::new().when(Field::TcpDestination, 8080_u16).verdict(Verdict::Drop);
+    let rule = Rule::new()
+        .when(Field::TcpDestination, 8080_u16)
+        .verdict(Verdict::Drop);
     assert_eq!(
         encoded(&rule),
         [
@@ -34,7 +36,10 @@ fn a_port_match_is_encoded_as_by_nft() {
 #[test]
 fn forwarding_is_encoded_as_by_nft() {
     let neighbour = Ipv4Addr::new(10, 0, 0, 3).into();
-    let rule = Rule::new().then(Statement::Forward { device: 7_u32.into(), neighbour });
+    let rule = Rule::new().then(Statement::Forward {
+        device: 7_u32.into(),
+        neighbour,
+    });
     let instructions = encoded(&rule);
     assert_eq!(
         instructions.last().unwrap(),
@@ -46,7 +51,10 @@ fn forwarding_is_encoded_as_by_nft() {
 fn the_mask_of_an_address_is_in_network_byte_order() {
     let network = Expression::from(Field::IpSource).masked(0xffff_ff00);
     let instructions = encoded(&Rule::new().when(network, Ipv4Addr::new(10, 0, 0, 0)));
-    let mask = instructions.iter().find(|instruction| instruction.starts_with("bitwise")).unwrap();
+    let mask = instructions
+        .iter()
+        .find(|instruction| instruction.starts_with("bitwise"))
+        .unwrap();
     assert!(mask.contains("ffffff00"), "{mask}");
 }
 
@@ -65,7 +73,12 @@ fn a_range_of_marks_is_compared_in_network_byte_order() {
 #[test]
 fn a_selection_of_equal_values_needs_no_map() {
     assert!(compile_selection(&[7]).unwrap().anonymous_sets.is_empty());
-    assert!(compile_selection(&[7, 7, 7]).unwrap().anonymous_sets.is_empty());
+    assert!(
+        compile_selection(&[7, 7, 7])
+            .unwrap()
+            .anonymous_sets
+            .is_empty()
+    );
     assert_eq!(compile_selection(&[]).unwrap_err(), CompileError::Empty);
 }
 
@@ -73,23 +86,46 @@ fn a_selection_of_equal_values_needs_no_map() {
 fn invalid_rules_are_rejected_with_a_reason() {
     let sets = BTreeMap::from([("m".to_owned(), Set::map([Type::Port], [Type::Ether]))]);
     let cases = [
-        (Rule::new().when(Field::IpSource, 5_u32), "5 cannot be used as [Ipv4]"),
-        (Rule::new().when(Field::TcpDestination, 70_000_u32), "70000 cannot be used as [Port]"),
-        (Rule::new().when(Field::VxlanVni, 1_u32 << 24), "16777216 cannot be used as [Vni]"),
-        (Rule::new().when(Field::Ip6Source, "x"), "\"x\" cannot be used as [Ipv6]"),
+        (
+            Rule::new().when(Field::IpSource, 5_u32),
+            "5 cannot be used as [Ipv4]",
+        ),
+        (
+            Rule::new().when(Field::TcpDestination, 70_000_u32),
+            "70000 cannot be used as [Port]",
+        ),
+        (
+            Rule::new().when(Field::VxlanVni, 1_u32 << 24),
+            "16777216 cannot be used as [Vni]",
+        ),
+        (
+            Rule::new().when(Field::Ip6Source, "x"),
+            "\"x\" cannot be used as [Ipv6]",
+        ),
         (
             Rule::new().when(Field::Ip6Source, std::net::Ipv6Addr::LOCALHOST),
             "ipv6 does not exist in a table of family ip",
         ),
-        (Rule::new().when_in_set(Field::Mark, "nowhere"), "the table has no set \"nowhere\""),
         (
-            Rule::new().set(WritableField::Mark, Expression::from(Field::TcpSource).lookup("m")),
+            Rule::new().when_in_set(Field::Mark, "nowhere"),
+            "the table has no set \"nowhere\"",
+        ),
+        (
+            Rule::new().set(
+                WritableField::Mark,
+                Expression::from(Field::TcpSource).lookup("m"),
+            ),
             "expected [Mark], found [Ether]",
         ),
-        (Rule::new().when_in_set(Field::Mark, "m"), "expected [Port], found [Mark]"),
         (
-            Rule::new()
-                .when_in(Expression::concat([Field::IifName; 5]), [Value::concat(vec!["lo".into(); 5])]),
+            Rule::new().when_in_set(Field::Mark, "m"),
+            "expected [Port], found [Mark]",
+        ),
+        (
+            Rule::new().when_in(
+                Expression::concat([Field::IifName; 5]),
+                [Value::concat(vec!["lo".into(); 5])],
+            ),
             "a statement needs more than 64 bytes of registers",
         ),
     ];
@@ -101,12 +137,25 @@ fn invalid_rules_are_rejected_with_a_reason() {
 #[test]
 fn a_long_list_of_elements_is_split_into_messages() {
     let elements = (0..10_000_u32)
-        .map(|at| EncodedElement { key: at.to_be_bytes().to_vec(), data: EncodedData::Nothing })
+        .map(|at| EncodedElement {
+            key: at.to_be_bytes().to_vec(),
+            data: EncodedData::Nothing,
+        })
         .collect();
-    let op = Op { table: TableKey::ip("t"), action: Action::AddElements { set: "s".into(), elements } };
+    let op = Op {
+        table: TableKey::ip("t"),
+        action: Action::AddElements {
+            set: "s".into(),
+            elements,
+        },
+    };
     let requests = op.requests(&mut 0);
     assert!(requests.len() > 5);
-    assert!(requests.iter().all(|request| request.attributes.finish().is_some()));
+    assert!(
+        requests
+            .iter()
+            .all(|request| request.attributes.finish().is_some())
+    );
 }
 
 proptest! {
@@ -176,19 +225,29 @@ fn any_ruleset() -> impl Strategy<Value = Ruleset> {
             map.size = (variant == 2).then_some(99);
             for (port, chain) in &elements {
                 let regular = chains.get(chain).is_some_and(|(base, _)| base.is_none());
-                let target = if regular { format!("c{chain}") } else { "leaf".to_owned() };
+                let target = if regular {
+                    format!("c{chain}")
+                } else {
+                    "leaf".to_owned()
+                };
                 map = map.verdict(*port, Verdict::Jump(target));
             }
             table.set("services", map);
             let seconds = 10 + u64::from(variant);
-            table.set("flows", Set::map([Type::Ipv4], [Type::Mark]).dynamic(Duration::from_secs(seconds), 9));
+            table.set(
+                "flows",
+                Set::map([Type::Ipv4], [Type::Mark]).dynamic(Duration::from_secs(seconds), 9),
+            );
             for (chain, (base, rules)) in chains {
                 let mut built = Chain::regular();
                 built.base = base.map(|drop| BaseChain {
                     policy: if drop { Policy::Drop } else { Policy::Accept },
                     ..BaseChain::filter(Hook::Input, i32::from(variant / 2))
                 });
-                built.rules = rules.into_iter().map(|(kind, value)| any_rule(kind, value)).collect();
+                built.rules = rules
+                    .into_iter()
+                    .map(|(kind, value)| any_rule(kind, value))
+                    .collect();
                 table.chain(format!("c{chain}"), built);
             }
         }
@@ -204,7 +263,10 @@ fn any_rule(kind: u8, value: u8) -> Rule {
             key: Field::TcpDestination.into(),
             map: VerdictMapRef::Named("services".into()),
         }),
-        2 => rule.set(WritableField::Mark, Expression::from(Field::IpSource).lookup("flows")),
+        2 => rule.set(
+            WritableField::Mark,
+            Expression::from(Field::IpSource).lookup("flows"),
+        ),
         3 => rule.when_in(Field::IpSource, [Ipv4Addr::new(10, 0, 0, value)]),
         4 => rule.then(Statement::Counter),
         _ => rule.verdict(Verdict::Accept),
@@ -223,7 +285,10 @@ struct Kernel {
 impl Kernel {
     fn apply(&mut self, op: &Op) {
         if let Action::AddTable { .. } = op.action {
-            let before = self.observed.tables.insert(op.table.clone(), ObservedTable::default());
+            let before = self
+                .observed
+                .tables
+                .insert(op.table.clone(), ObservedTable::default());
             assert!(before.is_none(), "{op}: exists");
         } else if let Action::DeleteTable = op.action {
             self.observed.tables.remove(&op.table).unwrap();
@@ -245,58 +310,112 @@ impl Kernel {
                     policy: base.policy.number(),
                     device: base.hook.device().map(ToOwned::to_owned),
                 });
-                let new = ObservedChain { base, rules: Vec::new() };
-                assert!(table.chains.insert(chain.clone(), new).is_none(), "{op}: exists");
+                let new = ObservedChain {
+                    base,
+                    rules: Vec::new(),
+                };
+                assert!(
+                    table.chains.insert(chain.clone(), new).is_none(),
+                    "{op}: exists"
+                );
             }
             Action::SetPolicy { chain, policy } => {
-                table.chains.get_mut(chain).unwrap().base.as_mut().unwrap().policy = policy.number();
+                table
+                    .chains
+                    .get_mut(chain)
+                    .unwrap()
+                    .base
+                    .as_mut()
+                    .unwrap()
+                    .policy = policy.number();
             }
             Action::DeleteChain { chain } => {
                 let gone = table.chains.remove(chain).unwrap();
                 assert!(gone.rules.is_empty(), "{op}: has rules");
                 let data = table.sets.values().flat_map(|set| set.elements.values());
                 let verdict = EncodedData::Verdict(Verdict::Jump(chain.clone()));
-                assert!(data.into_iter().all(|data| *data != verdict), "{op}: an element calls it");
+                assert!(
+                    data.into_iter().all(|data| *data != verdict),
+                    "{op}: an element calls it"
+                );
             }
             Action::FlushChain { chain } => table.chains.get_mut(chain).unwrap().rules.clear(),
             Action::DeleteRule { chain, handle } => {
                 let rules = &mut table.chains.get_mut(chain).unwrap().rules;
-                rules.remove(rules.iter().position(|rule| rule.handle == *handle).unwrap());
+                rules.remove(
+                    rules
+                        .iter()
+                        .position(|rule| rule.handle == *handle)
+                        .unwrap(),
+                );
             }
-            Action::AddRule { chain, index, before, program } => {
+            Action::AddRule {
+                chain,
+                index,
+                before,
+                program,
+            } => {
                 assert!(
-                    program.named_sets.iter().all(|set| table.sets.contains_key(set)),
+                    program
+                        .named_sets
+                        .iter()
+                        .all(|set| table.sets.contains_key(set)),
                     "{op}: no such set"
                 );
                 let rules = &mut table.chains.get_mut(chain).unwrap().rules;
                 self.handles += 1;
-                self.sets_of_rules.insert(self.handles, program.named_sets.clone());
+                self.sets_of_rules
+                    .insert(self.handles, program.named_sets.clone());
                 let position = match before {
-                    Some(handle) => rules.iter().position(|rule| rule.handle == *handle).unwrap(),
+                    Some(handle) => rules
+                        .iter()
+                        .position(|rule| rule.handle == *handle)
+                        .unwrap(),
                     None => rules.len(),
                 };
                 assert_eq!(position, *index, "{op}: at {position}");
                 let fingerprint = Some(program.fingerprint);
-                rules.insert(position, ObservedRule { handle: self.handles, fingerprint });
+                rules.insert(
+                    position,
+                    ObservedRule {
+                        handle: self.handles,
+                        fingerprint,
+                    },
+                );
             }
             Action::AddSet { set, definition } => {
                 let fingerprint = Some(Fingerprint::of_definition(definition));
-                let new = ObservedSet { fingerprint, dynamic: definition.dynamic, elements: BTreeMap::new() };
-                assert!(table.sets.insert(set.clone(), new).is_none(), "{op}: exists");
+                let new = ObservedSet {
+                    fingerprint,
+                    dynamic: definition.dynamic,
+                    elements: BTreeMap::new(),
+                };
+                assert!(
+                    table.sets.insert(set.clone(), new).is_none(),
+                    "{op}: exists"
+                );
             }
             Action::DeleteSet { set } => {
                 assert!(table.sets.remove(set).is_some());
                 for rule in table.chains.values().flat_map(|chain| &chain.rules) {
-                    assert!(!self.sets_of_rules[&rule.handle].contains(set), "{op}: a rule uses it");
+                    assert!(
+                        !self.sets_of_rules[&rule.handle].contains(set),
+                        "{op}: a rule uses it"
+                    );
                 }
             }
             Action::AddElements { set, elements } => {
                 let set = table.sets.get_mut(set).unwrap();
                 for element in elements {
                     if let EncodedData::Verdict(Verdict::Jump(chain)) = &element.data {
-                        assert!(table.chains[chain].base.is_none(), "{op}: calls a base chain");
+                        assert!(
+                            table.chains[chain].base.is_none(),
+                            "{op}: calls a base chain"
+                        );
                     }
-                    let before = set.elements.insert(element.key.clone(), element.data.clone());
+                    let before = set
+                        .elements
+                        .insert(element.key.clone(), element.data.clone());
                     assert!(before.is_none(), "{op}: exists");
                 }
             }
@@ -311,11 +430,19 @@ impl Kernel {
 
     fn change(&mut self, kind: u8, at: usize) {
         self.handles += 1;
-        let added = ObservedRule { handle: self.handles, fingerprint: None };
+        let added = ObservedRule {
+            handle: self.handles,
+            fingerprint: None,
+        };
         self.sets_of_rules.insert(self.handles, BTreeSet::new());
-        let Some(table) = self.observed.tables.values_mut().next() else { return };
+        let Some(table) = self.observed.tables.values_mut().next() else {
+            return;
+        };
         match kind % 5 {
-            0 => table.chains.values_mut().for_each(|chain| chain.rules.clear()),
+            0 => table
+                .chains
+                .values_mut()
+                .for_each(|chain| chain.rules.clear()),
             1 => {
                 for chain in table.chains.values_mut() {
                     chain.rules.insert(at % (chain.rules.len() + 1), added);
@@ -339,17 +466,31 @@ fn compile_ip(rule: &Rule, sets: &BTreeMap<String, Set>) -> Result<Program, Comp
 /// Compiles a rule that sets the mark to one of these values.
 fn compile_selection(values: &[u32]) -> Result<Program, CompileError> {
     let value = Expression::select(Selector::hash([Field::IpSource], 1), values.iter().copied());
-    compile_ip(&Rule::new().set(WritableField::Mark, value), &BTreeMap::new())
+    compile_ip(
+        &Rule::new().set(WritableField::Mark, value),
+        &BTreeMap::new(),
+    )
 }
 
 fn encoded(rule: &Rule) -> Vec<String> {
     let program = compile_ip(rule, &BTreeMap::new()).unwrap();
-    let lines = program.instructions.iter().map(|instruction| match instruction {
-        Instruction::Plain { name, attributes: attrs } => {
-            let hex: String = attrs.finish().unwrap().iter().map(|byte| format!("{byte:02x}")).collect();
-            format!("{name}{hex}")
-        }
-        Instruction::LookupAnonymous { set, .. } => format!("lookup anonymous {set}"),
-    });
+    let lines = program
+        .instructions
+        .iter()
+        .map(|instruction| match instruction {
+            Instruction::Plain {
+                name,
+                attributes: attrs,
+            } => {
+                let hex: String = attrs
+                    .finish()
+                    .unwrap()
+                    .iter()
+                    .map(|byte| format!("{byte:02x}"))
+                    .collect();
+                format!("{name}{hex}")
+            }
+            Instruction::LookupAnonymous { set, .. } => format!("lookup anonymous {set}"),
+        });
     lines.collect()
 }

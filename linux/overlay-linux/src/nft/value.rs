@@ -53,7 +53,11 @@ impl Type {
     /// The length of a value of this type in bytes.
     pub const fn byte_len(self) -> usize {
         match self {
-            Self::Protocol | Self::TcpFlags | Self::CtDirection | Self::NfProtocol | Self::VxlanFlags => 1,
+            Self::Protocol
+            | Self::TcpFlags
+            | Self::CtDirection
+            | Self::NfProtocol
+            | Self::VxlanFlags => 1,
             Self::Port | Self::EtherType | Self::HardwareType | Self::SegmentSize => 2,
             Self::Vni => 3,
             Self::Ipv4
@@ -159,7 +163,10 @@ impl Value {
             }
             _ => None,
         };
-        bytes.ok_or_else(|| ValueError { value: self.clone(), types: types.to_vec() })
+        bytes.ok_or_else(|| ValueError {
+            value: self.clone(),
+            types: types.to_vec(),
+        })
     }
 
     /// Encodes components, each padded to 4 bytes.
@@ -177,7 +184,9 @@ impl Value {
             (Self::Ip(IpAddr::V4(addr)), Type::Ipv4) => Some(addr.octets().to_vec()),
             (Self::Ip(IpAddr::V6(addr)), Type::Ipv6) => Some(addr.octets().to_vec()),
             (Self::Ether(mac), Type::Ether) => Some(mac.octets().to_vec()),
-            (Self::Name(name), Type::DeviceName) if name.len() < ty.byte_len() && !name.is_empty() => {
+            (Self::Name(name), Type::DeviceName)
+                if name.len() < ty.byte_len() && !name.is_empty() =>
+            {
                 let mut bytes = name.clone().into_bytes();
                 bytes.resize(ty.byte_len(), 0);
                 Some(bytes)
@@ -196,13 +205,27 @@ fn encode_number(number: u32, ty: Type) -> Option<Vec<u8>> {
         1 => Some(vec![u8::try_from(number).ok()?]),
         2 => {
             let half = u16::try_from(number).ok()?;
-            Some(if ty.is_host_order() { half.to_ne_bytes() } else { half.to_be_bytes() }.to_vec())
+            Some(
+                if ty.is_host_order() {
+                    half.to_ne_bytes()
+                } else {
+                    half.to_be_bytes()
+                }
+                .to_vec(),
+            )
         }
         3 => match number.to_be_bytes() {
             [0, rest @ ..] => Some(rest.to_vec()),
             _ => None,
         },
-        4 => Some(if ty.is_host_order() { number.to_ne_bytes() } else { number.to_be_bytes() }.to_vec()),
+        4 => Some(
+            if ty.is_host_order() {
+                number.to_ne_bytes()
+            } else {
+                number.to_be_bytes()
+            }
+            .to_vec(),
+        ),
         _ => None,
     }
 }
@@ -211,7 +234,10 @@ fn encode_number(number: u32, ty: Type) -> Option<Vec<u8>> {
 pub(super) fn encoded_len(types: &[Type]) -> u32 {
     let len = match types {
         [ty] => ty.byte_len(),
-        types => types.iter().map(|ty| ty.byte_len().next_multiple_of(4)).sum(),
+        types => types
+            .iter()
+            .map(|ty| ty.byte_len().next_multiple_of(4))
+            .sum(),
     };
     u32::try_from(len).unwrap_or(u32::MAX)
 }

@@ -43,7 +43,14 @@ impl Ruleset {
         let mut ruleset = Self::virtual_ip_entries(name, servers);
         for (key, table) in &mut ruleset.tables {
             let is_ipv4 = *key == TableKey::ip(name);
-            add_base_chains(table, if is_ipv4 { Field::IpDestination } else { Field::Ip6Destination });
+            add_base_chains(
+                table,
+                if is_ipv4 {
+                    Field::IpDestination
+                } else {
+                    Field::Ip6Destination
+                },
+            );
         }
         ruleset
     }
@@ -69,11 +76,24 @@ impl Ruleset {
     pub fn virtual_ip_entries(name: &str, servers: &BTreeMap<IpAddr, Vec<IpAddr>>) -> Self {
         let mut ruleset = Self::default();
         for (vip, servers) in servers {
-            let table = ruleset.table(if vip.is_ipv4() { TableKey::ip(name) } else { TableKey::ip6(name) });
+            let table = ruleset.table(if vip.is_ipv4() {
+                TableKey::ip(name)
+            } else {
+                TableKey::ip6(name)
+            });
             if table.sets.is_empty() {
-                add_sets(table, if vip.is_ipv4() { Type::Ipv4 } else { Type::Ipv6 });
+                add_sets(
+                    table,
+                    if vip.is_ipv4() {
+                        Type::Ipv4
+                    } else {
+                        Type::Ipv6
+                    },
+                );
             }
-            let servers = servers.iter().filter(|server| server.is_ipv4() == vip.is_ipv4());
+            let servers = servers
+                .iter()
+                .filter(|server| server.is_ipv4() == vip.is_ipv4());
             add_virtual_ip(table, *vip, &servers.copied().collect::<Vec<_>>());
         }
         ruleset
@@ -90,10 +110,22 @@ fn add_sets(table: &mut Table, address: Type) {
 fn add_virtual_ip(table: &mut Table, vip: IpAddr, servers: &[IpAddr]) {
     let slots = servers.len().next_power_of_two().max(MIN_SLOTS);
     let modulus = u32::try_from(slots).unwrap_or(u32::MAX);
-    let next = Expression::NumberGenerator { random: false, modulus, offset: 0 };
+    let next = Expression::NumberGenerator {
+        random: false,
+        modulus,
+        offset: 0,
+    };
     let chain = format!("next-{vip}").replace(':', "-");
-    insert(table, "counters", vip.into(), ElementData::Verdict(Verdict::Jump(chain.clone())));
-    table.chain(chain, Chain::regular().rule(Rule::new().set(WritableField::CtMark, next)));
+    insert(
+        table,
+        "counters",
+        vip.into(),
+        ElementData::Verdict(Verdict::Jump(chain.clone())),
+    );
+    table.chain(
+        chain,
+        Chain::regular().rule(Rule::new().set(WritableField::CtMark, next)),
+    );
     for (index, server) in servers.iter().enumerate() {
         // Evenly distributed, so that fewer than `MIN_SLOTS` empty ones follow each other.
         let slot = u32::try_from(index * slots / servers.len()).unwrap_or(u32::MAX);
@@ -111,23 +143,35 @@ fn add_virtual_ip(table: &mut Table, vip: IpAddr, servers: &[IpAddr]) {
 
 fn add_base_chains(table: &mut Table, destination: Field) {
     let counters = VerdictMapRef::Named("counters".into());
-    let next_slot = Rule::new().then(Statement::VerdictMap { key: destination.into(), map: counters });
+    let next_slot = Rule::new().then(Statement::VerdictMap {
+        key: destination.into(),
+        map: counters,
+    });
     let to = Expression::concat([destination, Field::CtMark]).lookup("servers");
-    let translate =
-        Rule::new().then(Statement::DestinationNat(NatTarget { to, types: vec![destination.ty()] }));
+    let translate = Rule::new().then(Statement::DestinationNat(NatTarget {
+        to,
+        types: vec![destination.ty()],
+    }));
     let mut rewrite = Chain::base(BaseChain::nat(Hook::Output, -100));
     for _ in 0..MIN_SLOTS {
         rewrite.rules.extend([next_slot.clone(), translate.clone()]);
     }
     // Connections on other processors may have taken all slots with servers. If there is a server, the first slot has one.
     let first = Expression::Concat(vec![destination.into(), 0_u32.into()]).lookup("servers");
-    let first = NatTarget { to: first, types: vec![destination.ty()] };
-    rewrite.rules.push(Rule::new().then(Statement::DestinationNat(first)));
-    let refuse =
-        Rule::new().when_in_set(destination, "refused").then(Statement::Reject(Reject::PortUnreachable));
-    table
-        .chain("rewrite", rewrite)
-        .chain("refuse", Chain::base(BaseChain::filter(Hook::Output, 0)).rule(refuse));
+    let first = NatTarget {
+        to: first,
+        types: vec![destination.ty()],
+    };
+    rewrite
+        .rules
+        .push(Rule::new().then(Statement::DestinationNat(first)));
+    let refuse = Rule::new()
+        .when_in_set(destination, "refused")
+        .then(Statement::Reject(Reject::PortUnreachable));
+    table.chain("rewrite", rewrite).chain(
+        "refuse",
+        Chain::base(BaseChain::filter(Hook::Output, 0)).rule(refuse),
+    );
 }
 
 fn insert(table: &mut Table, set: &str, key: Value, data: ElementData) {

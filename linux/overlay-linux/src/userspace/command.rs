@@ -64,14 +64,28 @@ pub(super) struct CommandReceiver {
 pub(super) fn command_channel(wakeup: EventFd) -> (CommandSender, CommandReceiver) {
     let wakeup = Arc::new(wakeup);
     let (sender, receiver) = sync_channel(MAX_QUEUED_COMMANDS);
-    let sender = CommandSender { commands: sender, wakeup: Arc::clone(&wakeup) };
-    (sender, CommandReceiver { commands: receiver, wakeup })
+    let sender = CommandSender {
+        commands: sender,
+        wakeup: Arc::clone(&wakeup),
+    };
+    (
+        sender,
+        CommandReceiver {
+            commands: receiver,
+            wakeup,
+        },
+    )
 }
 
 impl CommandSender {
     pub(super) fn send(&self, command: Command) -> Result<(), UserPlaneError> {
-        self.commands.send(command).map_err(|_| UserPlaneError::Stopped)?;
-        self.wakeup.write(1).map(drop).map_err(|_| UserPlaneError::Stopped)
+        self.commands
+            .send(command)
+            .map_err(|_| UserPlaneError::Stopped)?;
+        self.wakeup
+            .write(1)
+            .map(drop)
+            .map_err(|_| UserPlaneError::Stopped)
     }
 
     /// Sends a command and waits for its result.

@@ -40,7 +40,10 @@ impl Tap {
     /// `EACCES` or `ENOENT` for `/dev/net/tun`; `EPERM` without `CAP_NET_ADMIN`; `EBUSY` if another program uses the device.
     pub fn open(name: &LinkName) -> io::Result<Self> {
         let opened = sys::open_tap(name)?;
-        Ok(Self { fd: opened.fd, udp_segmentation: opened.udp_segmentation })
+        Ok(Self {
+            fd: opened.fd,
+            udp_segmentation: opened.udp_segmentation,
+        })
     }
 
     /// Whether the kernel passes super-frames of UDP (Linux 6.2 and later).
@@ -59,14 +62,22 @@ impl PacketSocket {
         // With protocol 0 the socket receives nothing before it is bound to the interface.
         let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
         let fd = socket(AddressFamily::Packet, SockType::Raw, flags, None)?;
-        for option in [libc::PACKET_VNET_HDR, libc::PACKET_AUXDATA, libc::PACKET_IGNORE_OUTGOING] {
+        for option in [
+            libc::PACKET_VNET_HDR,
+            libc::PACKET_AUXDATA,
+            libc::PACKET_IGNORE_OUTGOING,
+        ] {
             sys::set_int_option(fd.as_fd(), libc::SOL_PACKET, option, 1)?;
         }
         sys::set_receive_buffer(fd.as_fd(), SOCKET_BUFFER_LEN)?;
         sys::set_send_buffer(fd.as_fd(), SOCKET_BUFFER_LEN)?;
         sys::bind_packet_socket(fd.as_fd(), interface_index)?;
         sys::set_promiscuous(fd.as_fd(), interface_index)?;
-        Ok(Self { fd, interface_index, big_tcp: false })
+        Ok(Self {
+            fd,
+            interface_index,
+            big_tcp: false,
+        })
     }
 
     /// Passes TCP over IPv4 to the task in packets of up to 256 KiB instead of 64 KiB, which increases the throughput by a quarter.
@@ -75,7 +86,10 @@ impl PacketSocket {
     /// the interface does not accept that, and before Linux 6.3.
     #[must_use]
     pub fn with_big_tcp(self, netlink: &Netlink) -> Self {
-        Self { big_tcp: netlink.enable_big_tcp(self.interface_index), ..self }
+        Self {
+            big_tcp: netlink.enable_big_tcp(self.interface_index),
+            ..self
+        }
     }
 }
 

@@ -11,13 +11,22 @@ use overlay_core::{NetworkError, PortId};
 pub enum UserPlaneError {
     /// The receiving socket could not be opened. `EADDRINUSE`: a VXLAN device or another data plane uses the port.
     #[error("cannot receive tunnel packets at {local}: {source}")]
-    Listen { local: SocketAddr, source: io::Error },
+    Listen {
+        local: SocketAddr,
+        source: io::Error,
+    },
     /// A sending socket could not be opened.
     #[error("cannot send tunnel packets from {local}: {source}")]
-    Send { local: SocketAddr, source: io::Error },
+    Send {
+        local: SocketAddr,
+        source: io::Error,
+    },
     /// The thread could not be started.
     #[error("cannot {operation}: {source}")]
-    Start { operation: &'static str, source: io::Error },
+    Start {
+        operation: &'static str,
+        source: io::Error,
+    },
     /// The network is invalid.
     #[error(transparent)]
     Network(#[from] NetworkError),
@@ -37,6 +46,9 @@ pub enum UserPlaneError {
 
 impl UserPlaneError {
     pub(super) fn start(operation: &'static str, source: impl Into<io::Error>) -> Self {
-        Self::Start { operation, source: source.into() }
+        Self::Start {
+            operation,
+            source: source.into(),
+        }
     }
 }

@@ -110,7 +110,11 @@ impl EventLoop {
                 expected = self.poll_for_answers(source, &mut busy_poll);
             }
             let polling = busy_poll.should_poll(now());
-            let timeout = if polling { EpollTimeout::ZERO } else { self.sleep_timeout() };
+            let timeout = if polling {
+                EpollTimeout::ZERO
+            } else {
+                self.sleep_timeout()
+            };
             let ready = match self.epoll.wait(&mut events, timeout) {
                 Ok(ready) => ready,
                 Err(Errno::EINTR) => 0,
@@ -126,10 +130,21 @@ impl EventLoop {
             }
             self.stats.sleeps += u64::from(!polling);
             let now = now();
-            let from_underlay = events.iter().take(ready).any(|event| Source::of(event) == Source::Underlay);
-            let source = if from_underlay { WorkSource::Messages } else { WorkSource::Frames };
+            let from_underlay = events
+                .iter()
+                .take(ready)
+                .any(|event| Source::of(event) == Source::Underlay);
+            let source = if from_underlay {
+                WorkSource::Messages
+            } else {
+                WorkSource::Frames
+            };
             busy_poll.record_work(now, source, polling);
-            if self.vtep.poll_timeout().is_some_and(|deadline| deadline <= now) {
+            if self
+                .vtep
+                .poll_timeout()
+                .is_some_and(|deadline| deadline <= now)
+            {
                 self.vtep.handle_timeout(now);
             }
             expected = None;
@@ -146,7 +161,11 @@ impl EventLoop {
     }
 
     /// After a single packet, reads from where its answer is expected, which saves the call of epoll. Returns what is expected next.
-    fn poll_for_answers(&mut self, mut expected: Source, busy_poll: &mut BusyPoll) -> Option<Source> {
+    fn poll_for_answers(
+        &mut self,
+        mut expected: Source,
+        busy_poll: &mut BusyPoll,
+    ) -> Option<Source> {
         for _ in 0..MAX_DIRECT_READS {
             if !busy_poll.should_poll(now()) {
                 return None;
@@ -162,7 +181,11 @@ impl EventLoop {
                 let is_message = expected == Source::Underlay;
                 busy_poll.record_work(
                     now,
-                    if is_message { WorkSource::Messages } else { WorkSource::Frames },
+                    if is_message {
+                        WorkSource::Messages
+                    } else {
+                        WorkSource::Frames
+                    },
                     true,
                 );
                 expected = self.answer_to(expected).filter(|_| count == 1)?;
@@ -218,7 +241,13 @@ impl EventLoop {
 
     /// The time until the next deadline.
     fn sleep_timeout(&self) -> EpollTimeout {
-        let Some(deadline) = self.vtep.poll_timeout().into_iter().chain(self.next_check).min() else {
+        let Some(deadline) = self
+            .vtep
+            .poll_timeout()
+            .into_iter()
+            .chain(self.next_check)
+            .min()
+        else {
             return EpollTimeout::NONE;
         };
         let duration = deadline.saturating_duration_since(now());
@@ -232,20 +261,33 @@ impl EventLoop {
         // `reply.send` fails if the caller does not wait any more.
         while let Ok(command) = self.commands.commands.try_recv() {
             match command {
-                Command::SetNetwork { vni, network, reply } => {
+                Command::SetNetwork {
+                    vni,
+                    network,
+                    reply,
+                } => {
                     let _ = reply.send(self.vtep.set_network(vni, *network));
                 }
                 Command::RemoveNetwork { vni } => {
                     self.vtep.remove_network(vni);
                     self.seal.remove_network(vni);
                 }
-                Command::SetKeys { vni, active, keys, reply } => {
+                Command::SetKeys {
+                    vni,
+                    active,
+                    keys,
+                    reply,
+                } => {
                     let _ = reply.send(self.seal.set_keys(vni, active, &keys));
                 }
                 Command::SetSession { session, reply } => {
                     let _ = reply.send(self.seal.set_session(session));
                 }
-                Command::Attach { port, device, reply } => {
+                Command::Attach {
+                    port,
+                    device,
+                    reply,
+                } => {
                     let _ = reply.send(self.attach(port, device));
                 }
                 Command::Detach { port } => self.detach(port),
@@ -285,13 +327,22 @@ impl EventLoop {
             return;
         }
         self.ports.values_mut().for_each(Port::check);
-        let removed = self.ports.iter().filter(|(_, port)| port.stats.device_removed);
-        let removed: Vec<_> = removed.map(|(id, port)| (*id, port.stats.clone())).collect();
+        let removed = self
+            .ports
+            .iter()
+            .filter(|(_, port)| port.stats.device_removed);
+        let removed: Vec<_> = removed
+            .map(|(id, port)| (*id, port.stats.clone()))
+            .collect();
         for (id, stats) in removed {
             self.detach(id);
             self.removed_ports.insert(id, stats);
         }
-        self.next_check = self.ports.values().any(Port::is_down).then(|| now + CHECK_INTERVAL);
+        self.next_check = self
+            .ports
+            .values()
+            .any(Port::is_down)
+            .then(|| now + CHECK_INTERVAL);
     }
 
     fn stats(&self) -> UserPlaneStats {
@@ -301,7 +352,10 @@ impl EventLoop {
         stats.underlay.kernel_drops = sys::drops(self.underlay.receiver.as_fd()).unwrap_or(0);
         stats.ports = self.removed_ports.clone();
         for (id, port) in &self.ports {
-            let port = PortStats { kernel_drops: port.kernel_drops(), ..port.stats.clone() };
+            let port = PortStats {
+                kernel_drops: port.kernel_drops(),
+                ..port.stats.clone()
+            };
             stats.ports.insert(*id, port);
         }
         stats

@@ -47,7 +47,8 @@ impl UserPlane {
     /// # Errors
     /// [`UserPlaneError::Listen`], [`UserPlaneError::Send`], [`UserPlaneError::Start`].
     pub fn start(config: UserPlaneConfig) -> Result<Self, UserPlaneError> {
-        let wakeup = EventFd::from_value_and_flags(0, EfdFlags::EFD_CLOEXEC | EfdFlags::EFD_NONBLOCK);
+        let wakeup =
+            EventFd::from_value_and_flags(0, EfdFlags::EFD_CLOEXEC | EfdFlags::EFD_NONBLOCK);
         let wakeup = wakeup.map_err(|errno| UserPlaneError::start("create an eventfd", errno))?;
         let (sender, receiver) = command_channel(wakeup);
         let underlay = Underlay::open(&config)?;
@@ -57,7 +58,10 @@ impl UserPlane {
             .name("overlay-plane".to_owned())
             .spawn(move || EventLoop::new(&config, underlay, receiver, epoll).run())
             .map_err(|error| UserPlaneError::start("start a thread", error))?;
-        Ok(Self { commands: sender, thread: Some(thread) })
+        Ok(Self {
+            commands: sender,
+            thread: Some(thread),
+        })
     }
 
     /// Adds or replaces a network.
@@ -66,7 +70,11 @@ impl UserPlane {
     /// [`UserPlaneError::Network`] if the network is invalid; [`UserPlaneError::Stopped`].
     pub fn set_network(&self, vni: Vni, network: Network) -> Result<(), UserPlaneError> {
         let network = Box::new(network);
-        Ok(self.commands.request(|reply| Command::SetNetwork { vni, network, reply })??)
+        Ok(self.commands.request(|reply| Command::SetNetwork {
+            vni,
+            network,
+            reply,
+        })??)
     }
 
     /// Removes a network and its keys. Its frames are dropped from now on.
@@ -85,7 +93,12 @@ impl UserPlane {
         active: KeyId,
         keys: BTreeMap<KeyId, SealKey>,
     ) -> Result<(), UserPlaneError> {
-        Ok(self.commands.request(|reply| Command::SetKeys { vni, active, keys, reply })??)
+        Ok(self.commands.request(|reply| Command::SetKeys {
+            vni,
+            active,
+            keys,
+            reply,
+        })??)
     }
 
     /// Begins a new session in all encrypted networks; see [`Seal::set_session`](overlay_core::seal::Seal::set_session).
@@ -93,7 +106,9 @@ impl UserPlane {
     /// # Errors
     /// [`UserPlaneError::Session`] if it is not newer than the current one; [`UserPlaneError::Stopped`].
     pub fn set_session(&self, session: Session) -> Result<(), UserPlaneError> {
-        Ok(self.commands.request(|reply| Command::SetSession { session, reply })??)
+        Ok(self
+            .commands
+            .request(|reply| Command::SetSession { session, reply })??)
     }
 
     /// Connects a port to a device, and closes its previous one.
@@ -101,7 +116,11 @@ impl UserPlane {
     /// # Errors
     /// [`UserPlaneError::Attach`] if the kernel cannot poll the device; [`UserPlaneError::Stopped`].
     pub fn attach(&self, port: PortId, device: PortDevice) -> Result<(), UserPlaneError> {
-        let attached = self.commands.request(|reply| Command::Attach { port, device, reply })?;
+        let attached = self.commands.request(|reply| Command::Attach {
+            port,
+            device,
+            reply,
+        })?;
         attached.map_err(|source| UserPlaneError::Attach { port, source })
     }
 
@@ -119,7 +138,10 @@ impl UserPlane {
     /// The counters since the start. All are 0 if the thread has stopped.
     #[must_use]
     pub fn stats(&self) -> UserPlaneStats {
-        self.commands.request(|reply| Command::Stats { reply }).map(|stats| *stats).unwrap_or_default()
+        self.commands
+            .request(|reply| Command::Stats { reply })
+            .map(|stats| *stats)
+            .unwrap_or_default()
     }
 }
 
@@ -135,7 +157,11 @@ impl Drop for UserPlane {
 }
 
 #[cfg(test)]
-#[expect(clippy::disallowed_types, clippy::disallowed_methods, reason = "a peer, and a timeout")]
+#[expect(
+    clippy::disallowed_types,
+    clippy::disallowed_methods,
+    reason = "a peer, and a timeout"
+)]
 mod tests {
     use std::net::{Ipv4Addr, UdpSocket};
     use std::time::{Duration, Instant};
@@ -145,8 +171,15 @@ mod tests {
     #[test]
     fn a_batch_size_of_zero_is_one() {
         let peer = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
-        let free = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap().local_addr().unwrap();
-        let config = UserPlaneConfig { local: free, message_batch: 0, ..UserPlaneConfig::default() };
+        let free = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))
+            .unwrap()
+            .local_addr()
+            .unwrap();
+        let config = UserPlaneConfig {
+            local: free,
+            message_batch: 0,
+            ..UserPlaneConfig::default()
+        };
         let plane = UserPlane::start(config).unwrap();
         let deadline = Instant::now() + Duration::from_secs(5);
         peer.send_to(&[0; 8], free).unwrap();

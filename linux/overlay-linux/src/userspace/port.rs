@@ -8,7 +8,9 @@ use std::rc::Rc;
 use nix::errno::Errno;
 use nix::sys::uio::writev;
 use nix::unistd::read;
-use overlay_core::offload::{BufferRange, Coalescer, Offload, PushOutcome, SegmentKind, VerifiedChecksum};
+use overlay_core::offload::{
+    BufferRange, Coalescer, Offload, PushOutcome, SegmentKind, VerifiedChecksum,
+};
 
 use super::device::PortDevice;
 use super::stats::PortStats;
@@ -44,7 +46,12 @@ impl Port {
     ) -> Self {
         let (coalesces_udp, big_tcp, interface_index, fd) = match device {
             PortDevice::Tap(tap) => (tap.has_udp_segmentation(), false, None, tap.fd),
-            PortDevice::Packet(socket) => (true, socket.big_tcp, Some(socket.interface_index), socket.fd),
+            PortDevice::Packet(socket) => (
+                true,
+                socket.big_tcp,
+                Some(socket.interface_index),
+                socket.fd,
+            ),
         };
         let mut port = Self {
             fd,
@@ -70,7 +77,11 @@ impl Port {
     /// Reads a batch of frames, each with an [`Offload`] header. Returns their number.
     pub(super) fn receive(&mut self, frames: &mut ReceiveBatch) -> usize {
         let fd = self.fd.as_fd();
-        let max_frames = if self.receives_large_frames { self.large_frame_batch } else { frames.capacity() };
+        let max_frames = if self.receives_large_frames {
+            self.large_frame_batch
+        } else {
+            frames.capacity()
+        };
         let received = if self.interface_index.is_some() {
             frames.receive(fd, max_frames)
         } else {
@@ -84,8 +95,9 @@ impl Port {
             Ok(count) => {
                 self.stats.receive_calls += 1;
                 self.is_down = false;
-                self.receives_large_frames =
-                    (0..count).filter_map(|index| frames.get(index)).all(|frame| frame.len > LARGE_FRAME_LEN);
+                self.receives_large_frames = (0..count)
+                    .filter_map(|index| frames.get(index))
+                    .all(|frame| frame.len > LARGE_FRAME_LEN);
                 count
             }
             Err(error) => {
@@ -96,7 +108,13 @@ impl Port {
     }
 
     /// Adds a frame, which is at `offset` in `storage`, to the coalesced ones, or sends those first.
-    pub(super) fn push(&mut self, storage: &[u8], offset: usize, len: usize, verify: VerifiedChecksum) {
+    pub(super) fn push(
+        &mut self,
+        storage: &[u8],
+        offset: usize,
+        len: usize,
+        verify: VerifiedChecksum,
+    ) {
         let frame = storage.get(offset..offset + len).unwrap_or_default();
         if verify != self.verify {
             self.flush(storage);
@@ -115,13 +133,16 @@ impl Port {
 
     /// Sends the coalesced frame.
     pub(super) fn flush(&mut self, storage: &[u8]) {
-        let Some(frame) = self.coalescer.take() else { return };
+        let Some(frame) = self.coalescer.take() else {
+            return;
+        };
         let (offload, header) = (frame.offload, frame.offload.to_bytes());
         let headers = [header.as_slice(), frame.headers].into_iter();
-        let payload = frame
-            .payload
-            .iter()
-            .map(|range| storage.get(range.offset..range.offset + range.len).unwrap_or_default());
+        let payload = frame.payload.iter().map(|range| {
+            storage
+                .get(range.offset..range.offset + range.len)
+                .unwrap_or_default()
+        });
         let mut slices = [IoSlice::new(&[]); MAX_SLICES];
         let mut count = 0;
         for (slot, slice) in slices.iter_mut().zip(headers.chain(payload)) {
@@ -130,7 +151,9 @@ impl Port {
         }
         let packets = frame.payload.len();
         let written = writev(self.fd.as_fd(), slices.get(..count).unwrap_or_default());
-        let is_udp = offload.segmentation.is_some_and(|segmentation| segmentation.kind == SegmentKind::Udp);
+        let is_udp = offload
+            .segmentation
+            .is_some_and(|segmentation| segmentation.kind == SegmentKind::Udp);
         let len = frame.headers.len() + frame.payload.iter().map(|range| range.len).sum::<usize>();
         if written.is_err() && self.big_tcp_pause == Some(0) && len > u16::MAX.into() {
             let (payload, header_len) = (frame.payload.to_vec(), frame.headers.len());
@@ -154,7 +177,12 @@ impl Port {
         self.big_tcp_pause = Some(BIG_TCP_PAUSE);
         self.reset_coalescer();
         for range in payload {
-            self.push(storage, range.offset - header_len, header_len + range.len, self.verify);
+            self.push(
+                storage,
+                range.offset - header_len,
+                header_len + range.len,
+                self.verify,
+            );
         }
         self.flush(storage);
     }
@@ -162,20 +190,33 @@ impl Port {
     /// Replaces the coalescer, which must be empty, after a change of its settings.
     fn reset_coalescer(&mut self) {
         let coalescer = Coalescer::new(self.verify);
-        let coalescer = if self.coalesces_udp { coalescer } else { coalescer.without_udp() };
-        self.coalescer = if self.big_tcp_pause == Some(0) { coalescer.with_big_tcp() } else { coalescer };
+        let coalescer = if self.coalesces_udp {
+            coalescer
+        } else {
+            coalescer.without_udp()
+        };
+        self.coalescer = if self.big_tcp_pause == Some(0) {
+            coalescer.with_big_tcp()
+        } else {
+            coalescer
+        };
     }
 
     /// Sends one frame without coalescing.
     pub(super) fn write(&mut self, offload: Offload, frame: &[u8]) {
         let header = offload.to_bytes();
-        let written = writev(self.fd.as_fd(), &[IoSlice::new(&header), IoSlice::new(frame)]);
+        let written = writev(
+            self.fd.as_fd(),
+            &[IoSlice::new(&header), IoSlice::new(frame)],
+        );
         self.record_write(written, 1);
     }
 
     /// The number of frames that the kernel dropped because the receive buffer was full.
     pub(super) fn kernel_drops(&self) -> u64 {
-        self.interface_index.and_then(|_| sys::drops(self.fd.as_fd()).ok()).unwrap_or(0)
+        self.interface_index
+            .and_then(|_| sys::drops(self.fd.as_fd()).ok())
+            .unwrap_or(0)
     }
 
     fn record_write(&mut self, written: nix::Result<usize>, packets: usize) {
@@ -196,7 +237,9 @@ impl Port {
         self.stats.last_error = Some(errno);
         match (errno, self.interface_index) {
             (Errno::ENETDOWN | Errno::ENXIO | Errno::ENODEV, Some(_)) => self.is_down = true,
-            (Errno::EBADFD | Errno::ENODEV | Errno::ENXIO, None) => self.stats.device_removed = true,
+            (Errno::EBADFD | Errno::ENODEV | Errno::ENXIO, None) => {
+                self.stats.device_removed = true
+            }
             _ => return,
         }
         self.needs_check.set(true);
@@ -227,7 +270,9 @@ const BIG_TCP_PAUSE: u32 = 10_000;
 
 #[cfg(test)]
 mod tests {
-    use nix::sys::socket::{AddressFamily, SockFlag, SockType, setsockopt, socketpair, sockopt::SndBuf};
+    use nix::sys::socket::{
+        AddressFamily, SockFlag, SockType, setsockopt, socketpair, sockopt::SndBuf,
+    };
 
     use super::*;
     use crate::userspace::PacketSocket;
@@ -236,27 +281,54 @@ mod tests {
     #[test]
     fn a_refused_big_packet_is_sent_in_parts() {
         for (buffer, expected) in [(200_000, &[100_000][..]), (45_000, &[64_000, 36_000])] {
-            let (fd, task) =
-                socketpair(AddressFamily::Unix, SockType::Datagram, None, SockFlag::SOCK_NONBLOCK).unwrap();
+            let (fd, task) = socketpair(
+                AddressFamily::Unix,
+                SockType::Datagram,
+                None,
+                SockFlag::SOCK_NONBLOCK,
+            )
+            .unwrap();
             setsockopt(&fd, SndBuf, &buffer).unwrap();
-            let device = PortDevice::Packet(PacketSocket { fd, interface_index: 1, big_tcp: true });
+            let device = PortDevice::Packet(PacketSocket {
+                fd,
+                interface_index: 1,
+                big_tcp: true,
+            });
             let mut port = Port::new(device, VerifiedChecksum::Outer, 1, Rc::default());
             let storage: Vec<u8> = (0..100).flat_map(segment).collect();
-            (0..100).for_each(|number| port.push(&storage, number * 1054, 1054, VerifiedChecksum::Outer));
+            (0..100).for_each(|number| {
+                port.push(&storage, number * 1054, 1054, VerifiedChecksum::Outer)
+            });
             port.flush(&storage);
             let (mut frame, mut payload) = (vec![0; 200_000], Vec::new());
             for len in expected {
                 assert_eq!(read(&task, &mut frame), Ok(Offload::LEN + 54 + len));
                 payload.extend_from_slice(&frame[Offload::LEN + 54..][..*len]);
             }
-            assert!(payload.into_iter().eq((0..100).flat_map(|number| [number; 1000])));
+            assert!(
+                payload
+                    .into_iter()
+                    .eq((0..100).flat_map(|number| [number; 1000]))
+            );
         }
     }
 
     /// 54 bytes of headers, and 1,000 of payload.
     fn segment(number: u8) -> Vec<u8> {
-        let ip = [8, 0, 0x45, 0, 4, 16, 0, 0, 0x40, 0, 64, 6, 0x22, 0xe6, 10, 0, 0, 1, 10, 0, 0, 2];
+        let ip = [
+            8, 0, 0x45, 0, 4, 16, 0, 0, 0x40, 0, 64, 6, 0x22, 0xe6, 10, 0, 0, 1, 10, 0, 0, 2,
+        ];
         let sequence = (u32::from(number) * 1000).to_be_bytes();
-        [&[2; 12][..], &ip, &[1; 4], &sequence, &[0; 4], &[0x50, 0x10], &[0; 6], &[number; 1000]].concat()
+        [
+            &[2; 12][..],
+            &ip,
+            &[1; 4],
+            &sequence,
+            &[0; 4],
+            &[0x50, 0x10],
+            &[0; 6],
+            &[number; 1000],
+        ]
+        .concat()
     }
 }

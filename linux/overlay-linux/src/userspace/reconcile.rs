@@ -48,10 +48,19 @@ impl UserPlaneNetworks {
     ///
     /// Call it in the namespace of the ports' interfaces, always with the same data plane. An encrypted network also needs
     /// [`UserPlane::set_keys`].
-    pub fn reconcile(&mut self, plane: &UserPlane, desired: BTreeMap<Vni, Network>) -> UserPlaneReport {
-        let ports = desired.iter().flat_map(|(vni, network)| ports(network).map(|port| (port, *vni)));
+    pub fn reconcile(
+        &mut self,
+        plane: &UserPlane,
+        desired: BTreeMap<Vni, Network>,
+    ) -> UserPlaneReport {
+        let ports = desired
+            .iter()
+            .flat_map(|(vni, network)| ports(network).map(|port| (port, *vni)));
         let ports: BTreeMap<PortId, Vni> = ports.collect();
-        self.ports.keys().filter(|port| !ports.contains_key(port)).for_each(|port| plane.detach(*port));
+        self.ports
+            .keys()
+            .filter(|port| !ports.contains_key(port))
+            .for_each(|port| plane.detach(*port));
         self.ports.retain(|port, _| ports.contains_key(port));
         self.networks
             .keys()
@@ -94,12 +103,22 @@ impl UserPlaneNetworks {
     }
 
     /// Empties the refused networks that should now be encrypted or have lost a port. Returns whether there was one.
-    fn clear_unsafe_networks(&mut self, plane: &UserPlane, refused: &BTreeMap<Vni, Network>) -> bool {
+    fn clear_unsafe_networks(
+        &mut self,
+        plane: &UserPlane,
+        refused: &BTreeMap<Vni, Network>,
+    ) -> bool {
         let mut has_cleared = false;
-        for (vni, present) in self.networks.iter_mut().filter(|(_, present)| **present != Network::default())
+        for (vni, present) in self
+            .networks
+            .iter_mut()
+            .filter(|(_, present)| **present != Network::default())
         {
-            let Some(desired) = refused.get(vni) else { continue };
-            let has_lost_port = ports(present).any(|port| !ports(desired).any(|other| other == port));
+            let Some(desired) = refused.get(vni) else {
+                continue;
+            };
+            let has_lost_port =
+                ports(present).any(|port| !ports(desired).any(|other| other == port));
             if (has_lost_port || desired.encrypted && !present.encrypted)
                 && plane.set_network(*vni, Network::default()).is_ok()
             {
@@ -121,14 +140,18 @@ impl UserPlaneReport {
 }
 
 fn ports(network: &Network) -> impl Iterator<Item = PortId> {
-    network.forwarding_table.values().filter_map(|location| match location {
-        Location::Port(port) => Some(*port),
-        Location::Vtep(_) => None,
-    })
+    network
+        .forwarding_table
+        .values()
+        .filter_map(|location| match location {
+            Location::Port(port) => Some(*port),
+            Location::Vtep(_) => None,
+        })
 }
 
 fn attach(plane: &UserPlane, port: PortId) -> Result<(), UserPlaneError> {
-    let socket = PacketSocket::open(port.get()).and_then(|socket| Ok(socket.with_big_tcp(&Netlink::open()?)));
+    let socket = PacketSocket::open(port.get())
+        .and_then(|socket| Ok(socket.with_big_tcp(&Netlink::open()?)));
     let socket = socket.map_err(|source| UserPlaneError::Attach { port, source })?;
     plane.attach(port, PortDevice::Packet(socket))
 }
@@ -145,7 +168,10 @@ mod tests {
         let (plane, mut current) = start();
         assert_eq!(current.reconcile(&plane, networks([(1, 0, 1450)])).steps, 1);
         let report = current.reconcile(&plane, networks([(1, 0, 60)]));
-        assert!(matches!(report.failed[..], [(_, UserPlaneError::Network(_))]), "{report:?}");
+        assert!(
+            matches!(report.failed[..], [(_, UserPlaneError::Network(_))]),
+            "{report:?}"
+        );
         let report = current.reconcile(&plane, networks([(2, 0, 1450)]));
         assert!(report.steps == 1 && report.failed.is_empty(), "{report:?}");
     }
@@ -166,7 +192,9 @@ mod tests {
         let (plane, mut current) = start();
         current.reconcile(&plane, networks([(1, 0, 1450)]));
         let mut invalid = networks([(1, 0, 60)]);
-        invalid.values_mut().for_each(|network| network.encrypted = true);
+        invalid
+            .values_mut()
+            .for_each(|network| network.encrypted = true);
         assert_eq!(current.reconcile(&plane, invalid).failed.len(), 1);
         assert!(current.networks.values().eq([&Network::default()]));
     }
@@ -174,15 +202,28 @@ mod tests {
     /// Three ports count as attached, so that no socket is opened.
     fn start() -> (UserPlane, UserPlaneNetworks) {
         let local = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
-        let plane = UserPlane::start(UserPlaneConfig { local, ..UserPlaneConfig::default() }).unwrap();
+        let plane = UserPlane::start(UserPlaneConfig {
+            local,
+            ..UserPlaneConfig::default()
+        })
+        .unwrap();
         let ports = [0, 1, 2].map(|port| (PortId::new(port), Vni::MAX)).into();
-        (plane, UserPlaneNetworks { ports, ..UserPlaneNetworks::default() })
+        (
+            plane,
+            UserPlaneNetworks {
+                ports,
+                ..UserPlaneNetworks::default()
+            },
+        )
     }
 
     /// Networks with one local task each: VNI, port and MTU.
     fn networks<const N: usize>(networks: [(u32, u32, u16); N]) -> BTreeMap<Vni, Network> {
         let networks = networks.map(|(vni, port, mtu)| {
-            let mut network = Network { mtu: Some(mtu), ..Network::default() };
+            let mut network = Network {
+                mtu: Some(mtu),
+                ..Network::default()
+            };
             network.add_local(PortId::new(port), [2, 0, 0, 0, 0, 1].into(), []);
             (Vni::new(vni).unwrap(), network)
         });

@@ -84,7 +84,12 @@ struct Datagram {
 impl TransmitQueue {
     pub(super) fn new() -> Self {
         let arena = Vec::with_capacity(ARENA_LEN);
-        Self { arena, messages: Vec::new(), queued: 0, batch: SendBatch::default() }
+        Self {
+            arena,
+            messages: Vec::new(),
+            queued: 0,
+            batch: SendBatch::default(),
+        }
     }
 
     /// Queues a frame for all of these nodes. If the queue is full, it is sent first.
@@ -104,7 +109,8 @@ impl TransmitQueue {
             return;
         };
         let header_len = segments.header_len();
-        let max_datagram_len = Seal::HEADER_LEN + header_len + segments.segment_len() + Seal::TAG_LEN;
+        let max_datagram_len =
+            Seal::HEADER_LEN + header_len + segments.segment_len() + Seal::TAG_LEN;
         let socket = usize::from(frame.source_port) % context.underlay.senders.len().max(1);
         let mut headers = [0; MAX_HEADER_LEN];
         while let Some(payload) = segments.next_into(&mut headers) {
@@ -114,8 +120,12 @@ impl TransmitQueue {
             }
             let headers = headers.get(..header_len).unwrap_or_default();
             let datagram = match frame.encapsulation {
-                Encapsulation::Vxlan(header) => Some(self.encapsulate(header, headers, frame, payload)),
-                Encapsulation::Encrypted(vni) => self.encrypt(vni, headers, frame, payload, context.seal),
+                Encapsulation::Vxlan(header) => {
+                    Some(self.encapsulate(header, headers, frame, payload))
+                }
+                Encapsulation::Encrypted(vni) => {
+                    self.encrypt(vni, headers, frame, payload, context.seal)
+                }
             };
             let Some(datagram) = datagram else {
                 context.stats.seal_errors += 1;
@@ -148,14 +158,26 @@ impl TransmitQueue {
         let start = self.arena.len();
         self.arena.extend_from_slice(&header.to_bytes());
         self.arena.extend_from_slice(headers);
-        let mut in_storage =
-            Chunk { in_arena: false, start: frame.start + payload.start, len: payload.len() };
+        let mut in_storage = Chunk {
+            in_arena: false,
+            start: frame.start + payload.start,
+            len: payload.len(),
+        };
         if payload.len() <= MAX_COPIED_LEN {
-            self.arena.extend_from_slice(frame.bytes().get(payload).unwrap_or_default());
+            self.arena
+                .extend_from_slice(frame.bytes().get(payload).unwrap_or_default());
             in_storage.len = 0;
         }
-        let in_arena = Chunk { in_arena: true, start, len: self.arena.len() - start };
-        Datagram { headers: in_arena, payload: in_storage, ecn: frame.ecn }
+        let in_arena = Chunk {
+            in_arena: true,
+            start,
+            len: self.arena.len() - start,
+        };
+        Datagram {
+            headers: in_arena,
+            payload: in_storage,
+            ecn: frame.ecn,
+        }
     }
 
     /// `None`: the frame cannot be encrypted, for example because the network has no key.
@@ -170,23 +192,40 @@ impl TransmitQueue {
         let start = self.arena.len();
         self.arena.extend_from_slice(&[0; Seal::HEADER_LEN]);
         self.arena.extend_from_slice(headers);
-        self.arena.extend_from_slice(frame.bytes().get(payload).unwrap_or_default());
+        self.arena
+            .extend_from_slice(frame.bytes().get(payload).unwrap_or_default());
         self.arena.extend_from_slice(&[0; Seal::TAG_LEN]);
         if seal.seal(vni, self.arena.get_mut(start..)?).is_err() {
             self.arena.truncate(start);
             return None;
         }
-        let all = Chunk { in_arena: true, start, len: self.arena.len() - start };
-        Some(Datagram { headers: all, payload: Chunk { len: 0, ..all }, ecn: frame.ecn })
+        let all = Chunk {
+            in_arena: true,
+            start,
+            len: self.arena.len() - start,
+        };
+        Some(Datagram {
+            headers: all,
+            payload: Chunk { len: 0, ..all },
+            ecn: frame.ecn,
+        })
     }
 
     /// Appends a datagram to the last message for the same node and socket, or to a new message.
-    fn queue(&mut self, datagram: &Datagram, socket: usize, vtep: IpAddr, context: &mut TransmitContext<'_>) {
+    fn queue(
+        &mut self,
+        datagram: &Datagram,
+        socket: usize,
+        vtep: IpAddr,
+        context: &mut TransmitContext<'_>,
+    ) {
         let len = datagram.headers.len + datagram.payload.len;
         let queued = self.messages.iter_mut().take(self.queued).rev();
-        let mut same_flow = queued.filter(|message| (message.vtep, message.socket) == (vtep, socket));
-        if let Some(message) =
-            same_flow.next().filter(|message| message.ecn == datagram.ecn && message.has_room(len))
+        let mut same_flow =
+            queued.filter(|message| (message.vtep, message.socket) == (vtep, socket));
+        if let Some(message) = same_flow
+            .next()
+            .filter(|message| message.ecn == datagram.ecn && message.has_room(len))
         {
             message.append(datagram, len);
             return;
@@ -202,8 +241,13 @@ impl TransmitQueue {
         if let Some(message) = self.messages.get_mut(self.queued) {
             message.chunks.clear();
             let chunks = std::mem::take(&mut message.chunks);
-            *message =
-                Message { chunks, ecn: datagram.ecn, socket, segment_len: len, ..Message::new(to, vtep) };
+            *message = Message {
+                chunks,
+                ecn: datagram.ecn,
+                socket,
+                segment_len: len,
+                ..Message::new(to, vtep)
+            };
             message.append(datagram, len);
             self.queued += 1;
         }
@@ -217,8 +261,16 @@ impl TransmitQueue {
         storage: &[u8],
         stats: &mut UnderlayStats,
     ) {
-        let Self { arena, messages, queued, batch } = self;
-        let messages = messages.iter().take(*queued).filter(|message| message.socket == index);
+        let Self {
+            arena,
+            messages,
+            queued,
+            batch,
+        } = self;
+        let messages = messages
+            .iter()
+            .take(*queued)
+            .filter(|message| message.socket == index);
         let (mut done, mut waited) = (0, false);
         while messages.clone().nth(done).is_some() {
             let remaining = messages.clone().skip(done).map(|message| OutgoingMessage {
@@ -227,10 +279,17 @@ impl TransmitQueue {
                 ecn: message.ecn,
                 slices: message.slices(arena, storage),
             });
-            match batch.send(socket, remaining).map_err(|error| errno_of(&error)) {
+            match batch
+                .send(socket, remaining)
+                .map_err(|error| errno_of(&error))
+            {
                 Ok(sent) => {
                     stats.send_calls += 1;
-                    messages.clone().skip(done).take(sent).for_each(|message| stats.count_sent(message));
+                    messages
+                        .clone()
+                        .skip(done)
+                        .take(sent)
+                        .for_each(|message| stats.count_sent(message));
                     done += sent.max(1);
                 }
                 Err(Errno::EINTR) => {}
@@ -241,7 +300,11 @@ impl TransmitQueue {
                     let _ = poll(&mut fds, PollTimeout::from(QUEUE_FULL_TIMEOUT_MILLIS));
                 }
                 Err(Errno::EAGAIN | Errno::ENOBUFS) => {
-                    let dropped: usize = messages.clone().skip(done).map(|message| message.count).sum();
+                    let dropped: usize = messages
+                        .clone()
+                        .skip(done)
+                        .map(|message| message.count)
+                        .sum();
                     stats.queue_full += dropped as u64;
                     return;
                 }
@@ -258,7 +321,9 @@ impl TransmitQueue {
 
 impl<'b> OutgoingFrame<'b> {
     fn bytes(&self) -> &'b [u8] {
-        self.storage.get(self.start..self.start + self.len).unwrap_or_default()
+        self.storage
+            .get(self.start..self.start + self.len)
+            .unwrap_or_default()
     }
 }
 
@@ -288,7 +353,9 @@ impl Message {
         for chunk in [datagram.headers, datagram.payload] {
             match self.chunks.last_mut() {
                 _ if chunk.len == 0 => {}
-                Some(last) if last.in_arena == chunk.in_arena && last.start + last.len == chunk.start => {
+                Some(last)
+                    if last.in_arena == chunk.in_arena && last.start + last.len == chunk.start =>
+                {
                     last.len += chunk.len;
                 }
                 _ => self.chunks.push(chunk),
@@ -300,13 +367,17 @@ impl Message {
 
     /// The length of the segments, if the kernel has to segment the message.
     fn udp_segment(&self) -> Option<u16> {
-        u16::try_from(self.segment_len).ok().filter(|_| self.count > 1)
+        u16::try_from(self.segment_len)
+            .ok()
+            .filter(|_| self.count > 1)
     }
 
     fn slices<'b>(&'b self, arena: &'b [u8], storage: &'b [u8]) -> impl Iterator<Item = &'b [u8]> {
         self.chunks.iter().map(move |chunk| {
             let bytes = if chunk.in_arena { arena } else { storage };
-            bytes.get(chunk.start..chunk.start + chunk.len).unwrap_or_default()
+            bytes
+                .get(chunk.start..chunk.start + chunk.len)
+                .unwrap_or_default()
         })
     }
 
@@ -329,7 +400,12 @@ impl Message {
         let mut sent = 0;
         for datagram in bytes.chunks(self.segment_len.max(1)) {
             let slices = std::iter::once(datagram);
-            let message = OutgoingMessage { to: self.to, segment_len: None, ecn: self.ecn, slices };
+            let message = OutgoingMessage {
+                to: self.to,
+                segment_len: None,
+                ecn: self.ecn,
+                slices,
+            };
             match batch.send(socket, std::iter::once(message)) {
                 Ok(_) => sent += 1,
                 Err(error) => stats.count_errors(1, errno_of(&error)),

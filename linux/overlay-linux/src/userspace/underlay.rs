@@ -34,7 +34,8 @@ impl Underlay {
         let local = config.local;
         let senders = (0..config.source_ports.max(1)).map(|_| open_sender(config));
         Ok(Self {
-            receiver: open_receiver(config).map_err(|source| UserPlaneError::Listen { local, source })?,
+            receiver: open_receiver(config)
+                .map_err(|source| UserPlaneError::Listen { local, source })?,
             senders: senders
                 .collect::<io::Result<_>>()
                 .map_err(|source| UserPlaneError::Send { local, source })?,
@@ -50,7 +51,9 @@ impl Underlay {
     /// The socket address of another node; `None`: the sockets cannot send to this IP version.
     pub(super) fn remote(&self, vtep: IpAddr) -> Option<RawSocketAddr> {
         let vtep = match (self.reachable, vtep) {
-            (Reachable::V4, IpAddr::V4(_)) | (Reachable::V6 | Reachable::Both, IpAddr::V6(_)) => vtep,
+            (Reachable::V4, IpAddr::V4(_)) | (Reachable::V6 | Reachable::Both, IpAddr::V6(_)) => {
+                vtep
+            }
             (Reachable::Both, IpAddr::V4(addr)) => IpAddr::V6(addr.to_ipv6_mapped()),
             (Reachable::V4, IpAddr::V6(_)) | (Reachable::V6, IpAddr::V4(_)) => return None,
         };
@@ -86,17 +89,36 @@ fn open_sender(config: &UserPlaneConfig) -> io::Result<OwnedFd> {
 }
 
 fn open(local: SocketAddr) -> io::Result<OwnedFd> {
-    let family = if local.is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 };
-    let fd = socket(family, SockType::Datagram, SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK, None)?;
+    let family = if local.is_ipv4() {
+        AddressFamily::Inet
+    } else {
+        AddressFamily::Inet6
+    };
+    let fd = socket(
+        family,
+        SockType::Datagram,
+        SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK,
+        None,
+    )?;
     if local.is_ipv6() {
         let v6_only = i32::from(!local.ip().is_unspecified());
         sys::set_int_option(fd.as_fd(), libc::IPPROTO_IPV6, libc::IPV6_V6ONLY, v6_only)?;
         // Routers do not fragment IPv6 packets. This host does it, by the path MTU that routers report.
         let discovery = libc::IPV6_PMTUDISC_DONT;
-        sys::set_int_option(fd.as_fd(), libc::IPPROTO_IPV6, libc::IPV6_MTU_DISCOVER, discovery)?;
+        sys::set_int_option(
+            fd.as_fd(),
+            libc::IPPROTO_IPV6,
+            libc::IPV6_MTU_DISCOVER,
+            discovery,
+        )?;
     }
     // Routers may fragment IPv4 packets, as RFC 7348 allows. This host ignores reported MTUs, which can be forged.
-    sys::set_int_option(fd.as_fd(), libc::IPPROTO_IP, libc::IP_MTU_DISCOVER, libc::IP_PMTUDISC_OMIT)?;
+    sys::set_int_option(
+        fd.as_fd(),
+        libc::IPPROTO_IP,
+        libc::IP_MTU_DISCOVER,
+        libc::IP_PMTUDISC_OMIT,
+    )?;
     Ok(fd)
 }
 
@@ -110,14 +132,38 @@ fn bind(fd: BorrowedFd<'_>, addr: SocketAddr) -> io::Result<()> {
 /// Drops datagrams whose UDP checksum is 0. The filter of a UDP socket sees packets from the UDP header on: the checksum is
 /// at offset 6.
 const DROP_WITHOUT_CHECKSUM: [FilterInstruction; 4] = [
-    FilterInstruction { code: LOAD_HALF_WORD, if_true: 0, if_false: 0, operand: 6 },
-    FilterInstruction { code: JUMP_IF_EQUAL, if_true: 0, if_false: 1, operand: 0 },
-    FilterInstruction { code: RETURN, if_true: 0, if_false: 0, operand: 0 },
-    FilterInstruction { code: RETURN, if_true: 0, if_false: 0, operand: u32::MAX },
+    FilterInstruction {
+        code: LOAD_HALF_WORD,
+        if_true: 0,
+        if_false: 0,
+        operand: 6,
+    },
+    FilterInstruction {
+        code: JUMP_IF_EQUAL,
+        if_true: 0,
+        if_false: 1,
+        operand: 0,
+    },
+    FilterInstruction {
+        code: RETURN,
+        if_true: 0,
+        if_false: 0,
+        operand: 0,
+    },
+    FilterInstruction {
+        code: RETURN,
+        if_true: 0,
+        if_false: 0,
+        operand: u32::MAX,
+    },
 ];
 /// For the sending sockets.
-const DROP_ALL: [FilterInstruction; 1] =
-    [FilterInstruction { code: RETURN, if_true: 0, if_false: 0, operand: 0 }];
+const DROP_ALL: [FilterInstruction; 1] = [FilterInstruction {
+    code: RETURN,
+    if_true: 0,
+    if_false: 0,
+    operand: 0,
+}];
 /// `BPF_LD | BPF_H | BPF_ABS`.
 const LOAD_HALF_WORD: u16 = 0x28;
 /// `BPF_JMP | BPF_JEQ | BPF_K`.

@@ -24,15 +24,22 @@ pub(super) fn unsegmented(payload: &[u8], segment_len: Option<u16>) -> Option<Of
     let headers_len = layout.payload - EthernetHeader::LEN;
     let (kind, checksum_offset, size) = match (layout.protocol, layout.version) {
         // The segment size of TCP is unknown. Any size is correct, because TCP has no message boundaries.
-        (protocol::TCP, IpVersion::V4) => (SegmentKind::Tcp4, 16, INNER_MTU.saturating_sub(headers_len)),
-        (protocol::TCP, IpVersion::V6) => (SegmentKind::Tcp6, 16, INNER_MTU.saturating_sub(headers_len)),
+        (protocol::TCP, IpVersion::V4) => {
+            (SegmentKind::Tcp4, 16, INNER_MTU.saturating_sub(headers_len))
+        }
+        (protocol::TCP, IpVersion::V6) => {
+            (SegmentKind::Tcp6, 16, INNER_MTU.saturating_sub(headers_len))
+        }
         (protocol::UDP, _) => (SegmentKind::Udp, 6, usize::from(segment_len?)),
         _ => return None,
     };
     if u16_at(frame, layout.transport + checksum_offset)? != pseudo_header_sum(frame, &layout)? {
         return None;
     }
-    let flags = frame.get(layout.transport + 13).copied().unwrap_or_default();
+    let flags = frame
+        .get(layout.transport + 13)
+        .copied()
+        .unwrap_or_default();
     let ecn = layout.protocol == protocol::TCP && TcpFlags::new(flags).contains(TcpFlags::CWR);
     Some(Offload {
         checksum: Some(PartialChecksum {
@@ -55,12 +62,17 @@ fn pseudo_header_sum(frame: &[u8], layout: &Layout) -> Option<u16> {
         IpVersion::V6 => EthernetHeader::LEN + 8..EthernetHeader::LEN + 40,
     };
     let len = u16::try_from(layout.end - layout.transport).ok()?;
-    let sum = Checksum::new().add_bytes(frame.get(addresses)?).add_u16(u16::from(layout.protocol));
+    let sum = Checksum::new()
+        .add_bytes(frame.get(addresses)?)
+        .add_u16(u16::from(layout.protocol));
     Some(sum.add_u16(len).sum())
 }
 
 fn u16_at(bytes: &[u8], offset: usize) -> Option<u16> {
-    bytes.get(offset..)?.first_chunk().map(|bytes| u16::from_be_bytes(*bytes))
+    bytes
+        .get(offset..)?
+        .first_chunk()
+        .map(|bytes| u16::from_be_bytes(*bytes))
 }
 
 /// The MTU inside of a network whose underlay has an MTU of 1500.

@@ -1,6 +1,15 @@
 //! Support for tests: namespaces, an underlay between two hosts, traffic.
-#![allow(dead_code, unreachable_pub, clippy::print_stdout, reason = "each test uses a part of it")]
-#![allow(clippy::disallowed_types, clippy::unwrap_used, reason = "tests send real traffic")]
+#![allow(
+    dead_code,
+    unreachable_pub,
+    clippy::print_stdout,
+    reason = "each test uses a part of it"
+)]
+#![allow(
+    clippy::disallowed_types,
+    clippy::unwrap_used,
+    reason = "tests send real traffic"
+)]
 
 use std::io::{Read, Write};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
@@ -13,7 +22,8 @@ use std::time::Duration;
 
 use overlay_core::{MacAddr, Vni};
 use overlay_linux::link::{
-    Desired, FdbEntry, Link, LinkName, NeighbourKey, Netlink, NetnsLink, Ownership, Report, Route, Vxlan,
+    Desired, FdbEntry, Link, LinkName, NeighbourKey, Netlink, NetnsLink, Ownership, Report, Route,
+    Vxlan,
 };
 use overlay_linux::netns::NetNs;
 use overlay_linux::userns::{UserNsError, enter_as_root};
@@ -38,7 +48,9 @@ pub fn vni(vni: u32) -> Vni {
 }
 
 pub fn ownership() -> Ownership {
-    Ownership::links(["ob", "ov", "ve", "ofabric", "un"]).with_tables(1000..=1999).with_rules(0..=199)
+    Ownership::links(["ob", "ov", "ve", "ofabric", "un"])
+        .with_tables(1000..=1999)
+        .with_rules(0..=199)
 }
 
 pub fn reconcile(netlink: &Netlink, desired: &Desired) -> Report {
@@ -66,37 +78,67 @@ pub struct Task {
 pub fn overlay(host: IpAddr, task: &Task, remote_host: IpAddr, remote_task: Ipv4Addr) -> Desired {
     let (bridge, tunnel) = (name("ob001001"), name("ov001001"));
     let mut desired = Desired::default();
-    desired.links.insert(bridge.clone(), Link::bridge().with_mtu(1450_u32));
+    desired
+        .links
+        .insert(bridge.clone(), Link::bridge().with_mtu(1450_u32));
     let vxlan = Link::vxlan(Vxlan::new(vni(4097), host).with_proxy());
-    desired.links.insert(tunnel.clone(), vxlan.with_mtu(1450_u32).with_master(bridge.clone()));
+    desired.links.insert(
+        tunnel.clone(),
+        vxlan.with_mtu(1450_u32).with_master(bridge.clone()),
+    );
     let peer = NetnsLink::new(task.netns.clone(), name("eth0"))
         .with_mac(MacAddr::from_ipv4(task.ip))
         .with_mtu(1450_u32)
-        .with_address(ipnet::Ipv4Net::new(task.ip, 24).map(ipnet::IpNet::V4).unwrap())
+        .with_address(
+            ipnet::Ipv4Net::new(task.ip, 24)
+                .map(ipnet::IpNet::V4)
+                .unwrap(),
+        )
         .with_route(Route::default_via("10.0.1.1".parse().unwrap()));
-    desired.links.insert(name("ve1"), Link::veth(peer).with_mtu(1450_u32).with_master(bridge));
+    desired.links.insert(
+        name("ve1"),
+        Link::veth(peer).with_mtu(1450_u32).with_master(bridge),
+    );
     let mac = MacAddr::from_ipv4(remote_task);
-    desired.neighbours.insert(NeighbourKey { dev: tunnel.clone(), ip: remote_task.into() }, mac);
-    desired.fdb.insert(FdbEntry { dev: tunnel, mac, dst: remote_host, vni: None });
+    desired.neighbours.insert(
+        NeighbourKey {
+            dev: tunnel.clone(),
+            ip: remote_task.into(),
+        },
+        mac,
+    );
+    desired.fdb.insert(FdbEntry {
+        dev: tunnel,
+        mac,
+        dst: remote_host,
+        vni: None,
+    });
     desired
 }
 
 /// Connects two hosts by a veth pair, with these addresses and prefix lengths.
 pub fn wire(a: &NetNs, address_a: &str, b: &Arc<NetNs>, address_b: &str) {
-    let peer =
-        NetnsLink::new(b.clone(), name("eth0")).with_address(address_b.parse::<ipnet::IpNet>().unwrap());
+    let peer = NetnsLink::new(b.clone(), name("eth0"))
+        .with_address(address_b.parse::<ipnet::IpNet>().unwrap());
     let mut desired = Desired::default();
-    desired
-        .links
-        .insert(name("un0"), Link::veth(peer).with_address(address_a.parse::<ipnet::IpNet>().unwrap()));
-    let report = Netlink::open_in(a).unwrap().reconcile(&Ownership::links(["un"]), &desired).unwrap();
+    desired.links.insert(
+        name("un0"),
+        Link::veth(peer).with_address(address_a.parse::<ipnet::IpNet>().unwrap()),
+    );
+    let report = Netlink::open_in(a)
+        .unwrap()
+        .reconcile(&Ownership::links(["un"]), &desired)
+        .unwrap();
     assert!(report.is_ok(), "{report}");
 }
 
 /// Sends a megabyte from one namespace to a server in another one. Returns the client's address as the server sees it.
 pub fn tcp(client: &NetNs, server: &NetNs, ip: IpAddr) -> IpAddr {
     const LEN: usize = 1 << 20;
-    let listener = server.run(|| TcpListener::bind(SocketAddr::new(ip, 0))).unwrap().unwrap();
+    let listener = server
+        .run(|| TcpListener::bind(SocketAddr::new(ip, 0)))
+        .unwrap()
+        .unwrap();
     let to = listener.local_addr().unwrap();
     let server = thread::spawn(move || {
         let (mut stream, from) = listener.accept().unwrap();
@@ -107,7 +149,10 @@ pub fn tcp(client: &NetNs, server: &NetNs, ip: IpAddr) -> IpAddr {
         stream.write_all(b"done").unwrap();
         from.ip()
     });
-    let mut stream = client.run(|| TcpStream::connect_timeout(&to, TIMEOUT)).unwrap().unwrap();
+    let mut stream = client
+        .run(|| TcpStream::connect_timeout(&to, TIMEOUT))
+        .unwrap()
+        .unwrap();
     stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     stream.write_all(&vec![7; LEN]).unwrap();
     stream.shutdown(std::net::Shutdown::Write).unwrap();
@@ -122,12 +167,21 @@ pub fn tcp(client: &NetNs, server: &NetNs, ip: IpAddr) -> IpAddr {
 pub fn ping(from: &NetNs, to: IpAddr, len: usize) {
     use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, socket};
     let socket = from
-        .run(|| socket(AddressFamily::Inet, SockType::Datagram, SockFlag::empty(), SockProtocol::Icmp))
+        .run(|| {
+            socket(
+                AddressFamily::Inet,
+                SockType::Datagram,
+                SockFlag::empty(),
+                SockProtocol::Icmp,
+            )
+        })
         .unwrap()
         .unwrap();
     let socket = UdpSocket::from(socket);
     socket.connect(SocketAddr::new(to, 0)).unwrap();
-    socket.set_read_timeout(Some(Duration::from_millis(100))).unwrap();
+    socket
+        .set_read_timeout(Some(Duration::from_millis(100)))
+        .unwrap();
     let mut echo = vec![0; 8 + len];
     echo[0] = 8;
     let mut reply = vec![0; 65536];
@@ -136,7 +190,11 @@ pub fn ping(from: &NetNs, to: IpAddr, len: usize) {
         socket.send(&echo).unwrap();
         socket.recv(&mut reply).ok()
     });
-    assert_eq!((received, reply[0]), (Some(8 + len), 0), "the length of the reply");
+    assert_eq!(
+        (received, reply[0]),
+        (Some(8 + len), 0),
+        "the length of the reply"
+    );
 }
 
 /// Runs `test` as the user `nobody` who is root of a user namespace, in a new process with one thread.

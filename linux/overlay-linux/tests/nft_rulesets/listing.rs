@@ -9,7 +9,11 @@ fn chains_and_rules_are_listed_by_nft() {
         let ruleset = mesh(&["172.18.3.2:80", "172.18.3.3:80"]);
         let report = nft.reconcile(&ruleset).unwrap();
         assert!(!report.ops.is_empty());
-        assert_eq!(nft.reconcile(&ruleset).unwrap().ops, Vec::<String>::new(), "nothing is left to do");
+        assert_eq!(
+            nft.reconcile(&ruleset).unwrap().ops,
+            Vec::<String>::new(),
+            "nothing is left to do"
+        );
         let Some(listed) = list() else { return };
         for line in [
             "type filter hook prerouting priority raw; policy accept;",

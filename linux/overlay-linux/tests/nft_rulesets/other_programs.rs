@@ -29,7 +29,11 @@ fn changes_by_other_programs_are_undone() {
             assert_ne!(list().unwrap(), before, "{change}");
             nft.reconcile(&ruleset).unwrap();
             assert_eq!(sorted(&list().unwrap()), sorted(&before), "after {change}");
-            assert_eq!(nft.reconcile(&ruleset).unwrap().ops, Vec::<String>::new(), "after {change}");
+            assert_eq!(
+                nft.reconcile(&ruleset).unwrap().ops,
+                Vec::<String>::new(),
+                "after {change}"
+            );
         }
     });
 }
@@ -45,13 +49,21 @@ fn protected_tables_survive_a_flush_and_their_socket() {
             return;
         }
         assert!(run_nft("flush ruleset"));
-        assert_eq!(protecting.reconcile(&tables).unwrap().ops, Vec::<String>::new(), "nothing was flushed");
+        assert_eq!(
+            protecting.reconcile(&tables).unwrap().ops,
+            Vec::<String>::new(),
+            "nothing was flushed"
+        );
         assert!(nft.clear().is_err(), "another socket");
         close(protecting);
         let mut next = Nft::open().unwrap().with_protection();
         next.reconcile(&tables).unwrap();
         assert!(run_nft("flush ruleset"));
-        assert_eq!(next.reconcile(&tables).unwrap().ops, Vec::<String>::new(), "protected again");
+        assert_eq!(
+            next.reconcile(&tables).unwrap().ops,
+            Vec::<String>::new(),
+            "protected again"
+        );
         close(next);
         nft.clear().unwrap();
         assert_eq!(list().as_deref(), Some(""));
@@ -65,7 +77,10 @@ fn tables_of_other_owners_are_not_changed() {
             return;
         }
         let error = nft.reconcile(&vips(&[(1, "a")])).unwrap_err();
-        assert_eq!(error.to_string(), "table ip vips exists and has another owner");
+        assert_eq!(
+            error.to_string(),
+            "table ip vips exists and has another owner"
+        );
         assert!(run_nft("delete table ip vips"));
         nft.reconcile(&vips(&[(1, "a")])).unwrap();
         let mut other = Nft::open().unwrap().with_owner("other");
@@ -73,7 +88,10 @@ fn tables_of_other_owners_are_not_changed() {
         assert_eq!(other.clear().unwrap().ops, Vec::<String>::new());
         nft.clear().unwrap();
         let listed = list().unwrap();
-        assert!(listed.contains("theirs") && !listed.contains("vips"), "{listed}");
+        assert!(
+            listed.contains("theirs") && !listed.contains("vips"),
+            "{listed}"
+        );
     });
 }
 
@@ -91,7 +109,10 @@ fn forward_chains_of_other_owners_accept_packets_of_our_devices() {
         nft.reconcile(&vips(&[(1, "a")])).unwrap();
         let devices = ["docker_gwbridge", "ofabric"];
         assert_eq!(nft.accept_forwarding(&devices).unwrap().ops.len(), 8);
-        assert_eq!(nft.accept_forwarding(&devices).unwrap().ops, Vec::<String>::new());
+        assert_eq!(
+            nft.accept_forwarding(&devices).unwrap().ops,
+            Vec::<String>::new()
+        );
         let listed = list().unwrap();
         let rule = r#"policy drop;
 		iifname "docker_gwbridge" accept comment "overlay networks""#;
@@ -110,24 +131,42 @@ fn forward_chains_of_other_owners_accept_packets_of_our_devices() {
 #[test]
 fn a_table_that_cannot_be_changed_does_not_affect_others() {
     in_namespace("protected_table", |nft| {
-        let mut firewalld = Nft::open().unwrap().with_owner("firewalld").with_protection();
+        let mut firewalld = Nft::open()
+            .unwrap()
+            .with_owner("firewalld")
+            .with_protection();
         let mut protected = Ruleset::default();
         let chain = Chain::base(BaseChain::filter(Hook::Forward, 10));
-        protected.table(TableKey::inet("firewalld")).chain("filter_FORWARD", chain.clone());
+        protected
+            .table(TableKey::inet("firewalld"))
+            .chain("filter_FORWARD", chain.clone());
         firewalld.reconcile(&protected).unwrap();
         let mut other = Ruleset::default();
-        other.table(TableKey::inet("zzz")).chain("forward", chain.clone());
+        other
+            .table(TableKey::inet("zzz"))
+            .chain("forward", chain.clone());
         other.table(TableKey::inet("aaa")).chain("forward", chain);
-        Nft::open().unwrap().with_owner("others").reconcile(&other).unwrap();
+        Nft::open()
+            .unwrap()
+            .with_owner("others")
+            .reconcile(&other)
+            .unwrap();
 
         let accepted = nft.accept_forwarding(&["ofabric"]);
-        if accepted.as_ref().is_ok_and(|accepted| accepted.ops.len() == 6) {
+        if accepted
+            .as_ref()
+            .is_ok_and(|accepted| accepted.ops.len() == 6)
+        {
             println!("skipped: protected_table: this kernel does not protect tables");
             return;
         }
         assert!(accepted.unwrap_err().to_string().contains("firewalld"));
         drop(firewalld);
-        assert_eq!(nft.accept_forwarding(&["ofabric"]).unwrap().ops.len(), 2, "the others have the rules");
+        assert_eq!(
+            nft.accept_forwarding(&["ofabric"]).unwrap().ops.len(),
+            2,
+            "the others have the rules"
+        );
     });
 }
 

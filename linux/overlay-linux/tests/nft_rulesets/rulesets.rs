@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use overlay_core::MacAddr;
 use overlay_linux::nft::{
-    BaseChain, Chain, CompareOp, Expression, Field, Hook, NatTarget, Policy, Reject, Rule, Ruleset, Selector,
-    Set, Statement, TableKey, Type, UpdateOp, Value, Verdict, VerdictMapRef, WritableField,
+    BaseChain, Chain, CompareOp, Expression, Field, Hook, NatTarget, Policy, Reject, Rule, Ruleset,
+    Selector, Set, Statement, TableKey, Type, UpdateOp, Value, Verdict, VerdictMapRef,
+    WritableField,
 };
 
 pub(crate) fn mesh(backends: &[&str]) -> Ruleset {
@@ -15,9 +16,10 @@ pub(crate) fn mesh(backends: &[&str]) -> Ruleset {
     let port = 8080_u16;
     let flow = [Field::IpSource, Field::TcpSource];
     let pick = |slots: [u32; 4]| {
-        Chain::regular().rule(
-            Rule::new().set(WritableField::Mark, Expression::select(Selector::hash(flow, 0xfeed), slots)),
-        )
+        Chain::regular().rule(Rule::new().set(
+            WritableField::Mark,
+            Expression::select(Selector::hash(flow, 0xfeed), slots),
+        ))
     };
     let mesh = ruleset.table(TableKey::ip("mesh"));
     let raw = Chain::base(BaseChain::filter(Hook::Prerouting, -300))
@@ -35,7 +37,8 @@ pub(crate) fn mesh(backends: &[&str]) -> Ruleset {
                 .unless(Field::Mark, 0x103_u32)
                 .then(Statement::NoTrack),
         );
-    mesh.chain("raw", raw).chain("pick", pick([0x102, 0x103, 0x102, 0x103]));
+    mesh.chain("raw", raw)
+        .chain("pick", pick([0x102, 0x103, 0x102, 0x103]));
     mesh.chain("second", pick([0x103, 0x102, 0x103, 0x102]));
     mesh.chain("mangle", mangle_chain(port));
     let backends: Vec<SocketAddr> = backends.iter().map(|addr| addr.parse().unwrap()).collect();
@@ -44,7 +47,10 @@ pub(crate) fn mesh(backends: &[&str]) -> Ruleset {
             .when(Field::IifName, "vxf")
             .when_in(Field::Mark, [0_u32, 0x103])
             .when(Field::TcpDestination, port)
-            .then(Statement::DestinationNat(NatTarget::sockets(Selector::RoundRobin, &backends))),
+            .then(Statement::DestinationNat(NatTarget::sockets(
+                Selector::RoundRobin,
+                &backends,
+            ))),
     );
     mesh.chain("natpre", nat);
     ruleset.table(TableKey::ip("guard")).chain(
@@ -66,7 +72,10 @@ fn mangle_chain(port: u16) -> Chain {
                 .when_in(Field::IifName, ["vxf", "eth0"])
                 .when(Field::TcpDestination, port)
                 .when_any_bit(Field::CtState, Field::NEW)
-                .unless(Expression::from(Field::TcpFlags).masked(Field::SYN), Field::SYN)
+                .unless(
+                    Expression::from(Field::TcpFlags).masked(Field::SYN),
+                    Field::SYN,
+                )
                 .unless(Expression::from(Field::Mark).masked(0xf00), 0x200_u32)
                 .jump("second"),
         )
@@ -112,25 +121,49 @@ pub(crate) fn fabric(slots: &[u8]) -> Ruleset {
     let nodes: BTreeSet<u8> = slots.iter().copied().collect();
     let known = Statement::VerdictMap {
         key: Field::Mark.into(),
-        map: VerdictMapRef::Anonymous(nodes.iter().map(|node| (Value::from(*node), goto(*node))).collect()),
+        map: VerdictMapRef::Anonymous(
+            nodes
+                .iter()
+                .map(|node| (Value::from(*node), goto(*node)))
+                .collect(),
+        ),
     };
     let modulus = u32::try_from(slots.len()).unwrap();
     let input = Box::new(Expression::concat([Field::IpSource, Field::TcpSource]));
     let pick = Statement::VerdictMap {
-        key: Expression::Hash { input, modulus, seed: 0xfeed, offset: 0 },
+        key: Expression::Hash {
+            input,
+            modulus,
+            seed: 0xfeed,
+            offset: 0,
+        },
         map: VerdictMapRef::Anonymous(
-            (0..modulus).map(Value::from).zip(slots.iter().map(|node| goto(*node))).collect(),
+            (0..modulus)
+                .map(Value::from)
+                .zip(slots.iter().map(|node| goto(*node)))
+                .collect(),
         ),
     };
     let table = ruleset.table(TableKey::netdev("fabric"));
     let flows = Set::map([Type::Ipv4, Type::Port, Type::Port], [Type::Mark]);
-    let ingress = Chain::base(BaseChain::filter(Hook::Ingress { device: "lo".into() }, 0));
-    table.set("flows", flows.dynamic(Duration::from_secs(60), 4096)).chain(
-        "ingress",
-        ingress
-            .rule(to_service().set(WritableField::Mark, key().lookup("flows")).then(known))
-            .rule(to_service().then(pick)),
-    );
+    let ingress = Chain::base(BaseChain::filter(
+        Hook::Ingress {
+            device: "lo".into(),
+        },
+        0,
+    ));
+    table
+        .set("flows", flows.dynamic(Duration::from_secs(60), 4096))
+        .chain(
+            "ingress",
+            ingress
+                .rule(
+                    to_service()
+                        .set(WritableField::Mark, key().lookup("flows"))
+                        .then(known),
+                )
+                .rule(to_service().then(pick)),
+        );
     for node in nodes {
         let remember = Statement::Update {
             set: "flows".into(),
@@ -139,9 +172,13 @@ pub(crate) fn fabric(slots: &[u8]) -> Ruleset {
             value: Some(Expression::Value(Value::from(node))),
             timeout: None,
         };
-        let forward =
-            Statement::Forward { device: 1_u32.into(), neighbour: Ipv4Addr::new(10, 0, 0, node).into() };
-        let send = Chain::regular().rule(Rule::new().then(remember)).rule(Rule::new().then(forward));
+        let forward = Statement::Forward {
+            device: 1_u32.into(),
+            neighbour: Ipv4Addr::new(10, 0, 0, node).into(),
+        };
+        let send = Chain::regular()
+            .rule(Rule::new().then(remember))
+            .rule(Rule::new().then(forward));
         table.chain(format!("to-{node}"), send);
     }
     ruleset
@@ -156,14 +193,20 @@ pub(crate) fn vips(services: &[(u16, &str)]) -> Ruleset {
         let key = Value::concat([Ipv4Addr::new(10, 0, high + 1, low).into(), 6_u8.into()]);
         map = map.verdict(key, Verdict::Goto((*chain).into()));
         let to = NatTarget::addresses(Selector::RoundRobin, &[v4(2), v4(3)]);
-        table.chain(*chain, Chain::regular().rule(Rule::new().then(Statement::DestinationNat(to))));
+        table.chain(
+            *chain,
+            Chain::regular().rule(Rule::new().then(Statement::DestinationNat(to))),
+        );
     }
     table.set("services", map);
     let lookup = || Statement::VerdictMap {
         key: Expression::concat([Field::IpDestination, Field::L4Protocol]),
         map: VerdictMapRef::Named("services".into()),
     };
-    table.chain("pre", Chain::base(BaseChain::nat(Hook::Prerouting, -100)).rule(Rule::new().then(lookup())));
+    table.chain(
+        "pre",
+        Chain::base(BaseChain::nat(Hook::Prerouting, -100)).rule(Rule::new().then(lookup())),
+    );
     table.chain(
         "out",
         Chain::base(BaseChain::nat(Hook::Output, -100))
@@ -172,7 +215,10 @@ pub(crate) fn vips(services: &[(u16, &str)]) -> Ruleset {
             .rule(
                 Rule::new()
                     .when(Field::IpDestination, Ipv4Addr::new(10, 0, 1, 200))
-                    .then(Statement::DestinationNat(NatTarget::addresses(Selector::RoundRobin, &[v4(2)]))),
+                    .then(Statement::DestinationNat(NatTarget::addresses(
+                        Selector::RoundRobin,
+                        &[v4(2)],
+                    ))),
             ),
     );
     ruleset
@@ -181,11 +227,27 @@ pub(crate) fn vips(services: &[(u16, &str)]) -> Ruleset {
 pub(crate) fn everything() -> Ruleset {
     let mut ruleset = Ruleset::default();
     let table = ruleset.table(TableKey::inet("all"));
-    table.chain("leaf", Chain::regular().rule(Rule::new().verdict(Verdict::Return)));
-    table.set("blocked", Set::keys([Type::Ipv4]).member(Ipv4Addr::new(192, 0, 2, 1)));
-    let cases = [(22_u16, Verdict::Accept), (23, Verdict::Drop), (24, Verdict::Jump("leaf".into()))];
-    let cases = cases.into_iter().map(|(port, verdict)| (port.into(), verdict)).collect();
-    let input = BaseChain { policy: Policy::Drop, ..BaseChain::filter(Hook::Input, 5) };
+    table.chain(
+        "leaf",
+        Chain::regular().rule(Rule::new().verdict(Verdict::Return)),
+    );
+    table.set(
+        "blocked",
+        Set::keys([Type::Ipv4]).member(Ipv4Addr::new(192, 0, 2, 1)),
+    );
+    let cases = [
+        (22_u16, Verdict::Accept),
+        (23, Verdict::Drop),
+        (24, Verdict::Jump("leaf".into())),
+    ];
+    let cases = cases
+        .into_iter()
+        .map(|(port, verdict)| (port.into(), verdict))
+        .collect();
+    let input = BaseChain {
+        policy: Policy::Drop,
+        ..BaseChain::filter(Hook::Input, 5)
+    };
     let input = Chain::base(input)
         .rule(
             Rule::new()
@@ -196,32 +258,60 @@ pub(crate) fn everything() -> Ruleset {
                 .comment("no"),
         )
         .rule(
-            Rule::new().when(Field::UdpDestination, 53_u16).then(Statement::Reject(Reject::PortUnreachable)),
+            Rule::new()
+                .when(Field::UdpDestination, 53_u16)
+                .then(Statement::Reject(Reject::PortUnreachable)),
         )
         .rule(
             Rule::new()
                 .when_any_bit(Field::CtState, Field::ESTABLISHED | Field::RELATED)
                 .verdict(Verdict::Accept),
         )
-        .rule(Rule::new().when_between(Field::TransportDestination, 1_u16, 1023_u16).verdict(Verdict::Drop))
         .rule(
             Rule::new()
-                .then(Statement::Limit { rate: 10, per: Duration::from_secs(1), burst: 7, over: true })
+                .when_between(Field::TransportDestination, 1_u16, 1023_u16)
+                .verdict(Verdict::Drop),
+        )
+        .rule(
+            Rule::new()
+                .then(Statement::Limit {
+                    rate: 10,
+                    per: Duration::from_secs(1),
+                    burst: 7,
+                    over: true,
+                })
                 .verdict(Verdict::Drop),
         )
         .rule(Rule::new().then(Statement::VerdictMap {
             key: Field::TcpDestination.into(),
             map: VerdictMapRef::Anonymous(cases),
         }))
-        .rule(Rule::new().when_any_bit(Field::CtStatus, Field::DNAT).verdict(Verdict::Accept))
-        .rule(Rule::new().set(WritableField::Mark, Expression::select(Selector::Random, [1_u32, 2, 3])))
-        .rule(Rule::new().when_in_set(Field::IpSource, "blocked").verdict(Verdict::Drop))
         .rule(
-            Rule::new().when(Field::EtherSource, MacAddr::new([2, 0x42, 0, 0, 0, 1])).verdict(Verdict::Drop),
+            Rule::new()
+                .when_any_bit(Field::CtStatus, Field::DNAT)
+                .verdict(Verdict::Accept),
+        )
+        .rule(Rule::new().set(
+            WritableField::Mark,
+            Expression::select(Selector::Random, [1_u32, 2, 3]),
+        ))
+        .rule(
+            Rule::new()
+                .when_in_set(Field::IpSource, "blocked")
+                .verdict(Verdict::Drop),
         )
         .rule(
             Rule::new()
-                .then(Statement::Match { left: Field::Mark.into(), op: CompareOp::Lt, right: 5_u32.into() })
+                .when(Field::EtherSource, MacAddr::new([2, 0x42, 0, 0, 0, 1]))
+                .verdict(Verdict::Drop),
+        )
+        .rule(
+            Rule::new()
+                .then(Statement::Match {
+                    left: Field::Mark.into(),
+                    op: CompareOp::Lt,
+                    right: 5_u32.into(),
+                })
                 .verdict(Verdict::Accept),
         );
     table.chain("input", input);
@@ -229,20 +319,45 @@ pub(crate) fn everything() -> Ruleset {
         .rule(
             Rule::new()
                 .when(Field::TcpDestination, 81_u16)
-                .then(Statement::DestinationNat(NatTarget::socket("[fd00::2]:80".parse().unwrap()))),
+                .then(Statement::DestinationNat(NatTarget::socket(
+                    "[fd00::2]:80".parse().unwrap(),
+                ))),
         )
-        .rule(Rule::new().when(Field::UdpDestination, 53_u16).then(Statement::Redirect { port: Some(8053) }));
+        .rule(
+            Rule::new()
+                .when(Field::UdpDestination, 53_u16)
+                .then(Statement::Redirect { port: Some(8053) }),
+        );
     table.chain("output", output);
     let post = Chain::base(BaseChain::nat(Hook::Postrouting, 100))
-        .rule(Rule::new().when(Field::OifName, "eth0").then(Statement::Masquerade))
         .rule(
-            Rule::new().when(Field::L4Protocol, 6_u8).then(Statement::SourceNat(NatTarget::address(v4(9)))),
+            Rule::new()
+                .when(Field::OifName, "eth0")
+                .then(Statement::Masquerade),
+        )
+        .rule(
+            Rule::new()
+                .when(Field::L4Protocol, 6_u8)
+                .then(Statement::SourceNat(NatTarget::address(v4(9)))),
         );
     table.chain("post", post);
     // A map from hash values to marks.
-    table.set("slots", Set::map([Type::Integer], [Type::Mark]).entry(0_u32, 0x10_u32).entry(1_u32, 0x20_u32));
-    let slot = Expression::Hash { input: Box::new(Field::IpSource.into()), modulus: 2, seed: 7, offset: 0 };
-    table.chain("leaf2", Chain::regular().rule(Rule::new().set(WritableField::Mark, slot.lookup("slots"))));
+    table.set(
+        "slots",
+        Set::map([Type::Integer], [Type::Mark])
+            .entry(0_u32, 0x10_u32)
+            .entry(1_u32, 0x20_u32),
+    );
+    let slot = Expression::Hash {
+        input: Box::new(Field::IpSource.into()),
+        modulus: 2,
+        seed: 7,
+        offset: 0,
+    };
+    table.chain(
+        "leaf2",
+        Chain::regular().rule(Rule::new().set(WritableField::Mark, slot.lookup("slots"))),
+    );
     ruleset
 }
 

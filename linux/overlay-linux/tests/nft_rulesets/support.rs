@@ -27,7 +27,11 @@ pub(crate) fn list() -> Option<String> {
         println!("skipped: nft not found");
         return None;
     };
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    assert!(
+        output.status.success(),
+        "{}",
+        String::from_utf8_lossy(&output.stderr)
+    );
     Some(ordered(&String::from_utf8(output.stdout).unwrap()))
 }
 
@@ -39,7 +43,10 @@ fn ordered(listed: &str) -> String {
     }
     let mut text = String::new();
     for line in rest.lines() {
-        match line.split_once("{ ").and_then(|(head, tail)| Some((head, tail.rsplit_once(" }")?))) {
+        match line
+            .split_once("{ ")
+            .and_then(|(head, tail)| Some((head, tail.rsplit_once(" }")?)))
+        {
             Some((head, (inner, tail))) if !inner.contains('{') => {
                 let mut parts: Vec<_> = inner.split(", ").collect();
                 parts.sort_unstable();
@@ -54,7 +61,11 @@ fn ordered(listed: &str) -> String {
 pub(crate) fn run_nft(command: &str) -> bool {
     match Command::new("nft").arg(command).output() {
         Ok(output) => {
-            assert!(output.status.success(), "{command}: {}", String::from_utf8_lossy(&output.stderr));
+            assert!(
+                output.status.success(),
+                "{command}: {}",
+                String::from_utf8_lossy(&output.stderr)
+            );
             true
         }
         Err(_) => {

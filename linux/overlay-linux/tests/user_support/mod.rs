@@ -1,11 +1,23 @@
 //! Two hosts with a task each in an overlay network. Each host uses the user-space or the kernel data plane.
 #![allow(dead_code, unreachable_pub, reason = "each test uses a part of it")]
-#![allow(clippy::unwrap_used, clippy::indexing_slicing, clippy::cast_possible_truncation, reason = "tests")]
-#![allow(clippy::disallowed_types, clippy::disallowed_methods, clippy::print_stdout, reason = "real traffic")]
+#![allow(
+    clippy::unwrap_used,
+    clippy::indexing_slicing,
+    clippy::cast_possible_truncation,
+    reason = "tests"
+)]
+#![allow(
+    clippy::disallowed_types,
+    clippy::disallowed_methods,
+    clippy::print_stdout,
+    reason = "real traffic"
+)]
 
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, Shutdown, SocketAddr, TcpListener, TcpStream, UdpSocket};
+use std::net::{
+    IpAddr, Ipv4Addr, Ipv6Addr, Shutdown, SocketAddr, TcpListener, TcpStream, UdpSocket,
+};
 use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::thread;
@@ -16,7 +28,9 @@ use overlay_core::offload::VerifiedChecksum;
 use overlay_core::seal::{Algorithm, KeyId, SealKey};
 use overlay_core::wire::IpVersion;
 use overlay_core::{Location, MacAddr, Network, PortId, mtu};
-use overlay_linux::link::{Desired, FdbEntry, Link, NeighbourKey, Netlink, NetnsLink, Ownership, Vxlan};
+use overlay_linux::link::{
+    Desired, FdbEntry, Link, NeighbourKey, Netlink, NetnsLink, Ownership, Vxlan,
+};
 use overlay_linux::netns::NetNs;
 use overlay_linux::userspace::{
     GSO_MAX_SIZE, PacketSocket, PortDevice, Tap, UserPlane, UserPlaneConfig, UserPlaneStats,
@@ -47,7 +61,13 @@ pub struct Plan {
 
 impl Plan {
     pub fn new(a: End, b: End) -> Self {
-        Self { ends: [a, b], underlay_v6: false, sealed: None, mtu: None, config: UserPlaneConfig::default() }
+        Self {
+            ends: [a, b],
+            underlay_v6: false,
+            sealed: None,
+            mtu: None,
+            config: UserPlaneConfig::default(),
+        }
     }
 
     pub fn inner(mut self) -> Self {
@@ -74,39 +94,60 @@ pub struct World {
 
 pub fn world(test: &str, plan: Plan) -> Option<World> {
     let (a, b) = (netns(test)?, netns(test)?);
-    let tap = || std::fs::File::options().read(true).write(true).open("/dev/net/tun");
+    let tap = || {
+        std::fs::File::options()
+            .read(true)
+            .write(true)
+            .open("/dev/net/tun")
+    };
     if plan.ends.contains(&End::Tap)
         && let Err(error) = tap()
     {
         println!("skipped: {test} (/dev/net/tun: {error})");
         return None;
     }
-    let (ip_a, ip_b, len) =
-        if plan.underlay_v6 { ("fd77::1", "fd77::2", 64) } else { ("10.77.0.1", "10.77.0.2", 24) };
+    let (ip_a, ip_b, len) = if plan.underlay_v6 {
+        ("fd77::1", "fd77::2", 64)
+    } else {
+        ("10.77.0.1", "10.77.0.2", 24)
+    };
     wire(&a, &format!("{ip_a}/{len}"), &b, &format!("{ip_b}/{len}"));
     let side = |host: Arc<NetNs>, ip: &str, number: u8| Side {
         netlink: Netlink::open_in(&host).unwrap(),
         host,
         ip: ip.parse().unwrap(),
         task: netns(test).unwrap(),
-        addrs: [format!("10.0.1.{number}").parse().unwrap(), format!("fd01::{number}").parse().unwrap()],
+        addrs: [
+            format!("10.0.1.{number}").parse().unwrap(),
+            format!("fd01::{number}").parse().unwrap(),
+        ],
         mac: MacAddr::new([2, 0x42, 10, 0, 1, number]),
         plane: None,
     };
-    let mut world = World { a: side(a, ip_a, 5), b: side(b, ip_b, 6), plan };
+    let mut world = World {
+        a: side(a, ip_a, 5),
+        b: side(b, ip_b, 6),
+        plan,
+    };
     let World { a, b, plan } = &mut world;
     set_up(a, b, plan, plan.ends[0]);
     set_up(b, a, plan, plan.ends[1]);
     for task in [&world.a.task, &world.b.task] {
         let mut inside = Desired::default();
-        inside.sysctls.insert("net.ipv4.ping_group_range".to_owned(), "0 0".to_owned());
+        inside
+            .sysctls
+            .insert("net.ipv4.ping_group_range".to_owned(), "0 0".to_owned());
         apply(&Netlink::open_in(task).unwrap(), &inside);
     }
     Some(world)
 }
 
 fn set_up(own: &mut Side, other: &Side, plan: &Plan, end: End) {
-    let version = if plan.underlay_v6 { IpVersion::V6 } else { IpVersion::V4 };
+    let version = if plan.underlay_v6 {
+        IpVersion::V6
+    } else {
+        IpVersion::V4
+    };
     let inner = match plan.sealed {
         Some(_) => mtu::inner_encrypted(1500, version),
         None => mtu::inner(1500, version),
@@ -125,23 +166,39 @@ fn set_up(own: &mut Side, other: &Side, plan: &Plan, end: End) {
     }
     let device = if end == End::Packet {
         let peer = peer.with_gso_max_size(GSO_MAX_SIZE);
-        desired.links.insert(name("ve1"), Link::veth(peer).with_mtu(inner));
+        desired
+            .links
+            .insert(name("ve1"), Link::veth(peer).with_mtu(inner));
         for value in ["ipv6/conf/ve1/disable_ipv6 1", "ipv4/conf/ve1/arp_ignore 8"] {
             let (key, value) = value.split_once(' ').unwrap();
-            desired.sysctls.insert(format!("net/{key}"), value.to_owned());
+            desired
+                .sysctls
+                .insert(format!("net/{key}"), value.to_owned());
         }
         apply(&own.netlink, &desired);
         let index = own.netlink.interface("ve1").unwrap().unwrap().index;
         PortDevice::Packet(
-            own.host.run(|| PacketSocket::open(index)).unwrap().unwrap().with_big_tcp(&own.netlink),
+            own.host
+                .run(|| PacketSocket::open(index))
+                .unwrap()
+                .unwrap()
+                .with_big_tcp(&own.netlink),
         )
     } else {
         let tap = own.task.run(|| Tap::open(&name("eth0"))).unwrap().unwrap();
-        let mut link = Link::existing().with_mac(own.mac).with_mtu(inner).with_gso_max_size(GSO_MAX_SIZE);
+        let mut link = Link::existing()
+            .with_mac(own.mac)
+            .with_mtu(inner)
+            .with_gso_max_size(GSO_MAX_SIZE);
         link.addresses = peer.addresses;
         desired.links.insert(name("eth0"), link);
         let inside = Netlink::open_in(&own.task).unwrap();
-        assert!(inside.reconcile(&Ownership::links(["eth"]), &desired).unwrap().is_ok());
+        assert!(
+            inside
+                .reconcile(&Ownership::links(["eth"]), &desired)
+                .unwrap()
+                .is_ok()
+        );
         PortDevice::Tap(tap)
     };
     let mut config = plan.config.clone();
@@ -155,17 +212,28 @@ fn set_up(own: &mut Side, other: &Side, plan: &Plan, end: End) {
     let plane = own.host.run(|| UserPlane::start(config)).unwrap().unwrap();
     plane.attach(PORT, device).unwrap();
     if let Some(algorithm) = plan.sealed {
-        plane.set_keys(vni(VNI), KeyId::new(1), keys(algorithm, &[1])).unwrap();
+        plane
+            .set_keys(vni(VNI), KeyId::new(1), keys(algorithm, &[1]))
+            .unwrap();
     }
-    plane.set_network(vni(VNI), network(own, other, plan.sealed.is_some())).unwrap();
+    plane
+        .set_network(vni(VNI), network(own, other, plan.sealed.is_some()))
+        .unwrap();
     own.plane = Some(plane);
 }
 
 pub fn network(own: &Side, other: &Side, sealed: bool) -> Network {
     let neighbours = |side: &Side| side.addrs.map(|addr| (addr, side.mac));
     Network {
-        forwarding_table: [(own.mac, Location::Port(PORT)), (other.mac, Location::Vtep(other.ip))].into(),
-        neighbours: [neighbours(own), neighbours(other)].concat().into_iter().collect(),
+        forwarding_table: [
+            (own.mac, Location::Port(PORT)),
+            (other.mac, Location::Vtep(other.ip)),
+        ]
+        .into(),
+        neighbours: [neighbours(own), neighbours(other)]
+            .concat()
+            .into_iter()
+            .collect(),
         encrypted: sealed,
         ..Network::default()
     }
@@ -179,18 +247,38 @@ pub fn keys(algorithm: Algorithm, ids: &[u16]) -> BTreeMap<KeyId, SealKey> {
 fn kernel(own: &Side, other: &Side, desired: &mut Desired, peer: NetnsLink) {
     let mtu = peer.mtu.unwrap();
     let (bridge, tunnel) = (name("ob1"), name("ov1"));
-    desired.links.insert(bridge.clone(), Link::bridge().with_mtu(mtu));
+    desired
+        .links
+        .insert(bridge.clone(), Link::bridge().with_mtu(mtu));
     let vxlan = Link::vxlan(Vxlan::new(vni(VNI), own.ip).with_proxy()).with_mtu(mtu);
-    desired.links.insert(tunnel.clone(), vxlan.with_master(bridge.clone()));
-    desired.links.insert(name("ve1"), Link::veth(peer).with_mtu(mtu).with_master(bridge));
+    desired
+        .links
+        .insert(tunnel.clone(), vxlan.with_master(bridge.clone()));
+    desired.links.insert(
+        name("ve1"),
+        Link::veth(peer).with_mtu(mtu).with_master(bridge),
+    );
     for ip in other.addrs {
-        desired.neighbours.insert(NeighbourKey { dev: tunnel.clone(), ip }, other.mac);
+        desired.neighbours.insert(
+            NeighbourKey {
+                dev: tunnel.clone(),
+                ip,
+            },
+            other.mac,
+        );
     }
-    desired.fdb.insert(FdbEntry { dev: tunnel, mac: other.mac, dst: other.ip, vni: None });
+    desired.fdb.insert(FdbEntry {
+        dev: tunnel,
+        mac: other.mac,
+        dst: other.ip,
+        vni: None,
+    });
 }
 
 pub fn apply(netlink: &Netlink, desired: &Desired) {
-    let report = netlink.reconcile(&Ownership::links(["ob", "ov", "ve"]), desired).unwrap();
+    let report = netlink
+        .reconcile(&Ownership::links(["ob", "ov", "ve"]), desired)
+        .unwrap();
     assert!(report.is_ok(), "{report}");
 }
 
@@ -207,13 +295,21 @@ impl World {
     }
 
     pub fn stats(&self) -> [UserPlaneStats; 2] {
-        [&self.a, &self.b].map(|side| side.plane.as_ref().map(UserPlane::stats).unwrap_or_default())
+        [&self.a, &self.b].map(|side| {
+            side.plane
+                .as_ref()
+                .map(UserPlane::stats)
+                .unwrap_or_default()
+        })
     }
 }
 
 /// Sends bytes over TCP and checks each of them.
 pub fn transfer(client: &NetNs, server: &NetNs, ip: IpAddr, len: usize) -> Duration {
-    let listener = server.run(|| TcpListener::bind(SocketAddr::new(ip, 0))).unwrap().unwrap();
+    let listener = server
+        .run(|| TcpListener::bind(SocketAddr::new(ip, 0)))
+        .unwrap()
+        .unwrap();
     let to = listener.local_addr().unwrap();
     let pattern = Arc::new(pattern());
     let expected = pattern.clone();
@@ -227,19 +323,27 @@ pub fn transfer(client: &NetNs, server: &NetNs, ip: IpAddr, len: usize) -> Durat
                 break;
             }
             let from = at % BLOCK;
-            assert!(buffer[..got] == expected[from..from + got], "byte {at} and following {got} are wrong");
+            assert!(
+                buffer[..got] == expected[from..from + got],
+                "byte {at} and following {got} are wrong"
+            );
             at += got;
         }
         assert_eq!(at, len);
         stream.write_all(b"done").unwrap();
     });
-    let mut stream = client.run(|| TcpStream::connect_timeout(&to, TIMEOUT)).unwrap().unwrap();
+    let mut stream = client
+        .run(|| TcpStream::connect_timeout(&to, TIMEOUT))
+        .unwrap()
+        .unwrap();
     stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     stream.set_write_timeout(Some(TIMEOUT)).unwrap();
     let (mut at, start) = (0, Instant::now());
     while at < len {
         let part = (len - at).min(BLOCK / 2);
-        stream.write_all(&pattern[at % BLOCK..at % BLOCK + part]).unwrap();
+        stream
+            .write_all(&pattern[at % BLOCK..at % BLOCK + part])
+            .unwrap();
         at += part;
     }
     stream.shutdown(Shutdown::Write).unwrap();
@@ -269,8 +373,13 @@ fn pattern() -> Vec<u8> {
 /// Sends datagrams of several lengths and gets them back; then sends super-frames of datagrams.
 pub fn datagrams(client: &NetNs, server: &NetNs, ip: IpAddr) {
     let bind = |netns: &NetNs, ip: IpAddr| {
-        let socket = netns.run(|| UdpSocket::bind(SocketAddr::new(ip, 0))).unwrap().unwrap();
-        socket.set_read_timeout(Some(Duration::from_secs(2))).unwrap();
+        let socket = netns
+            .run(|| UdpSocket::bind(SocketAddr::new(ip, 0)))
+            .unwrap()
+            .unwrap();
+        socket
+            .set_read_timeout(Some(Duration::from_secs(2)))
+            .unwrap();
         socket
     };
     let any: IpAddr = if ip.is_ipv4() { "0.0.0.0" } else { "::" }.parse().unwrap();
@@ -281,17 +390,29 @@ pub fn datagrams(client: &NetNs, server: &NetNs, ip: IpAddr) {
         let sent: Vec<u8> = (0..len).map(|index| index as u8).collect();
         client.send(&sent).unwrap();
         let (got, from) = server.recv_from(&mut buffer).unwrap();
-        assert!(buffer[..got] == sent, "{len} bytes of datagram arrive as {got}");
+        assert!(
+            buffer[..got] == sent,
+            "{len} bytes of datagram arrive as {got}"
+        );
         server.send_to(&sent, from).unwrap();
         let got = client.recv(&mut buffer).unwrap();
-        assert!(buffer[..got] == sent, "{len} bytes of datagram come back as {got}");
+        assert!(
+            buffer[..got] == sent,
+            "{len} bytes of datagram come back as {got}"
+        );
     }
     // Ten datagrams and a shorter one, as one super-frame.
     for size in [1000, 100] {
-        let sent: Vec<u8> = (0..size * 10 + size / 3).map(|index| (index / 7) as u8).collect();
+        let sent: Vec<u8> = (0..size * 10 + size / 3)
+            .map(|index| (index / 7) as u8)
+            .collect();
         let segment = i32::try_from(size).unwrap();
-        nix::sys::socket::setsockopt(&client.as_fd(), nix::sys::socket::sockopt::UdpGsoSegment, &segment)
-            .unwrap();
+        nix::sys::socket::setsockopt(
+            &client.as_fd(),
+            nix::sys::socket::sockopt::UdpGsoSegment,
+            &segment,
+        )
+        .unwrap();
         client.send(&sent).unwrap();
         for part in sent.chunks(size) {
             let got = server.recv(&mut buffer).unwrap();
@@ -310,18 +431,28 @@ pub fn ping(from: &NetNs, to: IpAddr, len: usize) {
     };
     let open = || socket(family, SockType::Datagram, SockFlag::empty(), protocol);
     let socket = UdpSocket::from(from.run(open).unwrap().unwrap());
-    socket.set_read_timeout(Some(Duration::from_millis(100))).unwrap();
+    socket
+        .set_read_timeout(Some(Duration::from_millis(100)))
+        .unwrap();
     let mut echo = vec![0; 8 + len];
     echo[0] = kind;
     let mut reply = vec![0; 65536];
     // A new veth pair may drop packets for up to a second, until the kernel has noticed its carrier.
     let received = (0..50).find_map(|_| {
-        if socket.connect(SocketAddr::new(to, 0)).and_then(|()| socket.send(&echo)).is_err() {
+        if socket
+            .connect(SocketAddr::new(to, 0))
+            .and_then(|()| socket.send(&echo))
+            .is_err()
+        {
             thread::sleep(Duration::from_millis(100));
         }
         socket.recv(&mut reply).ok()
     });
-    assert_eq!(received, Some(8 + len), "an echo reply of {to} as long as the request");
+    assert_eq!(
+        received,
+        Some(8 + len),
+        "an echo reply of {to} as long as the request"
+    );
 }
 
 const BLOCK: usize = 1_048_573;

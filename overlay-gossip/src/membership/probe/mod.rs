@@ -49,20 +49,40 @@ enum Stage {
     /// Waits for the reply to the direct ping; the probe ends at `deadline`.
     Direct { scheduled: bool, deadline: Instant },
     /// Waits for a reply to the direct ping, the indirect ones or the one over TCP.
-    Indirect { scheduled: bool, expected_nacks: u32, nacks: u32, tcp_dial: Option<DialId> },
+    Indirect {
+        scheduled: bool,
+        expected_nacks: u32,
+        nacks: u32,
+        tcp_dial: Option<DialId>,
+    },
     /// Sent on behalf of another member, which gets the reply.
-    Relayed { to: SocketAddr, seq: u32, wants_nack: bool },
+    Relayed {
+        to: SocketAddr,
+        seq: u32,
+        wants_nack: bool,
+    },
 }
 
 impl Probes {
     pub(super) fn new(first: Instant) -> Self {
-        Self { next: first, position: 0, last_seq: 0, pending: BTreeMap::new(), timeouts: BTreeSet::new() }
+        Self {
+            next: first,
+            position: 0,
+            last_seq: 0,
+            pending: BTreeMap::new(),
+            timeouts: BTreeSet::new(),
+        }
     }
 
     /// `has_members`: there is a member to probe.
     pub(super) fn poll_timeout(&self, has_members: bool) -> Option<Instant> {
         let next = has_members.then_some(self.next);
-        self.timeouts.first().map(|(at, _)| *at).into_iter().chain(next).min()
+        self.timeouts
+            .first()
+            .map(|(at, _)| *at)
+            .into_iter()
+            .chain(next)
+            .min()
     }
 
     /// Adds a ping and returns its sequence number.
@@ -95,7 +115,9 @@ impl Membership {
             if at > now {
                 break;
             }
-            let Some(ping) = self.probes.remove(seq) else { continue };
+            let Some(ping) = self.probes.remove(seq) else {
+                continue;
+            };
             if self.was_paused(now, at) {
                 // The reply may have arrived and not been read yet.
                 self.health.degrade(1);
@@ -123,14 +145,23 @@ impl Membership {
     /// the cluster.
     ///
     /// [`Config::suspicion_verifiers`]: crate::Config::suspicion_verifiers
-    pub(super) fn verify_suspicion(&mut self, now: Instant, name: &NodeName, connection_refused: bool) {
+    pub(super) fn verify_suspicion(
+        &mut self,
+        now: Instant,
+        name: &NodeName,
+        connection_refused: bool,
+    ) {
         let verifiers = match self.members.up_with_extensions() {
             0 => self.members.up(),
             count => count,
         };
         let verifiers = u32::try_from(verifiers).unwrap_or(u32::MAX).max(1);
         if self.rng.random_range(0..verifiers) < self.config.suspicion_verifiers {
-            let timeout = if connection_refused { MIN_PROBE_TIMEOUT } else { self.config.probe_timeout / 4 };
+            let timeout = if connection_refused {
+                MIN_PROBE_TIMEOUT
+            } else {
+                self.config.probe_timeout / 4
+            };
             self.probe_out_of_turn(now, name, timeout);
         }
     }
@@ -149,22 +180,37 @@ impl Membership {
 
     /// Sends a direct ping. A suspect also gets the suspicion, so that it can refute.
     fn ping(&mut self, now: Instant, target: &NodeName, timeout: Duration, scheduled: bool) {
-        let Some(entry) = self.members.get(target.as_str()) else { return };
+        let Some(entry) = self.members.get(target.as_str()) else {
+            return;
+        };
         let member = Arc::clone(&entry.member);
         let interval = self.config.probe_interval;
-        let total = if scheduled { interval } else { interval * 3 / 4 };
+        let total = if scheduled {
+            interval
+        } else {
+            interval * 3 / 4
+        };
         let deadline = now + total * self.health.factor();
         let seq = self.probes.add(PendingPing {
             target: target.clone(),
             started: now,
             timeout_at: now + timeout.min(interval),
-            stage: Stage::Direct { scheduled, deadline },
+            stage: Stage::Direct {
+                scheduled,
+                deadline,
+            },
         });
         let mut messages = vec![self.ping_message(seq, target)];
         if member.state == MemberState::Suspect {
             let local_name = self.config.name.clone();
-            let (incarnation, node, from) = (member.incarnation, target.as_str(), local_name.as_str());
-            let report = FailureReport { incarnation, node, from, ..FailureReport::default() };
+            let (incarnation, node, from) =
+                (member.incarnation, target.as_str(), local_name.as_str());
+            let report = FailureReport {
+                incarnation,
+                node,
+                from,
+                ..FailureReport::default()
+            };
             messages.push(Message::Suspect(report).to_vec().into());
         }
         self.transmit_with_gossip(member.addr, messages);
@@ -172,26 +218,46 @@ impl Membership {
 
     fn ping_message(&self, seq: u32, target: &NodeName) -> Bytes {
         let ip = IpBytes::new(self.config.advertise.ip());
-        let has_extensions =
-            self.members.get(target.as_str()).is_some_and(|entry| entry.member.versions.has_extensions());
+        let has_extensions = self
+            .members
+            .get(target.as_str())
+            .is_some_and(|entry| entry.member.versions.has_extensions());
         let ping = if has_extensions && self.config.anti_entropy {
             // Members with extensions identify the sender by the source address of the datagram.
             let digest = Some(self.members.digest());
-            Ping { digest, ..Ping::new(seq, target.as_str(), Source::default()) }
+            Ping {
+                digest,
+                ..Ping::new(seq, target.as_str(), Source::default())
+            }
         } else {
-            Ping::new(seq, target.as_str(), self.source(&ip, self.config.name.as_str()))
+            Ping::new(
+                seq,
+                target.as_str(),
+                self.source(&ip, self.config.name.as_str()),
+            )
         };
         Message::Ping(ping).to_vec().into()
     }
 
     fn on_ping_timeout(&mut self, now: Instant, seq: u32, ping: PendingPing) {
         match ping.stage {
-            Stage::Relayed { wants_nack: false, .. } => {}
-            Stage::Relayed { to, seq, wants_nack: true } => {
+            Stage::Relayed {
+                wants_nack: false, ..
+            } => {}
+            Stage::Relayed {
+                to,
+                seq,
+                wants_nack: true,
+            } => {
                 self.transmit_with_gossip(to, vec![Message::Nack { seq }.to_vec().into()]);
             }
             Stage::Direct { .. } => self.ping_indirectly(now, seq, ping),
-            Stage::Indirect { scheduled, expected_nacks, nacks, tcp_dial } => {
+            Stage::Indirect {
+                scheduled,
+                expected_nacks,
+                nacks,
+                tcp_dial,
+            } => {
                 self.stats.probes_failed += 1;
                 let tried_tcp = tcp_dial.is_some();
                 #[cfg(feature = "tracing")]
@@ -201,7 +267,11 @@ impl Membership {
                 );
                 if scheduled {
                     // Missing nacks mean that the fault may be on this side.
-                    let missing = if expected_nacks == 0 { 1 } else { expected_nacks.saturating_sub(nacks) };
+                    let missing = if expected_nacks == 0 {
+                        1
+                    } else {
+                        expected_nacks.saturating_sub(nacks)
+                    };
                     self.health.degrade(missing);
                 }
                 if !self.is_isolated_since(now, ping.started) {
@@ -213,24 +283,44 @@ impl Membership {
 
     /// Asks other members to ping the target, and pings it over TCP.
     fn ping_indirectly(&mut self, now: Instant, seq: u32, ping: PendingPing) {
-        let PendingPing { target, started, stage: Stage::Direct { scheduled, deadline }, .. } = ping else {
+        let PendingPing {
+            target,
+            started,
+            stage:
+                Stage::Direct {
+                    scheduled,
+                    deadline,
+                },
+            ..
+        } = ping
+        else {
             return;
         };
-        let Some(entry) = self.members.get(target.as_str()) else { return };
+        let Some(entry) = self.members.get(target.as_str()) else {
+            return;
+        };
         if !entry.member.state.is_up() {
             return;
         }
         let member = Arc::clone(&entry.member);
-        let helpers = if scheduled { self.config.indirect_checks } else { 0 };
+        let helpers = if scheduled {
+            self.config.indirect_checks
+        } else {
+            0
+        };
         let helpers = self.members.random(&mut self.rng, helpers, |entry| {
             entry.member.state == MemberState::Alive && entry.member.name != target
         });
-        let (local_ip, target_ip) =
-            (IpBytes::new(self.config.advertise.ip()), IpBytes::new(member.addr.ip()));
+        let (local_ip, target_ip) = (
+            IpBytes::new(self.config.advertise.ip()),
+            IpBytes::new(member.addr.ip()),
+        );
         let local_name = self.config.name.clone();
         let mut expected_nacks = 0;
         for helper in &helpers {
-            let Some(entry) = self.members.get(helper.as_str()) else { continue };
+            let Some(entry) = self.members.get(helper.as_str()) else {
+                continue;
+            };
             let (to, nack) = (entry.member.addr, entry.member.versions.protocol_max >= 4);
             expected_nacks += u32::from(nack);
             let message = Message::IndirectPing(IndirectPing {
@@ -246,8 +336,21 @@ impl Membership {
         let timeout = deadline.saturating_duration_since(now);
         let tcp_dial = (self.config.tcp_ping && member.versions.protocol_max >= 3)
             .then(|| self.ping_over_tcp(&member, seq, timeout.max(MIN_PROBE_TIMEOUT)));
-        let stage = Stage::Indirect { scheduled, expected_nacks, nacks: 0, tcp_dial };
-        self.probes.insert(seq, PendingPing { target, started, timeout_at: now + timeout, stage });
+        let stage = Stage::Indirect {
+            scheduled,
+            expected_nacks,
+            nacks: 0,
+            tcp_dial,
+        };
+        self.probes.insert(
+            seq,
+            PendingPing {
+                target,
+                started,
+                timeout_at: now + timeout,
+                stage,
+            },
+        );
     }
 
     fn ping_over_tcp(&mut self, member: &Member, seq: u32, timeout: Duration) -> DialId {
@@ -259,7 +362,11 @@ impl Membership {
 
     /// Address and name of this node, for those that reply.
     fn source<'a>(&self, ip: &'a IpBytes, name: &'a str) -> Source<'a> {
-        Source { addr: ip.as_slice(), port: self.config.advertise.port(), node: name }
+        Source {
+            addr: ip.as_slice(),
+            port: self.config.advertise.port(),
+            node: name,
+        }
     }
 }
 

@@ -11,14 +11,22 @@ use crate::wire::message::{Ack, IndirectPing, Message, Ping, Source, ip_from_byt
 use crate::{DialError, DialId, Event, NodeName};
 
 impl Membership {
-    pub(in crate::membership) fn on_ping(&mut self, now: Instant, from: SocketAddr, ping: &Ping<'_>) {
+    pub(in crate::membership) fn on_ping(
+        &mut self,
+        now: Instant,
+        from: SocketAddr,
+        ping: &Ping<'_>,
+    ) {
         if ping.node != self.config.name.as_str() {
             self.stats.ignored += 1;
             return;
         }
         let sender = match ping.source.node {
             "" => self.members.by_addr(from).cloned(),
-            name => self.members.get(name).map(|entry| entry.member.name.clone()),
+            name => self
+                .members
+                .get(name)
+                .map(|entry| entry.member.name.clone()),
         };
         if let Some(buckets) = ping.buckets {
             match sender {
@@ -31,9 +39,19 @@ impl Membership {
             return;
         }
         // An ack without a digest means that the digests are equal.
-        let digest = ping.digest.map(|_| self.members.digest()).filter(|digest| ping.digest != Some(*digest));
-        let ack = Message::Ack(Ack { digest, omit_payload: ping.digest.is_some(), ..Ack::new(ping.seq) });
-        self.transmit_with_gossip(self.reply_addr(from, &ping.source), vec![ack.to_vec().into()]);
+        let digest = ping
+            .digest
+            .map(|_| self.members.digest())
+            .filter(|digest| ping.digest != Some(*digest));
+        let ack = Message::Ack(Ack {
+            digest,
+            omit_payload: ping.digest.is_some(),
+            ..Ack::new(ping.seq)
+        });
+        self.transmit_with_gossip(
+            self.reply_addr(from, &ping.source),
+            vec![ack.to_vec().into()],
+        );
         if let (Some(digest), Some(name)) = (ping.digest, sender) {
             self.on_digest(now, &name, digest);
         }
@@ -46,7 +64,10 @@ impl Membership {
         ping: &IndirectPing<'_>,
     ) {
         let target = ip_from_bytes(ping.target).map(|ip| SocketAddr::new(ip, ping.port));
-        let entry = self.members.get(ping.node).filter(|entry| Some(entry.member.addr) == target);
+        let entry = self
+            .members
+            .get(ping.node)
+            .filter(|entry| Some(entry.member.addr) == target);
         let Some(entry) = entry.filter(|_| self.probes.pending.len() < MAX_PENDING) else {
             self.stats.ignored += 1;
             return;
@@ -57,7 +78,11 @@ impl Membership {
             target: name.clone(),
             started: now,
             timeout_at: now + self.config.probe_timeout,
-            stage: Stage::Relayed { to, seq: ping.seq, wants_nack: ping.nack },
+            stage: Stage::Relayed {
+                to,
+                seq: ping.seq,
+                wants_nack: ping.nack,
+            },
         });
         let message = self.ping_message(seq, &name);
         self.transmit_with_gossip(addr, vec![message]);
@@ -68,10 +93,15 @@ impl Membership {
             self.on_digest_buckets(now, &name, buckets, None);
             return;
         }
-        let Some(ping) = self.probes.remove(ack.seq) else { return };
+        let Some(ping) = self.probes.remove(ack.seq) else {
+            return;
+        };
         match ping.stage {
             Stage::Relayed { to, seq, .. } => {
-                let relayed = Message::Ack(Ack { payload: ack.payload, ..Ack::new(seq) });
+                let relayed = Message::Ack(Ack {
+                    payload: ack.payload,
+                    ..Ack::new(seq)
+                });
                 self.transmit_with_gossip(to, vec![relayed.to_vec().into()]);
                 return;
             }
@@ -92,7 +122,11 @@ impl Membership {
 
     pub(in crate::membership) fn on_nack(&mut self, seq: u32) {
         let ping = self.probes.pending.get_mut(&seq);
-        if let Some(PendingPing { stage: Stage::Indirect { nacks, .. }, .. }) = ping {
+        if let Some(PendingPing {
+            stage: Stage::Indirect { nacks, .. },
+            ..
+        }) = ping
+        {
             *nacks += 1;
         }
     }
@@ -106,13 +140,27 @@ impl Membership {
         Some(Message::Ack(Ack::new(ping.seq)).to_vec())
     }
 
-    pub(in crate::membership) fn on_ack_over_tcp(&mut self, now: Instant, id: DialId, ack: &Ack<'_>) {
+    pub(in crate::membership) fn on_ack_over_tcp(
+        &mut self,
+        now: Instant,
+        id: DialId,
+        ack: &Ack<'_>,
+    ) {
         let ping = self.probes.pending.get(&ack.seq);
-        let Some(&Stage::Indirect { scheduled, tcp_dial, .. }) = ping.map(|ping| &ping.stage) else { return };
+        let Some(&Stage::Indirect {
+            scheduled,
+            tcp_dial,
+            ..
+        }) = ping.map(|ping| &ping.stage)
+        else {
+            return;
+        };
         if tcp_dial != Some(id) {
             return;
         }
-        let Some(ping) = self.probes.remove(ack.seq) else { return };
+        let Some(ping) = self.probes.remove(ack.seq) else {
+            return;
+        };
         self.on_reply(now, &ping.target, scheduled);
         let entry = self.members.get_mut(ping.target.as_str());
         if entry.is_some_and(|entry| !std::mem::replace(&mut entry.udp_blocked, true)) {
@@ -121,12 +169,24 @@ impl Membership {
     }
 
     /// A refused connection is evidence only if the member's host was reachable not long ago.
-    pub(in crate::membership) fn on_tcp_ping_failed(&mut self, now: Instant, seq: u32, error: DialError) {
-        let Some(ping) = self.probes.pending.get(&seq) else { return };
-        let max_age =
-            self.config.probe_interval * u32::try_from(self.members.up()).unwrap_or(u32::MAX).max(5) * 2;
-        let last_received = self.members.get(ping.target.as_str()).and_then(Entry::last_received);
-        let was_reachable = last_received.is_some_and(|at| self.members.tick(now).since(at) < max_age);
+    pub(in crate::membership) fn on_tcp_ping_failed(
+        &mut self,
+        now: Instant,
+        seq: u32,
+        error: DialError,
+    ) {
+        let Some(ping) = self.probes.pending.get(&seq) else {
+            return;
+        };
+        let max_age = self.config.probe_interval
+            * u32::try_from(self.members.up()).unwrap_or(u32::MAX).max(5)
+            * 2;
+        let last_received = self
+            .members
+            .get(ping.target.as_str())
+            .and_then(Entry::last_received);
+        let was_reachable =
+            last_received.is_some_and(|at| self.members.tick(now).since(at) < max_age);
         if error != DialError::Refused || !was_reachable || self.config.refusal_timeout.is_zero() {
             return;
         }
@@ -145,6 +205,9 @@ impl Membership {
 
     /// Replies go to the address in the ping only if a member has it: nobody can use this node to send datagrams to other hosts.
     fn reply_addr(&self, from: SocketAddr, source: &Source<'_>) -> SocketAddr {
-        source.socket_addr().filter(|addr| self.members.by_addr(*addr).is_some()).unwrap_or(from)
+        source
+            .socket_addr()
+            .filter(|addr| self.members.by_addr(*addr).is_some())
+            .unwrap_or(from)
     }
 }

@@ -29,7 +29,10 @@ impl Membership {
             let retention = match entry.member.state {
                 MemberState::Alive | MemberState::Suspect => return false,
                 MemberState::Dead => self.config.dead_retention,
-                MemberState::Left => self.config.tombstone_retention.max(self.config.gossip_to_the_dead_time),
+                MemberState::Left => self
+                    .config
+                    .tombstone_retention
+                    .max(self.config.gossip_to_the_dead_time),
             };
             tick.since(entry.state_changed()) > retention && entry.member.name != self.config.name
         });

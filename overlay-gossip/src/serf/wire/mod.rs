@@ -55,7 +55,11 @@ impl<'a> Message<'a> {
 
 impl<'a> Intent<'a> {
     fn parse(r: &mut Reader<'a>) -> Result<Self, WireError> {
-        let mut intent = Self { ltime: 0, node: "", prune: false };
+        let mut intent = Self {
+            ltime: 0,
+            node: "",
+            prune: false,
+        };
         r.map(|key, r| {
             match key {
                 b"LTime" => intent.ltime = r.uint()?,
@@ -123,7 +127,8 @@ impl Writer<'_> {
             Ok(len) => self.map(len),
             Err(_) => {
                 self.0.push(0xdf);
-                self.0.extend_from_slice(&u32::try_from(len).unwrap_or(u32::MAX).to_be_bytes());
+                self.0
+                    .extend_from_slice(&u32::try_from(len).unwrap_or(u32::MAX).to_be_bytes());
             }
         }
     }
@@ -138,7 +143,8 @@ impl Writer<'_> {
             }
             Err(_) => {
                 self.0.push(0xdd);
-                self.0.extend_from_slice(&u32::try_from(len).unwrap_or(u32::MAX).to_be_bytes());
+                self.0
+                    .extend_from_slice(&u32::try_from(len).unwrap_or(u32::MAX).to_be_bytes());
             }
         }
     }

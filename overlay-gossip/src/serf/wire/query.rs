@@ -62,7 +62,9 @@ impl<'a> QueryMessage<'a> {
                 b"Port" => port = r.u16()?,
                 b"SourceNode" => query.from = r.text()?,
                 b"Flags" => query.flags = r.uint()?,
-                b"RelayFactor" => query.relay = u8::try_from(r.uint()?).map_err(|_| WireError::Malformed)?,
+                b"RelayFactor" => {
+                    query.relay = u8::try_from(r.uint()?).map_err(|_| WireError::Malformed)?
+                }
                 b"Timeout" => query.timeout = Duration::from_nanos(r.uint()?),
                 b"Name" => query.name = r.text()?,
                 b"Payload" => query.payload = r.optional()?.unwrap_or_default(),
@@ -96,10 +98,12 @@ impl<'a> QueryMessage<'a> {
         w.key("LTime").uint(self.ltime);
         w.key("Name").raw(self.name.as_bytes());
         w.key("Payload").raw(self.payload);
-        w.key("Port").uint(self.reply_to.map_or(0, |addr| addr.port()).into());
+        w.key("Port")
+            .uint(self.reply_to.map_or(0, |addr| addr.port()).into());
         w.key("RelayFactor").uint(self.relay.into());
         w.key("SourceNode").raw(self.from.as_bytes());
-        w.key("Timeout").uint(u64::try_from(self.timeout.as_nanos()).unwrap_or(u64::MAX));
+        w.key("Timeout")
+            .uint(u64::try_from(self.timeout.as_nanos()).unwrap_or(u64::MAX));
         out
     }
 
@@ -114,7 +118,12 @@ impl<'a> QueryMessage<'a> {
 
 impl<'a> ResponseMessage<'a> {
     pub(super) fn parse(r: &mut Reader<'a>) -> Result<Self, WireError> {
-        let mut response = Self { ltime: 0, id: 0, from: "", payload: None };
+        let mut response = Self {
+            ltime: 0,
+            id: 0,
+            from: "",
+            payload: None,
+        };
         let (mut flags, mut payload): (u64, &[u8]) = (0, &[]);
         r.map(|key, r| {
             match key {
@@ -135,7 +144,11 @@ impl<'a> ResponseMessage<'a> {
         let mut out = vec![RESPONSE];
         let mut w = Writer(&mut out);
         w.map(5);
-        w.key("Flags").uint(if self.payload.is_none() { QueryMessage::ACK } else { 0 });
+        w.key("Flags").uint(if self.payload.is_none() {
+            QueryMessage::ACK
+        } else {
+            0
+        });
         w.key("From").raw(self.from.as_bytes());
         w.key("ID").uint(u64::from(self.id));
         w.key("LTime").uint(self.ltime);
@@ -163,8 +176,13 @@ impl<'a> RelayMessage<'a> {
         })?;
         let ip = ip_from_bytes(ip).ok_or(WireError::Malformed)?;
         // Other messages would seem to come from this node.
-        let [RESPONSE, ..] = r.0 else { return Err(WireError::Malformed) };
-        Ok(Self { to: SocketAddr::new(ip, port), response: r.0 })
+        let [RESPONSE, ..] = r.0 else {
+            return Err(WireError::Malformed);
+        };
+        Ok(Self {
+            to: SocketAddr::new(ip, port),
+            response: r.0,
+        })
     }
 }
 
@@ -194,13 +212,17 @@ pub(crate) fn conflict_response(known: Option<&Member>, is_leaving: bool) -> Vec
     w.map(11);
     w.key("Addr").raw(IpBytes::new(member.addr.ip()).as_slice());
     w.key("DelegateCur").uint(member.versions.delegate.into());
-    w.key("DelegateMax").uint(member.versions.delegate_max.into());
-    w.key("DelegateMin").uint(member.versions.delegate_min.into());
+    w.key("DelegateMax")
+        .uint(member.versions.delegate_max.into());
+    w.key("DelegateMin")
+        .uint(member.versions.delegate_min.into());
     w.key("Name").raw(member.name.as_str().as_bytes());
     w.key("Port").uint(member.addr.port().into());
     w.key("ProtocolCur").uint(member.versions.protocol.into());
-    w.key("ProtocolMax").uint(member.versions.protocol_max.into());
-    w.key("ProtocolMin").uint(member.versions.protocol_min.into());
+    w.key("ProtocolMax")
+        .uint(member.versions.protocol_max.into());
+    w.key("ProtocolMin")
+        .uint(member.versions.protocol_min.into());
     w.key("Status").uint(match member.state {
         MemberState::Alive | MemberState::Suspect if is_leaving => 2,
         MemberState::Alive | MemberState::Suspect => 1,

@@ -5,7 +5,8 @@ use std::time::Duration;
 use rand::Rng;
 
 use super::{
-    Metric, Outcome, Plan, count, outcome, run_for, run_until, seconds, sent_bytes, traffic_per_node,
+    Metric, Outcome, Plan, count, outcome, run_for, run_until, seconds, sent_bytes,
+    traffic_per_node,
 };
 use crate::sim::World;
 use crate::{Event, NetworkId, Phase, RecordKey};
@@ -16,11 +17,19 @@ pub(super) fn join_storm(plan: &Plan, seed: u64, progress: &mut dyn FnMut(&World
     world.join_all(0);
     let before = world.traffic;
     let one_percent = plan.nodes * plan.nodes / 100;
-    let most = run_until(&mut world, LIMIT, progress, |world| world.disagreements() <= one_percent);
-    let all = most.and_then(|most| Some(most + run_until(&mut world, LIMIT, progress, World::agree)?));
+    let most = run_until(&mut world, LIMIT, progress, |world| {
+        world.disagreements() <= one_percent
+    });
+    let all =
+        most.and_then(|most| Some(most + run_until(&mut world, LIMIT, progress, World::agree)?));
     let time = Duration::from_secs(1).max(world.elapsed());
     let times = [seconds("p99_of_pairs", most), seconds("last_pair", all)];
-    outcome(&world, times.into_iter().chain(traffic_per_node(&world, before, time)))
+    outcome(
+        &world,
+        times
+            .into_iter()
+            .chain(traffic_per_node(&world, before, time)),
+    )
 }
 
 pub(super) fn newcomer(plan: &Plan, seed: u64, progress: &mut dyn FnMut(&World)) -> Outcome {
@@ -33,7 +42,10 @@ pub(super) fn newcomer(plan: &Plan, seed: u64, progress: &mut dyn FnMut(&World))
     let time = run_until(&mut world, LIMIT, progress, World::agree);
     run_for(&mut world, Duration::from_secs(10), progress);
     let bytes = usize::try_from(sent_bytes(&world, before)).unwrap_or(usize::MAX);
-    let bytes_per_node = Metric { unit: "B", ..count("bytes_per_node", bytes / plan.nodes.max(1)) };
+    let bytes_per_node = Metric {
+        unit: "B",
+        ..count("bytes_per_node", bytes / plan.nodes.max(1))
+    };
     outcome(&world, [seconds("last_knows", time), bytes_per_node])
 }
 
@@ -41,13 +53,19 @@ pub(super) fn burst(plan: &Plan, seed: u64, progress: &mut dyn FnMut(&World)) ->
     let mut world = plan.connected_world(seed, plan.nodes);
     let network = NetworkId::new("burst").expect("a short name");
     for node in 0..plan.nodes {
-        world.with(node, |membership, now| membership.join_network(now, &network));
+        world.with(node, |membership, now| {
+            membership.join_network(now, &network)
+        });
     }
     run_for(&mut world, Duration::from_secs(5), progress);
     let before = world.traffic;
     world.with(0, |membership, now| {
         for i in 0..plan.records {
-            let key = RecordKey { network: &network, table: "endpoints", key: &format!("endpoint-{i}") };
+            let key = RecordKey {
+                network: &network,
+                table: "endpoints",
+                key: &format!("endpoint-{i}"),
+            };
             let result = membership.publish(now, key, Phase::Ready, vec![b'x'; 60].into());
             debug_assert!(result.is_ok());
         }
@@ -57,8 +75,9 @@ pub(super) fn burst(plan: &Plan, seed: u64, progress: &mut dyn FnMut(&World)) ->
     while all.is_none() && world.elapsed() - start <= Duration::from_secs(120) {
         world.run_for(Duration::from_millis(5));
         let memberships = (0..plan.nodes).filter_map(|node| world.membership(node));
-        let stored: Vec<usize> =
-            memberships.map(|membership| membership.records(&network, "endpoints").len()).collect();
+        let stored: Vec<usize> = memberships
+            .map(|membership| membership.records(&network, "endpoints").len())
+            .collect();
         let time = Some(world.elapsed() - start);
         if half.is_none() && stored.iter().sum::<usize>() * 2 >= plan.nodes * plan.records {
             half = time;
@@ -68,7 +87,14 @@ pub(super) fn burst(plan: &Plan, seed: u64, progress: &mut dyn FnMut(&World)) ->
         }
     }
     let bytes = usize::try_from(sent_bytes(&world, before)).unwrap_or(usize::MAX);
-    outcome(&world, [seconds("half", half), seconds("all", all), count("bytes", bytes)])
+    outcome(
+        &world,
+        [
+            seconds("half", half),
+            seconds("all", all),
+            count("bytes", bytes),
+        ],
+    )
 }
 
 pub(super) fn idle(plan: &Plan, seed: u64, progress: &mut dyn FnMut(&World)) -> Outcome {
@@ -81,8 +107,16 @@ pub(super) fn idle(plan: &Plan, seed: u64, progress: &mut dyn FnMut(&World)) -> 
         suspicions += usize::from(matches!(event, Event::MemberSuspect { .. }));
         deaths += usize::from(matches!(event, Event::MemberDead { .. }));
     }
-    let errors = [count("suspicions", suspicions), count("false_deaths", deaths)];
-    outcome(&world, traffic_per_node(&world, before, time).into_iter().chain(errors))
+    let errors = [
+        count("suspicions", suspicions),
+        count("false_deaths", deaths),
+    ];
+    outcome(
+        &world,
+        traffic_per_node(&world, before, time)
+            .into_iter()
+            .chain(errors),
+    )
 }
 
 const LIMIT: Duration = Duration::from_secs(300);

@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use rand::Rng;
 
-use super::{Outcome, Plan, Scenario, count, outcome, run_for, run_until, seconds, traffic_per_node};
+use super::{
+    Outcome, Plan, Scenario, count, outcome, run_for, run_until, seconds, traffic_per_node,
+};
 use crate::Event;
 use crate::sim::deliver::node_of;
 use crate::sim::{Traffic, World};
@@ -23,13 +25,23 @@ pub(super) fn death(plan: &Plan, seed: u64, progress: &mut dyn FnMut(&World)) ->
         world.power_off(victim);
     }
     let (observers, limit) = (world.observers(victim), Duration::from_secs(120));
-    let first = run_until(&mut world, limit, progress, |world| world.observers(victim) < observers);
-    let others = run_until(&mut world, limit, progress, |world| world.observers(victim) == 0);
+    let first = run_until(&mut world, limit, progress, |world| {
+        world.observers(victim) < observers
+    });
+    let others = run_until(&mut world, limit, progress, |world| {
+        world.observers(victim) == 0
+    });
     let last = first.zip(others).map(|(first, others)| first + others);
-    let false_deaths = deaths_by_observer(&world, |subject| subject != victim).into_iter().sum();
+    let false_deaths = deaths_by_observer(&world, |subject| subject != victim)
+        .into_iter()
+        .sum();
     outcome(
         &world,
-        [seconds("first_knows", first), seconds("last_knows", last), count("false_deaths", false_deaths)],
+        [
+            seconds("first_knows", first),
+            seconds("last_knows", last),
+            count("false_deaths", false_deaths),
+        ],
     )
 }
 
@@ -41,8 +53,11 @@ pub(super) fn slow_nodes(plan: &Plan, seed: u64, progress: &mut dyn FnMut(&World
     let end = world.elapsed() + Duration::from_secs(120);
     let mut next_stalls: BTreeSet<(Duration, usize)> = BTreeSet::new();
     for node in 0..plan.slow {
-        let phase =
-            if plan.in_step { Duration::ZERO } else { cycle.mul_f64(world.rng().random_range(0.0..1.0)) };
+        let phase = if plan.in_step {
+            Duration::ZERO
+        } else {
+            cycle.mul_f64(world.rng().random_range(0.0..1.0))
+        };
         next_stalls.insert((world.elapsed() + phase, node));
     }
     while let Some((at, node)) = next_stalls.pop_first().filter(|(at, _)| *at < end) {
@@ -58,7 +73,10 @@ pub(super) fn slow_nodes(plan: &Plan, seed: u64, progress: &mut dyn FnMut(&World
     let healed = run_until(&mut world, Duration::from_secs(120), progress, World::agree);
     let metrics = [
         count("false_deaths", false_deaths.iter().sum()),
-        count("false_deaths_at_healthy", false_deaths.iter().skip(plan.slow).sum()),
+        count(
+            "false_deaths_at_healthy",
+            false_deaths.iter().skip(plan.slow).sum(),
+        ),
         count("deaths_of_slow", deaths_of_slow.iter().sum()),
         seconds("agreed_after", healed),
     ];
@@ -75,7 +93,12 @@ pub(super) fn partition(plan: &Plan, seed: u64, progress: &mut dyn FnMut(&World)
     let healed = run_until(&mut world, limit, progress, World::agree);
     let time = healed.unwrap_or(limit).max(Duration::from_secs(1));
     let traffic = traffic_per_node(&world, before, time);
-    outcome(&world, [seconds("agreed_after_healing", healed)].into_iter().chain(traffic))
+    outcome(
+        &world,
+        [seconds("agreed_after_healing", healed)]
+            .into_iter()
+            .chain(traffic),
+    )
 }
 
 /// Nodes join and die during the first 40 of 60 seconds.
@@ -96,7 +119,11 @@ pub(super) fn churn(plan: &Plan, seed: u64, progress: &mut dyn FnMut(&World)) ->
         } else {
             let position = world.rng().random_range(0..candidates.len());
             let victim = candidates.swap_remove(position);
-            if i % 2 == 0 { world.kill(victim) } else { world.power_off(victim) }
+            if i % 2 == 0 {
+                world.kill(victim)
+            } else {
+                world.power_off(victim)
+            }
         }
     }
     let end = Duration::from_secs(60);
@@ -106,7 +133,10 @@ pub(super) fn churn(plan: &Plan, seed: u64, progress: &mut dyn FnMut(&World)) ->
     let remaining = end.saturating_sub(world.elapsed());
     run_for(&mut world, remaining, progress);
     let traffic = traffic_per_node(&world, Traffic::default(), end);
-    let metrics = [seconds("agreed_after_last_change", agreed), count("pairs_that_differ", disagreements)];
+    let metrics = [
+        seconds("agreed_after_last_change", agreed),
+        count("pairs_that_differ", disagreements),
+    ];
     outcome(&world, metrics.into_iter().chain(traffic))
 }
 

@@ -127,7 +127,10 @@ impl FromStr for Scenario {
     type Err = ScenarioError;
 
     fn from_str(text: &str) -> Result<Self, ScenarioError> {
-        Self::ALL.into_iter().find(|scenario| scenario.as_str() == text).ok_or(ScenarioError)
+        Self::ALL
+            .into_iter()
+            .find(|scenario| scenario.as_str() == text)
+            .ok_or(ScenarioError)
     }
 }
 
@@ -183,7 +186,10 @@ fn run_until(
     let second = Duration::from_secs(1);
     loop {
         let remaining = limit.saturating_sub(world.elapsed() - start);
-        if world.run_until(remaining.min(second), &mut condition).is_some() {
+        if world
+            .run_until(remaining.min(second), &mut condition)
+            .is_some()
+        {
             return Some(world.elapsed() - start);
         }
         progress(world);
@@ -199,12 +205,20 @@ fn run_for(world: &mut World, time: Duration, progress: &mut dyn FnMut(&World)) 
 
 /// A time in seconds; infinity if the condition was not reached.
 fn seconds(name: &'static str, time: Option<Duration>) -> Metric {
-    Metric { name, value: time.map_or(f64::INFINITY, |time| time.as_secs_f64()), unit: "s" }
+    Metric {
+        name,
+        value: time.map_or(f64::INFINITY, |time| time.as_secs_f64()),
+        unit: "s",
+    }
 }
 
 #[expect(clippy::cast_precision_loss, reason = "a rounded number is sufficient")]
 fn count(name: &'static str, value: usize) -> Metric {
-    Metric { name, value: value as f64, unit: "count" }
+    Metric {
+        name,
+        value: value as f64,
+        unit: "count",
+    }
 }
 
 /// What each node has sent per second since `before`.
@@ -216,8 +230,16 @@ fn traffic_per_node(world: &World, before: Traffic, time: Duration) -> [Metric; 
     let bytes = sent_bytes(world, before) + tcp_headers;
     let node_seconds = time.as_secs_f64() * world.len() as f64;
     [
-        Metric { name: "bytes_per_node", value: bytes as f64 / node_seconds, unit: "B/s" },
-        Metric { name: "datagrams_per_node", value: datagrams as f64 / node_seconds, unit: "1/s" },
+        Metric {
+            name: "bytes_per_node",
+            value: bytes as f64 / node_seconds,
+            unit: "B/s",
+        },
+        Metric {
+            name: "datagrams_per_node",
+            value: datagrams as f64 / node_seconds,
+            unit: "1/s",
+        },
     ]
 }
 
@@ -227,5 +249,8 @@ fn sent_bytes(world: &World, before: Traffic) -> u64 {
 }
 
 fn outcome(world: &World, metrics: impl IntoIterator<Item = Metric>) -> Outcome {
-    Outcome { metrics: metrics.into_iter().collect(), violations: world.violations().to_vec() }
+    Outcome {
+        metrics: metrics.into_iter().collect(),
+        violations: world.violations().to_vec(),
+    }
 }

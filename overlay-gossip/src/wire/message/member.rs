@@ -75,12 +75,23 @@ impl<'a> Alive<'a> {
     /// The member's address; `None` if it is invalid.
     #[must_use]
     pub fn socket_addr(&self, default_port: u16) -> Option<SocketAddr> {
-        let port = if self.port == 0 { default_port } else { self.port };
+        let port = if self.port == 0 {
+            default_port
+        } else {
+            self.port
+        };
         ip_from_bytes(self.addr).map(|ip| SocketAddr::new(ip, port))
     }
 
     pub(super) fn parse(r: &mut Reader<'a>) -> Result<Self, WireError> {
-        let mut alive = Self { incarnation: 0, node: "", addr: &[], port: 0, metadata: None, versions: None };
+        let mut alive = Self {
+            incarnation: 0,
+            node: "",
+            addr: &[],
+            port: 0,
+            metadata: None,
+            versions: None,
+        };
         r.map(|key, r| {
             match key {
                 b"Incarnation" => alive.incarnation = r.u32()?,
@@ -113,6 +124,7 @@ impl Writer<'_> {
     /// The field `Vsn`.
     pub(in crate::wire) fn versions(&mut self, versions: Option<ProtocolVersions>) {
         let bytes = versions.map(ProtocolVersions::to_bytes);
-        self.key("Vsn").optional(bytes.as_ref().map(<[u8; 6]>::as_slice));
+        self.key("Vsn")
+            .optional(bytes.as_ref().map(<[u8; 6]>::as_slice));
     }
 }

@@ -68,7 +68,14 @@ pub struct Source<'a> {
 impl<'a> Ping<'a> {
     /// A ping without extensions.
     pub fn new(seq: u32, node: &'a str, source: Source<'a>) -> Self {
-        Self { seq, node, source, digest: None, buckets: None, monitor: false }
+        Self {
+            seq,
+            node,
+            source,
+            digest: None,
+            buckets: None,
+            monitor: false,
+        }
     }
 
     pub(super) fn parse(r: &mut Reader<'a>) -> Result<Self, WireError> {
@@ -109,8 +116,14 @@ impl<'a> Ping<'a> {
 
 impl<'a> IndirectPing<'a> {
     pub(super) fn parse(r: &mut Reader<'a>) -> Result<Self, WireError> {
-        let mut ping =
-            Self { seq: 0, target: &[], port: 0, node: "", nack: false, source: Source::default() };
+        let mut ping = Self {
+            seq: 0,
+            target: &[],
+            port: 0,
+            node: "",
+            nack: false,
+            source: Source::default(),
+        };
         r.map(|key, r| {
             match key {
                 b"SeqNo" => ping.seq = r.u32()?,
@@ -141,11 +154,20 @@ impl<'a> IndirectPing<'a> {
 impl<'a> Ack<'a> {
     /// An ack without payload and extensions.
     pub fn new(seq: u32) -> Self {
-        Self { seq, payload: None, digest: None, buckets: None, omit_payload: false }
+        Self {
+            seq,
+            payload: None,
+            digest: None,
+            buckets: None,
+            omit_payload: false,
+        }
     }
 
     pub(super) fn parse(r: &mut Reader<'a>) -> Result<Self, WireError> {
-        let mut ack = Self { omit_payload: true, ..Self::new(0) };
+        let mut ack = Self {
+            omit_payload: true,
+            ..Self::new(0)
+        };
         r.map(|key, r| {
             match key {
                 b"SeqNo" => ack.seq = r.u32()?,

@@ -23,11 +23,18 @@ impl From<StoredPool> for IdPool {
         pool.cursor = stored.cursor.clamp(pool.first, pool.last);
         for (from, to) in stored.used {
             if from >= pool.first && from <= to {
-                pool.used.insert_range((from - pool.first).into(), (to - pool.first).into());
+                pool.used
+                    .insert_range((from - pool.first).into(), (to - pool.first).into());
             }
         }
         for (id, free_at_ms, release_seq) in stored.quarantined {
-            pool.quarantine(id, Quarantine { free_at_ms, release_seq });
+            pool.quarantine(
+                id,
+                Quarantine {
+                    free_at_ms,
+                    release_seq,
+                },
+            );
         }
         pool
     }
@@ -36,10 +43,20 @@ impl From<StoredPool> for IdPool {
 impl From<IdPool> for StoredPool {
     fn from(pool: IdPool) -> Self {
         let used = pool.used.ranges().into_iter();
-        let used = used.map(|(from, to)| (pool.id_at(from), pool.id_at(to))).collect();
+        let used = used
+            .map(|(from, to)| (pool.id_at(from), pool.id_at(to)))
+            .collect();
         let quarantined = pool.quarantined.iter();
-        let quarantined = quarantined.map(|(id, end)| (id, end.free_at_ms, end.release_seq)).collect();
-        Self { first: pool.first, last: pool.last, cursor: pool.cursor, used, quarantined }
+        let quarantined = quarantined
+            .map(|(id, end)| (id, end.free_at_ms, end.release_seq))
+            .collect();
+        Self {
+            first: pool.first,
+            last: pool.last,
+            cursor: pool.cursor,
+            used,
+            quarantined,
+        }
     }
 }
 

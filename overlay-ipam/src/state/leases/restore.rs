@@ -37,11 +37,17 @@ impl Leases {
         let mut is_first = vec![true; network_owners.len()];
         self.link_all(fixed, &mut is_first, &conflict)?;
         self.by_owner = HashIndex::with_capacity(owners.len());
-        for same_hash in self.by_owner.sort_by_slot(owners).chunk_by(|(a, _), (b, _)| a == b) {
+        for same_hash in self
+            .by_owner
+            .sort_by_slot(owners)
+            .chunk_by(|(a, _), (b, _)| a == b)
+        {
             if let [(hash, id)] = same_hash {
                 self.by_owner.push(*hash, *id);
             } else {
-                let leases = same_hash.iter().filter_map(|(_, id)| Some((*id, *self.get(*id)?)));
+                let leases = same_hash
+                    .iter()
+                    .filter_map(|(_, id)| Some((*id, *self.get(*id)?)));
                 self.link_all(leases.collect(), &mut is_first, &conflict)?;
             }
         }
@@ -64,7 +70,9 @@ impl Leases {
         leases.sort_unstable_by_key(|(id, entry)| (entry.kind, entry.key, entry.network, *id));
         for of_owner in leases.chunk_by(|(_, a), (_, b)| packed_owner(a) == packed_owner(b)) {
             for in_network in of_owner.chunk_by(|(_, a), (_, b)| a.network == b.network) {
-                let [(_, first), more @ ..] = in_network else { continue };
+                let [(_, first), more @ ..] = in_network else {
+                    continue;
+                };
                 let conflicting = more.iter().find(|(_, other)| conflict(first, other));
                 // There are only two IP versions, so a third lease is too many.
                 let third = more.get(1).filter(|_| !first.is_fixed());
@@ -72,7 +80,9 @@ impl Leases {
                     return Err(*entry);
                 }
                 for (id, _) in more {
-                    if let Some(is_first) = is_first.get_mut(usize::try_from(*id).unwrap_or(usize::MAX)) {
+                    if let Some(is_first) =
+                        is_first.get_mut(usize::try_from(*id).unwrap_or(usize::MAX))
+                    {
                         *is_first = false;
                     }
                 }

@@ -107,13 +107,21 @@ impl<'a> Question<'a> {
     /// A question of a task without a stack.
     #[must_use]
     pub const fn new(name: &'a str, kind: Kind) -> Self {
-        Self { name, kind, stack: None, rotation: 0 }
+        Self {
+            name,
+            kind,
+            stack: None,
+            rotation: 0,
+        }
     }
 
     /// The same question of a task in this stack.
     #[must_use]
     pub const fn with_stack(self, stack: &'a str) -> Self {
-        Self { stack: Some(stack), ..self }
+        Self {
+            stack: Some(stack),
+            ..self
+        }
     }
 
     /// The same question with another order of addresses.
@@ -134,21 +142,35 @@ impl<'a> Question<'a> {
 /// ```
 #[must_use]
 pub fn answer(views: &[&View], question: Question<'_>) -> Answer {
-    let name = question.name.strip_suffix('.').unwrap_or(question.name).to_ascii_lowercase();
+    let name = question
+        .name
+        .strip_suffix('.')
+        .unwrap_or(question.name)
+        .to_ascii_lowercase();
     if let Some(addr) = reversed(&name) {
         return answer_reverse(views, addr, question.kind);
     }
     if let Some(name) = port_of_service(&name) {
         return answer_port(views, name, question);
     }
-    let found = search(views, question.stack, |view, stack| found_in(view, &name, stack));
+    let found = search(views, question.stack, |view, stack| {
+        found_in(view, &name, stack)
+    });
     if found.is_empty() {
-        return if is_local(views, &name) { Answer::NxDomain } else { Answer::Forward };
+        return if is_local(views, &name) {
+            Answer::NxDomain
+        } else {
+            Answer::Forward
+        };
     }
-    let Some(Found { addrs, ttl_s }) = found.into_iter().find(|found| !found.addrs.is_empty()) else {
+    let Some(Found { addrs, ttl_s }) = found.into_iter().find(|found| !found.addrs.is_empty())
+    else {
         return Answer::NoData;
     };
-    let mut addrs: Vec<IpAddr> = addrs.into_iter().filter(|addr| is_kind(*addr, question.kind)).collect();
+    let mut addrs: Vec<IpAddr> = addrs
+        .into_iter()
+        .filter(|addr| is_kind(*addr, question.kind))
+        .collect();
     let Some(steps) = question.rotation.checked_rem(addrs.len() as u64) else {
         return Answer::NoData;
     };
@@ -165,7 +187,9 @@ fn is_local(views: &[&View], name: &str) -> bool {
             .is_none_or(|(_, network)| views.iter().any(|view| view.network() == Some(network))),
         Some((slot, service)) => {
             slot.bytes().all(|byte| byte.is_ascii_digit())
-                && views.iter().any(|view| view.with_service_name(service).next().is_some())
+                && views
+                    .iter()
+                    .any(|view| view.with_service_name(service).next().is_some())
         }
     }
 }
@@ -189,7 +213,10 @@ fn search<'v, T>(
 fn answer_reverse(views: &[&View], addr: IpAddr, kind: Kind) -> Answer {
     match views.iter().find_map(|view| name_of(view, addr)) {
         None => Answer::Forward,
-        Some(name) if kind == Kind::Ptr => Answer::Name { name: name.to_owned(), ttl_s: TASK_TTL_S },
+        Some(name) if kind == Kind::Ptr => Answer::Name {
+            name: name.to_owned(),
+            ttl_s: TASK_TTL_S,
+        },
         Some(_) => Answer::NoData,
     }
 }
@@ -206,30 +233,52 @@ struct SrvName<'a> {
 fn port_of_service(name: &str) -> Option<SrvName<'_>> {
     let (port, rest) = name.strip_prefix('_')?.split_once("._")?;
     let (protocol, service) = rest.split_once('.')?;
-    Some(SrvName { port, protocol, service })
+    Some(SrvName {
+        port,
+        protocol,
+        service,
+    })
 }
 
 fn answer_port(
     views: &[&View],
-    SrvName { port, protocol, service }: SrvName<'_>,
+    SrvName {
+        port,
+        protocol,
+        service,
+    }: SrvName<'_>,
     question: Question<'_>,
 ) -> Answer {
-    let services = search(views, question.stack, |view, stack| tasks_of_service(view, service, stack));
+    let services = search(views, question.stack, |view, stack| {
+        tasks_of_service(view, service, stack)
+    });
     if services.is_empty() {
         return Answer::Forward;
     }
     let mut targets = BTreeSet::new();
-    for task in services.into_iter().flatten().filter(|task| task.takes_new_flows()) {
-        let name = if task.vips.is_empty() { &task.container_name } else { &task.service_name };
+    for task in services
+        .into_iter()
+        .flatten()
+        .filter(|task| task.takes_new_flows())
+    {
+        let name = if task.vips.is_empty() {
+            &task.container_name
+        } else {
+            &task.service_name
+        };
         let ports = task.named_ports.iter();
-        let asked = ports
-            .filter(|known| known.name.eq_ignore_ascii_case(port) && known.protocol.to_string() == protocol);
+        let asked = ports.filter(|known| {
+            known.name.eq_ignore_ascii_case(port) && known.protocol.to_string() == protocol
+        });
         targets.extend(asked.map(|known| (name.clone(), known.port)));
     }
     if targets.is_empty() || question.kind != Kind::Srv {
         return Answer::NoData;
     }
-    Answer::Ports { targets: targets.into_iter().collect(), ttl_s: TASK_TTL_S }
+    Answer::Ports {
+        targets: targets.into_iter().collect(),
+        ttl_s: TASK_TTL_S,
+    }
 }
 
 struct Found {
@@ -259,41 +308,72 @@ fn lookup(view: &View, name: &str, stack: Option<&str>) -> Option<Found> {
     Some(ready_tasks(&tasks?))
 }
 
-fn tasks_of_service<'v>(view: &'v View, name: &str, stack: Option<&str>) -> Option<Vec<&'v Endpoint>> {
-    in_stack(view.with_service_name(name), stack).or_else(|| view.is_reserved(stack, name).then(Vec::new))
+fn tasks_of_service<'v>(
+    view: &'v View,
+    name: &str,
+    stack: Option<&str>,
+) -> Option<Vec<&'v Endpoint>> {
+    in_stack(view.with_service_name(name), stack)
+        .or_else(|| view.is_reserved(stack, name).then(Vec::new))
 }
 
 /// The tasks of a stack, or of all if none is given; `None` instead of an empty list.
-fn in_stack<'v>(tasks: impl Iterator<Item = &'v Endpoint>, stack: Option<&str>) -> Option<Vec<&'v Endpoint>> {
-    let tasks: Vec<_> = tasks.filter(|task| stack.is_none() || task.stack.as_deref() == stack).collect();
+fn in_stack<'v>(
+    tasks: impl Iterator<Item = &'v Endpoint>,
+    stack: Option<&str>,
+) -> Option<Vec<&'v Endpoint>> {
+    let tasks: Vec<_> = tasks
+        .filter(|task| stack.is_none() || task.stack.as_deref() == stack)
+        .collect();
     (!tasks.is_empty()).then_some(tasks)
 }
 
 fn ready_tasks(tasks: &[&Endpoint]) -> Found {
     let ready = tasks.iter().filter(|task| task.takes_new_flows());
-    Found { addrs: ready.flat_map(|task| task.addresses.iter().copied()).collect(), ttl_s: TASK_TTL_S }
+    Found {
+        addrs: ready
+            .flat_map(|task| task.addresses.iter().copied())
+            .collect(),
+        ttl_s: TASK_TTL_S,
+    }
 }
 
 /// Of several services with one name those with a ready task count. If none has one, their virtual IPs are still answered.
 fn virtual_ips_or_tasks(tasks: &[&Endpoint]) -> Found {
     let ready = tasks.iter().filter(|task| task.takes_new_flows());
     let mut addrs: BTreeSet<IpAddr> = ready.flat_map(|task| task.vips.iter().copied()).collect();
-    let without_vip: Vec<&Endpoint> = tasks.iter().copied().filter(|task| task.vips.is_empty()).collect();
+    let without_vip: Vec<&Endpoint> = tasks
+        .iter()
+        .copied()
+        .filter(|task| task.vips.is_empty())
+        .collect();
     let direct = ready_tasks(&without_vip);
     if addrs.is_empty() && direct.addrs.is_empty() {
-        addrs = tasks.iter().flat_map(|task| task.vips.iter().copied()).collect();
+        addrs = tasks
+            .iter()
+            .flat_map(|task| task.vips.iter().copied())
+            .collect();
     }
-    let ttl_s = if direct.addrs.is_empty() { VIP_TTL_S } else { direct.ttl_s };
+    let ttl_s = if direct.addrs.is_empty() {
+        VIP_TTL_S
+    } else {
+        direct.ttl_s
+    };
     addrs.extend(direct.addrs);
     Found { addrs, ttl_s }
 }
 
 /// The name of the task with an address, or of the service with that virtual IP. A ready task counts before others.
 fn name_of(view: &View, addr: IpAddr) -> Option<&str> {
-    let tasks = view.with_address(addr).filter(|task| !task.container_name.is_empty());
+    let tasks = view
+        .with_address(addr)
+        .filter(|task| !task.container_name.is_empty());
     let task = tasks.min_by_key(|task| !task.takes_new_flows());
-    task.map(|task| task.container_name.as_str())
-        .or_else(|| view.with_vip(addr).first().map(|task| task.service_name.as_str()))
+    task.map(|task| task.container_name.as_str()).or_else(|| {
+        view.with_vip(addr)
+            .first()
+            .map(|task| task.service_name.as_str())
+    })
 }
 
 const fn is_kind(addr: IpAddr, kind: Kind) -> bool {

@@ -123,14 +123,18 @@ impl Query {
             return Err(QueryError::NotAQuery);
         }
         if flags & OPERATION != 0 {
-            return Err(QueryError::Unsupported { reply: header.reply(ResponseCode::NotImp).to_bytes() });
+            return Err(QueryError::Unsupported {
+                reply: header.reply(ResponseCode::NotImp).to_bytes(),
+            });
         }
         let reply = header.reply(ResponseCode::FormErr).to_bytes();
         Self::read(header, rest).ok_or(QueryError::Malformed { reply })
     }
 
     fn read(header: Header, body: &[u8]) -> Option<Self> {
-        let [1, records @ ..] = header.counts else { return None };
+        let [1, records @ ..] = header.counts else {
+            return None;
+        };
         let mut reader = Reader(body);
         let name = reader.name()?;
         let kind = Kind::from_number(reader.number()?);
@@ -147,7 +151,13 @@ impl Query {
                 edns_len = Some(class);
             }
         }
-        Some(Self { header, name, kind, section, edns_len })
+        Some(Self {
+            header,
+            name,
+            kind,
+            section,
+            edns_len,
+        })
     }
 
     /// The question, as of a task without a stack. Bytes that no name of a swarm contains are replaced.
@@ -171,9 +181,10 @@ impl Query {
         let code = match answer {
             Answer::NxDomain => ResponseCode::NxDomain,
             Answer::Forward => ResponseCode::Refused,
-            Answer::Addresses { .. } | Answer::Name { .. } | Answer::Ports { .. } | Answer::NoData => {
-                ResponseCode::NoError
-            }
+            Answer::Addresses { .. }
+            | Answer::Name { .. }
+            | Answer::Ports { .. }
+            | Answer::NoData => ResponseCode::NoError,
         };
         let mut reply = Reply::new(self, code, max_len);
         match answer {
@@ -182,7 +193,9 @@ impl Query {
                 IpAddr::V6(addr) => reply.push(Kind::Aaaa, *ttl_s, &[&addr.octets()]),
             }),
             Answer::Name { name, ttl_s } => {
-                encode(name).iter().for_each(|name| reply.push(Kind::Ptr, *ttl_s, &[name]));
+                encode(name)
+                    .iter()
+                    .for_each(|name| reply.push(Kind::Ptr, *ttl_s, &[name]));
             }
             Answer::Ports { targets, ttl_s } => {
                 for (name, port) in targets {
@@ -207,8 +220,9 @@ impl Query {
     pub fn code_in(&self, packet: &[u8]) -> Option<ResponseCode> {
         let (header, body) = Header::parse(packet)?;
         let [flags, code] = header.flags;
-        let is_answer =
-            header.id == self.header.id && flags & IS_RESPONSE != 0 && matches!(header.counts, [1, ..]);
+        let is_answer = header.id == self.header.id
+            && flags & IS_RESPONSE != 0
+            && matches!(header.counts, [1, ..]);
         // The lengths of labels are below the codes of letters.
         let section = body.get(..self.section.len())?;
         (is_answer && section.eq_ignore_ascii_case(&self.section))
@@ -282,11 +296,22 @@ impl Header {
         let (header, body) = packet.split_first_chunk::<{ Self::LEN }>()?;
         let [a, b, c, d, e, f, g, h, i, j, k, l] = *header;
         let counts = [[e, f], [g, h], [i, j], [k, l]].map(u16::from_be_bytes);
-        Some((Self { id: [a, b], flags: [c, d], counts }, body))
+        Some((
+            Self {
+                id: [a, b],
+                flags: [c, d],
+                counts,
+            },
+            body,
+        ))
     }
 
     const fn to_bytes(self) -> [u8; Self::LEN] {
-        let Self { id: [a, b], flags: [c, d], counts: [questions, answers, authorities, additional] } = self;
+        let Self {
+            id: [a, b],
+            flags: [c, d],
+            counts: [questions, answers, authorities, additional],
+        } = self;
         let ([e, f], [g, h]) = (questions.to_be_bytes(), answers.to_be_bytes());
         let ([i, j], [k, l]) = (authorities.to_be_bytes(), additional.to_be_bytes());
         [a, b, c, d, e, f, g, h, i, j, k, l]
@@ -296,7 +321,11 @@ impl Header {
     const fn reply(self, code: ResponseCode) -> Self {
         let [flags, _] = self.flags;
         let flags = IS_RESPONSE | flags & (OPERATION | RECURSION_DESIRED);
-        Self { id: self.id, flags: [flags, RECURSION_AVAILABLE | code.number()], counts: [0; 4] }
+        Self {
+            id: self.id,
+            flags: [flags, RECURSION_AVAILABLE | code.number()],
+            counts: [0; 4],
+        }
     }
 }
 
@@ -306,9 +335,17 @@ impl Reply {
         let mut packet = Vec::with_capacity(MIN_UDP_LEN.into());
         packet.extend_from_slice(&[0; Header::LEN]);
         packet.extend_from_slice(&query.section);
-        let header = Header { counts: [1, 0, 0, has_edns.into()], ..query.header.reply(code) };
+        let header = Header {
+            counts: [1, 0, 0, has_edns.into()],
+            ..query.header.reply(code)
+        };
         let reserved = if has_edns { OPT_RECORD.len() } else { 0 };
-        Self { header, packet, max_len: usize::from(max_len).saturating_sub(reserved), has_edns }
+        Self {
+            header,
+            packet,
+            max_len: usize::from(max_len).saturating_sub(reserved),
+            has_edns,
+        }
     }
 
     /// Adds a record of the name in the question, unless it or an earlier one is too long.
@@ -316,7 +353,8 @@ impl Reply {
         let len: usize = data.iter().map(|part| part.len()).sum();
         let [flags, _] = &mut self.header.flags;
         let [_, records, ..] = &mut self.header.counts;
-        if *flags & IS_TRUNCATED != 0 || self.packet.len() + RECORD_HEADER_LEN + len > self.max_len {
+        if *flags & IS_TRUNCATED != 0 || self.packet.len() + RECORD_HEADER_LEN + len > self.max_len
+        {
             *flags |= IS_TRUNCATED;
             return;
         }
@@ -325,8 +363,10 @@ impl Reply {
         self.packet.extend_from_slice(&kind.number().to_be_bytes());
         self.packet.extend_from_slice(&CLASS_IN);
         self.packet.extend_from_slice(&ttl_s.to_be_bytes());
-        self.packet.extend_from_slice(&u16::try_from(len).unwrap_or(u16::MAX).to_be_bytes());
-        data.iter().for_each(|part| self.packet.extend_from_slice(part));
+        self.packet
+            .extend_from_slice(&u16::try_from(len).unwrap_or(u16::MAX).to_be_bytes());
+        data.iter()
+            .for_each(|part| self.packet.extend_from_slice(part));
     }
 
     fn into_packet(mut self) -> Vec<u8> {
@@ -348,7 +388,9 @@ impl<'p> Reader<'p> {
     }
 
     fn number(&mut self) -> Option<u16> {
-        self.take(2)?.first_chunk().map(|bytes| u16::from_be_bytes(*bytes))
+        self.take(2)?
+            .first_chunk()
+            .map(|bytes| u16::from_be_bytes(*bytes))
     }
 
     /// The text of an uncompressed name, without a trailing dot.
@@ -389,8 +431,9 @@ impl<'p> Reader<'p> {
 fn encode(name: &str) -> Option<Vec<u8>> {
     let mut encoded = Vec::with_capacity(name.len() + 2);
     for label in name.split('.') {
-        let len =
-            u8::try_from(label.len()).ok().filter(|len| (1..=MAX_LABEL_LEN).contains(&usize::from(*len)))?;
+        let len = u8::try_from(label.len())
+            .ok()
+            .filter(|len| (1..=MAX_LABEL_LEN).contains(&usize::from(*len)))?;
         encoded.push(len);
         encoded.extend_from_slice(label.as_bytes());
     }

@@ -40,7 +40,8 @@ impl Client {
     ///
     /// The request failed.
     pub async fn post(&self, path: &str, body: &Value) -> Result<Value, ApiError> {
-        self.request(Method::POST, path, Some(body.to_string().into())).await
+        self.request(Method::POST, path, Some(body.to_string().into()))
+            .await
     }
 
     /// Like [`post`](Self::post) with a body that is not JSON.
@@ -78,7 +79,12 @@ impl Client {
             .unwrap_or_else(|| self.malformed(&Method::GET, path, "neither a stream nor an error")))
     }
 
-    async fn request(&self, method: Method, path: &str, body: Option<Bytes>) -> Result<Value, ApiError> {
+    async fn request(
+        &self,
+        method: Method,
+        path: &str,
+        body: Option<Bytes>,
+    ) -> Result<Value, ApiError> {
         let response = self.send(&method, path, body).await?;
         self.read(&method, path, response).await
     }
@@ -89,8 +95,8 @@ impl Client {
         path: &str,
         body: Option<Bytes>,
     ) -> Result<Response<Incoming>, ApiError> {
-        let request =
-            build_request(method, path, body).map_err(|error| self.malformed(method, path, error))?;
+        let request = build_request(method, path, body)
+            .map_err(|error| self.malformed(method, path, error))?;
         let response = match &self.host {
             DaemonAddress::Unix(socket) => {
                 let stream = UnixStream::connect(socket).await;
@@ -111,7 +117,10 @@ impl Client {
         response: Response<Incoming>,
     ) -> Result<Value, ApiError> {
         let status = response.status();
-        let bytes = match Limited::new(response.into_body(), MAX_BODY_LEN).collect().await {
+        let bytes = match Limited::new(response.into_body(), MAX_BODY_LEN)
+            .collect()
+            .await
+        {
             Ok(body) => body.to_bytes(),
             Err(error) => {
                 return Err(match error.downcast::<hyper::Error>() {
@@ -124,17 +133,29 @@ impl Client {
         if status.is_success() {
             return Ok(value.unwrap_or_default());
         }
-        let message = value.ok().and_then(|value| Some(value.get("message")?.as_str()?.to_owned()));
+        let message = value
+            .ok()
+            .and_then(|value| Some(value.get("message")?.as_str()?.to_owned()));
         let message = message.unwrap_or_else(|| format!("{method} {path}: {status}"));
-        Err(ApiError::Refused { status: status.as_u16(), message })
+        Err(ApiError::Refused {
+            status: status.as_u16(),
+            message,
+        })
     }
 
     fn unreachable(&self, source: std::io::Error) -> ApiError {
-        ApiError::Unreachable { host: self.host.clone(), source }
+        ApiError::Unreachable {
+            host: self.host.clone(),
+            source,
+        }
     }
 
     fn broken(&self, method: &Method, path: &str, source: hyper::Error) -> ApiError {
-        ApiError::Broken { request: format!("{method} {path}"), host: self.host.clone(), source }
+        ApiError::Broken {
+            request: format!("{method} {path}"),
+            host: self.host.clone(),
+            source,
+        }
     }
 
     fn malformed(&self, method: &Method, path: &str, reason: impl ToString) -> ApiError {
@@ -155,9 +176,14 @@ fn build_request(
         .method(method)
         .uri(path)
         .header("host", "swarm-bin")
-        .header("user-agent", concat!("swarm-bin/", env!("CARGO_PKG_VERSION")));
+        .header(
+            "user-agent",
+            concat!("swarm-bin/", env!("CARGO_PKG_VERSION")),
+        );
     match body {
-        Some(body) => request.header("content-type", "application/json").body(Full::new(body)),
+        Some(body) => request
+            .header("content-type", "application/json")
+            .body(Full::new(body)),
         None => request.body(Full::default()),
     }
 }

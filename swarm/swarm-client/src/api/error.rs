@@ -10,14 +10,25 @@ use crate::daemon_address::DaemonAddress;
 #[non_exhaustive]
 pub enum ApiError {
     #[error("cannot reach a daemon at {host}: {source}\n{}", remedy(host, source))]
-    Unreachable { host: DaemonAddress, source: io::Error },
+    Unreachable {
+        host: DaemonAddress,
+        source: io::Error,
+    },
     /// The daemon answered with an error. The docker command prints the same prefix.
     #[error("Error response from daemon: {message}")]
     Refused { status: u16, message: String },
     #[error("{request}: the connection to {host} broke: {source}")]
-    Broken { request: String, host: DaemonAddress, source: hyper::Error },
+    Broken {
+        request: String,
+        host: DaemonAddress,
+        source: hyper::Error,
+    },
     #[error("{request}: the server at {host} does not answer as a docker daemon does: {reason}")]
-    Malformed { request: String, host: DaemonAddress, reason: String },
+    Malformed {
+        request: String,
+        host: DaemonAddress,
+        reason: String,
+    },
 }
 
 /// What to do if the daemon cannot be reached.
@@ -31,9 +42,11 @@ fn remedy(host: &DaemonAddress, source: &io::Error) -> String {
             "start one with `sudo swarm-bin daemon --host {host}`, or name another with -H or DOCKER_HOST; \
              `swarm-bin demo --keep` starts a whole swarm without root"
         ),
-        (DaemonAddress::Tcp(_), _) => "daemons of swarm-bin listen only on unix sockets; forward one with \
+        (DaemonAddress::Tcp(_), _) => {
+            "daemons of swarm-bin listen only on unix sockets; forward one with \
              `ssh -NL /tmp/swarm.sock:/run/swarm-bin.sock HOST` and use -H unix:///tmp/swarm.sock"
-            .to_owned(),
+                .to_owned()
+        }
     }
 }
 
@@ -51,11 +64,26 @@ mod tests {
     #[test]
     fn the_remedy_depends_on_the_address_and_the_error() {
         for (host, kind, expected) in [
-            ("unix:///run/s.sock", io::ErrorKind::PermissionDenied, "sudo swarm-bin -H unix:///run/s.sock"),
-            ("unix:///run/s.sock", io::ErrorKind::NotFound, "swarm-bin daemon --host unix:///run/s.sock"),
-            ("tcp://192.0.2.1:2375", io::ErrorKind::ConnectionRefused, "only on unix sockets"),
+            (
+                "unix:///run/s.sock",
+                io::ErrorKind::PermissionDenied,
+                "sudo swarm-bin -H unix:///run/s.sock",
+            ),
+            (
+                "unix:///run/s.sock",
+                io::ErrorKind::NotFound,
+                "swarm-bin daemon --host unix:///run/s.sock",
+            ),
+            (
+                "tcp://192.0.2.1:2375",
+                io::ErrorKind::ConnectionRefused,
+                "only on unix sockets",
+            ),
         ] {
-            let error = ApiError::Unreachable { host: host.parse().unwrap(), source: kind.into() };
+            let error = ApiError::Unreachable {
+                host: host.parse().unwrap(),
+                source: kind.into(),
+            };
             assert!(error.to_string().contains(expected), "{error}");
         }
     }

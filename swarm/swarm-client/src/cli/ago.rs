@@ -4,7 +4,9 @@ use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 
 /// Returns `4 minutes ago` for an RFC 3339 time in UTC; an empty text if `time` is not one.
 pub(super) fn ago(time: &str, now: u64) -> String {
-    let Some(then) = parse_unix_seconds(time) else { return String::new() };
+    let Some(then) = parse_unix_seconds(time) else {
+        return String::new();
+    };
     let seconds = now.saturating_sub(then);
     let (minutes, hours) = (seconds / 60, (seconds + 1800) / 3600);
     match seconds {
@@ -21,7 +23,11 @@ pub(super) fn ago(time: &str, now: u64) -> String {
 
 /// Parses `2026-11-22T03:02:15.56Z` into seconds since 1970.
 fn parse_unix_seconds(time: &str) -> Option<u64> {
-    OffsetDateTime::parse(time, &Rfc3339).ok()?.unix_timestamp().try_into().ok()
+    OffsetDateTime::parse(time, &Rfc3339)
+        .ok()?
+        .unix_timestamp()
+        .try_into()
+        .ok()
 }
 
 #[cfg(test)]
@@ -31,8 +37,14 @@ mod tests {
     #[test]
     fn times_are_parsed_and_shown_as_ages() {
         assert_eq!(parse_unix_seconds("1970-01-01T00:00:00Z"), Some(0));
-        assert_eq!(parse_unix_seconds("2026-11-22T03:02:15.562321551Z"), Some(1_795_316_535));
-        assert_eq!(parse_unix_seconds("2024-02-29T23:59:59Z"), Some(1_709_251_199));
+        assert_eq!(
+            parse_unix_seconds("2026-11-22T03:02:15.562321551Z"),
+            Some(1_795_316_535)
+        );
+        assert_eq!(
+            parse_unix_seconds("2024-02-29T23:59:59Z"),
+            Some(1_709_251_199)
+        );
         assert_eq!(parse_unix_seconds("0001-01-01T00:00:00Z"), None);
         assert_eq!(parse_unix_seconds("soon"), None);
         for (seconds, text) in [

@@ -35,7 +35,12 @@ pub struct RestoreArgs {
     /// The file that `backup` has written
     file: PathBuf,
     /// Address or interface of this node [default: as in the backup, or the only address]
-    #[arg(long, value_name = "ADDR", default_value = "", hide_default_value = true)]
+    #[arg(
+        long,
+        value_name = "ADDR",
+        default_value = "",
+        hide_default_value = true
+    )]
     advertise_addr: String,
 }
 
@@ -47,10 +52,15 @@ impl BackupArgs {
     /// The daemon does not answer, or the command failed.
     pub async fn run(self, client: Client) -> Result<(), ClientError> {
         let answer = client.stream("/swarm/backup").await?.collect().await;
-        let backup = answer.map_err(|error| file_error(&self.file, io::Error::other(error)))?.to_bytes();
+        let backup = answer
+            .map_err(|error| file_error(&self.file, io::Error::other(error)))?
+            .to_bytes();
         write_private(&self.file, &backup).map_err(|error| file_error(&self.file, error))?;
         // The backup itself may go to standard output.
-        out::stderr_line(format_args!("saved the swarm in {}; keep this file secret", self.file.display()));
+        out::stderr_line(format_args!(
+            "saved the swarm in {}; keep this file secret",
+            self.file.display()
+        ));
         Ok(())
     }
 }
@@ -59,7 +69,10 @@ impl BackupArgs {
 fn write_private(path: &Path, content: &[u8]) -> io::Result<()> {
     let path = &match fs::metadata(path) {
         Ok(existing) if !existing.is_file() => {
-            return OpenOptions::new().write(true).open(path)?.write_all(content);
+            return OpenOptions::new()
+                .write(true)
+                .open(path)?
+                .write_all(content);
         }
         Ok(_) => fs::canonicalize(path)?,
         Err(_) => path.to_owned(),
@@ -67,7 +80,11 @@ fn write_private(path: &Path, content: &[u8]) -> io::Result<()> {
     let mut draft = path.as_os_str().to_owned();
     draft.push(".draft");
     let _ = fs::remove_file(&draft); // it could have other permissions
-    let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&draft)?;
+    let mut file = OpenOptions::new()
+        .write(true)
+        .create_new(true)
+        .mode(0o600)
+        .open(&draft)?;
     file.write_all(content)?;
     file.sync_all()?;
     fs::rename(&draft, path)
@@ -92,7 +109,10 @@ impl RestoreArgs {
 }
 
 fn file_error(path: &Path, source: io::Error) -> ClientError {
-    ClientError::File { path: path.display().to_string(), source }
+    ClientError::File {
+        path: path.display().to_string(),
+        source,
+    }
 }
 
 #[cfg(test)]
@@ -106,7 +126,11 @@ mod tests {
     #[test]
     fn a_backup_is_written_into_pipes_and_through_links() {
         let (mut reader, writer) = io::pipe().unwrap();
-        write_private(format!("/proc/self/fd/{}", writer.as_raw_fd()).as_ref(), b"backup").unwrap();
+        write_private(
+            format!("/proc/self/fd/{}", writer.as_raw_fd()).as_ref(),
+            b"backup",
+        )
+        .unwrap();
         drop(writer);
         let mut received = String::new();
         reader.read_to_string(&mut received).unwrap();

@@ -72,21 +72,36 @@ impl CreateArgs {
     pub(super) async fn run(self, client: &Client) -> Result<(), ClientError> {
         let mut network_ids = Vec::new();
         for name in &self.networks {
-            let network = client.get(&format!("/networks/{}?scope=swarm", encode(name))).await?;
+            let network = client
+                .get(&format!("/networks/{}?scope=swarm", encode(name)))
+                .await?;
             network_ids.push(text(&network, "/Id").to_owned());
         }
-        let created = client.post("/services/create", &self.spec(&network_ids)?).await?;
+        let created = client
+            .post("/services/create", &self.spec(&network_ids)?)
+            .await?;
         for warning in items(&created, "/Warnings") {
-            out::stderr_line(format_args!("WARNING: {}", warning.as_str().unwrap_or_default()));
+            out::stderr_line(format_args!(
+                "WARNING: {}",
+                warning.as_str().unwrap_or_default()
+            ));
         }
         let id = text(&created, "/ID");
         out::line(id);
-        if self.detach { Ok(()) } else { wait::until_converged(client, id).await }
+        if self.detach {
+            Ok(())
+        } else {
+            wait::until_converged(client, id).await
+        }
     }
 
     /// The service specification for the API.
     fn spec(&self, network_ids: &[String]) -> Result<Value, ClientError> {
-        let ports = self.publish.iter().map(|text| parse_port(text)).collect::<Result<Vec<_>, _>>()?;
+        let ports = self
+            .publish
+            .iter()
+            .map(|text| parse_port(text))
+            .collect::<Result<Vec<_>, _>>()?;
         let mode = match self.mode {
             Mode::Replicated => json!({"Replicated": {"Replicas": self.replicas}}),
             Mode::Global => json!({"Global": {}}),
@@ -107,7 +122,10 @@ impl CreateArgs {
                 fields.insert("Hostname".to_owned(), json!(hostname));
             }
         }
-        let networks = network_ids.iter().map(|id| json!({"Target": id})).collect::<Vec<_>>();
+        let networks = network_ids
+            .iter()
+            .map(|id| json!({"Target": id}))
+            .collect::<Vec<_>>();
         Ok(json!({
             "Name": self.name,
             "Labels": labels(&self.labels),
@@ -139,11 +157,17 @@ mod tests {
     #[test]
     fn options_are_part_of_the_specification() {
         let line = "create --mode replicated --replicas 2 --name helloworld -p 8080:8080 --endpoint-mode vip hello -x y";
-        let spec = CommandLine::parse_from(line.split(' ')).create.spec(&["n1".to_owned()]).unwrap();
+        let spec = CommandLine::parse_from(line.split(' '))
+            .create
+            .spec(&["n1".to_owned()])
+            .unwrap();
         assert_eq!(spec["Name"], "helloworld");
         assert_eq!(spec["Mode"]["Replicated"]["Replicas"], 2);
         assert_eq!(spec["EndpointSpec"]["Ports"][0]["PublishedPort"], 8080);
-        assert_eq!(spec["TaskTemplate"]["ContainerSpec"]["Args"], json!(["-x", "y"]));
+        assert_eq!(
+            spec["TaskTemplate"]["ContainerSpec"]["Args"],
+            json!(["-x", "y"])
+        );
         assert_eq!(spec["TaskTemplate"]["Networks"][0]["Target"], "n1");
     }
 }

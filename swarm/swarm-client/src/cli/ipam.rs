@@ -66,7 +66,9 @@ impl IpamCommand {
             }
             Self::Explain { output, address } => {
                 let path = format!("/ipam/explain?address={}", encode(&address.to_string()));
-                output.print(&client.get(&path).await?, |answer| text(answer, "/Text").to_owned());
+                output.print(&client.get(&path).await?, |answer| {
+                    text(answer, "/Text").to_owned()
+                });
                 Ok(())
             }
         }
@@ -87,8 +89,15 @@ fn format_audit(audit: &Value) -> String {
         format_count(number(audit, "/Vnis"), "VXLAN id"),
         format_count(number(audit, "/Ports"), "published port"),
     )];
-    for (kind, messages) in [("conflict", findings), ("warning", items(audit, "/Warnings"))] {
-        lines.extend(messages.iter().map(|text| format!("{kind}: {}", text.as_str().unwrap_or_default())));
+    for (kind, messages) in [
+        ("conflict", findings),
+        ("warning", items(audit, "/Warnings")),
+    ] {
+        lines.extend(
+            messages
+                .iter()
+                .map(|text| format!("{kind}: {}", text.as_str().unwrap_or_default())),
+        );
     }
     lines.join("\n")
 }
@@ -97,7 +106,10 @@ fn format_audit(audit: &Value) -> String {
 fn format_count(count: u64, noun: &str) -> String {
     match count {
         1 => format!("1 {noun}"),
-        _ => format!("{count} {noun}{}", if noun.ends_with("ss") { "es" } else { "s" }),
+        _ => format!(
+            "{count} {noun}{}",
+            if noun.ends_with("ss") { "es" } else { "s" }
+        ),
     }
 }
 
@@ -117,7 +129,13 @@ mod tests {
         audit["Addresses"] = 7.into();
         audit["Findings"] = serde_json::json!(["10.0.1.5 is assigned twice"]);
         let text = format_audit(&audit);
-        assert!(text.contains("7 addresses") && text.contains(": 1 conflict"), "{text}");
-        assert!(text.contains("\nconflict: 10.0.1.5 is assigned twice\n"), "{text}");
+        assert!(
+            text.contains("7 addresses") && text.contains(": 1 conflict"),
+            "{text}"
+        );
+        assert!(
+            text.contains("\nconflict: 10.0.1.5 is assigned twice\n"),
+            "{text}"
+        );
     }
 }

@@ -51,10 +51,16 @@ impl LogsArgs {
         while let Some(frame) = body.frame().await {
             let frame = frame.map_err(|error| self.error(error))?;
             pending.extend_from_slice(frame.data_ref().map(AsRef::as_ref).unwrap_or_default());
-            while let Some((is_stderr, line)) = next_frame(&mut pending).map_err(|error| self.error(error))? {
+            while let Some((is_stderr, line)) =
+                next_frame(&mut pending).map_err(|error| self.error(error))?
+            {
                 let line = String::from_utf8_lossy(&line).into_owned();
                 let (time, details, rest) = split_line(&line, self.timestamps);
-                let prefix = if self.raw { String::new() } else { prefixes.get(details).await? };
+                let prefix = if self.raw {
+                    String::new()
+                } else {
+                    prefixes.get(details).await?
+                };
                 out::bytes(is_stderr, format!("{time}{prefix}{rest}").as_bytes());
             }
         }
@@ -62,7 +68,10 @@ impl LogsArgs {
     }
 
     fn error(&self, reason: impl ToString) -> ClientError {
-        ClientError::Log { service: self.service.clone(), reason: reason.to_string() }
+        ClientError::Log {
+            service: self.service.clone(),
+            reason: reason.to_string(),
+        }
     }
 }
 
@@ -74,7 +83,9 @@ fn next_frame(pending: &mut BytesMut) -> Result<Option<(bool, BytesMut)>, String
     }
     let len = usize::try_from(u32::from_be_bytes(len)).unwrap_or(usize::MAX);
     if len > MAX_FRAME_LEN {
-        return Err(format!("a frame of {len} bytes is longer than {MAX_FRAME_LEN}"));
+        return Err(format!(
+            "a frame of {len} bytes is longer than {MAX_FRAME_LEN}"
+        ));
     }
     if pending.len() < HEADER_LEN + len {
         return Ok(None);
@@ -90,7 +101,9 @@ fn split_line(line: &str, timestamps: bool) -> (String, &str, &str) {
         _ => (String::new(), line),
     };
     match rest.split_once(' ') {
-        Some((details, rest)) if details.contains("com.docker.swarm.task.id=") => (time, details, rest),
+        Some((details, rest)) if details.contains("com.docker.swarm.task.id=") => {
+            (time, details, rest)
+        }
         _ => (time, "", rest),
     }
 }
@@ -98,7 +111,10 @@ fn split_line(line: &str, timestamps: bool) -> (String, &str, &str) {
 /// Returns the value of a key in `a=1,b=2`.
 fn detail<'a>(details: &'a str, key: &str) -> &'a str {
     let mut pairs = details.split(',').filter_map(|pair| pair.split_once('='));
-    pairs.find(|(name, _)| *name == key).map(|(_, value)| value).unwrap_or_default()
+    pairs
+        .find(|(name, _)| *name == key)
+        .map(|(_, value)| value)
+        .unwrap_or_default()
 }
 
 /// Prefixes of log lines in docker's format: `web.1.ihmv6ft1qpom@node02    | `.
@@ -118,12 +134,19 @@ impl TaskPrefixes<'_> {
         }
         let task = self.client.get(&format!("/tasks/{}", encode(id))).await?;
         let node_id = detail(details, "com.docker.swarm.node.id");
-        let node = self.client.get(&format!("/nodes/{}", encode(node_id))).await?;
+        let node = self
+            .client
+            .get(&format!("/nodes/{}", encode(node_id)))
+            .await?;
         let hostname = text(&node, "/Description/Hostname");
         let slot = number(&task, "/Slot").to_string();
         let replica = if slot == "0" { node_id } else { &slot };
         let padding = " ".repeat(self.digits.saturating_sub(slot.len()));
-        let prefix = format!("{}.{replica}.{}@{hostname}{padding}    | ", self.service, short_id(id));
+        let prefix = format!(
+            "{}.{replica}.{}@{hostname}{padding}    | ",
+            self.service,
+            short_id(id)
+        );
         self.by_task.insert(id.to_owned(), prefix.clone());
         Ok(prefix)
     }
@@ -154,10 +177,17 @@ mod tests {
 
     #[test]
     fn a_line_is_split_into_time_details_and_text() {
-        let details = "com.docker.swarm.node.id=n,com.docker.swarm.service.id=s,com.docker.swarm.task.id=t";
+        let details =
+            "com.docker.swarm.node.id=n,com.docker.swarm.service.id=s,com.docker.swarm.task.id=t";
         let line = format!("2026-11-22T03:02:15Z {details} hello world\n");
-        assert_eq!(split_line(&line, true), ("2026-11-22T03:02:15Z ".to_owned(), details, "hello world\n"));
-        assert_eq!(split_line("hello world\n", false), (String::new(), "", "hello world\n"));
+        assert_eq!(
+            split_line(&line, true),
+            ("2026-11-22T03:02:15Z ".to_owned(), details, "hello world\n")
+        );
+        assert_eq!(
+            split_line("hello world\n", false),
+            (String::new(), "", "hello world\n")
+        );
         assert_eq!(detail(details, "com.docker.swarm.task.id"), "t");
     }
 }

@@ -36,7 +36,9 @@ pub use system::{InfoArgs, VersionArgs};
 pub enum ClientError {
     #[error("{0}")]
     Api(#[from] ApiError),
-    #[error("{text:?} is not a published port; write PUBLISHED:TARGET, such as 8080:80 or 5353:53/udp")]
+    #[error(
+        "{text:?} is not a published port; write PUBLISHED:TARGET, such as 8080:80 or 5353:53/udp"
+    )]
     Publish { text: String },
     #[error("{text:?} is not SERVICE=REPLICAS, such as web=3")]
     Scale { text: String },
@@ -49,13 +51,20 @@ pub enum ClientError {
     #[error(
         "service {service} has not converged after {seconds} s: {reason}\nsee `swarm-bin service ps {service}`"
     )]
-    NotConverged { service: String, seconds: u64, reason: String },
+    NotConverged {
+        service: String,
+        seconds: u64,
+        reason: String,
+    },
     #[error(
         "{count} finding(s): the state of the swarm is inconsistent; please report this with the output of --json"
     )]
     Inconsistent { count: usize },
     #[error("{path}: {source}")]
-    File { path: String, source: std::io::Error },
+    File {
+        path: String,
+        source: std::io::Error,
+    },
     #[error("cannot read the log of {service}: {reason}")]
     Log { service: String, reason: String },
 }

@@ -146,21 +146,31 @@ impl NetworkCommand {
                 let mut objects = Vec::new();
                 for network in networks {
                     objects.push(
-                        client.get(&format!("/networks/{}?verbose={verbose}", encode(&network))).await?,
+                        client
+                            .get(&format!("/networks/{}?verbose={verbose}", encode(&network)))
+                            .await?,
                     );
                 }
                 out::json(&Value::Array(objects));
             }
-            Self::Grow { ip_range, network, subnet } => {
+            Self::Grow {
+                ip_range,
+                network,
+                subnet,
+            } => {
                 let body = json!({"Subnet": subnet, "IPRange": ip_range.unwrap_or_default()});
-                let grown = client.post(&format!("/networks/{}/grow", encode(&network)), &body).await?;
+                let grown = client
+                    .post(&format!("/networks/{}/grow", encode(&network)), &body)
+                    .await?;
                 if !text(&grown, "/Warning").is_empty() {
                     out::stderr_line(format_args!("WARNING: {}", text(&grown, "/Warning")));
                 }
                 out::line(network);
             }
             Self::RotateKeys { grace, networks } => {
-                let grace = grace.map(|seconds| format!("?grace={seconds}")).unwrap_or_default();
+                let grace = grace
+                    .map(|seconds| format!("?grace={seconds}"))
+                    .unwrap_or_default();
                 for network in networks {
                     let path = format!("/networks/{}/rotate-keys{grace}", encode(&network));
                     client.post(&path, &Value::Null).await?;
@@ -169,7 +179,9 @@ impl NetworkCommand {
             }
             Self::Rm { networks } => {
                 for network in networks {
-                    client.delete(&format!("/networks/{}", encode(&network))).await?;
+                    client
+                        .delete(&format!("/networks/{}", encode(&network)))
+                        .await?;
                     out::line(network);
                 }
             }
@@ -184,7 +196,12 @@ fn table(networks: &Value) -> String {
     networks.sort_by_key(|network| text(network, "/Name").to_owned());
     for network in &networks {
         let id = short_id(text(network, "/Id"));
-        let cells = [id, text(network, "/Name"), text(network, "/Driver"), text(network, "/Scope")];
+        let cells = [
+            id,
+            text(network, "/Name"),
+            text(network, "/Driver"),
+            text(network, "/Scope"),
+        ];
         table.row(cells.map(str::to_owned));
     }
     table.render()

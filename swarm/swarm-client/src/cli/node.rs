@@ -54,13 +54,23 @@ impl NodeCommand {
 }
 
 fn table(nodes: &Value, own_id: &str) -> String {
-    let header = ["ID", "HOSTNAME", "STATUS", "AVAILABILITY", "MANAGER STATUS", "ENGINE VERSION"];
+    let header = [
+        "ID",
+        "HOSTNAME",
+        "STATUS",
+        "AVAILABILITY",
+        "MANAGER STATUS",
+        "ENGINE VERSION",
+    ];
     let mut table = Table::new(header);
     let mut nodes = items(nodes, "").to_vec();
     nodes.sort_by_key(|node| text(node, "/Description/Hostname").to_owned());
     for node in &nodes {
         let id = text(node, "/ID");
-        let is_leader = node.pointer("/ManagerStatus/Leader").and_then(Value::as_bool) == Some(true);
+        let is_leader = node
+            .pointer("/ManagerStatus/Leader")
+            .and_then(Value::as_bool)
+            == Some(true);
         let manager = if is_leader {
             "Leader".to_owned()
         } else {
@@ -81,7 +91,10 @@ fn table(nodes: &Value, own_id: &str) -> String {
 /// Returns the word with its first letter in upper case.
 pub(super) fn capitalized(word: &str) -> String {
     let mut chars = word.chars();
-    chars.next().map(|first| first.to_uppercase().collect::<String>() + chars.as_str()).unwrap_or_default()
+    chars
+        .next()
+        .map(|first| first.to_uppercase().collect::<String>() + chars.as_str())
+        .unwrap_or_default()
 }
 
 #[cfg(test)]

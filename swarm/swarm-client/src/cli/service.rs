@@ -83,7 +83,9 @@ impl ServiceCommand {
         match self {
             Self::Create(args) => args.run(&client).await?,
             Self::Logs(args) => args.run(&client).await?,
-            Self::Ls { output } => output.print(&client.get("/services?status=true").await?, service_table),
+            Self::Ls { output } => {
+                output.print(&client.get("/services?status=true").await?, service_table)
+            }
             Self::Ps { services, output } => ps(&client, &services, output).await?,
             Self::Inspect { services } => {
                 let mut objects = Vec::new();
@@ -92,14 +94,26 @@ impl ServiceCommand {
                 }
                 out::json(&Value::Array(objects));
             }
-            Self::Update { replicas: None, image: None, .. } => return Err(ClientError::NothingToChange),
-            Self::Update { replicas, image, detach, service } => {
+            Self::Update {
+                replicas: None,
+                image: None,
+                ..
+            } => return Err(ClientError::NothingToChange),
+            Self::Update {
+                replicas,
+                image,
+                detach,
+                service,
+            } => {
                 update(&client, &service, replicas, image.as_deref()).await?;
                 out::line(&service);
                 wait_unless_detached(&client, &service, detach).await?;
             }
             Self::Scale { scales, detach } => {
-                let scales = scales.iter().map(|text| parse_scale(text)).collect::<Result<Vec<_>, _>>()?;
+                let scales = scales
+                    .iter()
+                    .map(|text| parse_scale(text))
+                    .collect::<Result<Vec<_>, _>>()?;
                 for (service, replicas) in &scales {
                     update(&client, service, Some(*replicas), None).await?;
                     out::line(format_args!("{service} scaled to {replicas}"));
@@ -110,7 +124,9 @@ impl ServiceCommand {
             }
             Self::Rm { services } => {
                 for service in services {
-                    client.delete(&format!("/services/{}", encode(&service))).await?;
+                    client
+                        .delete(&format!("/services/{}", encode(&service)))
+                        .await?;
                     out::line(service);
                 }
             }
@@ -121,12 +137,24 @@ impl ServiceCommand {
 
 /// Parses `SERVICE=REPLICAS`.
 fn parse_scale(text: &str) -> Result<(&str, u64), ClientError> {
-    let scale = text.split_once('=').and_then(|(service, count)| Some((service, count.parse().ok()?)));
-    scale.ok_or_else(|| ClientError::Scale { text: text.to_owned() })
+    let scale = text
+        .split_once('=')
+        .and_then(|(service, count)| Some((service, count.parse().ok()?)));
+    scale.ok_or_else(|| ClientError::Scale {
+        text: text.to_owned(),
+    })
 }
 
-async fn wait_unless_detached(client: &Client, service: &str, detach: bool) -> Result<(), ClientError> {
-    if detach { Ok(()) } else { wait::until_converged(client, service).await }
+async fn wait_unless_detached(
+    client: &Client,
+    service: &str,
+    detach: bool,
+) -> Result<(), ClientError> {
+    if detach {
+        Ok(())
+    } else {
+        wait::until_converged(client, service).await
+    }
 }
 
 async fn update(
@@ -139,18 +167,25 @@ async fn update(
     let mut spec = found.get("Spec").cloned().unwrap_or_default();
     if let Some(replicas) = replicas {
         let Some(replicated) = spec.pointer_mut("/Mode/Replicated") else {
-            return Err(ClientError::NotReplicated { service: service.to_owned() });
+            return Err(ClientError::NotReplicated {
+                service: service.to_owned(),
+            });
         };
         *replicated = json!({ "Replicas": replicas });
     }
-    if let (Some(image), Some(slot)) = (image, spec.pointer_mut("/TaskTemplate/ContainerSpec/Image")) {
+    if let (Some(image), Some(slot)) =
+        (image, spec.pointer_mut("/TaskTemplate/ContainerSpec/Image"))
+    {
         *slot = Value::from(image);
     }
     let (id, version) = (text(&found, "/ID"), number(&found, "/Version/Index"));
     let path = format!("/services/{id}/update?version={version}&registryAuthFrom=spec");
     let answer = client.post(&path, &spec).await?;
     for warning in items(&answer, "/Warnings") {
-        out::stderr_line(format_args!("WARNING: {}", warning.as_str().unwrap_or_default()));
+        out::stderr_line(format_args!(
+            "WARNING: {}",
+            warning.as_str().unwrap_or_default()
+        ));
     }
     Ok(())
 }
@@ -162,18 +197,27 @@ async fn ps(client: &Client, services: &[String], output: OutputArgs) -> Result<
         let found = find(client, service).await?;
         let id = text(&found, "/ID");
         names.insert(id.to_owned(), text(&found, "/Spec/Name").to_owned());
-        let answer = client.get(&format!("/tasks?{}", filters(&[("service", id)]))).await?;
+        let answer = client
+            .get(&format!("/tasks?{}", filters(&[("service", id)])))
+            .await?;
         tasks.extend_from_slice(items(&answer, ""));
     }
     for node in items(&client.get("/nodes").await?, "") {
-        names.insert(text(node, "/ID").to_owned(), text(node, "/Description/Hostname").to_owned());
+        names.insert(
+            text(node, "/ID").to_owned(),
+            text(node, "/Description/Hostname").to_owned(),
+        );
     }
     output.print(&Value::Array(tasks), |tasks| {
         let mut tasks = items(tasks, "").to_vec();
         // By slot; within a slot the newest first.
         tasks.sort_by_key(|task| std::cmp::Reverse(text(task, "/CreatedAt").to_owned()));
         tasks.sort_by_key(|task| (text(task, "/ServiceID").to_owned(), number(task, "/Slot")));
-        task_table(&tasks, |id| names.get(id).map_or(id, String::as_str).to_owned(), clock::unix_seconds())
+        task_table(
+            &tasks,
+            |id| names.get(id).map_or(id, String::as_str).to_owned(),
+            clock::unix_seconds(),
+        )
     });
     Ok(())
 }
@@ -183,8 +227,15 @@ fn service_table(services: &Value) -> String {
     let mut services = items(services, "").to_vec();
     services.sort_by_key(|service| text(service, "/Spec/Name").to_owned());
     for service in &services {
-        let mode = if service.pointer("/Spec/Mode/Global").is_some() { "global" } else { "replicated" };
-        let ports = items(service, "/Endpoint/Ports").iter().map(format_port).collect::<Vec<_>>();
+        let mode = if service.pointer("/Spec/Mode/Global").is_some() {
+            "global"
+        } else {
+            "replicated"
+        };
+        let ports = items(service, "/Endpoint/Ports")
+            .iter()
+            .map(format_port)
+            .collect::<Vec<_>>();
         let running = number(service, "/ServiceStatus/RunningTasks");
         let desired = number(service, "/ServiceStatus/DesiredTasks");
         table.row([
@@ -205,7 +256,15 @@ fn format_port(port: &Value) -> String {
 }
 
 fn task_table(tasks: &[Value], name: impl Fn(&str) -> String, now: u64) -> String {
-    let header = ["ID", "NAME", "IMAGE", "NODE", "DESIRED STATE", "CURRENT STATE", "ERROR"];
+    let header = [
+        "ID",
+        "NAME",
+        "IMAGE",
+        "NODE",
+        "DESIRED STATE",
+        "CURRENT STATE",
+        "ERROR",
+    ];
     let mut table = Table::new(header);
     let mut previous = String::new();
     for task in tasks {
@@ -214,7 +273,11 @@ fn task_table(tasks: &[Value], name: impl Fn(&str) -> String, now: u64) -> Strin
             0 => format!("{service}.{}", text(task, "/NodeID")),
             slot => format!("{service}.{slot}"),
         };
-        let indented = if task_name == previous { format!(" \\_ {task_name}") } else { task_name.clone() };
+        let indented = if task_name == previous {
+            format!(" \\_ {task_name}")
+        } else {
+            task_name.clone()
+        };
         previous = task_name;
         let error = text(task, "/Status/Err");
         table.row([
@@ -228,7 +291,11 @@ fn task_table(tasks: &[Value], name: impl Fn(&str) -> String, now: u64) -> Strin
                 capitalized(text(task, "/Status/State")),
                 ago(text(task, "/Status/Timestamp"), now)
             ),
-            if error.is_empty() { String::new() } else { format!("\"{error}\"") },
+            if error.is_empty() {
+                String::new()
+            } else {
+                format!("\"{error}\"")
+            },
         ]);
     }
     table.render()
@@ -252,8 +319,10 @@ ID             NAME         MODE         REPLICAS   IMAGE                       
 trsijjxxivba   helloworld   replicated   2/2        huyinghuan/helloworld:latest   *:8080->8080/tcp";
         assert_eq!(service_table(&services), expected);
 
-        let tasks =
-            [task("dedc9rv1fqukntj2", "running", "running"), task("ul545gci85ujr6l4", "failed", "shutdown")];
+        let tasks = [
+            task("dedc9rv1fqukntj2", "running", "running"),
+            task("ul545gci85ujr6l4", "failed", "shutdown"),
+        ];
         let expected = "\
 ID             NAME        IMAGE   NODE   DESIRED STATE   CURRENT STATE            ERROR
 dedc9rv1fquk   web.1       hello   node   Running         Running 16 seconds ago

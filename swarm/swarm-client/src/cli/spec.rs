@@ -18,8 +18,14 @@ pub(super) fn labels(pairs: &[String]) -> Value {
 pub(super) fn ipam_config(subnets: &[String], gateways: &[String], ranges: &[String]) -> Value {
     let count = subnets.len().max(gateways.len()).max(ranges.len());
     let entries = (0..count).map(|i| {
-        let fields = [("Subnet", subnets.get(i)), ("Gateway", gateways.get(i)), ("IPRange", ranges.get(i))];
-        let fields = fields.into_iter().filter_map(|(key, value)| Some((key.to_owned(), json!(value?))));
+        let fields = [
+            ("Subnet", subnets.get(i)),
+            ("Gateway", gateways.get(i)),
+            ("IPRange", ranges.get(i)),
+        ];
+        let fields = fields
+            .into_iter()
+            .filter_map(|(key, value)| Some((key.to_owned(), json!(value?))));
         Value::Object(fields.collect())
     });
     entries.collect()
@@ -31,7 +37,9 @@ pub(super) fn ipam_config(subnets: &[String], gateways: &[String], ranges: &[Str
 ///
 /// The text has another form.
 pub(super) fn parse_port(text: &str) -> Result<Value, ClientError> {
-    port_object(text).ok_or_else(|| ClientError::Publish { text: text.to_owned() })
+    port_object(text).ok_or_else(|| ClientError::Publish {
+        text: text.to_owned(),
+    })
 }
 
 /// Returns the API object of a published port; `None` if the text is invalid.
@@ -54,7 +62,10 @@ fn port_object(text: &str) -> Option<Value> {
         let (left, right) = ports.split_once(':').unwrap_or(("0", ports));
         (published, target) = (left.parse().ok()?, right.parse().ok()?);
     }
-    if target == 0 || !["tcp", "udp", "sctp"].contains(&protocol) || !["ingress", "host"].contains(&mode) {
+    if target == 0
+        || !["tcp", "udp", "sctp"].contains(&protocol)
+        || !["ingress", "host"].contains(&mode)
+    {
         return None;
     }
     Some(json!({
@@ -72,15 +83,29 @@ mod tests {
             ("8080:80", 8080, 80, "tcp", "ingress"),
             ("80", 0, 80, "tcp", "ingress"),
             ("53:5353/udp", 53, 5353, "udp", "ingress"),
-            ("published=8080,target=80,mode=host", 8080, 80, "tcp", "host"),
+            (
+                "published=8080,target=80,mode=host",
+                8080,
+                80,
+                "tcp",
+                "host",
+            ),
         ] {
             let expected = json!({
                 "Protocol": protocol, "TargetPort": target, "PublishedPort": published, "PublishMode": mode,
             });
             assert_eq!(parse_port(text).unwrap(), expected, "{text}");
         }
-        for bad in ["", "a:b", "8080:0", "80:80/icmp", "1:2:3", "70000:1", "target=80,what=1", "published=1"]
-        {
+        for bad in [
+            "",
+            "a:b",
+            "8080:0",
+            "80:80/icmp",
+            "1:2:3",
+            "70000:1",
+            "target=80,what=1",
+            "published=1",
+        ] {
             assert!(parse_port(bad).is_err(), "{bad}");
         }
     }
@@ -89,10 +114,12 @@ mod tests {
     fn subnets_keep_their_gateways() {
         let subnets = ["172.19.0.1/24", "10.9.0.0/24"].map(str::to_owned);
         let config = ipam_config(&subnets, &["172.19.0.1".to_owned()], &[]);
-        let expected =
-            json!([{"Subnet": "172.19.0.1/24", "Gateway": "172.19.0.1"}, {"Subnet": "10.9.0.0/24"}]);
+        let expected = json!([{"Subnet": "172.19.0.1/24", "Gateway": "172.19.0.1"}, {"Subnet": "10.9.0.0/24"}]);
         assert_eq!(config, expected);
         assert_eq!(ipam_config(&[], &[], &[]), json!([]));
-        assert_eq!(labels(&["a=b=c", "d"].map(str::to_owned)), json!({"a": "b=c", "d": ""}));
+        assert_eq!(
+            labels(&["a=b=c", "d"].map(str::to_owned)),
+            json!({"a": "b=c", "d": ""})
+        );
     }
 }

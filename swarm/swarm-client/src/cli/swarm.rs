@@ -124,21 +124,42 @@ impl SwarmCommand {
                 });
                 init(&client, &body).await
             }
-            Self::Join { token, remote, advertise_addr, listen_addr, data_path_addr } => {
+            Self::Join {
+                token,
+                remote,
+                advertise_addr,
+                listen_addr,
+                data_path_addr,
+            } => {
                 let body = json!({
                     "ListenAddr": listen_addr, "AdvertiseAddr": advertise_addr, "DataPathAddr": data_path_addr,
                     "RemoteAddrs": [remote], "JoinToken": token, "Availability": "",
                 });
                 client.post("/swarm/join", &body).await?;
                 let info = client.get("/info").await?;
-                let is_manager = info.pointer("/Swarm/ControlAvailable").and_then(Value::as_bool);
-                let role = if is_manager == Some(true) { "manager" } else { "worker" };
+                let is_manager = info
+                    .pointer("/Swarm/ControlAvailable")
+                    .and_then(Value::as_bool);
+                let role = if is_manager == Some(true) {
+                    "manager"
+                } else {
+                    "worker"
+                };
                 out::line(format_args!("This node joined a swarm as a {role}."));
                 Ok(())
             }
-            Self::JoinToken { role, quiet, rotate } => join_token(&client, role, quiet, rotate).await,
+            Self::JoinToken {
+                role,
+                quiet,
+                rotate,
+            } => join_token(&client, role, quiet, rotate).await,
             Self::Leave { force } => {
-                client.post(&format!("/swarm/leave?force={}", u8::from(force)), &Value::Null).await?;
+                client
+                    .post(
+                        &format!("/swarm/leave?force={}", u8::from(force)),
+                        &Value::Null,
+                    )
+                    .await?;
                 out::line("Node left the swarm.");
                 Ok(())
             }
@@ -170,13 +191,27 @@ async fn init(client: &Client, body: &Value) -> Result<(), ClientError> {
     Ok(())
 }
 
-async fn join_token(client: &Client, role: Role, quiet: bool, rotate: bool) -> Result<(), ClientError> {
+async fn join_token(
+    client: &Client,
+    role: Role,
+    quiet: bool,
+    rotate: bool,
+) -> Result<(), ClientError> {
     let mut swarm = client.get("/swarm").await?;
     if rotate {
-        let parameter = if role == Role::Worker { "rotateWorkerToken" } else { "rotateManagerToken" };
+        let parameter = if role == Role::Worker {
+            "rotateWorkerToken"
+        } else {
+            "rotateManagerToken"
+        };
         let version = crate::api::number(&swarm, "/Version/Index");
         let spec = swarm.get("Spec").cloned().unwrap_or_default();
-        client.post(&format!("/swarm/update?version={version}&{parameter}=true"), &spec).await?;
+        client
+            .post(
+                &format!("/swarm/update?version={version}&{parameter}=true"),
+                &spec,
+            )
+            .await?;
         swarm = client.get("/swarm").await?;
     }
     let token = text(&swarm, role.token_pointer());
@@ -185,7 +220,9 @@ async fn join_token(client: &Client, role: Role, quiet: bool, rotate: bool) -> R
         return Ok(());
     }
     let info = client.get("/info").await?;
-    let node = client.get(&format!("/nodes/{}", text(&info, "/Swarm/NodeID"))).await?;
+    let node = client
+        .get(&format!("/nodes/{}", text(&info, "/Swarm/NodeID")))
+        .await?;
     out::line(format_args!(
         "To add a {} to this swarm, run the following command:\n\n    swarm-bin swarm join --token {token} {}\n",
         role.name(),

@@ -75,8 +75,14 @@ fn format_info(info: &Value) -> String {
         lines.push(format!(" Error: {}", text(&swarm, "/Error")));
     }
     if !text(&swarm, "/NodeID").is_empty() {
-        let is_manager = swarm.get("ControlAvailable").and_then(Value::as_bool).unwrap_or_default();
-        lines.push(format!(" NodeID: {}\n Is Manager: {is_manager}", text(&swarm, "/NodeID")));
+        let is_manager = swarm
+            .get("ControlAvailable")
+            .and_then(Value::as_bool)
+            .unwrap_or_default();
+        lines.push(format!(
+            " NodeID: {}\n Is Manager: {is_manager}",
+            text(&swarm, "/NodeID")
+        ));
         if is_manager {
             lines.push(format!(" ClusterID: {}", text(&swarm, "/Cluster/ID")));
             lines.push(format!(
@@ -85,12 +91,21 @@ fn format_info(info: &Value) -> String {
                 number(&swarm, "/Nodes")
             ));
         }
-        lines.push(format!(" Node Address: {}\n Manager Addresses:", text(&swarm, "/NodeAddr")));
-        lines
-            .extend(items(&swarm, "/RemoteManagers").iter().map(|peer| format!("  {}", text(peer, "/Addr"))));
+        lines.push(format!(
+            " Node Address: {}\n Manager Addresses:",
+            text(&swarm, "/NodeAddr")
+        ));
+        lines.extend(
+            items(&swarm, "/RemoteManagers")
+                .iter()
+                .map(|peer| format!("  {}", text(peer, "/Addr"))),
+        );
     }
     for warning in items(info, "/Warnings") {
-        out::stderr_line(format_args!("WARNING: {}", warning.as_str().unwrap_or_default()));
+        out::stderr_line(format_args!(
+            "WARNING: {}",
+            warning.as_str().unwrap_or_default()
+        ));
     }
     lines.join("\n")
 }

@@ -30,18 +30,27 @@ pub(super) async fn until_converged(client: &Client, service: &str) -> Result<()
             out::stderr_line(&line);
             last_line = line;
         }
-        if progress.running >= progress.desired && !text(&found, "/UpdateStatus/State").starts_with("updat") {
+        if progress.running >= progress.desired
+            && !text(&found, "/UpdateStatus/State").starts_with("updat")
+        {
             out::stderr_line(format_args!("Service {id} converged"));
             return Ok(());
         }
         let paused = ["paused", "rollback_paused"].contains(&text(&found, "/UpdateStatus/State"));
         if paused || begin.elapsed() > CONVERGENCE_TIMEOUT {
             let update = text(&found, "/UpdateStatus/Message").to_owned();
-            let reasons = [progress.error, update, "its tasks do not run yet".to_owned()];
+            let reasons = [
+                progress.error,
+                update,
+                "its tasks do not run yet".to_owned(),
+            ];
             return Err(ClientError::NotConverged {
                 service: text(&found, "/Spec/Name").to_owned(),
                 seconds: begin.elapsed().as_secs(),
-                reason: reasons.into_iter().find(|reason| !reason.is_empty()).unwrap_or_default(),
+                reason: reasons
+                    .into_iter()
+                    .find(|reason| !reason.is_empty())
+                    .unwrap_or_default(),
             });
         }
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -66,15 +75,30 @@ impl Progress {
         let running = tasks.iter().filter(|task| {
             text(task, "/Status/State") == "running" && text(task, "/DesiredState") == "running"
         });
-        let error = tasks.iter().map(|task| text(task, "/Status/Err")).rfind(|error| !error.is_empty());
-        Self { running: running.count().min(desired), desired, error: error.unwrap_or_default().to_owned() }
+        let error = tasks
+            .iter()
+            .map(|task| text(task, "/Status/Err"))
+            .rfind(|error| !error.is_empty());
+        Self {
+            running: running.count().min(desired),
+            desired,
+            error: error.unwrap_or_default().to_owned(),
+        }
     }
 }
 
 impl fmt::Display for Progress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "overall progress: {} out of {} tasks", self.running, self.desired)?;
-        if self.error.is_empty() { Ok(()) } else { write!(f, " (last error: {})", self.error) }
+        write!(
+            f,
+            "overall progress: {} out of {} tasks",
+            self.running, self.desired
+        )?;
+        if self.error.is_empty() {
+            Ok(())
+        } else {
+            write!(f, " (last error: {})", self.error)
+        }
     }
 }
 
@@ -93,10 +117,20 @@ mod tests {
 
     #[test]
     fn progress_counts_running_tasks_and_keeps_the_last_error() {
-        let tasks = [task("running", "running", ""), task("rejected", "shutdown", "No such image: x")];
+        let tasks = [
+            task("running", "running", ""),
+            task("rejected", "shutdown", "No such image: x"),
+        ];
         let service = json!({"Spec": {"Mode": {"Replicated": {"Replicas": 2}}}});
         let progress = Progress::new(&service, &tasks, &[]);
-        assert_eq!(progress, Progress { running: 1, desired: 2, error: "No such image: x".into() });
+        assert_eq!(
+            progress,
+            Progress {
+                running: 1,
+                desired: 2,
+                error: "No such image: x".into()
+            }
+        );
         let global = json!({"Spec": {"Mode": {"Global": {}}}});
         let nodes = ["ready", "down"]
             .map(|state| json!({"Status": {"State": state}, "Spec": {"Availability": "active"}}));

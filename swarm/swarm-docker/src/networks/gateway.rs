@@ -19,7 +19,11 @@ pub(super) async fn create(app: &AppState, spec: &NetworkSpec) -> Result<String,
         ));
     }
     let fixed = gateway_options();
-    if let Some((name, _)) = spec.options.iter().find(|(name, value)| fixed.get(*name) != Some(value)) {
+    if let Some((name, _)) = spec
+        .options
+        .iter()
+        .find(|(name, value)| fixed.get(*name) != Some(value))
+    {
         let name = truncated(name);
         return Err(ApiError::bad_request(format!(
             "the option {name} of {GATEWAY_BRIDGE} cannot be changed; leave it out"
@@ -36,13 +40,20 @@ pub(super) async fn create(app: &AppState, spec: &NetworkSpec) -> Result<String,
 
 /// The bridge's address with its network; `None` if the specification asks for anything else.
 fn address(spec: &NetworkSpec) -> Option<Ipv4Net> {
-    let [config] = spec.subnets() else { return None };
+    let [config] = spec.subnets() else {
+        return None;
+    };
     let is_plain = !(spec.internal || spec.ingress || spec.enable_ipv6 == Some(true))
         && spec.labels.is_empty()
         && config.ip_range.is_empty()
         && config.auxiliary_addresses.is_empty();
     let subnet: Ipv4Net = config.subnet.parse().ok()?;
-    let gateway: Ipv4Addr =
-        if config.gateway.is_empty() { subnet.hosts().next()? } else { config.gateway.parse().ok()? };
-    Ipv4Net::new(gateway, subnet.prefix_len()).ok().filter(|_| is_plain && subnet.contains(&gateway))
+    let gateway: Ipv4Addr = if config.gateway.is_empty() {
+        subnet.hosts().next()?
+    } else {
+        config.gateway.parse().ok()?
+    };
+    Ipv4Net::new(gateway, subnet.prefix_len())
+        .ok()
+        .filter(|_| is_plain && subnet.contains(&gateway))
 }

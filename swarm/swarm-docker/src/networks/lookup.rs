@@ -10,18 +10,39 @@ use crate::view::{NetworkView, SubnetView};
 
 /// Returns the networks of this node, and those of the swarm: on a manager all, on a worker those of its tasks.
 pub(super) fn all(app: &AppState) -> Vec<NetworkView> {
-    let of_swarm = app.node.read(|state| state.networks().values().map(NetworkView::new).collect());
-    let mut networks: Vec<_> =
-        of_swarm.unwrap_or_else(|_| app.node.networks().iter().map(NetworkView::assigned).collect());
-    networks.extend(PREDEFINED.iter().map(|(name, driver)| local_network(app, name, driver)));
-    networks.extend(app.node.gateway_network().map(|subnet| gateway_bridge(app, subnet)));
+    let of_swarm = app
+        .node
+        .read(|state| state.networks().values().map(NetworkView::new).collect());
+    let mut networks: Vec<_> = of_swarm.unwrap_or_else(|_| {
+        app.node
+            .networks()
+            .iter()
+            .map(NetworkView::assigned)
+            .collect()
+    });
+    networks.extend(
+        PREDEFINED
+            .iter()
+            .map(|(name, driver)| local_network(app, name, driver)),
+    );
+    networks.extend(
+        app.node
+            .gateway_network()
+            .map(|subnet| gateway_bridge(app, subnet)),
+    );
     networks
 }
 
 /// Finds a network by ID, or else by name, or else by the beginning of its ID. An empty `scope` means all scopes.
-pub(super) fn find(all: Vec<NetworkView>, term: &str, scope: &str) -> Result<NetworkView, ApiError> {
-    let mut matching: Vec<NetworkView> =
-        all.into_iter().filter(|network| scope.is_empty() || network.scope == scope).collect();
+pub(super) fn find(
+    all: Vec<NetworkView>,
+    term: &str,
+    scope: &str,
+) -> Result<NetworkView, ApiError> {
+    let mut matching: Vec<NetworkView> = all
+        .into_iter()
+        .filter(|network| scope.is_empty() || network.scope == scope)
+        .collect();
     let matched_by = if matching.iter().any(|network| network.id == term) {
         matching.retain(|network| network.id == term);
         "ID"
@@ -37,7 +58,8 @@ pub(super) fn find(all: Vec<NetworkView>, term: &str, scope: &str) -> Result<Net
         None => Err(ApiError::not_found(format!("network {term} not found"))),
         Some(network) if count == 1 => Ok(network),
         Some(_) => {
-            let text = format!("{count} matches found based on {matched_by}: network {term} is ambiguous");
+            let text =
+                format!("{count} matches found based on {matched_by}: network {term} is ambiguous");
             Err(ApiError::bad_request(text))
         }
     }
@@ -87,8 +109,17 @@ fn gateway_bridge(app: &AppState, subnet: Ipv4Net) -> NetworkView {
 
 /// The driver options of the gateway bridge, as in Docker.
 pub(super) fn gateway_options() -> Labels {
-    let options = [("enable_icc", "false"), ("enable_ip_masquerade", "true"), ("name", GATEWAY_BRIDGE)];
-    Labels::from(options.map(|(name, value)| (format!("com.docker.network.bridge.{name}"), value.to_owned())))
+    let options = [
+        ("enable_icc", "false"),
+        ("enable_ip_masquerade", "true"),
+        ("name", GATEWAY_BRIDGE),
+    ];
+    Labels::from(options.map(|(name, value)| {
+        (
+            format!("com.docker.network.bridge.{name}"),
+            value.to_owned(),
+        )
+    }))
 }
 
 /// Name of the bridge that connects tasks with networks outside of the swarm.
@@ -105,12 +136,16 @@ mod tests {
 
     #[test]
     fn ids_have_precedence_over_names_and_names_over_prefixes() {
-        let networks = [("a", "b1"), ("b1", "c1"), ("b", "c2")]
-            .map(|(name, id)| NetworkView::local(name, "bridge", id.to_owned(), Timestamp::default()));
+        let networks = [("a", "b1"), ("b1", "c1"), ("b", "c2")].map(|(name, id)| {
+            NetworkView::local(name, "bridge", id.to_owned(), Timestamp::default())
+        });
         for (term, expected) in [
             ("b1", Ok("b1")),
             ("b", Ok("c2")),
-            ("c", Err("2 matches found based on ID prefix: network c is ambiguous")),
+            (
+                "c",
+                Err("2 matches found based on ID prefix: network c is ambiguous"),
+            ),
             ("", Err("network  not found")),
             ("x", Err("network x not found")),
         ] {
@@ -118,6 +153,9 @@ mod tests {
             let found = found.as_deref().map_err(|error| error.message.as_str());
             assert_eq!(found, expected, "{term}");
         }
-        assert_eq!(find(networks.to_vec(), "b", "swarm").unwrap_err().status, 404);
+        assert_eq!(
+            find(networks.to_vec(), "b", "swarm").unwrap_err().status,
+            404
+        );
     }
 }

@@ -30,13 +30,18 @@ pub(crate) async fn list(
     State(app): State<AppState>,
     params: Params,
 ) -> Result<Json<Vec<NetworkView>>, ApiError> {
-    let filters = params.filters(&["dangling", "driver", "id", "label", "name", "scope", "type"])?;
+    let filters =
+        params.filters(&["dangling", "driver", "id", "label", "name", "scope", "type"])?;
     filters.check_values("scope", &["swarm", "local", "global"])?;
     filters.check_values("type", &["custom", "builtin"])?;
     let dangling = filters.boolean("dangling")?;
     let mut networks = lookup::all(&app);
     networks.retain(|network| {
-        let kind = if lookup::is_predefined(&network.name) { "builtin" } else { "custom" };
+        let kind = if lookup::is_predefined(&network.name) {
+            "builtin"
+        } else {
+            "custom"
+        };
         filters.exact("driver", &network.driver)
             && filters.substring("id", &network.id)
             && filters.substring("name", &network.name)
@@ -56,9 +61,15 @@ pub(crate) async fn inspect(
 ) -> Result<Json<NetworkView>, ApiError> {
     // Services can use the host's network, so the `docker` command looks for it in the scope of the swarm.
     let is_host_network = term == NetworkTarget::HOST && app.read(|_| ()).is_ok();
-    let scope = if is_host_network { "" } else { params.text("scope") };
+    let scope = if is_host_network {
+        ""
+    } else {
+        params.text("scope")
+    };
     let view = lookup::find(lookup::all(&app), &term, scope)?;
-    let Ok(id) = view.id.parse::<NetworkId>() else { return Ok(Json(view)) };
+    let Ok(id) = view.id.parse::<NetworkId>() else {
+        return Ok(Json(view));
+    };
     Ok(Json(with_details(&app, view, id, params.flag("verbose"))))
 }
 
@@ -69,12 +80,21 @@ pub(crate) async fn create(
 ) -> Result<(StatusCode, Json<CreateResponse>), ApiError> {
     if spec.name == lookup::GATEWAY_BRIDGE && matches!(spec.driver.as_str(), "" | "bridge") {
         let id = gateway::create(&app, &spec).await?;
-        return Ok((StatusCode::CREATED, Json(CreateResponse { id, warning: String::new() })));
+        return Ok((
+            StatusCode::CREATED,
+            Json(CreateResponse {
+                id,
+                warning: String::new(),
+            }),
+        ));
     }
     let spec = Box::new(validate(&app, spec)?);
     let id = NetworkId::from_random(rand::random());
     let reply = app.propose(Action::CreateNetwork { id, spec }).await?;
-    let created = CreateResponse { id: id.to_string(), warning: warning(reply).unwrap_or_default() };
+    let created = CreateResponse {
+        id: id.to_string(),
+        warning: warning(reply).unwrap_or_default(),
+    };
     Ok((StatusCode::CREATED, Json(created)))
 }
 
@@ -86,7 +106,9 @@ pub(crate) async fn remove(
     let network = lookup::find(lookup::all(&app), &term, "")?;
     let name = &network.name;
     if lookup::is_predefined(name) {
-        return Err(ApiError::forbidden(format!("{name} is a pre-defined network and cannot be removed")));
+        return Err(ApiError::forbidden(format!(
+            "{name} is a pre-defined network and cannot be removed"
+        )));
     }
     if name == lookup::GATEWAY_BRIDGE && app.node.local_status().state == LocalState::Inactive {
         app.node.set_gateway_network(None).await?;
@@ -112,14 +134,19 @@ pub(crate) async fn rotate_keys(
         text => {
             let seconds = text.parse().map_err(|_| {
                 let text = truncated(text);
-                ApiError::bad_request(format!("invalid grace '{text}': use a whole number of seconds"))
+                ApiError::bad_request(format!(
+                    "invalid grace '{text}': use a whole number of seconds"
+                ))
             })?;
             Some(Duration::from_secs(seconds))
         }
     };
     let network = lookup::find(lookup::all(&app), &term, "")?;
     let Ok(id) = network.id.parse::<NetworkId>() else {
-        let text = format!("network {} is not encrypted: it is not an overlay network", network.name);
+        let text = format!(
+            "network {} is not encrypted: it is not an overlay network",
+            network.name
+        );
         return Err(ApiError::bad_request(text));
     };
     app.propose(Action::RotateNetworkKeys { id, grace }).await?;
@@ -135,11 +162,21 @@ pub(crate) async fn grow(
 ) -> Result<Json<GrowResponse>, ApiError> {
     let network = lookup::find(lookup::all(&app), &term, "")?;
     let Ok(id) = network.id.parse::<NetworkId>() else {
-        let text = format!("network {} cannot grow: it is not an overlay network", network.name);
+        let text = format!(
+            "network {} cannot grow: it is not an overlay network",
+            network.name
+        );
         return Err(ApiError::bad_request(text));
     };
-    let reply = app.propose(Action::GrowNetwork { id, subnet: Box::new(subnet) }).await?;
-    Ok(Json(GrowResponse { warning: warning(reply).unwrap_or_default() }))
+    let reply = app
+        .propose(Action::GrowNetwork {
+            id,
+            subnet: Box::new(subnet),
+        })
+        .await?;
+    Ok(Json(GrowResponse {
+        warning: warning(reply).unwrap_or_default(),
+    }))
 }
 
 /// `docker network prune`: on a manager, removes unused networks of the swarm. This node's own networks are never removed.
@@ -149,7 +186,11 @@ pub(crate) async fn prune(
 ) -> Result<Json<PruneResponse>, ApiError> {
     let filters = params.filters(&["label", "label!", "until"])?;
     let is_manager = app.node.local_status().is_manager;
-    let networks_deleted = if is_manager { remove_unused(&app, &filters).await? } else { None };
+    let networks_deleted = if is_manager {
+        remove_unused(&app, &filters).await?
+    } else {
+        None
+    };
     Ok(Json(PruneResponse { networks_deleted }))
 }
 
@@ -195,8 +236,13 @@ fn with_details(app: &AppState, view: NetworkView, id: NetworkId, verbose: bool)
     let mut view = details.ok().flatten().unwrap_or(view);
     let mut peers = app.node.network_peers(id);
     peers.sort_by_key(|peer| peer.addr);
-    view.peers =
-        peers.into_iter().map(|peer| PeerView { name: peer.name, ip: peer.addr.to_string() }).collect();
+    view.peers = peers
+        .into_iter()
+        .map(|peer| PeerView {
+            name: peer.name,
+            ip: peer.addr.to_string(),
+        })
+        .collect();
     view
 }
 
@@ -204,10 +250,16 @@ fn with_details(app: &AppState, view: NetworkView, id: NetworkId, verbose: bool)
 fn validate(app: &AppState, mut spec: NetworkSpec) -> Result<NetworkSpec, ApiError> {
     let name = &spec.name;
     if lookup::is_predefined(name) || name == "default" {
-        return Err(ApiError::forbidden(format!("operation is not permitted on predefined {name} network")));
+        return Err(ApiError::forbidden(format!(
+            "operation is not permitted on predefined {name} network"
+        )));
     }
     if spec.driver != "overlay" {
-        let driver = if spec.driver.is_empty() { "bridge" } else { &spec.driver };
+        let driver = if spec.driver.is_empty() {
+            "bridge"
+        } else {
+            &spec.driver
+        };
         return Err(ApiError::unimplemented(format!(
             "the network driver {driver} is not supported; use --driver overlay"
         )));
@@ -217,10 +269,16 @@ fn validate(app: &AppState, mut spec: NetworkSpec) -> Result<NetworkSpec, ApiErr
         return Err(ApiError::forbidden(NOT_ON_WORKERS));
     }
     if let Err(error) = app.node.read(|_| ()) {
-        return Err(ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, error.message));
+        return Err(ApiError::new(
+            StatusCode::INTERNAL_SERVER_ERROR,
+            error.message,
+        ));
     }
     if name == lookup::GATEWAY_BRIDGE {
-        return Err(ApiError::new(StatusCode::CONFLICT, format!("network with name {name} already exists")));
+        return Err(ApiError::new(
+            StatusCode::CONFLICT,
+            format!("network with name {name} already exists"),
+        ));
     }
     if matches!(spec.scope.as_str(), "local" | "global") {
         return Err(ApiError::bad_request(
@@ -237,9 +295,14 @@ fn validate(app: &AppState, mut spec: NetworkSpec) -> Result<NetworkSpec, ApiErr
     }
     check_mtu(&spec).map_err(ApiError::bad_request)?;
     spec.extra.remove("CheckDuplicate");
-    let config_only = spec.extra.remove("ConfigOnly").is_some_and(|value| value == true);
+    let config_only = spec
+        .extra
+        .remove("ConfigOnly")
+        .is_some_and(|value| value == true);
     let config_from = spec.extra.remove("ConfigFrom");
-    let source = config_from.as_ref().and_then(|from| from.get("Network")?.as_str());
+    let source = config_from
+        .as_ref()
+        .and_then(|from| from.get("Network")?.as_str());
     if config_only || source.is_some_and(|source| !source.is_empty()) {
         return Err(ApiError::unimplemented(
             "configuration-only networks are not supported; leave out --config-only and --config-from",
@@ -250,12 +313,19 @@ fn validate(app: &AppState, mut spec: NetworkSpec) -> Result<NetworkSpec, ApiErr
 
 /// Refuses an MTU that is invalid or too small for the network's IP versions.
 fn check_mtu(spec: &NetworkSpec) -> Result<(), String> {
-    let Some(mtu) = max_mtu(&spec.options)? else { return Ok(()) };
+    let Some(mtu) = max_mtu(&spec.options)? else {
+        return Ok(());
+    };
     let is_encrypted = spec.options.contains_key("encrypted");
-    let inner = if is_encrypted { mtu::inner_encrypted } else { mtu::inner };
+    let inner = if is_encrypted {
+        mtu::inner_encrypted
+    } else {
+        mtu::inner
+    };
     // The tunnels need 20 bytes more between nodes that use IPv6 themselves.
     let missing = mtu::MIN_IPV6.saturating_sub(inner(mtu, IpVersion::V4));
-    let has_ipv6 = spec.enable_ipv6 == Some(true) || spec.subnets().iter().any(|it| it.subnet.contains(':'));
+    let has_ipv6 =
+        spec.enable_ipv6 == Some(true) || spec.subnets().iter().any(|it| it.subnet.contains(':'));
     if missing == 0 || !has_ipv6 {
         return Ok(());
     }
@@ -269,16 +339,17 @@ async fn remove_unused(app: &AppState, filters: &Filters) -> Result<Option<Vec<S
     let mut until = None;
     for text in filters.values("until") {
         let time = clock::parse_time_or_age(text);
-        until =
-            Some(time.ok_or_else(|| {
-                ApiError::bad_request(format!("invalid filter 'until={}'", truncated(text)))
-            })?);
+        until = Some(time.ok_or_else(|| {
+            ApiError::bad_request(format!("invalid filter 'until={}'", truncated(text)))
+        })?);
     }
     let unused = lookup::all(app).into_iter().filter(|network| {
         is_dangling(app, network)
             && until.is_none_or(|until| network.created < until)
             && filters.labels("label", &network.labels)
-            && !filters.values("label!").any(|label| has_label(&network.labels, label))
+            && !filters
+                .values("label!")
+                .any(|label| has_label(&network.labels, label))
     });
     let mut deleted = Vec::new();
     for network in unused.collect::<Vec<_>>() {
@@ -294,9 +365,14 @@ async fn remove_unused(app: &AppState, filters: &Filters) -> Result<Option<Vec<S
 
 /// Whether this is an unused network of the swarm.
 fn is_dangling(app: &AppState, network: &NetworkView) -> bool {
-    let Ok(id) = network.id.parse::<NetworkId>() else { return false };
+    let Ok(id) = network.id.parse::<NetworkId>() else {
+        return false;
+    };
     let unused = app.node.read(|state| {
-        let attached = state.containers().values().any(|container| container.attachment.network_id == id);
+        let attached = state
+            .containers()
+            .values()
+            .any(|container| container.attachment.network_id == id);
         state.network_users(id).is_empty() && !attached
     });
     !network.ingress && unused.unwrap_or(false)
@@ -337,8 +413,7 @@ pub(crate) struct PruneResponse {
     networks_deleted: Option<Vec<String>>,
 }
 
-const NOT_ON_WORKERS: &str =
-    "Cannot create a multi-host network from a worker node. Please create the network from a manager node.";
+const NOT_ON_WORKERS: &str = "Cannot create a multi-host network from a worker node. Please create the network from a manager node.";
 
 #[cfg(test)]
 mod tests {
@@ -347,15 +422,28 @@ mod tests {
     #[test]
     fn networks_with_ipv6_need_an_mtu_that_suffices_for_it() {
         let check = |mtu: &str, ipv6: bool, encrypted: bool| {
-            let mut spec = NetworkSpec { enable_ipv6: Some(ipv6), ..NetworkSpec::default() };
-            spec.options.insert("com.docker.network.driver.mtu".to_owned(), mtu.to_owned());
-            spec.options.extend(encrypted.then(|| ("encrypted".to_owned(), String::new())));
+            let mut spec = NetworkSpec {
+                enable_ipv6: Some(ipv6),
+                ..NetworkSpec::default()
+            };
+            spec.options
+                .insert("com.docker.network.driver.mtu".to_owned(), mtu.to_owned());
+            spec.options
+                .extend(encrypted.then(|| ("encrypted".to_owned(), String::new())));
             check_mtu(&spec)
         };
         assert_eq!(check("1329", false, false), Ok(()));
         assert_eq!(check("1330", true, false), Ok(()));
         assert_eq!(check("1362", true, true), Ok(()));
-        assert!(check("1329", true, false).unwrap_err().contains("use at least 1330"));
-        assert!(check("1361", true, true).unwrap_err().contains("use at least 1362"));
+        assert!(
+            check("1329", true, false)
+                .unwrap_err()
+                .contains("use at least 1330")
+        );
+        assert!(
+            check("1361", true, true)
+                .unwrap_err()
+                .contains("use at least 1362")
+        );
     }
 }

@@ -91,7 +91,11 @@ impl NetworkStatusView {
             };
             (subnet.subnet.to_string(), view)
         });
-        Self { ipam: IpamStatusView { subnets: subnets.collect() } }
+        Self {
+            ipam: IpamStatusView {
+                subnets: subnets.collect(),
+            },
+        }
     }
 }
 
@@ -104,7 +108,10 @@ impl AuditView {
     /// Checks the state of this manager.
     pub fn new(state: &State) -> Self {
         let networks = state.networks().values();
-        let published = state.services().values().flat_map(|service| &service.endpoint.ports);
+        let published = state
+            .services()
+            .values()
+            .flat_map(|service| &service.endpoint.ports);
         Self {
             networks: networks.len(),
             subnets: networks.clone().map(|network| network.subnets.len()).sum(),
@@ -122,31 +129,64 @@ impl ExplanationView {
     pub fn new(state: &State, address: IpAddr) -> Self {
         let explanation = state.ipam().explain(address);
         let mut view = Self::without_text(state, address, &explanation.state);
-        view.text = view.sentence(matches!(explanation.state, AddressState::Free { dynamic: false, .. }));
+        view.text = view.sentence(matches!(
+            explanation.state,
+            AddressState::Free { dynamic: false, .. }
+        ));
         if let Some((node, route)) = &explanation.excluded {
             let node = node_name(state, node);
-            view.text.push_str(&format!("; {node} has a route to {route}, which new networks do not use"));
+            view.text.push_str(&format!(
+                "; {node} has a route to {route}, which new networks do not use"
+            ));
         }
         view
     }
 
     fn without_text(state: &State, address: IpAddr, address_state: &AddressState) -> Self {
         match address_state {
-            AddressState::Leased { network, subnet, owner, .. } => {
+            AddressState::Leased {
+                network,
+                subnet,
+                owner,
+                ..
+            } => {
                 let (holder, since) = holder(state, owner);
-                let view = Self::in_subnet(state, address, AddressStateView::Leased, network, subnet);
-                Self { holder, since, ..view }
+                let view =
+                    Self::in_subnet(state, address, AddressStateView::Leased, network, subnet);
+                Self {
+                    holder,
+                    since,
+                    ..view
+                }
             }
-            AddressState::Quarantined { network, subnet, free_at_ms, .. } => {
-                let view = Self::in_subnet(state, address, AddressStateView::Quarantined, network, subnet);
-                Self { until: Some(timestamp(*free_at_ms)), ..view }
+            AddressState::Quarantined {
+                network,
+                subnet,
+                free_at_ms,
+                ..
+            } => {
+                let view = Self::in_subnet(
+                    state,
+                    address,
+                    AddressStateView::Quarantined,
+                    network,
+                    subnet,
+                );
+                Self {
+                    until: Some(timestamp(*free_at_ms)),
+                    ..view
+                }
             }
-            AddressState::Free { network, subnet, .. } => {
-                Self::in_subnet(state, address, AddressStateView::Free, network, subnet)
-            }
-            AddressState::Unassignable { network, subnet } => {
-                Self::in_subnet(state, address, AddressStateView::Unassignable, network, subnet)
-            }
+            AddressState::Free {
+                network, subnet, ..
+            } => Self::in_subnet(state, address, AddressStateView::Free, network, subnet),
+            AddressState::Unassignable { network, subnet } => Self::in_subnet(
+                state,
+                address,
+                AddressStateView::Unassignable,
+                network,
+                subnet,
+            ),
             AddressState::SubnetQuarantined { subnet, free_at_ms } => Self {
                 subnet: subnet.to_string(),
                 until: Some(timestamp(*free_at_ms)),
@@ -158,7 +198,16 @@ impl ExplanationView {
 
     fn empty(address: IpAddr, state: AddressStateView) -> Self {
         let (network, subnet, holder, text) = Default::default();
-        Self { address, network, subnet, state, holder, since: None, until: None, text }
+        Self {
+            address,
+            network,
+            subnet,
+            state,
+            holder,
+            since: None,
+            until: None,
+            text,
+        }
     }
 
     fn in_subnet(
@@ -168,26 +217,46 @@ impl ExplanationView {
         key: &NetworkKey,
         subnet: &IpNet,
     ) -> Self {
-        let network = key.as_str().parse().ok().and_then(|id: NetworkId| state.network(id));
+        let network = key
+            .as_str()
+            .parse()
+            .ok()
+            .and_then(|id: NetworkId| state.network(id));
         let name = network.map_or(key.as_str(), |network| network.spec.name.as_str());
         let (network, subnet) = (name.to_owned(), subnet.to_string());
-        Self { network, subnet, ..Self::empty(address, address_state) }
+        Self {
+            network,
+            subnet,
+            ..Self::empty(address, address_state)
+        }
     }
 
     /// `out_of_range`: the address is free, but not in the range for dynamic allocation.
     fn sentence(&self, out_of_range: bool) -> String {
-        let Self { address, network, subnet, holder, .. } = self;
+        let Self {
+            address,
+            network,
+            subnet,
+            holder,
+            ..
+        } = self;
         let place = match network.as_str() {
             "" => format!("{address} is in {subnet}, whose network was removed"),
             name => format!("{address} is in {subnet} of network {name}"),
         };
         match self.state {
             AddressStateView::Leased => {
-                let since = self.since.map(|since| format!(" since {since}")).unwrap_or_default();
+                let since = self
+                    .since
+                    .map(|since| format!(" since {since}"))
+                    .unwrap_or_default();
                 format!("{place}: held by {holder}{since}")
             }
             AddressStateView::Quarantined => {
-                let until = self.until.map(|until| until.to_string()).unwrap_or_default();
+                let until = self
+                    .until
+                    .map(|until| until.to_string())
+                    .unwrap_or_default();
                 format!(
                     "{place}: in quarantine until {until}, or until all nodes have acknowledged its release"
                 )
@@ -205,7 +274,9 @@ impl ExplanationView {
 }
 
 fn timestamp(since_1970_ms: u64) -> Timestamp {
-    let nanos = i64::try_from(since_1970_ms).unwrap_or(i64::MAX).saturating_mul(1_000_000);
+    let nanos = i64::try_from(since_1970_ms)
+        .unwrap_or(i64::MAX)
+        .saturating_mul(1_000_000);
     Timestamp::from_nanos(nanos)
 }
 
@@ -222,13 +293,20 @@ fn holder(state: &State, owner: &Owner) -> (String, Option<Timestamp>) {
                 (None, None) => return (owner.to_string(), None),
             };
             let node = node.and_then(|node| state.node(node));
-            let location = node.map(|node| format!(" on {}", node.description.hostname)).unwrap_or_default();
+            let location = node
+                .map(|node| format!(" on {}", node.description.hostname))
+                .unwrap_or_default();
             (format!("task {name}{location}"), since)
         }
         Owner::Vip(id) => {
             let service = id.to_string().parse().ok().and_then(|id| state.service(id));
-            let Some(service) = service else { return (owner.to_string(), None) };
-            (format!("service {}", service.spec.name), Some(service.meta.created_at))
+            let Some(service) = service else {
+                return (owner.to_string(), None);
+            };
+            (
+                format!("service {}", service.spec.name),
+                Some(service.meta.created_at),
+            )
         }
         Owner::Node(id) => (node_name(state, id), None),
         Owner::Gateway | Owner::Static(_) | Owner::Aux(_) => (owner.to_string(), None),
@@ -237,5 +315,8 @@ fn holder(state: &State, owner: &Owner) -> (String, Option<Timestamp>) {
 
 fn node_name(state: &State, id: &OwnerKey) -> String {
     let node = id.to_string().parse().ok().and_then(|id| state.node(id));
-    node.map_or_else(|| id.to_string(), |node| format!("node {}", node.description.hostname))
+    node.map_or_else(
+        || id.to_string(),
+        |node| format!("node {}", node.description.hostname),
+    )
 }

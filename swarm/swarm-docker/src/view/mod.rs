@@ -12,7 +12,8 @@ mod task;
 mod verbose;
 
 pub use ipam::{
-    AddressStateView, AuditView, ExplanationView, IpamStatusView, NetworkStatusView, SubnetStatusView,
+    AddressStateView, AuditView, ExplanationView, IpamStatusView, NetworkStatusView,
+    SubnetStatusView,
 };
 pub use network::{ConfigFromView, ContainerView, IpamView, NetworkView, PeerView, SubnetView};
 pub use node::{ManagerStatusView, NodeStatusView, NodeView};
@@ -23,7 +24,8 @@ pub use service::{
 };
 pub use swarm::{ClusterView, JoinTokensView, SwarmView};
 pub use task::{
-    AttachedNetworkView, AttachmentView, ContainerStatusView, PortStatusView, TaskStatusView, TaskView,
+    AttachedNetworkView, AttachmentView, ContainerStatusView, PortStatusView, TaskStatusView,
+    TaskView,
 };
 pub(crate) use verbose::services as network_services;
 pub use verbose::{BackendView, InfoView, NetworkServiceView};
@@ -54,7 +56,9 @@ impl MetaView {
     pub(crate) fn new(id: &impl ToString, meta: Meta) -> Self {
         Self {
             id: id.to_string(),
-            version: VersionView { index: meta.version },
+            version: VersionView {
+                index: meta.version,
+            },
             created_at: meta.created_at,
             updated_at: meta.updated_at,
         }

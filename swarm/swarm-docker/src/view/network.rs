@@ -108,7 +108,10 @@ impl NetworkView {
             scope: "swarm",
             driver: spec.driver.clone(),
             enable_ipv6: has_v6(&network.subnets),
-            ipam: IpamView { config: subnets(network), ..IpamView::default_driver() },
+            ipam: IpamView {
+                config: subnets(network),
+                ..IpamView::default_driver()
+            },
             internal: spec.internal,
             attachable: spec.attachable,
             ingress: spec.ingress,
@@ -176,7 +179,12 @@ impl NetworkView {
 
     /// Adds the endpoints on a node.
     #[must_use]
-    pub fn with_containers(mut self, state: &State, network: &Network, node: Option<NodeId>) -> Self {
+    pub fn with_containers(
+        mut self,
+        state: &State,
+        network: &Network,
+        node: Option<NodeId>,
+    ) -> Self {
         self.containers = node.map(|node| containers(state, network, node));
         self
     }
@@ -184,7 +192,10 @@ impl NetworkView {
 
 impl IpamView {
     fn default_driver() -> Self {
-        Self { driver: "default".to_owned(), ..Self::default() }
+        Self {
+            driver: "default".to_owned(),
+            ..Self::default()
+        }
     }
 }
 
@@ -208,11 +219,21 @@ pub(super) fn subnets(network: &Network) -> Vec<SubnetView> {
     let mut requested = network.spec.subnets().iter();
     let subnets = network.subnets.iter().map(|subnet| {
         let allocated = allocated(subnet);
-        let Some(requested) = requested.next() else { return allocated };
+        let Some(requested) = requested.next() else {
+            return allocated;
+        };
         SubnetView {
-            subnet: if is_any(&requested.subnet) { allocated.subnet } else { requested.subnet.clone() },
+            subnet: if is_any(&requested.subnet) {
+                allocated.subnet
+            } else {
+                requested.subnet.clone()
+            },
             ip_range: requested.ip_range.clone(),
-            gateway: if requested.gateway.is_empty() { allocated.gateway } else { requested.gateway.clone() },
+            gateway: if requested.gateway.is_empty() {
+                allocated.gateway
+            } else {
+                requested.gateway.clone()
+            },
             auxiliary_addresses: requested.auxiliary_addresses.clone(),
         }
     });
@@ -221,13 +242,19 @@ pub(super) fn subnets(network: &Network) -> Vec<SubnetView> {
 
 /// Whether the request leaves the choice to the allocator, with or without a prefix length: `0.0.0.0/20`.
 fn is_any(subnet: &str) -> bool {
-    subnet.is_empty() || subnet.parse().is_ok_and(|net: IpNet| net.network().is_unspecified())
+    subnet.is_empty()
+        || subnet
+            .parse()
+            .is_ok_and(|net: IpNet| net.network().is_unspecified())
 }
 
 fn allocated(subnet: &Subnet) -> SubnetView {
     SubnetView {
         subnet: subnet.net.to_string(),
-        ip_range: subnet.range.map(|range| range.to_string()).unwrap_or_default(),
+        ip_range: subnet
+            .range
+            .map(|range| range.to_string())
+            .unwrap_or_default(),
         gateway: subnet.gateway.to_string(),
         auxiliary_addresses: Labels::new(),
     }
@@ -241,13 +268,21 @@ fn has_v6(subnets: &[Subnet]) -> bool {
 fn containers(state: &State, network: &Network, node: NodeId) -> BTreeMap<String, ContainerView> {
     let mut all = BTreeMap::new();
     for task in state.tasks_on(node).filter(|task| !task.has_ended()) {
-        let (Some(attachment), Some(container)) = (task.attachment(network.id), &task.status.container)
+        let (Some(attachment), Some(container)) =
+            (task.attachment(network.id), &task.status.container)
         else {
             continue;
         };
-        all.insert(container.id.clone(), ContainerView::new(task.container_name(), network, attachment));
+        all.insert(
+            container.id.clone(),
+            ContainerView::new(task.container_name(), network, attachment),
+        );
     }
-    for container in state.containers().values().filter(|container| container.node_id == node) {
+    for container in state
+        .containers()
+        .values()
+        .filter(|container| container.node_id == node)
+    {
         if container.attachment.network_id == network.id {
             let view = ContainerView::new(container.name.clone(), network, &container.attachment);
             all.insert(container.container.clone(), view);
@@ -255,8 +290,15 @@ fn containers(state: &State, network: &Network, node: NodeId) -> BTreeMap<String
     }
     if let Some(attachment) = node_attachment(state, network, node) {
         let name = &network.spec.name;
-        let key = if network.is_ingress() { "ingress-sbox".to_owned() } else { format!("lb-{name}") };
-        all.insert(key, ContainerView::new(format!("{name}-endpoint"), network, &attachment));
+        let key = if network.is_ingress() {
+            "ingress-sbox".to_owned()
+        } else {
+            format!("lb-{name}")
+        };
+        all.insert(
+            key,
+            ContainerView::new(format!("{name}-endpoint"), network, &attachment),
+        );
     }
     all
 }

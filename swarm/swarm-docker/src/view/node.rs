@@ -76,7 +76,9 @@ impl NodeView {
 /// Returns the address from which the node is connected or, if it is unknown, the address of its manager.
 fn address(node: &Node) -> String {
     let of_node = node.status.addr.filter(|addr| !addr.is_unspecified());
-    let addr = of_node.or_else(|| manager_address(node)).or(node.status.addr);
+    let addr = of_node
+        .or_else(|| manager_address(node))
+        .or(node.status.addr);
     addr.map(|addr| addr.to_string()).unwrap_or_default()
 }
 

@@ -17,8 +17,14 @@ pub struct SecretView {
 
 impl SecretView {
     pub fn new(secret: &Secret) -> Self {
-        let spec = SecretSpec { data: String::new(), ..secret.spec.clone() };
-        Self { meta: MetaView::new(&secret.id, secret.meta), spec }
+        let spec = SecretSpec {
+            data: String::new(),
+            ..secret.spec.clone()
+        };
+        Self {
+            meta: MetaView::new(&secret.id, secret.meta),
+            spec,
+        }
     }
 }
 
@@ -33,6 +39,9 @@ pub struct ConfigView {
 
 impl ConfigView {
     pub fn new(config: &Config) -> Self {
-        Self { meta: MetaView::new(&config.id, config.meta), spec: config.spec.clone() }
+        Self {
+            meta: MetaView::new(&config.id, config.meta),
+            spec: config.spec.clone(),
+        }
     }
 }

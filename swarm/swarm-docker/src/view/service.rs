@@ -89,7 +89,10 @@ impl ServiceView {
             .endpoint
             .virtual_ips
             .iter()
-            .map(|vip| VirtualIpView { network_id: vip.network.to_string(), addr: vip.addr.to_string() });
+            .map(|vip| VirtualIpView {
+                network_id: vip.network.to_string(),
+                addr: vip.addr.to_string(),
+            });
         Self {
             meta: MetaView::new(&service.id, service.meta),
             spec: with_fixed_values(&service.spec),
@@ -106,7 +109,9 @@ impl ServiceView {
             update_status: service.update_status.as_ref().map(update_status),
             service_status: None,
             job_status: service.job_status.as_ref().map(|status| JobStatusView {
-                job_iteration: VersionView { index: status.iteration },
+                job_iteration: VersionView {
+                    index: status.iteration,
+                },
                 last_execution: status.last_execution,
             }),
         }
@@ -139,10 +144,15 @@ impl ServiceView {
         let configs = [&mut self.spec.update_config, &mut self.spec.rollback_config];
         // A job cannot have them, and clients send the answer back in updates.
         for config in configs.into_iter().filter(|_| !self.spec.mode.is_job()) {
-            let config =
-                config.get_or_insert_with(|| UpdateConfig { parallelism: 1, ..UpdateConfig::default() });
+            let config = config.get_or_insert_with(|| UpdateConfig {
+                parallelism: 1,
+                ..UpdateConfig::default()
+            });
             config.failure_action.get_or_insert(FailureAction::Pause);
-            config.monitor = config.monitor.filter(|monitor| monitor.0 > 0).or(Some(Nanos::from_secs(5)));
+            config.monitor = config
+                .monitor
+                .filter(|monitor| monitor.0 > 0)
+                .or(Some(Nanos::from_secs(5)));
             config.order.get_or_insert(UpdateOrder::StopFirst);
         }
         let endpoint = self.spec.endpoint_spec.get_or_insert_default();
@@ -163,11 +173,18 @@ fn with_fixed_values(spec: &ServiceSpec) -> ServiceSpec {
         spec.task_template.runtime = RUNTIME.to_owned();
     }
     if let Some(container) = &mut spec.task_template.container_spec {
-        container.extra.entry(ISOLATION.0).or_insert_with(|| ISOLATION.1.into());
+        container
+            .extra
+            .entry(ISOLATION.0)
+            .or_insert_with(|| ISOLATION.1.into());
         for secret in &mut container.secrets {
             secret.file.get_or_insert_default();
         }
-        for config in container.configs.iter_mut().filter(|config| !config.extra.contains_key("Runtime")) {
+        for config in container
+            .configs
+            .iter_mut()
+            .filter(|config| !config.extra.contains_key("Runtime"))
+        {
             config.file.get_or_insert_default();
         }
     }
@@ -195,7 +212,10 @@ pub(crate) fn without_fixed_values(mut spec: ServiceSpec) -> ServiceSpec {
         spec.task_template.runtime.clear();
     }
     if let Some(container) = &mut spec.task_template.container_spec
-        && container.extra.get(ISOLATION.0).is_some_and(|value| value == ISOLATION.1 || value == "")
+        && container
+            .extra
+            .get(ISOLATION.0)
+            .is_some_and(|value| value == ISOLATION.1 || value == "")
     {
         container.extra.remove(ISOLATION.0);
     }
@@ -228,7 +248,8 @@ mod tests {
 
     #[test]
     fn published_ports_have_all_fields() {
-        let spec = serde_json::from_str(r#"{"Ports":[{"TargetPort":80,"PublishedPort":8080}]}"#).unwrap();
+        let spec =
+            serde_json::from_str(r#"{"Ports":[{"TargetPort":80,"PublishedPort":8080}]}"#).unwrap();
         let shown = serde_json::to_value(with_endpoint_defaults(spec)).unwrap();
         let port = serde_json::json!({"Protocol": "tcp", "TargetPort": 80, "PublishedPort": 8080, "PublishMode": "ingress"});
         assert_eq!(shown, serde_json::json!({"Mode": "vip", "Ports": [port]}));

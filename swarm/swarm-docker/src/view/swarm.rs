@@ -29,7 +29,10 @@ impl ClusterView {
         Self {
             meta: MetaView::new(&cluster.id, cluster.meta),
             spec: cluster.spec.clone(),
-            tls_info: tls_info(&cluster.root_ca.certificate, &cluster.root_ca.issuer().certificate),
+            tls_info: tls_info(
+                &cluster.root_ca.certificate,
+                &cluster.root_ca.issuer().certificate,
+            ),
             root_rotation_in_progress: cluster.is_rotating_root(),
             default_addr_pool: (!pools.is_empty()).then_some(pools),
             subnet_size: cluster.subnet_size,
@@ -50,8 +53,14 @@ pub struct SwarmView {
 impl SwarmView {
     pub fn new(cluster: &Cluster) -> Self {
         let tokens = &cluster.tokens;
-        let join_tokens = JoinTokensView { worker: tokens.worker.clone(), manager: tokens.manager.clone() };
-        Self { cluster: ClusterView::new(cluster), join_tokens }
+        let join_tokens = JoinTokensView {
+            worker: tokens.worker.clone(),
+            manager: tokens.manager.clone(),
+        };
+        Self {
+            cluster: ClusterView::new(cluster),
+            join_tokens,
+        }
     }
 }
 

@@ -89,12 +89,22 @@ impl TaskView {
     pub fn new(state: &State, task: &Task) -> Self {
         let mut spec = (*task.spec).clone();
         if let Some(container) = &mut spec.container_spec {
-            container.extra.entry("Isolation").or_insert_with(|| "default".into());
+            container
+                .extra
+                .entry("Isolation")
+                .or_insert_with(|| "default".into());
         }
         let attachments = task.networks.iter().filter_map(|attachment| {
             let network = state.network(attachment.network_id)?;
-            let addresses = attachment.addresses.iter().map(ToString::to_string).collect();
-            Some(AttachmentView { network: AttachedNetworkView::new(network), addresses })
+            let addresses = attachment
+                .addresses
+                .iter()
+                .map(ToString::to_string)
+                .collect();
+            Some(AttachmentView {
+                network: AttachedNetworkView::new(network),
+                addresses,
+            })
         });
         Self {
             meta: MetaView::new(&task.id, task.meta),
@@ -108,12 +118,16 @@ impl TaskView {
                 state: task.status.state.as_str(),
                 message: task.status.message.clone(),
                 err: task.status.err.clone(),
-                container_status: task.status.container.as_ref().map(|container| ContainerStatusView {
-                    container_id: container.id.clone(),
-                    pid: container.pid,
-                    exit_code: container.exit_code,
+                container_status: task.status.container.as_ref().map(|container| {
+                    ContainerStatusView {
+                        container_id: container.id.clone(),
+                        pid: container.pid,
+                        exit_code: container.exit_code,
+                    }
                 }),
-                port_status: PortStatusView { ports: task.status.port_status.clone() },
+                port_status: PortStatusView {
+                    ports: task.status.port_status.clone(),
+                },
             },
             desired_state: desired_state(task).as_str(),
             networks_attachments: attachments.collect(),
@@ -144,7 +158,13 @@ impl AttachedNetworkView {
         });
         // Docker omits flags that are false.
         let flags = [
-            ("IPv6Enabled", network.subnets.iter().any(|subnet| subnet.net.addr().is_ipv6())),
+            (
+                "IPv6Enabled",
+                network
+                    .subnets
+                    .iter()
+                    .any(|subnet| subnet.net.addr().is_ipv6()),
+            ),
             ("Internal", network_spec.internal),
             ("Attachable", network_spec.attachable),
             ("Ingress", network_spec.ingress),

@@ -44,8 +44,10 @@ pub struct InfoView {
 pub(crate) fn services(state: &State, network: &Network) -> BTreeMap<String, NetworkServiceView> {
     let mut all: BTreeMap<String, NetworkServiceView> = BTreeMap::new();
     for service in state.services().values() {
-        let tasks: Vec<BackendView> =
-            state.tasks_of(service.id).filter_map(|task| backend(state, network, task)).collect();
+        let tasks: Vec<BackendView> = state
+            .tasks_of(service.id)
+            .filter_map(|task| backend(state, network, task))
+            .collect();
         let vip = service.virtual_ip(network.id);
         if vip.is_some() || !tasks.is_empty() {
             let view = NetworkServiceView {
@@ -57,7 +59,10 @@ pub(crate) fn services(state: &State, network: &Network) -> BTreeMap<String, Net
             all.insert(service.spec.name.clone(), view);
         }
     }
-    let backends = state.nodes().keys().filter_map(|node| node_backend(state, network, *node));
+    let backends = state
+        .nodes()
+        .keys()
+        .filter_map(|node| node_backend(state, network, *node));
     let nodes = NetworkServiceView {
         vip: absent_address(),
         ports: Vec::new(),
@@ -79,29 +84,53 @@ fn backend(state: &State, network: &Network, task: &Task) -> Option<BackendView>
         endpoint_id: sha256_hex(&[name.as_bytes(), network.id.as_str().as_bytes()]),
         name,
         endpoint_ip: addr.addr().to_string(),
-        info: InfoView { host_ip: underlay_address(state, task.node_id?) },
+        info: InfoView {
+            host_ip: underlay_address(state, task.node_id?),
+        },
     })
 }
 
 fn node_backend(state: &State, network: &Network, node: NodeId) -> Option<BackendView> {
-    let addr = node_attachment(state, network, node)?.addresses.first()?.addr();
+    let addr = node_attachment(state, network, node)?
+        .addresses
+        .first()?
+        .addr();
     let name = format!("{}-endpoint", network.spec.name);
     Some(BackendView {
-        endpoint_id: sha256_hex(&[name.as_bytes(), node.as_str().as_bytes(), network.id.as_str().as_bytes()]),
+        endpoint_id: sha256_hex(&[
+            name.as_bytes(),
+            node.as_str().as_bytes(),
+            network.id.as_str().as_bytes(),
+        ]),
         name,
         endpoint_ip: addr.to_string(),
-        info: InfoView { host_ip: underlay_address(state, node) },
+        info: InfoView {
+            host_ip: underlay_address(state, node),
+        },
     })
 }
 
 fn underlay_address(state: &State, node: NodeId) -> String {
-    let addr = state.node(node).and_then(|node| node.data_path_addr.or(node.status.addr));
+    let addr = state
+        .node(node)
+        .and_then(|node| node.data_path_addr.or(node.status.addr));
     addr.map(|addr| addr.to_string()).unwrap_or_default()
 }
 
 fn ports(service: &Service, network: &Network) -> Vec<String> {
-    let ports = service.endpoint.ports.iter().filter(|_| network.is_ingress());
-    ports.map(|port| format!("Target: {}, Publish: {}", port.target_port, port.published_port)).collect()
+    let ports = service
+        .endpoint
+        .ports
+        .iter()
+        .filter(|_| network.is_ingress());
+    ports
+        .map(|port| {
+            format!(
+                "Target: {}, Publish: {}",
+                port.target_port, port.published_port
+            )
+        })
+        .collect()
 }
 
 /// Go's text for an absent address.

@@ -26,7 +26,11 @@ impl Daemon {
     pub async fn start() -> Self {
         let dir = tempfile::tempdir().unwrap();
         let node = Node::start(NodeConfig::new(dir.path())).await.unwrap();
-        Self { router: swarm_docker::router(node.clone()), node, dir }
+        Self {
+            router: swarm_docker::router(node.clone()),
+            node,
+            dir,
+        }
     }
 
     pub async fn get(&self, path: &str) -> Answer {
@@ -40,16 +44,19 @@ impl Daemon {
     pub async fn send(&self, method: &str, path: &str, json: Option<&str>) -> Answer {
         let request = Request::builder().method(method).uri(path);
         let request = match json {
-            Some(json) => {
-                request.header("Content-Type", "application/json").body(Body::from(json.to_owned()))
-            }
+            Some(json) => request
+                .header("Content-Type", "application/json")
+                .body(Body::from(json.to_owned())),
             None => request.body(Body::empty()),
         };
         self.ask(request.unwrap()).await
     }
 
     pub async fn ask(&self, request: Request<Body>) -> Answer {
-        let response = TowerToHyperService::new(self.router.clone()).call(request).await.unwrap();
+        let response = TowerToHyperService::new(self.router.clone())
+            .call(request)
+            .await
+            .unwrap();
         let (parts, body) = response.into_parts();
         let bytes = axum::body::to_bytes(body, 16 << 20).await.unwrap();
         Answer {
@@ -73,24 +80,38 @@ impl Answer {
     }
 
     pub fn message(&self) -> String {
-        self.json()["message"].as_str().unwrap_or_else(|| panic!("no message: {}", self.text)).to_owned()
+        self.json()["message"]
+            .as_str()
+            .unwrap_or_else(|| panic!("no message: {}", self.text))
+            .to_owned()
     }
 
     pub fn header(&self, name: &str) -> &str {
-        self.headers.get(name).map_or("", |value| value.to_str().unwrap())
+        self.headers
+            .get(name)
+            .map_or("", |value| value.to_str().unwrap())
     }
 }
 
 /// The body of the last answer to a path that begins so, in a recorded command.
 pub fn recorded(name: &str, path: &str) -> Value {
-    let file = format!("{}/tests/transcripts/{name}.json", env!("CARGO_MANIFEST_DIR"));
+    let file = format!(
+        "{}/tests/transcripts/{name}.json",
+        env!("CARGO_MANIFEST_DIR")
+    );
     let transcript: Value = serde_json::from_slice(&std::fs::read(file).unwrap()).unwrap();
     let exchanges = transcript["exchanges"].as_array().unwrap();
     let fits = |exchange: &&Value| {
         let asked = exchange["request"]["path"].as_str().unwrap();
-        asked.strip_prefix("/v1.41").is_some_and(|asked| asked.starts_with(path))
+        asked
+            .strip_prefix("/v1.41")
+            .is_some_and(|asked| asked.starts_with(path))
     };
-    exchanges.iter().rfind(fits).unwrap_or_else(|| panic!("{path} in {name}"))["response"]["body"].clone()
+    exchanges
+        .iter()
+        .rfind(fits)
+        .unwrap_or_else(|| panic!("{path} in {name}"))["response"]["body"]
+        .clone()
 }
 
 /// A simulated cluster with the names, certificates and tokens of the recorded one.
@@ -105,9 +126,17 @@ pub fn recorded_cluster() -> World {
     let root = world.state.cluster().unwrap().root_ca.certificate.clone();
     for id in world.nodes.clone() {
         let node = world.state.node(id).unwrap();
-        let (addr, mut description) = (node.status.addr.unwrap(), Box::new(node.description.clone()));
+        let (addr, mut description) = (
+            node.status.addr.unwrap(),
+            Box::new(node.description.clone()),
+        );
         description.tls_info = Some(tls_info(&root, &root));
-        world.ok(Action::RegisterNode { id, description, addr, data_path_addr: None });
+        world.ok(Action::RegisterNode {
+            id,
+            description,
+            addr,
+            data_path_addr: None,
+        });
     }
     world
 }

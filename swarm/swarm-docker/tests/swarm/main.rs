@@ -1,5 +1,10 @@
 //! The `docker` command controls a swarm of three nodes in namespaces. Needs root or user namespaces.
-#![allow(clippy::unwrap_used, clippy::indexing_slicing, clippy::print_stdout, clippy::disallowed_methods)]
+#![allow(
+    clippy::unwrap_used,
+    clippy::indexing_slicing,
+    clippy::print_stdout,
+    clippy::disallowed_methods
+)]
 #![allow(missing_docs, unreachable_pub, reason = "tests")]
 
 mod nodes;
@@ -12,7 +17,11 @@ fn main() {
     if std::env::args().any(|arg| arg == "--list") {
         return;
     }
-    if std::process::Command::new("docker").arg("--version").output().is_err() {
+    if std::process::Command::new("docker")
+        .arg("--version")
+        .output()
+        .is_err()
+    {
         println!("skipped: docker not found");
         return;
     }

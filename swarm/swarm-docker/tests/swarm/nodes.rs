@@ -36,8 +36,8 @@ pub struct CommandOutput {
 pub fn start_nodes() -> [Node; 3] {
     let mut lab = Lab::new().unwrap();
     let mut addresses = (100..).map(|number| format!("192.168.99.{number}/24").parse().unwrap());
-    let hosts =
-        ["master", "node01", "node02"].map(|name| lab.add_host(name, &[addresses.next().unwrap()]).unwrap());
+    let hosts = ["master", "node01", "node02"]
+        .map(|name| lab.add_host(name, &[addresses.next().unwrap()]).unwrap());
     let lab = Arc::new(lab);
     hosts.map(|host| Node::start(host, Arc::clone(&lab)))
 }
@@ -46,7 +46,13 @@ impl Node {
     fn start(host: Host, lab: Arc<Lab>) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let socket = dir.path().join("docker.sock");
-        let mut node = Self { socket, runtime: None, dir, host, _lab: lab };
+        let mut node = Self {
+            socket,
+            runtime: None,
+            dir,
+            host,
+            _lab: lab,
+        };
         node.start_daemon();
         node
     }
@@ -69,7 +75,10 @@ impl Node {
             .on_thread_start(move || host.netns().enter().unwrap())
             .build()
             .unwrap();
-        let config = NodeConfig { hostname, ..NodeConfig::new(dir.join("data")) };
+        let config = NodeConfig {
+            hostname,
+            ..NodeConfig::new(dir.join("data"))
+        };
         let path = self.socket.clone();
         let started = runtime.spawn(async move {
             let node = swarm_node::Node::start(config).await.unwrap();
@@ -93,15 +102,25 @@ impl Node {
     /// Runs `docker` with `input` as standard input.
     pub fn run_with(&self, line: &str, input: &str) -> CommandOutput {
         let mut command = Command::new("timeout");
-        command.args(["30", "docker", "-H"]).arg(format!("unix://{}", self.socket.display()));
+        command
+            .args(["30", "docker", "-H"])
+            .arg(format!("unix://{}", self.socket.display()));
         command
             .args(line.split(' ').map(|word| word.replace('~', " ")))
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped());
-        command.env_remove("DOCKER_HOST").env_remove("DOCKER_CONTEXT").env_remove("DOCKER_API_VERSION");
+        command
+            .env_remove("DOCKER_HOST")
+            .env_remove("DOCKER_CONTEXT")
+            .env_remove("DOCKER_API_VERSION");
         let mut child = command.spawn().unwrap();
-        child.stdin.take().unwrap().write_all(input.as_bytes()).unwrap();
+        child
+            .stdin
+            .take()
+            .unwrap()
+            .write_all(input.as_bytes())
+            .unwrap();
         let output = child.wait_with_output().unwrap();
         CommandOutput {
             code: output.status.code().unwrap_or(-1),
@@ -122,19 +141,26 @@ impl Node {
         let output = self.run(line);
         assert_ne!(output.code, 0, "{output:#?}");
         let prefix = "Error response from daemon: ";
-        let message = output.stderr.lines().find_map(|line| line.strip_prefix(prefix));
+        let message = output
+            .stderr
+            .lines()
+            .find_map(|line| line.strip_prefix(prefix));
         message.unwrap_or_else(|| panic!("{output:#?}")).to_owned()
     }
 
     /// Sends a request to the daemon; returns the status and the body of the answer.
     pub fn request(&self, method: &str, path: &str, body: &str) -> (u16, String) {
         let mut socket = UnixStream::connect(&self.socket).unwrap();
-        socket.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
+        socket
+            .set_read_timeout(Some(Duration::from_secs(10)))
+            .unwrap();
         let head = format!(
             "{method} {path} HTTP/1.0\r\nContent-Type: application/json\r\nContent-Length: {}",
             body.len()
         );
-        socket.write_all(format!("{head}\r\n\r\n{body}").as_bytes()).unwrap();
+        socket
+            .write_all(format!("{head}\r\n\r\n{body}").as_bytes())
+            .unwrap();
         let mut answer = String::new();
         socket.read_to_string(&mut answer).unwrap();
         let status = answer.split(' ').nth(1).unwrap().parse().unwrap();
@@ -149,7 +175,10 @@ impl Node {
             if output == expected {
                 return;
             }
-            assert!(start.elapsed() < Duration::from_secs(10), "{line}: {output}");
+            assert!(
+                start.elapsed() < Duration::from_secs(10),
+                "{line}: {output}"
+            );
             std::thread::sleep(Duration::from_millis(50));
         }
     }
@@ -161,11 +190,17 @@ impl Drop for Node {
         if let Some(runtime) = self.runtime.take() {
             runtime.shutdown_background();
         }
-        let Ok(tasks) = std::fs::read_dir(self.dir.path().join("data/tasks")) else { return };
+        let Ok(tasks) = std::fs::read_dir(self.dir.path().join("data/tasks")) else {
+            return;
+        };
         for task in tasks.flatten() {
-            let Ok(text) = std::fs::read(task.path().join("processes.json")) else { continue };
+            let Ok(text) = std::fs::read(task.path().join("processes.json")) else {
+                continue;
+            };
             let processes: serde_json::Value = serde_json::from_slice(&text).unwrap_or_default();
-            let shim = processes["shim"].as_i64().and_then(|pid| i32::try_from(pid).ok());
+            let shim = processes["shim"]
+                .as_i64()
+                .and_then(|pid| i32::try_from(pid).ok());
             if let Some(shim) = shim.filter(|pid| *pid > 1) {
                 let _ = kill(Pid::from_raw(shim), Signal::SIGKILL); // the kernel then kills the task
             }

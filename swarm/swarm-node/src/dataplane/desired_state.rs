@@ -73,20 +73,41 @@ impl DesiredState {
             gateway,
             seal_session,
         } = self;
-        (node, underlay, ingress, overlays) == (&other.node, &other.underlay, &other.ingress, &other.overlays)
+        (node, underlay, ingress, overlays)
+            == (
+                &other.node,
+                &other.underlay,
+                &other.ingress,
+                &other.overlays,
+            )
             && (tasks, publish_on, gateway, seal_session)
-                == (&other.tasks, &other.publish_on, &other.gateway, &other.seal_session)
+                == (
+                    &other.tasks,
+                    &other.publish_on,
+                    &other.gateway,
+                    &other.seal_session,
+                )
     }
 
     /// Whether the nf_tables rules of this state name only links that an earlier state has, too.
     pub(crate) fn needs_no_new_links(&self, earlier: &Self) -> bool {
         (&self.underlay, &self.ingress, &self.gateway)
             == (&earlier.underlay, &earlier.ingress, &earlier.gateway)
-            && self.overlays.keys().all(|network| earlier.overlays.contains_key(network))
+            && self
+                .overlays
+                .keys()
+                .all(|network| earlier.overlays.contains_key(network))
             && self.tasks.iter().all(|(id, task)| {
                 earlier.tasks.get(id).is_some_and(|known| {
-                    (known.is_on_gateway_bridge, known.bridge_addr, &known.interfaces)
-                        == (task.is_on_gateway_bridge, task.bridge_addr, &task.interfaces)
+                    (
+                        known.is_on_gateway_bridge,
+                        known.bridge_addr,
+                        &known.interfaces,
+                    ) == (
+                        task.is_on_gateway_bridge,
+                        task.bridge_addr,
+                        &task.interfaces,
+                    )
                 })
             })
     }
@@ -94,9 +115,19 @@ impl DesiredState {
     /// The length of packets of an IP version that fit into the tunnels of the ingress network to all nodes.
     pub(crate) fn ingress_mtu(&self, version: IpVersion) -> Option<u32> {
         let ingress = self.ingress.as_ref()?;
-        let peers = ingress.peers.values().filter(|peer| peer.ipv6 || version == IpVersion::V4);
-        let limit = peers.filter_map(|peer| peer.mtu).chain(ingress.max_mtu).min();
-        let least = if version == IpVersion::V4 { MIN_IPV4_MTU } else { overlay_core::mtu::MIN_IPV6 };
+        let peers = ingress
+            .peers
+            .values()
+            .filter(|peer| peer.ipv6 || version == IpVersion::V4);
+        let limit = peers
+            .filter_map(|peer| peer.mtu)
+            .chain(ingress.max_mtu)
+            .min();
+        let least = if version == IpVersion::V4 {
+            MIN_IPV4_MTU
+        } else {
+            overlay_core::mtu::MIN_IPV6
+        };
         Some(self.underlay.as_ref()?.inner_mtu(limit).max(least).into())
     }
 
@@ -105,13 +136,24 @@ impl DesiredState {
         &'s self,
         task: &'s DesiredTask,
     ) -> impl Iterator<Item = OverlayInterface<'s>> {
-        let known = task.interfaces.iter().filter_map(|it| Some((self.overlays.get(&it.network)?, it)));
-        known.enumerate().map(|(index, (network, interface))| OverlayInterface { index, network, interface })
+        let known = task
+            .interfaces
+            .iter()
+            .filter_map(|it| Some((self.overlays.get(&it.network)?, it)));
+        known
+            .enumerate()
+            .map(|(index, (network, interface))| OverlayInterface {
+                index,
+                network,
+                interface,
+            })
     }
 
     /// The virtual IPs of a task's networks.
     pub(crate) fn vips_of(&self, task: &DesiredTask) -> impl Iterator<Item = &VirtualIps> {
-        task.interfaces.iter().filter_map(|interface| self.vips.get(&interface.network))
+        task.interfaces
+            .iter()
+            .filter_map(|interface| self.vips.get(&interface.network))
     }
 
     /// The mesh subnet of each task, by the task's address on the gateway bridge. If more than 512 tasks run on
@@ -119,11 +161,19 @@ impl DesiredState {
     pub(crate) fn mesh_subnets(&self, version: IpVersion) -> BTreeMap<Ipv4Addr, IpNet> {
         let mut networks = BTreeMap::new();
         let is_served = self.gateway.own(version).is_some();
-        let tasks = self.tasks.values().filter(|task| task.is_on_gateway_bridge && is_served);
+        let tasks = self
+            .tasks
+            .values()
+            .filter(|task| task.is_on_gateway_bridge && is_served);
         for address in tasks.map(|task| task.bridge_addr).collect::<BTreeSet<_>>() {
-            networks.entry(mesh_addresses::task_subnet(address, version)).or_insert(address);
+            networks
+                .entry(mesh_addresses::task_subnet(address, version))
+                .or_insert(address);
         }
-        networks.into_iter().map(|(network, address)| (address, network)).collect()
+        networks
+            .into_iter()
+            .map(|(network, address)| (address, network))
+            .collect()
     }
 
     /// Removes published ports that this node cannot serve.
@@ -131,19 +181,30 @@ impl DesiredState {
         let mut state = self.clone();
         state.published_ports.retain(|port| !ports.contains(port));
         for task in state.tasks.values_mut() {
-            task.host_ports.retain(|port| !ports.contains(&PortKey::new(port.protocol, port.published)));
+            task.host_ports
+                .retain(|port| !ports.contains(&PortKey::new(port.protocol, port.published)));
         }
         state
     }
 
     /// Replaces the remote endpoints and the virtual IPs.
-    pub(crate) fn with_endpoints(mut self, OverlayEndpoints { vips, mut remote }: OverlayEndpoints) -> Self {
+    pub(crate) fn with_endpoints(
+        mut self,
+        OverlayEndpoints { vips, mut remote }: OverlayEndpoints,
+    ) -> Self {
         for (id, network) in &mut self.overlays {
             network.remote = remote.remove(id).unwrap_or_default();
         }
         self.vips = vips;
-        let lacks_ipv6 = self.underlay.as_ref().is_some_and(|underlay| underlay.ipv6 == HostIpv6::Missing);
-        if lacks_ipv6 { self.without_ipv6() } else { self }
+        let lacks_ipv6 = self
+            .underlay
+            .as_ref()
+            .is_some_and(|underlay| underlay.ipv6 == HostIpv6::Missing);
+        if lacks_ipv6 {
+            self.without_ipv6()
+        } else {
+            self
+        }
     }
 
     /// Removes all IPv6 addresses, for kernels without IPv6.
@@ -156,7 +217,9 @@ impl DesiredState {
         }
         for task in self.tasks.values_mut() {
             for interface in &mut task.interfaces {
-                interface.addresses.retain(|address| address.addr().is_ipv4());
+                interface
+                    .addresses
+                    .retain(|address| address.addr().is_ipv4());
             }
         }
         self
@@ -172,11 +235,18 @@ pub(crate) struct MeshSubnets {
 
 impl MeshSubnets {
     pub(crate) fn new(state: &DesiredState) -> Self {
-        Self { ipv4: state.mesh_subnets(IpVersion::V4), ipv6: state.mesh_subnets(IpVersion::V6) }
+        Self {
+            ipv4: state.mesh_subnets(IpVersion::V4),
+            ipv6: state.mesh_subnets(IpVersion::V6),
+        }
     }
 
     pub(crate) fn get(&self, task: &DesiredTask, version: IpVersion) -> Option<IpNet> {
-        let subnets = if version == IpVersion::V4 { &self.ipv4 } else { &self.ipv6 };
+        let subnets = if version == IpVersion::V4 {
+            &self.ipv4
+        } else {
+            &self.ipv6
+        };
         subnets.get(&task.bridge_addr).copied()
     }
 }
@@ -260,7 +330,10 @@ impl Underlay {
 
     /// MTU inside the tunnels of a network whose datagrams have at most `max_mtu` bytes.
     pub(crate) fn inner_mtu(&self, max_mtu: Option<u16>) -> u16 {
-        overlay_core::mtu::inner(self.mtu.min(max_mtu.unwrap_or(u16::MAX)), IpVersion::of(self.addr))
+        overlay_core::mtu::inner(
+            self.mtu.min(max_mtu.unwrap_or(u16::MAX)),
+            IpVersion::of(self.addr),
+        )
     }
 
     /// MTU of a network.
@@ -391,7 +464,10 @@ pub(crate) struct GatewayBridge {
 
 impl Default for GatewayBridge {
     fn default() -> Self {
-        Self { address: Ipv4Net::new_assert(Ipv4Addr::new(172, 18, 0, 1), 16), ipv6: false }
+        Self {
+            address: Ipv4Net::new_assert(Ipv4Addr::new(172, 18, 0, 1), 16),
+            ipv6: false,
+        }
     }
 }
 
@@ -399,7 +475,8 @@ impl GatewayBridge {
     /// Its IPv6 network: a unique local one ([RFC 4193]), randomly generated once and the same on all nodes.
     ///
     /// [RFC 4193]: https://www.rfc-editor.org/rfc/rfc4193
-    const NETWORK6: Ipv6Net = Ipv6Net::new_assert(Ipv6Addr::new(0xfd73, 0xaeaa, 0xb819, 0, 0, 0, 0, 0), 64);
+    const NETWORK6: Ipv6Net =
+        Ipv6Net::new_assert(Ipv6Addr::new(0xfd73, 0xaeaa, 0xb819, 0, 0, 0, 0, 0), 64);
 
     /// The bridge's own address of an IP version.
     pub(crate) fn own(&self, version: IpVersion) -> Option<IpNet> {
@@ -409,7 +486,10 @@ impl GatewayBridge {
     /// The address of an IP version on the interface with the IPv4 address `ip`. The IPv6 address ends with the IPv4 one.
     pub(crate) fn interface(&self, ip: Ipv4Addr, version: IpVersion) -> Option<IpNet> {
         match version {
-            IpVersion::V4 => Some(IpNet::V4(Ipv4Net::new_assert(ip, self.address.prefix_len()))),
+            IpVersion::V4 => Some(IpNet::V4(Ipv4Net::new_assert(
+                ip,
+                self.address.prefix_len(),
+            ))),
             IpVersion::V6 if !self.ipv6 => None,
             IpVersion::V6 => {
                 let net = Self::NETWORK6;
@@ -421,12 +501,21 @@ impl GatewayBridge {
 
     /// The lowest unused address after `last`, continuing at the start of the network; `None` if all are in use.
     /// Prefers addresses whose mesh subnet is unused too.
-    pub(crate) fn next_free(&self, used: &BTreeSet<Ipv4Addr>, last: Option<Ipv4Addr>) -> Option<Ipv4Addr> {
+    pub(crate) fn next_free(
+        &self,
+        used: &BTreeSet<Ipv4Addr>,
+        last: Option<Ipv4Addr>,
+    ) -> Option<Ipv4Addr> {
         let own = self.address.addr();
         let last = last.unwrap_or(own);
         let networks: BTreeSet<IpNet> = used.iter().map(mesh_subnet).collect();
-        let mut free = self.address.hosts().filter(|addr| *addr != own && !used.contains(addr));
-        let mut preferred = free.clone().filter(|addr| !networks.contains(&mesh_subnet(addr)));
+        let mut free = self
+            .address
+            .hosts()
+            .filter(|addr| *addr != own && !used.contains(addr));
+        let mut preferred = free
+            .clone()
+            .filter(|addr| !networks.contains(&mesh_subnet(addr)));
         let next = preferred.clone().find(|addr| *addr > last);
         next.or_else(|| preferred.next()).or_else(|| free.next())
     }
@@ -443,10 +532,19 @@ mod tests {
 
     #[test]
     fn gateway_addresses_continue_after_the_last_one_and_wrap_around() {
-        let bridge = GatewayBridge { address: "192.0.2.1/29".parse().unwrap(), ..GatewayBridge::default() };
+        let bridge = GatewayBridge {
+            address: "192.0.2.1/29".parse().unwrap(),
+            ..GatewayBridge::default()
+        };
         assert_eq!(bridge.next_free(&BTreeSet::new(), None), Some(addr(2)));
-        assert_eq!(bridge.next_free(&BTreeSet::new(), Some(addr(4))), Some(addr(5)));
-        assert_eq!(bridge.next_free(&BTreeSet::from([addr(2)]), Some(addr(6))), Some(addr(3)));
+        assert_eq!(
+            bridge.next_free(&BTreeSet::new(), Some(addr(4))),
+            Some(addr(5))
+        );
+        assert_eq!(
+            bridge.next_free(&BTreeSet::from([addr(2)]), Some(addr(6))),
+            Some(addr(3))
+        );
         assert_eq!(bridge.next_free(&(2..=6).map(addr).collect(), None), None);
     }
 
@@ -455,10 +553,22 @@ mod tests {
         let ipv4 = GatewayBridge::default();
         let both = GatewayBridge { ipv6: true, ..ipv4 };
         let task = Ipv4Addr::new(172, 18, 3, 2);
-        assert_eq!((ipv4.own(IpVersion::V6), ipv4.interface(task, IpVersion::V6)), (None, None));
-        assert_eq!(both.own(IpVersion::V6), Some("fd73:aeaa:b819::ac12:1/64".parse().unwrap()));
-        assert_eq!(both.interface(task, IpVersion::V6), Some("fd73:aeaa:b819::ac12:302/64".parse().unwrap()));
-        assert_eq!(both.interface(task, IpVersion::V4), Some("172.18.3.2/16".parse().unwrap()));
+        assert_eq!(
+            (ipv4.own(IpVersion::V6), ipv4.interface(task, IpVersion::V6)),
+            (None, None)
+        );
+        assert_eq!(
+            both.own(IpVersion::V6),
+            Some("fd73:aeaa:b819::ac12:1/64".parse().unwrap())
+        );
+        assert_eq!(
+            both.interface(task, IpVersion::V6),
+            Some("fd73:aeaa:b819::ac12:302/64".parse().unwrap())
+        );
+        assert_eq!(
+            both.interface(task, IpVersion::V4),
+            Some("172.18.3.2/16".parse().unwrap())
+        );
     }
 
     #[test]
@@ -466,7 +576,16 @@ mod tests {
         for ip in ["192.0.2.1", "fd99::100", "2001:db8::1"] {
             assert!(is_reachable(&ip.parse().unwrap()), "{ip}");
         }
-        for ip in ["169.254.1.1", "fe80::1", "127.0.0.1", "::1", "::", "0.0.0.0", "ff02::1", "224.0.0.1"] {
+        for ip in [
+            "169.254.1.1",
+            "fe80::1",
+            "127.0.0.1",
+            "::1",
+            "::",
+            "0.0.0.0",
+            "ff02::1",
+            "224.0.0.1",
+        ] {
             assert!(!is_reachable(&ip.parse().unwrap()), "{ip}");
         }
     }

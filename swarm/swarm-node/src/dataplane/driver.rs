@@ -66,7 +66,10 @@ impl DataPlane {
     /// Starts the data plane. The first pass waits for [`enable`](Self::enable); later ones follow at the latest after
     /// `interval`. `desired_state` gets the host's own interfaces.
     pub(crate) fn start(
-        desired_state: impl Fn(&[Interface]) -> Result<DesiredState, DataPlaneFailure> + Send + Sync + 'static,
+        desired_state: impl Fn(&[Interface]) -> Result<DesiredState, DataPlaneFailure>
+        + Send
+        + Sync
+        + 'static,
         endpoint_changes: impl Fn() -> EndpointUpdate + Send + Sync + 'static,
         interval: Duration,
     ) -> Self {
@@ -93,7 +96,16 @@ impl DataPlane {
             }
         });
         let task = task.abort_handle();
-        Self { requests, changed, endpoints_changed, enabled, reports, user_plane, applied_states, task }
+        Self {
+            requests,
+            changed,
+            endpoints_changed,
+            enabled,
+            reports,
+            user_plane,
+            applied_states,
+            task,
+        }
     }
 
     /// Allows passes. Call it when the desired state is complete: a restarted daemon would otherwise remove what it does not
@@ -134,7 +146,11 @@ impl DataPlane {
 
     /// Counters of the user-space data plane by name; empty if it does not run.
     pub(crate) fn counters(&self) -> Vec<(String, u64)> {
-        self.user_plane.stats().iter().flat_map(user_plane::counters).collect()
+        self.user_plane
+            .stats()
+            .iter()
+            .flat_map(user_plane::counters)
+            .collect()
     }
 
     /// Ends the passes and the user-space data plane. The kernel's state stays. Waits for a pass that is running.
@@ -158,7 +174,9 @@ struct Passes<F> {
     interval: Duration,
 }
 
-impl<F: Fn(&[Interface]) -> Result<DesiredState, DataPlaneFailure> + Send + Sync + 'static> Passes<F> {
+impl<F: Fn(&[Interface]) -> Result<DesiredState, DataPlaneFailure> + Send + Sync + 'static>
+    Passes<F>
+{
     async fn run(mut self) {
         tokio::spawn(stale_flows::run(self.applied_states.subscribe()));
         let mut reconciler = None;
@@ -204,7 +222,11 @@ impl<F: Fn(&[Interface]) -> Result<DesiredState, DataPlaneFailure> + Send + Sync
                 kernel.ignore_own_changes(reconciler.as_mut(), CONFIRMATION_DELAY);
             }
             if elapsed > SLOW_PASS {
-                tracing::warn!(?elapsed, steps = report.steps, "data plane changes are slow");
+                tracing::warn!(
+                    ?elapsed,
+                    steps = report.steps,
+                    "data plane changes are slow"
+                );
             }
             log_report(&report, &self.reports.borrow());
             self.reports.send_replace(Arc::clone(&report));
@@ -216,7 +238,9 @@ impl<F: Fn(&[Interface]) -> Result<DesiredState, DataPlaneFailure> + Send + Sync
 
     /// Changes published ports, and overlay networks unless a pass follows. Returns false if a pass is necessary.
     async fn update_endpoints(&self, reconciler: &mut Option<Reconciler>, reason: Reason) -> bool {
-        let Some(mut present) = reconciler.take() else { return false };
+        let Some(mut present) = reconciler.take() else {
+            return false;
+        };
         let EndpointUpdate { ports, overlays } = (self.endpoint_changes)();
         let overlays = overlays.filter(|_| reason == Reason::Endpoints);
         let update = spawn_blocking(move || {
@@ -224,24 +248,28 @@ impl<F: Fn(&[Interface]) -> Result<DesiredState, DataPlaneFailure> + Send + Sync
                 && overlays.is_none_or(|overlays| present.update_overlays(overlays));
             (present, updated)
         });
-        let Ok((present, updated)) = update.await else { return false };
+        let Ok((present, updated)) = update.await else {
+            return false;
+        };
         *reconciler = Some(present);
         updated
     }
 
     async fn pass(&self, reconciler: &mut Option<Reconciler>, reason: Reason) -> SyncReport {
         let desired_state = Arc::clone(&self.desired_state);
-        let mut present = reconciler
-            .take()
-            .unwrap_or_else(|| Reconciler::new(self.user_plane.clone(), self.applied_states.clone()));
+        let mut present = reconciler.take().unwrap_or_else(|| {
+            Reconciler::new(self.user_plane.clone(), self.applied_states.clone())
+        });
         let pass = spawn_blocking(move || {
             match reason {
                 Reason::Endpoints | Reason::Change => {}
                 Reason::Repair => present.forget_links(),
                 Reason::Check => present.forget_all(),
             }
-            let state =
-                present.host_interfaces().map_err(DataPlaneFailure::of_node).and_then(&*desired_state);
+            let state = present
+                .host_interfaces()
+                .map_err(DataPlaneFailure::of_node)
+                .and_then(&*desired_state);
             let report = state.map(|state| present.sync(state));
             (present, report)
         });
@@ -256,7 +284,11 @@ impl<F: Fn(&[Interface]) -> Result<DesiredState, DataPlaneFailure> + Send + Sync
             Err(error) => DataPlaneFailure::of_node(format!("the pass ended early: {error}")),
         };
         // Nothing was changed.
-        SyncReport { failures: vec![failure], is_aborted: true, ..SyncReport::default() }
+        SyncReport {
+            failures: vec![failure],
+            is_aborted: true,
+            ..SyncReport::default()
+        }
     }
 }
 
@@ -292,7 +324,11 @@ impl KernelChanges {
         if let Err(error) = &notifications {
             tracing::warn!(%error, "changes by other programs are only noticed periodically");
         }
-        Self { notifications: notifications.ok(), confirmation: None, budget: RepairBudget::default() }
+        Self {
+            notifications: notifications.ok(),
+            confirmation: None,
+            budget: RepairBudget::default(),
+        }
     }
 
     /// Waits until there are changes, and until the budget permits a pass.
@@ -318,16 +354,25 @@ impl KernelChanges {
 
     /// Returns what the discarded notifications are about.
     fn discard_notifications(&self) -> Changes {
-        let Some(notifications) = &self.notifications else { return Changes::default() };
+        let Some(notifications) = &self.notifications else {
+            return Changes::default();
+        };
         let changes = notifications.get_ref().drain().unwrap_or_default();
         // Waits for the next one.
-        let _ = notifications.try_io(Interest::READABLE, |_| Err::<(), _>(io::ErrorKind::WouldBlock.into()));
+        let _ = notifications.try_io(Interest::READABLE, |_| {
+            Err::<(), _>(io::ErrorKind::WouldBlock.into())
+        });
         changes
     }
 
     /// Discards the notifications about own changes. If some may be about changes by other programs, a pass follows after `delay`.
     fn ignore_own_changes(&mut self, reconciler: Option<&mut Reconciler>, delay: Duration) {
-        let Changes { links, addresses, routes, nftables } = self.discard_notifications();
+        let Changes {
+            links,
+            addresses,
+            routes,
+            nftables,
+        } = self.discard_notifications();
         if links
             || addresses
             || routes
@@ -343,10 +388,16 @@ fn log_report(report: &SyncReport, previous: &SyncReport) {
     if report.steps > 0 {
         tracing::debug!(steps = report.steps, "data plane changed");
     }
-    for failure in report.failures.iter().filter(|failure| !previous.failures.contains(failure)) {
+    for failure in report
+        .failures
+        .iter()
+        .filter(|failure| !previous.failures.contains(failure))
+    {
         let error = &failure.reason;
         match failure.object {
-            FailedObject::Node | FailedObject::OtherProgram => tracing::warn!(error, "data plane failure"),
+            FailedObject::Node | FailedObject::OtherProgram => {
+                tracing::warn!(error, "data plane failure")
+            }
             FailedObject::Network(network) => tracing::warn!(%network, error, "data plane failure"),
             FailedObject::Task(task) => tracing::warn!(%task, error, "data plane failure"),
         }

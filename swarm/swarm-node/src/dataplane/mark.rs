@@ -24,7 +24,9 @@ pub(crate) fn of_node(address: IpAddr, network: IpNet) -> Option<u32> {
 /// The number of the node or task with this address in the ingress network: the host part of the address. `None` also for addresses of
 /// other networks.
 pub(crate) fn host_part(address: IpAddr, network: IpNet) -> Option<u32> {
-    let (IpAddr::V4(address), IpNet::V4(network)) = (address, network) else { return None };
+    let (IpAddr::V4(address), IpNet::V4(network)) = (address, network) else {
+        return None;
+    };
     if !network.contains(&address) {
         return None;
     }
@@ -40,8 +42,15 @@ mod tests {
     fn nodes_of_one_ingress_network_have_different_marks() {
         let net: IpNet = "10.0.0.2/24".parse().unwrap();
         assert_eq!(of_node("10.0.0.3".parse().unwrap(), net), Some(0x5a00_0003));
-        assert_eq!(of_node("10.1.2.3".parse().unwrap(), "10.0.0.0/8".parse().unwrap()), Some(0x5a01_0203));
+        assert_eq!(
+            of_node("10.1.2.3".parse().unwrap(), "10.0.0.0/8".parse().unwrap()),
+            Some(0x5a01_0203)
+        );
         assert_eq!(of_node("fd00::1".parse().unwrap(), net), None);
-        assert_eq!(of_node("10.0.1.3".parse().unwrap(), net), None, "it would have the number of 10.0.0.3");
+        assert_eq!(
+            of_node("10.0.1.3".parse().unwrap(), net),
+            None,
+            "it would have the number of 10.0.0.3"
+        );
     }
 }

@@ -66,8 +66,10 @@ pub(super) fn direct_subnets_of(node: u32) -> Option<IpNet> {
 }
 
 /// The first and the last address of [`direct_subnet`].
-pub(super) const DIRECT_RANGE: [Ipv4Addr; 2] =
-    [Ipv4Addr::from_bits(DIRECT), Ipv4Addr::new(255, 255, 254, 255)];
+pub(super) const DIRECT_RANGE: [Ipv4Addr; 2] = [
+    Ipv4Addr::from_bits(DIRECT),
+    Ipv4Addr::new(255, 255, 254, 255),
+];
 
 /// The destination of connections from one node to another, by the nodes' numbers in the ingress network.
 pub(super) fn node_address(ingress: u32, backend: u32, version: IpVersion) -> Option<IpAddr> {
@@ -86,7 +88,11 @@ pub(super) fn node_address(ingress: u32, backend: u32, version: IpVersion) -> Op
 /// The first address of an IPv4 mesh subnet, with the prefix length of the whole range. With that of the subnet, its last address would
 /// be a broadcast address, to which no connection is possible.
 pub(super) fn with_range(subnet: IpNet) -> IpNet {
-    let prefix_len = if IpNet::V4(TASKS4).contains(&subnet) { TASKS4.prefix_len() } else { 4 };
+    let prefix_len = if IpNet::V4(TASKS4).contains(&subnet) {
+        TASKS4.prefix_len()
+    } else {
+        4
+    };
     IpNet::new(subnet.addr(), prefix_len).unwrap_or(subnet)
 }
 
@@ -118,7 +124,9 @@ pub(crate) fn task_subnet(bridge_addr: Ipv4Addr, version: IpVersion) -> IpNet {
 pub(super) fn task_address(bridge_addr: Ipv4Addr, ingress: u32, version: IpVersion) -> IpAddr {
     match task_subnet(bridge_addr, version) {
         IpNet::V4(network) => Ipv4Addr::from_bits(network.addr().to_bits() | ingress & 0xff).into(),
-        IpNet::V6(network) => Ipv6Addr::from_bits(network.addr().to_bits() | u128::from(ingress)).into(),
+        IpNet::V6(network) => {
+            Ipv6Addr::from_bits(network.addr().to_bits() | u128::from(ingress)).into()
+        }
     }
 }
 
@@ -129,9 +137,11 @@ const DIRECT_NODES: u32 = 252;
 /// Without the network that ends with the broadcast address.
 const DIRECT_TASKS: u32 = 4095;
 /// Randomly generated once, as [RFC 4193](https://www.rfc-editor.org/rfc/rfc4193) asks; beside the gateway bridge's network.
-const NODES6: Ipv6Net = Ipv6Net::new_assert(Ipv6Addr::new(0xfd73, 0xaeaa, 0xb819, 1, 0, 0, 0, 0), 64);
+const NODES6: Ipv6Net =
+    Ipv6Net::new_assert(Ipv6Addr::new(0xfd73, 0xaeaa, 0xb819, 1, 0, 0, 0, 0), 64);
 const TASKS4: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(198, 18, 0, 0), 15);
-const TASKS6: Ipv6Net = Ipv6Net::new_assert(Ipv6Addr::new(0xfd73, 0xaeaa, 0xb819, 2, 0, 0, 0, 0), 64);
+const TASKS6: Ipv6Net =
+    Ipv6Net::new_assert(Ipv6Addr::new(0xfd73, 0xaeaa, 0xb819, 2, 0, 0, 0, 0), 64);
 
 #[cfg(test)]
 mod tests {
@@ -139,14 +149,29 @@ mod tests {
 
     #[test]
     fn each_pair_of_nodes_has_its_address() {
-        let [one, other] =
-            [node_address(2, 3, IpVersion::V4), node_address(3, 2, IpVersion::V4)].map(Option::unwrap);
-        assert_eq!([one, other].map(|ip| ip.to_string()), ["240.0.3.2", "240.0.2.3"]);
-        assert_eq!(to_node(3, IpVersion::V4).unwrap().to_string(), "240.0.3.0/24");
+        let [one, other] = [
+            node_address(2, 3, IpVersion::V4),
+            node_address(3, 2, IpVersion::V4),
+        ]
+        .map(Option::unwrap);
+        assert_eq!(
+            [one, other].map(|ip| ip.to_string()),
+            ["240.0.3.2", "240.0.2.3"]
+        );
+        assert_eq!(
+            to_node(3, IpVersion::V4).unwrap().to_string(),
+            "240.0.3.0/24"
+        );
         assert!(to_node(3, IpVersion::V4).unwrap().contains(&one));
         assert_eq!(node_address(2, 1 << 14, IpVersion::V4), None);
-        assert_eq!(node_address(2, 3, IpVersion::V6).unwrap().to_string(), "fd73:aeaa:b819:1:0:3:0:2");
-        assert_eq!(to_node(3, IpVersion::V6).unwrap().to_string(), "fd73:aeaa:b819:1:0:3::/96");
+        assert_eq!(
+            node_address(2, 3, IpVersion::V6).unwrap().to_string(),
+            "fd73:aeaa:b819:1:0:3:0:2"
+        );
+        assert_eq!(
+            to_node(3, IpVersion::V6).unwrap().to_string(),
+            "fd73:aeaa:b819:1:0:3::/96"
+        );
     }
 
     #[test]
@@ -155,9 +180,22 @@ mod tests {
         assert_eq!(task.to_string(), "240.113.2.0/24");
         assert!(direct_subnets_of(3).unwrap().contains(&IpNet::V4(task)));
         assert!(!direct_subnets_of(4).unwrap().contains(&IpNet::V4(task)));
-        assert_eq!(direct_subnet(251, 4094).unwrap().to_string(), "255.255.254.0/24");
-        assert_eq!([direct_subnet(252, 1), direct_subnet(0, 1), direct_subnet(1, 4095)], [None; 3]);
-        assert_eq!(direct_address(2, 3, 258).unwrap().to_string(), "240.113.2.2");
+        assert_eq!(
+            direct_subnet(251, 4094).unwrap().to_string(),
+            "255.255.254.0/24"
+        );
+        assert_eq!(
+            [
+                direct_subnet(252, 1),
+                direct_subnet(0, 1),
+                direct_subnet(1, 4095)
+            ],
+            [None; 3]
+        );
+        assert_eq!(
+            direct_address(2, 3, 258).unwrap().to_string(),
+            "240.113.2.2"
+        );
         assert_eq!(direct_address(256, 3, 258), None);
     }
 
@@ -165,9 +203,21 @@ mod tests {
     fn neighbouring_tasks_have_different_networks() {
         let [one, other] = [Ipv4Addr::new(172, 18, 0, 2), Ipv4Addr::new(172, 18, 1, 2)];
         assert_eq!(task_subnet(one, IpVersion::V4).to_string(), "198.18.2.0/24");
-        assert_eq!(task_subnet(other, IpVersion::V4).to_string(), "198.19.2.0/24");
-        assert_eq!(task_address(one, 3, IpVersion::V4).to_string(), "198.18.2.3");
-        assert_eq!(task_subnet(one, IpVersion::V6).to_string(), "fd73:aeaa:b819:2:ac12:2::/96");
-        assert_eq!(task_address(one, 3, IpVersion::V6).to_string(), "fd73:aeaa:b819:2:ac12:2:0:3");
+        assert_eq!(
+            task_subnet(other, IpVersion::V4).to_string(),
+            "198.19.2.0/24"
+        );
+        assert_eq!(
+            task_address(one, 3, IpVersion::V4).to_string(),
+            "198.18.2.3"
+        );
+        assert_eq!(
+            task_subnet(one, IpVersion::V6).to_string(),
+            "fd73:aeaa:b819:2:ac12:2::/96"
+        );
+        assert_eq!(
+            task_address(one, 3, IpVersion::V6).to_string(),
+            "fd73:aeaa:b819:2:ac12:2:0:3"
+        );
     }
 }

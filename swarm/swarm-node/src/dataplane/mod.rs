@@ -41,8 +41,8 @@ mod virtual_ips;
 pub use check::{check_kernel, has_privileges};
 pub(crate) use driver::{DataPlane, EndpointUpdate, remove_everything};
 pub(crate) use host::{
-    GATEWAY_FILE, configured_gateway_network, external_devices, gateway_network, host_ipv6, is_own_link,
-    shorten_time_wait_timeout, supports_vxlan,
+    GATEWAY_FILE, configured_gateway_network, external_devices, gateway_network, host_ipv6,
+    is_own_link, shorten_time_wait_timeout, supports_vxlan,
 };
 pub(crate) use report::SyncReport;
 pub use report::{DataPlaneFailure, FailedObject};

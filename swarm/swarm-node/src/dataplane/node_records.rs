@@ -40,7 +40,12 @@ pub(crate) struct NodeRecord {
 impl Default for NodeRecord {
     fn default() -> Self {
         // Most nodes can answer no other TCP connections ([`direct_tasks::serve_all_connections`]).
-        Self { ipv6: false, addresses: BTreeSet::new(), direct_tasks: true, mtu: None }
+        Self {
+            ipv6: false,
+            addresses: BTreeSet::new(),
+            direct_tasks: true,
+            mtu: None,
+        }
     }
 }
 
@@ -66,18 +71,27 @@ impl NodeRecord {
 
 /// Publishes this node's record if it has changed.
 pub(crate) fn publish(agent: &Agent, assignment: &Assignment, underlay: &Underlay) {
-    let Some(network) = ingress_network(assignment) else { return };
-    let Ok(value) = serde_json::to_vec(&NodeRecord::new(underlay)) else { return };
+    let Some(network) = ingress_network(assignment) else {
+        return;
+    };
+    let Ok(value) = serde_json::to_vec(&NodeRecord::new(underlay)) else {
+        return;
+    };
     let node = assignment.node.as_str();
     let records = agent.records(&network, TABLE);
-    if !records.iter().any(|record| record.owner.as_str() == node && record.value == value) {
+    if !records
+        .iter()
+        .any(|record| record.owner.as_str() == node && record.value == value)
+    {
         agent.publish(network, TABLE, node, Phase::Ready, value.into());
     }
 }
 
 /// The records of all nodes.
 pub(crate) fn all(agent: &Agent, assignment: &Assignment) -> TableSnapshot {
-    ingress_network(assignment).map(|network| agent.records(&network, TABLE)).unwrap_or_default()
+    ingress_network(assignment)
+        .map(|network| agent.records(&network, TABLE))
+        .unwrap_or_default()
 }
 
 /// The records of all nodes in the assignment, by node id.
@@ -85,12 +99,22 @@ pub(crate) fn read(agent: &Agent, assignment: &Assignment) -> BTreeMap<String, N
     let mut nodes = BTreeMap::new();
     for record in all(agent, assignment).iter() {
         let owner = record.owner.as_str();
-        if !assignment.nodes.iter().any(|peer| peer.id.as_str() == owner) {
+        if !assignment
+            .nodes
+            .iter()
+            .any(|peer| peer.id.as_str() == owner)
+        {
             continue;
         }
-        let Ok(mut node) = serde_json::from_slice::<NodeRecord>(&record.value) else { continue };
+        let Ok(mut node) = serde_json::from_slice::<NodeRecord>(&record.value) else {
+            continue;
+        };
         node.addresses.retain(|ip| is_reachable(&IpAddr::V6(*ip)));
-        node.addresses = node.addresses.into_iter().take(MAX_NODE_ADDRESSES).collect();
+        node.addresses = node
+            .addresses
+            .into_iter()
+            .take(MAX_NODE_ADDRESSES)
+            .collect();
         nodes.insert(owner.to_owned(), node);
     }
     nodes

@@ -63,7 +63,12 @@ impl Default for PublishedPorts {
         let mut config = Config::default();
         config.max_flows = 1; // the kernel knows the flows
         let (nodes, tasks) = (Balancer::new(config.clone(), 0), Balancer::new(config, 0));
-        Self { nodes, tasks, ports: Ports::default(), changed: BTreeSet::new() }
+        Self {
+            nodes,
+            tasks,
+            ports: Ports::default(),
+            changed: BTreeSet::new(),
+        }
     }
 }
 
@@ -71,22 +76,44 @@ impl PublishedPorts {
     /// Sets the backends of a port; `None` if no known task has it any more.
     pub(crate) fn set(&mut self, port: PortKey, table: Option<&PortTable>) {
         let present = self.ports.get(&port);
-        let mut backends = present.map(|present| PortBackends::clone(present)).unwrap_or_default();
-        if let Some(PortTable { nodes, local, serving, .. }) = table {
+        let mut backends = present
+            .map(|present| PortBackends::clone(present))
+            .unwrap_or_default();
+        if let Some(PortTable {
+            nodes,
+            local,
+            serving,
+            ..
+        }) = table
+        {
             let nodes = nodes.iter();
-            let nodes = nodes
-                .filter_map(|(id, weight)| Some((id.parse().ok()?, backend(port.port).with_weight(*weight))));
-            let tasks =
-                local.iter().filter_map(|(task, target)| Some((task.parse().ok()?, backend(*target))));
-            set_backends(&mut self.nodes, port, backends.nodes.keys(), nodes.collect());
-            set_backends(&mut self.tasks, port, backends.local_tasks.keys(), tasks.collect());
+            let nodes = nodes.filter_map(|(id, weight)| {
+                Some((id.parse().ok()?, backend(port.port).with_weight(*weight)))
+            });
+            let tasks = local
+                .iter()
+                .filter_map(|(task, target)| Some((task.parse().ok()?, backend(*target))));
+            set_backends(
+                &mut self.nodes,
+                port,
+                backends.nodes.keys(),
+                nodes.collect(),
+            );
+            set_backends(
+                &mut self.tasks,
+                port,
+                backends.local_tasks.keys(),
+                tasks.collect(),
+            );
             backends.serving = serving.iter().filter_map(serving_task).collect();
         } else {
             self.nodes.remove_service(port);
             self.tasks.remove_service(port);
         }
         apply_changes(&mut self.nodes, &mut backends.nodes, |_, weight| weight);
-        apply_changes(&mut self.tasks, &mut backends.local_tasks, |address, _| address.port());
+        apply_changes(&mut self.tasks, &mut backends.local_tasks, |address, _| {
+            address.port()
+        });
         let backends = table.map(|_| Arc::new(backends));
         if present != backends.as_ref() {
             self.ports.set(port, backends);
@@ -96,10 +123,17 @@ impl PublishedPorts {
 
     /// Sets all ports; others are removed.
     pub(crate) fn set_all(&mut self, table: &MeshTable) {
-        let removed: Vec<_> =
-            self.ports.keys().filter(|port| !table.ports.contains_key(port)).copied().collect();
+        let removed: Vec<_> = self
+            .ports
+            .keys()
+            .filter(|port| !table.ports.contains_key(port))
+            .copied()
+            .collect();
         removed.into_iter().for_each(|port| self.set(port, None));
-        table.ports.iter().for_each(|(port, table)| self.set(*port, Some(table)));
+        table
+            .ports
+            .iter()
+            .for_each(|(port, table)| self.set(*port, Some(table)));
     }
 
     /// All ports. They do not count as changed any more.
@@ -111,14 +145,31 @@ impl PublishedPorts {
     /// The ports that have changed since the last call.
     pub(crate) fn take_changes(&mut self) -> PortChanges {
         let changed = std::mem::take(&mut self.changed).into_iter();
-        PortChanges(changed.map(|port| (port, self.ports.get(&port).cloned())).collect())
+        PortChanges(
+            changed
+                .map(|port| (port, self.ports.get(&port).cloned()))
+                .collect(),
+        )
     }
 }
 
 fn serving_task(task: &swarm::ServingTask) -> Option<(TaskId, ServingTask)> {
-    let swarm::ServingTask { id, node, addresses, port, .. } = task;
+    let swarm::ServingTask {
+        id,
+        node,
+        addresses,
+        port,
+        ..
+    } = task;
     let address = *addresses.iter().find(|address| address.is_ipv4())?;
-    Some((id.parse().ok()?, ServingTask { node: node.parse().ok()?, address, port: *port }))
+    Some((
+        id.parse().ok()?,
+        ServingTask {
+            node: node.parse().ok()?,
+            address,
+            port: *port,
+        },
+    ))
 }
 
 /// The data plane finds the addresses of nodes and tasks by their ids: only the port matters.
@@ -135,12 +186,16 @@ fn set_backends<'a, B: Copy + Ord + 'a>(
     backends: BTreeMap<B, Backend>,
 ) {
     let frontend = Frontend::new(port.protocol, (Ipv4Addr::UNSPECIFIED, port.port).into());
-    balancer.set_service(port, &[frontend], Policy::RoundRobin).expect("each port is one service");
+    balancer
+        .set_service(port, &[frontend], Policy::RoundRobin)
+        .expect("each port is one service");
     for removed in present.filter(|id| !backends.contains_key(id)) {
         balancer.remove_backend(port, *removed);
     }
     for (id, backend) in backends {
-        balancer.set_backend(port, id, backend).expect("the service was set above");
+        balancer
+            .set_backend(port, id, backend)
+            .expect("the service was set above");
     }
 }
 
@@ -151,7 +206,13 @@ fn apply_changes<B: Copy + Ord>(
     value: impl Fn(SocketAddr, u16) -> u16,
 ) {
     while let Some(change) = balancer.poll_change() {
-        if let Change::Backend { backend, address, weight, .. } = change {
+        if let Change::Backend {
+            backend,
+            address,
+            weight,
+            ..
+        } = change
+        {
             backends.insert(backend, value(address, weight));
         } else if let Change::BackendRemoved { backend, .. } = change {
             backends.remove(&backend);
@@ -172,14 +233,20 @@ mod tests {
         let [one, two] = [1, 2].map(|id| NodeId::from_random([id; 16]));
         let task = TaskId::from_random([3; 16]);
         let table = |nodes: &[(NodeId, u16)]| {
-            let nodes = nodes.iter().map(|(node, weight)| (node.to_string(), *weight));
+            let nodes = nodes
+                .iter()
+                .map(|(node, weight)| (node.to_string(), *weight));
             PortTable::new("web", nodes.collect(), vec![(task.to_string(), 80)])
         };
         let mut ports = PublishedPorts::default();
         ports.set(WEB, Some(&table(&[(one, 1), (two, 2)])));
         ports.set(DNS, Some(&table(&[(one, 1)])));
         let (nodes, tasks) = ([(one, 1), (two, 2)].into(), [(task, 80)].into());
-        let expected = PortBackends { nodes, local_tasks: tasks, ..PortBackends::default() };
+        let expected = PortBackends {
+            nodes,
+            local_tasks: tasks,
+            ..PortBackends::default()
+        };
         assert_eq!(ports.take_changes().0[&WEB].as_deref(), Some(&expected));
         ports.set(WEB, Some(&table(&[(one, 1), (two, 2)])));
         assert!(ports.take_changes().0.is_empty(), "nothing has changed");

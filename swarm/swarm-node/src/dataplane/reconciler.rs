@@ -54,7 +54,10 @@ pub(super) struct AppliedState {
 }
 
 impl Reconciler {
-    pub(super) fn new(user_plane: UserPlaneHandle, applied_states: watch::Sender<AppliedState>) -> Self {
+    pub(super) fn new(
+        user_plane: UserPlaneHandle,
+        applied_states: watch::Sender<AppliedState>,
+    ) -> Self {
         Self {
             netlink: None,
             host_interfaces: None,
@@ -97,13 +100,25 @@ impl Reconciler {
 
     /// Changes what differs from the desired state. Relies on what it knows from the last pass.
     pub(super) fn sync(&mut self, state: DesiredState) -> SyncReport {
-        if self.links.is_some() && self.last.as_ref().is_some_and(|last| last.eq_ignore_backends(&state)) {
+        if self.links.is_some()
+            && self
+                .last
+                .as_ref()
+                .is_some_and(|last| last.eq_ignore_backends(&state))
+        {
             let desired = &state.published_ports;
             let changed = self.rules.ports().changed_keys(desired).into_iter();
-            let changes = PortChanges(changed.map(|port| (*port, desired.get(port).cloned())).collect());
+            let changes = PortChanges(
+                changed
+                    .map(|port| (*port, desired.get(port).cloned()))
+                    .collect(),
+            );
             let steps = changes.0.len();
             if self.update_ports(changes) {
-                let report = SyncReport { steps, ..SyncReport::default() };
+                let report = SyncReport {
+                    steps,
+                    ..SyncReport::default()
+                };
                 if self.last.take_if(|last| last.vips != state.vips).is_none() {
                     return report;
                 }
@@ -117,8 +132,10 @@ impl Reconciler {
         let mut report = SyncReport::default();
         let last = self.last.take();
         // The kernel needs long to delete links, so the rules forget tasks that have ended before.
-        let rules_first =
-            self.links.is_some() && last.as_ref().is_some_and(|last| state.needs_no_new_links(last));
+        let rules_first = self.links.is_some()
+            && last
+                .as_ref()
+                .is_some_and(|last| state.needs_no_new_links(last));
         let mut state = Arc::new(state);
         if rules_first {
             state = self.sync_rules(state, &mut report);
@@ -152,13 +169,23 @@ impl Reconciler {
 
     /// Reserves the published ports, and applies the rules of the node's namespace. Returns the state without the ports that other
     /// programs use.
-    fn sync_rules(&mut self, state: Arc<DesiredState>, report: &mut SyncReport) -> Arc<DesiredState> {
+    fn sync_rules(
+        &mut self,
+        state: Arc<DesiredState>,
+        report: &mut SyncReport,
+    ) -> Arc<DesiredState> {
         let in_use = self.reserved_ports.reserve(&state);
-        report.failures.extend(in_use.iter().map(|PortKey { protocol, port, .. }| {
-            let reason = "another program of this node uses it and keeps it";
-            DataPlaneFailure::of_others(format!("published port {port}/{protocol}: {reason}"))
-        }));
-        let state = if in_use.is_empty() { state } else { Arc::new(state.without_ports(&in_use)) };
+        report
+            .failures
+            .extend(in_use.iter().map(|PortKey { protocol, port, .. }| {
+                let reason = "another program of this node uses it and keeps it";
+                DataPlaneFailure::of_others(format!("published port {port}/{protocol}: {reason}"))
+            }));
+        let state = if in_use.is_empty() {
+            state
+        } else {
+            Arc::new(state.without_ports(&in_use))
+        };
         report.ports_in_use = in_use;
         self.rules.sync(&state, report);
         state
@@ -170,14 +197,20 @@ impl Reconciler {
         if changes.0.is_empty() {
             return true;
         }
-        let (served, removed): (Vec<_>, Vec<_>) =
-            changes.0.iter().partition(|(_, backends)| backends.is_some());
-        if served.iter().any(|(port, _)| self.reserved_ports.is_missing(**port))
+        let (served, removed): (Vec<_>, Vec<_>) = changes
+            .0
+            .iter()
+            .partition(|(_, backends)| backends.is_some());
+        if served
+            .iter()
+            .any(|(port, _)| self.reserved_ports.is_missing(**port))
             || !self.rules.update_ports(&changes)
         {
             return false;
         }
-        removed.iter().for_each(|(port, _)| self.reserved_ports.release(**port));
+        removed
+            .iter()
+            .for_each(|(port, _)| self.reserved_ports.release(**port));
         self.send_applied_state();
         true
     }
@@ -192,10 +225,14 @@ impl Reconciler {
             return false;
         }
         let (was_complete, mut report) = (self.last.take().is_some(), SyncReport::default());
-        if state.overlays != self.applied.overlays && self.sync_links(&state, &mut report).is_err() {
+        if state.overlays != self.applied.overlays && self.sync_links(&state, &mut report).is_err()
+        {
             return false;
         }
-        let succeeded = self.finish_pass(Arc::new(state), report).failures.is_empty();
+        let succeeded = self
+            .finish_pass(Arc::new(state), report)
+            .failures
+            .is_empty();
         self.last.take_if(|_| !was_complete);
         succeeded
     }
@@ -207,15 +244,23 @@ impl Reconciler {
 
     fn send_applied_state(&self) {
         let (state, ports) = (Arc::clone(&self.applied), self.rules.ports().clone());
-        self.applied_states.send_replace(AppliedState { state, ports });
+        self.applied_states
+            .send_replace(AppliedState { state, ports });
     }
 
-    fn sync_links(&mut self, state: &DesiredState, report: &mut SyncReport) -> Result<(), LinkError> {
+    fn sync_links(
+        &mut self,
+        state: &DesiredState,
+        report: &mut SyncReport,
+    ) -> Result<(), LinkError> {
         let (present, desired) = (self.links.take(), links::desired(state));
         let netlink = self.netlink.take().map_or_else(open_netlink, Ok)?;
         let updated = present.and_then(|present| {
             let from = links::with_remote(present, &self.applied, state);
-            netlink.update(&from, &links::with_remote(desired.clone(), state, &self.applied))
+            netlink.update(
+                &from,
+                &links::with_remote(desired.clone(), state, &self.applied),
+            )
         });
         let outcome = match updated {
             Some(outcome) if outcome.is_ok() => outcome,
@@ -234,11 +279,15 @@ impl Reconciler {
         report.steps += outcome.done.len();
         let deletion = netlink.apply(links::delete_gateway_route(state).as_slice());
         for (op, error) in outcome.failed.into_iter().chain(deletion.failed) {
-            report.failures.push(DataPlaneFailure::new(affected_object(state, &op), error));
+            report
+                .failures
+                .push(DataPlaneFailure::new(affected_object(state, &op), error));
         }
         for op in outcome.skipped {
             let reason = format!("{op}: skipped");
-            report.failures.push(DataPlaneFailure::new(affected_object(state, &op), reason));
+            report
+                .failures
+                .push(DataPlaneFailure::new(affected_object(state, &op), reason));
         }
         self.user_networks.sync(state, report);
         self.netlink = Some(netlink);
@@ -248,8 +297,13 @@ impl Reconciler {
     /// Adds the routes for answers to the namespaces of tasks that may lack them.
     fn prepare_tasks(&mut self, state: &DesiredState, report: &mut SyncReport) {
         let is_current = (&state.underlay, &state.ingress, state.gateway)
-            == (&self.applied.underlay, &self.applied.ingress, self.applied.gateway);
-        self.prepared_tasks.retain(|id| is_current && state.tasks.contains_key(id));
+            == (
+                &self.applied.underlay,
+                &self.applied.ingress,
+                self.applied.gateway,
+            );
+        self.prepared_tasks
+            .retain(|id| is_current && state.tasks.contains_key(id));
         let subnets = LazyCell::new(|| MeshSubnets::new(state));
         for (id, task) in &state.tasks {
             if self.prepared_tasks.contains(id) {
@@ -260,15 +314,21 @@ impl Reconciler {
                     report.steps += steps;
                     self.prepared_tasks.insert(*id);
                 }
-                Err(error) => report.failures.push(DataPlaneFailure::new(FailedObject::Task(*id), error)),
+                Err(error) => report
+                    .failures
+                    .push(DataPlaneFailure::new(FailedObject::Task(*id), error)),
             }
         }
     }
 
     fn sync_virtual_ips(&mut self, state: &DesiredState, report: &mut SyncReport) {
-        self.task_rules.retain(|id, rules| state.tasks.get(id).is_some_and(|task| rules.is_for(task)));
+        self.task_rules
+            .retain(|id, rules| state.tasks.get(id).is_some_and(|task| rules.is_for(task)));
         for (id, task) in &state.tasks {
-            let rules = self.task_rules.remove(id).map_or_else(|| TaskRules::open(task), Ok);
+            let rules = self
+                .task_rules
+                .remove(id)
+                .map_or_else(|| TaskRules::open(task), Ok);
             match rules.and_then(|mut rules| Ok((rules.sync(state, task)?, rules))) {
                 Ok((steps, rules)) => {
                     report.steps += steps;
@@ -284,7 +344,10 @@ impl Reconciler {
 }
 
 fn open_netlink() -> Result<Netlink, LinkError> {
-    Netlink::open().map_err(|source| LinkError::Io { operation: "open netlink".into(), source })
+    Netlink::open().map_err(|source| LinkError::Io {
+        operation: "open netlink".into(),
+        source,
+    })
 }
 
 /// The task or network to which the link of a failed operation belongs.
@@ -299,5 +362,6 @@ fn affected_object(state: &DesiredState, op: &Op) -> FailedObject {
     } else {
         op.required_link()
     };
-    link.and_then(|link| links::owner(state, link)).unwrap_or(FailedObject::Node)
+    link.and_then(|link| links::owner(state, link))
+        .unwrap_or(FailedObject::Node)
 }

@@ -23,8 +23,9 @@ impl RepairBudget {
 
     /// Time until the next pass is permitted.
     pub(super) fn delay(&self, now: Instant) -> Duration {
-        self.balanced
-            .map_or(Duration::ZERO, |balanced| balanced.saturating_duration_since(now + BURST_WINDOW))
+        self.balanced.map_or(Duration::ZERO, |balanced| {
+            balanced.saturating_duration_since(now + BURST_WINDOW)
+        })
     }
 }
 
@@ -59,8 +60,14 @@ mod tests {
             total <= (BURST_WINDOW + Duration::from_secs(60)) / TIME_SHARE_DIVISOR + pass * 2,
             "{total:?}"
         );
-        assert!(total >= Duration::from_secs(60) / TIME_SHARE_DIVISOR, "{total:?}");
+        assert!(
+            total >= Duration::from_secs(60) / TIME_SHARE_DIVISOR,
+            "{total:?}"
+        );
         // Later, single changes are repaired at once again.
-        assert_eq!(budget.delay(begin + Duration::from_secs(90)), Duration::ZERO);
+        assert_eq!(
+            budget.delay(begin + Duration::from_secs(90)),
+            Duration::ZERO
+        );
     }
 }

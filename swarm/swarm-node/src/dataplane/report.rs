@@ -31,9 +31,16 @@ pub enum FailedObject {
 }
 
 impl DataPlaneFailure {
-    pub(crate) fn new(object: FailedObject, reason: impl Into<Box<dyn Error + Send + Sync>>) -> Self {
+    pub(crate) fn new(
+        object: FailedObject,
+        reason: impl Into<Box<dyn Error + Send + Sync>>,
+    ) -> Self {
         let reason = reason.into();
-        Self { object, reason: reason.to_string(), permission_denied: is_permission_denied(&*reason) }
+        Self {
+            object,
+            reason: reason.to_string(),
+            permission_denied: is_permission_denied(&*reason),
+        }
     }
 
     pub(crate) fn of_node(reason: impl Into<Box<dyn Error + Send + Sync>>) -> Self {
@@ -58,9 +65,12 @@ impl fmt::Display for DataPlaneFailure {
 
 /// Whether the error or one of its sources is `EPERM` or `EACCES`.
 fn is_permission_denied(error: &(dyn Error + 'static)) -> bool {
-    let errno = error.downcast_ref::<Errno>().map(|errno| io::Error::from(*errno).kind());
+    let errno = error
+        .downcast_ref::<Errno>()
+        .map(|errno| io::Error::from(*errno).kind());
     let kind = errno.or_else(|| error.downcast_ref::<io::Error>().map(io::Error::kind));
-    kind == Some(io::ErrorKind::PermissionDenied) || error.source().is_some_and(is_permission_denied)
+    kind == Some(io::ErrorKind::PermissionDenied)
+        || error.source().is_some_and(is_permission_denied)
 }
 
 /// Outcome of one pass.
@@ -79,18 +89,25 @@ pub(crate) struct SyncReport {
 impl SyncReport {
     /// Whether the kernel has everything that the node controls.
     pub(crate) fn is_complete(&self) -> bool {
-        self.failures.iter().all(|failure| failure.object == FailedObject::OtherProgram)
+        self.failures
+            .iter()
+            .all(|failure| failure.object == FailedObject::OtherProgram)
     }
 
     /// Whether a failure affects the whole node, not only one task or network.
     pub(crate) fn has_node_failure(&self) -> bool {
-        self.failures.iter().any(|failure| failure.object == FailedObject::Node)
+        self.failures
+            .iter()
+            .any(|failure| failure.object == FailedObject::Node)
     }
 
     /// The first failure that affects this task, if only its published ports or its traffic to other networks.
     pub(crate) fn failure_affecting(&self, task: &Task) -> Option<&DataPlaneFailure> {
-        self.interface_failure(task)
-            .or_else(|| self.failures.iter().find(|it| it.object == FailedObject::Node))
+        self.interface_failure(task).or_else(|| {
+            self.failures
+                .iter()
+                .find(|it| it.object == FailedObject::Node)
+        })
     }
 
     /// The first failure because of which the task may lack an interface or a virtual IP.
@@ -112,14 +129,18 @@ mod tests {
 
     #[test]
     fn missing_privileges_are_recognised_by_the_type_of_the_error() {
-        let [denied, unsupported] = [Errno::EPERM, Errno::EOPNOTSUPP].map(|errno| LinkError::Rejected {
-            operation: "add".into(),
-            errno,
-            reason: String::new(),
-        });
+        let [denied, unsupported] =
+            [Errno::EPERM, Errno::EOPNOTSUPP].map(|errno| LinkError::Rejected {
+                operation: "add".into(),
+                errno,
+                reason: String::new(),
+            });
         assert!(DataPlaneFailure::of_node(denied).permission_denied);
         assert!(!DataPlaneFailure::of_node(unsupported).permission_denied);
-        let sysctl = NftError::Io { operation: "open".into(), source: Errno::EACCES.into() };
+        let sysctl = NftError::Io {
+            operation: "open".into(),
+            source: Errno::EACCES.into(),
+        };
         assert!(DataPlaneFailure::of_node(sysctl).permission_denied);
         assert!(!DataPlaneFailure::of_node("Operation not permitted").permission_denied);
     }

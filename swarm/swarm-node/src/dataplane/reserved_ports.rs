@@ -49,11 +49,20 @@ impl ReservedPorts {
     pub(super) fn reserve(&mut self, state: &DesiredState) -> BTreeSet<PortKey> {
         let host_ports = state.tasks.values().flat_map(|task| &task.host_ports);
         let host_ports = host_ports.map(|port| PortKey::new(port.protocol, port.published));
-        let published: BTreeSet<PortKey> = state.published_ports.keys().copied().chain(host_ports).collect();
+        let published: BTreeSet<PortKey> = state
+            .published_ports
+            .keys()
+            .copied()
+            .chain(host_ports)
+            .collect();
         let gateway = if_nametoindex(GATEWAY_BRIDGE).unwrap_or_default();
-        self.0.retain(|port, reservation| published.contains(port) && reservation.gateway == gateway);
+        self.0
+            .retain(|port, reservation| published.contains(port) && reservation.gateway == gateway);
         let mut in_use = BTreeSet::new();
-        for port in published.into_iter().filter(|port| port.protocol != Protocol::Sctp) {
+        for port in published
+            .into_iter()
+            .filter(|port| port.protocol != Protocol::Sctp)
+        {
             if self.0.contains_key(&port) {
                 continue;
             }
@@ -85,20 +94,31 @@ impl Reservation {
             bound => bound.ok(), // fails without IPv6
         };
         let Ok(runtime) = Handle::try_current() else {
-            return Ok(Self { _socket: socket, relays: Vec::new(), gateway });
+            return Ok(Self {
+                _socket: socket,
+                relays: Vec::new(),
+                gateway,
+            });
         };
         let _entered = runtime.enter();
         let mut relays = Vec::new();
         for socket in [Some(socket.try_clone()?), ipv6].into_iter().flatten() {
             let relay = match protocol {
-                Protocol::Udp => runtime.spawn(relay_datagrams(UdpSocket::from_std(socket.into())?, port)),
-                Protocol::Tcp | Protocol::Sctp => {
-                    runtime.spawn(relay_connections(TcpListener::from_std(socket.into())?, port))
+                Protocol::Udp => {
+                    runtime.spawn(relay_datagrams(UdpSocket::from_std(socket.into())?, port))
                 }
+                Protocol::Tcp | Protocol::Sctp => runtime.spawn(relay_connections(
+                    TcpListener::from_std(socket.into())?,
+                    port,
+                )),
             };
             relays.push(relay.abort_handle());
         }
-        Ok(Self { _socket: socket, relays, gateway })
+        Ok(Self {
+            _socket: socket,
+            relays,
+            gateway,
+        })
     }
 }
 
@@ -171,8 +191,13 @@ async fn relay_datagrams(socket: UdpSocket, port: u16) {
     let mut answers = JoinSet::new();
     let mut datagram = vec![0; MAX_DATAGRAM_LEN];
     for number in 0_u64.. {
-        let Ok((len, client)) = socket.recv_from(&mut datagram).await else { continue };
-        if flows.get(&client).is_none_or(|flow| flow.answers.is_finished()) {
+        let Ok((len, client)) = socket.recv_from(&mut datagram).await else {
+            continue;
+        };
+        if flows
+            .get(&client)
+            .is_none_or(|flow| flow.answers.is_finished())
+        {
             while answers.try_join_next().is_some() {}
             flows.retain(|_, flow| !flow.answers.is_finished());
             if flows.len() >= MAX_DATAGRAM_FLOWS
@@ -181,15 +206,27 @@ async fn relay_datagrams(socket: UdpSocket, port: u16) {
                 flow.answers.abort();
                 flows.remove(&oldest);
             }
-            let Ok(task) = UdpSocket::bind(SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0))).await else {
+            let Ok(task) = UdpSocket::bind(SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0))).await
+            else {
                 continue;
             };
             if task.connect((ANY_NODE, port)).await.is_err() {
                 continue;
             }
             let task = Arc::new(task);
-            let answers = answers.spawn(relay_answers(Arc::clone(&task), Arc::clone(&socket), client));
-            flows.insert(client, DatagramFlow { task, answers, last_used: number });
+            let answers = answers.spawn(relay_answers(
+                Arc::clone(&task),
+                Arc::clone(&socket),
+                client,
+            ));
+            flows.insert(
+                client,
+                DatagramFlow {
+                    task,
+                    answers,
+                    last_used: number,
+                },
+            );
         }
         if let (Some(flow), Some(datagram)) = (flows.get_mut(&client), datagram.get(..len)) {
             flow.last_used = number;
@@ -209,7 +246,9 @@ struct DatagramFlow {
 async fn relay_answers(task: Arc<UdpSocket>, socket: Arc<UdpSocket>, client: SocketAddr) {
     let mut datagram = vec![0; MAX_DATAGRAM_LEN];
     while let Ok(Ok(len)) = timeout(DATAGRAM_FLOW_TIMEOUT, task.recv(&mut datagram)).await {
-        let _ = socket.send_to(datagram.get(..len).unwrap_or_default(), client).await;
+        let _ = socket
+            .send_to(datagram.get(..len).unwrap_or_default(), client)
+            .await;
     }
 }
 
@@ -250,21 +289,37 @@ mod tests {
             println!("skipped: needs root");
             return;
         };
-        let state = example_state(&Arc::new(NetNs::current().unwrap()), HostIpv6::Disabled, false);
+        let state = example_state(
+            &Arc::new(NetNs::current().unwrap()),
+            HostIpv6::Disabled,
+            false,
+        );
         let checked = netns.run(|| {
             let other = std::net::TcpListener::bind("0.0.0.0:8080").unwrap();
             let mut ports = ReservedPorts::default();
-            assert_eq!(ports.reserve(&state), [PortKey::new(Protocol::Tcp, 8080)].into());
+            assert_eq!(
+                ports.reserve(&state),
+                [PortKey::new(Protocol::Tcp, 8080)].into()
+            );
             drop(other);
             if let Ok(only_ipv6) = std::net::TcpListener::bind("[::1]:8080") {
-                assert_eq!(ports.reserve(&state), [PortKey::new(Protocol::Tcp, 8080)].into());
+                assert_eq!(
+                    ports.reserve(&state),
+                    [PortKey::new(Protocol::Tcp, 8080)].into()
+                );
                 drop(only_ipv6);
             }
             assert_eq!(ports.reserve(&state), BTreeSet::new());
-            assert!(std::net::TcpListener::bind("0.0.0.0:8080").is_err(), "reserved");
+            assert!(
+                std::net::TcpListener::bind("0.0.0.0:8080").is_err(),
+                "reserved"
+            );
             assert!(std::net::UdpSocket::bind("0.0.0.0:53").is_err(), "reserved");
             ports.reserve(&DesiredState::default());
-            assert!(std::net::TcpListener::bind("0.0.0.0:8080").is_ok(), "released");
+            assert!(
+                std::net::TcpListener::bind("0.0.0.0:8080").is_ok(),
+                "released"
+            );
         });
         checked.unwrap();
     }
@@ -277,15 +332,22 @@ mod tests {
             return;
         };
         let [eth0, eth1] = ["eth0", "eth1"].map(|name| LinkName::new(name).unwrap());
-        let [own, other] = ["192.0.2.1/24", "192.0.2.9/24"].map(|net| net.parse::<ipnet::IpNet>().unwrap());
+        let [own, other] =
+            ["192.0.2.1/24", "192.0.2.9/24"].map(|net| net.parse::<ipnet::IpNet>().unwrap());
         let peer = NetnsLink::new(Arc::new(client.try_clone().unwrap()), eth0).with_address(other);
         let mut desired = Desired::default();
-        desired.links.insert(eth1, Link::veth(peer).with_address(own));
-        let report = Netlink::open_in(&node).unwrap().reconcile(&Ownership::links(["eth1"]), &desired);
+        desired
+            .links
+            .insert(eth1, Link::veth(peer).with_address(own));
+        let report = Netlink::open_in(&node)
+            .unwrap()
+            .reconcile(&Ownership::links(["eth1"]), &desired);
         assert!(report.unwrap().is_ok());
 
         let (free, reserved) = (([192, 0, 2, 1], 8081).into(), ([192, 0, 2, 1], 8080).into());
-        let _ports = node.run(|| Reservation::new(Protocol::Tcp, 8080, 0).unwrap()).unwrap();
+        let _ports = node
+            .run(|| Reservation::new(Protocol::Tcp, 8080, 0).unwrap())
+            .unwrap();
         // The new link may need a second before it forwards packets.
         assert!((0..50).any(|_| connect(&client, free) == Err(io::ErrorKind::ConnectionRefused)));
         assert_eq!(connect(&client, reserved), Err(io::ErrorKind::TimedOut));
@@ -294,8 +356,9 @@ mod tests {
 
     #[expect(clippy::disallowed_types, reason = "a program of the host")]
     fn connect(from: &NetNs, to: SocketAddr) -> Result<(), io::ErrorKind> {
-        let connected =
-            from.run(|| std::net::TcpStream::connect_timeout(&to, Duration::from_millis(300))).unwrap();
+        let connected = from
+            .run(|| std::net::TcpStream::connect_timeout(&to, Duration::from_millis(300)))
+            .unwrap();
         connected.map(drop).map_err(|error| error.kind())
     }
 }

@@ -13,7 +13,10 @@ type Chunk<K, V> = Arc<Vec<(K, V)>>;
 
 impl<K: Clone + Ord, V: Clone + PartialEq> SharedMap<K, V> {
     pub(crate) fn iter(&self) -> impl DoubleEndedIterator<Item = (&K, &V)> {
-        self.0.iter().flat_map(|chunk| chunk.iter()).map(|(key, value)| (key, value))
+        self.0
+            .iter()
+            .flat_map(|chunk| chunk.iter())
+            .map(|(key, value)| (key, value))
     }
 
     pub(crate) fn keys(&self) -> impl DoubleEndedIterator<Item = &K> {
@@ -25,13 +28,17 @@ impl<K: Clone + Ord, V: Clone + PartialEq> SharedMap<K, V> {
     }
 
     pub(crate) fn get(&self, key: &K) -> Option<&V> {
-        self.first_from(key).filter(|(found, _)| *found == key).map(|(_, value)| value)
+        self.first_from(key)
+            .filter(|(found, _)| *found == key)
+            .map(|(_, value)| value)
     }
 
     /// The entry with this key, or else the next one.
     pub(crate) fn first_from(&self, key: &K) -> Option<(&K, &V)> {
         let chunk = self.0.get(self.chunk_of(key))?;
-        chunk.get(chunk.partition_point(|(other, _)| other < key)).map(|(key, value)| (key, value))
+        chunk
+            .get(chunk.partition_point(|(other, _)| other < key))
+            .map(|(key, value)| (key, value))
     }
 
     /// Adds, replaces or, with `None`, removes an entry.
@@ -57,7 +64,11 @@ impl<K: Clone + Ord, V: Clone + PartialEq> SharedMap<K, V> {
 
     /// Removes the entries whose keys are not selected.
     pub(crate) fn retain(&mut self, is_selected: impl Fn(&K) -> bool) {
-        let removed: Vec<K> = self.keys().filter(|key| !is_selected(key)).cloned().collect();
+        let removed: Vec<K> = self
+            .keys()
+            .filter(|key| !is_selected(key))
+            .cloned()
+            .collect();
         removed.into_iter().for_each(|key| self.set(key, None));
     }
 
@@ -66,7 +77,9 @@ impl<K: Clone + Ord, V: Clone + PartialEq> SharedMap<K, V> {
         if Arc::ptr_eq(&self.0, &other.0) {
             return BTreeSet::new();
         }
-        self.keys_not_in(other).chain(other.keys_not_in(self)).collect()
+        self.keys_not_in(other)
+            .chain(other.keys_not_in(self))
+            .collect()
     }
 
     fn keys_not_in<'m>(&'m self, other: &'m Self) -> impl Iterator<Item = &'m K> {
@@ -79,12 +92,16 @@ impl<K: Clone + Ord, V: Clone + PartialEq> SharedMap<K, V> {
             others.next_if(|next| Arc::ptr_eq(next, chunk)).is_none()
         });
         let entries = unshared.flat_map(|chunk| chunk.iter());
-        entries.filter(|(key, value)| other.get(key) != Some(value)).map(|(key, _)| key)
+        entries
+            .filter(|(key, value)| other.get(key) != Some(value))
+            .map(|(key, _)| key)
     }
 
     /// The index of the chunk to which a key belongs.
     fn chunk_of(&self, key: &K) -> usize {
-        self.0.partition_point(|chunk| last_key(chunk) < Some(key)).min(self.0.len().saturating_sub(1))
+        self.0
+            .partition_point(|chunk| last_key(chunk) < Some(key))
+            .min(self.0.len().saturating_sub(1))
     }
 }
 
@@ -105,7 +122,9 @@ impl<K: Clone + Ord, V: Clone + Eq> Eq for SharedMap<K, V> {}
 impl<K: Clone + Ord, V: Clone + PartialEq> FromIterator<(K, V)> for SharedMap<K, V> {
     fn from_iter<I: IntoIterator<Item = (K, V)>>(entries: I) -> Self {
         let mut map = Self::default();
-        entries.into_iter().for_each(|(key, value)| map.set(key, Some(value)));
+        entries
+            .into_iter()
+            .for_each(|(key, value)| map.set(key, Some(value)));
         map
     }
 }
@@ -140,7 +159,10 @@ mod tests {
             }
             assert!(map.iter().eq(&model));
             let changed = (0..1000).filter(|key| model.get(key) != old_model.get(key));
-            assert!(map.changed_keys(&old_map).into_iter().copied().eq(changed), "round {round}");
+            assert!(
+                map.changed_keys(&old_map).into_iter().copied().eq(changed),
+                "round {round}"
+            );
         }
     }
 
@@ -149,6 +171,12 @@ mod tests {
         let old: SharedMap<u32, ()> = (0..100_000).map(|key| (key, ())).collect();
         let mut new = old.clone();
         new.set(70_000, None);
-        assert_eq!(new.0.iter().filter(|chunk| Arc::strong_count(chunk) == 1).count(), 1);
+        assert_eq!(
+            new.0
+                .iter()
+                .filter(|chunk| Arc::strong_count(chunk) == 1)
+                .count(),
+            1
+        );
     }
 }

@@ -66,13 +66,19 @@ pub(super) async fn run(mut states: watch::Receiver<AppliedState>) {
                 let errors = stale_flows.delete(&applied, &tasks);
                 (stale_flows, tasks, errors)
             });
-            let Ok((flows, checked_tasks, errors)) = check.await else { return };
+            let Ok((flows, checked_tasks, errors)) = check.await else {
+                return;
+            };
             (stale_flows, tasks) = (flows, checked_tasks);
             for error in errors {
                 tracing::warn!(error, "cannot delete stale conntrack entries");
             }
             sleep(CHECK_INTERVAL).await;
-            checks = if states.has_changed().unwrap_or_default() { 0 } else { checks + 1 };
+            checks = if states.has_changed().unwrap_or_default() {
+                0
+            } else {
+                checks + 1
+            };
         }
     }
 }
@@ -81,7 +87,9 @@ pub(super) async fn run(mut states: watch::Receiver<AppliedState>) {
 fn affected_tasks(before: &DesiredState, after: &DesiredState) -> impl Iterator<Item = TaskId> {
     let has_other_nodes = before.ingress != after.ingress;
     let affected = after.tasks.iter().filter(move |(id, task)| {
-        has_other_nodes || !before.tasks.contains_key(id) || !before.vips_of(task).eq(after.vips_of(task))
+        has_other_nodes
+            || !before.tasks.contains_key(id)
+            || !before.vips_of(task).eq(after.vips_of(task))
     });
     affected.map(|(id, _)| *id)
 }
@@ -96,15 +104,26 @@ pub(super) struct StaleFlows {
 
 impl StaleFlows {
     /// Deletes the entries in the namespace of the node, and in those of these tasks. Returns the errors.
-    pub(super) fn delete(&mut self, applied: &AppliedState, tasks: &BTreeSet<TaskId>) -> Vec<String> {
+    pub(super) fn delete(
+        &mut self,
+        applied: &AppliedState,
+        tasks: &BTreeSet<TaskId>,
+    ) -> Vec<String> {
         let unanswered = std::mem::take(&mut self.unanswered);
         let mut errors = Vec::new();
         if let Err(error) = self.delete_in_node(applied, &unanswered) {
             errors.push(error.to_string());
         }
         let on_down_nodes = endpoints_on_down_nodes(&applied.state);
-        for (id, task) in applied.state.tasks.iter().filter(|(id, _)| tasks.contains(id)) {
-            if let Err(error) = self.delete_in_task(&applied.state, task, &on_down_nodes, &unanswered) {
+        for (id, task) in applied
+            .state
+            .tasks
+            .iter()
+            .filter(|(id, _)| tasks.contains(id))
+        {
+            if let Err(error) =
+                self.delete_in_task(&applied.state, task, &on_down_nodes, &unanswered)
+            {
                 errors.push(format!("task {id}: {error}"));
             }
         }
@@ -119,31 +138,49 @@ impl StaleFlows {
         unanswered: &HashSet<Entry>,
     ) -> Result<(), ConntrackError> {
         const VERSIONS: [IpVersion; 2] = [IpVersion::V4, IpVersion::V6];
-        let gateways: Vec<IpNet> =
-            VERSIONS.iter().filter_map(|version| state.gateway.own(*version)).collect();
+        let gateways: Vec<IpNet> = VERSIONS
+            .iter()
+            .filter_map(|version| state.gateway.own(*version))
+            .collect();
         let mut tasks: BTreeSet<IpAddr> = gateways.iter().map(IpNet::addr).collect(); // the relay for tasks of this node
         for task in state.tasks.values() {
-            let addresses = VERSIONS.iter().filter_map(|ip| state.gateway.interface(task.bridge_addr, *ip));
+            let addresses = VERSIONS
+                .iter()
+                .filter_map(|ip| state.gateway.interface(task.bridge_addr, *ip));
             tasks.extend(addresses.map(|net| net.addr()));
         }
-        let mesh_subnets: Vec<IpNet> =
-            VERSIONS.iter().flat_map(|version| state.mesh_subnets(*version).into_values()).collect();
+        let mesh_subnets: Vec<IpNet> = VERSIONS
+            .iter()
+            .flat_map(|version| state.mesh_subnets(*version).into_values())
+            .collect();
         let serving = routing_mesh::serving_node_subnets(state, ports);
-        let own: BTreeSet<IpAddr> =
-            state.underlay.iter().flat_map(|underlay| &underlay.addresses).copied().collect();
-        self.delete_matching(Conntrack::open(), unanswered, &destinations_on_down_nodes(state), |entry| {
-            let port = (entry.protocol, entry.original.destination_port);
-            let Some(to) = entry.translated_destination().map(|to| to.ip()) else {
-                return own.contains(&entry.original.destination) && serving.contains_key(&port);
-            };
-            if mesh_addresses::task_subnets(IpVersion::of(to)).contains(&to) {
-                !contain(&mesh_subnets, to)
-            } else if mesh_addresses::between_nodes(IpVersion::of(to)).contains(&to) {
-                !serving.get(&port).is_some_and(|networks| contain(networks, to))
-            } else {
-                contain(&gateways, to) && !tasks.contains(&to)
-            }
-        })
+        let own: BTreeSet<IpAddr> = state
+            .underlay
+            .iter()
+            .flat_map(|underlay| &underlay.addresses)
+            .copied()
+            .collect();
+        self.delete_matching(
+            Conntrack::open(),
+            unanswered,
+            &destinations_on_down_nodes(state),
+            |entry| {
+                let port = (entry.protocol, entry.original.destination_port);
+                let Some(to) = entry.translated_destination().map(|to| to.ip()) else {
+                    return own.contains(&entry.original.destination)
+                        && serving.contains_key(&port);
+                };
+                if mesh_addresses::task_subnets(IpVersion::of(to)).contains(&to) {
+                    !contain(&mesh_subnets, to)
+                } else if mesh_addresses::between_nodes(IpVersion::of(to)).contains(&to) {
+                    !serving
+                        .get(&port)
+                        .is_some_and(|networks| contain(networks, to))
+                } else {
+                    contain(&gateways, to) && !tasks.contains(&to)
+                }
+            },
+        )
     }
 
     /// Entries of virtual IPs: translated to an address that is not a backend, or not translated although there are backends.
@@ -158,12 +195,19 @@ impl StaleFlows {
             return Ok(());
         }
         let conntrack = Conntrack::open_in(&task.netns);
-        if conntrack.as_ref().is_ok_and(|table| table.count().is_ok_and(|count| count == 0)) {
+        if conntrack
+            .as_ref()
+            .is_ok_and(|table| table.count().is_ok_and(|count| count == 0))
+        {
             return Ok(());
         }
         self.delete_matching(conntrack, unanswered, on_down_nodes, |entry| {
-            let backends = state.vips_of(task).find_map(|table| table.get(&entry.original.destination));
-            let Some(backends) = backends else { return false };
+            let backends = state
+                .vips_of(task)
+                .find_map(|table| table.get(&entry.original.destination));
+            let Some(backends) = backends else {
+                return false;
+            };
             match entry.translated_destination() {
                 Some(to) => !backends.contains(&to.ip()),
                 None => !backends.is_empty(),
@@ -180,8 +224,9 @@ impl StaleFlows {
     ) -> Result<(), ConntrackError> {
         let deleted = conntrack.and_then(|table| {
             table.delete_matching(|entry| {
-                let is_lost =
-                    entry.translated_destination().is_some_and(|to| contain(on_down_nodes, to.ip()));
+                let is_lost = entry
+                    .translated_destination()
+                    .is_some_and(|to| contain(on_down_nodes, to.ip()));
                 if entry.protocol != TCP || is_lost || unanswered.contains(entry) {
                     return is_stale(entry);
                 }
@@ -200,24 +245,38 @@ impl StaleFlows {
 }
 
 fn destinations_on_down_nodes(state: &DesiredState) -> Vec<IpNet> {
-    let Some(ingress) = &state.ingress else { return Vec::new() };
+    let Some(ingress) = &state.ingress else {
+        return Vec::new();
+    };
     let down = ingress.peers.values().filter(|peer| peer.is_down);
-    let subnets = down.filter_map(|peer| mark::host_part(peer.address, ingress.address)).flat_map(|node| {
-        let [ipv4, ipv6] = [IpVersion::V4, IpVersion::V6].map(|ip| mesh_addresses::to_node(node, ip));
-        [ipv4, ipv6, mesh_addresses::direct_subnets_of(node)]
-    });
+    let subnets = down
+        .filter_map(|peer| mark::host_part(peer.address, ingress.address))
+        .flat_map(|node| {
+            let [ipv4, ipv6] =
+                [IpVersion::V4, IpVersion::V6].map(|ip| mesh_addresses::to_node(node, ip));
+            [ipv4, ipv6, mesh_addresses::direct_subnets_of(node)]
+        });
     subnets.flatten().collect()
 }
 
 fn endpoints_on_down_nodes(state: &DesiredState) -> Vec<IpNet> {
-    let peers = state.ingress.iter().flat_map(|ingress| ingress.peers.values());
+    let peers = state
+        .ingress
+        .iter()
+        .flat_map(|ingress| ingress.peers.values());
     let mut vteps: BTreeSet<IpAddr> = peers.clone().map(|peer| peer.vtep).collect();
     // A host that has joined again also has its former node, which is down.
     for peer in peers.filter(|peer| !peer.is_down) {
         vteps.remove(&peer.vtep);
     }
-    let remote = state.overlays.values().flat_map(|network| network.remote.keys());
-    remote.filter(|endpoint| vteps.contains(&endpoint.vtep)).map(|endpoint| endpoint.ip.into()).collect()
+    let remote = state
+        .overlays
+        .values()
+        .flat_map(|network| network.remote.keys());
+    remote
+        .filter(|endpoint| vteps.contains(&endpoint.vtep))
+        .map(|endpoint| endpoint.ip.into())
+        .collect()
 }
 
 fn contain(networks: &[IpNet], addr: IpAddr) -> bool {

@@ -98,14 +98,27 @@ pub(super) struct UserNetworks {
 
 impl UserNetworks {
     pub(super) fn new(handle: UserPlaneHandle) -> Self {
-        Self { handle, networks: UserPlaneNetworks::default(), keys: BTreeMap::new(), session: None }
+        Self {
+            handle,
+            networks: UserPlaneNetworks::default(),
+            keys: BTreeMap::new(),
+            session: None,
+        }
     }
 
     /// Applies what has changed since the last call.
     pub(super) fn sync(&mut self, state: &DesiredState, report: &mut SyncReport) {
-        let (Some(underlay), Some(session)) = (&state.underlay, state.seal_session) else { return };
-        let needed = state.overlays.values().any(|network| network.is_in_user_space());
-        let plane = match self.handle.get_or_start(needed, || start(underlay, session)) {
+        let (Some(underlay), Some(session)) = (&state.underlay, state.seal_session) else {
+            return;
+        };
+        let needed = state
+            .overlays
+            .values()
+            .any(|network| network.is_in_user_space());
+        let plane = match self
+            .handle
+            .get_or_start(needed, || start(underlay, session))
+        {
             Ok(Some(plane)) => plane,
             Ok(None) => return,
             Err(error) => {
@@ -123,22 +136,36 @@ impl UserNetworks {
         self.sync_keys(&plane, state, report);
         let changes = self.networks.reconcile(&plane, desired(state, underlay));
         report.steps += changes.steps;
-        report.failures.extend(changes.failed.into_iter().map(|(vni, error)| {
-            let network = state.overlays.iter().find(|(_, network)| network.vni == vni);
-            let object = network.map_or(FailedObject::Node, |(id, _)| FailedObject::Network(*id));
-            DataPlaneFailure::new(object, error)
-        }));
+        report
+            .failures
+            .extend(changes.failed.into_iter().map(|(vni, error)| {
+                let network = state
+                    .overlays
+                    .iter()
+                    .find(|(_, network)| network.vni == vni);
+                let object =
+                    network.map_or(FailedObject::Node, |(id, _)| FailedObject::Network(*id));
+                DataPlaneFailure::new(object, error)
+            }));
     }
 
     fn sync_keys(&mut self, plane: &UserPlane, state: &DesiredState, report: &mut SyncReport) {
         let mut former = std::mem::take(&mut self.keys);
-        for (id, network) in state.overlays.iter().filter(|(_, network)| network.is_in_user_space()) {
+        for (id, network) in state
+            .overlays
+            .iter()
+            .filter(|(_, network)| network.is_in_user_space())
+        {
             let present = former.remove(&network.vni);
-            let DataPlaneKind::User(Some(keys)) = &network.data_plane else { continue };
+            let DataPlaneKind::User(Some(keys)) = &network.data_plane else {
+                continue;
+            };
             if present.as_ref() != Some(keys) {
                 if let Err(error) = set_keys(plane, network.vni, keys) {
                     let reason = format!("cannot set the keys: {error}");
-                    report.failures.push(DataPlaneFailure::new(FailedObject::Network(*id), reason));
+                    report
+                        .failures
+                        .push(DataPlaneFailure::new(FailedObject::Network(*id), reason));
                     self.keys.extend(present.map(|keys| (network.vni, keys)));
                     continue;
                 }
@@ -166,8 +193,10 @@ pub(super) fn counters(stats: &UserPlaneStats) -> impl Iterator<Item = (String, 
         ("full", stats.underlay.queue_full + queue_full),
     ];
     let passed = passed.map(|(name, count)| (format!("user_plane_{name}"), count));
-    let dropped =
-        stats.vtep.drops().map(|(reason, count)| (counter_name("dropped", &reason.to_string()), count));
+    let dropped = stats
+        .vtep
+        .drops()
+        .map(|(reason, count)| (counter_name("dropped", &reason.to_string()), count));
     let rejected = stats
         .seal
         .drops()
@@ -176,17 +205,28 @@ pub(super) fn counters(stats: &UserPlaneStats) -> impl Iterator<Item = (String, 
 }
 
 fn counter_name(kind: &str, reason: &str) -> String {
-    format!("user_plane_{kind}_{}", reason.to_lowercase().replace(' ', "_"))
+    format!(
+        "user_plane_{kind}_{}",
+        reason.to_lowercase().replace(' ', "_")
+    )
 }
 
 /// The address of its socket: the port after that of VXLAN if the kernel's devices occupy the latter.
 pub(super) const fn local_addr(underlay: &Underlay) -> SocketAddr {
-    let port = if underlay.kernel_vxlan { underlay.port.wrapping_add(1) } else { underlay.port };
+    let port = if underlay.kernel_vxlan {
+        underlay.port.wrapping_add(1)
+    } else {
+        underlay.port
+    };
     SocketAddr::new(underlay.addr, port)
 }
 
 fn start(underlay: &Underlay, session: Session) -> Result<UserPlane, UserPlaneError> {
-    let verify = if underlay.kernel_vxlan { VerifiedChecksum::Outer } else { VerifiedChecksum::Inner };
+    let verify = if underlay.kernel_vxlan {
+        VerifiedChecksum::Outer
+    } else {
+        VerifiedChecksum::Inner
+    };
     UserPlane::start(UserPlaneConfig {
         local: local_addr(underlay),
         transparent: underlay.kernel_vxlan,
@@ -206,11 +246,21 @@ fn begin_session(plane: &UserPlane, session: Session) -> Result<(), UserPlaneErr
 }
 
 fn desired(state: &DesiredState, underlay: &Underlay) -> BTreeMap<Vni, Network> {
-    let networks = state.overlays.iter().filter(|(_, network)| network.is_in_user_space());
+    let networks = state
+        .overlays
+        .iter()
+        .filter(|(_, network)| network.is_in_user_space());
     let networks = networks.map(|(id, network)| {
         let encrypted = matches!(network.data_plane, DataPlaneKind::User(Some(_)));
-        let mut table = Network { mtu: Some(underlay.mtu_of(network)), encrypted, ..Network::default() };
-        network.remote.keys().for_each(|remote| table.add_remote(remote.vtep, remote.mac, [remote.ip]));
+        let mut table = Network {
+            mtu: Some(underlay.mtu_of(network)),
+            encrypted,
+            ..Network::default()
+        };
+        network
+            .remote
+            .keys()
+            .for_each(|remote| table.add_remote(remote.vtep, remote.mac, [remote.ip]));
         add_local_endpoints(&mut table, state, *id);
         (network.vni, table)
     });
@@ -219,8 +269,13 @@ fn desired(state: &DesiredState, underlay: &Underlay) -> BTreeMap<Vni, Network> 
 
 fn add_local_endpoints(table: &mut Network, state: &DesiredState, network: NetworkId) {
     for (id, task) in &state.tasks {
-        for link in state.interfaces(task).filter(|link| link.interface.network == network) {
-            let Ok(index) = if_nametoindex(overlay_link_name(link.index, *id).as_str()) else { continue };
+        for link in state
+            .interfaces(task)
+            .filter(|link| link.interface.network == network)
+        {
+            let Ok(index) = if_nametoindex(overlay_link_name(link.index, *id).as_str()) else {
+                continue;
+            };
             let addresses = link.interface.addresses.iter().map(ipnet::IpNet::addr);
             table.add_local(PortId::new(index), link.interface.mac, addresses);
         }
@@ -238,7 +293,8 @@ fn seal_keys(seal: &Keyring) -> Result<BTreeMap<KeyId, SealKey>, KeyError> {
         Cipher::ChaCha20Poly1305 => Algorithm::ChaCha20Poly1305,
     };
     let keys = seal.keys.iter();
-    keys.map(|(id, secret)| Ok((KeyId::new(*id), SealKey::new(algorithm, &secret.0)?))).collect()
+    keys.map(|(id, secret)| Ok((KeyId::new(*id), SealKey::new(algorithm, &secret.0)?)))
+        .collect()
 }
 
 #[cfg(test)]
@@ -250,11 +306,19 @@ mod tests {
     #[test]
     fn the_data_plane_starts_only_once() {
         let handle = UserPlaneHandle::default();
-        assert!(handle.get_or_start(false, must_not_start).unwrap().is_none());
+        assert!(
+            handle
+                .get_or_start(false, must_not_start)
+                .unwrap()
+                .is_none()
+        );
         assert!(handle.get_or_start(true, plane).unwrap().is_some());
         assert!(handle.get_or_start(true, must_not_start).unwrap().is_some());
         handle.stop();
-        assert!(handle.get_or_start(true, must_not_start).unwrap().is_none(), "nonces would be used twice");
+        assert!(
+            handle.get_or_start(true, must_not_start).unwrap().is_none(),
+            "nonces would be used twice"
+        );
     }
 
     fn must_not_start() -> Result<UserPlane, UserPlaneError> {

@@ -8,13 +8,19 @@ use overlay_linux::nft::{
 };
 
 use super::{
-    desired_state::DesiredState, ip_fields::IpFields, link_names::overlay_link_name, user_plane::local_addr,
+    desired_state::DesiredState, ip_fields::IpFields, link_names::overlay_link_name,
+    user_plane::local_addr,
 };
 
 /// Adds the tables if the user-space data plane forwards any network.
 pub(super) fn add_tables(ruleset: &mut Ruleset, state: &DesiredState) {
-    let Some(underlay) = &state.underlay else { return };
-    let networks = state.overlays.values().filter(|network| network.is_in_user_space());
+    let Some(underlay) = &state.underlay else {
+        return;
+    };
+    let networks = state
+        .overlays
+        .values()
+        .filter(|network| network.is_in_user_space());
     let mut vnis = networks.map(|network| network.vni).peekable();
     if vnis.peek().is_none() {
         return;
@@ -32,15 +38,24 @@ pub(super) fn add_tables(ruleset: &mut Ruleset, state: &DesiredState) {
         ruleset
             .table(ip.table("swarm-user"))
             .set("vnis", vnis.fold(Set::keys([Type::Vni]), Set::member))
-            .chain("steer", Chain::base(BaseChain::filter(Hook::Prerouting, -150)).rule(steer));
+            .chain(
+                "steer",
+                Chain::base(BaseChain::filter(Hook::Prerouting, -150)).rule(steer),
+            );
     }
     // Only the user-space data plane reads the packets of these tasks; the host's own stack must not see them.
     let table = ruleset.table(TableKey::netdev("swarm-user"));
     for (id, task) in &state.tasks {
-        for link in state.interfaces(task).filter(|link| link.network.is_in_user_space()) {
+        for link in state
+            .interfaces(task)
+            .filter(|link| link.network.is_in_user_space())
+        {
             let device = overlay_link_name(link.index, *id).to_string();
-            let hook = Hook::Ingress { device: device.clone() };
-            let drop_all = Chain::base(BaseChain::filter(hook, 0)).rule(Rule::new().verdict(Verdict::Drop));
+            let hook = Hook::Ingress {
+                device: device.clone(),
+            };
+            let drop_all =
+                Chain::base(BaseChain::filter(hook, 0)).rule(Rule::new().verdict(Verdict::Drop));
             table.chain(format!("silent-{device}"), drop_all);
         }
     }

@@ -25,14 +25,20 @@ pub(crate) fn resolv_conf(task: &str, dns: &DnsConfig) -> String {
     let mut search = dns.search.clone();
     if search.is_empty() {
         let domains = host_settings("search").last().unwrap_or_default();
-        search = domains.split_ascii_whitespace().map(str::to_owned).collect();
+        search = domains
+            .split_ascii_whitespace()
+            .map(str::to_owned)
+            .collect();
     }
     search.retain(|domain| domain != ".");
     let mut options = dns.options.clone();
     if !options.iter().any(|option| option.starts_with("ndots:")) {
         options.push("ndots:0".to_owned());
     }
-    let mut text = format!("# names of {task} are answered by the swarm\nnameserver {}\n", server::ADDR);
+    let mut text = format!(
+        "# names of {task} are answered by the swarm\nnameserver {}\n",
+        server::ADDR
+    );
     if !search.is_empty() {
         text += &format!("search {}\n", search.join(" "));
     }
@@ -47,15 +53,23 @@ pub(crate) fn host_resolv_conf() -> String {
 /// The name servers for names outside of the swarm: those of the configuration, else at most three of the host's.
 pub(crate) fn upstream_servers(config: &NodeConfig) -> Vec<IpAddr> {
     config.upstream_dns.clone().unwrap_or_else(|| {
-        host_settings("nameserver").filter_map(|server| server.parse().ok()).take(3).collect()
+        host_settings("nameserver")
+            .filter_map(|server| server.parse().ok())
+            .take(3)
+            .collect()
     })
 }
 
 /// The values of a keyword in the host's `/etc/resolv.conf`.
 fn host_settings(keyword: &str) -> impl Iterator<Item = String> {
     let text = std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default();
-    let values = text.lines().filter_map(|line| line.trim().strip_prefix(keyword)?.strip_prefix([' ', '\t']));
-    values.map(|value| value.trim().to_owned()).collect::<Vec<_>>().into_iter()
+    let values = text
+        .lines()
+        .filter_map(|line| line.trim().strip_prefix(keyword)?.strip_prefix([' ', '\t']));
+    values
+        .map(|value| value.trim().to_owned())
+        .collect::<Vec<_>>()
+        .into_iter()
 }
 
 /// Runs the name server of one task until the returned set is dropped. `resolver` is called for each query.
@@ -89,7 +103,10 @@ mod tests {
             ),
             "{text}"
         );
-        let none = DnsConfig { search: vec![".".to_owned()], ..DnsConfig::default() };
+        let none = DnsConfig {
+            search: vec![".".to_owned()],
+            ..DnsConfig::default()
+        };
         assert!(!resolv_conf("web.1", &none).contains("search"));
     }
 
@@ -103,7 +120,11 @@ mod tests {
         let check = async {
             let upstream = UdpSocket::bind("127.0.0.1:53").await.unwrap();
             let host = Arc::new(NetNs::current().unwrap());
-            let _server = serve(|_| Answer::Forward, host, vec!["127.0.0.1".parse().unwrap()]);
+            let _server = serve(
+                |_| Answer::Forward,
+                host,
+                vec!["127.0.0.1".parse().unwrap()],
+            );
             let client = UdpSocket::bind("127.0.0.1:0").await.unwrap();
             while client.connect((server::ADDR, server::PORT)).await.is_err()
                 || client.send(&[]).await.is_err()
@@ -112,8 +133,10 @@ mod tests {
             }
             let (mut buffer, mut forwarded) = ([0; 512], Vec::new());
             for id in 0..1000_u16 {
-                let query =
-                    [&id.to_be_bytes()[..], b"\x01\0\0\x01\0\0\0\0\0\0\x07example\x03com\0\0\x01\0\x01"];
+                let query = [
+                    &id.to_be_bytes()[..],
+                    b"\x01\0\0\x01\0\0\0\0\0\0\x07example\x03com\0\0\x01\0\x01",
+                ];
                 client.send(&query.concat()).await.unwrap();
                 let (len, from) = upstream.recv_from(&mut buffer).await.unwrap();
                 forwarded.push((buffer[..len].to_vec(), from));
@@ -122,10 +145,18 @@ mod tests {
                 packet[2] |= 0x80; // an answer
                 upstream.send_to(&packet, from).await.unwrap();
                 let len = client.recv(&mut buffer).await.unwrap();
-                assert_eq!((&buffer[..2], &buffer[..len]), (&id.to_be_bytes()[..], &packet[..]));
+                assert_eq!(
+                    (&buffer[..2], &buffer[..len]),
+                    (&id.to_be_bytes()[..], &packet[..])
+                );
             }
         };
-        let runtime = || tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        let runtime = || {
+            tokio::runtime::Builder::new_current_thread()
+                .enable_all()
+                .build()
+                .unwrap()
+        };
         netns.run(|| runtime().block_on(check)).unwrap();
     }
 }

@@ -74,8 +74,16 @@ pub(super) async fn run(resolver: Arc<Resolver>, netns: &NetNs, upstreams: Arc<[
         }
     };
     let forwarding = Semaphore::new(MAX_FORWARDED_QUERIES);
-    let server = Arc::new(Server { resolver, upstreams, rotation: AtomicU64::new(0), forwarding });
-    tokio::join!(serve_udp(Arc::clone(&server), Arc::new(udp)), serve_tcp(server, tcp));
+    let server = Arc::new(Server {
+        resolver,
+        upstreams,
+        rotation: AtomicU64::new(0),
+        forwarding,
+    });
+    tokio::join!(
+        serve_udp(Arc::clone(&server), Arc::new(udp)),
+        serve_tcp(server, tcp)
+    );
 }
 
 fn bind(netns: &NetNs) -> io::Result<(UdpSocket, TcpListener)> {
@@ -91,7 +99,10 @@ fn bind(netns: &NetNs) -> io::Result<(UdpSocket, TcpListener)> {
         tcp.listen(1024)?;
         Ok((udp, tcp))
     })??;
-    Ok((UdpSocket::from_std(udp.into())?, TcpListener::from_std(tcp.into())?))
+    Ok((
+        UdpSocket::from_std(udp.into())?,
+        TcpListener::from_std(tcp.into())?,
+    ))
 }
 
 async fn serve_udp(server: Arc<Server>, socket: Arc<UdpSocket>) {
@@ -131,10 +142,24 @@ async fn serve_udp(server: Arc<Server>, socket: Arc<UdpSocket>) {
 
 /// Sends several answers with one system call, which takes half of the time of one call for each.
 fn send_all(socket: &UdpSocket, replies: &[(Vec<u8>, SocketAddr)]) -> nix::Result<()> {
-    let packets: Vec<[IoSlice<'_>; 1]> = replies.iter().map(|(bytes, _)| [IoSlice::new(bytes)]).collect();
-    let clients: Vec<_> = replies.iter().map(|(_, client)| Some(SockaddrStorage::from(*client))).collect();
+    let packets: Vec<[IoSlice<'_>; 1]> = replies
+        .iter()
+        .map(|(bytes, _)| [IoSlice::new(bytes)])
+        .collect();
+    let clients: Vec<_> = replies
+        .iter()
+        .map(|(_, client)| Some(SockaddrStorage::from(*client)))
+        .collect();
     let mut headers = MultiHeaders::preallocate(replies.len(), None);
-    sendmmsg(socket.as_raw_fd(), &mut headers, &packets, clients, [], MsgFlags::MSG_DONTWAIT).map(drop)
+    sendmmsg(
+        socket.as_raw_fd(),
+        &mut headers,
+        &packets,
+        clients,
+        [],
+        MsgFlags::MSG_DONTWAIT,
+    )
+    .map(drop)
 }
 
 async fn serve_tcp(server: Arc<Server>, listener: TcpListener) {
@@ -144,7 +169,9 @@ async fn serve_tcp(server: Arc<Server>, listener: TcpListener) {
             sleep(ERROR_PAUSE).await;
             continue;
         };
-        let Ok(permit) = Arc::clone(&clients).try_acquire_owned() else { continue };
+        let Ok(permit) = Arc::clone(&clients).try_acquire_owned() else {
+            continue;
+        };
         let server = Arc::clone(&server);
         tokio::spawn(async move {
             let _ = serve_connection(&server, stream).await;
@@ -162,7 +189,9 @@ async fn serve_connection(server: &Server, mut stream: TcpStream) -> io::Result<
             Verdict::Forward(query) => server.forward(&query, &packet, false).await,
             Verdict::Ignore => break,
         };
-        stream.write_u16(u16::try_from(bytes.len()).map_err(io::Error::other)?).await?;
+        stream
+            .write_u16(u16::try_from(bytes.len()).map_err(io::Error::other)?)
+            .await?;
         stream.write_all(&bytes).await?;
     }
     Ok(())
@@ -173,7 +202,9 @@ impl Server {
         let query = match Query::parse(packet) {
             Ok(query) => query,
             Err(error) => {
-                return error.reply().map_or(Verdict::Ignore, |reply| Verdict::Reply(reply.to_vec()));
+                return error
+                    .reply()
+                    .map_or(Verdict::Ignore, |reply| Verdict::Reply(reply.to_vec()));
             }
         };
         let rotation = self.rotation.fetch_add(1, Ordering::Relaxed);

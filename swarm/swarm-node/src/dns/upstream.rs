@@ -22,7 +22,12 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(4);
 const DNS_PORT: u16 = 53;
 
 /// The first usable answer, or else the last negative one; `None` if no server answers. `packet` contains the query.
-pub(super) async fn forward(servers: &[IpAddr], query: &Query, packet: &[u8], udp: bool) -> Option<Vec<u8>> {
+pub(super) async fn forward(
+    servers: &[IpAddr],
+    query: &Query,
+    packet: &[u8],
+    udp: bool,
+) -> Option<Vec<u8>> {
     let mut exchanges: FuturesUnordered<_> = servers
         .iter()
         .zip(0_u32..)
@@ -32,7 +37,12 @@ pub(super) async fn forward(servers: &[IpAddr], query: &Query, packet: &[u8], ud
                 if position > 0 {
                     sleep(UPSTREAM_STAGGER * position).await; // even a sleep of 0 would take a millisecond
                 }
-                if udp { exchange_udp(server, packet).await } else { exchange_tcp(server, packet).await }.ok()
+                if udp {
+                    exchange_udp(server, packet).await
+                } else {
+                    exchange_tcp(server, packet).await
+                }
+                .ok()
             }
         })
         .collect();
@@ -40,7 +50,9 @@ pub(super) async fn forward(servers: &[IpAddr], query: &Query, packet: &[u8], ud
     let _ = timeout(QUERY_TIMEOUT, async {
         while let Some(answer) = exchanges.next().await {
             let Some(answer) = answer else { continue };
-            let Some(code) = query.code_in(&answer) else { continue };
+            let Some(code) = query.code_in(&answer) else {
+                continue;
+            };
             last_answer = Some(answer);
             if !matches!(code, ResponseCode::ServFail | ResponseCode::Refused) {
                 return;
@@ -52,8 +64,11 @@ pub(super) async fn forward(servers: &[IpAddr], query: &Query, packet: &[u8], ud
 }
 
 async fn exchange_udp(server: SocketAddr, packet: &[u8]) -> io::Result<Vec<u8>> {
-    let any: IpAddr =
-        if server.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    let any: IpAddr = if server.is_ipv4() {
+        Ipv4Addr::UNSPECIFIED.into()
+    } else {
+        Ipv6Addr::UNSPECIFIED.into()
+    };
     let socket = UdpSocket::bind((any, 0)).await?;
     socket.connect(server).await?;
     socket.send(packet).await?;

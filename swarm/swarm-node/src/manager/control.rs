@@ -23,7 +23,11 @@ use crate::{
 const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Answers a request of another manager.
-pub(super) async fn serve(manager: Arc<Manager>, mut connection: Connection, request: ControlRequest) {
+pub(super) async fn serve(
+    manager: Arc<Manager>,
+    mut connection: Connection,
+    request: ControlRequest,
+) {
     let reply = match request {
         ControlRequest::Logs { tasks, options } => {
             logs::stream_to_peer(&manager, connection, tasks, options).await;
@@ -39,9 +43,11 @@ pub(super) async fn serve(manager: Arc<Manager>, mut connection: Connection, req
                 LeaderReply::NotSent | LeaderReply::Unknown => ControlReply::NotLeader,
             }
         }
-        ControlRequest::JoinRaft { node, raft_id, addr } => {
-            reply_to(add_member(&manager, node, raft_id, addr).await)
-        }
+        ControlRequest::JoinRaft {
+            node,
+            raft_id,
+            addr,
+        } => reply_to(add_member(&manager, node, raft_id, addr).await),
         ControlRequest::LeaveRaft { node } => reply_to(remove_member(&manager, node).await),
     };
     let _ = connection.send(&reply).await;
@@ -50,10 +56,16 @@ pub(super) async fn serve(manager: Arc<Manager>, mut connection: Connection, req
 async fn propose(manager: &Manager, json: &str) -> ControlReply {
     let command = match Command::from_json(json.as_bytes()) {
         // Only the leader's clock counts: one that is ahead would end the quarantine of addresses early.
-        Ok(command) => Command { at: clock::now(), ..command },
+        Ok(command) => Command {
+            at: clock::now(),
+            ..command
+        },
         Err(error) => {
             let reason = format!("the leader has an older version; update it first: {error}");
-            return ControlReply::Rejected(RequestError::rpc(RequestErrorKind::InvalidArgument, reason));
+            return ControlReply::Rejected(RequestError::rpc(
+                RequestErrorKind::InvalidArgument,
+                reason,
+            ));
         }
     };
     match manager.propose_as_leader(&command).await {
@@ -68,24 +80,42 @@ fn reply_to(result: Result<(), ControlReply>) -> ControlReply {
 }
 
 /// Adds a node to the Raft group, or changes its address there. A new member gets its vote when it has the log.
-async fn add_member(manager: &Manager, node: NodeId, raft_id: u64, addr: String) -> Result<(), ControlReply> {
+async fn add_member(
+    manager: &Manager,
+    node: NodeId,
+    raft_id: u64,
+    addr: String,
+) -> Result<(), ControlReply> {
     let raft_id = MemberId::new(raft_id).map_err(|error| unavailable(error.to_string()))?;
     if !is_port_open(&addr).await {
         return Err(unavailable(format!(
             "the leader cannot reach the new manager at {addr}; is its port open?"
         )));
     }
-    let context = MemberContext { node, addr: addr.clone() };
+    let context = MemberContext {
+        node,
+        addr: addr.clone(),
+    };
     match raft_id_of(manager, node) {
         // The reply to an earlier request was lost.
         Some(known) if known == raft_id && manager.members().contains(&context) => return Ok(()),
         // The node has another address now.
         Some(known) if known == raft_id => {}
         // The node has lost its log, or an attempt to join has failed.
-        Some(former) => drop(manager.raft.remove_member(former).await.map_err(|error| failed(&error))?),
+        Some(former) => drop(
+            manager
+                .raft
+                .remove_member(former)
+                .await
+                .map_err(|error| failed(&error))?,
+        ),
         None => {}
     }
-    manager.raft.add_member(raft_id, context.to_bytes()).await.map_err(|error| failed(&error))?;
+    manager
+        .raft
+        .add_member(raft_id, context.to_bytes())
+        .await
+        .map_err(|error| failed(&error))?;
     tracing::info!(%node, %addr, "added a manager to the Raft group");
     Ok(())
 }
@@ -96,8 +126,12 @@ fn unavailable(reason: String) -> ControlReply {
 
 /// Whether `addr` accepts TCP connections. Whose port it is, is not checked.
 async fn is_port_open(addr: &str) -> bool {
-    let Ok(addr) = addr.parse::<SocketAddr>() else { return false };
-    timeout(DIAL_TIMEOUT, TcpStream::connect(addr)).await.is_ok_and(|connected| connected.is_ok())
+    let Ok(addr) = addr.parse::<SocketAddr>() else {
+        return false;
+    };
+    timeout(DIAL_TIMEOUT, TcpStream::connect(addr))
+        .await
+        .is_ok_and(|connected| connected.is_ok())
 }
 
 /// The node's id in the Raft group, which may be newer than the applied state.
@@ -113,14 +147,21 @@ fn raft_id_of(manager: &Manager, node: NodeId) -> Option<MemberId> {
 /// Removes a node from the Raft group, and its manager from the state. The leader cannot remove itself: its successor does.
 pub(super) async fn remove_member(manager: &Manager, node: NodeId) -> Result<(), ControlReply> {
     if let Some(raft_id) = raft_id_of(manager, node) {
-        manager.raft.remove_member(raft_id).await.map_err(|error| failed(&error))?;
+        manager
+            .raft
+            .remove_member(raft_id)
+            .await
+            .map_err(|error| failed(&error))?;
         tracing::info!(%node, "removed a manager from the Raft group");
     }
     if manager.read(|state| state.node(node).is_none_or(|node| node.manager.is_none())) {
         return Ok(());
     }
     let command = Action::UnsetManager { node }.at(clock::now());
-    let (_, result) = manager.propose_as_leader(&command).await.map_err(|error| failed(&error))?;
+    let (_, result) = manager
+        .propose_as_leader(&command)
+        .await
+        .map_err(|error| failed(&error))?;
     result.map(drop).map_err(ControlReply::Rejected)
 }
 

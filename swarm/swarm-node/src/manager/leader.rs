@@ -29,7 +29,10 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 pub(super) async fn run(manager: Arc<Manager>) {
     let mut status = manager.raft.status();
     loop {
-        let is_leader = status.wait_for(|status| status.role == Role::Leader).await.is_ok();
+        let is_leader = status
+            .wait_for(|status| status.role == Role::Leader)
+            .await
+            .is_ok();
         // The first decision requires everything that earlier leaders have committed.
         if is_leader && manager.raft.read_barrier().await.is_ok() {
             tracing::info!(node = %manager.node, "this manager leads the swarm");
@@ -82,12 +85,15 @@ async fn lead(manager: &Arc<Manager>) -> Result<(), FailedCommand> {
     manager.decide(|leader| leader.lead(clock::instant(), term));
     while status.borrow_and_update().role == Role::Leader {
         let (now, date) = (clock::instant(), clock::now());
-        let output = manager
-            .read(|state| manager.decide(|leader| leader.poll_output(now, date, state, &mut new_task_id)));
+        let output = manager.read(|state| {
+            manager.decide(|leader| leader.poll_output(now, date, state, &mut new_task_id))
+        });
         match output {
             Some(output) => execute(manager, output).await?,
             None => {
-                let next = manager.decide(|leader| leader.poll_timeout()).unwrap_or(now + RETRY_INTERVAL);
+                let next = manager
+                    .decide(|leader| leader.poll_timeout())
+                    .unwrap_or(now + RETRY_INTERVAL);
                 tokio::select! {
                     changed = status.changed() => if changed.is_err() { return Ok(()) },
                     () = sleep_until(next.into()) => {}
@@ -113,9 +119,13 @@ async fn execute(manager: &Arc<Manager>, output: Output) -> Result<(), FailedCom
             // Not through another leader: that one decides for itself.
             let command = action.at(clock::now()).with_random(clock::random);
             let applied = manager.propose_as_leader(&command).await;
-            let reply = applied.map_err(|error| propose_error(&error)).and_then(|(_, reply)| reply);
-            let reply =
-                reply.map_err(|rejection| FailedCommand { command: name_of(&command.action), rejection })?;
+            let reply = applied
+                .map_err(|error| propose_error(&error))
+                .and_then(|(_, reply)| reply);
+            let reply = reply.map_err(|rejection| FailedCommand {
+                command: name_of(&command.action),
+                rejection,
+            })?;
             Input::Applied(reply.value)
         }
         Output::ListAbsentMembers => {
@@ -140,6 +150,9 @@ async fn execute(manager: &Arc<Manager>, output: Output) -> Result<(), FailedCom
 /// The name of an action, without its fields: they can contain keys.
 fn name_of(action: &Action) -> String {
     let json = serde_json::to_value(action).unwrap_or_default();
-    let name = json.as_object().and_then(|tagged| tagged.keys().next()).map(String::as_str);
+    let name = json
+        .as_object()
+        .and_then(|tagged| tagged.keys().next())
+        .map(String::as_str);
     name.or(json.as_str()).unwrap_or_default().to_owned()
 }

@@ -39,7 +39,11 @@ impl LogRequests {
     /// Allows requests in a session, which replaces an earlier one of the node. Returns the messages to send to the node.
     pub(super) fn open(&self, session: SessionId) -> mpsc::UnboundedReceiver<LeaderMessage> {
         let (messages, receiver) = mpsc::unbounded_channel();
-        let requests = NodeRequests { session, messages, receivers: BTreeMap::new() };
+        let requests = NodeRequests {
+            session,
+            messages,
+            receivers: BTreeMap::new(),
+        };
         self.with(|by_node| by_node.insert(session.node(), requests));
         receiver
     }
@@ -47,7 +51,10 @@ impl LogRequests {
     /// Ends all requests of a session.
     pub(super) fn close(&self, session: SessionId) {
         self.with(|by_node| {
-            if by_node.get(&session.node()).is_some_and(|requests| requests.session == session) {
+            if by_node
+                .get(&session.node())
+                .is_some_and(|requests| requests.session == session)
+            {
                 by_node.remove(&session.node());
             }
         });
@@ -72,10 +79,14 @@ impl LogRequests {
     /// Removes and returns the requests whose receiver was dropped.
     pub(super) fn take_abandoned(&self, node: NodeId) -> Vec<u64> {
         self.with(|by_node| {
-            let Some(requests) = by_node.get_mut(&node) else { return Vec::new() };
+            let Some(requests) = by_node.get_mut(&node) else {
+                return Vec::new();
+            };
             let receivers = requests.receivers.iter();
-            let abandoned =
-                receivers.filter(|(_, sender)| sender.is_closed()).map(|(request, _)| *request).collect();
+            let abandoned = receivers
+                .filter(|(_, sender)| sender.is_closed())
+                .map(|(request, _)| *request)
+                .collect();
             requests.receivers.retain(|_, sender| !sender.is_closed());
             abandoned
         })
@@ -84,11 +95,15 @@ impl LogRequests {
     /// Passes lines to the receiver of the request. Ends the request if there is none any more.
     pub(super) fn deliver(&self, node: NodeId, request: u64, chunk: LogChunk) {
         self.with(|by_node| {
-            let Some(requests) = by_node.get_mut(&node) else { return };
+            let Some(requests) = by_node.get_mut(&node) else {
+                return;
+            };
             let done = chunk.done;
             // A slow receiver loses its request: waiting for it would block the session, and the node would seem dead.
-            let delivered =
-                requests.receivers.get(&request).is_some_and(|sender| sender.try_send(chunk).is_ok());
+            let delivered = requests
+                .receivers
+                .get(&request)
+                .is_some_and(|sender| sender.try_send(chunk).is_ok());
             if delivered && !done {
                 return;
             }

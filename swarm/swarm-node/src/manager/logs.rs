@@ -52,8 +52,13 @@ async fn collect(
     });
     let mut nodes = JoinSet::new();
     for (node, tasks) in tasks_by_node {
-        let lines =
-            manager.log_requests.start(node, |request| LeaderMessage::Logs { request, tasks, options });
+        let lines = manager
+            .log_requests
+            .start(node, |request| LeaderMessage::Logs {
+                request,
+                tasks,
+                options,
+            });
         let Some(mut lines) = lines else { continue }; // no session
         let sender = sender.clone();
         nodes.spawn(async move {
@@ -83,14 +88,23 @@ async fn collect_through_leader(
     sender: &mpsc::Sender<TaskLine>,
 ) -> Option<()> {
     let addr = manager.leader()?.addr.parse().ok()?;
-    let mut connection = manager.credentials().dial(addr, &Hello::Control).await.ok()?;
-    connection.send(&ControlRequest::Logs { tasks, options }).await.ok()?;
+    let mut connection = manager
+        .credentials()
+        .dial(addr, &Hello::Control)
+        .await
+        .ok()?;
+    connection
+        .send(&ControlRequest::Logs { tasks, options })
+        .await
+        .ok()?;
     loop {
         let reply = tokio::select! {
             reply = connection.recv::<ControlReply>(FOLLOW_TIMEOUT) => reply.ok()?,
             () = sender.closed() => return None,
         };
-        let ControlReply::Lines { lines, done } = reply else { return None };
+        let ControlReply::Lines { lines, done } = reply else {
+            return None;
+        };
         for line in lines {
             sender.send(line).await.ok()?;
         }
@@ -120,11 +134,19 @@ pub(super) async fn stream_to_peer(
         if received == 0 {
             break;
         }
-        let reply = ControlReply::Lines { lines: std::mem::take(&mut batch), done: false };
+        let reply = ControlReply::Lines {
+            lines: std::mem::take(&mut batch),
+            done: false,
+        };
         if connection.send(&reply).await.is_err() {
             break;
         }
     }
     collector.abort();
-    let _ = connection.send(&ControlReply::Lines { lines: Vec::new(), done: true }).await;
+    let _ = connection
+        .send(&ControlReply::Lines {
+            lines: Vec::new(),
+            done: true,
+        })
+        .await;
 }

@@ -89,7 +89,9 @@ const SETTINGS_INTERVAL: Duration = Duration::from_secs(1);
 
 impl fmt::Debug for Manager {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Manager").field("node", &self.node).finish_non_exhaustive()
+        f.debug_struct("Manager")
+            .field("node", &self.node)
+            .finish_non_exhaustive()
     }
 }
 
@@ -98,8 +100,16 @@ impl Manager {
     pub(super) fn new(
         config: ManagerConfig,
     ) -> Result<(Arc<Self>, UnboundedReceiver<Transmit>, Listener), StartError> {
-        let context = MemberContext { node: config.node, addr: config.addr.to_string() }.to_bytes();
-        let raft_config = Config { tick: config.tick, context: Some(context), ..Config::new(config.raft_id) };
+        let context = MemberContext {
+            node: config.node,
+            addr: config.addr.to_string(),
+        }
+        .to_bytes();
+        let raft_config = Config {
+            tick: config.tick,
+            context: Some(context),
+            ..Config::new(config.raft_id)
+        };
         let state = ReplicatedState::new(config.changes);
         let (raft, outgoing) =
             overlay_raft::tokio::start_with_store(raft_config, config.log, config.start, state)?;
@@ -143,7 +153,10 @@ impl Manager {
 
     /// Why this manager has stopped, and what the operator can do; `None` if it runs or recovers by itself.
     pub(crate) fn failure(&self) -> Option<String> {
-        let error = self.raft.fatal_error().filter(|error| !error.is_log_lost())?;
+        let error = self
+            .raft
+            .fatal_error()
+            .filter(|error| !error.is_log_lost())?;
         let advice = if matches!(error, FatalError::Store(_)) {
             "; check the disk and restart the daemon"
         } else {
@@ -153,7 +166,9 @@ impl Manager {
     }
 
     fn request_error(&self, error: &ProposeError) -> RequestError {
-        let failure = self.failure().map(|failure| RequestError::new(RequestErrorKind::Unavailable, failure));
+        let failure = self
+            .failure()
+            .map(|failure| RequestError::new(RequestErrorKind::Unavailable, failure));
         failure.unwrap_or_else(|| propose_error(error))
     }
 
@@ -163,7 +178,9 @@ impl Manager {
 
     /// Whether the Raft log is an old copy, which the other managers have noticed, or damaged.
     pub(crate) fn has_lost_log(&self) -> bool {
-        self.raft.fatal_error().is_some_and(|error| error.is_log_lost())
+        self.raft
+            .fatal_error()
+            .is_some_and(|error| error.is_log_lost())
     }
 
     /// This manager as a member of the Raft group.
@@ -181,14 +198,21 @@ impl Manager {
     pub(crate) fn members(&self) -> Vec<MemberContext> {
         let status = self.raft.status();
         let status = status.borrow();
-        status.members.values().filter_map(|context| MemberContext::from_bytes(context)).collect()
+        status
+            .members
+            .values()
+            .filter_map(|context| MemberContext::from_bytes(context))
+            .collect()
     }
 
     /// Node id and address of the leader, if known.
     pub(crate) fn leader(&self) -> Option<MemberContext> {
         let status = self.raft.status();
         let status = status.borrow();
-        status.members.get(&status.leader?).and_then(|context| MemberContext::from_bytes(context))
+        status
+            .members
+            .get(&status.leader?)
+            .and_then(|context| MemberContext::from_bytes(context))
     }
 
     /// Commits a command, on a follower through the leader. Returns after this manager has applied it.
@@ -199,15 +223,18 @@ impl Manager {
             match self.propose_as_leader(&command).await {
                 Ok((_, result)) => return result,
                 Err(ProposeError::NotLeader { leader: Some(_) }) => {
-                    let json = serde_json::value::to_raw_value(&command)
-                        .map_err(|error| RequestError::rpc(RequestErrorKind::InvalidArgument, error))?;
+                    let json = serde_json::value::to_raw_value(&command).map_err(|error| {
+                        RequestError::rpc(RequestErrorKind::InvalidArgument, error)
+                    })?;
                     let request = ControlRequest::Propose(json);
                     match timeout_at(deadline, self.ask_leader(&request)).await {
                         Ok(LeaderReply::Reply(ControlReply::Applied { index, reply })) => {
                             let _ = timeout_at(deadline, self.raft.wait_applied(index)).await;
                             return Ok(reply);
                         }
-                        Ok(LeaderReply::Reply(ControlReply::Rejected(rejection))) => return Err(rejection),
+                        Ok(LeaderReply::Reply(ControlReply::Rejected(rejection))) => {
+                            return Err(rejection);
+                        }
                         // Sending it again could execute it twice.
                         Ok(LeaderReply::Unknown) => return Err(outcome_unknown()),
                         Ok(LeaderReply::Reply(_) | LeaderReply::NotSent) => {}
@@ -231,7 +258,12 @@ impl Manager {
     ) -> Result<(u64, Result<Reply, RequestError>), ProposeError> {
         let entry = match command.to_entry() {
             Ok(entry) => entry,
-            Err(error) => return Ok((0, Err(RequestError::rpc(RequestErrorKind::InvalidArgument, error)))),
+            Err(error) => {
+                return Ok((
+                    0,
+                    Err(RequestError::rpc(RequestErrorKind::InvalidArgument, error)),
+                ));
+            }
         };
         let applied = self.raft.propose(entry).await?;
         Ok((applied.index, decode_reply(&applied.reply)))
@@ -239,14 +271,20 @@ impl Manager {
 
     /// Sends one request to the leader.
     pub(crate) async fn ask_leader(&self, request: &ControlRequest) -> LeaderReply {
-        let Some(leader) = self.leader() else { return LeaderReply::NotSent };
-        let Ok(addr) = leader.addr.parse() else { return LeaderReply::NotSent };
+        let Some(leader) = self.leader() else {
+            return LeaderReply::NotSent;
+        };
+        let Ok(addr) = leader.addr.parse() else {
+            return LeaderReply::NotSent;
+        };
         let credentials = self.credentials();
         let dialed = tokio::select! {
             dialed = credentials.dial(addr, &Hello::Control) => dialed.ok(),
             () = self.leader_replaced(leader.node) => None,
         };
-        let Some(mut connection) = dialed else { return LeaderReply::NotSent };
+        let Some(mut connection) = dialed else {
+            return LeaderReply::NotSent;
+        };
         if connection.send(request).await.is_err() {
             return LeaderReply::Unknown;
         }
@@ -274,7 +312,10 @@ impl Manager {
     pub(super) async fn apply_snapshot_settings(self: Arc<Self>) {
         loop {
             if let Some(spec) = self.read(|state| Some(state.cluster()?.spec.raft.clone())) {
-                self.raft.set_snapshot_interval(spec.snapshot_interval, spec.log_entries_for_slow_followers);
+                self.raft.set_snapshot_interval(
+                    spec.snapshot_interval,
+                    spec.log_entries_for_slow_followers,
+                );
             }
             sleep(SETTINGS_INTERVAL).await;
         }
@@ -296,7 +337,8 @@ impl Manager {
     ) {
         let mut credentials = self.credentials.subscribe();
         let distrusted = credentials.wait_for(|credentials| {
-            let is_unchanged = accepted_with.is_some_and(|config| Arc::ptr_eq(config, &credentials.server));
+            let is_unchanged =
+                accepted_with.is_some_and(|config| Arc::ptr_eq(config, &credentials.server));
             !is_unchanged && !tls::is_issued_below(credentials.identity.ca_pem(), peer)
         });
         let _ = distrusted.await; // cannot fail: `self` has the sender
@@ -330,7 +372,11 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 /// The user's error for a proposal that failed.
 pub(super) fn propose_error(error: &ProposeError) -> RequestError {
     let is_invalid = matches!(error, ProposeError::TooLarge { .. });
-    let kind = if is_invalid { RequestErrorKind::InvalidArgument } else { RequestErrorKind::Unavailable };
+    let kind = if is_invalid {
+        RequestErrorKind::InvalidArgument
+    } else {
+        RequestErrorKind::Unavailable
+    };
     RequestError::rpc(kind, error)
 }
 

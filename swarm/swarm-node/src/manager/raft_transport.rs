@@ -26,8 +26,12 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(150);
 const IDLE_TIME: Duration = Duration::from_millis(300);
 /// Pauses before the connections to a leader that may have ended. While a process ends, its port can be open for longer than its
 /// connections.
-const CHECK_PAUSES: [Duration; 4] =
-    [Duration::ZERO, Duration::from_millis(10), Duration::from_millis(40), Duration::from_millis(150)];
+const CHECK_PAUSES: [Duration; 4] = [
+    Duration::ZERO,
+    Duration::from_millis(10),
+    Duration::from_millis(40),
+    Duration::from_millis(150),
+];
 /// Time for one of these connections.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -48,10 +52,20 @@ struct Peer {
 pub(super) async fn run(manager: Arc<Manager>, mut outgoing: UnboundedReceiver<Transmit>) {
     let mut peers: BTreeMap<Route, Peer> = BTreeMap::new();
     let mut tasks = JoinSet::new();
-    while let Some(Transmit { to, context, message, is_snapshot }) = outgoing.recv().await {
-        let route = Route { to, is_for_snapshots: is_snapshot }; // snapshots do not delay heartbeats
+    while let Some(Transmit {
+        to,
+        context,
+        message,
+        is_snapshot,
+    }) = outgoing.recv().await
+    {
+        let route = Route {
+            to,
+            is_for_snapshots: is_snapshot,
+        }; // snapshots do not delay heartbeats
         if peers.get(&route).is_none_or(|peer| peer.context != context) {
-            let addr = MemberContext::from_bytes(&context).and_then(|context| context.addr.parse().ok());
+            let addr =
+                MemberContext::from_bytes(&context).and_then(|context| context.addr.parse().ok());
             let Some(addr) = addr else { continue };
             let (queue, messages) = mpsc::channel(MAX_QUEUED_MESSAGES);
             tasks.spawn(send_to_peer(Arc::clone(&manager), to, addr, messages));
@@ -68,9 +82,13 @@ pub(super) async fn run(manager: Arc<Manager>, mut outgoing: UnboundedReceiver<T
 /// After the loss of the connection from the leader: if its port refuses connections, its process has ended, and the others elect
 /// another leader at once.
 pub(super) async fn check_process(manager: &Manager, node: NodeId) {
-    let Some(leader) = manager.leader().filter(|leader| leader.node == node) else { return };
-    let (Ok(addr), Some(id)) = (leader.addr.parse::<SocketAddr>(), manager.raft.status().borrow().leader)
-    else {
+    let Some(leader) = manager.leader().filter(|leader| leader.node == node) else {
+        return;
+    };
+    let (Ok(addr), Some(id)) = (
+        leader.addr.parse::<SocketAddr>(),
+        manager.raft.status().borrow().leader,
+    ) else {
         return;
     };
     for pause in CHECK_PAUSES {
@@ -118,7 +136,11 @@ async fn send_to_peer(
 ) {
     let mut lost = None;
     loop {
-        let first = if lost.is_some() { lost.take() } else { queue.recv().await };
+        let first = if lost.is_some() {
+            lost.take()
+        } else {
+            queue.recv().await
+        };
         let Some(first) = first else { return };
         if let Ok(mut connection) = manager.credentials().dial(addr, &Hello::Raft).await {
             connection.allow_snapshots();

@@ -62,8 +62,13 @@ async fn take_step(manager: &Manager) -> Result<(), Box<dyn Error + Send + Sync>
         return Ok(());
     };
     let action = if cluster.needs_new_root() {
-        let successor = Box::new(create_successor(&cluster.root_ca, cluster.spec.ca_config.force_rotate)?);
-        tracing::info!("replacing the swarm's certificate authority: all nodes get new certificates");
+        let successor = Box::new(create_successor(
+            &cluster.root_ca,
+            cluster.spec.ca_config.force_rotate,
+        )?);
+        tracing::info!(
+            "replacing the swarm's certificate authority: all nodes get new certificates"
+        );
         Action::StartRootRotation { successor }
     } else if let Some(successor) = cluster.root_ca.successor.filter(|_| all_have_it) {
         tracing::info!(
@@ -73,7 +78,10 @@ async fn take_step(manager: &Manager) -> Result<(), Box<dyn Error + Send + Sync>
             worker: JoinToken::generate(&successor.certificate).to_string(),
             manager: JoinToken::generate(&successor.certificate).to_string(),
         };
-        Action::FinishRootRotation { certificate: successor.certificate, tokens }
+        Action::FinishRootRotation {
+            certificate: successor.certificate,
+            tokens,
+        }
     } else {
         return Ok(());
     };
@@ -84,7 +92,9 @@ async fn take_step(manager: &Manager) -> Result<(), Box<dyn Error + Send + Sync>
 
 /// Whether all nodes have reported that the successor has issued their certificates.
 fn all_renewed(state: &State) -> bool {
-    let Some(cluster) = state.cluster() else { return false };
+    let Some(cluster) = state.cluster() else {
+        return false;
+    };
     let wanted = tls_info("", &cluster.root_ca.issuer().certificate).cert_issuer_public_key;
     state.nodes().values().all(|node| {
         let tls_info = node.description.tls_info.as_ref();
@@ -95,10 +105,15 @@ fn all_renewed(state: &State) -> bool {
 fn create_successor(present: &StoredCa, forced_rotation: u64) -> Result<StoredCa, CaError> {
     let now = clock::system_now();
     let new = RootCa::generate(now)?;
-    let cross_signed = RootCa::from_pem(&present.certificate, &present.key)?.cross_sign(&new, now)?;
+    let cross_signed =
+        RootCa::from_pem(&present.certificate, &present.key)?.cross_sign(&new, now)?;
     // A node that was off when the present authority replaced the former one still trusts that one. No node trusts an older one,
     // because all have a certificate of the present authority.
-    let by_former = present.cross_signed.split_inclusive(END_OF_CERTIFICATE).next().unwrap_or_default();
+    let by_former = present
+        .cross_signed
+        .split_inclusive(END_OF_CERTIFICATE)
+        .next()
+        .unwrap_or_default();
     Ok(StoredCa {
         certificate: new.cert_pem().to_owned(),
         key: new.key_pem(),
@@ -115,36 +130,57 @@ mod tests {
     use swarm_state::{ClusterId, NodeId};
 
     use super::*;
-    use crate::security::{CertRole, NodeCertificate, NodeIdentity, NodeKey, Validity, tls::check_chain};
+    use crate::security::{
+        CertRole, NodeCertificate, NodeIdentity, NodeKey, Validity, tls::check_chain,
+    };
 
     #[test]
     fn a_node_that_missed_the_end_of_a_replacement_accepts_the_next_authority() {
         let now = clock::system_now();
         let first = RootCa::generate(now).unwrap();
-        let first =
-            StoredCa { certificate: first.cert_pem().into(), key: first.key_pem(), ..StoredCa::default() };
+        let first = StoredCa {
+            certificate: first.cert_pem().into(),
+            key: first.key_pem(),
+            ..StoredCa::default()
+        };
         let second = create_successor(&first, 1).unwrap();
         let third = create_successor(&second, 2).unwrap();
         let fourth = create_successor(&third, 3).unwrap();
 
         let trusts = |trusted: &StoredCa, issuer: &StoredCa| {
             let key = NodeKey::generate().unwrap();
-            let (node_id, cluster_id) = (NodeId::from_random([1; 16]), ClusterId::from_random([2; 16]));
-            let node = NodeCertificate { node_id, role: CertRole::Manager, cluster_id };
+            let (node_id, cluster_id) = (
+                NodeId::from_random([1; 16]),
+                ClusterId::from_random([2; 16]),
+            );
+            let node = NodeCertificate {
+                node_id,
+                role: CertRole::Manager,
+                cluster_id,
+            };
             let ca = RootCa::from_pem(&issuer.certificate, &issuer.key).unwrap();
-            let certificate = ca.sign_csr(&key.csr().unwrap(), &node, Validity::for_node(now)).unwrap();
+            let certificate = ca
+                .sign_csr(&key.csr().unwrap(), &node, Validity::for_node(now))
+                .unwrap();
             let chain = certificate + &issuer.cross_signed;
-            let identity = NodeIdentity::new(trusted.certificate.as_str(), chain, key.pem()).unwrap();
+            let identity =
+                NodeIdentity::new(trusted.certificate.as_str(), chain, key.pem()).unwrap();
             let issuer = tls_info("", &issuer.certificate).cert_issuer_public_key;
             assert_eq!(identity.tls_info().cert_issuer_public_key, issuer);
             check_chain(&identity).is_ok()
         };
-        assert!(trusts(&first, &second) && trusts(&second, &third), "during a replacement");
+        assert!(
+            trusts(&first, &second) && trusts(&second, &third),
+            "during a replacement"
+        );
         assert!(
             trusts(&first, &third) && trusts(&second, &fourth),
             "a node that missed the end of the former one"
         );
-        assert!(!trusts(&first, &fourth), "chains do not grow with each replacement");
+        assert!(
+            !trusts(&first, &fourth),
+            "chains do not grow with each replacement"
+        );
         assert!(!trusts(&third, &second));
     }
 }

@@ -21,8 +21,8 @@ use crate::{
         messages::{Hello, IssueReply, IssueRequest, Issued, RenewRequest, RootCaReply},
     },
     security::{
-        CaError, CertRole, IdentityError, JoinToken, NodeCertificate, NodeIdentity, NodeKey, PeerIdentity,
-        RootCa, Validity, ca::MAX_CLOCK_SKEW,
+        CaError, CertRole, IdentityError, JoinToken, NodeCertificate, NodeIdentity, NodeKey,
+        PeerIdentity, RootCa, Validity, ca::MAX_CLOCK_SKEW,
     },
 };
 
@@ -42,7 +42,10 @@ pub(super) async fn run(manager: Arc<Manager>, mut listener: Listener) {
 
 /// Closes the connection if the certificate authority of the peer is replaced and the peer has no certificate of its successor.
 async fn serve_while_trusted(manager: Arc<Manager>, Accepted { connection, hello }: Accepted) {
-    let (certificates, config) = (connection.peer_certificates(), connection.accepted_with().cloned());
+    let (certificates, config) = (
+        connection.peer_certificates(),
+        connection.accepted_with().cloned(),
+    );
     let (remote, trusting) = (connection.remote_addr(), Arc::clone(&manager));
     let is_distrusted = async {
         if certificates.is_empty() {
@@ -64,9 +67,13 @@ async fn serve(manager: Arc<Manager>, mut connection: Connection, hello: Hello) 
     }
     match hello {
         Hello::RootCa => {
+            let ca_pem = manager.read(|state| {
+                state
+                    .cluster()
+                    .map(|cluster| cluster.root_ca.certificate.clone())
+            });
             let ca_pem =
-                manager.read(|state| state.cluster().map(|cluster| cluster.root_ca.certificate.clone()));
-            let ca_pem = ca_pem.unwrap_or_else(|| manager.credentials().identity.ca_pem().to_owned());
+                ca_pem.unwrap_or_else(|| manager.credentials().identity.ca_pem().to_owned());
             let _ = connection.send(&RootCaReply { ca_pem }).await;
         }
         Hello::IssueCertificate(request) => {
@@ -78,13 +85,18 @@ async fn serve(manager: Arc<Manager>, mut connection: Connection, hello: Hello) 
             let _ = connection.send(&reply).await;
         }
         Hello::Raft => {
-            let promoted = connection.peer().filter(|peer| peer.role == CertRole::Manager);
+            let promoted = connection
+                .peer()
+                .filter(|peer| peer.role == CertRole::Manager);
             let promoted = promoted.map(|peer| clock::timestamp(peer.not_before + MAX_CLOCK_SKEW));
-            if is_promotion_unknown(&manager, promoted) || is_allowed(&manager, peer, &Hello::Raft) {
+            if is_promotion_unknown(&manager, promoted) || is_allowed(&manager, peer, &Hello::Raft)
+            {
                 connection.allow_snapshots();
             }
             while let Ok(message) = connection.recv_bytes(RAFT_IDLE_TIMEOUT).await {
-                if !is_promotion_unknown(&manager, promoted) && !is_allowed(&manager, peer, &Hello::Raft) {
+                if !is_promotion_unknown(&manager, promoted)
+                    && !is_allowed(&manager, peer, &Hello::Raft)
+                {
                     return manager.raft.receive_from_former_member(message.freeze());
                 }
                 manager.raft.receive(message.freeze());
@@ -132,7 +144,11 @@ fn is_allowed(manager: &Manager, peer: Option<NodeId>, hello: &Hello) -> bool {
     let (removed, demoted, in_raft_group) = manager.read(|state| {
         let found = state.node(node);
         let demoted = found.is_some_and(|node| node.spec.role == NodeRole::Worker);
-        (state.was_removed(node), demoted, found.is_some_and(|node| node.manager.is_some()))
+        (
+            state.was_removed(node),
+            demoted,
+            found.is_some_and(|node| node.manager.is_some()),
+        )
     });
     let allowed = match hello {
         Hello::Session | Hello::RenewCertificate(_) => true,
@@ -151,8 +167,13 @@ async fn issue(manager: &Manager, connection: &Connection, request: IssueRequest
     let Some(tokens) = manager.read(|state| Some(state.cluster()?.tokens.clone())) else {
         return refuse(NO_CLUSTER);
     };
-    let Ok(token) = request.token.parse::<JoinToken>() else { return refuse(WRONG_TOKEN) };
-    let (role, cert_role) = match (is_token(&tokens.manager, &token), is_token(&tokens.worker, &token)) {
+    let Ok(token) = request.token.parse::<JoinToken>() else {
+        return refuse(WRONG_TOKEN);
+    };
+    let (role, cert_role) = match (
+        is_token(&tokens.manager, &token),
+        is_token(&tokens.worker, &token),
+    ) {
         (true, _) => (NodeRole::Manager, CertRole::Manager),
         (false, true) => (NodeRole::Worker, CertRole::Worker),
         (false, false) => return refuse(WRONG_TOKEN),
@@ -163,7 +184,13 @@ async fn issue(manager: &Manager, connection: &Connection, request: IssueRequest
         Err(reason) => return refuse(&reason),
     };
     let addr = Some(connection.remote_addr().ip());
-    let node = NewNode { id, role, availability: request.availability, hostname: String::new(), addr };
+    let node = NewNode {
+        id,
+        role,
+        availability: request.availability,
+        hostname: String::new(),
+        addr,
+    };
     match manager.propose(Action::JoinNode { node }).await {
         Ok(_) => {
             tracing::info!(node = %id, %cert_role, remote = %connection.remote_addr(), "issued a certificate to a new node");
@@ -174,11 +201,15 @@ async fn issue(manager: &Manager, connection: &Connection, request: IssueRequest
 }
 
 fn is_token(expected: &str, token: &JoinToken) -> bool {
-    expected.parse::<JoinToken>().is_ok_and(|expected| expected.matches(token))
+    expected
+        .parse::<JoinToken>()
+        .is_ok_and(|expected| expected.matches(token))
 }
 
 fn refuse(reason: &str) -> IssueReply {
-    IssueReply::Refused { reason: reason.to_owned() }
+    IssueReply::Refused {
+        reason: reason.to_owned(),
+    }
 }
 
 const WRONG_TOKEN: &str =
@@ -190,12 +221,20 @@ const NO_CLUSTER: &str = "this manager has not received the cluster's state yet;
 /// The present certificate may have expired, so that a swarm continues whose nodes were all off for a long time. This gives no rights to
 /// former nodes, because the state knows them; the manager first makes sure that its state is current. To limit the use of stolen
 /// copies, an expired certificate is refused after the node has renewed a newer one.
-async fn renew(manager: &Arc<Manager>, peer: Option<&PeerIdentity>, request: &RenewRequest) -> IssueReply {
-    let Some(peer) = peer else { return refuse(UNKNOWN_NODE) };
+async fn renew(
+    manager: &Arc<Manager>,
+    peer: Option<&PeerIdentity>,
+    request: &RenewRequest,
+) -> IssueReply {
+    let Some(peer) = peer else {
+        return refuse(UNKNOWN_NODE);
+    };
     let node = peer.node_id;
     let has_expired = peer.remaining(clock::system_now()).is_zero();
     let is_demoted = manager.read(|state| {
-        state.node(node).is_some_and(|node| node.spec.role == NodeRole::Worker && node.manager.is_some())
+        state
+            .node(node)
+            .is_some_and(|node| node.spec.role == NodeRole::Worker && node.manager.is_some())
     });
     if (has_expired || is_demoted)
         && let Err(error) = manager.raft.read_barrier().await
@@ -205,8 +244,14 @@ async fn renew(manager: &Arc<Manager>, peer: Option<&PeerIdentity>, request: &Re
     if manager.read(|state| state.was_removed(node)) {
         return IssueReply::Removed;
     }
-    let known = manager.read(|state| state.node(node).map(|node| (role(node), node.renewed_certificate)));
-    let Some((role, renewed)) = known else { return refuse(UNKNOWN_NODE) };
+    let known = manager.read(|state| {
+        state
+            .node(node)
+            .map(|node| (role(node), node.renewed_certificate))
+    });
+    let Some((role, renewed)) = known else {
+        return refuse(UNKNOWN_NODE);
+    };
     if has_expired && clock::timestamp(peer.not_before) < renewed {
         return refuse("the certificate has expired, and the node has had a newer one");
     }
@@ -215,7 +260,9 @@ async fn renew(manager: &Arc<Manager>, peer: Option<&PeerIdentity>, request: &Re
         Ok(issued) => {
             let proposer = Arc::clone(manager);
             manager.spawn(async move {
-                let _ = proposer.propose(Action::RenewCertificate { node, valid_since }).await; // or at the next renewal
+                let _ = proposer
+                    .propose(Action::RenewCertificate { node, valid_since })
+                    .await; // or at the next renewal
             });
             IssueReply::Issued(issued)
         }
@@ -232,18 +279,29 @@ fn renewed_since(not_before: SystemTime, now: SystemTime) -> Timestamp {
 /// The role in the next certificate. A demoted manager keeps its own until it has left the Raft group: the last one has no successor, and
 /// all others would refuse it as a worker.
 fn role(node: &Node) -> CertRole {
-    if node.manager.is_some() { CertRole::Manager } else { node.spec.role.into() }
+    if node.manager.is_some() {
+        CertRole::Manager
+    } else {
+        node.spec.role.into()
+    }
 }
 
 const UNKNOWN_NODE: &str = "the node is not part of this cluster";
 
 /// Issues the next certificate of this manager without the others, which cannot be reached with an expired one. It gets no new rights:
 /// it has the key of the certificate authority, and the others check its role in the state.
-pub(crate) fn renew_own_certificate(manager: &Manager, key: &NodeKey) -> Result<NodeIdentity, IssueError> {
+pub(crate) fn renew_own_certificate(
+    manager: &Manager,
+    key: &NodeKey,
+) -> Result<NodeIdentity, IssueError> {
     let role = manager.read(|state| state.node(manager.node).map(role));
     let role = role.ok_or_else(|| IssueError::Refused(NO_CLUSTER.to_owned()))?;
     let issued = sign(manager, manager.node, role, &key.csr()?).map_err(IssueError::Refused)?;
-    Ok(NodeIdentity::new(issued.ca_pem, issued.cert_pem, key.pem())?)
+    Ok(NodeIdentity::new(
+        issued.ca_pem,
+        issued.cert_pem,
+        key.pem(),
+    )?)
 }
 
 /// Why a manager could not renew its own certificate.
@@ -257,8 +315,15 @@ pub(crate) enum IssueError {
     Identity(#[from] IdentityError),
 }
 
-fn sign(manager: &Manager, node_id: NodeId, role: CertRole, csr_pem: &str) -> Result<Issued, String> {
-    let cluster = manager.read(|state| state.cluster().cloned()).ok_or(NO_CLUSTER)?;
+fn sign(
+    manager: &Manager,
+    node_id: NodeId,
+    role: CertRole,
+    csr_pem: &str,
+) -> Result<Issued, String> {
+    let cluster = manager
+        .read(|state| state.cluster().cloned())
+        .ok_or(NO_CLUSTER)?;
     issue_certificate(&cluster, node_id, role, csr_pem)
 }
 
@@ -271,12 +336,24 @@ pub(crate) fn issue_certificate(
 ) -> Result<Issued, String> {
     let (cluster_id, root) = (cluster.id, &cluster.root_ca);
     let issuer = root.issuer();
-    let ca = RootCa::from_pem(&issuer.certificate, &issuer.key).map_err(|error| error.to_string())?;
-    let subject = NodeCertificate { node_id, role, cluster_id };
+    let ca =
+        RootCa::from_pem(&issuer.certificate, &issuer.key).map_err(|error| error.to_string())?;
+    let subject = NodeCertificate {
+        node_id,
+        role,
+        cluster_id,
+    };
     let validity = Validity::new(clock::system_now(), cluster.spec.certificate_lifetime());
-    let certificate = ca.sign_csr(csr_pem, &subject, validity).map_err(|error| error.to_string())?;
+    let certificate = ca
+        .sign_csr(csr_pem, &subject, validity)
+        .map_err(|error| error.to_string())?;
     let cert_pem = certificate + &issuer.cross_signed;
-    Ok(Issued { node_id, cluster_id, cert_pem, ca_pem: root.certificate.clone() })
+    Ok(Issued {
+        node_id,
+        cluster_id,
+        cert_pem,
+        ca_pem: root.certificate.clone(),
+    })
 }
 
 #[cfg(test)]
@@ -287,9 +364,15 @@ mod tests {
 
     #[test]
     fn a_certificate_from_the_future_is_not_newer_than_its_successor() {
-        let (now, day) =
-            (UNIX_EPOCH + Duration::from_millis(1_790_000_000_900), Duration::from_secs(24 * 3600));
-        let next = Validity::new(now, day).not_before.duration_since(UNIX_EPOCH).unwrap().as_secs();
+        let (now, day) = (
+            UNIX_EPOCH + Duration::from_millis(1_790_000_000_900),
+            Duration::from_secs(24 * 3600),
+        );
+        let next = Validity::new(now, day)
+            .not_before
+            .duration_since(UNIX_EPOCH)
+            .unwrap()
+            .as_secs();
         let next = clock::timestamp(UNIX_EPOCH + Duration::from_secs(next));
         assert!(renewed_since(now + day, now) <= next);
         assert_eq!(renewed_since(now - day, now), clock::timestamp(now - day));

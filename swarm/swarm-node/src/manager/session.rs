@@ -9,7 +9,9 @@ use ipnet::IpNet;
 use overlay_raft::Role;
 use swarm_state::{
     Action, NodeId, NodeStatusUpdate, RequestError, State, assignment,
-    leader::{AssignmentUpdate, CHANGE_DEBOUNCE, Input, SESSION_READ_TIMEOUT, SessionId, SessionOutput},
+    leader::{
+        AssignmentUpdate, CHANGE_DEBOUNCE, Input, SESSION_READ_TIMEOUT, SessionId, SessionOutput,
+    },
     spec::NodeState,
 };
 use tokio::{
@@ -36,8 +38,13 @@ pub(super) async fn serve(manager: Arc<Manager>, mut connection: Connection, nod
         let _ = connection.send(&LeaderMessage::Redirect { leader }).await;
         return;
     }
-    let Ok(WorkerMessage::Register { description, addr, data_path_addr, routes, accepts_changes }) =
-        connection.recv(SESSION_READ_TIMEOUT).await
+    let Ok(WorkerMessage::Register {
+        description,
+        addr,
+        data_path_addr,
+        routes,
+        accepts_changes,
+    }) = connection.recv(SESSION_READ_TIMEOUT).await
     else {
         return;
     };
@@ -53,7 +60,12 @@ pub(super) async fn serve(manager: Arc<Manager>, mut connection: Connection, nod
     }
     let session = manager.decide(|leader| leader.open_session(clock::instant(), node));
     let messages = manager.log_requests.open(session);
-    let register = Action::RegisterNode { id: node, description, addr, data_path_addr };
+    let register = Action::RegisterNode {
+        id: node,
+        description,
+        addr,
+        data_path_addr,
+    };
     match manager.propose(register).await {
         Ok(_) => {
             tracing::info!(%node, %addr, "session started");
@@ -67,7 +79,9 @@ pub(super) async fn serve(manager: Arc<Manager>, mut connection: Connection, nod
             }
             tracing::info!(%node, "session ended");
         }
-        Err(rejection) => tracing::warn!(%node, error = %rejection.message, "cannot register the node"),
+        Err(rejection) => {
+            tracing::warn!(%node, error = %rejection.message, "cannot register the node")
+        }
     }
     manager.log_requests.close(session);
     manager.decide(|leader| leader.handle_input(clock::instant(), Input::Closed(session)));
@@ -96,18 +110,33 @@ async fn read_loop(manager: &Manager, mut reader: FrameReader, session: SessionI
                 }
             }
             WorkerMessage::Released { release_seq } => {
-                report(manager, Input::Released { session, release_seq });
+                report(
+                    manager,
+                    Input::Released {
+                        session,
+                        release_seq,
+                    },
+                );
             }
             WorkerMessage::Restarting => report(manager, Input::Restarting(session)),
             WorkerMessage::Statuses(updates) => {
                 // After a failure the session ends, and the worker reports all states in the next one.
-                if let Err(rejection) = manager.propose(Action::UpdateTaskStatuses { node, updates }).await {
+                if let Err(rejection) = manager
+                    .propose(Action::UpdateTaskStatuses { node, updates })
+                    .await
+                {
                     tracing::warn!(%node, error = %rejection.message, "cannot store task states");
                     return;
                 }
             }
-            WorkerMessage::Logs { request, lines, done } => {
-                manager.log_requests.deliver(node, request, LogChunk { lines, done });
+            WorkerMessage::Logs {
+                request,
+                lines,
+                done,
+            } => {
+                manager
+                    .log_requests
+                    .deliver(node, request, LogChunk { lines, done });
             }
         }
     }
@@ -124,9 +153,21 @@ async fn limit_rate(last_report: &mut Instant) {
 
 /// Stores the failures as the status message of a ready node.
 async fn report_failures(manager: &Manager, node: NodeId, text: &str) -> Result<(), RequestError> {
-    let message = text.chars().filter(|c| !c.is_control()).take(MAX_FAILURES_LEN).collect();
-    let nodes = vec![NodeStatusUpdate { id: node, state: NodeState::Ready, message }];
-    if manager.read(|state| state.node(node).is_some_and(|node| node.status.state == NodeState::Ready)) {
+    let message = text
+        .chars()
+        .filter(|c| !c.is_control())
+        .take(MAX_FAILURES_LEN)
+        .collect();
+    let nodes = vec![NodeStatusUpdate {
+        id: node,
+        state: NodeState::Ready,
+        message,
+    }];
+    if manager.read(|state| {
+        state
+            .node(node)
+            .is_some_and(|node| node.status.state == NodeState::Ready)
+    }) {
         manager.propose(Action::SetNodeStatus { nodes }).await?;
     }
     Ok(())
@@ -153,7 +194,14 @@ async fn write_loop(
     accepts_changes: bool,
 ) {
     let time = manager.read(State::now).max(clock::now());
-    if writer.send(&LeaderMessage::Registered { time, accepts_failures: true }).await.is_err() {
+    if writer
+        .send(&LeaderMessage::Registered {
+            time,
+            accepts_failures: true,
+        })
+        .await
+        .is_err()
+    {
         return;
     }
     let mut status = manager.raft.status();
@@ -164,9 +212,13 @@ async fn write_loop(
             return;
         }
         let now = clock::instant();
-        let output = manager.read(|state| manager.decide(|leader| leader.poll_session(now, session, state)));
+        let output =
+            manager.read(|state| manager.decide(|leader| leader.poll_session(now, session, state)));
         let (update, heartbeat) = match output {
-            SessionOutput::Send { assignment, heartbeat } => (assignment, heartbeat),
+            SessionOutput::Send {
+                assignment,
+                heartbeat,
+            } => (assignment, heartbeat),
             SessionOutput::Removed => {
                 let _ = writer.send(&LeaderMessage::Removed).await;
                 return;
@@ -183,16 +235,23 @@ async fn write_loop(
                 Some(LeaderMessage::Assignment(Box::new(assignment)))
             }
         });
-        let abandoned =
-            if heartbeat { manager.log_requests.take_abandoned(session.node()) } else { Vec::new() };
-        let abandoned = abandoned.into_iter().map(|request| LeaderMessage::StopLogs { request });
+        let abandoned = if heartbeat {
+            manager.log_requests.take_abandoned(session.node())
+        } else {
+            Vec::new()
+        };
+        let abandoned = abandoned
+            .into_iter()
+            .map(|request| LeaderMessage::StopLogs { request });
         let heartbeat = heartbeat.then_some(LeaderMessage::Heartbeat);
         for message in assignment.into_iter().chain(abandoned).chain(heartbeat) {
             if writer.send(&message).await.is_err() {
                 return;
             }
         }
-        let Some(next) = manager.decide(|leader| leader.next_heartbeat(session)) else { return };
+        let Some(next) = manager.decide(|leader| leader.next_heartbeat(session)) else {
+            return;
+        };
         tokio::select! {
             changed = changed(&mut status) => if !changed { return },
             () = sleep_until(next.into()) => {}

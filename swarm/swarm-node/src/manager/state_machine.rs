@@ -37,7 +37,10 @@ pub(crate) struct ReplicatedState {
 
 impl ReplicatedState {
     pub(crate) fn new(changes: broadcast::Sender<Change>) -> Self {
-        Self { state: State::new(), changes }
+        Self {
+            state: State::new(),
+            changes,
+        }
     }
 
     /// Publishes no changes.
@@ -54,7 +57,9 @@ impl ReplicatedState {
 fn action_name(command: &[u8]) -> Option<String> {
     let command: Value = serde_json::from_slice(command).ok()?;
     let action = command.get("action")?;
-    let name = action.as_str().or_else(|| action.as_object()?.keys().next().map(String::as_str));
+    let name = action
+        .as_str()
+        .or_else(|| action.as_object()?.keys().next().map(String::as_str));
     name.map(str::to_owned)
 }
 
@@ -75,11 +80,15 @@ fn compress(json: &[u8]) -> Vec<u8> {
 
 /// The JSON of a snapshot. Those of earlier versions are not compressed.
 fn decompress(snapshot: &[u8]) -> Result<Cow<'_, [u8]>, RestoreError> {
-    let Some(compressed) = snapshot.strip_prefix(COMPRESSED) else { return Ok(snapshot.into()) };
+    let Some(compressed) = snapshot.strip_prefix(COMPRESSED) else {
+        return Ok(snapshot.into());
+    };
     let (len, block) = lz4_flex::block::uncompressed_size(compressed).map_err(damaged)?;
     let max = MAX_JSON_LEN.min(block.len().saturating_mul(MAX_COMPRESSION_RATIO));
     if len > max {
-        return Err(RestoreError::new(format!("it has {len} bytes; the limit is {max} bytes")));
+        return Err(RestoreError::new(format!(
+            "it has {len} bytes; the limit is {max} bytes"
+        )));
     }
     Ok(lz4_flex::decompress(block, len).map_err(damaged)?.into())
 }
@@ -90,7 +99,8 @@ fn damaged(error: DecompressError) -> RestoreError {
 
 /// The state in a snapshot.
 pub(crate) fn snapshot_to_json(snapshot: &[u8]) -> Result<Value, RestoreError> {
-    serde_json::from_slice(&decompress(snapshot)?).map_err(|error| RestoreError::new(error.to_string()))
+    serde_json::from_slice(&decompress(snapshot)?)
+        .map_err(|error| RestoreError::new(error.to_string()))
 }
 
 /// The first bytes of a compressed snapshot. JSON starts with `{`.
@@ -106,7 +116,10 @@ impl StateMachine for ReplicatedState {
             tracing::debug!(index, command = action_name(command), "applying a command");
         }
         let command = Command::from_json(command).map_err(|error| {
-            ApplyError::new(index, format!("{error}; a newer manager has written it: update this daemon"))
+            ApplyError::new(
+                index,
+                format!("{error}; a newer manager has written it: update this daemon"),
+            )
         })?;
         let result: Result<Reply, RequestError> = self.state.apply(index, &command);
         if let Ok(reply) = &result {
@@ -128,7 +141,8 @@ impl StateMachine for ReplicatedState {
 
     fn restore(&mut self, snapshot: &[u8]) -> Result<(), RestoreError> {
         let json = decompress(snapshot)?;
-        self.state = State::from_json(&json).map_err(|error| RestoreError::new(error.to_string()))?;
+        self.state =
+            State::from_json(&json).map_err(|error| RestoreError::new(error.to_string()))?;
         Ok(())
     }
 
@@ -142,7 +156,11 @@ mod tests {
     #[test]
     fn snapshots_are_restored_with_and_without_compression() {
         let state = ReplicatedState::detached();
-        for snapshot in [state.snapshot(), state.start_snapshot()(), state.state.to_json()] {
+        for snapshot in [
+            state.snapshot(),
+            state.start_snapshot()(),
+            state.state.to_json(),
+        ] {
             let mut restored = ReplicatedState::detached();
             restored.restore(&snapshot).unwrap();
             assert_eq!(restored.state, state.state);
@@ -151,9 +169,14 @@ mod tests {
 
     #[test]
     fn a_command_of_a_newer_version_stops_the_manager_and_changes_nothing() {
-        let known = swarm_state::Action::Plan { steps: Vec::new() }.at(swarm_state::Timestamp::default());
+        let known =
+            swarm_state::Action::Plan { steps: Vec::new() }.at(swarm_state::Timestamp::default());
         let known = serde_json::to_string(&known).unwrap();
-        assert!(ReplicatedState::detached().apply(1, known.as_bytes()).is_ok());
+        assert!(
+            ReplicatedState::detached()
+                .apply(1, known.as_bytes())
+                .is_ok()
+        );
         let mut state = ReplicatedState::detached();
         let newer = known.replace("Plan", "Newer").replace("plan", "newer");
         let error = state.apply(1, newer.as_bytes()).unwrap_err();
@@ -165,7 +188,12 @@ mod tests {
     fn damaged_snapshots_are_rejected() {
         let snapshot = ReplicatedState::detached().snapshot();
         let too_long = [COMPRESSED, &[0xff; 4], &snapshot].concat();
-        for damaged in [&snapshot[..snapshot.len() - 1], &snapshot[..6], &too_long, b""] {
+        for damaged in [
+            &snapshot[..snapshot.len() - 1],
+            &snapshot[..6],
+            &too_long,
+            b"",
+        ] {
             assert!(ReplicatedState::detached().restore(damaged).is_err());
         }
     }

@@ -69,11 +69,15 @@ impl ActiveNode {
         manager: Option<Arc<Manager>>,
     ) -> Self {
         let own = manager.iter().map(|_| state.manager_addr());
-        let managers: Vec<SocketAddr> =
-            own.chain(state.managers.iter().filter_map(|addr| addr.parse().ok())).collect();
+        let managers: Vec<SocketAddr> = own
+            .chain(state.managers.iter().filter_map(|addr| addr.parse().ok()))
+            .collect();
         let identity = Arc::clone(&credentials.identity);
-        let worker_config =
-            WorkerConfig { node: config.clone(), addr: state.addr, data_path_addr: state.data_path_addr };
+        let worker_config = WorkerConfig {
+            node: config.clone(),
+            addr: state.addr,
+            data_path_addr: state.data_path_addr,
+        };
         let worker = worker::start(worker_config, credentials, managers);
         let background = {
             let (config, worker, manager) = (config.clone(), Arc::clone(&worker), manager.clone());
@@ -113,15 +117,22 @@ impl ActiveNode {
 
     /// Whether the manager has applied that this node is ready.
     fn is_ready(&self, manager: &Manager) -> bool {
-        manager
-            .read(|state| state.node(self.node_id).is_some_and(|node| node.status.state == NodeState::Ready))
+        manager.read(|state| {
+            state
+                .node(self.node_id)
+                .is_some_and(|node| node.status.state == NodeState::Ready)
+        })
     }
 
     /// If this node leads, lets another manager lead and waits for a session with it. Only the leader that gets the announcement of
     /// a restart waits for the node's return.
     pub(super) async fn hand_over_leadership(&self) {
-        let Some(manager) = self.manager.as_ref().filter(|manager| manager.is_leader()) else { return };
-        let Some(successor) = successor(manager, false) else { return };
+        let Some(manager) = self.manager.as_ref().filter(|manager| manager.is_leader()) else {
+            return;
+        };
+        let Some(successor) = successor(manager, false) else {
+            return;
+        };
         let mut sessions = self.worker.cluster.session_started.subscribe();
         manager.raft.transfer_leadership(successor).await;
         let _ = timeout(HANDOVER_TIMEOUT, sessions.changed()).await;
@@ -154,11 +165,15 @@ const NOT_READY: &str = "the managers sent no assignment or the gossip agent did
 
 /// Leaves the Raft group. The leader hands over its leadership first.
 async fn leave_raft(manager: &Manager) {
-    let Some(successor) = successor(manager, true) else { return };
+    let Some(successor) = successor(manager, true) else {
+        return;
+    };
     if manager.is_leader() {
         manager.raft.transfer_leadership(successor).await;
         let mut status = manager.raft.status();
-        let _ = status.wait_for(|status| status.leader.is_some_and(|leader| leader != status.id)).await;
+        let _ = status
+            .wait_for(|status| status.leader.is_some_and(|leader| leader != status.id))
+            .await;
     }
     loop {
         let request = ControlRequest::LeaveRaft { node: manager.node };
@@ -173,9 +188,18 @@ async fn leave_raft(manager: &Manager) {
 pub(super) fn successor(manager: &Manager, allow_unreachable: bool) -> Option<MemberId> {
     let status = manager.raft.status();
     let status = status.borrow();
-    let mut others = status.voters.iter().copied().filter(|voter| *voter != status.id);
-    let reachable =
-        others.clone().find(|voter| status.reachable.get(voter).copied().unwrap_or(allow_unreachable));
+    let mut others = status
+        .voters
+        .iter()
+        .copied()
+        .filter(|voter| *voter != status.id);
+    let reachable = others.clone().find(|voter| {
+        status
+            .reachable
+            .get(voter)
+            .copied()
+            .unwrap_or(allow_unreachable)
+    });
     reachable.or_else(|| others.next().filter(|_| allow_unreachable))
 }
 
@@ -183,7 +207,11 @@ pub(super) fn successor(manager: &Manager, allow_unreachable: bool) -> Option<Me
 async fn connect_gossip(worker: &Worker, manager: Option<&Manager>) {
     let Some(manager) = manager else { return };
     let mut gossip = worker.cluster.gossip.subscribe();
-    let agent = gossip.wait_for(Option::is_some).await.ok().and_then(|agent| agent.clone());
+    let agent = gossip
+        .wait_for(Option::is_some)
+        .await
+        .ok()
+        .and_then(|agent| agent.clone());
     if let Some(agent) = agent {
         manager.set_gossip(agent);
     }

@@ -19,7 +19,9 @@ impl Node {
     /// Restarts the node, but not its tasks, when its host has another address. Ends with the node.
     pub(super) async fn follow_address(self, node: Weak<ActiveNode>) {
         let data_dir = self.inner.config.data_dir.clone();
-        let Ok(Some(stored)) = StateFile::load(&data_dir) else { return };
+        let Ok(Some(stored)) = StateFile::load(&data_dir) else {
+            return;
+        };
         let mut pause = CHECK_INTERVAL;
         while node.strong_count() > 0 {
             sleep(pause).await;
@@ -29,7 +31,8 @@ impl Node {
             }
             let start = clock::instant();
             let stored = stored.clone();
-            let has_moved = spawn_blocking(move || matches!(advertise::replace_lost(&stored), Ok(Some(_))));
+            let has_moved =
+                spawn_blocking(move || matches!(advertise::replace_lost(&stored), Ok(Some(_))));
             let has_moved = has_moved.await.unwrap_or(false);
             // Reading very many interfaces takes long. It uses at most 10 % of the time.
             pause = CHECK_INTERVAL.max(clock::instant().duration_since(start) * 10);
@@ -42,7 +45,9 @@ impl Node {
 
     /// Stops the node and starts it again with its stored membership.
     async fn restart(&self, node: &Arc<ActiveNode>) {
-        let Ok(_transition) = self.begin_transition().await else { return };
+        let Ok(_transition) = self.begin_transition().await else {
+            return;
+        };
         if matches!(self.membership(), Membership::Active(present) if Arc::ptr_eq(&present, node)) {
             node.stop().await;
             if !self.resume().await {

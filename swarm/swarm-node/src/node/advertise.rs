@@ -61,24 +61,36 @@ pub(super) fn resolve(
 /// Replaces addresses that the host has lost by the new ones of the same interfaces. `None` if no address has changed, or if an
 /// interface has no new address, or several.
 pub(super) fn replace_lost(stored: &StateFile) -> Result<Option<StateFile>, RequestError> {
-    let interfaces = Netlink::open().map_err(internal)?.interfaces().map_err(internal)?;
+    let interfaces = Netlink::open()
+        .map_err(internal)?
+        .interfaces()
+        .map_err(internal)?;
     let replaced = replace(stored, &interfaces, |addr, interface| {
         Ok(only_address_of(interface, addr.is_ipv4(), &interfaces).unwrap_or(addr))
     })?;
-    let is_changed = (replaced.addr, replaced.data_path_addr) != (stored.addr, stored.data_path_addr);
+    let is_changed =
+        (replaced.addr, replaced.data_path_addr) != (stored.addr, stored.data_path_addr);
     Ok(is_changed.then_some(replaced))
 }
 
 /// Replaces addresses that this host does not have: by those of the interfaces with the same names, or by the host's only address.
 pub(super) fn on_this_host(stored: &StateFile) -> Result<StateFile, RequestError> {
-    let interfaces = Netlink::open().map_err(internal)?.interfaces().map_err(internal)?;
-    let replaced = replace(stored, &interfaces, |addr, interface| {
-        match only_address_of(interface, addr.is_ipv4(), &interfaces) {
+    let interfaces = Netlink::open()
+        .map_err(internal)?
+        .interfaces()
+        .map_err(internal)?;
+    let replaced = replace(
+        stored,
+        &interfaces,
+        |addr, interface| match only_address_of(interface, addr.is_ipv4(), &interfaces) {
             Some(addr) => Ok(addr),
             None => only_address(&interfaces),
-        }
-    })?;
-    Ok(StateFile { managers: Vec::new(), ..replaced })
+        },
+    )?;
+    Ok(StateFile {
+        managers: Vec::new(),
+        ..replaced
+    })
 }
 
 /// Calls `replacement` with each stored address that the host does not have, and with the name of its former interface.
@@ -93,26 +105,43 @@ fn replace(
     };
     let addr = present(stored.addr, &stored.interface)?;
     let data_path_addr = present(stored.data_path_addr, &stored.data_path_interface)?;
-    let listen_ip = if stored.listen.ip() == stored.addr { addr } else { stored.listen.ip() };
+    let listen_ip = if stored.listen.ip() == stored.addr {
+        addr
+    } else {
+        stored.listen.ip()
+    };
     let listen = SocketAddr::new(listen_ip, stored.listen.port());
-    Ok(StateFile { addr, data_path_addr, listen, ..stored.clone() })
+    Ok(StateFile {
+        addr,
+        data_path_addr,
+        listen,
+        ..stored.clone()
+    })
 }
 
 /// The name of the interface that has this address.
 fn interface_with(addr: IpAddr, interfaces: &[Interface]) -> Option<String> {
-    let found = interfaces.iter().find(|interface| interface.addresses.iter().any(|net| net.addr() == addr));
+    let found = interfaces
+        .iter()
+        .find(|interface| interface.addresses.iter().any(|net| net.addr() == addr));
     found.map(|interface| interface.name.to_string())
 }
 
 /// The only address of an interface in one IP version that other hosts can reach.
 fn only_address_of(name: &str, ipv4: bool, interfaces: &[Interface]) -> Option<IpAddr> {
-    let interface = interfaces.iter().find(|interface| interface.name.as_str() == name)?;
+    let interface = interfaces
+        .iter()
+        .find(|interface| interface.name.as_str() == name)?;
     let addresses = interface.addresses.iter().map(ipnet::IpNet::addr);
     let mut usable = addresses.filter(|ip| ip.is_ipv4() == ipv4 && !is_link_local(*ip));
     usable.next().filter(|_| usable.next().is_none())
 }
 
-fn listen_addr(text: &str, interfaces: &[Interface], default_port: u16) -> Result<SocketAddr, RequestError> {
+fn listen_addr(
+    text: &str,
+    interfaces: &[Interface],
+    default_port: u16,
+) -> Result<SocketAddr, RequestError> {
     let (addr, port) = split_port(text);
     let ip = match addr {
         "" => IpAddr::from(Ipv4Addr::UNSPECIFIED),
@@ -132,9 +161,10 @@ fn split_port(text: &str) -> (&str, Option<u16>) {
         return (text, None);
     }
     match text.rsplit_once(':') {
-        Some((addr, port)) if port.parse::<u16>().is_ok() => {
-            (addr.trim_start_matches('[').trim_end_matches(']'), port.parse().ok())
-        }
+        Some((addr, port)) if port.parse::<u16>().is_ok() => (
+            addr.trim_start_matches('[').trim_end_matches(']'),
+            port.parse().ok(),
+        ),
         _ => (text, None),
     }
 }
@@ -150,19 +180,27 @@ fn own_address(text: &str, interfaces: &[Interface]) -> Result<IpAddr, RequestEr
             None => Err(invalid_argument(UNKNOWN_ADDRESS)),
         };
     }
-    let interface = interfaces.iter().find(|interface| interface.name.as_str() == text);
+    let interface = interfaces
+        .iter()
+        .find(|interface| interface.name.as_str() == text);
     let interface = interface.ok_or_else(|| invalid_argument(NOT_AN_ADDRESS))?;
-    let addresses = interface.addresses.iter().map(ipnet::IpNet::addr).filter(|ip| !is_link_local(*ip));
+    let addresses = interface
+        .addresses
+        .iter()
+        .map(ipnet::IpNet::addr)
+        .filter(|ip| !is_link_local(*ip));
     let (ipv4, ipv6): (Vec<IpAddr>, Vec<IpAddr>) = addresses.partition(IpAddr::is_ipv4);
     match (ipv4.as_slice(), ipv6.as_slice()) {
         ([ip], _) | ([], [ip]) => Ok(*ip),
-        ([a, b, ..], _) => {
-            Err(invalid_argument(format!("interface {text} has more than one IPv4 address ({a} and {b})")))
-        }
-        ([], [a, b, ..]) => {
-            Err(invalid_argument(format!("interface {text} has more than one IPv6 address ({a} and {b})")))
-        }
-        ([], []) => Err(invalid_argument(format!("interface {text} has no usable IPv4 or IPv6 address"))),
+        ([a, b, ..], _) => Err(invalid_argument(format!(
+            "interface {text} has more than one IPv4 address ({a} and {b})"
+        ))),
+        ([], [a, b, ..]) => Err(invalid_argument(format!(
+            "interface {text} has more than one IPv6 address ({a} and {b})"
+        ))),
+        ([], []) => Err(invalid_argument(format!(
+            "interface {text} has no usable IPv4 or IPv6 address"
+        ))),
     }
 }
 
@@ -172,17 +210,25 @@ fn only_address(interfaces: &[Interface]) -> Result<IpAddr, RequestError> {
     let candidates: Vec<(&str, IpAddr)> = interfaces
         .iter()
         .filter(|interface| interface.mac.is_some() && devices.contains(interface.name.as_str()))
-        .flat_map(|interface| interface.addresses.iter().map(|net| (interface.name.as_str(), net.addr())))
+        .flat_map(|interface| {
+            interface
+                .addresses
+                .iter()
+                .map(|net| (interface.name.as_str(), net.addr()))
+        })
         .filter(|(_, ip)| ip.is_ipv4() && !is_link_local(*ip))
         .collect();
     let remedy = "specify one with --advertise-addr";
-    let several = "could not choose an IP address to advertise since this system has multiple addresses";
+    let several =
+        "could not choose an IP address to advertise since this system has multiple addresses";
     match candidates.as_slice() {
         [(_, ip)] => Ok(*ip),
-        [] => Err(invalid_argument(format!("could not find the system's IP address - {remedy}"))),
-        [(first, a), (second, b), ..] if first == second => {
-            Err(invalid_argument(format!("{several} on interface {first} ({a} and {b}) - {remedy}")))
-        }
+        [] => Err(invalid_argument(format!(
+            "could not find the system's IP address - {remedy}"
+        ))),
+        [(first, a), (second, b), ..] if first == second => Err(invalid_argument(format!(
+            "{several} on interface {first} ({a} and {b}) - {remedy}"
+        ))),
         [(first, a), (second, b), ..] => Err(invalid_argument(format!(
             "{several} on different interfaces ({a} on {first} and {b} on {second}) - {remedy}"
         ))),
@@ -196,8 +242,7 @@ fn is_link_local(ip: IpAddr) -> bool {
     }
 }
 
-const NOT_AN_ADDRESS: &str =
-    "advertise address must be a non-zero IP address or network interface (with optional port number)";
+const NOT_AN_ADDRESS: &str = "advertise address must be a non-zero IP address or network interface (with optional port number)";
 const UNKNOWN_ADDRESS: &str = "must specify a listening address because the address to advertise is not recognized as a system address, and a system's IP address to use could not be uniquely identified";
 
 #[cfg(test)]

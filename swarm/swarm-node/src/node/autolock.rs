@@ -10,7 +10,8 @@ use tokio::time::sleep;
 use super::{
     Membership, Node, ResumeError,
     errors::{
-        NOT_IN_SWARM, NOT_LOCKED, WRONG_UNLOCK_KEY, cannot_start, internal, invalid_argument, unavailable,
+        NOT_IN_SWARM, NOT_LOCKED, WRONG_UNLOCK_KEY, cannot_start, internal, invalid_argument,
+        unavailable,
     },
     run_to_completion,
     state_file::{identity_dir, raft_dir},
@@ -30,7 +31,12 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 impl Node {
     /// The key of the manager's files; `None` if the key or the log is damaged.
     pub(super) fn data_key(&self) -> Result<Option<DataKey>, ResumeError> {
-        if let Some(key) = &*self.inner.data_key.lock().unwrap_or_else(PoisonError::into_inner) {
+        if let Some(key) = &*self
+            .inner
+            .data_key
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+        {
             return Ok(Some(key.clone()));
         }
         match DataKey::open(&raft_dir(&self.inner.config.data_dir), None) {
@@ -60,7 +66,11 @@ impl Node {
     }
 
     pub(super) fn set_data_key(&self, key: Option<DataKey>) {
-        *self.inner.data_key.lock().unwrap_or_else(PoisonError::into_inner) = key;
+        *self
+            .inner
+            .data_key
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner) = key;
     }
 
     /// Continues the membership of a manager that was locked (`--autolock`) and has been restarted.
@@ -75,11 +85,15 @@ impl Node {
                 Membership::Locked => {}
                 Membership::Inactive => return Err(unavailable(NOT_IN_SWARM)),
                 Membership::Pending(_) | Membership::Active(_) | Membership::Failed(_) => {
-                    return Err(RequestError::new(RequestErrorKind::AlreadyExists, NOT_LOCKED));
+                    return Err(RequestError::new(
+                        RequestErrorKind::AlreadyExists,
+                        NOT_LOCKED,
+                    ));
                 }
             }
-            let key: UnlockKey =
-                key.parse().map_err(|error: UnlockKeyError| invalid_argument(error.to_string()))?;
+            let key: UnlockKey = key
+                .parse()
+                .map_err(|error: UnlockKeyError| invalid_argument(error.to_string()))?;
             let dir = raft_dir(&node.inner.config.data_dir);
             let data_key = DataKey::open(&dir, Some(&key)).map_err(unlock_error)?;
             let data_key = node.replace_exposed(data_key, &key).map_err(internal)?;
@@ -127,7 +141,10 @@ pub(super) async fn maintain(config: &NodeConfig, worker: &Worker, manager: Opti
                 sleep(RETRY_INTERVAL).await;
                 continue;
             }
-            tracing::info!(locked = wanted.is_some(), "changed the lock of this manager");
+            tracing::info!(
+                locked = wanted.is_some(),
+                "changed the lock of this manager"
+            );
             present = Some(wanted);
         }
         if status.changed().await.is_err() {
@@ -143,8 +160,14 @@ fn change_lock(
     manager: &Manager,
     unlock_key: Option<&UnlockKey>,
 ) -> Result<(), Box<dyn Error + Send + Sync>> {
-    manager.data_key.save(&raft_dir(&config.data_dir), unlock_key)?;
-    save_identity(config, Some(manager), &worker.managers.credentials().identity)?;
+    manager
+        .data_key
+        .save(&raft_dir(&config.data_dir), unlock_key)?;
+    save_identity(
+        config,
+        Some(manager),
+        &worker.managers.credentials().identity,
+    )?;
     Ok(())
 }
 

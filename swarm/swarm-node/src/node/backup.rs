@@ -57,7 +57,8 @@ impl Node {
             format: FORMAT,
             created_at: clock::now(),
             node: manager.node,
-            membership: membership.ok_or_else(|| internal("node.json is missing in the data directory"))?,
+            membership: membership
+                .ok_or_else(|| internal("node.json is missing in the data directory"))?,
             sha256: sha256(&snapshot),
         };
         let mut backup = serde_json::to_vec(&header).map_err(internal)?;
@@ -71,7 +72,11 @@ impl Node {
     ///
     /// # Errors
     /// This node is in a swarm, the backup is damaged, or the host has no such address.
-    pub async fn restore(&self, backup: Vec<u8>, advertise_addr: String) -> Result<NodeId, RequestError> {
+    pub async fn restore(
+        &self,
+        backup: Vec<u8>,
+        advertise_addr: String,
+    ) -> Result<NodeId, RequestError> {
         let node = self.clone();
         run_to_completion(async move {
             let _transition = node.begin_transition().await?;
@@ -81,7 +86,10 @@ impl Node {
             let state = if advertise_addr.is_empty() {
                 advertise::on_this_host(&header.membership)?
             } else {
-                let request = InitRequest { advertise_addr, ..InitRequest::default() };
+                let request = InitRequest {
+                    advertise_addr,
+                    ..InitRequest::default()
+                };
                 with_addresses(config, header.membership, &request)?
             };
             delete_incomplete(&config.data_dir)?;
@@ -108,7 +116,9 @@ impl Node {
 /// Checks a backup before anything is changed.
 fn parse(backup: &[u8]) -> Result<(Header, Snapshot), RequestError> {
     let end = backup.iter().position(|byte| *byte == b'\n');
-    let (header, snapshot) = end.and_then(|end| backup.split_at_checked(end + 1)).ok_or_else(not_a_backup)?;
+    let (header, snapshot) = end
+        .and_then(|end| backup.split_at_checked(end + 1))
+        .ok_or_else(not_a_backup)?;
     let header: Header = serde_json::from_slice(header).map_err(|_| not_a_backup())?;
     if header.format != FORMAT {
         let format = header.format;
@@ -117,7 +127,9 @@ fn parse(backup: &[u8]) -> Result<(Header, Snapshot), RequestError> {
         )));
     }
     if header.sha256 != sha256(snapshot) {
-        return Err(invalid_argument("the backup is damaged: its digest is wrong"));
+        return Err(invalid_argument(
+            "the backup is damaged: its digest is wrong",
+        ));
     }
     let snapshot = Snapshot::from_bytes(snapshot.to_vec().into()).map_err(internal)?;
     Ok((header, snapshot))
@@ -136,21 +148,37 @@ fn store_membership(
 ) -> Result<(), RequestError> {
     let mut replayed = ReplicatedState::detached();
     replayed.restore(&snapshot.data).map_err(internal)?;
-    let cluster = replayed.state().cluster().ok_or_else(|| internal("the backup contains no cluster"))?;
+    let cluster = replayed
+        .state()
+        .cluster()
+        .ok_or_else(|| internal("the backup contains no cluster"))?;
     let identity = create_identity(cluster, node).map_err(internal)?;
     store::save(&identity_dir(&config.data_dir), &identity).map_err(internal)?;
     let (_, mut log) = open_log(&config.data_dir, None).map_err(internal)?;
     let sole_member = sole_member(node, state)?;
-    sole_member.restore(snapshot, &mut log, ReplicatedState::detached()).map_err(internal)?;
+    sole_member
+        .restore(snapshot, &mut log, ReplicatedState::detached())
+        .map_err(internal)?;
     state.save(&config.data_dir).map_err(internal)
 }
 
-fn create_identity(cluster: &Cluster, node: NodeId) -> Result<NodeIdentity, Box<dyn std::error::Error>> {
+fn create_identity(
+    cluster: &Cluster,
+    node: NodeId,
+) -> Result<NodeIdentity, Box<dyn std::error::Error>> {
     let key = NodeKey::generate()?;
     let issued = issue_certificate(cluster, node, CertRole::Manager, &key.csr()?)?;
-    Ok(NodeIdentity::new(issued.ca_pem, issued.cert_pem, key.pem())?)
+    Ok(NodeIdentity::new(
+        issued.ca_pem,
+        issued.cert_pem,
+        key.pem(),
+    )?)
 }
 
 fn sha256(bytes: &[u8]) -> String {
-    digest(&SHA256, bytes).as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
+    digest(&SHA256, bytes)
+        .as_ref()
+        .iter()
+        .map(|byte| format!("{byte:02x}"))
+        .collect()
 }

@@ -70,7 +70,8 @@ pub(super) async fn maintain(config: &NodeConfig, worker: &Worker, manager: Opti
         match result {
             Ok(credentials) => {
                 tracing::info!(reason = ?step, "this node has new certificates");
-                let is_unchanged = next_step(&credentials.identity, assignment.as_deref()) == Some(step);
+                let is_unchanged =
+                    next_step(&credentials.identity, assignment.as_deref()) == Some(step);
                 if is_unchanged {
                     sleep(RETRY_INTERVAL).await;
                 }
@@ -91,7 +92,11 @@ pub(super) async fn maintain(config: &NodeConfig, worker: &Worker, manager: Opti
 /// not again: the clock of this node may be so late that no new certificate is valid yet.
 fn pause_after(step: Step, was_valid: bool, has_succeeded: bool) -> Duration {
     let is_renewed = step == Step::Renew && has_succeeded;
-    if was_valid || is_renewed { MIN_RENEWAL_INTERVAL } else { Duration::ZERO }
+    if was_valid || is_renewed {
+        MIN_RENEWAL_INTERVAL
+    } else {
+        Duration::ZERO
+    }
 }
 
 /// Takes a step. Uses the new credentials for later connections, also after a restart, and returns them.
@@ -157,7 +162,11 @@ fn time_until_renewal(
     renewal_time: SystemTime,
     now: SystemTime,
 ) -> Option<Duration> {
-    if certificate.remaining(now).is_zero() { None } else { renewal_time.duration_since(now).ok() }
+    if certificate.remaining(now).is_zero() {
+        None
+    } else {
+        renewal_time.duration_since(now).ok()
+    }
 }
 
 #[cfg(test)]
@@ -177,8 +186,9 @@ mod tests {
             not_before: at(10),
             not_after: at(20),
         };
-        let left =
-            |hours| time_until_renewal(&certificate, at(16), at(hours)).map(|left| left.as_secs() / 3600);
+        let left = |hours| {
+            time_until_renewal(&certificate, at(16), at(hours)).map(|left| left.as_secs() / 3600)
+        };
         assert_eq!([10, 12, 17, 21].map(left), [Some(6), Some(4), None, None]);
         assert_eq!(left(9), None, "the clock was ahead when it was issued");
     }
@@ -191,6 +201,10 @@ mod tests {
             Duration::ZERO,
             "the managers could not be reached"
         );
-        assert_eq!(pause_after(Step::ChangeRoot, false, true), Duration::ZERO, "it has the same certificate");
+        assert_eq!(
+            pause_after(Step::ChangeRoot, false, true),
+            Duration::ZERO,
+            "it has the same certificate"
+        );
     }
 }

@@ -30,11 +30,17 @@ pub(super) struct DataDirLock(File);
 
 impl DataDirLock {
     pub(super) fn acquire(dir: &Path) -> Result<Self, StartError> {
-        let locked =
-            File::open(dir).map_err(TryLockError::Error).and_then(|file| file.try_lock().map(|()| file));
+        let locked = File::open(dir)
+            .map_err(TryLockError::Error)
+            .and_then(|file| file.try_lock().map(|()| file));
         locked.map(Self).map_err(|error| match error {
-            TryLockError::WouldBlock => StartError::DataDirInUse { path: dir.to_owned() },
-            TryLockError::Error(source) => StartError::DataDir { path: dir.to_owned(), source },
+            TryLockError::WouldBlock => StartError::DataDirInUse {
+                path: dir.to_owned(),
+            },
+            TryLockError::Error(source) => StartError::DataDir {
+                path: dir.to_owned(),
+                source,
+            },
         })
     }
 }
@@ -56,9 +62,15 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let first = Node::start(NodeConfig::new(dir.path())).await.unwrap();
         let second = Node::start(NodeConfig::new(dir.path())).await;
-        assert!(matches!(second, Err(StartError::DataDirInUse { .. })), "{second:?}");
+        assert!(
+            matches!(second, Err(StartError::DataDirInUse { .. })),
+            "{second:?}"
+        );
         first.shutdown().await;
         let _second = Node::start(NodeConfig::new(dir.path())).await.unwrap();
-        assert_eq!(first.leave(true).await.unwrap_err().message, "the node has been shut down");
+        assert_eq!(
+            first.leave(true).await.unwrap_err().message,
+            "the node has been shut down"
+        );
     }
 }

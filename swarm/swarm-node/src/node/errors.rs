@@ -8,8 +8,7 @@ pub(super) const NO_SWARM: &str = "This node is not a swarm manager. Use \"docke
 pub(super) const NOT_A_MANAGER: &str = "This node is not a swarm manager. Worker nodes can't be used to view or modify cluster state. Please run this command on a manager node or promote the current node to a manager.";
 pub(super) const ALREADY_IN_SWARM: &str = "This node is already part of a swarm. Use \"docker swarm leave\" to leave this swarm and join another one.";
 pub(super) const LOCKED: &str = "Swarm is encrypted and needs to be unlocked before it can be used. Please use \"docker swarm unlock\" to unlock it.";
-pub(super) const LEAVE_LOCKED: &str =
-    "Swarm is encrypted and locked. Please unlock it first or use `--force` to ignore this message.";
+pub(super) const LEAVE_LOCKED: &str = "Swarm is encrypted and locked. Please unlock it first or use `--force` to ignore this message.";
 pub(super) const NOT_LOCKED: &str = "swarm is not locked";
 pub(super) const WRONG_UNLOCK_KEY: &str = "swarm could not be unlocked: invalid key provided";
 pub(super) const NOT_IN_SWARM: &str = "This node is not part of a swarm";
@@ -17,10 +16,13 @@ pub(super) const JOIN_TIMEOUT: &str = "Timeout was reached before node joined. T
 
 /// The error for a manager that leaves without `--force`. `managers` is the number of voters, including this node.
 pub(super) fn force_required(managers: usize) -> RequestError {
-    let what = "You are attempting to leave the swarm on a node that is participating as a manager.";
+    let what =
+        "You are attempting to leave the swarm on a node that is participating as a manager.";
     let force = "Use `--force` to ignore this message.";
     unavailable(match managers {
-        0 | 1 => format!("{what} Removing the last manager erases all current state of the swarm. {force}"),
+        0 | 1 => format!(
+            "{what} Removing the last manager erases all current state of the swarm. {force}"
+        ),
         n => format!(
             "{what} Removing this node leaves {} managers out of {n}. Without a Raft quorum your swarm will be inaccessible. {force}",
             n - 1

@@ -22,7 +22,10 @@ const LEADER_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(15);
 
 impl Node {
     /// Makes this node the only manager of its swarm. Its tasks keep running. After an error the node continues as before.
-    pub(super) async fn force_new_cluster(&self, request: &InitRequest) -> Result<NodeId, RequestError> {
+    pub(super) async fn force_new_cluster(
+        &self,
+        request: &InitRequest,
+    ) -> Result<NodeId, RequestError> {
         let config = &self.inner.config;
         let stored = StateFile::load(&config.data_dir).map_err(internal)?;
         let stored = stored.ok_or_else(|| unavailable(ALREADY_IN_SWARM))?; // the node is joining
@@ -36,8 +39,8 @@ impl Node {
             Err(ResumeError::Locked) => return Err(unavailable(LOCKED)),
             Err(ResumeError::Rejected(rejection)) => return Err(rejection),
         };
-        let identity =
-            store::load_locked(&identity_dir(&config.data_dir), Some(&data_key)).map_err(internal)?;
+        let identity = store::load_locked(&identity_dir(&config.data_dir), Some(&data_key))
+            .map_err(internal)?;
         let identity = identity.ok_or_else(|| internal("the node's certificate is missing"))?;
         let sole_member = sole_member(identity.subject().node_id, &state)?;
         let former = self.membership();
@@ -79,10 +82,17 @@ pub(super) fn with_addresses(
     request: &InitRequest,
 ) -> Result<StateFile, RequestError> {
     if request.advertise_addr.is_empty() && request.data_path_addr.is_empty() {
-        return Ok(StateFile { managers: Vec::new(), ..stored });
+        return Ok(StateFile {
+            managers: Vec::new(),
+            ..stored
+        });
     }
     let stored_addr = stored.manager_addr().to_string();
-    let advertise = if request.advertise_addr.is_empty() { &stored_addr } else { &request.advertise_addr };
+    let advertise = if request.advertise_addr.is_empty() {
+        &stored_addr
+    } else {
+        &request.advertise_addr
+    };
     let resolved = advertise::resolve(
         &request.listen_addr,
         advertise,
@@ -90,14 +100,22 @@ pub(super) fn with_addresses(
         config.manager_port,
         None,
     )?;
-    Ok(StateFile { raft_id: stored.raft_id, ..resolved })
+    Ok(StateFile {
+        raft_id: stored.raft_id,
+        ..resolved
+    })
 }
 
 /// This node as the only member of the Raft group. The first command of its log removes the other managers from the state.
 pub(super) fn sole_member(node: NodeId, state: &StateFile) -> Result<SoleMember, RequestError> {
     let addr = state.manager_addr().to_string();
     let raft_id = state.raft_id.unwrap_or_default();
-    let command = Action::ForceNewCluster { node, raft_id, addr: addr.clone() }.at(clock::now());
+    let command = Action::ForceNewCluster {
+        node,
+        raft_id,
+        addr: addr.clone(),
+    }
+    .at(clock::now());
     Ok(SoleMember {
         id: MemberId::new(raft_id).map_err(internal)?,
         context: MemberContext { node, addr }.to_bytes(),
@@ -105,7 +123,13 @@ pub(super) fn sole_member(node: NodeId, state: &StateFile) -> Result<SoleMember,
     })
 }
 
-fn rewrite_log(config: &NodeConfig, sole_member: SoleMember, data_key: DataKey) -> Result<(), RequestError> {
+fn rewrite_log(
+    config: &NodeConfig,
+    sole_member: SoleMember,
+    data_key: DataKey,
+) -> Result<(), RequestError> {
     let (_, mut log) = open_log(&config.data_dir, Some(data_key)).map_err(internal)?;
-    sole_member.rewrite_log(&mut log, ReplicatedState::detached()).map_err(internal)
+    sole_member
+        .rewrite_log(&mut log, ReplicatedState::detached())
+        .map_err(internal)
 }

@@ -54,9 +54,14 @@ impl Node {
                 "docker_gwbridge cannot have the address {address}: use a host address in a private subnet of the size /8 to /30"
             )));
         }
-        let routes = Netlink::open().map_err(internal)?.routes().map_err(internal)?;
+        let routes = Netlink::open()
+            .map_err(internal)?
+            .routes()
+            .map_err(internal)?;
         let subnet = IpNet::V4(address.trunc());
-        let mut on_link = routes.iter().filter(|route| route.via.is_none() && route.dest.prefix_len() >= 8);
+        let mut on_link = routes
+            .iter()
+            .filter(|route| route.via.is_none() && route.dest.prefix_len() >= 8);
         if let Some(route) =
             on_link.find(|route| route.dest.contains(&subnet) || subnet.contains(&route.dest))
         {

@@ -17,30 +17,45 @@ pub(super) async fn avoid_host_routes(
     ingress: NetworkId,
 ) -> Result<(), RequestError> {
     let config = config.clone();
-    let Ok(Ok(nets)) = spawn_blocking(move || host_routes::read(&config)).await else { return Ok(()) };
+    let Ok(Ok(nets)) = spawn_blocking(move || host_routes::read(&config)).await else {
+        return Ok(());
+    };
     let spec = manager.read(|state| overlapping_spec(state, ingress, &nets));
     if spec.is_some() {
-        manager.propose(Action::RemoveNetwork { id: ingress }).await?;
+        manager
+            .propose(Action::RemoveNetwork { id: ingress })
+            .await?;
     }
-    manager.propose(Action::ReportRoutes { node: manager.node, nets }).await?;
+    manager
+        .propose(Action::ReportRoutes {
+            node: manager.node,
+            nets,
+        })
+        .await?;
     if let Some(spec) = spec {
         let id = NetworkId::from_random(clock::random());
-        let created = manager.propose(Action::CreateNetwork { id, spec: Box::new(spec) }).await;
-        created
-            .map_err(|rejection| RequestError::new(rejection.kind, format!("{NO_FREE_POOL}: {rejection}")))?;
+        let created = manager
+            .propose(Action::CreateNetwork {
+                id,
+                spec: Box::new(spec),
+            })
+            .await;
+        created.map_err(|rejection| {
+            RequestError::new(rejection.kind, format!("{NO_FREE_POOL}: {rejection}"))
+        })?;
     }
     Ok(())
 }
 
-const NO_FREE_POOL: &str =
-    "this host has routes to every address of the swarm's pools; give others with --default-addr-pool";
+const NO_FREE_POOL: &str = "this host has routes to every address of the swarm's pools; give others with --default-addr-pool";
 
 /// The specification of the ingress network if one of `nets` overlaps with it.
 fn overlapping_spec(state: &State, ingress: NetworkId, nets: &[IpNet]) -> Option<NetworkSpec> {
     let network = state.network(ingress)?;
     let overlaps = network.subnets.iter().any(|subnet| {
         let subnet = subnet.net;
-        nets.iter().any(|net| subnet.contains(net) || net.contains(&subnet))
+        nets.iter()
+            .any(|net| subnet.contains(net) || net.contains(&subnet))
     });
     overlaps.then(|| network.spec.clone())
 }

@@ -70,17 +70,25 @@ async fn create_swarm(
     let node = NodeId::from_random(clock::random());
     let cluster_id = ClusterId::from_random(clock::random());
     let (root, identity) =
-        create_certificates(node, cluster_id, request.spec.certificate_lifetime()).map_err(internal)?;
+        create_certificates(node, cluster_id, request.spec.certificate_lifetime())
+            .map_err(internal)?;
     let credentials = Credentials::new(identity).map_err(internal)?;
     let raft_id = MemberId::new(clock::random_raft_id()).map_err(internal)?;
     state.raft_id = Some(raft_id.get());
     let addr = state.manager_addr().to_string();
-    let context = MemberContext { node, addr: addr.clone() }.to_bytes();
+    let context = MemberContext {
+        node,
+        addr: addr.clone(),
+    }
+    .to_bytes();
     let listener = manager::listen(&credentials, &state).await?;
     let start = Start::Bootstrap { context };
-    let member = RaftMember { id: raft_id, addr: state.manager_addr() };
-    let manager =
-        manager::start(config, &credentials, listener, member, start, changes, None).map_err(internal)?;
+    let member = RaftMember {
+        id: raft_id,
+        addr: state.manager_addr(),
+    };
+    let manager = manager::start(config, &credentials, listener, member, start, changes, None)
+        .map_err(internal)?;
     let cluster = cluster(request, cluster_id, &root);
     let first = NewNode {
         id: node,
@@ -89,7 +97,9 @@ async fn create_swarm(
         hostname: config.hostname.clone(),
         addr: Some(state.addr),
     };
-    if let Err(rejection) = store_cluster(config, &manager, cluster, first, raft_id.get(), addr).await {
+    if let Err(rejection) =
+        store_cluster(config, &manager, cluster, first, raft_id.get(), addr).await
+    {
         manager.stop().await;
         return Err(rejection);
     }
@@ -106,8 +116,18 @@ async fn store_cluster(
     addr: String,
 ) -> Result<(), RequestError> {
     let ingress = NetworkId::from_random(clock::random());
-    let set_manager = Action::SetManager { node: node.id, raft_id, addr };
-    manager.propose(Action::InitCluster { cluster: Box::new(cluster), node, ingress }).await?;
+    let set_manager = Action::SetManager {
+        node: node.id,
+        raft_id,
+        addr,
+    };
+    manager
+        .propose(Action::InitCluster {
+            cluster: Box::new(cluster),
+            node,
+            ingress,
+        })
+        .await?;
     manager.propose(set_manager).await?;
     ingress::avoid_host_routes(config, manager, ingress).await
 }
@@ -116,7 +136,8 @@ pub(super) fn parse_availability(text: &str) -> Result<Availability, RequestErro
     if text.is_empty() {
         return Ok(Availability::Active);
     }
-    text.parse().map_err(|_| invalid_argument(format!("invalid Availability: {text:?}")))
+    text.parse()
+        .map_err(|_| invalid_argument(format!("invalid Availability: {text:?}")))
 }
 
 fn cluster(request: &InitRequest, id: ClusterId, root: &RootCa) -> Cluster {
@@ -135,8 +156,16 @@ fn cluster(request: &InitRequest, id: ClusterId, root: &RootCa) -> Cluster {
             manager: JoinToken::generate(root.cert_pem()).to_string(),
         },
         default_pools: request.default_pools.clone(),
-        subnet_size: if request.subnet_size == 0 { 24 } else { request.subnet_size },
-        data_path_port: if request.data_path_port == 0 { 4789 } else { request.data_path_port },
+        subnet_size: if request.subnet_size == 0 {
+            24
+        } else {
+            request.subnet_size
+        },
+        data_path_port: if request.data_path_port == 0 {
+            4789
+        } else {
+            request.data_path_port
+        },
         gossip_keys: vec![GossipKey(clock::random())],
         unlock_key: request
             .spec
@@ -154,7 +183,11 @@ fn create_certificates(
     let now = clock::system_now();
     let root = RootCa::generate(now)?;
     let key = NodeKey::generate()?;
-    let subject = NodeCertificate { node_id, role: CertRole::Manager, cluster_id };
+    let subject = NodeCertificate {
+        node_id,
+        role: CertRole::Manager,
+        cluster_id,
+    };
     let cert_pem = root.sign_csr(&key.csr()?, &subject, Validity::new(now, lifetime))?;
     let identity = NodeIdentity::new(root.cert_pem(), cert_pem, key.pem())?;
     Ok((root, identity))

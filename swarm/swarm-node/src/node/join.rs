@@ -68,10 +68,14 @@ pub(super) async fn join(
         return Err(RequestError::rpc(RequestErrorKind::InvalidArgument, text).into());
     }
     let token: JoinToken = request.token.parse().map_err(internal)?;
-    let managers: Vec<SocketAddr> =
-        request.remote_addrs.iter().filter_map(|addr| manager_addr(addr, config.manager_port)).collect();
-    let first =
-        managers.first().ok_or_else(|| invalid_argument("at least one RemoteAddr is required to join"))?;
+    let managers: Vec<SocketAddr> = request
+        .remote_addrs
+        .iter()
+        .filter_map(|addr| manager_addr(addr, config.manager_port))
+        .collect();
+    let first = managers
+        .first()
+        .ok_or_else(|| invalid_argument("at least one RemoteAddr is required to join"))?;
     let state = advertise::resolve(
         &request.listen_addr,
         &request.advertise_addr,
@@ -90,7 +94,9 @@ pub(super) async fn join(
 
 /// `host:port`; the port is optional.
 fn manager_addr(text: &str, default_port: u16) -> Option<SocketAddr> {
-    text.parse().ok().or_else(|| Some(SocketAddr::new(text.parse().ok()?, default_port)))
+    text.parse()
+        .ok()
+        .or_else(|| Some(SocketAddr::new(text.parse().ok()?, default_port)))
 }
 
 /// Requests a certificate from each manager in turn. Returns it with the address of the manager that issued it.
@@ -104,7 +110,11 @@ async fn request_certificate(
         let enrolled = async {
             let ca_pem = enrollment::fetch_root_ca(*addr, token).await?;
             let key = NodeKey::generate()?;
-            let request = IssueRequest { token: token.to_string(), availability, ..IssueRequest::default() };
+            let request = IssueRequest {
+                token: token.to_string(),
+                availability,
+                ..IssueRequest::default()
+            };
             enrollment::request_certificate(*addr, &ca_pem, &key, request).await
         };
         match enrolled.await {
@@ -123,12 +133,16 @@ fn join_error(error: EnrollmentError) -> JoinError {
     match error {
         EnrollmentError::Dial(DialError::Timeout { .. }) => JoinError::Unreachable,
         EnrollmentError::Dial(DialError::Connect { source, .. })
-            if matches!(source.kind(), ErrorKind::HostUnreachable | ErrorKind::NetworkUnreachable) =>
+            if matches!(
+                source.kind(),
+                ErrorKind::HostUnreachable | ErrorKind::NetworkUnreachable
+            ) =>
         {
             JoinError::Unreachable
         }
         EnrollmentError::Dial(error) => {
-            let text = format!("connection error: desc = \"transport: Error while dialing {error}\"");
+            let text =
+                format!("connection error: desc = \"transport: Error while dialing {error}\"");
             RequestError::rpc(RequestErrorKind::Unavailable, text).into()
         }
         EnrollmentError::Refused { reason } => invalid_argument(reason).into(),
@@ -153,7 +167,9 @@ async fn start_node(
     let role = identity.subject().role;
     let credentials = Credentials::new(identity).map_err(internal)?;
     let manager = match role {
-        CertRole::Manager => Some(manager::join(config, &credentials, peer, &mut state, changes).await?),
+        CertRole::Manager => {
+            Some(manager::join(config, &credentials, peer, &mut state, changes).await?)
+        }
         CertRole::Worker => None,
     };
     ActiveNode::start_new(config, credentials, &state, manager).await

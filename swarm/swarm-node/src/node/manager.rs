@@ -39,7 +39,10 @@ const REQUEST_INTERVAL: Duration = Duration::from_millis(250);
 const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Opens the port of the manager.
-pub(super) async fn listen(credentials: &Credentials, state: &StateFile) -> Result<Listener, RequestError> {
+pub(super) async fn listen(
+    credentials: &Credentials,
+    state: &StateFile,
+) -> Result<Listener, RequestError> {
     let listener = Listener::bind(state.listen, Arc::clone(&credentials.server)).await;
     listener.map_err(|error| internal(format!("listen on {}: {error}", state.listen)))
 }
@@ -58,7 +61,9 @@ impl StartManagerError {
     fn is_log_lost(&self) -> bool {
         match self {
             Self::Raft(StartError::Store(error)) => error.is_damaged(),
-            Self::Raft(StartError::Resume(error)) => matches!(error, ResumeError::Inconsistent { .. }),
+            Self::Raft(StartError::Resume(error)) => {
+                matches!(error, ResumeError::Inconsistent { .. })
+            }
             Self::Raft(error) => matches!(error, StartError::LogLost),
             Self::Key(error) => error.is_damaged(),
         }
@@ -118,11 +123,24 @@ pub(super) async fn resume(
     changes: broadcast::Sender<Change>,
     data_key: Option<DataKey>,
 ) -> Result<Option<Arc<Manager>>, RequestError> {
-    let Some(raft_id) = state.raft_id else { return Ok(None) };
+    let Some(raft_id) = state.raft_id else {
+        return Ok(None);
+    };
     let raft_id = MemberId::new(raft_id).map_err(internal)?;
     let listener = listen(credentials, state).await?;
-    let member = RaftMember { id: raft_id, addr: state.manager_addr() };
-    match start(config, credentials, listener, member, Start::Resume, changes, data_key) {
+    let member = RaftMember {
+        id: raft_id,
+        addr: state.manager_addr(),
+    };
+    match start(
+        config,
+        credentials,
+        listener,
+        member,
+        Start::Resume,
+        changes,
+        data_key,
+    ) {
         Ok(manager) => {
             manager.spawn(announce_address(Arc::clone(&manager), member));
             Ok(Some(manager))
@@ -130,12 +148,13 @@ pub(super) async fn resume(
         Err(error) if error.is_log_lost() => {
             let dir = raft_dir(&config.data_dir);
             let node = credentials.identity.subject().node_id;
-            let has_others = worker::knows_other_managers(&config.data_dir, node).unwrap_or_else(|| {
-                state
-                    .managers
-                    .iter()
-                    .any(|addr| addr.parse().is_ok_and(|addr: SocketAddr| addr != state.manager_addr()))
-            });
+            let has_others =
+                worker::knows_other_managers(&config.data_dir, node).unwrap_or_else(|| {
+                    state.managers.iter().any(|addr| {
+                        addr.parse()
+                            .is_ok_and(|addr: SocketAddr| addr != state.manager_addr())
+                    })
+                });
             if !has_others {
                 return Err(unavailable(format!(
                     "the Raft log of the swarm's only manager is missing or damaged in {} ({error}); restore this directory, or a backup with `swarm-bin restore`",
@@ -144,7 +163,8 @@ pub(super) async fn resume(
             }
             tracing::error!(dir = %dir.display(), %error, "the Raft log is missing or damaged; this node joins the other managers again");
             // The key with which the identity may be encrypted is deleted before the node becomes a manager again.
-            store::save(&identity_dir(&config.data_dir), &credentials.identity).map_err(internal)?;
+            store::save(&identity_dir(&config.data_dir), &credentials.identity)
+                .map_err(internal)?;
             state.raft_id = None;
             state.save(&config.data_dir).map_err(internal)?;
             Ok(None)
@@ -156,10 +176,21 @@ pub(super) async fn resume(
 /// Registers this manager's address if the Raft group or the state has another one, or none.
 async fn announce_address(manager: Arc<Manager>, RaftMember { id, addr }: RaftMember) {
     let (node, raft_id, text) = (manager.node, id.get(), addr.to_string());
-    while manager.members().iter().any(|member| member.node == node && member.addr != text) {
-        let others = manager.members().into_iter().filter(|member| member.node != node);
+    while manager
+        .members()
+        .iter()
+        .any(|member| member.node == node && member.addr != text)
+    {
+        let others = manager
+            .members()
+            .into_iter()
+            .filter(|member| member.node != node);
         let others = others.filter_map(|member| member.addr.parse().ok());
-        let join = ControlRequest::JoinRaft { node, raft_id, addr: text.clone() };
+        let join = ControlRequest::JoinRaft {
+            node,
+            raft_id,
+            addr: text.clone(),
+        };
         for peer in others.chain([addr]).collect::<Vec<SocketAddr>>() {
             if let Some(ControlReply::Done) = request(&manager.credentials(), peer, &join).await {
                 tracing::info!(%addr, "the managers know the new address of this one");
@@ -169,7 +200,11 @@ async fn announce_address(manager: Arc<Manager>, RaftMember { id, addr }: RaftMe
         sleep(ANNOUNCE_INTERVAL).await;
     }
     while !manager.read(|state| is_announced(state, node, raft_id, &text)) {
-        let set_manager = Action::SetManager { node, raft_id, addr: text.clone() };
+        let set_manager = Action::SetManager {
+            node,
+            raft_id,
+            addr: text.clone(),
+        };
         if let Err(error) = manager.propose(set_manager).await {
             tracing::warn!(%addr, error = %error.message, "cannot store the new address of this manager; trying again");
             sleep(ANNOUNCE_INTERVAL).await;
@@ -223,10 +258,23 @@ async fn try_join(
 ) -> Result<Arc<Manager>, RequestError> {
     let listener = listen(credentials, state).await?;
     let raft_id = MemberId::new(clock::random_raft_id()).map_err(internal)?;
-    let member = RaftMember { id: raft_id, addr: state.manager_addr() };
-    let manager =
-        start(config, credentials, listener, member, Start::Join, changes, None).map_err(internal)?;
-    if let Err(rejection) = join_raft(&manager, credentials, peer, raft_id, state.manager_addr()).await {
+    let member = RaftMember {
+        id: raft_id,
+        addr: state.manager_addr(),
+    };
+    let manager = start(
+        config,
+        credentials,
+        listener,
+        member,
+        Start::Join,
+        changes,
+        None,
+    )
+    .map_err(internal)?;
+    if let Err(rejection) =
+        join_raft(&manager, credentials, peer, raft_id, state.manager_addr()).await
+    {
         if !manager.raft.status().borrow().voters.contains(&raft_id) {
             manager.stop().await;
             return Err(rejection);
@@ -247,16 +295,36 @@ async fn join_raft(
     addr: SocketAddr,
 ) -> Result<(), RequestError> {
     let (node, raft_id, text) = (manager.node, raft_id.get(), addr.to_string());
-    request_membership(credentials, peer, &ControlRequest::JoinRaft { node, raft_id, addr: text.clone() })
-        .await?;
+    request_membership(
+        credentials,
+        peer,
+        &ControlRequest::JoinRaft {
+            node,
+            raft_id,
+            addr: text.clone(),
+        },
+    )
+    .await?;
     let registered = timeout(JOIN_RAFT_TIMEOUT, async {
-        manager.propose(Action::SetManager { node, raft_id, addr: text }).await?;
+        manager
+            .propose(Action::SetManager {
+                node,
+                raft_id,
+                addr: text,
+            })
+            .await?;
         let mut status = manager.raft.status();
-        let voted = status.wait_for(|status| status.voters.contains(&status.id)).await;
-        voted.map(drop).map_err(|_| internal("the new manager has stopped"))
+        let voted = status
+            .wait_for(|status| status.voters.contains(&status.id))
+            .await;
+        voted
+            .map(drop)
+            .map_err(|_| internal("the new manager has stopped"))
     });
     registered.await.unwrap_or_else(|_| {
-        Err(unavailable(format!("no log from the other managers; can they reach this node at {addr}?")))
+        Err(unavailable(format!(
+            "no log from the other managers; can they reach this node at {addr}?"
+        )))
     })
 }
 

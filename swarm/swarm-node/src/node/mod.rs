@@ -109,8 +109,10 @@ impl Node {
     /// # Errors
     /// The data directory cannot be used, or another node uses it.
     pub async fn start(config: NodeConfig) -> Result<Self, StartError> {
-        create_private_dir(&config.data_dir)
-            .map_err(|source| StartError::DataDir { path: config.data_dir.clone(), source })?;
+        create_private_dir(&config.data_dir).map_err(|source| StartError::DataDir {
+            path: config.data_dir.clone(),
+            source,
+        })?;
         let lock = DataDirLock::acquire(&config.data_dir)?;
         let inner = Inner {
             config,
@@ -119,7 +121,9 @@ impl Node {
             data_key: Mutex::new(None),
             transition: sync::Mutex::new(Some(lock)),
         };
-        let node = Self { inner: Arc::new(inner) };
+        let node = Self {
+            inner: Arc::new(inner),
+        };
         if !node.resume().await {
             tokio::spawn(node.clone().resume_later());
         }
@@ -130,7 +134,9 @@ impl Node {
     async fn resume_later(self) {
         loop {
             sleep(RESUME_INTERVAL).await;
-            let Ok(_transition) = self.begin_transition().await else { return };
+            let Ok(_transition) = self.begin_transition().await else {
+                return;
+            };
             if !matches!(self.membership(), Membership::Failed(_)) || self.resume().await {
                 return;
             }
@@ -164,13 +170,19 @@ impl Node {
 
     async fn start_stored(&self) -> Result<Option<ActiveNode>, ResumeError> {
         let config = &self.inner.config;
-        let Some(mut state) = StateFile::load(&config.data_dir).map_err(internal)? else { return Ok(None) };
+        let Some(mut state) = StateFile::load(&config.data_dir).map_err(internal)? else {
+            return Ok(None);
+        };
         if let Ok(Some(moved)) = advertise::replace_lost(&state) {
             tracing::warn!(former = %state.addr, present = %moved.addr, "the host has another address; the node continues with it");
             moved.save(&config.data_dir).map_err(internal)?;
             state = moved;
         }
-        let data_key = if state.raft_id.is_some() { self.data_key()? } else { None };
+        let data_key = if state.raft_id.is_some() {
+            self.data_key()?
+        } else {
+            None
+        };
         let identity_dir = state_file::identity_dir(&config.data_dir);
         let identity = store::load_locked(&identity_dir, data_key.as_ref()).map_err(|error| {
             let has_lost_key = state.raft_id.is_some() && data_key.is_none();
@@ -184,13 +196,22 @@ impl Node {
         let credentials = Credentials::new(identity).map_err(internal)?;
         let changes = self.inner.changes.clone();
         let manager = manager::resume(config, &credentials, &mut state, changes, data_key).await?;
-        Ok(Some(ActiveNode::start(config, credentials, &state, manager)))
+        Ok(Some(ActiveNode::start(
+            config,
+            credentials,
+            &state,
+            manager,
+        )))
     }
 
     /// Makes `node` the present membership, and follows what the managers decide about it. Returns true.
     fn activate(&self, node: ActiveNode) -> bool {
         let node = Arc::new(node);
-        self.set_data_key(node.manager.as_ref().map(|manager| manager.data_key.clone()));
+        self.set_data_key(
+            node.manager
+                .as_ref()
+                .map(|manager| manager.data_key.clone()),
+        );
         tracing::info!(node = %node.node_id, cluster = %node.cluster_id, manager = node.manager.is_some(), "node is active");
         self.set_membership(Membership::Active(Arc::clone(&node))); // first: these tasks end if it is another one
         tokio::spawn(self.clone().follow_role(Arc::downgrade(&node)));
@@ -201,11 +222,15 @@ impl Node {
 
     /// Leaves the swarm when the managers have removed the node.
     async fn follow_removal(self, node: Weak<ActiveNode>) {
-        let Some(mut removed) = node.upgrade().map(|node| node.worker.removed.subscribe()) else { return };
+        let Some(mut removed) = node.upgrade().map(|node| node.worker.removed.subscribe()) else {
+            return;
+        };
         if removed.wait_for(|removed| *removed).await.is_err() {
             return;
         }
-        let Ok(_transition) = self.begin_transition().await else { return };
+        let Ok(_transition) = self.begin_transition().await else {
+            return;
+        };
         if let Some(node) = node.upgrade() {
             self.set_membership(Membership::Inactive);
             node.remove().await;
@@ -215,8 +240,12 @@ impl Node {
 
     /// Changes the node's role whenever the managers want another one.
     async fn follow_role(self, node: Weak<ActiveNode>) {
-        let assignments = node.upgrade().map(|node| node.worker.cluster.assignment.subscribe());
-        let Some(mut assignments) = assignments else { return };
+        let assignments = node
+            .upgrade()
+            .map(|node| node.worker.cluster.assignment.subscribe());
+        let Some(mut assignments) = assignments else {
+            return;
+        };
         while let Some(active) = node.upgrade() {
             match role::pending_change(&active) {
                 None => {
@@ -246,7 +275,8 @@ impl Node {
     async fn change_role(&self, node: &Arc<ActiveNode>) -> Result<(), RequestError> {
         let _transition = self.begin_transition().await?;
         if matches!(self.membership(), Membership::Active(present) if Arc::ptr_eq(&present, node)) {
-            let changed = role::change(&self.inner.config, node, self.inner.changes.clone()).await?;
+            let changed =
+                role::change(&self.inner.config, node, self.inner.changes.clone()).await?;
             self.activate(changed);
         }
         Ok(())
@@ -254,7 +284,9 @@ impl Node {
 
     /// Stops the node. Tasks and the kernel's networking state stay for the next start, which may then use the data directory.
     pub async fn shutdown(&self) {
-        let Ok(mut transition) = self.begin_transition().await else { return };
+        let Ok(mut transition) = self.begin_transition().await else {
+            return;
+        };
         match self.membership() {
             Membership::Active(node) => {
                 node.hand_over_leadership().await;
@@ -267,9 +299,15 @@ impl Node {
     }
 
     /// Waits until no other change of the membership runs. Fails after the shutdown: another node may have the data directory.
-    async fn begin_transition(&self) -> Result<sync::MutexGuard<'_, Option<DataDirLock>>, RequestError> {
+    async fn begin_transition(
+        &self,
+    ) -> Result<sync::MutexGuard<'_, Option<DataDirLock>>, RequestError> {
         let transition = self.inner.transition.lock().await;
-        if transition.is_some() { Ok(transition) } else { Err(unavailable("the node has been shut down")) }
+        if transition.is_some() {
+            Ok(transition)
+        } else {
+            Err(unavailable("the node has been shut down"))
+        }
     }
 
     /// Creates a swarm with this node as its first manager, or continues one: see [`InitRequest::force_new_cluster`].
@@ -284,7 +322,8 @@ impl Node {
                 return node.force_new_cluster(&request).await;
             }
             node.check_not_in_swarm()?;
-            let active = init::init(&node.inner.config, &request, node.inner.changes.clone()).await?;
+            let active =
+                init::init(&node.inner.config, &request, node.inner.changes.clone()).await?;
             let id = active.node_id;
             node.activate(active);
             Ok(id)
@@ -321,7 +360,9 @@ impl Node {
     async fn join_later(self, request: JoinRequest) {
         loop {
             sleep(REJOIN_INTERVAL).await;
-            let Ok(_transition) = self.begin_transition().await else { return };
+            let Ok(_transition) = self.begin_transition().await else {
+                return;
+            };
             match join::join(&self.inner.config, &request, self.inner.changes.clone()).await {
                 Ok(active) => {
                     self.activate(active);
@@ -375,8 +416,14 @@ impl Node {
     /// Whether this node's runtime knows an image. It may still be unable to start it.
     #[must_use]
     pub fn knows_image(&self, image: &str) -> bool {
-        let launch = LaunchSpec { image: image.to_owned(), ..LaunchSpec::default() };
-        !matches!(self.inner.config.task_runtime().check(&launch), Err(RuntimeError::NoSuchImage { .. }))
+        let launch = LaunchSpec {
+            image: image.to_owned(),
+            ..LaunchSpec::default()
+        };
+        !matches!(
+            self.inner.config.task_runtime().check(&launch),
+            Err(RuntimeError::NoSuchImage { .. })
+        )
     }
 
     /// Stops the tasks and removes the networking state of a membership that could not be continued.
@@ -385,7 +432,9 @@ impl Node {
         let tasks = config.data_dir.join("tasks");
         let runtime = config.task_runtime();
         for found in runtime.adopt() {
-            runtime.stop(&found.launch.task, "SIGTERM", Duration::from_secs(2)).await;
+            runtime
+                .stop(&found.launch.task, "SIGTERM", Duration::from_secs(2))
+                .await;
             runtime.remove(&found.launch.task);
         }
         let _ = spawn_blocking(dataplane::remove_everything).await;
@@ -419,7 +468,10 @@ impl Node {
 
     fn manager(&self) -> Result<Arc<Manager>, RequestError> {
         match self.membership() {
-            Membership::Active(node) => node.manager.clone().ok_or_else(|| unavailable(NOT_A_MANAGER)),
+            Membership::Active(node) => node
+                .manager
+                .clone()
+                .ok_or_else(|| unavailable(NOT_A_MANAGER)),
             Membership::Locked => Err(unavailable(LOCKED)),
             Membership::Inactive | Membership::Pending(_) | Membership::Failed(_) => {
                 Err(unavailable(NO_SWARM))
@@ -429,7 +481,9 @@ impl Node {
 
     fn check_not_in_swarm(&self) -> Result<(), RequestError> {
         match self.membership() {
-            Membership::Failed(reason) if state_file::has_membership(&self.inner.config.data_dir) => {
+            Membership::Failed(reason)
+                if state_file::has_membership(&self.inner.config.data_dir) =>
+            {
                 Err(cannot_start(&reason))
             }
             Membership::Locked => Err(unavailable(LOCKED)),
@@ -439,21 +493,32 @@ impl Node {
     }
 
     fn membership(&self) -> Membership {
-        self.inner.membership.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.inner
+            .membership
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone()
     }
 
     fn set_membership(&self, membership: Membership) {
         if matches!(membership, Membership::Inactive) {
             self.set_data_key(None);
         }
-        *self.inner.membership.lock().unwrap_or_else(PoisonError::into_inner) = membership;
+        *self
+            .inner
+            .membership
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner) = membership;
     }
 }
 
 /// Creates a directory that only its owner can read, because it contains private keys.
 fn create_private_dir(dir: &Path) -> io::Result<()> {
     use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
-    fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
+    fs::DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(dir)?;
     fs::set_permissions(dir, fs::Permissions::from_mode(0o700))
 }
 
@@ -461,5 +526,7 @@ fn create_private_dir(dir: &Path) -> io::Result<()> {
 async fn run_to_completion<T: Send + 'static>(
     future: impl Future<Output = Result<T, RequestError>> + Send + 'static,
 ) -> Result<T, RequestError> {
-    tokio::spawn(future).await.unwrap_or_else(|error| Err(internal(error)))
+    tokio::spawn(future)
+        .await
+        .unwrap_or_else(|error| Err(internal(error)))
 }

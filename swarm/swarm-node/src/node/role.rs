@@ -24,7 +24,11 @@ pub(super) fn pending_change(node: &ActiveNode) -> Option<RoleChange> {
         node.manager.as_ref().map(|manager| {
             let raft_id = manager.raft.status().borrow().id.get();
             let is_excluded = manager.read(|state| assignment.excludes_member(state, raft_id));
-            if is_excluded { ManagerState::Excluded } else { manager.state() }
+            if is_excluded {
+                ManagerState::Excluded
+            } else {
+                manager.state()
+            }
         }),
     )
 }
@@ -46,10 +50,19 @@ pub(super) async fn change(
     let data_dir = &config.data_dir;
     let state = StateFile::load(data_dir).map_err(internal)?;
     let mut state = state.ok_or_else(|| internal("node.json is missing in the data directory"))?;
-    let (identity, peer) = node.worker.managers.renew_certificate().await.map_err(internal)?;
+    let (identity, peer) = node
+        .worker
+        .managers
+        .renew_certificate()
+        .await
+        .map_err(internal)?;
     let credentials = Credentials::new(identity).map_err(internal)?;
     if let Some(assignment) = node.worker.cluster.assignment() {
-        state.managers = assignment.managers.iter().map(|(_, addr)| addr.clone()).collect();
+        state.managers = assignment
+            .managers
+            .iter()
+            .map(|(_, addr)| addr.clone())
+            .collect();
     }
     let promote = node.manager.is_none();
     let mut manager = None;

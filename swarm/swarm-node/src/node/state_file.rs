@@ -36,14 +36,20 @@ pub(super) struct StateFile {
 impl StateFile {
     pub(super) fn load(data_dir: &Path) -> io::Result<Option<Self>> {
         match fs::read(path(data_dir)) {
-            Ok(bytes) => serde_json::from_slice(&bytes).map(Some).map_err(io::Error::other),
+            Ok(bytes) => serde_json::from_slice(&bytes)
+                .map(Some)
+                .map_err(io::Error::other),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(error),
         }
     }
 
     pub(super) fn save(&self, data_dir: &Path) -> io::Result<()> {
-        durable_file::replace(&path(data_dir), &serde_json::to_vec(self).map_err(io::Error::other)?, 0o644)
+        durable_file::replace(
+            &path(data_dir),
+            &serde_json::to_vec(self).map_err(io::Error::other)?,
+            0o644,
+        )
     }
 
     /// The advertised address of this node's manager.

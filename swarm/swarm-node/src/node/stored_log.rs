@@ -57,14 +57,18 @@ pub fn read_log(data_dir: &Path, unlock_key: Option<&str>) -> Result<Vec<Value>,
         if matches!(error, DataKeyError::Locked) {
             ReadLogError::Locked
         } else {
-            ReadLogError::Key { reason: error.to_string() }
+            ReadLogError::Key {
+                reason: error.to_string(),
+            }
         }
     })?;
     let state = match data_key {
         Some(key) => key.open_log(&dir)?.load()?,
         None => None,
     };
-    let state = state.ok_or_else(|| ReadLogError::NoLog { data_dir: data_dir.to_owned() })?;
+    let state = state.ok_or_else(|| ReadLogError::NoLog {
+        data_dir: data_dir.to_owned(),
+    })?;
     let mut records = Vec::new();
     if let Some(snapshot) = state.snapshot {
         records.push(snapshot_record(&snapshot)?);
@@ -73,17 +77,32 @@ pub fn read_log(data_dir: &Path, unlock_key: Option<&str>) -> Result<Vec<Value>,
     Ok(records)
 }
 
-fn snapshot_record(Snapshot { index, term, membership, data }: &Snapshot) -> Result<Value, RestoreError> {
+fn snapshot_record(
+    Snapshot {
+        index,
+        term,
+        membership,
+        data,
+    }: &Snapshot,
+) -> Result<Value, RestoreError> {
     let state = snapshot_to_json(data)?;
     Ok(json!({ "index": index, "term": term, "members": members(membership), "state": state }))
 }
 
 fn members(membership: &Members) -> Value {
     let members = membership.members.iter();
-    members.map(|(id, context)| (id.to_string(), json!(MemberContext::from_bytes(context)))).collect()
+    members
+        .map(|(id, context)| (id.to_string(), json!(MemberContext::from_bytes(context))))
+        .collect()
 }
 
-fn entry_record(Entry { index, term, payload }: &Entry) -> Value {
+fn entry_record(
+    Entry {
+        index,
+        term,
+        payload,
+    }: &Entry,
+) -> Value {
     let mut record = json!({ "index": index, "term": term });
     let content = match payload {
         Payload::Empty => return record,
@@ -91,10 +110,13 @@ fn entry_record(Entry { index, term, payload }: &Entry) -> Value {
             let command: Option<Value> = serde_json::from_slice(command).ok();
             ("command", json!(command))
         }
-        Payload::Change(MemberChange::Add { id, context }) => {
-            ("add_member", json!({ "id": id.get(), "context": MemberContext::from_bytes(context) }))
+        Payload::Change(MemberChange::Add { id, context }) => (
+            "add_member",
+            json!({ "id": id.get(), "context": MemberContext::from_bytes(context) }),
+        ),
+        Payload::Change(MemberChange::Remove { id }) => {
+            ("remove_member", json!({ "id": id.get() }))
         }
-        Payload::Change(MemberChange::Remove { id }) => ("remove_member", json!({ "id": id.get() })),
         Payload::Promotion(id) => ("promote_member", json!({ "id": id.get() })),
     };
     if let Some(fields) = record.as_object_mut() {

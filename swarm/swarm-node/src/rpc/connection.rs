@@ -56,13 +56,21 @@ impl Connection {
     /// # Errors
     /// No connection within `timeout`, or the server has another protocol.
     pub async fn dial_unverified(addr: SocketAddr, timeout: Duration) -> Result<Self, DialError> {
-        let config = client_config_without_verification()
-            .map_err(|error| DialError::Tls { addr, source: io::Error::other(error) })?;
+        let config = client_config_without_verification().map_err(|error| DialError::Tls {
+            addr,
+            source: io::Error::other(error),
+        })?;
         let stream = handshake(addr, config, SERVER_NAME, timeout).await?;
         if stream.get_ref().1.alpn_protocol() != Some(ALPN) {
             return Err(DialError::Protocol { addr });
         }
-        Ok(Self { frames: Frames::new(stream), peer: None, remote: addr, permit: None, accepted_with: None })
+        Ok(Self {
+            frames: Frames::new(stream),
+            peer: None,
+            remote: addr,
+            permit: None,
+            accepted_with: None,
+        })
     }
 
     /// The peer's verified identity. `None` for a client without a certificate and for an unverified server.
@@ -122,7 +130,10 @@ impl Connection {
     ///
     /// # Errors
     /// As [`Frames::recv_bytes`].
-    pub async fn recv_bytes(&mut self, timeout: impl Into<Option<Duration>>) -> Result<BytesMut, FrameError> {
+    pub async fn recv_bytes(
+        &mut self,
+        timeout: impl Into<Option<Duration>>,
+    ) -> Result<BytesMut, FrameError> {
         self.frames.recv_bytes(timeout).await
     }
 
@@ -142,7 +153,13 @@ impl Connection {
         if peer.is_some() {
             frames.allow_long_frames();
         }
-        Some(Self { frames, peer, remote, permit: None, accepted_with: None })
+        Some(Self {
+            frames,
+            peer,
+            remote,
+            permit: None,
+            accepted_with: None,
+        })
     }
 
     /// The configuration that has accepted the peer; `None` if this end has dialled.
@@ -198,16 +215,25 @@ async fn handshake(
     server_name: &str,
     timeout: Duration,
 ) -> Result<TlsStream<TcpStream>, DialError> {
-    let name = ServerName::try_from(server_name.to_owned())
-        .map_err(|_| DialError::Name { name: server_name.to_owned() })?;
+    let name = ServerName::try_from(server_name.to_owned()).map_err(|_| DialError::Name {
+        name: server_name.to_owned(),
+    })?;
     let dialled = tokio::time::timeout(timeout, async {
-        let tcp = TcpStream::connect(addr).await.map_err(|source| DialError::Connect { addr, source })?;
+        let tcp = TcpStream::connect(addr)
+            .await
+            .map_err(|source| DialError::Connect { addr, source })?;
         let tls = |source| DialError::Tls { addr, source };
         set_tcp_options(&tcp).map_err(tls)?;
-        let stream = TlsConnector::from(config).connect(name, tcp).await.map_err(tls)?;
+        let stream = TlsConnector::from(config)
+            .connect(name, tcp)
+            .await
+            .map_err(tls)?;
         Ok(stream.into())
     });
-    dialled.await.map_err(|_| DialError::Timeout { addr, after: timeout })?
+    dialled.await.map_err(|_| DialError::Timeout {
+        addr,
+        after: timeout,
+    })?
 }
 
 /// The error text of Go's `net` package; the system's text for other errors.

@@ -14,11 +14,18 @@ pub(crate) enum ControlRequest {
     Propose(Box<RawValue>),
     /// Adds the sender to the Raft group, with an id that was never used before. An earlier member of the same node is removed. With the id of
     /// a member, changes its address.
-    JoinRaft { node: NodeId, raft_id: u64, addr: String },
+    JoinRaft {
+        node: NodeId,
+        raft_id: u64,
+        addr: String,
+    },
     /// Removes a node from the Raft group.
     LeaveRaft { node: NodeId },
     /// Requests the output of tasks; answered by several [`ControlReply::Lines`].
-    Logs { tasks: Vec<TaskId>, options: LogOptions },
+    Logs {
+        tasks: Vec<TaskId>,
+        options: LogOptions,
+    },
 }
 
 /// The leader's reply.

@@ -36,7 +36,9 @@ pub async fn fetch_root_ca(addr: SocketAddr, token: &JoinToken) -> Result<String
     connection.send(&Hello::RootCa).await?;
     let RootCaReply { ca_pem } = connection.recv(REPLY_TIMEOUT).await?;
     if CaDigest::of(&ca_pem) != token.digest() {
-        return Err(EnrollmentError::WrongCluster { expected: token.digest() });
+        return Err(EnrollmentError::WrongCluster {
+            expected: token.digest(),
+        });
     }
     Ok(ca_pem)
 }
@@ -71,7 +73,11 @@ pub async fn renew_certificate(
 ) -> Result<NodeIdentity, EnrollmentError> {
     let config = tls::client_config(identity)?;
     let mut connection = Connection::dial(addr, config, tls::SERVER_NAME, DIAL_TIMEOUT).await?;
-    connection.send(&Hello::RenewCertificate(RenewRequest { csr_pem: key.csr()? })).await?;
+    connection
+        .send(&Hello::RenewCertificate(RenewRequest {
+            csr_pem: key.csr()?,
+        }))
+        .await?;
     checked_identity(connection.recv(REPLY_TIMEOUT).await?, key, Some(identity))
 }
 
@@ -99,7 +105,9 @@ pub enum EnrollmentError {
     #[error("the manager issued an unusable certificate: {0}")]
     Unusable(#[source] IdentityError),
     /// The certificate names another node or cluster than the reply or the present certificate.
-    #[error("the manager issued a certificate for node {node_id} of cluster {cluster_id} to another node")]
+    #[error(
+        "the manager issued a certificate for node {node_id} of cluster {cluster_id} to another node"
+    )]
     WrongNode {
         /// Node id in the certificate.
         node_id: NodeId,
@@ -130,8 +138,8 @@ fn checked_identity(
         IssueReply::Removed => return Err(EnrollmentError::Removed),
         IssueReply::Refused { reason } => return Err(EnrollmentError::Refused { reason }),
     };
-    let identity =
-        NodeIdentity::new(issued.ca_pem, issued.cert_pem, key.pem()).map_err(EnrollmentError::Unusable)?;
+    let identity = NodeIdentity::new(issued.ca_pem, issued.cert_pem, key.pem())
+        .map_err(EnrollmentError::Unusable)?;
     check_chain(&identity)?;
     let subject = identity.subject();
     let ids = (subject.node_id, subject.cluster_id);
@@ -139,5 +147,8 @@ fn checked_identity(
     if ids == present_ids && ids == (issued.node_id, issued.cluster_id) {
         return Ok(identity);
     }
-    Err(EnrollmentError::WrongNode { node_id: subject.node_id, cluster_id: subject.cluster_id })
+    Err(EnrollmentError::WrongNode {
+        node_id: subject.node_id,
+        cluster_id: subject.cluster_id,
+    })
 }

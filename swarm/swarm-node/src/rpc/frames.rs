@@ -54,17 +54,23 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Frames<S> {
             .big_endian()
             .max_frame_length(Frames::MAX_UNAUTHENTICATED_LEN)
             .new_codec();
-        Self { framed: Framed::new(stream, codec) }
+        Self {
+            framed: Framed::new(stream, codec),
+        }
     }
 
     /// Raises the limit to [`Frames::MAX_AUTHENTICATED_LEN`], once the peer is authenticated.
     pub fn allow_long_frames(&mut self) {
-        self.framed.codec_mut().set_max_frame_length(Frames::MAX_AUTHENTICATED_LEN);
+        self.framed
+            .codec_mut()
+            .set_max_frame_length(Frames::MAX_AUTHENTICATED_LEN);
     }
 
     /// Raises the limit to that of Raft messages with a snapshot.
     pub fn allow_snapshots(&mut self) {
-        self.framed.codec_mut().set_max_frame_length(overlay_raft::MAX_MESSAGE_LEN);
+        self.framed
+            .codec_mut()
+            .set_max_frame_length(overlay_raft::MAX_MESSAGE_LEN);
     }
 
     /// Sends a message as JSON.
@@ -99,7 +105,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Frames<S> {
     ///
     /// # Errors
     /// The connection is closed, nothing arrived within `timeout`, or the frame is too long.
-    pub async fn recv_bytes(&mut self, timeout: impl Into<Option<Duration>>) -> Result<BytesMut, FrameError> {
+    pub async fn recv_bytes(
+        &mut self,
+        timeout: impl Into<Option<Duration>>,
+    ) -> Result<BytesMut, FrameError> {
         let limit = self.framed.codec().max_frame_length();
         recv_frame(&mut self.framed, timeout.into(), limit).await
     }
@@ -147,14 +156,19 @@ impl<S: AsyncRead + AsyncWrite + Unpin> FrameReader<S> {
     ///
     /// # Errors
     /// As [`Frames::recv_bytes`].
-    pub async fn recv_bytes(&mut self, timeout: impl Into<Option<Duration>>) -> Result<BytesMut, FrameError> {
+    pub async fn recv_bytes(
+        &mut self,
+        timeout: impl Into<Option<Duration>>,
+    ) -> Result<BytesMut, FrameError> {
         recv_frame(&mut self.stream, timeout.into(), self.limit).await
     }
 }
 
 impl<S> fmt::Debug for FrameReader<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("FrameReader").field("limit", &self.limit).finish_non_exhaustive()
+        f.debug_struct("FrameReader")
+            .field("limit", &self.limit)
+            .finish_non_exhaustive()
     }
 }
 
@@ -184,7 +198,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> FrameWriter<S> {
 
 impl<S> fmt::Debug for FrameWriter<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("FrameWriter").field("limit", &self.limit).finish_non_exhaustive()
+        f.debug_struct("FrameWriter")
+            .field("limit", &self.limit)
+            .finish_non_exhaustive()
     }
 }
 
@@ -220,18 +236,30 @@ pub enum FrameError {
 
 impl FrameError {
     fn from_io(error: io::Error, limit: usize) -> Self {
-        if error.get_ref().is_some_and(|inner| inner.is::<LengthDelimitedCodecError>()) {
+        if error
+            .get_ref()
+            .is_some_and(|inner| inner.is::<LengthDelimitedCodecError>())
+        {
             return Self::TooLong { limit };
         }
         let kind = error.kind();
-        let closed =
-            [io::ErrorKind::UnexpectedEof, io::ErrorKind::ConnectionReset, io::ErrorKind::BrokenPipe];
-        if closed.contains(&kind) { Self::Closed } else { Self::Io(error) }
+        let closed = [
+            io::ErrorKind::UnexpectedEof,
+            io::ErrorKind::ConnectionReset,
+            io::ErrorKind::BrokenPipe,
+        ];
+        if closed.contains(&kind) {
+            Self::Closed
+        } else {
+            Self::Io(error)
+        }
     }
 }
 
 fn encode<T: Serialize + ?Sized>(message: &T) -> Result<Bytes, FrameError> {
-    serde_json::to_vec(message).map(Bytes::from).map_err(FrameError::Malformed)
+    serde_json::to_vec(message)
+        .map(Bytes::from)
+        .map_err(FrameError::Malformed)
 }
 
 fn decode<T: DeserializeOwned>(frame: &[u8]) -> Result<T, FrameError> {
@@ -260,11 +288,12 @@ async fn recv_frame(
 ) -> Result<BytesMut, FrameError> {
     let next = match timeout {
         None => stream.next().await,
-        Some(after) => {
-            time::timeout(after, stream.next()).await.map_err(|_| FrameError::Timeout { after })?
-        }
+        Some(after) => time::timeout(after, stream.next())
+            .await
+            .map_err(|_| FrameError::Timeout { after })?,
     };
-    next.ok_or(FrameError::Closed)?.map_err(|error| FrameError::from_io(error, limit))
+    next.ok_or(FrameError::Closed)?
+        .map_err(|error| FrameError::from_io(error, limit))
 }
 
 /// Time for a short frame.

@@ -72,7 +72,10 @@ impl Listener {
             handshakes: JoinSet::new(),
             pending: VecDeque::new(),
             unauthenticated: Arc::new(Semaphore::new(Self::MAX_UNAUTHENTICATED_PEERS)),
-            handle: ListenerHandle { config: Arc::new(sender), counters: Arc::default() },
+            handle: ListenerHandle {
+                config: Arc::new(sender),
+                counters: Arc::default(),
+            },
             config,
             last_warning: None,
             unreported: 0,
@@ -123,16 +126,27 @@ impl Listener {
             let accepted = handshake(acceptor, stream, remote, unauthenticated);
             match timeout(Self::HANDSHAKE_TIMEOUT, accepted).await {
                 Ok(accepted) => accepted.map_err(|error| RejectedPeer { remote, error }),
-                Err(_) => Err(RejectedPeer { remote, error: AcceptError::Timeout }),
+                Err(_) => Err(RejectedPeer {
+                    remote,
+                    error: AcceptError::Timeout,
+                }),
             }
         });
-        self.pending.push_back(PendingHandshake { ip: remote.ip(), task });
+        self.pending.push_back(PendingHandshake {
+            ip: remote.ip(),
+            task,
+        });
     }
 
     /// Aborts the oldest handshake if there are too many, with this address or altogether.
     fn make_room(&mut self, ip: IpAddr) {
-        self.pending.retain(|handshake| !handshake.task.is_finished());
-        let with_ip = self.pending.iter().filter(|handshake| handshake.ip == ip).count();
+        self.pending
+            .retain(|handshake| !handshake.task.is_finished());
+        let with_ip = self
+            .pending
+            .iter()
+            .filter(|handshake| handshake.ip == ip)
+            .count();
         let oldest = if with_ip >= Self::MAX_HANDSHAKES_PER_ADDRESS {
             self.pending.iter().position(|handshake| handshake.ip == ip)
         } else {
@@ -172,7 +186,10 @@ impl Listener {
 
     fn log_rejected(&mut self, RejectedPeer { remote, error }: &RejectedPeer) {
         let now = clock::instant();
-        if self.last_warning.is_some_and(|last| now.duration_since(last) < MIN_WARNING_INTERVAL) {
+        if self
+            .last_warning
+            .is_some_and(|last| now.duration_since(last) < MIN_WARNING_INTERVAL)
+        {
             self.unreported += 1;
             return;
         }
@@ -257,7 +274,10 @@ enum AcceptError {
     Hello,
     #[error(transparent)]
     Role(#[from] RoleError),
-    #[error("{} connections without a certificate are open", Listener::MAX_UNAUTHENTICATED_PEERS)]
+    #[error(
+        "{} connections without a certificate are open",
+        Listener::MAX_UNAUTHENTICATED_PEERS
+    )]
     OverLimit,
 }
 
@@ -269,17 +289,28 @@ async fn handshake(
 ) -> Result<Accepted, AcceptError> {
     set_tcp_options(&stream).map_err(AcceptError::Handshake)?;
     let config = Arc::clone(acceptor.config());
-    let stream = acceptor.accept(stream).await.map_err(AcceptError::Handshake)?;
-    let mut connection = Connection::from_stream(stream.into(), remote).ok_or(AcceptError::Protocol)?;
+    let stream = acceptor
+        .accept(stream)
+        .await
+        .map_err(AcceptError::Handshake)?;
+    let mut connection =
+        Connection::from_stream(stream.into(), remote).ok_or(AcceptError::Protocol)?;
     connection.set_accepted_with(config);
-    let hello: Hello = connection.recv(None).await.map_err(|_| AcceptError::Hello)?;
+    let hello: Hello = connection
+        .recv(None)
+        .await
+        .map_err(|_| AcceptError::Hello)?;
     hello.authorise(connection.peer())?;
-    let is_invalid = connection.peer().is_some_and(|peer| peer.remaining(clock::system_now()).is_zero());
+    let is_invalid = connection
+        .peer()
+        .is_some_and(|peer| peer.remaining(clock::system_now()).is_zero());
     if is_invalid && !matches!(hello, Hello::RenewCertificate(_)) {
         return Err(AcceptError::NotValid);
     }
     if connection.peer().is_none() {
-        let permit = unauthenticated.try_acquire_owned().map_err(|_| AcceptError::OverLimit)?;
+        let permit = unauthenticated
+            .try_acquire_owned()
+            .map_err(|_| AcceptError::OverLimit)?;
         connection.hold(permit);
     }
     Ok(Accepted { connection, hello })
@@ -299,7 +330,9 @@ struct Counters {
 impl Counters {
     fn of(&self, error: &AcceptError) -> &Counter {
         match error {
-            AcceptError::Handshake(_) | AcceptError::Protocol | AcceptError::NotValid => &self.bad_handshake,
+            AcceptError::Handshake(_) | AcceptError::Protocol | AcceptError::NotValid => {
+                &self.bad_handshake
+            }
             AcceptError::Timeout => &self.timed_out,
             AcceptError::Hello => &self.bad_hello,
             AcceptError::Role(_) => &self.unauthorised,

@@ -46,7 +46,10 @@ impl Hello {
         match (self.required_role(), peer) {
             (None, _) => Ok(()),
             (Some(required), Some(peer)) => peer.require(required),
-            (Some(required), None) => Err(RoleError { required, actual: None }),
+            (Some(required), None) => Err(RoleError {
+                required,
+                actual: None,
+            }),
         }
     }
 }
@@ -65,7 +68,9 @@ pub struct IssueRequest {
 
 impl fmt::Debug for IssueRequest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("IssueRequest").field("availability", &self.availability).finish_non_exhaustive()
+        f.debug_struct("IssueRequest")
+            .field("availability", &self.availability)
+            .finish_non_exhaustive()
     }
 }
 

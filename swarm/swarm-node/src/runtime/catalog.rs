@@ -36,7 +36,12 @@ pub struct Program {
 pub struct Catalog;
 
 /// Names of the built-in HTTP program, without tag and digest.
-const HELLO_IMAGES: [&str; 4] = ["huyinghuan/helloworld", "hello", "swarm/hello", "builtin/hello"];
+const HELLO_IMAGES: [&str; 4] = [
+    "huyinghuan/helloworld",
+    "hello",
+    "swarm/hello",
+    "builtin/hello",
+];
 
 impl Catalog {
     /// The program of a task, with the command and the arguments of its service.
@@ -47,10 +52,17 @@ impl Catalog {
         let mut program = match host_path(&launch.image) {
             Some(path) => host_program(&path)?,
             None if HELLO_IMAGES.contains(&name_of(&launch.image)) => hello_program(launch),
-            None => return Err(RuntimeError::NoSuchImage { image: launch.image.clone() }),
+            None => {
+                return Err(RuntimeError::NoSuchImage {
+                    image: launch.image.clone(),
+                });
+            }
         };
         if let Some((first, rest)) = launch.command.split_first() {
-            program = Program { path: first.clone(), args: rest.to_vec() };
+            program = Program {
+                path: first.clone(),
+                args: rest.to_vec(),
+            };
         }
         program.args.extend(launch.args.iter().cloned());
         Ok(program)
@@ -58,8 +70,15 @@ impl Catalog {
 }
 
 fn hello_program(launch: &LaunchSpec) -> Program {
-    let args = vec![hello::COMMAND.to_owned(), launch.name.clone(), launch.node.clone()];
-    Program { path: "/proc/self/exe".to_owned(), args }
+    let args = vec![
+        hello::COMMAND.to_owned(),
+        launch.name.clone(),
+        launch.node.clone(),
+    ];
+    Program {
+        path: "/proc/self/exe".to_owned(),
+        args,
+    }
 }
 
 /// The name without digest and tag: `a/b:latest@sha256:…` is `a/b`.
@@ -94,11 +113,17 @@ fn host_program(path: &str) -> Result<Program, RuntimeError> {
     if !meta.is_file() || meta.permissions().mode() & 0o111 == 0 {
         return Err(cannot_run(path, "not an executable file"));
     }
-    Ok(Program { path: path.to_owned(), args: Vec::new() })
+    Ok(Program {
+        path: path.to_owned(),
+        args: Vec::new(),
+    })
 }
 
 fn cannot_run(program: &str, reason: impl Into<String>) -> RuntimeError {
-    RuntimeError::CannotRun { program: program.to_owned(), reason: reason.into() }
+    RuntimeError::CannotRun {
+        program: program.to_owned(),
+        reason: reason.into(),
+    }
 }
 
 #[cfg(test)]
@@ -107,8 +132,14 @@ mod tests {
 
     #[test]
     fn names_lose_tag_digest_and_default_registry_and_keep_a_port() {
-        assert_eq!(name_of("huyinghuan/helloworld:latest"), "huyinghuan/helloworld");
-        assert_eq!(name_of("docker.io/huyinghuan/helloworld@sha256:00"), "huyinghuan/helloworld");
+        assert_eq!(
+            name_of("huyinghuan/helloworld:latest"),
+            "huyinghuan/helloworld"
+        );
+        assert_eq!(
+            name_of("docker.io/huyinghuan/helloworld@sha256:00"),
+            "huyinghuan/helloworld"
+        );
         assert_eq!(name_of("localhost:5000/hello"), "localhost:5000/hello");
     }
 

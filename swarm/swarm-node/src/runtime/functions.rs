@@ -73,47 +73,80 @@ impl FunctionRuntime {
     where
         F: Future<Output = io::Result<()>> + 'static,
     {
-        self.functions.insert(image.to_owned(), Arc::new(move |launch| function(launch).boxed_local()));
+        self.functions.insert(
+            image.to_owned(),
+            Arc::new(move |launch| function(launch).boxed_local()),
+        );
         self
     }
 
     fn function(&self, image: &str) -> Result<Function, RuntimeError> {
         let function = self.functions.get(image).map(Arc::clone);
-        function.ok_or_else(|| RuntimeError::NoSuchImage { image: image.to_owned() })
+        function.ok_or_else(|| RuntimeError::NoSuchImage {
+            image: image.to_owned(),
+        })
     }
 
     fn tasks(&self) -> MutexGuard<'_, BTreeMap<String, FunctionTask>> {
         self.tasks.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn start_thread(&self, launch: &LaunchSpec, netns: &NetNs) -> Result<RunningTask, RuntimeError> {
+    fn start_thread(
+        &self,
+        launch: &LaunchSpec,
+        netns: &NetNs,
+    ) -> Result<RunningTask, RuntimeError> {
         let function = self.function(&launch.image)?;
         let (stop, stopped) = oneshot::channel();
         let (ended, exit) = watch::channel(None);
-        let running = RunningTask { pid: std::process::id(), container_id: container_id(&launch.task) };
+        let running = RunningTask {
+            pid: std::process::id(),
+            container_id: container_id(&launch.task),
+        };
         let started = netns.try_clone().map(Arc::new).and_then(|netns| {
-            let adopted =
-                AdoptedTask { launch: launch.clone(), running: running.clone(), netns: Arc::clone(&netns) };
+            let adopted = AdoptedTask {
+                launch: launch.clone(),
+                running: running.clone(),
+                netns: Arc::clone(&netns),
+            };
             let launch = launch.clone();
-            let thread = thread::Builder::new().name(launch.name.clone()).spawn(move || {
-                let exit = netns.enter().and_then(|()| run(function(launch), stopped));
-                let exit = exit.unwrap_or_else(|error| {
-                    tracing::warn!(%error, "a task has failed");
-                    TaskExit { code: 1 }
+            let thread = thread::Builder::new()
+                .name(launch.name.clone())
+                .spawn(move || {
+                    let exit = netns.enter().and_then(|()| run(function(launch), stopped));
+                    let exit = exit.unwrap_or_else(|error| {
+                        tracing::warn!(%error, "a task has failed");
+                        TaskExit { code: 1 }
+                    });
+                    let _ = ended.send(Some(exit));
                 });
-                let _ = ended.send(Some(exit));
-            });
             thread.map(|_| adopted)
         });
-        let adopted = started.map_err(|source| RuntimeError::System { what: "start a thread", source })?;
-        self.tasks().insert(launch.task.clone(), FunctionTask { stop: Some(stop), exit, adopted });
+        let adopted = started.map_err(|source| RuntimeError::System {
+            what: "start a thread",
+            source,
+        })?;
+        self.tasks().insert(
+            launch.task.clone(),
+            FunctionTask {
+                stop: Some(stop),
+                exit,
+                adopted,
+            },
+        );
         Ok(running)
     }
 
     async fn exit(&self, task: &str) -> TaskExit {
         let exit = self.tasks().get(task).map(|task| task.exit.clone());
-        let Some(mut exit) = exit else { return PANICKED };
-        exit.wait_for(Option::is_some).await.ok().and_then(|exit| *exit).unwrap_or(PANICKED)
+        let Some(mut exit) = exit else {
+            return PANICKED;
+        };
+        exit.wait_for(Option::is_some)
+            .await
+            .ok()
+            .and_then(|exit| *exit)
+            .unwrap_or(PANICKED)
     }
 }
 
@@ -122,7 +155,9 @@ fn run(
     function: LocalBoxFuture<'static, io::Result<()>>,
     stopped: oneshot::Receiver<TaskExit>,
 ) -> io::Result<TaskExit> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?;
     runtime.block_on(async {
         tokio::select! {
             result = function => result.map(|()| TaskExit { code: 0 }),
@@ -148,8 +183,15 @@ impl TaskRuntime for FunctionRuntime {
         self.exit(task).boxed()
     }
 
-    fn stop<'a>(&'a self, task: &'a str, signal: &'a str, grace: Duration) -> BoxFuture<'a, TaskExit> {
-        let stopped = TaskExit { code: 128 + parse_signal(signal) as i32 };
+    fn stop<'a>(
+        &'a self,
+        task: &'a str,
+        signal: &'a str,
+        grace: Duration,
+    ) -> BoxFuture<'a, TaskExit> {
+        let stopped = TaskExit {
+            code: 128 + parse_signal(signal) as i32,
+        };
         if let Some(stop) = self.tasks().get_mut(task).and_then(|task| task.stop.take()) {
             let _ = stop.send(stopped);
         }
@@ -166,22 +208,35 @@ impl TaskRuntime for FunctionRuntime {
 
     fn adopt(&self) -> Vec<AdoptedTask> {
         let tasks = self.tasks();
-        tasks.values().filter(|task| task.exit.borrow().is_none()).map(|task| task.adopted.clone()).collect()
+        tasks
+            .values()
+            .filter(|task| task.exit.borrow().is_none())
+            .map(|task| task.adopted.clone())
+            .collect()
     }
 
     fn ended(&self) -> Vec<String> {
         let tasks = self.tasks();
-        tasks.iter().filter(|(_, task)| task.exit.borrow().is_some()).map(|(id, _)| id.clone()).collect()
+        tasks
+            .iter()
+            .filter(|(_, task)| task.exit.borrow().is_some())
+            .map(|(id, _)| id.clone())
+            .collect()
     }
 
     fn logs(&self, _: &str) -> io::Result<LogReader> {
-        Err(io::Error::new(io::ErrorKind::Unsupported, "a function has no log"))
+        Err(io::Error::new(
+            io::ErrorKind::Unsupported,
+            "a function has no log",
+        ))
     }
 }
 
 impl fmt::Debug for FunctionRuntime {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("FunctionRuntime").field("images", &self.functions.keys()).finish_non_exhaustive()
+        f.debug_struct("FunctionRuntime")
+            .field("images", &self.functions.keys())
+            .finish_non_exhaustive()
     }
 }
 

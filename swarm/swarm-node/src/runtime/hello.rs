@@ -26,9 +26,15 @@ pub(super) const COMMAND: &str = "task-hello";
 /// `task-hello <task name> <node name>`
 pub(super) fn main(args: &[OsString]) -> i32 {
     let mut args = args.iter().map(|arg| arg.to_string_lossy().into_owned());
-    let (task, node) = (args.next().unwrap_or_default(), args.next().unwrap_or_default());
+    let (task, node) = (
+        args.next().unwrap_or_default(),
+        args.next().unwrap_or_default(),
+    );
     let identity = Arc::new(Identity { task, node });
-    let port = std::env::var("PORT").ok().and_then(|port| port.parse().ok()).unwrap_or(8080);
+    let port = std::env::var("PORT")
+        .ok()
+        .and_then(|port| port.parse().ok())
+        .unwrap_or(8080);
     match serve(port, &identity) {
         Ok(()) => 0,
         Err(error) => {
@@ -49,16 +55,25 @@ const MAX_CONNECTIONS: usize = 256;
 const MAX_HEAD_LEN: u64 = 8 * 1024;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
-#[expect(clippy::disallowed_types, reason = "a program of its own, not a state machine")]
+#[expect(
+    clippy::disallowed_types,
+    reason = "a program of its own, not a state machine"
+)]
 type Socket = std::net::TcpStream;
 
-#[expect(clippy::disallowed_types, reason = "a program of its own, not a state machine")]
+#[expect(
+    clippy::disallowed_types,
+    reason = "a program of its own, not a state machine"
+)]
 fn serve(port: u16, identity: &Arc<Identity>) -> io::Result<()> {
     end_on_sigterm()?;
     let listener = std::net::TcpListener::bind((Ipv6Addr::UNSPECIFIED, port))
         .or_else(|_| std::net::TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)))?;
     answer_datagrams(port, identity)?;
-    eprintln!("{} on {} listens on port {port}", identity.task, identity.node);
+    eprintln!(
+        "{} on {} listens on port {port}",
+        identity.task, identity.node
+    );
     let open = Arc::new(AtomicUsize::new(0));
     for socket in listener.incoming() {
         let Ok(socket) = socket else { continue };
@@ -67,28 +82,38 @@ fn serve(port: u16, identity: &Arc<Identity>) -> io::Result<()> {
             continue;
         }
         let (identity, open) = (Arc::clone(identity), Arc::clone(&open));
-        std::thread::Builder::new().stack_size(64 * 1024).spawn(move || {
-            let _ = serve_connection(&socket, &identity);
-            open.fetch_sub(1, Ordering::Relaxed);
-        })?;
+        std::thread::Builder::new()
+            .stack_size(64 * 1024)
+            .spawn(move || {
+                let _ = serve_connection(&socket, &identity);
+                open.fetch_sub(1, Ordering::Relaxed);
+            })?;
     }
     Ok(())
 }
 
 /// Answers any datagram with the line of text.
-#[expect(clippy::disallowed_types, reason = "a program of its own, not a state machine")]
+#[expect(
+    clippy::disallowed_types,
+    reason = "a program of its own, not a state machine"
+)]
 fn answer_datagrams(port: u16, identity: &Arc<Identity>) -> io::Result<()> {
     let socket = std::net::UdpSocket::bind((Ipv6Addr::UNSPECIFIED, port))
         .or_else(|_| std::net::UdpSocket::bind((Ipv4Addr::UNSPECIFIED, port)))?;
     let identity = Arc::clone(identity);
-    std::thread::Builder::new().stack_size(64 * 1024).spawn(move || {
-        let mut buffer = [0; 64];
-        while let Ok((_, peer)) = socket.recv_from(&mut buffer) {
-            let client = canonical(peer).ip();
-            let line = format!("hello from {} on {}, you are {client}", identity.task, identity.node);
-            let _ = socket.send_to(line.as_bytes(), peer);
-        }
-    })?;
+    std::thread::Builder::new()
+        .stack_size(64 * 1024)
+        .spawn(move || {
+            let mut buffer = [0; 64];
+            while let Ok((_, peer)) = socket.recv_from(&mut buffer) {
+                let client = canonical(peer).ip();
+                let line = format!(
+                    "hello from {} on {}, you are {client}",
+                    identity.task, identity.node
+                );
+                let _ = socket.send_to(line.as_bytes(), peer);
+            }
+        })?;
     Ok(())
 }
 
@@ -110,15 +135,21 @@ fn serve_connection(socket: &Socket, identity: &Identity) -> io::Result<()> {
     socket.set_read_timeout(Some(IDLE_TIMEOUT))?;
     socket.set_write_timeout(Some(IDLE_TIMEOUT))?;
     socket.set_nodelay(true)?;
-    let (local, peer) = (canonical(socket.local_addr()?), canonical(socket.peer_addr()?));
+    let (local, peer) = (
+        canonical(socket.local_addr()?),
+        canonical(socket.peer_addr()?),
+    );
     let mut reader = BufReader::new(socket);
     while let Some(request) = read_request(&mut reader)? {
         let (status, kind, body) = respond(&request, identity, local, peer);
         let close = request.close;
         let connection = if close { "close" } else { "keep-alive" };
         let bytes = requested_bytes(&request.path);
-        let (status, kind) =
-            if bytes.is_some() { ("200 OK", "application/octet-stream") } else { (status, kind) };
+        let (status, kind) = if bytes.is_some() {
+            ("200 OK", "application/octet-stream")
+        } else {
+            (status, kind)
+        };
         let length = bytes.unwrap_or(body.len() as u64);
         let head = format!(
             "HTTP/1.1 {status}\r\nContent-Type: {kind}\r\nContent-Length: {length}\r\nConnection: {connection}\r\n\r\n"
@@ -156,10 +187,17 @@ fn respond(
         }
         "/" if request.accepts_html => ("200 OK", "text/html; charset=utf-8", PAGE.to_owned()),
         "/" => {
-            let body = format!("hello from {} on {} ({own}), you are {client}", identity.task, identity.node);
+            let body = format!(
+                "hello from {} on {} ({own}), you are {client}",
+                identity.task, identity.node
+            );
             ("200 OK", "text/plain; charset=utf-8", body)
         }
-        _ => ("404 Not Found", "text/plain; charset=utf-8", "try / or /json".to_owned()),
+        _ => (
+            "404 Not Found",
+            "text/plain; charset=utf-8",
+            "try / or /json".to_owned(),
+        ),
     }
 }
 
@@ -168,7 +206,10 @@ const PAGE: &str = include_str!("hello.html");
 
 /// The number in `/bytes/N`.
 fn requested_bytes(path: &str) -> Option<u64> {
-    path.strip_prefix("/bytes/")?.parse().ok().filter(|length| *length <= 64 << 20)
+    path.strip_prefix("/bytes/")?
+        .parse()
+        .ok()
+        .filter(|length| *length <= 64 << 20)
 }
 
 #[derive(Debug)]
@@ -187,7 +228,8 @@ fn read_request(reader: &mut impl BufRead) -> io::Result<Option<Request>> {
         return Ok(None);
     }
     let mut words = line.split_ascii_whitespace();
-    let (Some(method), Some(path), Some(version)) = (words.next(), words.next(), words.next()) else {
+    let (Some(method), Some(path), Some(version)) = (words.next(), words.next(), words.next())
+    else {
         return Err(io::ErrorKind::InvalidData.into());
     };
     let (path, query) = path.split_once('?').unwrap_or((path, ""));
@@ -206,7 +248,9 @@ fn read_request(reader: &mut impl BufRead) -> io::Result<Option<Request>> {
         if header.is_empty() {
             return Ok(Some(request));
         }
-        let Some((name, value)) = header.split_once(':') else { continue };
+        let Some((name, value)) = header.split_once(':') else {
+            continue;
+        };
         if name.eq_ignore_ascii_case("connection") {
             request.close |= value.trim().eq_ignore_ascii_case("close");
         } else if name.eq_ignore_ascii_case("accept") {

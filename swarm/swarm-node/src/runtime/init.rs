@@ -37,7 +37,9 @@ pub(super) const COMMAND: &str = "task-init";
 /// `task-init <task directory>`. Standard input is a pipe to the shim for an error message; executing the program closes it.
 pub(super) fn main(args: &[OsString]) -> i32 {
     let Some(dir) = args.first() else { return 2 };
-    let Ok(pipe) = io::stdin().as_fd().try_clone_to_owned() else { return 2 }; // close-on-exec
+    let Ok(pipe) = io::stdin().as_fd().try_clone_to_owned() else {
+        return 2;
+    }; // close-on-exec
     let Err(error) = exec_program(&TaskDir::new(dir));
     let _ = File::from(pipe).write_all(error.to_string().as_bytes());
     127
@@ -50,7 +52,9 @@ fn exec_program(dir: &TaskDir) -> Result<Infallible, io::Error> {
         let _ = setrlimit(Resource::RLIMIT_NOFILE, hard.min(SOFT_FILE_LIMIT), hard); // the daemon may have raised it
     }
     let launch = dir.launch()?;
-    let program = Catalog.resolve(&launch).map_err(|error| io::Error::other(error.to_string()))?;
+    let program = Catalog
+        .resolve(&launch)
+        .map_err(|error| io::Error::other(error.to_string()))?;
     sethostname(&launch.hostname)?;
     unshare(CloneFlags::CLONE_NEWNS)?;
     mount_files(dir)?;
@@ -69,7 +73,10 @@ fn exec_program(dir: &TaskDir) -> Result<Infallible, io::Error> {
         command.uid(user.uid).gid(user.gid);
     }
     let error = command.exec();
-    Err(io::Error::other(format!("cannot run {}: {error}", program.path)))
+    Err(io::Error::other(format!(
+        "cannot run {}: {error}",
+        program.path
+    )))
 }
 
 /// Mounts `/proc` and the task's files in `/etc`.
@@ -82,8 +89,14 @@ fn mount_files(dir: &TaskDir) -> io::Result<()> {
     for name in ["resolv.conf", "hosts", "hostname"] {
         let target = Path::new("/etc").join(name);
         if target.exists() {
-            mount(Some(&dir.path().join(name)), &target, none, MsFlags::MS_BIND, none)
-                .map_err(|error| io::Error::other(format!("bind {}: {error}", target.display())))?;
+            mount(
+                Some(&dir.path().join(name)),
+                &target,
+                none,
+                MsFlags::MS_BIND,
+                none,
+            )
+            .map_err(|error| io::Error::other(format!("bind {}: {error}", target.display())))?;
         }
     }
     Ok(())
@@ -92,8 +105,13 @@ fn mount_files(dir: &TaskDir) -> io::Result<()> {
 fn command(program: &Program, launch: &LaunchSpec, work_dir: &Path) -> Command {
     let mut command = Command::new(&program.path);
     command.args(&program.args).env_clear().stdin(Stdio::null());
-    command.env("PATH", "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin");
-    command.env("HOSTNAME", &launch.hostname).env("HOME", work_dir);
+    command.env(
+        "PATH",
+        "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin",
+    );
+    command
+        .env("HOSTNAME", &launch.hostname)
+        .env("HOME", work_dir);
     for variable in &launch.env {
         if let Some((key, value)) = variable.split_once('=') {
             command.env(key, value);

@@ -65,7 +65,12 @@ impl LogWriter {
     pub(super) fn open(path: PathBuf) -> io::Result<Self> {
         let file = File::options().create(true).append(true).open(&path)?;
         let len = file.metadata()?.len();
-        Ok(Self { path, file, len, rest: Vec::new() })
+        Ok(Self {
+            path,
+            file,
+            len,
+            rest: Vec::new(),
+        })
     }
 
     pub(super) fn append(&mut self, at_ns: u64, stream: Stream, line: &[u8]) -> io::Result<()> {
@@ -121,13 +126,19 @@ impl LogReader {
         if let Ok(old) = File::open(older(path)) {
             parts.push(BufReader::new(old)); // popped first
         }
-        Ok(Self { path: path.to_owned(), parts, pending: Vec::new() })
+        Ok(Self {
+            path: path.to_owned(),
+            parts,
+            pending: Vec::new(),
+        })
     }
 
     /// The file that was started by a rotation; `None` if the present one is still the newest.
     fn next_file(&self) -> io::Result<Option<File>> {
         use std::os::unix::fs::MetadataExt;
-        let Some(present) = self.parts.last() else { return Ok(None) };
+        let Some(present) = self.parts.last() else {
+            return Ok(None);
+        };
         let newest = File::open(&self.path)?;
         let rotated = newest.metadata()?.ino() != present.get_ref().metadata()?.ino();
         Ok(rotated.then_some(newest))
@@ -142,11 +153,14 @@ impl LogReader {
             if let Some(entry) = self.parse()? {
                 return Ok(Some(entry));
             }
-            let Some(part) = self.parts.last_mut() else { return Ok(None) };
+            let Some(part) = self.parts.last_mut() else {
+                return Ok(None);
+            };
             let mut chunk = [0; 4096];
             let n = part.read(&mut chunk)?;
             if n > 0 {
-                self.pending.extend_from_slice(chunk.get(..n).unwrap_or_default());
+                self.pending
+                    .extend_from_slice(chunk.get(..n).unwrap_or_default());
             } else if self.parts.len() > 1 {
                 self.parts.pop();
             } else if let Some(newest) = self.next_file()? {
@@ -158,9 +172,15 @@ impl LogReader {
     }
 
     fn parse(&mut self) -> io::Result<Option<LogEntry>> {
-        let Some((at, rest)) = self.pending.split_first_chunk::<8>() else { return Ok(None) };
-        let Some((&stream, rest)) = rest.split_first() else { return Ok(None) };
-        let Some((len, rest)) = rest.split_first_chunk::<4>() else { return Ok(None) };
+        let Some((at, rest)) = self.pending.split_first_chunk::<8>() else {
+            return Ok(None);
+        };
+        let Some((&stream, rest)) = rest.split_first() else {
+            return Ok(None);
+        };
+        let Some((len, rest)) = rest.split_first_chunk::<4>() else {
+            return Ok(None);
+        };
         let len = u32::from_be_bytes(*len) as usize;
         if len > MAX_LINE_LEN {
             return Err(io::Error::new(
@@ -168,9 +188,19 @@ impl LogReader {
                 format!("log line of {len} bytes, the maximum is {MAX_LINE_LEN}"),
             ));
         }
-        let Some(line) = rest.get(..len) else { return Ok(None) };
-        let stream = if stream == 2 { Stream::Stderr } else { Stream::Stdout };
-        let entry = LogEntry { at_ns: u64::from_be_bytes(*at), stream, line: line.to_vec() };
+        let Some(line) = rest.get(..len) else {
+            return Ok(None);
+        };
+        let stream = if stream == 2 {
+            Stream::Stderr
+        } else {
+            Stream::Stdout
+        };
+        let entry = LogEntry {
+            at_ns: u64::from_be_bytes(*at),
+            stream,
+            line: line.to_vec(),
+        };
         self.pending.drain(..13 + len);
         Ok(Some(entry))
     }
@@ -193,9 +223,14 @@ mod tests {
         let mut reader = LogReader::open(&path).unwrap();
         assert_eq!(reader.next_entry().unwrap().unwrap().line, b"one\n");
         assert_eq!(reader.next_entry().unwrap(), None);
-        writer.append(8, Stream::Stderr, &vec![b'x'; MAX_LINE_LEN + 1]).unwrap();
+        writer
+            .append(8, Stream::Stderr, &vec![b'x'; MAX_LINE_LEN + 1])
+            .unwrap();
         let first = reader.next_entry().unwrap().unwrap();
-        assert_eq!((first.at_ns, first.stream, first.line.len()), (8, Stream::Stderr, MAX_LINE_LEN));
+        assert_eq!(
+            (first.at_ns, first.stream, first.line.len()),
+            (8, Stream::Stderr, MAX_LINE_LEN)
+        );
         assert_eq!(reader.next_entry().unwrap().unwrap().line, b"x");
     }
 
@@ -205,15 +240,28 @@ mod tests {
         let path = dir.path().join("log");
         let mut writer = LogWriter::open(path.clone()).unwrap();
         for _ in 0..2000 {
-            writer.append(1, Stream::Stdout, &[0; MAX_LINE_LEN]).unwrap();
+            writer
+                .append(1, Stream::Stdout, &[0; MAX_LINE_LEN])
+                .unwrap();
         }
         let mut reader = LogReader::open(&path).unwrap();
         while reader.next_entry().unwrap().is_some() {}
         for _ in 0..600 {
-            writer.append(2, Stream::Stdout, &[1; MAX_LINE_LEN]).unwrap();
+            writer
+                .append(2, Stream::Stdout, &[1; MAX_LINE_LEN])
+                .unwrap();
         }
-        assert_eq!(reader.next_entry().unwrap().unwrap().at_ns, 2, "the reader continues with the new file");
+        assert_eq!(
+            reader.next_entry().unwrap().unwrap().at_ns,
+            2,
+            "the reader continues with the new file"
+        );
         let sizes = [path.clone(), older(&path)].map(|p| std::fs::metadata(p).unwrap().len());
-        assert!(sizes.iter().all(|&size| size < MAX_FILE_LEN + 2 * MAX_LINE_LEN as u64), "{sizes:?}");
+        assert!(
+            sizes
+                .iter()
+                .all(|&size| size < MAX_FILE_LEN + 2 * MAX_LINE_LEN as u64),
+            "{sizes:?}"
+        );
     }
 }

@@ -34,7 +34,11 @@ pub use unsupported_options::unsupported_option;
 ///
 /// For nodes whose processes were killed and that do not start again.
 pub fn remove_task_files(data_dir: &Path) {
-    for task in fs::read_dir(data_dir.join("tasks")).into_iter().flatten().flatten() {
+    for task in fs::read_dir(data_dir.join("tasks"))
+        .into_iter()
+        .flatten()
+        .flatten()
+    {
         let _ = task_dir::TaskDir::new(task.path()).remove();
     }
 }
@@ -44,7 +48,9 @@ pub fn remove_task_files(data_dir: &Path) {
 /// Call it first in `main` of a program that uses [`ProcessRuntime`].
 pub fn run_helper_process() {
     let mut args = std::env::args_os().skip(1);
-    let (Some(command), rest) = (args.next(), args.collect::<Vec<_>>()) else { return };
+    let (Some(command), rest) = (args.next(), args.collect::<Vec<_>>()) else {
+        return;
+    };
     let code = match command.to_str() {
         Some(shim::COMMAND) => shim::main(&rest),
         Some(init::COMMAND) => init::main(&rest),

@@ -49,7 +49,10 @@ impl ProcessRuntime {
     /// A runtime that stores its tasks below `root`.
     #[must_use]
     pub fn new(root: PathBuf) -> Self {
-        Self { root, exits: Mutex::default() }
+        Self {
+            root,
+            exits: Mutex::default(),
+        }
     }
 
     fn dir(&self, task: &str) -> TaskDir {
@@ -81,7 +84,10 @@ impl ProcessRuntime {
                     if let Some(processes) = processes {
                         signal_init(processes, Signal::SIGKILL);
                     }
-                    break dir.exit().or(code.map(|code| TaskExit { code })).unwrap_or(KILLED);
+                    break dir
+                        .exit()
+                        .or(code.map(|code| TaskExit { code }))
+                        .unwrap_or(KILLED);
                 }
                 sleep(POLL_INTERVAL).await;
             };
@@ -95,12 +101,20 @@ impl ProcessRuntime {
         }
     }
 
-    async fn start_shim(&self, launch: &LaunchSpec, netns: &NetNs) -> Result<RunningTask, RuntimeError> {
+    async fn start_shim(
+        &self,
+        launch: &LaunchSpec,
+        netns: &NetNs,
+    ) -> Result<RunningTask, RuntimeError> {
         let dir = self.dir(&launch.task);
         let _ = dir.remove(); // of an earlier attempt
         dir.create(launch).map_err(system_error("task directory"))?;
-        let netns = netns.as_fd().try_clone_to_owned().map_err(system_error("network namespace"))?;
-        let shim_log = fs::File::create(dir.path().join("shim.log")).map_err(system_error("shim log"))?;
+        let netns = netns
+            .as_fd()
+            .try_clone_to_owned()
+            .map_err(system_error("network namespace"))?;
+        let shim_log =
+            fs::File::create(dir.path().join("shim.log")).map_err(system_error("shim log"))?;
         let mut shim = Command::new("/proc/self/exe")
             .arg(shim::COMMAND)
             .arg(dir.path())
@@ -113,19 +127,31 @@ impl ProcessRuntime {
         match read_report(&mut shim).await.map_err(system_error("shim"))? {
             Report::Started { init } => {
                 self.watch_exit(&launch.task, Some(shim));
-                Ok(RunningTask { pid: init, container_id: container_id(&launch.task) })
+                Ok(RunningTask {
+                    pid: init,
+                    container_id: container_id(&launch.task),
+                })
             }
             Report::Failed { reason } => {
                 let _ = shim.wait().await;
-                Err(RuntimeError::CannotRun { program: launch.image.clone(), reason })
+                Err(RuntimeError::CannotRun {
+                    program: launch.image.clone(),
+                    reason,
+                })
             }
         }
     }
 
     async fn exit(&self, task: &str) -> TaskExit {
         let exit = self.exits().get(task).cloned();
-        let Some(mut exit) = exit else { return self.dir(task).exit().unwrap_or(KILLED) };
-        exit.wait_for(Option::is_some).await.ok().and_then(|exit| *exit).unwrap_or(KILLED)
+        let Some(mut exit) = exit else {
+            return self.dir(task).exit().unwrap_or(KILLED);
+        };
+        exit.wait_for(Option::is_some)
+            .await
+            .ok()
+            .and_then(|exit| *exit)
+            .unwrap_or(KILLED)
     }
 }
 
@@ -138,8 +164,9 @@ async fn read_report(shim: &mut Child) -> io::Result<Report> {
         let _ = shim.start_kill();
         return Err(io::ErrorKind::TimedOut.into());
     }
-    serde_json::from_str(&line)
-        .map_err(|_| io::Error::other("ended without a report; see shim.log in the task's directory"))
+    serde_json::from_str(&line).map_err(|_| {
+        io::Error::other("ended without a report; see shim.log in the task's directory")
+    })
 }
 
 fn signal_init(processes: Processes, signal: Signal) {
@@ -168,7 +195,12 @@ impl TaskRuntime for ProcessRuntime {
         self.exit(task).boxed()
     }
 
-    fn stop<'a>(&'a self, task: &'a str, signal: &'a str, grace: Duration) -> BoxFuture<'a, TaskExit> {
+    fn stop<'a>(
+        &'a self,
+        task: &'a str,
+        signal: &'a str,
+        grace: Duration,
+    ) -> BoxFuture<'a, TaskExit> {
         async move {
             self.signal(task, parse_signal(signal));
             if let Ok(exit) = timeout(grace, self.exit(task)).await {
@@ -191,7 +223,9 @@ impl TaskRuntime for ProcessRuntime {
     }
 
     fn adopt(&self) -> Vec<AdoptedTask> {
-        let Ok(entries) = fs::read_dir(&self.root) else { return Vec::new() };
+        let Ok(entries) = fs::read_dir(&self.root) else {
+            return Vec::new();
+        };
         let mut adopted = Vec::new();
         for entry in entries.flatten() {
             let dir = TaskDir::new(entry.path());
@@ -201,20 +235,33 @@ impl TaskRuntime for ProcessRuntime {
                 }
                 continue;
             };
-            let Ok(netns) = NetNs::of_process(processes.shim) else { continue };
+            let Ok(netns) = NetNs::of_process(processes.shim) else {
+                continue;
+            };
             self.watch_exit(&launch.task, None);
-            let running = RunningTask { pid: processes.init, container_id: container_id(&launch.task) };
-            adopted.push(AdoptedTask { launch, running, netns: Arc::new(netns) });
+            let running = RunningTask {
+                pid: processes.init,
+                container_id: container_id(&launch.task),
+            };
+            adopted.push(AdoptedTask {
+                launch,
+                running,
+                netns: Arc::new(netns),
+            });
         }
         adopted
     }
 
     fn ended(&self) -> Vec<String> {
         let entries = fs::read_dir(&self.root).into_iter().flatten().flatten();
-        let ended = entries.filter(|entry| TaskDir::new(entry.path()).running_processes().is_none());
+        let ended =
+            entries.filter(|entry| TaskDir::new(entry.path()).running_processes().is_none());
         let mut tasks: Vec<_> = ended
             .map(|entry| {
-                let changed = entry.metadata().and_then(|metadata| metadata.modified()).ok();
+                let changed = entry
+                    .metadata()
+                    .and_then(|metadata| metadata.modified())
+                    .ok();
                 (changed, entry.file_name().to_string_lossy().into_owned())
             })
             .collect();
@@ -235,15 +282,28 @@ fn system_error(what: &'static str) -> impl FnOnce(io::Error) -> RuntimeError {
 /// Parses `SIGTERM`, `TERM` or a number. Anything else is SIGTERM.
 pub(super) fn parse_signal(name: &str) -> Signal {
     let upper = name.trim().to_ascii_uppercase();
-    let full = if upper.starts_with("SIG") { upper.clone() } else { format!("SIG{upper}") };
-    let number = upper.parse::<i32>().ok().and_then(|number| Signal::try_from(number).ok());
-    number.or_else(|| full.parse().ok()).unwrap_or(Signal::SIGTERM)
+    let full = if upper.starts_with("SIG") {
+        upper.clone()
+    } else {
+        format!("SIG{upper}")
+    };
+    let number = upper
+        .parse::<i32>()
+        .ok()
+        .and_then(|number| Signal::try_from(number).ok());
+    number
+        .or_else(|| full.parse().ok())
+        .unwrap_or(Signal::SIGTERM)
 }
 
 /// The container id in the API: 64 hexadecimal digits that depend on the task only.
 pub(super) fn container_id(task: &str) -> String {
     let digest = ring::digest::digest(&ring::digest::SHA256, task.as_bytes());
-    digest.as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
+    digest
+        .as_ref()
+        .iter()
+        .map(|byte| format!("{byte:02x}"))
+        .collect()
 }
 
 #[cfg(test)]
@@ -267,8 +327,18 @@ mod tests {
         }
         let this = std::process::id();
         let started = start_time(this).unwrap().unwrap();
-        let processes = Processes { shim: this, shim_started: started, init: this, init_started: started };
-        TaskDir::new(root.path().join("running")).save_processes(processes).unwrap();
-        assert_eq!(ProcessRuntime::new(root.path().into()).ended(), ["ended-first", "ended-last"]);
+        let processes = Processes {
+            shim: this,
+            shim_started: started,
+            init: this,
+            init_started: started,
+        };
+        TaskDir::new(root.path().join("running"))
+            .save_processes(processes)
+            .unwrap();
+        assert_eq!(
+            ProcessRuntime::new(root.path().into()).ended(),
+            ["ended-first", "ended-last"]
+        );
     }
 }

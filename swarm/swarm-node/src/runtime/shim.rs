@@ -47,7 +47,9 @@ pub(super) fn main(args: &[OsString]) -> i32 {
         }
         Err(error) => {
             let _ = dir.save_exit(TaskExit { code: 127 });
-            report(&Report::Failed { reason: error.to_string() });
+            report(&Report::Failed {
+                reason: error.to_string(),
+            });
             127
         }
     }
@@ -74,7 +76,9 @@ fn start(dir: &TaskDir) -> io::Result<(Child, LogWriter)> {
         return Err(error);
     }
     let mut failure = String::new();
-    File::from(OwnedFd::from(reader)).take(4096).read_to_string(&mut failure)?; // ends when init executes the program
+    File::from(OwnedFd::from(reader))
+        .take(4096)
+        .read_to_string(&mut failure)?; // ends when init executes the program
     if failure.is_empty() {
         return Ok((child, log));
     }
@@ -102,13 +106,23 @@ fn report(report: &Report) {
 /// Copies the program's output into the log until the program ends. It uses no threads: after `unshare(CLONE_NEWPID)` a
 /// process cannot create any.
 fn run_until_exit(dir: &TaskDir, mut child: Child, mut log: LogWriter) -> i32 {
-    let out = child.stdout.take().map(OwnedFd::from).map(|fd| Pipe::new(fd, Stream::Stdout));
-    let err = child.stderr.take().map(OwnedFd::from).map(|fd| Pipe::new(fd, Stream::Stderr));
+    let out = child
+        .stdout
+        .take()
+        .map(OwnedFd::from)
+        .map(|fd| Pipe::new(fd, Stream::Stdout));
+    let err = child
+        .stderr
+        .take()
+        .map(OwnedFd::from)
+        .map(|fd| Pipe::new(fd, Stream::Stderr));
     let mut pipes: Vec<Pipe> = out.into_iter().chain(err).collect();
     while !pipes.is_empty() {
         let ready: Vec<bool> = {
-            let mut fds: Vec<_> =
-                pipes.iter().map(|pipe| PollFd::new(pipe.file.as_fd(), PollFlags::POLLIN)).collect();
+            let mut fds: Vec<_> = pipes
+                .iter()
+                .map(|pipe| PollFd::new(pipe.file.as_fd(), PollFlags::POLLIN))
+                .collect();
             match poll(&mut fds, PollTimeout::NONE) {
                 Ok(_) => fds.iter().map(|fd| fd.any().unwrap_or(true)).collect(),
                 Err(nix::Error::EINTR) => continue,
@@ -125,7 +139,10 @@ fn run_until_exit(dir: &TaskDir, mut child: Child, mut log: LogWriter) -> i32 {
 
 fn exit_code(status: ExitStatus) -> i32 {
     use std::os::unix::process::ExitStatusExt;
-    status.code().or_else(|| status.signal().map(|signal| 128 + signal)).unwrap_or(255)
+    status
+        .code()
+        .or_else(|| status.signal().map(|signal| 128 + signal))
+        .unwrap_or(255)
 }
 
 /// One output stream of the program, with its incomplete last line.
@@ -138,7 +155,11 @@ struct Pipe {
 
 impl Pipe {
     fn new(fd: OwnedFd, stream: Stream) -> Self {
-        Self { file: File::from(fd), stream, line: Vec::new() }
+        Self {
+            file: File::from(fd),
+            stream,
+            line: Vec::new(),
+        }
     }
 
     /// Reads once and logs the complete lines. False at the end of the stream.
@@ -155,7 +176,11 @@ impl Pipe {
             }
             return false;
         }
-        for piece in chunk.get(..n).unwrap_or_default().split_inclusive(|&byte| byte == b'\n') {
+        for piece in chunk
+            .get(..n)
+            .unwrap_or_default()
+            .split_inclusive(|&byte| byte == b'\n')
+        {
             self.line.extend_from_slice(piece);
             if piece.ends_with(b"\n") || self.line.len() >= MAX_LINE_LEN {
                 let _ = log.append(now_ns(), self.stream, &self.line); // the program continues if the disk is full
@@ -170,5 +195,7 @@ impl Pipe {
 fn now_ns() -> u64 {
     std::time::SystemTime::now()
         .duration_since(std::time::UNIX_EPOCH)
-        .map_or(0, |since| u64::try_from(since.as_nanos()).unwrap_or(u64::MAX))
+        .map_or(0, |since| {
+            u64::try_from(since.as_nanos()).unwrap_or(u64::MAX)
+        })
 }

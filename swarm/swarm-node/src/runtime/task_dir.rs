@@ -42,8 +42,12 @@ impl TaskDir {
     pub(super) fn create(&self, launch: &LaunchSpec) -> io::Result<()> {
         fs::create_dir_all(&self.0)?;
         write(&self.0.join("resolv.conf"), launch.resolv_conf.as_bytes())?;
-        write(&self.0.join("hostname"), format!("{}\n", launch.hostname).as_bytes())?;
-        let mut hosts = String::from("127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\n");
+        write(
+            &self.0.join("hostname"),
+            format!("{}\n", launch.hostname).as_bytes(),
+        )?;
+        let mut hosts =
+            String::from("127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\n");
         for line in &launch.hosts {
             hosts.push_str(line);
             hosts.push('\n');
@@ -66,7 +70,10 @@ impl TaskDir {
         loop {
             match self.processes() {
                 Ok(processes) => return Some(processes),
-                Err(error) if error.kind() == io::ErrorKind::NotFound || error.raw_os_error().is_none() => {
+                Err(error)
+                    if error.kind() == io::ErrorKind::NotFound
+                        || error.raw_os_error().is_none() =>
+                {
                     return None;
                 }
                 Err(_) => sleep(RETRY_INTERVAL).await,
@@ -101,13 +108,19 @@ impl TaskDir {
     /// Creates an empty working directory. It is not below the data directory, which only root can enter.
     pub(super) fn create_work_dir(&self, owner: Option<User>) -> io::Result<PathBuf> {
         let path = self.work_dir();
-        let created = fs::DirBuilder::new().mode(0o700).create(&path).and_then(|()| match owner {
-            Some(User { uid, gid }) => std::os::unix::fs::lchown(&path, Some(uid), Some(gid)),
-            None => Ok(()),
-        });
+        let created = fs::DirBuilder::new()
+            .mode(0o700)
+            .create(&path)
+            .and_then(|()| match owner {
+                Some(User { uid, gid }) => std::os::unix::fs::lchown(&path, Some(uid), Some(gid)),
+                None => Ok(()),
+            });
         match created {
             Ok(()) => Ok(path),
-            Err(error) => Err(io::Error::other(format!("create {}: {error}", path.display()))),
+            Err(error) => Err(io::Error::other(format!(
+                "create {}: {error}",
+                path.display()
+            ))),
         }
     }
 
@@ -126,7 +139,10 @@ impl TaskDir {
     }
 
     fn save<T: Serialize>(&self, name: &str, value: &T) -> io::Result<()> {
-        write(&self.0.join(name), &serde_json::to_vec(value).map_err(io::Error::other)?)
+        write(
+            &self.0.join(name),
+            &serde_json::to_vec(value).map_err(io::Error::other)?,
+        )
     }
 
     fn load<T: DeserializeOwned>(&self, name: &str) -> io::Result<T> {
@@ -137,15 +153,23 @@ impl TaskDir {
 /// The start time of a process, in clock ticks since boot; `None` if it has ended.
 pub(super) fn start_time(pid: u32) -> io::Result<Option<u64>> {
     let stat = match fs::read(format!("/proc/{pid}/stat")) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound || error.raw_os_error() == Some(ESRCH) => {
+        Err(error)
+            if error.kind() == io::ErrorKind::NotFound || error.raw_os_error() == Some(ESRCH) =>
+        {
             return Ok(None);
         }
         stat => stat?,
     };
     let stat = String::from_utf8_lossy(&stat); // the name of the program can have any bytes
-    let mut fields = stat.rsplit_once(')').map_or("", |(_, fields)| fields).split_ascii_whitespace();
+    let mut fields = stat
+        .rsplit_once(')')
+        .map_or("", |(_, fields)| fields)
+        .split_ascii_whitespace();
     let has_ended = fields.next() == Some("Z");
-    Ok(fields.nth(18).and_then(|time| time.parse().ok()).filter(|_| !has_ended)) // field 22 in proc(5)
+    Ok(fields
+        .nth(18)
+        .and_then(|time| time.parse().ok())
+        .filter(|_| !has_ended)) // field 22 in proc(5)
 }
 
 /// Whether the process `pid` that started at `started` still runs. Also if the answer is unknown, for example because this process has too

@@ -80,7 +80,10 @@ pub enum RuntimeError {
     CannotRun { program: String, reason: String },
     /// The operating system refused an operation.
     #[error("{what}: {source}")]
-    System { what: &'static str, source: io::Error },
+    System {
+        what: &'static str,
+        source: io::Error,
+    },
 }
 
 /// Runs tasks. For each new task, the worker calls `check`, `start` and `wait`; `stop` during `wait`, unless the program ends by itself;
@@ -104,7 +107,12 @@ pub trait TaskRuntime: fmt::Debug + Send + Sync + 'static {
     fn wait<'a>(&'a self, task: &'a str) -> BoxFuture<'a, TaskExit>;
 
     /// Sends `signal` to the program, and kills it after `grace`. Returns when it has ended.
-    fn stop<'a>(&'a self, task: &'a str, signal: &'a str, grace: Duration) -> BoxFuture<'a, TaskExit>;
+    fn stop<'a>(
+        &'a self,
+        task: &'a str,
+        signal: &'a str,
+        grace: Duration,
+    ) -> BoxFuture<'a, TaskExit>;
 
     /// The recorded end of the task, also under an earlier daemon. `None`: it never ran here, still runs, or its record was lost in a
     /// power cut.

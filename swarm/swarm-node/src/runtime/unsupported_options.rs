@@ -24,13 +24,21 @@ pub fn unsupported_option(spec: &TaskSpec) -> Option<String> {
     let Some(container) = &spec.container_spec else {
         return Some("the task has no container specification".to_owned());
     };
-    let limits = spec.resources.as_ref().and_then(|resources| resources.limits.as_ref());
+    let limits = spec
+        .resources
+        .as_ref()
+        .and_then(|resources| resources.limits.as_ref());
     let has_limits = limits.is_some_and(|limits| {
         limits.nano_cpus != 0 || limits.memory_bytes != 0 || limits.extra.values().any(is_set)
     });
-    let log_driver = spec.extra.get("LogDriver").and_then(|driver| driver.get("Name")?.as_str());
+    let log_driver = spec
+        .extra
+        .get("LogDriver")
+        .and_then(|driver| driver.get("Name")?.as_str());
     let has_log_driver = !matches!(log_driver, None | Some("" | "json-file" | "local"));
-    let unknown = UNSUPPORTED_FIELDS.iter().find(|name| container.extra.get(**name).is_some_and(is_set));
+    let unknown = UNSUPPORTED_FIELDS
+        .iter()
+        .find(|name| container.extra.get(**name).is_some_and(is_set));
     let option = match () {
         () if !container.secrets.is_empty() => "Secrets",
         () if !container.configs.is_empty() => "Configs",
@@ -41,7 +49,9 @@ pub fn unsupported_option(spec: &TaskSpec) -> Option<String> {
         () if has_log_driver => "this log driver",
         () => unknown?,
     };
-    Some(format!("this node does not support {option}; remove it from the service"))
+    Some(format!(
+        "this node does not support {option}; remove it from the service"
+    ))
 }
 
 /// Whether a value differs from null, false, zero and empty, which the Docker CLI sends for options that are not set.
@@ -70,11 +80,20 @@ mod tests {
             "Privileges": {"CredentialSpec": null, "SELinuxContext": null}});
         assert_eq!(unsupported_option(&spec(&plain)), None);
         let mount = serde_json::json!({"Image": "hello", "Mounts": [{"Type": "volume", "Target": "/data"}]});
-        assert!(unsupported_option(&spec(&mount)).unwrap().contains("Mounts"));
+        assert!(
+            unsupported_option(&spec(&mount))
+                .unwrap()
+                .contains("Mounts")
+        );
         for (driver, is_supported) in [("json-file", true), ("gelf", false)] {
             let mut spec = spec(&plain);
-            spec.extra.insert("LogDriver".to_owned(), serde_json::json!({"Name": driver}));
-            assert_eq!(unsupported_option(&spec).is_none(), is_supported, "{driver}");
+            spec.extra
+                .insert("LogDriver".to_owned(), serde_json::json!({"Name": driver}));
+            assert_eq!(
+                unsupported_option(&spec).is_none(),
+                is_supported,
+                "{driver}"
+            );
         }
     }
 }

@@ -13,7 +13,10 @@ pub(super) struct User {
 
 impl User {
     /// `nobody` has these ids on most distributions. They are also the kernel's overflow ids.
-    const NOBODY: Self = Self { uid: 65_534, gid: 65_534 };
+    const NOBODY: Self = Self {
+        uid: 65_534,
+        gid: 65_534,
+    };
 
     /// The user in the task's specification. `None`: the daemon's user.
     pub(super) fn of(launch: &LaunchSpec) -> io::Result<Option<Self>> {
@@ -32,23 +35,35 @@ impl User {
         let (uid, gid) = text.split_once(':').unwrap_or((text, text));
         match (parse_id(uid), parse_id(gid)) {
             (Some(uid), Some(gid)) => Ok(Self { uid, gid }),
-            _ => Err(io::Error::other(format!("user {text:?}: expected root, UID or UID:GID"))),
+            _ => Err(io::Error::other(format!(
+                "user {text:?}: expected root, UID or UID:GID"
+            ))),
         }
     }
 }
 
 fn parse_id(text: &str) -> Option<u32> {
-    if text == "root" { Some(0) } else { text.parse().ok() }
+    if text == "root" {
+        Some(0)
+    } else {
+        text.parse().ok()
+    }
 }
 
 /// Whether `nobody` exists in the present user namespace.
 fn has_nobody() -> bool {
-    let Ok(map) = fs::read_to_string("/proc/self/uid_map") else { return false };
+    let Ok(map) = fs::read_to_string("/proc/self/uid_map") else {
+        return false;
+    };
     map.lines().any(|line| {
-        let mut fields = line.split_ascii_whitespace().filter_map(|field| field.parse::<u64>().ok());
+        let mut fields = line
+            .split_ascii_whitespace()
+            .filter_map(|field| field.parse::<u64>().ok());
         let (first, _, count) = (fields.next(), fields.next(), fields.next());
         let nobody = u64::from(User::NOBODY.uid);
-        first.zip(count).is_some_and(|(first, count)| (first..first + count).contains(&nobody))
+        first
+            .zip(count)
+            .is_some_and(|(first, count)| (first..first + count).contains(&nobody))
     })
 }
 
@@ -58,17 +73,37 @@ mod tests {
 
     #[test]
     fn only_the_built_in_program_has_the_rights_of_the_daemon() {
-        let hello = LaunchSpec { image: "hello".to_owned(), ..LaunchSpec::default() };
-        let shell = LaunchSpec { command: vec!["/bin/sh".to_owned()], ..hello.clone() };
+        let hello = LaunchSpec {
+            image: "hello".to_owned(),
+            ..LaunchSpec::default()
+        };
+        let shell = LaunchSpec {
+            command: vec!["/bin/sh".to_owned()],
+            ..hello.clone()
+        };
         assert_eq!(User::of(&hello).unwrap(), None);
-        assert_eq!(User::of(&shell).unwrap(), has_nobody().then_some(User::NOBODY));
+        assert_eq!(
+            User::of(&shell).unwrap(),
+            has_nobody().then_some(User::NOBODY)
+        );
     }
 
     #[test]
     fn users_are_numbers_or_root() {
         assert_eq!(User::parse("root").unwrap(), User { uid: 0, gid: 0 });
-        assert_eq!(User::parse("1000").unwrap(), User { uid: 1000, gid: 1000 });
+        assert_eq!(
+            User::parse("1000").unwrap(),
+            User {
+                uid: 1000,
+                gid: 1000
+            }
+        );
         assert_eq!(User::parse("1000:50").unwrap(), User { uid: 1000, gid: 50 });
-        assert!(User::parse("www-data").unwrap_err().to_string().contains("UID:GID"));
+        assert!(
+            User::parse("www-data")
+                .unwrap_err()
+                .to_string()
+                .contains("UID:GID")
+        );
     }
 }

@@ -4,8 +4,9 @@ use std::fmt;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use rcgen::{
-    BasicConstraints, CertificateParams, CertificateSigningRequestParams, DistinguishedName, DnType,
-    ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose, PublicKeyData, SanType, SerialNumber,
+    BasicConstraints, CertificateParams, CertificateSigningRequestParams, DistinguishedName,
+    DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose, PublicKeyData,
+    SanType, SerialNumber,
 };
 use swarm_state::{ClusterId, NodeId};
 
@@ -44,7 +45,10 @@ impl RootCa {
         let key = generate_key()?;
         let params = root_params(now)?;
         let certificate = params.self_signed(&key).map_err(CaError::Sign)?;
-        Ok(Self { cert_pem: certificate.pem(), issuer: Issuer::new(params, key) })
+        Ok(Self {
+            cert_pem: certificate.pem(),
+            issuer: Issuer::new(params, key),
+        })
     }
 
     /// Reads a root from two PEM texts. The certificate's text is not changed, so that its digest stays the same.
@@ -53,7 +57,8 @@ impl RootCa {
     /// A text cannot be parsed, the certificate is not an authority's, or the key does not belong to it.
     pub fn from_pem(cert_pem: &str, key_pem: &str) -> Result<Self, CaError> {
         let key = KeyPair::from_pem(key_pem).map_err(|_| CaError::Key)?;
-        let certificate = identity::first_certificate(cert_pem).map_err(|_| CaError::Certificate)?;
+        let certificate =
+            identity::first_certificate(cert_pem).map_err(|_| CaError::Certificate)?;
         let public = identity::public_key(&certificate).map_err(|_| CaError::Certificate)?;
         if !is_authority(&certificate) {
             return Err(CaError::NotAnAuthority);
@@ -61,8 +66,12 @@ impl RootCa {
         if public != key.der_bytes() {
             return Err(CaError::KeyMismatch);
         }
-        let issuer = Issuer::from_ca_cert_der(&certificate, key).map_err(|_| CaError::Certificate)?;
-        Ok(Self { cert_pem: cert_pem.to_owned(), issuer })
+        let issuer =
+            Issuer::from_ca_cert_der(&certificate, key).map_err(|_| CaError::Certificate)?;
+        Ok(Self {
+            cert_pem: cert_pem.to_owned(),
+            issuer,
+        })
     }
 
     /// The root certificate, which every node trusts.
@@ -88,7 +97,10 @@ impl RootCa {
     pub fn cross_sign(&self, successor: &Self, now: SystemTime) -> Result<String, CaError> {
         let mut params = root_params(now)?;
         params.use_authority_key_identifier_extension = true;
-        Ok(params.signed_by(successor.issuer.key(), &self.issuer).map_err(CaError::Sign)?.pem())
+        Ok(params
+            .signed_by(successor.issuer.key(), &self.issuer)
+            .map_err(CaError::Sign)?
+            .pem())
     }
 
     /// Issues a certificate for `node` and the key of a certificate signing request in PEM.
@@ -105,21 +117,31 @@ impl RootCa {
         validity: Validity,
     ) -> Result<String, CaError> {
         if csr_pem.len() > MAX_CSR_LEN {
-            return Err(CaError::CsrTooLong { len: csr_pem.len(), max: MAX_CSR_LEN });
+            return Err(CaError::CsrTooLong {
+                len: csr_pem.len(),
+                max: MAX_CSR_LEN,
+            });
         }
         let request = CertificateSigningRequestParams::from_pem(csr_pem).map_err(CaError::Csr)?;
         let key = request.public_key;
-        if key.algorithm() != &rcgen::PKCS_ECDSA_P256_SHA256 || key.der_bytes().len() != P256_POINT_LEN {
+        if key.algorithm() != &rcgen::PKCS_ECDSA_P256_SHA256
+            || key.der_bytes().len() != P256_POINT_LEN
+        {
             return Err(CaError::CsrKey);
         }
         let params = node.params(validity)?;
-        Ok(params.signed_by(&key, &self.issuer).map_err(CaError::Sign)?.pem())
+        Ok(params
+            .signed_by(&key, &self.issuer)
+            .map_err(CaError::Sign)?
+            .pem())
     }
 }
 
 impl fmt::Debug for RootCa {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("RootCa").field("digest", &self.digest()).finish_non_exhaustive()
+        f.debug_struct("RootCa")
+            .field("digest", &self.digest())
+            .finish_non_exhaustive()
     }
 }
 
@@ -151,9 +173,14 @@ impl NodeCertificate {
             params.subject_alt_names.push(SanType::DnsName(name));
         }
         params.is_ca = IsCa::ExplicitNoCa;
-        params.key_usages = vec![KeyUsagePurpose::DigitalSignature, KeyUsagePurpose::KeyEncipherment];
-        params.extended_key_usages =
-            vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+        params.key_usages = vec![
+            KeyUsagePurpose::DigitalSignature,
+            KeyUsagePurpose::KeyEncipherment,
+        ];
+        params.extended_key_usages = vec![
+            ExtendedKeyUsagePurpose::ServerAuth,
+            ExtendedKeyUsagePurpose::ClientAuth,
+        ];
         params.serial_number = Some(random_serial());
         params.use_authority_key_identifier_extension = true;
         validity.apply(&mut params)?;
@@ -175,7 +202,10 @@ impl Validity {
     pub fn new(now: SystemTime, lifetime: Duration) -> Self {
         let not_before = now.checked_sub(MAX_CLOCK_SKEW).unwrap_or(UNIX_EPOCH);
         let not_after = now.checked_add(lifetime).unwrap_or(now);
-        Self { not_before, not_after }
+        Self {
+            not_before,
+            not_after,
+        }
     }
 
     /// The validity of a node's certificate: 90 days, as SwarmKit.
@@ -185,7 +215,10 @@ impl Validity {
 
     fn apply(self, params: &mut CertificateParams) -> Result<(), CaError> {
         for at in [self.not_before, self.not_after] {
-            let seconds = at.duration_since(UNIX_EPOCH).map_err(|_| CaError::Validity)?.as_secs();
+            let seconds = at
+                .duration_since(UNIX_EPOCH)
+                .map_err(|_| CaError::Validity)?
+                .as_secs();
             if seconds > MAX_TIMESTAMP {
                 return Err(CaError::Validity);
             }
@@ -215,7 +248,10 @@ impl NodeKey {
     pub fn csr(&self) -> Result<String, CaError> {
         let mut params = CertificateParams::default();
         params.distinguished_name = DistinguishedName::new();
-        params.serialize_request(&self.0).and_then(|csr| csr.pem()).map_err(CaError::Sign)
+        params
+            .serialize_request(&self.0)
+            .and_then(|csr| csr.pem())
+            .map_err(CaError::Sign)
     }
 
     /// The private key, PKCS #8. Keep it out of logs.
@@ -287,7 +323,8 @@ fn random_serial() -> SerialNumber {
 }
 
 fn is_authority(certificate: &[u8]) -> bool {
-    x509_parser::parse_x509_certificate(certificate).is_ok_and(|(_, certificate)| certificate.is_ca())
+    x509_parser::parse_x509_certificate(certificate)
+        .is_ok_and(|(_, certificate)| certificate.is_ca())
 }
 
 const CA_NAME: &str = "swarm-ca";

@@ -6,7 +6,9 @@ use std::{
 };
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use overlay_raft::{LogStore, Persist, PersistId, PersistentState, RecordCipher, RedbLog, StoreError};
+use overlay_raft::{
+    LogStore, Persist, PersistId, PersistentState, RecordCipher, RedbLog, StoreError,
+};
 use serde::{Deserialize, Serialize};
 use swarm_state::object::KeyBytes;
 
@@ -79,7 +81,10 @@ impl DataKey {
 
     /// Whether the key in `dir` is encrypted, but was on the disk without encryption before. Deleted files and old backups may contain it.
     pub(crate) fn is_exposed(dir: &Path) -> bool {
-        Self::read(dir).ok().flatten().is_some_and(|stored| stored.exposed)
+        Self::read(dir)
+            .ok()
+            .flatten()
+            .is_some_and(|stored| stored.exposed)
     }
 
     /// Encrypts the log with another key, and that one with the unlock key.
@@ -120,8 +125,13 @@ impl DataKey {
     }
 
     /// Reads the key of the log in `dir`; `None` if there is none.
-    pub(crate) fn load(dir: &Path, unlock_key: Option<&UnlockKey>) -> Result<Option<Self>, DataKeyError> {
-        let Some(stored) = Self::read(dir)? else { return Ok(None) };
+    pub(crate) fn load(
+        dir: &Path,
+        unlock_key: Option<&UnlockKey>,
+    ) -> Result<Option<Self>, DataKeyError> {
+        let Some(stored) = Self::read(dir)? else {
+            return Ok(None);
+        };
         let key = match (stored.locked, unlock_key) {
             (false, _) => stored.key.0,
             (true, None) => return Err(DataKeyError::Locked),
@@ -130,23 +140,33 @@ impl DataKey {
                 key.ok_or(DataKeyError::WrongUnlockKey)?
             }
         };
-        let key = key.try_into().map_err(|_| DataKeyError::Damaged { path: dir.join(FILE) })?;
+        let key = key.try_into().map_err(|_| DataKeyError::Damaged {
+            path: dir.join(FILE),
+        })?;
         Ok(Some(Self(key)))
     }
 
     fn read(dir: &Path) -> Result<Option<StoredKey>, DataKeyError> {
         let path = dir.join(FILE);
         match fs::read(&path) {
-            Ok(bytes) => serde_json::from_slice(&bytes).map(Some).map_err(|_| DataKeyError::Damaged { path }),
+            Ok(bytes) => serde_json::from_slice(&bytes)
+                .map(Some)
+                .map_err(|_| DataKeyError::Damaged { path }),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(source) => Err(DataKeyError::Io { path, source }),
         }
     }
 
     /// Writes the key, encrypted if there is an unlock key. Returns when it is on disk.
-    pub(crate) fn save(&self, dir: &Path, unlock_key: Option<&UnlockKey>) -> Result<(), DataKeyError> {
-        let was_exposed =
-            Self::read(dir).ok().flatten().is_some_and(|former| former.exposed || !former.locked);
+    pub(crate) fn save(
+        &self,
+        dir: &Path,
+        unlock_key: Option<&UnlockKey>,
+    ) -> Result<(), DataKeyError> {
+        let was_exposed = Self::read(dir)
+            .ok()
+            .flatten()
+            .is_some_and(|former| former.exposed || !former.locked);
         let stored = StoredKey {
             key: KeyBytes(match unlock_key {
                 Some(unlock_key) => unlock_key.sealer().seal(FILE.as_bytes(), &self.0),
@@ -169,10 +189,13 @@ impl DataKey {
 
     /// Decrypts the private key of the node. A key that is not encrypted stays as it is.
     pub(super) fn open_node_key(&self, stored: String) -> String {
-        let Some(digits) = stored.strip_prefix(LOCKED_KEY_PREFIX) else { return stored };
+        let Some(digits) = stored.strip_prefix(LOCKED_KEY_PREFIX) else {
+            return stored;
+        };
         let sealed = STANDARD.decode(digits).unwrap_or_default();
         let pem = Sealer::new(&self.0, NODE_KEY).open(&[], &sealed);
-        pem.and_then(|pem| String::from_utf8(pem).ok()).unwrap_or_default()
+        pem.and_then(|pem| String::from_utf8(pem).ok())
+            .unwrap_or_default()
     }
 
     /// Whether the key in `dir` is encrypted.
@@ -197,7 +220,10 @@ fn finish_encryption(dir: &Path) -> Result<(), DataKeyError> {
 }
 
 fn io_error(path: &Path, source: io::Error) -> DataKeyError {
-    DataKeyError::Io { path: path.to_owned(), source }
+    DataKeyError::Io {
+        path: path.to_owned(),
+        source,
+    }
 }
 
 const FILE: &str = "data-key.json";
@@ -215,11 +241,17 @@ mod tests {
         let parent = tempfile::tempdir().unwrap();
         let dir = parent.path().join("raft");
         let state = state();
-        RedbLog::open(&dir).unwrap().save(&[persist(&state)]).unwrap();
+        RedbLog::open(&dir)
+            .unwrap()
+            .save(&[persist(&state)])
+            .unwrap();
         assert!(contains_secret(&dir));
         for _ in 0..2 {
             let key = DataKey::open(&dir, None).unwrap();
-            assert_eq!(key.open_log(&dir).unwrap().load().unwrap().as_ref(), Some(&state));
+            assert_eq!(
+                key.open_log(&dir).unwrap().load().unwrap().as_ref(),
+                Some(&state)
+            );
             assert!(!contains_secret(&dir));
         }
         assert_eq!(fs::read_dir(parent.path()).unwrap().count(), 1);
@@ -236,8 +268,14 @@ mod tests {
         let (first, second) = (UnlockKey::from([1; 32]), UnlockKey::from([2; 32]));
         let key = DataKey::open(dir.path(), None).unwrap();
         key.save(dir.path(), Some(&first)).unwrap();
-        assert!(matches!(DataKey::open(dir.path(), None), Err(DataKeyError::Locked)));
-        assert!(matches!(DataKey::open(dir.path(), Some(&second)), Err(DataKeyError::WrongUnlockKey)));
+        assert!(matches!(
+            DataKey::open(dir.path(), None),
+            Err(DataKeyError::Locked)
+        ));
+        assert!(matches!(
+            DataKey::open(dir.path(), Some(&second)),
+            Err(DataKeyError::WrongUnlockKey)
+        ));
         assert_eq!(DataKey::open(dir.path(), Some(&first)).unwrap().0, key.0);
         key.save(dir.path(), None).unwrap();
         assert_eq!(DataKey::open(dir.path(), None).unwrap().0, key.0);
@@ -256,7 +294,10 @@ mod tests {
         assert!(key.0 != exposed.0 && !DataKey::is_exposed(&dir));
         assert_eq!(key.open_log(&dir).unwrap().load().unwrap(), Some(state()));
         assert!(exposed.open_log(&dir).unwrap().load().is_err());
-        assert!(matches!(DataKey::open(&dir, None), Err(DataKeyError::Locked)));
+        assert!(matches!(
+            DataKey::open(&dir, None),
+            Err(DataKeyError::Locked)
+        ));
         assert_eq!(DataKey::open(&dir, Some(&unlock_key)).unwrap().0, key.0);
     }
 
@@ -277,7 +318,11 @@ mod tests {
     const SECRET: &[u8] = b"the key of the certificate authority";
 
     fn contains_secret(dir: &Path) -> bool {
-        let files = fs::read_dir(dir).unwrap().map(|file| fs::read(file.unwrap().path()).unwrap());
-        files.into_iter().any(|bytes| bytes.windows(SECRET.len()).any(|part| part == SECRET))
+        let files = fs::read_dir(dir)
+            .unwrap()
+            .map(|file| fs::read(file.unwrap().path()).unwrap());
+        files
+            .into_iter()
+            .any(|bytes| bytes.windows(SECRET.len()).any(|part| part == SECRET))
     }
 }

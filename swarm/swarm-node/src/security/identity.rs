@@ -34,7 +34,9 @@ impl CertRole {
     }
 
     fn parse(text: &str) -> Option<Self> {
-        [Self::Worker, Self::Manager].into_iter().find(|role| role.as_str() == text)
+        [Self::Worker, Self::Manager]
+            .into_iter()
+            .find(|role| role.as_str() == text)
     }
 }
 
@@ -80,7 +82,9 @@ impl PeerIdentity {
         let (_, certificate) =
             X509Certificate::from_der(certificate).map_err(|_| IdentityError::NotACertificate)?;
         if certificate.is_ca() {
-            return Err(IdentityError::Subject { field: "basic constraints" });
+            return Err(IdentityError::Subject {
+                field: "basic constraints",
+            });
         }
         let subject = certificate.subject();
         let node_id = single_attribute(subject, "CN", X509Name::iter_common_name)?;
@@ -90,7 +94,13 @@ impl PeerIdentity {
         let validity = certificate.validity();
         let not_before = system_time(validity.not_before.timestamp());
         let not_after = system_time(validity.not_after.timestamp());
-        Ok(Self { node_id, role, cluster_id, not_before, not_after })
+        Ok(Self {
+            node_id,
+            role,
+            cluster_id,
+            not_before,
+            not_after,
+        })
     }
 
     /// Checks that the peer has at least the role `required`.
@@ -101,7 +111,10 @@ impl PeerIdentity {
         if self.role >= required {
             return Ok(());
         }
-        Err(RoleError { required, actual: Some(self.role) })
+        Err(RoleError {
+            required,
+            actual: Some(self.role),
+        })
     }
 
     /// Time until the certificate expires; zero when it has, and while it is not valid yet, because the issuer's clock was ahead.
@@ -116,7 +129,10 @@ impl PeerIdentity {
     ///
     /// `random` selects the point, so that the nodes of a cluster do not renew at the same time.
     pub fn renewal_time(&self, random: u32) -> SystemTime {
-        let validity = self.not_after.duration_since(self.not_before).unwrap_or_default();
+        let validity = self
+            .not_after
+            .duration_since(self.not_before)
+            .unwrap_or_default();
         let fraction = 0.5 + 0.3 * f64::from(random) / f64::from(u32::MAX);
         self.not_before + validity.mul_f64(fraction)
     }
@@ -159,9 +175,16 @@ impl NodeIdentity {
         let subject = PeerIdentity::from_der(&certificate)?;
         let key = rcgen::KeyPair::from_pem(&key_pem).map_err(|_| IdentityError::Key)?;
         if public_key(&certificate)? != key.der_bytes() {
-            return Err(IdentityError::KeyMismatch { node_id: subject.node_id });
+            return Err(IdentityError::KeyMismatch {
+                node_id: subject.node_id,
+            });
         }
-        Ok(Self { ca_pem, cert_pem, key_pem, subject })
+        Ok(Self {
+            ca_pem,
+            cert_pem,
+            key_pem,
+            subject,
+        })
     }
 
     /// The root certificate, or several while the root is being rotated.
@@ -190,13 +213,18 @@ impl NodeIdentity {
     /// The root certificate cannot be read.
     pub fn with_root(&self, ca_pem: &str) -> Result<Self, IdentityError> {
         first_certificate(ca_pem).map_err(|_| IdentityError::Root)?;
-        Ok(Self { ca_pem: ca_pem.to_owned(), ..self.clone() })
+        Ok(Self {
+            ca_pem: ca_pem.to_owned(),
+            ..self.clone()
+        })
     }
 
     /// The trusted root, and the authority that has issued the certificate.
     pub fn tls_info(&self) -> TlsInfo {
         // The certificate of the issuer follows the node's if the issuer was new to the nodes.
-        let issuer = CertificateDer::pem_slice_iter(self.cert_pem.as_bytes()).flatten().nth(1);
+        let issuer = CertificateDer::pem_slice_iter(self.cert_pem.as_bytes())
+            .flatten()
+            .nth(1);
         match issuer {
             Some(issuer) => tls_info_of(&self.ca_pem, Some(issuer)),
             None => tls_info(&self.ca_pem, &self.ca_pem),
@@ -206,7 +234,9 @@ impl NodeIdentity {
 
 impl fmt::Debug for NodeIdentity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("NodeIdentity").field("subject", &self.subject).finish_non_exhaustive()
+        f.debug_struct("NodeIdentity")
+            .field("subject", &self.subject)
+            .finish_non_exhaustive()
     }
 }
 
@@ -244,8 +274,14 @@ pub fn tls_info(trust_root: &str, issuer: &str) -> TlsInfo {
 }
 
 fn tls_info_of(trust_root: &str, issuer: Option<CertificateDer<'_>>) -> TlsInfo {
-    let mut info = TlsInfo { trust_root: trust_root.to_owned(), ..TlsInfo::default() };
-    if let Some((_, issuer)) = issuer.as_ref().and_then(|issuer| X509Certificate::from_der(issuer).ok()) {
+    let mut info = TlsInfo {
+        trust_root: trust_root.to_owned(),
+        ..TlsInfo::default()
+    };
+    if let Some((_, issuer)) = issuer
+        .as_ref()
+        .and_then(|issuer| X509Certificate::from_der(issuer).ok())
+    {
         info.cert_issuer_subject = STANDARD.encode(issuer.subject().as_raw());
         info.cert_issuer_public_key = STANDARD.encode(issuer.public_key().raw);
     }
@@ -276,12 +312,16 @@ where
     let (Some(value), None) = (values.next(), values.next()) else {
         return Err(IdentityError::Subject { field });
     };
-    let text = value.as_str().map_err(|_| IdentityError::Subject { field })?;
+    let text = value
+        .as_str()
+        .map_err(|_| IdentityError::Subject { field })?;
     text.parse().map_err(|_| IdentityError::Subject { field })
 }
 
 /// Times before 1970 become 1970: such a certificate has expired anyway.
 fn system_time(timestamp: i64) -> SystemTime {
     let seconds = u64::try_from(timestamp).unwrap_or_default();
-    UNIX_EPOCH.checked_add(Duration::from_secs(seconds)).unwrap_or(UNIX_EPOCH)
+    UNIX_EPOCH
+        .checked_add(Duration::from_secs(seconds))
+        .unwrap_or(UNIX_EPOCH)
 }

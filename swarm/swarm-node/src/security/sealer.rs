@@ -29,7 +29,13 @@ impl Sealer {
     /// `purpose` separates the keys of different files.
     pub(crate) fn new(data_key: &[u8; 32], purpose: &'static str) -> Self {
         let data_key = hmac::Key::new(hmac::HMAC_SHA256, data_key);
-        Self { data_key, purpose, salt: clock::random(), counter: 0, keys: BTreeMap::new() }
+        Self {
+            data_key,
+            purpose,
+            salt: clock::random(),
+            counter: 0,
+            keys: BTreeMap::new(),
+        }
     }
 
     fn key(&mut self, salt: [u8; SALT_LEN]) -> &LessSafeKey {
@@ -45,12 +51,15 @@ impl RecordCipher for Sealer {
     fn seal(&mut self, name: &[u8], record: &[u8]) -> Vec<u8> {
         self.counter += 1;
         let (salt, counter) = (self.salt, self.counter.to_be_bytes());
-        let mut sealed = Vec::with_capacity(HEADER_LEN + record.len() + CHACHA20_POLY1305.tag_len());
+        let mut sealed =
+            Vec::with_capacity(HEADER_LEN + record.len() + CHACHA20_POLY1305.tag_len());
         for part in [salt.as_slice(), &counter, record] {
             sealed.extend_from_slice(part);
         }
         let (_, text) = sealed.split_at_mut(HEADER_LEN);
-        let tag = self.key(salt).seal_in_place_separate_tag(nonce(counter), Aad::from(name), text);
+        let tag = self
+            .key(salt)
+            .seal_in_place_separate_tag(nonce(counter), Aad::from(name), text);
         sealed.extend(tag.expect("records are shorter than 256 GiB").as_ref());
         sealed
     }
@@ -59,7 +68,11 @@ impl RecordCipher for Sealer {
         let (salt, rest) = sealed.split_first_chunk::<SALT_LEN>()?;
         let (counter, text) = rest.split_first_chunk::<8>()?;
         let mut text = text.to_vec();
-        let len = self.key(*salt).open_in_place(nonce(*counter), Aad::from(name), &mut text).ok()?.len();
+        let len = self
+            .key(*salt)
+            .open_in_place(nonce(*counter), Aad::from(name), &mut text)
+            .ok()?
+            .len();
         text.truncate(len);
         Some(text)
     }

@@ -30,7 +30,11 @@ pub fn save(dir: &Path, identity: &NodeIdentity) -> Result<(), StoreError> {
 }
 
 /// The same, with an encrypted private key.
-pub(crate) fn save_locked(dir: &Path, identity: &NodeIdentity, key: &DataKey) -> Result<(), StoreError> {
+pub(crate) fn save_locked(
+    dir: &Path,
+    identity: &NodeIdentity,
+    key: &DataKey,
+) -> Result<(), StoreError> {
     write(dir, identity, &key.seal_node_key(identity.key_pem()))
 }
 
@@ -38,11 +42,17 @@ fn write(dir: &Path, identity: &NodeIdentity, key: &str) -> Result<(), StoreErro
     // A change of the node's role, another unlock key and a new certificate can coincide.
     static WRITER: Mutex<()> = Mutex::new(());
     let _writer = WRITER.lock().unwrap_or_else(PoisonError::into_inner);
-    write_files(dir, identity, key).map_err(|source| StoreError::Write { dir: dir.to_owned(), source })
+    write_files(dir, identity, key).map_err(|source| StoreError::Write {
+        dir: dir.to_owned(),
+        source,
+    })
 }
 
 fn write_files(dir: &Path, identity: &NodeIdentity, key: &str) -> io::Result<()> {
-    fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
+    fs::DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(dir)?;
     durable_file::create(&dir.join(NEW_KEY_FILE), key.as_bytes(), 0o600)?;
     durable_file::replace(&dir.join(ROOT_FILE), identity.ca_pem().as_bytes(), 0o644)?;
     durable_file::replace(&dir.join(CERT_FILE), identity.cert_pem().as_bytes(), 0o644)?;
@@ -58,9 +68,16 @@ pub fn load(dir: &Path) -> Result<Option<NodeIdentity>, StoreError> {
 }
 
 /// The same, if the private key may be encrypted.
-pub(crate) fn load_locked(dir: &Path, key: Option<&DataKey>) -> Result<Option<NodeIdentity>, StoreError> {
-    let Some(cert) = read(dir, CERT_FILE)? else { return Ok(None) };
-    let ca = read(dir, ROOT_FILE)?.ok_or_else(|| StoreError::Missing { path: dir.join(ROOT_FILE) })?;
+pub(crate) fn load_locked(
+    dir: &Path,
+    key: Option<&DataKey>,
+) -> Result<Option<NodeIdentity>, StoreError> {
+    let Some(cert) = read(dir, CERT_FILE)? else {
+        return Ok(None);
+    };
+    let ca = read(dir, ROOT_FILE)?.ok_or_else(|| StoreError::Missing {
+        path: dir.join(ROOT_FILE),
+    })?;
     let current = match read_key(dir, KEY_FILE, key)? {
         Some(key) => NodeIdentity::new(ca.as_str(), cert.as_str(), key),
         None => Err(IdentityError::Key),
@@ -70,9 +87,16 @@ pub(crate) fn load_locked(dir: &Path, key: Option<&DataKey>) -> Result<Option<No
         Err(reason) => reason,
     };
     // A crash between the two renames of `save`.
-    let identity = read_key(dir, NEW_KEY_FILE, key)?.and_then(|key| NodeIdentity::new(ca, cert, key).ok());
-    let identity = identity.ok_or_else(|| StoreError::Identity { dir: dir.to_owned(), source: reason })?;
-    activate_new_key(dir).map_err(|source| StoreError::Write { dir: dir.to_owned(), source })?;
+    let identity =
+        read_key(dir, NEW_KEY_FILE, key)?.and_then(|key| NodeIdentity::new(ca, cert, key).ok());
+    let identity = identity.ok_or_else(|| StoreError::Identity {
+        dir: dir.to_owned(),
+        source: reason,
+    })?;
+    activate_new_key(dir).map_err(|source| StoreError::Write {
+        dir: dir.to_owned(),
+        source,
+    })?;
     Ok(Some(identity))
 }
 
@@ -92,7 +116,10 @@ pub fn remove(dir: &Path) -> Result<(), StoreError> {
     for name in [KEY_FILE, NEW_KEY_FILE, CERT_FILE, ROOT_FILE] {
         match fs::remove_file(dir.join(name)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                return Err(StoreError::Write { dir: dir.to_owned(), source: error });
+                return Err(StoreError::Write {
+                    dir: dir.to_owned(),
+                    source: error,
+                });
             }
             Ok(()) | Err(_) => {}
         }
@@ -154,9 +181,19 @@ mod tests {
         let loaded = || load(dir.path()).unwrap().unwrap().subject().node_id;
         save(dir.path(), &old).unwrap();
 
-        durable_file::create(&dir.path().join(NEW_KEY_FILE), new.key_pem().as_bytes(), 0o600).unwrap();
+        durable_file::create(
+            &dir.path().join(NEW_KEY_FILE),
+            new.key_pem().as_bytes(),
+            0o600,
+        )
+        .unwrap();
         assert_eq!(loaded(), ids[0], "crash after the key was written");
-        durable_file::replace(&dir.path().join(CERT_FILE), new.cert_pem().as_bytes(), 0o644).unwrap();
+        durable_file::replace(
+            &dir.path().join(CERT_FILE),
+            new.cert_pem().as_bytes(),
+            0o644,
+        )
+        .unwrap();
         assert_eq!(loaded(), ids[1], "crash after the certificate was replaced");
         assert_eq!(loaded(), ids[1], "the change was completed");
     }
@@ -179,9 +216,18 @@ mod tests {
         let root = RootCa::generate(now).unwrap();
         [1, 2].map(|seed| {
             let key = NodeKey::generate().unwrap();
-            let (node_id, cluster_id) = (NodeId::from_random([seed; 16]), ClusterId::from_random([9; 16]));
-            let node = NodeCertificate { node_id, role: CertRole::Worker, cluster_id };
-            let cert = root.sign_csr(&key.csr().unwrap(), &node, Validity::for_node(now)).unwrap();
+            let (node_id, cluster_id) = (
+                NodeId::from_random([seed; 16]),
+                ClusterId::from_random([9; 16]),
+            );
+            let node = NodeCertificate {
+                node_id,
+                role: CertRole::Worker,
+                cluster_id,
+            };
+            let cert = root
+                .sign_csr(&key.csr().unwrap(), &node, Validity::for_node(now))
+                .unwrap();
             NodeIdentity::new(root.cert_pem(), cert, key.pem()).unwrap()
         })
     }

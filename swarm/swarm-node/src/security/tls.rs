@@ -24,8 +24,8 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::{
-    CertificateError, ClientConfig, CommonState, DigitallySignedStruct, DistinguishedName, RootCertStore,
-    ServerConfig, SignatureScheme,
+    CertificateError, ClientConfig, CommonState, DigitallySignedStruct, DistinguishedName,
+    RootCertStore, ServerConfig, SignatureScheme,
 };
 use swarm_state::ClusterId;
 
@@ -43,10 +43,11 @@ pub const SERVER_NAME: &str = "swarm-manager";
 /// The identity's certificates or key cannot be used.
 pub fn server_config(identity: &NodeIdentity) -> Result<Arc<ServerConfig>, TlsError> {
     let provider = provider();
-    let webpki = WebPkiClientVerifier::builder_with_provider(roots(identity.ca_pem())?, provider.clone())
-        .allow_unauthenticated()
-        .build()
-        .map_err(|_| TlsError::Root)?;
+    let webpki =
+        WebPkiClientVerifier::builder_with_provider(roots(identity.ca_pem())?, provider.clone())
+            .allow_unauthenticated()
+            .build()
+            .map_err(|_| TlsError::Root)?;
     let cluster_id = identity.subject().cluster_id;
     let (chain, key) = chain_and_key(identity)?;
     let mut config = ServerConfig::builder_with_provider(provider)
@@ -65,8 +66,10 @@ pub fn server_config(identity: &NodeIdentity) -> Result<Arc<ServerConfig>, TlsEr
 /// The identity's certificates or key cannot be used.
 pub fn client_config(identity: &NodeIdentity) -> Result<Arc<ClientConfig>, TlsError> {
     let cluster_id = identity.subject().cluster_id;
-    let verifier =
-        Arc::new(ClusterServerVerifier { webpki: server_verifier(identity.ca_pem())?, cluster_id });
+    let verifier = Arc::new(ClusterServerVerifier {
+        webpki: server_verifier(identity.ca_pem())?,
+        cluster_id,
+    });
     let (chain, key) = chain_and_key(identity)?;
     let config = ClientConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&rustls::version::TLS13])?
@@ -116,9 +119,10 @@ pub enum TlsError {
 
 /// Checks that the root has signed the identity's certificate and that it is valid now.
 pub(crate) fn check_chain(identity: &NodeIdentity) -> Result<(), TlsError> {
-    let verifier = WebPkiClientVerifier::builder_with_provider(roots(identity.ca_pem())?, provider())
-        .build()
-        .map_err(|_| TlsError::Root)?;
+    let verifier =
+        WebPkiClientVerifier::builder_with_provider(roots(identity.ca_pem())?, provider())
+            .build()
+            .map_err(|_| TlsError::Root)?;
     let (chain, _) = chain_and_key(identity)?;
     let (certificate, intermediates) = chain.split_first().ok_or(TlsError::Node)?;
     verifier.verify_client_cert(certificate, intermediates, UnixTime::now())?;
@@ -128,21 +132,29 @@ pub(crate) fn check_chain(identity: &NodeIdentity) -> Result<(), TlsError> {
 /// Whether a peer's certificates, which were accepted earlier, are also accepted by a node with the given root. Certificates that are
 /// not valid any more are.
 pub(crate) fn is_issued_below(ca_pem: &str, certificates: &[CertificateDer<'_>]) -> bool {
-    let verifier = roots(ca_pem)
-        .ok()
-        .and_then(|roots| WebPkiClientVerifier::builder_with_provider(roots, provider()).build().ok());
-    let (Some(verifier), Some((certificate, intermediates))) = (verifier, certificates.split_first()) else {
+    let verifier = roots(ca_pem).ok().and_then(|roots| {
+        WebPkiClientVerifier::builder_with_provider(roots, provider())
+            .build()
+            .ok()
+    });
+    let (Some(verifier), Some((certificate, intermediates))) =
+        (verifier, certificates.split_first())
+    else {
         return false;
     };
     let time = time_of_validity(certificate, UnixTime::now());
-    verifier.verify_client_cert(certificate, intermediates, time).is_ok()
+    verifier
+        .verify_client_cert(certificate, intermediates, time)
+        .is_ok()
 }
 
 /// The time next to `now` at which a certificate is valid.
 fn time_of_validity(certificate: &[u8], now: UnixTime) -> UnixTime {
-    let Ok(peer) = PeerIdentity::from_der(certificate) else { return now };
-    let [start, end] =
-        [peer.not_before, peer.not_after].map(|time| time.duration_since(UNIX_EPOCH).unwrap_or_default());
+    let Ok(peer) = PeerIdentity::from_der(certificate) else {
+        return now;
+    };
+    let [start, end] = [peer.not_before, peer.not_after]
+        .map(|time| time.duration_since(UNIX_EPOCH).unwrap_or_default());
     UnixTime::since_unix_epoch(Duration::from_secs(now.as_secs()).max(start).min(end))
 }
 
@@ -176,7 +188,9 @@ macro_rules! verify_signatures {
         }
 
         fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-            provider().signature_verification_algorithms.supported_schemes()
+            provider()
+                .signature_verification_algorithms
+                .supported_schemes()
         }
     };
 }
@@ -207,7 +221,9 @@ impl ClientCertVerifier for ClusterClientVerifier {
         now: UnixTime,
     ) -> Result<ClientCertVerified, rustls::Error> {
         let time = time_of_validity(certificate, now);
-        let verified = self.webpki.verify_client_cert(certificate, intermediates, time)?;
+        let verified = self
+            .webpki
+            .verify_client_cert(certificate, intermediates, time)?;
         check_cluster(certificate, self.cluster_id)?;
         Ok(verified)
     }
@@ -231,7 +247,9 @@ impl ServerCertVerifier for ClusterServerVerifier {
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        let verified = self.webpki.verify_server_cert(certificate, intermediates, name, ocsp, now)?;
+        let verified =
+            self.webpki
+                .verify_server_cert(certificate, intermediates, name, ocsp, now)?;
         check_cluster(certificate, self.cluster_id)?;
         Ok(verified)
     }
@@ -280,7 +298,11 @@ fn roots(ca_pem: &str) -> Result<Arc<RootCertStore>, TlsError> {
     for certificate in CertificateDer::pem_slice_iter(ca_pem.as_bytes()) {
         roots.add(certificate.map_err(|_| TlsError::Root)?)?;
     }
-    if roots.is_empty() { Err(TlsError::Root) } else { Ok(Arc::new(roots)) }
+    if roots.is_empty() {
+        Err(TlsError::Root)
+    } else {
+        Ok(Arc::new(roots))
+    }
 }
 
 fn chain_and_key(
@@ -289,7 +311,8 @@ fn chain_and_key(
     let chain = CertificateDer::pem_slice_iter(identity.cert_pem().as_bytes())
         .collect::<Result<Vec<_>, _>>()
         .map_err(|_| TlsError::Node)?;
-    let key = PrivateKeyDer::from_pem_slice(identity.key_pem().as_bytes()).map_err(|_| TlsError::Node)?;
+    let key =
+        PrivateKeyDer::from_pem_slice(identity.key_pem().as_bytes()).map_err(|_| TlsError::Node)?;
     Ok((chain, key))
 }
 

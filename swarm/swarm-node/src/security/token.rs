@@ -84,7 +84,9 @@ impl fmt::Display for JoinToken {
 
 impl fmt::Debug for JoinToken {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("JoinToken").field("digest", &self.digest).finish_non_exhaustive()
+        f.debug_struct("JoinToken")
+            .field("digest", &self.digest)
+            .finish_non_exhaustive()
     }
 }
 
@@ -96,13 +98,17 @@ impl FromStr for JoinToken {
             return Err(TokenError);
         }
         let parts: Vec<&str> = text.split('-').collect();
-        let ([PREFIX, "1", digest, secret] | [PREFIX, "2", "0", digest, secret]) = parts.as_slice() else {
+        let ([PREFIX, "1", digest, secret] | [PREFIX, "2", "0", digest, secret]) = parts.as_slice()
+        else {
             return Err(TokenError);
         };
         if digest.len() != DIGEST_LEN || secret.len() != SECRET_LEN {
             return Err(TokenError);
         }
-        Ok(Self { digest: CaDigest(from_base36(digest)?), secret: from_base36(secret)? })
+        Ok(Self {
+            digest: CaDigest(from_base36(digest)?),
+            secret: from_base36(secret)?,
+        })
     }
 }
 
@@ -183,9 +189,20 @@ mod tests {
     #[test]
     fn numbers_are_padded_and_bounded() {
         assert_eq!(to_base36([0; 16], 25), "0".repeat(25));
-        assert_eq!(to_base36([255; 16], 25), "f5lxx1zz5pnorynqglhzmsp33", "2^128 - 1");
-        assert_eq!(from_base36::<16>("f5lxx1zz5pnorynqglhzmsp33"), Ok([255; 16]));
-        assert_eq!(from_base36::<16>("f5lxx1zz5pnorynqglhzmsp34"), Err(TokenError), "2^128");
+        assert_eq!(
+            to_base36([255; 16], 25),
+            "f5lxx1zz5pnorynqglhzmsp33",
+            "2^128 - 1"
+        );
+        assert_eq!(
+            from_base36::<16>("f5lxx1zz5pnorynqglhzmsp33"),
+            Ok([255; 16])
+        );
+        assert_eq!(
+            from_base36::<16>("f5lxx1zz5pnorynqglhzmsp34"),
+            Err(TokenError),
+            "2^128"
+        );
         assert_eq!(from_base36::<32>(&"z".repeat(50)), Err(TokenError));
     }
 }

@@ -40,7 +40,12 @@ impl TryFrom<&KeyBytes> for UnlockKey {
     type Error = UnlockKeyError;
 
     fn try_from(bytes: &KeyBytes) -> Result<Self, Self::Error> {
-        bytes.0.as_slice().try_into().map(Self).map_err(|_| UnlockKeyError)
+        bytes
+            .0
+            .as_slice()
+            .try_into()
+            .map(Self)
+            .map_err(|_| UnlockKeyError)
     }
 }
 
@@ -60,8 +65,13 @@ impl FromStr for UnlockKey {
     type Err = UnlockKeyError;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let bytes = text.strip_prefix(PREFIX).and_then(|digits| STANDARD_NO_PAD.decode(digits).ok());
-        bytes.and_then(|bytes| bytes.try_into().ok()).map(Self).ok_or(UnlockKeyError)
+        let bytes = text
+            .strip_prefix(PREFIX)
+            .and_then(|digits| STANDARD_NO_PAD.decode(digits).ok());
+        bytes
+            .and_then(|bytes| bytes.try_into().ok())
+            .map(Self)
+            .ok_or(UnlockKeyError)
     }
 }
 

@@ -47,18 +47,26 @@ impl ClusterView {
 
     pub(super) fn ingress_network(&self) -> Option<NetworkId> {
         let assignment = self.assignment()?;
-        assignment.networks.iter().find(|network| network.ingress).map(|network| network.id)
+        assignment
+            .networks
+            .iter()
+            .find(|network| network.ingress)
+            .map(|network| network.id)
     }
 
     /// The backends of each published port. Must not be locked while the endpoints are read: changes lock the endpoints first.
     pub(super) fn published_ports(&self) -> MutexGuard<'_, PublishedPorts> {
-        self.published_ports.lock().unwrap_or_else(PoisonError::into_inner)
+        self.published_ports
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Whether a task reaches addresses outside of the swarm: not if all its overlay networks are internal.
     pub(super) fn has_default_route(&self, assigned: &AssignedTask) -> bool {
         let assignment = self.assignment();
-        let networks = assignment.iter().flat_map(|assignment| &assignment.networks);
+        let networks = assignment
+            .iter()
+            .flat_map(|assignment| &assignment.networks);
         let mut overlays = networks
             .filter(|network| !network.ingress && assigned.task.attachment(network.id).is_some())
             .peekable();
@@ -67,12 +75,21 @@ impl ClusterView {
 
     /// Answers a question of a task with the endpoints of its networks, without the ingress network.
     pub(super) fn resolve(&self, task: TaskId, question: Question<'_>) -> Answer {
-        let Some(assignment) = self.assignment() else { return answer(&[], question) };
-        let Some(assigned) = assignment.task(task) else { return answer(&[], question) };
-        let networks = assignment.networks.iter().filter(|network| !network.ingress);
+        let Some(assignment) = self.assignment() else {
+            return answer(&[], question);
+        };
+        let Some(assigned) = assignment.task(task) else {
+            return answer(&[], question);
+        };
+        let networks = assignment
+            .networks
+            .iter()
+            .filter(|network| !network.ingress);
         let networks = networks.filter(|network| assigned.task.attachment(network.id).is_some());
         let endpoints = self.endpoints.borrow();
-        let views: Vec<&View> = networks.filter_map(|network| endpoints.views.get(&network.id)).collect();
+        let views: Vec<&View> = networks
+            .filter_map(|network| endpoints.views.get(&network.id))
+            .collect();
         let mut question = question;
         question.stack = assigned.stack().map(String::as_str);
         answer(&views, question)

@@ -62,15 +62,26 @@ enum MessageKind {
 
 impl Drains {
     pub(super) fn new() -> Self {
-        let local =
-            LocalDrains { barrier: DrainBarrier::new(CONFIRMATION_TIMEOUT), waiting: BTreeSet::new() };
-        Self { local: watch::Sender::new(local), queries: watch::Sender::default(), start: clock::instant() }
+        let local = LocalDrains {
+            barrier: DrainBarrier::new(CONFIRMATION_TIMEOUT),
+            waiting: BTreeSet::new(),
+        };
+        Self {
+            local: watch::Sender::new(local),
+            queries: watch::Sender::default(),
+            start: clock::instant(),
+        }
     }
 
     /// Waits for the confirmations for a task that was published as draining, at most for [`CONFIRMATION_TIMEOUT`].
     pub(super) async fn wait_for_peers(&self, agent: &Agent, task: &Task) {
-        let networks = task.networks.iter().filter_map(|it| NetworkId::new(it.network_id.as_str()).ok());
-        let peers = networks.flat_map(|network| agent.peers(&network)).filter(|peer| peer != agent.name());
+        let networks = task
+            .networks
+            .iter()
+            .filter_map(|it| NetworkId::new(it.network_id.as_str()).ok());
+        let peers = networks
+            .flat_map(|network| agent.peers(&network))
+            .filter(|peer| peer != agent.name());
         self.update(|local| {
             local.waiting.insert(task.id);
             local.barrier.drain(
@@ -79,19 +90,29 @@ impl Drains {
                 peers.filter_map(|peer| peer.as_str().parse().ok()),
             );
         });
-        let _ = self.local.subscribe().wait_for(|local| !local.waiting.contains(&task.id)).await;
+        let _ = self
+            .local
+            .subscribe()
+            .wait_for(|local| !local.waiting.contains(&task.id))
+            .await;
     }
 
     /// Handles a message of another node. Ignores unknown ones.
     pub(super) fn handle_message(&self, payload: &[u8]) {
-        let Ok(DrainMessage { kind, from, tasks }) = serde_json::from_slice(payload) else { return };
+        let Ok(DrainMessage { kind, from, tasks }) = serde_json::from_slice(payload) else {
+            return;
+        };
         match kind {
             MessageKind::Query => self.queries.send_modify(|queries| {
                 let room = MAX_PENDING_QUERIES.saturating_sub(queries.len());
                 queries.extend(tasks.into_iter().take(room).map(|task| (from, task)));
             }),
             MessageKind::Confirmation => {
-                self.update(|local| tasks.into_iter().for_each(|task| local.barrier.confirm(task, from)));
+                self.update(|local| {
+                    tasks
+                        .into_iter()
+                        .for_each(|task| local.barrier.confirm(task, from))
+                });
             }
         }
     }
@@ -99,7 +120,11 @@ impl Drains {
     /// Asks the nodes whose confirmations are missing, until the worker stops.
     pub(super) async fn send_queries(&self, agent: &Agent) {
         let mut changes = self.local.subscribe();
-        while changes.wait_for(|local| !local.waiting.is_empty()).await.is_ok() {
+        while changes
+            .wait_for(|local| !local.waiting.is_empty())
+            .await
+            .is_ok()
+        {
             let members = agent.members();
             let dead = members.iter().filter(|member| !member.state.is_up());
             let mut missing = Vec::new();
@@ -117,9 +142,18 @@ impl Drains {
     }
 
     /// Answers the queries of other nodes, until the worker stops.
-    pub(super) async fn answer_queries(&self, agent: &Agent, cluster: &ClusterView, data_plane: &DataPlane) {
+    pub(super) async fn answer_queries(
+        &self,
+        agent: &Agent,
+        cluster: &ClusterView,
+        data_plane: &DataPlane,
+    ) {
         let mut changes = self.queries.subscribe();
-        while changes.wait_for(|queries| !queries.is_empty()).await.is_ok() {
+        while changes
+            .wait_for(|queries| !queries.is_empty())
+            .await
+            .is_ok()
+        {
             let mut queries = self.queries.send_replace(BTreeSet::new());
             queries.retain(|(_, task)| !cluster.endpoints.borrow().is_ready(*task));
             if !queries.is_empty() && !data_plane.sync().await.has_node_failure() {
@@ -145,12 +179,20 @@ impl Drains {
 
 /// Sends each node its tasks.
 async fn send(agent: &Agent, kind: MessageKind, tasks: impl IntoIterator<Item = (NodeId, TaskId)>) {
-    let Ok(from) = agent.name().as_str().parse() else { return };
+    let Ok(from) = agent.name().as_str().parse() else {
+        return;
+    };
     let mut by_node: BTreeMap<NodeId, Vec<TaskId>> = BTreeMap::new();
-    tasks.into_iter().for_each(|(node, task)| by_node.entry(node).or_default().push(task));
+    tasks
+        .into_iter()
+        .for_each(|(node, task)| by_node.entry(node).or_default().push(task));
     for (node, tasks) in by_node {
         for tasks in tasks.chunks(MAX_TASKS_PER_MESSAGE) {
-            let message = serde_json::to_vec(&DrainMessage { kind, from, tasks: tasks.to_vec() });
+            let message = serde_json::to_vec(&DrainMessage {
+                kind,
+                from,
+                tasks: tasks.to_vec(),
+            });
             if let (Ok(to), Ok(message)) = (NodeName::new(node.as_str()), message)
                 && let Err(error) = agent.send_message(to, message.into()).await
             {

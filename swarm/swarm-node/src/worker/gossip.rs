@@ -33,7 +33,10 @@ const TABLE_SYNC_TIME: Duration = Duration::from_millis(300);
 /// Waits for an assignment, then runs the agent until the worker stops.
 pub(super) async fn run(worker: Arc<Worker>) {
     let mut assignments = worker.cluster.assignment.subscribe();
-    let first = assignments.wait_for(Option::is_some).await.map(|assignment| assignment.clone());
+    let first = assignments
+        .wait_for(Option::is_some)
+        .await
+        .map(|assignment| assignment.clone());
     let Ok(Some(first)) = first else { return };
     let (agent, events) = loop {
         match start(&worker.config, &first).await {
@@ -50,7 +53,9 @@ pub(super) async fn run(worker: Arc<Worker>) {
         follow_assignment(&worker, &agent, assignments),
         handle_events(&worker, &first, events),
         worker.drains.send_queries(&agent),
-        worker.drains.answer_queries(&agent, &worker.cluster, &worker.data_plane),
+        worker
+            .drains
+            .answer_queries(&agent, &worker.cluster, &worker.data_plane),
     );
 }
 
@@ -64,9 +69,13 @@ async fn start(
     gossip.generation = saved::next_generation(&config.node.data_dir, clock::now());
     gossip.keys = keys(assignment);
     gossip.user_messages = true;
-    let any: IpAddr =
-        if config.addr.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
-    let [listen, advertise] = [any, config.addr].map(|ip| SocketAddr::new(ip, config.node.gossip_port));
+    let any: IpAddr = if config.addr.is_ipv4() {
+        Ipv4Addr::UNSPECIFIED.into()
+    } else {
+        Ipv6Addr::UNSPECIFIED.into()
+    };
+    let [listen, advertise] =
+        [any, config.addr].map(|ip| SocketAddr::new(ip, config.node.gossip_port));
     Agent::bind(gossip, listen, advertise).await
 }
 
@@ -79,7 +88,9 @@ async fn follow_assignment(
     let mut joined = BTreeSet::new();
     let mut reader = None;
     loop {
-        let Some(assignment) = assignments.borrow_and_update().clone() else { return };
+        let Some(assignment) = assignments.borrow_and_update().clone() else {
+            return;
+        };
         changed.mark_unchanged();
         agent.set_keys(keys(&assignment));
         join_peers(agent, &assignment);
@@ -100,14 +111,23 @@ fn update_endpoints(
     assignment: &Arc<Assignment>,
     reader: &mut Option<EndpointReader>,
 ) {
-    let ingress = assignment.networks.iter().find(|network| network.ingress).map(|network| network.id);
+    let ingress = assignment
+        .networks
+        .iter()
+        .find(|network| network.ingress)
+        .map(|network| network.id);
     let node = assignment.node.as_str();
     let mut needs_pass = false;
     let mut use_changes = |changes: EndpointChanges, tables: &EndpointTables| {
         needs_pass |= changes.others;
-        let Some(view) = ingress.and_then(|ingress| tables.views.get(&ingress)) else { return };
+        let Some(view) = ingress.and_then(|ingress| tables.views.get(&ingress)) else {
+            return;
+        };
         let mut ports = worker.cluster.published_ports();
-        changes.ports.iter().for_each(|port| ports.set(*port, view.port_table(*port, node).as_ref()));
+        changes
+            .ports
+            .iter()
+            .for_each(|port| ports.set(*port, view.port_table(*port, node).as_ref()));
     };
     if let Some(reader) = reader.as_mut().filter(|reader| !reader.is_for(assignment)) {
         worker.cluster.endpoints.send_modify(|tables| {
@@ -122,7 +142,10 @@ fn update_endpoints(
         let records = reader.read(agent).endpoints;
         reader.apply(records, &mut tables);
         let view = ingress.and_then(|ingress| tables.views.get(&ingress));
-        worker.cluster.published_ports().set_all(&view.map(|view| view.mesh_table(node)).unwrap_or_default());
+        worker
+            .cluster
+            .published_ports()
+            .set_all(&view.map(|view| view.mesh_table(node)).unwrap_or_default());
         worker.cluster.endpoints.send_replace(tables);
         return worker.data_plane.notify_changed();
     };
@@ -140,21 +163,32 @@ fn update_endpoints(
 
 /// The gossip keys, the current one first.
 fn keys(assignment: &Assignment) -> Vec<Key> {
-    assignment.gossip_keys.iter().filter_map(|key| Key::new(key.0).ok()).collect()
+    assignment
+        .gossip_keys
+        .iter()
+        .filter_map(|key| Key::new(key.0).ok())
+        .collect()
 }
 
 /// Contacts the nodes of the assignment that the agent does not know at their addresses. It contacts dead members by itself.
 fn join_peers(agent: &Agent, assignment: &Assignment) {
     let members = agent.members();
-    let members: BTreeMap<_, _> = members.iter().map(|member| (member.name.as_str(), member)).collect();
+    let members: BTreeMap<_, _> = members
+        .iter()
+        .map(|member| (member.name.as_str(), member))
+        .collect();
     let port = agent.local_addr().port();
-    let peers = assignment.nodes.iter().filter(|peer| !peer.down && peer.id != assignment.node);
+    let peers = assignment
+        .nodes
+        .iter()
+        .filter(|peer| !peer.down && peer.id != assignment.node);
     let missing = peers.filter(|peer| {
         let member = members.get(peer.id.as_str());
         !member.is_some_and(|member| member.state.is_up() || Some(member.addr.ip()) == peer.addr)
     });
-    let missing: Vec<SocketAddr> =
-        missing.filter_map(|peer| Some(SocketAddr::new(peer.addr?, port))).collect();
+    let missing: Vec<SocketAddr> = missing
+        .filter_map(|peer| Some(SocketAddr::new(peer.addr?, port)))
+        .collect();
     if !missing.is_empty() {
         agent.join(missing);
     }
@@ -163,7 +197,9 @@ fn join_peers(agent: &Agent, assignment: &Assignment) {
 /// Joins the networks of the assignment, and leaves those that are not in it any more.
 fn join_networks(agent: &Agent, assignment: &Assignment, joined: &mut BTreeSet<NetworkId>) {
     let networks = assignment.networks.iter();
-    let desired = networks.filter_map(|network| NetworkId::new(network.id.as_str()).ok()).collect();
+    let desired = networks
+        .filter_map(|network| NetworkId::new(network.id.as_str()).ok())
+        .collect();
     for network in joined.difference(&desired) {
         agent.leave_network(network.clone());
     }
@@ -174,8 +210,15 @@ fn join_networks(agent: &Agent, assignment: &Assignment, joined: &mut BTreeSet<N
 }
 
 /// Enables the data plane when the endpoints of the other nodes can be expected to be known. Then receives their messages.
-async fn handle_events(worker: &Worker, assignment: &Assignment, mut events: UnboundedReceiver<Event>) {
-    let has_peers = assignment.nodes.iter().any(|peer| !peer.down && peer.id != assignment.node);
+async fn handle_events(
+    worker: &Worker,
+    assignment: &Assignment,
+    mut events: UnboundedReceiver<Event>,
+) {
+    let has_peers = assignment
+        .nodes
+        .iter()
+        .any(|peer| !peer.down && peer.id != assignment.node);
     if has_peers {
         let _ = timeout(PEER_TIMEOUT, async {
             while let Some(event) = events.recv().await {

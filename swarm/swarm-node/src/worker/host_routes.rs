@@ -49,14 +49,21 @@ pub(super) async fn update(worker: &Worker) {
 pub(crate) fn read(config: &NodeConfig) -> Result<Vec<IpNet>, String> {
     let netlink = Netlink::open().map_err(|error| format!("netlink: {error}"))?;
     let routes = netlink.routes().map_err(|error| error.to_string())?;
-    Ok(reported_networks(&routes, &upstream_servers(config), gateway_network(&config.data_dir)))
+    Ok(reported_networks(
+        &routes,
+        &upstream_servers(config),
+        gateway_network(&config.data_dir),
+    ))
 }
 
 /// Routes on links that do not belong to the swarm. Routes through a gateway are left out: they often cover all of 10.0.0.0/8,
 /// and no subnet would be left for the swarm.
 fn reported_networks(routes: &[Route], name_servers: &[IpAddr], gateway: Ipv4Net) -> Vec<IpNet> {
     let on_link = routes.iter().filter(|route| {
-        let is_own = route.dev.as_ref().is_some_and(|dev| is_own_link(dev.as_str()));
+        let is_own = route
+            .dev
+            .as_ref()
+            .is_some_and(|dev| is_own_link(dev.as_str()));
         route.via.is_none() && !is_own && is_relevant(&route.dest)
     });
     let mut networks: BTreeSet<IpNet> = on_link.map(|route| route.dest).collect();
@@ -66,10 +73,21 @@ fn reported_networks(routes: &[Route], name_servers: &[IpAddr], gateway: Ipv4Net
         }
     }
     // An overlay network with this subnet would hide the gateway bridge from its tasks.
-    let bridge = GatewayBridge { address: gateway, ipv6: true };
-    networks.extend([IpVersion::V4, IpVersion::V6].iter().filter_map(|ip| Some(bridge.own(*ip)?.trunc())));
+    let bridge = GatewayBridge {
+        address: gateway,
+        ipv6: true,
+    };
+    networks.extend(
+        [IpVersion::V4, IpVersion::V6]
+            .iter()
+            .filter_map(|ip| Some(bridge.own(*ip)?.trunc())),
+    );
     let networks: Vec<IpNet> = networks.into_iter().collect();
-    if networks.len() > MAX_REPORTED_ROUTES { summarise(&networks) } else { networks }
+    if networks.len() > MAX_REPORTED_ROUTES {
+        summarise(&networks)
+    } else {
+        networks
+    }
 }
 
 /// Merges adjacent networks and keeps the largest ones.
@@ -88,7 +106,8 @@ fn is_relevant(net: &IpNet) -> bool {
         IpAddr::V4(addr) => addr.is_link_local() || addr.is_broadcast(),
         IpAddr::V6(addr) => addr.is_unicast_link_local(),
     };
-    net.prefix_len() > 0 && !(is_local || addr.is_loopback() || addr.is_multicast() || addr.is_unspecified())
+    net.prefix_len() > 0
+        && !(is_local || addr.is_loopback() || addr.is_multicast() || addr.is_unspecified())
 }
 
 #[cfg(test)]
@@ -117,11 +136,13 @@ mod tests {
             on_link("ff00::/8", "eth0"),
             on_link("169.254.0.0/16", "eth0"),
         ];
-        let servers = ["127.0.0.53", "192.0.2.53", "10.9.9.9", "::1"].map(|server| server.parse().unwrap());
-        let reported: Vec<String> = reported_networks(&routes, &servers, GatewayBridge::default().address)
-            .iter()
-            .map(ToString::to_string)
-            .collect();
+        let servers =
+            ["127.0.0.53", "192.0.2.53", "10.9.9.9", "::1"].map(|server| server.parse().unwrap());
+        let reported: Vec<String> =
+            reported_networks(&routes, &servers, GatewayBridge::default().address)
+                .iter()
+                .map(ToString::to_string)
+                .collect();
         assert_eq!(
             reported,
             [

@@ -17,7 +17,11 @@ pub(super) fn launch_spec(worker: &Worker, assigned: &AssignedTask) -> LaunchSpe
     expand_placeholders(&mut spec, assigned, &worker.config.node.description());
     let assignment = worker.cluster.assignment();
     let short_id: String = task.id.as_str().chars().take(12).collect();
-    let hostname = if spec.hostname.is_empty() { short_id } else { spec.hostname };
+    let hostname = if spec.hostname.is_empty() {
+        short_id
+    } else {
+        spec.hostname
+    };
     let addresses = overlay_addresses(assigned, assignment.as_deref());
     let host_network = task.spec.networks.iter().any(NetworkTarget::is_host);
     LaunchSpec {
@@ -29,7 +33,11 @@ pub(super) fn launch_spec(worker: &Worker, assigned: &AssignedTask) -> LaunchSpe
         args: spec.args,
         env: spec.env,
         user: spec.user,
-        hosts: addresses.iter().map(|ip| format!("{ip}\t{hostname}")).chain(spec.hosts).collect(),
+        hosts: addresses
+            .iter()
+            .map(|ip| format!("{ip}\t{hostname}"))
+            .chain(spec.hosts)
+            .collect(),
         hostname,
         dir: Some(spec.dir).filter(|dir| !dir.is_empty()),
         resolv_conf: if host_network {
@@ -43,10 +51,21 @@ pub(super) fn launch_spec(worker: &Worker, assigned: &AssignedTask) -> LaunchSpe
 }
 
 /// Unknown placeholders stay as they are, because the service can be older than the check of its specification.
-fn expand_placeholders(spec: &mut ContainerSpec, assigned: &AssignedTask, description: &NodeDescription) {
+fn expand_placeholders(
+    spec: &mut ContainerSpec,
+    assigned: &AssignedTask,
+    description: &NodeDescription,
+) {
     let task = &assigned.task;
-    let node = task.node_id.map(|node| node.to_string()).unwrap_or_default();
-    let slot = if task.slot == 0 { node.clone() } else { task.slot.to_string() }; // as Docker
+    let node = task
+        .node_id
+        .map(|node| node.to_string())
+        .unwrap_or_default();
+    let slot = if task.slot == 0 {
+        node.clone()
+    } else {
+        task.slot.to_string()
+    }; // as Docker
     let values = Placeholders {
         service_id: task.service_id.as_str(),
         service_name: &assigned.service_name,
@@ -66,8 +85,19 @@ fn expand_placeholders(spec: &mut ContainerSpec, assigned: &AssignedTask, descri
 
 /// The task's addresses on overlay networks, without the ingress network.
 fn overlay_addresses(assigned: &AssignedTask, assignment: Option<&Assignment>) -> Vec<IpAddr> {
-    let networks = assignment.iter().flat_map(|assignment| &assignment.networks);
-    let overlays: Vec<_> = networks.filter(|network| !network.ingress).map(|network| network.id).collect();
-    let attachments = assigned.task.networks.iter().filter(|it| overlays.contains(&it.network_id));
-    attachments.flat_map(|attachment| attachment.addresses.iter().map(ipnet::IpNet::addr)).collect()
+    let networks = assignment
+        .iter()
+        .flat_map(|assignment| &assignment.networks);
+    let overlays: Vec<_> = networks
+        .filter(|network| !network.ingress)
+        .map(|network| network.id)
+        .collect();
+    let attachments = assigned
+        .task
+        .networks
+        .iter()
+        .filter(|it| overlays.contains(&it.network_id));
+    attachments
+        .flat_map(|attachment| attachment.addresses.iter().map(ipnet::IpNet::addr))
+        .collect()
 }

@@ -19,9 +19,14 @@ pub(super) async fn wait_until_listening(netns: &NetNs, ports: &BTreeSet<u16>) {
     if ports.is_empty() {
         return;
     }
-    let Ok(Ok(mut sockets)) = netns.run(SocketLists::open) else { return };
+    let Ok(Ok(mut sockets)) = netns.run(SocketLists::open) else {
+        return;
+    };
     let _ = timeout(LISTEN_TIMEOUT, async {
-        while sockets.listening().is_ok_and(|listening| !listening.is_superset(ports)) {
+        while sockets
+            .listening()
+            .is_ok_and(|listening| !listening.is_superset(ports))
+        {
             sleep(POLL_INTERVAL).await;
         }
     })
@@ -36,7 +41,12 @@ impl SocketLists {
     /// Opens the lists of the calling thread's namespace.
     fn open() -> io::Result<Self> {
         let ipv6 = File::open("/proc/thread-self/net/tcp6").ok(); // missing without IPv6
-        Ok(Self([File::open("/proc/thread-self/net/tcp")?].into_iter().chain(ipv6).collect()))
+        Ok(Self(
+            [File::open("/proc/thread-self/net/tcp")?]
+                .into_iter()
+                .chain(ipv6)
+                .collect(),
+        ))
     }
 
     /// The ports on which programs listen.
@@ -56,7 +66,9 @@ impl SocketLists {
 fn listening_port(line: &str) -> Option<u16> {
     let mut fields = line.split_ascii_whitespace().skip(1);
     let (_, port) = fields.next()?.rsplit_once(':')?;
-    (fields.nth(1)? == "0A").then(|| u16::from_str_radix(port, 16).ok()).flatten()
+    (fields.nth(1)? == "0A")
+        .then(|| u16::from_str_radix(port, 16).ok())
+        .flatten()
 }
 
 #[cfg(test)]
@@ -74,12 +86,18 @@ mod tests {
         let waiting = wait_until_listening(&netns, &ports);
         tokio::pin!(waiting);
         assert!(timeout(POLL_INTERVAL * 3, &mut waiting).await.is_err());
-        let listener = netns.run(|| std::net::TcpListener::bind("0.0.0.0:8080")).unwrap().unwrap();
+        let listener = netns
+            .run(|| std::net::TcpListener::bind("0.0.0.0:8080"))
+            .unwrap()
+            .unwrap();
         waiting.await;
         drop(listener);
         let mut sockets = netns.run(SocketLists::open).unwrap().unwrap();
         assert_eq!(sockets.listening().unwrap(), BTreeSet::new());
-        let _listener = netns.run(|| std::net::TcpListener::bind("[::1]:8081")).unwrap().unwrap();
+        let _listener = netns
+            .run(|| std::net::TcpListener::bind("[::1]:8081"))
+            .unwrap()
+            .unwrap();
         assert_eq!(sockets.listening().unwrap(), BTreeSet::from([8081]));
     }
 }

@@ -30,7 +30,12 @@ pub(super) struct LogStreams {
 impl LogStreams {
     /// `messages` are sent to the leader.
     pub(super) fn new(worker: Arc<Worker>, messages: mpsc::Sender<WorkerMessage>) -> Self {
-        Self { worker, messages, tasks: JoinSet::new(), handles: BTreeMap::new() }
+        Self {
+            worker,
+            messages,
+            tasks: JoinSet::new(),
+            handles: BTreeMap::new(),
+        }
     }
 
     pub(super) fn start(&mut self, request: u64, tasks: Vec<TaskId>, options: LogOptions) {
@@ -39,7 +44,13 @@ impl LogStreams {
         let (worker, messages) = (Arc::clone(&self.worker), self.messages.clone());
         let handle = self.tasks.spawn(async move {
             let _ = send_output(&worker, &messages, request, tasks, options).await;
-            let _ = messages.send(WorkerMessage::Logs { request, lines: Vec::new(), done: true }).await;
+            let _ = messages
+                .send(WorkerMessage::Logs {
+                    request,
+                    lines: Vec::new(),
+                    done: true,
+                })
+                .await;
         });
         self.handles.insert(request, handle);
     }
@@ -60,8 +71,10 @@ async fn send_output(
     options: LogOptions,
 ) -> Option<()> {
     let node = worker.cluster.assignment()?.node;
-    let mut readers: Vec<(TaskId, LogReader)> =
-        tasks.into_iter().filter_map(|task| Some((task, worker.runtime.logs(task.as_str()).ok()?))).collect();
+    let mut readers: Vec<(TaskId, LogReader)> = tasks
+        .into_iter()
+        .filter_map(|task| Some((task, worker.runtime.logs(task.as_str()).ok()?)))
+        .collect();
     let mut tail = options.tail;
     loop {
         let mut lines: Vec<TaskLine> = Vec::new();
@@ -73,7 +86,14 @@ async fn send_output(
             lines.extend(new);
         }
         for lines in lines.chunks(MAX_LINES_PER_MESSAGE) {
-            messages.send(WorkerMessage::Logs { request, lines: lines.to_vec(), done: false }).await.ok()?;
+            messages
+                .send(WorkerMessage::Logs {
+                    request,
+                    lines: lines.to_vec(),
+                    done: false,
+                })
+                .await
+                .ok()?;
         }
         if !options.follow {
             return Some(());
@@ -83,7 +103,12 @@ async fn send_output(
     }
 }
 
-fn read_lines(reader: &mut LogReader, task: TaskId, node: NodeId, options: LogOptions) -> Vec<TaskLine> {
+fn read_lines(
+    reader: &mut LogReader,
+    task: TaskId,
+    node: NodeId,
+    options: LogOptions,
+) -> Vec<TaskLine> {
     let mut lines = Vec::new();
     while let Ok(Some(entry)) = reader.next_entry() {
         let is_selected = match entry.stream {
@@ -91,7 +116,13 @@ fn read_lines(reader: &mut LogReader, task: TaskId, node: NodeId, options: LogOp
             Stream::Stderr => options.stderr,
         };
         if is_selected && entry.at_ns >= options.since_ns {
-            lines.push(TaskLine { task, node, stream: entry.stream, at_ns: entry.at_ns, line: entry.line });
+            lines.push(TaskLine {
+                task,
+                node,
+                stream: entry.stream,
+                at_ns: entry.at_ns,
+                line: entry.line,
+            });
         }
     }
     lines

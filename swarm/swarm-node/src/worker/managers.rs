@@ -27,12 +27,18 @@ pub(crate) enum RenewError {
     #[error("this node was removed from the swarm")]
     Removed,
     #[error("manager {addr}: {source}")]
-    Manager { addr: SocketAddr, source: EnrollmentError },
+    Manager {
+        addr: SocketAddr,
+        source: EnrollmentError,
+    },
 }
 
 impl ManagerAccess {
     pub(super) fn new(addresses: Vec<SocketAddr>, credentials: Credentials) -> Self {
-        Self { addresses: Mutex::new(addresses), credentials: watch::Sender::new(credentials) }
+        Self {
+            addresses: Mutex::new(addresses),
+            credentials: watch::Sender::new(credentials),
+        }
     }
 
     pub(super) fn addresses(&self) -> Vec<SocketAddr> {
@@ -60,7 +66,9 @@ impl ManagerAccess {
         let present = self.credentials().identity.tls_info();
         let mut credentials = self.credentials.subscribe();
         async move {
-            let _ = credentials.wait_for(|credentials| credentials.identity.tls_info() != present).await;
+            let _ = credentials
+                .wait_for(|credentials| credentials.identity.tls_info() != present)
+                .await;
         }
     }
 

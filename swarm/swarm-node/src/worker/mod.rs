@@ -73,8 +73,13 @@ pub(crate) fn start(
     let runtime = config.node.task_runtime();
     let assignment = saved::load_assignment(data_dir, credentials.identity.subject().node_id);
     let is_new = assignment.is_none();
-    let known = assignment.iter().flat_map(|assignment| &assignment.managers);
-    let managers = managers.into_iter().chain(known.filter_map(|(_, addr)| addr.parse().ok())).collect();
+    let known = assignment
+        .iter()
+        .flat_map(|assignment| &assignment.managers);
+    let managers = managers
+        .into_iter()
+        .chain(known.filter_map(|(_, addr)| addr.parse().ok()))
+        .collect();
     let (kernel_vxlan, seal_session) = (dataplane::supports_vxlan(), SealSession::load(data_dir));
     let gateway = dataplane::gateway_network(data_dir);
     let worker = Arc::new_cyclic(|worker: &Weak<Worker>| {
@@ -136,12 +141,16 @@ impl Worker {
         let mut tasks: BTreeSet<TaskId> = self.sandboxes.all().into_keys().collect();
         tasks.extend(self.reports.tasks.borrow().keys());
         join_all(tasks.into_iter().map(|task| async move {
-            self.runtime.stop(task.as_str(), "SIGTERM", STOP_GRACE).await;
+            self.runtime
+                .stop(task.as_str(), "SIGTERM", STOP_GRACE)
+                .await;
             self.runtime.remove(task.as_str());
             self.sandboxes.remove(task);
         }))
         .await;
-        let failures = spawn_blocking(dataplane::remove_everything).await.unwrap_or_default();
+        let failures = spawn_blocking(dataplane::remove_everything)
+            .await
+            .unwrap_or_default();
         for failure in failures {
             tracing::warn!(%failure, "cannot remove the swarm's networking state");
         }

@@ -15,7 +15,11 @@ pub(super) async fn report_network_failures(
     mut running: TaskStatus,
 ) -> Infallible {
     let mut reports = worker.data_plane.reports();
-    while reports.wait_for(|report| error(&worker, id, report) != running.err).await.is_ok() {
+    while reports
+        .wait_for(|report| error(&worker, id, report) != running.err)
+        .await
+        .is_ok()
+    {
         sleep(MIN_FAILURE_DURATION).await;
         let err = error(&worker, id, &reports.borrow());
         if err != running.err {
@@ -32,7 +36,9 @@ fn error(worker: &Worker, id: TaskId, report: &SyncReport) -> String {
         return String::new();
     }
     let assignment = worker.cluster.assignment();
-    let failure = assignment.as_ref().and_then(|it| report.failure_affecting(&it.task(id)?.task));
+    let failure = assignment
+        .as_ref()
+        .and_then(|it| report.failure_affecting(&it.task(id)?.task));
     failure
         .map(|failure| format!("the network of the task is incomplete: {}", failure.reason))
         .unwrap_or_default()

@@ -19,10 +19,17 @@ pub(super) async fn run(worker: Arc<Worker>) {
         endpoints.mark_unchanged();
         let acknowledged = *worker.reports.release_seq.borrow();
         let mut retry = None;
-        if let Some(assignment) = assignment.filter(|assignment| assignment.release_seq > acknowledged) {
+        if let Some(assignment) =
+            assignment.filter(|assignment| assignment.release_seq > acknowledged)
+        {
             let pass = async { worker.data_plane.sync().await.is_complete() };
             match check(&endpoints, &assignment, pass).await {
-                Usage::Unused => drop(worker.reports.release_seq.send_replace(assignment.release_seq)),
+                Usage::Unused => drop(
+                    worker
+                        .reports
+                        .release_seq
+                        .send_replace(assignment.release_seq),
+                ),
                 Usage::InUse => {}
                 Usage::Unknown => retry = Some(RETRY_INTERVAL),
             }
@@ -63,28 +70,52 @@ async fn check(
     assignment: &Arc<Assignment>,
     pass: impl Future<Output = bool>,
 ) -> Usage {
-    let is_current = endpoints.borrow().assignment.as_ref().is_some_and(|with| Arc::ptr_eq(with, assignment));
+    let is_current = endpoints
+        .borrow()
+        .assignment
+        .as_ref()
+        .is_some_and(|with| Arc::ptr_eq(with, assignment));
     if !is_current || contain_released(&endpoints.borrow(), assignment) {
         return Usage::InUse;
     }
     if !pass.await {
         return Usage::Unknown;
     }
-    if contain_released(&endpoints.borrow(), assignment) { Usage::InUse } else { Usage::Unused }
+    if contain_released(&endpoints.borrow(), assignment) {
+        Usage::InUse
+    } else {
+        Usage::Unused
+    }
 }
 
 /// Whether the endpoints or the assigned tasks contain a released address, or the endpoints a network that the node has left.
 fn contain_released(endpoints: &EndpointTables, assignment: &Assignment) -> bool {
     let left = assignment.detached_networks.iter().map(|left| left.network);
-    let mut left = left.filter(|left| !assignment.networks.iter().any(|network| network.id == *left));
+    let mut left = left.filter(|left| {
+        !assignment
+            .networks
+            .iter()
+            .any(|network| network.id == *left)
+    });
     if left.any(|left| endpoints.views.contains_key(&left)) {
         return true;
     }
-    let released: BTreeSet<(NetworkId, IpAddr)> =
-        assignment.quarantined.iter().map(|it| (it.network, it.addr)).collect();
-    let mut local = assignment.tasks.iter().flat_map(|assigned| &assigned.task.networks);
-    local.any(|it| it.addresses.iter().any(|net| released.contains(&(it.network_id, net.addr()))))
-        || released.iter().any(|(network, addr)| endpoints.contains_address(*network, *addr))
+    let released: BTreeSet<(NetworkId, IpAddr)> = assignment
+        .quarantined
+        .iter()
+        .map(|it| (it.network, it.addr))
+        .collect();
+    let mut local = assignment
+        .tasks
+        .iter()
+        .flat_map(|assigned| &assigned.task.networks);
+    local.any(|it| {
+        it.addresses
+            .iter()
+            .any(|net| released.contains(&(it.network_id, net.addr())))
+    }) || released
+        .iter()
+        .any(|(network, addr)| endpoints.contains_address(*network, *addr))
 }
 
 #[cfg(test)]
@@ -109,11 +140,22 @@ mod tests {
 
     fn endpoints(assignment: &Arc<Assignment>, in_use: bool) -> EndpointTables {
         let (ip, vtep) = (RELEASED.parse().unwrap(), "192.0.2.1".parse().unwrap());
-        let remote = RemoteEndpoint { ip, mac: [2, 0x42, 10, 0, 1, 7].into(), vtep };
+        let remote = RemoteEndpoint {
+            ip,
+            mac: [2, 0x42, 10, 0, 1, 7].into(),
+            vtep,
+        };
         let network = assignment.quarantined[0].network;
-        let mut tables =
-            EndpointTables { assignment: Some(Arc::clone(assignment)), ..EndpointTables::default() };
-        tables.overlays.remote.entry(network).or_default().set(remote, in_use.then_some(()));
+        let mut tables = EndpointTables {
+            assignment: Some(Arc::clone(assignment)),
+            ..EndpointTables::default()
+        };
+        tables
+            .overlays
+            .remote
+            .entry(network)
+            .or_default()
+            .set(remote, in_use.then_some(()));
         tables
     }
 
@@ -121,20 +163,32 @@ mod tests {
     async fn endpoints_that_arrive_during_the_pass_count() {
         let assignment = assignment();
         let (sender, receiver) = watch::channel(endpoints(&assignment, false));
-        assert_eq!(check(&receiver, &assignment, async { true }).await, Usage::Unused);
-        assert_eq!(check(&receiver, &assignment, async { false }).await, Usage::Unknown);
+        assert_eq!(
+            check(&receiver, &assignment, async { true }).await,
+            Usage::Unused
+        );
+        assert_eq!(
+            check(&receiver, &assignment, async { false }).await,
+            Usage::Unknown
+        );
         let pass = async {
             sender.send_replace(endpoints(&assignment, true));
             true
         };
         assert_eq!(check(&receiver, &assignment, pass).await, Usage::InUse);
-        assert_eq!(check(&receiver, &assignment, async { unreachable!() }).await, Usage::InUse);
+        assert_eq!(
+            check(&receiver, &assignment, async { unreachable!() }).await,
+            Usage::InUse
+        );
     }
 
     #[tokio::test]
     async fn endpoints_that_are_older_than_the_assignment_do_not_count() {
         let (earlier, present) = (assignment(), assignment());
         let (_sender, receiver) = watch::channel(endpoints(&earlier, false));
-        assert_eq!(check(&receiver, &present, async { true }).await, Usage::InUse);
+        assert_eq!(
+            check(&receiver, &present, async { true }).await,
+            Usage::InUse
+        );
     }
 }

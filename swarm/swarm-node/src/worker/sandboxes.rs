@@ -44,15 +44,25 @@ impl Inner {
 
 impl Sandboxes {
     pub(super) fn new(gateway: Ipv4Net) -> Self {
-        Self { gateway, inner: Mutex::default() }
+        Self {
+            gateway,
+            inner: Mutex::default(),
+        }
     }
 
     /// Adds a task with a free address; `None` if all are in use.
     pub(super) fn create(&self, task: TaskId, netns: Arc<NetNs>) -> Option<Sandbox> {
         let mut inner = self.lock();
-        let used = inner.by_task.values().map(|sandbox| sandbox.bridge_addr).collect();
-        let bridge_addr =
-            GatewayBridge { address: self.gateway, ipv6: false }.next_free(&used, inner.last_addr)?;
+        let used = inner
+            .by_task
+            .values()
+            .map(|sandbox| sandbox.bridge_addr)
+            .collect();
+        let bridge_addr = GatewayBridge {
+            address: self.gateway,
+            ipv6: false,
+        }
+        .next_free(&used, inner.last_addr)?;
         let sandbox = Sandbox { netns, bridge_addr };
         inner.insert(task, sandbox.clone());
         Some(sandbox)

@@ -20,7 +20,9 @@ const SERVICES_DELAY: Duration = Duration::from_secs(1);
 /// membership is ignored.
 pub(super) fn load_assignment(data_dir: &Path, node: NodeId) -> Option<Assignment> {
     let bytes = fs::read(assignment_file(data_dir)).ok()?;
-    serde_json::from_slice(&bytes).ok().filter(|assignment: &Assignment| assignment.node == node)
+    serde_json::from_slice(&bytes)
+        .ok()
+        .filter(|assignment: &Assignment| assignment.node == node)
 }
 
 /// Saves each new assignment, without delaying its use. Changes that affect only its services are collected for a while: they are
@@ -46,7 +48,9 @@ pub(super) async fn run(worker: Arc<Worker>) {
 pub(super) fn save_assignment(worker: &Worker) {
     static SAVING: Mutex<()> = Mutex::new(());
     let _saving = SAVING.lock().unwrap_or_else(PoisonError::into_inner);
-    let Some(assignment) = worker.cluster.assignment() else { return };
+    let Some(assignment) = worker.cluster.assignment() else {
+        return;
+    };
     let file = assignment_file(&worker.config.node.data_dir);
     let draft = file.with_extension("draft");
     let saved = serde_json::to_vec(&*assignment).map_err(std::io::Error::other);
@@ -66,13 +70,20 @@ pub(super) fn delete_assignment(data_dir: &Path) {
 /// prefer the records of an earlier run.
 pub(super) fn next_generation(data_dir: &Path, now: Timestamp) -> u64 {
     let path = data_dir.join("generation");
-    let last = fs::read_to_string(&path).ok().and_then(|text| text.trim().parse::<u64>().ok());
+    let last = fs::read_to_string(&path)
+        .ok()
+        .and_then(|text| text.trim().parse::<u64>().ok());
     let generation = now.as_millis().max(last.unwrap_or(0).saturating_add(1));
     // Overwritten in place, which needs no free space.
-    let saved = File::options().write(true).create(true).truncate(false).open(&path).and_then(|file| {
-        file.write_all_at(format!("{generation:20}\n").as_bytes(), 0)?;
-        file.sync_all()
-    });
+    let saved = File::options()
+        .write(true)
+        .create(true)
+        .truncate(false)
+        .open(&path)
+        .and_then(|file| {
+            file.write_all_at(format!("{generation:20}\n").as_bytes(), 0)?;
+            file.sync_all()
+        });
     if let Err(error) = saved {
         tracing::warn!(file = %path.display(), %error, "cannot save the generation; the gossip relies on the clock at the next start");
     }
@@ -90,8 +101,8 @@ mod tests {
     #[test]
     fn generations_increase_although_the_clock_is_set_back() {
         let dir = tempfile::tempdir().unwrap();
-        let generations =
-            [5000, 10, 10, 9000].map(|now| next_generation(dir.path(), Timestamp::from_millis(now)));
+        let generations = [5000, 10, 10, 9000]
+            .map(|now| next_generation(dir.path(), Timestamp::from_millis(now)));
         assert_eq!(generations, [5000, 5001, 5002, 9000]);
     }
 }

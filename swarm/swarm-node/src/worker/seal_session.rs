@@ -45,9 +45,18 @@ impl SealSession {
     /// Without a record of earlier runs, the node's clock is not trusted: there is no session before the leader has sent its time.
     pub(super) fn load(data_dir: &Path) -> Self {
         let file = data_dir.join("session");
-        let last = fs::read_to_string(&file).ok().and_then(|text| text.trim().parse().ok()).map(Session::new);
-        let state = State { session: last, last_check: ClockReading::now() };
-        let loaded = Self { file, state: Mutex::new(state) };
+        let last = fs::read_to_string(&file)
+            .ok()
+            .and_then(|text| text.trim().parse().ok())
+            .map(Session::new);
+        let state = State {
+            session: last,
+            last_check: ClockReading::now(),
+        };
+        let loaded = Self {
+            file,
+            state: Mutex::new(state),
+        };
         if last.is_some() {
             loaded.begin(clock::now());
         }
@@ -65,7 +74,9 @@ impl SealSession {
         let since_1970 = Duration::from_nanos(u64::try_from(time.as_nanos()).unwrap_or(0));
         let next = Session::at(since_1970, u32::from_ne_bytes(clock::random()));
         let next = state.session.map_or(next, |last| next.or_after(last));
-        if let Err(error) = durable_file::replace(&self.file, next.get().to_string().as_bytes(), 0o600) {
+        if let Err(error) =
+            durable_file::replace(&self.file, next.get().to_string().as_bytes(), 0o600)
+        {
             tracing::warn!(
                 file = %self.file.display(), %error,
                 "cannot save the session number; encrypted networks rely on the clock at the next start"
@@ -80,7 +91,9 @@ impl SealSession {
         let last = std::mem::replace(&mut self.state().last_check, now);
         let jumped = now.has_jumped_since(last);
         if jumped {
-            tracing::info!("the host's clock jumped: beginning a new session in encrypted networks");
+            tracing::info!(
+                "the host's clock jumped: beginning a new session in encrypted networks"
+            );
             self.begin(now.time_of_day);
         }
         jumped
@@ -93,12 +106,20 @@ impl SealSession {
 
 impl ClockReading {
     fn now() -> Self {
-        Self { time_of_day: clock::now(), monotonic: clock::instant() }
+        Self {
+            time_of_day: clock::now(),
+            monotonic: clock::instant(),
+        }
     }
 
     fn has_jumped_since(self, earlier: Self) -> bool {
-        let expected = earlier.time_of_day.plus(self.monotonic.duration_since(earlier.monotonic));
-        self.time_of_day.since(expected).max(expected.since(self.time_of_day)) > MAX_CLOCK_DRIFT
+        let expected = earlier
+            .time_of_day
+            .plus(self.monotonic.duration_since(earlier.monotonic));
+        self.time_of_day
+            .since(expected)
+            .max(expected.since(self.time_of_day))
+            > MAX_CLOCK_DRIFT
     }
 }
 
@@ -131,7 +152,11 @@ mod tests {
                 time_of_day: earlier.time_of_day.plus(Duration::from_millis(millis)),
                 monotonic: earlier.monotonic + Duration::from_secs(5),
             };
-            assert_eq!(later.has_jumped_since(earlier), has_jumped, "{millis} ms in 5 s");
+            assert_eq!(
+                later.has_jumped_since(earlier),
+                has_jumped,
+                "{millis} ms in 5 s"
+            );
         }
     }
 }

@@ -39,15 +39,26 @@ struct Session<'a> {
 /// Keeps a session with the leader until the node is removed or the worker stops.
 pub(super) async fn run(worker: Arc<Worker>) {
     let assignment = worker.cluster.assignment();
-    let machine = WorkerSession::new(clock::instant(), worker.managers.addresses(), assignment.as_deref());
-    let session = Session { worker: &worker, machine: Mutex::new(machine) };
+    let machine = WorkerSession::new(
+        clock::instant(),
+        worker.managers.addresses(),
+        assignment.as_deref(),
+    );
+    let session = Session {
+        worker: &worker,
+        machine: Mutex::new(machine),
+    };
     loop {
         if let Some(agent) = worker.cluster.gossip() {
-            session.machine().set_members(clock::instant(), members(&agent));
+            session
+                .machine()
+                .set_members(clock::instant(), members(&agent));
         }
         let manager = session.machine().poll_dial(clock::instant());
         let Some(manager) = manager else {
-            let Some(next) = session.machine().poll_timeout() else { return };
+            let Some(next) = session.machine().poll_timeout() else {
+                return;
+            };
             sleep_until(next.into()).await;
             continue;
         };
@@ -84,9 +95,19 @@ async fn send_failures(worker: Arc<Worker>, messages: mpsc::Sender<WorkerMessage
     let (reports, mut sent) = (worker.data_plane.reports(), String::new());
     loop {
         sleep(FAILURE_REPORT_INTERVAL).await;
-        let failures: Vec<String> = reports.borrow().failures.iter().map(ToString::to_string).collect();
+        let failures: Vec<String> = reports
+            .borrow()
+            .failures
+            .iter()
+            .map(ToString::to_string)
+            .collect();
         let text: String = failures.join("; ").chars().take(MAX_FAILURES_LEN).collect();
-        if text != sent && messages.send(WorkerMessage::Failures(text.clone())).await.is_ok() {
+        if text != sent
+            && messages
+                .send(WorkerMessage::Failures(text.clone()))
+                .await
+                .is_ok()
+        {
             sent = text;
         }
     }
@@ -100,11 +121,16 @@ impl Session<'_> {
     /// Returns when the gossip knows that the manager has failed or has another address.
     async fn manager_lost(&self) {
         let mut agents = self.worker.cluster.gossip.subscribe();
-        let agent = agents.wait_for(Option::is_some).await.ok().and_then(|agent| agent.clone());
+        let agent = agents
+            .wait_for(Option::is_some)
+            .await
+            .ok()
+            .and_then(|agent| agent.clone());
         let Some(agent) = agent else { return };
         let mut changed = agent.changed();
         loop {
-            self.machine().set_members(clock::instant(), members(&agent));
+            self.machine()
+                .set_members(clock::instant(), members(&agent));
             if self.machine().manager().is_none() || changed.changed().await.is_err() {
                 return;
             }
@@ -112,7 +138,13 @@ impl Session<'_> {
     }
 
     async fn connect(&self, manager: SocketAddr) -> WorkerInput {
-        match self.worker.managers.credentials().dial(manager, &Hello::Session).await {
+        match self
+            .worker
+            .managers
+            .credentials()
+            .dial(manager, &Hello::Session)
+            .await
+        {
             Ok(connection) => {
                 self.worker.managers.add_address(manager);
                 self.run(connection).await
@@ -126,7 +158,8 @@ impl Session<'_> {
 
     async fn run(&self, connection: Connection) -> WorkerInput {
         host_routes::update(self.worker).await; // the leader must know them before it assigns networks
-        self.machine().handle_input(clock::instant(), WorkerInput::Connected);
+        self.machine()
+            .handle_input(clock::instant(), WorkerInput::Connected);
         let (reader, writer) = connection.split();
         let (messages, outbox) = mpsc::channel(64);
         tokio::select! {
@@ -135,7 +168,11 @@ impl Session<'_> {
         }
     }
 
-    async fn read_loop(&self, mut reader: FrameReader, messages: mpsc::Sender<WorkerMessage>) -> WorkerInput {
+    async fn read_loop(
+        &self,
+        mut reader: FrameReader,
+        messages: mpsc::Sender<WorkerMessage>,
+    ) -> WorkerInput {
         let worker = self.worker;
         let mut logs = LogStreams::new(Arc::clone(worker), messages.clone());
         let mut reporters = JoinSet::new(); // ends with the session
@@ -151,7 +188,8 @@ impl Session<'_> {
                 }
             };
             if !matches!(message, LeaderMessage::Redirect { .. }) {
-                self.machine().handle_input(clock::instant(), WorkerInput::Received);
+                self.machine()
+                    .handle_input(clock::instant(), WorkerInput::Received);
             }
             match message {
                 LeaderMessage::Assignment(assignment) => {
@@ -169,7 +207,10 @@ impl Session<'_> {
                     assignment.update(*changes);
                     self.set_assignment(assignment);
                 }
-                LeaderMessage::Registered { time, accepts_failures } => {
+                LeaderMessage::Registered {
+                    time,
+                    accepts_failures,
+                } => {
                     if accepts_failures && reporters.is_empty() {
                         reporters.spawn(send_failures(Arc::clone(worker), messages.clone()));
                     }
@@ -182,7 +223,11 @@ impl Session<'_> {
                     return WorkerInput::Redirected(leader.and_then(|addr| addr.parse().ok()));
                 }
                 LeaderMessage::Removed => return WorkerInput::Removed,
-                LeaderMessage::Logs { request, tasks, options } => logs.start(request, tasks, options),
+                LeaderMessage::Logs {
+                    request,
+                    tasks,
+                    options,
+                } => logs.start(request, tasks, options),
                 LeaderMessage::StopLogs { request } => logs.stop(request),
             }
         }
@@ -191,9 +236,14 @@ impl Session<'_> {
     fn set_assignment(&self, assignment: Assignment) {
         let worker = self.worker;
         let managers = assignment.managers.iter();
-        worker.managers.set_addresses(managers.filter_map(|(_, addr)| addr.parse().ok()).collect());
+        worker
+            .managers
+            .set_addresses(managers.filter_map(|(_, addr)| addr.parse().ok()).collect());
         self.machine().set_assignment(&assignment);
-        worker.cluster.assignment.send_replace(Some(Arc::new(assignment)));
+        worker
+            .cluster
+            .assignment
+            .send_replace(Some(Arc::new(assignment)));
     }
 
     async fn write_loop(&self, mut writer: FrameWriter, mut outbox: mpsc::Receiver<WorkerMessage>) {
@@ -233,7 +283,11 @@ impl Session<'_> {
         let reports = &self.worker.reports;
         let (tasks, routes) = (reports.tasks.borrow(), reports.host_routes.borrow());
         let release_seq = *reports.release_seq.borrow();
-        let reports = Reports { tasks: &tasks, release_seq, routes: routes.as_deref() };
+        let reports = Reports {
+            tasks: &tasks,
+            release_seq,
+            routes: routes.as_deref(),
+        };
         self.machine().poll_report(clock::instant(), &reports)
     }
 
@@ -242,7 +296,10 @@ impl Session<'_> {
         match report {
             Report::Register(routes) => {
                 let tls_info = Some(worker.managers.credentials().identity.tls_info());
-                let description = NodeDescription { tls_info, ..worker.config.node.description() };
+                let description = NodeDescription {
+                    tls_info,
+                    ..worker.config.node.description()
+                };
                 WorkerMessage::Register {
                     description: Box::new(description),
                     addr: worker.config.addr,

@@ -10,8 +10,8 @@ use ipnet::Ipv4Net;
 use tokio::{sync::watch, task::JoinSet};
 
 use super::{
-    cluster::ClusterView, drain::Drains, managers::ManagerAccess, reports::Reports, sandboxes::Sandboxes,
-    seal_session::SealSession,
+    cluster::ClusterView, drain::Drains, managers::ManagerAccess, reports::Reports,
+    sandboxes::Sandboxes, seal_session::SealSession,
 };
 use crate::{config::NodeConfig, dataplane::DataPlane, runtime::TaskRuntime};
 
@@ -43,7 +43,9 @@ pub(crate) struct Worker {
 
 impl fmt::Debug for Worker {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Worker").field("addr", &self.config.addr).finish_non_exhaustive()
+        f.debug_struct("Worker")
+            .field("addr", &self.config.addr)
+            .finish_non_exhaustive()
     }
 }
 
@@ -53,6 +55,8 @@ impl Worker {
     }
 
     pub(super) fn background_tasks(&self) -> MutexGuard<'_, JoinSet<()>> {
-        self.background_tasks.lock().unwrap_or_else(PoisonError::into_inner)
+        self.background_tasks
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 }

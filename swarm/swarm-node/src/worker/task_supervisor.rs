@@ -24,8 +24,9 @@ use tokio::{
 };
 
 use super::{
-    desired_state::host_ports, endpoints, launch_spec::launch_spec, listening::wait_until_listening,
-    network_failures::report_network_failures, sandboxes::Sandbox, shared::Worker,
+    desired_state::host_ports, endpoints, launch_spec::launch_spec,
+    listening::wait_until_listening, network_failures::report_network_failures, sandboxes::Sandbox,
+    shared::Worker,
 };
 use crate::{
     clock, dataplane, dns,
@@ -51,10 +52,22 @@ const MAX_KEPT_LOGS: usize = 32;
 pub(super) fn adopt(worker: &Worker) -> BTreeMap<TaskId, AdoptedTask> {
     let mut adopted = BTreeMap::new();
     for found in worker.runtime.adopt() {
-        let addr = found.launch.annotations.get(BRIDGE_ADDR).and_then(|addr| addr.parse::<Ipv4Addr>().ok());
-        let Ok(task) = found.launch.task.parse() else { continue };
+        let addr = found
+            .launch
+            .annotations
+            .get(BRIDGE_ADDR)
+            .and_then(|addr| addr.parse::<Ipv4Addr>().ok());
+        let Ok(task) = found.launch.task.parse() else {
+            continue;
+        };
         if let Some(bridge_addr) = addr {
-            worker.sandboxes.insert(task, Sandbox { netns: Arc::clone(&found.netns), bridge_addr });
+            worker.sandboxes.insert(
+                task,
+                Sandbox {
+                    netns: Arc::clone(&found.netns),
+                    bridge_addr,
+                },
+            );
         } else if !found.launch.host_network {
             continue;
         }
@@ -76,10 +89,15 @@ pub(super) async fn run(worker: Arc<Worker>, mut adopted: BTreeMap<TaskId, Adopt
     loop {
         let assignment = assignments.borrow_and_update().clone();
         if let Some(assignment) = assignment {
-            let mut assigned: BTreeMap<TaskId, AssignedTask> =
-                assignment.tasks.iter().map(|assigned| (assigned.task.id, assigned.clone())).collect();
+            let mut assigned: BTreeMap<TaskId, AssignedTask> = assignment
+                .tasks
+                .iter()
+                .map(|assigned| (assigned.task.id, assigned.clone()))
+                .collect();
             forget_removed_tasks(&worker, &assigned);
-            let ended_earlier = mem::take(&mut ended_earlier).into_iter().filter_map(|id| id.parse().ok());
+            let ended_earlier = mem::take(&mut ended_earlier)
+                .into_iter()
+                .filter_map(|id| id.parse().ok());
             ended.extend(ended_earlier.filter(|id| !assigned.contains_key(id)));
             remove_old_tasks(&worker, &mut ended);
             for (id, sender) in &tasks {
@@ -92,8 +110,11 @@ pub(super) async fn run(worker: Arc<Worker>, mut adopted: BTreeMap<TaskId, Adopt
             }
             // Adopted tasks that are not assigned any more get a supervisor too: it stops them. They may be newer than the
             // assignment that the last daemon has saved.
-            let known = adopted.keys().filter(|id| !is_saved || assigned.contains_key(id));
-            let mut new: BTreeMap<TaskId, Option<AssignedTask>> = known.map(|id| (*id, None)).collect();
+            let known = adopted
+                .keys()
+                .filter(|id| !is_saved || assigned.contains_key(id));
+            let mut new: BTreeMap<TaskId, Option<AssignedTask>> =
+                known.map(|id| (*id, None)).collect();
             is_saved = false;
             assigned.retain(|id, _| !worker.reports.tasks.borrow().contains_key(id)); // the others have ended
             new.extend(assigned.into_iter().map(|(id, task)| (id, Some(task))));
@@ -124,14 +145,17 @@ pub(super) async fn run(worker: Arc<Worker>, mut adopted: BTreeMap<TaskId, Adopt
 /// Removes all ended tasks except for the last ones.
 fn remove_old_tasks(worker: &Worker, ended: &mut VecDeque<TaskId>) {
     let count = ended.len().saturating_sub(MAX_KEPT_LOGS);
-    ended.drain(..count).for_each(|task| worker.runtime.remove(task.as_str()));
+    ended
+        .drain(..count)
+        .for_each(|task| worker.runtime.remove(task.as_str()));
 }
 
 /// Removes the states of ended tasks that are not assigned to this node any more.
 fn forget_removed_tasks(worker: &Worker, assigned: &BTreeMap<TaskId, AssignedTask>) {
     worker.reports.tasks.send_if_modified(|statuses| {
         let before = statuses.len();
-        statuses.retain(|id, status| assigned.contains_key(id) || status.state <= TaskState::Running);
+        statuses
+            .retain(|id, status| assigned.contains_key(id) || status.state <= TaskState::Running);
         statuses.len() != before
     });
 }
@@ -172,40 +196,65 @@ impl TaskSupervisor {
 
     /// Prepares and starts the task. An error is the final status of the task.
     async fn start(&mut self) -> Result<RunningTask, TaskStatus> {
-        let Some(assigned) = self.assigned.borrow().clone() else { return Err(stopped("shutdown")) };
+        let Some(assigned) = self.assigned.borrow().clone() else {
+            return Err(stopped("shutdown"));
+        };
         if let Some(exit) = self.worker.runtime.past_exit(self.id.as_str()) {
             return Err(exit_status(exit)); // it ended while the daemon was down
         }
         if assigned.task.status.state >= TaskState::Starting {
-            return Err(status(TaskState::Failed, "started", "the node restarted".to_owned()));
+            return Err(status(
+                TaskState::Failed,
+                "started",
+                "the node restarted".to_owned(),
+            ));
         }
         if let Some(reason) = unsupported_option(&assigned.task.spec) {
             return Err(rejected(reason));
         }
         self.set_status(status(TaskState::Preparing, "preparing", String::new()));
         let mut launch = launch_spec(&self.worker, &assigned);
-        self.worker.runtime.check(&launch).map_err(|error| rejected(error.to_string()))?;
-        let netns = if launch.host_network { NetNs::current() } else { create_netns() };
-        let netns = Arc::new(netns.map_err(|error| rejected(format!("network namespace: {error}")))?);
+        self.worker
+            .runtime
+            .check(&launch)
+            .map_err(|error| rejected(error.to_string()))?;
+        let netns = if launch.host_network {
+            NetNs::current()
+        } else {
+            create_netns()
+        };
+        let netns =
+            Arc::new(netns.map_err(|error| rejected(format!("network namespace: {error}")))?);
         if !launch.host_network {
             let sandbox = self.worker.sandboxes.create(self.id, Arc::clone(&netns));
-            let sandbox =
-                sandbox.ok_or_else(|| rejected("docker_gwbridge has no free address".to_owned()))?;
-            launch.annotations.insert(BRIDGE_ADDR.to_owned(), sandbox.bridge_addr.to_string());
+            let sandbox = sandbox
+                .ok_or_else(|| rejected("docker_gwbridge has no free address".to_owned()))?;
+            launch
+                .annotations
+                .insert(BRIDGE_ADDR.to_owned(), sandbox.bridge_addr.to_string());
             let report = self.worker.data_plane.sync().await;
             if let Some(failure) = report.interface_failure(&assigned.task) {
-                return Err(rejected(format!("network sandbox join failed: {}", failure.reason)));
+                return Err(rejected(format!(
+                    "network sandbox join failed: {}",
+                    failure.reason
+                )));
             }
-            let mut ports =
-                host_ports(&assigned).into_iter().map(|it| PortKey::new(it.protocol, it.published));
+            let mut ports = host_ports(&assigned)
+                .into_iter()
+                .map(|it| PortKey::new(it.protocol, it.published));
             if let Some(PortKey { protocol, port, .. }) =
                 ports.find(|port| report.ports_in_use.contains(port))
             {
-                return Err(rejected(format!("another program of this node uses port {port}/{protocol}")));
+                return Err(rejected(format!(
+                    "another program of this node uses port {port}/{protocol}"
+                )));
             }
         }
         self.set_status(status(TaskState::Ready, "prepared", String::new()));
-        let desired = self.assigned.wait_for(|task| desired_state(task.as_ref()) >= TaskState::Running).await;
+        let desired = self
+            .assigned
+            .wait_for(|task| desired_state(task.as_ref()) >= TaskState::Running)
+            .await;
         if !desired.is_ok_and(|task| desired_state(task.as_ref()) == TaskState::Running) {
             return Err(stopped("shutdown before the start"));
         }
@@ -214,16 +263,23 @@ impl TaskSupervisor {
         if !launch.host_network {
             self.start_name_server(Arc::clone(&netns));
         }
-        self.worker.runtime.start(&launch, &netns).await.map_err(|error| {
-            self.publish(&assigned, Phase::Gone);
-            status(TaskState::Failed, "starting", error.to_string())
-        })
+        self.worker
+            .runtime
+            .start(&launch, &netns)
+            .await
+            .map_err(|error| {
+                self.publish(&assigned, Phase::Gone);
+                status(TaskState::Failed, "starting", error.to_string())
+            })
     }
 
     /// Waits until the task ends or must be stopped. Returns its final status.
     async fn supervise(&mut self, running: RunningTask) -> TaskStatus {
         let started = status(TaskState::Running, "started", String::new());
-        let started = TaskStatus { container: container_status(&running, 0), ..started };
+        let started = TaskStatus {
+            container: container_status(&running, 0),
+            ..started
+        };
         self.set_status(started.clone());
         let network_failures = report_network_failures(Arc::clone(&self.worker), self.id, started);
         tokio::pin!(network_failures);
@@ -240,10 +296,15 @@ impl TaskSupervisor {
             let assigned = self.assigned.borrow_and_update().clone();
             if desired_state(assigned.as_ref()) > TaskState::Running {
                 let exit = self.stop(last.as_ref()).await;
-                break TaskStatus { container: container_status(&running, exit.code), ..stopped("shutdown") };
+                break TaskStatus {
+                    container: container_status(&running, exit.code),
+                    ..stopped("shutdown")
+                };
             }
             endpoints.mark_unchanged();
-            let published = assigned.as_ref().is_some_and(|assigned| self.publish(assigned, Phase::Ready));
+            let published = assigned
+                .as_ref()
+                .is_some_and(|assigned| self.publish(assigned, Phase::Ready));
             last = assigned;
             tokio::select! {
                 // The gossip agent may not run yet: try again when it has read the tables.
@@ -273,8 +334,11 @@ impl TaskSupervisor {
             let drained = async {
                 self.worker.drains.wait_for_peers(&agent, &last.task).await;
                 let mut endpoints = self.worker.cluster.endpoints.subscribe();
-                let _ =
-                    timeout(OWN_RECORD_TIMEOUT, endpoints.wait_for(|tables| !tables.is_ready(self.id))).await;
+                let _ = timeout(
+                    OWN_RECORD_TIMEOUT,
+                    endpoints.wait_for(|tables| !tables.is_ready(self.id)),
+                )
+                .await;
                 self.worker.data_plane.sync().await;
                 sleep(DRAIN_TIME).await;
             };
@@ -284,17 +348,24 @@ impl TaskSupervisor {
             }
         }
         let spec = last.and_then(|last| last.task.spec.container_spec.as_ref());
-        let signal = spec.map(|spec| spec.stop_signal.as_str()).filter(|signal| !signal.is_empty());
+        let signal = spec
+            .map(|spec| spec.stop_signal.as_str())
+            .filter(|signal| !signal.is_empty());
         let grace = spec.and_then(|spec| u64::try_from(spec.stop_grace_period?.0).ok());
         let grace = grace.map_or(DEFAULT_STOP_GRACE, Duration::from_nanos);
-        self.worker.runtime.stop(id, signal.unwrap_or(DEFAULT_STOP_SIGNAL), grace).await
+        self.worker
+            .runtime
+            .stop(id, signal.unwrap_or(DEFAULT_STOP_SIGNAL), grace)
+            .await
     }
 
     /// Publishes the task's endpoints. False if it has none or the gossip agent does not run yet.
     fn publish(&self, assigned: &AssignedTask, phase: Phase) -> bool {
         let ingress = self.worker.cluster.ingress_network();
         let all = self.serves_ports || phase == Phase::Gone;
-        publish(&self.worker, assigned, phase, |network| all || Some(network) != ingress)
+        publish(&self.worker, assigned, phase, |network| {
+            all || Some(network) != ingress
+        })
     }
 
     fn set_status(&self, status: TaskStatus) {
@@ -310,8 +381,13 @@ impl TaskSupervisor {
     fn start_name_server(&mut self, netns: Arc<NetNs>) {
         let (worker, id) = (Arc::clone(&self.worker), self.id);
         let assigned = self.assigned.borrow().clone();
-        let spec = assigned.as_ref().and_then(|assigned| assigned.task.spec.container_spec.as_ref());
-        let own = spec.iter().filter_map(|spec| spec.dns_config.as_ref()).flat_map(|dns| &dns.nameservers);
+        let spec = assigned
+            .as_ref()
+            .and_then(|assigned| assigned.task.spec.container_spec.as_ref());
+        let own = spec
+            .iter()
+            .filter_map(|spec| spec.dns_config.as_ref())
+            .flat_map(|dns| &dns.nameservers);
         let mut upstreams: Vec<IpAddr> = own.filter_map(|server| server.parse().ok()).collect();
         if upstreams.is_empty() {
             upstreams = dns::upstream_servers(&self.worker.config.node);
@@ -319,8 +395,11 @@ impl TaskSupervisor {
         if assigned.is_some_and(|assigned| !self.worker.cluster.has_default_route(&assigned)) {
             upstreams.clear(); // queries would leave an internal network
         }
-        self.name_server =
-            Some(dns::serve(move |question| worker.cluster.resolve(id, question), netns, upstreams));
+        self.name_server = Some(dns::serve(
+            move |question| worker.cluster.resolve(id, question),
+            netns,
+            upstreams,
+        ));
     }
 }
 
@@ -331,7 +410,9 @@ fn publish(
     phase: Phase,
     is_selected: impl Fn(NetworkId) -> bool,
 ) -> bool {
-    let Some(agent) = worker.cluster.gossip() else { return false };
+    let Some(agent) = worker.cluster.gossip() else {
+        return false;
+    };
     endpoints::publish(&agent, assigned, phase, is_selected);
     !assigned.task.networks.is_empty()
 }
@@ -340,15 +421,22 @@ fn publish(
 /// connections, because they would be refused or lost.
 async fn prepare_published_ports(worker: Arc<Worker>, assigned: Option<AssignedTask>) {
     let ingress = worker.cluster.ingress_network();
-    let Some((assigned, ingress)) = assigned.zip(ingress) else { return };
+    let Some((assigned, ingress)) = assigned.zip(ingress) else {
+        return;
+    };
     let sandbox = worker.sandboxes.all().remove(&assigned.task.id);
-    let (Some(sandbox), Some(_)) = (sandbox, assigned.task.attachment(ingress)) else { return };
+    let (Some(sandbox), Some(_)) = (sandbox, assigned.task.attachment(ingress)) else {
+        return;
+    };
     let ports = assigned.task.endpoint_spec.ports.iter();
-    let ports = ports.filter(|port| port.mode() == PublishMode::Ingress && port.protocol() == Protocol::Tcp);
+    let ports = ports
+        .filter(|port| port.mode() == PublishMode::Ingress && port.protocol() == Protocol::Tcp);
     let ports: BTreeSet<u16> = ports.map(|port| port.target_port).collect();
     wait_until_listening(&sandbox.netns, &ports).await;
     let mut endpoints = worker.cluster.endpoints.subscribe();
-    if publish(&worker, &assigned, Phase::Starting, |network| network == ingress) {
+    if publish(&worker, &assigned, Phase::Starting, |network| {
+        network == ingress
+    }) {
         let _ = timeout(OWN_RECORD_TIMEOUT, endpoints.changed()).await;
         worker.data_plane.sync().await;
     }
@@ -362,12 +450,20 @@ fn desired_state(assigned: Option<&AssignedTask>) -> TaskState {
 fn exit_status(exit: TaskExit) -> TaskStatus {
     match exit.code {
         0 => status(TaskState::Complete, "finished", String::new()),
-        code => status(TaskState::Failed, "started", format!("task: non-zero exit ({code})")),
+        code => status(
+            TaskState::Failed,
+            "started",
+            format!("task: non-zero exit ({code})"),
+        ),
     }
 }
 
 fn container_status(running: &RunningTask, exit_code: i32) -> Option<ContainerStatus> {
-    Some(ContainerStatus { id: running.container_id.clone(), pid: running.pid, exit_code })
+    Some(ContainerStatus {
+        id: running.container_id.clone(),
+        pid: running.pid,
+        exit_code,
+    })
 }
 
 /// The final status of a task that could not be prepared.
@@ -380,7 +476,13 @@ fn stopped(message: &str) -> TaskStatus {
 }
 
 fn status(state: TaskState, message: &str, err: String) -> TaskStatus {
-    TaskStatus { timestamp: clock::now(), state, message: message.to_owned(), err, ..TaskStatus::default() }
+    TaskStatus {
+        timestamp: clock::now(),
+        state,
+        message: message.to_owned(),
+        err,
+        ..TaskStatus::default()
+    }
 }
 
 /// A network namespace for a task. Its interfaces ignore router advertisements: another task could redirect traffic with

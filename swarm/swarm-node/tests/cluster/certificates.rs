@@ -13,8 +13,8 @@ use swarm_node::{
     LocalState,
     rpc::{Connection, FrameError, enrollment, messages::Hello},
     security::{
-        CertRole, NodeCertificate, NodeIdentity, NodeKey, PeerIdentity, RootCa, UnlockKey, Validity, store,
-        tls, tls_info,
+        CertRole, NodeCertificate, NodeIdentity, NodeKey, PeerIdentity, RootCa, UnlockKey,
+        Validity, store, tls, tls_info,
     },
 };
 use swarm_state::{
@@ -35,13 +35,26 @@ const HOUR: Duration = Duration::from_secs(3600);
 pub fn expiry() {
     let cluster = Cluster::new(2);
     cluster.init();
-    assert_eq!(lifetime(&identity(&cluster, 0)), 90 * 24 * HOUR + HOUR, "with one hour for late clocks");
+    assert_eq!(
+        lifetime(&identity(&cluster, 0)),
+        90 * 24 * HOUR + HOUR,
+        "with one hour for late clocks"
+    );
     let (version, mut spec) = cluster.read(0, |state| {
         let cluster = state.cluster().unwrap();
         (cluster.meta.version, cluster.spec.clone())
     });
     spec.ca_config.node_cert_expiry = Nanos::from_secs(2 * 3600);
-    cluster.propose(0, Action::UpdateCluster { version, spec: Box::new(spec), tokens: None }).unwrap();
+    cluster
+        .propose(
+            0,
+            Action::UpdateCluster {
+                version,
+                spec: Box::new(spec),
+                tokens: None,
+            },
+        )
+        .unwrap();
     cluster.join(1, false);
     assert_eq!(lifetime(&identity(&cluster, 1)), 3 * HOUR);
 }
@@ -52,14 +65,23 @@ pub fn former_manager() {
     let copied = cluster.read(2, |state| state.cluster().unwrap().root_ca.clone());
     let secret = copied.key.lines().nth(1).unwrap();
     let log = fs::read(cluster.raft_log(2)).unwrap();
-    assert!(!log.windows(secret.len()).any(|part| part == secret.as_bytes()), "the log is encrypted");
+    assert!(
+        !log.windows(secret.len())
+            .any(|part| part == secret.as_bytes()),
+        "the log is encrypted"
+    );
     let networks = ["first", "second"].map(|name| cluster.create_network_at(0, name));
     set_role(&cluster, 2, NodeRole::Worker);
-    wait_until("the manager is a worker", TIMEOUT, || !cluster.nodes[2].handle.local_status().is_manager);
+    wait_until("the manager is a worker", TIMEOUT, || {
+        !cluster.nodes[2].handle.local_status().is_manager
+    });
 
     let forged = forge(&cluster, &copied);
     let reply = remove_network(&cluster, &forged, networks[0]);
-    assert!(reply.is_ok_and(|reply| reply["applied"].is_object()), "until the authority is replaced");
+    assert!(
+        reply.is_ok_and(|reply| reply["applied"].is_object()),
+        "until the authority is replaced"
+    );
     let open = dial(&cluster, &forged, &Hello::Raft);
 
     let old_token = cluster.read(0, |state| state.cluster().unwrap().tokens.worker.clone());
@@ -71,10 +93,18 @@ pub fn former_manager() {
         let mut open = open;
         open.recv_bytes(TIMEOUT).await
     });
-    assert!(!matches!(closed, Ok(_) | Err(FrameError::Timeout { .. })), "{closed:?}");
+    assert!(
+        !matches!(closed, Ok(_) | Err(FrameError::Timeout { .. })),
+        "{closed:?}"
+    );
 
-    assert_ne!(cluster.read(0, |state| state.cluster().unwrap().tokens.worker.clone()), old_token);
-    assert!(cluster.read(0, |state| state.cluster().unwrap().root_ca.former_managers.is_empty()));
+    assert_ne!(
+        cluster.read(0, |state| state.cluster().unwrap().tokens.worker.clone()),
+        old_token
+    );
+    assert!(cluster.read(0, |state| {
+        state.cluster().unwrap().root_ca.former_managers.is_empty()
+    }));
     assert!(cluster.read(0, all_nodes_are_ready));
     cluster.create_network_at(1, "third");
     for node in 0..3 {
@@ -82,7 +112,10 @@ pub fn former_manager() {
         cluster.restart_daemon(node);
     }
     wait_until("the nodes continue after a restart", TIMEOUT, || {
-        cluster.nodes[0].handle.read(all_nodes_are_ready).unwrap_or(false)
+        cluster.nodes[0]
+            .handle
+            .read(all_nodes_are_ready)
+            .unwrap_or(false)
     });
     cluster.create_network_at(0, "fourth");
 }
@@ -99,23 +132,41 @@ pub fn expired() {
     let root = cluster.read(0, |state| state.cluster().unwrap().root_ca.clone());
     let removed = cluster.nodes[4].handle.local_status().node_id.unwrap();
     cluster.stop_daemon(4);
-    cluster.propose(0, Action::RemoveNode { id: removed, force: true }).unwrap();
+    cluster
+        .propose(
+            0,
+            Action::RemoveNode {
+                id: removed,
+                force: true,
+            },
+        )
+        .unwrap();
     (0..4).for_each(|node| cluster.crash_daemon(node));
     let expired: Vec<NodeIdentity> = (0..5).map(|node| expire(&cluster, node, &root)).collect();
     let start = Instant::now();
     (0..5).for_each(|node| cluster.restart_daemon(node));
-    wait_until("all nodes have new certificates", Duration::from_secs(30), || {
-        let is_ready = |node: &Node| node.status.state == NodeState::Ready;
-        let all_are_ready = |state: &State| state.nodes().values().all(is_ready);
-        let has_renewed = |node: usize| remaining(&cluster, node) > HOUR;
-        (0..4).all(has_renewed) && cluster.nodes[0].handle.read(all_are_ready).unwrap_or(false)
-    });
-    println!("all nodes have new certificates after {:?}", start.elapsed());
+    wait_until(
+        "all nodes have new certificates",
+        Duration::from_secs(30),
+        || {
+            let is_ready = |node: &Node| node.status.state == NodeState::Ready;
+            let all_are_ready = |state: &State| state.nodes().values().all(is_ready);
+            let has_renewed = |node: usize| remaining(&cluster, node) > HOUR;
+            (0..4).all(has_renewed) && cluster.nodes[0].handle.read(all_are_ready).unwrap_or(false)
+        },
+    );
+    println!(
+        "all nodes have new certificates after {:?}",
+        start.elapsed()
+    );
     cluster.scale(2, service, 4);
     cluster.wait_for_tasks(0, service, 4);
     println!("all nodes run new tasks after {:?}", start.elapsed());
 
-    assert_eq!(renew(&cluster, &expired[4]).unwrap_err(), "this node was removed from the swarm");
+    assert_eq!(
+        renew(&cluster, &expired[4]).unwrap_err(),
+        "this node was removed from the swarm"
+    );
     wait_until("the removed node has left", TIMEOUT, || {
         cluster.nodes[4].handle.local_status().state == LocalState::Inactive
     });
@@ -128,32 +179,57 @@ pub fn expired() {
 
 /// Time until the certificate on disk expires. The daemon may be replacing it.
 fn remaining(cluster: &Cluster, node: usize) -> Duration {
-    let file = cluster.nodes[node].dir.path().join("certificates/swarm-node.crt");
+    let file = cluster.nodes[node]
+        .dir
+        .path()
+        .join("certificates/swarm-node.crt");
     let certificate = CertificateDer::from_pem_file(file).unwrap();
-    PeerIdentity::from_der(&certificate).unwrap().remaining(SystemTime::now())
+    PeerIdentity::from_der(&certificate)
+        .unwrap()
+        .remaining(SystemTime::now())
 }
 
 /// Replaces the certificate on disk by one that expired 100 days ago.
 fn expire(cluster: &Cluster, node: usize, root: &StoredCa) -> NodeIdentity {
     let present = identity(cluster, node);
     let subject = present.subject();
-    let subject =
-        NodeCertificate { node_id: subject.node_id, role: subject.role, cluster_id: subject.cluster_id };
+    let subject = NodeCertificate {
+        node_id: subject.node_id,
+        role: subject.role,
+        cluster_id: subject.cluster_id,
+    };
     let days = |days: u32| SystemTime::now() - 24 * HOUR * days;
-    let validity = Validity { not_before: days(190), not_after: days(100) };
-    let (key, root) = (NodeKey::generate().unwrap(), RootCa::from_pem(&root.certificate, &root.key).unwrap());
-    let certificate = root.sign_csr(&key.csr().unwrap(), &subject, validity).unwrap();
+    let validity = Validity {
+        not_before: days(190),
+        not_after: days(100),
+    };
+    let (key, root) = (
+        NodeKey::generate().unwrap(),
+        RootCa::from_pem(&root.certificate, &root.key).unwrap(),
+    );
+    let certificate = root
+        .sign_csr(&key.csr().unwrap(), &subject, validity)
+        .unwrap();
     let expired = NodeIdentity::new(root.cert_pem(), certificate, key.pem()).unwrap();
-    store::save(&cluster.nodes[node].dir.path().join("certificates"), &expired).unwrap();
+    store::save(
+        &cluster.nodes[node].dir.path().join("certificates"),
+        &expired,
+    )
+    .unwrap();
     expired
 }
 
 /// Requests the next certificate from the first manager.
 fn renew(cluster: &Cluster, identity: &NodeIdentity) -> Result<NodeIdentity, String> {
-    let (addr, identity) = (SocketAddr::new(cluster.nodes[0].addr, 2377), identity.clone());
+    let (addr, identity) = (
+        SocketAddr::new(cluster.nodes[0].addr, 2377),
+        identity.clone(),
+    );
     cluster.run(0, async move {
         let key = NodeKey::generate().unwrap();
-        enrollment::renew_certificate(addr, &identity, &key).await.map_err(|error| error.to_string())
+        enrollment::renew_certificate(addr, &identity, &key)
+            .await
+            .map_err(|error| error.to_string())
     })
 }
 
@@ -167,22 +243,43 @@ pub fn autolock() {
         (cluster.meta.version, Box::new(cluster.spec.clone()))
     });
     spec.encryption_config.auto_lock_managers = true;
-    cluster.propose(0, Action::UpdateCluster { version, spec, tokens: None }).unwrap();
-    let key = cluster.read(0, |state| state.cluster().unwrap().unlock_key.clone()).unwrap();
+    cluster
+        .propose(
+            0,
+            Action::UpdateCluster {
+                version,
+                spec,
+                tokens: None,
+            },
+        )
+        .unwrap();
+    let key = cluster
+        .read(0, |state| state.cluster().unwrap().unlock_key.clone())
+        .unwrap();
     let key = UnlockKey::try_from(&key).unwrap().to_string();
-    wait_until("all managers are locked", TIMEOUT, || (0..3).all(|node| is_locked(&cluster, node)));
+    wait_until("all managers are locked", TIMEOUT, || {
+        (0..3).all(|node| is_locked(&cluster, node))
+    });
     let port = SocketAddr::new(cluster.nodes[2].addr, 8080);
     let shims = |cluster: &Cluster| (0..3).map(|node| cluster.shims(node)).collect::<Vec<_>>();
-    let (before, old) = (shims(&cluster), cluster.read(0, |state| state.cluster().unwrap().root_ca.clone()));
+    let (before, old) = (
+        shims(&cluster),
+        cluster.read(0, |state| state.cluster().unwrap().root_ca.clone()),
+    );
     request_rotation(&cluster, 0);
     wait_until("all nodes trust the new authority", TIMEOUT, || {
         get(&cluster.client, port).expect("served while certificates are replaced");
         trust_new_root(&cluster, 0, &old.certificate)
     });
     assert_eq!(shims(&cluster), before, "the same processes");
-    assert!((0..3).all(|node| is_locked(&cluster, node)), "also with new certificates");
+    assert!(
+        (0..3).all(|node| is_locked(&cluster, node)),
+        "also with new certificates"
+    );
     set_role(&cluster, 2, NodeRole::Worker);
-    wait_until("the manager is a worker", TIMEOUT, || !cluster.nodes[2].handle.local_status().is_manager);
+    wait_until("the manager is a worker", TIMEOUT, || {
+        !cluster.nodes[2].handle.local_status().is_manager
+    });
 
     (0..3).for_each(|node| cluster.crash_daemon(node));
     (0..3).for_each(|node| cluster.restart_daemon(node));
@@ -190,13 +287,21 @@ pub fn autolock() {
         cluster.nodes[2].handle.local_status().state == LocalState::Active
     });
     for node in 0..2 {
-        assert_eq!(cluster.nodes[node].handle.local_status().state, LocalState::Locked);
+        assert_eq!(
+            cluster.nodes[node].handle.local_status().state,
+            LocalState::Locked
+        );
         get(&cluster.client, port).expect("served while the managers are locked");
         let (handle, key) = (cluster.nodes[node].handle.clone(), key.clone());
-        cluster.run(node, async move { handle.unlock(key).await }).unwrap();
+        cluster
+            .run(node, async move { handle.unlock(key).await })
+            .unwrap();
     }
     wait_until("all nodes are ready", TIMEOUT, || {
-        cluster.nodes[0].handle.read(all_nodes_are_ready).unwrap_or(false)
+        cluster.nodes[0]
+            .handle
+            .read(all_nodes_are_ready)
+            .unwrap_or(false)
     });
     cluster.create_network_at(1, "after-the-restart");
     wait_until("they are locked for the next restart", TIMEOUT, || {
@@ -224,22 +329,29 @@ pub fn interrupted_rotation() {
     for (node, is_manager) in [(1, true), (2, true), (3, false)] {
         cluster.join(node, is_manager);
     }
-    let old = cluster.read(1, |state| state.cluster().unwrap().root_ca.certificate.clone());
-    let root_ca = |cluster: &Cluster| cluster.read(1, |state| state.cluster().unwrap().root_ca.clone());
+    let old = cluster.read(1, |state| {
+        state.cluster().unwrap().root_ca.certificate.clone()
+    });
+    let root_ca =
+        |cluster: &Cluster| cluster.read(1, |state| state.cluster().unwrap().root_ca.clone());
     cluster.stop_daemon(3);
     request_rotation(&cluster, 1);
     let former = tls_info(&old, &old);
     let has_new_issuer = |node: &&Node| node.description.tls_info.as_ref() != Some(&former);
     wait_until("the others have new certificates", TIMEOUT, || {
-        cluster.read(1, |state| state.nodes().values().filter(has_new_issuer).count() == 3)
+        cluster.read(1, |state| {
+            state.nodes().values().filter(has_new_issuer).count() == 3
+        })
     });
     assert_eq!(root_ca(&cluster).certificate, old);
     cluster.crash_daemon(0);
     cluster.restart_daemon(3);
     cluster.restart_daemon(0);
-    wait_until("all nodes trust the new authority", Duration::from_secs(30), || {
-        trust_new_root(&cluster, 1, &old)
-    });
+    wait_until(
+        "all nodes trust the new authority",
+        Duration::from_secs(30),
+        || trust_new_root(&cluster, 1, &old),
+    );
     assert!(root_ca(&cluster).successor.is_none());
 
     // A node that was off when the replacement ended trusts only the old authority.
@@ -248,32 +360,52 @@ pub fn interrupted_rotation() {
     store::save(&cluster.nodes[3].dir.path().join("certificates"), &outdated).unwrap();
     fs::remove_file(cluster.nodes[3].dir.path().join("assignment.json")).unwrap();
     cluster.restart_daemon(3);
-    let file = cluster.nodes[3].dir.path().join("certificates/swarm-root-ca.crt");
-    wait_until("it trusts the new one", TIMEOUT, || fs::read_to_string(&file).unwrap() != old);
+    let file = cluster.nodes[3]
+        .dir
+        .path()
+        .join("certificates/swarm-root-ca.crt");
+    wait_until("it trusts the new one", TIMEOUT, || {
+        fs::read_to_string(&file).unwrap() != old
+    });
 }
 
 /// After a restart, the node would only have its old certificate, which nobody trusts any more.
 pub fn unsaved() {
     let cluster = Cluster::new(1);
     cluster.init();
-    let old = cluster.read(0, |state| state.cluster().unwrap().root_ca.certificate.clone());
-    let obstacle = cluster.nodes[0].dir.path().join("certificates/swarm-node.key.new");
+    let old = cluster.read(0, |state| {
+        state.cluster().unwrap().root_ca.certificate.clone()
+    });
+    let obstacle = cluster.nodes[0]
+        .dir
+        .path()
+        .join("certificates/swarm-node.key.new");
     fs::create_dir(&obstacle).unwrap();
     request_rotation(&cluster, 0);
     wait_until("the authority has a successor", TIMEOUT, || {
-        cluster.read(0, |state| state.cluster().unwrap().root_ca.successor.is_some())
+        cluster.read(0, |state| {
+            state.cluster().unwrap().root_ca.successor.is_some()
+        })
     });
     thread::sleep(Duration::from_millis(500));
-    assert!(cluster.read(0, |state| state.cluster().unwrap().root_ca.successor.is_some()));
+    assert!(cluster.read(0, |state| {
+        state.cluster().unwrap().root_ca.successor.is_some()
+    }));
     fs::remove_dir(&obstacle).unwrap();
-    wait_until("the node trusts the new authority", TIMEOUT, || trust_new_root(&cluster, 0, &old));
+    wait_until("the node trusts the new authority", TIMEOUT, || {
+        trust_new_root(&cluster, 0, &old)
+    });
 }
 
 /// As `docker swarm ca --rotate`. Returns when all nodes trust only the new authority.
 fn replace_root(cluster: &Cluster) -> Duration {
-    let old = cluster.read(0, |state| state.cluster().unwrap().root_ca.certificate.clone());
+    let old = cluster.read(0, |state| {
+        state.cluster().unwrap().root_ca.certificate.clone()
+    });
     request_rotation(cluster, 0);
-    wait_until("all nodes trust the new authority", TIMEOUT, || trust_new_root(cluster, 0, &old))
+    wait_until("all nodes trust the new authority", TIMEOUT, || {
+        trust_new_root(cluster, 0, &old)
+    })
 }
 
 fn request_rotation(cluster: &Cluster, manager: usize) {
@@ -282,7 +414,16 @@ fn request_rotation(cluster: &Cluster, manager: usize) {
         (cluster.meta.version, Box::new(cluster.spec.clone()))
     });
     spec.ca_config.force_rotate += 1;
-    cluster.propose(manager, Action::UpdateCluster { version, spec, tokens: None }).unwrap();
+    cluster
+        .propose(
+            manager,
+            Action::UpdateCluster {
+                version,
+                spec,
+                tokens: None,
+            },
+        )
+        .unwrap();
 }
 
 /// Whether another authority than `old` is trusted by all nodes.
@@ -299,10 +440,18 @@ fn trust_new_root(cluster: &Cluster, manager: usize, old: &str) -> bool {
 fn forge(cluster: &Cluster, copied: &StoredCa) -> NodeIdentity {
     let first = cluster.nodes[0].handle.local_status();
     let (node_id, cluster_id) = (first.node_id.unwrap(), first.cluster_id.unwrap());
-    let subject = NodeCertificate { node_id, role: CertRole::Manager, cluster_id };
+    let subject = NodeCertificate {
+        node_id,
+        role: CertRole::Manager,
+        cluster_id,
+    };
     let root = RootCa::from_pem(&copied.certificate, &copied.key).unwrap();
     let key = NodeKey::generate().unwrap();
-    let certificate = root.sign_csr(&key.csr().unwrap(), &subject, Validity::for_node(SystemTime::now()));
+    let certificate = root.sign_csr(
+        &key.csr().unwrap(),
+        &subject,
+        Validity::for_node(SystemTime::now()),
+    );
     NodeIdentity::new(root.cert_pem(), certificate.unwrap(), key.pem()).unwrap()
 }
 
@@ -311,14 +460,20 @@ fn dial(cluster: &Cluster, identity: &NodeIdentity, hello: &Hello) -> Connection
     let (addr, hello) = (SocketAddr::new(cluster.nodes[0].addr, 2377), hello.clone());
     let config = tls::client_config(identity).unwrap();
     cluster.run(2, async move {
-        let mut connection = Connection::dial(addr, config, tls::SERVER_NAME, TIMEOUT).await.unwrap();
+        let mut connection = Connection::dial(addr, config, tls::SERVER_NAME, TIMEOUT)
+            .await
+            .unwrap();
         let _ = connection.send(&hello).await;
         connection
     })
 }
 
 /// Requests the removal of a network as a manager does. Returns the leader's reply.
-fn remove_network(cluster: &Cluster, identity: &NodeIdentity, id: NetworkId) -> Result<Value, FrameError> {
+fn remove_network(
+    cluster: &Cluster,
+    identity: &NodeIdentity,
+    id: NetworkId,
+) -> Result<Value, FrameError> {
     let command = Action::RemoveNetwork { id }.at(Timestamp::from_millis(0));
     let command: Value = serde_json::from_slice(&command.to_entry().unwrap()).unwrap();
     let mut connection = dial(cluster, identity, &Hello::Control);
@@ -330,10 +485,15 @@ fn remove_network(cluster: &Cluster, identity: &NodeIdentity, id: NetworkId) -> 
 
 /// The certificate that a node keeps on disk.
 fn identity(cluster: &Cluster, node: usize) -> NodeIdentity {
-    store::load(&cluster.nodes[node].dir.path().join("certificates")).unwrap().unwrap()
+    store::load(&cluster.nodes[node].dir.path().join("certificates"))
+        .unwrap()
+        .unwrap()
 }
 
 fn lifetime(identity: &NodeIdentity) -> Duration {
     let subject = identity.subject();
-    subject.not_after.duration_since(subject.not_before).unwrap()
+    subject
+        .not_after
+        .duration_since(subject.not_before)
+        .unwrap()
 }

@@ -26,7 +26,11 @@ pub fn wait_for_answer(from: &NetNs, to: SocketAddr) {
     wait_until(&format!("{to} answers"), TIMEOUT, || get(from, to).is_ok());
 }
 
-pub fn get_within(from: &NetNs, to: SocketAddr, timeout: Duration) -> io::Result<serde_json::Value> {
+pub fn get_within(
+    from: &NetNs,
+    to: SocketAddr,
+    timeout: Duration,
+) -> io::Result<serde_json::Value> {
     let answer = request(from, to, "/json", timeout)?;
     serde_json::from_slice(&answer).map_err(io::Error::other)
 }
@@ -46,7 +50,10 @@ pub fn send_request(mut socket: TcpStream, path: &str, timeout: Duration) -> io:
     socket.write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes())?;
     let mut answer = Vec::new();
     socket.read_to_end(&mut answer)?;
-    let head = answer.windows(4).position(|window| window == b"\r\n\r\n").map(|end| end + 4);
+    let head = answer
+        .windows(4)
+        .position(|window| window == b"\r\n\r\n")
+        .map(|end| end + 4);
     Ok(answer.split_off(head.ok_or(io::ErrorKind::UnexpectedEof)?))
 }
 
@@ -56,8 +63,11 @@ pub struct UdpClient(UdpSocket);
 impl UdpClient {
     pub fn new(from: &NetNs, to: SocketAddr) -> Self {
         let socket = from.run(|| {
-            let socket = UdpSocket::bind(if to.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" }).unwrap();
-            socket.set_read_timeout(Some(Duration::from_millis(200))).unwrap();
+            let socket =
+                UdpSocket::bind(if to.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" }).unwrap();
+            socket
+                .set_read_timeout(Some(Duration::from_millis(200)))
+                .unwrap();
             socket.connect(to).unwrap();
             socket
         });
@@ -93,25 +103,35 @@ pub fn answers_ping(from: &NetNs, ip: IpAddr) -> bool {
 
 /// Resolves a name to its IPv4 or IPv6 addresses at a task's name server. The code is `ServFail` if the server does not answer.
 pub fn resolve(from: &NetNs, name: &str, ipv6: bool) -> (ResponseCode, BTreeSet<IpAddr>) {
-    let record_type = if ipv6 { RecordType::AAAA } else { RecordType::A };
+    let record_type = if ipv6 {
+        RecordType::AAAA
+    } else {
+        RecordType::A
+    };
     let Some(message) = query(from, name, record_type) else {
         return (ResponseCode::ServFail, BTreeSet::new());
     };
-    let addresses = message.answers.iter().filter_map(|record| match &record.data {
-        RData::A(addr) => Some(IpAddr::V4(addr.0)),
-        RData::AAAA(addr) => Some(IpAddr::V6(addr.0)),
-        _ => None,
-    });
+    let addresses = message
+        .answers
+        .iter()
+        .filter_map(|record| match &record.data {
+            RData::A(addr) => Some(IpAddr::V4(addr.0)),
+            RData::AAAA(addr) => Some(IpAddr::V6(addr.0)),
+            _ => None,
+        });
     (message.metadata.response_code, addresses.collect())
 }
 
 /// Resolves an address to its name; empty if it has none.
 pub fn resolve_reverse(from: &NetNs, ip: IpAddr) -> String {
     let message = query(from, &Name::from(ip).to_ascii(), RecordType::PTR).unwrap();
-    let name = message.answers.iter().find_map(|record| match &record.data {
-        RData::PTR(name) => Some(name.0.to_ascii()),
-        _ => None,
-    });
+    let name = message
+        .answers
+        .iter()
+        .find_map(|record| match &record.data {
+            RData::PTR(name) => Some(name.0.to_ascii()),
+            _ => None,
+        });
     name.unwrap_or_default().trim_end_matches('.').to_owned()
 }
 

@@ -86,7 +86,13 @@ impl Cluster {
     pub fn with(nodes: usize, prepare: impl Fn(usize, &NetNs)) -> Self {
         timeline::start();
         let mut lab = Lab::new().unwrap();
-        let client = connect(&mut lab, "client", NetNs::create().unwrap(), CLIENT, CLIENT6);
+        let client = connect(
+            &mut lab,
+            "client",
+            NetNs::create().unwrap(),
+            CLIENT,
+            CLIENT6,
+        );
         let namespaces: Vec<_> = (0..nodes)
             .map(|i| {
                 let netns = NetNs::create().unwrap();
@@ -99,35 +105,64 @@ impl Cluster {
             let name = node_name(i);
             let (runtime, handle) = start_daemon(&netns, dir.path(), &name);
             let (addr, addr6) = (ipv4(i).parse().unwrap(), ipv6(i).parse().unwrap());
-            TestNode { handle, netns, addr, addr6, name, runtime: Some(runtime), dir }
+            TestNode {
+                handle,
+                netns,
+                addr,
+                addr6,
+                name,
+                runtime: Some(runtime),
+                dir,
+            }
         });
-        Self { nodes: nodes.collect(), client, lab }
+        Self {
+            nodes: nodes.collect(),
+            client,
+            lab,
+        }
     }
 
     /// Runs a future in the runtime of a node.
-    pub fn run<T: Send + 'static>(&self, node: usize, future: impl Future<Output = T> + Send + 'static) -> T {
+    pub fn run<T: Send + 'static>(
+        &self,
+        node: usize,
+        future: impl Future<Output = T> + Send + 'static,
+    ) -> T {
         let runtime = self.nodes[node].runtime.as_ref().unwrap();
         runtime.block_on(async { runtime.spawn(future).await.unwrap() })
     }
 
     pub fn init(&self) {
         let handle = self.nodes[0].handle.clone();
-        let request = InitRequest { advertise_addr: "eth1".into(), ..InitRequest::default() };
-        self.run(0, async move { handle.init(request).await }).unwrap();
+        let request = InitRequest {
+            advertise_addr: "eth1".into(),
+            ..InitRequest::default()
+        };
+        self.run(0, async move { handle.init(request).await })
+            .unwrap();
     }
 
     pub fn join(&self, node: usize, as_manager: bool) {
         let tokens = self.read(0, |state| state.cluster().unwrap().tokens.clone());
-        let token = if as_manager { tokens.manager } else { tokens.worker };
+        let token = if as_manager {
+            tokens.manager
+        } else {
+            tokens.worker
+        };
         let handle = self.nodes[node].handle.clone();
-        let request =
-            JoinRequest { remote_addrs: vec!["192.168.99.100:2377".into()], token, ..JoinRequest::default() };
-        self.run(node, async move { handle.join(request).await }).unwrap();
+        let request = JoinRequest {
+            remote_addrs: vec!["192.168.99.100:2377".into()],
+            token,
+            ..JoinRequest::default()
+        };
+        self.run(node, async move { handle.join(request).await })
+            .unwrap();
     }
 
     pub fn leave(&self, node: usize) {
         let handle = self.nodes[node].handle.clone();
-        self.run(node, async move { handle.leave(true).await }).unwrap();
+        self.run(node, async move { handle.leave(true).await })
+            .unwrap();
     }
 
     /// The file with the Raft log of a manager.
@@ -137,8 +172,14 @@ impl Cluster {
 
     /// Names of a node's interfaces.
     pub fn links(&self, node: usize) -> Vec<String> {
-        let interfaces = Netlink::open_in(&self.nodes[node].netns).unwrap().interfaces().unwrap();
-        let mut names: Vec<String> = interfaces.iter().map(|interface| interface.name.to_string()).collect();
+        let interfaces = Netlink::open_in(&self.nodes[node].netns)
+            .unwrap()
+            .interfaces()
+            .unwrap();
+        let mut names: Vec<String> = interfaces
+            .iter()
+            .map(|interface| interface.name.to_string())
+            .collect();
         names.sort();
         names
     }
@@ -151,16 +192,26 @@ impl Cluster {
     /// A value below `/proc/sys/net/ipv6/conf` in a node.
     pub fn ipv6_setting(&self, node: usize, key: &str) -> String {
         let path = format!("/proc/sys/net/ipv6/conf/{key}");
-        self.nodes[node].netns.run(|| std::fs::read_to_string(path)).unwrap().unwrap().trim().to_owned()
+        self.nodes[node]
+            .netns
+            .run(|| std::fs::read_to_string(path))
+            .unwrap()
+            .unwrap()
+            .trim()
+            .to_owned()
     }
 
     /// Adds a route at the client.
     pub fn route_from_client(&self, network: &str, via: IpAddr) {
         let mut desired = Desired::default();
         desired.links.insert(link_name("eth1"), Link::existing());
-        desired.routes.insert(Route::via(network.parse().unwrap(), via));
+        desired
+            .routes
+            .insert(Route::via(network.parse().unwrap(), via));
         let netlink = Netlink::open_in(&self.client).unwrap();
-        let report = netlink.reconcile(&Ownership::links(["none"]), &desired).unwrap();
+        let report = netlink
+            .reconcile(&Ownership::links(["none"]), &desired)
+            .unwrap();
         assert!(report.is_ok(), "{report}");
     }
 
@@ -170,7 +221,9 @@ impl Cluster {
 
     pub fn propose(&self, node: usize, action: Action) -> Result<(), String> {
         let handle = self.nodes[node].handle.clone();
-        self.run(node, async move { handle.propose(action).await }).map(drop).map_err(|error| error.message)
+        self.run(node, async move { handle.propose(action).await })
+            .map(drop)
+            .map_err(|error| error.message)
     }
 
     pub fn create_network(&self, spec: serde_json::Value) -> NetworkId {
@@ -185,7 +238,8 @@ impl Cluster {
         let id = NetworkId::from_random(unique());
         let spec = serde_json::json!({"Name": name, "Driver": "overlay"});
         let spec = Box::new(serde_json::from_value(spec).unwrap());
-        self.propose(manager, Action::CreateNetwork { id, spec }).unwrap();
+        self.propose(manager, Action::CreateNetwork { id, spec })
+            .unwrap();
         id
     }
 
@@ -194,10 +248,15 @@ impl Cluster {
     }
 
     /// Returns the error if the swarm rejects the service.
-    pub fn try_create_service(&self, manager: usize, spec: serde_json::Value) -> Result<ServiceId, String> {
+    pub fn try_create_service(
+        &self,
+        manager: usize,
+        spec: serde_json::Value,
+    ) -> Result<ServiceId, String> {
         let id = ServiceId::from_random(unique());
         let spec = Box::new(serde_json::from_value(spec).unwrap());
-        self.propose(manager, Action::CreateService { id, spec }).map(|()| id)
+        self.propose(manager, Action::CreateService { id, spec })
+            .map(|()| id)
     }
 
     /// Changes the specification of a service. Tries again if the service changes meanwhile.
@@ -210,7 +269,16 @@ impl Cluster {
             let mut spec = serde_json::to_value(spec).unwrap();
             change(&mut spec);
             let spec = Box::new(serde_json::from_value(spec).unwrap());
-            self.propose(0, Action::UpdateService { id, version, spec, rollback: false }).is_ok()
+            self.propose(
+                0,
+                Action::UpdateService {
+                    id,
+                    version,
+                    spec,
+                    rollback: false,
+                },
+            )
+            .is_ok()
         });
     }
 
@@ -221,8 +289,14 @@ impl Cluster {
             (service.meta.version, service.spec.clone())
         });
         spec.mode =
-            serde_json::from_value(serde_json::json!({"Replicated": {"Replicas": replicas}})).unwrap();
-        let update = Action::UpdateService { id, version, spec: Box::new(spec), rollback: false };
+            serde_json::from_value(serde_json::json!({"Replicated": {"Replicas": replicas}}))
+                .unwrap();
+        let update = Action::UpdateService {
+            id,
+            version,
+            spec: Box::new(spec),
+            rollback: false,
+        };
         self.propose(manager, update).unwrap();
     }
 
@@ -238,7 +312,9 @@ impl Cluster {
 
     /// Waits until the service has exactly `count` running tasks. Returns the elapsed time.
     pub fn wait_for_tasks(&self, manager: usize, service: ServiceId, count: usize) -> Duration {
-        wait_until(&format!("{count} tasks run"), TIMEOUT, || self.running(manager, service) == count)
+        wait_until(&format!("{count} tasks run"), TIMEOUT, || {
+            self.running(manager, service) == count
+        })
     }
 
     /// Disconnects a node, stops its daemon without notice, and kills its tasks.
@@ -291,7 +367,10 @@ impl Cluster {
 
     /// Process ids of the shims of a node's tasks.
     pub fn shims(&self, node: usize) -> Vec<i32> {
-        let tasks = std::fs::read_dir(self.nodes[node].task_dir("")).into_iter().flatten().flatten();
+        let tasks = std::fs::read_dir(self.nodes[node].task_dir(""))
+            .into_iter()
+            .flatten()
+            .flatten();
         tasks.filter_map(|task| shim_pid(&task.path())).collect()
     }
 
@@ -299,11 +378,19 @@ impl Cluster {
     pub fn logs(&self, manager: usize, task: TaskId) -> (String, String) {
         let handle = self.nodes[manager].handle.clone();
         self.run(manager, async move {
-            let options = LogOptions { stdout: true, stderr: true, ..LogOptions::default() };
+            let options = LogOptions {
+                stdout: true,
+                stderr: true,
+                ..LogOptions::default()
+            };
             let mut lines = handle.logs(vec![task], options).await.unwrap();
             let (mut stdout, mut stderr) = (String::new(), String::new());
             while let Some(line) = lines.recv().await {
-                let output = if line.stream == Stream::Stderr { &mut stderr } else { &mut stdout };
+                let output = if line.stream == Stream::Stderr {
+                    &mut stderr
+                } else {
+                    &mut stdout
+                };
                 output.push_str(&String::from_utf8_lossy(&line.line));
             }
             (stdout, stderr)
@@ -313,10 +400,16 @@ impl Cluster {
     /// The namespaces of the service's running tasks.
     pub fn task_namespaces(&self, manager: usize, service: ServiceId) -> Vec<NetNs> {
         let pids: Vec<u32> = self.read(manager, |state| {
-            let running = state.tasks_of(service).filter(|task| task.status.state == TaskState::Running);
-            running.filter_map(|task| Some(task.status.container.as_ref()?.pid)).collect()
+            let running = state
+                .tasks_of(service)
+                .filter(|task| task.status.state == TaskState::Running);
+            running
+                .filter_map(|task| Some(task.status.container.as_ref()?.pid))
+                .collect()
         });
-        pids.into_iter().map(|pid| NetNs::of_process(pid).unwrap()).collect()
+        pids.into_iter()
+            .map(|pid| NetNs::of_process(pid).unwrap())
+            .collect()
     }
 
     /// The namespace of one running task of the service.
@@ -329,7 +422,9 @@ impl Cluster {
         let managers = self.nodes.iter().filter(|node| node.runtime.is_some());
         let findings = managers.flat_map(|node| {
             let findings = node.handle.read(State::audit).unwrap_or_default();
-            findings.into_iter().map(|finding| format!("{}: {finding}", node.name))
+            findings
+                .into_iter()
+                .map(|finding| format!("{}: {finding}", node.name))
         });
         findings.collect()
     }
@@ -344,7 +439,9 @@ impl TestNode {
         let mut words = command.split(' ');
         let mut command = Command::new(words.next().unwrap());
         let output = self.netns.run(|| command.args(words).output()).unwrap();
-        output.map(|output| String::from_utf8_lossy(&output.stdout).into_owned()).unwrap_or_default()
+        output
+            .map(|output| String::from_utf8_lossy(&output.stdout).into_owned())
+            .unwrap_or_default()
     }
 
     /// Prints everything that can explain a failure.
@@ -355,7 +452,10 @@ impl TestNode {
         }
         let _ = self.handle.read(|state| {
             for node in state.nodes().values() {
-                println!("{} {}: {:?}", node.id, node.description.hostname, node.status);
+                println!(
+                    "{} {}: {:?}",
+                    node.id, node.description.hostname, node.status
+                );
             }
         });
         for version in [IpVersion::V4, IpVersion::V6] {
@@ -363,7 +463,12 @@ impl TestNode {
             println!("{}: conntrack {entries:?}", self.name);
         }
         // Some versions of nft end when they print our sets. The instructions are printed before.
-        for command in ["nft --debug=netlink list ruleset", "ip -d addr", "ip neigh", "bridge fdb"] {
+        for command in [
+            "nft --debug=netlink list ruleset",
+            "ip -d addr",
+            "ip neigh",
+            "bridge fdb",
+        ] {
             println!("{}: {command}\n{}", self.name, self.output(command));
         }
     }
@@ -384,7 +489,10 @@ impl Drop for Cluster {
             self.kill_tasks(node);
             remove_task_files(self.nodes[node].dir.path());
         }
-        assert!(findings.is_empty(), "the audit after the scenario found: {findings:#?}");
+        assert!(
+            findings.is_empty(),
+            "the audit after the scenario found: {findings:#?}"
+        );
     }
 }
 
@@ -393,7 +501,11 @@ fn link_name(text: &str) -> LinkName {
 }
 
 fn node_name(node: usize) -> String {
-    if node == 0 { "master".to_owned() } else { format!("node{node:02}") }
+    if node == 0 {
+        "master".to_owned()
+    } else {
+        format!("node{node:02}")
+    }
 }
 
 fn ipv4(node: usize) -> String {
@@ -406,8 +518,8 @@ fn ipv6(node: usize) -> String {
 
 /// Connects a namespace with the lab. It has an IPv6 address if IPv6 is enabled.
 fn connect(lab: &mut Lab, name: &str, netns: NetNs, ipv4: &str, ipv6: &str) -> Arc<NetNs> {
-    let [ipv4, ipv6] =
-        [format!("{ipv4}/24"), format!("{ipv6}/64")].map(|net| net.parse::<ipnet::IpNet>().unwrap());
+    let [ipv4, ipv6] = [format!("{ipv4}/24"), format!("{ipv6}/64")]
+        .map(|net| net.parse::<ipnet::IpNet>().unwrap());
     let netns = Arc::new(netns);
     let mut link = NetnsLink::new(Arc::clone(&netns), link_name("eth1")).with_address(ipv4);
     if has_ipv6(&netns) {
@@ -418,7 +530,8 @@ fn connect(lab: &mut Lab, name: &str, netns: NetNs, ipv4: &str, ipv6: &str) -> A
 }
 
 fn has_ipv6(netns: &NetNs) -> bool {
-    let disabled = netns.run(|| std::fs::read_to_string("/proc/sys/net/ipv6/conf/all/disable_ipv6"));
+    let disabled =
+        netns.run(|| std::fs::read_to_string("/proc/sys/net/ipv6/conf/all/disable_ipv6"));
     disabled.unwrap().is_ok_and(|value| value.trim() == "0")
 }
 
@@ -433,8 +546,13 @@ fn start_daemon(netns: &Arc<NetNs>, dir: &Path, name: &str) -> (Runtime, Node) {
         })
         .build()
         .unwrap();
-    let config = NodeConfig { hostname: name.into(), ..NodeConfig::new(dir) };
-    let node = runtime.block_on(async { runtime.spawn(Node::start(config)).await.unwrap() }).unwrap();
+    let config = NodeConfig {
+        hostname: name.into(),
+        ..NodeConfig::new(dir)
+    };
+    let node = runtime
+        .block_on(async { runtime.spawn(Node::start(config)).await.unwrap() })
+        .unwrap();
     (runtime, node)
 }
 
@@ -448,14 +566,19 @@ fn shim_pid(task_dir: &Path) -> Option<i32> {
 pub fn unique() -> [u8; 16] {
     static NEXT: AtomicU64 = AtomicU64::new(1);
     let mut bytes = [0; 16];
-    bytes[..8].copy_from_slice(&NEXT.fetch_add(0x9e37_79b9_7f4a_7c15, Ordering::Relaxed).to_be_bytes());
+    bytes[..8].copy_from_slice(
+        &NEXT
+            .fetch_add(0x9e37_79b9_7f4a_7c15, Ordering::Relaxed)
+            .to_be_bytes(),
+    );
     bytes
 }
 
 /// Waits until `condition` holds, and returns the elapsed time. Panics after `timeout`, which `TIMEOUT_FACTOR` extends on slow
 /// computers.
 pub fn wait_until(what: &str, timeout: Duration, mut condition: impl FnMut() -> bool) -> Duration {
-    let timeout = timeout * std::env::var("TIMEOUT_FACTOR").map_or(1, |factor| factor.parse().unwrap());
+    let timeout =
+        timeout * std::env::var("TIMEOUT_FACTOR").map_or(1, |factor| factor.parse().unwrap());
     let start = Instant::now();
     while !condition() {
         assert!(start.elapsed() < timeout, "not within {timeout:?}: {what}");

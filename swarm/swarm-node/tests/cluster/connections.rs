@@ -34,12 +34,21 @@ pub fn one_client_port() {
     let service = cluster.create_service(published_service(1));
     cluster.wait_for_tasks(0, service, 1);
     for (client, ipv6) in [(CLIENT, false), (CLIENT6, true)] {
-        let nodes = cluster.nodes.iter().map(|node| if ipv6 { node.addr6 } else { node.addr });
+        let nodes = cluster
+            .nodes
+            .iter()
+            .map(|node| if ipv6 { node.addr6 } else { node.addr });
         let nodes: Vec<SocketAddr> = nodes.map(|addr| SocketAddr::new(addr, 8080)).collect();
-        nodes.iter().for_each(|node| wait_for_answer(&cluster.client, *node));
+        nodes
+            .iter()
+            .for_each(|node| wait_for_answer(&cluster.client, *node));
         let from = SocketAddr::new(client.parse().unwrap(), 40_000);
         let before = repeated_syns(&cluster.client);
-        let open = || nodes.iter().map(|node| connect_from(&cluster.client, from, *node).unwrap());
+        let open = || {
+            nodes
+                .iter()
+                .map(|node| connect_from(&cluster.client, from, *node).unwrap())
+        };
         for _ in 0..3 {
             for socket in open().collect::<Vec<TcpStream>>() {
                 send_request(socket, "/json", TIMEOUT).unwrap(); // all connections are open at the same time
@@ -66,15 +75,27 @@ pub fn short_path() {
         for (addr, max_segment) in [(node.addr, 1410), (node.addr6, 1390)] {
             let to = SocketAddr::new(addr, 8080);
             wait_for_answer(&cluster.client, to);
-            let socket = Socket::from(cluster.client.run(|| TcpStream::connect(to)).unwrap().unwrap());
-            assert!(socket.tcp_mss().unwrap() <= max_segment, "{to}: {:?}", socket.tcp_mss());
+            let socket = Socket::from(
+                cluster
+                    .client
+                    .run(|| TcpStream::connect(to))
+                    .unwrap()
+                    .unwrap(),
+            );
+            assert!(
+                socket.tcp_mss().unwrap() <= max_segment,
+                "{to}: {:?}",
+                socket.tcp_mss()
+            );
         }
         assert!(!cluster.output(number, "ip -4 rule").contains("147:"));
     }
     cluster.update_service(service, |spec| spec["EndpointSpec"] = tcp_and_udp_port());
     for node in &cluster.nodes {
         let client = UdpClient::new(&cluster.client, SocketAddr::new(node.addr, 8080));
-        wait_until("datagrams are answered", Duration::from_secs(30), || client.request().is_some());
+        wait_until("datagrams are answered", Duration::from_secs(30), || {
+            client.request().is_some()
+        });
     }
 }
 
@@ -87,13 +108,26 @@ pub fn different_mtus() {
     let mut spec = published_service(1);
     spec["TaskTemplate"]["Placement"] = json!({"Constraints": ["node.role==manager"]});
     cluster.create_service(spec);
-    for (addr, max_segment) in [(cluster.nodes[1].addr, 1310), (cluster.nodes[1].addr6, 1290)] {
+    for (addr, max_segment) in [
+        (cluster.nodes[1].addr, 1310),
+        (cluster.nodes[1].addr6, 1290),
+    ] {
         let to = SocketAddr::new(addr, 8080);
         wait_for_answer(&cluster.client, to);
-        wait_until("segments fit into the smaller tunnel", Duration::from_secs(10), || {
-            let socket = Socket::from(cluster.client.run(|| TcpStream::connect(to)).unwrap().unwrap());
-            socket.tcp_mss().unwrap() <= max_segment
-        });
+        wait_until(
+            "segments fit into the smaller tunnel",
+            Duration::from_secs(10),
+            || {
+                let socket = Socket::from(
+                    cluster
+                        .client
+                        .run(|| TcpStream::connect(to))
+                        .unwrap()
+                        .unwrap(),
+                );
+                socket.tcp_mss().unwrap() <= max_segment
+            },
+        );
     }
 }
 
@@ -109,10 +143,22 @@ fn connect_from(netns: &NetNs, from: SocketAddr, to: SocketAddr) -> io::Result<T
 
 /// Connections that were tried again in a namespace, because the first packet or its answer was lost.
 fn repeated_syns(netns: &NetNs) -> u64 {
-    let text = netns.run(|| fs::read_to_string("/proc/thread-self/net/netstat")).unwrap().unwrap();
-    let mut lines = text.lines().filter(|line| line.starts_with("TcpExt:")).map(str::split_whitespace);
+    let text = netns
+        .run(|| fs::read_to_string("/proc/thread-self/net/netstat"))
+        .unwrap()
+        .unwrap();
+    let mut lines = text
+        .lines()
+        .filter(|line| line.starts_with("TcpExt:"))
+        .map(str::split_whitespace);
     let (names, values) = (lines.next().unwrap(), lines.next().unwrap());
-    names.zip(values).find(|(name, _)| *name == "TCPSynRetrans").unwrap().1.parse().unwrap()
+    names
+        .zip(values)
+        .find(|(name, _)| *name == "TCPSynRetrans")
+        .unwrap()
+        .1
+        .parse()
+        .unwrap()
 }
 
 /// The data plane of the ingress node does nothing for two seconds while a service is scaled down.
@@ -128,7 +174,9 @@ pub fn slow_node() {
         tasks.len() == 2
     });
     // Passes of the data plane need one of tokio's 512 blocking threads.
-    cluster.run(1, async { (0..512).for_each(|_| drop(spawn_blocking(|| sleep(Duration::from_secs(2))))) });
+    cluster.run(1, async {
+        (0..512).for_each(|_| drop(spawn_blocking(|| sleep(Duration::from_secs(2)))))
+    });
     let before = repeated_syns(&cluster.client);
     cluster.scale(0, service, 1);
     wait_until("one task is removed", Duration::from_secs(20), || {
@@ -143,17 +191,28 @@ pub fn slow_node() {
 pub fn established() {
     let cluster = Cluster::with_workers(2);
     let service = cluster.create_service(published_service(3));
-    let nodes: Vec<SocketAddr> = cluster.nodes.iter().map(|node| SocketAddr::new(node.addr, 8080)).collect();
+    let nodes: Vec<SocketAddr> = cluster
+        .nodes
+        .iter()
+        .map(|node| SocketAddr::new(node.addr, 8080))
+        .collect();
     for to in &nodes {
         let mut tasks = BTreeSet::new();
-        wait_until("all tasks answer: each accepts 256 connections", Duration::from_secs(20), || {
-            tasks.extend(get(&cluster.client, *to).map(|answer| answer["task"].to_string()));
-            tasks.len() == 3
-        });
+        wait_until(
+            "all tasks answer: each accepts 256 connections",
+            Duration::from_secs(20),
+            || {
+                tasks.extend(get(&cluster.client, *to).map(|answer| answer["task"].to_string()));
+                tasks.len() == 3
+            },
+        );
     }
     let targets = nodes.iter().cycle().take(500);
-    let sockets =
-        cluster.client.run(|| targets.map(|to| TcpStream::connect(to).unwrap()).collect::<Vec<_>>());
+    let sockets = cluster.client.run(|| {
+        targets
+            .map(|to| TcpStream::connect(to).unwrap())
+            .collect::<Vec<_>>()
+    });
     for replicas in [7, 4, 5] {
         cluster.scale(0, service, replicas as u64);
         cluster.wait_for_tasks(0, service, replicas);
@@ -172,12 +231,21 @@ pub fn dead_backend() {
     let mut spec = published_service(1);
     spec["TaskTemplate"]["Networks"] = json!([{"Target": "green"}]);
     let service = cluster.create_service(spec); // on the other node
-    let vips = cluster.read(0, |state| state.service(service).unwrap().endpoint.virtual_ips.clone());
-    let vip = vips.iter().find(|vip| vip.network == network).unwrap().addr.addr();
+    let vips = cluster.read(0, |state| {
+        state.service(service).unwrap().endpoint.virtual_ips.clone()
+    });
+    let vip = vips
+        .iter()
+        .find(|vip| vip.network == network)
+        .unwrap()
+        .addr
+        .addr();
     let client = cluster.task_namespace(0, client);
     let sockets = [(&*cluster.client, cluster.nodes[0].addr), (&client, vip)].map(|(from, to)| {
         wait_for_answer(from, (to, 8080).into());
-        from.run(|| TcpStream::connect((to, 8080))).unwrap().unwrap()
+        from.run(|| TcpStream::connect((to, 8080)))
+            .unwrap()
+            .unwrap()
     });
     cluster.power_off(1);
     for socket in sockets {
@@ -194,7 +262,10 @@ pub fn few_updates() {
 /// 20,000 requests.
 pub fn many_updates() {
     let slowest = update_under_load(20, Duration::from_secs(5));
-    assert!(slowest < Duration::from_millis(100), "run this on an idle computer");
+    assert!(
+        slowest < Duration::from_millis(100),
+        "run this on an idle computer"
+    );
 }
 
 /// Replaces the tasks of a service again and again while a client opens 200 connections per second. Each update takes at least
@@ -203,29 +274,48 @@ fn update_under_load(updates: u32, period: Duration) -> Duration {
     let cluster = Cluster::with_workers(2);
     let service = cluster.create_service(published_service(6));
     cluster.wait_for_tasks(0, service, 6);
-    let nodes: Vec<SocketAddr> = cluster.nodes.iter().map(|node| SocketAddr::new(node.addr, 8080)).collect();
-    nodes.iter().for_each(|node| wait_for_answer(&cluster.client, *node));
+    let nodes: Vec<SocketAddr> = cluster
+        .nodes
+        .iter()
+        .map(|node| SocketAddr::new(node.addr, 8080))
+        .collect();
+    nodes
+        .iter()
+        .for_each(|node| wait_for_answer(&cluster.client, *node));
     let before = repeated_syns(&cluster.client);
     let stop = Arc::new(AtomicBool::new(false));
     let clients: Vec<JoinHandle<(Vec<Duration>, Vec<String>)>> = (0..CLIENTS)
         .map(|_| {
-            let (netns, nodes, stop) = (Arc::clone(&cluster.client), nodes.clone(), Arc::clone(&stop));
+            let (netns, nodes, stop) = (
+                Arc::clone(&cluster.client),
+                nodes.clone(),
+                Arc::clone(&stop),
+            );
             thread::spawn(move || netns.run(|| request_regularly(&nodes, &stop)).unwrap())
         })
         .collect();
     for update in 0..updates {
         let begin = Instant::now();
-        let order = if update % 2 == 0 { "stop-first" } else { "start-first" };
+        let order = if update % 2 == 0 {
+            "stop-first"
+        } else {
+            "start-first"
+        };
         replace_tasks(&cluster, service, update, order);
         sleep(period.saturating_sub(begin.elapsed()));
     }
     stop.store(true, Ordering::Relaxed);
-    let (durations, failures): (Vec<Vec<Duration>>, Vec<Vec<String>>) =
-        clients.into_iter().map(|client| client.join().unwrap()).unzip();
+    let (durations, failures): (Vec<Vec<Duration>>, Vec<Vec<String>>) = clients
+        .into_iter()
+        .map(|client| client.join().unwrap())
+        .unzip();
     let repeated = repeated_syns(&cluster.client) - before;
     let (durations, failures) = (durations.concat(), failures.concat());
     let (requests, slowest) = (durations.len(), durations.iter().max().unwrap());
-    println!("{requests} requests, {updates} updates: {} failed, {repeated} repeated SYNs", failures.len());
+    println!(
+        "{requests} requests, {updates} updates: {} failed, {repeated} repeated SYNs",
+        failures.len()
+    );
     println!("slowest request: {slowest:?}");
     assert_eq!((failures, repeated), (Vec::new(), 0));
     *slowest
@@ -243,9 +333,13 @@ fn request_regularly(nodes: &[SocketAddr], stop: &AtomicBool) -> (Vec<Duration>,
     while !stop.load(Ordering::Relaxed) {
         let to = nodes[requests as usize % nodes.len()];
         let sent = Instant::now();
-        let answer =
-            TcpStream::connect_timeout(&to, TIMEOUT).and_then(|it| send_request(it, "/json", TIMEOUT));
-        failures.extend(answer.err().map(|error| format!("{to} after {:?}: {error}", begin.elapsed())));
+        let answer = TcpStream::connect_timeout(&to, TIMEOUT)
+            .and_then(|it| send_request(it, "/json", TIMEOUT));
+        failures.extend(
+            answer
+                .err()
+                .map(|error| format!("{to} after {:?}: {error}", begin.elapsed())),
+        );
         durations.push(sent.elapsed());
         requests += 1;
         sleep((REQUEST_INTERVAL * requests).saturating_sub(begin.elapsed()));
@@ -263,7 +357,9 @@ fn replace_tasks(cluster: &Cluster, id: ServiceId, update: u32, order: &str) {
     wait_until("all tasks are replaced", Duration::from_secs(60), || {
         let is_new = |env: &[String]| env.first() == Some(&variable);
         cluster.read(0, |state| {
-            let running = state.tasks_of(id).filter(|task| task.status.state == TaskState::Running);
+            let running = state
+                .tasks_of(id)
+                .filter(|task| task.status.state == TaskState::Running);
             let specs = running.filter_map(|task| task.spec.container_spec.as_ref());
             specs.map(|spec| is_new(&spec.env)).eq([true; 6])
         })
@@ -285,7 +381,8 @@ fn streams_beside_other_tasks(rounds: u32, tasks: usize) {
     let cluster = Cluster::with_workers(1);
     let network = cluster.create_network(json!({"Name": "green", "Driver": "overlay"}));
     let on = |mut spec: serde_json::Value, node: &str| {
-        spec["TaskTemplate"]["Placement"] = json!({"Constraints": [format!("node.hostname=={node}")]});
+        spec["TaskTemplate"]["Placement"] =
+            json!({"Constraints": [format!("node.hostname=={node}")]});
         cluster.create_service(spec)
     };
     let mut server = internal_service("server", network.as_str(), 1);
@@ -296,10 +393,14 @@ fn streams_beside_other_tasks(rounds: u32, tasks: usize) {
     for service in [server, client] {
         cluster.wait_for_tasks(0, service, 1);
     }
-    let listener = cluster.task_namespace(0, server).run(|| TcpListener::bind(("0.0.0.0", STREAM_PORT)));
+    let listener = cluster
+        .task_namespace(0, server)
+        .run(|| TcpListener::bind(("0.0.0.0", STREAM_PORT)));
     let listener = listener.unwrap().unwrap();
     thread::spawn(move || {
-        listener.incoming().for_each(|client| drop(thread::spawn(|| send_ticks(client.unwrap()))))
+        listener
+            .incoming()
+            .for_each(|client| drop(thread::spawn(|| send_ticks(client.unwrap()))))
     });
     let overlay = cluster.read(0, |state| {
         let task = state.tasks_of(server).next().unwrap();
@@ -309,35 +410,59 @@ fn streams_beside_other_tasks(rounds: u32, tasks: usize) {
     let reference = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
     let here = Arc::new(NetNs::current().unwrap());
     let streams = [
-        ("published port", &cluster.client, SocketAddr::new(cluster.nodes[1].addr, 9000)),
-        ("overlay network", &client, SocketAddr::new(overlay, STREAM_PORT)),
-        ("loopback device, for comparison", &here, reference.local_addr().unwrap()),
+        (
+            "published port",
+            &cluster.client,
+            SocketAddr::new(cluster.nodes[1].addr, 9000),
+        ),
+        (
+            "overlay network",
+            &client,
+            SocketAddr::new(overlay, STREAM_PORT),
+        ),
+        (
+            "loopback device, for comparison",
+            &here,
+            reference.local_addr().unwrap(),
+        ),
     ];
     thread::spawn(move || send_ticks(reference.accept().unwrap().0));
     let stop = Arc::new(AtomicBool::new(false));
-    let streams: BTreeMap<&str, JoinHandle<Duration>> =
-        streams.map(|(name, netns, to)| (name, receive_ticks(netns, to, &stop))).into();
+    let streams: BTreeMap<&str, JoinHandle<Duration>> = streams
+        .map(|(name, netns, to)| (name, receive_ticks(netns, to, &stop)))
+        .into();
     let begin = Instant::now();
-    let neighbours = on(internal_service("neighbours", network.as_str(), 0), "master");
+    let neighbours = on(
+        internal_service("neighbours", network.as_str(), 0),
+        "master",
+    );
     for _ in 0..rounds {
         for replicas in [tasks, 0] {
             cluster.scale(0, neighbours, replicas as u64);
             let is_done = || {
                 cluster.read(0, |state| {
-                    let running =
-                        state.tasks_of(neighbours).filter(|task| task.status.state == TaskState::Running);
+                    let running = state
+                        .tasks_of(neighbours)
+                        .filter(|task| task.status.state == TaskState::Running);
                     running.count() == replicas
                 })
             };
             wait_until("the service is scaled", Duration::from_secs(120), is_done);
         }
     }
-    println!("{} tasks started and stopped in {:?}", tasks * rounds as usize, begin.elapsed());
+    println!(
+        "{} tasks started and stopped in {:?}",
+        tasks * rounds as usize,
+        begin.elapsed()
+    );
     stop.store(true, Ordering::Relaxed);
     for (name, stream) in streams {
         let gap = stream.join().unwrap();
         println!("longest gap, {name}: {gap:?}");
-        assert!(gap < TIMEOUT, "{name}: a stale neighbour entry stops a stream for 20 s or more");
+        assert!(
+            gap < TIMEOUT,
+            "{name}: a stale neighbour entry stops a stream for 20 s or more"
+        );
     }
 }
 
@@ -346,7 +471,9 @@ const TICK: Duration = Duration::from_millis(2);
 
 /// Gives this thread real-time priority if that is permitted, so that other programs on a busy computer cause no gaps.
 fn prefer_this_thread() {
-    let _ = Command::new("chrt").args(["--fifo", "--pid", "1", &gettid().to_string()]).output();
+    let _ = Command::new("chrt")
+        .args(["--fifo", "--pid", "1", &gettid().to_string()])
+        .output();
 }
 
 fn send_ticks(mut to: TcpStream) {
@@ -358,10 +485,17 @@ fn send_ticks(mut to: TcpStream) {
 }
 
 /// Returns the longest time between two ticks. Panics if the connection ends.
-fn receive_ticks(netns: &Arc<NetNs>, from: SocketAddr, stop: &Arc<AtomicBool>) -> JoinHandle<Duration> {
+fn receive_ticks(
+    netns: &Arc<NetNs>,
+    from: SocketAddr,
+    stop: &Arc<AtomicBool>,
+) -> JoinHandle<Duration> {
     let mut socket = None;
     wait_until("the stream is open", Duration::from_secs(20), || {
-        socket = netns.run(|| TcpStream::connect_timeout(&from, TIMEOUT)).unwrap().ok();
+        socket = netns
+            .run(|| TcpStream::connect_timeout(&from, TIMEOUT))
+            .unwrap()
+            .ok();
         socket.is_some()
     });
     let (mut socket, stop) = (socket.unwrap(), Arc::clone(stop));
@@ -369,7 +503,10 @@ fn receive_ticks(netns: &Arc<NetNs>, from: SocketAddr, stop: &Arc<AtomicBool>) -
         prefer_this_thread();
         let (mut last, mut longest) = (Instant::now(), Duration::ZERO);
         while !stop.load(Ordering::Relaxed) {
-            assert!(socket.read(&mut [0; 1000]).unwrap() > 0, "the stream from {from} has ended");
+            assert!(
+                socket.read(&mut [0; 1000]).unwrap() > 0,
+                "the stream from {from} has ended"
+            );
             longest = longest.max(last.elapsed());
             last = Instant::now();
         }
@@ -383,11 +520,19 @@ pub fn false_records() {
     let green = cluster.create_network(json!({"Name": "green", "Driver": "overlay"}));
     let web = cluster.create_service(internal_service("web", green.as_str(), 3)); // one task on each node
     cluster.wait_for_tasks(0, web, 3);
-    let [compromised, victim] = [1, 2].map(|node| cluster.nodes[node].handle.local_status().node_id.unwrap());
+    let [compromised, victim] =
+        [1, 2].map(|node| cluster.nodes[node].handle.local_status().node_id.unwrap());
     let (task, address, keys) = cluster.read(0, |state| {
-        let task = state.tasks_of(web).find(|task| task.node_id == Some(victim)).unwrap();
+        let task = state
+            .tasks_of(web)
+            .find(|task| task.node_id == Some(victim))
+            .unwrap();
         let address = task.attachment(green).unwrap().addresses[0];
-        (task.id, address, state.cluster().unwrap().gossip_keys.clone())
+        (
+            task.id,
+            address,
+            state.cluster().unwrap().gossip_keys.clone(),
+        )
     });
     let from = cluster.task_namespaces(0, web);
     let to = SocketAddr::new(address.addr(), 8080);
@@ -397,18 +542,32 @@ pub fn false_records() {
     let agent = cluster.run(1, async move {
         handle.shutdown().await;
         let mut config = Config::new(NodeName::new(compromised.as_str()).unwrap(), Profile::Fast);
-        config.generation = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs() * 1000;
+        config.generation = SystemTime::now()
+            .duration_since(UNIX_EPOCH)
+            .unwrap()
+            .as_secs()
+            * 1000;
         config.keys = keys.iter().map(|key| Key::new(key.0).unwrap()).collect();
         let addr = SocketAddr::new(addr, 7946);
         let (agent, _) = Agent::bind(config, addr, addr).await.unwrap();
         agent.join(peers.to_vec());
         let network = NetworkId::new(green.as_str()).unwrap();
         let claim = json!({"addresses": [address]}).to_string();
-        agent.publish(network, "endpoints", task.as_str(), Phase::Ready, claim.into());
+        agent.publish(
+            network,
+            "endpoints",
+            task.as_str(),
+            Phase::Ready,
+            claim.into(),
+        );
         agent
     });
     let network = NetworkId::new(green.as_str()).unwrap();
-    wait_until("the others know the worker", Duration::from_secs(20), || agent.peers(&network).len() == 3);
+    wait_until(
+        "the others know the worker",
+        Duration::from_secs(20),
+        || agent.peers(&network).len() == 3,
+    );
     sleep(Duration::from_secs(1)); // the record reaches them
     for _ in 0..5 {
         for from in [&from[0], &from[2]] {

@@ -37,18 +37,31 @@ impl Setup {
     /// `options` are the driver options of the network.
     fn new(options: &Value) -> Self {
         let cluster = Cluster::with_workers(2);
-        let network =
-            cluster.create_network(json!({"Name": "green", "Driver": "overlay", "EnableIPv6": true,
+        let network = cluster.create_network(
+            json!({"Name": "green", "Driver": "overlay", "EnableIPv6": true,
             "Options": options,
-            "IPAM": {"Config": [{"Subnet": "10.9.0.0/24"}, {"Subnet": "fd00:9::/64"}]}}));
+            "IPAM": {"Config": [{"Subnet": "10.9.0.0/24"}, {"Subnet": "fd00:9::/64"}]}}),
+        );
         let web = cluster.create_service(internal_service("web", network.as_str(), 3));
         let client = cluster.create_service(internal_service("client", network.as_str(), 1));
         cluster.wait_for_tasks(0, web, 3);
         cluster.wait_for_tasks(0, client, 1);
         let vips = cluster.read(0, |state| {
-            state.service(web).unwrap().endpoint.virtual_ips.iter().map(|vip| vip.addr.addr()).collect()
+            state
+                .service(web)
+                .unwrap()
+                .endpoint
+                .virtual_ips
+                .iter()
+                .map(|vip| vip.addr.addr())
+                .collect()
         });
-        Self { cluster, network, client, vips }
+        Self {
+            cluster,
+            network,
+            client,
+            vips,
+        }
     }
 
     /// Tasks of all nodes answer at both virtual IPs, also with large answers, and datagrams are answered.
@@ -67,7 +80,9 @@ impl Setup {
             }
         }
         let client = UdpClient::new(&from, SocketAddr::new(self.vips[0], 8080));
-        wait_until("a datagram is answered", TIMEOUT, || client.request().is_some());
+        wait_until("a datagram is answered", TIMEOUT, || {
+            client.request().is_some()
+        });
     }
 }
 
@@ -76,7 +91,12 @@ pub fn user_space() {
     setup.check();
     for node in 0..3 {
         let links = setup.cluster.links(node);
-        assert!(!links.iter().any(|link| link.starts_with("ob") || link.starts_with("ov")), "{links:?}");
+        assert!(
+            !links
+                .iter()
+                .any(|link| link.starts_with("ob") || link.starts_with("ov")),
+            "{links:?}"
+        );
         assert!(setup.cluster.nodes[node].handle.counters()["user_plane_sent"] > 0);
     }
 }
@@ -88,8 +108,13 @@ pub fn bridge_layout() {
         let links = setup.cluster.links(node);
         let bridge = links.iter().find(|link| link.starts_with("ob")).unwrap();
         if Path::new("/proc/sys/net/ipv6").exists() {
-            let disabled = setup.cluster.ipv6_setting(node, &format!("{bridge}/disable_ipv6"));
-            assert_eq!(disabled, "1", "the host has no address on the bridge of a network");
+            let disabled = setup
+                .cluster
+                .ipv6_setting(node, &format!("{bridge}/disable_ipv6"));
+            assert_eq!(
+                disabled, "1",
+                "the host has no address on the bridge of a network"
+            );
         }
     }
 }
@@ -98,15 +123,27 @@ pub fn bridge_layout() {
 pub fn encryption() {
     let is_plain_text = |frame: &Vec<u8>| frame.windows(9).any(|window| window == b"GET /json");
     let plain = Setup::new(&json!({"plane": "user"}));
-    assert!(capture(&plain).iter().any(is_plain_text), "requests are visible without encryption");
+    assert!(
+        capture(&plain).iter().any(is_plain_text),
+        "requests are visible without encryption"
+    );
     drop(plain);
     let encrypted = Setup::new(&json!({"encrypted": ""}));
     let frames = capture(&encrypted);
-    assert!(!frames.iter().any(is_plain_text), "requests are not visible with encryption");
-    assert!(frames.iter().filter(is_sealed).count() > 100, "the capture contains the datagrams");
+    assert!(
+        !frames.iter().any(is_plain_text),
+        "requests are not visible with encryption"
+    );
+    assert!(
+        frames.iter().filter(is_sealed).count() > 100,
+        "the capture contains the datagrams"
+    );
     for node in &encrypted.cluster.nodes {
         let counters = node.handle.counters();
-        assert!(counters["user_plane_sealed"] > 0 && counters["user_plane_opened"] > 0, "{counters:?}");
+        assert!(
+            counters["user_plane_sealed"] > 0 && counters["user_plane_opened"] > 0,
+            "{counters:?}"
+        );
     }
 }
 
@@ -120,16 +157,30 @@ fn capture(setup: &Setup) -> Vec<Vec<u8>> {
 pub fn key_rotation() {
     let setup = Setup::new(&json!({"encrypted": ""}));
     setup.check();
-    let Setup { cluster, network, client, vips } = &setup;
+    let Setup {
+        cluster,
+        network,
+        client,
+        vips,
+    } = &setup;
     let from = cluster.task_namespace(0, *client);
     let to = SocketAddr::new(vips[0], 8080);
     let active_key = || {
         let networks = cluster.nodes[0].handle.networks();
-        networks.into_iter().find(|assigned| assigned.id == *network).unwrap().keyring.unwrap().active
+        networks
+            .into_iter()
+            .find(|assigned| assigned.id == *network)
+            .unwrap()
+            .keyring
+            .unwrap()
+            .active
     };
     for _ in 0..2 {
         let before = active_key();
-        let rotate = Action::RotateNetworkKeys { id: *network, grace: Some(Duration::from_millis(500)) };
+        let rotate = Action::RotateNetworkKeys {
+            id: *network,
+            grace: Some(Duration::from_millis(500)),
+        };
         cluster.propose(0, rotate).unwrap();
         wait_until("the next key is used", TIMEOUT, || {
             get(&from, to).unwrap();
@@ -149,11 +200,16 @@ pub fn new_session() {
     setup.cluster.stop_daemon(0);
     setup.cluster.restart_daemon(0);
     wait_until("all nodes are ready", TIMEOUT, || {
-        setup.cluster.nodes[0].handle.read(all_nodes_are_ready).unwrap_or(false)
+        setup.cluster.nodes[0]
+            .handle
+            .read(all_nodes_are_ready)
+            .unwrap_or(false)
     });
     wait_until("all nodes use new sessions", TIMEOUT, || {
         let present = sessions(&capture(&setup));
-        before.iter().all(|(node, last)| present.get(node).is_some_and(|session| session > last))
+        before
+            .iter()
+            .all(|(node, last)| present.get(node).is_some_and(|session| session > last))
     });
 }
 
@@ -161,7 +217,8 @@ pub fn new_session() {
 fn sessions(frames: &[Vec<u8>]) -> BTreeMap<[u8; 4], u64> {
     let mut sessions = BTreeMap::new();
     for frame in frames.iter().filter(is_sealed) {
-        let (Some(sender), Some(session)) = (frame[26..].first_chunk(), frame[50..].first_chunk()) else {
+        let (Some(sender), Some(session)) = (frame[26..].first_chunk(), frame[50..].first_chunk())
+        else {
             continue;
         };
         let newest = sessions.entry(*sender).or_default();
@@ -183,8 +240,14 @@ pub struct Capture {
 
 impl Capture {
     pub fn start(cluster: &Cluster) -> Self {
-        let open =
-            || socket(AddressFamily::Packet, SockType::Raw, SockFlag::SOCK_NONBLOCK, SockProtocol::EthAll);
+        let open = || {
+            socket(
+                AddressFamily::Packet,
+                SockType::Raw,
+                SockFlag::SOCK_NONBLOCK,
+                SockProtocol::EthAll,
+            )
+        };
         let mut socket = File::from(cluster.lab.switch().run(open).unwrap().unwrap());
         let stop = Arc::new(AtomicBool::new(false));
         let stopped = Arc::clone(&stop);

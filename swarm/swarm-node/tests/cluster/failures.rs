@@ -28,8 +28,14 @@ pub fn power_loss() {
     let mut cluster = Cluster::with_workers(2);
     let service = cluster.create_service(published_service(2));
     cluster.wait_for_tasks(0, service, 2);
-    let failed_node = (1..3).find(|node| !cluster.shims(*node).is_empty()).unwrap();
-    let id = cluster.nodes[failed_node].handle.local_status().node_id.unwrap();
+    let failed_node = (1..3)
+        .find(|node| !cluster.shims(*node).is_empty())
+        .unwrap();
+    let id = cluster.nodes[failed_node]
+        .handle
+        .local_status()
+        .node_id
+        .unwrap();
     let port = SocketAddr::new(cluster.nodes[3 - failed_node].addr, 8080);
     wait_for_answer(&cluster.client, port);
     cluster.power_off(failed_node);
@@ -44,8 +50,12 @@ pub fn power_loss() {
             replaced = Some(start.elapsed());
         }
     }
-    println!("detected after {detected:?}, replaced after {replaced:?}, {failed_requests} requests failed");
-    assert!(detected.unwrap() < Duration::from_secs(5) && replaced.unwrap() < Duration::from_secs(8));
+    println!(
+        "detected after {detected:?}, replaced after {replaced:?}, {failed_requests} requests failed"
+    );
+    assert!(
+        detected.unwrap() < Duration::from_secs(5) && replaced.unwrap() < Duration::from_secs(8)
+    );
     for _ in 0..20 {
         get(&cluster.client, port).unwrap();
     }
@@ -54,7 +64,11 @@ pub fn power_loss() {
 /// Whether all desired tasks are on other nodes.
 fn has_left(cluster: &Cluster, manager: usize, node: NodeId) -> bool {
     cluster.read(manager, |state| {
-        state.tasks().values().filter(|task| task.should_run()).all(|task| task.node_id != Some(node))
+        state
+            .tasks()
+            .values()
+            .filter(|task| task.should_run())
+            .all(|task| task.node_id != Some(node))
     })
 }
 
@@ -68,7 +82,10 @@ pub fn daemon_restart() {
     let port = SocketAddr::new(cluster.nodes[0].addr, 8080);
     wait_for_answer(&cluster.client, port);
     let tasks = |state: &State| -> Vec<_> {
-        state.tasks_of(service).map(|task| (task.id, task.status.state)).collect()
+        state
+            .tasks_of(service)
+            .map(|task| (task.id, task.status.state))
+            .collect()
     };
     let before = cluster.read(0, tasks);
     for node in [2, 1, 0] {
@@ -83,7 +100,10 @@ pub fn daemon_restart() {
         }
         cluster.restart_daemon(node);
         wait_until("all nodes are ready", TIMEOUT, || {
-            cluster.nodes[0].handle.read(all_nodes_are_ready).unwrap_or(false)
+            cluster.nodes[0]
+                .handle
+                .read(all_nodes_are_ready)
+                .unwrap_or(false)
         });
         for _ in 0..20 {
             get(&cluster.client, port).expect("served after the restart");
@@ -104,21 +124,33 @@ pub fn leader_loss() {
     cluster.wait_for_tasks(1, service, 3);
     let leader = |cluster: &Cluster, node: usize| {
         let managers = cluster.nodes[node].handle.managers();
-        managers.into_iter().find(|(_, health)| health.leader).map(|(id, _)| id)
+        managers
+            .into_iter()
+            .find(|(_, health)| health.leader)
+            .map(|(id, _)| id)
     };
     let first = cluster.nodes[0].handle.local_status().node_id.unwrap();
     let know_first = || (0..3).all(|node| leader(&cluster, node) == Some(first));
     wait_until("all managers know the leader", TIMEOUT, know_first);
     let id = cluster.create_network_at(2, "through-a-follower");
-    assert!(cluster.read(2, |state| state.network(id).is_some()), "the follower has applied its own change");
+    assert!(
+        cluster.read(2, |state| state.network(id).is_some()),
+        "the follower has applied its own change"
+    );
     cluster.power_off(0);
     let port = SocketAddr::new(cluster.nodes[1].addr, 8080);
-    let elected =
-        wait_until("another leader", TIMEOUT, || leader(&cluster, 1).is_some_and(|leader| leader != first));
-    let moved = wait_until("the tasks are on other nodes", Duration::from_secs(20), || {
-        cluster.running(1, service) == 3 && has_left(&cluster, 1, first)
+    let elected = wait_until("another leader", TIMEOUT, || {
+        leader(&cluster, 1).is_some_and(|leader| leader != first)
     });
-    println!("new leader after {elected:?}, tasks on other nodes after {:?}", elected + moved);
+    let moved = wait_until(
+        "the tasks are on other nodes",
+        Duration::from_secs(20),
+        || cluster.running(1, service) == 3 && has_left(&cluster, 1, first),
+    );
+    println!(
+        "new leader after {elected:?}, tasks on other nodes after {:?}",
+        elected + moved
+    );
     wait_for_answer(&cluster.client, port);
     cluster.create_network_at(1, "after-the-loss");
 }
@@ -146,13 +178,17 @@ pub fn lost_log() {
     cluster.create_network_at(0, "in-the-log");
     cluster.stop_daemon(0);
     let log = read_log(cluster.nodes[0].dir.path(), None).unwrap();
-    assert!(
-        log.iter().any(|record| record["command"]["action"]["CreateNetwork"]["spec"]["Name"] == "in-the-log")
-    );
+    assert!(log.iter().any(
+        |record| record["command"]["action"]["CreateNetwork"]["spec"]["Name"] == "in-the-log"
+    ));
     fs::remove_file(cluster.raft_log(0)).unwrap();
     cluster.restart_daemon(0);
     let status = cluster.nodes[0].handle.local_status();
-    assert!(status.error.contains("Raft log") && status.error.contains("restore"), "{}", status.error);
+    assert!(
+        status.error.contains("Raft log") && status.error.contains("restore"),
+        "{}",
+        status.error
+    );
     cluster.leave(0);
     cluster.init();
 }
@@ -176,16 +212,25 @@ pub fn damaged_log() {
 /// Starts the third node. Returns when it is a new member of the Raft group and has a network that was created before.
 fn restart_as_manager(cluster: &mut Cluster, network: &str) {
     let node = cluster.nodes[2].handle.local_status().node_id.unwrap();
-    let raft_id =
-        |state: &State| state.node(node).and_then(|node| node.manager.as_ref()).map(|it| it.raft_id);
+    let raft_id = |state: &State| {
+        state
+            .node(node)
+            .and_then(|node| node.manager.as_ref())
+            .map(|it| it.raft_id)
+    };
     let former = cluster.read(1, raft_id);
     let network = cluster.create_network_at(1, network);
     cluster.restart_daemon(2);
-    let is_new_member = |state: &State| state.network(network).is_some() && raft_id(state) != former;
-    let elapsed = wait_until("the node is a manager again", Duration::from_secs(20), || {
-        cluster.nodes[2].handle.read(is_new_member).unwrap_or(false)
-            && cluster.nodes[0].handle.managers().len() == 3
-    });
+    let is_new_member =
+        |state: &State| state.network(network).is_some() && raft_id(state) != former;
+    let elapsed = wait_until(
+        "the node is a manager again",
+        Duration::from_secs(20),
+        || {
+            cluster.nodes[2].handle.read(is_new_member).unwrap_or(false)
+                && cluster.nodes[0].handle.managers().len() == 3
+        },
+    );
     println!("manager again after {elapsed:?}");
 }
 
@@ -194,12 +239,20 @@ pub fn killed_task() {
     let service = cluster.create_service(published_service(1));
     cluster.wait_for_tasks(0, service, 1);
     cluster.kill_tasks(0);
-    let has_failed =
-        |state: &State| state.tasks_of(service).any(|task| task.status.state == TaskState::Failed);
-    let detected = wait_until("the failure is known", TIMEOUT, || cluster.read(0, has_failed));
+    let has_failed = |state: &State| {
+        state
+            .tasks_of(service)
+            .any(|task| task.status.state == TaskState::Failed)
+    };
+    let detected = wait_until("the failure is known", TIMEOUT, || {
+        cluster.read(0, has_failed)
+    });
     let replaced = cluster.wait_for_tasks(0, service, 1);
     println!("detected after {detected:?}, replaced {replaced:?} later (restart delay 5 s)");
-    wait_for_answer(&cluster.client, SocketAddr::new(cluster.nodes[0].addr, 8080));
+    wait_for_answer(
+        &cluster.client,
+        SocketAddr::new(cluster.nodes[0].addr, 8080),
+    );
 }
 
 pub fn exit_without_daemon() {
@@ -215,7 +268,9 @@ pub fn exit_without_daemon() {
         let task = state.tasks_of(service).next()?;
         task.has_ended().then(|| task.status.err.clone())
     };
-    wait_until("the exit is known", TIMEOUT, || cluster.read(0, error).is_some());
+    wait_until("the exit is known", TIMEOUT, || {
+        cluster.read(0, error).is_some()
+    });
     assert_eq!(cluster.read(0, error).unwrap(), "task: non-zero exit (3)");
 }
 
@@ -243,9 +298,13 @@ pub fn replaced_managers() {
     let mut cluster = Cluster::with_workers(2);
     cluster.stop_daemon(2);
     set_role(&cluster, 1, NodeRole::Manager);
-    wait_until("the worker is a manager", TIMEOUT, || cluster.nodes[1].handle.local_status().is_manager);
+    wait_until("the worker is a manager", TIMEOUT, || {
+        cluster.nodes[1].handle.local_status().is_manager
+    });
     set_role(&cluster, 0, NodeRole::Worker);
-    wait_until("the leader is a worker", 2 * TIMEOUT, || !cluster.nodes[0].handle.local_status().is_manager);
+    wait_until("the leader is a worker", 2 * TIMEOUT, || {
+        !cluster.nodes[0].handle.local_status().is_manager
+    });
     let assignment = cluster.nodes[2].dir.path().join("assignment.json");
     let manager = format!("{}:2377", cluster.nodes[1].addr);
     cluster.restart_daemon(2);
@@ -272,25 +331,37 @@ pub fn role_changes() {
         [Hello::Control, Hello::Raft].map(|hello| open_connection(&cluster, 0, 1, hello));
     set_role(&cluster, 0, NodeRole::Worker);
     let elapsed = wait_until("the leader is a worker", Duration::from_secs(20), || {
-        !cluster.nodes[0].handle.local_status().is_manager && cluster.nodes[1].handle.managers().len() == 2
+        !cluster.nodes[0].handle.local_status().is_manager
+            && cluster.nodes[1].handle.managers().len() == 2
     });
     println!("the leader was demoted after {elapsed:?}");
     let other_manager = cluster.nodes[2].handle.local_status().node_id.unwrap();
     let reply = cluster.run(1, async move {
         let mut control = control;
-        control.send(&json!({"leave_raft": {"node": other_manager}})).await.unwrap();
+        control
+            .send(&json!({"leave_raft": {"node": other_manager}}))
+            .await
+            .unwrap();
         control.recv::<serde_json::Value>(TIMEOUT).await
     });
-    assert!(reply.is_err(), "a former manager has no rights in an open connection: {reply:?}");
+    assert!(
+        reply.is_err(),
+        "a former manager has no rights in an open connection: {reply:?}"
+    );
     let closed = cluster.run(1, async move {
         raft.send(&"any message").await.unwrap();
         tokio::time::timeout(TIMEOUT, raft.recv::<serde_json::Value>(2 * TIMEOUT)).await
     });
-    assert!(matches!(closed, Ok(Err(_))), "its Raft connection is closed: {closed:?}");
+    assert!(
+        matches!(closed, Ok(Err(_))),
+        "its Raft connection is closed: {closed:?}"
+    );
     assert_eq!(cluster.nodes[1].handle.managers().len(), 2);
     cluster.wait_for_tasks(1, service, 3);
     assert_eq!(shims(), before, "the same processes");
-    wait_until("all nodes are ready", TIMEOUT, || cluster.read(2, all_nodes_are_ready));
+    wait_until("all nodes are ready", TIMEOUT, || {
+        cluster.read(2, all_nodes_are_ready)
+    });
     for node in &cluster.nodes {
         wait_for_answer(&cluster.client, SocketAddr::new(node.addr, 8080));
     }
@@ -299,16 +370,24 @@ pub fn role_changes() {
     cluster.stop_daemon(0);
     fs::remove_file(&assignment).unwrap();
     cluster.restart_daemon(0);
-    wait_until("the first node finds the other managers without it", TIMEOUT, || assignment.exists());
+    wait_until(
+        "the first node finds the other managers without it",
+        TIMEOUT,
+        || assignment.exists(),
+    );
 }
 
 /// Connects to another manager with the certificate of a node, as for a request to the leader.
 fn open_connection(cluster: &Cluster, node: usize, to: usize, hello: Hello) -> Connection {
-    let identity = store::load(&cluster.nodes[node].dir.path().join("certificates")).unwrap().unwrap();
+    let identity = store::load(&cluster.nodes[node].dir.path().join("certificates"))
+        .unwrap()
+        .unwrap();
     let addr = SocketAddr::new(cluster.nodes[to].addr, 2377);
     cluster.run(1, async move {
         let config = tls::client_config(&identity).unwrap();
-        let mut connection = Connection::dial(addr, config, tls::SERVER_NAME, TIMEOUT).await.unwrap();
+        let mut connection = Connection::dial(addr, config, tls::SERVER_NAME, TIMEOUT)
+            .await
+            .unwrap();
         connection.send(&hello).await.unwrap();
         connection
     })
@@ -319,9 +398,17 @@ pub fn set_role(cluster: &Cluster, node: usize, role: NodeRole) {
     let id = cluster.nodes[node].handle.local_status().node_id.unwrap();
     let (version, spec) = cluster.read(0, |state| {
         let node = state.node(id).unwrap();
-        (node.meta.version, NodeSpec { role, ..node.spec.clone() })
+        (
+            node.meta.version,
+            NodeSpec {
+                role,
+                ..node.spec.clone()
+            },
+        )
     });
-    cluster.propose(0, Action::UpdateNode { id, version, spec }).unwrap();
+    cluster
+        .propose(0, Action::UpdateNode { id, version, spec })
+        .unwrap();
 }
 
 pub fn leave() {
@@ -332,7 +419,11 @@ pub fn leave() {
     for node in [1, 2, 0] {
         cluster.leave(node);
         assert_eq!(cluster.links(node), ["eth1", "lo"], "links of node {node}");
-        assert_eq!(cluster.output(node, "nft list tables"), "", "rules of node {node}");
+        assert_eq!(
+            cluster.output(node, "nft list tables"),
+            "",
+            "rules of node {node}"
+        );
         assert!(cluster.shims(node).is_empty(), "tasks of node {node}");
         if node == 1 {
             let is_down = |state: &State| state.node(id).unwrap().evicts_tasks();

@@ -18,9 +18,14 @@ use crate::{
 /// Hosts that forward nothing by default, a rule for one node, a firewall that starts again, and an address that moves to a node.
 pub fn default_drop() {
     let cluster = Cluster::with_workers(1);
-    let forward = BaseChain { policy: Policy::Drop, ..BaseChain::filter(Hook::Forward, 0) };
+    let forward = BaseChain {
+        policy: Policy::Drop,
+        ..BaseChain::filter(Hook::Forward, 0)
+    };
     let mut rules = Ruleset::default();
-    rules.table(TableKey::ip("filter")).chain("FORWARD", Chain::base(forward));
+    rules
+        .table(TableKey::ip("filter"))
+        .chain("FORWARD", Chain::base(forward));
     let set_rules = |node: usize, rules: &Ruleset| {
         let nft = Nft::open_in(&cluster.nodes[node].netns).unwrap();
         nft.with_owner("host").reconcile(rules).unwrap();
@@ -32,12 +37,27 @@ pub fn default_drop() {
     let [first, second] = [0, 1].map(|node| (cluster.nodes[node].addr, 8080).into());
     wait_for_answer(&cluster.client, first);
     wait_for_answer(&cluster.client, second);
-    let _server = cluster.client.run(|| TcpListener::bind("0.0.0.0:8888")).unwrap().unwrap();
-    assert!(connects(&cluster.task_namespace(0, service), CLIENT.parse().unwrap(), 8888), "tasks get out");
+    let _server = cluster
+        .client
+        .run(|| TcpListener::bind("0.0.0.0:8888"))
+        .unwrap()
+        .unwrap();
+    assert!(
+        connects(
+            &cluster.task_namespace(0, service),
+            CLIENT.parse().unwrap(),
+            8888
+        ),
+        "tasks get out"
+    );
 
-    let closed = Rule::new().when(Field::TcpDestination, 8080_u16).verdict(Verdict::Drop);
+    let closed = Rule::new()
+        .when(Field::TcpDestination, 8080_u16)
+        .verdict(Verdict::Drop);
     let closed = Chain::base(BaseChain::filter(Hook::Prerouting, -300)).rule(closed);
-    rules.table(TableKey::inet("closed")).chain("closed", closed);
+    rules
+        .table(TableKey::inet("closed"))
+        .chain("closed", closed);
     set_rules(0, &rules);
     for _ in 0..10 {
         assert!(get_within(&cluster.client, first, Duration::from_millis(100)).is_err());
@@ -53,7 +73,10 @@ pub fn default_drop() {
         assert_eq!(get(&cluster.client, to).unwrap()["client"], CLIENT);
     }
 
-    let (dev, address) = (LinkName::new("eth1").unwrap(), "192.168.99.200/24".parse().unwrap());
+    let (dev, address) = (
+        LinkName::new("eth1").unwrap(),
+        "192.168.99.200/24".parse().unwrap(),
+    );
     change(&cluster.nodes[0].netns, Change::AddAddress { dev, address });
     wait_for_answer(&cluster.client, (address.addr(), 8080).into());
 }
@@ -62,16 +85,25 @@ pub fn default_drop() {
 pub fn iptables() {
     let cluster = Cluster::with_workers(0);
     let shell = |script: &str| {
-        let output = cluster.nodes[0].netns.run(|| Command::new("sh").args(["-ec", script]).output());
+        let output = cluster.nodes[0]
+            .netns
+            .run(|| Command::new("sh").args(["-ec", script]).output());
         let output = output.unwrap().unwrap();
-        output.status.success().then(|| String::from_utf8(output.stdout).unwrap())
+        output
+            .status
+            .success()
+            .then(|| String::from_utf8(output.stdout).unwrap())
     };
     let firewall = "iptables-nft -P FORWARD DROP; iptables-nft -t mangle -A FORWARD -p tcp";
     if shell(firewall).is_none() {
         return println!("skipped: iptables-nft is not installed");
     }
-    let our_rules =
-        |table| shell(&format!("iptables-nft -t {table} -S")).unwrap().matches("overlay networks").count();
+    let our_rules = |table| {
+        shell(&format!("iptables-nft -t {table} -S"))
+            .unwrap()
+            .matches("overlay networks")
+            .count()
+    };
     cluster.create_service(published_service(1));
     let to = (cluster.nodes[0].addr, 8080).into();
     wait_for_answer(&cluster.client, to);
@@ -81,7 +113,10 @@ pub fn iptables() {
     }
     wait_for_answer(&cluster.client, to);
     cluster.leave(0);
-    assert_eq!(shell("iptables-nft -S FORWARD").unwrap(), "-P FORWARD DROP\n");
+    assert_eq!(
+        shell("iptables-nft -S FORWARD").unwrap(),
+        "-P FORWARD DROP\n"
+    );
 }
 
 /// Another program owns a table with the name of one of the node's.
@@ -89,22 +124,31 @@ pub fn refused_rules() {
     let cluster = Cluster::new(1);
     let mut rules = Ruleset::default();
     rules.table(TableKey::ip("swarm-gateway"));
-    let mut other = Nft::open_in(&cluster.nodes[0].netns).unwrap().with_owner("other");
+    let mut other = Nft::open_in(&cluster.nodes[0].netns)
+        .unwrap()
+        .with_owner("other");
     other.reconcile(&rules).unwrap();
     cluster.init();
     let service = cluster.create_service(published_service(1));
     let messages = || {
         cluster.read(0, |state| {
-            let task = state.tasks_of(service).find(|task| task.status.state == TaskState::Running)?;
-            Some([task.status.err.clone(), state.node(task.node_id?)?.status.message.clone()])
+            let task = state
+                .tasks_of(service)
+                .find(|task| task.status.state == TaskState::Running)?;
+            Some([
+                task.status.err.clone(),
+                state.node(task.node_id?)?.status.message.clone(),
+            ])
         })
     };
     wait_until("the task and its node name the table", TIMEOUT, || {
-        messages().is_some_and(|messages| messages.iter().all(|text| text.contains("swarm-gateway")))
+        messages()
+            .is_some_and(|messages| messages.iter().all(|text| text.contains("swarm-gateway")))
     });
     other.reconcile(&Ruleset::default()).unwrap();
     wait_until("the messages disappear", TIMEOUT, || {
-        messages().is_some_and(|messages| messages.iter().all(|text| !text.contains("swarm-gateway")))
+        messages()
+            .is_some_and(|messages| messages.iter().all(|text| !text.contains("swarm-gateway")))
     });
     wait_for_answer(&cluster.client, (cluster.nodes[0].addr, 8080).into());
 }

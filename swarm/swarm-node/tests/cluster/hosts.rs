@@ -31,24 +31,47 @@ pub fn failed_start() {
     let mut cluster = Cluster::with_workers(0);
     let network = cluster.create_network(json!({"Name": "kept", "Driver": "overlay"}));
     cluster.stop_daemon(0);
-    let listener = cluster.nodes[0].netns.run(|| TcpListener::bind("0.0.0.0:2377")).unwrap().unwrap();
+    let listener = cluster.nodes[0]
+        .netns
+        .run(|| TcpListener::bind("0.0.0.0:2377"))
+        .unwrap()
+        .unwrap();
     cluster.restart_daemon(0);
-    assert_eq!(cluster.nodes[0].handle.local_status().state, LocalState::Error);
+    assert_eq!(
+        cluster.nodes[0].handle.local_status().state,
+        LocalState::Error
+    );
     let handle = cluster.nodes[0].handle.clone();
     let errors = cluster.run(0, async move {
-        let init = handle.init(InitRequest { advertise_addr: "eth1".into(), ..InitRequest::default() }).await;
+        let init = handle
+            .init(InitRequest {
+                advertise_addr: "eth1".into(),
+                ..InitRequest::default()
+            })
+            .await;
         let join = handle.join(JoinRequest::default()).await;
-        [init.map(drop).unwrap_err(), join.unwrap_err(), handle.leave(false).await.unwrap_err()]
-            .map(|error| error.message)
+        [
+            init.map(drop).unwrap_err(),
+            join.unwrap_err(),
+            handle.leave(false).await.unwrap_err(),
+        ]
+        .map(|error| error.message)
     });
     for error in errors {
-        assert!(error.contains("cannot start") && error.contains("docker swarm leave --force"), "{error}");
+        assert!(
+            error.contains("cannot start") && error.contains("docker swarm leave --force"),
+            "{error}"
+        );
     }
     drop(listener);
     let handle = &cluster.nodes[0].handle;
-    wait_until("the node is active", TIMEOUT, || handle.local_status().state == LocalState::Active);
+    wait_until("the node is active", TIMEOUT, || {
+        handle.local_status().state == LocalState::Active
+    });
     wait_until("the network exists", TIMEOUT, || {
-        handle.read(|state| state.network(network).is_some()).unwrap_or_default()
+        handle
+            .read(|state| state.network(network).is_some())
+            .unwrap_or_default()
     });
 }
 
@@ -60,17 +83,30 @@ pub fn host_program() {
         cluster.create_service(script_service(name, container))
     };
     // In the user namespace of an ordinary user, root is the only user.
-    let has_nobody = std::fs::read_to_string("/proc/self/uid_map").unwrap().trim().ends_with("4294967295");
+    let has_nobody = std::fs::read_to_string("/proc/self/uid_map")
+        .unwrap()
+        .trim()
+        .ends_with("4294967295");
     let default_uid = if has_nobody { "65534" } else { "0" };
-    for (id, uid) in [(create_service("default", ""), default_uid), (create_service("root", "root"), "0")] {
+    for (id, uid) in [
+        (create_service("default", ""), default_uid),
+        (create_service("root", "root"), "0"),
+    ] {
         cluster.wait_for_tasks(0, id, 1);
         let task = cluster.read(0, |state| state.tasks_of(id).next().unwrap().id);
         let output = || cluster.logs(0, task).0;
-        wait_until("the script has printed everything", TIMEOUT, || output().lines().count() == 4);
+        wait_until("the script has printed everything", TIMEOUT, || {
+            output().lines().count() == 4
+        });
         let dir = format!("/tmp/swarm-task-{task}");
-        assert_eq!(output().lines().collect::<Vec<_>>(), [uid, &dir, "0", "writable"]);
+        assert_eq!(
+            output().lines().collect::<Vec<_>>(),
+            [uid, &dir, "0", "writable"]
+        );
         cluster.propose(0, Action::RemoveService { id }).unwrap();
-        wait_until("the working directory is removed", TIMEOUT, || !Path::new(&dir).exists());
+        wait_until("the working directory is removed", TIMEOUT, || {
+            !Path::new(&dir).exists()
+        });
     }
 }
 
@@ -94,7 +130,8 @@ pub fn gateway_mac() {
 /// Tasks cannot reach the ports that nodes use among each other. Tasks of internal networks cannot reach any node.
 pub fn isolation() {
     let cluster = Cluster::with_workers(1);
-    let internal = cluster.create_network(json!({"Name": "internal", "Driver": "overlay", "Internal": true}));
+    let internal =
+        cluster.create_network(json!({"Name": "internal", "Driver": "overlay", "Internal": true}));
     let open = cluster.create_service(published_service(1));
     let closed = cluster.create_service(internal_service("closed", internal.as_str(), 1));
     let [open, closed] = [open, closed].map(|service| {
@@ -102,31 +139,58 @@ pub fn isolation() {
         cluster.task_namespace(0, service)
     });
     let nodes = [cluster.nodes[0].addr, cluster.nodes[1].addr];
-    let listener = cluster.nodes[0].netns.run(|| TcpListener::bind("0.0.0.0:8888")).unwrap().unwrap();
+    let listener = cluster.nodes[0]
+        .netns
+        .run(|| TcpListener::bind("0.0.0.0:8888"))
+        .unwrap()
+        .unwrap();
     wait_for_answer(&open, (nodes[1], 8080).into());
     assert!(connects(&open, nodes[0], 8888));
     for port in [2377, 7946] {
-        assert!(connects(&cluster.client, nodes[0], port), "{port} is open for other nodes");
-        assert!(nodes.iter().all(|node| !connects(&open, *node, port)), "{port} is closed for tasks");
+        assert!(
+            connects(&cluster.client, nodes[0], port),
+            "{port} is open for other nodes"
+        );
+        assert!(
+            nodes.iter().all(|node| !connects(&open, *node, port)),
+            "{port} is closed for tasks"
+        );
     }
-    for (to, port) in [(nodes[0], 8888), (nodes[1], 8080), (IpAddr::from([172, 18, 0, 1]), 8888)] {
+    for (to, port) in [
+        (nodes[0], 8888),
+        (nodes[1], 8080),
+        (IpAddr::from([172, 18, 0, 1]), 8888),
+    ] {
         assert!(!connects(&closed, to, port), "{to}:{port}");
     }
     drop(listener);
     // Datagrams of tasks must not leave their node for the tunnels or the gossip of another one.
-    let socket = cluster.nodes[1].netns.run(|| Socket::new(Domain::IPV4, Type::RAW, Some(Protocol::UDP)));
+    let socket = cluster.nodes[1]
+        .netns
+        .run(|| Socket::new(Domain::IPV4, Type::RAW, Some(Protocol::UDP)));
     let (mut capture, mut packet) = (socket.unwrap().unwrap(), [0; 2000]);
     capture.set_read_timeout(Some(TIMEOUT)).unwrap();
-    let (dev, address) = (LinkName::new("eth1").unwrap(), "192.168.99.201/24".parse().unwrap());
+    let (dev, address) = (
+        LinkName::new("eth1").unwrap(),
+        "192.168.99.201/24".parse().unwrap(),
+    );
     change(&cluster.nodes[1].netns, Change::AddAddress { dev, address });
     UdpClient::new(&open, (address.addr(), 4789).into()).request_with(b"from a task");
     for port in [4789, 7946, 8888] {
         UdpClient::new(&open, (nodes[1], port).into()).request_with(b"from a task");
     }
     wait_until("a datagram arrives", TIMEOUT, || {
-        (0..20).any(|_| capture.read(&mut packet).is_ok_and(|len| packet[..len].ends_with(b"from a task")))
+        (0..20).any(|_| {
+            capture
+                .read(&mut packet)
+                .is_ok_and(|len| packet[..len].ends_with(b"from a task"))
+        })
     });
-    assert_eq!(packet[22..24], 8888_u16.to_be_bytes(), "the destination port of the first one");
+    assert_eq!(
+        packet[22..24],
+        8888_u16.to_be_bytes(),
+        "the destination port of the first one"
+    );
 }
 
 /// Clients behind a router have addresses of the ingress network, of the gateway bridge, and of an overlay network.
@@ -138,21 +202,50 @@ pub fn overlapping_clients() {
     spec["EndpointSpec"] = tcp_and_udp_port();
     cluster.create_service(spec);
     for node in &cluster.nodes {
-        change(&node.netns, Change::SetRoute { route: Route::default_via(CLIENT.parse().unwrap()) });
+        change(
+            &node.netns,
+            Change::SetRoute {
+                route: Route::default_via(CLIENT.parse().unwrap()),
+            },
+        );
         wait_for_answer(&cluster.client, (node.addr, 8080).into());
     }
-    let gateway = cluster.nodes[0].handle.gateway_network().unwrap().hosts().nth(76).unwrap().to_string();
+    let gateway = cluster.nodes[0]
+        .handle
+        .gateway_network()
+        .unwrap()
+        .hosts()
+        .nth(76)
+        .unwrap()
+        .to_string();
     for client in ["10.0.0.77", &gateway, "10.9.0.77"] {
-        let (dev, source) = (LinkName::new("eth1").unwrap(), client.parse::<IpAddr>().unwrap());
-        change(&cluster.client, Change::AddAddress { dev: dev.clone(), address: source.into() });
+        let (dev, source) = (
+            LinkName::new("eth1").unwrap(),
+            client.parse::<IpAddr>().unwrap(),
+        );
+        change(
+            &cluster.client,
+            Change::AddAddress {
+                dev: dev.clone(),
+                address: source.into(),
+            },
+        );
         for node in &cluster.nodes {
-            let route = Route { src: Some(source), ..Route::on_link(node.addr.into(), dev.clone()) };
+            let route = Route {
+                src: Some(source),
+                ..Route::on_link(node.addr.into(), dev.clone())
+            };
             change(&cluster.client, Change::SetRoute { route });
             let to = (node.addr, 8080).into();
-            let answer = get(&cluster.client, to).unwrap_or_else(|error| panic!("{client} to {to}: {error}"));
+            let answer = get(&cluster.client, to)
+                .unwrap_or_else(|error| panic!("{client} to {to}: {error}"));
             assert_eq!(answer["client"], client);
             let udp = UdpClient::new(&cluster.client, to);
-            wait_until(&format!("{client} gets a datagram from {to}"), TIMEOUT, || udp.request().is_some());
+            wait_until(
+                &format!("{client} gets a datagram from {to}"),
+                TIMEOUT,
+                || udp.request().is_some(),
+            );
         }
     }
 }
@@ -165,7 +258,11 @@ pub fn change(netns: &NetNs, change: Change) {
 /// The first server of `--dns` is silent. Queries from internal networks could carry data out (CVE-2024-29018).
 pub fn name_servers() {
     let cluster = Cluster::with_workers(0);
-    let server = cluster.client.run(|| UdpSocket::bind("0.0.0.0:53")).unwrap().unwrap();
+    let server = cluster
+        .client
+        .run(|| UdpSocket::bind("0.0.0.0:53"))
+        .unwrap()
+        .unwrap();
     let (received, queries) = mpsc::channel();
     thread::spawn(move || {
         let mut query = [0; 512];
@@ -176,17 +273,23 @@ pub fn name_servers() {
         }
     });
     for (name, internal) in [("closed", true), ("open", false)] {
-        let network =
-            cluster.create_network(json!({"Name": name, "Driver": "overlay", "Internal": internal}));
+        let network = cluster
+            .create_network(json!({"Name": name, "Driver": "overlay", "Internal": internal}));
         let mut spec = internal_service(name, network.as_str(), 1);
         spec["TaskTemplate"]["ContainerSpec"]["DNSConfig"] =
             json!({"Nameservers": ["192.168.99.53", CLIENT]});
         let service = cluster.create_service(spec);
         cluster.wait_for_tasks(0, service, 1);
         let task = cluster.task_namespace(0, service);
-        wait_until("the task's name server answers", TIMEOUT, || !resolve(&task, name, false).1.is_empty());
+        wait_until("the task's name server answers", TIMEOUT, || {
+            !resolve(&task, name, false).1.is_empty()
+        });
         queries.try_iter().for_each(drop);
-        assert_eq!(resolve(&task, "example.org", false).0 == ResponseCode::NoError, !internal, "{name}");
+        assert_eq!(
+            resolve(&task, "example.org", false).0 == ResponseCode::NoError,
+            !internal,
+            "{name}"
+        );
         assert_eq!(queries.try_recv().is_ok(), !internal, "{name}");
     }
 }
@@ -203,15 +306,26 @@ pub fn host_network() {
     cluster.stop_daemon(0);
     cluster.restart_daemon(0);
     wait_until("the daemon has the log", TIMEOUT, || {
-        cluster.nodes[0].handle.read(|state| state.service(service).is_some()).unwrap_or_default()
+        cluster.nodes[0]
+            .handle
+            .read(|state| state.service(service).is_some())
+            .unwrap_or_default()
     });
     cluster.wait_for_tasks(0, service, 1);
     assert!(get(&cluster.client, to).is_ok());
     spec["Name"] = "published".into();
     spec["EndpointSpec"] = published_service(1)["EndpointSpec"].clone();
-    assert!(cluster.try_create_service(0, spec).unwrap_err().contains("publish no ports"));
+    assert!(
+        cluster
+            .try_create_service(0, spec)
+            .unwrap_err()
+            .contains("publish no ports")
+    );
     cluster.leave(0);
-    assert!(get(&cluster.client, to).is_err(), "the task ends when its node leaves the swarm");
+    assert!(
+        get(&cluster.client, to).is_err(),
+        "the task ends when its node leaves the swarm"
+    );
 }
 
 /// The label `publish-on` opens published ports at some addresses of the nodes only.
@@ -233,14 +347,27 @@ pub fn publish_on() {
         let id = cluster.create_service(spec.clone());
         let to = (cluster.nodes[0].addr, port).into();
         wait_for_answer(&cluster.nodes[0].netns, to);
-        assert_eq!(get_within(&cluster.client, to, Duration::from_secs(1)).is_ok(), is_open, "{interface}");
+        assert_eq!(
+            get_within(&cluster.client, to, Duration::from_secs(1)).is_ok(),
+            is_open,
+            "{interface}"
+        );
         cluster.propose(0, Action::RemoveService { id }).unwrap();
-        let opens = (0..15).any(|_| get_within(&cluster.client, to, Duration::from_millis(40)).is_ok());
-        assert!(is_open || !opens, "the port stays closed while its task stops");
+        let opens =
+            (0..15).any(|_| get_within(&cluster.client, to, Duration::from_millis(40)).is_ok());
+        assert!(
+            is_open || !opens,
+            "the port stays closed while its task stops"
+        );
     }
     spec["Labels"] = json!({"publish-on": "not an address"});
     spec["Name"] = "invalid".into();
-    assert!(cluster.try_create_service(0, spec).unwrap_err().contains("publish-on"));
+    assert!(
+        cluster
+            .try_create_service(0, spec)
+            .unwrap_err()
+            .contains("publish-on")
+    );
 }
 
 /// A published port connects the task with the gateway bridge, but only for answers.
@@ -251,19 +378,35 @@ pub fn internal_task_with_a_port() {
     spec["EndpointSpec"] = tcp_and_udp_port();
     let service = cluster.create_service(spec);
     cluster.wait_for_tasks(0, service, 1);
-    let _server = cluster.nodes[0].netns.run(|| TcpListener::bind("0.0.0.0:8888")).unwrap().unwrap();
+    let _server = cluster.nodes[0]
+        .netns
+        .run(|| TcpListener::bind("0.0.0.0:8888"))
+        .unwrap()
+        .unwrap();
     let gateway = cluster.nodes[0].handle.gateway_network().unwrap().addr();
-    assert!(!connects(&cluster.task_namespace(0, service), gateway.into(), 8888));
+    assert!(!connects(
+        &cluster.task_namespace(0, service),
+        gateway.into(),
+        8888
+    ));
 }
 
 pub fn host_port_in_use() {
     let cluster = Cluster::with_workers(0);
-    let _server = cluster.nodes[0].netns.run(|| TcpListener::bind("0.0.0.0:8888")).unwrap().unwrap();
+    let _server = cluster.nodes[0]
+        .netns
+        .run(|| TcpListener::bind("0.0.0.0:8888"))
+        .unwrap()
+        .unwrap();
     let mut spec = published_service(1);
     spec["EndpointSpec"] = host_port(8888);
     let service = cluster.create_service(spec);
     wait_until("the task's error names the port", TIMEOUT, || {
-        cluster.read(0, |state| state.tasks_of(service).any(|task| task.status.err.contains("8888/tcp")))
+        cluster.read(0, |state| {
+            state
+                .tasks_of(service)
+                .any(|task| task.status.err.contains("8888/tcp"))
+        })
     });
 }
 
@@ -271,15 +414,18 @@ pub fn host_port_in_use() {
 pub fn alias_of_two_stacks() {
     let cluster = Cluster::with_workers(0);
     cluster.create_network(json!({"Name": "shared", "Driver": "overlay"}));
-    let [.., web] = [("a", "db", 0), ("b", "db", 1), ("a", "web", 1)].map(|(stack, alias, replicas)| {
-        let mut spec = internal_service(&format!("{stack}_{alias}"), "shared", replicas);
-        spec["Labels"] = json!({"com.docker.stack.namespace": stack});
-        spec["TaskTemplate"]["Networks"][0]["Aliases"] = json!([alias]);
-        cluster.create_service(spec)
-    });
+    let [.., web] =
+        [("a", "db", 0), ("b", "db", 1), ("a", "web", 1)].map(|(stack, alias, replicas)| {
+            let mut spec = internal_service(&format!("{stack}_{alias}"), "shared", replicas);
+            spec["Labels"] = json!({"com.docker.stack.namespace": stack});
+            spec["TaskTemplate"]["Networks"][0]["Aliases"] = json!([alias]);
+            cluster.create_service(spec)
+        });
     cluster.wait_for_tasks(0, web, 1);
     let task = cluster.task_namespace(0, web);
-    wait_until("the other database is known", TIMEOUT, || !resolve(&task, "tasks.b_db", false).1.is_empty());
+    wait_until("the other database is known", TIMEOUT, || {
+        !resolve(&task, "tasks.b_db", false).1.is_empty()
+    });
     for name in ["db", "tasks.db", "1.db", "db.shared"] {
         assert_eq!(resolve(&task, name, false).1, BTreeSet::new(), "{name}");
     }
@@ -292,11 +438,19 @@ pub fn many_source_ports() {
     spec["EndpointSpec"] = tcp_and_udp_port();
     let service = cluster.create_service(spec);
     cluster.wait_for_tasks(0, service, 1);
-    let (task, to) = (cluster.task_namespace(0, service), (cluster.nodes[0].addr, 8080).into());
-    wait_until("the port is published", TIMEOUT, || UdpClient::new(&task, to).request().is_some());
+    let (task, to) = (
+        cluster.task_namespace(0, service),
+        (cluster.nodes[0].addr, 8080).into(),
+    );
+    wait_until("the port is published", TIMEOUT, || {
+        UdpClient::new(&task, to).request().is_some()
+    });
     for number in 0..1200 {
         let client = UdpClient::new(&task, to);
-        assert!((0..50).any(|_| client.request().is_some()), "no answer to port number {number}");
+        assert!(
+            (0..50).any(|_| client.request().is_some()),
+            "no answer to port number {number}"
+        );
     }
 }
 
@@ -305,5 +459,7 @@ fn host_port(published: u16) -> serde_json::Value {
 }
 
 pub fn connects(from: &NetNs, to: IpAddr, port: u16) -> bool {
-    from.run(|| TcpStream::connect_timeout(&(to, port).into(), Duration::from_millis(300))).unwrap().is_ok()
+    from.run(|| TcpStream::connect_timeout(&(to, port).into(), Duration::from_millis(300)))
+        .unwrap()
+        .is_ok()
 }

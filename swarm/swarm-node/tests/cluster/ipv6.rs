@@ -40,14 +40,23 @@ impl Net {
         let id = cluster.create_network(spec);
         let web_name = format!("web-{name}");
         let web = cluster.create_service(internal_service(&web_name, id.as_str(), 2));
-        let client = cluster.create_service(internal_service(&format!("client-{name}"), id.as_str(), 2));
+        let client =
+            cluster.create_service(internal_service(&format!("client-{name}"), id.as_str(), 2));
         cluster.wait_for_tasks(0, web, 2);
         cluster.wait_for_tasks(0, client, 2);
         let tasks = cluster.read(0, |state| {
             let attachments = state.tasks_of(web).filter_map(|task| task.attachment(id));
-            attachments.map(|it| it.addresses.iter().map(ipnet::IpNet::addr).collect()).collect()
+            attachments
+                .map(|it| it.addresses.iter().map(ipnet::IpNet::addr).collect())
+                .collect()
         });
-        Self { web, web_name, client, vips: vips(cluster, web, id), tasks }
+        Self {
+            web,
+            web_name,
+            client,
+            vips: vips(cluster, web, id),
+            tasks,
+        }
     }
 
     /// Each client reaches each task, and both tasks at each virtual IP. The tasks see the client's own address.
@@ -63,13 +72,23 @@ impl Net {
                 wait_until(&format!("both tasks answer at {vip}"), TIMEOUT, || {
                     let answer = get(&from, to).unwrap();
                     nodes.insert(answer["node"].to_string());
-                    clients.insert(answer["client"].as_str().unwrap().parse::<IpAddr>().unwrap());
+                    clients.insert(
+                        answer["client"]
+                            .as_str()
+                            .unwrap()
+                            .parse::<IpAddr>()
+                            .unwrap(),
+                    );
                     nodes.len() == 2
                 });
-                assert!(clients.len() == 1 && clients.iter().all(|ip| ip.is_ipv4() == vip.is_ipv4()));
+                assert!(
+                    clients.len() == 1 && clients.iter().all(|ip| ip.is_ipv4() == vip.is_ipv4())
+                );
                 assert_eq!(fetch(&from, to, 5 << 20).unwrap(), 5 << 20);
                 let client = UdpClient::new(&from, to);
-                wait_until("a datagram is answered", TIMEOUT, || client.request().is_some());
+                wait_until("a datagram is answered", TIMEOUT, || {
+                    client.request().is_some()
+                });
             }
         }
     }
@@ -78,7 +97,10 @@ impl Net {
 fn vips(cluster: &Cluster, service: ServiceId, network: NetworkId) -> Vec<IpAddr> {
     cluster.read(0, |state| {
         let vips = &state.service(service).unwrap().endpoint.virtual_ips;
-        vips.iter().filter(|vip| vip.network == network).map(|vip| vip.addr.addr()).collect()
+        vips.iter()
+            .filter(|vip| vip.network == network)
+            .map(|vip| vip.addr.addr())
+            .collect()
     })
 }
 
@@ -93,15 +115,26 @@ pub fn data_planes() {
         ("encrypted", json!({"encrypted": ""})),
     ];
     for (name, options) in networks {
-        let net = Net::new(&cluster, name, json!({"EnableIPv6": true, "Options": options}));
+        let net = Net::new(
+            &cluster,
+            name,
+            json!({"EnableIPv6": true, "Options": options}),
+        );
         assert_eq!(count_versions(&net.vips), (1, 1), "{name}: {:?}", net.vips);
         for task in &net.tasks {
             assert_eq!(count_versions(task), (1, 1), "{name}: {task:?}");
-            assert!(task.iter().all(|ip| ip.is_ipv4() || is_unique_local(*ip)), "{task:?}");
+            assert!(
+                task.iter().all(|ip| ip.is_ipv4() || is_unique_local(*ip)),
+                "{task:?}"
+            );
         }
         net.check(&cluster);
     }
-    let flooded = capture.stop().into_iter().filter(|frame| has_ipv6_multicast_inside(frame)).count();
+    let flooded = capture
+        .stop()
+        .into_iter()
+        .filter(|frame| has_ipv6_multicast_inside(frame))
+        .count();
     assert_eq!(flooded, 0, "no multicast frame passes the tunnels");
 }
 
@@ -110,26 +143,47 @@ pub fn names() {
     let cluster = Cluster::with_workers(1);
     let both = Net::new(&cluster, "both", json!({"EnableIPv6": true}));
     let ipv4 = Net::new(&cluster, "ipv4", json!({}));
-    let ipv6 = Net::new(&cluster, "ipv6", json!({"EnableIPv4": false, "EnableIPv6": true}));
+    let ipv6 = Net::new(
+        &cluster,
+        "ipv6",
+        json!({"EnableIPv4": false, "EnableIPv6": true}),
+    );
     ipv6.check(&cluster);
-    assert_eq!((count_versions(&ipv4.vips), count_versions(&ipv6.vips)), ((1, 0), (0, 1)));
+    assert_eq!(
+        (count_versions(&ipv4.vips), count_versions(&ipv6.vips)),
+        ((1, 0), (0, 1))
+    );
     for net in [&both, &ipv4, &ipv6] {
         let from = cluster.task_namespace(0, net.client);
         assert_eq!(accepting_router_advertisements(&from), Vec::<String>::new());
         let tasks_name = format!("tasks.{}", net.web_name);
-        let task_name = cluster.read(0, |state| state.tasks_of(net.web).next().unwrap().container_name());
+        let task_name = cluster.read(0, |state| {
+            state.tasks_of(net.web).next().unwrap().container_name()
+        });
         for ipv6 in [false, true] {
             let select = |ips: &[IpAddr]| -> BTreeSet<IpAddr> {
-                ips.iter().copied().filter(|ip| ip.is_ipv6() == ipv6).collect()
+                ips.iter()
+                    .copied()
+                    .filter(|ip| ip.is_ipv6() == ipv6)
+                    .collect()
             };
             let tasks = select(&net.tasks.concat());
             // A name without addresses of this version has no records, and the code is not an error.
             let expected = (ResponseCode::NoError, tasks.clone());
-            wait_until("all tasks have names", TIMEOUT, || resolve(&from, &tasks_name, ipv6) == expected);
+            wait_until("all tasks have names", TIMEOUT, || {
+                resolve(&from, &tasks_name, ipv6) == expected
+            });
             let vips = select(&net.vips);
-            assert_eq!(resolve(&from, &net.web_name, ipv6), (ResponseCode::NoError, vips.clone()));
+            assert_eq!(
+                resolve(&from, &net.web_name, ipv6),
+                (ResponseCode::NoError, vips.clone())
+            );
             let (code, task) = resolve(&from, &task_name, ipv6);
-            assert_eq!((code, task.len()), (ResponseCode::NoError, tasks.len() / 2), "{task_name}");
+            assert_eq!(
+                (code, task.len()),
+                (ResponseCode::NoError, tasks.len() / 2),
+                "{task_name}"
+            );
             for ip in task {
                 assert_eq!(resolve_reverse(&from, ip), task_name, "{ip}");
             }
@@ -151,16 +205,27 @@ pub fn published_ports() {
         for _ in 0..200 {
             let answer = get(&cluster.client, to).unwrap_or_else(|error| panic!("{to}: {error}"));
             assert_eq!(answer["client"], CLIENT6, "the client's own address");
-            *requests_by_node.entry(answer["node"].to_string()).or_default() += 1;
+            *requests_by_node
+                .entry(answer["node"].to_string())
+                .or_default() += 1;
         }
-        assert_eq!(fetch(&cluster.client, to, 20 << 20).unwrap(), 20 << 20, "through {to}");
+        assert_eq!(
+            fetch(&cluster.client, to, 20 << 20).unwrap(),
+            20 << 20,
+            "through {to}"
+        );
         for to in ["[::1]:8080".parse().unwrap(), to] {
             wait_for_answer(&node.netns, to); // a program on the node itself
             wait_for_nodes(&node.netns, to, 2);
         }
     }
-    let is_balanced = requests_by_node.values().all(|requests| (140..=260).contains(requests));
-    assert!(requests_by_node.len() == 2 && is_balanced, "{requests_by_node:?}");
+    let is_balanced = requests_by_node
+        .values()
+        .all(|requests| (140..=260).contains(requests));
+    assert!(
+        requests_by_node.len() == 2 && is_balanced,
+        "{requests_by_node:?}"
+    );
     for node in 0..2 {
         let failures = cluster.nodes[node].handle.data_plane_failures();
         assert!(failures.is_empty(), "{failures:?}");
@@ -214,8 +279,15 @@ fn check_other_ports(cluster: &Cluster) {
     cluster.wait_for_tasks(0, host, 2);
     for node in &cluster.nodes {
         let client = UdpClient::new(&cluster.client, SocketAddr::new(node.addr6, 9000));
-        wait_until("a datagram is answered", TIMEOUT, || client.request().is_some());
-        assert!(client.request().unwrap().ends_with(&format!("you are {CLIENT6}")));
+        wait_until("a datagram is answered", TIMEOUT, || {
+            client.request().is_some()
+        });
+        assert!(
+            client
+                .request()
+                .unwrap()
+                .ends_with(&format!("you are {CLIENT6}"))
+        );
         let to = SocketAddr::new(node.addr6, 9001);
         wait_for_answer(&cluster.client, to);
         let answer = get(&cluster.client, to).unwrap();
@@ -242,19 +314,26 @@ fn check_node_failure(cluster: &mut Cluster, service: ServiceId) {
     }
     cluster.restart_daemon(worker);
     wait_until("the worker is ready", TIMEOUT, || {
-        cluster.read(0, |state| state.nodes().values().all(|node| !node.evicts_tasks()))
+        cluster.read(0, |state| {
+            state.nodes().values().all(|node| !node.evicts_tasks())
+        })
     });
     for node in &cluster.nodes {
         for _ in 0..20 {
-            get(&cluster.client, SocketAddr::new(node.addr6, 8080)).expect("served after the restart");
+            get(&cluster.client, SocketAddr::new(node.addr6, 8080))
+                .expect("served after the restart");
         }
     }
     cluster.power_off(worker);
-    wait_until("the manager has both tasks", Duration::from_secs(20), || {
-        cluster.running(0, service) == 2
-            && !cluster.shims(0).is_empty()
-            && (0..10).all(|_| get(&cluster.client, to).is_ok())
-    });
+    wait_until(
+        "the manager has both tasks",
+        Duration::from_secs(20),
+        || {
+            cluster.running(0, service) == 2
+                && !cluster.shims(0).is_empty()
+                && (0..10).all(|_| get(&cluster.client, to).is_ok())
+        },
+    );
 }
 
 /// Tasks are not reachable from outside, and a node that leaves removes its IPv6 rules and routes.
@@ -264,25 +343,45 @@ pub fn leave() {
     cluster.wait_for_tasks(0, service, 2);
     let published = SocketAddr::new(cluster.nodes[0].addr6, 8080);
     wait_for_answer(&cluster.client, published);
-    let task: IpAddr = get(&cluster.client, published).unwrap()["address"].as_str().unwrap().parse().unwrap();
+    let task: IpAddr = get(&cluster.client, published).unwrap()["address"]
+        .as_str()
+        .unwrap()
+        .parse()
+        .unwrap();
     assert!(is_unique_local(task), "{task}");
     for node in &cluster.nodes {
         cluster.route_from_client(&format!("{task}/64"), node.addr6);
-        let direct = get_within(&cluster.client, SocketAddr::new(task, 8080), Duration::from_millis(500));
-        assert!(direct.is_err(), "a client reaches a task's own address: {direct:?}");
+        let direct = get_within(
+            &cluster.client,
+            SocketAddr::new(task, 8080),
+            Duration::from_millis(500),
+        );
+        assert!(
+            direct.is_err(),
+            "a client reaches a task's own address: {direct:?}"
+        );
     }
     for node in 0..2 {
         assert!(cluster.output(node, "ip -6 rule").contains("147:"));
-        let listed = cluster.nodes[node].netns.run(|| Command::new("nft").args(["list", "ruleset"]).output());
+        let listed = cluster.nodes[node]
+            .netns
+            .run(|| Command::new("nft").args(["list", "ruleset"]).output());
         if let Ok(listed) = listed.unwrap() {
             let errors = String::from_utf8_lossy(&listed.stderr);
-            assert!(listed.status.success() && errors.is_empty(), "operators can list the rules: {errors}");
+            assert!(
+                listed.status.success() && errors.is_empty(),
+                "operators can list the rules: {errors}"
+            );
         }
     }
     for node in [1, 0] {
         cluster.leave(node);
         assert_eq!(cluster.links(node), ["eth1", "lo"], "links of node {node}");
-        assert_eq!(cluster.output(node, "nft list tables"), "", "rules of node {node}");
+        assert_eq!(
+            cluster.output(node, "nft list tables"),
+            "",
+            "rules of node {node}"
+        );
         let rules = cluster.output(node, "ip -6 rule");
         assert!(!rules.contains("147:"), "{rules}");
         let routes = cluster.output(node, "ip -6 route show table all");
@@ -301,7 +400,9 @@ pub fn disabled() {
     for node in &cluster.nodes {
         wait_for_answer(&cluster.client, SocketAddr::new(node.addr, 8080));
         wait_for_answer(&node.netns, SocketAddr::from(([127, 0, 0, 1], 8080)));
-        wait_until("nothing fails", TIMEOUT, || node.handle.data_plane_failures().is_empty());
+        wait_until("nothing fails", TIMEOUT, || {
+            node.handle.data_plane_failures().is_empty()
+        });
     }
     // Tasks use IPv6 in their own namespaces.
     Net::new(&cluster, "both", json!({"EnableIPv6": true})).check(&cluster);
@@ -311,8 +412,19 @@ pub fn disabled() {
 pub fn small_mtu() {
     let cluster = Cluster::new(2);
     for node in &cluster.nodes {
-        let change = Change::SetMtu { name: LinkName::new("eth1").unwrap(), mtu: 1280 };
-        assert!(Netlink::open_in(&node.netns).unwrap().apply(&[Op { netns: None, change }]).is_ok());
+        let change = Change::SetMtu {
+            name: LinkName::new("eth1").unwrap(),
+            mtu: 1280,
+        };
+        assert!(
+            Netlink::open_in(&node.netns)
+                .unwrap()
+                .apply(&[Op {
+                    netns: None,
+                    change
+                }])
+                .is_ok()
+        );
     }
     cluster.init();
     cluster.join(1, false);
@@ -320,7 +432,9 @@ pub fn small_mtu() {
     cluster.wait_for_tasks(0, service, 2);
     for node in &cluster.nodes {
         wait_for_nodes(&cluster.client, SocketAddr::new(node.addr, 8080), 2);
-        wait_until("nothing fails", TIMEOUT, || node.handle.data_plane_failures().is_empty());
+        wait_until("nothing fails", TIMEOUT, || {
+            node.handle.data_plane_failures().is_empty()
+        });
     }
 }
 
@@ -339,26 +453,40 @@ pub fn mixed() {
     for (addr, serving_nodes) in [(first.addr6, 1), (first.addr, 2)] {
         let to = SocketAddr::new(addr, 8080);
         wait_for_nodes(&cluster.client, to, serving_nodes);
-        let nodes: BTreeSet<String> =
-            (0..30).map(|_| get(&cluster.client, to).unwrap()["node"].to_string()).collect();
+        let nodes: BTreeSet<String> = (0..30)
+            .map(|_| get(&cluster.client, to).unwrap()["node"].to_string())
+            .collect();
         assert_eq!(nodes.len(), serving_nodes, "{to}");
     }
 }
 
 pub fn udp_flows() {
     let cluster = Cluster::with_workers(1);
-    let both = cluster.create_network(json!({"Name": "both", "Driver": "overlay", "EnableIPv6": true}));
+    let both =
+        cluster.create_network(json!({"Name": "both", "Driver": "overlay", "EnableIPv6": true}));
     let mut spec = internal_service("server", both.as_str(), 1);
     spec["TaskTemplate"]["RestartPolicy"] = json!({"Condition": "any", "Delay": 100_000_000});
-    spec["EndpointSpec"] = json!({"Ports": [{"Protocol": "udp", "TargetPort": 8080, "PublishedPort": 9000}]});
+    spec["EndpointSpec"] =
+        json!({"Ports": [{"Protocol": "udp", "TargetPort": 8080, "PublishedPort": 9000}]});
     let server = cluster.create_service(spec);
     let client = cluster.create_service(internal_service("client", both.as_str(), 1));
     cluster.wait_for_tasks(0, server, 1);
     cluster.wait_for_tasks(0, client, 1);
-    let vip = *vips(&cluster, server, both).iter().find(|ip| ip.is_ipv6()).unwrap();
-    let published = cluster.nodes.iter().map(|node| SocketAddr::new(node.addr6, 9000));
-    let mut clients: Vec<UdpClient> = published.map(|to| UdpClient::new(&cluster.client, to)).collect();
-    clients.push(UdpClient::new(&cluster.task_namespace(0, client), SocketAddr::new(vip, 8080)));
+    let vip = *vips(&cluster, server, both)
+        .iter()
+        .find(|ip| ip.is_ipv6())
+        .unwrap();
+    let published = cluster
+        .nodes
+        .iter()
+        .map(|node| SocketAddr::new(node.addr6, 9000));
+    let mut clients: Vec<UdpClient> = published
+        .map(|to| UdpClient::new(&cluster.client, to))
+        .collect();
+    clients.push(UdpClient::new(
+        &cluster.task_namespace(0, client),
+        SocketAddr::new(vip, 8080),
+    ));
     flows_follow_a_replaced_task(&cluster, server, &clients);
 }
 
@@ -377,14 +505,20 @@ fn accepting_router_advertisements(netns: &NetNs) -> Vec<String> {
     let read = || {
         let names = std::fs::read_dir(conf).unwrap();
         let names = names.map(|entry| entry.unwrap().file_name().into_string().unwrap());
-        let accept_ra = |name: &str| std::fs::read_to_string(format!("{conf}/{name}/accept_ra")).unwrap();
-        names.filter(|name| name.starts_with("eth") && accept_ra(name).trim() != "0").collect()
+        let accept_ra =
+            |name: &str| std::fs::read_to_string(format!("{conf}/{name}/accept_ra")).unwrap();
+        names
+            .filter(|name| name.starts_with("eth") && accept_ra(name).trim() != "0")
+            .collect()
     };
     netns.run(read).unwrap()
 }
 
 fn disable_ipv6(netns: &NetNs) {
-    netns.run(|| std::fs::write("/proc/sys/net/ipv6/conf/all/disable_ipv6", "1")).unwrap().unwrap();
+    netns
+        .run(|| std::fs::write("/proc/sys/net/ipv6/conf/all/disable_ipv6", "1"))
+        .unwrap()
+        .unwrap();
 }
 
 /// The numbers of IPv4 and IPv6 addresses.

@@ -2,7 +2,12 @@
 //!
 //! `cargo test -p swarm-node --test cluster NAME` runs the scenarios whose name contains `NAME`, `-- --list` lists them. A failed
 //! scenario prints the log events of all nodes. Those with `--ignored` are measurements that take minutes.
-#![allow(clippy::unwrap_used, clippy::indexing_slicing, clippy::print_stdout, clippy::disallowed_methods)]
+#![allow(
+    clippy::unwrap_used,
+    clippy::indexing_slicing,
+    clippy::print_stdout,
+    clippy::disallowed_methods
+)]
 #![allow(
     clippy::disallowed_types,
     clippy::wildcard_enum_match_arm,

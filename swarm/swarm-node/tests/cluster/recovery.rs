@@ -35,31 +35,45 @@ pub fn force_new_cluster() {
     assert_eq!(cluster.shims(2), shims, "the same processes");
     before.root_ca.former_managers.extend(lost); // they may have copies of its key
     let after = cluster.read(2, settings).unwrap();
-    assert_eq!(after, before, "the same certificate authority, tokens and settings");
+    assert_eq!(
+        after, before,
+        "the same certificate authority, tokens and settings"
+    );
     assert_eq!(cluster.nodes[2].handle.managers().len(), 1);
     let network = cluster.create_network_at(2, "created-alone");
     join_as_manager(&cluster, 2, 3);
     assert_eq!(cluster.nodes[2].handle.managers().len(), 2);
     assert!(cluster.read(3, |state| state.network(network).is_some()));
-    wait_until("the tasks of the lost managers are replaced", Duration::from_secs(30), || {
-        cluster.running(3, service) == 3
-    });
+    wait_until(
+        "the tasks of the lost managers are replaced",
+        Duration::from_secs(30),
+        || cluster.running(3, service) == 3,
+    );
 
     for node in [0, 1] {
         cluster.restart_daemon(node);
     }
     for node in [0, 1] {
-        wait_until("the former manager is a worker", Duration::from_secs(20), || {
-            !cluster.nodes[node].handle.local_status().is_manager
-        });
+        wait_until(
+            "the former manager is a worker",
+            Duration::from_secs(20),
+            || !cluster.nodes[node].handle.local_status().is_manager,
+        );
         let id = cluster.nodes[node].handle.local_status().node_id.unwrap();
         wait_until("the former manager is ready", TIMEOUT, || {
             cluster.read(2, |state| state.node(id).unwrap().is_schedulable())
         });
-        assert_eq!(cluster.read(2, |state| state.node(id).unwrap().spec.role), NodeRole::Worker);
+        assert_eq!(
+            cluster.read(2, |state| state.node(id).unwrap().spec.role),
+            NodeRole::Worker
+        );
     }
     cluster.wait_for_tasks(2, service, 3);
-    assert!(force(&cluster, 0).unwrap_err().contains("Worker nodes can't be used"));
+    assert!(
+        force(&cluster, 0)
+            .unwrap_err()
+            .contains("Worker nodes can't be used")
+    );
 }
 
 /// The hosts of a worker and of the only manager get other addresses.
@@ -67,7 +81,9 @@ pub fn changed_addresses() {
     let mut cluster = Cluster::with_workers(2);
     let service = cluster.create_service(published_service(3));
     cluster.wait_for_tasks(0, service, 3);
-    let tasks: Vec<TaskId> = cluster.read(0, |state| state.tasks_of(service).map(|task| task.id).collect());
+    let tasks: Vec<TaskId> = cluster.read(0, |state| {
+        state.tasks_of(service).map(|task| task.id).collect()
+    });
 
     change_address(&mut cluster, 1, "192.168.99.151");
     let elapsed = wait_for_address(&cluster, 1);
@@ -75,10 +91,19 @@ pub fn changed_addresses() {
     cluster.stop_daemon(0);
     change_address(&mut cluster, 0, "192.168.99.150");
     // Its former address is not that of another manager, which would have the log.
-    let (log, moved) = (cluster.raft_log(0), cluster.nodes[0].dir.path().join("moved"));
+    let (log, moved) = (
+        cluster.raft_log(0),
+        cluster.nodes[0].dir.path().join("moved"),
+    );
     std::fs::rename(&log, &moved).unwrap();
     cluster.restart_daemon(0);
-    assert!(cluster.nodes[0].handle.local_status().error.contains("only manager"));
+    assert!(
+        cluster.nodes[0]
+            .handle
+            .local_status()
+            .error
+            .contains("only manager")
+    );
     cluster.stop_daemon(0);
     std::fs::rename(&moved, &log).unwrap();
     cluster.restart_daemon(0);
@@ -86,9 +111,18 @@ pub fn changed_addresses() {
     println!("the restarted manager has its new address after {elapsed:?}");
     let addr = SocketAddr::new(cluster.nodes[0].addr, 2377).to_string();
     for node in [1, 2] {
-        wait_until("the workers know the manager's address", Duration::from_secs(30), || {
-            cluster.nodes[node].handle.local_status().managers.iter().any(|(_, known)| *known == addr)
-        });
+        wait_until(
+            "the workers know the manager's address",
+            Duration::from_secs(30),
+            || {
+                cluster.nodes[node]
+                    .handle
+                    .local_status()
+                    .managers
+                    .iter()
+                    .any(|(_, known)| *known == addr)
+            },
+        );
     }
     for node in &cluster.nodes {
         wait_for_answer(&cluster.client, SocketAddr::new(node.addr, 8080));
@@ -100,8 +134,15 @@ pub fn changed_addresses() {
     let elapsed = wait_for_address(&cluster, 0);
     println!("the running manager has its new address after {elapsed:?}");
     cluster.wait_for_tasks(0, service, 6);
-    let is_kept = |state: &State| tasks.iter().all(|id| state.task(*id).is_some_and(Task::should_run));
-    assert!(cluster.read(0, is_kept), "no node was down, so no task was replaced");
+    let is_kept = |state: &State| {
+        tasks
+            .iter()
+            .all(|id| state.task(*id).is_some_and(Task::should_run))
+    };
+    assert!(
+        cluster.read(0, is_kept),
+        "no node was down, so no task was replaced"
+    );
 }
 
 /// One after the other, the hosts of three managers get other addresses. Each time, two of them are a majority.
@@ -111,14 +152,25 @@ pub fn changed_addresses_of_managers() {
         change_address(&mut cluster, node, addr);
         let other = 1;
         let addr = SocketAddr::new(cluster.nodes[node].addr, 2377).to_string();
-        let elapsed = wait_until("the others know the manager's address", Duration::from_secs(20), || {
-            let is_known = |state: &State| {
-                let mut managers = state.nodes().values().filter_map(|node| node.manager.as_ref());
-                managers.any(|manager| manager.addr == addr)
-            };
-            cluster.read(other, is_known)
-                && cluster.nodes[other].handle.managers().values().all(|manager| manager.reachable)
-        });
+        let elapsed = wait_until(
+            "the others know the manager's address",
+            Duration::from_secs(20),
+            || {
+                let is_known = |state: &State| {
+                    let mut managers = state
+                        .nodes()
+                        .values()
+                        .filter_map(|node| node.manager.as_ref());
+                    managers.any(|manager| manager.addr == addr)
+                };
+                cluster.read(other, is_known)
+                    && cluster.nodes[other]
+                        .handle
+                        .managers()
+                        .values()
+                        .all(|manager| manager.reachable)
+            },
+        );
         println!("manager {node} has its new address after {elapsed:?}");
     }
     cluster.crash_daemon(1);
@@ -134,7 +186,10 @@ fn change_address(cluster: &mut Cluster, node: usize, addr: &str) {
     let [former, addr] = [former, addr].map(|addr| IpNet::new(addr, 24).unwrap());
     let netlink = Netlink::open_in(&cluster.nodes[node].netns).unwrap();
     let changes = [
-        Change::DeleteAddress { dev: dev.clone(), address: former },
+        Change::DeleteAddress {
+            dev: dev.clone(),
+            address: former,
+        },
         Change::AddAddress { dev, address: addr },
     ];
     assert!(netlink.apply(&changes.map(Op::new)).is_ok());
@@ -143,28 +198,46 @@ fn change_address(cluster: &mut Cluster, node: usize, addr: &str) {
 /// Waits until the swarm knows the present address of a node, and the node is ready.
 fn wait_for_address(cluster: &Cluster, node: usize) -> Duration {
     let TestNode { handle, addr, .. } = &cluster.nodes[node];
-    wait_until("the node has its new address", Duration::from_secs(30), || {
-        let id = handle.local_status().node_id;
-        let is_ready = |state: &State| {
-            let node = id.and_then(|id| state.node(id));
-            node.is_some_and(|node| node.status.addr == Some(*addr) && node.is_schedulable())
-        };
-        cluster.nodes[0].handle.read(is_ready).unwrap_or(false)
-    })
+    wait_until(
+        "the node has its new address",
+        Duration::from_secs(30),
+        || {
+            let id = handle.local_status().node_id;
+            let is_ready = |state: &State| {
+                let node = id.and_then(|id| state.node(id));
+                node.is_some_and(|node| node.status.addr == Some(*addr) && node.is_schedulable())
+            };
+            cluster.nodes[0].handle.read(is_ready).unwrap_or(false)
+        },
+    )
 }
 
 /// `node` joins through a manager that need not be the first node.
 fn join_as_manager(cluster: &Cluster, manager: usize, node: usize) {
-    let token = cluster.read(manager, |state| state.cluster().unwrap().tokens.manager.clone());
+    let token = cluster.read(manager, |state| {
+        state.cluster().unwrap().tokens.manager.clone()
+    });
     let remote_addrs = vec![SocketAddr::new(cluster.nodes[manager].addr, 2377).to_string()];
     let handle = cluster.nodes[node].handle.clone();
-    let request = JoinRequest { remote_addrs, token, ..JoinRequest::default() };
-    cluster.run(node, async move { handle.join(request).await }).unwrap();
+    let request = JoinRequest {
+        remote_addrs,
+        token,
+        ..JoinRequest::default()
+    };
+    cluster
+        .run(node, async move { handle.join(request).await })
+        .unwrap();
 }
 
 /// `docker swarm init --force-new-cluster`.
 fn force(cluster: &Cluster, node: usize) -> Result<(), String> {
     let handle = cluster.nodes[node].handle.clone();
-    let request = InitRequest { force_new_cluster: true, ..InitRequest::default() };
-    cluster.run(node, async move { handle.init(request).await }).map(drop).map_err(|error| error.message)
+    let request = InitRequest {
+        force_new_cluster: true,
+        ..InitRequest::default()
+    };
+    cluster
+        .run(node, async move { handle.init(request).await })
+        .map(drop)
+        .map_err(|error| error.message)
 }

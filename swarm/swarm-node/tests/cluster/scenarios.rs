@@ -1,91 +1,290 @@
 //! The list of all scenarios.
 
 use crate::{
-    addresses, certificates, connections, data_planes, failures, firewalls, hosts, ipv6, recovery, services,
+    addresses, certificates, connections, data_planes, failures, firewalls, hosts, ipv6, recovery,
+    services,
 };
 
 pub const ALL: &[(&str, fn())] = &[
-    ("published_ports_work_on_every_node_and_keep_the_client_address", services::published_port),
+    (
+        "published_ports_work_on_every_node_and_keep_the_client_address",
+        services::published_port,
+    ),
     (
         "published_ports_of_services_in_internal_networks_work",
         services::published_port_of_an_internal_network,
     ),
-    ("services_resolve_names_on_the_same_network_only", services::names_and_isolation),
+    (
+        "services_resolve_names_on_the_same_network_only",
+        services::names_and_isolation,
+    ),
     ("a_task_can_serve_port_53", services::port_53),
-    ("dual_stack_networks_have_both_addresses_behind_a_name", services::dual_stack),
-    ("power_loss_of_a_worker_moves_its_tasks", failures::power_loss),
-    ("daemon_restart_keeps_tasks_and_connections", failures::daemon_restart),
-    ("three_managers_survive_the_loss_of_the_leader", failures::leader_loss),
-    ("manager_without_its_log_joins_the_others_again", failures::lost_log),
-    ("a_manager_with_a_damaged_log_joins_the_others_again", failures::damaged_log),
-    ("one_of_three_managers_continues_the_swarm_alone", recovery::force_new_cluster),
-    ("nodes_continue_with_new_addresses_of_their_hosts", recovery::changed_addresses),
-    ("managers_keep_their_votes_with_new_addresses", recovery::changed_addresses_of_managers),
+    (
+        "dual_stack_networks_have_both_addresses_behind_a_name",
+        services::dual_stack,
+    ),
+    (
+        "power_loss_of_a_worker_moves_its_tasks",
+        failures::power_loss,
+    ),
+    (
+        "daemon_restart_keeps_tasks_and_connections",
+        failures::daemon_restart,
+    ),
+    (
+        "three_managers_survive_the_loss_of_the_leader",
+        failures::leader_loss,
+    ),
+    (
+        "manager_without_its_log_joins_the_others_again",
+        failures::lost_log,
+    ),
+    (
+        "a_manager_with_a_damaged_log_joins_the_others_again",
+        failures::damaged_log,
+    ),
+    (
+        "one_of_three_managers_continues_the_swarm_alone",
+        recovery::force_new_cluster,
+    ),
+    (
+        "nodes_continue_with_new_addresses_of_their_hosts",
+        recovery::changed_addresses,
+    ),
+    (
+        "managers_keep_their_votes_with_new_addresses",
+        recovery::changed_addresses_of_managers,
+    ),
     ("killed_task_is_replaced", failures::killed_task),
-    ("large_answers_pass_the_routing_mesh_and_the_overlay", services::large_answers),
+    (
+        "large_answers_pass_the_routing_mesh_and_the_overlay",
+        services::large_answers,
+    ),
     ("udp_flows_follow_a_replaced_task", services::udp_flows),
-    ("service_options_reach_the_program_and_output_is_logged", services::program_options),
-    ("worker_is_promoted_and_leader_is_demoted", failures::role_changes),
-    ("the_leader_refuses_a_command_of_a_newer_manager", failures::newer_command),
-    ("the_leader_stays_ready_while_its_daemon_restarts", failures::stopped_leader),
-    ("a_node_finds_managers_that_replaced_all_known_ones", failures::replaced_managers),
-    ("leave_removes_everything_and_a_new_swarm_can_be_created", failures::leave),
-    ("tasks_are_reachable_through_published_ports_only", services::closed),
-    ("addresses_of_the_routing_mesh_are_closed_for_others", services::mesh_addresses),
-    ("unknown_image_and_reserved_port_are_rejected", services::rejected),
-    ("user_space_data_plane_carries_tcp_and_udp_over_both_ip_versions", data_planes::user_space),
-    ("bridge_layout_carries_tcp_and_udp_over_both_ip_versions", data_planes::bridge_layout),
-    ("encrypted_network_cannot_be_read_between_the_nodes", data_planes::encryption),
+    (
+        "service_options_reach_the_program_and_output_is_logged",
+        services::program_options,
+    ),
+    (
+        "worker_is_promoted_and_leader_is_demoted",
+        failures::role_changes,
+    ),
+    (
+        "the_leader_refuses_a_command_of_a_newer_manager",
+        failures::newer_command,
+    ),
+    (
+        "the_leader_stays_ready_while_its_daemon_restarts",
+        failures::stopped_leader,
+    ),
+    (
+        "a_node_finds_managers_that_replaced_all_known_ones",
+        failures::replaced_managers,
+    ),
+    (
+        "leave_removes_everything_and_a_new_swarm_can_be_created",
+        failures::leave,
+    ),
+    (
+        "tasks_are_reachable_through_published_ports_only",
+        services::closed,
+    ),
+    (
+        "addresses_of_the_routing_mesh_are_closed_for_others",
+        services::mesh_addresses,
+    ),
+    (
+        "unknown_image_and_reserved_port_are_rejected",
+        services::rejected,
+    ),
+    (
+        "user_space_data_plane_carries_tcp_and_udp_over_both_ip_versions",
+        data_planes::user_space,
+    ),
+    (
+        "bridge_layout_carries_tcp_and_udp_over_both_ip_versions",
+        data_planes::bridge_layout,
+    ),
+    (
+        "encrypted_network_cannot_be_read_between_the_nodes",
+        data_planes::encryption,
+    ),
     ("key_rotation_loses_no_request", data_planes::key_rotation),
-    ("reconnected_worker_begins_a_new_session_in_encrypted_networks", data_planes::new_session),
-    ("ipv6_without_a_subnet_works_on_every_data_plane_without_flooding", ipv6::data_planes),
-    ("names_resolve_to_the_ip_versions_of_their_network", ipv6::names),
-    ("published_ports_work_over_ipv6_and_keep_the_client_address", ipv6::published_ports),
-    ("tunnels_that_are_too_small_for_ipv6_carry_ipv4", ipv6::small_mtu),
+    (
+        "reconnected_worker_begins_a_new_session_in_encrypted_networks",
+        data_planes::new_session,
+    ),
+    (
+        "ipv6_without_a_subnet_works_on_every_data_plane_without_flooding",
+        ipv6::data_planes,
+    ),
+    (
+        "names_resolve_to_the_ip_versions_of_their_network",
+        ipv6::names,
+    ),
+    (
+        "published_ports_work_over_ipv6_and_keep_the_client_address",
+        ipv6::published_ports,
+    ),
+    (
+        "tunnels_that_are_too_small_for_ipv6_carry_ipv4",
+        ipv6::small_mtu,
+    ),
     ("leave_removes_ipv6_rules_and_routes", ipv6::leave),
-    ("udp_flows_follow_a_replaced_task_over_ipv6", ipv6::udp_flows),
+    (
+        "udp_flows_follow_a_replaced_task_over_ipv6",
+        ipv6::udp_flows,
+    ),
     ("node_without_ipv6_gets_no_ipv6_flows", ipv6::mixed),
-    ("hosts_without_ipv6_have_all_other_functions", ipv6::disabled),
-    ("full_network_is_emptied_and_grown_while_leaders_change", addresses::full_network),
-    ("subnets_avoid_networks_of_the_hosts", addresses::host_networks),
-    ("ingress_network_avoids_networks_of_the_first_node", addresses::first_node_networks),
-    ("swarm_that_cannot_start_is_not_replaced", hosts::failed_start),
-    ("host_programs_run_as_nobody_in_an_empty_directory", hosts::host_program),
-    ("tasks_cannot_reach_control_ports_and_internal_networks_reach_no_node", hosts::isolation),
-    ("clients_with_addresses_in_subnets_of_the_swarm_get_answers", hosts::overlapping_clients),
-    ("queries_go_to_all_name_servers_of_a_service_but_never_leave_an_internal_network", hosts::name_servers),
+    (
+        "hosts_without_ipv6_have_all_other_functions",
+        ipv6::disabled,
+    ),
+    (
+        "full_network_is_emptied_and_grown_while_leaders_change",
+        addresses::full_network,
+    ),
+    (
+        "subnets_avoid_networks_of_the_hosts",
+        addresses::host_networks,
+    ),
+    (
+        "ingress_network_avoids_networks_of_the_first_node",
+        addresses::first_node_networks,
+    ),
+    (
+        "swarm_that_cannot_start_is_not_replaced",
+        hosts::failed_start,
+    ),
+    (
+        "host_programs_run_as_nobody_in_an_empty_directory",
+        hosts::host_program,
+    ),
+    (
+        "tasks_cannot_reach_control_ports_and_internal_networks_reach_no_node",
+        hosts::isolation,
+    ),
+    (
+        "clients_with_addresses_in_subnets_of_the_swarm_get_answers",
+        hosts::overlapping_clients,
+    ),
+    (
+        "queries_go_to_all_name_servers_of_a_service_but_never_leave_an_internal_network",
+        hosts::name_servers,
+    ),
     ("host_network_task_listens_on_its_node", hosts::host_network),
-    ("ports_can_be_published_at_some_addresses_only", hosts::publish_on),
+    (
+        "ports_can_be_published_at_some_addresses_only",
+        hosts::publish_on,
+    ),
     ("gateway_bridge_keeps_its_mac_address", hosts::gateway_mac),
-    ("exit_while_the_daemon_was_down_is_reported", failures::exit_without_daemon),
-    ("hosts_with_firewalls_serve_published_ports", firewalls::default_drop),
-    ("internal_tasks_with_published_ports_do_not_reach_the_host", hosts::internal_task_with_a_port),
-    ("a_task_whose_host_port_is_in_use_is_rejected", hosts::host_port_in_use),
-    ("an_alias_of_the_own_stack_never_means_another_stack", hosts::alias_of_two_stacks),
-    ("tasks_reach_published_udp_ports_from_many_source_ports", hosts::many_source_ports),
-    ("500_connections_survive_changes_of_their_service", connections::established),
-    ("connections_to_a_node_that_is_down_are_reset", connections::dead_backend),
+    (
+        "exit_while_the_daemon_was_down_is_reported",
+        failures::exit_without_daemon,
+    ),
+    (
+        "hosts_with_firewalls_serve_published_ports",
+        firewalls::default_drop,
+    ),
+    (
+        "internal_tasks_with_published_ports_do_not_reach_the_host",
+        hosts::internal_task_with_a_port,
+    ),
+    (
+        "a_task_whose_host_port_is_in_use_is_rejected",
+        hosts::host_port_in_use,
+    ),
+    (
+        "an_alias_of_the_own_stack_never_means_another_stack",
+        hosts::alias_of_two_stacks,
+    ),
+    (
+        "tasks_reach_published_udp_ports_from_many_source_ports",
+        hosts::many_source_ports,
+    ),
+    (
+        "500_connections_survive_changes_of_their_service",
+        connections::established,
+    ),
+    (
+        "connections_to_a_node_that_is_down_are_reset",
+        connections::dead_backend,
+    ),
     ("a_name_is_given_once_by_all_managers", services::same_name),
-    ("a_running_service_joins_and_leaves_a_network", services::changed_networks),
-    ("a_compromised_worker_cannot_take_the_address_of_another_task", connections::false_records),
-    ("segments_fit_into_the_tunnels_and_only_udp_needs_policy_rules", connections::short_path),
-    ("segments_fit_into_the_tunnel_of_the_node_with_the_smallest_mtu", connections::different_mtus),
-    ("a_firewall_of_iptables_is_saved_restored_and_left_as_it_was", firewalls::iptables),
-    ("failures_of_the_data_plane_are_shown_for_nodes_and_tasks", firewalls::refused_rules),
-    ("one_client_port_reaches_a_task_through_several_nodes", connections::one_client_port),
-    ("rolling_updates_lose_no_connection", connections::few_updates),
-    ("a_task_runs_until_a_slow_node_sends_it_no_more_connections", connections::slow_node),
-    ("streams_flow_while_other_tasks_start_and_stop", connections::few_neighbours),
-    ("new_certificates_have_the_expiry_of_the_swarm", certificates::expiry),
-    ("a_former_manager_has_no_power_after_the_root_was_replaced", certificates::former_manager),
-    ("the_root_is_replaced_although_nodes_fail_meanwhile", certificates::interrupted_rotation),
-    ("a_certificate_that_cannot_be_saved_is_not_used", certificates::unsaved),
-    ("a_swarm_continues_after_all_certificates_have_expired", certificates::expired),
-    ("restarted_managers_of_a_locked_swarm_need_the_unlock_key", certificates::autolock),
+    (
+        "a_running_service_joins_and_leaves_a_network",
+        services::changed_networks,
+    ),
+    (
+        "a_compromised_worker_cannot_take_the_address_of_another_task",
+        connections::false_records,
+    ),
+    (
+        "segments_fit_into_the_tunnels_and_only_udp_needs_policy_rules",
+        connections::short_path,
+    ),
+    (
+        "segments_fit_into_the_tunnel_of_the_node_with_the_smallest_mtu",
+        connections::different_mtus,
+    ),
+    (
+        "a_firewall_of_iptables_is_saved_restored_and_left_as_it_was",
+        firewalls::iptables,
+    ),
+    (
+        "failures_of_the_data_plane_are_shown_for_nodes_and_tasks",
+        firewalls::refused_rules,
+    ),
+    (
+        "one_client_port_reaches_a_task_through_several_nodes",
+        connections::one_client_port,
+    ),
+    (
+        "rolling_updates_lose_no_connection",
+        connections::few_updates,
+    ),
+    (
+        "a_task_runs_until_a_slow_node_sends_it_no_more_connections",
+        connections::slow_node,
+    ),
+    (
+        "streams_flow_while_other_tasks_start_and_stop",
+        connections::few_neighbours,
+    ),
+    (
+        "new_certificates_have_the_expiry_of_the_swarm",
+        certificates::expiry,
+    ),
+    (
+        "a_former_manager_has_no_power_after_the_root_was_replaced",
+        certificates::former_manager,
+    ),
+    (
+        "the_root_is_replaced_although_nodes_fail_meanwhile",
+        certificates::interrupted_rotation,
+    ),
+    (
+        "a_certificate_that_cannot_be_saved_is_not_used",
+        certificates::unsaved,
+    ),
+    (
+        "a_swarm_continues_after_all_certificates_have_expired",
+        certificates::expired,
+    ),
+    (
+        "restarted_managers_of_a_locked_swarm_need_the_unlock_key",
+        certificates::autolock,
+    ),
 ];
 
 /// Measurements that take minutes: `cargo test --profile dist -p swarm-node --test cluster -- --ignored --nocapture`.
 pub const LONG: &[(&str, fn())] = &[
-    ("20_rolling_updates_lose_none_of_20000_connections", connections::many_updates),
-    ("streams_flow_while_200_tasks_start_and_stop", connections::many_neighbours),
+    (
+        "20_rolling_updates_lose_none_of_20000_connections",
+        connections::many_updates,
+    ),
+    (
+        "streams_flow_while_200_tasks_start_and_stop",
+        connections::many_neighbours,
+    ),
 ];

@@ -39,16 +39,23 @@ pub fn published_port_of_an_internal_network() {
         get(&cluster.client, port).unwrap();
     }
     let udp = UdpClient::new(&cluster.client, port);
-    wait_until("a datagram is answered", TIMEOUT, || udp.request().is_some());
+    wait_until("a datagram is answered", TIMEOUT, || {
+        udp.request().is_some()
+    });
 }
 
 pub fn published_port() {
     let cluster = Cluster::with_workers(2);
     let ingress = cluster.read(0, |state| state.ingress().unwrap().id);
     let peers = || cluster.nodes[0].handle.network_peers(ingress).len();
-    wait_until("three nodes are in the ingress network", TIMEOUT, || peers() == 3);
+    wait_until("three nodes are in the ingress network", TIMEOUT, || {
+        peers() == 3
+    });
     let service = cluster.create_service(published_service(2));
-    println!("two tasks run after {:?}", cluster.wait_for_tasks(0, service, 2));
+    println!(
+        "two tasks run after {:?}",
+        cluster.wait_for_tasks(0, service, 2)
+    );
     let mut requests_by_task: BTreeMap<String, u32> = BTreeMap::new();
     for node in &cluster.nodes {
         let to = SocketAddr::new(node.addr, 8080);
@@ -56,23 +63,32 @@ pub fn published_port() {
         for _ in 0..200 {
             let answer = get(&cluster.client, to).unwrap_or_else(|error| panic!("{to}: {error}"));
             assert_eq!(answer["client"], CLIENT, "the client's own address");
-            *requests_by_task.entry(answer["task"].to_string()).or_default() += 1;
+            *requests_by_task
+                .entry(answer["task"].to_string())
+                .or_default() += 1;
         }
         let localhost = SocketAddr::from(([127, 0, 0, 1], 8080));
         wait_for_answer(&node.netns, localhost);
-        let tasks: BTreeSet<String> =
-            (0..32).map(|_| get(&node.netns, localhost).unwrap()["task"].to_string()).collect();
+        let tasks: BTreeSet<String> = (0..32)
+            .map(|_| get(&node.netns, localhost).unwrap()["task"].to_string())
+            .collect();
         assert_eq!(tasks.len(), 2, "both tasks answer on localhost");
         for other in &cluster.nodes {
             let to = SocketAddr::new(other.addr, 8080);
             for _ in 0..8 {
-                get(&node.netns, to).unwrap_or_else(|error| panic!("from {} to {to}: {error}", node.addr));
+                get(&node.netns, to)
+                    .unwrap_or_else(|error| panic!("from {} to {to}: {error}", node.addr));
             }
         }
     }
     println!("requests by task: {requests_by_task:?}");
-    let is_balanced = requests_by_task.values().all(|requests| (240..=360).contains(requests));
-    assert!(requests_by_task.len() == 2 && is_balanced, "{requests_by_task:?}");
+    let is_balanced = requests_by_task
+        .values()
+        .all(|requests| (240..=360).contains(requests));
+    assert!(
+        requests_by_task.len() == 2 && is_balanced,
+        "{requests_by_task:?}"
+    );
 }
 
 pub fn names_and_isolation() {
@@ -86,9 +102,20 @@ pub fn names_and_isolation() {
         cluster.wait_for_tasks(0, service, replicas);
     }
     let from = cluster.task_namespace(0, db);
-    wait_until("web has a name", TIMEOUT, || !resolve(&from, "web").is_empty());
-    wait_until("all tasks have names", TIMEOUT, || resolve(&from, "tasks.web").len() == 3);
-    let vip = cluster.read(0, |state| state.service(web).unwrap().virtual_ip(green).unwrap().addr());
+    wait_until("web has a name", TIMEOUT, || {
+        !resolve(&from, "web").is_empty()
+    });
+    wait_until("all tasks have names", TIMEOUT, || {
+        resolve(&from, "tasks.web").len() == 3
+    });
+    let vip = cluster.read(0, |state| {
+        state
+            .service(web)
+            .unwrap()
+            .virtual_ip(green)
+            .unwrap()
+            .addr()
+    });
     assert_eq!(resolve(&from, "web"), [vip]);
     for task in resolve(&from, "tasks.web") {
         wait_for_answer(&from, SocketAddr::new(task, 8080));
@@ -100,12 +127,21 @@ pub fn names_and_isolation() {
     let mut nodes = BTreeSet::new();
     for _ in 0..12 {
         let answer = get(&from, SocketAddr::new(vip, 8080)).unwrap();
-        assert_eq!(answer["client"], own.to_string(), "the server sees the task's own address");
+        assert_eq!(
+            answer["client"],
+            own.to_string(),
+            "the server sees the task's own address"
+        );
         nodes.insert(answer["node"].to_string());
     }
-    assert_eq!(nodes.len(), 3, "tasks on all nodes answer at one address: {nodes:?}");
+    assert_eq!(
+        nodes.len(),
+        3,
+        "tasks on all nodes answer at one address: {nodes:?}"
+    );
     for from in cluster.task_namespaces(0, web) {
-        let answers = (0..9).map(|_| get(&from, SocketAddr::new(vip, 8080)).unwrap()["node"].to_string());
+        let answers =
+            (0..9).map(|_| get(&from, SocketAddr::new(vip, 8080)).unwrap()["node"].to_string());
         assert_eq!(
             answers.collect::<BTreeSet<String>>(),
             nodes,
@@ -115,7 +151,10 @@ pub fn names_and_isolation() {
     for ip in resolve(&from, "tasks.web").into_iter().chain([vip]) {
         assert!(client::answers_ping(&from, ip), "{ip}");
     }
-    assert!(resolve(&from, "other").is_empty(), "names are not visible in other networks");
+    assert!(
+        resolve(&from, "other").is_empty(),
+        "names are not visible in other networks"
+    );
     let isolated = cluster.task_namespace(0, other);
     assert!(resolve(&isolated, "web").is_empty());
     assert!(
@@ -129,23 +168,45 @@ pub fn names_and_isolation() {
 pub fn same_name() {
     let cluster = Cluster::with_managers();
     let create = |manager: usize| {
-        let spec = Box::new(serde_json::from_value(json!({"Name": "same", "Driver": "overlay"})).unwrap());
-        cluster.propose(manager, Action::CreateNetwork { id: NetworkId::from_random(unique()), spec })
+        let spec =
+            Box::new(serde_json::from_value(json!({"Name": "same", "Driver": "overlay"})).unwrap());
+        cluster.propose(
+            manager,
+            Action::CreateNetwork {
+                id: NetworkId::from_random(unique()),
+                spec,
+            },
+        )
     };
     let results: Vec<_> = std::thread::scope(|scope| {
-        let creators: Vec<_> = (0..12).map(|i| scope.spawn(move || create(i % 3))).collect();
-        creators.into_iter().map(|creator| creator.join().unwrap()).collect()
+        let creators: Vec<_> = (0..12)
+            .map(|i| scope.spawn(move || create(i % 3)))
+            .collect();
+        creators
+            .into_iter()
+            .map(|creator| creator.join().unwrap())
+            .collect()
     });
-    let errors: BTreeSet<String> = results.iter().filter_map(|result| result.clone().err()).collect();
-    assert_eq!(results.iter().filter(|result| result.is_ok()).count(), 1, "{errors:?}");
-    assert_eq!(errors.into_iter().collect::<Vec<_>>(), ["network with name same already exists"]);
+    let errors: BTreeSet<String> = results
+        .iter()
+        .filter_map(|result| result.clone().err())
+        .collect();
+    assert_eq!(
+        results.iter().filter(|result| result.is_ok()).count(),
+        1,
+        "{errors:?}"
+    );
+    assert_eq!(
+        errors.into_iter().collect::<Vec<_>>(),
+        ["network with name same already exists"]
+    );
 }
 
 /// A running service joins a second network under an alias, and leaves it again.
 pub fn changed_networks() {
     let cluster = Cluster::with_workers(1);
-    let [green, blue] =
-        ["green", "blue"].map(|name| cluster.create_network(json!({"Name": name, "Driver": "overlay"})));
+    let [green, blue] = ["green", "blue"]
+        .map(|name| cluster.create_network(json!({"Name": name, "Driver": "overlay"})));
     let web = cluster.create_service(internal_service("web", green.as_str(), 2));
     let client = cluster.create_service(internal_service("client", blue.as_str(), 1));
     cluster.wait_for_tasks(0, web, 2);
@@ -153,10 +214,16 @@ pub fn changed_networks() {
     let from = cluster.task_namespace(0, client);
     let both = json!([{"Target": green.as_str()}, {"Target": blue.as_str(), "Aliases": ["live"]}]);
     for (networks, is_member) in [(both, true), (json!([{"Target": green.as_str()}]), false)] {
-        cluster.update_service(web, |spec| spec["TaskTemplate"]["Networks"] = networks.clone());
+        cluster.update_service(web, |spec| {
+            spec["TaskTemplate"]["Networks"] = networks.clone()
+        });
         for name in ["web", "live", "WEB", "Live.Blue."] {
             let is_known = || !resolve(&from, name).is_empty();
-            wait_until(&format!("{name}: {is_member}"), Duration::from_secs(20), || is_known() == is_member);
+            wait_until(
+                &format!("{name}: {is_member}"),
+                Duration::from_secs(20),
+                || is_known() == is_member,
+            );
         }
         if is_member {
             wait_for_answer(&from, SocketAddr::new(resolve(&from, "live")[0], 8080));
@@ -165,28 +232,47 @@ pub fn changed_networks() {
     let mut next = internal_service("next", blue.as_str(), 1);
     next["TaskTemplate"]["Networks"][0]["Aliases"] = json!(["live"]);
     let next = cluster.create_service(next);
-    wait_until("another service has the alias", TIMEOUT, || !resolve(&from, "live").is_empty());
+    wait_until("another service has the alias", TIMEOUT, || {
+        !resolve(&from, "live").is_empty()
+    });
     assert_eq!(resolve(&from, "live"), resolve(&from, "next"));
     for id in [client, next] {
         cluster.propose(0, Action::RemoveService { id }).unwrap();
     }
-    let is_removed = || cluster.propose(0, Action::RemoveNetwork { id: blue }).is_ok();
+    let is_removed = || {
+        cluster
+            .propose(0, Action::RemoveNetwork { id: blue })
+            .is_ok()
+    };
     wait_until("the network can be removed", TIMEOUT, is_removed);
 }
 
 pub fn dual_stack() {
     let cluster = Cluster::with_workers(2);
-    let both = cluster.create_network(json!({"Name": "both", "Driver": "overlay", "EnableIPv6": true,
-        "IPAM": {"Config": [{"Subnet": "10.9.0.0/24"}, {"Subnet": "fd00:9::/64"}]}}));
+    let both = cluster.create_network(
+        json!({"Name": "both", "Driver": "overlay", "EnableIPv6": true,
+        "IPAM": {"Config": [{"Subnet": "10.9.0.0/24"}, {"Subnet": "fd00:9::/64"}]}}),
+    );
     let web = cluster.create_service(internal_service("web", both.as_str(), 3));
     let client = cluster.create_service(internal_service("client", both.as_str(), 1));
     cluster.wait_for_tasks(0, web, 3);
     cluster.wait_for_tasks(0, client, 1);
     let from = cluster.task_namespace(0, client);
     let vips: Vec<IpAddr> = cluster.read(0, |state| {
-        state.service(web).unwrap().endpoint.virtual_ips.iter().map(|vip| vip.addr.addr()).collect()
+        state
+            .service(web)
+            .unwrap()
+            .endpoint
+            .virtual_ips
+            .iter()
+            .map(|vip| vip.addr.addr())
+            .collect()
     });
-    assert_eq!(vips.iter().map(IpAddr::is_ipv4).collect::<Vec<_>>(), [true, false], "{vips:?}");
+    assert_eq!(
+        vips.iter().map(IpAddr::is_ipv4).collect::<Vec<_>>(),
+        [true, false],
+        "{vips:?}"
+    );
     for vip in vips {
         let to = SocketAddr::new(vip, 8080);
         wait_for_answer(&from, to);
@@ -197,7 +283,12 @@ pub fn dual_stack() {
             }
             nodes.len() == 3
         });
-        assert!(nodes.values().all(|client| client.contains(':') == vip.is_ipv6()), "{nodes:?}");
+        assert!(
+            nodes
+                .values()
+                .all(|client| client.contains(':') == vip.is_ipv6()),
+            "{nodes:?}"
+        );
     }
 }
 
@@ -213,9 +304,21 @@ pub fn large_answers() {
     for node in &cluster.nodes {
         let to = SocketAddr::new(node.addr, 8080);
         wait_for_answer(&cluster.client, to);
-        assert_eq!(fetch(&cluster.client, to, 20 << 20).unwrap(), 20 << 20, "through {}", node.addr);
+        assert_eq!(
+            fetch(&cluster.client, to, 20 << 20).unwrap(),
+            20 << 20,
+            "through {}",
+            node.addr
+        );
     }
-    let vip = cluster.read(0, |state| state.service(server).unwrap().virtual_ip(green).unwrap().addr());
+    let vip = cluster.read(0, |state| {
+        state
+            .service(server)
+            .unwrap()
+            .virtual_ip(green)
+            .unwrap()
+            .addr()
+    });
     let to = SocketAddr::new(vip, 8080);
     for netns in cluster.task_namespaces(0, client) {
         wait_for_answer(&netns, to);
@@ -230,20 +333,38 @@ pub fn udp_flows() {
     let mut spec = published_service(1);
     spec["TaskTemplate"]["Networks"] = json!([{"Target": green.as_str()}]);
     spec["TaskTemplate"]["RestartPolicy"] = json!({"Condition": "any", "Delay": 100_000_000});
-    spec["EndpointSpec"]["Ports"] = json!([{"Protocol": "udp", "TargetPort": 8080, "PublishedPort": 9000}]);
-    let early = UdpClient::new(&cluster.client, SocketAddr::new(cluster.nodes[1].addr, 9000));
+    spec["EndpointSpec"]["Ports"] =
+        json!([{"Protocol": "udp", "TargetPort": 8080, "PublishedPort": 9000}]);
+    let early = UdpClient::new(
+        &cluster.client,
+        SocketAddr::new(cluster.nodes[1].addr, 9000),
+    );
     assert!(early.request().is_none(), "there is no service yet");
     let server = cluster.create_service(spec);
     let client = cluster.create_service(internal_service("client", green.as_str(), 1));
     cluster.wait_for_tasks(0, server, 1);
     cluster.wait_for_tasks(0, client, 1);
-    wait_until("a client that was there before the service is answered", TIMEOUT, || {
-        early.request().is_some()
+    wait_until(
+        "a client that was there before the service is answered",
+        TIMEOUT,
+        || early.request().is_some(),
+    );
+    let published = cluster
+        .nodes
+        .iter()
+        .map(|node| SocketAddr::new(node.addr, 9000));
+    let mut clients: Vec<UdpClient> = published
+        .map(|to| UdpClient::new(&cluster.client, to))
+        .collect();
+    wait_until("the published port answers", TIMEOUT, || {
+        clients[0].request().is_some()
     });
-    let published = cluster.nodes.iter().map(|node| SocketAddr::new(node.addr, 9000));
-    let mut clients: Vec<UdpClient> = published.map(|to| UdpClient::new(&cluster.client, to)).collect();
-    wait_until("the published port answers", TIMEOUT, || clients[0].request().is_some());
-    assert!(clients[0].request().unwrap().ends_with(&format!("you are {CLIENT}")));
+    assert!(
+        clients[0]
+            .request()
+            .unwrap()
+            .ends_with(&format!("you are {CLIENT}"))
+    );
     for node in &cluster.nodes {
         let published = SocketAddr::new(node.addr, 9000);
         let large = UdpClient::new(&cluster.client, published);
@@ -252,30 +373,58 @@ pub fn udp_flows() {
         });
         for to in [published, SocketAddr::from(([127, 0, 0, 1], 9000))] {
             let program = UdpClient::new(&node.netns, to);
-            wait_until("a program of a node is answered", TIMEOUT, || program.request().is_some());
+            wait_until("a program of a node is answered", TIMEOUT, || {
+                program.request().is_some()
+            });
         }
         let task = UdpClient::new(&cluster.task_namespace(0, client), published);
         wait_until("a task is answered", TIMEOUT, || task.request().is_some());
     }
-    let vip = cluster.read(0, |state| state.service(server).unwrap().virtual_ip(green).unwrap().addr());
-    clients.push(UdpClient::new(&cluster.task_namespace(0, client), SocketAddr::new(vip, 8080)));
+    let vip = cluster.read(0, |state| {
+        state
+            .service(server)
+            .unwrap()
+            .virtual_ip(green)
+            .unwrap()
+            .addr()
+    });
+    clients.push(UdpClient::new(
+        &cluster.task_namespace(0, client),
+        SocketAddr::new(vip, 8080),
+    ));
     flows_follow_a_replaced_task(&cluster, server, &clients);
 }
 
 /// Kills the only task of a service that all clients use, and waits until the next one answers them.
 pub fn flows_follow_a_replaced_task(cluster: &Cluster, server: ServiceId, clients: &[UdpClient]) {
     for client in clients {
-        wait_until("a datagram is answered", TIMEOUT, || client.request().is_some());
+        wait_until("a datagram is answered", TIMEOUT, || {
+            client.request().is_some()
+        });
     }
-    let killed = cluster.read(0, |state| state.tasks_of(server).find(|task| task.should_run()).unwrap().id);
-    let node = (0..cluster.nodes.len()).find(|node| cluster.has_task(*node, killed)).unwrap();
+    let killed = cluster.read(0, |state| {
+        state
+            .tasks_of(server)
+            .find(|task| task.should_run())
+            .unwrap()
+            .id
+    });
+    let node = (0..cluster.nodes.len())
+        .find(|node| cluster.has_task(*node, killed))
+        .unwrap();
     cluster.kill_task(node, killed);
     let is_replaced = |state: &State| {
-        state.tasks_of(server).any(|task| task.id != killed && task.status.state == TaskState::Running)
+        state
+            .tasks_of(server)
+            .any(|task| task.id != killed && task.status.state == TaskState::Running)
     };
-    wait_until("another task runs", TIMEOUT, || cluster.read(0, is_replaced));
+    wait_until("another task runs", TIMEOUT, || {
+        cluster.read(0, is_replaced)
+    });
     for client in clients {
-        let elapsed = wait_until("the same socket is answered", TIMEOUT, || client.request().is_some());
+        let elapsed = wait_until("the same socket is answered", TIMEOUT, || {
+            client.request().is_some()
+        });
         println!("the same socket is answered after {elapsed:?}");
     }
 }
@@ -294,14 +443,22 @@ pub fn program_options() {
     ));
     cluster.wait_for_tasks(0, service, 1);
     let task = cluster.read(0, |state| state.tasks_of(service).next().unwrap().id);
-    wait_until("stderr is logged", TIMEOUT, || cluster.logs(0, task).1 == "problem\n");
+    wait_until("stderr is logged", TIMEOUT, || {
+        cluster.logs(0, task).1 == "problem\n"
+    });
     let (stdout, _) = cluster.logs(0, task);
-    assert!(stdout.starts_with("hello 1 argument custom-options /tmp\n"), "{stdout}");
+    assert!(
+        stdout.starts_with("hello 1 argument custom-options /tmp\n"),
+        "{stdout}"
+    );
     assert!(stdout.contains("nameserver 127.0.0.11"), "{stdout}");
     cluster.scale(0, service, 0);
     let has_ended = |state: &State| state.tasks_of(service).all(|task| task.has_ended());
     let elapsed = wait_until("the task has ended", TIMEOUT, || cluster.read(0, has_ended));
-    assert!(elapsed < Duration::from_secs(4), "the signal ended it, not the timeout: {elapsed:?}");
+    assert!(
+        elapsed < Duration::from_secs(4),
+        "the signal ended it, not the timeout: {elapsed:?}"
+    );
 }
 
 /// The program listens at all addresses, and its own queries still reach the task's name server.
@@ -320,11 +477,18 @@ pub fn port_53() {
     let published = SocketAddr::new(cluster.nodes[0].addr, 5353);
     wait_for_answer(&cluster.client, published);
     let client = UdpClient::new(&cluster.client, published);
-    wait_until("a datagram is answered", TIMEOUT, || client.request().is_some());
+    wait_until("a datagram is answered", TIMEOUT, || {
+        client.request().is_some()
+    });
     let task = cluster.task_namespace(0, service);
     let hello = UdpClient::new(&task, SocketAddr::from(([127, 0, 0, 1], 53)));
-    assert!(hello.request().is_some(), "the program has port 53 of the task's other addresses");
-    wait_until("the name server answers", TIMEOUT, || !resolve(&task, "helloworld").is_empty());
+    assert!(
+        hello.request().is_some(),
+        "the program has port 53 of the task's other addresses"
+    );
+    wait_until("the name server answers", TIMEOUT, || {
+        !resolve(&task, "helloworld").is_empty()
+    });
 }
 
 pub fn closed() {
@@ -333,9 +497,17 @@ pub fn closed() {
     cluster.wait_for_tasks(0, service, 1);
     let published = SocketAddr::new(cluster.nodes[0].addr, 8080);
     wait_for_answer(&cluster.client, published);
-    let task = get(&cluster.client, published).unwrap()["address"].as_str().unwrap().parse().unwrap();
+    let task = get(&cluster.client, published).unwrap()["address"]
+        .as_str()
+        .unwrap()
+        .parse()
+        .unwrap();
     cluster.route_from_client("172.18.0.0/16", cluster.nodes[0].addr);
-    let direct = get_within(&cluster.client, SocketAddr::new(task, 8080), Duration::from_secs(1));
+    let direct = get_within(
+        &cluster.client,
+        SocketAddr::new(task, 8080),
+        Duration::from_secs(1),
+    );
     assert!(direct.is_err(), "{direct:?}");
 }
 
@@ -347,28 +519,57 @@ pub fn mesh_addresses() {
     let ingress = cluster.nodes[0].addr;
     wait_for_answer(&cluster.client, (ingress, 8080).into());
     let mut task = None;
-    wait_until("the first node selects the task of the second one", TIMEOUT, || {
-        get(&cluster.client, (ingress, 8080).into()).unwrap();
-        let entries = Conntrack::open_in(&cluster.nodes[0].netns).unwrap().entries(IpVersion::V4).unwrap();
-        let of_tasks = Ipv4Addr::new(240, 64, 0, 0)..Ipv4Addr::BROADCAST;
-        let mut translated = entries.iter().filter_map(Entry::translated_destination);
-        task = translated.find(|to| matches!(to.ip(), IpAddr::V4(ip) if of_tasks.contains(&ip)));
-        task.is_some()
-    });
+    wait_until(
+        "the first node selects the task of the second one",
+        TIMEOUT,
+        || {
+            get(&cluster.client, (ingress, 8080).into()).unwrap();
+            let entries = Conntrack::open_in(&cluster.nodes[0].netns)
+                .unwrap()
+                .entries(IpVersion::V4)
+                .unwrap();
+            let of_tasks = Ipv4Addr::new(240, 64, 0, 0)..Ipv4Addr::BROADCAST;
+            let mut translated = entries.iter().filter_map(Entry::translated_destination);
+            task =
+                translated.find(|to| matches!(to.ip(), IpAddr::V4(ip) if of_tasks.contains(&ip)));
+            task.is_some()
+        },
+    );
     cluster.route_from_client("240.0.0.0/4", ingress);
     let tasks = cluster.task_namespaces(0, service);
     for task in &tasks {
-        let entries = Conntrack::open_in(task).unwrap().entries(IpVersion::V4).unwrap();
-        assert_eq!(entries, [], "tasks without virtual IPs do not track connections");
+        let entries = Conntrack::open_in(task)
+            .unwrap()
+            .entries(IpVersion::V4)
+            .unwrap();
+        assert_eq!(
+            entries,
+            [],
+            "tasks without virtual IPs do not track connections"
+        );
     }
-    let sockets =
-        tasks.into_iter().map(|task| task.run(|| UdpSocket::bind("0.0.0.0:5555")).unwrap().unwrap());
+    let sockets = tasks.into_iter().map(|task| {
+        task.run(|| UdpSocket::bind("0.0.0.0:5555"))
+            .unwrap()
+            .unwrap()
+    });
     let sockets: Vec<UdpSocket> = sockets.collect();
-    let client = cluster.client.run(|| UdpSocket::bind("0.0.0.0:0")).unwrap().unwrap();
-    client.send_to(b"unwanted", (task.unwrap().ip(), 5555)).unwrap();
+    let client = cluster
+        .client
+        .run(|| UdpSocket::bind("0.0.0.0:0"))
+        .unwrap()
+        .unwrap();
+    client
+        .send_to(b"unwanted", (task.unwrap().ip(), 5555))
+        .unwrap();
     for socket in sockets {
-        socket.set_read_timeout(Some(Duration::from_millis(300))).unwrap();
-        assert!(socket.recv(&mut [0; 8]).is_err(), "the datagram reached a task");
+        socket
+            .set_read_timeout(Some(Duration::from_millis(300)))
+            .unwrap();
+        assert!(
+            socket.recv(&mut [0; 8]).is_err(),
+            "the datagram reached a task"
+        );
     }
 }
 
@@ -378,18 +579,28 @@ pub fn rejected() {
     spec["TaskTemplate"]["ContainerSpec"]["Image"] = "nosuch/image:latest".into();
     let service = cluster.create_service(spec);
     let failed_tasks = || {
-        let is_failed =
-            |task: &&swarm_state::object::Task| task.status.err == "No such image: nosuch/image:latest";
+        let is_failed = |task: &&swarm_state::object::Task| {
+            task.status.err == "No such image: nosuch/image:latest"
+        };
         cluster.read(0, |state| state.tasks_of(service).filter(is_failed).count())
     };
-    wait_until("the task's status has the reason", TIMEOUT, || failed_tasks() > 0);
+    wait_until("the task's status has the reason", TIMEOUT, || {
+        failed_tasks() > 0
+    });
     std::thread::sleep(Duration::from_secs(2));
-    assert!(failed_tasks() <= 2, "the task is not restarted without a pause: {}", failed_tasks());
+    assert!(
+        failed_tasks() <= 2,
+        "the task is not restarted without a pause: {}",
+        failed_tasks()
+    );
     let mut spec = published_service(1);
     spec["Name"] = "reserved".into();
     spec["EndpointSpec"]["Ports"][0]["PublishedPort"] = 2377.into();
     let error = cluster.try_create_service(0, spec).unwrap_err();
-    assert!(error.contains("port '2377' is needed by the swarm itself"), "{error}");
+    assert!(
+        error.contains("port '2377' is needed by the swarm itself"),
+        "{error}"
+    );
 }
 
 /// The IPv4 addresses of a name.

@@ -34,8 +34,10 @@ struct Events {
 pub fn start() {
     static INSTALL: Once = Once::new();
     INSTALL.call_once(|| tracing::subscriber::set_global_default(Recorder).unwrap());
-    *EVENTS.lock().unwrap_or_else(PoisonError::into_inner) =
-        Events { start: Some(Instant::now()), by_node: BTreeMap::new() };
+    *EVENTS.lock().unwrap_or_else(PoisonError::into_inner) = Events {
+        start: Some(Instant::now()),
+        by_node: BTreeMap::new(),
+    };
 }
 
 /// Attributes the events of this thread to a node.
@@ -48,12 +50,16 @@ pub fn print() {
     let events = EVENTS.lock().unwrap_or_else(PoisonError::into_inner);
     let Some(start) = events.start else { return };
     let by_node = events.by_node.iter();
-    let mut lines: Vec<_> =
-        by_node.flat_map(|(node, events)| events.iter().map(move |(at, text)| (*at, node, text))).collect();
+    let mut lines: Vec<_> = by_node
+        .flat_map(|(node, events)| events.iter().map(move |(at, text)| (*at, node, text)))
+        .collect();
     lines.sort();
     println!("timeline of all nodes (seconds since the start of the scenario):");
     for (at, node, text) in lines {
-        println!("{:9.3} {node:8} {text}", at.duration_since(start).as_secs_f64());
+        println!(
+            "{:9.3} {node:8} {text}",
+            at.duration_since(start).as_secs_f64()
+        );
     }
 }
 
@@ -74,7 +80,11 @@ impl Subscriber for Recorder {
     fn record_follows_from(&self, _: &span::Id, _: &span::Id) {}
 
     fn event(&self, event: &Event<'_>) {
-        let mut text = format!("{:5} {}:", event.metadata().level(), event.metadata().target());
+        let mut text = format!(
+            "{:5} {}:",
+            event.metadata().level(),
+            event.metadata().target()
+        );
         event.record(&mut Fields(&mut text));
         let node = NODE.with_borrow(String::clone);
         let mut events = EVENTS.lock().unwrap_or_else(PoisonError::into_inner);

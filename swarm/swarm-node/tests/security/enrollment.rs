@@ -19,17 +19,28 @@ async fn a_node_gets_and_renews_a_certificate() {
     let ca_pem = enrollment::fetch_root_ca(addr, &token).await.unwrap();
     assert_eq!(ca_pem, root.cert_pem());
     let key = NodeKey::generate().unwrap();
-    let request = IssueRequest { token: token.to_string(), ..IssueRequest::default() };
-    let identity = enrollment::request_certificate(addr, &ca_pem, &key, request).await.unwrap();
+    let request = IssueRequest {
+        token: token.to_string(),
+        ..IssueRequest::default()
+    };
+    let identity = enrollment::request_certificate(addr, &ca_pem, &key, request)
+        .await
+        .unwrap();
     assert_eq!(identity.subject().node_id, id("joined"));
 
-    let renewed =
-        enrollment::renew_certificate(addr, &identity, &NodeKey::generate().unwrap()).await.unwrap();
+    let renewed = enrollment::renew_certificate(addr, &identity, &NodeKey::generate().unwrap())
+        .await
+        .unwrap();
     assert_eq!(renewed.subject().node_id, id("joined"));
     assert_ne!(renewed.key_pem(), identity.key_pem());
 
-    let request = IssueRequest { token: "SWMTKN-1-no".into(), ..IssueRequest::default() };
-    let refused = enrollment::request_certificate(addr, &ca_pem, &key, request).await.unwrap_err();
+    let request = IssueRequest {
+        token: "SWMTKN-1-no".into(),
+        ..IssueRequest::default()
+    };
+    let refused = enrollment::request_certificate(addr, &ca_pem, &key, request)
+        .await
+        .unwrap_err();
     assert_eq!(refused.to_string(), "no");
 }
 
@@ -38,13 +49,26 @@ async fn an_unverified_manager_has_no_identity_and_short_frames() {
     let (addr, _, server) = accept_one(&manager("m1")).await;
     let mut client = Connection::dial_unverified(addr, TIMEOUT).await.unwrap();
     assert!(client.peer().is_none());
-    let too_long = client.send_bytes(vec![b' '; Frames::MAX_UNAUTHENTICATED_LEN + 1].into()).await;
-    assert!(matches!(too_long, Err(FrameError::TooLong { limit: Frames::MAX_UNAUTHENTICATED_LEN })));
+    let too_long = client
+        .send_bytes(vec![b' '; Frames::MAX_UNAUTHENTICATED_LEN + 1].into())
+        .await;
+    assert!(matches!(
+        too_long,
+        Err(FrameError::TooLong {
+            limit: Frames::MAX_UNAUTHENTICATED_LEN
+        })
+    ));
     client.send(&Hello::RootCa).await.unwrap();
     let mut accepted = server.await.unwrap();
     assert!(accepted.connection.peer().is_none());
-    let too_long = accepted.connection.send(&"x".repeat(Frames::MAX_UNAUTHENTICATED_LEN)).await;
-    assert!(matches!(too_long, Err(FrameError::TooLong { .. })), "the same limit on the server");
+    let too_long = accepted
+        .connection
+        .send(&"x".repeat(Frames::MAX_UNAUTHENTICATED_LEN))
+        .await;
+    assert!(
+        matches!(too_long, Err(FrameError::TooLong { .. })),
+        "the same limit on the server"
+    );
 }
 
 #[tokio::test]
@@ -55,7 +79,10 @@ async fn a_token_of_another_cluster_is_rejected() {
     let error = enrollment::fetch_root_ca(addr, &other).await.unwrap_err();
     assert!(matches!(error, EnrollmentError::WrongCluster { .. }));
     let expected = "cc".repeat(32);
-    assert_eq!(error.to_string(), format!("remote CA does not match fingerprint. Expected: {expected}"));
+    assert_eq!(
+        error.to_string(),
+        format!("remote CA does not match fingerprint. Expected: {expected}")
+    );
 }
 
 /// Starts a manager that issues certificates for the node `joined` to clients with the token.
@@ -63,7 +90,10 @@ async fn serve_certificates(root: Arc<RootCa>, token: JoinToken) -> SocketAddr {
     let (addr, _, mut listener) = listen(&manager("m1")).await;
     tokio::spawn(async move {
         loop {
-            let Accepted { mut connection, hello } = listener.accept().await;
+            let Accepted {
+                mut connection,
+                hello,
+            } = listener.accept().await;
             let csr = match hello {
                 Hello::RootCa => {
                     let ca_pem = root.cert_pem().to_owned();
@@ -72,7 +102,9 @@ async fn serve_certificates(root: Arc<RootCa>, token: JoinToken) -> SocketAddr {
                 }
                 Hello::IssueCertificate(request) => {
                     let offered = request.token.parse::<JoinToken>();
-                    offered.is_ok_and(|offered| offered.matches(&token)).then_some(request.csr_pem)
+                    offered
+                        .is_ok_and(|offered| offered.matches(&token))
+                        .then_some(request.csr_pem)
                 }
                 Hello::RenewCertificate(request) => {
                     assert_eq!(connection.peer().unwrap().node_id, id("joined"));
@@ -81,7 +113,9 @@ async fn serve_certificates(root: Arc<RootCa>, token: JoinToken) -> SocketAddr {
                 other => panic!("{other:?}"),
             };
             let reply = match csr {
-                None => IssueReply::Refused { reason: "no".into() },
+                None => IssueReply::Refused {
+                    reason: "no".into(),
+                },
                 Some(csr) => {
                     let node = certificate("joined", CertRole::Worker, "c1");
                     let validity = Validity::for_node(SystemTime::now());

@@ -14,16 +14,32 @@ async fn long_and_incomplete_frames_are_errors() {
     let (client, mut server) = tokio::io::duplex(1 << 20);
     let mut frames = Frames::new(client);
     let waited = frames.recv::<u8>(Duration::from_millis(10)).await;
-    assert!(matches!(waited, Err(FrameError::Timeout { .. })), "{waited:?}");
+    assert!(
+        matches!(waited, Err(FrameError::Timeout { .. })),
+        "{waited:?}"
+    );
     server.write_all(&[0, 0, 0, 3, b'1', b'2']).await.unwrap();
     let waited = frames.recv::<u8>(Duration::from_millis(10)).await;
-    assert!(matches!(waited, Err(FrameError::Timeout { .. })), "an incomplete frame");
+    assert!(
+        matches!(waited, Err(FrameError::Timeout { .. })),
+        "an incomplete frame"
+    );
     server.write_all(b"3").await.unwrap();
-    assert_eq!(frames.recv::<u8>(TIMEOUT).await.unwrap(), 123, "nothing was lost");
+    assert_eq!(
+        frames.recv::<u8>(TIMEOUT).await.unwrap(),
+        123,
+        "nothing was lost"
+    );
     server.write_all(&[0, 0, 0, 1, b'{']).await.unwrap();
-    assert!(matches!(frames.recv::<u8>(TIMEOUT).await, Err(FrameError::Malformed(_))));
+    assert!(matches!(
+        frames.recv::<u8>(TIMEOUT).await,
+        Err(FrameError::Malformed(_))
+    ));
     server.write_all(&[0, 1, 0, 1]).await.unwrap();
-    assert!(matches!(frames.recv::<u8>(TIMEOUT).await, Err(FrameError::TooLong { limit: 65_536 })));
+    assert!(matches!(
+        frames.recv::<u8>(TIMEOUT).await,
+        Err(FrameError::TooLong { limit: 65_536 })
+    ));
 }
 
 #[test]
@@ -31,13 +47,20 @@ fn the_first_frame_has_explicit_tags() {
     let json = |hello: &Hello| serde_json::to_string(hello).unwrap();
     assert_eq!(json(&Hello::RootCa), r#"{"hello":"root_ca"}"#);
     assert_eq!(json(&Hello::Raft), r#"{"hello":"raft"}"#);
-    let request = IssueRequest { csr_pem: "C".into(), token: "T".into(), ..IssueRequest::default() };
+    let request = IssueRequest {
+        csr_pem: "C".into(),
+        token: "T".into(),
+        ..IssueRequest::default()
+    };
     let hello = Hello::IssueCertificate(request);
     assert_eq!(
         json(&hello),
         r#"{"hello":"issue_certificate","csr_pem":"C","token":"T","availability":"active"}"#
     );
-    assert!(!format!("{hello:?}").contains('T'), "the token is not printed: {hello:?}");
+    assert!(
+        !format!("{hello:?}").contains('T'),
+        "the token is not printed: {hello:?}"
+    );
     let later = r#"{"hello":"issue_certificate","csr_pem":"C","token":"T","of_a_later_version":1}"#;
     assert!(serde_json::from_str::<Hello>(later).is_ok());
     assert_eq!(

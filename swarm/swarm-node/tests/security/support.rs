@@ -6,7 +6,9 @@ use std::time::{Duration, SystemTime};
 
 use swarm_node::rpc::messages::Hello;
 use swarm_node::rpc::{Accepted, Connection, DialError, Listener, ListenerHandle};
-use swarm_node::security::{CertRole, NodeCertificate, NodeIdentity, NodeKey, RootCa, Validity, tls};
+use swarm_node::security::{
+    CertRole, NodeCertificate, NodeIdentity, NodeKey, RootCa, Validity, tls,
+};
 
 pub const TIMEOUT: Duration = Duration::from_secs(5);
 pub const HOUR: Duration = Duration::from_secs(3600);
@@ -27,7 +29,11 @@ pub fn id<T: std::str::FromStr<Err: std::fmt::Debug>>(name: &str) -> T {
 }
 
 pub fn certificate(node_id: &str, role: CertRole, cluster_id: &str) -> NodeCertificate {
-    NodeCertificate { node_id: id(node_id), role, cluster_id: id(cluster_id) }
+    NodeCertificate {
+        node_id: id(node_id),
+        role,
+        cluster_id: id(cluster_id),
+    }
 }
 
 pub fn issue(
@@ -38,32 +44,63 @@ pub fn issue(
     validity: Validity,
 ) -> NodeIdentity {
     let key = NodeKey::generate().unwrap();
-    let cert = root.sign_csr(&key.csr().unwrap(), &certificate(node_id, role, cluster_id), validity).unwrap();
+    let cert = root
+        .sign_csr(
+            &key.csr().unwrap(),
+            &certificate(node_id, role, cluster_id),
+            validity,
+        )
+        .unwrap();
     NodeIdentity::new(root.cert_pem(), cert, key.pem()).unwrap()
 }
 
 pub fn manager(node_id: &str) -> NodeIdentity {
-    issue(&root(), node_id, CertRole::Manager, "c1", Validity::for_node(SystemTime::now()))
+    issue(
+        &root(),
+        node_id,
+        CertRole::Manager,
+        "c1",
+        Validity::for_node(SystemTime::now()),
+    )
 }
 
 pub fn worker(node_id: &str) -> NodeIdentity {
-    issue(&root(), node_id, CertRole::Worker, "c1", Validity::for_node(SystemTime::now()))
+    issue(
+        &root(),
+        node_id,
+        CertRole::Worker,
+        "c1",
+        Validity::for_node(SystemTime::now()),
+    )
 }
 
 pub async fn listen(identity: &NodeIdentity) -> (SocketAddr, ListenerHandle, Listener) {
     let config = tls::server_config(identity).unwrap();
-    let listener = Listener::bind("127.0.0.1:0".parse().unwrap(), config).await.unwrap();
+    let listener = Listener::bind("127.0.0.1:0".parse().unwrap(), config)
+        .await
+        .unwrap();
     (listener.local_addr().unwrap(), listener.handle(), listener)
 }
 
 pub async fn accept_one(
     identity: &NodeIdentity,
-) -> (SocketAddr, ListenerHandle, tokio::task::JoinHandle<Accepted>) {
+) -> (
+    SocketAddr,
+    ListenerHandle,
+    tokio::task::JoinHandle<Accepted>,
+) {
     let (addr, handle, mut listener) = listen(identity).await;
-    (addr, handle, tokio::spawn(async move { listener.accept().await }))
+    (
+        addr,
+        handle,
+        tokio::spawn(async move { listener.accept().await }),
+    )
 }
 
-pub async fn dial(addr: SocketAddr, config: Arc<rustls::ClientConfig>) -> Result<Connection, DialError> {
+pub async fn dial(
+    addr: SocketAddr,
+    config: Arc<rustls::ClientConfig>,
+) -> Result<Connection, DialError> {
     Connection::dial(addr, config, tls::SERVER_NAME, TIMEOUT).await
 }
 
@@ -72,7 +109,10 @@ pub fn lenient_client(identity: &NodeIdentity) -> Arc<rustls::ClientConfig> {
     use rustls::pki_types::pem::PemObject;
     let mut config = (*tls::client_config_anonymous(root().cert_pem()).unwrap()).clone();
     let certified = rustls::sign::CertifiedKey::from_der(
-        vec![rustls::pki_types::CertificateDer::from_pem_slice(identity.cert_pem().as_bytes()).unwrap()],
+        vec![
+            rustls::pki_types::CertificateDer::from_pem_slice(identity.cert_pem().as_bytes())
+                .unwrap(),
+        ],
         rustls::pki_types::PrivateKeyDer::from_pem_slice(identity.key_pem().as_bytes()).unwrap(),
         &rustls::crypto::ring::default_provider(),
     );

@@ -6,7 +6,8 @@ use crate::support::root;
 
 #[test]
 fn docker_tokens_are_parsed_and_formatted() {
-    let text = "SWMTKN-1-53jepeqm8u868bc2lqob0po1kup1j8993edtqs4ythxtq7pmrh-9cg0o2atvfu8d5ykhhffv06t6";
+    let text =
+        "SWMTKN-1-53jepeqm8u868bc2lqob0po1kup1j8993edtqs4ythxtq7pmrh-9cg0o2atvfu8d5ykhhffv06t6";
     let token: JoinToken = text.parse().unwrap();
     assert_eq!(token.to_string(), text);
     let fips_capable: JoinToken = text.replace("SWMTKN-1-", "SWMTKN-2-0-").parse().unwrap();
@@ -20,7 +21,10 @@ fn a_token_is_valid_for_one_cluster_and_one_secret() {
     let token = JoinToken::generate(root.cert_pem());
     assert_eq!(token.digest(), root.digest());
     assert!(token.matches(&token.to_string().parse().unwrap()));
-    assert!(!token.matches(&JoinToken::generate(root.cert_pem())), "the secret differs");
+    assert!(
+        !token.matches(&JoinToken::generate(root.cert_pem())),
+        "the secret differs"
+    );
     assert!(!token.matches(&JoinToken::new(CaDigest([7; 32]), [7; 16])));
 }
 
@@ -43,6 +47,9 @@ fn malformed_tokens_are_rejected_with_dockers_message() {
         &"-".repeat(1 << 20),
     ] {
         let error = bad.parse::<JoinToken>().unwrap_err();
-        assert_eq!((error, error.to_string().as_str()), (TokenError, "invalid join token"));
+        assert_eq!(
+            (error, error.to_string().as_str()),
+            (TokenError, "invalid join token")
+        );
     }
 }

@@ -25,11 +25,17 @@ impl State {
     ///
     /// The leader commits a result at most once per second, so the log grows slowly, and only while something is in quarantine.
     pub fn acks_to_commit(&self, sent: &BTreeMap<NodeId, u64>) -> BTreeMap<NodeId, u64> {
-        let Some(first) = self.ipam.first_quarantined_seq_of_all() else { return BTreeMap::new() };
+        let Some(first) = self.ipam.first_quarantined_seq_of_all() else {
+            return BTreeMap::new();
+        };
         let mut useful = BTreeMap::new();
         for node in self.ready_nodes() {
             let acked = self.ipam.acked_seq(&node_key(node)).unwrap_or(0);
-            let sent = sent.get(&node).copied().unwrap_or(0).min(self.ipam.release_seq());
+            let sent = sent
+                .get(&node)
+                .copied()
+                .unwrap_or(0)
+                .min(self.ipam.release_seq());
             if self.effective_ack(node, acked.max(sent)) < first {
                 return BTreeMap::new(); // nothing becomes free without this node
             }
@@ -49,7 +55,10 @@ impl State {
 
     /// Updates, after a command, the set of nodes whose acknowledgements the allocator needs, and acknowledges releases for
     /// nodes that are not affected by them.
-    #[expect(clippy::wildcard_enum_match_arm, reason = "few actions change the set of ready nodes")]
+    #[expect(
+        clippy::wildcard_enum_match_arm,
+        reason = "few actions change the set of ready nodes"
+    )]
     pub(super) fn update_release_acks(&mut self, action: &Action, release_seq_before: u64) {
         let changed = match action {
             Action::InitCluster { .. }
@@ -88,18 +97,32 @@ impl State {
 
     /// The network was detached from the node with the last release.
     pub(super) fn record_detachment(&mut self, node: NodeId, network: NetworkId, vnis: &[Vni]) {
-        let free_at_ms =
-            self.quarantine_clock().now_ms.saturating_add(self.ipam.config().quarantine.subnet_ms);
-        let detachment = Detachment { release_seq: self.ipam.release_seq(), free_at_ms, vnis: vnis.to_vec() };
-        self.detached_networks.entry(node).or_default().insert(network, detachment);
+        let free_at_ms = self
+            .quarantine_clock()
+            .now_ms
+            .saturating_add(self.ipam.config().quarantine.subnet_ms);
+        let detachment = Detachment {
+            release_seq: self.ipam.release_seq(),
+            free_at_ms,
+            vnis: vnis.to_vec(),
+        };
+        self.detached_networks
+            .entry(node)
+            .or_default()
+            .insert(network, detachment);
     }
 
     /// Records the removal of a network for all nodes that can still use it.
     pub(super) fn detach_network_from_all(&mut self, network: NetworkId, vnis: &[Vni]) {
         let attached = self.nodes.find(&Key::Network(network));
-        let detached = self.detached_networks.iter().filter(|(_, networks)| networks.contains_key(&network));
-        let nodes: Vec<NodeId> =
-            attached.map(|node| node.id).chain(detached.map(|(node, _)| *node)).collect();
+        let detached = self
+            .detached_networks
+            .iter()
+            .filter(|(_, networks)| networks.contains_key(&network));
+        let nodes: Vec<NodeId> = attached
+            .map(|node| node.id)
+            .chain(detached.map(|(node, _)| *node))
+            .collect();
         for node in nodes {
             self.record_detachment(node, network, vnis);
         }
@@ -107,14 +130,19 @@ impl State {
 
     pub(super) fn quarantine_clock(&self) -> QuarantineClock {
         let clock = self.ipam.quarantine_clock();
-        QuarantineClock { now_ms: clock.now_ms.max(self.now.as_millis()), ..clock }
+        QuarantineClock {
+            now_ms: clock.now_ms.max(self.now.as_millis()),
+            ..clock
+        }
     }
 
     /// Tells the allocator which nodes are ready: it needs their acknowledgements. Returns whether the set has changed.
     fn update_ack_nodes(&mut self) -> bool {
         let ready_nodes: Vec<OwnerKey> = self.ready_nodes().map(node_key).collect();
         let changed = ready_nodes.len() != self.ipam.nodes().count()
-            || ready_nodes.iter().any(|node| self.ipam.acked_seq(node).is_none());
+            || ready_nodes
+                .iter()
+                .any(|node| self.ipam.acked_seq(node).is_none());
         if changed {
             let command = IpamCommand::SetNodes { nodes: ready_nodes };
             let _ = self.ipam.apply(self.now.as_millis(), &command); // cannot fail
@@ -126,7 +154,9 @@ impl State {
     /// releases.
     fn ack_for_unaffected_nodes(&mut self) {
         if self.ipam.quarantine_clock().acked_seq == self.ipam.release_seq()
-            || self.blocking_node.is_some_and(|node| self.blocks_releases(node))
+            || self
+                .blocking_node
+                .is_some_and(|node| self.blocks_releases(node))
         {
             return;
         }
@@ -150,7 +180,9 @@ impl State {
     /// Whether nothing can be freed before this node has acknowledged more.
     fn blocks_releases(&self, node: NodeId) -> bool {
         let acked = self.ipam.acked_seq(&node_key(node));
-        acked.is_some_and(|acked| self.effective_ack(node, acked) <= self.ipam.quarantine_clock().acked_seq)
+        acked.is_some_and(|acked| {
+            self.effective_ack(node, acked) <= self.ipam.quarantine_clock().acked_seq
+        })
     }
 
     /// Deletes detachments that are acknowledged or whose quarantine is over.
@@ -169,20 +201,37 @@ impl State {
         let now_ms = self.quarantine_clock().now_ms;
         let detached = self.detached_networks.get(&node).into_iter().flatten();
         let detached = detached.filter(|(_, detachment)| detachment.is_pending(acked, now_ms));
-        let attached = self.nodes.get(&node).into_iter().flat_map(|node| node.attachments.keys());
+        let attached = self
+            .nodes
+            .get(&node)
+            .into_iter()
+            .flat_map(|node| node.attachments.keys());
         let quarantined = attached
             .chain(detached.clone().map(|(network, _)| network))
-            .filter_map(|network| self.ipam.first_quarantined_seq(&network_key(*network), acked));
-        let first = quarantined.chain(detached.map(|(_, detachment)| detachment.release_seq)).min();
-        first.map_or(self.ipam.release_seq(), |release_seq| release_seq.saturating_sub(1))
+            .filter_map(|network| {
+                self.ipam
+                    .first_quarantined_seq(&network_key(*network), acked)
+            });
+        let first = quarantined
+            .chain(detached.map(|(_, detachment)| detachment.release_seq))
+            .min();
+        first.map_or(self.ipam.release_seq(), |release_seq| {
+            release_seq.saturating_sub(1)
+        })
     }
 
     fn ready_nodes(&self) -> impl Iterator<Item = NodeId> {
-        let ready_nodes = self.nodes.values().filter(|node| node.status.state == NodeState::Ready);
+        let ready_nodes = self
+            .nodes
+            .values()
+            .filter(|node| node.status.state == NodeState::Ready);
         ready_nodes.map(|node| node.id)
     }
 
     fn ack(&mut self, node: OwnerKey, release_seq: u64) {
-        let _ = self.ipam.apply(self.now.as_millis(), &IpamCommand::Ack { node, release_seq }); // cannot fail
+        let _ = self.ipam.apply(
+            self.now.as_millis(),
+            &IpamCommand::Ack { node, release_seq },
+        ); // cannot fail
     }
 }

@@ -24,19 +24,44 @@ impl State {
         ingress: NetworkId,
     ) -> Result<ReplyValue, RequestError> {
         if self.cluster.is_some() {
-            return Err(RequestError::new(RequestErrorKind::Unavailable, ALREADY_IN_SWARM));
+            return Err(RequestError::new(
+                RequestErrorKind::Unavailable,
+                ALREADY_IN_SWARM,
+            ));
         }
         let pools = pools(cluster)?;
-        let mut next = Self { index: self.index, now: self.now, ..Self::new() };
-        next.ipam =
-            Ipam::new(overlay_ipam::Config { pools, quarantine: QUARANTINE }).map_err(invalid_pool)?;
+        let mut next = Self {
+            index: self.index,
+            now: self.now,
+            ..Self::new()
+        };
+        next.ipam = Ipam::new(overlay_ipam::Config {
+            pools,
+            quarantine: QUARANTINE,
+        })
+        .map_err(invalid_pool)?;
         let mut created = Vec::new();
         let spec = cluster.spec.clone().with_defaults();
-        next.cluster = Some(Cluster { meta: Meta::new(self.index, self.now), spec, ..cluster.clone() });
-        created.push(change(ObjectKind::Cluster, cluster.id, "default", ChangeEvent::Created));
+        next.cluster = Some(Cluster {
+            meta: Meta::new(self.index, self.now),
+            spec,
+            ..cluster.clone()
+        });
+        created.push(change(
+            ObjectKind::Cluster,
+            cluster.id,
+            "default",
+            ChangeEvent::Created,
+        ));
         next.create_network(&mut created, ingress, &ingress_spec(), None)?;
         next.gossip_rotation = KeyRotation::idle(self.now);
-        next.join_node(&mut created, &NewNode { role: NodeRole::Manager, ..node.clone() })?;
+        next.join_node(
+            &mut created,
+            &NewNode {
+                role: NodeRole::Manager,
+                ..node.clone()
+            },
+        )?;
         *self = next;
         changes.append(&mut created);
         Ok(ReplyValue::Done)
@@ -55,7 +80,11 @@ impl State {
             return Err(no_random_bytes());
         }
         self.change_cluster(changes, Some(version), |cluster| {
-            cluster.unlock_key = cluster.unlock_key.take().or_else(|| random.cloned()).filter(|_| is_locked);
+            cluster.unlock_key = cluster
+                .unlock_key
+                .take()
+                .or_else(|| random.cloned())
+                .filter(|_| is_locked);
             cluster.spec = spec.clone().with_defaults();
             if let Some(tokens) = tokens {
                 cluster.tokens = tokens.clone();
@@ -69,13 +98,25 @@ impl State {
         changes: &mut Vec<Change>,
         random: Option<&KeyBytes>,
     ) -> Result<ReplyValue, RequestError> {
-        let Some(cluster) = self.cluster.as_mut().filter(|cluster| cluster.unlock_key.is_some()) else {
+        let Some(cluster) = self
+            .cluster
+            .as_mut()
+            .filter(|cluster| cluster.unlock_key.is_some())
+        else {
             let text = "managers are not locked: there is no unlock key";
-            return Err(RequestError::rpc(RequestErrorKind::FailedPrecondition, text));
+            return Err(RequestError::rpc(
+                RequestErrorKind::FailedPrecondition,
+                text,
+            ));
         };
         cluster.unlock_key = Some(random.cloned().ok_or_else(no_random_bytes)?);
         cluster.meta.update(self.index, self.now);
-        changes.push(change(ObjectKind::Cluster, cluster.id, &cluster.spec.name, ChangeEvent::Updated));
+        changes.push(change(
+            ObjectKind::Cluster,
+            cluster.id,
+            &cluster.spec.name,
+            ChangeEvent::Updated,
+        ));
         Ok(ReplyValue::Done)
     }
 
@@ -84,7 +125,8 @@ impl State {
         changes: &mut Vec<Change>,
         keys: &[GossipKey],
     ) -> Result<ReplyValue, RequestError> {
-        let done = self.change_cluster(changes, None, |cluster| cluster.gossip_keys = keys.to_vec())?;
+        let done =
+            self.change_cluster(changes, None, |cluster| cluster.gossip_keys = keys.to_vec())?;
         self.gossip_rotation = KeyRotation::idle(self.now);
         Ok(done)
     }
@@ -97,7 +139,12 @@ impl State {
         if let Some(cluster) = &mut self.cluster {
             cluster.root_ca.successor = Some(Box::new(successor.clone()));
             cluster.meta.update(self.index, self.now);
-            changes.push(change(ObjectKind::Cluster, cluster.id, &cluster.spec.name, ChangeEvent::Updated));
+            changes.push(change(
+                ObjectKind::Cluster,
+                cluster.id,
+                &cluster.spec.name,
+                ChangeEvent::Updated,
+            ));
         }
         ReplyValue::Done
     }
@@ -108,10 +155,17 @@ impl State {
         certificate: &str,
         tokens: &JoinTokens,
     ) -> Result<ReplyValue, RequestError> {
-        let successor = self.cluster.as_ref().and_then(|cluster| cluster.root_ca.successor.clone());
-        let Some(successor) = successor.filter(|successor| successor.certificate == certificate) else {
+        let successor = self
+            .cluster
+            .as_ref()
+            .and_then(|cluster| cluster.root_ca.successor.clone());
+        let Some(successor) = successor.filter(|successor| successor.certificate == certificate)
+        else {
             let text = "the certificate authority is not being replaced by this one";
-            return Err(RequestError::rpc(RequestErrorKind::FailedPrecondition, text));
+            return Err(RequestError::rpc(
+                RequestErrorKind::FailedPrecondition,
+                text,
+            ));
         };
         // Changes the version of the specification: updates that contain the present tokens must fail.
         self.change_cluster(changes, None, |cluster| {
@@ -129,12 +183,20 @@ impl State {
         edit: impl FnOnce(&mut Cluster),
     ) -> Result<ReplyValue, RequestError> {
         let Some(cluster) = &mut self.cluster else {
-            return Err(RequestError::new(RequestErrorKind::Unavailable, super::NO_SWARM));
+            return Err(RequestError::new(
+                RequestErrorKind::Unavailable,
+                super::NO_SWARM,
+            ));
         };
         check_version(version.unwrap_or(cluster.meta.version), cluster.meta)?;
         edit(cluster);
         cluster.meta.update_spec(self.index, self.now);
-        changes.push(change(ObjectKind::Cluster, cluster.id, &cluster.spec.name, ChangeEvent::Updated));
+        changes.push(change(
+            ObjectKind::Cluster,
+            cluster.id,
+            &cluster.spec.name,
+            ChangeEvent::Updated,
+        ));
         Ok(ReplyValue::Done)
     }
 }
@@ -146,7 +208,10 @@ fn ingress_spec() -> NetworkSpec {
         driver: "overlay".to_owned(),
         scope: "swarm".to_owned(),
         ingress: true,
-        ipam: Some(IpamSpec { driver: "default".to_owned(), ..IpamSpec::default() }),
+        ipam: Some(IpamSpec {
+            driver: "default".to_owned(),
+            ..IpamSpec::default()
+        }),
         ..NetworkSpec::default()
     }
 }
@@ -154,17 +219,27 @@ fn ingress_spec() -> NetworkSpec {
 /// The address pools of the cluster (10.0.0.0/8 by default), and a unique local IPv6 prefix.
 fn pools(cluster: &Cluster) -> Result<Vec<PoolSpec>, RequestError> {
     if !(1..=29).contains(&cluster.subnet_size) {
-        let text = format!("subnet size must be between 1 and 29: {}", cluster.subnet_size);
+        let text = format!(
+            "subnet size must be between 1 and 29: {}",
+            cluster.subnet_size
+        );
         return Err(invalid_argument(text));
     }
     let mut pools: Vec<PoolSpec> = Vec::new();
     for base in &cluster.default_pools {
-        let subnet_len = if base.addr().is_ipv4() { cluster.subnet_size } else { 64 };
+        let subnet_len = if base.addr().is_ipv4() {
+            cluster.subnet_size
+        } else {
+            64
+        };
         if base.prefix_len() > subnet_len {
             let text = format!("invalid default address pool {base}: longer than /{subnet_len}");
             return Err(invalid_argument(text));
         }
-        pools.push(PoolSpec { base: base.trunc(), subnet_len });
+        pools.push(PoolSpec {
+            base: base.trunc(),
+            subnet_len,
+        });
     }
     if !pools.iter().any(|pool| pool.base.addr().is_ipv4()) {
         pools.push(PoolSpec {
@@ -173,12 +248,23 @@ fn pools(cluster: &Cluster) -> Result<Vec<PoolSpec>, RequestError> {
         });
     }
     if !pools.iter().any(|pool| pool.base.addr().is_ipv6()) {
-        pools.push(PoolSpec { base: unique_local(cluster.id), subnet_len: 64 });
+        pools.push(PoolSpec {
+            base: unique_local(cluster.id),
+            subnet_len: 64,
+        });
     }
-    let config = overlay_ipam::Config { pools: pools.clone(), ..overlay_ipam::Config::default() };
+    let config = overlay_ipam::Config {
+        pools: pools.clone(),
+        ..overlay_ipam::Config::default()
+    };
     let network = overlay_ipam::NetworkKey::new("trial");
-    let command = IpamCommand::CreateNetwork { network, subnets: Vec::new() };
-    Ipam::new(config).and_then(|trial| trial.check(0, &command)).map_err(invalid_pool)?;
+    let command = IpamCommand::CreateNetwork {
+        network,
+        subnets: Vec::new(),
+    };
+    Ipam::new(config)
+        .and_then(|trial| trial.check(0, &command))
+        .map_err(invalid_pool)?;
     Ok(pools)
 }
 
@@ -198,7 +284,11 @@ fn unique_local(cluster: ClusterId) -> IpNet {
 /// The longest quarantine of released addresses. It ends earlier when all ready nodes have acknowledged the release.
 ///
 /// Addresses of tasks and nodes: 30 s, as AWS's VPC CNI. Virtual IPs: 60 s, since clients cache names. Subnets and VNIs: 60 s.
-const QUARANTINE: QuarantineTimes = QuarantineTimes { address_ms: 30_000, vip_ms: 60_000, subnet_ms: 60_000 };
+const QUARANTINE: QuarantineTimes = QuarantineTimes {
+    address_ms: 30_000,
+    vip_ms: 60_000,
+    subnet_ms: 60_000,
+};
 
 const ALREADY_IN_SWARM: &str = "This node is already part of a swarm. Use \"docker swarm leave\" to leave this swarm and join another one.";
 
@@ -209,7 +299,12 @@ mod tests {
     #[test]
     fn the_ipv6_prefix_is_a_unique_local_one() {
         let net = unique_local(ClusterId::from_random([3; 16]));
-        let std::net::IpAddr::V6(addr) = net.addr() else { panic!("{net}") };
-        assert_eq!((addr.octets()[0], net.prefix_len(), net.trunc()), (0xfd, 48, net));
+        let std::net::IpAddr::V6(addr) = net.addr() else {
+            panic!("{net}")
+        };
+        assert_eq!(
+            (addr.octets()[0], net.prefix_len(), net.trunc()),
+            (0xfd, 48, net)
+        );
     }
 }

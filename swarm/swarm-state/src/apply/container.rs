@@ -7,8 +7,8 @@ use super::{change, not_found};
 use crate::object::{AttachedContainer, Meta};
 use crate::table::Key;
 use crate::{
-    AttachContainer, Change, ChangeEvent, NodeId, ObjectKind, ReplyValue, RequestError, RequestErrorKind,
-    State, TaskId,
+    AttachContainer, Change, ChangeEvent, NodeId, ObjectKind, ReplyValue, RequestError,
+    RequestErrorKind, State, TaskId,
 };
 
 impl State {
@@ -34,17 +34,28 @@ impl State {
             return Err(RequestError::rpc(RequestErrorKind::AlreadyExists, text));
         }
         let (network, owner) = (network_key(attach.network), task_owner(attach.id));
-        let mut requests = vec![AddressRequest { network, owner: owner.clone(), addr: attach.address }];
+        let mut requests = vec![AddressRequest {
+            network,
+            owner: owner.clone(),
+            addr: attach.address,
+        }];
         requests.extend(self.node_requests(attach.node, &[attach.network]));
         let leases = self.acquire(requests).map_err(|error| {
             let (container, reason) = (&attach.name, self.describe(&error));
-            let text =
-                format!("failed to allocate network IP for container {container} network {name}: {reason}");
+            let text = format!(
+                "failed to allocate network IP for container {container} network {name}: {reason}"
+            );
             RequestError::rpc(RequestErrorKind::ResourceExhausted, text)
         })?;
         let node_changed = self.store_attachments(attach.node, &[attach.network], &leases);
-        let leases: Vec<Lease> = leases.into_iter().filter(|lease| lease.owner == owner).collect();
-        let network = TaskNetwork { id: attach.network, aliases: attach.aliases.clone() };
+        let leases: Vec<Lease> = leases
+            .into_iter()
+            .filter(|lease| lease.owner == owner)
+            .collect();
+        let network = TaskNetwork {
+            id: attach.network,
+            aliases: attach.aliases.clone(),
+        };
         let Some(attachment) = attachments(vec![network], &leases).pop() else {
             return Err(not_found(ObjectKind::Network, attach.network));
         };
@@ -57,7 +68,12 @@ impl State {
             attachment,
         };
         self.containers.insert(attach.id, container);
-        changes.push(change(ObjectKind::Task, attach.id, &attach.name, ChangeEvent::Created));
+        changes.push(change(
+            ObjectKind::Task,
+            attach.id,
+            &attach.name,
+            ChangeEvent::Created,
+        ));
         if node_changed {
             self.push_node_change(changes, attach.node);
         }
@@ -67,7 +83,12 @@ impl State {
     pub(super) fn detach_container(&mut self, changes: &mut Vec<Change>, id: TaskId) -> ReplyValue {
         if let Some(container) = self.containers.remove(&id) {
             self.release_all(task_owner(id));
-            changes.push(change(ObjectKind::Task, id, &container.name, ChangeEvent::Removed));
+            changes.push(change(
+                ObjectKind::Task,
+                id,
+                &container.name,
+                ChangeEvent::Removed,
+            ));
             if self.detach_node(container.node_id) {
                 self.push_node_change(changes, container.node_id);
             }
@@ -77,7 +98,11 @@ impl State {
 
     /// Detaches all containers of a node that is removed.
     pub(super) fn detach_containers_of(&mut self, changes: &mut Vec<Change>, node: NodeId) {
-        let ids: Vec<TaskId> = self.containers.find(&Key::Node(node)).map(|container| container.id).collect();
+        let ids: Vec<TaskId> = self
+            .containers
+            .find(&Key::Node(node))
+            .map(|container| container.id)
+            .collect();
         for id in ids {
             self.detach_container(changes, id);
         }
@@ -85,7 +110,10 @@ impl State {
 
     /// Reports that a node got or lost an address.
     pub(super) fn push_node_change(&self, changes: &mut Vec<Change>, node: NodeId) {
-        let name = self.nodes.get(&node).map_or("", |node| node.description.hostname.as_str());
+        let name = self
+            .nodes
+            .get(&node)
+            .map_or("", |node| node.description.hostname.as_str());
         changes.push(change(ObjectKind::Node, node, name, ChangeEvent::Updated));
     }
 }

@@ -3,10 +3,13 @@
 use std::time::Duration;
 
 use super::{change, not_found};
-use crate::object::{Cipher, DataPlaneMode, GossipKey, KeyBytes, KeyRotation, KeyRotationStep, NetworkKeys};
+use crate::object::{
+    Cipher, DataPlaneMode, GossipKey, KeyBytes, KeyRotation, KeyRotationStep, NetworkKeys,
+};
 use crate::spec::NetworkSpec;
 use crate::{
-    Change, ChangeEvent, NetworkId, ObjectKind, ReplyValue, RequestError, RequestErrorKind, State, Timestamp,
+    Change, ChangeEvent, NetworkId, ObjectKind, ReplyValue, RequestError, RequestErrorKind, State,
+    Timestamp,
 };
 
 impl State {
@@ -19,19 +22,31 @@ impl State {
         random: Option<&KeyBytes>,
     ) -> Result<ReplyValue, RequestError> {
         let (index, now) = (self.index, self.now);
-        let network = self.networks.get_mut(&id).ok_or_else(|| not_found(ObjectKind::Network, id))?;
+        let network = self
+            .networks
+            .get_mut(&id)
+            .ok_or_else(|| not_found(ObjectKind::Network, id))?;
         let name = network.spec.name.clone();
         let Some(keys) = &mut network.keys else {
-            let text = format!("network {name} is not encrypted: it was created without --opt encrypted");
-            return Err(RequestError::new(RequestErrorKind::FailedPrecondition, text));
+            let text =
+                format!("network {name} is not encrypted: it was created without --opt encrypted");
+            return Err(RequestError::new(
+                RequestErrorKind::FailedPrecondition,
+                text,
+            ));
         };
         let grace = grace.unwrap_or(KeyRotation::DEFAULT_GRACE);
         if grace > KeyRotation::MAX_GRACE {
-            let text = format!("a grace of {} s is too long: use at most 24 h", grace.as_secs());
+            let text = format!(
+                "a grace of {} s is too long: use at most 24 h",
+                grace.as_secs()
+            );
             return Err(RequestError::new(RequestErrorKind::InvalidArgument, text));
         }
         if keys.rotation.step != KeyRotationStep::Installed {
-            random.and_then(|random| keys.keyring.install(random)).ok_or_else(no_random_bytes)?;
+            random
+                .and_then(|random| keys.keyring.install(random))
+                .ok_or_else(no_random_bytes)?;
         }
         keys.rotation.start(now, grace);
         network.meta.update(index, now);
@@ -48,8 +63,14 @@ impl State {
         random: Option<&KeyBytes>,
     ) -> bool {
         let (index, now) = (self.index, self.now);
-        let Some(network) = self.networks.get_mut(&id) else { return false };
-        let Some(keys) = network.keys.as_mut().filter(|keys| is_due(keys.rotation, since, now)) else {
+        let Some(network) = self.networks.get_mut(&id) else {
+            return false;
+        };
+        let Some(keys) = network
+            .keys
+            .as_mut()
+            .filter(|keys| is_due(keys.rotation, since, now))
+        else {
             return false;
         };
         let mut keyring = keys.keyring.clone();
@@ -58,12 +79,22 @@ impl State {
             KeyRotationStep::Installed => keyring.use_newest(),
             KeyRotationStep::Used => keyring.retire_others(),
         }
-        if keys.rotation.installs_next() && random.and_then(|random| keyring.install(random)).is_none() {
+        if keys.rotation.installs_next()
+            && random.and_then(|random| keyring.install(random)).is_none()
+        {
             return false;
         }
-        *keys = NetworkKeys { keyring, rotation: keys.rotation.next(now) };
+        *keys = NetworkKeys {
+            keyring,
+            rotation: keys.rotation.next(now),
+        };
         network.meta.update(index, now);
-        changes.push(change(ObjectKind::Network, id, &network.spec.name, ChangeEvent::Updated));
+        changes.push(change(
+            ObjectKind::Network,
+            id,
+            &network.spec.name,
+            ChangeEvent::Updated,
+        ));
         true
     }
 
@@ -71,10 +102,22 @@ impl State {
     /// one that is used. The version of the cluster does not change, so that updates by users stay in sequence.
     pub(super) fn step_gossip_keys(&mut self, since: Timestamp, random: Option<&KeyBytes>) -> bool {
         let (now, rotation) = (self.now, self.gossip_rotation);
-        let Some(keys) = self.cluster.as_mut().map(|cluster| &mut cluster.gossip_keys) else { return false };
-        let new = random.and_then(|random| random.0.first_chunk()).copied().map(GossipKey);
+        let Some(keys) = self
+            .cluster
+            .as_mut()
+            .map(|cluster| &mut cluster.gossip_keys)
+        else {
+            return false;
+        };
+        let new = random
+            .and_then(|random| random.0.first_chunk())
+            .copied()
+            .map(GossipKey);
         let new = new.filter(|_| rotation.installs_next());
-        if keys.is_empty() || !is_due(rotation, since, now) || new.is_some() != rotation.installs_next() {
+        if keys.is_empty()
+            || !is_due(rotation, since, now)
+            || new.is_some() != rotation.installs_next()
+        {
             return false;
         }
         match rotation.step {
@@ -93,7 +136,11 @@ impl State {
     /// Replaces all keys, since a removed node knows them.
     pub(super) fn revoke_keys(&mut self) {
         self.gossip_rotation.revoke(self.now);
-        for keys in self.networks.values_mut().filter_map(|network| network.keys.as_mut()) {
+        for keys in self
+            .networks
+            .values_mut()
+            .filter_map(|network| network.keys.as_mut())
+        {
             keys.rotation.revoke(self.now);
         }
     }
@@ -105,23 +152,30 @@ pub(super) fn data_plane_and_cipher(
 ) -> Result<(DataPlaneMode, Option<Cipher>), RequestError> {
     let data_plane = match spec.options.get("plane") {
         None => DataPlaneMode::default(),
-        Some(name) => name
-            .parse()
-            .map_err(|_| invalid_option(format!("invalid plane {name:?}: use auto, kernel or user")))?,
+        Some(name) => name.parse().map_err(|_| {
+            invalid_option(format!("invalid plane {name:?}: use auto, kernel or user"))
+        })?,
     };
     match spec.options.get("layout").map(String::as_str) {
         None | Some("macvlan" | "bridge") => {}
         Some(other) => {
-            return Err(invalid_option(format!("invalid layout {other:?}: use macvlan or bridge")));
+            return Err(invalid_option(format!(
+                "invalid layout {other:?}: use macvlan or bridge"
+            )));
         }
     }
     // Any value encrypts the network, also `false`. As Docker.
-    let cipher = spec.options.get("encrypted").map(|name| name.parse::<Cipher>().unwrap_or_default());
+    let cipher = spec
+        .options
+        .get("encrypted")
+        .map(|name| name.parse::<Cipher>().unwrap_or_default());
     let conflict = match (data_plane, &cipher) {
         (_, Some(_)) if spec.ingress => ENCRYPTED_INGRESS,
         (DataPlaneMode::User, None) if spec.ingress => USER_INGRESS,
         (DataPlaneMode::Kernel, Some(_)) => ENCRYPTED_KERNEL,
-        (DataPlaneMode::User, _) | (_, Some(_)) if spec.options.contains_key("layout") => USER_LAYOUT,
+        (DataPlaneMode::User, _) | (_, Some(_)) if spec.options.contains_key("layout") => {
+            USER_LAYOUT
+        }
         _ => return Ok((data_plane, cipher)),
     };
     Err(invalid_option(conflict))
@@ -129,12 +183,14 @@ pub(super) fn data_plane_and_cipher(
 
 /// A warning if the option `encrypted` has a value that does not select a cipher.
 pub(super) fn encryption_warning(spec: &NetworkSpec) -> Option<String> {
-    let value = spec.options.get("encrypted").filter(|value| !matches!(value.as_str(), "true" | "1"))?;
+    let value = spec
+        .options
+        .get("encrypted")
+        .filter(|value| !matches!(value.as_str(), "true" | "1"))?;
     let cipher = Cipher::default();
-    value
-        .parse::<Cipher>()
-        .is_err()
-        .then(|| format!("option encrypted={value}: any value encrypts the network, this one with {cipher}"))
+    value.parse::<Cipher>().is_err().then(|| {
+        format!("option encrypted={value}: any value encrypts the network, this one with {cipher}")
+    })
 }
 
 fn invalid_option(text: impl Into<String>) -> RequestError {
@@ -147,7 +203,9 @@ pub(super) fn new_keys(
     random: Option<&KeyBytes>,
     now: Timestamp,
 ) -> Result<NetworkKeys, RequestError> {
-    random.and_then(|random| NetworkKeys::new(cipher, random, now)).ok_or_else(no_random_bytes)
+    random
+        .and_then(|random| NetworkKeys::new(cipher, random, now))
+        .ok_or_else(no_random_bytes)
 }
 
 fn is_due(rotation: KeyRotation, since: Timestamp, now: Timestamp) -> bool {
@@ -159,8 +217,8 @@ pub(super) fn no_random_bytes() -> RequestError {
     RequestError::new(RequestErrorKind::Internal, text)
 }
 
-const ENCRYPTED_KERNEL: &str =
-    "encrypted networks need the user-space data plane: leave out --opt plane=kernel, or --opt encrypted";
+const ENCRYPTED_KERNEL: &str = "encrypted networks need the user-space data plane: leave out --opt plane=kernel, or --opt encrypted";
 const ENCRYPTED_INGRESS: &str = "the ingress network cannot be encrypted, because the kernel forwards it: use an encrypted overlay network for the traffic between services";
 const USER_LAYOUT: &str = "--opt layout needs the kernel's data plane: leave it out, or leave out --opt plane=user and --opt encrypted";
-const USER_INGRESS: &str = "the ingress network needs the kernel's data plane: leave out --opt plane=user";
+const USER_INGRESS: &str =
+    "the ingress network needs the kernel's data plane: leave out --opt plane=user";

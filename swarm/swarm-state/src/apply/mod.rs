@@ -20,13 +20,13 @@ use std::fmt;
 
 use crate::object::Meta;
 use crate::{
-    Action, Change, ChangeEvent, Command, ObjectKind, Reply, ReplyValue, RequestError, RequestErrorKind,
-    State,
+    Action, Change, ChangeEvent, Command, ObjectKind, Reply, ReplyValue, RequestError,
+    RequestErrorKind, State,
 };
 
 pub(crate) use address::{
-    ingress_network, network_id, network_key, node_key, node_owner, task_and_node_requests, task_owner,
-    task_requests, vip_owner,
+    ingress_network, network_id, network_key, node_key, node_owner, task_and_node_requests,
+    task_owner, task_requests, vip_owner,
 };
 pub(crate) use ports::DYNAMIC_PORTS;
 
@@ -41,7 +41,9 @@ impl State {
         self.index = previous.max(index);
         self.now = self.time_at(command.at);
         self.leader_clock = Some(command.at);
-        if self.cluster.is_none() && !matches!(command.action, Action::InitCluster { .. } | Action::Tick {}) {
+        if self.cluster.is_none()
+            && !matches!(command.action, Action::InitCluster { .. } | Action::Tick {})
+        {
             return Err(RequestError::new(RequestErrorKind::Unavailable, NO_SWARM));
         }
         let mut changes = Vec::new();
@@ -55,43 +57,81 @@ impl State {
         Ok(Reply { value, changes })
     }
 
-    fn dispatch(&mut self, changes: &mut Vec<Change>, command: &Command) -> Result<ReplyValue, RequestError> {
+    fn dispatch(
+        &mut self,
+        changes: &mut Vec<Change>,
+        command: &Command,
+    ) -> Result<ReplyValue, RequestError> {
         let mut random = command.random.iter();
         match &command.action {
-            Action::InitCluster { cluster, node, ingress } => {
-                self.init_cluster(changes, cluster, node, *ingress)
-            }
-            Action::UpdateCluster { version, spec, tokens } => {
-                self.update_cluster(changes, *version, spec, tokens.as_ref(), random.next())
-            }
+            Action::InitCluster {
+                cluster,
+                node,
+                ingress,
+            } => self.init_cluster(changes, cluster, node, *ingress),
+            Action::UpdateCluster {
+                version,
+                spec,
+                tokens,
+            } => self.update_cluster(changes, *version, spec, tokens.as_ref(), random.next()),
             Action::RotateUnlockKey {} => self.rotate_unlock_key(changes, random.next()),
             Action::SetGossipKeys { keys } => self.set_gossip_keys(changes, keys),
-            Action::StartRootRotation { successor } => Ok(self.start_root_rotation(changes, successor)),
-            Action::FinishRootRotation { certificate, tokens } => {
-                self.finish_root_rotation(changes, certificate, tokens)
+            Action::StartRootRotation { successor } => {
+                Ok(self.start_root_rotation(changes, successor))
             }
+            Action::FinishRootRotation {
+                certificate,
+                tokens,
+            } => self.finish_root_rotation(changes, certificate, tokens),
             Action::JoinNode { node } => self.join_node(changes, node),
-            Action::RegisterNode { id, description, addr, data_path_addr } => {
-                let addrs = node::NodeAddrs { addr: *addr, data: *data_path_addr };
+            Action::RegisterNode {
+                id,
+                description,
+                addr,
+                data_path_addr,
+            } => {
+                let addrs = node::NodeAddrs {
+                    addr: *addr,
+                    data: *data_path_addr,
+                };
                 self.register_node(changes, *id, description, addrs)
             }
             Action::SetNodeStatus { nodes } => self.set_node_status(changes, nodes),
-            Action::UpdateNode { id, version, spec } => self.update_node(changes, *id, *version, spec),
+            Action::UpdateNode { id, version, spec } => {
+                self.update_node(changes, *id, *version, spec)
+            }
             Action::ReportRoutes { node, nets } => self.report_routes(*node, nets),
             Action::AckAddresses { acks } => Ok(self.ack_addresses(acks)),
             Action::RemoveNode { id, force } => self.remove_node(changes, *id, *force),
-            Action::RenewCertificate { node, valid_since } => self.renew_certificate(*node, *valid_since),
-            Action::SetManager { node, raft_id, addr } => self.set_manager(changes, *node, *raft_id, addr),
-            Action::UnsetManager { node } => self.unset_manager(changes, *node),
-            Action::ForceNewCluster { node, raft_id, addr } => {
-                self.force_new_cluster(changes, *node, *raft_id, addr)
+            Action::RenewCertificate { node, valid_since } => {
+                self.renew_certificate(*node, *valid_since)
             }
-            Action::CreateNetwork { id, spec } => self.create_network(changes, *id, spec, random.next()),
+            Action::SetManager {
+                node,
+                raft_id,
+                addr,
+            } => self.set_manager(changes, *node, *raft_id, addr),
+            Action::UnsetManager { node } => self.unset_manager(changes, *node),
+            Action::ForceNewCluster {
+                node,
+                raft_id,
+                addr,
+            } => self.force_new_cluster(changes, *node, *raft_id, addr),
+            Action::CreateNetwork { id, spec } => {
+                self.create_network(changes, *id, spec, random.next())
+            }
             Action::GrowNetwork { id, subnet } => self.grow_network(changes, *id, subnet),
             Action::RemoveNetwork { id } => self.remove_network(changes, *id),
-            Action::RotateNetworkKeys { id, grace } => self.rotate_keys(changes, *id, *grace, random.next()),
+            Action::RotateNetworkKeys { id, grace } => {
+                self.rotate_keys(changes, *id, *grace, random.next())
+            }
             Action::CreateService { id, spec } => self.create_service(changes, *id, spec),
-            Action::UpdateService { id, version, spec, rollback } => {
+            Action::UpdateService {
+                id,
+                version,
+                spec,
+                rollback,
+            } => {
                 let spec = if *rollback { None } else { Some(&**spec) };
                 self.update_service(changes, *id, *version, spec)
             }
@@ -103,14 +143,18 @@ impl State {
             Action::AttachContainer(attach) => self.attach_container(changes, attach),
             Action::DetachContainer { id } => Ok(self.detach_container(changes, *id)),
             Action::CreateSecret { id, spec } => self.create_secret(changes, *id, spec),
-            Action::UpdateSecret { id, version, labels } => {
-                self.update_secret(changes, *id, *version, labels)
-            }
+            Action::UpdateSecret {
+                id,
+                version,
+                labels,
+            } => self.update_secret(changes, *id, *version, labels),
             Action::RemoveSecret { id } => self.remove_secret(changes, *id),
             Action::CreateConfig { id, spec } => self.create_config(changes, *id, spec),
-            Action::UpdateConfig { id, version, labels } => {
-                self.update_config(changes, *id, *version, labels)
-            }
+            Action::UpdateConfig {
+                id,
+                version,
+                labels,
+            } => self.update_config(changes, *id, *version, labels),
             Action::RemoveConfig { id } => self.remove_config(changes, *id),
             Action::Tick {} => {
                 self.tick();
@@ -122,7 +166,13 @@ impl State {
 
 /// A [`Change`] without details.
 fn change(kind: ObjectKind, id: impl ToString, name: &str, event: ChangeEvent) -> Change {
-    Change { kind, id: id.to_string(), name: name.to_owned(), event, details: Vec::new() }
+    Change {
+        kind,
+        id: id.to_string(),
+        name: name.to_owned(),
+        event,
+        details: Vec::new(),
+    }
 }
 
 /// Checks that the specification has not changed since the caller read the object. Other changes, such as a new status, do not
@@ -131,7 +181,10 @@ fn check_version(given: u64, current: Meta) -> Result<(), RequestError> {
     if (current.spec_version..=current.version).contains(&given) {
         Ok(())
     } else {
-        Err(RequestError::rpc(RequestErrorKind::OutOfSequence, "update out of sequence"))
+        Err(RequestError::rpc(
+            RequestErrorKind::OutOfSequence,
+            "update out of sequence",
+        ))
     }
 }
 
@@ -140,7 +193,10 @@ fn invalid_argument(text: impl fmt::Display) -> RequestError {
 }
 
 fn not_found(kind: ObjectKind, id: impl ToString) -> RequestError {
-    RequestError::new(RequestErrorKind::NotFound, format!("{kind} {} not found", id.to_string()))
+    RequestError::new(
+        RequestErrorKind::NotFound,
+        format!("{kind} {} not found", id.to_string()),
+    )
 }
 
 const NO_SWARM: &str = "This node is not a swarm manager. Use \"docker swarm init\" or \"docker swarm join\" to connect this node to swarm and try again.";

@@ -9,7 +9,9 @@ pub(super) fn check_dns_name(name: &str) -> Result<(), RequestError> {
         return Err(invalid_argument("meta: name must be provided"));
     }
     if !is_valid_name(name, |b| b == b'-' || b == b'_') {
-        return Err(invalid_argument("name must be valid as a DNS name component"));
+        return Err(invalid_argument(
+            "name must be valid as a DNS name component",
+        ));
     }
     if name.len() > 63 {
         return Err(invalid_argument("name must be 63 characters or fewer"));
@@ -19,7 +21,10 @@ pub(super) fn check_dns_name(name: &str) -> Result<(), RequestError> {
 
 /// Names of secrets and configs: a file name, 64 characters at most.
 pub(super) fn check_file_name(name: &str) -> Result<(), RequestError> {
-    if !name.is_empty() && name.len() <= 64 && is_valid_name(name, |b| matches!(b, b'-' | b'_' | b'.')) {
+    if !name.is_empty()
+        && name.len() <= 64
+        && is_valid_name(name, |b| matches!(b, b'-' | b'_' | b'.'))
+    {
         return Ok(());
     }
     Err(invalid_argument(
@@ -31,6 +36,9 @@ pub(super) fn check_file_name(name: &str) -> Result<(), RequestError> {
 fn is_valid_name(name: &str, is_separator: impl Fn(u8) -> bool) -> bool {
     let bytes = name.as_bytes();
     let ends = [bytes.first(), bytes.last()];
-    ends.into_iter().all(|b| b.is_some_and(u8::is_ascii_alphanumeric))
-        && bytes.iter().all(|b| b.is_ascii_alphanumeric() || is_separator(*b))
+    ends.into_iter()
+        .all(|b| b.is_some_and(u8::is_ascii_alphanumeric))
+        && bytes
+            .iter()
+            .all(|b| b.is_ascii_alphanumeric() || is_separator(*b))
 }

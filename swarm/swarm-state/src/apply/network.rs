@@ -6,7 +6,8 @@ use std::net::IpAddr;
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use overlay_core::Vni;
 use overlay_ipam::{
-    Command as IpamCommand, IdPool, IpamError, Quarantine, Reply as IpamReply, Subnet, SubnetRequest,
+    Command as IpamCommand, IdPool, IpamError, Quarantine, Reply as IpamReply, Subnet,
+    SubnetRequest,
 };
 
 use super::address::{ingress_network, network_id, network_key};
@@ -16,8 +17,8 @@ use crate::object::{KeyBytes, Meta, Network, VXLAN_ID_LIST};
 use crate::spec::{IpamConfig, NetworkSpec};
 use crate::table::Key;
 use crate::{
-    Change, ChangeEvent, NetworkId, NodeId, ObjectKind, ReplyValue, RequestError, RequestErrorKind, State,
-    TaskId, Timestamp,
+    Change, ChangeEvent, NetworkId, NodeId, ObjectKind, ReplyValue, RequestError, RequestErrorKind,
+    State, TaskId, Timestamp,
 };
 
 impl State {
@@ -30,28 +31,60 @@ impl State {
     ) -> Result<ReplyValue, RequestError> {
         self.check_network(id, spec)?;
         let (data_plane, cipher) = keys::data_plane_and_cipher(spec)?;
-        let keys = cipher.map(|cipher| keys::new_keys(cipher, random, self.now)).transpose()?;
+        let keys = cipher
+            .map(|cipher| keys::new_keys(cipher, random, self.now))
+            .transpose()?;
         let subnets = subnet_requests(spec)?;
         let subnet_count = subnets.len();
-        let command = IpamCommand::CreateNetwork { network: network_key(id), subnets };
+        let command = IpamCommand::CreateNetwork {
+            network: network_key(id),
+            subnets,
+        };
         let at = self.now.as_millis();
-        self.ipam.check(at, &command).map_err(|error| self.network_error(&error))?;
+        self.ipam
+            .check(at, &command)
+            .map_err(|error| self.network_error(&error))?;
         let (vni_pool, vnis) = allocate_vnis(self.available_vnis(), spec, subnet_count)?;
-        let [vni, ..] = *vnis else { return Err(vnis_exhausted(&vni_pool)) };
+        let [vni, ..] = *vnis else {
+            return Err(vnis_exhausted(&vni_pool));
+        };
         let before = spec.ingress.then(|| self.clone());
-        let reply = self.ipam.apply(at, &command).map_err(|error| self.network_error(&error))?;
+        let reply = self
+            .ipam
+            .apply(at, &command)
+            .map_err(|error| self.network_error(&error))?;
         let subnets = match reply {
             IpamReply::Subnets(subnets) => subnets,
             IpamReply::Leases(_) | IpamReply::Done => Vec::new(),
         };
         self.vnis = vni_pool;
-        let warnings = corrections(&subnets).into_iter().chain(keys::encryption_warning(spec));
+        let warnings = corrections(&subnets)
+            .into_iter()
+            .chain(keys::encryption_warning(spec));
         let warning = warnings.collect::<Vec<_>>().join("; ");
-        let spec = NetworkSpec { driver: "overlay".to_owned(), scope: "swarm".to_owned(), ..spec.clone() };
+        let spec = NetworkSpec {
+            driver: "overlay".to_owned(),
+            scope: "swarm".to_owned(),
+            ..spec.clone()
+        };
         let meta = Meta::new(self.index, self.now);
-        changes.push(change(ObjectKind::Network, id, &spec.name, ChangeEvent::Created));
-        let network =
-            Network { id, meta, spec, vni, vnis, subnets, warning: warning.clone(), data_plane, keys };
+        changes.push(change(
+            ObjectKind::Network,
+            id,
+            &spec.name,
+            ChangeEvent::Created,
+        ));
+        let network = Network {
+            id,
+            meta,
+            spec,
+            vni,
+            vnis,
+            subnets,
+            warning: warning.clone(),
+            data_plane,
+            keys,
+        };
         self.networks.insert(id, network);
         if let Some(before) = before
             && let Err(rejection) = self.attach_all_nodes(id)
@@ -68,10 +101,15 @@ impl State {
         changes: &mut Vec<Change>,
         id: NetworkId,
     ) -> Result<ReplyValue, RequestError> {
-        let network = self.networks.get(&id).ok_or_else(|| not_found(ObjectKind::Network, id))?;
+        let network = self
+            .networks
+            .get(&id)
+            .ok_or_else(|| not_found(ObjectKind::Network, id))?;
         self.check_unused(network)?;
         let (name, vnis) = (network.spec.name.clone(), network.vnis.clone());
-        let command = IpamCommand::DeleteNetwork { network: network_key(id) };
+        let command = IpamCommand::DeleteNetwork {
+            network: network_key(id),
+        };
         let _ = self.ipam.apply(self.now.as_millis(), &command); // fails only if the allocator does not have the network
         let quarantine = Quarantine {
             free_at_ms: self
@@ -84,13 +122,25 @@ impl State {
             self.vnis.quarantine(vni.get(), quarantine);
         }
         self.detach_network_from_all(id, &vnis);
-        let nodes: Vec<NodeId> = self.nodes.find(&Key::Network(id)).map(|node| node.id).collect();
+        let nodes: Vec<NodeId> = self
+            .nodes
+            .find(&Key::Network(id))
+            .map(|node| node.id)
+            .collect();
         for node in nodes {
-            self.nodes.update(&node, |node| node.attachments.remove(&id));
+            self.nodes
+                .update(&node, |node| node.attachments.remove(&id));
         }
-        let tasks: Vec<TaskId> = self.tasks.find(&Key::Network(id)).map(|task| task.id).collect();
+        let tasks: Vec<TaskId> = self
+            .tasks
+            .find(&Key::Network(id))
+            .map(|task| task.id)
+            .collect();
         for task in tasks {
-            self.tasks.update(&task, |task| task.networks.retain(|attachment| attachment.network_id != id));
+            self.tasks.update(&task, |task| {
+                task.networks
+                    .retain(|attachment| attachment.network_id != id)
+            });
         }
         self.networks.remove(&id);
         changes.push(change(ObjectKind::Network, id, &name, ChangeEvent::Removed));
@@ -110,9 +160,14 @@ impl State {
             )));
         }
         if spec.ingress {
-            let ipv4 = spec.subnets().iter().filter(|config| !config.subnet.contains(':'));
+            let ipv4 = spec
+                .subnets()
+                .iter()
+                .filter(|config| !config.subnet.contains(':'));
             if ipv4.count() > 1 {
-                return Err(invalid_argument("the ingress network has only one IPv4 subnet"));
+                return Err(invalid_argument(
+                    "the ingress network has only one IPv4 subnet",
+                ));
             }
             if spec.attachable {
                 return Err(invalid_argument("ingress network cannot be attachable"));
@@ -130,18 +185,30 @@ impl State {
         if network.is_ingress()
             && let Some(user) = self.services.find(&Key::Published).next()
         {
-            let text = format!("ingress network cannot be removed because service {} depends on it", user.id);
+            let text = format!(
+                "ingress network cannot be removed because service {} depends on it",
+                user.id
+            );
             return Err(in_use(text));
         }
         if let Some(service) = self.services.find(&Key::Network(id)).next() {
-            return Err(in_use(format!("network {id} is in use by service {}", service.id)));
+            return Err(in_use(format!(
+                "network {id} is in use by service {}",
+                service.id
+            )));
         }
         let mut tasks = self.tasks.find(&Key::Network(id));
         if let Some(task) = tasks.find(|task| task.should_run() && !task.has_ended()) {
-            return Err(in_use(format!("network {id} is in use by task {}", task.id)));
+            return Err(in_use(format!(
+                "network {id} is in use by task {}",
+                task.id
+            )));
         }
         if let Some(container) = self.containers.find(&Key::Network(id)).next() {
-            return Err(in_use(format!("network {id} is in use by task {}", container.id)));
+            return Err(in_use(format!(
+                "network {id} is in use by task {}",
+                container.id
+            )));
         }
         Ok(())
     }
@@ -165,28 +232,50 @@ impl State {
     }
 
     /// The allocator's error with Docker's text, and a remedy.
-    #[expect(clippy::wildcard_enum_match_arm, reason = "the other errors need no addition")]
+    #[expect(
+        clippy::wildcard_enum_match_arm,
+        reason = "the other errors need no addition"
+    )]
     pub(super) fn network_error(&self, error: &IpamError) -> RequestError {
         match error {
-            IpamError::SubnetOverlap { requested, network, subnet, next_free } => {
+            IpamError::SubnetOverlap {
+                requested,
+                network,
+                subnet,
+                next_free,
+            } => {
                 let known = network_id(network).and_then(|id| self.networks.get(&id));
                 let name = known.map_or("this request", |known| known.spec.name.as_str());
-                let hint = next_free.map(|free| format!("; {free} is free")).unwrap_or_default();
-                let text = format!("{OVERLAP}: {requested} overlaps {subnet} of network {name}{hint}");
+                let hint = next_free
+                    .map(|free| format!("; {free} is free"))
+                    .unwrap_or_default();
+                let text =
+                    format!("{OVERLAP}: {requested} overlaps {subnet} of network {name}{hint}");
                 RequestError::new(RequestErrorKind::PermissionDenied, text)
             }
-            IpamError::RouteOverlap { requested, node, route, next_free } => {
+            IpamError::RouteOverlap {
+                requested,
+                node,
+                route,
+                next_free,
+            } => {
                 let name = self.node_name(node);
-                let hint = next_free.map(|free| format!("; {free} is free")).unwrap_or_default();
-                let text = format!("{OVERLAP}: {requested} overlaps {route}, which node {name} uses{hint}");
+                let hint = next_free
+                    .map(|free| format!("; {free} is free"))
+                    .unwrap_or_default();
+                let text = format!(
+                    "{OVERLAP}: {requested} overlaps {route}, which node {name} uses{hint}"
+                );
                 RequestError::new(RequestErrorKind::PermissionDenied, text)
             }
-            IpamError::SpecialPurpose { prefix, purpose } => {
-                invalid_config(format!("invalid subnet {prefix}: it contains {purpose} addresses"))
-            }
+            IpamError::SpecialPurpose { prefix, purpose } => invalid_config(format!(
+                "invalid subnet {prefix}: it contains {purpose} addresses"
+            )),
             IpamError::PoolsExhausted { .. } => {
                 let hint = self.route_over_pool().unwrap_or_default();
-                let text = format!("all predefined address pools have been fully subnetted: {error}{hint}");
+                let text = format!(
+                    "all predefined address pools have been fully subnetted: {error}{hint}"
+                );
                 RequestError::new(RequestErrorKind::ResourceExhausted, text)
             }
             IpamError::GatewayOutside { gateway, subnet } => RequestError::new(
@@ -197,7 +286,9 @@ impl State {
             ),
             IpamError::RangeOutside { range, subnet } => RequestError::new(
                 RequestErrorKind::InvalidArgument,
-                format!("{CONFIG}invalid ip-range {range}: parent subnet {subnet} doesn't contain ip-range"),
+                format!(
+                    "{CONFIG}invalid ip-range {range}: parent subnet {subnet} doesn't contain ip-range"
+                ),
             ),
             IpamError::AuxOutside { name, addr, subnet } => RequestError::new(
                 RequestErrorKind::InvalidArgument,
@@ -205,8 +296,15 @@ impl State {
                     "{CONFIG}invalid auxiliary address {name}={addr}: parent subnet {subnet} doesn't contain this address"
                 ),
             ),
-            IpamError::InUse { addr, holder, next_free, .. } => {
-                let hint = next_free.map(|free| format!("; {free} is free")).unwrap_or_default();
+            IpamError::InUse {
+                addr,
+                holder,
+                next_free,
+                ..
+            } => {
+                let hint = next_free
+                    .map(|free| format!("; {free} is free"))
+                    .unwrap_or_default();
                 let text = format!("{CONFIG}{addr} is in use by {holder}{hint}");
                 RequestError::new(RequestErrorKind::InvalidArgument, text)
             }
@@ -214,7 +312,10 @@ impl State {
                 let text = format!("{CONFIG}no {ip_version} address is left for the gateway");
                 RequestError::new(RequestErrorKind::InvalidArgument, text)
             }
-            _ => RequestError::new(RequestErrorKind::InvalidArgument, format!("{CONFIG}{error}")),
+            _ => RequestError::new(
+                RequestErrorKind::InvalidArgument,
+                format!("{CONFIG}{error}"),
+            ),
         }
     }
 }
@@ -227,12 +328,16 @@ fn subnet_requests(spec: &NetworkSpec) -> Result<Vec<SubnetRequest>, RequestErro
     }
     let has_ipv6 = subnet_requests.iter().any(is_ipv6);
     if subnet_requests.iter().all(is_ipv6) && spec.enable_ipv4.unwrap_or(true) {
-        subnet_requests
-            .push(SubnetRequest { subnet: Some(IpNet::V4(Ipv4Net::default())), ..SubnetRequest::default() });
+        subnet_requests.push(SubnetRequest {
+            subnet: Some(IpNet::V4(Ipv4Net::default())),
+            ..SubnetRequest::default()
+        });
     }
     if !has_ipv6 && spec.enable_ipv6.unwrap_or(false) {
-        subnet_requests
-            .push(SubnetRequest { subnet: Some(IpNet::V6(Ipv6Net::default())), ..SubnetRequest::default() });
+        subnet_requests.push(SubnetRequest {
+            subnet: Some(IpNet::V6(Ipv6Net::default())),
+            ..SubnetRequest::default()
+        });
     }
     if subnet_requests.is_empty() {
         let text = "IPv4 or IPv6 must be enabled";
@@ -254,24 +359,43 @@ pub(super) fn subnet_request(config: &IpamConfig) -> Result<SubnetRequest, Reque
         )
     })?;
     let range = optional::<IpNet>(&config.ip_range).map_err(|()| {
-        invalid_config(format!("invalid ip-range {}: invalid CIDR address", config.ip_range))
+        invalid_config(format!(
+            "invalid ip-range {}: invalid CIDR address",
+            config.ip_range
+        ))
     })?;
-    let gateway = optional::<IpAddr>(&config.gateway)
-        .map_err(|()| invalid_config(format!("invalid gateway {}: invalid address", config.gateway)))?;
+    let gateway = optional::<IpAddr>(&config.gateway).map_err(|()| {
+        invalid_config(format!(
+            "invalid gateway {}: invalid address",
+            config.gateway
+        ))
+    })?;
     if subnet.is_none() && (gateway.is_some() || range.is_some()) {
-        return Err(invalid_config("every ip-range or gateway must have a corresponding subnet"));
+        return Err(invalid_config(
+            "every ip-range or gateway must have a corresponding subnet",
+        ));
     }
     let mut aux = std::collections::BTreeMap::new();
     for (name, text) in &config.auxiliary_addresses {
-        let addr =
-            text.parse().map_err(|_| invalid_config(format!("invalid auxiliary address {name}: {text}")))?;
+        let addr = text
+            .parse()
+            .map_err(|_| invalid_config(format!("invalid auxiliary address {name}: {text}")))?;
         aux.insert(name.clone(), addr);
     }
-    Ok(SubnetRequest { subnet: subnet.or(Some(IpNet::V4(Ipv4Net::default()))), range, gateway, aux })
+    Ok(SubnetRequest {
+        subnet: subnet.or(Some(IpNet::V4(Ipv4Net::default()))),
+        range,
+        gateway,
+        aux,
+    })
 }
 
 fn optional<T: std::str::FromStr>(text: &str) -> Result<Option<T>, ()> {
-    if text.is_empty() { Ok(None) } else { text.parse().map(Some).map_err(|_| ()) }
+    if text.is_empty() {
+        Ok(None)
+    } else {
+        text.parse().map(Some).map_err(|_| ())
+    }
 }
 
 pub(super) fn invalid_config(text: impl fmt::Display) -> RequestError {
@@ -290,13 +414,20 @@ fn allocate_vnis(
 ) -> Result<(IdPool, Vec<Vni>), RequestError> {
     let wanted = spec.options.get(VXLAN_ID_LIST).map_or("", String::as_str);
     let mut vnis = Vec::new();
-    for text in wanted.split(',').map(str::trim).filter(|text| !text.is_empty()).take(count) {
+    for text in wanted
+        .split(',')
+        .map(str::trim)
+        .filter(|text| !text.is_empty())
+        .take(count)
+    {
         let vni = text.parse().ok().and_then(|number| Vni::new(number).ok());
         let vni = vni.ok_or_else(|| invalid_config(format!("invalid VXLAN id {text}")))?;
         if vni_pool.is_quarantined(vni.get()) {
             vni_pool.release(vni.get()); // the user has requested this VNI
         }
-        vni_pool.claim(vni.get()).map_err(|error| invalid_config(format!("VXLAN id {error}")))?;
+        vni_pool
+            .claim(vni.get())
+            .map_err(|error| invalid_config(format!("VXLAN id {error}")))?;
         vnis.push(vni);
     }
     while vnis.len() < count {
@@ -310,10 +441,14 @@ fn allocate_vnis(
 /// All VNIs are in use or in quarantine. Those in quarantine are not assigned before its end, which the error names.
 pub(super) fn vnis_exhausted(vni_pool: &IdPool) -> RequestError {
     let quarantined = vni_pool.quarantined().count();
-    let used = vni_pool.count().saturating_sub(u64::try_from(quarantined).unwrap_or(u64::MAX));
+    let used = vni_pool
+        .count()
+        .saturating_sub(u64::try_from(quarantined).unwrap_or(u64::MAX));
     let first = vni_pool.quarantined().next();
     let free_at = first.and_then(|(_, quarantine)| i64::try_from(quarantine.free_at_ms).ok());
-    let until = free_at.map(|at| format!(" until {}", Timestamp::from_millis(at))).unwrap_or_default();
+    let until = free_at
+        .map(|at| format!(" until {}", Timestamp::from_millis(at)))
+        .unwrap_or_default();
     let text = format!("no VXLAN id is free ({used} in use, {quarantined} in quarantine{until})");
     RequestError::rpc(RequestErrorKind::ResourceExhausted, text)
 }
@@ -323,7 +458,10 @@ pub(super) fn corrections(subnets: &[Subnet]) -> Vec<String> {
     let mut corrections = Vec::new();
     for subnet in subnets {
         if let Some(given) = subnet.normalised_from {
-            corrections.push(format!("subnet {given} has host bits set: {} is used", subnet.net));
+            corrections.push(format!(
+                "subnet {given} has host bits set: {} is used",
+                subnet.net
+            ));
         }
     }
     corrections

@@ -32,9 +32,20 @@ impl State {
         if self.nodes.contains_key(&node.id) {
             return Ok(ReplyValue::Done);
         }
-        let spec = NodeSpec { role: node.role, availability: node.availability, ..NodeSpec::default() };
-        let description = NodeDescription { hostname: node.hostname.clone(), ..NodeDescription::default() };
-        let status = NodeStatus { addr: node.addr, since: self.now, ..NodeStatus::default() };
+        let spec = NodeSpec {
+            role: node.role,
+            availability: node.availability,
+            ..NodeSpec::default()
+        };
+        let description = NodeDescription {
+            hostname: node.hostname.clone(),
+            ..NodeDescription::default()
+        };
+        let status = NodeStatus {
+            addr: node.addr,
+            since: self.now,
+            ..NodeStatus::default()
+        };
         let joined = Node {
             id: node.id,
             meta: Meta::new(self.index, self.now),
@@ -48,13 +59,24 @@ impl State {
             renewed_certificate: Timestamp::default(),
         };
         self.nodes.insert(node.id, joined);
-        let ingress: Vec<_> = ingress_network(self).map(|network| network.id).into_iter().collect();
+        let ingress: Vec<_> = ingress_network(self)
+            .map(|network| network.id)
+            .into_iter()
+            .collect();
         if let Err(denied) = self.attach_node(node.id, &ingress) {
             self.nodes.remove(&node.id);
-            let text = format!("the ingress network has no address for the node: {}", self.describe(&denied));
+            let text = format!(
+                "the ingress network has no address for the node: {}",
+                self.describe(&denied)
+            );
             return Err(RequestError::rpc(RequestErrorKind::ResourceExhausted, text));
         }
-        changes.push(change(ObjectKind::Node, node.id, &node.hostname, ChangeEvent::Created));
+        changes.push(change(
+            ObjectKind::Node,
+            node.id,
+            &node.hostname,
+            ChangeEvent::Created,
+        ));
         Ok(ReplyValue::Done)
     }
 
@@ -66,13 +88,23 @@ impl State {
         addrs: NodeAddrs,
     ) -> Result<ReplyValue, RequestError> {
         let (index, now) = (self.index, self.now);
-        let node = self.nodes.get_mut(&id).ok_or_else(|| not_found(ObjectKind::Node, id))?;
+        let node = self
+            .nodes
+            .get_mut(&id)
+            .ok_or_else(|| not_found(ObjectKind::Node, id))?;
         node.description = description.clone();
         node.status.addr = Some(addrs.addr);
         node.data_path_addr = addrs.data.or(Some(addrs.addr));
         node.meta.update(index, now);
-        let mut update = change(ObjectKind::Node, id, &node.description.hostname, ChangeEvent::Updated);
-        update.details.extend(set_state(node, NodeState::Ready, "", now));
+        let mut update = change(
+            ObjectKind::Node,
+            id,
+            &node.description.hostname,
+            ChangeEvent::Updated,
+        );
+        update
+            .details
+            .extend(set_state(node, NodeState::Ready, "", now));
         changes.push(update);
         Ok(ReplyValue::Done)
     }
@@ -84,14 +116,20 @@ impl State {
     ) -> Result<ReplyValue, RequestError> {
         let (index, now) = (self.index, self.now);
         for update in updates {
-            let Some(node) = self.nodes.get_mut(&update.id) else { continue };
+            let Some(node) = self.nodes.get_mut(&update.id) else {
+                continue;
+            };
             if node.status.state == update.state && node.status.message == update.message {
                 continue;
             }
             let details = set_state(node, update.state, &update.message, now);
             node.meta.update(index, now);
-            let mut updated =
-                change(ObjectKind::Node, node.id, &node.description.hostname, ChangeEvent::Updated);
+            let mut updated = change(
+                ObjectKind::Node,
+                node.id,
+                &node.description.hostname,
+                ChangeEvent::Updated,
+            );
             updated.details.extend(details);
             changes.push(updated);
         }
@@ -105,16 +143,35 @@ impl State {
         version: u64,
         spec: &NodeSpec,
     ) -> Result<ReplyValue, RequestError> {
-        let node = self.nodes.get(&id).ok_or_else(|| not_found(ObjectKind::Node, id))?;
+        let node = self
+            .nodes
+            .get(&id)
+            .ok_or_else(|| not_found(ObjectKind::Node, id))?;
         check_version(version, node.meta)?;
-        if node.spec.role == NodeRole::Manager && spec.role == NodeRole::Worker && !self.has_other_manager(id)
+        if node.spec.role == NodeRole::Manager
+            && spec.role == NodeRole::Worker
+            && !self.has_other_manager(id)
         {
             let text = "attempting to demote the last manager of the swarm";
-            return Err(RequestError::rpc(RequestErrorKind::FailedPrecondition, text));
+            return Err(RequestError::rpc(
+                RequestErrorKind::FailedPrecondition,
+                text,
+            ));
         }
-        let mut updated = change(ObjectKind::Node, id, &node.description.hostname, ChangeEvent::Updated);
-        updated.details.extend(detail("availability", node.spec.availability, spec.availability));
-        updated.details.extend(detail("role", node.spec.role, spec.role));
+        let mut updated = change(
+            ObjectKind::Node,
+            id,
+            &node.description.hostname,
+            ChangeEvent::Updated,
+        );
+        updated.details.extend(detail(
+            "availability",
+            node.spec.availability,
+            spec.availability,
+        ));
+        updated
+            .details
+            .extend(detail("role", node.spec.role, spec.role));
         let (index, now) = (self.index, self.now);
         if let Some(node) = self.nodes.get_mut(&id) {
             node.spec = spec.clone();
@@ -130,7 +187,10 @@ impl State {
         id: NodeId,
         force: bool,
     ) -> Result<ReplyValue, RequestError> {
-        let node = self.nodes.get(&id).ok_or_else(|| not_found(ObjectKind::Node, id))?;
+        let node = self
+            .nodes
+            .get(&id)
+            .ok_or_else(|| not_found(ObjectKind::Node, id))?;
         let refusal = if node.manager.is_some() {
             Some(
                 "is a cluster manager and is a member of the raft cluster. It must be demoted to worker before removal",
@@ -142,7 +202,10 @@ impl State {
         };
         if let Some(reason) = refusal {
             let text = format!("node {id} {reason}");
-            return Err(RequestError::rpc(RequestErrorKind::FailedPrecondition, text));
+            return Err(RequestError::rpc(
+                RequestErrorKind::FailedPrecondition,
+                text,
+            ));
         }
         let name = node.description.hostname.clone();
         let on_node = self.tasks_on(id).filter(|task| !task.has_ended());
@@ -171,7 +234,10 @@ impl State {
         id: NodeId,
         valid_since: Timestamp,
     ) -> Result<ReplyValue, RequestError> {
-        let node = self.nodes.get_mut(&id).ok_or_else(|| not_found(ObjectKind::Node, id))?;
+        let node = self
+            .nodes
+            .get_mut(&id)
+            .ok_or_else(|| not_found(ObjectKind::Node, id))?;
         node.renewed_certificate = node.renewed_certificate.max(valid_since);
         Ok(ReplyValue::Done)
     }
@@ -183,7 +249,10 @@ impl State {
         raft_id: u64,
         addr: &str,
     ) -> Result<ReplyValue, RequestError> {
-        let manager = ManagerStatus { raft_id, addr: addr.to_owned() };
+        let manager = ManagerStatus {
+            raft_id,
+            addr: addr.to_owned(),
+        };
         self.change_role(changes, id, NodeRole::Manager, Some(manager))
     }
 
@@ -207,9 +276,20 @@ impl State {
         }
         let (index, now) = (self.index, self.now);
         for node in self.nodes.keys().copied().collect::<Vec<_>>() {
-            let manager = (node == id).then(|| ManagerStatus { raft_id, addr: addr.to_owned() });
-            let role = if node == id { NodeRole::Manager } else { NodeRole::Worker };
-            if let Some(node) = self.nodes.get_mut(&node).filter(|node| node.spec.role != role) {
+            let manager = (node == id).then(|| ManagerStatus {
+                raft_id,
+                addr: addr.to_owned(),
+            });
+            let role = if node == id {
+                NodeRole::Manager
+            } else {
+                NodeRole::Worker
+            };
+            if let Some(node) = self
+                .nodes
+                .get_mut(&node)
+                .filter(|node| node.spec.role != role)
+            {
                 node.spec.role = role;
                 node.meta.update_spec(index, now);
             }
@@ -226,17 +306,27 @@ impl State {
         manager: Option<ManagerStatus>,
     ) -> Result<ReplyValue, RequestError> {
         let (index, now) = (self.index, self.now);
-        let node = self.nodes.get_mut(&id).ok_or_else(|| not_found(ObjectKind::Node, id))?;
+        let node = self
+            .nodes
+            .get_mut(&id)
+            .ok_or_else(|| not_found(ObjectKind::Node, id))?;
         if node.role != role || node.manager != manager {
-            if let Some(cluster) =
-                self.cluster.as_mut().filter(|_| node.manager.is_some() != manager.is_some())
+            if let Some(cluster) = self
+                .cluster
+                .as_mut()
+                .filter(|_| node.manager.is_some() != manager.is_some())
             {
                 cluster.root_ca.set_former_manager(id, manager.is_none());
             }
             node.role = role;
             node.manager = manager;
             node.meta.update(index, now);
-            changes.push(change(ObjectKind::Node, id, &node.description.hostname, ChangeEvent::Updated));
+            changes.push(change(
+                ObjectKind::Node,
+                id,
+                &node.description.hostname,
+                ChangeEvent::Updated,
+            ));
         }
         Ok(ReplyValue::Done)
     }
@@ -286,6 +376,10 @@ fn set_state(
     detail("state", before, state)
 }
 
-fn detail<T: PartialEq + ToString>(what: &str, before: T, after: T) -> Option<(String, String, String)> {
+fn detail<T: PartialEq + ToString>(
+    what: &str,
+    before: T,
+    after: T,
+) -> Option<(String, String, String)> {
     (before != after).then(|| (what.to_owned(), before.to_string(), after.to_string()))
 }

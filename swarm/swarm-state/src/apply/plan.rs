@@ -34,17 +34,30 @@ impl State {
             PlanStep::Allocate { task } => self.allocate_task(changes, *task),
             PlanStep::Assign { task, node } => self.assign_task(changes, *task, *node),
             PlanStep::SetDesired { task, state } => self.set_desired(changes, *task, *state),
-            PlanStep::SetStatus { task, state: None, message, err } => {
-                self.set_pending_reason(changes, *task, message, err)
-            }
-            PlanStep::SetStatus { task, state: Some(state), message, err } => {
-                self.end_unreported_task(changes, *task, *state, message, err)
-            }
+            PlanStep::SetStatus {
+                task,
+                state: None,
+                message,
+                err,
+            } => self.set_pending_reason(changes, *task, message, err),
+            PlanStep::SetStatus {
+                task,
+                state: Some(state),
+                message,
+                err,
+            } => self.end_unreported_task(changes, *task, *state, message, err),
             PlanStep::Remove { task } => self.remove_task(changes, *task),
-            PlanStep::SetUpdateStatus { service, spec_version, status } => {
-                self.set_update_status(changes, *service, *spec_version, status.as_ref())
-            }
-            PlanStep::Rollback { service, spec_version, message, discard_failed } => {
+            PlanStep::SetUpdateStatus {
+                service,
+                spec_version,
+                status,
+            } => self.set_update_status(changes, *service, *spec_version, status.as_ref()),
+            PlanStep::Rollback {
+                service,
+                spec_version,
+                message,
+                discard_failed,
+            } => {
                 self.is_at(*service, *spec_version)
                     && self.roll_back(changes, *service, message, *discard_failed)
             }
@@ -63,13 +76,24 @@ impl State {
         status: Option<&UpdateStatus>,
     ) -> bool {
         let (index, now) = (self.index, self.now);
-        let Some(service) = self.services.get_mut(&id) else { return false };
+        let Some(service) = self.services.get_mut(&id) else {
+            return false;
+        };
         if service.spec_version != spec_version || service.update_status.as_ref() == status {
             return false;
         }
-        let mut updated = change(ObjectKind::Service, id, &service.spec.name, ChangeEvent::Updated);
+        let mut updated = change(
+            ObjectKind::Service,
+            id,
+            &service.spec.name,
+            ChangeEvent::Updated,
+        );
         let before = service.update_status.as_ref();
-        updated.details.push(("updatestate".to_owned(), state_name(before), state_name(status)));
+        updated.details.push((
+            "updatestate".to_owned(),
+            state_name(before),
+            state_name(status),
+        ));
         service.update_status = status.cloned();
         service.meta.update(index, now);
         changes.push(updated);
@@ -77,7 +101,9 @@ impl State {
     }
 
     fn is_at(&self, service: ServiceId, spec_version: u64) -> bool {
-        self.services.get(&service).is_some_and(|service| service.spec_version == spec_version)
+        self.services
+            .get(&service)
+            .is_some_and(|service| service.spec_version == spec_version)
     }
 }
 

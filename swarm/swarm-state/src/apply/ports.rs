@@ -12,11 +12,17 @@ use crate::{RequestError, RequestErrorKind, ServiceId, State};
 
 impl State {
     /// Checks the published ports of a service for conflicts with each other and with other services.
-    pub(super) fn check_ports(&self, id: ServiceId, spec: &EndpointSpec) -> Result<(), RequestError> {
+    pub(super) fn check_ports(
+        &self,
+        id: ServiceId,
+        spec: &EndpointSpec,
+    ) -> Result<(), RequestError> {
         let mut seen = BTreeSet::new();
         for port in &spec.ports {
             if port.target_port == 0 {
-                return Err(invalid_argument("EndpointSpec: target port must be between 1 and 65535"));
+                return Err(invalid_argument(
+                    "EndpointSpec: target port must be between 1 and 65535",
+                ));
             }
             if port.mode() == PublishMode::Ingress && spec.mode() == EndpointMode::Dnsrr {
                 return Err(invalid_argument(
@@ -30,13 +36,18 @@ impl State {
                 )));
             }
             if port.published_port != 0 && !seen.insert((port.protocol(), port.published_port)) {
-                return Err(invalid_argument("EndpointSpec: duplicate published ports provided"));
+                return Err(invalid_argument(
+                    "EndpointSpec: duplicate published ports provided",
+                ));
             }
         }
         for port in spec.ports.iter().filter(|port| port.published_port != 0) {
             if let Some((service, taken)) = self.port_user(id, port) {
-                let how =
-                    if taken == PublishMode::Ingress { "an ingress port" } else { "a host-published port" };
+                let how = if taken == PublishMode::Ingress {
+                    "an ingress port"
+                } else {
+                    "a host-published port"
+                };
                 return Err(invalid_argument(format!(
                     "port '{}' is already in use by service '{}' ({}) as {how}",
                     port.published_port, service.spec.name, service.id
@@ -48,7 +59,10 @@ impl State {
 
     /// The purpose of a port that nodes use among each other. No service can publish it.
     fn reserved_for(&self, port: &PortConfig) -> Option<&'static str> {
-        let data_path = self.cluster.as_ref().map_or(4789, |cluster| cluster.data_path_port);
+        let data_path = self
+            .cluster
+            .as_ref()
+            .map_or(4789, |cluster| cluster.data_path_port);
         match (port.protocol(), port.published_port) {
             (Protocol::Tcp, 2377) => Some("managers"),
             (Protocol::Tcp | Protocol::Udp, 7946) => Some("gossip"),
@@ -86,20 +100,29 @@ impl State {
             let _ = port_pool(&mut pools, port.protocol()).claim(port.published_port.into()); // checked by `check_ports`
         }
         let mut ports = spec.ports.clone();
-        for port in
-            ports.iter_mut().filter(|port| port.mode() == PublishMode::Ingress && port.published_port == 0)
+        for port in ports
+            .iter_mut()
+            .filter(|port| port.mode() == PublishMode::Ingress && port.published_port == 0)
         {
             let port_pool = port_pool(&mut pools, port.protocol());
-            let kept = before.ports.iter().zip(&before.spec.ports).find_map(|(allocated, requested)| {
-                let same = requested.published_port == 0
-                    && requested.target_port == port.target_port
-                    && requested.protocol() == port.protocol()
-                    && requested.mode() == PublishMode::Ingress;
-                let number = allocated.published_port;
-                (same && port_pool.claim(number.into()).is_ok()).then_some(number)
+            let kept =
+                before
+                    .ports
+                    .iter()
+                    .zip(&before.spec.ports)
+                    .find_map(|(allocated, requested)| {
+                        let same = requested.published_port == 0
+                            && requested.target_port == port.target_port
+                            && requested.protocol() == port.protocol()
+                            && requested.mode() == PublishMode::Ingress;
+                        let number = allocated.published_port;
+                        (same && port_pool.claim(number.into()).is_ok()).then_some(number)
+                    });
+            let selected = kept.or_else(|| {
+                port_pool
+                    .allocate()
+                    .and_then(|number| u16::try_from(number).ok())
             });
-            let selected =
-                kept.or_else(|| port_pool.allocate().and_then(|number| u16::try_from(number).ok()));
             port.published_port = selected.ok_or_else(|| {
                 RequestError::rpc(
                     RequestErrorKind::ResourceExhausted,
@@ -117,7 +140,11 @@ impl State {
 }
 
 fn release(pools: &mut BTreeMap<Protocol, IdPool>, endpoint: &ServiceEndpoint) {
-    for port in endpoint.ports.iter().filter(|port| port.mode() == PublishMode::Ingress) {
+    for port in endpoint
+        .ports
+        .iter()
+        .filter(|port| port.mode() == PublishMode::Ingress)
+    {
         if let Some(port_pool) = pools.get_mut(&port.protocol()) {
             port_pool.release(port.published_port.into());
         }
@@ -125,7 +152,9 @@ fn release(pools: &mut BTreeMap<Protocol, IdPool>, endpoint: &ServiceEndpoint) {
 }
 
 fn port_pool(pools: &mut BTreeMap<Protocol, IdPool>, protocol: Protocol) -> &mut IdPool {
-    pools.entry(protocol).or_insert_with(|| IdPool::new(DYNAMIC_PORTS))
+    pools
+        .entry(protocol)
+        .or_insert_with(|| IdPool::new(DYNAMIC_PORTS))
 }
 
 /// The range from which the cluster selects published ports, as Docker.

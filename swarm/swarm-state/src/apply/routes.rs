@@ -11,15 +11,27 @@ use super::not_found;
 use crate::{NodeId, ObjectKind, ReplyValue, RequestError, RequestErrorKind, State};
 
 impl State {
-    pub(super) fn report_routes(&mut self, node: NodeId, nets: &[IpNet]) -> Result<ReplyValue, RequestError> {
-        let known = self.nodes.get(&node).ok_or_else(|| not_found(ObjectKind::Node, node))?;
+    pub(super) fn report_routes(
+        &mut self,
+        node: NodeId,
+        nets: &[IpNet],
+    ) -> Result<ReplyValue, RequestError> {
+        let known = self
+            .nodes
+            .get(&node)
+            .ok_or_else(|| not_found(ObjectKind::Node, node))?;
         if nets.len() > MAX_ROUTES_PER_NODE {
             let (name, count) = (known.display_name(), nets.len());
-            let text =
-                format!("node {name} reports {count} routes: at most {MAX_ROUTES_PER_NODE} are allowed");
+            let text = format!(
+                "node {name} reports {count} routes: at most {MAX_ROUTES_PER_NODE} are allowed"
+            );
             return Err(RequestError::rpc(RequestErrorKind::InvalidArgument, text));
         }
-        let nets: BTreeSet<IpNet> = nets.iter().map(IpNet::trunc).filter(|net| is_relevant(*net)).collect();
+        let nets: BTreeSet<IpNet> = nets
+            .iter()
+            .map(IpNet::trunc)
+            .filter(|net| is_relevant(*net))
+            .collect();
         let nets: Vec<IpNet> = nets.into_iter().collect();
         if self.reported_routes(node) != nets {
             self.set_excluded_routes(node, &nets);
@@ -30,18 +42,24 @@ impl State {
     /// The routes that a node has reported, without default routes and special-purpose addresses.
     pub fn reported_routes(&self, node: NodeId) -> &[IpNet] {
         let key = node_key(node);
-        self.ipam.exclusions().find(|(by, _)| **by == key).map_or(&[], |(_, nets)| nets)
+        self.ipam
+            .exclusions()
+            .find(|(by, _)| **by == key)
+            .map_or(&[], |(_, nets)| nets)
     }
 
     /// An explanation for an exhausted address pool: the node with a route that covers a whole pool.
     pub(super) fn route_over_pool(&self) -> Option<String> {
         let pools = &self.ipam.config().pools;
         for (node, routes) in self.ipam.exclusions() {
-            if let Some(route) =
-                routes.iter().find(|route| pools.iter().any(|pool| route.contains(&pool.base)))
+            if let Some(route) = routes
+                .iter()
+                .find(|route| pools.iter().any(|pool| route.contains(&pool.base)))
             {
                 let name = self.node_name(node);
-                return Some(format!("; node {name} uses {route}: name a subnet that no node uses"));
+                return Some(format!(
+                    "; node {name} uses {route}: name a subnet that no node uses"
+                ));
             }
         }
         None
@@ -55,7 +73,10 @@ impl State {
     }
 
     pub(super) fn set_excluded_routes(&mut self, node: NodeId, nets: &[IpNet]) {
-        let command = IpamCommand::SetExclusions { node: node_key(node), prefixes: nets.to_vec() };
+        let command = IpamCommand::SetExclusions {
+            node: node_key(node),
+            prefixes: nets.to_vec(),
+        };
         let _ = self.ipam.apply(self.now.as_millis(), &command); // cannot fail
     }
 }
@@ -63,8 +84,8 @@ impl State {
 /// Whether a new subnet has to avoid the route. Routes that overlap an existing subnet count too: they are reported as
 /// conflicts, and the subnet is not assigned again. Nodes do not report their routes into the swarm.
 fn is_relevant(net: IpNet) -> bool {
-    let is_unused =
-        RESERVED.contains(&net) || (is_special_purpose(net.network()) && is_special_purpose(net.broadcast()));
+    let is_unused = RESERVED.contains(&net)
+        || (is_special_purpose(net.network()) && is_special_purpose(net.broadcast()));
     !is_default(net) && !is_unused
 }
 

@@ -6,7 +6,8 @@ use crate::object::{Config, Meta, Secret};
 use crate::spec::{ConfigSpec, Labels, SecretSpec};
 use crate::table::Key;
 use crate::{
-    Change, ChangeEvent, ConfigId, ObjectKind, ReplyValue, RequestError, RequestErrorKind, SecretId, State,
+    Change, ChangeEvent, ConfigId, ObjectKind, ReplyValue, RequestError, RequestErrorKind,
+    SecretId, State,
 };
 
 impl State {
@@ -21,8 +22,20 @@ impl State {
         if self.secrets.contains_key(&id) || self.secrets.has_name(&spec.name) {
             return Err(already_exists("secret", &spec.name));
         }
-        self.secrets.insert(id, Secret { id, meta: Meta::new(self.index, self.now), spec: spec.clone() });
-        changes.push(change(ObjectKind::Secret, id, &spec.name, ChangeEvent::Created));
+        self.secrets.insert(
+            id,
+            Secret {
+                id,
+                meta: Meta::new(self.index, self.now),
+                spec: spec.clone(),
+            },
+        );
+        changes.push(change(
+            ObjectKind::Secret,
+            id,
+            &spec.name,
+            ChangeEvent::Created,
+        ));
         Ok(ReplyValue::Done)
     }
 
@@ -34,11 +47,19 @@ impl State {
         labels: &Labels,
     ) -> Result<ReplyValue, RequestError> {
         let (index, now) = (self.index, self.now);
-        let secret = self.secrets.get_mut(&id).ok_or_else(|| not_found(ObjectKind::Secret, id))?;
+        let secret = self
+            .secrets
+            .get_mut(&id)
+            .ok_or_else(|| not_found(ObjectKind::Secret, id))?;
         check_version(version, secret.meta)?;
         secret.spec.labels = labels.clone();
         secret.meta.update_spec(index, now);
-        changes.push(change(ObjectKind::Secret, id, &secret.spec.name, ChangeEvent::Updated));
+        changes.push(change(
+            ObjectKind::Secret,
+            id,
+            &secret.spec.name,
+            ChangeEvent::Updated,
+        ));
         Ok(ReplyValue::Done)
     }
 
@@ -47,7 +68,10 @@ impl State {
         changes: &mut Vec<Change>,
         id: SecretId,
     ) -> Result<ReplyValue, RequestError> {
-        let secret = self.secrets.get(&id).ok_or_else(|| not_found(ObjectKind::Secret, id))?;
+        let secret = self
+            .secrets
+            .get(&id)
+            .ok_or_else(|| not_found(ObjectKind::Secret, id))?;
         let name = secret.spec.name.clone();
         let users = self.services_using(&Key::Secret(id));
         check_unused("secret", &name, &users)?;
@@ -67,8 +91,20 @@ impl State {
         if self.configs.contains_key(&id) || self.configs.has_name(&spec.name) {
             return Err(already_exists("config", &spec.name));
         }
-        self.configs.insert(id, Config { id, meta: Meta::new(self.index, self.now), spec: spec.clone() });
-        changes.push(change(ObjectKind::Config, id, &spec.name, ChangeEvent::Created));
+        self.configs.insert(
+            id,
+            Config {
+                id,
+                meta: Meta::new(self.index, self.now),
+                spec: spec.clone(),
+            },
+        );
+        changes.push(change(
+            ObjectKind::Config,
+            id,
+            &spec.name,
+            ChangeEvent::Created,
+        ));
         Ok(ReplyValue::Done)
     }
 
@@ -80,11 +116,19 @@ impl State {
         labels: &Labels,
     ) -> Result<ReplyValue, RequestError> {
         let (index, now) = (self.index, self.now);
-        let config = self.configs.get_mut(&id).ok_or_else(|| not_found(ObjectKind::Config, id))?;
+        let config = self
+            .configs
+            .get_mut(&id)
+            .ok_or_else(|| not_found(ObjectKind::Config, id))?;
         check_version(version, config.meta)?;
         config.spec.labels = labels.clone();
         config.meta.update_spec(index, now);
-        changes.push(change(ObjectKind::Config, id, &config.spec.name, ChangeEvent::Updated));
+        changes.push(change(
+            ObjectKind::Config,
+            id,
+            &config.spec.name,
+            ChangeEvent::Updated,
+        ));
         Ok(ReplyValue::Done)
     }
 
@@ -93,7 +137,10 @@ impl State {
         changes: &mut Vec<Change>,
         id: ConfigId,
     ) -> Result<ReplyValue, RequestError> {
-        let config = self.configs.get(&id).ok_or_else(|| not_found(ObjectKind::Config, id))?;
+        let config = self
+            .configs
+            .get(&id)
+            .ok_or_else(|| not_found(ObjectKind::Config, id))?;
         let name = config.spec.name.clone();
         let users = self.services_using(&Key::Config(id));
         check_unused("config", &name, &users)?;
@@ -104,7 +151,10 @@ impl State {
 
     /// The names of the services that use a secret or config.
     fn services_using(&self, key: &Key) -> Vec<&str> {
-        self.services.find(key).map(|service| service.spec.name.as_str()).collect()
+        self.services
+            .find(key)
+            .map(|service| service.spec.name.as_str())
+            .collect()
     }
 }
 
@@ -112,19 +162,31 @@ fn check_size(kind: &str, base64: &str, limit: usize) -> Result<(), RequestError
     if base64.len() / 4 * 3 <= limit + 2 {
         return Ok(());
     }
-    Err(invalid_argument(format!("{kind} data must be at most {limit} bytes")))
+    Err(invalid_argument(format!(
+        "{kind} data must be at most {limit} bytes"
+    )))
 }
 
 fn already_exists(kind: &str, name: &str) -> RequestError {
-    RequestError::rpc(RequestErrorKind::AlreadyExists, format!("{kind} {name} already exists"))
+    RequestError::rpc(
+        RequestErrorKind::AlreadyExists,
+        format!("{kind} {name} already exists"),
+    )
 }
 
 fn check_unused(kind: &str, name: &str, users: &[&str]) -> Result<(), RequestError> {
     if users.is_empty() {
         return Ok(());
     }
-    let services = if users.len() == 1 { "service" } else { "services" };
-    let text = format!("{kind} '{name}' is in use by the following {services}: {}", users.join(", "));
+    let services = if users.len() == 1 {
+        "service"
+    } else {
+        "services"
+    };
+    let text = format!(
+        "{kind} '{name}' is in use by the following {services}: {}",
+        users.join(", ")
+    );
     Err(invalid_argument(text))
 }
 

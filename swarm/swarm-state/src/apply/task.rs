@@ -7,8 +7,8 @@ use super::{change, task_and_node_requests, task_requests};
 use crate::object::{ContainerStatus, Meta, Service, Task, TaskState, TaskStatus};
 use crate::table::Key;
 use crate::{
-    Change, ChangeEvent, CreateTask, NodeId, ObjectKind, ReplyValue, State, TaskId, TaskStatusUpdate,
-    Timestamp,
+    Change, ChangeEvent, CreateTask, NodeId, ObjectKind, ReplyValue, State, TaskId,
+    TaskStatusUpdate, Timestamp,
 };
 
 impl State {
@@ -34,7 +34,9 @@ impl State {
         update: &TaskStatusUpdate,
     ) -> bool {
         let (index, now) = (self.index, self.now);
-        let Some(task) = self.tasks.get(&update.task) else { return false };
+        let Some(task) = self.tasks.get(&update.task) else {
+            return false;
+        };
         let reportable =
             update.status.state > TaskState::Assigned && update.status.state != TaskState::Remove;
         if task.node_id != Some(node)
@@ -51,7 +53,9 @@ impl State {
         let (before, after) = (task.status.state, reported.state);
         let mut updated = change(ObjectKind::Task, task.id, &task.name, ChangeEvent::Updated);
         if before != after {
-            updated.details.push(("state".to_owned(), before.to_string(), after.to_string()));
+            updated
+                .details
+                .push(("state".to_owned(), before.to_string(), after.to_string()));
         }
         changes.push(updated);
         let has_ended = self.tasks.update(&update.task, |task| {
@@ -70,10 +74,15 @@ impl State {
     }
 
     pub(super) fn create_task(&mut self, changes: &mut Vec<Change>, create: &CreateTask) -> bool {
-        let Some(service) = self.services.share(&create.service) else { return false };
+        let Some(service) = self.services.share(&create.service) else {
+            return false;
+        };
         let mode = &service.spec.mode;
         let slot_is_valid = if mode.is_global() {
-            create.slot == 0 && create.node.is_some_and(|node| self.nodes.contains_key(&node))
+            create.slot == 0
+                && create
+                    .node
+                    .is_some_and(|node| self.nodes.contains_key(&node))
         } else {
             create.node.is_none() && (create.slot > 0 || mode.is_job())
         };
@@ -85,15 +94,24 @@ impl State {
             return false;
         }
         let mut task = self.new_task(&service, create);
-        changes.push(change(ObjectKind::Task, create.task, &task.name, ChangeEvent::Created));
+        changes.push(change(
+            ObjectKind::Task,
+            create.task,
+            &task.name,
+            ChangeEvent::Created,
+        ));
         self.allocate_addresses(&service, &mut task);
         self.tasks.insert(task.id, task);
         true
     }
 
     pub(super) fn allocate_task(&mut self, changes: &mut Vec<Change>, id: TaskId) -> bool {
-        let Some(task) = self.tasks.get(&id) else { return false };
-        let Some(service) = self.services.share(&task.service_id) else { return false };
+        let Some(task) = self.tasks.get(&id) else {
+            return false;
+        };
+        let Some(service) = self.services.share(&task.service_id) else {
+            return false;
+        };
         if task.status.state != TaskState::New {
             return false;
         }
@@ -102,21 +120,40 @@ impl State {
         let given = task.status.state == TaskState::Pending;
         if given {
             task.meta.update(self.index, self.now);
-            changes.push(change(ObjectKind::Task, id, &task.name, ChangeEvent::Updated));
+            changes.push(change(
+                ObjectKind::Task,
+                id,
+                &task.name,
+                ChangeEvent::Updated,
+            ));
             self.tasks.insert(id, task);
         }
         given
     }
 
     /// If the node gets no address, only the task's error is set. Returns whether the state has changed.
-    pub(super) fn assign_task(&mut self, changes: &mut Vec<Change>, id: TaskId, node: NodeId) -> bool {
-        let Some(task) = self.tasks.get(&id) else { return false };
-        let Some(target) = self.nodes.get(&node) else { return false };
-        let is_allowed = task.node_id.is_none_or(|preset| preset == node) && target.is_schedulable();
+    pub(super) fn assign_task(
+        &mut self,
+        changes: &mut Vec<Change>,
+        id: TaskId,
+        node: NodeId,
+    ) -> bool {
+        let Some(task) = self.tasks.get(&id) else {
+            return false;
+        };
+        let Some(target) = self.nodes.get(&node) else {
+            return false;
+        };
+        let is_allowed =
+            task.node_id.is_none_or(|preset| preset == node) && target.is_schedulable();
         if task.status.state != TaskState::Pending || !task.should_run() || !is_allowed {
             return false;
         }
-        let networks: Vec<_> = task.networks.iter().map(|attachment| attachment.network_id).collect();
+        let networks: Vec<_> = task
+            .networks
+            .iter()
+            .map(|attachment| attachment.network_id)
+            .collect();
         match self.attach_node(node, &networks) {
             Ok(true) => self.push_node_change(changes, node),
             Ok(false) => {}
@@ -133,9 +170,16 @@ impl State {
     }
 
     /// Sets the desired state if it is later than the present one.
-    pub(super) fn set_desired(&mut self, changes: &mut Vec<Change>, id: TaskId, state: TaskState) -> bool {
-        let allowed =
-            matches!(state, TaskState::Ready | TaskState::Running | TaskState::Shutdown | TaskState::Remove);
+    pub(super) fn set_desired(
+        &mut self,
+        changes: &mut Vec<Change>,
+        id: TaskId,
+        state: TaskState,
+    ) -> bool {
+        let allowed = matches!(
+            state,
+            TaskState::Ready | TaskState::Running | TaskState::Shutdown | TaskState::Remove
+        );
         match self.tasks.get(&id) {
             Some(task) if allowed && task.desired_state < state => {
                 self.change_task(changes, id, |task| task.desired_state = state)
@@ -152,7 +196,9 @@ impl State {
         message: &str,
         err: &str,
     ) -> bool {
-        self.tasks.get(&id).is_some_and(|task| task.status.state <= TaskState::Pending)
+        self.tasks
+            .get(&id)
+            .is_some_and(|task| task.status.state <= TaskState::Pending)
             && self.set_status_text(changes, id, message, err)
     }
 
@@ -165,10 +211,14 @@ impl State {
         message: &str,
         err: &str,
     ) -> bool {
-        let Some(task) = self.tasks.get(&id) else { return false };
+        let Some(task) = self.tasks.get(&id) else {
+            return false;
+        };
         let can_end = match state {
             TaskState::Shutdown => task.status.state < TaskState::Assigned && !task.should_run(),
-            TaskState::Orphaned => task.status.state <= TaskState::Running && !self.node_is_up(task),
+            TaskState::Orphaned => {
+                task.status.state <= TaskState::Running && !self.node_is_up(task)
+            }
             TaskState::Rejected => task.status.state < TaskState::Assigned,
             TaskState::New
             | TaskState::Pending
@@ -192,21 +242,38 @@ impl State {
     }
 
     pub(super) fn remove_task(&mut self, changes: &mut Vec<Change>, id: TaskId) -> bool {
-        let Some(task) = self.tasks.get(&id) else { return false };
+        let Some(task) = self.tasks.get(&id) else {
+            return false;
+        };
         let was_cancelled = task.status.state < TaskState::Assigned && !task.should_run();
         if !was_cancelled && !task.has_ended() {
             return false;
         }
         self.release_all(task_owner(id));
         if let Some(task) = self.tasks.remove(&id) {
-            changes.push(change(ObjectKind::Task, id, &task.name, ChangeEvent::Removed));
+            changes.push(change(
+                ObjectKind::Task,
+                id,
+                &task.name,
+                ChangeEvent::Removed,
+            ));
         }
         true
     }
 
     /// Sets the texts of a task's status. Returns whether they have changed.
-    fn set_status_text(&mut self, changes: &mut Vec<Change>, id: TaskId, message: &str, err: &str) -> bool {
-        if self.tasks.get(&id).is_none_or(|task| task.status.message == message && task.status.err == err) {
+    fn set_status_text(
+        &mut self,
+        changes: &mut Vec<Change>,
+        id: TaskId,
+        message: &str,
+        err: &str,
+    ) -> bool {
+        if self
+            .tasks
+            .get(&id)
+            .is_none_or(|task| task.status.message == message && task.status.err == err)
+        {
             return false;
         }
         self.change_task(changes, id, |task| {
@@ -215,14 +282,22 @@ impl State {
         })
     }
 
-    fn change_task(&mut self, changes: &mut Vec<Change>, id: TaskId, edit: impl FnOnce(&mut Task)) -> bool {
+    fn change_task(
+        &mut self,
+        changes: &mut Vec<Change>,
+        id: TaskId,
+        edit: impl FnOnce(&mut Task),
+    ) -> bool {
         let (index, now) = (self.index, self.now);
         let name = self.tasks.update(&id, |task| {
             edit(task);
             task.meta.update(index, now);
             task.name.clone()
         });
-        changes.extend(name.as_ref().map(|name| change(ObjectKind::Task, id, name, ChangeEvent::Updated)));
+        changes.extend(
+            name.as_ref()
+                .map(|name| change(ObjectKind::Task, id, name, ChangeEvent::Updated)),
+        );
         name.is_some()
     }
 
@@ -231,8 +306,11 @@ impl State {
         let networks = task_networks(self, service);
         let requests = task_requests(self, service, task.id);
         let with_node = task_and_node_requests(self, service, task.id);
-        let available =
-            if with_node.len() > requests.len() { self.check_available(with_node) } else { Ok(()) };
+        let available = if with_node.len() > requests.len() {
+            self.check_available(with_node)
+        } else {
+            Ok(())
+        };
         match available.and_then(|()| self.acquire(requests)) {
             Ok(leases) => {
                 task.networks = attachments(networks, &leases);
@@ -241,7 +319,8 @@ impl State {
             Err(error) => {
                 task.status.timestamp = self.now;
                 "created".clone_into(&mut task.status.message);
-                task.status.err = format!("could not find an available IP: {}", self.describe(&error));
+                task.status.err =
+                    format!("could not find an available IP: {}", self.describe(&error));
             }
         }
     }
@@ -262,7 +341,9 @@ impl State {
     /// Whether another task of the slot should run.
     fn slot_is_taken(&self, create: &CreateTask) -> bool {
         // All tasks of a global service have the slot 0.
-        let key = create.node.map_or(Key::Slot(create.service, create.slot), Key::Node);
+        let key = create
+            .node
+            .map_or(Key::Slot(create.service, create.slot), Key::Node);
         self.tasks.find(&key).any(|task| {
             (task.service_id, task.slot) == (create.service, create.slot)
                 && task.should_run()
@@ -273,11 +354,17 @@ impl State {
     /// The task shares its specification with the other tasks of its service.
     fn new_task(&self, service: &Service, create: &CreateTask) -> Task {
         let mut others = self.tasks.find(&Key::Service(service.id));
-        let (spec, endpoint_spec) = match others.find(|other| other.spec_version == service.spec_version) {
-            Some(other) => (Arc::clone(&other.spec), Arc::clone(&other.endpoint_spec)),
-            None => (Arc::new(service.spec.task_template.clone()), Arc::new(service.endpoint.spec.clone())),
-        };
-        let suffix = create.node.map_or_else(|| create.slot.to_string(), |node| node.to_string());
+        let (spec, endpoint_spec) =
+            match others.find(|other| other.spec_version == service.spec_version) {
+                Some(other) => (Arc::clone(&other.spec), Arc::clone(&other.endpoint_spec)),
+                None => (
+                    Arc::new(service.spec.task_template.clone()),
+                    Arc::new(service.endpoint.spec.clone()),
+                ),
+            };
+        let suffix = create
+            .node
+            .map_or_else(|| create.slot.to_string(), |node| node.to_string());
         Task {
             id: create.task,
             meta: Meta::new(self.index, self.now),
@@ -310,7 +397,10 @@ fn truncated(status: &TaskStatus) -> TaskStatus {
     TaskStatus {
         message: truncated_text(&status.message),
         err: truncated_text(&status.err),
-        container: container.map(|c| ContainerStatus { id: truncated_text(&c.id), ..c.clone() }),
+        container: container.map(|c| ContainerStatus {
+            id: truncated_text(&c.id),
+            ..c.clone()
+        }),
         port_status: status.port_status.iter().take(MAX_PORTS).cloned().collect(),
         ..status.clone()
     }
@@ -321,7 +411,12 @@ fn truncated_text(text: &str) -> String {
 }
 
 fn status(timestamp: Timestamp, state: TaskState, message: &str) -> TaskStatus {
-    TaskStatus { timestamp, state, message: message.to_owned(), ..TaskStatus::default() }
+    TaskStatus {
+        timestamp,
+        state,
+        message: message.to_owned(),
+        ..TaskStatus::default()
+    }
 }
 
 /// Characters of a text that a node reports.

@@ -96,15 +96,23 @@ impl<I: Copy + Ord, T: Item<I> + Clone + PartialEq> ListChanges<I, T> {
             return Self::default();
         }
         let mut removed: BTreeMap<I, T> = list.drain(..).map(|item| (item.id(), item)).collect();
-        let changed = next.iter().filter(|item| removed.remove(&item.id()).as_ref() != Some(*item));
+        let changed = next
+            .iter()
+            .filter(|item| removed.remove(&item.id()).as_ref() != Some(*item));
         let changed = changed.cloned().collect();
         *list = next;
-        Self { removed: removed.into_keys().collect(), changed }
+        Self {
+            removed: removed.into_keys().collect(),
+            changed,
+        }
     }
 
     /// Adds the difference between one item of a list and its next value.
     pub(super) fn compare_item(&mut self, list: &[T], id: I, next: Option<T>) {
-        let present = list.binary_search_by_key(&id, T::id).ok().and_then(|at| list.get(at));
+        let present = list
+            .binary_search_by_key(&id, T::id)
+            .ok()
+            .and_then(|at| list.get(at));
         if present != next.as_ref() {
             self.removed.extend(next.is_none().then_some(id));
             self.changed.extend(next);
@@ -118,7 +126,11 @@ impl<I: Copy + Ord, T: Item<I> + Clone + PartialEq> ListChanges<I, T> {
         }
         let mut added = BTreeMap::new();
         for item in self.changed {
-            match list.binary_search_by_key(&item.id(), T::id).ok().and_then(|at| list.get_mut(at)) {
+            match list
+                .binary_search_by_key(&item.id(), T::id)
+                .ok()
+                .and_then(|at| list.get_mut(at))
+            {
                 Some(present) => *present = item,
                 None => drop(added.insert(item.id(), item)),
             }
@@ -139,7 +151,10 @@ impl<I, T> ListChanges<I, T> {
 
 impl<I, T> Default for ListChanges<I, T> {
     fn default() -> Self {
-        Self { removed: Vec::new(), changed: Vec::new() }
+        Self {
+            removed: Vec::new(),
+            changed: Vec::new(),
+        }
     }
 }
 

@@ -13,8 +13,8 @@ use overlay_ipam::Subnet;
 use serde::{Deserialize, Serialize};
 
 use crate::object::{
-    AttachedContainer, Attachment, Config, DataPlaneMode, GossipKey, Keyring, Network, Secret, Service, Task,
-    TaskState, VirtualIp,
+    AttachedContainer, Attachment, Config, DataPlaneMode, GossipKey, Keyring, Network, Secret,
+    Service, Task, TaskState, VirtualIp,
 };
 use crate::quarantine::PendingReleases;
 use crate::spec::{
@@ -86,13 +86,19 @@ impl Assignment {
     ///
     /// A manager that was demoted and promoted while it was off may know no present member that could tell it.
     pub fn excludes_member(&self, own_state: &State, raft_id: u64) -> bool {
-        let manager = own_state.node(self.node).and_then(|node| node.manager.as_ref());
-        self.worker_at > own_state.index() && manager.is_some_and(|manager| manager.raft_id == raft_id)
+        let manager = own_state
+            .node(self.node)
+            .and_then(|node| node.manager.as_ref());
+        self.worker_at > own_state.index()
+            && manager.is_some_and(|manager| manager.raft_id == raft_id)
     }
 
     /// The task of that id.
     pub fn task(&self, id: TaskId) -> Option<&AssignedTask> {
-        let at = self.tasks.binary_search_by_key(&id, |assigned| assigned.task.id).ok()?;
+        let at = self
+            .tasks
+            .binary_search_by_key(&id, |assigned| assigned.task.id)
+            .ok()?;
         self.tasks.get(at)
     }
 
@@ -122,8 +128,14 @@ impl Assignment {
             worker_at,
         } = self;
         (*node, *desired_role, *role, *availability)
-            == (other.node, other.desired_role, other.role, other.availability)
-            && (attachments, tasks, containers) == (&other.attachments, &other.tasks, &other.containers)
+            == (
+                other.node,
+                other.desired_role,
+                other.role,
+                other.availability,
+            )
+            && (attachments, tasks, containers)
+                == (&other.attachments, &other.tasks, &other.containers)
             && (networks, secrets, configs) == (&other.networks, &other.secrets, &other.configs)
             && (managers, nodes, gossip_keys) == (&other.managers, &other.nodes, &other.gossip_keys)
             && (trust_root, certificate_issuer) == (&other.trust_root, &other.certificate_issuer)
@@ -302,33 +314,57 @@ fn tasks(state: &State, node: NodeId) -> Vec<AssignedTask> {
 
 /// The networks of the node: the ingress network, and those of its tasks and containers.
 fn network_ids(state: &State, assignment: &Assignment) -> BTreeSet<NetworkId> {
-    let tasks = assignment.tasks.iter().flat_map(|assigned| &assigned.task.networks);
-    let containers = assignment.containers.iter().map(|container| &container.attachment);
-    let attached = tasks.chain(containers).map(|attachment| attachment.network_id);
-    state.ingress().map(|ingress| ingress.id).into_iter().chain(attached).collect()
+    let tasks = assignment
+        .tasks
+        .iter()
+        .flat_map(|assigned| &assigned.task.networks);
+    let containers = assignment
+        .containers
+        .iter()
+        .map(|container| &container.attachment);
+    let attached = tasks
+        .chain(containers)
+        .map(|attachment| attachment.network_id);
+    state
+        .ingress()
+        .map(|ingress| ingress.id)
+        .into_iter()
+        .chain(attached)
+        .collect()
 }
 
 fn managers(state: &State) -> Vec<(NodeId, String)> {
     let nodes = state.nodes().values();
-    nodes.filter_map(|node| Some((node.id, node.manager.as_ref()?.addr.clone()))).collect()
+    nodes
+        .filter_map(|node| Some((node.id, node.manager.as_ref()?.addr.clone())))
+        .collect()
 }
 
 fn assigned_task(state: &State, task: &Task) -> AssignedTask {
     let service = state.service(task.service_id);
     let name = match service {
         Some(service) => &service.spec.name,
-        None => task.name.rsplit_once('.').map_or("", |(service, _)| service), // the service was removed
+        None => task
+            .name
+            .rsplit_once('.')
+            .map_or("", |(service, _)| service), // the service was removed
     };
     AssignedTask {
         task: task.clone(),
         service_name: name.to_owned(),
         is_service_removed: service.is_none(),
-        service_labels: service.map(|service| service.spec.labels.clone()).unwrap_or_default(),
+        service_labels: service
+            .map(|service| service.spec.labels.clone())
+            .unwrap_or_default(),
     }
 }
 
 fn assigned_networks(state: &State, networks: &BTreeSet<NetworkId>) -> Vec<AssignedNetwork> {
-    networks.iter().filter_map(|id| state.network(*id)).map(assigned_network).collect()
+    networks
+        .iter()
+        .filter_map(|id| state.network(*id))
+        .map(assigned_network)
+        .collect()
 }
 
 fn assigned_network(network: &Network) -> AssignedNetwork {
@@ -347,10 +383,17 @@ fn assigned_network(network: &Network) -> AssignedNetwork {
 }
 
 fn services(state: &State, networks: &BTreeSet<NetworkId>) -> Vec<Arc<AssignedService>> {
-    let keys = networks.iter().map(|network| Key::Network(*network)).chain([Key::Published]);
-    let ids: BTreeSet<ServiceId> =
-        keys.flat_map(|key| state.services.find(&key)).map(|service| service.id).collect();
-    ids.into_iter().filter_map(|id| assigned_service(state, id, networks)).collect()
+    let keys = networks
+        .iter()
+        .map(|network| Key::Network(*network))
+        .chain([Key::Published]);
+    let ids: BTreeSet<ServiceId> = keys
+        .flat_map(|key| state.services.find(&key))
+        .map(|service| service.id)
+        .collect();
+    ids.into_iter()
+        .filter_map(|id| assigned_service(state, id, networks))
+        .collect()
 }
 
 /// `None` if the service does not concern nodes in these networks.
@@ -378,14 +421,26 @@ fn assigned_service(
 }
 
 /// The tasks of a service that have not ended, with their attachments to `networks`.
-fn tasks_of_service(state: &State, service: ServiceId, networks: &BTreeSet<NetworkId>) -> Vec<ServiceTask> {
+fn tasks_of_service(
+    state: &State,
+    service: ServiceId,
+    networks: &BTreeSet<NetworkId>,
+) -> Vec<ServiceTask> {
     let mut tasks = Vec::new();
     for task in state.tasks_of(service).filter(|task| !task.has_ended()) {
         let Some(node) = task.node_id else { continue };
-        let attachments = task.networks.iter().filter(|attachment| networks.contains(&attachment.network_id));
+        let attachments = task
+            .networks
+            .iter()
+            .filter(|attachment| networks.contains(&attachment.network_id));
         let networks: Vec<Attachment> = attachments.cloned().collect();
         if !networks.is_empty() {
-            tasks.push(ServiceTask { id: task.id, container_name: task.container_name(), node, networks });
+            tasks.push(ServiceTask {
+                id: task.id,
+                container_name: task.container_name(),
+                node,
+                networks,
+            });
         }
     }
     tasks
@@ -395,7 +450,12 @@ fn tasks_of_service(state: &State, service: ServiceId, networks: &BTreeSet<Netwo
 fn aliases(service: &Service, networks: &BTreeSet<NetworkId>) -> BTreeMap<NetworkId, Vec<String>> {
     let mut aliases = BTreeMap::new();
     for target in service.spec.task_networks() {
-        if let Some(id) = target.target.parse().ok().filter(|id| networks.contains(id)) {
+        if let Some(id) = target
+            .target
+            .parse()
+            .ok()
+            .filter(|id| networks.contains(id))
+        {
             aliases.insert(id, target.aliases.clone());
         }
     }
@@ -403,17 +463,27 @@ fn aliases(service: &Service, networks: &BTreeSet<NetworkId>) -> BTreeMap<Networ
 }
 
 fn secrets(state: &State, tasks: &[AssignedTask]) -> Vec<Secret> {
-    let containers = tasks.iter().filter_map(|assigned| assigned.task.spec.container_spec.as_ref());
-    let ids: BTreeSet<_> =
-        containers.flat_map(|c| c.secrets.iter().filter_map(|s| s.secret_id.parse().ok())).collect();
-    ids.into_iter().filter_map(|id| state.secret(id).cloned()).collect()
+    let containers = tasks
+        .iter()
+        .filter_map(|assigned| assigned.task.spec.container_spec.as_ref());
+    let ids: BTreeSet<_> = containers
+        .flat_map(|c| c.secrets.iter().filter_map(|s| s.secret_id.parse().ok()))
+        .collect();
+    ids.into_iter()
+        .filter_map(|id| state.secret(id).cloned())
+        .collect()
 }
 
 fn configs(state: &State, tasks: &[AssignedTask]) -> Vec<Config> {
-    let containers = tasks.iter().filter_map(|assigned| assigned.task.spec.container_spec.as_ref());
-    let ids: BTreeSet<_> =
-        containers.flat_map(|c| c.configs.iter().filter_map(|s| s.config_id.parse().ok())).collect();
-    ids.into_iter().filter_map(|id| state.config(id).cloned()).collect()
+    let containers = tasks
+        .iter()
+        .filter_map(|assigned| assigned.task.spec.container_spec.as_ref());
+    let ids: BTreeSet<_> = containers
+        .flat_map(|c| c.configs.iter().filter_map(|s| s.config_id.parse().ok()))
+        .collect();
+    ids.into_iter()
+        .filter_map(|id| state.config(id).cloned())
+        .collect()
 }
 
 fn nodes(state: &State) -> Vec<AssignedNode> {

@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 
 use super::changes::{AssignmentChanges, ListChanges};
 use super::{
-    Assignment, assigned_networks, assigned_service, assignment, configs, network_ids, nodes, secrets,
+    Assignment, assigned_networks, assigned_service, assignment, configs, network_ids, nodes,
+    secrets,
 };
 use super::{managers, set_releases, settings, tasks};
 use crate::table::{Affected, Key};
@@ -33,7 +34,11 @@ impl SentAssignment {
     /// The first assignment of a session; `None` if the node does not exist.
     pub(crate) fn new(state: &State, node: NodeId) -> Option<Self> {
         let assignment = assignment(state, node)?;
-        Some(Self { assignment, index: state.index, versions: Versions::of(state) })
+        Some(Self {
+            assignment,
+            index: state.index,
+            versions: Versions::of(state),
+        })
     }
 
     pub(crate) const fn assignment(&self) -> &Assignment {
@@ -43,7 +48,11 @@ impl SentAssignment {
     /// Updates the assignment and returns the changes; `None` if the node does not exist any more.
     ///
     /// Released addresses change often and are not urgent. Their changes are left out unless `with_releases`.
-    pub(crate) fn update(&mut self, state: &State, with_releases: bool) -> Option<AssignmentChanges> {
+    pub(crate) fn update(
+        &mut self,
+        state: &State,
+        with_releases: bool,
+    ) -> Option<AssignmentChanges> {
         let node = self.assignment.node;
         let versions = Versions::of(state);
         let before = std::mem::replace(&mut self.versions, versions);
@@ -53,13 +62,17 @@ impl SentAssignment {
 
         let mut next = settings(state, node)?;
         let current = &mut self.assignment;
-        next.managers =
-            if before.nodes == versions.nodes { current.managers.clone() } else { managers(state) };
+        next.managers = if before.nodes == versions.nodes {
+            current.managers.clone()
+        } else {
+            managers(state)
+        };
         if with_releases {
             set_releases(&mut next, state);
         } else {
             next.quarantined.clone_from(&current.quarantined);
-            next.detached_networks.clone_from(&current.detached_networks);
+            next.detached_networks
+                .clone_from(&current.detached_networks);
             next.release_seq = current.release_seq;
         }
         let mut previous = std::mem::replace(current, next.clone());
@@ -74,15 +87,19 @@ impl SentAssignment {
             let containers = state.containers.find(&Key::Node(node)).cloned().collect();
             changes.containers = ListChanges::replace(&mut current.containers, containers);
         }
-        let own_tasks_changed = affected.as_ref().is_none_or(|affected| concerns_tasks(current, affected));
+        let own_tasks_changed = affected
+            .as_ref()
+            .is_none_or(|affected| concerns_tasks(current, affected));
         if own_tasks_changed {
             changes.tasks = ListChanges::replace(&mut current.tasks, tasks(state, node));
         }
         if own_tasks_changed || before.secrets != versions.secrets {
-            changes.secrets = ListChanges::replace(&mut current.secrets, secrets(state, &current.tasks));
+            changes.secrets =
+                ListChanges::replace(&mut current.secrets, secrets(state, &current.tasks));
         }
         if own_tasks_changed || before.configs != versions.configs {
-            changes.configs = ListChanges::replace(&mut current.configs, configs(state, &current.tasks));
+            changes.configs =
+                ListChanges::replace(&mut current.configs, configs(state, &current.tasks));
         }
         let networks = network_ids(state, current);
         if networks != networks_before || before.networks != versions.networks {
@@ -91,7 +108,10 @@ impl SentAssignment {
         }
         match affected {
             Some(affected) if networks == networks_before => {
-                let services: BTreeSet<_> = affected.iter().filter_map(|affected| affected.service).collect();
+                let services: BTreeSet<_> = affected
+                    .iter()
+                    .filter_map(|affected| affected.service)
+                    .collect();
                 for id in services {
                     let next = assigned_service(state, id, &networks);
                     changes.services.compare_item(&current.services, id, next);
@@ -121,8 +141,13 @@ impl Versions {
 
 /// Whether changes concern the tasks of the node, or their services.
 fn concerns_tasks(current: &Assignment, affected: &BTreeSet<Affected>) -> bool {
-    let services: BTreeSet<_> = current.tasks.iter().map(|assigned| assigned.task.service_id).collect();
+    let services: BTreeSet<_> = current
+        .tasks
+        .iter()
+        .map(|assigned| assigned.task.service_id)
+        .collect();
     affected.iter().any(|affected| {
-        affected.node == Some(current.node) || affected.service.is_some_and(|id| services.contains(&id))
+        affected.node == Some(current.node)
+            || affected.service.is_some_and(|id| services.contains(&id))
     })
 }

@@ -14,14 +14,22 @@ impl Leader {
         state: &State,
         members: &AbsentMembers,
     ) -> Vec<NodeStatusUpdate> {
-        let ready = state.nodes().values().filter(|node| node.status.state == NodeState::Ready);
+        let ready = state
+            .nodes()
+            .values()
+            .filter(|node| node.status.state == NodeState::Ready);
         let mut failed = Vec::new();
         for node in ready.map(|node| node.id) {
             if node == self.node || self.is_restarting(now, node) {
                 continue;
             }
             let is_absent = members.dead.contains(&node) || members.left.contains(&node);
-            if !is_absent && self.sessions.get(&node).is_some_and(|session| !session.is_connected) {
+            if !is_absent
+                && self
+                    .sessions
+                    .get(&node)
+                    .is_some_and(|session| !session.is_connected)
+            {
                 // Its process may have ended, or its host is silent; other members may confirm it.
                 self.lost_connections.push_back(node);
             }
@@ -39,7 +47,8 @@ impl Leader {
     /// Sessions of earlier terms say nothing about their nodes, except for a recent announcement of a restart.
     pub(super) fn forget_closed_sessions(&mut self, now: Instant) {
         self.sessions.retain(|_, session| {
-            session.is_connected || session.is_restarting && now < session.last_message + RESTART_TIMEOUT
+            session.is_connected
+                || session.is_restarting && now < session.last_message + RESTART_TIMEOUT
         });
     }
 
@@ -51,31 +60,44 @@ impl Leader {
         node: NodeId,
         members: &AbsentMembers,
     ) -> Option<&'static str> {
-        let is_connected = self.sessions.get(&node).is_some_and(|session| session.is_connected);
+        let is_connected = self
+            .sessions
+            .get(&node)
+            .is_some_and(|session| session.is_connected);
         if members.left.contains(&node) && !is_connected {
             return Some("the node has left");
         }
         let (silence, is_dead) = (self.silence(now, node), members.dead.contains(&node));
-        let period = state.cluster().map(|cluster| cluster.spec.dispatcher.heartbeat_period);
-        let period =
-            period.filter(|period| !period.duration().is_zero()).unwrap_or(Dispatcher::DEFAULT_PERIOD);
+        let period = state
+            .cluster()
+            .map(|cluster| cluster.spec.dispatcher.heartbeat_period);
+        let period = period
+            .filter(|period| !period.duration().is_zero())
+            .unwrap_or(Dispatcher::DEFAULT_PERIOD);
         // A longer period is the user's request to tolerate longer interruptions.
         let is_dead = is_dead && period <= Dispatcher::DEFAULT_PERIOD;
-        let max_silence = period.duration().saturating_mul(MISSED_PERIODS).max(MIN_SILENCE);
+        let max_silence = period
+            .duration()
+            .saturating_mul(MISSED_PERIODS)
+            .max(MIN_SILENCE);
         let failed = is_dead && silence > CRASH_GRACE || silence > max_silence;
         failed.then_some("heartbeat failure")
     }
 
     /// Whether the node's daemon has announced a restart that can still succeed.
     fn is_restarting(&self, now: Instant, node: NodeId) -> bool {
-        let is_announced = self.sessions.get(&node).is_some_and(|session| session.is_restarting);
+        let is_announced = self
+            .sessions
+            .get(&node)
+            .is_some_and(|session| session.is_restarting);
         is_announced && self.silence(now, node) < RESTART_TIMEOUT
     }
 
     /// The time since the last message of a node.
     fn silence(&self, now: Instant, node: NodeId) -> Duration {
         let session = self.sessions.get(&node);
-        let last_message = session.map_or(self.since, |session| session.last_message.max(self.since));
+        let last_message =
+            session.map_or(self.since, |session| session.last_message.max(self.since));
         now.saturating_duration_since(last_message)
     }
 }

@@ -32,7 +32,9 @@ use crate::spec::NodeRole;
 use crate::{Action, NodeId, PlanStep, ReplyValue, State, TaskId, Timestamp, reconcile};
 pub use role_change::{ManagerState, RoleChange};
 use session::Session;
-pub use session::{AssignmentUpdate, CHANGE_DEBOUNCE, HEARTBEAT_INTERVAL, SessionId, SessionOutput};
+pub use session::{
+    AssignmentUpdate, CHANGE_DEBOUNCE, HEARTBEAT_INTERVAL, SessionId, SessionOutput,
+};
 use skipped_steps::SkippedSteps;
 pub use worker_session::{Report, Reports, SESSION_READ_TIMEOUT, WorkerInput, WorkerSession};
 
@@ -115,7 +117,11 @@ impl FromIterator<Member> for AbsentMembers {
     fn from_iter<T: IntoIterator<Item = Member>>(members: T) -> Self {
         let mut absent = Self::default();
         for member in members.into_iter().filter(|member| !member.is_up) {
-            let nodes = if member.has_left { &mut absent.left } else { &mut absent.dead };
+            let nodes = if member.has_left {
+                &mut absent.left
+            } else {
+                &mut absent.dead
+            };
             nodes.insert(member.node);
         }
         absent
@@ -191,8 +197,13 @@ impl Leader {
             }
             Input::RemovalFinished => self.awaits_answer = false,
             Input::Message(id) => self.update_session(id, |session| session.last_message = now),
-            Input::Restarting(id) => self.update_session(id, |session| session.is_restarting = true),
-            Input::Released { session, release_seq } => {
+            Input::Restarting(id) => {
+                self.update_session(id, |session| session.is_restarting = true)
+            }
+            Input::Released {
+                session,
+                release_seq,
+            } => {
                 let acked = self.release_acks.entry(session.node()).or_default();
                 *acked = release_seq.max(*acked);
             }
@@ -259,12 +270,20 @@ impl Leader {
         }
         if now >= self.next_ack {
             let acks = state.acks_to_commit(&self.release_acks);
-            self.next_ack = now + if acks.is_empty() { POLL_INTERVAL } else { MIN_ACK_INTERVAL };
+            self.next_ack = now
+                + if acks.is_empty() {
+                    POLL_INTERVAL
+                } else {
+                    MIN_ACK_INTERVAL
+                };
             if !acks.is_empty() {
                 return Some(Output::Propose(Action::AckAddresses { acks }));
             }
         }
-        if state.leader_clock.is_some_and(|last| last.since(date) > MAX_CLOCK_STEP) {
+        if state
+            .leader_clock
+            .is_some_and(|last| last.since(date) > MAX_CLOCK_STEP)
+        {
             // The clock was set back. The time of the state goes on from here.
             return Some(Output::Propose(Action::Tick {}));
         }
@@ -274,7 +293,8 @@ impl Leader {
         if !steps.is_empty() {
             return Some(Output::Propose(Action::Plan { steps }));
         }
-        let pause = reconcile::next_deadline(state, date).map_or(POLL_INTERVAL, |next| next.since(date));
+        let pause =
+            reconcile::next_deadline(state, date).map_or(POLL_INTERVAL, |next| next.since(date));
         self.next_plan = now + pause.clamp(Duration::from_millis(1), POLL_INTERVAL);
         None
     }
@@ -290,8 +310,9 @@ impl Leader {
         // In turn, because one of them may have to stay until another one is removed.
         let last = self.last_removal.map(|(last, _)| last);
         let first = demoted.next()?.id;
-        let after_last =
-            std::iter::once(first).chain(demoted.map(|node| node.id)).find(|id| Some(*id) > last);
+        let after_last = std::iter::once(first)
+            .chain(demoted.map(|node| node.id))
+            .find(|id| Some(*id) > last);
         Some(after_last.unwrap_or(first))
     }
 }
@@ -299,7 +320,9 @@ impl Leader {
 /// The number of steps that fit into one entry of the log. A task is stopped and replaced in the same entry.
 fn plan_len(plan: &[PlanStep]) -> usize {
     let rest = plan.iter().take(2 * MAX_STEPS).skip(MAX_STEPS);
-    let replacements = rest.take_while(|step| matches!(step, PlanStep::Create(_))).count();
+    let replacements = rest
+        .take_while(|step| matches!(step, PlanStep::Create(_)))
+        .count();
     plan.len().min(MAX_STEPS + replacements)
 }
 

@@ -98,8 +98,13 @@ impl Leader {
 
     /// What to do for a session now.
     pub fn poll_session(&mut self, now: Instant, id: SessionId, state: &State) -> SessionOutput {
-        let Some(node) = state.node(id.node) else { return SessionOutput::Removed };
-        let session = self.sessions.get_mut(&id.node).filter(|session| session.number == id.number);
+        let Some(node) = state.node(id.node) else {
+            return SessionOutput::Removed;
+        };
+        let session = self
+            .sessions
+            .get_mut(&id.node)
+            .filter(|session| session.number == id.number);
         let Some(session) = session.filter(|session| session.is_connected) else {
             return SessionOutput::Close;
         };
@@ -118,21 +123,36 @@ impl Leader {
                 .map(|changes| AssignmentUpdate::Changes(Box::new(changes))),
             None => {
                 session.sent = SentAssignment::new(state, id.node);
-                let sent = session.sent.as_ref().map(|sent| Box::new(sent.assignment().clone()));
+                let sent = session
+                    .sent
+                    .as_ref()
+                    .map(|sent| Box::new(sent.assignment().clone()));
                 sent.map(AssignmentUpdate::Complete)
             }
         };
-        SessionOutput::Send { assignment, heartbeat }
+        SessionOutput::Send {
+            assignment,
+            heartbeat,
+        }
     }
 
     /// The time of the next heartbeat of a session; `None` if it is closed.
     pub fn next_heartbeat(&self, id: SessionId) -> Option<Instant> {
-        let session = self.sessions.get(&id.node).filter(|session| session.number == id.number);
-        session.filter(|session| session.is_connected).map(|session| session.next_heartbeat)
+        let session = self
+            .sessions
+            .get(&id.node)
+            .filter(|session| session.number == id.number);
+        session
+            .filter(|session| session.is_connected)
+            .map(|session| session.next_heartbeat)
     }
 
     pub(super) fn update_session(&mut self, id: SessionId, update: impl FnOnce(&mut Session)) {
-        if let Some(session) = self.sessions.get_mut(&id.node).filter(|session| session.number == id.number) {
+        if let Some(session) = self
+            .sessions
+            .get_mut(&id.node)
+            .filter(|session| session.number == id.number)
+        {
             update(session);
         }
     }

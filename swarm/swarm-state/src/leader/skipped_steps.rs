@@ -36,7 +36,8 @@ impl SkippedSteps {
         self.delayed.retain(|_, end| *end > now);
         // The result does not name the skipped steps, but a step that had an effect is not planned again.
         for step in mem::take(&mut self.partly_skipped) {
-            let was_created = matches!(&step, PlanStep::Create(create) if state.task(create.task).is_some());
+            let was_created =
+                matches!(&step, PlanStep::Create(create) if state.task(create.task).is_some());
             if !was_created {
                 self.delayed.insert(key(&step), now + RETRY_DELAY);
             }

@@ -116,9 +116,15 @@ pub enum Report {
 impl WorkerSession {
     /// The session of a node that knows these managers, and those of the assignment that it had before a restart.
     pub fn new(now: Instant, managers: Vec<SocketAddr>, assignment: Option<&Assignment>) -> Self {
-        let managers = managers.into_iter().map(|addr| Manager { node: None, addr });
+        let managers = managers
+            .into_iter()
+            .map(|addr| Manager { node: None, addr });
         Self {
-            managers: assignment.into_iter().flat_map(assigned_managers).chain(managers).collect(),
+            managers: assignment
+                .into_iter()
+                .flat_map(assigned_managers)
+                .chain(managers)
+                .collect(),
             nodes: assignment.map(node_addresses).unwrap_or_default(),
             members: Vec::new(),
             last_contact: now,
@@ -142,23 +148,32 @@ impl WorkerSession {
     /// than the timeout of the connection.
     pub fn set_members(&mut self, now: Instant, members: impl IntoIterator<Item = Member>) {
         self.members = members.into_iter().collect();
-        let Some(connection) = self.connection.as_ref().filter(|connection| !connection.ignores_gossip)
+        let Some(connection) = self
+            .connection
+            .as_ref()
+            .filter(|connection| !connection.ignores_gossip)
         else {
             return;
         };
-        if self.is_dead(connection.manager) || self.present_addr(connection.manager) != connection.manager {
+        if self.is_dead(connection.manager)
+            || self.present_addr(connection.manager) != connection.manager
+        {
             self.disconnect(now, None);
         }
     }
 
     /// The manager with which there is a connection, or to which the driver connects.
     pub fn manager(&self) -> Option<SocketAddr> {
-        self.connection.as_ref().map(|connection| connection.manager)
+        self.connection
+            .as_ref()
+            .map(|connection| connection.manager)
     }
 
     /// Handles an event of the present connection.
     pub fn handle_input(&mut self, now: Instant, input: WorkerInput) {
-        let Some(connection) = &mut self.connection else { return };
+        let Some(connection) = &mut self.connection else {
+            return;
+        };
         let manager = connection.manager;
         match input {
             WorkerInput::Connected => {
@@ -177,7 +192,9 @@ impl WorkerSession {
                     established.last_received = now;
                 }
             }
-            WorkerInput::Redirected(leader) => self.disconnect(now, leader.filter(|addr| *addr != manager)),
+            WorkerInput::Redirected(leader) => {
+                self.disconnect(now, leader.filter(|addr| *addr != manager))
+            }
             WorkerInput::Closed => self.disconnect(now, None),
             WorkerInput::CertificateChanged => self.disconnect(now, Some(manager)),
             WorkerInput::Removed => {
@@ -194,13 +211,19 @@ impl WorkerSession {
             return None;
         }
         let leader = self.leader.take().map(|leader| self.present_addr(leader));
-        let next = leader.or_else(|| self.search(now)).or_else(|| self.next_manager());
+        let next = leader
+            .or_else(|| self.search(now))
+            .or_else(|| self.next_manager());
         let Some(manager) = next else {
             self.next_attempt = now + RETRY_INTERVAL;
             return None;
         };
         let ignores_gossip = self.is_dead(manager);
-        self.connection = Some(Connection { manager, ignores_gossip, established: None });
+        self.connection = Some(Connection {
+            manager,
+            ignores_gossip,
+            established: None,
+        });
         Some(manager)
     }
 
@@ -213,9 +236,16 @@ impl WorkerSession {
             session.routes = reports.routes.map(<[IpNet]>::to_vec);
             return Some(Report::Register(session.routes.clone()));
         }
-        let changed = reports.tasks.iter().filter(|(task, status)| session.tasks.get(task) != Some(status));
-        let updates: Vec<TaskStatusUpdate> =
-            changed.map(|(task, status)| TaskStatusUpdate { task: *task, status: status.clone() }).collect();
+        let changed = reports
+            .tasks
+            .iter()
+            .filter(|(task, status)| session.tasks.get(task) != Some(status));
+        let updates: Vec<TaskStatusUpdate> = changed
+            .map(|(task, status)| TaskStatusUpdate {
+                task: *task,
+                status: status.clone(),
+            })
+            .collect();
         if !updates.is_empty() || session.tasks.len() != reports.tasks.len() {
             session.tasks.clone_from(reports.tasks);
         }
@@ -244,14 +274,21 @@ impl WorkerSession {
         match &self.connection {
             Some(connection) => {
                 let session = connection.established.as_ref()?;
-                Some(session.next_heartbeat.min(session.last_received + SESSION_READ_TIMEOUT))
+                Some(
+                    session
+                        .next_heartbeat
+                        .min(session.last_received + SESSION_READ_TIMEOUT),
+                )
             }
             None => (!self.is_removed).then_some(self.next_attempt),
         }
     }
 
     fn expire(&mut self, now: Instant) {
-        let established = self.connection.as_ref().and_then(|connection| connection.established.as_ref());
+        let established = self
+            .connection
+            .as_ref()
+            .and_then(|connection| connection.established.as_ref());
         if established.is_some_and(|session| session.last_received + SESSION_READ_TIMEOUT <= now) {
             self.disconnect(now, None);
         }
@@ -259,7 +296,11 @@ impl WorkerSession {
 
     fn disconnect(&mut self, now: Instant, leader: Option<SocketAddr>) {
         self.connection = None;
-        self.next_attempt = if leader.is_some() { now } else { now + RETRY_INTERVAL };
+        self.next_attempt = if leader.is_some() {
+            now
+        } else {
+            now + RETRY_INTERVAL
+        };
         self.leader = leader;
     }
 
@@ -283,9 +324,17 @@ impl WorkerSession {
         for member in self.members.iter().filter(|member| !member.is_up) {
             others.remove(&member.addr);
         }
-        others.extend(self.members.iter().filter(|member| member.is_up).map(|member| member.addr));
+        others.extend(
+            self.members
+                .iter()
+                .filter(|member| member.is_up)
+                .map(|member| member.addr),
+        );
         others.retain(|addr| !managers.iter().any(|manager| manager.ip() == *addr));
-        let next = *others.iter().find(|addr| Some(**addr) > self.last_searched).or(others.first())?;
+        let next = *others
+            .iter()
+            .find(|addr| Some(**addr) > self.last_searched)
+            .or(others.first())?;
         self.last_searched = Some(next);
         self.attempts_since_search = 0;
         Some(SocketAddr::new(next, port))
@@ -293,15 +342,26 @@ impl WorkerSession {
 
     /// The managers except those that the gossip has declared dead; all if none is left.
     fn reachable_managers(&self) -> Vec<SocketAddr> {
-        let all: Vec<SocketAddr> =
-            self.managers.iter().map(|manager| self.present_addr(manager.addr)).collect();
-        let alive: Vec<SocketAddr> = all.iter().copied().filter(|addr| !self.is_dead(*addr)).collect();
+        let all: Vec<SocketAddr> = self
+            .managers
+            .iter()
+            .map(|manager| self.present_addr(manager.addr))
+            .collect();
+        let alive: Vec<SocketAddr> = all
+            .iter()
+            .copied()
+            .filter(|addr| !self.is_dead(*addr))
+            .collect();
         if alive.is_empty() { all } else { alive }
     }
 
     /// Whether the gossip has declared all members with this address dead.
     fn is_dead(&self, manager: SocketAddr) -> bool {
-        let mut members = self.members.iter().filter(|member| member.addr == manager.ip()).peekable();
+        let mut members = self
+            .members
+            .iter()
+            .filter(|member| member.addr == manager.ip())
+            .peekable();
         members.peek().is_some() && members.all(|member| !member.is_up)
     }
 
@@ -309,18 +369,32 @@ impl WorkerSession {
     fn present_addr(&self, manager: SocketAddr) -> SocketAddr {
         let known = self.managers.iter().find(|known| known.addr == manager);
         let node = known.and_then(|known| known.node);
-        let member = self.members.iter().find(|member| member.is_up && Some(member.node) == node);
-        member.map_or(manager, |member| SocketAddr::new(member.addr, manager.port()))
+        let member = self
+            .members
+            .iter()
+            .find(|member| member.is_up && Some(member.node) == node);
+        member.map_or(manager, |member| {
+            SocketAddr::new(member.addr, manager.port())
+        })
     }
 }
 
 fn assigned_managers(assignment: &Assignment) -> impl Iterator<Item = Manager> {
     let managers = assignment.managers.iter();
-    managers.filter_map(|(node, addr)| Some(Manager { node: Some(*node), addr: addr.parse().ok()? }))
+    managers.filter_map(|(node, addr)| {
+        Some(Manager {
+            node: Some(*node),
+            addr: addr.parse().ok()?,
+        })
+    })
 }
 
 fn node_addresses(assignment: &Assignment) -> Vec<IpAddr> {
-    assignment.nodes.iter().filter_map(|node| node.addr).collect()
+    assignment
+        .nodes
+        .iter()
+        .filter_map(|node| node.addr)
+        .collect()
 }
 
 /// Time without a leader after which other nodes are tried, too. Longer than an election.

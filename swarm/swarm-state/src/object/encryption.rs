@@ -117,10 +117,24 @@ impl KeyRotation {
 
     /// A user starts a rotation, or changes the grace of the one whose key is installed.
     pub(crate) fn start(&mut self, now: Timestamp, grace: Duration) {
-        let grace = if self.grace <= Self::REVOCATION_GRACE { grace.min(self.grace) } else { grace };
-        let since = if self.step == KeyRotationStep::Installed { self.since } else { now };
+        let grace = if self.grace <= Self::REVOCATION_GRACE {
+            grace.min(self.grace)
+        } else {
+            grace
+        };
+        let since = if self.step == KeyRotationStep::Installed {
+            self.since
+        } else {
+            now
+        };
         let revoked = self.revoked && self.step == KeyRotationStep::Installed;
-        *self = Self { step: KeyRotationStep::Installed, since, due: since.plus(grace), grace, revoked };
+        *self = Self {
+            step: KeyRotationStep::Installed,
+            since,
+            due: since.plus(grace),
+            grace,
+            revoked,
+        };
     }
 
     /// A removed node knows all keys. They are replaced at once, or as soon as all nodes have the key that was installed last.
@@ -129,9 +143,9 @@ impl KeyRotation {
         self.grace = self.grace.min(Self::REVOCATION_GRACE);
         self.due = match self.step {
             KeyRotationStep::Idle => now,
-            KeyRotationStep::Installed | KeyRotationStep::Used => {
-                self.due.min(self.since.plus(Self::REVOCATION_GRACE).max(now))
-            }
+            KeyRotationStep::Installed | KeyRotationStep::Used => self
+                .due
+                .min(self.since.plus(Self::REVOCATION_GRACE).max(now)),
         };
     }
 
@@ -144,10 +158,19 @@ impl KeyRotation {
     pub(crate) fn next(&self, now: Timestamp) -> Self {
         let due = now.plus(self.grace);
         match self.step {
-            _ if self.installs_next() => {
-                Self { step: KeyRotationStep::Installed, since: now, due, revoked: false, ..*self }
-            }
-            KeyRotationStep::Installed => Self { step: KeyRotationStep::Used, since: now, due, ..*self },
+            _ if self.installs_next() => Self {
+                step: KeyRotationStep::Installed,
+                since: now,
+                due,
+                revoked: false,
+                ..*self
+            },
+            KeyRotationStep::Installed => Self {
+                step: KeyRotationStep::Used,
+                since: now,
+                due,
+                ..*self
+            },
             KeyRotationStep::Idle | KeyRotationStep::Used => Self::idle(now),
         }
     }
@@ -157,7 +180,14 @@ impl NetworkKeys {
     /// The first key of a new network. `None` if there are too few random bytes.
     pub(crate) fn new(cipher: Cipher, random: &KeyBytes, now: Timestamp) -> Option<Self> {
         let keys = BTreeMap::from([(1, random.key(cipher)?)]);
-        Some(Self { keyring: Keyring { cipher, active: 1, keys }, rotation: KeyRotation::idle(now) })
+        Some(Self {
+            keyring: Keyring {
+                cipher,
+                active: 1,
+                keys,
+            },
+            rotation: KeyRotation::idle(now),
+        })
     }
 }
 
@@ -174,9 +204,13 @@ impl Keyring {
     pub(crate) fn use_newest(&mut self) {
         let previous = self.active;
         let distances = self.keys.keys().map(|id| id.wrapping_sub(previous)); // ids start again after the last one
-        let newest = distances.filter(|distance| *distance < u16::MAX / 2).max().unwrap_or(0);
+        let newest = distances
+            .filter(|distance| *distance < u16::MAX / 2)
+            .max()
+            .unwrap_or(0);
         self.active = previous.wrapping_add(newest);
-        self.keys.retain(|id, _| [self.active, previous].contains(id));
+        self.keys
+            .retain(|id, _| [self.active, previous].contains(id));
     }
 
     /// Keeps the key that is used.
@@ -188,7 +222,9 @@ impl Keyring {
 impl KeyBytes {
     /// The first bytes, as many as the cipher needs.
     fn key(&self, cipher: Cipher) -> Option<Self> {
-        self.0.get(..cipher.key_len()).map(|bytes| Self(bytes.to_vec()))
+        self.0
+            .get(..cipher.key_len())
+            .map(|bytes| Self(bytes.to_vec()))
     }
 }
 
@@ -203,12 +239,16 @@ impl<'de> Deserialize<'de> for KeyBytes {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let text = Cow::<'de, str>::deserialize(deserializer)?;
         let bytes: Option<Vec<u8>> = text.as_bytes().chunks(2).map(parse_hex_byte).collect();
-        bytes.map(Self).ok_or_else(|| D::Error::custom("a key is not hexadecimal")) // the error must not contain the key
+        bytes
+            .map(Self)
+            .ok_or_else(|| D::Error::custom("a key is not hexadecimal")) // the error must not contain the key
     }
 }
 
 fn parse_hex_byte(digits: &[u8]) -> Option<u8> {
-    let digits = str::from_utf8(digits).ok().filter(|digits| digits.len() == 2)?;
+    let digits = str::from_utf8(digits)
+        .ok()
+        .filter(|digits| digits.len() == 2)?;
     u8::from_str_radix(digits, 16).ok()
 }
 

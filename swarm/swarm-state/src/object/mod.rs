@@ -36,7 +36,12 @@ pub struct Meta {
 
 impl Meta {
     pub(crate) const fn new(index: u64, at: Timestamp) -> Self {
-        Self { version: index, spec_version: index, created_at: at, updated_at: at }
+        Self {
+            version: index,
+            spec_version: index,
+            created_at: at,
+            updated_at: at,
+        }
     }
 
     pub(crate) const fn update(&mut self, index: u64, at: Timestamp) {

@@ -49,7 +49,11 @@ impl Node {
 
     /// Its host name; its id, if the host name is not known.
     pub fn display_name(&self) -> &str {
-        if self.description.hostname.is_empty() { self.id.as_str() } else { &self.description.hostname }
+        if self.description.hostname.is_empty() {
+            self.id.as_str()
+        } else {
+            &self.description.hostname
+        }
     }
 
     /// Its own address in a network.

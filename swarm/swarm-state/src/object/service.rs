@@ -31,19 +31,28 @@ pub struct Service {
 impl Service {
     /// Its virtual IP in a network.
     pub fn virtual_ip(&self, network: NetworkId) -> Option<IpNet> {
-        self.endpoint.virtual_ips.iter().find(|vip| vip.network == network).map(|vip| vip.addr)
+        self.endpoint
+            .virtual_ips
+            .iter()
+            .find(|vip| vip.network == network)
+            .map(|vip| vip.addr)
     }
 
     /// Whether an update or rollback is paused because of failures, until the next update.
     pub fn is_paused(&self) -> bool {
-        self.update_status
-            .as_ref()
-            .is_some_and(|status| matches!(status.state, UpdateState::Paused | UpdateState::RollbackPaused))
+        self.update_status.as_ref().is_some_and(|status| {
+            matches!(
+                status.state,
+                UpdateState::Paused | UpdateState::RollbackPaused
+            )
+        })
     }
 
     /// Whether a rollback has started and is neither completed nor paused.
     pub fn is_rollback_in_progress(&self) -> bool {
-        self.update_status.as_ref().is_some_and(|status| status.state == UpdateState::RollbackStarted)
+        self.update_status
+            .as_ref()
+            .is_some_and(|status| status.state == UpdateState::RollbackStarted)
     }
 
     /// The iteration of its present tasks, if it is a job.
@@ -56,7 +65,9 @@ impl Service {
         self.update_status.as_ref().is_some_and(|status| {
             matches!(
                 status.state,
-                UpdateState::RollbackStarted | UpdateState::RollbackPaused | UpdateState::RollbackCompleted
+                UpdateState::RollbackStarted
+                    | UpdateState::RollbackPaused
+                    | UpdateState::RollbackCompleted
             )
         })
     }

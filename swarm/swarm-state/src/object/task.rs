@@ -78,7 +78,9 @@ impl Task {
 
     /// Its attachment to a network.
     pub fn attachment(&self, network: NetworkId) -> Option<&Attachment> {
-        self.networks.iter().find(|attachment| attachment.network_id == network)
+        self.networks
+            .iter()
+            .find(|attachment| attachment.network_id == network)
     }
 }
 

@@ -20,7 +20,11 @@ pub(super) struct PlanBuilder<'a> {
 }
 
 impl<'a> PlanBuilder<'a> {
-    pub(super) fn new(state: &'a State, loads: Loads, new_id: &'a mut dyn FnMut() -> TaskId) -> Self {
+    pub(super) fn new(
+        state: &'a State,
+        loads: Loads,
+        new_id: &'a mut dyn FnMut() -> TaskId,
+    ) -> Self {
         Self {
             state,
             now: loads.now,
@@ -47,7 +51,10 @@ impl<'a> PlanBuilder<'a> {
     }
 
     pub(super) fn set_desired(&mut self, task: &Task, state: TaskState) {
-        self.push(PlanStep::SetDesired { task: task.id, state });
+        self.push(PlanStep::SetDesired {
+            task: task.id,
+            state,
+        });
     }
 
     /// Creates a task that starts at `not_before`. `runs_alongside` continues until it runs.
@@ -58,9 +65,17 @@ impl<'a> PlanBuilder<'a> {
         not_before: Timestamp,
         runs_alongside: Option<TaskId>,
     ) {
-        let desired = if not_before > self.now { TaskState::Ready } else { TaskState::Running };
+        let desired = if not_before > self.now {
+            TaskState::Ready
+        } else {
+            TaskState::Running
+        };
         let task = self.new_task(service, task_slot, desired);
-        self.push(PlanStep::Create(CreateTask { not_before, runs_alongside, ..task }));
+        self.push(PlanStep::Create(CreateTask {
+            not_before,
+            runs_alongside,
+            ..task
+        }));
     }
 
     /// Creates the successor of an updated or moved task. Tasks with the desired state [`TaskState::Ready`] wait until the old task has
@@ -73,19 +88,29 @@ impl<'a> PlanBuilder<'a> {
         runs_alongside: Option<TaskId>,
     ) {
         let task = self.new_task(service, task_slot, desired);
-        self.push(PlanStep::Create(CreateTask { runs_alongside, ..task }));
+        self.push(PlanStep::Create(CreateTask {
+            runs_alongside,
+            ..task
+        }));
     }
 
     /// Whether a task is assigned to a node.
     pub(super) fn has_assignments(&self) -> bool {
-        self.steps.iter().any(|step| matches!(step, PlanStep::Assign { .. }))
+        self.steps
+            .iter()
+            .any(|step| matches!(step, PlanStep::Assign { .. }))
     }
 
     pub(super) fn finish(self) -> Vec<PlanStep> {
         self.steps
     }
 
-    fn new_task(&mut self, service: &Service, task_slot: TaskSlot, desired: TaskState) -> CreateTask {
+    fn new_task(
+        &mut self,
+        service: &Service,
+        task_slot: TaskSlot,
+        desired: TaskState,
+    ) -> CreateTask {
         let (slot, node) = match task_slot {
             TaskSlot::Replica(slot) => (slot, None),
             TaskSlot::Node(node) => (0, Some(node)),

@@ -23,7 +23,9 @@ pub(crate) fn is_dirty(state: &State, service: &Service, task: &Task) -> bool {
     if normalized(&task.spec) != normalized(template) {
         return true;
     }
-    if task.spec.placement.clone().unwrap_or_default() == template.placement.clone().unwrap_or_default() {
+    if task.spec.placement.clone().unwrap_or_default()
+        == template.placement.clone().unwrap_or_default()
+    {
         return false;
     }
     let node = task.node_id.and_then(|node| state.node(node));
@@ -45,7 +47,10 @@ fn same_port(a: &PortConfig, b: &PortConfig) -> bool {
 
 /// The specification without its placement and without empty values, with defaults for absent values.
 fn normalized(spec: &TaskSpec) -> Value {
-    let mut spec = TaskSpec { placement: None, ..spec.clone() };
+    let mut spec = TaskSpec {
+        placement: None,
+        ..spec.clone()
+    };
     let mut policy = spec.restart_policy();
     policy.condition = Some(policy.condition());
     policy.delay = Some(policy.delay());
@@ -54,8 +59,13 @@ fn normalized(spec: &TaskSpec) -> Value {
         spec.runtime.clear();
     }
     if let Some(container) = &mut spec.container_spec {
-        container.stop_grace_period = Some(container.stop_grace_period.unwrap_or(Nanos::from_secs(10)));
-        if container.extra.get("Isolation").is_some_and(|isolation| isolation == "default") {
+        container.stop_grace_period =
+            Some(container.stop_grace_period.unwrap_or(Nanos::from_secs(10)));
+        if container
+            .extra
+            .get("Isolation")
+            .is_some_and(|isolation| isolation == "default")
+        {
             container.extra.remove("Isolation");
         }
     }
@@ -67,7 +77,11 @@ fn prune(value: Value) -> Value {
     match value {
         Value::Object(fields) => {
             let fields = fields.into_iter().map(|(key, value)| (key, prune(value)));
-            Value::Object(fields.filter(|(key, value)| key == "Init" || !is_zero_value(value)).collect())
+            Value::Object(
+                fields
+                    .filter(|(key, value)| key == "Init" || !is_zero_value(value))
+                    .collect(),
+            )
         }
         Value::Array(items) => Value::Array(items.into_iter().map(prune).collect()),
         Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => value,

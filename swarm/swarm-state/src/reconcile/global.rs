@@ -12,7 +12,9 @@ pub(super) fn plan(plan: &mut PlanBuilder<'_>, service_tasks: &ServiceWithTasks<
         return;
     }
     for node in plan.state.nodes().values() {
-        if !node.is_schedulable() || !meets_constraints(node, service.spec.task_template.constraints()) {
+        if !node.is_schedulable()
+            || !meets_constraints(node, service.spec.task_template.constraints())
+        {
             continue;
         }
         let task_slot = TaskSlot::Node(node.id);

@@ -56,8 +56,8 @@ pub fn plan(state: &State, now: Timestamp, ids: &mut impl FnMut() -> TaskId) -> 
             waiting.insert(*id);
         }
         if plan.len() == before && !state.service(*id).is_some_and(update::is_in_progress) {
-            let deadline =
-                service_tasks.and_then(|service_tasks| service_deadline(state, &service_tasks, time));
+            let deadline = service_tasks
+                .and_then(|service_tasks| service_deadline(state, &service_tasks, time));
             settled.push((*id, deadline));
         }
     }
@@ -82,11 +82,18 @@ pub fn next_deadline(state: &State, now: Timestamp) -> Option<Timestamp> {
     let mut cache = state.plan_cache.lock();
     cache.refresh(state, time);
     let mut deadlines: Vec<Timestamp> = cache.next_due().into_iter().collect();
-    let pending = cache.pending.iter().filter_map(|id| ServiceWithTasks::of(state, *id));
-    deadlines.extend(pending.filter_map(|service_tasks| service_deadline(state, &service_tasks, time)));
+    let pending = cache
+        .pending
+        .iter()
+        .filter_map(|id| ServiceWithTasks::of(state, *id));
+    deadlines
+        .extend(pending.filter_map(|service_tasks| service_deadline(state, &service_tasks, time)));
     reap::deadlines(state, &mut deadlines);
     rotate::deadlines(state, &mut deadlines);
-    let next = deadlines.into_iter().filter(|deadline| *deadline > time).min()?;
+    let next = deadlines
+        .into_iter()
+        .filter(|deadline| *deadline > time)
+        .min()?;
     Some(now.plus(next.since(time)))
 }
 
@@ -110,5 +117,8 @@ fn service_deadline(
     start::deadlines(service_tasks, &mut deadlines);
     update::deadlines(state, service_tasks, time, &mut deadlines);
     schedule::deadlines(state, service_tasks, time, &mut deadlines);
-    deadlines.into_iter().filter(|deadline| *deadline > time).min()
+    deadlines
+        .into_iter()
+        .filter(|deadline| *deadline > time)
+        .min()
 }

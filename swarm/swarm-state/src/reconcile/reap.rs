@@ -15,14 +15,19 @@ pub(super) fn plan(plan: &mut PlanBuilder<'_>, service_tasks: &ServiceWithTasks<
     let (is_job, is_updating) = (service.spec.mode.is_job(), update::is_in_progress(service));
     let attempts = service.spec.task_template.restart_policy().max_attempts();
     // The first run, its repetitions, and the task that `start-first` keeps.
-    let attempts = attempts.map_or(0, |limit| usize::try_from(limit).unwrap_or(usize::MAX).saturating_add(2));
+    let attempts = attempts.map_or(0, |limit| {
+        usize::try_from(limit)
+            .unwrap_or(usize::MAX)
+            .saturating_add(2)
+    });
     let limit = state.history_limit().map(|limit| limit.max(attempts));
     for (task_slot, tasks) in &service_tasks.task_slots {
         let node_is_gone = matches!(task_slot, TaskSlot::Node(node) if state.node(*node).is_none());
         // It shows how long the update has monitored the slot, and whether it has failed there. The last task shows that the slot is
         // not to be started again.
-        let first_updated =
-            tasks.iter().find(|task| is_updating && task.spec_version == service.spec_version);
+        let first_updated = tasks
+            .iter()
+            .find(|task| is_updating && task.spec_version == service.spec_version);
         let kept = [first_updated, tasks.last()].map(|task| task.map(|task| task.id));
         let mut surplus = limit.map_or(0, |limit| tasks.len().saturating_sub(limit));
         for task in tasks.iter().filter(|task| !task.should_run()) {
@@ -46,7 +51,10 @@ pub(super) fn plan(plan: &mut PlanBuilder<'_>, service_tasks: &ServiceWithTasks<
 fn plan_earlier_runs(plan: &mut PlanBuilder<'_>, service_tasks: &ServiceWithTasks<'_>) {
     for (task_slot, tasks) in &service_tasks.earlier_runs {
         let count = tasks.len() + service_tasks.tasks_in(*task_slot).len();
-        let surplus = plan.state.history_limit().map_or(0, |limit| count.saturating_sub(limit));
+        let surplus = plan
+            .state
+            .history_limit()
+            .map_or(0, |limit| count.saturating_sub(limit));
         for (position, task) in tasks.iter().enumerate() {
             if !task.has_ended() && task.desired_state < TaskState::Remove {
                 plan.set_desired(task, TaskState::Remove);
@@ -70,8 +78,17 @@ pub(super) fn plan_without_service(plan: &mut PlanBuilder<'_>, service: ServiceI
 /// Ends tasks on nodes that have been down for a day. Their addresses are released.
 pub(super) fn plan_orphans(plan: &mut PlanBuilder<'_>) {
     let now = plan.now;
-    for node in plan.state.nodes().values().filter(|node| is_down(node) && orphaned_at(node) <= now) {
-        for task in plan.state.tasks_on(node.id).filter(|task| !task.has_ended() && !task.should_run()) {
+    for node in plan
+        .state
+        .nodes()
+        .values()
+        .filter(|node| is_down(node) && orphaned_at(node) <= now)
+    {
+        for task in plan
+            .state
+            .tasks_on(node.id)
+            .filter(|task| !task.has_ended() && !task.should_run())
+        {
             plan.push(PlanStep::SetStatus {
                 task: task.id,
                 state: Some(TaskState::Orphaned),
@@ -83,7 +100,13 @@ pub(super) fn plan_orphans(plan: &mut PlanBuilder<'_>) {
 }
 
 pub(super) fn deadlines(state: &State, deadlines: &mut Vec<Timestamp>) {
-    deadlines.extend(state.nodes().values().filter(|node| is_down(node)).map(orphaned_at));
+    deadlines.extend(
+        state
+            .nodes()
+            .values()
+            .filter(|node| is_down(node))
+            .map(orphaned_at),
+    );
 }
 
 fn is_down(node: &Node) -> bool {

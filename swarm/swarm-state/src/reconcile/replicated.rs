@@ -22,7 +22,8 @@ fn scale(plan: &mut PlanBuilder<'_>, service_tasks: &ServiceWithTasks<'_>, repli
     let mut filled_slots = Vec::new();
     for (task_slot, tasks) in &service_tasks.task_slots {
         if let TaskSlot::Replica(slot) = task_slot
-            && (tasks.iter().any(|task| task.should_run()) || has_given_up(service, tasks, plan.now))
+            && (tasks.iter().any(|task| task.should_run())
+                || has_given_up(service, tasks, plan.now))
         {
             filled_slots.push(*slot);
         }
@@ -65,18 +66,36 @@ fn surplus_slots(service_tasks: &ServiceWithTasks<'_>, slots: &[u64], replicas: 
     }
     ranked.sort_unstable();
     let kept = usize::try_from(replicas).unwrap_or(usize::MAX);
-    ranked.into_iter().skip(kept).map(|(.., slot)| slot).collect()
+    ranked
+        .into_iter()
+        .skip(kept)
+        .map(|(.., slot)| slot)
+        .collect()
 }
 
 /// Starts tasks in slots from 0 until enough of them have completed, a limited number at the same time.
-fn run_job(plan: &mut PlanBuilder<'_>, service_tasks: &ServiceWithTasks<'_>, mode: &ReplicatedJobMode) {
+fn run_job(
+    plan: &mut PlanBuilder<'_>,
+    service_tasks: &ServiceWithTasks<'_>,
+    mode: &ReplicatedJobMode,
+) {
     let (service, now) = (service_tasks.service, plan.now);
     let max_concurrent = mode.max_concurrent.unwrap_or(1);
     let total_completions = mode.total_completions.unwrap_or(max_concurrent);
-    let running = service_tasks.task_slots.values().filter(|tasks| tasks.iter().any(|task| is_live(task)));
-    let available = usize::try_from(max_concurrent).unwrap_or(usize::MAX).saturating_sub(running.count());
-    let open_slots = (0..total_completions)
-        .filter(|slot| needs_run(service, service_tasks.tasks_in(TaskSlot::Replica(*slot)), now));
+    let running = service_tasks
+        .task_slots
+        .values()
+        .filter(|tasks| tasks.iter().any(|task| is_live(task)));
+    let available = usize::try_from(max_concurrent)
+        .unwrap_or(usize::MAX)
+        .saturating_sub(running.count());
+    let open_slots = (0..total_completions).filter(|slot| {
+        needs_run(
+            service,
+            service_tasks.tasks_in(TaskSlot::Replica(*slot)),
+            now,
+        )
+    });
     for slot in open_slots.take(available.min(MAX_SLOTS_PER_PLAN)) {
         plan.create_task(service, TaskSlot::Replica(slot), plan.now, None);
     }
@@ -84,7 +103,9 @@ fn run_job(plan: &mut PlanBuilder<'_>, service_tasks: &ServiceWithTasks<'_>, mod
 
 /// Whether no task of a job's slot has completed or can still complete, and the restart policy allows another one.
 fn needs_run(service: &Service, tasks: &[&Task], now: Timestamp) -> bool {
-    !tasks.iter().any(|task| task.status.state == TaskState::Complete || is_live(task))
+    !tasks
+        .iter()
+        .any(|task| task.status.state == TaskState::Complete || is_live(task))
         && !has_given_up(service, tasks, now)
 }
 

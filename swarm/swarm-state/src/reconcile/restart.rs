@@ -29,8 +29,11 @@ pub(super) fn plan(plan: &mut PlanBuilder<'_>, service_tasks: &ServiceWithTasks<
             if must_move && (!task.has_ended() || task.status.state == TaskState::Orphaned) {
                 plan.create_successor(service, *task_slot, TaskState::Ready, runs_alongside);
             } else if should_restart(service, tasks, task, plan.now) {
-                let delay =
-                    if must_move { Duration::ZERO } else { task.spec.restart_policy().delay().duration() };
+                let delay = if must_move {
+                    Duration::ZERO
+                } else {
+                    task.spec.restart_policy().delay().duration()
+                };
                 plan.create_task(service, *task_slot, plan.now.plus(delay), runs_alongside);
             }
         }
@@ -39,7 +42,9 @@ pub(super) fn plan(plan: &mut PlanBuilder<'_>, service_tasks: &ServiceWithTasks<
 
 /// The times at which tasks are replaced that ended before their own start delay was over.
 pub(super) fn deadlines(service_tasks: &ServiceWithTasks<'_>, deadlines: &mut Vec<Timestamp>) {
-    let ended = service_tasks.tasks().filter(|task| task.should_run() && task.has_ended());
+    let ended = service_tasks
+        .tasks()
+        .filter(|task| task.should_run() && task.has_ended());
     deadlines.extend(ended.map(|task| task.not_before));
 }
 
@@ -51,7 +56,12 @@ fn is_due_for_restart(task: &Task, now: Timestamp) -> bool {
 
 /// Whether the restart policy of `previous`, the last task of a slot, allows another one. Restarts count if they are in the
 /// policy's window before the end of `previous`.
-pub(super) fn should_restart(service: &Service, tasks: &[&Task], previous: &Task, now: Timestamp) -> bool {
+pub(super) fn should_restart(
+    service: &Service,
+    tasks: &[&Task],
+    previous: &Task,
+    now: Timestamp,
+) -> bool {
     if service.spec.mode.is_job() && previous.status.state == TaskState::Complete {
         return false;
     }
@@ -61,11 +71,18 @@ pub(super) fn should_restart(service: &Service, tasks: &[&Task], previous: &Task
         RestartCondition::OnFailure => previous.status.state != TaskState::Complete,
         RestartCondition::None => false,
     };
-    let Some(limit) = policy.max_attempts().filter(|_| is_wanted) else { return is_wanted };
-    let restarts = tasks.iter().filter(|task| task.spec_version == previous.spec_version).skip(1);
+    let Some(limit) = policy.max_attempts().filter(|_| is_wanted) else {
+        return is_wanted;
+    };
+    let restarts = tasks
+        .iter()
+        .filter(|task| task.spec_version == previous.spec_version)
+        .skip(1);
     let end = previous.ended_at.unwrap_or(now);
     let counted = restarts.filter(|task| {
-        policy.window().is_none_or(|window| end.since(task.meta.created_at) < window.duration())
+        policy
+            .window()
+            .is_none_or(|window| end.since(task.meta.created_at) < window.duration())
     });
     u64::try_from(counted.count()).unwrap_or(u64::MAX) < limit
 }
@@ -74,7 +91,10 @@ pub(super) fn should_restart(service: &Service, tasks: &[&Task], previous: &Task
 ///
 /// A rollback starts such slots again, unless they have a task of the rollback.
 pub(super) fn has_given_up(service: &Service, tasks: &[&Task], now: Timestamp) -> bool {
-    let last = tasks.iter().rev().find(|task| task.desired_state < TaskState::Remove);
+    let last = tasks
+        .iter()
+        .rev()
+        .find(|task| task.desired_state < TaskState::Remove);
     last.is_some_and(|last| {
         last.has_ended()
             && (last.spec_version == service.spec_version || !service.is_rollback_in_progress())
@@ -86,8 +106,11 @@ pub(super) fn has_given_up(service: &Service, tasks: &[&Task], now: Timestamp) -
 /// replicated services to nodes that meet new constraints; those of global services cannot move.
 fn must_move(state: &State, service: &Service, task: &Task) -> bool {
     let Some(id) = task.node_id else { return false };
-    let Some(node) = state.node(id) else { return true };
-    let constraints = if task.spec_version == service.spec_version || service.spec.mode.is_global() {
+    let Some(node) = state.node(id) else {
+        return true;
+    };
+    let constraints = if task.spec_version == service.spec_version || service.spec.mode.is_global()
+    {
         service.spec.task_template.constraints()
     } else {
         task.spec.constraints()

@@ -7,10 +7,15 @@ use crate::{NetworkId, PlanStep, State, Timestamp};
 pub(super) fn plan(plan: &mut PlanBuilder<'_>) {
     let (state, now) = (plan.state, plan.now);
     for (network, rotation) in networks(state).filter(|(_, rotation)| rotation.due <= now) {
-        plan.push(PlanStep::StepNetworkKeys { network, since: rotation.since });
+        plan.push(PlanStep::StepNetworkKeys {
+            network,
+            since: rotation.since,
+        });
     }
     if let Some(rotation) = gossip(state).filter(|rotation| rotation.due <= now) {
-        plan.push(PlanStep::StepGossipKeys { since: rotation.since });
+        plan.push(PlanStep::StepGossipKeys {
+            since: rotation.since,
+        });
     }
 }
 
@@ -20,10 +25,16 @@ pub(super) fn deadlines(state: &State, deadlines: &mut Vec<Timestamp>) {
 }
 
 fn networks(state: &State) -> impl Iterator<Item = (NetworkId, KeyRotation)> {
-    state.networks().values().filter_map(|network| Some((network.id, network.keys.as_ref()?.rotation)))
+    state
+        .networks()
+        .values()
+        .filter_map(|network| Some((network.id, network.keys.as_ref()?.rotation)))
 }
 
 /// The rotation of the gossip's keys; `None` if it is not encrypted.
 fn gossip(state: &State) -> Option<KeyRotation> {
-    state.cluster().is_some_and(|cluster| !cluster.gossip_keys.is_empty()).then(|| state.gossip_rotation())
+    state
+        .cluster()
+        .is_some_and(|cluster| !cluster.gossip_keys.is_empty())
+        .then(|| state.gossip_rotation())
 }

@@ -29,8 +29,14 @@ pub(super) fn plan(plan: &mut PlanBuilder<'_>, mut tasks: Vec<&Task>) {
             Some(candidates) if candidates.are_for(task) => candidates,
             Some(_) | None => Candidates::new(state, &plan.loads, task),
         };
-        let step = match candidates.insert(group).assign(state, &mut plan.loads, task) {
-            Ok(node) => PlanStep::Assign { task: task.id, node },
+        let step = match candidates
+            .insert(group)
+            .assign(state, &mut plan.loads, task)
+        {
+            Ok(node) => PlanStep::Assign {
+                task: task.id,
+                node,
+            },
             Err(err) if err != task.status.err => PlanStep::SetStatus {
                 task: task.id,
                 state: None,
@@ -53,14 +59,22 @@ pub(super) fn deadlines(
     for task in service_tasks.tasks().filter(|task| task.is_unassigned()) {
         if task.status.state == TaskState::Pending {
             for attachment in &task.networks {
-                let free_at_ms = state.ipam().next_free_at_ms(&network_key(attachment.network_id));
+                let free_at_ms = state
+                    .ipam()
+                    .next_free_at_ms(&network_key(attachment.network_id));
                 deadlines.extend(free_at_ms.and_then(timestamp));
             }
             continue;
         }
         let requests = task_and_node_requests(state, service_tasks.service, task.id);
-        let check = state.ipam().check(now.as_millis(), &IpamCommand::Acquire { requests });
-        if let Err(IpamError::AddressesExhausted { free_at_ms: Some(free_at_ms), .. }) = check {
+        let check = state
+            .ipam()
+            .check(now.as_millis(), &IpamCommand::Acquire { requests });
+        if let Err(IpamError::AddressesExhausted {
+            free_at_ms: Some(free_at_ms),
+            ..
+        }) = check
+        {
             deadlines.extend(timestamp(free_at_ms));
         }
     }
@@ -106,27 +120,48 @@ struct Rank {
 
 impl<'a> Candidates<'a> {
     fn new(state: &State, loads: &Loads, task: &'a Task) -> Self {
-        let preferences = task.spec.placement.iter().flat_map(|placement| &placement.preferences);
-        let keys = preferences.filter_map(|preference| Some(&preference.spread.as_ref()?.spread_descriptor));
+        let preferences = task
+            .spec
+            .placement
+            .iter()
+            .flat_map(|placement| &placement.preferences);
+        let keys = preferences
+            .filter_map(|preference| Some(&preference.spread.as_ref()?.spread_descriptor));
         let mut groups: BTreeMap<Vec<usize>, BTreeSet<Rank>> = BTreeMap::new();
         let (mut indexes, mut branch_tasks) = (BTreeMap::new(), Vec::new());
         for node in permitted_nodes(state, task) {
             let mut branches: Vec<usize> = Vec::new();
             for key in keys.clone() {
-                let index =
-                    *indexes.entry((branches.last().copied(), label(node, key))).or_insert_with(|| {
+                let index = *indexes
+                    .entry((branches.last().copied(), label(node, key)))
+                    .or_insert_with(|| {
                         branch_tasks.push(0);
                         branch_tasks.len() - 1
                     });
                 branches.push(index);
             }
-            add_tasks(&mut branch_tasks, &branches, loads.on(node.id).of(task.service_id));
+            add_tasks(
+                &mut branch_tasks,
+                &branches,
+                loads.on(node.id).of(task.service_id),
+            );
             if unfit_reason(state, loads, task, node).is_none() {
-                groups.entry(branches).or_default().insert(Rank::new(loads, task, node));
+                groups
+                    .entry(branches)
+                    .or_default()
+                    .insert(Rank::new(loads, task, node));
             }
         }
-        let groups = groups.into_iter().map(|(branches, nodes)| NodeGroup { branches, nodes }).collect();
-        Self { task, groups, branch_tasks, explanation: None }
+        let groups = groups
+            .into_iter()
+            .map(|(branches, nodes)| NodeGroup { branches, nodes })
+            .collect();
+        Self {
+            task,
+            groups,
+            branch_tasks,
+            explanation: None,
+        }
     }
 
     fn are_for(&self, task: &Task) -> bool {
@@ -139,14 +174,18 @@ impl<'a> Candidates<'a> {
     fn assign(&mut self, state: &State, loads: &mut Loads, task: &Task) -> Result<NodeId, String> {
         while let Some(group) = best_group(&mut self.groups, &self.branch_tasks) {
             let node = group.nodes.pop_first().and_then(|best| state.node(best.id));
-            if let Some(node) = node.filter(|node| unfit_reason(state, loads, task, node).is_none()) {
+            if let Some(node) = node.filter(|node| unfit_reason(state, loads, task, node).is_none())
+            {
                 loads.add(node.id, task);
                 add_tasks(&mut self.branch_tasks, &group.branches, 1);
                 group.nodes.insert(Rank::new(loads, task, node));
                 return Ok(node.id);
             }
         }
-        Err(self.explanation.get_or_insert_with(|| explanation(state, loads, task)).clone())
+        Err(self
+            .explanation
+            .get_or_insert_with(|| explanation(state, loads, task))
+            .clone())
     }
 }
 
@@ -166,7 +205,9 @@ impl Rank {
 /// The node of a task of a global service, or all nodes.
 fn permitted_nodes<'s>(state: &'s State, task: &Task) -> impl Iterator<Item = &'s Node> + use<'s> {
     let all = task.node_id.is_none().then(|| state.nodes().values());
-    all.into_iter().flatten().chain(task.node_id.and_then(|preset| state.node(preset)))
+    all.into_iter()
+        .flatten()
+        .chain(task.node_id.and_then(|preset| state.node(preset)))
 }
 
 fn add_tasks(branch_tasks: &mut [u64], branches: &[usize], count: u64) {
@@ -179,10 +220,16 @@ fn add_tasks(branch_tasks: &mut [u64], branches: &[usize], count: u64) {
 
 /// The group with the best node; `None` if all are empty.
 fn best_group<'g>(groups: &'g mut [NodeGroup], branch_tasks: &[u64]) -> Option<&'g mut NodeGroup> {
-    let candidates = groups.iter_mut().filter_map(|group| Some((*group.nodes.first()?, group)));
+    let candidates = groups
+        .iter_mut()
+        .filter_map(|group| Some((*group.nodes.first()?, group)));
     let best = candidates.min_by(|(a, of_a), (b, of_b)| {
-        let [tasks_a, tasks_b] = [of_a, of_b].map(|it| it.branches.iter().map(|at| branch_tasks.get(*at)));
-        a.failures.cmp(&b.failures).then_with(|| tasks_a.cmp(tasks_b)).then_with(|| a.cmp(b))
+        let [tasks_a, tasks_b] =
+            [of_a, of_b].map(|it| it.branches.iter().map(|at| branch_tasks.get(*at)));
+        a.failures
+            .cmp(&b.failures)
+            .then_with(|| tasks_a.cmp(tasks_b))
+            .then_with(|| a.cmp(b))
     });
     best.map(|(_, group)| group)
 }
@@ -217,14 +264,23 @@ enum UnfitReason {
 
 fn unfit_reason(state: &State, loads: &Loads, task: &Task, node: &Node) -> Option<UnfitReason> {
     let load = loads.on(node.id);
-    let max_replicas = task.spec.placement.as_ref().map_or(0, |placement| placement.max_replicas);
+    let max_replicas = task
+        .spec
+        .placement
+        .as_ref()
+        .map_or(0, |placement| placement.max_replicas);
     if !node.is_schedulable() {
         Some(UnfitReason::Unschedulable)
     } else if !has_resources(load, task, node) {
         Some(UnfitReason::Resources)
     } else if !meets_constraints(node, task.spec.constraints()) {
         Some(UnfitReason::Constraints)
-    } else if !task.spec.placement.as_ref().is_none_or(|it| it.permits(&node.description.platform)) {
+    } else if !task
+        .spec
+        .placement
+        .as_ref()
+        .is_none_or(|it| it.permits(&node.description.platform))
+    {
         Some(UnfitReason::Platform)
     } else if host_ports(task).any(|port| load.host_ports.contains(&port)) {
         Some(UnfitReason::HostPort)
@@ -247,14 +303,20 @@ fn has_resources(load: &Load, task: &Task, node: &Node) -> bool {
 /// Docker's text for a task without a suitable node. The most frequent reason comes first.
 fn explanation(state: &State, loads: &Loads, task: &Task) -> String {
     let mut unfit_nodes: BTreeMap<UnfitReason, usize> = BTreeMap::new();
-    for reason in permitted_nodes(state, task).filter_map(|node| unfit_reason(state, loads, task, node)) {
+    for reason in
+        permitted_nodes(state, task).filter_map(|node| unfit_reason(state, loads, task, node))
+    {
         *unfit_nodes.entry(reason).or_default() += 1;
     }
     let mut reasons: Vec<(&UnfitReason, &usize)> = unfit_nodes.iter().collect();
     reasons.sort_by_key(|(reason, count)| (Reverse(*count), *reason));
     let mut texts = Vec::new();
     for (reason, count) in reasons {
-        let nodes = if *count == 1 { "1 node".to_owned() } else { format!("{count} nodes") };
+        let nodes = if *count == 1 {
+            "1 node".to_owned()
+        } else {
+            format!("{count} nodes")
+        };
         texts.push(match reason {
             UnfitReason::Unschedulable => format!("{nodes} not available for new tasks"),
             UnfitReason::Resources => format!("insufficient resources on {nodes}"),
@@ -273,9 +335,14 @@ fn explanation(state: &State, loads: &Loads, task: &Task) -> String {
 }
 
 fn can_allocate(state: &State, task: &Task, now: Timestamp) -> bool {
-    let Some(service) = state.service(task.service_id) else { return false };
+    let Some(service) = state.service(task.service_id) else {
+        return false;
+    };
     let requests = task_and_node_requests(state, service, task.id);
-    state.ipam().check(now.as_millis(), &IpamCommand::Acquire { requests }).is_ok()
+    state
+        .ipam()
+        .check(now.as_millis(), &IpamCommand::Acquire { requests })
+        .is_ok()
 }
 
 /// Whether the node has, or can get, its own address in each network of the task.
@@ -284,8 +351,16 @@ fn can_attach(state: &State, now: Timestamp, task: &Task, node: &Node) -> bool {
     for attachment in &task.networks {
         if !node.attachments.contains_key(&attachment.network_id) {
             let network = network_key(attachment.network_id);
-            requests.push(AddressRequest { network, owner: node_owner(node.id), addr: None });
+            requests.push(AddressRequest {
+                network,
+                owner: node_owner(node.id),
+                addr: None,
+            });
         }
     }
-    requests.is_empty() || state.ipam().check(now.as_millis(), &IpamCommand::Acquire { requests }).is_ok()
+    requests.is_empty()
+        || state
+            .ipam()
+            .check(now.as_millis(), &IpamCommand::Acquire { requests })
+            .is_ok()
 }

@@ -21,14 +21,24 @@ impl<'a> ServiceWithTasks<'a> {
         let (mut task_slots, mut earlier_runs) = (BTreeMap::new(), BTreeMap::new());
         for task in state.tasks_of(service.id) {
             let is_current = task.job_iteration == service.job_iteration();
-            let slots: &mut BTreeMap<TaskSlot, Vec<&'a Task>> =
-                if is_current { &mut task_slots } else { &mut earlier_runs };
-            slots.entry(task.task_slot(&service.spec.mode)).or_default().push(task);
+            let slots: &mut BTreeMap<TaskSlot, Vec<&'a Task>> = if is_current {
+                &mut task_slots
+            } else {
+                &mut earlier_runs
+            };
+            slots
+                .entry(task.task_slot(&service.spec.mode))
+                .or_default()
+                .push(task);
         }
         for tasks in task_slots.values_mut().chain(earlier_runs.values_mut()) {
             tasks.sort_by_key(|task| (task.meta.created_at, task.spec_version, task.id));
         }
-        Some(Self { service, task_slots, earlier_runs })
+        Some(Self {
+            service,
+            task_slots,
+            earlier_runs,
+        })
     }
 
     /// The tasks of one slot, the oldest one first.

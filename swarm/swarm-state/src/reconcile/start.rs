@@ -11,8 +11,8 @@ use crate::{State, Timestamp};
 pub(super) fn plan(plan: &mut PlanBuilder<'_>, service_tasks: &ServiceWithTasks<'_>) {
     for tasks in service_tasks.task_slots.values() {
         for task in tasks.iter().filter(|task| is_waiting(task)) {
-            let may_start =
-                plan.now >= start_deadline(task) || !tasks.iter().any(|old| is_stopping(plan.state, old));
+            let may_start = plan.now >= start_deadline(task)
+                || !tasks.iter().any(|old| is_stopping(plan.state, old));
             if plan.now >= task.not_before && may_start {
                 plan.set_desired(task, TaskState::Running);
             }
@@ -33,10 +33,15 @@ fn is_waiting(task: &Task) -> bool {
 /// Whether the task should stop and still runs on a node that is not down.
 pub(super) fn is_stopping(state: &State, task: &Task) -> bool {
     let node = task.node_id.and_then(|node| state.node(node));
-    !task.should_run() && !task.has_ended() && node.is_some_and(|node| node.status.state != NodeState::Down)
+    !task.should_run()
+        && !task.has_ended()
+        && node.is_some_and(|node| node.status.state != NodeState::Down)
 }
 
 /// The time at which a task starts although the old task has not stopped: after one minute, as in Docker.
 fn start_deadline(task: &Task) -> Timestamp {
-    task.meta.created_at.max(task.not_before).plus(Duration::from_secs(60))
+    task.meta
+        .created_at
+        .max(task.not_before)
+        .plus(Duration::from_secs(60))
 }

@@ -32,7 +32,9 @@ pub(super) fn plan(plan: &mut PlanBuilder<'_>, service_tasks: &ServiceWithTasks<
     for task in slots.iter().flat_map(SlotState::superseded) {
         plan.set_desired(task, TaskState::Shutdown);
     }
-    let is_dirty = slots.iter().any(|slot| slot.is_outdated() || (is_in_progress && slot.is_replaced()));
+    let is_dirty = slots
+        .iter()
+        .any(|slot| slot.is_outdated() || (is_in_progress && slot.is_replaced()));
     if service.is_paused() || !(is_dirty || is_in_progress) {
         return;
     }
@@ -53,12 +55,29 @@ pub(super) fn plan(plan: &mut PlanBuilder<'_>, service_tasks: &ServiceWithTasks<
     }
     if !is_in_progress {
         let started_at = Some(plan.now);
-        plan.push(set_status(service, UpdateState::Updating, started_at, None, "update in progress"));
+        plan.push(set_status(
+            service,
+            UpdateState::Updating,
+            started_at,
+            None,
+            "update in progress",
+        ));
     }
-    let busy = slots.iter().filter(|slot| slot.is_busy(service, &config, plan.now)).count();
+    let busy = slots
+        .iter()
+        .filter(|slot| slot.is_busy(service, &config, plan.now))
+        .count();
     let parallelism = usize::try_from(config.parallelism).unwrap_or(usize::MAX);
-    let available = if parallelism == 0 { usize::MAX } else { parallelism.saturating_sub(busy) };
-    for slot in slots.iter().filter(|slot| slot.is_outdated()).take(available) {
+    let available = if parallelism == 0 {
+        usize::MAX
+    } else {
+        parallelism.saturating_sub(busy)
+    };
+    for slot in slots
+        .iter()
+        .filter(|slot| slot.is_outdated())
+        .take(available)
+    {
         replace(plan, service, slot, config.order());
     }
 }
@@ -76,7 +95,10 @@ pub(super) fn deadlines(
     let config = config(service);
     for slot in slot_states(state, service_tasks, now) {
         for since in slot.updated.iter().filter_map(|task| started_at(task)) {
-            deadlines.extend([since.plus(config.delay.duration()), since.plus(monitor_time(&config))]);
+            deadlines.extend([
+                since.plus(config.delay.duration()),
+                since.plus(monitor_time(&config)),
+            ]);
         }
     }
 }
@@ -101,7 +123,9 @@ impl SlotState<'_> {
             return &self.old;
         }
         let last_running = self.old.iter().rposition(|task| is_running(task));
-        self.old.get(..last_running.unwrap_or(0)).unwrap_or_default()
+        self.old
+            .get(..last_running.unwrap_or(0))
+            .unwrap_or_default()
     }
 
     /// Whether the update has to create a new task.
@@ -124,14 +148,20 @@ impl SlotState<'_> {
     /// Whether it still runs does not matter: failures that are not tolerated end the update.
     fn is_busy(&self, service: &Service, config: &UpdateConfig, now: Timestamp) -> bool {
         let delay = config.delay.duration();
-        let waits =
-            !self.updated.is_empty() && !self.updated.iter().any(|task| has_started(task, delay, now));
+        let waits = !self.updated.is_empty()
+            && !self
+                .updated
+                .iter()
+                .any(|task| has_started(task, delay, now));
         (waits && !self.is_added(service)) || self.is_replaced()
     }
 
     /// Whether the slot waits for a node and did not exist before the update.
     fn is_added(&self, service: &Service) -> bool {
-        let replicas = service.previous_spec.as_ref().and_then(ServiceSpec::replicas);
+        let replicas = service
+            .previous_spec
+            .as_ref()
+            .and_then(ServiceSpec::replicas);
         matches!((self.task_slot, replicas), (TaskSlot::Replica(slot), Some(replicas)) if slot > replicas)
             && self.old.is_empty()
             && self.updated.iter().all(|task| task.node_id.is_none())
@@ -178,17 +208,26 @@ fn may_have_task(state: &State, service: &Service, task_slot: TaskSlot) -> bool 
     match task_slot {
         TaskSlot::Replica(_) => true,
         TaskSlot::Node(node) => state.node(node).is_some_and(|node| {
-            node.is_schedulable() && meets_constraints(node, service.spec.task_template.constraints())
+            node.is_schedulable()
+                && meets_constraints(node, service.spec.task_template.constraints())
         }),
     }
 }
 
 /// Replaces the tasks of a slot. With `start-first`, one of them continues until the new task runs.
-fn replace(plan: &mut PlanBuilder<'_>, service: &Service, slot: &SlotState<'_>, order: UpdateOrder) {
+fn replace(
+    plan: &mut PlanBuilder<'_>,
+    service: &Service,
+    slot: &SlotState<'_>,
+    order: UpdateOrder,
+) {
     let (kept, desired) = match order {
         UpdateOrder::StartFirst => {
             let running = slot.old.iter().rev().find(|task| is_running(task));
-            (running.or(slot.old.last()).map(|task| task.id), TaskState::Running)
+            (
+                running.or(slot.old.last()).map(|task| task.id),
+                TaskState::Running,
+            )
         }
         UpdateOrder::StopFirst => (None, TaskState::Ready),
     };
@@ -206,25 +245,42 @@ fn blocked_task<'a>(
     service_tasks: &ServiceWithTasks<'a>,
     slots: &[SlotState<'a>],
 ) -> Option<&'a Task> {
-    if service_tasks.tasks().any(|task| is_stopping(plan.state, task)) {
+    if service_tasks
+        .tasks()
+        .any(|task| is_stopping(plan.state, task))
+    {
         return None; // this can free a node
     }
-    let waiting = slots.iter().filter(|slot| !slot.old.is_empty()).flat_map(|slot| &slot.new);
-    let mut waiting =
-        waiting.filter(|task| task.status.state == TaskState::Pending && !task.status.err.is_empty());
-    waiting.find(|task| is_blocked_by_service(plan.state, &plan.loads, task)).copied()
+    let waiting = slots
+        .iter()
+        .filter(|slot| !slot.old.is_empty())
+        .flat_map(|slot| &slot.new);
+    let mut waiting = waiting
+        .filter(|task| task.status.state == TaskState::Pending && !task.status.err.is_empty());
+    waiting
+        .find(|task| is_blocked_by_service(plan.state, &plan.loads, task))
+        .copied()
 }
 
 /// Why the update has failed: in too many slots, a task has ended within the monitor time, or is not restarted.
-fn failure(service_tasks: &ServiceWithTasks<'_>, config: &UpdateConfig, now: Timestamp) -> Option<String> {
+fn failure(
+    service_tasks: &ServiceWithTasks<'_>,
+    config: &UpdateConfig,
+    now: Timestamp,
+) -> Option<String> {
     let service = service_tasks.service;
     let slots = service_tasks.task_slots.values();
-    let failures: Vec<&Task> = slots.filter_map(|tasks| failed_task(service, tasks, config, now)).collect();
+    let failures: Vec<&Task> = slots
+        .filter_map(|tasks| failed_task(service, tasks, config, now))
+        .collect();
     let last = failures.iter().max_by_key(|task| task.ended_at)?;
     if ratio(failures.len(), service_tasks.task_slots.len()) <= config.max_failure_ratio() {
         return None;
     }
-    Some(format!("due to failure or early termination of task {}", last.id))
+    Some(format!(
+        "due to failure or early termination of task {}",
+        last.id
+    ))
 }
 
 /// The task because of which the update has failed in a slot.
@@ -238,7 +294,10 @@ fn failed_task<'a>(
         return None;
     }
     let monitor = config.monitor().duration();
-    let mut updated = tasks.iter().copied().filter(|task| task.spec_version == service.spec_version);
+    let mut updated = tasks
+        .iter()
+        .copied()
+        .filter(|task| task.spec_version == service.spec_version);
     let early = updated.clone().find(|task| has_failed_early(task, monitor));
     early.or_else(|| {
         updated.next_back().filter(|task| {
@@ -251,8 +310,13 @@ fn failed_task<'a>(
 /// Whether the slot already had the specification when the update started. This happens if a finished update continues on a node
 /// that was paused. Failures in the other slots are not caused by it.
 fn was_updated_before(service: &Service, tasks: &[&Task]) -> bool {
-    let started_at = service.update_status.as_ref().and_then(|status| status.started_at);
-    let first = tasks.iter().find(|task| task.spec_version == service.spec_version);
+    let started_at = service
+        .update_status
+        .as_ref()
+        .and_then(|status| status.started_at);
+    let first = tasks
+        .iter()
+        .find(|task| task.spec_version == service.spec_version);
     first.is_some_and(|first| Some(first.meta.created_at) < started_at)
 }
 
@@ -260,7 +324,9 @@ fn was_updated_before(service: &Service, tasks: &[&Task]) -> bool {
 fn reaction(service: &Service, config: &UpdateConfig, reason: &str) -> Option<PlanStep> {
     match config.failure_action() {
         FailureAction::Continue => None,
-        FailureAction::Rollback if !service.is_rolling_back() && service.previous_spec.is_some() => {
+        FailureAction::Rollback
+            if !service.is_rolling_back() && service.previous_spec.is_some() =>
+        {
             Some(PlanStep::Rollback {
                 service: service.id,
                 spec_version: service.spec_version,
@@ -273,10 +339,19 @@ fn reaction(service: &Service, config: &UpdateConfig, reason: &str) -> Option<Pl
 }
 
 fn pause(service: &Service, reason: &str) -> PlanStep {
-    let started_at = service.update_status.as_ref().and_then(|status| status.started_at);
+    let started_at = service
+        .update_status
+        .as_ref()
+        .and_then(|status| status.started_at);
     if service.is_rolling_back() {
         let message = format!("rollback paused {reason}");
-        set_status(service, UpdateState::RollbackPaused, started_at, None, &message)
+        set_status(
+            service,
+            UpdateState::RollbackPaused,
+            started_at,
+            None,
+            &message,
+        )
     } else {
         let message = format!("update paused {reason}");
         set_status(service, UpdateState::Paused, started_at, None, &message)
@@ -293,20 +368,30 @@ fn has_failed_early(task: &Task, monitor: Duration) -> bool {
 }
 
 fn has_ended_by_itself(task: &Task) -> bool {
-    matches!(task.status.state, TaskState::Failed | TaskState::Rejected | TaskState::Complete)
+    matches!(
+        task.status.state,
+        TaskState::Failed | TaskState::Rejected | TaskState::Complete
+    )
 }
 
 fn ratio(part: usize, total: usize) -> f64 {
-    f64::from(u32::try_from(part).unwrap_or(u32::MAX)) / f64::from(u32::try_from(total).unwrap_or(u32::MAX))
+    f64::from(u32::try_from(part).unwrap_or(u32::MAX))
+        / f64::from(u32::try_from(total).unwrap_or(u32::MAX))
 }
 
 /// Whether the update is finished in all slots.
-fn is_complete(plan: &PlanBuilder<'_>, service_tasks: &ServiceWithTasks<'_>, config: &UpdateConfig) -> bool {
+fn is_complete(
+    plan: &PlanBuilder<'_>,
+    service_tasks: &ServiceWithTasks<'_>,
+    config: &UpdateConfig,
+) -> bool {
     let service = service_tasks.service;
     match service.spec.replicas() {
         Some(replicas) => {
             let slots = service_tasks.task_slots.values();
-            let complete = slots.filter(|tasks| has_result(service, tasks, config, plan.now)).count();
+            let complete = slots
+                .filter(|tasks| has_result(service, tasks, config, plan.now))
+                .count();
             u64::try_from(complete).unwrap_or(u64::MAX) >= replicas
         }
         None => {
@@ -338,7 +423,10 @@ fn has_result(service: &Service, tasks: &[&Task], config: &UpdateConfig, now: Ti
 }
 
 fn completion(service: &Service, now: Timestamp) -> PlanStep {
-    let started_at = service.update_status.as_ref().and_then(|status| status.started_at);
+    let started_at = service
+        .update_status
+        .as_ref()
+        .and_then(|status| status.started_at);
     let (state, message) = if service.is_rolling_back() {
         (UpdateState::RollbackCompleted, "rollback completed")
     } else {
@@ -354,7 +442,12 @@ fn set_status(
     completed_at: Option<Timestamp>,
     message: &str,
 ) -> PlanStep {
-    let status = UpdateStatus { state, started_at, completed_at, message: message.to_owned() };
+    let status = UpdateStatus {
+        state,
+        started_at,
+        completed_at,
+        message: message.to_owned(),
+    };
     PlanStep::SetUpdateStatus {
         service: service.id,
         spec_version: service.spec_version,
@@ -365,20 +458,31 @@ fn set_status(
 /// The configuration of the present update or rollback.
 fn config(service: &Service) -> UpdateConfig {
     let spec = &service.spec;
-    let config = if service.is_rolling_back() { &spec.rollback_config } else { &spec.update_config };
+    let config = if service.is_rolling_back() {
+        &spec.rollback_config
+    } else {
+        &spec.update_config
+    };
     config.clone().unwrap_or_else(UpdateConfig::docker_default)
 }
 
 /// How long the last tasks are monitored: the monitor time, or the delay and a second if that is longer. As Docker.
 fn monitor_time(config: &UpdateConfig) -> Duration {
     let delay = config.delay.duration();
-    let delay = if delay.is_zero() { delay } else { delay + Duration::from_secs(1) };
+    let delay = if delay.is_zero() {
+        delay
+    } else {
+        delay + Duration::from_secs(1)
+    };
     config.monitor().duration().max(delay)
 }
 
 pub(super) fn is_in_progress(service: &Service) -> bool {
     let state = service.update_status.as_ref().map(|status| status.state);
-    matches!(state, Some(UpdateState::Updating | UpdateState::RollbackStarted))
+    matches!(
+        state,
+        Some(UpdateState::Updating | UpdateState::RollbackStarted)
+    )
 }
 
 /// Whether the task has started, or failed to start, this long ago.

@@ -10,10 +10,16 @@ use super::{Extra, Labels, Nanos};
 #[serde(default, rename_all = "PascalCase")]
 pub struct ContainerSpec {
     /// The image's name.
-    #[serde(deserialize_with = "nullable", skip_serializing_if = "String::is_empty")]
+    #[serde(
+        deserialize_with = "nullable",
+        skip_serializing_if = "String::is_empty"
+    )]
     pub image: String,
     /// Labels of the container.
-    #[serde(deserialize_with = "nullable", skip_serializing_if = "Labels::is_empty")]
+    #[serde(
+        deserialize_with = "nullable",
+        skip_serializing_if = "Labels::is_empty"
+    )]
     pub labels: Labels,
     /// Replaces the image's entry point.
     #[serde(deserialize_with = "nullable", skip_serializing_if = "Vec::is_empty")]
@@ -22,28 +28,44 @@ pub struct ContainerSpec {
     #[serde(deserialize_with = "nullable", skip_serializing_if = "Vec::is_empty")]
     pub args: Vec<String>,
     /// Host name in the container; empty: the container's id.
-    #[serde(deserialize_with = "nullable", skip_serializing_if = "String::is_empty")]
+    #[serde(
+        deserialize_with = "nullable",
+        skip_serializing_if = "String::is_empty"
+    )]
     pub hostname: String,
     /// `KEY=value` each.
     #[serde(deserialize_with = "nullable", skip_serializing_if = "Vec::is_empty")]
     pub env: Vec<String>,
     /// Working directory.
-    #[serde(deserialize_with = "nullable", skip_serializing_if = "String::is_empty")]
+    #[serde(
+        deserialize_with = "nullable",
+        skip_serializing_if = "String::is_empty"
+    )]
     pub dir: String,
     /// User of the process.
-    #[serde(deserialize_with = "nullable", skip_serializing_if = "String::is_empty")]
+    #[serde(
+        deserialize_with = "nullable",
+        skip_serializing_if = "String::is_empty"
+    )]
     pub user: String,
     /// Whether an init process runs in the container.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub init: Option<bool>,
     /// Signal that asks the process to stop; empty: SIGTERM.
-    #[serde(deserialize_with = "nullable", skip_serializing_if = "String::is_empty")]
+    #[serde(
+        deserialize_with = "nullable",
+        skip_serializing_if = "String::is_empty"
+    )]
     pub stop_signal: String,
     /// Time between the stop signal and SIGKILL; absent: 10 s.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stop_grace_period: Option<Nanos>,
     /// Whether a terminal is attached.
-    #[serde(rename = "TTY", deserialize_with = "nullable", skip_serializing_if = "is_default")]
+    #[serde(
+        rename = "TTY",
+        deserialize_with = "nullable",
+        skip_serializing_if = "is_default"
+    )]
     pub tty: bool,
     /// Additional lines of `/etc/hosts`.
     #[serde(deserialize_with = "nullable", skip_serializing_if = "Vec::is_empty")]

@@ -29,7 +29,9 @@ impl EndpointSpec {
 
     /// The ports that are published by the routing mesh.
     pub fn ingress_ports(&self) -> impl Iterator<Item = &PortConfig> {
-        self.ports.iter().filter(|port| port.mode() == PublishMode::Ingress)
+        self.ports
+            .iter()
+            .filter(|port| port.mode() == PublishMode::Ingress)
     }
 }
 
@@ -38,7 +40,10 @@ impl EndpointSpec {
 #[serde(default, rename_all = "PascalCase")]
 pub struct PortConfig {
     /// Its name in DNS: `_name._tcp.SERVICE` has SRV records.
-    #[serde(deserialize_with = "nullable", skip_serializing_if = "String::is_empty")]
+    #[serde(
+        deserialize_with = "nullable",
+        skip_serializing_if = "String::is_empty"
+    )]
     pub name: String,
     /// Absent means TCP.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -70,7 +75,11 @@ impl PortConfig {
 
     /// The port that a task opens on its own node, in the mode `host`: without a published port, the target port.
     pub fn port_on_node(&self) -> u16 {
-        if self.published_port == 0 { self.target_port } else { self.published_port }
+        if self.published_port == 0 {
+            self.target_port
+        } else {
+            self.published_port
+        }
     }
 }
 

@@ -24,20 +24,21 @@ pub(crate) use keyword::keywords;
 pub(crate) use lenient::is_default;
 pub use network::{IpamConfig, IpamSpec, NetworkSpec, max_mtu};
 pub use node::{
-    Availability, EngineDescription, EnginePlugin, NodeDescription, NodeRole, NodeSpec, NodeState, TlsInfo,
+    Availability, EngineDescription, EnginePlugin, NodeDescription, NodeRole, NodeSpec, NodeState,
+    TlsInfo,
 };
 pub use placeholders::{PlaceholderError, Placeholders};
 pub use platform::Platform;
 pub use publish_on::{PublishOn, PublishOnError};
 pub use secret::{ConfigSpec, SecretSpec};
 pub use service::{
-    FailureAction, GlobalMode, ReplicatedJobMode, ReplicatedMode, ServiceMode, ServiceSpec, UpdateConfig,
-    UpdateOrder,
+    FailureAction, GlobalMode, ReplicatedJobMode, ReplicatedMode, ServiceMode, ServiceSpec,
+    UpdateConfig, UpdateOrder,
 };
 pub use swarm::{CaConfig, Dispatcher, EncryptionConfig, Orchestration, RaftSpec, SwarmSpec};
 pub use task::{
-    NetworkTarget, Placement, Preference, ResourceLimits, Resources, RestartCondition, RestartPolicy, Spread,
-    TaskSpec,
+    NetworkTarget, Placement, Preference, ResourceLimits, Resources, RestartCondition,
+    RestartPolicy, Spread, TaskSpec,
 };
 
 use std::collections::BTreeMap;

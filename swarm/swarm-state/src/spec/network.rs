@@ -50,7 +50,9 @@ pub struct NetworkSpec {
 impl NetworkSpec {
     /// The requested subnets.
     pub fn subnets(&self) -> &[IpamConfig] {
-        self.ipam.as_ref().map_or(&[], |ipam| ipam.config.as_slice())
+        self.ipam
+            .as_ref()
+            .map_or(&[], |ipam| ipam.config.as_slice())
     }
 }
 
@@ -59,10 +61,13 @@ impl NetworkSpec {
 /// # Errors
 /// The message for the user: it is not a number from 576 to 65535.
 pub fn max_mtu(options: &Labels) -> Result<Option<u16>, String> {
-    let Some(text) = options.get(MTU_OPTION).filter(|text| *text != "0") else { return Ok(None) };
+    let Some(text) = options.get(MTU_OPTION).filter(|text| *text != "0") else {
+        return Ok(None);
+    };
     let mtu = text.parse().ok().filter(|mtu| *mtu >= 576);
-    mtu.map(Some)
-        .ok_or_else(|| format!("invalid option {MTU_OPTION}={text:?}: use a number from 576 to 65535"))
+    mtu.map(Some).ok_or_else(|| {
+        format!("invalid option {MTU_OPTION}={text:?}: use a number from 576 to 65535")
+    })
 }
 
 const MTU_OPTION: &str = "com.docker.network.driver.mtu";
@@ -93,7 +98,11 @@ pub struct IpamConfig {
     #[serde(deserialize_with = "nullable", skip_serializing_if = "is_default")]
     pub subnet: String,
     /// The range of automatic addresses; empty: the whole subnet.
-    #[serde(rename = "IPRange", deserialize_with = "nullable", skip_serializing_if = "is_default")]
+    #[serde(
+        rename = "IPRange",
+        deserialize_with = "nullable",
+        skip_serializing_if = "is_default"
+    )]
     pub ip_range: String,
     /// The gateway's address; empty: the first one.
     #[serde(deserialize_with = "nullable", skip_serializing_if = "is_default")]

@@ -11,7 +11,10 @@ use super::{Extra, Labels, Platform, ResourceLimits};
 #[serde(default, rename_all = "PascalCase")]
 pub struct NodeSpec {
     /// A name that the operator chose; usually empty.
-    #[serde(deserialize_with = "nullable", skip_serializing_if = "String::is_empty")]
+    #[serde(
+        deserialize_with = "nullable",
+        skip_serializing_if = "String::is_empty"
+    )]
     pub name: String,
     /// Labels, named `node.labels.x` in placement constraints.
     #[serde(deserialize_with = "nullable")]
@@ -44,7 +47,11 @@ pub struct NodeDescription {
     #[serde(deserialize_with = "nullable")]
     pub engine: EngineDescription,
     /// Its trust in certificates, and the issuer of its own certificate.
-    #[serde(rename = "TLSInfo", deserialize_with = "nullable", skip_serializing_if = "Option::is_none")]
+    #[serde(
+        rename = "TLSInfo",
+        deserialize_with = "nullable",
+        skip_serializing_if = "Option::is_none"
+    )]
     pub tls_info: Option<TlsInfo>,
     /// Unknown fields.
     #[serde(flatten)]
@@ -71,10 +78,16 @@ pub struct TlsInfo {
 #[serde(default, rename_all = "PascalCase")]
 pub struct EngineDescription {
     /// Its version.
-    #[serde(deserialize_with = "nullable", skip_serializing_if = "String::is_empty")]
+    #[serde(
+        deserialize_with = "nullable",
+        skip_serializing_if = "String::is_empty"
+    )]
     pub engine_version: String,
     /// Labels, named `engine.labels.x` in placement constraints.
-    #[serde(deserialize_with = "nullable", skip_serializing_if = "Labels::is_empty")]
+    #[serde(
+        deserialize_with = "nullable",
+        skip_serializing_if = "Labels::is_empty"
+    )]
     pub labels: Labels,
     /// Its plugins.
     #[serde(deserialize_with = "nullable", skip_serializing_if = "Vec::is_empty")]

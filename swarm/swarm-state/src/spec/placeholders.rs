@@ -69,20 +69,40 @@ impl Placeholders<'_> {
         let (mut expanded, mut rest) = (String::new(), text);
         while let Some((before, action)) = rest.split_once("{{") {
             let Some((action, after)) = split_action(action) else {
-                error.get_or_insert_with(|| PlaceholderError::Unclosed { text: text.to_owned() });
+                error.get_or_insert_with(|| PlaceholderError::Unclosed {
+                    text: text.to_owned(),
+                });
                 break;
             };
-            let without_start = action.strip_prefix('-').filter(|rest| rest.starts_with(char::is_whitespace));
-            let without_end = action.strip_suffix('-').filter(|rest| rest.ends_with(char::is_whitespace));
+            let without_start = action
+                .strip_prefix('-')
+                .filter(|rest| rest.starts_with(char::is_whitespace));
+            let without_end = action
+                .strip_suffix('-')
+                .filter(|rest| rest.ends_with(char::is_whitespace));
             let placeholder = without_start.unwrap_or(action);
-            let placeholder = without_end.and(placeholder.strip_suffix('-')).unwrap_or(placeholder).trim();
+            let placeholder = without_end
+                .and(placeholder.strip_suffix('-'))
+                .unwrap_or(placeholder)
+                .trim();
             if let Some(value) = self.value(placeholder) {
-                expanded.push_str(if without_start.is_some() { before.trim_end() } else { before });
+                expanded.push_str(if without_start.is_some() {
+                    before.trim_end()
+                } else {
+                    before
+                });
                 expanded.push_str(&value);
-                rest = if without_end.is_some() { after.trim_start() } else { after };
+                rest = if without_end.is_some() {
+                    after.trim_start()
+                } else {
+                    after
+                };
             } else {
                 let placeholder = placeholder.to_owned();
-                error.get_or_insert_with(|| PlaceholderError::Unknown { text: text.to_owned(), placeholder });
+                error.get_or_insert_with(|| PlaceholderError::Unknown {
+                    text: text.to_owned(),
+                    placeholder,
+                });
                 expanded.extend([before, "{{", action, "}}"]);
                 rest = after;
             }
@@ -96,12 +116,16 @@ impl Placeholders<'_> {
             ".Service.Name" => self.service_name,
             ".Service.Labels" => {
                 let labels = self.service_labels.into_iter().flatten();
-                let labels: Vec<String> = labels.map(|(key, value)| format!("{key}:{value}")).collect();
+                let labels: Vec<String> = labels
+                    .map(|(key, value)| format!("{key}:{value}"))
+                    .collect();
                 return Some(format!("map[{}]", labels.join(" "))); // as Go
             }
             ".Node.ID" => self.node_id,
             ".Node.Hostname" => self.node_hostname,
-            ".Node.Platform" => return Some(format!("{{{} {}}}", self.node_architecture, self.node_os)),
+            ".Node.Platform" => {
+                return Some(format!("{{{} {}}}", self.node_architecture, self.node_os));
+            }
             ".Node.Platform.Architecture" => self.node_architecture,
             ".Node.Platform.OS" => self.node_os,
             ".Task.ID" => self.task_id,
@@ -110,7 +134,9 @@ impl Placeholders<'_> {
             _ => {
                 if let Some(key) = placeholder.strip_prefix("index .Service.Labels ") {
                     let key = quoted(key.trim_start())?;
-                    self.service_labels.and_then(|labels| labels.get(key)).map_or("", String::as_str)
+                    self.service_labels
+                        .and_then(|labels| labels.get(key))
+                        .map_or("", String::as_str)
                 } else if let Some(key) = placeholder.strip_prefix(".Service.Labels.") {
                     self.service_labels?.get(key)?
                 } else {
@@ -164,28 +190,45 @@ mod tests {
         };
         for (text, expanded) in [
             ("plain", Ok("plain")),
-            ("{{.Service.ID}} {{.Service.Name}} {{.Node.ID}} {{.Node.Hostname}}", Ok("s web n host1")),
-            ("{{ .Task.ID }}/{{ .Task.Name }}/{{ .Task.Slot }}!", Ok("t/web.2.t/2!")),
+            (
+                "{{.Service.ID}} {{.Service.Name}} {{.Node.ID}} {{.Node.Hostname}}",
+                Ok("s web n host1"),
+            ),
+            (
+                "{{ .Task.ID }}/{{ .Task.Name }}/{{ .Task.Slot }}!",
+                Ok("t/web.2.t/2!"),
+            ),
             ("{{.Service.Labels.com.example.zone}}", Ok("a")),
             ("{{index .Service.Labels \"com.example.zone\"}}", Ok("a")),
             ("{{index .Service.Labels \"absent\"}}!", Ok("!")),
             ("{{.Service.Labels}}", Ok("map[com.example.zone:a]")),
-            ("{{.Node.Platform.OS}}/{{.Node.Platform.Architecture}}", Ok("linux/x86_64")),
+            (
+                "{{.Node.Platform.OS}}/{{.Node.Platform.Architecture}}",
+                Ok("linux/x86_64"),
+            ),
             ("{{.Node.Platform}}", Ok("{x86_64 linux}")),
-            ("a {{- .Task.Slot }} b {{ .Task.Slot -}} c {{- .Task.Slot -}} d", Ok("a2 b 2c2d")),
+            (
+                "a {{- .Task.Slot }} b {{ .Task.Slot -}} c {{- .Task.Slot -}} d",
+                Ok("a2 b 2c2d"),
+            ),
             ("{{\"{{\"}}.Name{{ \"}}\" }}", Ok("{{.Name}}")),
             ("{{\"}}\"}}}", Ok("}}}")),
             (
                 "a{{.Node.Name}}",
                 Err("{{.Node.Name}}\" failed: can't evaluate \".Node.Name\": use .Service.ID"),
             ),
-            ("{{.Task.Name | printf \"%.9s\"}}", Err("without pipes, conditions and other functions")),
+            (
+                "{{.Task.Name | printf \"%.9s\"}}",
+                Err("without pipes, conditions and other functions"),
+            ),
             ("{{.Service.Labels.x}}", Err("can't evaluate")),
             ("{{.Task.Slot", Err("unclosed action")),
             ("{{\"", Err("unclosed action")),
         ] {
-            let mut spec =
-                ContainerSpec { env: vec!["PLAIN".to_owned(), format!("A={text}")], ..Default::default() };
+            let mut spec = ContainerSpec {
+                env: vec!["PLAIN".to_owned(), format!("A={text}")],
+                ..Default::default()
+            };
             let result = values.expand(&mut spec);
             match (expanded, result) {
                 (Ok(expanded), Ok(())) => assert_eq!(spec.env[1], format!("A={expanded}")),
@@ -197,12 +240,21 @@ mod tests {
 
     #[test]
     fn unknown_placeholders_stay_as_they_are() {
-        let values = Placeholders { task_slot: "2", ..Placeholders::default() };
+        let values = Placeholders {
+            task_slot: "2",
+            ..Placeholders::default()
+        };
         for (text, expanded) in [
-            ("{{.Task.Slot}} {{- join \"-\" \"}}\" -}} {{.Task.Slot}}", "2 {{- join \"-\" \"}}\" -}} 2"),
+            (
+                "{{.Task.Slot}} {{- join \"-\" \"}}\" -}} {{.Task.Slot}}",
+                "2 {{- join \"-\" \"}}\" -}} 2",
+            ),
             ("{{.Task.Slot}} {{.Task.Slot", "2 {{.Task.Slot"),
         ] {
-            let mut spec = ContainerSpec { hostname: text.to_owned(), ..Default::default() };
+            let mut spec = ContainerSpec {
+                hostname: text.to_owned(),
+                ..Default::default()
+            };
             assert!(values.expand(&mut spec).is_err());
             assert_eq!(spec.hostname, expanded);
         }

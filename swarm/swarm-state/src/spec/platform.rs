@@ -10,10 +10,17 @@ use super::lenient::nullable;
 #[serde(default, rename_all = "PascalCase")]
 pub struct Platform {
     /// Such as `x86_64`.
-    #[serde(deserialize_with = "nullable", skip_serializing_if = "String::is_empty")]
+    #[serde(
+        deserialize_with = "nullable",
+        skip_serializing_if = "String::is_empty"
+    )]
     pub architecture: String,
     /// Such as `linux`.
-    #[serde(rename = "OS", deserialize_with = "nullable", skip_serializing_if = "String::is_empty")]
+    #[serde(
+        rename = "OS",
+        deserialize_with = "nullable",
+        skip_serializing_if = "String::is_empty"
+    )]
     pub os: String,
     /// Unknown fields.
     #[serde(flatten)]

@@ -48,7 +48,9 @@ impl PublishOn {
     /// # Errors
     /// The label has an invalid entry.
     pub fn of_service(spec: &ServiceSpec) -> Result<Self, PublishOnError> {
-        spec.labels.get(Self::LABEL).map_or_else(|| Ok(Self::default()), |label| label.parse())
+        spec.labels
+            .get(Self::LABEL)
+            .map_or_else(|| Ok(Self::default()), |label| label.parse())
     }
 
     /// Whether ports are open at all addresses.
@@ -64,7 +66,9 @@ impl FromStr for PublishOn {
         let mut publish_on = Self::default();
         for entry in text.split(',').map(str::trim) {
             let is_interface = (1..=15).contains(&entry.len())
-                && entry.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.@".contains(&byte));
+                && entry
+                    .bytes()
+                    .all(|byte| byte.is_ascii_alphanumeric() || b"-_.@".contains(&byte));
             if let Ok(network) = entry.parse::<IpNet>() {
                 publish_on.networks.insert(network.trunc());
             } else if let Ok(addr) = entry.parse::<IpAddr>() {
@@ -72,7 +76,9 @@ impl FromStr for PublishOn {
             } else if is_interface {
                 publish_on.interfaces.insert(entry.to_owned());
             } else {
-                return Err(PublishOnError { entry: entry.to_owned() });
+                return Err(PublishOnError {
+                    entry: entry.to_owned(),
+                });
             }
         }
         Ok(publish_on)
@@ -86,7 +92,11 @@ mod tests {
     #[test]
     fn entries_are_interfaces_addresses_or_networks() {
         let publish_on: PublishOn = "192.0.2.7, br-lan,fd00::/8".parse().unwrap();
-        let networks: Vec<String> = publish_on.networks.iter().map(ToString::to_string).collect();
+        let networks: Vec<String> = publish_on
+            .networks
+            .iter()
+            .map(ToString::to_string)
+            .collect();
         assert_eq!(networks, ["192.0.2.7/32", "fd00::/8"]);
         assert_eq!(publish_on.interfaces, ["br-lan".to_owned()].into());
         for wrong in ["", "eth0,", "eth0/24", "a name", "10.0.0.0/33"] {

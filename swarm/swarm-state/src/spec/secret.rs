@@ -18,7 +18,10 @@ pub struct SecretSpec {
     #[serde(deserialize_with = "nullable")]
     pub labels: Labels,
     /// Base 64 of at most 500 KiB. The API never returns it.
-    #[serde(deserialize_with = "nullable", skip_serializing_if = "String::is_empty")]
+    #[serde(
+        deserialize_with = "nullable",
+        skip_serializing_if = "String::is_empty"
+    )]
     pub data: String,
     /// Unknown fields.
     #[serde(flatten)]
@@ -27,7 +30,9 @@ pub struct SecretSpec {
 
 impl fmt::Debug for SecretSpec {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("SecretSpec").field("name", &self.name).finish_non_exhaustive()
+        f.debug_struct("SecretSpec")
+            .field("name", &self.name)
+            .finish_non_exhaustive()
     }
 }
 
@@ -42,7 +47,10 @@ pub struct ConfigSpec {
     #[serde(deserialize_with = "nullable")]
     pub labels: Labels,
     /// Base 64 of at most 1000 KiB.
-    #[serde(deserialize_with = "nullable", skip_serializing_if = "String::is_empty")]
+    #[serde(
+        deserialize_with = "nullable",
+        skip_serializing_if = "String::is_empty"
+    )]
     pub data: String,
     /// Unknown fields.
     #[serde(flatten)]

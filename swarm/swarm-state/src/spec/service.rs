@@ -54,7 +54,9 @@ impl ServiceSpec {
     pub fn replicas(&self) -> Option<u64> {
         match &self.mode {
             ServiceMode::Replicated(replicated) => Some(replicated.replicas.unwrap_or(1)),
-            ServiceMode::Global(_) | ServiceMode::ReplicatedJob(_) | ServiceMode::GlobalJob(_) => None,
+            ServiceMode::Global(_) | ServiceMode::ReplicatedJob(_) | ServiceMode::GlobalJob(_) => {
+                None
+            }
         }
     }
 
@@ -65,7 +67,11 @@ impl ServiceSpec {
 
     /// The networks of the tasks: from the template, else from the former field.
     pub fn task_networks(&self) -> &[NetworkTarget] {
-        if self.task_template.networks.is_empty() { &self.networks } else { &self.task_template.networks }
+        if self.task_template.networks.is_empty() {
+            &self.networks
+        } else {
+            &self.task_template.networks
+        }
     }
 }
 
@@ -189,12 +195,17 @@ pub struct UpdateConfig {
 impl UpdateConfig {
     /// The configuration of services that have none: one slot at a time, 5 s monitor time, pause on failure, stop first.
     pub fn docker_default() -> Self {
-        Self { parallelism: 1, ..Self::default() }
+        Self {
+            parallelism: 1,
+            ..Self::default()
+        }
     }
 
     /// The monitor time. 5 s, as Docker.
     pub fn monitor(&self) -> Nanos {
-        self.monitor.filter(|monitor| monitor.0 > 0).unwrap_or(Nanos::from_secs(5))
+        self.monitor
+            .filter(|monitor| monitor.0 > 0)
+            .unwrap_or(Nanos::from_secs(5))
     }
 
     /// The reaction to failures. Pause by default, as Docker.
@@ -263,22 +274,39 @@ impl Serialize for ServiceMode {
 impl<'de> Deserialize<'de> for ServiceMode {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         match ModeWire::deserialize(deserializer)? {
-            ModeWire { replicated: Some(mode), global: None, replicated_job: None, global_job: None } => {
-                Ok(Self::Replicated(mode))
-            }
-            ModeWire { replicated: None, global: Some(mode), replicated_job: None, global_job: None } => {
-                Ok(Self::Global(mode))
-            }
-            ModeWire { replicated: None, global: None, replicated_job: Some(mode), global_job: None } => {
-                Ok(Self::ReplicatedJob(mode))
-            }
-            ModeWire { replicated: None, global: None, replicated_job: None, global_job: Some(mode) } => {
-                Ok(Self::GlobalJob(mode))
-            }
-            ModeWire { replicated: None, global: None, replicated_job: None, global_job: None } => {
-                Ok(Self::default())
-            }
-            ModeWire { .. } => Err(serde::de::Error::custom("must specify only one service mode")),
+            ModeWire {
+                replicated: Some(mode),
+                global: None,
+                replicated_job: None,
+                global_job: None,
+            } => Ok(Self::Replicated(mode)),
+            ModeWire {
+                replicated: None,
+                global: Some(mode),
+                replicated_job: None,
+                global_job: None,
+            } => Ok(Self::Global(mode)),
+            ModeWire {
+                replicated: None,
+                global: None,
+                replicated_job: Some(mode),
+                global_job: None,
+            } => Ok(Self::ReplicatedJob(mode)),
+            ModeWire {
+                replicated: None,
+                global: None,
+                replicated_job: None,
+                global_job: Some(mode),
+            } => Ok(Self::GlobalJob(mode)),
+            ModeWire {
+                replicated: None,
+                global: None,
+                replicated_job: None,
+                global_job: None,
+            } => Ok(Self::default()),
+            ModeWire { .. } => Err(serde::de::Error::custom(
+                "must specify only one service mode",
+            )),
         }
     }
 }

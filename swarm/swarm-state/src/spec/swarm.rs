@@ -47,21 +47,33 @@ impl SwarmSpec {
         if self.name.is_empty() {
             self.name = "default".to_owned();
         }
-        self.orchestration.task_history_retention_limit.get_or_insert(5);
+        self.orchestration
+            .task_history_retention_limit
+            .get_or_insert(5);
         or_default(&mut self.raft.snapshot_interval, 10_000);
         self.raft.keep_old_snapshots.get_or_insert(0);
         or_default(&mut self.raft.log_entries_for_slow_followers, 500);
         or_default(&mut self.raft.election_tick, 10);
         or_default(&mut self.raft.heartbeat_tick, 1);
-        or_default(&mut self.dispatcher.heartbeat_period, Dispatcher::DEFAULT_PERIOD);
-        or_default(&mut self.ca_config.node_cert_expiry, Nanos::from_secs(90 * 24 * 3600));
+        or_default(
+            &mut self.dispatcher.heartbeat_period,
+            Dispatcher::DEFAULT_PERIOD,
+        );
+        or_default(
+            &mut self.ca_config.node_cert_expiry,
+            Nanos::from_secs(90 * 24 * 3600),
+        );
         self
     }
 
     /// The validity of new certificates of nodes.
     pub fn certificate_lifetime(&self) -> Duration {
         let lifetime = self.ca_config.node_cert_expiry.duration();
-        if lifetime.is_zero() { DEFAULT_CERTIFICATE_LIFETIME } else { lifetime }
+        if lifetime.is_zero() {
+            DEFAULT_CERTIFICATE_LIFETIME
+        } else {
+            lifetime
+        }
     }
 
     /// Ended tasks that are kept per slot; `None`: all.

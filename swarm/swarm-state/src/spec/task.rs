@@ -30,7 +30,10 @@ pub struct TaskSpec {
     #[serde(deserialize_with = "nullable")]
     pub force_update: u64,
     /// `container` or empty.
-    #[serde(deserialize_with = "nullable", skip_serializing_if = "String::is_empty")]
+    #[serde(
+        deserialize_with = "nullable",
+        skip_serializing_if = "String::is_empty"
+    )]
     pub runtime: String,
     /// Unknown fields.
     #[serde(flatten)]
@@ -45,12 +48,17 @@ impl TaskSpec {
 
     /// The constraints of the placement.
     pub fn constraints(&self) -> &[String] {
-        self.placement.as_ref().map_or(&[], |placement| placement.constraints.as_slice())
+        self.placement
+            .as_ref()
+            .map_or(&[], |placement| placement.constraints.as_slice())
     }
 
     /// The resources that the task reserves on its node.
     pub fn reservations(&self) -> ResourceLimits {
-        self.resources.as_ref().and_then(|r| r.reservations.clone()).unwrap_or_default()
+        self.resources
+            .as_ref()
+            .and_then(|r| r.reservations.clone())
+            .unwrap_or_default()
     }
 }
 
@@ -59,7 +67,10 @@ impl TaskSpec {
 #[serde(default, rename_all = "PascalCase")]
 pub struct NetworkTarget {
     /// A name or an id in requests; in the state the id, or `host`.
-    #[serde(deserialize_with = "nullable", skip_serializing_if = "String::is_empty")]
+    #[serde(
+        deserialize_with = "nullable",
+        skip_serializing_if = "String::is_empty"
+    )]
     pub target: String,
     /// Additional names of the service in this network.
     #[serde(deserialize_with = "nullable", skip_serializing_if = "Vec::is_empty")]
@@ -99,7 +110,11 @@ pub struct Resources {
 #[serde(default, rename_all = "PascalCase")]
 pub struct ResourceLimits {
     /// Billionths of a processor.
-    #[serde(rename = "NanoCPUs", deserialize_with = "nullable", skip_serializing_if = "is_default")]
+    #[serde(
+        rename = "NanoCPUs",
+        deserialize_with = "nullable",
+        skip_serializing_if = "is_default"
+    )]
     pub nano_cpus: i64,
     /// Bytes of memory.
     #[serde(deserialize_with = "nullable", skip_serializing_if = "is_default")]
@@ -179,7 +194,8 @@ impl Placement {
         self.platforms.is_empty()
             || self.platforms.iter().any(|image| {
                 (image.os.is_empty() || image.os == node.os)
-                    && (image.architecture.is_empty() || image.go_architecture() == node.go_architecture())
+                    && (image.architecture.is_empty()
+                        || image.go_architecture() == node.go_architecture())
             })
     }
 }

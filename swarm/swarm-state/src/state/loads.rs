@@ -51,7 +51,11 @@ impl Load {
 impl Loads {
     pub(crate) fn of(state: &State) -> Self {
         let mut loads = Self::default();
-        let nodes: BTreeSet<NodeId> = state.tasks.values().filter_map(|task| task.node_id).collect();
+        let nodes: BTreeSet<NodeId> = state
+            .tasks
+            .values()
+            .filter_map(|task| task.node_id)
+            .collect();
         for node in nodes {
             loads.update(state, node);
         }
@@ -61,7 +65,11 @@ impl Loads {
     /// A copy for a plan at this time. With a short task history, fewer failures are known.
     pub(crate) fn at(&self, now: Timestamp, history_limit: Option<usize>) -> Self {
         let min_failures = history_limit.map_or(MIN_FAILURES, |limit| limit.clamp(1, MIN_FAILURES));
-        Self { now, min_failures, ..self.clone() }
+        Self {
+            now,
+            min_failures,
+            ..self.clone()
+        }
     }
 
     /// Computes the load of a node again. Returns whether it has changed.
@@ -72,7 +80,10 @@ impl Loads {
                 load.add(task);
             }
             if matches!(task.status.state, TaskState::Failed | TaskState::Rejected) {
-                load.failures.extend(task.ended_at.map(|end| (task.service_id, task.spec_version, end)));
+                load.failures.extend(
+                    task.ended_at
+                        .map(|end| (task.service_id, task.spec_version, end)),
+                );
             }
         }
         if *self.on(node) == load {
@@ -92,19 +103,29 @@ impl Loads {
 
     /// The number of recent failures on a node of tasks with the same specification; 0 if there are few.
     pub(crate) fn recent_failures(&self, node: NodeId, task: &Task) -> usize {
-        let recent = self.on(node).failures.iter().filter(|(service, spec_version, end)| {
-            (*service, *spec_version) == (task.service_id, task.spec_version)
-                && self.now.since(*end) < FAILURE_WINDOW
-        });
+        let recent = self
+            .on(node)
+            .failures
+            .iter()
+            .filter(|(service, spec_version, end)| {
+                (*service, *spec_version) == (task.service_id, task.spec_version)
+                    && self.now.since(*end) < FAILURE_WINDOW
+            });
         let recent = recent.count();
-        if recent < self.min_failures { 0 } else { recent }
+        if recent < self.min_failures {
+            0
+        } else {
+            recent
+        }
     }
 }
 
 /// The ports that a task opens on its node.
 pub(crate) fn host_ports(task: &Task) -> impl Iterator<Item = (Protocol, u16)> {
     let ports = task.endpoint_spec.ports.iter();
-    ports.filter(|port| port.mode() == PublishMode::Host).map(|port| (port.protocol(), port.port_on_node()))
+    ports
+        .filter(|port| port.mode() == PublishMode::Host)
+        .map(|port| (port.protocol(), port.port_on_node()))
 }
 
 /// [`Loads::min_failures`] within [`FAILURE_WINDOW`]: 5 in 5 minutes, as Docker.

@@ -11,7 +11,9 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use self::detachment::Detachment;
 use self::plan_cache::PlanCache;
-use crate::object::{AttachedContainer, Cluster, Config, KeyRotation, Network, Node, Secret, Service, Task};
+use crate::object::{
+    AttachedContainer, Cluster, Config, KeyRotation, Network, Node, Secret, Service, Task,
+};
 use crate::recent_changes::RecentChanges;
 use crate::spec::Protocol;
 use crate::stored_tasks;

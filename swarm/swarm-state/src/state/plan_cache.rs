@@ -88,7 +88,8 @@ impl Memory {
         let conditions = Conditions::of(state);
         let Some(before) = self.conditions.replace(conditions) else {
             self.pending = state.services.keys().copied().collect();
-            self.pending.extend(state.tasks.values().map(|task| task.service_id));
+            self.pending
+                .extend(state.tasks.values().map(|task| task.service_id));
             self.loads = Loads::of(state);
             self.nodes = nodes(state);
             return;
@@ -104,17 +105,24 @@ impl Memory {
             can_assign |= self.loads.update(state, node);
         }
         if can_assign {
-            self.pending.extend(state.tasks.find(&Key::Unassigned).map(|task| task.service_id));
+            self.pending.extend(
+                state
+                    .tasks
+                    .find(&Key::Unassigned)
+                    .map(|task| task.service_id),
+            );
         }
         while self.next_due().is_some_and(|at| at <= time) {
-            self.pending.extend(self.due.pop_first().map(|(_, service)| service));
+            self.pending
+                .extend(self.due.pop_first().map(|(_, service)| service));
         }
     }
 
     /// The plan contains no step for this service. The next one is possible at `deadline`.
     pub(crate) fn settle(&mut self, service: ServiceId, deadline: Option<Timestamp>) {
         self.pending.remove(&service);
-        self.due.extend(deadline.map(|deadline| (deadline, service)));
+        self.due
+            .extend(deadline.map(|deadline| (deadline, service)));
     }
 
     pub(crate) fn next_due(&self) -> Option<Timestamp> {
@@ -129,11 +137,15 @@ impl Memory {
         for id in ids {
             if !is_same(nodes.get(id), self.nodes.get(id)) {
                 is_changed = true;
-                self.pending.extend(state.tasks_on(*id).map(|task| task.service_id));
+                self.pending
+                    .extend(state.tasks_on(*id).map(|task| task.service_id));
             }
         }
         if is_changed {
-            let global = state.services.values().filter(|service| service.spec.mode.is_global());
+            let global = state
+                .services
+                .values()
+                .filter(|service| service.spec.mode.is_global());
             self.pending.extend(global.map(|service| service.id));
         }
         self.nodes = nodes;
@@ -153,14 +165,19 @@ impl Conditions {
 }
 
 fn nodes(state: &State) -> BTreeMap<NodeId, Arc<Node>> {
-    state.nodes.keys().filter_map(|id| Some((*id, state.nodes.share(id)?))).collect()
+    state
+        .nodes
+        .keys()
+        .filter_map(|id| Some((*id, state.nodes.share(id)?)))
+        .collect()
 }
 
 /// Whether no property of a node has changed that plans depend on.
 fn is_same(a: Option<&Arc<Node>>, b: Option<&Arc<Node>>) -> bool {
     match (a, b) {
         (Some(a), Some(b)) => {
-            Arc::ptr_eq(a, b) || (&a.spec, &a.status, &a.description) == (&b.spec, &b.status, &b.description)
+            Arc::ptr_eq(a, b)
+                || (&a.spec, &a.status, &a.description) == (&b.spec, &b.status, &b.description)
         }
         (None, None) => true,
         (Some(_), None) | (None, Some(_)) => false,

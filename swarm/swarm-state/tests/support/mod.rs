@@ -7,12 +7,12 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use swarm_state::object::{Cluster, ContainerStatus, Task, TaskState, TaskStatus, UpdateState};
 use swarm_state::spec::{
-    Availability, IpamConfig, NodeDescription, NodeRole, NodeSpec, NodeState, Platform, ResourceLimits,
-    ServiceSpec,
+    Availability, IpamConfig, NodeDescription, NodeRole, NodeSpec, NodeState, Platform,
+    ResourceLimits, ServiceSpec,
 };
 use swarm_state::{
-    Action, ClusterId, Command, NetworkId, NewNode, NodeId, NodeStatusUpdate, PlanStep, Reply, RequestError,
-    ServiceId, State, TaskId, TaskStatusUpdate, Timestamp, assignment, reconcile,
+    Action, ClusterId, Command, NetworkId, NewNode, NodeId, NodeStatusUpdate, PlanStep, Reply,
+    RequestError, ServiceId, State, TaskId, TaskStatusUpdate, Timestamp, assignment, reconcile,
 };
 
 #[derive(Clone)]
@@ -40,7 +40,10 @@ impl World {
     }
 
     /// The same with other host names.
-    pub fn with_hostnames(hostnames: &[impl ToString], configure: impl FnOnce(&mut Cluster)) -> Self {
+    pub fn with_hostnames(
+        hostnames: &[impl ToString],
+        configure: impl FnOnce(&mut Cluster),
+    ) -> Self {
         let mut world = Self {
             state: State::new(),
             now: Timestamp::from_millis(1_790_000_000_000),
@@ -73,12 +76,30 @@ impl World {
         cluster: Option<Box<Cluster>>,
     ) -> NodeId {
         let addr = [192, 168, 99, 100 + number].into();
-        let role = if number == 0 { NodeRole::Manager } else { NodeRole::Worker };
-        let node = NewNode { id, role, availability: Default::default(), hostname, addr: Some(addr) };
+        let role = if number == 0 {
+            NodeRole::Manager
+        } else {
+            NodeRole::Worker
+        };
+        let node = NewNode {
+            id,
+            role,
+            availability: Default::default(),
+            hostname,
+            addr: Some(addr),
+        };
         if let Some(cluster) = cluster {
             let ingress = NetworkId::from_random(self.bits());
-            self.ok(Action::InitCluster { cluster, node: node.clone(), ingress });
-            self.ok(Action::SetManager { node: id, raft_id: 1, addr: format!("{addr}:2377") });
+            self.ok(Action::InitCluster {
+                cluster,
+                node: node.clone(),
+                ingress,
+            });
+            self.ok(Action::SetManager {
+                node: id,
+                raft_id: 1,
+                addr: format!("{addr}:2377"),
+            });
         } else {
             self.ok(Action::JoinNode { node: node.clone() });
         }
@@ -96,7 +117,12 @@ impl World {
             },
             ..Default::default()
         };
-        self.ok(Action::RegisterNode { id, description: Box::new(description), addr, data_path_addr: None });
+        self.ok(Action::RegisterNode {
+            id,
+            description: Box::new(description),
+            addr,
+            data_path_addr: None,
+        });
         self.nodes.push(id);
         id
     }
@@ -111,7 +137,8 @@ impl World {
         let index = u64::try_from(self.log.len()).unwrap() + 1;
         let command = action.at(self.now).with_random(|| {
             let bits = self.bits();
-            self.key_bytes.unwrap_or_else(|| [bits, bits].concat().try_into().unwrap())
+            self.key_bytes
+                .unwrap_or_else(|| [bits, bits].concat().try_into().unwrap())
         });
         let command = Command::from_json(&command.to_entry().unwrap()).unwrap();
         self.log.push((index, command.clone()));
@@ -131,19 +158,28 @@ impl World {
     pub fn create_service(&mut self, json: impl ToString) -> ServiceId {
         let id = ServiceId::from_random(self.bits());
         let spec = serde_json::from_str(&json.to_string()).unwrap();
-        self.ok(Action::CreateService { id, spec: Box::new(spec) });
+        self.ok(Action::CreateService {
+            id,
+            spec: Box::new(spec),
+        });
         id
     }
 
     pub fn create_network(&mut self, json: impl ToString) -> NetworkId {
-        self.create_network_or(json).unwrap_or_else(|error| panic!("{error}"))
+        self.create_network_or(json)
+            .unwrap_or_else(|error| panic!("{error}"))
     }
 
     pub fn update_service(&mut self, id: ServiceId, change: impl FnOnce(&mut ServiceSpec)) {
         let service = self.state.service(id).unwrap();
         let (version, mut spec) = (service.meta.version, Box::new(service.spec.clone()));
         change(&mut spec);
-        self.ok(Action::UpdateService { id, version, spec, rollback: false });
+        self.ok(Action::UpdateService {
+            id,
+            version,
+            spec,
+            rollback: false,
+        });
     }
 
     /// Changes the specification of a node.
@@ -160,7 +196,9 @@ impl World {
 
     pub fn set_node(&mut self, id: NodeId, state: NodeState) {
         let message = String::new();
-        self.ok(Action::SetNodeStatus { nodes: vec![NodeStatusUpdate { id, state, message }] });
+        self.ok(Action::SetNodeStatus {
+            nodes: vec![NodeStatusUpdate { id, state, message }],
+        });
     }
 
     /// Plans until there is nothing to do; returns the number of plans.
@@ -185,7 +223,10 @@ impl World {
         assert_eq!(steps, all_steps);
         let deadlines = [&self.state, &copy].map(|state| reconcile::next_deadline(state, self.now));
         if let [deadline, Some(first)] = deadlines {
-            assert!(deadline.is_some_and(|deadline| deadline <= first), "{deadline:?} instead of {first}");
+            assert!(
+                deadline.is_some_and(|deadline| deadline <= first),
+                "{deadline:?} instead of {first}"
+            );
         }
         steps
     }
@@ -194,11 +235,17 @@ impl World {
     pub fn work(&mut self) -> bool {
         let mut has_worked = false;
         for node in self.nodes.clone() {
-            if self.state.node(node).is_none_or(|node| node.status.state != NodeState::Ready) {
+            if self
+                .state
+                .node(node)
+                .is_none_or(|node| node.status.state != NodeState::Ready)
+            {
                 continue;
             }
             let tasks = assignment(&self.state, node).unwrap().tasks;
-            let steps = tasks.iter().filter_map(|assigned| self.step(&assigned.task));
+            let steps = tasks
+                .iter()
+                .filter_map(|assigned| self.step(&assigned.task));
             let updates: Vec<TaskStatusUpdate> = steps.collect();
             if !updates.is_empty() {
                 has_worked = true;
@@ -240,8 +287,12 @@ impl World {
     }
 
     pub fn acknowledge_by(&mut self, nodes: &[NodeId]) -> usize {
-        let assignments = nodes.iter().filter_map(|node| assignment(&self.state, *node));
-        let sent = assignments.map(|assignment| (assignment.node, assignment.release_seq)).collect();
+        let assignments = nodes
+            .iter()
+            .filter_map(|node| assignment(&self.state, *node));
+        let sent = assignments
+            .map(|assignment| (assignment.node, assignment.release_seq))
+            .collect();
         let acks = self.state.acks_to_commit(&sent);
         let count = acks.len();
         if count > 0 {
@@ -251,8 +302,14 @@ impl World {
     }
 
     pub fn grow(&mut self, id: NetworkId, subnet: &str) -> Result<Reply, RequestError> {
-        let subnet = IpamConfig { subnet: subnet.to_owned(), ..IpamConfig::default() };
-        self.apply(Action::GrowNetwork { id, subnet: Box::new(subnet) })
+        let subnet = IpamConfig {
+            subnet: subnet.to_owned(),
+            ..IpamConfig::default()
+        };
+        self.apply(Action::GrowNetwork {
+            id,
+            subnet: Box::new(subnet),
+        })
     }
 
     pub fn create_network_or(&mut self, json: impl ToString) -> Result<NetworkId, RequestError> {
@@ -267,7 +324,9 @@ impl World {
     }
 
     pub fn subnet(&self, network: NetworkId) -> String {
-        self.state.network(network).unwrap().subnets[0].net.to_string()
+        self.state.network(network).unwrap().subnets[0]
+            .net
+            .to_string()
     }
 
     /// Changes the JSON of the state.
@@ -279,9 +338,16 @@ impl World {
 
     pub fn report(&mut self, task: TaskId, state: TaskState) {
         let node = self.state.task(task).unwrap().node_id.unwrap();
-        let status =
-            TaskStatus { timestamp: self.now, state, message: state.to_string(), ..Default::default() };
-        self.ok(Action::UpdateTaskStatuses { node, updates: vec![TaskStatusUpdate { task, status }] });
+        let status = TaskStatus {
+            timestamp: self.now,
+            state,
+            message: state.to_string(),
+            ..Default::default()
+        };
+        self.ok(Action::UpdateTaskStatuses {
+            node,
+            updates: vec![TaskStatusUpdate { task, status }],
+        });
     }
 
     /// The tasks that run and should run, by slot.
@@ -312,10 +378,28 @@ impl World {
             (Running, _) if image == "false" => Failed,
             _ => return None,
         };
-        let container = Some(ContainerStatus { id: "c".repeat(64), pid: 1, exit_code: 0 });
-        let message = if state == Running { "started" } else { state.as_str() }.to_owned();
-        let status = TaskStatus { timestamp: self.now, state, message, container, ..Default::default() };
-        Some(TaskStatusUpdate { task: task.id, status })
+        let container = Some(ContainerStatus {
+            id: "c".repeat(64),
+            pid: 1,
+            exit_code: 0,
+        });
+        let message = if state == Running {
+            "started"
+        } else {
+            state.as_str()
+        }
+        .to_owned();
+        let status = TaskStatus {
+            timestamp: self.now,
+            state,
+            message,
+            container,
+            ..Default::default()
+        };
+        Some(TaskStatusUpdate {
+            task: task.id,
+            status,
+        })
     }
 }
 
@@ -330,8 +414,12 @@ fn bits(number: u128) -> [u8; 16] {
 
 /// A replicated service in these networks. Port 0: no published port.
 pub fn web(name: &str, replicas: u64, port: u16, networks: &[&str]) -> String {
-    let targets: Vec<_> = networks.iter().map(|target| serde_json::json!({ "Target": target })).collect();
-    let published = serde_json::json!({"Protocol": "tcp", "TargetPort": 8080, "PublishedPort": port});
+    let targets: Vec<_> = networks
+        .iter()
+        .map(|target| serde_json::json!({ "Target": target }))
+        .collect();
+    let published =
+        serde_json::json!({"Protocol": "tcp", "TargetPort": 8080, "PublishedPort": port});
     let ports = if port == 0 { vec![] } else { vec![published] };
     serde_json::json!({
         "Name": name,
@@ -363,9 +451,18 @@ pub fn images(world: &World, service: ServiceId) -> Vec<&str> {
 }
 
 pub fn image_of(task: &Task) -> &str {
-    task.spec.container_spec.as_ref().map_or("", |container| &container.image)
+    task.spec
+        .container_spec
+        .as_ref()
+        .map_or("", |container| &container.image)
 }
 
 pub fn update_state(world: &World, service: ServiceId) -> Option<UpdateState> {
-    world.state.service(service).unwrap().update_status.as_ref().map(|status| status.state)
+    world
+        .state
+        .service(service)
+        .unwrap()
+        .update_status
+        .as_ref()
+        .map(|status| status.state)
 }

@@ -47,7 +47,11 @@ impl<'a> ProgramBuilder<'a> {
         for ty in types {
             self.next_register += register_count(*ty);
         }
-        if self.next_register > NFT_REG32_15 + 1 { Err(CompileError::Registers) } else { Ok(first) }
+        if self.next_register > NFT_REG32_15 + 1 {
+            Err(CompileError::Registers)
+        } else {
+            Ok(first)
+        }
     }
 
     /// Ends the rule for packets without this protocol, unless that was checked before.
@@ -59,7 +63,10 @@ impl<'a> ProgramBuilder<'a> {
             ProtocolCheck::Always => Ok(()),
             ProtocolCheck::Never => {
                 let field = format!("{protocol:?}").to_lowercase();
-                Err(CompileError::Family { field, family: self.family })
+                Err(CompileError::Family {
+                    field,
+                    family: self.family,
+                })
             }
             ProtocolCheck::FieldValue(field, value) => {
                 let free = self.next_register;
@@ -74,7 +81,11 @@ impl<'a> ProgramBuilder<'a> {
     }
 
     pub(super) fn definition(&self, name: &str) -> Result<&'a Set, CompileError> {
-        self.definitions.get(name).ok_or_else(|| CompileError::NoSet { set: name.to_owned() })
+        self.definitions
+            .get(name)
+            .ok_or_else(|| CompileError::NoSet {
+                set: name.to_owned(),
+            })
     }
 
     /// A set of the table that the rule uses.
@@ -93,7 +104,11 @@ impl<'a> ProgramBuilder<'a> {
         if elements.is_empty() {
             return Err(CompileError::Empty);
         }
-        self.anonymous_sets.push(AnonymousSet { key, data, elements });
+        self.anonymous_sets.push(AnonymousSet {
+            key,
+            data,
+            elements,
+        });
         Ok(self.anonymous_sets.len() - 1)
     }
 }

@@ -12,15 +12,23 @@ use crate::nft::value::{Type, Value};
 
 impl ProgramBuilder<'_> {
     /// Loads the value of an expression into free registers. Returns the first one.
-    pub(super) fn evaluate(&mut self, expression: &Expression, types: &[Type]) -> Result<u32, CompileError> {
+    pub(super) fn evaluate(
+        &mut self,
+        expression: &Expression,
+        types: &[Type],
+    ) -> Result<u32, CompileError> {
         let found = self.types(expression, Some(types))?;
         let compatible = found.len() == types.len()
             && found.iter().zip(types).all(|(found, expected)| {
-                let same_order = found.is_host_order() == expected.is_host_order() || found.byte_len() == 1;
+                let same_order =
+                    found.is_host_order() == expected.is_host_order() || found.byte_len() == 1;
                 found.byte_len() == expected.byte_len() && same_order
             });
         if !compatible {
-            return Err(CompileError::Type { found, expected: types.to_vec() });
+            return Err(CompileError::Type {
+                found,
+                expected: types.to_vec(),
+            });
         }
         self.require_protocols(expression)?;
         let dest = self.allocate(types)?;
@@ -28,7 +36,12 @@ impl ProgramBuilder<'_> {
         Ok(dest)
     }
 
-    fn load(&mut self, expression: &Expression, types: &[Type], dest: u32) -> Result<(), CompileError> {
+    fn load(
+        &mut self,
+        expression: &Expression,
+        types: &[Type],
+        dest: u32,
+    ) -> Result<(), CompileError> {
         let free = self.next_register;
         match expression {
             Expression::Value(value) => self.load_constant(value, types, dest)?,
@@ -48,7 +61,12 @@ impl ProgramBuilder<'_> {
                     register += register_count(*ty);
                 }
             }
-            Expression::Hash { input, modulus, seed, offset } => {
+            Expression::Hash {
+                input,
+                modulus,
+                seed,
+                offset,
+            } => {
                 let range = number_range(*modulus, *offset)?;
                 let key = self.types(input, None)?;
                 let source = self.evaluate(input, &key)?;
@@ -56,19 +74,30 @@ impl ProgramBuilder<'_> {
                 let len = key.iter().map(|ty| register_count(*ty) * 4).sum();
                 self.push(instruction::hash(source, len, dest, range, *seed));
             }
-            Expression::NumberGenerator { random, modulus, offset } => {
+            Expression::NumberGenerator {
+                random,
+                modulus,
+                offset,
+            } => {
                 let range = number_range(*modulus, *offset)?;
                 self.push(instruction::number_generator(dest, *random, range));
             }
             Expression::Lookup { key, map } => self.load_lookup(key, map, types, dest)?,
-            Expression::Select { selector, values } => self.load_selection(selector, values, types, dest)?,
+            Expression::Select { selector, values } => {
+                self.load_selection(selector, values, types, dest)?
+            }
         }
         self.next_register = free;
         Ok(())
     }
 
     /// Uses one instruction per component, because each loads at most 16 bytes.
-    fn load_constant(&mut self, value: &Value, types: &[Type], dest: u32) -> Result<(), CompileError> {
+    fn load_constant(
+        &mut self,
+        value: &Value,
+        types: &[Type],
+        dest: u32,
+    ) -> Result<(), CompileError> {
         let bytes = value.encode(types)?;
         let mut rest = bytes.as_slice();
         let mut register = dest;
@@ -76,7 +105,9 @@ impl ProgramBuilder<'_> {
             let len = ty.byte_len();
             let (component, after) = rest.split_at_checked(len).ok_or(CompileError::Registers)?;
             self.push(instruction::immediate(register, component));
-            rest = after.get(len.next_multiple_of(4) - len..).unwrap_or_default();
+            rest = after
+                .get(len.next_multiple_of(4) - len..)
+                .unwrap_or_default();
             register += register_count(*ty);
         }
         Ok(())
@@ -93,7 +124,9 @@ impl ProgramBuilder<'_> {
             MapRef::Named(name) => {
                 let key_types = &self.named_set(name)?.key;
                 // The result replaces the key if nothing follows it: both would not fit with a range of IPv6 addresses.
-                if dest + types.iter().copied().map(register_count).sum::<u32>() == self.next_register {
+                if dest + types.iter().copied().map(register_count).sum::<u32>()
+                    == self.next_register
+                {
                     self.next_register = dest;
                 }
                 let source = self.evaluate(key, key_types)?;
@@ -104,11 +137,20 @@ impl ProgramBuilder<'_> {
                 let mut elements = Vec::with_capacity(pairs.len());
                 for (key, value) in pairs {
                     let data = EncodedData::Value(value.encode(types)?);
-                    elements.push(EncodedElement { key: key.encode(&key_types)?, data });
+                    elements.push(EncodedElement {
+                        key: key.encode(&key_types)?,
+                        data,
+                    });
                 }
                 let source = self.evaluate(key, &key_types)?;
-                let set = self.add_anonymous_set(key_types, SetData::Values(types.to_vec()), elements)?;
-                self.push(instruction::lookup_anonymous(set, source, Some(dest), false));
+                let set =
+                    self.add_anonymous_set(key_types, SetData::Values(types.to_vec()), elements)?;
+                self.push(instruction::lookup_anonymous(
+                    set,
+                    source,
+                    Some(dest),
+                    false,
+                ));
             }
         }
         Ok(())
@@ -129,17 +171,34 @@ impl ProgramBuilder<'_> {
         if rest.iter().all(|value| value == first) {
             return self.load_constant(first, types, dest);
         }
-        let modulus = u32::try_from(values.len())
-            .map_err(|_| CompileError::TooLong { what: "list of values".to_owned() })?;
+        let modulus = u32::try_from(values.len()).map_err(|_| CompileError::TooLong {
+            what: "list of values".to_owned(),
+        })?;
         let index = match selector {
             Selector::Hash { fields, seed } => {
                 let input = Box::new(Expression::concat(fields.iter().copied()));
-                Expression::Hash { input, modulus, seed: *seed, offset: 0 }
+                Expression::Hash {
+                    input,
+                    modulus,
+                    seed: *seed,
+                    offset: 0,
+                }
             }
-            Selector::RoundRobin => Expression::NumberGenerator { random: false, modulus, offset: 0 },
-            Selector::Random => Expression::NumberGenerator { random: true, modulus, offset: 0 },
+            Selector::RoundRobin => Expression::NumberGenerator {
+                random: false,
+                modulus,
+                offset: 0,
+            },
+            Selector::Random => Expression::NumberGenerator {
+                random: true,
+                modulus,
+                offset: 0,
+            },
         };
-        let map = (0..modulus).map(Value::Number).zip(values.iter().cloned()).collect();
+        let map = (0..modulus)
+            .map(Value::Number)
+            .zip(values.iter().cloned())
+            .collect();
         self.load_lookup(&index, &MapRef::Anonymous(map), types, dest)
     }
 
@@ -155,23 +214,35 @@ impl ProgramBuilder<'_> {
             Expression::Concat(parts) => {
                 let mut types = Vec::with_capacity(parts.len());
                 for (index, part) in parts.iter().enumerate() {
-                    let expected = expected.and_then(|types| types.get(index)).map(std::slice::from_ref);
+                    let expected = expected
+                        .and_then(|types| types.get(index))
+                        .map(std::slice::from_ref);
                     types.extend(self.types(part, expected)?);
                 }
                 Ok(types)
             }
             Expression::Hash { .. } | Expression::NumberGenerator { .. } => Ok(vec![Type::Integer]),
-            Expression::Lookup { map: MapRef::Named(name), .. } => match &self.definition(name)?.data {
+            Expression::Lookup {
+                map: MapRef::Named(name),
+                ..
+            } => match &self.definition(name)?.data {
                 SetData::Values(types) => Ok(types.clone()),
-                SetData::Nothing | SetData::Verdicts => {
-                    Err(CompileError::SetKind { set: name.clone(), expected: "a map to values" })
-                }
+                SetData::Nothing | SetData::Verdicts => Err(CompileError::SetKind {
+                    set: name.clone(),
+                    expected: "a map to values",
+                }),
             },
             Expression::Value(value) => {
-                expected.map(<[Type]>::to_vec).ok_or_else(|| CompileError::Untyped { value: value.clone() })
+                expected
+                    .map(<[Type]>::to_vec)
+                    .ok_or_else(|| CompileError::Untyped {
+                        value: value.clone(),
+                    })
             }
             Expression::Lookup { .. } | Expression::Select { .. } => {
-                expected.map(<[Type]>::to_vec).ok_or(CompileError::Untyped { value: Value::Number(0) })
+                expected.map(<[Type]>::to_vec).ok_or(CompileError::Untyped {
+                    value: Value::Number(0),
+                })
             }
         }
     }
@@ -182,15 +253,26 @@ impl ProgramBuilder<'_> {
             Expression::Masked(inner, _)
             | Expression::Hash { input: inner, .. }
             | Expression::Lookup { key: inner, .. } => self.require_protocols(inner),
-            Expression::Concat(parts) => parts.iter().try_for_each(|part| self.require_protocols(part)),
-            Expression::Select { selector: Selector::Hash { fields, .. }, .. } => {
-                fields.iter().try_for_each(|field| self.require(Protocol::of(*field)))
-            }
-            Expression::Value(_) | Expression::NumberGenerator { .. } | Expression::Select { .. } => Ok(()),
+            Expression::Concat(parts) => parts
+                .iter()
+                .try_for_each(|part| self.require_protocols(part)),
+            Expression::Select {
+                selector: Selector::Hash { fields, .. },
+                ..
+            } => fields
+                .iter()
+                .try_for_each(|field| self.require(Protocol::of(*field))),
+            Expression::Value(_)
+            | Expression::NumberGenerator { .. }
+            | Expression::Select { .. } => Ok(()),
         }
     }
 }
 
 fn number_range(modulus: u32, offset: u32) -> Result<NumberRange, CompileError> {
-    if modulus == 0 { Err(CompileError::Empty) } else { Ok(NumberRange { modulus, offset }) }
+    if modulus == 0 {
+        Err(CompileError::Empty)
+    } else {
+        Ok(NumberRange { modulus, offset })
+    }
 }

@@ -36,18 +36,41 @@ pub(super) fn compile(
     family: Family,
     definitions: &BTreeMap<String, Set>,
 ) -> Result<Program, CompileError> {
-    if rule.comment.as_ref().is_some_and(|comment| comment.len() > MAX_COMMENT_LEN) {
-        return Err(CompileError::TooLong { what: "comment".to_owned() });
+    if rule
+        .comment
+        .as_ref()
+        .is_some_and(|comment| comment.len() > MAX_COMMENT_LEN)
+    {
+        return Err(CompileError::TooLong {
+            what: "comment".to_owned(),
+        });
     }
     let mut builder = ProgramBuilder::new(family, definitions);
     for statement in &rule.statements {
         builder.next_register = NFT_REG32_00;
         builder.statement(statement)?;
     }
-    let ProgramBuilder { instructions, anonymous_sets, named_sets, .. } = builder;
+    let ProgramBuilder {
+        instructions,
+        anonymous_sets,
+        named_sets,
+        ..
+    } = builder;
     let comment = rule.comment.as_deref();
-    let fingerprint = rule_fingerprint(&instructions, &anonymous_sets, comment, &named_sets, definitions)?;
-    Ok(Program { instructions, anonymous_sets, named_sets, fingerprint, comment: rule.comment.clone() })
+    let fingerprint = rule_fingerprint(
+        &instructions,
+        &anonymous_sets,
+        comment,
+        &named_sets,
+        definitions,
+    )?;
+    Ok(Program {
+        instructions,
+        anonymous_sets,
+        named_sets,
+        fingerprint,
+        comment: rule.comment.clone(),
+    })
 }
 
 /// Encodes the elements of a static set.
@@ -56,14 +79,24 @@ pub(super) fn encode_elements(set: &Set) -> Result<Vec<EncodedElement>, CompileE
     for (key, data) in &set.elements {
         let data = match (data, &set.data) {
             (ElementData::Nothing, SetData::Nothing) => EncodedData::Nothing,
-            (ElementData::Value(value), SetData::Values(types)) => EncodedData::Value(value.encode(types)?),
-            (ElementData::Verdict(verdict), SetData::Verdicts) => EncodedData::Verdict(verdict.clone()),
+            (ElementData::Value(value), SetData::Values(types)) => {
+                EncodedData::Value(value.encode(types)?)
+            }
+            (ElementData::Verdict(verdict), SetData::Verdicts) => {
+                EncodedData::Verdict(verdict.clone())
+            }
             _ => {
                 let expected = "of the type of its element";
-                return Err(CompileError::SetKind { set: key.to_string(), expected });
+                return Err(CompileError::SetKind {
+                    set: key.to_string(),
+                    expected,
+                });
             }
         };
-        elements.push(EncodedElement { key: key.encode(&set.key)?, data });
+        elements.push(EncodedElement {
+            key: key.encode(&set.key)?,
+            data,
+        });
     }
     Ok(elements)
 }
@@ -72,14 +105,25 @@ impl ProgramBuilder<'_> {
     fn statement(&mut self, statement: &Statement) -> Result<(), CompileError> {
         match statement {
             Statement::Match { left, op, right } => self.compare(left, *op, right)?,
-            Statement::Between { left, from, to, negate } => self.between(left, from, to, *negate)?,
+            Statement::Between {
+                left,
+                from,
+                to,
+                negate,
+            } => self.between(left, from, to, *negate)?,
             Statement::In { left, set, negate } => self.set_match(left, set, *negate)?,
             Statement::Set { target, to } => {
                 self.require(Protocol::of_writable(*target))?;
                 let source = self.evaluate(to, &[target.ty()])?;
                 self.push(write(*target, source));
             }
-            Statement::Update { set, op, key, value, timeout } => {
+            Statement::Update {
+                set,
+                op,
+                key,
+                value,
+                timeout,
+            } => {
                 self.update(set, *op, key, value.as_ref(), *timeout)?;
             }
             Statement::Verdict(verdict) => self.push(instruction::verdict(verdict)),
@@ -105,14 +149,29 @@ impl ProgramBuilder<'_> {
                 let port = self.evaluate(&Expression::from(socket.port()), &[Type::Port])?;
                 self.push(instruction::transparent_proxy(family, address, port));
             }
-            Statement::Limit { rate, per, burst, over } => {
-                self.push(instruction::limit(*rate, per.as_secs().max(1), *burst, *over));
+            Statement::Limit {
+                rate,
+                per,
+                burst,
+                over,
+            } => {
+                self.push(instruction::limit(
+                    *rate,
+                    per.as_secs().max(1),
+                    *burst,
+                    *over,
+                ));
             }
         }
         Ok(())
     }
 
-    fn compare(&mut self, left: &Expression, op: CompareOp, right: &Value) -> Result<(), CompileError> {
+    fn compare(
+        &mut self,
+        left: &Expression,
+        op: CompareOp,
+        right: &Value,
+    ) -> Result<(), CompileError> {
         let types = self.types(left, None)?;
         let mut value = right.encode(&types)?;
         let equality = matches!(op, CompareOp::Eq | CompareOp::Ne);
@@ -157,9 +216,16 @@ impl ProgramBuilder<'_> {
 
     /// Converts a number in host byte order, because the kernel compares bytes from left to right. Returns whether the
     /// constants have to be reversed, too.
-    fn convert_to_network_order(&mut self, register: u32, types: &[Type]) -> Result<bool, CompileError> {
+    fn convert_to_network_order(
+        &mut self,
+        register: u32,
+        types: &[Type],
+    ) -> Result<bool, CompileError> {
         let [ty] = types else {
-            return Err(CompileError::Type { found: types.to_vec(), expected: vec![Type::Integer] });
+            return Err(CompileError::Type {
+                found: types.to_vec(),
+                expected: vec![Type::Integer],
+            });
         };
         let reversed = ty.is_host_order() && ty.byte_len() <= 4 && cfg!(target_endian = "little");
         if reversed {
@@ -168,7 +234,12 @@ impl ProgramBuilder<'_> {
         Ok(reversed)
     }
 
-    fn set_match(&mut self, left: &Expression, set: &SetRef, negate: bool) -> Result<(), CompileError> {
+    fn set_match(
+        &mut self,
+        left: &Expression,
+        set: &SetRef,
+        negate: bool,
+    ) -> Result<(), CompileError> {
         match set {
             SetRef::Named(name) => {
                 let types = &self.named_set(name)?.key;
@@ -179,7 +250,10 @@ impl ProgramBuilder<'_> {
                 let types = self.types(left, None)?;
                 let mut elements = Vec::with_capacity(keys.len());
                 for key in keys {
-                    elements.push(EncodedElement { key: key.encode(&types)?, data: EncodedData::Nothing });
+                    elements.push(EncodedElement {
+                        key: key.encode(&types)?,
+                        data: EncodedData::Nothing,
+                    });
                 }
                 let register = self.evaluate(left, &types)?;
                 let set = self.add_anonymous_set(types, SetData::Nothing, elements)?;
@@ -199,7 +273,10 @@ impl ProgramBuilder<'_> {
     ) -> Result<(), CompileError> {
         let definition = self.named_set(set)?;
         if !definition.dynamic {
-            return Err(CompileError::SetKind { set: set.to_owned(), expected: "dynamic" });
+            return Err(CompileError::SetKind {
+                set: set.to_owned(),
+                expected: "dynamic",
+            });
         }
         let key = self.evaluate(key, &definition.key)?;
         let value = match (value, &definition.data) {
@@ -207,7 +284,10 @@ impl ProgramBuilder<'_> {
             (None, SetData::Nothing) => None,
             _ => {
                 let expected = "of the type of the updated element";
-                return Err(CompileError::SetKind { set: set.to_owned(), expected });
+                return Err(CompileError::SetKind {
+                    set: set.to_owned(),
+                    expected,
+                });
             }
         };
         let op = match op {
@@ -225,21 +305,37 @@ impl ProgramBuilder<'_> {
             VerdictMapRef::Named(name) => {
                 let definition = self.named_set(name)?;
                 if definition.data != SetData::Verdicts {
-                    return Err(CompileError::SetKind { set: name.clone(), expected: "a verdict map" });
+                    return Err(CompileError::SetKind {
+                        set: name.clone(),
+                        expected: "a verdict map",
+                    });
                 }
                 let register = self.evaluate(key, &definition.key)?;
-                self.push(instruction::lookup(name, register, Some(NFT_REG_VERDICT), false));
+                self.push(instruction::lookup(
+                    name,
+                    register,
+                    Some(NFT_REG_VERDICT),
+                    false,
+                ));
             }
             VerdictMapRef::Anonymous(pairs) => {
                 let types = self.types(key, None)?;
                 let mut elements = Vec::with_capacity(pairs.len());
                 for (key, verdict) in pairs {
                     let data = EncodedData::Verdict(verdict.clone());
-                    elements.push(EncodedElement { key: key.encode(&types)?, data });
+                    elements.push(EncodedElement {
+                        key: key.encode(&types)?,
+                        data,
+                    });
                 }
                 let register = self.evaluate(key, &types)?;
                 let set = self.add_anonymous_set(types, SetData::Verdicts, elements)?;
-                self.push(instruction::lookup_anonymous(set, register, Some(NFT_REG_VERDICT), false));
+                self.push(instruction::lookup_anonymous(
+                    set,
+                    register,
+                    Some(NFT_REG_VERDICT),
+                    false,
+                ));
             }
         }
         Ok(())
@@ -247,25 +343,39 @@ impl ProgramBuilder<'_> {
 
     fn nat(&mut self, kind: u32, target: &NatTarget) -> Result<(), CompileError> {
         let (protocol, family) = match target.types.as_slice() {
-            [Type::Ipv4] | [Type::Ipv4, Type::Port] | [Type::Ipv4, Type::Port, Type::Ipv4, Type::Port] => {
-                (Protocol::Ipv4, Family::Ip)
-            }
-            [Type::Ipv6] | [Type::Ipv6, Type::Port] | [Type::Ipv6, Type::Port, Type::Ipv6, Type::Port] => {
-                (Protocol::Ipv6, Family::Ip6)
-            }
+            [Type::Ipv4]
+            | [Type::Ipv4, Type::Port]
+            | [Type::Ipv4, Type::Port, Type::Ipv4, Type::Port] => (Protocol::Ipv4, Family::Ip),
+            [Type::Ipv6]
+            | [Type::Ipv6, Type::Port]
+            | [Type::Ipv6, Type::Port, Type::Ipv6, Type::Port] => (Protocol::Ipv6, Family::Ip6),
             other => {
                 let expected = vec![Type::Ipv4, Type::Port];
-                return Err(CompileError::Type { found: other.to_vec(), expected });
+                return Err(CompileError::Type {
+                    found: other.to_vec(),
+                    expected,
+                });
             }
         };
         self.require(Some(protocol))?;
         let addr = self.evaluate(&target.to, &target.types)?;
         let (last_addr, port) = match target.types.as_slice() {
             [ty, _] => (None, Some(addr + register_count(*ty))),
-            [ty, _, _, _] => (Some(addr + register_count(*ty) + 1), Some(addr + register_count(*ty))),
+            [ty, _, _, _] => (
+                Some(addr + register_count(*ty) + 1),
+                Some(addr + register_count(*ty)),
+            ),
             _ => (None, None),
         };
-        self.push(instruction::nat(kind, family.number(), NatRegisters { addr, last_addr, port }));
+        self.push(instruction::nat(
+            kind,
+            family.number(),
+            NatRegisters {
+                addr,
+                last_addr,
+                port,
+            },
+        ));
         Ok(())
     }
 
@@ -277,7 +387,10 @@ impl ProgramBuilder<'_> {
             IpAddr::V6(_) => (Protocol::Ipv6, Family::Ip6, Type::Ipv6),
         };
         self.require(Some(protocol))?;
-        Ok((family.number(), self.evaluate(&Expression::from(address), &[ty])?))
+        Ok((
+            family.number(),
+            self.evaluate(&Expression::from(address), &[ty])?,
+        ))
     }
 
     fn reject(&mut self, error: Reject) -> Result<(), CompileError> {
@@ -291,8 +404,12 @@ impl ProgramBuilder<'_> {
             (Reject::PortUnreachable, Family::Ip6) => (NFT_REJECT_ICMP_UNREACH, 4),
             (Reject::Prohibited, Family::Ip) => (NFT_REJECT_ICMP_UNREACH, 13),
             (Reject::Prohibited, Family::Ip6) => (NFT_REJECT_ICMP_UNREACH, 1),
-            (Reject::PortUnreachable, _) => (NFT_REJECT_ICMPX_UNREACH, NFT_REJECT_ICMPX_PORT_UNREACH),
-            (Reject::Prohibited, _) => (NFT_REJECT_ICMPX_UNREACH, NFT_REJECT_ICMPX_ADMIN_PROHIBITED),
+            (Reject::PortUnreachable, _) => {
+                (NFT_REJECT_ICMPX_UNREACH, NFT_REJECT_ICMPX_PORT_UNREACH)
+            }
+            (Reject::Prohibited, _) => {
+                (NFT_REJECT_ICMPX_UNREACH, NFT_REJECT_ICMPX_ADMIN_PROHIBITED)
+            }
         };
         self.push(instruction::reject(kind, code));
         Ok(())

@@ -33,7 +33,9 @@ impl Protocol {
             Field::IpSource | Field::IpDestination => Some(Self::Ipv4),
             Field::Ip6Source | Field::Ip6Destination => Some(Self::Ipv6),
             Field::TcpSource | Field::TcpDestination | Field::TcpFlags => Some(Self::Tcp),
-            Field::UdpSource | Field::UdpDestination | Field::VxlanFlags | Field::VxlanVni => Some(Self::Udp),
+            Field::UdpSource | Field::UdpDestination | Field::VxlanFlags | Field::VxlanVni => {
+                Some(Self::Udp)
+            }
             Field::IifName
             | Field::OifName
             | Field::Iif
@@ -66,9 +68,9 @@ impl Protocol {
         match (self, family) {
             (Self::Tcp, _) => ProtocolCheck::FieldValue(Field::L4Protocol, 6),
             (Self::Udp, _) => ProtocolCheck::FieldValue(Field::L4Protocol, 17),
-            (Self::Ipv4, Family::Ip) | (Self::Ipv6, Family::Ip6) | (Self::Ethernet, Family::Bridge) => {
-                ProtocolCheck::Always
-            }
+            (Self::Ipv4, Family::Ip)
+            | (Self::Ipv6, Family::Ip6)
+            | (Self::Ethernet, Family::Bridge) => ProtocolCheck::Always,
             (Self::Ethernet, Family::Ip | Family::Ip6 | Family::Inet | Family::Netdev) => {
                 ProtocolCheck::FieldValue(Field::IifType, 1)
             }

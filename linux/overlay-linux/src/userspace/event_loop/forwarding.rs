@@ -19,10 +19,14 @@ use crate::userspace::unsegmented::unsegmented;
 impl EventLoop {
     /// Forwards a batch of frames from a task. Returns their number.
     pub(super) fn receive_from_port(&mut self, now: Instant, id: PortId) -> usize {
-        let Some(port) = self.ports.get_mut(&id) else { return 0 };
+        let Some(port) = self.ports.get_mut(&id) else {
+            return 0;
+        };
         let count = port.receive(&mut self.frames);
         for index in 0..count {
-            let Some(received) = self.frames.get(index) else { break };
+            let Some(received) = self.frames.get(index) else {
+                break;
+            };
             if let Some(port) = self.ports.get_mut(&id) {
                 port.stats.received_frames += 1;
                 port.stats.received_bytes += received.len.saturating_sub(Offload::LEN) as u64;
@@ -33,9 +37,19 @@ impl EventLoop {
                 self.forward_frame(now, id, received.range());
             }
         }
-        let Self { underlay, seal, stats, .. } = self;
-        let mut context = TransmitContext { underlay, seal, stats: &mut stats.underlay };
-        self.transmit_queue.flush(self.frames.storage(), &mut context);
+        let Self {
+            underlay,
+            seal,
+            stats,
+            ..
+        } = self;
+        let mut context = TransmitContext {
+            underlay,
+            seal,
+            stats: &mut stats.underlay,
+        };
+        self.transmit_queue
+            .flush(self.frames.storage(), &mut context);
         count
     }
 
@@ -43,7 +57,9 @@ impl EventLoop {
     fn forward_frame(&mut self, now: Instant, id: PortId, range: Range<usize>) {
         let base = self.frames.storage().as_ptr().addr();
         let bytes = self.frames.storage_mut().get_mut(range).unwrap_or_default();
-        let Some((header, frame)) = bytes.split_first_chunk_mut::<{ Offload::LEN }>() else { return };
+        let Some((header, frame)) = bytes.split_first_chunk_mut::<{ Offload::LEN }>() else {
+            return;
+        };
         let Ok(offload) = Offload::parse(header) else {
             if let Some(port) = self.ports.get_mut(&id) {
                 port.stats.malformed += 1;
@@ -55,7 +71,11 @@ impl EventLoop {
             Verdict::Deliver { ports, frame } => {
                 return deliver(&mut self.ports, ports, offload, frame);
             }
-            Verdict::Flood { ports, outer, frame } => {
+            Verdict::Flood {
+                ports,
+                outer,
+                frame,
+            } => {
                 deliver(&mut self.ports, ports, offload, frame);
                 (outer, frame)
             }
@@ -68,14 +88,37 @@ impl EventLoop {
             Verdict::Drop(_) => return,
         };
         let (start, len) = (frame.as_ptr().addr() - base, frame.len());
-        let OuterHeaders { encapsulation, source_port, ecn, vteps } = outer;
+        let OuterHeaders {
+            encapsulation,
+            source_port,
+            ecn,
+            vteps,
+        } = outer;
         self.receiving_vteps.clear();
         self.receiving_vteps.extend_from_slice(vteps);
-        let Self { underlay, seal, stats, .. } = self;
-        let mut context = TransmitContext { underlay, seal, stats: &mut stats.underlay };
+        let Self {
+            underlay,
+            seal,
+            stats,
+            ..
+        } = self;
+        let mut context = TransmitContext {
+            underlay,
+            seal,
+            stats: &mut stats.underlay,
+        };
         let storage = self.frames.storage();
-        let frame = OutgoingFrame { storage, start, len, offload, encapsulation, source_port, ecn };
-        self.transmit_queue.push(&frame, &self.receiving_vteps, &mut context);
+        let frame = OutgoingFrame {
+            storage,
+            start,
+            len,
+            offload,
+            encapsulation,
+            source_port,
+            ecn,
+        };
+        self.transmit_queue
+            .push(&frame, &self.receiving_vteps, &mut context);
     }
 
     /// Delivers a batch of messages from other nodes. Returns their number.
@@ -91,7 +134,9 @@ impl EventLoop {
         };
         self.stats.underlay.receive_calls += 1;
         for index in 0..count {
-            let Some(received) = self.messages.get(index) else { break };
+            let Some(received) = self.messages.get(index) else {
+                break;
+            };
             let stats = &mut self.stats.underlay;
             stats.received_messages += 1;
             stats.received_bytes += received.len as u64;
@@ -107,7 +152,10 @@ impl EventLoop {
                 self.deliver_datagram(now, from, received.ecn, start..end, Some(offload));
                 continue;
             }
-            let segment_len = received.segment_len.map_or(received.len, usize::from).max(1);
+            let segment_len = received
+                .segment_len
+                .map_or(received.len, usize::from)
+                .max(1);
             while start < end {
                 let next = end.min(start + segment_len);
                 self.stats.underlay.received_datagrams += 1;
@@ -133,21 +181,37 @@ impl EventLoop {
         offload: Option<Offload>,
     ) {
         let base = self.messages.storage().as_ptr().addr();
-        let payload = self.messages.storage_mut().get_mut(range).unwrap_or_default();
+        let payload = self
+            .messages
+            .storage_mut()
+            .get_mut(range)
+            .unwrap_or_default();
         let (verdict, verify) = if Seal::is_encrypted(payload) {
             // `Seal` counts the error.
-            let Ok(opened) = self.seal.open(from, payload) else { return };
-            (self.vtep.handle_opened(now, from, ecn, opened), VerifiedChecksum::Outer)
+            let Ok(opened) = self.seal.open(from, payload) else {
+                return;
+            };
+            (
+                self.vtep.handle_opened(now, from, ecn, opened),
+                VerifiedChecksum::Outer,
+            )
         } else {
-            (self.vtep.handle_datagram(now, from, ecn, payload), self.config.verify)
+            (
+                self.vtep.handle_datagram(now, from, ecn, payload),
+                self.config.verify,
+            )
         };
         // Frames from other nodes are never sent to other nodes.
-        let Verdict::Deliver { ports, frame } = verdict else { return };
+        let Verdict::Deliver { ports, frame } = verdict else {
+            return;
+        };
         let (offset, len) = (frame.as_ptr().addr() - base, frame.len());
         self.receiving_ports.clear();
         self.receiving_ports.extend(ports);
         for id in &self.receiving_ports {
-            let Some(port) = self.ports.get_mut(id) else { continue };
+            let Some(port) = self.ports.get_mut(id) else {
+                continue;
+            };
             if let Some(offload) = offload {
                 port.flush(self.messages.storage());
                 let frame = self.messages.storage().get(offset..offset + len);
@@ -162,7 +226,12 @@ impl EventLoop {
     }
 }
 
-fn deliver(ports: &mut BTreeMap<PortId, Port>, receivers: Ports<'_>, offload: Offload, frame: &[u8]) {
+fn deliver(
+    ports: &mut BTreeMap<PortId, Port>,
+    receivers: Ports<'_>,
+    offload: Offload,
+    frame: &[u8],
+) {
     for id in receivers {
         if let Some(port) = ports.get_mut(&id) {
             port.write(offload, frame);

@@ -23,37 +23,60 @@ pub(in super::super) fn open_tap(name: &LinkName) -> io::Result<OpenTap> {
         .custom_flags(libc::O_NONBLOCK | libc::O_CLOEXEC)
         .open("/dev/net/tun")?;
     let mut request = interface_request();
-    request.ifr_name.iter_mut().zip(name.as_str().bytes()).for_each(|(to, from)| *to = from.cast_signed());
+    request
+        .ifr_name
+        .iter_mut()
+        .zip(name.as_str().bytes())
+        .for_each(|(to, from)| *to = from.cast_signed());
     let flags = libc::IFF_TAP | libc::IFF_NO_PI | libc::IFF_VNET_HDR;
     request.ifr_ifru.ifru_flags = i16::try_from(flags).map_err(|_| Errno::EINVAL)?;
     // SAFETY: TUNSETIFF reads and writes one `ifreq`, the type of `request`.
     Errno::result(unsafe { libc::ioctl(file.as_raw_fd(), libc::TUNSETIFF, &raw mut request) })?;
     let header_len: libc::c_int = 10;
     // SAFETY: TUNSETVNETHDRSZ reads one `int`.
-    Errno::result(unsafe { libc::ioctl(file.as_raw_fd(), libc::TUNSETVNETHDRSZ, &raw const header_len) })?;
+    Errno::result(unsafe {
+        libc::ioctl(
+            file.as_raw_fd(),
+            libc::TUNSETVNETHDRSZ,
+            &raw const header_len,
+        )
+    })?;
     let tcp = libc::TUN_F_CSUM | libc::TUN_F_TSO4 | libc::TUN_F_TSO6 | libc::TUN_F_TSO_ECN;
-    let udp_segmentation = set_offloads(file.as_fd(), tcp | libc::TUN_F_USO4 | libc::TUN_F_USO6).is_ok();
+    let udp_segmentation =
+        set_offloads(file.as_fd(), tcp | libc::TUN_F_USO4 | libc::TUN_F_USO6).is_ok();
     if !udp_segmentation {
         set_offloads(file.as_fd(), tcp)?;
     }
-    Ok(OpenTap { fd: file.into(), udp_segmentation })
+    Ok(OpenTap {
+        fd: file.into(),
+        udp_segmentation,
+    })
 }
 
 /// Sets which super-frames the kernel may pass to the owner of a TAP device.
 fn set_offloads(tap: BorrowedFd<'_>, offloads: libc::c_uint) -> nix::Result<()> {
     // SAFETY: TUNSETOFFLOAD has a number as argument.
     Errno::result(unsafe {
-        libc::ioctl(tap.as_raw_fd(), libc::TUNSETOFFLOAD, libc::c_ulong::from(offloads))
+        libc::ioctl(
+            tap.as_raw_fd(),
+            libc::TUNSETOFFLOAD,
+            libc::c_ulong::from(offloads),
+        )
     })?;
     Ok(())
 }
 
 /// Binds a packet socket to one interface, for all protocols.
-pub(in super::super) fn bind_packet_socket(fd: BorrowedFd<'_>, interface_index: u32) -> io::Result<()> {
+pub(in super::super) fn bind_packet_socket(
+    fd: BorrowedFd<'_>,
+    interface_index: u32,
+) -> io::Result<()> {
     // SAFETY: all zeros is a valid `sockaddr_ll`.
     let mut addr: libc::sockaddr_ll = unsafe { std::mem::zeroed() };
     addr.sll_family = u16::try_from(libc::AF_PACKET).map_err(|_| Errno::EINVAL)?;
-    addr.sll_protocol = u16::try_from(libc::ETH_P_ALL).map_err(|_| Errno::EINVAL)?.to_be();
+    addr.sll_protocol = u16::try_from(libc::ETH_P_ALL)
+        .map_err(|_| Errno::EINVAL)?
+        .to_be();
     addr.sll_ifindex = i32::try_from(interface_index).map_err(|_| Errno::ENODEV)?;
     let len = libc::socklen_t::try_from(size_of_val(&addr)).map_err(|_| Errno::EINVAL)?;
     let addr = std::ptr::from_ref(&addr).cast();
@@ -63,7 +86,10 @@ pub(in super::super) fn bind_packet_socket(fd: BorrowedFd<'_>, interface_index: 
 }
 
 /// Sets the interface to promiscuous mode as long as the socket is open.
-pub(in super::super) fn set_promiscuous(fd: BorrowedFd<'_>, interface_index: u32) -> io::Result<()> {
+pub(in super::super) fn set_promiscuous(
+    fd: BorrowedFd<'_>,
+    interface_index: u32,
+) -> io::Result<()> {
     // SAFETY: all zeros is a valid `packet_mreq`.
     let mut request: libc::packet_mreq = unsafe { std::mem::zeroed() };
     request.mr_ifindex = i32::try_from(interface_index).map_err(|_| Errno::ENODEV)?;
@@ -79,7 +105,9 @@ pub(in super::super) fn set_promiscuous(fd: BorrowedFd<'_>, interface_index: u32
 
 /// Whether the socket's namespace has an interface with this index.
 pub(in super::super) fn interface_exists(fd: BorrowedFd<'_>, interface_index: u32) -> bool {
-    let Ok(index) = i32::try_from(interface_index) else { return false };
+    let Ok(index) = i32::try_from(interface_index) else {
+        return false;
+    };
     let mut request = interface_request();
     request.ifr_ifru.ifru_ifindex = index;
     // SAFETY: SIOCGIFNAME reads and writes one `ifreq`, the type of `request`.

@@ -17,7 +17,10 @@ impl RawSocketAddr {
     /// The length of `sockaddr_in6`, the longer one.
     const LEN: usize = 28;
 
-    pub(super) const EMPTY: Self = Self { bytes: [0; Self::LEN], len: 0 };
+    pub(super) const EMPTY: Self = Self {
+        bytes: [0; Self::LEN],
+        len: 0,
+    };
 
     pub(super) const MAX_LEN: u32 = 28;
 
@@ -55,7 +58,10 @@ impl From<SocketAddr> for RawSocketAddr {
         }
         let mut name = Self::EMPTY;
         name.len = if addr.is_ipv4() { 16 } else { Self::MAX_LEN };
-        name.bytes.iter_mut().zip(bytes).for_each(|(to, from)| *to = from);
+        name.bytes
+            .iter_mut()
+            .zip(bytes)
+            .for_each(|(to, from)| *to = from);
         name
     }
 }
@@ -75,7 +81,9 @@ impl Control {
     /// `UDP_GRO`, `IP_TOS` and `IPV6_TCLASS` need 24 bytes each, `PACKET_AUXDATA` 40.
     pub(super) const LEN: usize = 64;
 
-    pub(super) const EMPTY: Self = Self { bytes: [0; Self::LEN] };
+    pub(super) const EMPTY: Self = Self {
+        bytes: [0; Self::LEN],
+    };
 
     const HEADER_LEN: usize = size_of::<usize>() + 8;
 
@@ -84,10 +92,16 @@ impl Control {
         let mut rest = self.bytes.get(..len)?;
         loop {
             let (total, after) = rest.split_first_chunk::<{ size_of::<usize>() }>()?;
-            let ([found_level, found_kind, ..], _) = after.as_chunks::<4>() else { return None };
+            let ([found_level, found_kind, ..], _) = after.as_chunks::<4>() else {
+                return None;
+            };
             let total = usize::from_ne_bytes(*total);
             let data = rest.get(Self::HEADER_LEN..total)?;
-            if (i32::from_ne_bytes(*found_level), i32::from_ne_bytes(*found_kind)) == (level, kind) {
+            if (
+                i32::from_ne_bytes(*found_level),
+                i32::from_ne_bytes(*found_kind),
+            ) == (level, kind)
+            {
                 return Some(data);
             }
             rest = rest.get(total.next_multiple_of(size_of::<usize>())..)?;
@@ -95,10 +109,19 @@ impl Control {
     }
 
     /// The control messages of an outgoing message, and their length: the segment length and the ECN field.
-    pub(super) fn outgoing(to: &RawSocketAddr, segment_len: Option<u16>, ecn: Ecn) -> (Self, usize) {
+    pub(super) fn outgoing(
+        to: &RawSocketAddr,
+        segment_len: Option<u16>,
+        ecn: Ecn,
+    ) -> (Self, usize) {
         let (mut control, mut len) = (Self::EMPTY, 0);
         if let Some(segment_len) = segment_len {
-            len = control.push(len, libc::SOL_UDP, libc::UDP_SEGMENT, &segment_len.to_ne_bytes());
+            len = control.push(
+                len,
+                libc::SOL_UDP,
+                libc::UDP_SEGMENT,
+                &segment_len.to_ne_bytes(),
+            );
         }
         if ecn != Ecn::NotEct {
             let (level, kind) = match to.ip() {
@@ -113,7 +136,9 @@ impl Control {
     /// The ECN field of a received message.
     pub(super) fn ecn(&self, len: usize) -> Ecn {
         // The kernel writes one byte for IPv4 and an `int` for IPv6.
-        let tos = self.find(len, libc::IPPROTO_IP, libc::IP_TOS).and_then(|data| data.first().copied());
+        let tos = self
+            .find(len, libc::IPPROTO_IP, libc::IP_TOS)
+            .and_then(|data| data.first().copied());
         let traffic_class = tos.or_else(|| {
             let data = self.find(len, libc::IPPROTO_IPV6, libc::IPV6_TCLASS)?;
             u8::try_from(i32::from_ne_bytes(*data.first_chunk()?)).ok()
@@ -124,9 +149,17 @@ impl Control {
     /// Writes a control message after the first `start` bytes. Returns the start of the next one.
     fn push(&mut self, start: usize, level: i32, kind: i32, data: &[u8]) -> usize {
         let len = Self::HEADER_LEN + data.len();
-        let header = len.to_ne_bytes().into_iter().chain(level.to_ne_bytes()).chain(kind.to_ne_bytes());
+        let header = len
+            .to_ne_bytes()
+            .into_iter()
+            .chain(level.to_ne_bytes())
+            .chain(kind.to_ne_bytes());
         let message = header.chain(data.iter().copied());
-        self.bytes.iter_mut().skip(start).zip(message).for_each(|(to, from)| *to = from);
+        self.bytes
+            .iter_mut()
+            .skip(start)
+            .zip(message)
+            .for_each(|(to, from)| *to = from);
         start + len.next_multiple_of(size_of::<usize>())
     }
 }
@@ -150,7 +183,10 @@ mod tests {
 
     #[test]
     fn control_messages_are_written_and_found() {
-        for (addr, ecn) in [("192.0.2.1:4789", Ecn::Ect0), ("[2001:db8::1]:4789", Ecn::Ce)] {
+        for (addr, ecn) in [
+            ("192.0.2.1:4789", Ecn::Ect0),
+            ("[2001:db8::1]:4789", Ecn::Ce),
+        ] {
             let to = RawSocketAddr::from(addr.parse::<SocketAddr>().unwrap());
             let (control, len) = Control::outgoing(&to, Some(1400), ecn);
             let segment_len = control.find(len, libc::SOL_UDP, libc::UDP_SEGMENT);

@@ -23,7 +23,12 @@ pub(in super::super) fn set_send_buffer(fd: BorrowedFd<'_>, len: usize) -> io::R
     set_buffer(fd, len, libc::SO_SNDBUFFORCE, libc::SO_SNDBUF)
 }
 
-fn set_buffer(fd: BorrowedFd<'_>, len: usize, privileged: i32, unprivileged: i32) -> io::Result<()> {
+fn set_buffer(
+    fd: BorrowedFd<'_>,
+    len: usize,
+    privileged: i32,
+    unprivileged: i32,
+) -> io::Result<()> {
     let len = i32::try_from(len).unwrap_or(i32::MAX);
     set_int_option(fd, libc::SOL_SOCKET, privileged, len)
         .or_else(|_| set_int_option(fd, libc::SOL_SOCKET, unprivileged, len))
@@ -39,7 +44,10 @@ pub(in super::super) struct FilterInstruction {
 }
 
 /// Attaches a classic BPF program to a socket.
-pub(in super::super) fn attach_filter(fd: BorrowedFd<'_>, program: &[FilterInstruction]) -> io::Result<()> {
+pub(in super::super) fn attach_filter(
+    fd: BorrowedFd<'_>,
+    program: &[FilterInstruction],
+) -> io::Result<()> {
     let instructions = program.iter().map(|instruction| libc::sock_filter {
         code: instruction.code,
         jt: instruction.if_true,
@@ -48,7 +56,10 @@ pub(in super::super) fn attach_filter(fd: BorrowedFd<'_>, program: &[FilterInstr
     });
     let mut program: Vec<libc::sock_filter> = instructions.collect();
     let len = u16::try_from(program.len()).map_err(|_| Errno::EINVAL)?;
-    let description = libc::sock_fprog { len, filter: program.as_mut_ptr() };
+    let description = libc::sock_fprog {
+        len,
+        filter: program.as_mut_ptr(),
+    };
     // `program` outlives the call, in which the kernel copies it.
     set(fd, libc::SOL_SOCKET, libc::SO_ATTACH_FILTER, &description)
 }
@@ -59,7 +70,8 @@ pub(in super::super) fn drops(fd: BorrowedFd<'_>) -> io::Result<u64> {
     let mut len = libc::socklen_t::try_from(size_of_val(&values)).map_err(|_| Errno::EINVAL)?;
     let (value, level) = (values.as_mut_ptr().cast(), libc::SOL_SOCKET);
     // SAFETY: `value` points to `len` writable bytes.
-    let result = unsafe { libc::getsockopt(fd.as_raw_fd(), level, SO_MEMINFO, value, &raw mut len) };
+    let result =
+        unsafe { libc::getsockopt(fd.as_raw_fd(), level, SO_MEMINFO, value, &raw mut len) };
     Errno::result(result)?;
     // `SK_MEMINFO_DROPS` is the last value.
     let [.., drops] = values;

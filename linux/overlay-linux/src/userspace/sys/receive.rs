@@ -49,7 +49,13 @@ impl ReceiveBatch {
         let mut memory = vec![0_u8; len.max(HUGE_PAGE_LEN) + HUGE_PAGE_LEN];
         let offset = memory.as_ptr().addr().wrapping_neg() % HUGE_PAGE_LEN;
         // SAFETY: the range is inside of `memory`, and this advice does not change its content. A kernel without huge pages refuses it.
-        unsafe { libc::madvise(memory.as_mut_ptr().add(offset).cast(), HUGE_PAGE_LEN, libc::MADV_HUGEPAGE) };
+        unsafe {
+            libc::madvise(
+                memory.as_mut_ptr().add(offset).cast(),
+                HUGE_PAGE_LEN,
+                libc::MADV_HUGEPAGE,
+            )
+        };
         Self {
             memory,
             offset,
@@ -83,17 +89,27 @@ impl ReceiveBatch {
     }
 
     /// Receives up to `max_messages` messages without blocking. Returns their number, which may be 0.
-    pub(in super::super) fn receive(&mut self, fd: BorrowedFd<'_>, max_messages: usize) -> io::Result<usize> {
+    pub(in super::super) fn receive(
+        &mut self,
+        fd: BorrowedFd<'_>,
+        max_messages: usize,
+    ) -> io::Result<usize> {
         self.headers.clear();
         self.iovecs.clear();
         let storage = self.storage_mut().as_mut_ptr();
         for index in 0..max_messages.min(self.received.len()) {
             // SAFETY: `storage` has `received.len()` buffers of `buffer_len` bytes, and `index` is less than their number.
             let buffer = unsafe { storage.add(index * self.buffer_len) };
-            self.iovecs.push(libc::iovec { iov_base: buffer.cast(), iov_len: self.buffer_len });
+            self.iovecs.push(libc::iovec {
+                iov_base: buffer.cast(),
+                iov_len: self.buffer_len,
+            });
         }
-        for ((iovec, sender), control) in
-            self.iovecs.iter_mut().zip(&mut self.senders).zip(&mut self.controls)
+        for ((iovec, sender), control) in self
+            .iovecs
+            .iter_mut()
+            .zip(&mut self.senders)
+            .zip(&mut self.controls)
         {
             // SAFETY: all zeros is a valid `msghdr`: null pointers with lengths of zero.
             let mut header: libc::msghdr = unsafe { std::mem::zeroed() };
@@ -103,13 +119,17 @@ impl ReceiveBatch {
             header.msg_iovlen = 1;
             header.msg_control = control.bytes.as_mut_ptr().cast();
             header.msg_controllen = Control::LEN;
-            self.headers.push(libc::mmsghdr { msg_hdr: header, msg_len: 0 });
+            self.headers.push(libc::mmsghdr {
+                msg_hdr: header,
+                msg_len: 0,
+            });
         }
         let count = u32::try_from(self.headers.len()).unwrap_or(u32::MAX);
         let (headers, timeout) = (self.headers.as_mut_ptr(), std::ptr::null_mut());
         // SAFETY: `headers` points to `count` headers. They point to addresses, control messages and buffers in `self`, each with
         // its own length. Nothing else accesses them during the call.
-        let received = unsafe { libc::recvmmsg(fd.as_raw_fd(), headers, count, libc::MSG_DONTWAIT, timeout) };
+        let received =
+            unsafe { libc::recvmmsg(fd.as_raw_fd(), headers, count, libc::MSG_DONTWAIT, timeout) };
         let received = match Errno::result(received) {
             Ok(received) => usize::try_from(received).unwrap_or(0),
             Err(Errno::EAGAIN | Errno::EINTR) => 0,
@@ -129,12 +149,18 @@ impl ReceiveBatch {
     ) -> io::Result<usize> {
         let mut count = 0;
         let storage = self.memory.get_mut(self.offset..).unwrap_or_default();
-        let buffers = storage.chunks_exact_mut(self.buffer_len).zip(&mut self.received);
+        let buffers = storage
+            .chunks_exact_mut(self.buffer_len)
+            .zip(&mut self.received);
         for (index, (buffer, received)) in buffers.take(max_frames).enumerate() {
             match read(buffer) {
                 Ok(0) => break,
                 Ok(len) => {
-                    *received = Received { start: index * self.buffer_len, len, ..Received::default() }
+                    *received = Received {
+                        start: index * self.buffer_len,
+                        len,
+                        ..Received::default()
+                    }
                 }
                 Err(error) if count == 0 => return Err(error),
                 Err(_) => break,
@@ -146,7 +172,12 @@ impl ReceiveBatch {
 
     /// Fills `received` from the first `count` headers.
     fn parse_headers(&mut self, count: usize) {
-        let messages = self.headers.iter().zip(&mut self.senders).zip(&self.controls).zip(&mut self.received);
+        let messages = self
+            .headers
+            .iter()
+            .zip(&mut self.senders)
+            .zip(&self.controls)
+            .zip(&mut self.received);
         for (index, (((header, sender), control), received)) in messages.take(count).enumerate() {
             sender.len = header.msg_hdr.msg_namelen;
             let control_len = header.msg_hdr.msg_controllen;
@@ -154,7 +185,9 @@ impl ReceiveBatch {
             let auxdata = control.find(control_len, libc::SOL_PACKET, libc::PACKET_AUXDATA);
             *received = Received {
                 start: index * self.buffer_len,
-                len: usize::try_from(header.msg_len).unwrap_or(0).min(self.buffer_len),
+                len: usize::try_from(header.msg_len)
+                    .unwrap_or(0)
+                    .min(self.buffer_len),
                 from: sender.ip(),
                 // The kernel's type is `int`.
                 segment_len: gro
@@ -162,9 +195,9 @@ impl ReceiveBatch {
                     .and_then(|len| u16::try_from(i32::from_ne_bytes(*len)).ok()),
                 ecn: control.ecn(control_len),
                 truncated: header.msg_hdr.msg_flags & libc::MSG_TRUNC != 0,
-                vlan_tagged: auxdata
-                    .and_then(<[u8]>::first_chunk)
-                    .is_some_and(|status| u32::from_ne_bytes(*status) & libc::TP_STATUS_VLAN_VALID != 0),
+                vlan_tagged: auxdata.and_then(<[u8]>::first_chunk).is_some_and(|status| {
+                    u32::from_ne_bytes(*status) & libc::TP_STATUS_VLAN_VALID != 0
+                }),
             };
         }
     }

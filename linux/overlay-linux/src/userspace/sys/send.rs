@@ -48,7 +48,13 @@ impl SendBatch {
         self.headers.clear();
         self.iovecs.clear();
         self.messages.clear();
-        for OutgoingMessage { to, segment_len, ecn, slices } in messages {
+        for OutgoingMessage {
+            to,
+            segment_len,
+            ecn,
+            slices,
+        } in messages
+        {
             let before = self.iovecs.len();
             self.iovecs.extend(slices.map(|slice| libc::iovec {
                 iov_base: slice.as_ptr().cast_mut().cast(),
@@ -56,11 +62,18 @@ impl SendBatch {
             }));
             let slices = self.iovecs.len() - before;
             let (control, control_len) = Control::outgoing(&to, segment_len, ecn);
-            self.messages.push(PreparedMessage { slices, to, control, control_len });
+            self.messages.push(PreparedMessage {
+                slices,
+                to,
+                control,
+                control_len,
+            });
         }
         let mut iovecs = self.iovecs.as_mut_slice();
         for message in &mut self.messages {
-            let Some((own, rest)) = std::mem::take(&mut iovecs).split_at_mut_checked(message.slices) else {
+            let Some((own, rest)) =
+                std::mem::take(&mut iovecs).split_at_mut_checked(message.slices)
+            else {
                 break;
             };
             iovecs = rest;
@@ -74,7 +87,10 @@ impl SendBatch {
                 header.msg_control = message.control.bytes.as_mut_ptr().cast();
                 header.msg_controllen = message.control_len;
             }
-            self.headers.push(libc::mmsghdr { msg_hdr: header, msg_len: 0 });
+            self.headers.push(libc::mmsghdr {
+                msg_hdr: header,
+                msg_len: 0,
+            });
         }
         let count = u32::try_from(self.headers.len()).unwrap_or(u32::MAX);
         let headers = self.headers.as_mut_ptr();

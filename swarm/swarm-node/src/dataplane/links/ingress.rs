@@ -4,10 +4,13 @@ use std::net::{IpAddr, Ipv6Addr};
 
 use ipnet::IpNet;
 use overlay_core::MacAddr;
-use overlay_linux::link::{Desired, FdbEntry, IpVersion, Link, Mark, NeighbourKey, Route, Rule, Vxlan};
+use overlay_linux::link::{
+    Desired, FdbEntry, IpVersion, Link, Mark, NeighbourKey, Route, Rule, Vxlan,
+};
 
 use super::{
-    GATEWAY_BRIDGE, INGRESS_DEVICE, RULE_PREFERENCE, add_mesh_route, name, set_ipv6, set_sysctl, through,
+    GATEWAY_BRIDGE, INGRESS_DEVICE, RULE_PREFERENCE, add_mesh_route, name, set_ipv6, set_sysctl,
+    through,
 };
 use crate::dataplane::{
     desired_state::{HostIpv6, IngressNetwork, IngressPeer, Underlay},
@@ -15,10 +18,15 @@ use crate::dataplane::{
 };
 
 pub(super) fn add_device(desired: &mut Desired, ingress: &IngressNetwork, underlay: &Underlay) {
-    let vxlan = Vxlan { port: underlay.port, ..Vxlan::new(ingress.vni, underlay.addr) };
+    let vxlan = Vxlan {
+        port: underlay.port,
+        ..Vxlan::new(ingress.vni, underlay.addr)
+    };
     // Without a route to the subnet, which would hide clients with such addresses. All routes to other nodes are `onlink`.
     let address = IpNet::from(ingress.address.addr());
-    let mut link = Link::vxlan(vxlan).with_mtu(underlay.inner_mtu(ingress.max_mtu)).with_address(address);
+    let mut link = Link::vxlan(vxlan)
+        .with_mtu(underlay.inner_mtu(ingress.max_mtu))
+        .with_address(address);
     if let Some(mac) = ingress_mac(ingress.address.addr()) {
         link = link.with_mac(mac);
     }
@@ -38,19 +46,39 @@ pub(super) fn add_device(desired: &mut Desired, ingress: &IngressNetwork, underl
 }
 
 /// The tunnel to another node, and the routes to it when it is the backend node. For IPv6 also the route for replies.
-pub(super) fn add_peer(desired: &mut Desired, ingress: &IngressNetwork, peer: &IngressPeer, ipv6: bool) {
-    let (Some(mac), Some(number)) =
-        (ingress_mac(peer.address), mark::host_part(peer.address, ingress.address))
-    else {
+pub(super) fn add_peer(
+    desired: &mut Desired,
+    ingress: &IngressNetwork,
+    peer: &IngressPeer,
+    ipv6: bool,
+) {
+    let (Some(mac), Some(number)) = (
+        ingress_mac(peer.address),
+        mark::host_part(peer.address, ingress.address),
+    ) else {
         return;
     };
-    desired.fdb.insert(FdbEntry { dev: name(INGRESS_DEVICE), mac, dst: peer.vtep, vni: None });
+    desired.fdb.insert(FdbEntry {
+        dev: name(INGRESS_DEVICE),
+        mac,
+        dst: peer.vtep,
+        vni: None,
+    });
     // The ingress network has no IPv6 addresses: the link-local one follows from the MAC address.
     let link_local = ipv6.then(|| IpAddr::V6(link_local(mac)));
     for ip in link_local.into_iter().chain([peer.address]) {
-        desired.neighbours.insert(NeighbourKey { dev: name(INGRESS_DEVICE), ip }, mac);
+        desired.neighbours.insert(
+            NeighbourKey {
+                dev: name(INGRESS_DEVICE),
+                ip,
+            },
+            mac,
+        );
         let to_tasks = mesh_addresses::direct_subnets_of(number).filter(|_| ip.is_ipv4());
-        for network in mesh_addresses::to_node(number, IpVersion::of(ip)).into_iter().chain(to_tasks) {
+        for network in mesh_addresses::to_node(number, IpVersion::of(ip))
+            .into_iter()
+            .chain(to_tasks)
+        {
             add_mesh_route(desired, through(INGRESS_DEVICE, Route::via(network, ip)));
         }
     }
@@ -66,11 +94,19 @@ pub(super) fn add_return_route(
     peer: &IngressPeer,
     via: IpAddr,
 ) {
-    let Some(mark) = mark::of_node(peer.address, ingress.address) else { return };
-    desired.routes.insert(through(INGRESS_DEVICE, Route::default_via(via).in_table(mark)));
+    let Some(mark) = mark::of_node(peer.address, ingress.address) else {
+        return;
+    };
+    desired.routes.insert(through(
+        INGRESS_DEVICE,
+        Route::default_via(via).in_table(mark),
+    ));
     desired.rules.insert(Rule {
         iif: Some(name(GATEWAY_BRIDGE)),
-        mark: Some(Mark { value: mark, mask: u32::MAX }),
+        mark: Some(Mark {
+            value: mark,
+            mask: u32::MAX,
+        }),
         ..Rule::new(IpVersion::of(via), RULE_PREFERENCE, mark)
     });
 }

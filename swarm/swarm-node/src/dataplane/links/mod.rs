@@ -5,14 +5,17 @@ mod tasks;
 
 use ipnet::IpNet;
 use overlay_core::{MacAddr, mtu};
-use overlay_linux::link::{Change, Desired, IpVersion, Link, LinkName, Op, Ownership, Route, Rule, Vxlan};
+use overlay_linux::link::{
+    Change, Desired, IpVersion, Link, LinkName, Op, Ownership, Route, Rule, Vxlan,
+};
 
 pub(super) use self::{ingress::ingress_mac, tasks::prepare_task};
 use super::{
     desired_state::{DataPlaneKind, DesiredState, HostIpv6, Layout, OverlayNetwork, Underlay},
     direct_tasks,
     link_names::{
-        GATEWAY_BRIDGE, INGRESS_DEVICE, bridge_name, gateway_link_name, name, overlay_link_name, vxlan_name,
+        GATEWAY_BRIDGE, INGRESS_DEVICE, bridge_name, gateway_link_name, name, overlay_link_name,
+        vxlan_name,
     },
     mark, mesh_addresses,
     report::FailedObject,
@@ -26,15 +29,24 @@ const RULE_PREFERENCE: u32 = 147;
 
 /// Everything in the node's namespace that belongs to the swarm.
 pub(super) fn scope() -> Ownership {
-    Ownership::links(["ob######", "ov######", "ve.", "vg.", INGRESS_DEVICE, GATEWAY_BRIDGE])
-        .with_tables(mark::RANGE)
-        .with_rules(RULE_PREFERENCE..=RULE_PREFERENCE)
+    Ownership::links([
+        "ob######",
+        "ov######",
+        "ve.",
+        "vg.",
+        INGRESS_DEVICE,
+        GATEWAY_BRIDGE,
+    ])
+    .with_tables(mark::RANGE)
+    .with_rules(RULE_PREFERENCE..=RULE_PREFERENCE)
 }
 
 /// Everything but the entries for endpoints on other nodes ([`with_remote`]).
 pub(super) fn desired(state: &DesiredState) -> Desired {
     let mut desired = Desired::default();
-    let Some(underlay) = &state.underlay else { return desired };
+    let Some(underlay) = &state.underlay else {
+        return desired;
+    };
     add_gateway_bridge(&mut desired, state, underlay);
     if let Some(network) = &state.ingress {
         ingress::add_device(&mut desired, network, underlay);
@@ -56,7 +68,14 @@ pub(super) fn desired(state: &DesiredState) -> Desired {
         // Without a mesh subnet, answers to clients of published ports take the default route.
         let answers_by_default_route =
             task.ingress_addr.is_some() && !mesh_subnets.contains_key(&task.bridge_addr);
-        tasks::add_links(&mut desired, state, underlay, *id, task, answers_by_default_route);
+        tasks::add_links(
+            &mut desired,
+            state,
+            underlay,
+            *id,
+            task,
+            answers_by_default_route,
+        );
     }
     if state.ingress.is_some() {
         for version in [IpVersion::V4, IpVersion::V6] {
@@ -74,13 +93,30 @@ pub(super) fn desired(state: &DesiredState) -> Desired {
 }
 
 /// Adds the neighbours and forwarding entries for the endpoints on other nodes, except those that another state has, too.
-pub(super) fn with_remote(mut desired: Desired, state: &DesiredState, except: &DesiredState) -> Desired {
-    for (id, network) in state.overlays.iter().filter(|(_, network)| !network.is_in_user_space()) {
-        let same_device =
-            except.overlays.get(id).filter(|other| other.vni == network.vni && !other.is_in_user_space());
-        let known = same_device.map(|other| other.remote.clone()).unwrap_or_default();
+pub(super) fn with_remote(
+    mut desired: Desired,
+    state: &DesiredState,
+    except: &DesiredState,
+) -> Desired {
+    for (id, network) in state
+        .overlays
+        .iter()
+        .filter(|(_, network)| !network.is_in_user_space())
+    {
+        let same_device = except
+            .overlays
+            .get(id)
+            .filter(|other| other.vni == network.vni && !other.is_in_user_space());
+        let known = same_device
+            .map(|other| other.remote.clone())
+            .unwrap_or_default();
         let device = vxlan_name(network.vni);
-        for remote in network.remote.changed_keys(&known).into_iter().filter(|it| known.get(it).is_none()) {
+        for remote in network
+            .remote
+            .changed_keys(&known)
+            .into_iter()
+            .filter(|it| known.get(it).is_none())
+        {
             desired.add_remote(&device, *remote);
         }
     }
@@ -91,7 +127,10 @@ pub(super) fn with_remote(mut desired: Desired, state: &DesiredState, except: &D
 /// addresses; each task has its own route.
 pub(super) fn delete_gateway_route(state: &DesiredState) -> Option<Op> {
     let route = Route::on_link(state.gateway.address.into(), name(GATEWAY_BRIDGE));
-    state.underlay.as_ref().map(|_| Op::new(Change::DeleteRoute { route }))
+    state
+        .underlay
+        .as_ref()
+        .map(|_| Op::new(Change::DeleteRoute { route }))
 }
 
 fn add_gateway_bridge(desired: &mut Desired, state: &DesiredState, underlay: &Underlay) {
@@ -103,8 +142,15 @@ fn add_gateway_bridge(desired: &mut Desired, state: &DesiredState, underlay: &Un
     // would send to the old address for up to a minute.
     bridge.mac = Some(MacAddr::from_ipv4(state.gateway.address.addr()));
     desired.links.insert(name(GATEWAY_BRIDGE), bridge);
-    for task in state.tasks.values().filter(|task| task.is_on_gateway_bridge) {
-        desired.routes.insert(Route::on_link(IpNet::V4(task.bridge_addr.into()), name(GATEWAY_BRIDGE)));
+    for task in state
+        .tasks
+        .values()
+        .filter(|task| task.is_on_gateway_bridge)
+    {
+        desired.routes.insert(Route::on_link(
+            IpNet::V4(task.bridge_addr.into()),
+            name(GATEWAY_BRIDGE),
+        ));
     }
     set_sysctl(desired, "net.ipv4.ip_forward", "1");
     // Requests to published ports arrive on `ofabric`, but the main routing table reaches their clients through another interface:
@@ -125,7 +171,12 @@ fn add_gateway_bridge(desired: &mut Desired, state: &DesiredState, underlay: &Un
 
 /// Changes a setting of IPv6. For devices whose MTU is too small for IPv6, the kernel has none.
 fn set_ipv6(desired: &mut Desired, device: &str, key: &str, value: &str) {
-    if desired.links.get(device).and_then(|link| link.mtu).is_none_or(|mtu| mtu >= mtu::MIN_IPV6.into()) {
+    if desired
+        .links
+        .get(device)
+        .and_then(|link| link.mtu)
+        .is_none_or(|mtu| mtu >= mtu::MIN_IPV6.into())
+    {
         // With slashes, because the name of a device may contain a dot.
         set_sysctl(desired, &format!("net/ipv6/conf/{device}/{key}"), value);
     }
@@ -145,27 +196,45 @@ fn add_mesh_route(desired: &mut Desired, route: Route) {
         return;
     }
     desired.routes.insert(route.in_table(MESH_ROUTING_TABLE));
-    for to in [mesh_addresses::between_nodes(version), mesh_addresses::task_subnets(version)] {
-        desired
-            .rules
-            .insert(Rule { to: Some(to), ..Rule::new(version, RULE_PREFERENCE, MESH_ROUTING_TABLE) });
+    for to in [
+        mesh_addresses::between_nodes(version),
+        mesh_addresses::task_subnets(version),
+    ] {
+        desired.rules.insert(Rule {
+            to: Some(to),
+            ..Rule::new(version, RULE_PREFERENCE, MESH_ROUTING_TABLE)
+        });
     }
 }
 
 /// Sets the device of a route. The host has no routes to the IPv4 subnets of these devices.
 fn through(device: &str, route: Route) -> Route {
-    Route { dev: Some(name(device)), onlink: route.dest.addr().is_ipv4(), ..route }
+    Route {
+        dev: Some(name(device)),
+        onlink: route.dest.addr().is_ipv4(),
+        ..route
+    }
 }
 
 /// The VXLAN device of a network. It answers ARP and neighbour discovery for tasks on other nodes.
-fn add_overlay_device(desired: &mut Desired, network: &OverlayNetwork, layout: Layout, underlay: &Underlay) {
+fn add_overlay_device(
+    desired: &mut Desired,
+    network: &OverlayNetwork,
+    layout: Layout,
+    underlay: &Underlay,
+) {
     let device = vxlan_name(network.vni);
     let mtu = underlay.inner_mtu(network.max_mtu);
-    let vxlan = Vxlan { port: underlay.port, ..Vxlan::new(network.vni, underlay.addr).with_proxy() };
+    let vxlan = Vxlan {
+        port: underlay.port,
+        ..Vxlan::new(network.vni, underlay.addr).with_proxy()
+    };
     let mut link = Link::vxlan(vxlan).with_mtu(mtu);
     if layout == Layout::Bridge {
         let bridge = bridge_name(network.vni);
-        desired.links.insert(bridge.clone(), Link::bridge().with_mtu(mtu));
+        desired
+            .links
+            .insert(bridge.clone(), Link::bridge().with_mtu(mtu));
         if underlay.ipv6 != HostIpv6::Missing {
             // Otherwise the bridge has a link-local address, at which tasks can reach the host.
             set_ipv6(desired, bridge.as_ref(), "disable_ipv6", "1");
@@ -176,7 +245,12 @@ fn add_overlay_device(desired: &mut Desired, network: &OverlayNetwork, layout: L
     if underlay.ipv6 != HostIpv6::Missing {
         set_ipv6(desired, device.as_ref(), "accept_ra", "0"); // new devices can have 2
     }
-    if network.remote.keys().next_back().is_some_and(|remote| remote.ip.is_ipv6()) {
+    if network
+        .remote
+        .keys()
+        .next_back()
+        .is_some_and(|remote| remote.ip.is_ipv6())
+    {
         // Required to answer neighbour discovery, also if the host has disabled IPv6. The device needs no address.
         for (key, value) in [("addr_gen_mode", "1"), ("disable_ipv6", "0")] {
             set_ipv6(desired, device.as_ref(), key, value);
@@ -195,8 +269,8 @@ pub(super) fn owner(state: &DesiredState, link: &LinkName) -> Option<FailedObjec
         }
     }
     let mut networks = state.overlays.iter();
-    let network =
-        networks.find(|(_, network)| [vxlan_name(network.vni), bridge_name(network.vni)].contains(link));
+    let network = networks
+        .find(|(_, network)| [vxlan_name(network.vni), bridge_name(network.vni)].contains(link));
     network.map(|(id, _)| FailedObject::Network(*id))
 }
 
@@ -256,24 +330,43 @@ mod tests {
     }
 
     fn links_of(state: &DesiredState) -> BTreeMap<String, Link> {
-        desired(state).links.into_iter().map(|(name, link)| (name.to_string(), link)).collect()
+        desired(state)
+            .links
+            .into_iter()
+            .map(|(name, link)| (name.to_string(), link))
+            .collect()
     }
 
     #[test]
     fn tasks_have_a_macvlan_on_the_vxlan_device_unless_the_network_asks_for_a_bridge() {
-        let [macvlan, bridge] =
-            ["macvlan", "bridge"].map(|layout| BTreeMap::from([("layout".to_owned(), layout.to_owned())]));
+        let [macvlan, bridge] = ["macvlan", "bridge"]
+            .map(|layout| BTreeMap::from([("layout".to_owned(), layout.to_owned())]));
         for options in [BTreeMap::new(), macvlan] {
-            let links = links_of(&example_state(DataPlaneKind::Kernel(Layout::from_options(&options))));
-            let LinkKind::Macvlan(macvlan) = &links["ve.00123456789"].kind else { panic!("{links:?}") };
-            assert_eq!((macvlan.lower.as_str(), macvlan.link.name.as_str()), ("ov001001", "eth0"));
-            assert_eq!((macvlan.link.mtu, links["ov001001"].mtu), (Some(1450), Some(1450)));
+            let links = links_of(&example_state(DataPlaneKind::Kernel(Layout::from_options(
+                &options,
+            ))));
+            let LinkKind::Macvlan(macvlan) = &links["ve.00123456789"].kind else {
+                panic!("{links:?}")
+            };
+            assert_eq!(
+                (macvlan.lower.as_str(), macvlan.link.name.as_str()),
+                ("ov001001", "eth0")
+            );
+            assert_eq!(
+                (macvlan.link.mtu, links["ov001001"].mtu),
+                (Some(1450), Some(1450))
+            );
             assert!(links["ov001001"].master.is_none() && !links.contains_key("ob001001"));
         }
-        let links = links_of(&example_state(DataPlaneKind::Kernel(Layout::from_options(&bridge))));
+        let links = links_of(&example_state(DataPlaneKind::Kernel(Layout::from_options(
+            &bridge,
+        ))));
         assert!(matches!(links["ve.00123456789"].kind, LinkKind::Veth(_)));
         for port in ["ve.00123456789", "ov001001"] {
-            assert_eq!(links[port].master.as_ref().map(LinkName::as_str), Some("ob001001"));
+            assert_eq!(
+                links[port].master.as_ref().map(LinkName::as_str),
+                Some("ob001001")
+            );
         }
     }
 
@@ -286,10 +379,15 @@ mod tests {
         let mut devices = |mtu| {
             state.underlay.as_mut().unwrap().mtu = mtu;
             let sysctls = desired(&state).sysctls.into_keys();
-            sysctls.filter_map(|key| Some(key.strip_prefix("net/ipv6/conf/")?.to_owned())).collect::<Vec<_>>()
+            sysctls
+                .filter_map(|key| Some(key.strip_prefix("net/ipv6/conf/")?.to_owned()))
+                .collect::<Vec<_>>()
         };
-        let (own, bridge, vxlan) =
-            ("docker_gwbridge/accept_ra", "ob001001/disable_ipv6", "ov001001/accept_ra");
+        let (own, bridge, vxlan) = (
+            "docker_gwbridge/accept_ra",
+            "ob001001/disable_ipv6",
+            "ov001001/accept_ra",
+        );
         assert_eq!(devices(1330), [own, bridge, vxlan]);
         assert_eq!(devices(1329), [own], "1279 bytes inside of the tunnel");
         assert_eq!(devices(1279), [""; 0]);
@@ -298,10 +396,18 @@ mod tests {
     #[test]
     fn the_user_can_limit_the_mtu_of_a_network() {
         let mut state = example_state(DataPlaneKind::Kernel(Layout::Macvlan));
-        state.overlays.values_mut().for_each(|network| network.max_mtu = Some(1400));
+        state
+            .overlays
+            .values_mut()
+            .for_each(|network| network.max_mtu = Some(1400));
         let links = links_of(&state);
-        let LinkKind::Macvlan(macvlan) = &links["ve.00123456789"].kind else { panic!("{links:?}") };
-        assert_eq!((macvlan.link.mtu, links["ov001001"].mtu), (Some(1350), Some(1350)));
+        let LinkKind::Macvlan(macvlan) = &links["ve.00123456789"].kind else {
+            panic!("{links:?}")
+        };
+        assert_eq!(
+            (macvlan.link.mtu, links["ov001001"].mtu),
+            (Some(1350), Some(1350))
+        );
     }
 
     #[test]
@@ -314,9 +420,16 @@ mod tests {
     #[test]
     fn the_host_has_no_address_on_the_bridge_of_a_network() {
         let mut state = example_state(DataPlaneKind::Kernel(Layout::Bridge));
-        assert!(desired(&state).sysctls.keys().all(|key| !key.contains("ob001001")));
+        assert!(
+            desired(&state)
+                .sysctls
+                .keys()
+                .all(|key| !key.contains("ob001001"))
+        );
         if let Some(underlay) = &mut state.underlay {
-            underlay.ipv6 = HostIpv6::Enabled { accept_ra: Default::default() };
+            underlay.ipv6 = HostIpv6::Enabled {
+                accept_ra: Default::default(),
+            };
         }
         let sysctls = desired(&state).sysctls;
         assert_eq!(sysctls["net/ipv6/conf/ob001001/disable_ipv6"], "1");
@@ -327,13 +440,26 @@ mod tests {
         let mut state = example_state(DataPlaneKind::User(None));
         let accept_ra = ["eth0.7".to_owned()].into();
         let underlay = state.underlay.take().unwrap();
-        state.underlay = Some(Underlay { ipv6: HostIpv6::Enabled { accept_ra }, ..underlay });
+        state.underlay = Some(Underlay {
+            ipv6: HostIpv6::Enabled { accept_ra },
+            ..underlay
+        });
         let forwarding = "net.ipv6.conf.all.forwarding";
-        assert_eq!(sysctl(&state, forwarding), None, "published ports are not served over IPv6");
+        assert_eq!(
+            sysctl(&state, forwarding),
+            None,
+            "published ports are not served over IPv6"
+        );
         state.gateway.ipv6 = true;
         assert_eq!(sysctl(&state, forwarding).as_deref(), Some("1"));
-        assert_eq!(sysctl(&state, "net/ipv6/conf/eth0.7/accept_ra").as_deref(), Some("2"));
-        assert_eq!(sysctl(&state, "net/ipv6/conf/docker_gwbridge/accept_ra").as_deref(), Some("0"));
+        assert_eq!(
+            sysctl(&state, "net/ipv6/conf/eth0.7/accept_ra").as_deref(),
+            Some("2")
+        );
+        assert_eq!(
+            sysctl(&state, "net/ipv6/conf/docker_gwbridge/accept_ra").as_deref(),
+            Some("0")
+        );
     }
 
     fn sysctl(state: &DesiredState, key: &str) -> Option<String> {

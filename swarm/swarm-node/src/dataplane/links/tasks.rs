@@ -3,7 +3,10 @@
 use ipnet::IpNet;
 use overlay_core::MacAddr;
 use overlay_linux::{
-    link::{Desired, IpVersion, Link, LinkError, NeighbourKey, Netlink, NetnsLink, Ownership, Route, Rule},
+    link::{
+        Desired, IpVersion, Link, LinkError, NeighbourKey, Netlink, NetnsLink, Ownership, Route,
+        Rule,
+    },
     userspace::GSO_MAX_SIZE,
 };
 use swarm_state::TaskId;
@@ -28,7 +31,12 @@ pub(super) fn add_links(
     task: &DesiredTask,
     answers_by_default_route: bool,
 ) {
-    for OverlayInterface { index, network, interface } in state.interfaces(task) {
+    for OverlayInterface {
+        index,
+        network,
+        interface,
+    } in state.interfaces(task)
+    {
         let mtu = underlay.mtu_of(network);
         let mut peer = NetnsLink::new(task.netns.clone(), name(&format!("eth{index}")))
             .with_mac(interface.mac)
@@ -38,11 +46,13 @@ pub(super) fn add_links(
         }
         let link = match network.data_plane {
             DataPlaneKind::Kernel(Layout::Macvlan) => Link::macvlan(vxlan_name(network.vni), peer),
-            DataPlaneKind::Kernel(Layout::Bridge) => {
-                Link::veth(peer).with_mtu(mtu).with_master(bridge_name(network.vni))
-            }
+            DataPlaneKind::Kernel(Layout::Bridge) => Link::veth(peer)
+                .with_mtu(mtu)
+                .with_master(bridge_name(network.vni)),
             // The user-space data plane reads the task's packets here, and each must fit into one datagram.
-            DataPlaneKind::User(_) => Link::veth(peer.with_gso_max_size(GSO_MAX_SIZE)).with_mtu(mtu),
+            DataPlaneKind::User(_) => {
+                Link::veth(peer.with_gso_max_size(GSO_MAX_SIZE)).with_mtu(mtu)
+            }
         };
         desired.links.insert(overlay_link_name(index, id), link);
     }
@@ -54,16 +64,33 @@ pub(super) fn add_links(
         .with_mac(MacAddr::from_ipv4(task.bridge_addr))
         .with_mtu(underlay.mtu);
     for version in [IpVersion::V4, IpVersion::V6] {
-        let gateway = state.gateway.own(version).filter(|_| task.has_default_route);
-        peer.addresses.extend(state.gateway.interface(task.bridge_addr, version));
-        let mtu = state.ingress_mtu(version).filter(|_| answers_by_default_route);
-        peer.routes.extend(gateway.map(|gateway| Route { mtu, ..Route::default_via(gateway.addr()) }));
+        let gateway = state
+            .gateway
+            .own(version)
+            .filter(|_| task.has_default_route);
+        peer.addresses
+            .extend(state.gateway.interface(task.bridge_addr, version));
+        let mtu = state
+            .ingress_mtu(version)
+            .filter(|_| answers_by_default_route);
+        peer.routes.extend(gateway.map(|gateway| Route {
+            mtu,
+            ..Route::default_via(gateway.addr())
+        }));
     }
-    let link = Link::veth(peer).with_mtu(underlay.mtu).with_master(name(GATEWAY_BRIDGE)).isolated();
+    let link = Link::veth(peer)
+        .with_mtu(underlay.mtu)
+        .with_master(name(GATEWAY_BRIDGE))
+        .isolated();
     let device = gateway_link_name(index, id);
     if direct_tasks::subnet(state, task).is_some() {
-        let neighbour = NeighbourKey { dev: device.clone(), ip: task.bridge_addr.into() };
-        desired.neighbours.insert(neighbour, MacAddr::from_ipv4(task.bridge_addr));
+        let neighbour = NeighbourKey {
+            dev: device.clone(),
+            ip: task.bridge_addr.into(),
+        };
+        desired
+            .neighbours
+            .insert(neighbour, MacAddr::from_ipv4(task.bridge_addr));
     }
     desired.links.insert(device, link);
 }
@@ -79,7 +106,9 @@ pub(in crate::dataplane) fn prepare_task(
     let uplink = name(&format!("eth{}", state.interfaces(task).count()));
     let (mut desired, mut loopback) = (Desired::default(), Link::existing());
     for version in [IpVersion::V4, IpVersion::V6] {
-        let Some(gateway) = state.gateway.own(version) else { continue };
+        let Some(gateway) = state.gateway.own(version) else {
+            continue;
+        };
         let by_node = subnets.get(task, version);
         let direct = direct_tasks::subnet(state, task).filter(|_| version == IpVersion::V4);
         for subnet in by_node.into_iter().chain(direct.map(IpNet::V4)) {
@@ -90,24 +119,40 @@ pub(in crate::dataplane) fn prepare_task(
                 ..via_gateway
             });
             let rule = Rule::new(version, RULE_PREFERENCE, MESH_ROUTING_TABLE);
-            desired.rules.insert(Rule { from: Some(subnet), ..rule.clone() });
+            desired.rules.insert(Rule {
+                from: Some(subnet),
+                ..rule.clone()
+            });
             if version == IpVersion::V4 {
                 loopback = loopback.with_address(mesh_addresses::with_range(subnet)); // makes the whole range local
             } else {
-                desired.rules.insert(Rule { to: Some(subnet), ..rule });
-                desired.routes.insert(Route::on_link(subnet, name("lo")).in_table(MESH_ROUTING_TABLE));
+                desired.rules.insert(Rule {
+                    to: Some(subnet),
+                    ..rule
+                });
+                desired
+                    .routes
+                    .insert(Route::on_link(subnet, name("lo")).in_table(MESH_ROUTING_TABLE));
             }
         }
     }
     if desired.routes.is_empty() {
         return Ok(0);
     }
-    desired.links.extend([(name("lo"), loopback), (uplink, Link::existing())]);
+    desired
+        .links
+        .extend([(name("lo"), loopback), (uplink, Link::existing())]);
     let owned = Ownership::links(["none"])
         .with_tables(MESH_ROUTING_TABLE..=MESH_ROUTING_TABLE)
         .with_rules(RULE_PREFERENCE..=RULE_PREFERENCE);
-    let netlink = Netlink::open_in(&task.netns)
-        .map_err(|source| LinkError::Io { operation: "open netlink".into(), source })?;
+    let netlink = Netlink::open_in(&task.netns).map_err(|source| LinkError::Io {
+        operation: "open netlink".into(),
+        source,
+    })?;
     let report = netlink.reconcile(&owned, &desired)?;
-    report.failed.into_iter().next().map_or(Ok(report.done.len()), |(_, error)| Err(error))
+    report
+        .failed
+        .into_iter()
+        .next()
+        .map_or(Ok(report.done.len()), |(_, error)| Err(error))
 }

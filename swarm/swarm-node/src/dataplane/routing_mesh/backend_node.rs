@@ -6,8 +6,8 @@ use std::net::{IpAddr, SocketAddr};
 use overlay_core::MacAddr;
 use overlay_lb::Protocol;
 use overlay_linux::nft::{
-    BaseChain, Chain, Expression, Field, Hook, NatTarget, Rule, Statement, Table, Verdict, VerdictMapRef,
-    WritableField,
+    BaseChain, Chain, Expression, Field, Hook, NatTarget, Rule, Statement, Table, Verdict,
+    VerdictMapRef, WritableField,
 };
 
 use crate::dataplane::{
@@ -19,16 +19,29 @@ use crate::dataplane::{
     mark, mesh_addresses,
 };
 
-pub(super) fn add_chains(table: &mut Table, state: &DesiredState, underlay: &Underlay, ip: IpFields) {
+pub(super) fn add_chains(
+    table: &mut Table,
+    state: &DesiredState,
+    underlay: &Underlay,
+    ip: IpFields,
+) {
     let mut backend = Chain::regular();
-    let ingress = state.ingress.as_ref().filter(|_| !direct_tasks::serve_all_connections(state, ip.version));
+    let ingress = state
+        .ingress
+        .as_ref()
+        .filter(|_| !direct_tasks::serve_all_connections(state, ip.version));
     if let Some(mark) = ingress.and_then(mark_connection) {
         let key = Expression::concat([Field::L4Protocol, Field::TransportDestination]);
-        let by_port = Statement::VerdictMap { key, map: VerdictMapRef::Named("backends".into()) };
+        let by_port = Statement::VerdictMap {
+            key,
+            map: VerdictMapRef::Named("backends".into()),
+        };
         backend.rules.extend([mark, Rule::new().then(by_port)]);
         table.chain("mark-replies", mark_replies());
     }
-    table.chain("backend", backend).chain("drop-untranslated", drop_untranslated(underlay));
+    table
+        .chain("backend", backend)
+        .chain("drop-untranslated", drop_untranslated(underlay));
 }
 
 /// The port that stands for a published port between nodes if the ingress node does not select the task. Except for 32768 it
@@ -45,7 +58,12 @@ fn mark_connection(ingress: &IngressNetwork) -> Option<Rule> {
     let marks: Vec<(MacAddr, u32)> = ingress
         .peers
         .values()
-        .filter_map(|peer| Some((ingress_mac(peer.address)?, mark::of_node(peer.address, ingress.address)?)))
+        .filter_map(|peer| {
+            Some((
+                ingress_mac(peer.address)?,
+                mark::of_node(peer.address, ingress.address)?,
+            ))
+        })
         .collect();
     let sender = Expression::from(Field::EtherSource);
     (!marks.is_empty()).then(|| Rule::new().set(WritableField::CtMark, sender.map(marks)))
@@ -54,10 +72,14 @@ fn mark_connection(ingress: &IngressNetwork) -> Option<Rule> {
 /// Each reply gets the mark of its connection.
 fn mark_replies() -> Chain {
     let reply = Rule::new()
-        .when(Expression::from(Field::CtMark).masked(mark::MASK), mark::BASE)
+        .when(
+            Expression::from(Field::CtMark).masked(mark::MASK),
+            mark::BASE,
+        )
         .when(Field::CtDirection, Field::REPLY)
         .when(Field::IifName, GATEWAY_BRIDGE);
-    Chain::base(BaseChain::filter(Hook::Prerouting, -150)).rule(reply.set(WritableField::Mark, Field::CtMark))
+    Chain::base(BaseChain::filter(Hook::Prerouting, -150))
+        .rule(reply.set(WritableField::Mark, Field::CtMark))
 }
 
 /// A port in host mode.
@@ -71,24 +93,32 @@ pub(super) struct HostPortRule {
 impl HostPortRule {
     /// The ports that are published on this node only. `own` is the number of this node.
     pub(super) fn list(state: &DesiredState, own: u32, ip: IpFields) -> Vec<Self> {
-        let ports =
-            state.tasks.values().flat_map(|task| task.host_ports.iter().map(move |port| (task, port)));
+        let ports = state
+            .tasks
+            .values()
+            .flat_map(|task| task.host_ports.iter().map(move |port| (task, port)));
         let ports = ports.filter_map(|(task, port)| {
             let address = task_address(state, task, port.protocol, own, ip)?;
             let target = SocketAddr::new(address, port.target);
-            Some(Self { protocol: port.protocol, published: port.published, target })
+            Some(Self {
+                protocol: port.protocol,
+                published: port.published,
+                target,
+            })
         });
         ports.collect()
     }
 
     /// Selects the packets to this port.
     pub(super) fn select(&self, rule: Rule) -> Rule {
-        rule.when(Field::L4Protocol, self.protocol.number()).when(Field::TransportDestination, self.published)
+        rule.when(Field::L4Protocol, self.protocol.number())
+            .when(Field::TransportDestination, self.published)
     }
 
     /// Leads the packets to this port to the task.
     pub(super) fn translate(&self, rule: Rule) -> Rule {
-        self.select(rule).then(Statement::DestinationNat(NatTarget::socket(self.target)))
+        self.select(rule)
+            .then(Statement::DestinationNat(NatTarget::socket(self.target)))
     }
 }
 
@@ -101,23 +131,39 @@ fn task_address(
     own: u32,
     ip: IpFields,
 ) -> Option<IpAddr> {
-    if protocol != Protocol::Udp && state.mesh_subnets(ip.version).contains_key(&task.bridge_addr) {
-        return Some(mesh_addresses::task_address(task.bridge_addr, own, ip.version));
+    if protocol != Protocol::Udp
+        && state
+            .mesh_subnets(ip.version)
+            .contains_key(&task.bridge_addr)
+    {
+        return Some(mesh_addresses::task_address(
+            task.bridge_addr,
+            own,
+            ip.version,
+        ));
     }
-    state.gateway.interface(task.bridge_addr, ip.version).map(|net| net.addr())
+    state
+        .gateway
+        .interface(task.bridge_addr, ip.version)
+        .map(|net| net.addr())
 }
 
 /// Drops packets to published ports that were not translated. Without this rule the kernel would refuse the connection while
 /// the rules are being changed; so the client sends its packet again.
 fn drop_untranslated(underlay: &Underlay) -> Chain {
     let devices = underlay.devices.iter().map(String::as_str);
-    let new_connection =
-        Rule::new().when_any_bit(Field::CtState, Field::NEW).when(Field::IifName, INGRESS_DEVICE);
+    let new_connection = Rule::new()
+        .when_any_bit(Field::CtState, Field::NEW)
+        .when(Field::IifName, INGRESS_DEVICE);
     let in_tunnel = Rule::new().when_any_bit(Field::CtState, Field::UNTRACKED);
     Chain::base(BaseChain::filter(Hook::Input, 0))
         .rule(in_tunnel.verdict(Verdict::Accept))
         .rule(new_connection.verdict(Verdict::Drop))
-        .rule(to_published_port(Rule::new()).when_in(Field::IifName, devices).verdict(Verdict::Drop))
+        .rule(
+            to_published_port(Rule::new())
+                .when_in(Field::IifName, devices)
+                .verdict(Verdict::Drop),
+        )
 }
 
 /// Packets of tasks.
@@ -127,5 +173,8 @@ pub(super) fn from_gateway_bridge() -> Rule {
 
 /// Packets to ports that are published on all nodes.
 pub(super) fn to_published_port(rule: Rule) -> Rule {
-    rule.when_in_set(Expression::concat([Field::L4Protocol, Field::TransportDestination]), "ports")
+    rule.when_in_set(
+        Expression::concat([Field::L4Protocol, Field::TransportDestination]),
+        "ports",
+    )
 }

@@ -22,12 +22,21 @@ use crate::dataplane::{
 pub(super) const LOOPBACK: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(127, 0, 0, 0), 8);
 
 /// Adds nothing if the gateway bridge has no address of this IP version.
-pub(super) fn add_chains(table: &mut Table, state: &DesiredState, underlay: &Underlay, ip: IpFields) {
-    let Some(network) = state.gateway.own(ip.version) else { return };
+pub(super) fn add_chains(
+    table: &mut Table,
+    state: &DesiredState,
+    underlay: &Underlay,
+    ip: IpFields,
+) {
+    let Some(network) = state.gateway.own(ip.version) else {
+        return;
+    };
     let from_task = Rule::new().when_between(ip.source, network.network(), network.broadcast());
     let translated = Rule::new().when_any_bit(Field::CtStatus, Field::DNAT);
     // A client of a published port may have an address of the same network.
-    let from_client = from_task.clone().when_in(Field::IifName, underlay.devices.iter().map(String::as_str));
+    let from_client = from_task
+        .clone()
+        .when_in(Field::IifName, underlay.devices.iter().map(String::as_str));
     let mut masquerade = Chain::base(BaseChain::nat(Hook::Postrouting, 100))
         .rule(
             translated
@@ -36,13 +45,23 @@ pub(super) fn add_chains(table: &mut Table, state: &DesiredState, underlay: &Und
                 .jump("hidden-clients"),
         )
         .rule(from_client.verdict(Verdict::Accept))
-        .rule(from_task.unless(Field::OifName, GATEWAY_BRIDGE).then(Statement::Masquerade));
-    table.chain("hidden-clients", masquerade_hidden_clients(state, network, ip));
+        .rule(
+            from_task
+                .unless(Field::OifName, GATEWAY_BRIDGE)
+                .then(Statement::Masquerade),
+        );
+    table.chain(
+        "hidden-clients",
+        masquerade_hidden_clients(state, network, ip),
+    );
     if ip.version == IpVersion::V4 {
         // `curl 127.0.0.1:8080` leaves the host with a source address that others can answer.
-        let from_loopback = Rule::new().when_between(ip.source, LOOPBACK.network(), LOOPBACK.broadcast());
+        let from_loopback =
+            Rule::new().when_between(ip.source, LOOPBACK.network(), LOOPBACK.broadcast());
         let from_loopback = from_loopback.unless(Field::OifName, "lo");
-        masquerade.rules.push(from_loopback.then(Statement::Masquerade));
+        masquerade
+            .rules
+            .push(from_loopback.then(Statement::Masquerade));
     }
     // From outside only translated connections reach tasks, not packets that are routed to a task's address. Untranslated packets from
     // the ingress network must not leave by the host's default route, and must not create a conntrack entry, which the client's next
@@ -50,10 +69,22 @@ pub(super) fn add_chains(table: &mut Table, state: &DesiredState, underlay: &Und
     let mesh = mesh_addresses::task_subnets(ip.version);
     let isolate_tasks = Chain::base(BaseChain::filter(Hook::Forward, 0))
         .rule(translated.verdict(Verdict::Accept))
-        .rule(Rule::new().when(Field::IifName, INGRESS_DEVICE).verdict(Verdict::Drop))
-        .rule(from_gateway_bridge().when(Field::OifName, GATEWAY_BRIDGE).verdict(Verdict::Drop))
+        .rule(
+            Rule::new()
+                .when(Field::IifName, INGRESS_DEVICE)
+                .verdict(Verdict::Drop),
+        )
+        .rule(
+            from_gateway_bridge()
+                .when(Field::OifName, GATEWAY_BRIDGE)
+                .verdict(Verdict::Drop),
+        )
         // Any destination can be another address of a node, which accepts VXLAN packets from this one.
-        .rule(from_gateway_bridge().when(Field::UdpDestination, underlay.port).verdict(Verdict::Drop))
+        .rule(
+            from_gateway_bridge()
+                .when(Field::UdpDestination, underlay.port)
+                .verdict(Verdict::Drop),
+        )
         // Replies to tasks that have ended would take the host's default route.
         .rule(
             Rule::new()
@@ -77,36 +108,60 @@ pub(super) fn add_chains(table: &mut Table, state: &DesiredState, underlay: &Und
                 .when_in(Field::IifName, underlay.devices.iter().map(String::as_str))
                 .verdict(Verdict::Drop),
         );
-    table.chain("masquerade", masquerade).chain("isolate-tasks", isolate_tasks);
-    let internal: Vec<MacAddr> =
-        internal_tasks(state).map(|task| MacAddr::from_ipv4(task.bridge_addr)).collect();
+    table
+        .chain("masquerade", masquerade)
+        .chain("isolate-tasks", isolate_tasks);
+    let internal: Vec<MacAddr> = internal_tasks(state)
+        .map(|task| MacAddr::from_ipv4(task.bridge_addr))
+        .collect();
     if !internal.is_empty() {
         // A chain of this type sees only the first packet of a connection, so answers pass.
-        let opened = from_gateway_bridge().when_in(Field::EtherSource, internal).verdict(Verdict::Drop);
-        table.chain("internal-tasks", Chain::base(BaseChain::nat(Hook::Prerouting, -110)).rule(opened));
+        let opened = from_gateway_bridge()
+            .when_in(Field::EtherSource, internal)
+            .verdict(Verdict::Drop);
+        table.chain(
+            "internal-tasks",
+            Chain::base(BaseChain::nat(Hook::Prerouting, -110)).rule(opened),
+        );
     }
 }
 
 /// Tasks that are on the gateway bridge only to answer the clients of their published ports.
 fn internal_tasks(state: &DesiredState) -> impl Iterator<Item = &DesiredTask> {
-    state.tasks.values().filter(|task| task.is_on_gateway_bridge && !task.has_default_route)
+    state
+        .tasks
+        .values()
+        .filter(|task| task.is_on_gateway_bridge && !task.has_default_route)
 }
 
 /// Datagrams to published ports go to the task's address on the gateway bridge, and the task routes its answers by their destination
 /// only. So a client with an address in one of the task's own networks gets answers only if the node replaces that address. The same
 /// is true for all clients of a task without a default route.
 fn masquerade_hidden_clients(state: &DesiredState, gateway: IpNet, ip: IpFields) -> Chain {
-    let published =
-        state.tasks.values().filter(|task| task.ingress_addr.is_some() || !task.host_ports.is_empty());
-    let overlays = published.flat_map(|task| &task.interfaces).flat_map(|interface| &interface.addresses);
+    let published = state
+        .tasks
+        .values()
+        .filter(|task| task.ingress_addr.is_some() || !task.host_ports.is_empty());
+    let overlays = published
+        .flat_map(|task| &task.interfaces)
+        .flat_map(|interface| &interface.addresses);
     let subnets: BTreeSet<IpNet> = overlays.chain([&gateway]).map(IpNet::trunc).collect();
     let mut chain = Chain::regular();
-    for task in internal_tasks(state).filter_map(|task| state.gateway.interface(task.bridge_addr, ip.version))
+    for task in internal_tasks(state)
+        .filter_map(|task| state.gateway.interface(task.bridge_addr, ip.version))
     {
-        chain.rules.push(Rule::new().when(ip.destination, task.addr()).then(Statement::Masquerade));
+        chain.rules.push(
+            Rule::new()
+                .when(ip.destination, task.addr())
+                .then(Statement::Masquerade),
+        );
     }
-    subnets.iter().filter(|subnet| ip.matches(subnet.addr())).fold(chain, |chain, subnet| {
-        let from_subnet = Rule::new().when_between(ip.source, subnet.network(), subnet.broadcast());
-        chain.rule(from_subnet.then(Statement::Masquerade))
-    })
+    subnets
+        .iter()
+        .filter(|subnet| ip.matches(subnet.addr()))
+        .fold(chain, |chain, subnet| {
+            let from_subnet =
+                Rule::new().when_between(ip.source, subnet.network(), subnet.broadcast());
+            chain.rule(from_subnet.then(Statement::Masquerade))
+        })
 }

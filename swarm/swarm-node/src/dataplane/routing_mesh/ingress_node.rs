@@ -7,8 +7,8 @@ use overlay_lb::swarm::PortKey;
 use overlay_linux::{
     link::IpVersion,
     nft::{
-        BaseChain, Chain, Expression, Field, Hook, Rule, Set, Statement, Table, Type, Value, Verdict,
-        VerdictMapRef,
+        BaseChain, Chain, Expression, Field, Hook, Rule, Set, Statement, Table, Type, Value,
+        Verdict, VerdictMapRef,
     },
 };
 
@@ -20,14 +20,22 @@ use crate::dataplane::{
     mark, mesh_addresses,
 };
 
-pub(super) fn add_chains(table: &mut Table, state: &DesiredState, ingress: &IngressNetwork, ip: IpFields) {
+pub(super) fn add_chains(
+    table: &mut Table,
+    state: &DesiredState,
+    ingress: &IngressNetwork,
+    ip: IpFields,
+) {
     let own = mark::host_part(ingress.address.addr(), ingress.address);
     let nodes = ingress.peers.values().flat_map(|peer| {
         let ipv6 = peer.addresses.iter().map(|addr| IpAddr::V6(*addr));
         ipv6.chain([peer.vtep])
     });
     let nodes = nodes.filter(|addr| ip.matches(*addr));
-    table.set("peer-addresses", nodes.fold(Set::keys([ip.address_type]), Set::member));
+    table.set(
+        "peer-addresses",
+        nodes.fold(Set::keys([ip.address_type]), Set::member),
+    );
     let host_ports = HostPortRule::list(state, own.unwrap_or_default(), ip);
     add_address_limits(table, state, ip);
     table.chain("incoming", translate_incoming(&host_ports, ip));
@@ -40,17 +48,31 @@ fn translate_incoming(host_ports: &[HostPortRule], ip: IpFields) -> Chain {
     if ip.version == IpVersion::V4 {
         // Only ingress nodes use these addresses, and `direct_tasks` has forwarded their packets.
         let [first, last] = mesh_addresses::DIRECT_RANGE;
-        chain = chain.rule(Rule::new().when_between(ip.destination, first, last).verdict(Verdict::Drop));
+        chain = chain.rule(
+            Rule::new()
+                .when_between(ip.destination, first, last)
+                .verdict(Verdict::Drop),
+        );
     }
     let mut chain = chain
-        .rule(Rule::new().when(Field::IifName, INGRESS_DEVICE).goto("backend"))
+        .rule(
+            Rule::new()
+                .when(Field::IifName, INGRESS_DEVICE)
+                .goto("backend"),
+        )
         .rule(to_published_port(to_this_node(from_gateway_bridge())).then(relay()))
         .rule(to_published_port(to_other_node(from_gateway_bridge(), ip)).then(relay()))
-        .rule(Rule::new().unless(Field::RouteOfDestination, Field::LOCAL).verdict(Verdict::Accept))
+        .rule(
+            Rule::new()
+                .unless(Field::RouteOfDestination, Field::LOCAL)
+                .verdict(Verdict::Accept),
+        )
         .rule(Rule::new().then(by_port("limited")))
         .rule(Rule::new().then(by_port("published")));
     for port in host_ports {
-        chain.rules.push(port.select(from_gateway_bridge()).then(relay()));
+        chain
+            .rules
+            .push(port.select(from_gateway_bridge()).then(relay()));
         chain.rules.push(port.translate(Rule::new()));
     }
     chain
@@ -66,12 +88,20 @@ fn add_address_limits(table: &mut Table, state: &DesiredState, ip: IpFields) {
             let from = Rule::new().when(Field::IifName, interface.as_str());
             chain.rules.push(from.verdict(Verdict::Return));
         }
-        for network in publish_on.networks.iter().filter(|network| ip.matches(network.addr())) {
-            let to = Rule::new().when_between(ip.destination, network.network(), network.broadcast());
+        for network in publish_on
+            .networks
+            .iter()
+            .filter(|network| ip.matches(network.addr()))
+        {
+            let to =
+                Rule::new().when_between(ip.destination, network.network(), network.broadcast());
             chain.rules.push(to.verdict(Verdict::Return));
         }
         let name = format!("limit-{protocol}-{port}");
-        table.chain(name.clone(), chain.rule(Rule::new().verdict(Verdict::Accept)));
+        table.chain(
+            name.clone(),
+            chain.rule(Rule::new().verdict(Verdict::Accept)),
+        );
         let key = Value::concat([protocol.number().into(), Value::from(port)]);
         limited = limited.verdict(key, Verdict::Jump(name));
     }
@@ -84,15 +114,33 @@ fn translate_local_output(host_ports: &[HostPortRule], ip: IpFields) -> Chain {
     let mut chain = Chain::base(BaseChain::nat(Hook::Output, -100));
     if ip.version == IpVersion::V4 {
         let from_relay = Rule::new().when(ip.destination, mesh_addresses::ANY_NODE);
-        chain.rules.push(from_relay.clone().then(by_port("published")));
-        chain.rules.extend(host_ports.iter().map(|port| port.translate(from_relay.clone())));
+        chain
+            .rules
+            .push(from_relay.clone().then(by_port("published")));
+        chain.rules.extend(
+            host_ports
+                .iter()
+                .map(|port| port.translate(from_relay.clone())),
+        );
     } else {
         // These packets cannot leave the loopback device: `reserved_ports` relays them.
-        chain.rules.push(Rule::new().when(ip.destination, Ipv6Addr::LOCALHOST).verdict(Verdict::Accept));
+        chain.rules.push(
+            Rule::new()
+                .when(ip.destination, Ipv6Addr::LOCALHOST)
+                .verdict(Verdict::Accept),
+        );
     }
-    chain.rules.push(to_this_node(Rule::new()).then(by_port("published")));
-    chain.rules.push(to_other_node(Rule::new(), ip).then(by_port("published")));
-    chain.rules.extend(host_ports.iter().map(|port| port.translate(to_this_node(Rule::new()))));
+    chain
+        .rules
+        .push(to_this_node(Rule::new()).then(by_port("published")));
+    chain
+        .rules
+        .push(to_other_node(Rule::new(), ip).then(by_port("published")));
+    chain.rules.extend(
+        host_ports
+            .iter()
+            .map(|port| port.translate(to_this_node(Rule::new()))),
+    );
     chain
 }
 
@@ -112,5 +160,8 @@ const fn relay() -> Statement {
 /// Ends the rule with the verdict that a map of the table has for the packet's protocol and port.
 fn by_port(map: &str) -> Statement {
     let key = Expression::concat([Field::L4Protocol, Field::TransportDestination]);
-    Statement::VerdictMap { key, map: VerdictMapRef::Named(map.into()) }
+    Statement::VerdictMap {
+        key,
+        map: VerdictMapRef::Named(map.into()),
+    }
 }

@@ -72,7 +72,10 @@ struct TaskAddresses {
 impl Destinations {
     pub(super) fn new(state: &DesiredState, ingress: &IngressNetwork, ip: IpFields) -> Self {
         let own = mark::host_part(ingress.address.addr(), ingress.address);
-        let peers = ingress.peers.iter().filter(|(_, peer)| peer.ipv6 || ip.version == IpVersion::V4);
+        let peers = ingress
+            .peers
+            .iter()
+            .filter(|(_, peer)| peer.ipv6 || ip.version == IpVersion::V4);
         let nodes = peers.filter_map(|(id, peer)| {
             let number = mark::host_part(peer.address, ingress.address)?;
             let address = mesh_addresses::node_address(own?, number, ip.version)?;
@@ -82,24 +85,50 @@ impl Destinations {
         let nodes = nodes.collect();
         let subnets = state.mesh_subnets(ip.version);
         let tasks = state.tasks.iter().filter_map(|(id, task)| {
-            let bridge = state.gateway.interface(task.bridge_addr, ip.version)?.addr();
-            let at_task = mesh_addresses::task_address(task.bridge_addr, own.unwrap_or_default(), ip.version);
-            let mesh = subnets.get(&task.bridge_addr).map(|subnet| (*subnet, at_task));
+            let bridge = state
+                .gateway
+                .interface(task.bridge_addr, ip.version)?
+                .addr();
+            let at_task =
+                mesh_addresses::task_address(task.bridge_addr, own.unwrap_or_default(), ip.version);
+            let mesh = subnets
+                .get(&task.bridge_addr)
+                .map(|subnet| (*subnet, at_task));
             Some((*id, TaskAddresses { bridge, mesh }))
         });
         let (own, tasks) = ((own, ingress.address), tasks.collect());
-        Self { ip, this_node: state.node.clone(), own, nodes, tasks }
+        Self {
+            ip,
+            this_node: state.node.clone(),
+            own,
+            nodes,
+            tasks,
+        }
     }
 
     /// Whether both differ at most in the local tasks.
     pub(in crate::dataplane) fn has_same_nodes(&self, other: &Self) -> bool {
-        let Self { ip, this_node, own, nodes, tasks: _ } = self;
-        (ip.version, this_node, own, nodes) == (other.ip.version, &other.this_node, &other.own, &other.nodes)
+        let Self {
+            ip,
+            this_node,
+            own,
+            nodes,
+            tasks: _,
+        } = self;
+        (ip.version, this_node, own, nodes)
+            == (other.ip.version, &other.this_node, &other.own, &other.nodes)
     }
 
     /// Whether the local tasks of a port have the same addresses in both.
-    pub(in crate::dataplane) fn has_same_tasks(&self, other: &Self, backends: &PortBackends) -> bool {
-        backends.local_tasks.keys().all(|task| self.tasks.get(task) == other.tasks.get(task))
+    pub(in crate::dataplane) fn has_same_tasks(
+        &self,
+        other: &Self,
+        backends: &PortBackends,
+    ) -> bool {
+        backends
+            .local_tasks
+            .keys()
+            .all(|task| self.tasks.get(task) == other.tasks.get(task))
     }
 
     /// Adds the elements of one port to the maps in the ruleset.
@@ -113,7 +142,9 @@ impl Destinations {
         let internal_port = internal_port(port);
         let (mut own, mut from_others) = (Vec::new(), Vec::new());
         for (id, port) in &backends.local_tasks {
-            let Some(task) = self.tasks.get(id) else { continue };
+            let Some(task) = self.tasks.get(id) else {
+                continue;
+            };
             // Datagrams go to the address on the gateway bridge: programs answer them from there, whatever address they were sent to.
             let (first, last, address) = match task.mesh {
                 Some((subnet, own)) if protocol != Protocol::Udp => {
@@ -137,7 +168,9 @@ impl Destinations {
                 let tasks = backends.serving.values().filter(|task| task.node == *node);
                 // Programs answer datagrams from another address than the one that they were sent to.
                 let direct = other.direct.filter(|_| protocol == Protocol::Tcp);
-                let tasks = tasks.map(|task| self.direct_address(direct?, task)).collect::<Option<Vec<_>>>();
+                let tasks = tasks
+                    .map(|task| self.direct_address(direct?, task))
+                    .collect::<Option<Vec<_>>>();
                 if let Some(tasks) = tasks.filter(|tasks| tasks.len() == usize::from(*weight)) {
                     destinations.extend(tasks);
                 } else {
@@ -156,7 +189,8 @@ impl Destinations {
     /// The address and port of a task of the node with this number; `None` if a number is too large.
     fn direct_address(&self, node: u32, task: &ServingTask) -> Option<Value> {
         let (own, ingress) = self.own;
-        let address = mesh_addresses::direct_address(own?, node, mark::host_part(task.address, ingress)?)?;
+        let address =
+            mesh_addresses::direct_address(own?, node, mark::host_part(task.address, ingress)?)?;
         Some(SocketAddr::new(address.into(), task.port).into())
     }
 }
@@ -170,7 +204,10 @@ pub(super) fn add_chains(table: &mut Table, ip: IpFields) {
 
 /// The set of published ports; it is added if the table does not have it.
 fn ports(table: &mut Table) -> &mut Set {
-    table.sets.entry("ports".to_owned()).or_insert_with(|| Set::keys([Type::Protocol, Type::Port]))
+    table
+        .sets
+        .entry("ports".to_owned())
+        .or_insert_with(|| Set::keys([Type::Protocol, Type::Port]))
 }
 
 fn ingress_balancer(ip: IpFields) -> PortBalancer<'static> {

@@ -12,13 +12,29 @@ fn a_record_counts_only_for_the_node_and_the_network_of_the_task() {
     let [ingress, blue] = [3, 4].map(|id| NetworkId::from_random([id; 16]));
     let [web, unknown] = [5, 6].map(|id| TaskId::from_random([id; 16]));
     let reader = EndpointReader::new(&assignment(web, owner, [ingress, blue]));
-    assert!(reader.assigned_endpoint(&record(web, owner, ingress), ingress).is_some());
     assert!(
-        reader.assigned_endpoint(&record(web, compromised, ingress), ingress).is_none(),
+        reader
+            .assigned_endpoint(&record(web, owner, ingress), ingress)
+            .is_some()
+    );
+    assert!(
+        reader
+            .assigned_endpoint(&record(web, compromised, ingress), ingress)
+            .is_none(),
         "the task of another node"
     );
-    assert!(reader.assigned_endpoint(&record(web, owner, blue), blue).is_none(), "another network");
-    assert!(reader.assigned_endpoint(&record(unknown, compromised, ingress), ingress).is_none(), "no task");
+    assert!(
+        reader
+            .assigned_endpoint(&record(web, owner, blue), blue)
+            .is_none(),
+        "another network"
+    );
+    assert!(
+        reader
+            .assigned_endpoint(&record(unknown, compromised, ingress), ingress)
+            .is_none(),
+        "no task"
+    );
 }
 
 #[test]
@@ -27,10 +43,17 @@ fn another_assignment_changes_only_its_services() {
     let networks @ [ingress, blue] = [3, 4].map(|id| NetworkId::from_random([id; 16]));
     let [web, next] = [5, 6].map(|id| TaskId::from_random([id; 16]));
     let records = |reader: &mut EndpointReader| {
-        let of_network = |network: NetworkId| [web, next].map(|task| record(task, owner, network)).to_vec();
+        let of_network = |network: NetworkId| {
+            [web, next]
+                .map(|task| record(task, owner, network))
+                .to_vec()
+        };
         let networks = reader.networks.iter_mut();
         let changes = networks.flat_map(|(it, _, diff)| {
-            diff.update(of_network(it.id)).into_iter().map(|change| (it.id, change)).collect::<Vec<_>>()
+            diff.update(of_network(it.id))
+                .into_iter()
+                .map(|change| (it.id, change))
+                .collect::<Vec<_>>()
         });
         changes.collect::<Vec<_>>()
     };
@@ -47,11 +70,19 @@ fn another_assignment_changes_only_its_services() {
     let changes = records(&mut fresh);
     fresh.apply(changes, &mut expected);
     for network in [ingress, blue] {
-        let endpoints =
-            |tables: &EndpointTables| tables.views[&network].endpoints().cloned().collect::<Vec<_>>();
+        let endpoints = |tables: &EndpointTables| {
+            tables.views[&network]
+                .endpoints()
+                .cloned()
+                .collect::<Vec<_>>()
+        };
         assert_eq!(endpoints(&tables), endpoints(&expected));
     }
-    assert!(reader.set_assignment(&assignment(next, owner, [ingress, ingress]), &mut tables).is_none());
+    assert!(
+        reader
+            .set_assignment(&assignment(next, owner, [ingress, ingress]), &mut tables)
+            .is_none()
+    );
 }
 
 #[test]
@@ -62,16 +93,36 @@ fn a_changed_record_changes_only_its_task() {
     let reader = EndpointReader::new(&assignment(web, owner, networks));
     let mut tables = reader.empty_tables();
     let ready = record(web, owner, ingress);
-    let stale = Record { stale: true, ..ready.clone() };
+    let stale = Record {
+        stale: true,
+        ..ready.clone()
+    };
     for (change, is_usable) in [
         (RecordChange::Added(ready.clone()), true),
-        (RecordChange::Changed { old: ready.clone(), new: stale.clone() }, false),
-        (RecordChange::Changed { old: stale, new: ready.clone() }, true),
+        (
+            RecordChange::Changed {
+                old: ready.clone(),
+                new: stale.clone(),
+            },
+            false,
+        ),
+        (
+            RecordChange::Changed {
+                old: stale,
+                new: ready.clone(),
+            },
+            true,
+        ),
         (RecordChange::Removed(ready), false),
     ] {
         let changes = reader.apply(vec![(ingress, change)], &mut tables);
         assert_eq!(changes.ports, [WEB_PORT].into());
-        assert_eq!(tables.views[&ingress].port_table(WEB_PORT, owner.as_str()).is_some(), is_usable);
+        assert_eq!(
+            tables.views[&ingress]
+                .port_table(WEB_PORT, owner.as_str())
+                .is_some(),
+            is_usable
+        );
     }
     assert_eq!(tables.views[&blue].endpoints().count(), 0);
 }
