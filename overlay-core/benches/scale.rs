@@ -1,5 +1,5 @@
-//! The time per frame for different numbers of addresses and networks: `cargo bench -p overlay-core --bench scale [--
-//! --json]`.
+//! The time per frame for different numbers of addresses and networks: `cargo bench -p overlay-core
+//! --bench scale [-- --json]`.
 #![allow(
     clippy::print_stdout,
     clippy::unwrap_used,
@@ -68,7 +68,8 @@ fn main() {
     }
 }
 
-/// Networks that differ only in VNI and port. Consecutive frames have different networks and addresses.
+/// Networks that differ only in VNI and port. Consecutive frames have different networks and
+/// addresses.
 struct Setup {
     vtep: Vtep,
     networks: u32,

@@ -1,4 +1,5 @@
-//! The cost of `Seal`, compared with the cipher alone: `cargo bench -p overlay-core --features seal --bench seal`.
+//! The cost of `Seal`, compared with the cipher alone: `cargo bench -p overlay-core --features seal
+//! --bench seal`.
 #![allow(
     clippy::print_stdout,
     clippy::unwrap_used,
@@ -49,7 +50,8 @@ fn main() {
         }
         let mut datagrams = vec![vec![0x5a; Seal::HEADER_LEN + FRAME + Seal::TAG_LEN]; BATCH];
         let mut cipher_buffers = vec![vec![0x5a; FRAME + Seal::TAG_LEN]; BATCH];
-        // The four are interleaved, so that other load on the machine affects all of them. The best round counts.
+        // The four are interleaved, so that other load on the machine affects all of them. The best
+        // round counts.
         let mut best = [f64::MAX; 4];
         for _ in 0..ROUNDS {
             let round = [

@@ -1,4 +1,5 @@
-//! Cuts a super-frame of 10 kB from the kernel into segments, and joins them again as a receiver does.
+//! Cuts a super-frame of 10 kB from the kernel into segments, and joins them again as a receiver
+//! does.
 #![allow(clippy::print_stdout, reason = "an example prints")]
 
 use std::error::Error;
@@ -39,7 +40,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     let mut headers = [0; MAX_HEADER_LEN];
     let mut received = Vec::new();
     while let Some(payload) = segments.next_into(&mut headers) {
-        // A driver passes headers and payload to one system call. Here they are copied into one buffer.
+        // A driver passes headers and payload to one system call. Here they are copied into one
+        // buffer.
         let header = headers.get(..segments.header_len()).unwrap_or_default();
         let segment = [header, frame.get(payload).unwrap_or_default()].concat();
         let layout = Layout::parse(&segment)?;

@@ -1,5 +1,5 @@
-//! Two nodes in memory: one requests a MAC address and sends a frame to the other one. A datagram from an unknown
-//! address is dropped.
+//! Two nodes in memory: one requests a MAC address and sends a frame to the other one. A datagram
+//! from an unknown address is dropped.
 #![allow(
     clippy::print_stdout,
     clippy::disallowed_methods,

@@ -2,8 +2,8 @@ use std::hash::{BuildHasherDefault, Hasher};
 
 /// Hasher state for tables whose keys come from the configuration or from authenticated peers.
 ///
-/// It has no secret, so an attacker who could choose the keys could make all of them collide. Tables of learned MAC
-/// addresses use the standard hasher.
+/// It has no secret, so an attacker who could choose the keys could make all of them collide.
+/// Tables of learned MAC addresses use the standard hasher.
 pub(crate) type FastHash = BuildHasherDefault<FastHasher>;
 
 /// Folds each word into the state with one wide multiplication.

@@ -1,4 +1,5 @@
-//! VXLAN tunnel endpoints without I/O: packet formats, forwarding, segmentation offload and encryption.
+//! VXLAN tunnel endpoints without I/O: packet formats, forwarding, segmentation offload and
+//! encryption.
 //!
 //! ```text
 //!   local interface ── handle_frame(port, frame) ──▶ ┌──────┐ ──▶ Deliver: to ports of this node
@@ -20,7 +21,8 @@
 //!
 //! The packet path does not allocate and reads no clock. No input from the network causes a panic.
 //!
-//! Without the default feature `std`, the crate needs `core` and `alloc` only, and [`Vtep`] and `seal` are missing.
+//! Without the default feature `std`, the crate needs `core` and `alloc` only, and [`Vtep`] and
+//! `seal` are missing.
 #![cfg_attr(not(feature = "std"), no_std)]
 #![forbid(unsafe_code)]
 #![cfg_attr(docsrs, feature(doc_cfg))]

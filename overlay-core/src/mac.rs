@@ -32,7 +32,8 @@ impl MacAddr {
         Self(octets)
     }
 
-    /// The address that Docker gives to an interface with this IPv4 address: `02:42`, then its octets.
+    /// The address that Docker gives to an interface with this IPv4 address: `02:42`, then its
+    /// octets.
     #[must_use]
     pub const fn from_ipv4(addr: Ipv4Addr) -> Self {
         let [a, b, c, d] = addr.octets();

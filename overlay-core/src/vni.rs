@@ -2,7 +2,8 @@ use core::{fmt, num::ParseIntError, str::FromStr};
 
 /// A 24-bit VXLAN network identifier ([RFC 7348 §5]).
 ///
-/// Frames of networks with different VNIs are isolated from each other. The networks may use the same addresses.
+/// Frames of networks with different VNIs are isolated from each other. The networks may use the
+/// same addresses.
 ///
 /// ```
 /// use overlay_core::Vni;

@@ -37,9 +37,9 @@ pub use verdict::{Encapsulation, OuterHeaders, Ports, Verdict};
 
 /// The VXLAN tunnel endpoint of one node: forwards the frames of many isolated networks.
 ///
-/// Frames are forwarded with configured tables. ARP requests and neighbour solicitations are answered from them. A
-/// frame for an unknown address is dropped and counted; a network may instead learn and flood. Handling a frame takes
-/// a few table lookups and no allocation.
+/// Frames are forwarded with configured tables. ARP requests and neighbour solicitations are
+/// answered from them. A frame for an unknown address is dropped and counted; a network may instead
+/// learn and flood. Handling a frame takes a few table lookups and no allocation.
 ///
 /// ```
 /// use std::time::Instant;
@@ -95,7 +95,8 @@ impl Vtep {
         Self::default()
     }
 
-    /// Adds a network, or replaces its configuration. Learned entries stay unless they contradict the new one.
+    /// Adds a network, or replaces its configuration. Learned entries stay unless they contradict
+    /// the new one.
     ///
     /// # Errors
     /// [`NetworkError`]; nothing changed.
@@ -140,7 +141,8 @@ impl Vtep {
         self.state.networks.remove(&vni).is_some()
     }
 
-    /// Removes the MAC addresses that were learned from a VTEP, in all networks, and returns their number.
+    /// Removes the MAC addresses that were learned from a VTEP, in all networks, and returns their
+    /// number.
     ///
     /// Useful when a node fails: its tasks may start elsewhere before the entries expire.
     pub fn flush_learned(&mut self, vtep: IpAddr) -> usize {
@@ -153,9 +155,11 @@ impl Vtep {
         learned.map(|table| table.flush(vtep)).sum()
     }
 
-    /// Decides about a frame from a port of this node. `offload` is what the kernel left to do in the frame.
+    /// Decides about a frame from a port of this node. `offload` is what the kernel left to do in
+    /// the frame.
     ///
-    /// The maximum segment size in a TCP `SYN` may be changed in place. The verdict borrows the frame.
+    /// The maximum segment size in a TCP `SYN` may be changed in place. The verdict borrows the
+    /// frame.
     #[inline]
     pub fn handle_frame<'a>(
         &'a mut self,
@@ -171,11 +175,14 @@ impl Vtep {
         count(&mut self.stats, verdict)
     }
 
-    /// Decides about the payload of a datagram from the VTEP `from`. `ecn` is the field in its IP header.
+    /// Decides about the payload of a datagram from the VTEP `from`. `ecn` is the field in its IP
+    /// header.
     ///
-    /// The ECN field of the inner packet, and the maximum segment size in a TCP `SYN`, may be changed in place.
+    /// The ECN field of the inner packet, and the maximum segment size in a TCP `SYN`, may be
+    /// changed in place.
     ///
-    /// Encrypted datagrams go through `seal::Seal::open` and [`handle_opened`](Self::handle_opened) instead.
+    /// Encrypted datagrams go through `seal::Seal::open` and [`handle_opened`](Self::handle_opened)
+    /// instead.
     #[inline]
     pub fn handle_datagram<'a>(
         &'a mut self,

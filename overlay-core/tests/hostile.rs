@@ -1,6 +1,7 @@
 //! Random and damaged input: nothing panics, and no table exceeds its limit.
 //!
-//! `HOSTILE_INPUTS=100000000 cargo test -p overlay-core --test hostile` runs longer, `HOSTILE_SEED=7` with other input.
+//! `HOSTILE_INPUTS=100000000 cargo test -p overlay-core --test
+//! hostile` runs longer, `HOSTILE_SEED=7` with other input.
 #![allow(
     clippy::unwrap_used,
     clippy::indexing_slicing,

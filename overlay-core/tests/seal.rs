@@ -157,7 +157,8 @@ fn a_datagram_with_a_changed_source_address_is_not_authentic() {
 #[test]
 fn a_replay_from_a_forged_address_does_not_block_the_owner_of_the_address() {
     let (mut a, mut b, mut c) = (seal(1, 10), seal(2, 20), seal(3, 30));
-    // The attacker sends datagrams of B, whose session is newer, to B and C with the source address of A.
+    // The attacker sends datagrams of B, whose session is newer, to B and C with the source address
+    // of A.
     let recorded = sealed(&mut b, VNI, FRAME);
     for receiver in [&mut b, &mut c] {
         assert_eq!(open(receiver, 1, &recorded), Err(OpenError::NotAuthentic));
@@ -183,7 +184,8 @@ fn two_nodes_with_the_same_session_never_have_the_same_key() {
 
 #[test]
 fn a_node_that_was_restored_from_a_snapshot_begins_a_new_session() {
-    // Both have the state of the snapshot. `original` has sent datagrams after it, `restored` has not.
+    // Both have the state of the snapshot. `original` has sent datagrams after it, `restored` has
+    // not.
     let (mut original, mut restored, mut receiver) = (seal(1, 7), seal(1, 7), seal(2, 9));
     let sent: Vec<_> = (0..10_000)
         .map(|_| sealed(&mut original, VNI, FRAME))
@@ -449,7 +451,8 @@ proptest! {
         }
     }
 
-    /// Nodes take the steps of a key replacement at different times, but finish each step before the next one.
+    /// Nodes take the steps of a key replacement at different times, but finish each step before
+    /// the next one.
     #[test]
     fn a_key_replacement_loses_no_datagram(steps in prop::collection::vec((0..3_usize, 0..3_usize, any::<bool>()), 20..200)) {
         let mut nodes: Vec<Seal> = (0..3).map(|number| seal(number, 100)).collect();

@@ -1,4 +1,5 @@
-//! Measures how many messages per second are decoded and encoded: `cargo bench -p overlay-gossip --bench codec [-- --json]`.
+//! Measures how many messages per second are decoded and encoded: `cargo bench -p overlay-gossip
+//! --bench codec [-- --json]`.
 #![allow(
     clippy::print_stdout,
     clippy::unwrap_used,

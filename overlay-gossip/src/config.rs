@@ -30,27 +30,30 @@ pub struct Config {
     pub metadata: Metadata,
     /// Protocol versions to announce. [`ProtocolVersions::MEMBERLIST`].
     pub versions: ProtocolVersions,
-    /// Keys of the cluster: the first one encrypts, all of them decrypt. Without keys, messages are plain text, and anybody
-    /// who can send a datagram can declare any member dead.
+    /// Keys of the cluster: the first one encrypts, all of them decrypt. Without keys, messages are
+    /// plain text, and anybody who can send a datagram can declare any member dead.
     pub keys: Vec<Key>,
-    /// Reject plain text when there are keys. Set it to `false` only while keys are being rolled out.
+    /// Reject plain text when there are keys. Set it to `false` only while keys are being rolled
+    /// out.
     pub verify_incoming: bool,
     /// Encrypt when there are keys. Set it to `false` only while keys are being rolled out.
     pub verify_outgoing: bool,
-    /// Label of the cluster, sent in clear text before each message; members ignore messages with other labels. At most
-    /// 255 bytes; empty: none. Needs memberlist 0.3 or later.
+    /// Label of the cluster, sent in clear text before each message; members ignore messages with
+    /// other labels. At most 255 bytes; empty: none. Needs memberlist 0.3 or later.
     pub label: String,
-    /// Compress messages that get smaller by it. Off: compression takes more processor time than everything else, and
-    /// receivers understand both.
+    /// Compress messages that get smaller by it. Off: compression takes more processor time than
+    /// everything else, and receivers understand both.
     pub compress: bool,
-    /// Number of this run of the node. It must be greater than in all earlier runs, as milliseconds since 1970 are. 0: the
-    /// driver takes the current time. Records of earlier generations are stale when a newer one is seen, and removed after
+    /// Number of this run of the node. It must be greater than in all earlier runs, as milliseconds
+    /// since 1970 are. 0: the driver takes the current time. Records of earlier generations are
+    /// stale when a newer one is seen, and removed after
     /// [`old_generation_retention`](Self::old_generation_retention).
     pub generation: u64,
 
     /// Time between two probes. 1 s, as memberlist.
     pub probe_interval: Duration,
-    /// Time to wait for the reply to a direct ping before other members are asked to ping. 500 ms, as memberlist.
+    /// Time to wait for the reply to a direct ping before other members are asked to ping. 500 ms,
+    /// as memberlist.
     pub probe_timeout: Duration,
     /// Number of members that are asked to ping a member that does not reply. 3, as memberlist.
     pub indirect_checks: usize,
@@ -58,36 +61,43 @@ pub struct Config {
     pub tcp_ping: bool,
     /// Factor for the time in which a suspect can refute. 4, as memberlist.
     pub suspicion_multiplier: u32,
-    /// Additional factor for that time while no other member confirms the suspicion. 6, as memberlist.
+    /// Additional factor for that time while no other member confirms the suspicion. 6, as
+    /// memberlist.
     pub suspicion_max_multiplier: u32,
-    /// Number of confirmations that reduce that time to its minimum. `suspicion_multiplier - 2`, as memberlist.
+    /// Number of confirmations that reduce that time to its minimum. `suspicion_multiplier - 2`, as
+    /// memberlist.
     pub expected_confirmations: u32,
-    /// Number of members, on average, that ping a suspect at once when they learn of a suspicion, so that confirmations do
-    /// not wait for their next probe. 8; memberlist: 0.
+    /// Number of members, on average, that ping a suspect at once when they learn of a suspicion,
+    /// so that confirmations do not wait for their next probe. 8; memberlist: 0.
     pub suspicion_verifiers: u32,
-    /// Time in which a suspect can refute after [`refusal_quorum`](Self::refusal_quorum) members had connections refused
-    /// by its host: its process has ended. 500 ms; zero: refused connections are no evidence, as in memberlist.
+    /// Time in which a suspect can refute after [`refusal_quorum`](Self::refusal_quorum) members
+    /// had connections refused by its host: its process has ended. 500 ms; zero: refused
+    /// connections are no evidence, as in memberlist.
     pub refusal_timeout: Duration,
     /// Number of members whose connections must have been refused, at most all other members. 3.
     pub refusal_quorum: usize,
     /// Number of members whose pings over UDP and TCP a suspect must have left without reply before
-    /// [`probe_failure_timeout`](Self::probe_failure_timeout) applies, at most all other members. 4.
+    /// [`probe_failure_timeout`](Self::probe_failure_timeout) applies, at most all other members.
+    /// 4.
     pub probe_failure_quorum: usize,
     /// Time in which a suspect can refute after it did not reply to pings of
-    /// [`probe_failure_quorum`](Self::probe_failure_quorum) members. 1.5 s; zero: never applies, as in memberlist.
+    /// [`probe_failure_quorum`](Self::probe_failure_quorum) members. 1.5 s; zero: never applies, as
+    /// in memberlist.
     pub probe_failure_timeout: Duration,
-    /// Declare no member dead while this node receives nothing from any member, up to the longest suspicion time: most
-    /// likely its own network is down. On; memberlist does not do it.
+    /// Declare no member dead while this node receives nothing from any member, up to the longest
+    /// suspicion time: most likely its own network is down. On; memberlist does not do it.
     pub detect_isolation: bool,
-    /// Compare digests of the member list with each ping, and exchange what differs. On; members without this extension
-    /// ignore it.
+    /// Compare digests of the member list with each ping, and exchange what differs. On; members
+    /// without this extension ignore it.
     pub anti_entropy: bool,
-    /// Number of members to keep an idle TCP connection to: it breaks at once when their process ends. 3; memberlist: 0.
+    /// Number of members to keep an idle TCP connection to: it breaks at once when their process
+    /// ends. 3; memberlist: 0.
     pub monitored_members: usize,
-    /// Number of members that a joining node compares its member list with, soon after the first one has replied. 2;
-    /// memberlist: 0.
+    /// Number of members that a joining node compares its member list with, soon after the first
+    /// one has replied. 2; memberlist: 0.
     pub join_sync_peers: usize,
-    /// Largest factor by which a bad local health score extends the probe interval. 8, as memberlist.
+    /// Largest factor by which a bad local health score extends the probe interval. 8, as
+    /// memberlist.
     pub max_health_factor: u32,
 
     /// Time between two rounds of gossip. 200 ms, as memberlist.
@@ -98,23 +108,25 @@ pub struct Config {
     pub retransmit_multiplier: u32,
     /// Time for which a dead member still receives gossip. 30 s, as memberlist.
     pub gossip_to_the_dead_time: Duration,
-    /// Time between two full exchanges over TCP, or comparisons of digests with members that support them, in clusters of up to
-    /// 32 members; it grows with the logarithm of the size. 30 s, as memberlist. Zero: never.
+    /// Time between two full exchanges over TCP, or comparisons of digests with members that
+    /// support them, in clusters of up to 32 members; it grows with the logarithm of the size. 30
+    /// s, as memberlist. Zero: never.
     pub push_pull_interval: Duration,
-    /// Time between two attempts to reach a dead member or a seed that has not replied yet, so that partitions heal. 5 s;
-    /// zero: never, as memberlist.
+    /// Time between two attempts to reach a dead member or a seed that has not replied yet, so that
+    /// partitions heal. 5 s; zero: never, as memberlist.
     pub reconnect_interval: Duration,
     /// Timeout of a TCP exchange. 10 s, as memberlist.
     pub tcp_timeout: Duration,
     /// Time for which a leaving node still gossips. 1 s.
     pub leave_timeout: Duration,
-    /// Time after which another address may take over the name of a dead member. Zero: at once. memberlist never allows
-    /// it by default.
+    /// Time after which another address may take over the name of a dead member. Zero: at once.
+    /// memberlist never allows it by default.
     pub dead_reclaim_time: Duration,
     /// Time after which a dead member and its stale records are removed. 24 h.
     pub dead_retention: Duration,
-    /// Whether messages of the application become [`Event::Message`](crate::Event::Message); not in a member that speaks serf. Off,
-    /// because the application then has to read the events as fast as others send.
+    /// Whether messages of the application become [`Event::Message`](crate::Event::Message); not in
+    /// a member that speaks serf. Off, because the application then has to read the events as fast
+    /// as others send.
     pub user_messages: bool,
     /// Largest datagram to send. 1400 bytes, as memberlist.
     pub max_datagram_len: usize,
@@ -129,8 +141,8 @@ pub struct Config {
     pub table_sync_interval: Duration,
     /// Time for which a withdrawn record is remembered. 10 min.
     pub tombstone_retention: Duration,
-    /// Time for which the records of an owner's earlier generation stay, marked as stale, after a newer generation was seen: the
-    /// owner can publish again those that are still valid. 10 s.
+    /// Time for which the records of an owner's earlier generation stay, marked as stale, after a
+    /// newer generation was seen: the owner can publish again those that are still valid. 10 s.
     pub old_generation_retention: Duration,
     /// Largest number of records to store. 1 million.
     pub max_records: usize,
@@ -180,8 +192,8 @@ pub enum Profile {
     Wan,
     /// memberlist's defaults for the loopback interface.
     Local,
-    /// For a LAN, with twice the traffic: a silent member is dead after 2 to 3 s, one whose host refuses connections after
-    /// about 1 s.
+    /// For a LAN, with twice the traffic: a silent member is dead after 2 to 3 s, one whose host
+    /// refuses connections after about 1 s.
     Fast,
 }
 

@@ -2,8 +2,8 @@
 
 use std::hash::Hasher as _;
 
-/// FNV-1a over the parts, with a final mix. All nodes compute the same value. It does not resist attackers, who would need a key
-/// of the cluster to send anything.
+/// FNV-1a over the parts, with a final mix. All nodes compute the same value. It does not resist
+/// attackers, who would need a key of the cluster to send anything.
 pub(crate) fn hash(parts: &[&[u8]]) -> u64 {
     let mut hasher = fnv::FnvHasher::default();
     for part in parts {

@@ -5,7 +5,8 @@ use std::fmt;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 
-/// A secret that all members share: 16 bytes (AES-128), 32 (AES-256) or, with the feature `aes192`, 24 (AES-192).
+/// A secret that all members share: 16 bytes (AES-128), 32 (AES-256) or, with the feature `aes192`,
+/// 24 (AES-192).
 ///
 /// `Debug` does not print it.
 ///
@@ -43,7 +44,8 @@ impl Key {
     ///
     /// # Errors
     ///
-    /// [`KeyError::Length`] unless there are 16, 24 or 32 bytes; [`KeyError::NoAes192`] for 24 without the feature `aes192`.
+    /// [`KeyError::Length`] unless there are 16, 24 or 32 bytes; [`KeyError::NoAes192`] for 24
+    /// without the feature `aes192`.
     pub fn new(bytes: impl AsRef<[u8]>) -> Result<Self, KeyError> {
         let bytes = bytes.as_ref();
         match bytes.len() {

@@ -8,7 +8,8 @@
 //!                                           └─────────────────────┘
 //! ```
 //!
-//! [`Membership`] is a state machine without sockets, clock and threads. The feature `tokio` adds `tokio::Agent`, which runs it.
+//! [`Membership`] is a state machine without sockets, clock and threads. The feature `tokio` adds
+//! `tokio::Agent`, which runs it.
 //!
 //! | module | content |
 //! |---|---|
@@ -18,7 +19,8 @@
 //! | `serf` | serf's protocol above the membership (feature `serf`) |
 //! | `sim` | simulated clusters on a virtual clock (feature `sim`) |
 //!
-//! With the feature `tracing`, the crate logs changes of members, and for each suspicion and death its evidence.
+//! With the feature `tracing`, the crate logs changes of members, and for each suspicion and death
+//! its evidence.
 #![forbid(unsafe_code)]
 #![cfg_attr(docsrs, feature(doc_cfg))]
 

@@ -76,7 +76,8 @@ impl fmt::Display for MemberState {
     }
 }
 
-/// Versions of memberlist's protocol, and of the protocol of the application above it (memberlist calls that the delegate).
+/// Versions of memberlist's protocol, and of the protocol of the application above it (memberlist
+/// calls that the delegate).
 ///
 /// Two members reject each other if one speaks a version that the other one does not understand.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
@@ -90,15 +91,16 @@ pub struct ProtocolVersions {
     pub protocol: u8,
     /// Oldest delegate protocol that the member understands.
     pub delegate_min: u8,
-    /// Newest delegate protocol that the member understands; [`ProtocolVersions::EXTENSIONS`] marks members of this crate.
+    /// Newest delegate protocol that the member understands; [`ProtocolVersions::EXTENSIONS`] marks
+    /// members of this crate.
     pub delegate_max: u8,
     /// Delegate protocol that the member speaks.
     pub delegate: u8,
 }
 
 impl ProtocolVersions {
-    /// Value of `delegate_max` that announces tables and the other extensions of this crate. Other implementations only check that
-    /// their own version is not larger.
+    /// Value of `delegate_max` that announces tables and the other extensions of this crate. Other
+    /// implementations only check that their own version is not larger.
     pub const EXTENSIONS: u8 = 0x4f;
 
     /// The versions of memberlist without a delegate, and [`EXTENSIONS`](Self::EXTENSIONS).

@@ -4,7 +4,8 @@ use std::ops::Deref;
 
 use bytes::Bytes;
 
-/// Application data that a member announces to all others: at most [`MAX_LEN`](Self::MAX_LEN) bytes.
+/// Application data that a member announces to all others: at most [`MAX_LEN`](Self::MAX_LEN)
+/// bytes.
 ///
 /// ```
 /// use overlay_gossip::Metadata;

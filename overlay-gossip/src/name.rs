@@ -46,7 +46,8 @@ pub enum NameError {
 pub(crate) const MAX_NAME_LEN: usize = 255;
 
 impl NetworkId {
-    /// The network that all nodes belong to. Its id is empty; it stores to which networks the nodes are attached.
+    /// The network that all nodes belong to. Its id is empty; it stores to which networks the nodes
+    /// are attached.
     pub(crate) fn cluster() -> Self {
         Self(Arc::from(""))
     }

@@ -17,7 +17,8 @@ pub enum Input<'a> {
         /// Its payload.
         payload: &'a [u8],
     },
-    /// A TCP connection was accepted and carried one complete message (see [`FrameScanner`](crate::FrameScanner)).
+    /// A TCP connection was accepted and carried one complete message (see
+    /// [`FrameScanner`](crate::FrameScanner)).
     Request {
         /// Chosen by the driver; [`Action::Reply`] has the same id.
         id: StreamId,
@@ -65,8 +66,8 @@ pub struct Transmit {
 /// Something that the caller must do.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Action {
-    /// Connect over TCP, write the payload and, if `reply` is set, read one message. Answer with [`Input::Replied`] or
-    /// [`Input::DialFailed`].
+    /// Connect over TCP, write the payload and, if `reply` is set, read one message. Answer with
+    /// [`Input::Replied`] or [`Input::DialFailed`].
     Dial {
         /// The answer must have the same id.
         id: DialId,
@@ -121,7 +122,8 @@ pub enum Event {
         /// Its address.
         addr: SocketAddr,
     },
-    /// The address of a member changed. If the member was dead or had left, [`MemberUp`](Self::MemberUp) follows.
+    /// The address of a member changed. If the member was dead or had left,
+    /// [`MemberUp`](Self::MemberUp) follows.
     AddrChanged {
         /// Its name.
         name: NodeName,
@@ -170,7 +172,8 @@ pub enum Event {
         /// Address of the other node.
         claimed: SocketAddr,
     },
-    /// A member has called [`send_message`](crate::Membership::send_message). As in memberlist, the sender is not known.
+    /// A member has called [`send_message`](crate::Membership::send_message). As in memberlist, the
+    /// sender is not known.
     Message {
         /// The message.
         payload: Bytes,
@@ -214,12 +217,14 @@ pub enum Event {
 pub enum Evidence {
     /// The member did not refute the suspicion in time.
     Unresponsive {
-        /// Number of members that suspected it, up to [`Config::expected_confirmations`](crate::Config) plus one.
+        /// Number of members that suspected it, up to
+        /// [`Config::expected_confirmations`](crate::Config) plus one.
         suspected_by: usize,
         /// Number of members whose pings over UDP and TCP it left without reply.
         probed_by: usize,
     },
-    /// Its host refused connections, or connections to it were lost: the process has ended, or the host is silent.
+    /// Its host refused connections, or connections to it were lost: the process has ended, or the
+    /// host is silent.
     ConnectionRefused {
         /// Number of members whose connections were refused.
         reports: usize,

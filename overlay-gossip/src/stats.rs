@@ -14,7 +14,8 @@ pub struct Stats {
     pub datagrams_out: u64,
     /// Bytes of datagrams sent.
     pub bytes_out: u64,
-    /// Datagrams and streams that no key decrypts, or that are plain text although keys are configured.
+    /// Datagrams and streams that no key decrypts, or that are plain text although keys are
+    /// configured.
     pub undecryptable: u64,
     /// Datagrams and streams with the label of another cluster.
     pub wrong_label: u64,

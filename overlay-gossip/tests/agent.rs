@@ -240,7 +240,8 @@ fn addr(net: u8, host: u8) -> String {
     format!("127.{net}.{}.{host}:7946", std::process::id() % 200 + 20)
 }
 
-/// The example, next to the directory of the tests. `cargo test` builds it if it builds all targets.
+/// The example, next to the directory of the tests. `cargo test` builds it if it builds all
+/// targets.
 fn program() -> Option<std::path::PathBuf> {
     let test = std::env::current_exe().unwrap();
     let program = test

@@ -1,4 +1,5 @@
-//! Random faults. The nodes violate no rules, and agree when the faults end. If a node violates a rule, it is detected.
+//! Random faults. The nodes violate no rules, and agree when the faults end. If a node violates a
+//! rule, it is detected.
 #![allow(
     clippy::unwrap_used,
     clippy::indexing_slicing,

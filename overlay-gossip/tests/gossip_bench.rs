@@ -70,7 +70,8 @@ fn median(report: &Value, name: &str) -> f64 {
         .unwrap()
 }
 
-/// The example, next to the directory of the tests. `cargo test` builds it if it builds all targets.
+/// The example, next to the directory of the tests. `cargo test` builds it if it builds all
+/// targets.
 fn program() -> Option<PathBuf> {
     let test = std::env::current_exe().unwrap();
     let examples = test.parent().unwrap().parent().unwrap().join("examples");

@@ -21,8 +21,8 @@ use overlay_gossip::sim::scenario::{Outcome, Plan, Scenario};
 use overlay_gossip::*;
 use world::{World, joined, ms, name, network_id};
 
-/// moby#47728, PR 50342: messages about leaving, rejoining and a new record arrive in another order; a tombstone has the same
-/// time as a live record.
+/// moby#47728, PR 50342: messages about leaving, rejoining and a new record arrive in another
+/// order; a tombstone has the same time as a live record.
 #[test]
 fn the_last_state_of_a_node_counts_in_any_order_of_arrival() {
     for seed in 0..6 {
@@ -51,7 +51,8 @@ fn the_last_state_of_a_node_counts_in_any_order_of_arrival() {
     }
 }
 
-/// moby#53437: messages that a node has joined a network are lost, and its records are rejected for ever.
+/// moby#53437: messages that a node has joined a network are lost, and its records are rejected for
+/// ever.
 #[test]
 fn a_lost_message_about_a_network_is_repaired_by_the_next_sync() {
     let mut world = joined(3, 15, Profile::Lan);
@@ -69,7 +70,8 @@ fn a_lost_message_about_a_network_is_repaired_by_the_next_sync() {
     assert!(world.run_until(ms(30_000), all_know).is_some());
 }
 
-/// moby#53141: a node is unreachable for a while; the others delete its records and never receive them again.
+/// moby#53141: a node is unreachable for a while; the others delete its records and never receive
+/// them again.
 #[test]
 fn records_of_an_isolated_node_are_restored_without_a_restart() {
     for (seed, time) in [(1, 10_000), (2, 20_000), (3, 30_000)] {
@@ -94,8 +96,8 @@ fn records_of_an_isolated_node_are_restored_without_a_restart() {
     }
 }
 
-/// moby#49939: two queues fill one datagram; its end is truncated, but counts as sent. The simulator checks the length of
-/// all datagrams.
+/// moby#49939: two queues fill one datagram; its end is truncated, but counts as sent. The
+/// simulator checks the length of all datagrams.
 #[test]
 fn large_records_and_member_messages_fit_into_datagrams() {
     let mut world = World::new(5, 12, Profile::Lan);
@@ -340,7 +342,8 @@ fn a_node_that_was_declared_dead_rejoins_by_itself() {
     assert!(world.run_until(ms(30_000), World::all_agree).is_some());
 }
 
-/// memberlist: 7 % of clusters of 100 nodes need more than a minute until all nodes know each other.
+/// memberlist: 7 % of clusters of 100 nodes need more than a minute until all nodes know each
+/// other.
 #[test]
 fn a_hundred_joining_nodes_know_each_other_within_3_s() {
     let plan = Plan::new(Scenario::JoinStorm, 100, Profile::Lan);

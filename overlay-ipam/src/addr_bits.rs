@@ -21,7 +21,8 @@ pub(crate) fn to_addr(ip_version: IpVersion, bits: u128) -> IpAddr {
     }
 }
 
-/// The prefix of this length that contains the address; a `len` that is too large means a single address.
+/// The prefix of this length that contains the address; a `len` that is too large means a single
+/// address.
 pub(crate) fn to_net(ip_version: IpVersion, bits: u128, len: u8) -> IpNet {
     let addr = to_addr(ip_version, bits);
     IpNet::new(addr, len)

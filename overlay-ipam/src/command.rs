@@ -11,28 +11,31 @@ use crate::{NetworkKey, Owner, OwnerKey, PoolSpec};
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[expect(missing_docs, reason = "the variants describe their fields")]
 pub enum Command {
-    /// Creates a network with its subnets; answered by [`Reply::Subnets`](crate::Reply::Subnets). Without requests the
-    /// network gets one subnet from the pools.
+    /// Creates a network with its subnets; answered by [`Reply::Subnets`](crate::Reply::Subnets).
+    /// Without requests the network gets one subnet from the pools.
     CreateNetwork {
         network: NetworkKey,
         subnets: Vec<SubnetRequest>,
     },
-    /// Adds addresses to a network; answered by [`Reply::Subnets`](crate::Reply::Subnets) with all its subnets.
+    /// Adds addresses to a network; answered by [`Reply::Subnets`](crate::Reply::Subnets) with all
+    /// its subnets.
     ///
-    /// If the requested prefix contains one of the network's subnets, that subnet grows in place: all leases stay, and
-    /// so does the range unless the request names another one. Otherwise the network gets one more subnet, which is used
-    /// when the earlier ones are full. Requesting a subnet that the network already has is not an error.
+    /// If the requested prefix contains one of the network's subnets, that subnet grows in place:
+    /// all leases stay, and so does the range unless the request names another one. Otherwise the
+    /// network gets one more subnet, which is used when the earlier ones are full. Requesting a
+    /// subnet that the network already has is not an error.
     GrowNetwork {
         network: NetworkKey,
         subnet: SubnetRequest,
     },
     /// Releases all subnets and all leases of a network.
     DeleteNetwork { network: NetworkKey },
-    /// Allocates addresses, all or none; answered by [`Reply::Leases`](crate::Reply::Leases). An owner that already has
-    /// a lease in the network gets the same lease again, even if it requests another address.
+    /// Allocates addresses, all or none; answered by [`Reply::Leases`](crate::Reply::Leases). An
+    /// owner that already has a lease in the network gets the same lease again, even if it requests
+    /// another address.
     Acquire { requests: Vec<AddressRequest> },
-    /// Releases the addresses of an owner in one network if the generation is that of its lease; otherwise it does
-    /// nothing and is not an error.
+    /// Releases the addresses of an owner in one network if the generation is that of its lease;
+    /// otherwise it does nothing and is not an error.
     Release {
         network: NetworkKey,
         owner: Owner,
@@ -40,18 +43,19 @@ pub enum Command {
     },
     /// Releases the addresses of an owner in all networks; never an error.
     ReleaseOwner { owner: Owner },
-    /// Replaces the prefixes of a node that new subnets must not overlap, for instance its on-link routes and name
-    /// servers. Default routes are ignored; existing networks stay.
+    /// Replaces the prefixes of a node that new subnets must not overlap, for instance its on-link
+    /// routes and name servers. Default routes are ignored; existing networks stay.
     SetExclusions {
         node: OwnerKey,
         prefixes: Vec<IpNet>,
     },
     /// Adds a pool. Adding a pool that exists is not an error.
     AddPool { pool: PoolSpec },
-    /// Takes no new subnets from a pool any more. Existing networks stay. A pool that does not exist is not an error.
+    /// Takes no new subnets from a pool any more. Existing networks stay. A pool that does not
+    /// exist is not an error.
     DisablePool { base: IpNet },
-    /// Replaces the set of nodes whose acknowledgements can end a quarantine early. A new node has acknowledged nothing.
-    /// Without nodes quarantines end only by time.
+    /// Replaces the set of nodes whose acknowledgements can end a quarantine early. A new node has
+    /// acknowledged nothing. Without nodes quarantines end only by time.
     SetNodes { nodes: Vec<OwnerKey> },
     /// A node has removed all state about addresses that were released up to and including this
     /// [release sequence](crate::Ipam::release_seq). Nodes that are not in the set are ignored.
@@ -70,11 +74,13 @@ pub enum Command {
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct SubnetRequest {
-    /// `None` allocates the lowest free subnet of the first pool that has one, IPv4 first. `0.0.0.0/N` and `::/N`
-    /// allocate a subnet of length N from the pools of that IP version (N = 0: of the pool's own length). Host bits are
-    /// cleared and reported in [`Subnet::normalised_from`](crate::Subnet::normalised_from).
+    /// `None` allocates the lowest free subnet of the first pool that has one, IPv4 first.
+    /// `0.0.0.0/N` and `::/N` allocate a subnet of length N from the pools of that IP version (N =
+    /// 0: of the pool's own length). Host bits are cleared and reported in
+    /// [`Subnet::normalised_from`](crate::Subnet::normalised_from).
     pub subnet: Option<IpNet>,
-    /// Limits dynamic allocation to a part of the subnet. Requests for a certain address may lie outside of it.
+    /// Limits dynamic allocation to a part of the subnet. Requests for a certain address may lie
+    /// outside of it.
     pub range: Option<IpNet>,
     /// `None` takes the first free address.
     pub gateway: Option<IpAddr>,
@@ -92,6 +98,7 @@ pub struct AddressRequest {
     pub network: NetworkKey,
     /// The future owner of the addresses.
     pub owner: Owner,
-    /// Exactly this address, or the request fails. The address of the other IP version is chosen dynamically.
+    /// Exactly this address, or the request fails. The address of the other IP version is chosen
+    /// dynamically.
     pub addr: Option<IpAddr>,
 }

@@ -46,13 +46,15 @@ impl fmt::Display for IpVersion {
 pub struct PoolSpec {
     /// The whole range.
     pub base: IpNet,
-    /// Prefix length of the allocated subnets. If it is shorter than the length of `base`, the pool is one subnet.
+    /// Prefix length of the allocated subnets. If it is shorter than the length of `base`, the pool
+    /// is one subnet.
     pub subnet_len: u8,
 }
 
 /// How long released addresses and subnets stay in quarantine, in milliseconds; 0 = no quarantine.
 ///
-/// A quarantined address is never allocated, even if the network is full; the error says when the next address is free.
+/// A quarantined address is never allocated, even if the network is full; the error says when the
+/// next address is free.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct QuarantineTimes {
@@ -60,8 +62,8 @@ pub struct QuarantineTimes {
     pub address_ms: u64,
     /// Virtual addresses of services. 60 s, because clients cache them.
     pub vip_ms: u64,
-    /// Subnets that came from a pool. 60 s, because hosts may still be removing the old network. A request that names a
-    /// quarantined subnet is granted.
+    /// Subnets that came from a pool. 60 s, because hosts may still be removing the old network. A
+    /// request that names a quarantined subnet is granted.
     pub subnet_ms: u64,
 }
 
@@ -94,8 +96,8 @@ impl Default for QuarantineTimes {
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct Config {
-    /// Searched in the order of their addresses; a pool inside of another one is ignored. 10.0.0.0/8 with subnets of
-    /// length 24, as Docker Swarm.
+    /// Searched in the order of their addresses; a pool inside of another one is ignored.
+    /// 10.0.0.0/8 with subnets of length 24, as Docker Swarm.
     pub pools: Vec<PoolSpec>,
     /// Quarantine of released addresses and subnets.
     pub quarantine: QuarantineTimes,

@@ -49,8 +49,8 @@ pub enum IpamError {
         quarantined: usize,
         free_at_ms: Option<u64>,
     },
-    /// The network has no free address. The first quarantined one is free at `free_at_ms`. `outside_range` addresses are
-    /// free, but outside of the range of dynamic allocation.
+    /// The network has no free address. The first quarantined one is free at `free_at_ms`.
+    /// `outside_range` addresses are free, but outside of the range of dynamic allocation.
     #[error(
         "network {network} has no free {ip_version} address ({in_use} in use, {quarantined} in quarantine, {reserved} reserved{})",
         free_outside_range(*outside_range)

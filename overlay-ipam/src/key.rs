@@ -32,8 +32,8 @@ impl fmt::Display for NetworkKey {
 
 /// The name or id of an address owner: a task, a service or a node. Cheap to clone.
 ///
-/// An id of Docker Swarm's form (25 digits of base 36, at most 128 bits) is stored as a number, which needs no heap
-/// memory; any other text is stored as it is.
+/// An id of Docker Swarm's form (25 digits of base 36, at most 128 bits) is stored as a number,
+/// which needs no heap memory; any other text is stored as it is.
 ///
 /// ```
 /// use overlay_ipam::OwnerKey;

@@ -1,4 +1,5 @@
-//! IP address management (IPAM) as a deterministic state machine: subnets, addresses and identifiers for a cluster.
+//! IP address management (IPAM) as a deterministic state machine: subnets, addresses and
+//! identifiers for a cluster.
 //!
 //! ```text
 //!   replicated log ── apply(at_ms, Command) ──▶ ┌──────┐ ── Ok(Reply): Subnet, Lease
@@ -6,9 +7,10 @@
 //!   bytes ◀───────────── snapshot, restore ───▶ └──────┘
 //! ```
 //!
-//! Replicas that apply the same commands in the same order have the same state. A released address goes into
-//! [quarantine](QuarantineTimes): it is not allocated again for some time, or until all nodes have acknowledged that they
-//! have removed their state about it. So the next owner does not get packets for the previous one.
+//! Replicas that apply the same commands in the same order have the same state. A released address
+//! goes into [quarantine](QuarantineTimes): it is not allocated again for some time, or until all
+//! nodes have acknowledged that they have removed their state about it. So the next owner does not
+//! get packets for the previous one.
 //!
 //! [`AddrPool`], [`SubnetPool`], [`IdPool`] and [`NumberSet`] can be used alone.
 //!

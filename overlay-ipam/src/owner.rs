@@ -18,8 +18,8 @@ pub enum Owner {
     Task(OwnerKey),
     /// An object that keeps its address, for instance one replica of a service over several tasks.
     Static(OwnerKey),
-    /// An address that is in use outside of this allocator. It is named when the network is created and stays until the
-    /// network's deletion.
+    /// An address that is in use outside of this allocator. It is named when the network is created
+    /// and stays until the network's deletion.
     Aux(OwnerKey),
 }
 

@@ -39,7 +39,8 @@ impl Quarantine {
     }
 }
 
-/// Items with quarantines of the same length. Times and sequence numbers only grow, so the first item is free first.
+/// Items with quarantines of the same length. Times and sequence numbers only grow, so the first
+/// item is free first.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct QuarantineQueue<T> {
     queue: VecDeque<(T, Quarantine)>,

@@ -12,7 +12,8 @@ use crate::{NetworkKey, Owner};
 pub enum Reply {
     /// The subnets of the network, in the order of the requests.
     Subnets(Vec<Subnet>),
-    /// The leases, in the order of the requests; two in a row for a request in a network with IPv4 and IPv6.
+    /// The leases, in the order of the requests; two in a row for a request in a network with IPv4
+    /// and IPv6.
     Leases(Vec<Lease>),
     /// The command has no result.
     Done,
@@ -44,7 +45,8 @@ pub struct Lease {
     pub addr: IpAddr,
     /// Prefix length of the subnet that contains the address.
     pub prefix_len: u8,
-    /// Distinguishes this lease from earlier and later ones of the same owner; [`Release`](crate::Command::Release)
-    /// needs it. The IPv4 and the IPv6 address of one request have the same generation.
+    /// Distinguishes this lease from earlier and later ones of the same owner;
+    /// [`Release`](crate::Command::Release) needs it. The IPv4 and the IPv6 address of one request
+    /// have the same generation.
     pub generation: u64,
 }

@@ -9,7 +9,8 @@ use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 
 use crate::addr_bits;
 
-/// The purpose of addresses that hosts in a network cannot have ([RFC 6890], [RFC 5771], [RFC 4291]).
+/// The purpose of addresses that hosts in a network cannot have ([RFC 6890], [RFC 5771], [RFC
+/// 4291]).
 ///
 /// ```
 /// use overlay_ipam::SpecialPurpose;

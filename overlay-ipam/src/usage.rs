@@ -24,8 +24,8 @@ pub struct Usage {
     pub available: u128,
 }
 
-/// Number of addresses of a subnet by state and kind of owner. The counts by owner, [`Usage::quarantined`],
-/// [`Usage::free`] and `unassignable` add up to the capacity.
+/// Number of addresses of a subnet by state and kind of owner. The counts by owner,
+/// [`Usage::quarantined`], [`Usage::free`] and `unassignable` add up to the capacity.
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct UsageByOwner {

@@ -1,4 +1,5 @@
-//! Growth, acknowledgements, pools and explanations, each with the shortest sequence of commands that shows them.
+//! Growth, acknowledgements, pools and explanations, each with the shortest sequence of commands
+//! that shows them.
 #![allow(
     clippy::unwrap_used,
     clippy::indexing_slicing,

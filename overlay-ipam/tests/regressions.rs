@@ -1,4 +1,5 @@
-//! Bugs that users reported for this or similar allocators, each as the shortest sequence of commands that shows it.
+//! Bugs that users reported for this or similar allocators, each as the shortest sequence of
+//! commands that shows it.
 #![allow(
     clippy::unwrap_used,
     clippy::indexing_slicing,

@@ -1,5 +1,5 @@
-//! Known bugs of Docker Swarm's allocator. Each scenario runs against a model of Swarm's rules, where it must fail, and
-//! against this crate, where it must pass.
+//! Known bugs of Docker Swarm's allocator. Each scenario runs against a model of Swarm's rules,
+//! where it must fail, and against this crate, where it must pass.
 #![allow(
     clippy::unwrap_used,
     clippy::indexing_slicing,
@@ -36,8 +36,8 @@ trait Allocator {
         networks: &[&str],
         addr: Option<&str>,
     ) -> Result<(), String>;
-    /// The leader fails after it has stored the pending tasks (task, network), but before it has allocated their addresses.
-    /// The next leader does that.
+    /// The leader fails after it has stored the pending tasks (task, network), but before it has
+    /// allocated their addresses. The next leader does that.
     fn fail_over(&mut self, pending: &[(&str, &str)]);
     fn addrs(&self, task: &str) -> Vec<IpAddr>;
     fn stop_task(&mut self, task: &str);
@@ -62,7 +62,8 @@ fn compare(rules: Rules, failure: &str, scenario: Scenario) {
     assert_eq!(ours.0.audit(), Ok(()));
 }
 
-/// moby#37338: the release stops at the first network that does not exist, and the ingress address stays allocated.
+/// moby#37338: the release stops at the first network that does not exist, and the ingress address
+/// stays allocated.
 #[test]
 fn addresses_leak_if_a_network_is_removed_before_its_tasks() {
     compare(Rules::Default, "the ingress address leaks", |allocator| {
@@ -227,7 +228,8 @@ fn addresses_change_when_a_manager_restarts() {
     );
 }
 
-/// swarmkit#2237: a new leader allocates addresses for pending tasks before it has read those of all running tasks.
+/// swarmkit#2237: a new leader allocates addresses for pending tasks before it has read those of
+/// all running tasks.
 #[test]
 fn a_new_leader_allocates_an_address_in_use() {
     compare(

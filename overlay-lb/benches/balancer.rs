@@ -1,7 +1,8 @@
-//! What changes and flows cost, in CPU time of the thread, and what a change moves: `cargo bench -p overlay-lb`.
+//! What changes and flows cost, in CPU time of the thread, and what a change moves:
+//! `cargo bench -p overlay-lb`.
 //!
-//! Median, least and most of several rounds, the rows taken in turn within each round. `-- pick` runs only the rows whose names contain
-//! `pick`; `-- --json` prints one object.
+//! Median, least and most of several rounds, the rows taken in turn within each round. `-- pick`
+//! runs only the rows whose names contain `pick`; `-- --json` prints one object.
 #![expect(clippy::print_stdout, reason = "a benchmark prints")]
 #![allow(
     clippy::cast_precision_loss,
@@ -336,7 +337,8 @@ impl Flows {
         }
     }
 
-    /// CPU time in ns for each of many packets. They are in the processor's cache, as if a network card had just written them.
+    /// CPU time in ns for each of many packets. They are in the processor's cache, as if a network
+    /// card had just written them.
     fn time(&mut self, run: impl Fn(&mut Balancer<u32, u32>, &[(u32, Flow)])) -> f64 {
         let mut time = 0.0;
         for _ in 0..PICKS / BURST {
@@ -389,7 +391,8 @@ fn chain(len: u32) -> Vec<CacheLine> {
     chain
 }
 
-/// The time until a random cache line is loaded, if the processor waits for each before the next one.
+/// The time until a random cache line is loaded, if the processor waits for each before the next
+/// one.
 fn memory_latency(chain: &[CacheLine]) -> f64 {
     let start = cpu_time();
     black_box((0..PICKS).fold(0, |at, _| chain[at].0 as usize));
@@ -445,7 +448,8 @@ fn view() -> View {
     }))
 }
 
-/// The largest share of all flows that moves although its backend stays, when one backend joins or leaves.
+/// The largest share of all flows that moves although its backend stays, when one backend joins or
+/// leaves.
 fn moved(counts: impl Iterator<Item = usize>) -> f64 {
     let share = |count| {
         let moved = (0..4).map(|seed| {

@@ -1,4 +1,5 @@
-//! A service is replaced task by task; clients of its virtual IP, its name and its port follow in one step.
+//! A service is replaced task by task; clients of its virtual IP, its name and its port follow in
+//! one step.
 #![allow(clippy::print_stdout, reason = "an example prints")]
 
 use std::net::IpAddr;

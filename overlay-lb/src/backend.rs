@@ -13,7 +13,8 @@ use core::net::SocketAddr;
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]
 pub struct Backend {
-    /// Where the server listens. Nodes choose alike if they know the same addresses, whatever ids they use.
+    /// Where the server listens. Nodes choose alike if they know the same addresses, whatever ids
+    /// they use.
     pub address: SocketAddr,
     /// Its share of new flows, in proportion to the other weights of the service. 0: no new flows.
     pub weight: u16,
@@ -29,7 +30,8 @@ pub enum BackendState {
     /// It gets new flows while it is healthy.
     #[default]
     Active,
-    /// It gets no new flows; existing ones continue. Its health does not matter: a server that shuts down fails its checks.
+    /// It gets no new flows; existing ones continue. Its health does not matter: a server that
+    /// shuts down fails its checks.
     Draining,
 }
 

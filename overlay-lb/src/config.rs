@@ -9,10 +9,12 @@ use core::time::Duration;
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct Config {
-    /// Flows that are remembered. A full table forgets flows that have been idle for long. 65,536; a flow takes 21 bytes.
+    /// Flows that are remembered. A full table forgets flows that have been idle for long. 65,536;
+    /// a flow takes 21 bytes.
     pub max_flows: usize,
     /// Slots in the table of each service with the policy [`Maglev`](Policy::Maglev) or
-    /// [`ClientAffinity`](Policy::ClientAffinity), rounded up to a power of two. 2,048, enough for 500 backends.
+    /// [`ClientAffinity`](Policy::ClientAffinity), rounded up to a power of two. 2,048, enough for
+    /// 500 backends.
     pub slots: u16,
     /// Idle time after which a TCP or SCTP connection is forgotten. 2 h 4 min ([RFC 5382 REQ-5]).
     ///
@@ -26,27 +28,30 @@ pub struct Config {
     pub rise: u8,
     /// Consecutive failures after which a backend has failed. 3, as HAProxy.
     pub fall: u8,
-    /// Time without reports after which a failed backend gets new flows on trial; the next failure ends the trial. 30 s, as
-    /// Envoy's outlier detection.
+    /// Time without reports after which a failed backend gets new flows on trial; the next failure
+    /// ends the trial. 30 s, as Envoy's outlier detection.
     pub retry_interval: Duration,
 }
 
 /// How a service chooses the backend of a new flow.
 ///
-/// With the same seed and the same backends, all nodes make the same choice, unless it depends on other flows.
+/// With the same seed and the same backends, all nodes make the same choice, unless it depends on
+/// other flows.
 #[derive(Clone, Copy, Debug, Default, Eq, Hash, PartialEq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[cfg_attr(feature = "serde", serde(rename_all = "snake_case"))]
 #[non_exhaustive]
 pub enum Policy {
-    /// By the flow's hash. Does not depend on other flows; a change of the backends moves almost no other hashes.
+    /// By the flow's hash. Does not depend on other flows; a change of the backends moves almost no
+    /// other hashes.
     #[default]
     Maglev,
     /// In turn, in proportion to the weights.
     RoundRobin,
     /// The backend with the fewest flows in relation to its weight.
     LeastConnections,
-    /// All flows of a client address go to one backend until the client has opened none for `timeout`.
+    /// All flows of a client address go to one backend until the client has opened none for
+    /// `timeout`.
     ClientAffinity {
         /// In whole seconds, rounded up.
         timeout: Duration,

@@ -1,10 +1,11 @@
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use core::time::Duration;
 
-/// Decides when draining backends may be stopped: once every node has confirmed that it sends no new flows to them.
+/// Decides when draining backends may be stopped: once every node has confirmed that it sends no
+/// new flows to them.
 ///
-/// Runs where backends are stopped. A node confirms after its data plane has applied the [`Change`](crate::Change) that set the
-/// backend's weight to 0.
+/// Runs where backends are stopped. A node confirms after its data plane has applied the
+/// [`Change`](crate::Change) that set the backend's weight to 0.
 ///
 /// ```
 /// use std::time::Duration;

@@ -1,8 +1,10 @@
-//! The backends of known flows: a bounded hash table that reads one cache line for almost every packet.
+//! The backends of known flows: a bounded hash table that reads one cache line for almost every
+//! packet.
 //!
-//! A line has room for five flows. A flow whose line is full is in one of the next lines. On average three flows share a line, so
-//! 19 of 20 flows are in their own one. A flow is identified by its line and 32 further bits of its keyed hash: one of about 10⁹
-//! new flows is taken for a known one and gets the same backend.
+//! A line has room for five flows. A flow whose line is full is in one of the next lines. On
+//! average three flows share a line, so 19 of 20 flows are in their own one. A flow is identified
+//! by its line and 32 further bits of its keyed hash: one of about 10⁹ new flows is taken for a
+//! known one and gets the same backend.
 #![expect(
     clippy::indexing_slicing,
     reason = "positions come from the table itself, and its length does not change"
@@ -117,14 +119,15 @@ impl FlowTable {
         self.counts.get(backend as usize).copied().unwrap_or(0)
     }
 
-    /// Something from the line where the search for a flow begins. Calling this for several flows before
-    /// [`FlowTable::refresh`] lets the processor load their lines at the same time.
+    /// Something from the line where the search for a flow begins. Calling this for several flows
+    /// before [`FlowTable::refresh`] lets the processor load their lines at the same time.
     #[inline]
     pub(crate) fn touch(&self, hash: u64) -> u32 {
         self.lines[self.home(hash)].distances
     }
 
-    /// Sets the expiry of a flow that is in its own line, and returns its backend. [`FlowTable::find`] finds the others.
+    /// Sets the expiry of a flow that is in its own line, and returns its backend.
+    /// [`FlowTable::find`] finds the others.
     #[inline]
     pub(crate) fn refresh(&mut self, now: Seconds, hash: u64, expires: Seconds) -> Option<u32> {
         let home = self.home(hash);
@@ -132,7 +135,8 @@ impl FlowTable {
         let slot = line.slot_of(fingerprint(hash));
         let known = line.expires.get_mut(slot).filter(|known| **known > now)?;
         let backend = line.backends[slot];
-        // Most packets of a flow change nothing, and unchanged cache lines need not be written back.
+        // Most packets of a flow change nothing, and unchanged cache lines need not be written
+        // back.
         if *known != expires && backend & CLOSING == 0 {
             *known = expires;
         }
@@ -174,7 +178,8 @@ impl FlowTable {
         self.lines[position.line].backends[position.slot] |= CLOSING;
     }
 
-    /// Removes the expired flows of the lines that are due: of at least one, and at most `max_lines`.
+    /// Removes the expired flows of the lines that are due: of at least one, and at most
+    /// `max_lines`.
     pub(crate) fn sweep(&mut self, now: Seconds, max_lines: usize) {
         if now > self.sweep_time {
             let seconds = ((now.0 - self.sweep_time.0) as usize).min(SWEEP_SECONDS);
@@ -186,7 +191,8 @@ impl FlowTable {
         (0..lines.max(1)).for_each(|_| self.remove_expired(now));
     }
 
-    /// Adds a flow that is not in the table. A full table forgets another flow, which has been idle for long.
+    /// Adds a flow that is not in the table. A full table forgets another flow, which has been idle
+    /// for long.
     pub(crate) fn insert(&mut self, now: Seconds, hash: u64, backend: u32, expires: Seconds) {
         self.sweep(now, MAX_LINES_PER_INSERT);
         if self.len >= self.max_len {
@@ -223,7 +229,8 @@ impl FlowTable {
         } = position;
         self.len -= 1;
         self.counts[(self.lines[hole].backends[slot] & !CLOSING) as usize] -= 1;
-        // Flows from behind a full line move up, so that a search can end at the first line that is not full.
+        // Flows from behind a full line move up, so that a search can end at the first line that is
+        // not full.
         let mut was_full = self.lines[hole].is_full();
         self.lines[hole].set(slot, Entry::FREE);
         let (mut line, mut steps) = (self.next(hole), 1);
@@ -272,7 +279,8 @@ impl FlowTable {
         self.sweep = self.next(line);
     }
 
-    /// Removes the flow with the earliest expiry from the first lines with flows in which a search for `hash` looks.
+    /// Removes the flow with the earliest expiry from the first lines with flows in which a search
+    /// for `hash` looks.
     fn evict(&mut self, hash: u64) {
         let mut line = self.home(hash);
         let (mut candidates, mut oldest) = (0, None);
@@ -320,7 +328,8 @@ impl Line {
     /// [`SLOTS`] if there is none.
     #[inline]
     fn slot_of(&self, fingerprint: u32) -> usize {
-        // Without a branch, the processor loads the lines of the next packets while it waits for this one.
+        // Without a branch, the processor loads the lines of the next packets while it waits for
+        // this one.
         let slots = self.fingerprints.iter().enumerate();
         slots.fold(SLOTS, |found, (slot, known)| {
             select_unpredictable(*known == fingerprint, slot, found)
@@ -391,7 +400,8 @@ mod tests {
             let mut model: BTreeMap<u64, u32> = BTreeMap::new();
             for step in 0..20_000_u64 {
                 let flow = mix(step) % (max_len as u64 + 1);
-                // The upper half decides where a search begins: mostly in the first third of the table.
+                // The upper half decides where a search begins: mostly in the first third of the
+                // table.
                 let hash = mix(flow) >> (flow % 3);
                 match (table.find(now, hash), model.get(&hash)) {
                     (Some((position, backend)), Some(known)) => {

@@ -9,7 +9,8 @@ use crate::Protocol;
 
 /// Where clients reach a service: a protocol, an address, and a port or a range of ports.
 ///
-/// The unspecified address (`0.0.0.0`, `::`) stands for every address of its IP version that no other frontend names.
+/// The unspecified address (`0.0.0.0`, `::`) stands for every address of its IP version that no
+/// other frontend names.
 ///
 /// ```
 /// use overlay_lb::{Frontend, Protocol};
@@ -88,7 +89,8 @@ impl<S: Copy + Eq> FrontendMap<S> {
         }
     }
 
-    /// The first of these frontends that overlaps with one of another service, or with one before it.
+    /// The first of these frontends that overlaps with one of another service, or with one before
+    /// it.
     pub(crate) fn conflict(&self, service: S, frontends: &[Frontend]) -> Option<Frontend> {
         let mut earlier: Vec<&Frontend> = Vec::new();
         for frontend in frontends {
@@ -96,7 +98,8 @@ impl<S: Copy + Eq> FrontendMap<S> {
             let below = self
                 .by_first_port
                 .range((protocol, address, 0)..=(protocol, address, frontend.last_port));
-            // The ranges of other services do not overlap with each other, but those of this service may be between them.
+            // The ranges of other services do not overlap with each other, but those of this
+            // service may be between them.
             let mut of_others = below.rev().filter(|(_, (_, owner))| *owner != service);
             if of_others
                 .next()

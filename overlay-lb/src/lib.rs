@@ -1,4 +1,5 @@
-//! A layer-4 load balancer without I/O: chooses a backend for each flow, and keeps it while backends come and go.
+//! A layer-4 load balancer without I/O: chooses a backend for each flow, and keeps it while
+//! backends come and go.
 //!
 //! ```text
 //!   configuration ── set_service, set_backend ──▶ ┌──────────┐ ── poll_change ─▶ Change: what a data plane must update
@@ -12,7 +13,8 @@
 //! | the root | [`Balancer`]; [`DrainBarrier`], which decides when a backend may stop; [`slots`], a weighted Maglev table |
 //! | [`swarm`] | virtual IPs, published ports and names of a Docker swarm |
 //!
-//! `now` is the time since any moment that the caller chooses, from a monotonic clock. The crate needs `alloc`, but not `std`.
+//! `now` is the time since any moment that the caller chooses, from a monotonic clock. The crate
+//! needs `alloc`, but not `std`.
 #![no_std]
 #![forbid(unsafe_code)]
 #![cfg_attr(docsrs, feature(doc_cfg))]

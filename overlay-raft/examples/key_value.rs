@@ -6,9 +6,9 @@
 //! cargo run -p overlay-raft --example key_value -- 3 127.0.0.1:7003 join
 //! ```
 //!
-//! Then type commands into the first terminal: `add 2 127.0.0.1:7002`, `add 3 127.0.0.1:7003`, `set color blue`. Type `get color`
-//! into another one. Stop the first process with Ctrl+C: another member leads, and `set` works there. Then start the first process again,
-//! without `init`.
+//! Then type commands into the first terminal: `add 2 127.0.0.1:7002`, `add 3 127.0.0.1:7003`,
+//! `set color blue`. Type `get color` into another one. Stop the first process with Ctrl+C: another
+//! member leads, and `set` works there. Then start the first process again, without `init`.
 use std::collections::BTreeMap;
 use std::error::Error;
 use std::{env, str};
@@ -53,7 +53,8 @@ impl StateMachine for Store {
 #[allow(clippy::print_stdout, reason = "an example prints")]
 async fn main() -> Result<(), Box<dyn Error>> {
     let args: Vec<String> = env::args().skip(1).collect();
-    // The operator decides, not the directory: a member that has lost it must not create a second cluster.
+    // The operator decides, not the directory: a member that has lost it must not create a second
+    // cluster.
     let (id, addr, how) = match &args[..] {
         [id, addr] => (id, addr, Start::Resume),
         [id, addr, how] if how == "init" => (

@@ -15,28 +15,33 @@ use crate::{MemberId, ResumeError};
 pub struct Config {
     /// The id of this member.
     pub id: MemberId,
-    /// The present context of this member, if the one in the log can be old, for instance after a change of its address. The others use it
-    /// from the first message on. At most [`MAX_CONTEXT_LEN`](crate::MAX_CONTEXT_LEN) bytes.
+    /// The present context of this member, if the one in the log can be old, for instance after a
+    /// change of its address. The others use it from the first message on. At most
+    /// [`MAX_CONTEXT_LEN`](crate::MAX_CONTEXT_LEN) bytes.
     pub context: Option<Vec<u8>>,
     /// Unit of the times in ticks. 100 ms; SwarmKit has 1 s.
     pub tick: Duration,
-    /// Minimum election timeout: a follower that receives no heartbeat for a random time between this and twice this
-    /// starts an election. 10, as SwarmKit.
+    /// Minimum election timeout: a follower that receives no heartbeat for a random time between
+    /// this and twice this starts an election. 10, as SwarmKit.
     pub election_ticks: u32,
-    /// A follower that receives nothing from the leader for this time votes for another member. If a majority does, the leader is
-    /// replaced before the election timeout. After delayed messages of a leader, followers wait twice the delay instead, for 3,000 ticks.
-    /// Default 4. Followers wait at least two heartbeat intervals. A value of `election_ticks` or more turns this off.
+    /// A follower that receives nothing from the leader for this time votes for another member. If
+    /// a majority does, the leader is replaced before the election timeout. After delayed messages
+    /// of a leader, followers wait twice the delay instead, for 3,000 ticks. Default 4. Followers
+    /// wait at least two heartbeat intervals. A value of `election_ticks` or more turns this off.
     pub suspicion_ticks: u32,
     /// Interval between the heartbeats of the leader, less than `election_ticks`. 1, as SwarmKit.
     pub heartbeat_ticks: u32,
     /// Time after which a snapshot is sent again if its receiver has not acknowledged it. 50.
     pub snapshot_resend_ticks: u32,
-    /// Number of log entries after which a new snapshot is taken, if their commands are four times as long as the last snapshot. A
-    /// snapshot is also taken after 16 MiB of commands, or more if the last one was longer. 10,000, as SwarmKit.
+    /// Number of log entries after which a new snapshot is taken, if their commands are four times
+    /// as long as the last snapshot. A snapshot is also taken after 16 MiB of commands, or more if
+    /// the last one was longer. 10,000, as SwarmKit.
     pub snapshot_every: u64,
-    /// Number of log entries before the snapshot that are kept for slow followers. 500, as SwarmKit.
+    /// Number of log entries before the snapshot that are kept for slow followers. 500, as
+    /// SwarmKit.
     pub keep_entries: u64,
-    /// How long the driver of the feature `tokio` waits for the result of a proposal or read. 25 s, as SwarmKit.
+    /// How long the driver of the feature `tokio` waits for the result of a proposal or read. 25 s,
+    /// as SwarmKit.
     pub proposal_timeout: Duration,
 }
 

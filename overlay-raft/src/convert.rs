@@ -31,7 +31,8 @@ pub(crate) fn entry_to_engine(entry: &Entry) -> eraftpb::Entry {
     raft
 }
 
-/// Commands have a context of one byte, which distinguishes an empty command from the empty entry of a new leader.
+/// Commands have a context of one byte, which distinguishes an empty command from the empty entry
+/// of a new leader.
 pub(crate) fn payload_to_engine(payload: &Payload) -> eraftpb::Entry {
     let mut raft = eraftpb::Entry::default();
     match payload {
@@ -139,8 +140,8 @@ pub(crate) fn decode_snapshot(mut encoded: Bytes) -> Result<Snapshot, DecodeErro
     }
 }
 
-/// The engine's `ConfChange` in the format of Protocol Buffers. This crate encodes and decodes it itself, so that the parser
-/// of the engine never reads untrusted bytes.
+/// The engine's `ConfChange` in the format of Protocol Buffers. This crate encodes and decodes it
+/// itself, so that the parser of the engine never reads untrusted bytes.
 fn encode_change(kind: u8, id: u64) -> Bytes {
     let mut out = vec![TAG_KIND, kind, TAG_ID];
     let mut remaining = id;

@@ -4,8 +4,9 @@ use crate::engine_storage::EngineStorage;
 
 /// Chooses all election timeouts from the seed of the member.
 ///
-/// The engine chooses a timeout with the random numbers of the operating system whenever it resets its timer, but it uses
-/// the timeout only in a tick. So it is replaced before each tick. Each term, leader and attempt has a new timeout.
+/// The engine chooses a timeout with the random numbers of the operating system whenever it resets
+/// its timer, but it uses the timeout only in a tick. So it is replaced before each tick. Each
+/// term, leader and attempt has a new timeout.
 #[derive(Debug)]
 pub(crate) struct ElectionTimer {
     seed: u64,

@@ -58,8 +58,8 @@ impl EngineStorage {
             snapshot: None,
         };
         let mut entries = entries.iter();
-        // If there are entries before the end of the snapshot, the first one becomes the base, because the term of the
-        // entry before it is unknown.
+        // If there are entries before the end of the snapshot, the first one becomes the base,
+        // because the term of the entry before it is unknown.
         if first <= snapshot_end.index
             && let Some(entry) = entries.next()
         {
@@ -136,7 +136,8 @@ impl EngineStorage {
         self.snapshot = Some(snapshot);
     }
 
-    /// Stores a new local snapshot and deletes its entries up to `index`. Returns the index of the first remaining entry.
+    /// Stores a new local snapshot and deletes its entries up to `index`. Returns the index of the
+    /// first remaining entry.
     pub(crate) fn compact(&mut self, snapshot: Snapshot, index: u64) -> u64 {
         let until = index.min(snapshot.index);
         self.snapshot = Some(snapshot);
@@ -233,7 +234,8 @@ impl Storage for EngineStorage {
         Ok(self.last_index())
     }
 
-    /// The latest snapshot, if its members include the receiver. The receiver would reject it otherwise.
+    /// The latest snapshot, if its members include the receiver. The receiver would reject it
+    /// otherwise.
     fn snapshot(&self, _: u64, to: u64) -> raft::Result<eraftpb::Snapshot> {
         let snapshot = self
             .snapshot

@@ -55,7 +55,8 @@ pub enum InputError {
         /// The sender.
         from: MemberId,
     },
-    /// The message contradicts the state of this member; for instance, it acknowledges entries that do not exist.
+    /// The message contradicts the state of this member; for instance, it acknowledges entries that
+    /// do not exist.
     #[error("the message of member {from} contradicts the local state")]
     Implausible {
         /// The sender.
@@ -79,11 +80,12 @@ pub enum ProposeError {
         /// The leader, if it is known.
         leader: Option<MemberId>,
     },
-    /// This member lost the leadership before the proposal was committed. It may still be committed.
+    /// This member lost the leadership before the proposal was committed. It may still be
+    /// committed.
     #[error("the leadership was lost before the proposal was committed; it may still be committed")]
     LeadershipLost,
-    /// No result within [`Config::proposal_timeout`](crate::Config::proposal_timeout), or no majority confirmed a read. A
-    /// proposal may still be committed.
+    /// No result within [`Config::proposal_timeout`](crate::Config::proposal_timeout), or no
+    /// majority confirmed a read. A proposal may still be committed.
     #[error("no result in time; a proposal may still be committed")]
     Timeout,
     /// This member has stopped. A pending proposal may still be committed.
@@ -97,7 +99,8 @@ pub enum ProposeError {
         /// The limit in bytes.
         max: usize,
     },
-    /// Too many proposals are not committed yet, or the leadership is being transferred. Try again later.
+    /// Too many proposals are not committed yet, or the leadership is being transferred. Try again
+    /// later.
     #[error("too many proposals are pending")]
     Busy,
     /// The id belonged to a removed member. Add the member with a new id.

@@ -1,4 +1,5 @@
-//! A replicated, durable log with the Raft consensus algorithm: all members apply the same commands in the same order.
+//! A replicated, durable log with the Raft consensus algorithm: all members apply the same commands
+//! in the same order.
 //!
 //! ```text
 //!                                  ┌───────────┐ ── Transmit ──▶ other members
@@ -8,12 +9,12 @@
 //!                                  └───────────┘ ◀──────────────────────────────────────────────┘
 //! ```
 //!
-//! [`Consensus`] is one member as a state machine without I/O. A simulation with one seed is reproducible. A command is
-//! confirmed after a majority of the voters has stored it on disk. The feature `tokio` adds a driver with
-//! `propose().await`.
+//! [`Consensus`] is one member as a state machine without I/O. A simulation with one seed is
+//! reproducible. A command is confirmed after a majority of the voters has stored it on disk. The
+//! feature `tokio` adds a driver with `propose().await`.
 //!
-//! It is based on the crate [`raft`](https://docs.rs/raft), a port of etcd's implementation by TiKV. No type of that crate
-//! is part of this API.
+//! It is based on the crate [`raft`](https://docs.rs/raft), a port of etcd's implementation by
+//! TiKV. No type of that crate is part of this API.
 #![forbid(unsafe_code)]
 #![cfg_attr(docsrs, feature(doc_cfg))]
 

@@ -9,7 +9,8 @@ use crate::MemberId;
 /// An entry of the log.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Entry {
-    /// Its position. The first entry of a cluster has index 2, because the first snapshot has index 1.
+    /// Its position. The first entry of a cluster has index 2, because the first snapshot has index
+    /// 1.
     pub index: u64,
     /// The term of the leader that appended it.
     pub term: u64,
@@ -34,8 +35,9 @@ pub enum Payload {
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub enum MemberChange {
-    /// Adds a member, or replaces the context of an existing one. A new member is a learner: it gets the log, but has no vote.
-    /// As soon as it has caught up, the leader makes it a voter. A member that never starts remains a learner, and does no harm.
+    /// Adds a member, or replaces the context of an existing one. A new member is a learner: it
+    /// gets the log, but has no vote. As soon as it has caught up, the leader makes it a voter. A
+    /// member that never starts remains a learner, and does no harm.
     Add {
         /// The id of the member. It must not be that of a removed member.
         id: MemberId,
@@ -54,8 +56,8 @@ pub enum MemberChange {
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct Members {
-    /// The random number that the first member has chosen for the cluster. Messages of other clusters are rejected. 0 if a new
-    /// member does not know it yet.
+    /// The random number that the first member has chosen for the cluster. Messages of other
+    /// clusters are rejected. 0 if a new member does not know it yet.
     pub cluster: u64,
     /// All members with their contexts.
     pub members: BTreeMap<MemberId, Vec<u8>>,
@@ -112,8 +114,8 @@ pub struct PersistentState {
 }
 
 impl PersistentState {
-    /// The state of the first member of a new cluster. `data` is the serialised initial state of the state machine, `cluster` a
-    /// random number that distinguishes this cluster from others.
+    /// The state of the first member of a new cluster. `data` is the serialised initial state of
+    /// the state machine, `cluster` a random number that distinguishes this cluster from others.
     #[must_use]
     pub fn bootstrap(id: MemberId, context: Vec<u8>, data: Bytes, cluster: u64) -> Self {
         let members = BTreeMap::from([(id, context)]);

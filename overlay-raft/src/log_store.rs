@@ -5,8 +5,9 @@ use crate::output::Persist;
 
 /// Storage for the persistent state of a member.
 ///
-/// After a crash, everything must exist for which [`save`](Self::save) has returned. Later `Persist`s may exist too, but
-/// each one completely or not at all, and none without all earlier ones.
+/// After a crash, everything must exist for which [`save`](Self::save) has returned. Later
+/// `Persist`s may exist too, but each one completely or not at all, and none without all earlier
+/// ones.
 pub trait LogStore: Send + 'static {
     /// Reads the whole state; `None` if nothing was ever saved.
     ///
@@ -19,8 +20,8 @@ pub trait LogStore: Send + 'static {
     ///
     /// # Errors
     ///
-    /// After [`StoreError::Full`] the same batch can be saved again. After other errors the member must stop, because it is unknown what
-    /// was written.
+    /// After [`StoreError::Full`] the same batch can be saved again. After other errors the member
+    /// must stop, because it is unknown what was written.
     fn save(&mut self, batch: &[Persist]) -> Result<(), StoreError>;
 }
 

@@ -10,8 +10,8 @@ use crate::{MemberId, ProposeError};
 pub enum Input {
     /// A message of another member. Untrusted.
     Message(Bytes),
-    /// A message over a connection whose peer has lost its rights as a member. If its sender was removed from the cluster, it is told
-    /// so; the message has no other effect. Untrusted.
+    /// A message over a connection whose peer has lost its rights as a member. If its sender was
+    /// removed from the cluster, it is told so; the message has no other effect. Untrusted.
     FormerMemberMessage(Bytes),
     /// Proposes a command of at most [`MAX_COMMAND_LEN`](crate::MAX_COMMAND_LEN) bytes.
     Proposal {
@@ -27,7 +27,8 @@ pub enum Input {
         /// The change.
         change: MemberChange,
     },
-    /// Requests the log index up to which all confirmed commands are contained; answered by [`Event::ReadConfirmed`].
+    /// Requests the log index up to which all confirmed commands are contained; answered by
+    /// [`Event::ReadConfirmed`].
     Read {
         /// Identifies the result.
         id: ProposalId,
@@ -42,8 +43,9 @@ pub enum Input {
         /// The receiver.
         member: MemberId,
     },
-    /// The process of this member has ended, for instance because its port refuses connections. If it is the leader, the others
-    /// replace it at once, without waiting for the election timeout. A wrong report does no harm: the leader stays.
+    /// The process of this member has ended, for instance because its port refuses connections. If
+    /// it is the leader, the others replace it at once, without waiting for the election timeout. A
+    /// wrong report does no harm: the leader stays.
     Ended {
         /// The member.
         member: MemberId,
@@ -93,8 +95,8 @@ pub enum Output {
 pub struct Transmit {
     /// The receiver.
     pub to: MemberId,
-    /// The context of the receiver, for instance its address. It is known even if the log of this member does not contain the
-    /// receiver yet, because members send their contexts to each other.
+    /// The context of the receiver, for instance its address. It is known even if the log of this
+    /// member does not contain the receiver yet, because members send their contexts to each other.
     pub context: Bytes,
     /// The encoded message.
     pub message: Bytes,
@@ -129,12 +131,14 @@ pub enum Event {
     },
     /// This member was removed from the cluster. It has no more outputs.
     Removed,
-    /// The log lacks entries that this member has confirmed earlier: it was deleted, or replaced by an old copy. The member has
-    /// no more outputs, because its vote could elect a leader without committed entries. Remove it from the cluster, and add
-    /// it again with an empty log and a new id.
+    /// The log lacks entries that this member has confirmed earlier: it was deleted, or replaced by
+    /// an old copy. The member has no more outputs, because its vote could elect a leader without
+    /// committed entries. Remove it from the cluster, and add it again with an empty log and a new
+    /// id.
     LogLost,
     /// A member lacks entries, but has acknowledged none for twice
-    /// [`snapshot_resend_ticks`](crate::Config::snapshot_resend_ticks). Only the leader reports this.
+    /// [`snapshot_resend_ticks`](crate::Config::snapshot_resend_ticks). Only the leader reports
+    /// this.
     MemberStalled {
         /// The member.
         id: MemberId,
@@ -142,8 +146,8 @@ pub enum Event {
         acknowledged: u64,
         /// The last committed index.
         commit: u64,
-        /// Whether the leader gets messages of the member. If not, the member is not running, its disk does not respond, or its
-        /// context contains a wrong address.
+        /// Whether the leader gets messages of the member. If not, the member is not running, its
+        /// disk does not respond, or its context contains a wrong address.
         is_reachable: bool,
     },
     /// This member was stalled and acknowledges entries again.
@@ -151,7 +155,8 @@ pub enum Event {
         /// The member.
         id: MemberId,
     },
-    /// The snapshot exceeds [`MAX_SNAPSHOT_LEN`](crate::MAX_SNAPSHOT_LEN). The log grows until a later snapshot is smaller.
+    /// The snapshot exceeds [`MAX_SNAPSHOT_LEN`](crate::MAX_SNAPSHOT_LEN). The log grows until a
+    /// later snapshot is smaller.
     SnapshotTooLarge {
         /// The size in bytes.
         len: usize,
@@ -243,10 +248,11 @@ pub struct Status {
     pub members: BTreeMap<MemberId, Vec<u8>>,
     /// The members with a vote. A new member gets it when it has caught up.
     pub voters: BTreeSet<MemberId>,
-    /// Whether a message of a member arrived within the election timeout. Only the leader knows this for all members; the
-    /// others know it for themselves and the leader.
+    /// Whether a message of a member arrived within the election timeout. Only the leader knows
+    /// this for all members; the others know it for themselves and the leader.
     pub reachable: BTreeMap<MemberId, bool>,
-    /// The members that lack entries but acknowledge none; see [`Event::MemberStalled`]. Only the leader knows them.
+    /// The members that lack entries but acknowledge none; see [`Event::MemberStalled`]. Only the
+    /// leader knows them.
     pub stalled: BTreeSet<MemberId>,
 }
 
@@ -266,7 +272,8 @@ pub struct Stats {
     pub elections: u64,
     /// Snapshots that were taken of the local state.
     pub snapshots_taken: u64,
-    /// Snapshots that exceeded [`MAX_SNAPSHOT_LEN`](crate::MAX_SNAPSHOT_LEN). While this number grows, the log grows, too.
+    /// Snapshots that exceeded [`MAX_SNAPSHOT_LEN`](crate::MAX_SNAPSHOT_LEN). While this number
+    /// grows, the log grows, too.
     pub snapshots_too_large: u64,
     /// Snapshots of a leader that replaced the local state.
     pub snapshots_restored: u64,

@@ -55,8 +55,9 @@ impl Consensus {
         }
     }
 
-    /// Whether this member leads and the previous change of the members is committed. The leader must also have committed an
-    /// entry of its term, because an earlier change could still be replaced otherwise.
+    /// Whether this member leads and the previous change of the members is committed. The leader
+    /// must also have committed an entry of its term, because an earlier change could still be
+    /// replaced otherwise.
     pub(crate) fn can_change_members(&self) -> bool {
         let engine = &self.engine.raft;
         self.is_leader() && !engine.has_pending_conf() && engine.commit_to_current_term()

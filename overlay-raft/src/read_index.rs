@@ -1,8 +1,8 @@
 use crate::Config;
 use crate::output::ProposalId;
 
-/// Consistent reads: the leader must confirm with a majority that it still leads. There is one confirmation at a time. Reads that
-/// arrive meanwhile share the next one.
+/// Consistent reads: the leader must confirm with a majority that it still leads. There is one
+/// confirmation at a time. Reads that arrive meanwhile share the next one.
 #[derive(Debug)]
 pub(crate) struct ReadQueue {
     waiting: Vec<Read>,
@@ -55,8 +55,8 @@ impl ReadQueue {
         }
     }
 
-    /// Combines all waiting reads into one request, or repeats the last one: with the same number, so that a late answer counts too.
-    /// Returns its context for the engine.
+    /// Combines all waiting reads into one request, or repeats the last one: with the same number,
+    /// so that a late answer counts too. Returns its context for the engine.
     pub(crate) fn request(&mut self, now: u64) -> Vec<u8> {
         let request = self.request.get_or_insert_with(|| {
             let number = self.next_request;
@@ -89,7 +89,8 @@ impl ReadQueue {
             .collect()
     }
 
-    /// Removes and returns reads that have waited too long. If there has been no leader for that time, reads do not wait.
+    /// Removes and returns reads that have waited too long. If there has been no leader for that
+    /// time, reads do not wait.
     pub(crate) fn tick(&mut self, now: u64, has_leader: bool, config: &Config) -> Vec<ProposalId> {
         let timeout_ticks = u64::from(config.election_ticks) * 5;
         if has_leader {

@@ -56,7 +56,8 @@ impl Consensus {
         });
     }
 
-    /// Stores a local snapshot and deletes the entries that it contains, except some for slow followers.
+    /// Stores a local snapshot and deletes the entries that it contains, except some for slow
+    /// followers.
     pub(crate) fn compact(&mut self, snapshot: Snapshot) {
         let keep_after = snapshot.index.saturating_sub(self.config.keep_entries);
         let mut first_index = self
@@ -140,7 +141,8 @@ impl Consensus {
             });
         } else if let Some(last) = self.pending_writes.back_mut() {
             last.ready = Some(number);
-            // The write can take long, for example until the disk has space. One answer to all equal heartbeats is enough.
+            // The write can take long, for example until the disk has space. One answer to all
+            // equal heartbeats is enough.
             last.messages.retain(|earlier| {
                 !messages
                     .iter()
@@ -331,7 +333,8 @@ impl Consensus {
         // A new member needs a snapshot whose members include it.
         let latest = self.engine.store().snapshot();
         let is_outdated = latest.is_some_and(|latest| latest.membership != self.membership);
-        // The costs of snapshots stay proportional to those of the commands, however large the state is.
+        // The costs of snapshots stay proportional to those of the commands, however large the
+        // state is.
         let len = latest.map_or(0, |latest| latest.data.len());
         let is_due = is_outdated
             || (new_entries >= self.config.snapshot_every.max(1)
@@ -362,7 +365,8 @@ impl Consensus {
 
 /// Total length of the commands in the log after which it is compacted.
 const MAX_LOG_BYTES: usize = 16 << 20;
-/// A short log may grow to this multiple of the last snapshot, as in section 5.1.2 of Ongaro's dissertation.
+/// A short log may grow to this multiple of the last snapshot, as in section 5.1.2 of Ongaro's
+/// dissertation.
 const EXPANSION_FACTOR: usize = 4;
 
 /// Whether both messages answer heartbeats of the same member for the same reads.

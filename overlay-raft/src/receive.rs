@@ -104,8 +104,9 @@ impl Consensus {
             .map_err(|_| InputError::UnknownSender { from })
     }
 
-    /// As a removed member, answers a request for a vote with the commit index. The candidate may have the removal in its log without
-    /// knowing that it is committed. If it is the only other voter, it has no other way to learn this.
+    /// As a removed member, answers a request for a vote with the commit index. The candidate may
+    /// have the removal in its log without knowing that it is committed. If it is the only other
+    /// voter, it has no other way to learn this.
     pub(crate) fn refuse_vote(&mut self, bytes: Bytes) {
         let Ok(Frame {
             to,
@@ -131,7 +132,8 @@ impl Consensus {
         self.transmit(vec![reply]);
     }
 
-    /// Starts the election that the leader has requested during a write, unless there is another leader or term by now.
+    /// Starts the election that the leader has requested during a write, unless there is another
+    /// leader or term by now.
     pub(crate) fn start_delayed_election(&mut self) {
         if self.pending_writes.is_empty()
             && let Some(message) = self.delayed_election.take()
@@ -147,7 +149,8 @@ impl Consensus {
         if message.term < self.engine.raft.term {
             return false;
         }
-        // The commit index in a heartbeat is at most the last index that this member has acknowledged.
+        // The commit index in a heartbeat is at most the last index that this member has
+        // acknowledged.
         let is_heartbeat = message.get_msg_type() == MessageType::MsgHeartbeat;
         // A new member is a learner until it has acknowledged its first snapshot.
         let voters = message
@@ -181,7 +184,8 @@ impl Consensus {
                 let id = self.config.id.get();
                 is_old || members.get_voters().contains(&id) || members.get_learners().contains(&id)
             }
-            // A voter without a log has lost it. Its vote could elect a leader without committed entries.
+            // A voter without a log has lost it. Its vote could elect a leader without committed
+            // entries.
             MessageType::MsgRequestVote | MessageType::MsgRequestPreVote => last_index > 0,
             MessageType::MsgHeartbeat
             | MessageType::MsgRequestVoteResponse

@@ -15,7 +15,8 @@ use crate::log_store::{LogStore, StoreError};
 use crate::output::Persist;
 use crate::{DecodeError, MemberId, stored_entry};
 
-/// A log in a file of the embedded database [`redb`](https://docs.rs/redb). Each save is one transaction with one fsync.
+/// A log in a file of the embedded database [`redb`](https://docs.rs/redb). Each save is one
+/// transaction with one fsync.
 ///
 /// The file cannot be opened twice at the same time.
 ///
@@ -57,7 +58,8 @@ impl RedbLog {
     ///
     /// # Errors
     ///
-    /// The directory cannot be written, another process has opened the file, the file is damaged or has another format.
+    /// The directory cannot be written, another process has opened the file, the file is damaged or
+    /// has another format.
     pub fn open(dir: &Path) -> Result<Self, StoreError> {
         let path = dir.join("raft.redb");
         std::fs::create_dir_all(dir).map_err(|error| open_error(&path, error))?;

@@ -27,7 +27,8 @@ pub struct SoleMember {
     pub id: MemberId,
     /// Its context, as in [`MemberChange::Add`].
     pub context: Vec<u8>,
-    /// The first command of the new cluster, for instance one that tells the state machine about the lost members.
+    /// The first command of the new cluster, for instance one that tells the state machine about
+    /// the lost members.
     pub command: Bytes,
 }
 
@@ -60,7 +61,8 @@ pub enum SoleMemberError {
 }
 
 impl SoleMember {
-    /// Creates the log of a member from the snapshot of any member. The store must be empty. Otherwise like [`rewrite_log`](Self::rewrite_log).
+    /// Creates the log of a member from the snapshot of any member. The store must be empty.
+    /// Otherwise like [`rewrite_log`](Self::rewrite_log).
     ///
     /// # Errors
     ///
@@ -85,12 +87,13 @@ impl SoleMember {
         Ok(())
     }
 
-    /// Changes the log of a stopped member so that it is the only one of its cluster when it resumes. For clusters that have lost
-    /// a majority for ever.
+    /// Changes the log of a stopped member so that it is the only one of its cluster when it
+    /// resumes. For clusters that have lost a majority for ever.
     ///
-    /// All entries of the log are kept, because any of them may have been confirmed. Entries that only the lost members had are lost.
-    /// The other members count as removed: if one of them returns, it learns that and stops. But without a connection to this
-    /// member, a majority of them would continue as a second cluster.
+    /// All entries of the log are kept, because any of them may have been confirmed. Entries that
+    /// only the lost members had are lost. The other members count as removed: if one of them
+    /// returns, it learns that and stops. But without a connection to this member, a majority of
+    /// them would continue as a second cluster.
     ///
     /// # Errors
     ///

@@ -2,7 +2,8 @@ use std::collections::BTreeMap;
 
 use crate::MemberId;
 
-/// The application: it applies the commands of the log, the same ones in the same order on every member.
+/// The application: it applies the commands of the log, the same ones in the same order on every
+/// member.
 ///
 /// ```
 /// use overlay_raft::{ApplyError, RestoreError, StateMachine};
@@ -28,21 +29,22 @@ use crate::MemberId;
 pub trait StateMachine: Send + 'static {
     /// Applies a committed command and returns the reply to its proposer.
     ///
-    /// The result must depend only on the state and the arguments: no clock, no random numbers, no I/O. An invalid command
-    /// must have the same effect on every member too, usually none.
+    /// The result must depend only on the state and the arguments: no clock, no random numbers, no
+    /// I/O. An invalid command must have the same effect on every member too, usually none.
     ///
     /// # Errors
     ///
-    /// This member cannot apply the command although others may, for example because a newer version has written it. The member stops
-    /// before its state differs from theirs.
+    /// This member cannot apply the command although others may, for example because a newer
+    /// version has written it. The member stops before its state differs from theirs.
     fn apply(&mut self, index: u64, command: &[u8]) -> Result<Vec<u8>, ApplyError>;
 
     /// Serialises the whole state; at most [`MAX_SNAPSHOT_LEN`](crate::MAX_SNAPSHOT_LEN) bytes.
     fn snapshot(&self) -> Vec<u8>;
 
-    /// Copies the state, and returns a function that serialises the copy as [`snapshot`](Self::snapshot) does. The driver of the
-    /// feature `tokio` calls it on another thread while this one applies further commands. Without an implementation, the
-    /// state is serialised at once.
+    /// Copies the state, and returns a function that serialises the copy as
+    /// [`snapshot`](Self::snapshot) does. The driver of the feature `tokio` calls it on another
+    /// thread while this one applies further commands. Without an implementation, the state is
+    /// serialised at once.
     fn start_snapshot(&self) -> Box<dyn FnOnce() -> Vec<u8> + Send> {
         let snapshot = self.snapshot();
         Box::new(move || snapshot)
@@ -52,7 +54,8 @@ pub trait StateMachine: Send + 'static {
     ///
     /// # Errors
     ///
-    /// The bytes are not a valid snapshot. The member stops, because it cannot continue without the state.
+    /// The bytes are not a valid snapshot. The member stops, because it cannot continue without the
+    /// state.
     fn restore(&mut self, snapshot: &[u8]) -> Result<(), RestoreError>;
 
     /// The members changed. `members` contains all of them with their contexts.

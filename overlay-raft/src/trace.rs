@@ -62,8 +62,8 @@ pub(crate) fn message_rejected(member: MemberId, error: &InputError) {
     debug!(%member, %error, "rejected a message");
 }
 
-/// Forwards the records of the engine with the target `raft`. Their levels are reduced, because they contain details of each
-/// election and message.
+/// Forwards the records of the engine with the target `raft`. Their levels are reduced, because
+/// they contain details of each election and message.
 pub(crate) struct EngineRecords {
     pub(crate) member: MemberId,
 }

@@ -46,7 +46,8 @@ pub(crate) fn encode_removed(to: MemberId, from: MemberId, cluster: u64) -> Byte
 
 /// `None` for types that are never sent to other members.
 ///
-/// Requests contain the context of the sender, because the receiver's log may not contain the sender yet.
+/// Requests contain the context of the sender, because the receiver's log may not contain the
+/// sender yet.
 pub(crate) fn encode(
     message: &eraftpb::Message,
     cluster: u64,

@@ -273,7 +273,8 @@ fn process_addr(n: u64) -> String {
     format!("127.70.{}.{n}:7000", std::process::id() % 250 + 1)
 }
 
-/// The example, next to the directory of the tests. `cargo test` builds it if it builds all targets.
+/// The example, next to the directory of the tests. `cargo test` builds it if it builds all
+/// targets.
 fn example() -> Option<PathBuf> {
     let test = std::env::current_exe().unwrap();
     let program = test

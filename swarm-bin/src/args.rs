@@ -37,7 +37,8 @@ Run a node on this computer:
   swarm-bin swarm init --advertise-addr eth0"
 )]
 pub(crate) struct Cli {
-    /// Socket of the daemon, as unix:///path/to/socket [default: for clients $DOCKER_HOST, else unix:///run/swarm-bin.sock]
+    /// Socket of the daemon, as unix:///path/to/socket [default: for clients $DOCKER_HOST, else
+    /// unix:///run/swarm-bin.sock]
     #[arg(short = 'H', long, global = true, value_name = "HOST")]
     host: Option<DaemonAddress>,
     #[command(subcommand)]
@@ -116,8 +117,8 @@ impl From<ApiError> for CommandError {
 }
 
 impl Cli {
-    /// Parses the command line. Ends the process after `--help` and after an error, with advice for commands of `docker` that this
-    /// program does not have.
+    /// Parses the command line. Ends the process after `--help` and after an error, with advice for
+    /// commands of `docker` that this program does not have.
     pub(crate) fn parse_or_exit() -> Self {
         Self::try_parse().unwrap_or_else(|error| {
             if let Some(advice) = advice(&error, &std::env::args_os().collect::<Vec<_>>()) {
@@ -169,7 +170,8 @@ impl Cli {
     }
 }
 
-/// Advice for a `docker` command that this program lacks. Only for top-level commands: `node ps` is not `ps`.
+/// Advice for a `docker` command that this program lacks. Only for top-level commands: `node ps` is
+/// not `ps`.
 fn advice(error: &clap::Error, args: &[OsString]) -> Option<String> {
     let name = error.get(ContextKind::InvalidSubcommand)?.to_string();
     let mut before = args.iter().skip(1).take_while(|arg| **arg != *name);

@@ -10,7 +10,8 @@ use tracing_subscriber::util::SubscriberInitExt as _;
 /// What the daemon logs, and in which format.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct LogArgs {
-    /// Least severe level to log: error, warn, info, debug or trace; also per module, such as info,swarm_node=debug
+    /// Least severe level to log: error, warn, info, debug or trace; also per module, such as
+    /// info,swarm_node=debug
     #[arg(long, value_name = "LEVEL", default_value = "info", value_parser = parse_log_level)]
     log_level: Targets,
     /// Format of log lines

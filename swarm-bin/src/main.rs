@@ -1,4 +1,5 @@
-//! The reference binary: a daemon for the `docker` command, the same commands as a client, a demo and a benchmark.
+//! The reference binary: a daemon for the `docker` command, the same commands as a client, a demo
+//! and a benchmark.
 //!
 //! ```text
 //!   swarm-bin daemon                                       serves the Engine API of one node
@@ -25,7 +26,8 @@ use swarm_client::out;
 use swarm_demo::signals;
 
 fn main() -> ExitCode {
-    // Does not return in a task's process, which is this program under another name. Must run before there are threads.
+    // Does not return in a task's process, which is this program under another name. Must run
+    // before there are threads.
     swarm_node::runtime::run_helper_process();
     signals::unblock_all();
     match args::Cli::parse_or_exit().run() {

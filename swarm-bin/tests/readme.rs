@@ -1,7 +1,8 @@
 //! The commands of the project's README work as printed.
 //!
-//! Blocks marked `sh` are run by a shell, those marked `console` line by line and with the printed output, in which `…` stands for
-//! any text. Only `cargo` is replaced, because the programs are already built.
+//! Blocks marked `sh` are run by a shell, those marked `console` line by line and with the printed
+//! output, in which `…` stands for any text. Only `cargo` is replaced, because the programs are
+//! already built.
 #![allow(
     clippy::unwrap_used,
     clippy::indexing_slicing,
@@ -18,7 +19,8 @@ use common::{Cluster, CommandOutput, User, UserSession, are_installed, cluster_l
 
 const README: &str = include_str!("../../README.md");
 
-/// `cargo run` and `cargo install` use the programs of this test. Other arguments than the expected ones are an error.
+/// `cargo run` and `cargo install` use the programs of this test. Other arguments than the expected
+/// ones are an error.
 const PRELUDE: &str = r#"
 set -e
 cargo() {

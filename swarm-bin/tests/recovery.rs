@@ -212,7 +212,8 @@ fn a_manager_continues_after_its_disk_was_full() {
     daemon.finish().expect_success();
 }
 
-/// The only manager is lost with its disk. Another node continues with the backup, at another address.
+/// The only manager is lost with its disk. Another node continues with the backup, at another
+/// address.
 #[test]
 fn a_new_node_continues_the_swarm_of_a_backup() {
     let _lock = cluster_lock();

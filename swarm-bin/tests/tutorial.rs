@@ -159,7 +159,8 @@ fn run_tutorial(user: User) {
     encrypted_networks_work(&cluster);
 }
 
-/// Sends 200 requests from the client through each node. All tasks must see the client's own address.
+/// Sends 200 requests from the client through each node. All tasks must see the client's own
+/// address.
 fn tasks_see_the_clients_address(cluster: &Cluster) {
     let mut shares: BTreeMap<String, u32> = BTreeMap::new();
     for node in &cluster.nodes {
@@ -198,7 +199,8 @@ fn tasks_see_the_clients_address(cluster: &Cluster) {
     );
 }
 
-/// Requests by name and by virtual IP succeed within the service's network and fail from another one.
+/// Requests by name and by virtual IP succeed within the service's network and fail from another
+/// one.
 fn service_names_resolve_only_in_their_network(cluster: &Cluster) {
     let hello = "huyinghuan/helloworld:latest";
     cluster

@@ -1,4 +1,5 @@
-//! Nodes with an earlier version are upgraded one after the other. `dev/scripts/upgrade COMMIT` runs this test.
+//! Nodes with an earlier version are upgraded one after the other. `dev/scripts/upgrade COMMIT`
+//! runs this test.
 #![allow(
     clippy::unwrap_used,
     clippy::indexing_slicing,
@@ -64,7 +65,8 @@ fn managers_and_workers_of_two_versions_work_together() {
         .expect_success();
 
     let requests = cluster.start_requests(&[0, 1, 2, 3]);
-    // The first leader stays for two steps, so leaders of both versions have followers and workers of the other one.
+    // The first leader stays for two steps, so leaders of both versions have followers and workers
+    // of the other one.
     for node in [3, 2, 1, 0] {
         let daemon = if node == 0 {
             follow_a_newer_leader(&cluster)
@@ -117,8 +119,9 @@ fn managers_and_workers_of_two_versions_work_together() {
     }
 }
 
-/// Restarts the last older manager, so that it follows, and causes an automatic rollback. It has the same result as the leader, or
-/// stops if it does not know the leader's commands. Returns its process.
+/// Restarts the last older manager, so that it follows, and causes an automatic rollback. It has
+/// the same result as the leader, or stops if it does not know the leader's commands. Returns its
+/// process.
 fn follow_a_newer_leader(cluster: &Cluster) -> u32 {
     stop(cluster.nodes[0].daemon_pid);
     cluster

@@ -33,9 +33,10 @@ pub enum BenchCommand {
 
 /// Measures throughput and latency between containers on two nodes; needs root
 ///
-/// Each layout gets two nodes with an underlay of MTU 1500 between them and a container on each, built from network
-/// namespaces. Every round measures all layouts, so that changes of the computer's speed affect all of them. Ratios are
-/// computed within a round; the report shows the median of the rounds. The configuration of the computer is not changed.
+/// Each layout gets two nodes with an underlay of MTU 1500 between them and a container on each,
+/// built from network namespaces. Every round measures all layouts, so that changes of the
+/// computer's speed affect all of them. Ratios are computed within a round; the report shows the
+/// median of the rounds. The configuration of the computer is not changed.
 #[derive(Clone, Debug, Args)]
 #[command(after_help = "\
 Rows:
@@ -86,7 +87,8 @@ pub(crate) struct Plan {
     /// Includes optional layouts and tests
     #[arg(long)]
     pub(crate) all: bool,
-    /// Program that generates the TCP streams; auto: iperf3 if it is installed and --seconds is a whole number
+    /// Program that generates the TCP streams; auto: iperf3 if it is installed and --seconds is a
+    /// whole number
     #[arg(long, value_enum, default_value_t)]
     pub(crate) load: Load,
     /// Prints the counters of the user-space data planes at the end

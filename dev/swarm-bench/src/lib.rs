@@ -1,4 +1,5 @@
-//! `swarm-bin bench dataplane`: measures our data planes, Docker's and third-party ones on this computer.
+//! `swarm-bin bench dataplane`: measures our data planes, Docker's and third-party ones on this
+//! computer.
 //!
 //! ```text
 //!  launch        the process that the user started; all others end with it
@@ -11,8 +12,9 @@
 //!        └─ report: median, minimum and maximum; ratios are computed within a round (report, rows, goals)
 //! ```
 //!
-//! Three benchmarks start whole swarms: `swarm-bin bench mesh` measures published ports, `swarm-bin bench managers` the
-//! managers, and `swarm-bin bench faults` what faults of managers cost.
+//! Three benchmarks start whole swarms: `swarm-bin bench mesh` measures published ports,
+//! `swarm-bin bench managers` the managers, and `swarm-bin bench faults` what faults of managers
+//! cost.
 #![forbid(unsafe_code)]
 
 mod args;

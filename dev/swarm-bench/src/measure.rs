@@ -278,7 +278,8 @@ impl CpuTimes {
             .unwrap_or_default()
             .split_ascii_whitespace()
             .skip(1);
-        // user, nice, system, idle, iowait, irq, softirq, steal; the fields after them are included in `user`.
+        // user, nice, system, idle, iowait, irq, softirq, steal; the fields after them are included
+        // in `user`.
         let ticks: Vec<f64> = ticks.take(8).filter_map(|text| text.parse().ok()).collect();
         let idle = ticks.iter().skip(3).take(2).sum();
         Self {

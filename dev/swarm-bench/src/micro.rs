@@ -50,7 +50,8 @@ pub(crate) fn measure(report: &mut Report) -> Result<(), BenchError> {
     Ok(())
 }
 
-/// Parses and checks the headers Ethernet, IPv4, UDP, VXLAN, Ethernet, IPv4, TCP, without checksums of payloads.
+/// Parses and checks the headers Ethernet, IPv4, UDP, VXLAN, Ethernet, IPv4, TCP, without checksums
+/// of payloads.
 fn parse(bytes: &[u8]) -> Option<TcpHeader> {
     let ethernet = EthernetFrame::parse(bytes).ok()?;
     let packet = Ipv4Packet::parse(ethernet.payload).ok()?;
@@ -73,7 +74,8 @@ struct Workload {
 }
 
 impl Workload {
-    /// Creates `networks` networks, each with one local port and `entries` forwarding entries for another node.
+    /// Creates `networks` networks, each with one local port and `entries` forwarding entries for
+    /// another node.
     fn new(networks: u32, entries: u32) -> Result<Self, BenchError> {
         let (mut vtep, local_mac) = (Vtep::new(), mac(0, 0));
         let (mut frames, mut datagrams, mut ports) = (Vec::new(), Vec::new(), Vec::new());

@@ -196,7 +196,8 @@ pub(crate) struct PipedProcess {
 }
 
 impl PipedProcess {
-    /// Starts a program in a namespace. Its standard error is appended to `log`, or goes to this process's.
+    /// Starts a program in a namespace. Its standard error is appended to `log`, or goes to this
+    /// process's.
     ///
     /// # Errors
     ///

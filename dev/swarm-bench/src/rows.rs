@@ -115,7 +115,8 @@ pub(crate) fn cpu_cores() -> usize {
     std::thread::available_parallelism().map_or(0, usize::from)
 }
 
-/// How this program was compiled. Only `optimised`, as with the profile `dist`, gives comparable results.
+/// How this program was compiled. Only `optimised`, as with the profile `dist`, gives comparable
+/// results.
 pub(crate) fn build_kind() -> &'static str {
     match env!("OPT_LEVEL") {
         "3" => "optimised",

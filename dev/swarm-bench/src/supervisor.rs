@@ -1,4 +1,5 @@
-//! `swarm-bin bench-run`: the first process of the benchmark's namespaces. It builds the testbeds and runs the rounds.
+//! `swarm-bin bench-run`: the first process of the benchmark's namespaces. It builds the testbeds
+//! and runs the rounds.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -40,7 +41,8 @@ struct ReadyLayout {
 }
 
 impl RunArgs {
-    /// Runs the benchmark. The exit code says whether all layouts worked whose programs are installed.
+    /// Runs the benchmark. The exit code says whether all layouts worked whose programs are
+    /// installed.
     ///
     /// # Errors
     ///

@@ -20,7 +20,8 @@ pub(crate) struct SwarmReport {
     pub(crate) rows: Vec<Row>,
 }
 
-/// Runs a benchmark in namespaces of its own. `dir` is removed when standard input is closed, and the process ends.
+/// Runs a benchmark in namespaces of its own. `dir` is removed when standard input is closed, and
+/// the process ends.
 ///
 /// # Errors
 ///

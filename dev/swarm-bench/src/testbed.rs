@@ -1,4 +1,5 @@
-//! Testbeds: two nodes with an underlay between them and a container on each, built from network namespaces.
+//! Testbeds: two nodes with an underlay between them and a container on each, built from network
+//! namespaces.
 
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
@@ -227,7 +228,8 @@ impl Container {
     }
 }
 
-/// Waits until another program has created the interface `dev`, and applies the settings that `configure` adds.
+/// Waits until another program has created the interface `dev`, and applies the settings that
+/// `configure` adds.
 ///
 /// # Errors
 ///
@@ -274,7 +276,8 @@ pub(crate) fn wait_for_link(
     Ok(())
 }
 
-/// Changes the links of a namespace to the desired ones. Others are deleted if their name begins with one of `prefixes`.
+/// Changes the links of a namespace to the desired ones. Others are deleted if their name begins
+/// with one of `prefixes`.
 ///
 /// # Errors
 ///

@@ -1,4 +1,5 @@
-//! `swarm-bin bench-host`: the user-space data plane of one node, as a process in the node's namespace.
+//! `swarm-bin bench-host`: the user-space data plane of one node, as a process in the node's
+//! namespace.
 
 use std::collections::BTreeMap;
 use std::fmt;

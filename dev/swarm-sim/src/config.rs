@@ -18,7 +18,8 @@ pub struct Config {
     pub nodes: u8,
     /// The number of managers, at least 1. They are the first nodes.
     pub managers: u8,
-    /// The number of nodes that do not join at the start, but with [`World::join`](crate::World::join). They are the last nodes.
+    /// The number of nodes that do not join at the start, but with
+    /// [`World::join`](crate::World::join). They are the last nodes.
     pub late_nodes: u8,
     /// Delays and losses of the network.
     pub link: Link,
@@ -28,7 +29,8 @@ pub struct Config {
     pub snapshot_every: u64,
     /// A deliberate bug, to test the checks.
     pub mutation: Option<Mutation>,
-    /// Whether the trace has a line for each delivery. The digest contains all deliveries in any case.
+    /// Whether the trace has a line for each delivery. The digest contains all deliveries in any
+    /// case.
     pub trace_deliveries: bool,
 }
 

@@ -41,7 +41,8 @@ impl FaultInjector {
         }
     }
 
-    /// Injects faults for this time. Then it starts and activates all nodes and removes all partitions; clocks stay as they are.
+    /// Injects faults for this time. Then it starts and activates all nodes and removes all
+    /// partitions; clocks stay as they are.
     ///
     /// # Errors
     ///

@@ -62,7 +62,8 @@ pub(crate) enum Message {
     Raft {
         message: Bytes,
     },
-    /// The sender's daemon has ended: its host closes the connections to other managers and refuses new ones.
+    /// The sender's daemon has ended: its host closes the connections to other managers and refuses
+    /// new ones.
     RaftClosed,
     Dial {
         stream: u64,

@@ -250,7 +250,8 @@ impl Node {
 }
 
 impl RunningNode {
-    /// Applies the peers and networks of the assignment to the gossip. Returns the networks that the node has left.
+    /// Applies the peers and networks of the assignment to the gossip. Returns the networks that
+    /// the node has left.
     pub(crate) fn apply_assignment(&mut self, me: NodeIndex, now: Instant) -> Vec<NetworkId> {
         let assignment = self.worker.assignment().filter(|_| !self.worker.has_left);
         let Some(assignment) = assignment else {
@@ -307,7 +308,8 @@ impl RunningNode {
         members.collect()
     }
 
-    /// Acknowledges releases when the node's tables and tasks do not contain the released addresses. Returns whether it did.
+    /// Acknowledges releases when the node's tables and tasks do not contain the released
+    /// addresses. Returns whether it did.
     pub(crate) fn acknowledge_releases(&mut self, now: Instant) -> bool {
         let (Some(release_seq), Some(assignment), Some(gossip)) = (
             self.worker.pending_release_seq(),

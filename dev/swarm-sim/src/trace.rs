@@ -13,7 +13,8 @@ pub struct Trace {
 }
 
 impl Trace {
-    /// One line per important event, and per delivery if [`crate::Config::trace_deliveries`] is set.
+    /// One line per important event, and per delivery if [`crate::Config::trace_deliveries`] is
+    /// set.
     pub fn text(&self) -> &str {
         &self.text
     }

@@ -83,7 +83,8 @@ fn a_reappearing_endpoint_is_detected() {
 
 #[test]
 fn an_endpoint_that_is_not_withdrawn_is_detected() {
-    // Each node keeps a task of the network. A node that leaves the network deletes all its records.
+    // Each node keeps a task of the network. A node that leaves the network deletes all its
+    // records.
     let mut world = World::new(Config {
         mutation: Some(Mutation::EndpointsNotWithdrawn),
         ..Config::new(11, 2)

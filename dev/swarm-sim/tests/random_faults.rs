@@ -1,7 +1,7 @@
 //! Random faults with many seeds, 30 by default.
 //!
-//! `SWARM_SIM_SEEDS=1000..2000` selects the seeds, `SWARM_SIM_SECONDS=60` sets the duration of the faults, and
-//! `SWARM_SIM_SEEDS=17..18` prints the trace of one seed.
+//! `SWARM_SIM_SEEDS=1000..2000` selects the seeds, `SWARM_SIM_SECONDS=60` sets the duration of the
+//! faults, and `SWARM_SIM_SEEDS=17..18` prints the trace of one seed.
 #![allow(
     clippy::unwrap_used,
     clippy::indexing_slicing,
@@ -35,8 +35,9 @@ fn clusters_recover_from_random_faults() {
     );
 }
 
-/// 2461: an update interrupts a `start-first` update. 17327: a node leaves soon after a change of its address. 59982: a
-/// manager is demoted and promoted while it is off, and the other managers are replaced.
+/// 2461: an update interrupts a `start-first` update. 17327: a node leaves soon after a change of
+/// its address. 59982: a manager is demoted and promoted while it is off, and the other managers
+/// are replaced.
 #[test]
 fn seeds_that_have_found_bugs_pass() {
     for seed in [2461, 17_327, 59_982] {

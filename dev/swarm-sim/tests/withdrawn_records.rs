@@ -16,8 +16,9 @@ use overlay_gossip::{
     StreamId,
 };
 
-/// An owner withdraws its record and leaves the network. A node that has not received the withdrawal still forwards the
-/// record (here: the datagram arrives again). Other nodes must not accept it.
+/// An owner withdraws its record and leaves the network. A node that has not received the
+/// withdrawal still forwards the record (here: the datagram arrives again). Other nodes must not
+/// accept it.
 #[test]
 fn a_withdrawn_record_of_an_owner_that_left_stays_withdrawn() {
     let mut world = Pair::new();

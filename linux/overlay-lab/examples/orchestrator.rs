@@ -1,5 +1,6 @@
-//! A small orchestrator: three hosts of a lab find each other over gossip. Each runs a task of
-//! the service `web`. A task finds the service by its name and reaches all tasks through one virtual IP.
+//! A small orchestrator: three hosts of a lab find each other over gossip. Each runs a task of the
+//! service `web`. A task finds the service by its name and reaches all tasks through one virtual
+//! IP.
 //!
 //! `cargo run -p overlay-lab --example orchestrator`, as any user
 #![allow(
@@ -115,7 +116,8 @@ async fn run_host(addr: IpAddr, task: Endpoint) -> Outcome<()> {
     }
 }
 
-/// The links of a host: a bridge for the local task, and a VXLAN device that knows where the other tasks are.
+/// The links of a host: a bridge for the local task, and a VXLAN device that knows where the other
+/// tasks are.
 fn overlay(netns: &Arc<NetNs>, task: &Endpoint, view: &View) -> Outcome<Desired> {
     let (bridge, tunnel) = (LinkName::new("ob001001")?, LinkName::new("ov001001")?);
     let vxlan = Link::vxlan(Vxlan::new(Vni::new(4097)?, task.node.parse()?).with_proxy())

@@ -12,7 +12,8 @@ use crate::process::{Process, Spawner};
 
 /// A host of a [`Lab`](crate::Lab). Clones are the same host.
 ///
-/// The host exists until the last clone is dropped and it is removed from the lab. Then its processes are killed.
+/// The host exists until the last clone is dropped and it is removed from the lab. Then its
+/// processes are killed.
 ///
 /// ```no_run
 /// use std::{net::TcpListener, process::Command};
@@ -36,9 +37,11 @@ pub struct Host {
 }
 
 impl Host {
-    /// Creates two hosts outside of a lab, whose interfaces are connected directly. Use it for benchmarks: the switch of a lab costs time.
+    /// Creates two hosts outside of a lab, whose interfaces are connected directly. Use it for
+    /// benchmarks: the switch of a lab costs time.
     ///
-    /// It needs the right to create network namespaces; see [`overlay_linux::userns::enter_as_root`].
+    /// It needs the right to create network namespaces; see
+    /// [`overlay_linux::userns::enter_as_root`].
     ///
     /// ```no_run
     /// use overlay_lab::Host;
@@ -119,7 +122,8 @@ impl Host {
         &self.netns
     }
 
-    /// Runs `work` on this host, on a thread of its own, and waits for it. Sockets that it returns stay on this host.
+    /// Runs `work` on this host, on a thread of its own, and waits for it. Sockets that it returns
+    /// stay on this host.
     ///
     /// # Errors
     ///
@@ -128,8 +132,8 @@ impl Host {
         self.netns.run(work)
     }
 
-    /// Starts a program on this host. It is killed when the returned value is dropped, when the host ends, and when this
-    /// process ends.
+    /// Starts a program on this host. It is killed when the returned value is dropped, when the
+    /// host ends, and when this process ends.
     ///
     /// # Errors
     ///
@@ -138,11 +142,12 @@ impl Host {
         self.spawner.spawn(command).map(Process::from)
     }
 
-    /// Starts a program like the first process of a computer: with this host's network and name, and with processes, mounts and IPC
-    /// objects of its own.
+    /// Starts a program like the first process of a computer: with this host's network and name,
+    /// and with processes, mounts and IPC objects of its own.
     ///
-    /// When it ends, the kernel kills all processes that it has started. It is killed when the returned value is dropped, and when
-    /// this process ends. As process 1, it gets no other signals unless it handles them.
+    /// When it ends, the kernel kills all processes that it has started. It is killed when the
+    /// returned value is dropped, and when this process ends. As process 1, it gets no other
+    /// signals unless it handles them.
     ///
     /// ```no_run
     /// # let host = overlay_lab::Lab::new()?.add_host("server", &[])?;
@@ -154,7 +159,8 @@ impl Host {
     ///
     /// # Errors
     ///
-    /// Those of [`Command::spawn`]; the kernel refused a namespace, or to mount `/proc`, as in some containers.
+    /// Those of [`Command::spawn`]; the kernel refused a namespace, or to mount `/proc`, as in some
+    /// containers.
     pub fn spawn_isolated(&self, command: Command) -> io::Result<Process> {
         Process::spawn_isolated(Arc::clone(&self.netns), self.name.clone(), command)
     }

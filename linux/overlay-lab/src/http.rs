@@ -44,8 +44,9 @@ pub struct Outcome {
     pub started: SystemTime,
     /// The time until the end of the answer, or until the error.
     pub duration: Duration,
-    /// The body of the answer. The error is `TimedOut` after the time limit, and `InvalidData` if the answer is incomplete, is not
-    /// UTF-8, is longer than 64 KiB, or has a status other than 200.
+    /// The body of the answer. The error is `TimedOut` after the time limit, and `InvalidData` if
+    /// the answer is incomplete, is not UTF-8, is longer than 64 KiB, or has a status other than
+    /// 200.
     pub body: io::Result<String>,
 }
 
@@ -58,7 +59,8 @@ pub struct Load {
 }
 
 impl HttpClient {
-    /// A client that requests `path`, such as `/`. `timeout` limits each request, from connecting to the end of the answer.
+    /// A client that requests `path`, such as `/`. `timeout` limits each request, from connecting
+    /// to the end of the answer.
     pub fn new(path: impl Into<String>, timeout: Duration) -> Self {
         Self {
             path: path.into(),
@@ -93,8 +95,8 @@ impl HttpClient {
         }
     }
 
-    /// Sends a request every `period` (at least 1 ms), to the servers in turn. Each request has its own thread, so a slow answer does
-    /// not delay the next one.
+    /// Sends a request every `period` (at least 1 ms), to the servers in turn. Each request has its
+    /// own thread, so a slow answer does not delay the next one.
     ///
     /// # Errors
     ///
@@ -163,7 +165,8 @@ impl HttpClient {
 }
 
 impl Load {
-    /// Sends no further requests and waits for those that are pending. Returns all outcomes, in the order in which they began.
+    /// Sends no further requests and waits for those that are pending. Returns all outcomes, in the
+    /// order in which they began.
     #[must_use]
     pub fn finish(self) -> Vec<Outcome> {
         drop(self.running);

@@ -49,8 +49,8 @@ struct Port {
 impl Lab {
     /// Creates a lab without hosts.
     ///
-    /// If the user is not allowed to create network namespaces, the process first enters a user namespace. Then it must have only
-    /// one thread: create the lab at the start of `main`.
+    /// If the user is not allowed to create network namespaces, the process first enters a user
+    /// namespace. Then it must have only one thread: create the lab at the start of `main`.
     ///
     /// # Errors
     ///
@@ -87,8 +87,8 @@ impl Lab {
         Ok(host)
     }
 
-    /// Adds an interface in a namespace that this lab has not created, such as that of a container. `name` is the name for
-    /// [`disconnect`](Self::disconnect) and the other methods.
+    /// Adds an interface in a namespace that this lab has not created, such as that of a container.
+    /// `name` is the name for [`disconnect`](Self::disconnect) and the other methods.
     ///
     /// # Errors
     ///
@@ -115,7 +115,8 @@ impl Lab {
         applied
     }
 
-    /// Pulls the cable of a host: its interface has no carrier until [`reconnect`](Self::reconnect).
+    /// Pulls the cable of a host: its interface has no carrier until
+    /// [`reconnect`](Self::reconnect).
     ///
     /// # Errors
     ///
@@ -146,7 +147,8 @@ impl Lab {
         self.apply()
     }
 
-    /// Delays and drops frames between a host and the switch, in both directions. [`LinkQuality::PERFECT`] ends this.
+    /// Delays and drops frames between a host and the switch, in both directions.
+    /// [`LinkQuality::PERFECT`] ends this.
     ///
     /// # Errors
     ///

@@ -1,7 +1,7 @@
 //! Hosts, links and clients for tests of network programs.
 //!
-//! Each host is a network namespace of this process with an interface `eth1`. A switch connects them, without access to the real
-//! network. Ordinary users need no root privileges.
+//! Each host is a network namespace of this process with an interface `eth1`. A switch connects
+//! them, without access to the real network. Ordinary users need no root privileges.
 //!
 //! ```text
 //!   ┌─ host a ─┐      ┌───── switch ─────┐      ┌─ host b ─┐
@@ -18,7 +18,8 @@
 //! | [`Process`] | a program that is killed when the value is dropped |
 //! | [`HttpClient`] | requests, one at a time or at a fixed rate, with their durations and errors |
 //!
-//! Everything is removed when the values are dropped, and by the kernel when the process ends, however it ends.
+//! Everything is removed when the values are dropped, and by the kernel when the process ends,
+//! however it ends.
 #![forbid(unsafe_code)]
 
 mod error;

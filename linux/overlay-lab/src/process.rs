@@ -1,4 +1,5 @@
-//! Programs on a host. The kernel kills a child when the thread that started it ends, so each host has a thread for this.
+//! Programs on a host. The kernel kills a child when the thread that started it ends, so each host
+//! has a thread for this.
 
 use std::io;
 use std::ops::{Deref, DerefMut};
@@ -30,8 +31,8 @@ pub struct Process {
 }
 
 impl Process {
-    /// Starts the first process of new PID, mount, host name and IPC namespaces. A thread cannot leave them, so each such
-    /// process needs its own thread.
+    /// Starts the first process of new PID, mount, host name and IPC namespaces. A thread cannot
+    /// leave them, so each such process needs its own thread.
     pub(crate) fn spawn_isolated(
         netns: Arc<NetNs>,
         hostname: String,

@@ -19,7 +19,8 @@ use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
 pub struct LinkQuality {
     /// Time that each frame needs in addition.
     pub delay: Duration,
-    /// Share of the frames that are lost: 0 to 1. The frames of a test run are not the same each time, so neither are the lost ones.
+    /// Share of the frames that are lost: 0 to 1. The frames of a test run are not the same each
+    /// time, so neither are the lost ones.
     pub loss: f64,
 }
 
@@ -146,7 +147,8 @@ fn forward(
     }
 }
 
-/// A header of 10 bytes for offloads, an Ethernet header with a VLAN tag, and the longest IP packet.
+/// A header of 10 bytes for offloads, an Ethernet header with a VLAN tag, and the longest IP
+/// packet.
 const MAX_FRAME_LEN: usize = 10 + 18 + 65_536;
 /// Further frames are lost.
 const MAX_FRAMES: usize = 4096;

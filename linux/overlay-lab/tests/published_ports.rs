@@ -1,4 +1,5 @@
-//! The results of `overlay-lb` become rules of `overlay-linux` that forward real connections. Requires root.
+//! The results of `overlay-lb` become rules of `overlay-linux` that forward real connections.
+//! Requires root.
 #![allow(
     clippy::unwrap_used,
     clippy::print_stdout,
@@ -125,7 +126,8 @@ fn rules(phases: [Phase; 2], source: SourceAddress) -> Ruleset {
     )
 }
 
-/// Connects a namespace with the addresses of both tasks to the node. They answer with their address and the client's.
+/// Connects a namespace with the addresses of both tasks to the node. They answer with their
+/// address and the client's.
 fn connect_tasks(node: &Host, tasks: NetNs) {
     let listener = tasks.run(|| TcpListener::bind("[::]:80")).unwrap().unwrap();
     let mut eth0 = NetnsLink::new(tasks.into(), LinkName::new("eth0").unwrap());

@@ -1,5 +1,5 @@
-//! Two hosts with a task each, as network namespaces of this process: an overlay network connects the tasks.
-//! Runs as root, and as an ordinary user in a user namespace.
+//! Two hosts with a task each, as network namespaces of this process: an overlay network connects
+//! the tasks. Runs as root, and as an ordinary user in a user namespace.
 #![allow(
     clippy::disallowed_types,
     clippy::print_stdout,
@@ -80,7 +80,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// The desired state of one host: a bridge, a VXLAN device, the local task, and the entries for the remote task.
+/// The desired state of one host: a bridge, a VXLAN device, the local task, and the entries for the
+/// remote task.
 fn overlay(
     host: IpAddr,
     task: &Task,

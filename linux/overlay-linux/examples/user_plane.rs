@@ -1,5 +1,5 @@
-//! Two hosts with a task each, as network namespaces of this process: an encrypted overlay network in user space connects the
-//! tasks. Runs as root, and as an ordinary user in a user namespace.
+//! Two hosts with a task each, as network namespaces of this process: an encrypted overlay network
+//! in user space connects the tasks. Runs as root, and as an ordinary user in a user namespace.
 #![allow(
     clippy::disallowed_types,
     clippy::print_stdout,
@@ -54,7 +54,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// Creates the namespace of a task with the address `ip`, and a data plane that connects it with the remote task.
+/// Creates the namespace of a task with the address `ip`, and a data plane that connects it with
+/// the remote task.
 fn start_task(
     host: &NetNs,
     host_ip: IpAddr,

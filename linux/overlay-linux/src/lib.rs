@@ -1,8 +1,8 @@
-//! Configures a Linux host: links, routes, neighbours, nf_tables and namespaces over netlink, without `ip`, `nft`, `tc` or
-//! `sysctl`.
+//! Configures a Linux host: links, routes, neighbours, nf_tables and namespaces over netlink,
+//! without `ip`, `nft`, `tc` or `sysctl`.
 //!
-//! Configuration is desired state: describe a namespace, and the differences are applied. In a user namespace no root is
-//! needed.
+//! Configuration is desired state: describe a namespace, and the differences are applied. In a user
+//! namespace no root is needed.
 //!
 //! ```text
 //!            ┌─ namespace of the node ────────────────────┐      ┌─ of a task ─┐

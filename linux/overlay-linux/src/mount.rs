@@ -1,4 +1,5 @@
-//! Mounts and host name of a task. The calls need the privileges of a mount namespace of the process.
+//! Mounts and host name of a task. The calls need the privileges of a mount namespace of the
+//! process.
 
 use std::fs::{self, File};
 use std::io;
@@ -6,8 +7,8 @@ use std::path::Path;
 
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 
-/// Makes all mounts private, so that later mounts are not propagated between this and the parent namespace. Call it first in
-/// a new mount namespace.
+/// Makes all mounts private, so that later mounts are not propagated between this and the parent
+/// namespace. Call it first in a new mount namespace.
 ///
 /// # Errors
 ///
@@ -26,7 +27,8 @@ pub fn make_private() -> io::Result<()> {
 ///
 /// # Errors
 ///
-/// Those of `mount(2)`; `EPERM` also if parts of the current `/proc` are hidden, as in some containers.
+/// Those of `mount(2)`; `EPERM` also if parts of the current `/proc` are hidden, as in some
+/// containers.
 pub fn proc(path: &Path) -> io::Result<()> {
     let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
     Ok(mount(
@@ -56,7 +58,8 @@ pub fn tmpfs(path: &Path, max_bytes: u64) -> io::Result<()> {
 
 /// Bind mounts a file or directory `source` at `target`. A missing `target` is created.
 ///
-/// If `target` is a symbolic link, as `/etc/resolv.conf` often is, the file that it refers to is used.
+/// If `target` is a symbolic link, as `/etc/resolv.conf` often is, the file that it refers to is
+/// used.
 ///
 /// # Errors
 ///
@@ -88,7 +91,8 @@ pub fn bind(source: &Path, target: &Path) -> io::Result<()> {
 /// Those of [`bind`].
 pub fn bind_read_only(source: &Path, target: &Path) -> io::Result<()> {
     bind(source, target)?;
-    // In a user namespace the existing flags must be repeated: the parent namespace has locked them.
+    // In a user namespace the existing flags must be repeated: the parent namespace has locked
+    // them.
     let existing = nix::sys::statvfs::statvfs(target)?.flags();
     let mut flags = MsFlags::MS_BIND | MsFlags::MS_REMOUNT | MsFlags::MS_RDONLY;
     for (has, set) in [
@@ -123,7 +127,8 @@ pub fn unmount(path: &Path) -> io::Result<()> {
     Ok(umount2(path, MntFlags::MNT_DETACH)?)
 }
 
-/// Sets the host name of the current UTS namespace (see [`Namespaces::HOSTNAME`](crate::userns::Namespaces::HOSTNAME)).
+/// Sets the host name of the current UTS namespace (see
+/// [`Namespaces::HOSTNAME`](crate::userns::Namespaces::HOSTNAME)).
 ///
 /// # Errors
 ///

@@ -1,7 +1,8 @@
 //! Network namespaces, held by a file descriptor.
 //!
-//! A namespace exists as long as a process is in it, a file descriptor refers to it, or it is bind mounted somewhere.
-//! [`NetNs`] is such a descriptor: dropping the last one deletes the namespace with all its links.
+//! A namespace exists as long as a process is in it, a file descriptor refers to it, or it is bind
+//! mounted somewhere. [`NetNs`] is such a descriptor: dropping the last one deletes the namespace
+//! with all its links.
 
 use std::fmt;
 use std::fs::{self, File};
@@ -43,8 +44,8 @@ impl NetNs {
     ///
     /// # Errors
     ///
-    /// `EPERM` without `CAP_SYS_ADMIN` in the current user namespace (see [`crate::userns::enter_as_root`]); `ENOSPC` at
-    /// the limit `user.max_net_namespaces`.
+    /// `EPERM` without `CAP_SYS_ADMIN` in the current user namespace (see
+    /// [`crate::userns::enter_as_root`]); `ENOSPC` at the limit `user.max_net_namespaces`.
     pub fn create() -> io::Result<Self> {
         on_new_thread(|| {
             unshare(CloneFlags::CLONE_NEWNET)?;
@@ -123,7 +124,8 @@ impl NetNs {
 
     /// Runs `work` in this namespace, on a thread of its own, and waits for it.
     ///
-    /// Sockets that `work` opens stay in this namespace, wherever they are used. A panic of `work` continues in the caller.
+    /// Sockets that `work` opens stay in this namespace, wherever they are used. A panic of `work`
+    /// continues in the caller.
     ///
     /// # Errors
     ///
@@ -137,7 +139,8 @@ impl NetNs {
 
     /// Moves the calling thread into this namespace, for the rest of its life.
     ///
-    /// For threads of an own runtime (`on_thread_start` in tokio's `Builder`). Otherwise use [`run`](Self::run).
+    /// For threads of an own runtime (`on_thread_start` in tokio's `Builder`). Otherwise use
+    /// [`run`](Self::run).
     ///
     /// # Errors
     ///
@@ -224,7 +227,8 @@ fn on_new_thread<R: Send>(work: impl FnOnce() -> R + Send) -> io::Result<R> {
 
 /// Sets the loopback interface of the calling thread's namespace up.
 fn set_loopback_up() -> io::Result<()> {
-    // `struct ifinfomsg`: family and type are 0, then the index, the flags and the mask of the flags to change.
+    // `struct ifinfomsg`: family and type are 0, then the index, the flags and the mask of the
+    // flags to change.
     let up = libc::IFF_UP.to_ne_bytes();
     let message = [[0; 4], LOOPBACK_INDEX.to_ne_bytes(), up, up].concat();
     Ok(Socket::open(NETLINK_ROUTE)?.request(RTM_SETLINK, 0, &[&message], |_| ())?)

@@ -1,6 +1,7 @@
 //! Notifications about changes of a network namespace by any program.
 //!
-//! With them a program that keeps a desired state can restore it at once, instead of at its next regular check.
+//! With them a program that keeps a desired state can restore it at once, instead of at its next
+//! regular check.
 
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, RawFd};
@@ -15,7 +16,8 @@ use crate::netns::NetNs;
 
 /// A subscription to changes of links, addresses, routes and nf_tables in one network namespace.
 ///
-/// Its descriptor is readable if there are notifications, for `poll(2)` or an async runtime. With `tokio`:
+/// Its descriptor is readable if there are notifications, for `poll(2)` or an async runtime. With
+/// `tokio`:
 ///
 /// ```text
 /// let notifications = AsyncFd::new(Notifications::open()?)?;
@@ -27,9 +29,10 @@ use crate::netns::NetNs;
 /// }
 /// ```
 ///
-/// Changes by this process are reported, too. This causes no endless loop if the reaction is to reconcile:
-/// [`Netlink::reconcile`](crate::link::Netlink::reconcile) and [`Nft::reconcile`](crate::nft::Nft::reconcile) change nothing
-/// if the observed state is the desired one, and then there is no further notification.
+/// Changes by this process are reported, too. This causes no endless loop if the reaction is to
+/// reconcile: [`Netlink::reconcile`](crate::link::Netlink::reconcile) and
+/// [`Nft::reconcile`](crate::nft::Nft::reconcile) change nothing if the observed state is the
+/// desired one, and then there is no further notification.
 #[derive(Debug)]
 pub struct Notifications {
     /// Readable if one of the sockets is.
@@ -65,7 +68,8 @@ impl Notifications {
     ///
     /// # Errors
     ///
-    /// `EPERM` without `CAP_NET_ADMIN` in the namespace; `EPROTONOSUPPORT` if the kernel has no nf_tables.
+    /// `EPERM` without `CAP_NET_ADMIN` in the namespace; `EPROTONOSUPPORT` if the kernel has no
+    /// nf_tables.
     pub fn open() -> io::Result<Self> {
         let route = subscribe(libc::NETLINK_ROUTE, &ROUTE_GROUPS)?;
         let netfilter = subscribe(libc::NETLINK_NETFILTER, &[NFNLGRP_NFTABLES])?;
@@ -91,7 +95,8 @@ impl Notifications {
 
     /// Reads all notifications and returns what has changed since the last call. Does not block.
     ///
-    /// The kernel drops notifications if there are too many. Then everything is reported as changed.
+    /// The kernel drops notifications if there are too many. Then everything is reported as
+    /// changed.
     ///
     /// # Errors
     ///
@@ -157,7 +162,8 @@ fn subscribe(protocol: i32, groups: &[u32]) -> io::Result<Socket> {
     Ok(socket)
 }
 
-/// Reads the beginning of the next notification; the kernel discards the rest. `None`: there is none.
+/// Reads the beginning of the next notification; the kernel discards the rest. `None`: there is
+/// none.
 fn receive(socket: &Socket) -> io::Result<Option<Notification>> {
     let mut header = [0; 16];
     loop {

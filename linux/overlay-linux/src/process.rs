@@ -94,7 +94,8 @@ impl ProcessId {
         }
     }
 
-    /// Sends a signal to this process, never to another one with the same number. Returns whether the process existed.
+    /// Sends a signal to this process, never to another one with the same number. Returns whether
+    /// the process existed.
     ///
     /// # Errors
     ///
@@ -114,8 +115,8 @@ impl ProcessId {
 }
 
 impl PidFd {
-    /// Opens the process that currently has this number. Use it for children; other processes may have ended, and another
-    /// one may have the number.
+    /// Opens the process that currently has this number. Use it for children; other processes may
+    /// have ended, and another one may have the number.
     ///
     /// # Errors
     ///
@@ -148,8 +149,8 @@ impl PidFd {
         }
     }
 
-    /// Waits until the process ends, which need not be a child, or until the timeout (at most 24 days). Returns whether it
-    /// ended.
+    /// Waits until the process ends, which need not be a child, or until the timeout (at most 24
+    /// days). Returns whether it ended.
     ///
     /// # Errors
     ///
@@ -196,9 +197,11 @@ impl AsFd for PidFd {
     }
 }
 
-/// Sets the signal that the calling process gets when the thread that created it ends; `None`: no signal.
+/// Sets the signal that the calling process gets when the thread that created it ends; `None`: no
+/// signal.
 ///
-/// The parent may have ended before this call: check [`std::os::unix::process::parent_id`] afterwards.
+/// The parent may have ended before this call: check [`std::os::unix::process::parent_id`]
+/// afterwards.
 ///
 /// # Errors
 ///
@@ -207,7 +210,8 @@ pub fn set_parent_death_signal(signal: impl Into<Option<Signal>>) -> io::Result<
     Ok(prctl::set_pdeathsig(signal)?)
 }
 
-/// Makes the kernel kill the program of `command` when the thread that starts it ends, also if the whole process is killed.
+/// Makes the kernel kill the program of `command` when the thread that starts it ends, also if the
+/// whole process is killed.
 pub fn kill_with_parent_thread(command: &mut Command) {
     // SAFETY: the function only makes a system call, which is allowed between fork and exec.
     unsafe {
@@ -215,15 +219,18 @@ pub fn kill_with_parent_thread(command: &mut Command) {
     }
 }
 
-/// Mounts a new `/proc` before the program of `command` starts. Use it for the first process of new PID and mount namespaces.
+/// Mounts a new `/proc` before the program of `command` starts. Use it for the first process of new
+/// PID and mount namespaces.
 pub fn mount_proc_before_exec(command: &mut Command) {
-    // SAFETY: the function copies short constant strings to the stack and makes a system call, which is allowed between fork and exec.
+    // SAFETY: the function copies short constant strings to the stack and makes a system call,
+    // which is allowed between fork and exec.
     unsafe {
         command.pre_exec(|| mount::proc(Path::new("/proc")));
     }
 }
 
-/// Sets whether orphaned descendants become children of this process, which can reap them, and not of process 1.
+/// Sets whether orphaned descendants become children of this process, which can reap them, and not
+/// of process 1.
 ///
 /// # Errors
 ///
@@ -232,7 +239,8 @@ pub fn set_child_subreaper(on: bool) -> io::Result<()> {
     Ok(prctl::set_child_subreaper(on)?)
 }
 
-/// The 22nd field. The second one is a name in parentheses, which may contain parentheses and blanks.
+/// The 22nd field. The second one is a name in parentheses, which may contain parentheses and
+/// blanks.
 fn start_time(stat: &str) -> Option<u64> {
     let (_, rest) = stat.rsplit_once(')')?;
     rest.split_ascii_whitespace().nth(19)?.parse().ok()

@@ -47,19 +47,23 @@ impl std::ops::BitOr for Namespaces {
 ///
 /// # Errors
 ///
-/// `EPERM` without `CAP_SYS_ADMIN` in the user namespace; `ENOSPC` at a limit `user.max_*_namespaces`.
+/// `EPERM` without `CAP_SYS_ADMIN` in the user namespace; `ENOSPC` at a limit
+/// `user.max_*_namespaces`.
 pub fn unshare(namespaces: Namespaces) -> io::Result<()> {
     Ok(nix::sched::unshare(namespaces.0)?)
 }
 
-/// Moves the process into a new user namespace, in which it is root: user and group 0 with all capabilities.
+/// Moves the process into a new user namespace, in which it is root: user and group 0 with all
+/// capabilities.
 ///
-/// Outside of the namespace it keeps the privileges of its user. Inside, files of that user belong to root, and all others to
-/// `nobody`. The process must have one thread: call this function at the start of `main`, before a runtime starts threads.
+/// Outside of the namespace it keeps the privileges of its user. Inside, files of that user belong
+/// to root, and all others to `nobody`. The process must have one thread: call this function at the
+/// start of `main`, before a runtime starts threads.
 ///
 /// # Errors
 ///
-/// [`UserNsError`] names the reason and the remedy. The process is unchanged, except after [`UserNsError::Map`].
+/// [`UserNsError`] names the reason and the remedy. The process is unchanged, except after
+/// [`UserNsError::Map`].
 pub fn enter_as_root() -> Result<(), UserNsError> {
     let (user, group) = (geteuid(), getegid());
     nix::sched::unshare(CloneFlags::CLONE_NEWUSER).map_err(explain)?;

@@ -160,7 +160,8 @@ fn hosts_reach_each_other_over_a_vxlan_device() {
                 .with_iif(dev.clone())
                 .with_mark(0x102, 0xfff),
         );
-        // Our rules are evaluated before the local table: the rule with preference 0 is replaced by one with 100.
+        // Our rules are evaluated before the local table: the rule with preference 0 is replaced by
+        // one with 100.
         desired
             .rules
             .insert(Rule::new(IpVersion::V4, 100, Route::LOCAL));

@@ -1,4 +1,5 @@
-//! The planner against a model of the kernel: from any state a plan leads to the desired one, and the next plan is empty.
+//! The planner against a model of the kernel: from any state a plan leads to the desired one, and
+//! the next plan is empty.
 #![allow(
     clippy::unwrap_used,
     clippy::indexing_slicing,

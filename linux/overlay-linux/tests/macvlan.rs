@@ -70,7 +70,8 @@ impl Task {
     }
 }
 
-/// The desired state of one host: a VXLAN device, the local tasks, and the entries for the remote ones.
+/// The desired state of one host: a VXLAN device, the local tasks, and the entries for the remote
+/// ones.
 fn overlay(host: &str, local: &[&Task], remote_host: &str, remote: &[&Task]) -> Desired {
     let tunnel = name("ov001001");
     let mut desired = Desired::default();
@@ -246,7 +247,8 @@ fn macvlans_that_are_not_desired_are_deleted_in_any_namespace() {
     desired.links.remove(&name("un0"));
     reconcile_fully(&netlink, &desired);
 
-    // Only the kernel knows the namespace of the macvlan: the desired state does not name it, and the handle is new.
+    // Only the kernel knows the namespace of the macvlan: the desired state does not name it, and
+    // the handle is new.
     desired.links.remove(&one.key());
     let netlink_of_another_process = Netlink::open_in(&host).unwrap();
     reconcile_fully(&netlink_of_another_process, &desired);

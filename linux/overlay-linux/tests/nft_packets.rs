@@ -151,7 +151,8 @@ fn forwarded_flows_keep_the_client_address_and_their_node() {
     connect().unwrap();
 }
 
-/// client ── ingress node (10.7.0.1) ── backend node. The service has the address of the ingress node.
+/// client ── ingress node (10.7.0.1) ── backend node. The service has the address of the ingress
+/// node.
 struct World {
     client: Arc<NetNs>,
     ingress: Arc<NetNs>,

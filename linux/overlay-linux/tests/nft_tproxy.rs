@@ -1,4 +1,5 @@
-//! One UDP port for a socket and a VXLAN device: a `tproxy` rule selects the networks of the socket by VNI.
+//! One UDP port for a socket and a VXLAN device: a `tproxy` rule selects the networks of the socket
+//! by VNI.
 #![allow(
     clippy::unwrap_used,
     clippy::indexing_slicing,
@@ -223,7 +224,8 @@ fn datagram(vni: u32, len: usize) -> Vec<u8> {
     bytes
 }
 
-/// Receives one datagram or several coalesced ones: the bytes, the length of each, and the sender's port.
+/// Receives one datagram or several coalesced ones: the bytes, the length of each, and the sender's
+/// port.
 fn receive(socket: &UdpSocket) -> (Vec<u8>, Option<i32>, u16) {
     let mut bytes = vec![0; 65536];
     let mut iov = [IoSliceMut::new(&mut bytes)];
@@ -263,7 +265,8 @@ enum Checksum {
     None,
 }
 
-/// Sends a datagram to VXLAN's port through a raw socket, so that the kernel does not compute the checksum.
+/// Sends a datagram to VXLAN's port through a raw socket, so that the kernel does not compute the
+/// checksum.
 fn send_raw(host: &Arc<NetNs>, from: IpAddr, to: IpAddr, payload: &[u8], checksum: Checksum) {
     let len = (payload.len() + 8) as u16;
     let mut bytes = Vec::new();

@@ -156,7 +156,8 @@ fn after_an_overflow_everything_is_reported_as_changed() {
     );
 }
 
-/// Async runtimes use edge-triggered events: each new notification must cause one, also while older ones are not read.
+/// Async runtimes use edge-triggered events: each new notification must cause one, also while older
+/// ones are not read.
 #[test]
 fn the_descriptor_works_with_edge_triggered_events() {
     let Some(host) = netns("the_descriptor_works_with_edge_triggered_events") else {

@@ -1,4 +1,5 @@
-//! `overlay_core::offload::segment` against the kernel: the segments of the same super-frames are equal.
+//! `overlay_core::offload::segment` against the kernel: the segments of the same super-frames are
+//! equal.
 #![allow(
     clippy::unwrap_used,
     clippy::indexing_slicing,
@@ -288,7 +289,8 @@ impl Wire {
 
     /// Sends a frame and returns the segments that arrive at the far end.
     ///
-    /// A new veth pair drops frames until the kernel has noticed its carrier: if nothing arrives, the frame is sent again.
+    /// A new veth pair drops frames until the kernel has noticed its carrier: if nothing arrives,
+    /// the frame is sent again.
     fn segment(&self, frame: &[u8], offload: Offload, expected: usize) -> Vec<Vec<u8>> {
         let bytes = [&offload.to_bytes()[..], frame].concat();
         for _ in 0..20 {

@@ -1,5 +1,5 @@
-//! An overlay network of an ordinary user, in a user namespace. This test has its own `main`, because only a process with one
-//! thread can enter a user namespace.
+//! An overlay network of an ordinary user, in a user namespace. This test has its own `main`,
+//! because only a process with one thread can enter a user namespace.
 #![allow(
     clippy::unwrap_used,
     clippy::indexing_slicing,

@@ -1,5 +1,5 @@
-//! The user-space data plane of an ordinary user, in a user namespace, without `/dev/net/tun`. This test has its own `main`,
-//! because only a process with one thread can enter a user namespace.
+//! The user-space data plane of an ordinary user, in a user namespace, without `/dev/net/tun`. This
+//! test has its own `main`, because only a process with one thread can enter a user namespace.
 #![allow(
     clippy::unwrap_used,
     clippy::indexing_slicing,

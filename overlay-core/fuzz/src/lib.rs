@@ -108,7 +108,8 @@ pub fn segment(data: &[u8]) {
     }
 }
 
-/// Joins frames. The input is the kind of verification, then frames, each with its length in two bytes.
+/// Joins frames. The input is the kind of verification, then frames, each with its length in two
+/// bytes.
 pub fn coalesce(data: &[u8]) {
     let Some((verified, mut rest)) = data.split_first() else {
         return;
@@ -163,7 +164,8 @@ fn check(joined: SuperFrame<'_>, data: &[u8]) {
     }
 }
 
-/// Translates a frame. The input is a byte of options, twelve bytes of new addresses and ports, and a frame.
+/// Translates a frame. The input is a byte of options, twelve bytes of new addresses and ports, and
+/// a frame.
 pub fn rewrite(data: &[u8]) {
     let Some(([options, a, b, c, d, e, f, g, h, i, j, k, l], frame)) =
         data.split_first_chunk::<13>()
@@ -243,7 +245,8 @@ pub fn seal(data: &[u8]) {
     assert_eq!((opened.vni(), opened.frame()), (vni(1), data));
 }
 
-/// Passes frames and datagrams to a `Vtep`. The input is a sequence of kind (1 byte), length (2 bytes) and data.
+/// Passes frames and datagrams to a `Vtep`. The input is a sequence of kind (1 byte), length (2
+/// bytes) and data.
 pub fn vtep(data: &[u8]) {
     static START: LazyLock<Instant> = LazyLock::new(Instant::now);
     let mut vtep = vtep_with_all_options();

@@ -10,24 +10,26 @@ use crate::wire::{Checksum, IpVersion, Layout, TcpFlags, protocol};
 /// Which checksum proves that a received frame is undamaged.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub enum VerifiedChecksum {
-    /// The TCP or UDP checksum of the frame, which [`Coalescer`] verifies. A partial checksum is accepted: a frame
-    /// that has passed only local interfaces (veth) may have one.
+    /// The TCP or UDP checksum of the frame, which [`Coalescer`] verifies. A partial checksum is
+    /// accepted: a frame that has passed only local interfaces (veth) may have one.
     Inner,
-    /// The checksum of the outer datagram, or its authentication tag. The caller has verified it; the checksum of the
-    /// frame is not computed.
+    /// The checksum of the outer datagram, or its authentication tag. The caller has verified it;
+    /// the checksum of the frame is not computed.
     Outer,
 }
 
 /// Joins received frames of one flow to a super-frame (generic receive offload).
 ///
-/// Frames are not copied: the caller passes the position of each one, and gets the positions of the payload back. TCP
-/// and UDP packets are returned with [`Offload::checksum`] set, so the receiving kernel does not verify their
-/// checksum again. Other frames are returned unchanged. The order of frames never changes.
+/// Frames are not copied: the caller passes the position of each one, and gets the positions of the
+/// payload back. TCP and UDP packets are returned with [`Offload::checksum`] set, so the receiving
+/// kernel does not verify their checksum again. Other frames are returned unchanged. The order of
+/// frames never changes.
 ///
-/// Frames are joined if their addresses, ports, hop limit, traffic class and flow label are equal, for TCP also
-/// acknowledgement, window and options, and if the sequence number continues. `PSH`, a shorter payload and the size
-/// limits (64 segments, 65535 bytes) end a super-frame. IPv4 identifications must be consecutive, except in packets
-/// that must not be fragmented, where they have no meaning ([RFC 6864 §4.1]).
+/// Frames are joined if their addresses, ports, hop limit, traffic class and flow label are equal,
+/// for TCP also acknowledgement, window and options, and if the sequence number continues. `PSH`, a
+/// shorter payload and the size limits (64 segments, 65535 bytes) end a super-frame. IPv4
+/// identifications must be consecutive, except in packets that must not be fragmented, where they
+/// have no meaning ([RFC 6864 §4.1]).
 ///
 /// ```
 /// use overlay_core::offload::{Coalescer, Offload, PushOutcome, VerifiedChecksum};
@@ -59,14 +61,15 @@ pub enum PushOutcome {
     Started,
     /// It was joined to the frames before it.
     Joined,
-    /// It was not added, because it cannot be joined to the frames before it. [`take`](Coalescer::take) these, then
-    /// push it again.
+    /// It was not added, because it cannot be joined to the frames before it.
+    /// [`take`](Coalescer::take) these, then push it again.
     FlushFirst,
     /// It was dropped, because its checksum is wrong.
     BadChecksum,
 }
 
-/// Joined frames. To pass them to the kernel, write `offload`, `headers` and all parts of `payload` with one call.
+/// Joined frames. To pass them to the kernel, write `offload`, `headers` and all parts of `payload`
+/// with one call.
 #[derive(Clone, Copy, Debug)]
 pub struct SuperFrame<'c> {
     /// The header for the kernel.
@@ -117,8 +120,9 @@ impl Coalescer {
         }
     }
 
-    /// Joins TCP over IPv4 up to [`BIG_TCP_MAX_LEN`](Self::BIG_TCP_MAX_LEN), also after `PSH`. A packet of more than 65535 bytes has the
-    /// total length 0. Linux accepts this since 6.3 ([BIG TCP]).
+    /// Joins TCP over IPv4 up to [`BIG_TCP_MAX_LEN`](Self::BIG_TCP_MAX_LEN), also after `PSH`. A
+    /// packet of more than 65535 bytes has the total length 0. Linux accepts this since 6.3 ([BIG
+    /// TCP]).
     ///
     /// [BIG TCP]: https://lwn.net/Articles/884104/
     #[must_use]
@@ -449,7 +453,8 @@ impl Packet {
             .wrapping_add(u32::try_from(len).unwrap_or(u32::MAX))
     }
 
-    /// Whether the packet belongs to the flow of `headers`: all fields are equal that must be so in a super-frame.
+    /// Whether the packet belongs to the flow of `headers`: all fields are equal that must be so in
+    /// a super-frame.
     #[inline]
     fn has_same_headers(&self, headers: &[u8], frame: &[u8]) -> bool {
         let Layout {

@@ -1,5 +1,5 @@
-/// What the kernel left to do in a frame: the `struct virtio_net_hdr` ([VIRTIO 1.2 §5.1.6]) in front of each frame of a
-/// TAP device or packet socket.
+/// What the kernel left to do in a frame: the `struct virtio_net_hdr` ([VIRTIO 1.2 §5.1.6]) in
+/// front of each frame of a TAP device or packet socket.
 ///
 /// ```text
 ///   0       1          2            4          6             8              10
@@ -26,7 +26,8 @@ pub struct Offload {
 
 /// A checksum field that holds only the sum of the pseudo header.
 ///
-/// To complete it, the complement of the sum from `start` to the end of the frame is written into the field.
+/// To complete it, the complement of the sum from `start` to the end of the frame is written into
+/// the field.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct PartialChecksum {
     /// Start of the data to sum up, counted from the start of the frame.

@@ -13,7 +13,8 @@
 //!   local interface ◀── [Offload │ headers │ payload .................]   one write
 //! ```
 //!
-//! Both functions write headers only. Payload is not copied: it is returned as ranges of the buffers that hold it.
+//! Both functions write headers only. Payload is not copied: it is returned as ranges of the
+//! buffers that hold it.
 
 use crate::wire::EthernetHeader;
 
@@ -25,7 +26,8 @@ pub use coalesce::{BufferRange, Coalescer, PushOutcome, SuperFrame, VerifiedChec
 pub use header::{Offload, OffloadError, PartialChecksum, SegmentKind, Segmentation};
 pub use segment::{SegmentChecksums, SegmentError, Segments, segment};
 
-/// The most bytes of headers that a super-frame may have. Enough for Ethernet, IPv4 and TCP with all options.
+/// The most bytes of headers that a super-frame may have. Enough for Ethernet, IPv4 and TCP with
+/// all options.
 pub const MAX_HEADER_LEN: usize = 192;
 
 /// The most segments in a coalesced super-frame: the limit of older kernels for UDP.

@@ -13,11 +13,12 @@ use crate::wire::{
 pub enum SegmentChecksums {
     /// The complete checksum, as every receiver expects.
     Complete,
-    /// The sum of the pseudo header. Only for receivers that authenticate the whole datagram and coalesce frames with
-    /// [`VerifiedChecksum::Outer`](super::VerifiedChecksum::Outer), as in encrypted networks.
+    /// The sum of the pseudo header. Only for receivers that authenticate the whole datagram and
+    /// coalesce frames with [`VerifiedChecksum::Outer`](super::VerifiedChecksum::Outer), as in
+    /// encrypted networks.
     ///
-    /// A checksum that the receiver could not recognise as partial is completed nevertheless: any that is not the one
-    /// of the frame's own TCP or UDP header.
+    /// A checksum that the receiver could not recognise as partial is completed nevertheless: any
+    /// that is not the one of the frame's own TCP or UDP header.
     Partial,
 }
 
@@ -69,8 +70,9 @@ pub enum SegmentError {
 
 /// Cuts a super-frame into the frames that it stands for (generic segmentation offload).
 ///
-/// Each segment gets its own lengths, IPv4 identification, sequence number and checksums. Only the last one keeps `FIN`
-/// and `PSH`, only the first one `CWR`. A frame without segmentation is returned as one segment.
+/// Each segment gets its own lengths, IPv4 identification, sequence number and checksums. Only the
+/// last one keeps `FIN` and `PSH`, only the first one `CWR`. A frame without segmentation is
+/// returned as one segment.
 ///
 /// ```
 /// use overlay_core::offload::{MAX_HEADER_LEN, Offload, SegmentChecksums, segment};
@@ -102,7 +104,8 @@ pub fn segment(
 }
 
 impl<'f> Segments<'f> {
-    /// Length of each segment's headers, at most [`MAX_HEADER_LEN`]. Zero if the frame is returned unchanged.
+    /// Length of each segment's headers, at most [`MAX_HEADER_LEN`]. Zero if the frame is returned
+    /// unchanged.
     #[must_use]
     pub const fn header_len(&self) -> usize {
         self.header_len
@@ -126,8 +129,9 @@ impl<'f> Segments<'f> {
         self.header_len + self.last_size
     }
 
-    /// Writes the headers of the next segment into the first [`header_len`](Self::header_len) bytes, and returns the
-    /// range of its payload in the frame. `None`: there are no more segments, or `headers` is too short.
+    /// Writes the headers of the next segment into the first [`header_len`](Self::header_len)
+    /// bytes, and returns the range of its payload in the frame. `None`: there are no more
+    /// segments, or `headers` is too short.
     #[inline]
     pub fn next_into(&mut self, headers: &mut [u8]) -> Option<Range<usize>> {
         if self.next == self.count {

@@ -4,12 +4,12 @@ use crate::wire::{
     Checksum, Fragmentation, IpVersion, Ipv4Header, Ipv6Header, Layout, TcpHeader, protocol,
 };
 
-/// Changes the addresses and ports of the packet that an ICMP error quotes, so that the sender of that packet
-/// recognises it.
+/// Changes the addresses and ports of the packet that an ICMP error quotes, so that the sender of
+/// that packet recognises it.
 ///
-/// `translation` applies to the quoted packet, whose direction is opposite to that of the error. The addresses of the
-/// error itself are changed with [`translate`](super::translate). Checksums in the quoted headers are updated as far
-/// as they are quoted.
+/// `translation` applies to the quoted packet, whose direction is opposite to that of the error.
+/// The addresses of the error itself are changed with [`translate`](super::translate). Checksums in
+/// the quoted headers are updated as far as they are quoted.
 ///
 /// # Errors
 /// [`TranslateError`]; the frame is unchanged.

@@ -6,8 +6,8 @@
 //!   client ◀─ [ICMP error about the first]  ◀─ translate_icmp_error ─ [ICMP error about the second] ◀─ router
 //! ```
 //!
-//! Checksums are updated, not computed again ([RFC 1624]): a damaged packet stays recognisable as damaged, and the cost
-//! does not depend on the length of the payload.
+//! Checksums are updated, not computed again ([RFC 1624]): a damaged packet stays recognisable as
+//! damaged, and the cost does not depend on the length of the payload.
 //!
 //! [RFC 1624]: https://www.rfc-editor.org/rfc/rfc1624
 

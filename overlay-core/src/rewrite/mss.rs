@@ -4,11 +4,11 @@ use crate::{
     wire::{Checksum, Fragmentation, Layout, TcpFlags, TcpHeader, TcpOption, TcpSegment, protocol},
 };
 
-/// Lowers the maximum segment size in a TCP `SYN` to `max_size`, so that the packets of the connection fit into a
-/// tunnel. Returns whether it was larger.
+/// Lowers the maximum segment size in a TCP `SYN` to `max_size`, so that the packets of the
+/// connection fit into a tunnel. Returns whether it was larger.
 ///
-/// Other frames do not change. `offload` belongs to the frame: a partial checksum does not include the option, so it
-/// is not updated.
+/// Other frames do not change. `offload` belongs to the frame: a partial checksum does not include
+/// the option, so it is not updated.
 ///
 /// ```
 /// use overlay_core::{offload::Offload, rewrite::clamp_mss};

@@ -93,7 +93,8 @@ impl Packet {
                 _ => 2,
             };
         match self.protocol {
-            // A partial checksum is the sum of the pseudo header, not its complement, and does not include the ports.
+            // A partial checksum is the sum of the pseudo header, not its complement, and does not
+            // include the ports.
             protocol::TCP | protocol::UDP if self.has_partial_checksum => {
                 update_checksum(bytes, at, |sum| !addresses.apply(!sum));
             }
@@ -148,7 +149,8 @@ impl Change {
     }
 }
 
-/// Updates a checksum field. Does nothing if the packet is truncated before it, as it may be in an ICMP error.
+/// Updates a checksum field. Does nothing if the packet is truncated before it, as it may be in an
+/// ICMP error.
 #[inline]
 pub(super) fn update_checksum(bytes: &mut [u8], at: usize, update: impl FnOnce(u16) -> u16) {
     if let Some(field) = bytes.get_mut(at..).and_then(<[u8]>::first_chunk_mut) {

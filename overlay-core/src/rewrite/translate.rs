@@ -2,11 +2,11 @@ use super::packet::Packet;
 use super::translation::{TranslateError, Translation};
 use crate::{offload::Offload, wire::Layout};
 
-/// Changes the addresses and ports of the packet in a frame. `offload` belongs to the frame: a partial checksum stays
-/// partial.
+/// Changes the addresses and ports of the packet in a frame. `offload` belongs to the frame: a
+/// partial checksum stays partial.
 ///
-/// Supports TCP, UDP and their fragments, and the addresses of ICMP and ICMPv6. A UDP datagram without checksum stays
-/// without one. MAC addresses do not change.
+/// Supports TCP, UDP and their fragments, and the addresses of ICMP and ICMPv6. A UDP datagram
+/// without checksum stays without one. MAC addresses do not change.
 ///
 /// ```
 /// use overlay_core::{offload::Offload, rewrite::{Translation, translate}};

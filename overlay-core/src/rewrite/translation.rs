@@ -39,7 +39,8 @@ pub enum TranslateError {
     /// The new address has another IP version than the packet.
     #[error("address {addr} does not fit into an {version} header")]
     IpVersion { addr: IpAddr, version: IpVersion },
-    /// Neither TCP, UDP nor ICMP. The checksum of SCTP cannot be updated; other protocols are unknown.
+    /// Neither TCP, UDP nor ICMP. The checksum of SCTP cannot be updated; other protocols are
+    /// unknown.
     #[error("packets of protocol {protocol} cannot be translated")]
     UnsupportedProtocol { protocol: u8 },
     /// A new port for an ICMP packet or for a later fragment.

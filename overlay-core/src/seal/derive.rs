@@ -6,7 +6,8 @@ use ring::hkdf::{HKDF_SHA256, Prk, Salt};
 use super::header::Header;
 use super::key::SealKey;
 
-/// The address that a datagram is sent from. Part of the key derivation, so two nodes never have the same datagram key.
+/// The address that a datagram is sent from. Part of the key derivation, so two nodes never have
+/// the same datagram key.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub(super) struct SenderAddr(u128);
 
@@ -93,7 +94,8 @@ impl DatagramKey {
         self.epoch > other.epoch
     }
 
-    /// Encrypts a frame in place and returns the tag. `None`: the frame is longer than the cipher allows.
+    /// Encrypts a frame in place and returns the tag. `None`: the frame is longer than the cipher
+    /// allows.
     #[inline]
     pub(super) fn seal(
         &self,
@@ -108,7 +110,8 @@ impl DatagramKey {
         tag.as_ref().first_chunk().copied()
     }
 
-    /// Decrypts a body in place and returns the frame. `None`: the datagram is not authentic; the body is overwritten.
+    /// Decrypts a body in place and returns the frame. `None`: the datagram is not authentic; the
+    /// body is overwritten.
     #[inline]
     pub(super) fn open<'p>(
         &self,

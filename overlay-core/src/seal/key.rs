@@ -7,7 +7,8 @@ use crate::Vni;
 /// The cipher of an encrypted network (AEAD). All have a tag of 16 bytes.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub enum Algorithm {
-    /// AES-GCM with a key of 16 bytes, as in Docker's encrypted networks. The fastest on CPUs with AES instructions.
+    /// AES-GCM with a key of 16 bytes, as in Docker's encrypted networks. The fastest on CPUs with
+    /// AES instructions.
     Aes128Gcm,
     /// AES-GCM with a key of 32 bytes.
     Aes256Gcm,
@@ -23,15 +24,16 @@ pub struct AlgorithmError {
     pub name: String,
 }
 
-/// The number of a key within its network. Each datagram contains it, so keys can change without loss.
+/// The number of a key within its network. Each datagram contains it, so keys can change without
+/// loss.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct KeyId(u16);
 
 /// One session of a sending node: normally one run of its process.
 ///
-/// Address and session of the sender are part of the key derivation. **A node must never use a session again** while
-/// the network has the same keys: it would encrypt different frames with the same nonce. A later session must have a
-/// larger number; receivers drop datagrams of older ones.
+/// Address and session of the sender are part of the key derivation. **A node must never use a
+/// session again** while the network has the same keys: it would encrypt different frames with the
+/// same nonce. A later session must have a larger number; receivers drop datagrams of older ones.
 ///
 /// ```
 /// use std::time::Duration;
@@ -47,7 +49,8 @@ pub struct KeyId(u16);
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct Session(u64);
 
-/// The key of a network, the same on all nodes. `Debug` does not show it, and it is overwritten when dropped.
+/// The key of a network, the same on all nodes. `Debug` does not show it, and it is overwritten
+/// when dropped.
 #[derive(Clone)]
 pub struct SealKey {
     algorithm: Algorithm,
@@ -65,7 +68,8 @@ pub enum KeyError {
     /// The network does not have this key.
     #[error("network {vni} has no key {id}")]
     UnknownKey { vni: Vni, id: KeyId },
-    /// [`Seal::new`](super::Seal::new) got an unspecified address, so receivers could not derive the keys.
+    /// [`Seal::new`](super::Seal::new) got an unspecified address, so receivers could not derive
+    /// the keys.
     #[error("encrypted networks need the address that datagrams are sent from; it is unspecified")]
     UnspecifiedAddress,
 }
@@ -190,8 +194,8 @@ impl Session {
 
     /// A session that begins at this time. Its lower 26 bits are those of `random`.
     ///
-    /// The upper 38 bits count 64ths of a second since 1970, which is enough until 2106. The random bits tell
-    /// sessions apart that begin at the same time of a wrong clock.
+    /// The upper 38 bits count 64ths of a second since 1970, which is enough until 2106. The random
+    /// bits tell sessions apart that begin at the same time of a wrong clock.
     #[must_use]
     pub fn at(since_1970: Duration, random: u32) -> Self {
         let ticks = since_1970.as_secs() << TICKS_BITS
@@ -199,7 +203,8 @@ impl Session {
         Self(ticks << RANDOM_BITS | u64::from(random) & RANDOM_MASK)
     }
 
-    /// This session if it is newer than `previous`, otherwise one right after `previous`. For clocks that went back.
+    /// This session if it is newer than `previous`, otherwise one right after `previous`. For
+    /// clocks that went back.
     #[must_use]
     pub const fn or_after(self, previous: Self) -> Self {
         if self.0 > previous.0 {

@@ -6,8 +6,9 @@
 //!   keys ── set_keys(vni, active, keys)                                   └──▶ OpenError: dropped and counted
 //! ```
 //!
-//! `overlay-core/sealed-vxlan.md` specifies the format and its limits, and has test vectors. All nodes of a network
-//! have the same keys. The address of the sender is part of the key derivation: there must be no NAT between nodes.
+//! `overlay-core/sealed-vxlan.md` specifies the format and its limits, and has test vectors. All
+//! nodes of a network have the same keys. The address of the sender is part of the key derivation:
+//! there must be no NAT between nodes.
 //!
 //! ```
 //! use std::net::IpAddr;

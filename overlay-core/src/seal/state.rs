@@ -46,7 +46,8 @@ pub enum SealError {
     CountersExhausted { vni: Vni },
 }
 
-/// The keys of a network. The entry stays when the keys are removed, because the counter must not go back in a session.
+/// The keys of a network. The entry stays when the keys are removed, because the counter must not
+/// go back in a session.
 #[derive(Debug, Default)]
 struct NetworkKeys {
     keys: BTreeMap<KeyId, PreparedKey>,
@@ -62,13 +63,14 @@ impl Seal {
     pub const HEADER_LEN: usize = Header::LEN;
     /// Length of the authentication tag behind the encrypted frame.
     pub const TAG_LEN: usize = 16;
-    /// How many bytes longer an encrypted datagram is than a plain one with its VXLAN header of 8 bytes.
+    /// How many bytes longer an encrypted datagram is than a plain one with its VXLAN header of 8
+    /// bytes.
     pub const OVERHEAD: u16 = 32;
 
     /// Begins `session` without encrypted networks.
     ///
-    /// `local` is the source address of the datagrams that this node sends. Receivers need it for the key derivation,
-    /// so no router may translate it (NAT).
+    /// `local` is the source address of the datagrams that this node sends. Receivers need it for
+    /// the key derivation, so no router may translate it (NAT).
     #[must_use]
     pub fn new(local: IpAddr, session: Session) -> Self {
         let (networks, senders, stats) = Default::default();
@@ -81,13 +83,16 @@ impl Seal {
         }
     }
 
-    /// Sets all keys of a network. Datagrams are encrypted with `active`, and decrypted with any of `keys`.
+    /// Sets all keys of a network. Datagrams are encrypted with `active`, and decrypted with any of
+    /// `keys`.
     ///
-    /// To replace a key without loss: add the new one on all nodes, then make it active on all nodes, then remove the
-    /// old one. A removed key must never be used again, because its datagrams could be replayed.
+    /// To replace a key without loss: add the new one on all nodes, then make it active on all
+    /// nodes, then remove the old one. A removed key must never be used again, because its
+    /// datagrams could be replayed.
     ///
     /// # Errors
-    /// [`KeyError::UnknownKey`] if `active` is not among `keys`, [`KeyError::UnspecifiedAddress`]. Nothing changed.
+    /// [`KeyError::UnknownKey`] if `active` is not among `keys`, [`KeyError::UnspecifiedAddress`].
+    /// Nothing changed.
     pub fn set_keys(
         &mut self,
         vni: Vni,
@@ -123,7 +128,8 @@ impl Seal {
         Ok(())
     }
 
-    /// Removes the keys of a network. They may be set again later: received and sent counters are remembered.
+    /// Removes the keys of a network. They may be set again later: received and sent counters are
+    /// remembered.
     pub fn remove_network(&mut self, vni: Vni) {
         if let Some(network) = self.networks.get_mut(&vni) {
             *network = NetworkKeys {
@@ -136,8 +142,9 @@ impl Seal {
 
     /// Begins a new session.
     ///
-    /// Necessary after a virtual machine was restored from a snapshot with its memory: otherwise it would encrypt with
-    /// nonces that it has used already, and receivers would drop its datagrams as replayed.
+    /// Necessary after a virtual machine was restored from a snapshot with its memory: otherwise it
+    /// would encrypt with nonces that it has used already, and receivers would drop its datagrams
+    /// as replayed.
     ///
     /// # Errors
     /// [`SessionError`] if `session` is not newer than the current one. Nothing changed.
@@ -158,8 +165,8 @@ impl Seal {
 
     /// Encrypts a frame in place.
     ///
-    /// `buffer` contains [`HEADER_LEN`](Self::HEADER_LEN) free bytes, the frame, and [`TAG_LEN`](Self::TAG_LEN) free
-    /// bytes. Afterwards it is the payload of the datagram.
+    /// `buffer` contains [`HEADER_LEN`](Self::HEADER_LEN) free bytes, the frame, and
+    /// [`TAG_LEN`](Self::TAG_LEN) free bytes. Afterwards it is the payload of the datagram.
     ///
     /// # Errors
     /// [`SealError`]; the buffer must not be sent.
@@ -175,7 +182,8 @@ impl Seal {
         result
     }
 
-    /// Authenticates and decrypts the payload of a datagram in place. `from` is the source address of the datagram.
+    /// Authenticates and decrypts the payload of a datagram in place. `from` is the source address
+    /// of the datagram.
     ///
     /// # Errors
     /// [`OpenError`]; the datagram must be dropped. It is already counted.
@@ -193,7 +201,8 @@ impl Seal {
         result
     }
 
-    /// Whether a payload is encrypted: then it needs [`open`](Self::open), otherwise it is plain VXLAN.
+    /// Whether a payload is encrypted: then it needs [`open`](Self::open), otherwise it is plain
+    /// VXLAN.
     #[inline]
     #[must_use]
     pub fn is_encrypted(payload: &[u8]) -> bool {

@@ -26,7 +26,8 @@ pub enum OpenError {
     /// The counter is so old that a replay cannot be ruled out.
     #[error("too old")]
     TooOld,
-    /// The tag is wrong: the datagram or its source address was changed, or the sender does not have the key.
+    /// The tag is wrong: the datagram or its source address was changed, or the sender does not
+    /// have the key.
     #[error("not authentic")]
     NotAuthentic,
     /// The datagram is the first one of its sender, and the limit for senders is reached.

@@ -1,6 +1,7 @@
 use super::stats::OpenError;
 
-/// The received counters of a session: the newest one, and a bit for each of the [`Window::LEN`] before it.
+/// The received counters of a session: the newest one, and a bit for each of the [`Window::LEN`]
+/// before it.
 ///
 /// A ring of words as in [RFC 6479]: the window moves by clearing words, without shifting bits.
 ///
@@ -13,7 +14,8 @@ pub(super) struct Window {
 
 impl Window {
     const WORDS: usize = 128;
-    /// The number of older counters that can still be checked. The newest word is only partly filled.
+    /// The number of older counters that can still be checked. The newest word is only partly
+    /// filled.
     pub(super) const LEN: u64 = (Self::WORDS as u64 - 1) * 64;
 
     /// A window without received counters. Counters begin at 1.

@@ -108,8 +108,8 @@ impl EventLoop {
         }
     }
 
-    /// Tokio's sockets neither set nor return the ECN field of the outer header. Datagrams are sent without ECN support,
-    /// so a congested router drops them instead of marking them.
+    /// Tokio's sockets neither set nor return the ECN field of the outer header. Datagrams are sent
+    /// without ECN support, so a congested router drops them instead of marking them.
     async fn handle_datagram(&mut self, from: IpAddr, payload: &mut [u8]) {
         #[cfg(feature = "seal")]
         if Seal::is_encrypted(payload) {

@@ -20,8 +20,8 @@
 //! # }
 //! ```
 //!
-//! It sends one datagram per system call and uses no offloads. It is meant for tests, examples and low traffic; the
-//! crate `overlay-linux` has a fast driver.
+//! It sends one datagram per system call and uses no offloads. It is meant for tests, examples and
+//! low traffic; the crate `overlay-linux` has a fast driver.
 
 mod event_loop;
 
@@ -73,12 +73,14 @@ pub enum DriverError {
 }
 
 impl Driver {
-    /// Binds the socket and starts the driver without networks. Needs a tokio runtime with time and IO.
+    /// Binds the socket and starts the driver without networks. Needs a tokio runtime with time and
+    /// IO.
     ///
-    /// `remote_port` is the UDP port of the other VTEPs: [`VXLAN_PORT`](crate::VXLAN_PORT), except in tests.
+    /// `remote_port` is the UDP port of the other VTEPs: [`VXLAN_PORT`](crate::VXLAN_PORT), except
+    /// in tests.
     ///
-    /// Encrypted networks need a specific address in `bind`, not `0.0.0.0`. The time of this call is their session,
-    /// so the clock must not go back between two starts.
+    /// Encrypted networks need a specific address in `bind`, not `0.0.0.0`. The time of this call
+    /// is their session, so the clock must not go back between two starts.
     ///
     /// # Errors
     /// Those of the socket.

@@ -10,7 +10,8 @@ use crate::{
     },
 };
 
-/// Writes the reply to an ARP request or a neighbour solicitation. `false`: the frame is neither, or has to be flooded.
+/// Writes the reply to an ARP request or a neighbour solicitation. `false`: the frame is neither,
+/// or has to be flooded.
 #[inline]
 pub(super) fn reply(
     tables: &Tables,

@@ -25,8 +25,9 @@ pub enum Location {
 
 /// The complete configuration of one network on this node.
 ///
-/// A datagram of the network is accepted from [`vteps`](Self::vteps) and from every VTEP in the forwarding table. By
-/// default, frames are forwarded to the MAC addresses in the forwarding table, and to no others.
+/// A datagram of the network is accepted from [`vteps`](Self::vteps) and from every VTEP in the
+/// forwarding table. By default, frames are forwarded to the MAC addresses in the forwarding table,
+/// and to no others.
 ///
 /// ```
 /// use overlay_core::{Learning, Network, Vni, Vtep};
@@ -49,29 +50,36 @@ pub enum Location {
     serde(default)
 )]
 pub struct Network {
-    /// VTEPs of other nodes that take part in the network, including those without a forwarding entry.
+    /// VTEPs of other nodes that take part in the network, including those without a forwarding
+    /// entry.
     pub vteps: BTreeSet<IpAddr>,
     /// The location of each MAC address. A port may have several MAC addresses.
     pub forwarding_table: BTreeMap<MacAddr, Location>,
-    /// The MAC address of each IP address. ARP requests and neighbour solicitations are answered from it.
+    /// The MAC address of each IP address. ARP requests and neighbour solicitations are answered
+    /// from it.
     pub neighbours: BTreeMap<IpAddr, MacAddr>,
     /// Copies broadcast and multicast frames to all ports and VTEPs. Otherwise they are dropped.
     pub flood: bool,
     /// Every datagram of the network is encrypted. Plain datagrams are dropped, and none is sent.
     pub encrypted: bool,
-    /// The MTU for IP packets inside the network, at least 68. `None`: the size of packets is not checked.
+    /// The MTU for IP packets inside the network, at least 68. `None`: the size of packets is not
+    /// checked.
     ///
-    /// A larger packet from a port is dropped. Its sender gets an ICMP error, unless it is an IPv4 packet that routers
-    /// may fragment. The maximum segment size of TCP connections is lowered to what fits, in both directions.
+    /// A larger packet from a port is dropped. Its sender gets an ICMP error, unless it is an IPv4
+    /// packet that routers may fragment. The maximum segment size of TCP connections is lowered to
+    /// what fits, in both directions.
     pub mtu: Option<u16>,
     /// Learns the location of MAC addresses from datagrams of other VTEPs.
     ///
-    /// With `flood`, frames for unknown MAC addresses and ARP requests for unknown IP addresses are flooded.
+    /// With `flood`, frames for unknown MAC addresses and ARP requests for unknown IP addresses are
+    /// flooded.
     pub learning: Option<Learning>,
-    /// The source IP addresses that a port may use (IP source guard). A port that is not listed may use any.
+    /// The source IP addresses that a port may use (IP source guard). A port that is not listed may
+    /// use any.
     ///
-    /// Also allowed are the link-local address that belongs to the MAC address, and no address where protocols need
-    /// that: ARP probes, DHCP, IGMP, duplicate address detection, MLD. Router advertisements and redirects are not.
+    /// Also allowed are the link-local address that belongs to the MAC address, and no address
+    /// where protocols need that: ARP probes, DHCP, IGMP, duplicate address detection, MLD. Router
+    /// advertisements and redirects are not.
     pub allowed_sources: BTreeMap<PortId, BTreeSet<IpAddr>>,
 }
 
@@ -114,7 +122,8 @@ impl Network {
 pub struct Learning {
     /// The most learned addresses. Further ones are counted, not learned. 4096.
     pub max_entries: usize,
-    /// Time after the last datagram until an address is removed, at most ten years. 300 s, as Linux.
+    /// Time after the last datagram until an address is removed, at most ten years. 300 s, as
+    /// Linux.
     pub ageing_time: Duration,
 }
 

@@ -50,8 +50,8 @@ pub(super) fn is_exceeded(mtu: u16, offload: Offload, frame: &[u8]) -> Result<bo
 
 /// Writes the ICMP error for the sender of a packet that is too big.
 ///
-/// Its source is the destination of the packet: there is no router in between, and the sender accepts packets from this
-/// address whatever it filters.
+/// Its source is the destination of the packet: there is no router in between, and the sender
+/// accepts packets from this address whatever it filters.
 pub(super) fn write_error(
     buffer: &mut ReplyBuffer,
     limit: &mut ErrorLimit,
@@ -100,7 +100,8 @@ pub(super) fn write_error(
     Ok(())
 }
 
-/// Lowers the maximum segment size in a `SYN` to what fits into `mtu`. Returns whether it was too large.
+/// Lowers the maximum segment size in a `SYN` to what fits into `mtu`. Returns whether it was too
+/// large.
 #[inline]
 pub(super) fn clamp_mss(mtu: u16, offload: Offload, frame: &mut [u8]) -> bool {
     match syn_headers_len(frame) {
@@ -109,8 +110,8 @@ pub(super) fn clamp_mss(mtu: u16, offload: Offload, frame: &mut [u8]) -> bool {
     }
 }
 
-/// As [`clamp_mss`], for a frame from another node. Its checksum may be partial if the kernel there left it to a
-/// network card, and the frame did not pass one.
+/// As [`clamp_mss`], for a frame from another node. Its checksum may be partial if the kernel there
+/// left it to a network card, and the frame did not pass one.
 #[inline]
 pub(super) fn clamp_received_mss(mtu: u16, frame: &mut [u8]) -> bool {
     match syn_headers_len(frame) {
@@ -122,8 +123,8 @@ pub(super) fn clamp_received_mss(mtu: u16, frame: &mut [u8]) -> bool {
     }
 }
 
-/// The smallest length of IP and TCP headers if the frame may be a `SYN`. A quick check: it parses no header
-/// completely.
+/// The smallest length of IP and TCP headers if the frame may be a `SYN`. A quick check: it parses
+/// no header completely.
 #[inline]
 fn syn_headers_len(frame: &[u8]) -> Option<u16> {
     let (ethernet, packet) = frame.split_first_chunk::<{ EthernetHeader::LEN }>()?;
@@ -164,8 +165,9 @@ fn partial_checksum(frame: &[u8]) -> Option<Offload> {
     })
 }
 
-/// [RFC 1122 §3.2.2](https://www.rfc-editor.org/rfc/rfc1122#section-3.2.2): no errors about ICMP errors, later fragments
-/// and addresses that are not those of one host. Packets that routers may fragment need no error.
+/// [RFC 1122 §3.2.2](https://www.rfc-editor.org/rfc/rfc1122#section-3.2.2): no errors about ICMP
+/// errors, later fragments and addresses that are not those of one host. Packets that routers may
+/// fragment need no error.
 fn permits_error_v4(packet: &Ipv4Packet<'_>) -> bool {
     let header = packet.header;
     let is_icmp_error = header.protocol == protocol::ICMP

@@ -6,7 +6,8 @@ use crate::{
     },
 };
 
-/// A frame for the port that sent a request: an ARP reply, a neighbour advertisement or an ICMP error.
+/// A frame for the port that sent a request: an ARP reply, a neighbour advertisement or an ICMP
+/// error.
 #[derive(Clone, Copy, Debug)]
 pub struct Reply<'a> {
     frame: &'a [u8],

@@ -150,7 +150,8 @@ fn link_local(mac: MacAddr) -> Ipv6Addr {
     ])
 }
 
-/// Whether an IPv4 packet is valid without a source address: DHCP requests, and IGMP reports (RFC 3376 §4.2.13).
+/// Whether an IPv4 packet is valid without a source address: DHCP requests, and IGMP reports (RFC
+/// 3376 §4.2.13).
 fn needs_no_source(packet: &[u8]) -> bool {
     let [first, _, _, _, _, _, f0, f1, _, next, ..] = packet else {
         return false;

@@ -25,7 +25,8 @@ pub(super) fn source_port(frame: &EthernetFrame<'_>) -> u16 {
     u16::from_be_bytes([a, b]) | 0xc000
 }
 
-/// Both ports of TCP, UDP or SCTP. `None` for fragments: only the first one has ports, and all must take the same path.
+/// Both ports of TCP, UDP or SCTP. `None` for fragments: only the first one has ports, and all must
+/// take the same path.
 fn ipv4_ports(packet: &[u8]) -> Option<&[u8]> {
     let [first, _, _, _, _, _, f0, f1, _, next, ..] = packet else {
         return None;

@@ -24,16 +24,18 @@ pub enum DropReason {
     UnknownDestination,
     /// The neighbour table does not have the requested IP address.
     UnknownNeighbour,
-    /// An ARP request or neighbour solicitation for the sender's own address: gratuitous ARP, duplicate address
-    /// detection.
+    /// An ARP request or neighbour solicitation for the sender's own address: gratuitous ARP,
+    /// duplicate address detection.
     OwnAddress,
-    /// A broadcast or multicast frame in a network that does not flood, or that has no other receiver.
+    /// A broadcast or multicast frame in a network that does not flood, or that has no other
+    /// receiver.
     Multicast,
     /// The destination is where the frame came from.
     Hairpin,
     /// The packet is larger than the MTU of the network.
     TooBig,
-    /// A router reported congestion in the outer header, and the inner packet does not support ECN (RFC 6040).
+    /// A router reported congestion in the outer header, and the inner packet does not support ECN
+    /// (RFC 6040).
     Congestion,
     /// A plain datagram of an encrypted network.
     NotEncrypted,
@@ -52,7 +54,8 @@ pub struct VtepStats {
     pub sent: u64,
     /// Frames that were copied to all ports and VTEPs.
     pub flooded: u64,
-    /// Replies to ARP requests and neighbour solicitations, and ICMP errors about packets that were too big.
+    /// Replies to ARP requests and neighbour solicitations, and ICMP errors about packets that were
+    /// too big.
     pub replied: u64,
     /// MAC addresses that were learned.
     pub learned: u64,
@@ -62,7 +65,8 @@ pub struct VtepStats {
     pub not_learned: u64,
     /// TCP `SYN` packets whose maximum segment size was lowered.
     pub mss_clamped: u64,
-    /// Frames that the tokio driver lost because the queue of their port was full or closed. 0 with other drivers.
+    /// Frames that the tokio driver lost because the queue of their port was full or closed. 0 with
+    /// other drivers.
     pub delivery_failures: u64,
     /// Datagrams that the socket of the tokio driver refused to send. 0 with other drivers.
     pub send_failures: u64,

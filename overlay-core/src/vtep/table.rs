@@ -81,8 +81,8 @@ impl Tables {
         })
     }
 
-    /// Takes over the learned entries of the network's previous tables, except those that contradict the new
-    /// configuration.
+    /// Takes over the learned entries of the network's previous tables, except those that
+    /// contradict the new configuration.
     pub(super) fn inherit(&mut self, previous: Self) {
         let mut learned = self.learned.take();
         if let (Some(learned), Some(previous)) = (&mut learned, previous.learned) {
@@ -119,7 +119,8 @@ impl Tables {
         self.vteps.binary_search(&addr).is_ok()
     }
 
-    /// Whether frames for unknown MAC addresses, and requests for unknown IP addresses, are flooded.
+    /// Whether frames for unknown MAC addresses, and requests for unknown IP addresses, are
+    /// flooded.
     pub(super) const fn floods_unknown(&self) -> bool {
         self.flood && self.learned.is_some()
     }

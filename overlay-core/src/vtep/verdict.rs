@@ -24,8 +24,8 @@ pub enum Verdict<'a> {
         /// The inner frame.
         frame: &'a [u8],
     },
-    /// Deliver the frame and send it through the tunnel: a broadcast or multicast frame, or one for an unknown MAC
-    /// address.
+    /// Deliver the frame and send it through the tunnel: a broadcast or multicast frame, or one for
+    /// an unknown MAC address.
     Flood {
         /// Without the port that sent the frame; may be empty.
         ports: Ports<'a>,
@@ -45,8 +45,8 @@ pub enum Verdict<'a> {
 pub struct OuterHeaders<'a> {
     /// What stands between the UDP header and the frame.
     pub encapsulation: Encapsulation,
-    /// UDP source port. All packets of an inner flow have the same, so that routers and network cards can balance by
-    /// it.
+    /// UDP source port. All packets of an inner flow have the same, so that routers and network
+    /// cards can balance by it.
     pub source_port: u16,
     /// The ECN field of the outer IP header ([RFC 6040]).
     ///
@@ -61,7 +61,8 @@ pub struct OuterHeaders<'a> {
 pub enum Encapsulation {
     /// VXLAN: this header, then the frame.
     Vxlan(VxlanHeader),
-    /// Encrypted with the key of this network (`seal::Seal`). The frame must not leave the node as plain text.
+    /// Encrypted with the key of this network (`seal::Seal`). The frame must not leave the node as
+    /// plain text.
     Encrypted(Vni),
 }
 

@@ -1,6 +1,7 @@
 use core::net::IpAddr;
 
-/// Computes the Internet checksum ([RFC 1071]): the ones' complement of the ones' complement sum of 16-bit words.
+/// Computes the Internet checksum ([RFC 1071]): the ones' complement of the ones' complement sum of
+/// 16-bit words.
 ///
 /// Data may be added in several parts. All parts except the last must have an even length.
 ///
@@ -70,7 +71,8 @@ impl Checksum {
         }
     }
 
-    /// Adds the pseudo header of TCP, UDP ([RFC 9293 §3.1]) and everything over IPv6 ([RFC 8200 §8.1]).
+    /// Adds the pseudo header of TCP, UDP ([RFC 9293 §3.1]) and everything over IPv6 ([RFC 8200
+    /// §8.1]).
     ///
     /// Both addresses must have the same version.
     ///
@@ -97,7 +99,8 @@ impl Checksum {
         !self.sum()
     }
 
-    /// The sum without the complement: the value of a partial checksum. Zero only if all data was zero.
+    /// The sum without the complement: the value of a partial checksum. Zero only if all data was
+    /// zero.
     #[inline]
     #[must_use]
     pub const fn sum(self) -> u16 {
@@ -119,7 +122,8 @@ impl Checksum {
         self.finish() == 0
     }
 
-    /// Updates a checksum after a 16-bit number in the data has changed ([RFC 1624 §3], equation 3).
+    /// Updates a checksum after a 16-bit number in the data has changed ([RFC 1624 §3], equation
+    /// 3).
     ///
     /// ```
     /// use overlay_core::wire::Checksum;
@@ -185,10 +189,12 @@ impl Checksum {
     }
 }
 
-/// The sum of 32-bit words, which folds to the same 16 bits as the sum of 16-bit words (RFC 1071 §2 C).
+/// The sum of 32-bit words, which folds to the same 16 bits as the sum of 16-bit words (RFC 1071 §2
+/// C).
 ///
-/// It is computed from the sum of the 64-bit words and the sum of their upper halves, because compilers turn these
-/// loops into vector instructions. `all = lower + upper · 2³²` also holds when `all` wraps around.
+/// It is computed from the sum of the 64-bit words and the sum of their upper halves, because
+/// compilers turn these loops into vector instructions. `all = lower + upper · 2³²` also holds when
+/// `all` wraps around.
 fn sum_of_blocks(blocks: &[[u8; 64]]) -> u64 {
     let (mut all, mut upper) = ([0u64; 8], [0u64; 8]);
     for block in blocks {

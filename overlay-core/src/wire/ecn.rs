@@ -1,6 +1,7 @@
 /// The explicit congestion notification (ECN) field of an IP header ([RFC 3168 §5]).
 ///
-/// A router that is congested marks packets with [`Ce`](Self::Ce) instead of dropping them, if the sender allows it.
+/// A router that is congested marks packets with [`Ce`](Self::Ce) instead of dropping them, if the
+/// sender allows it.
 ///
 /// ```
 /// use overlay_core::wire::Ecn;

@@ -27,7 +27,8 @@ pub struct EthernetHeader {
     pub ethertype: EtherType,
 }
 
-/// The protocol of an Ethernet frame's payload ([IANA]). Values below 1536 are lengths of 802.3 frames.
+/// The protocol of an Ethernet frame's payload ([IANA]). Values below 1536 are lengths of 802.3
+/// frames.
 ///
 /// [IANA]: https://www.iana.org/assignments/ieee-802-numbers
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]

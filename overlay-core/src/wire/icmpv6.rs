@@ -89,7 +89,8 @@ impl PacketTooBig {
         ))
     }
 
-    /// Writes the error about `packet`, and returns its length. Quotes as much of the packet as fits.
+    /// Writes the error about `packet`, and returns its length. Quotes as much of the packet as
+    /// fits.
     pub fn emit(&self, packet: &[u8], buffer: &mut [u8; Self::MAX_LEN]) -> usize {
         let quoted = packet
             .get(..Self::MAX_LEN - Self::HEADER_LEN)

@@ -151,7 +151,8 @@ impl Layout {
             .add_u16(u16::from(self.protocol))
     }
 
-    /// Whether the frame carries an unfragmented TCP or UDP packet without IP options or extension headers.
+    /// Whether the frame carries an unfragmented TCP or UDP packet without IP options or extension
+    /// headers.
     #[inline]
     pub(crate) const fn is_plain(&self) -> bool {
         let header_len = match self.version {
@@ -213,7 +214,8 @@ impl Layout {
         })
     }
 
-    /// Skips the extension headers ([RFC 8200 §4](https://www.rfc-editor.org/rfc/rfc8200#section-4)).
+    /// Skips the extension headers ([RFC 8200
+    /// §4](https://www.rfc-editor.org/rfc/rfc8200#section-4)).
     #[cold]
     fn of_extended(mut protocol: u8, bytes: &[u8]) -> Result<Self, LayoutError> {
         let (mut rest, mut fragmentation) = (bytes, Fragmentation::None);

@@ -1,7 +1,7 @@
 //! Packet headers: parsing and writing.
 //!
-//! `parse` checks all fields, so accessors cannot fail. It borrows the payload and copies nothing. `emit` writes
-//! exactly `LEN` bytes.
+//! `parse` checks all fields, so accessors cannot fail. It borrows the payload and copies nothing.
+//! `emit` writes exactly `LEN` bytes.
 //!
 //! ```
 //! use overlay_core::{Vni, wire::{VxlanHeader, VxlanPacket}};

@@ -140,7 +140,8 @@ impl NeighbourSolicitation {
         })
     }
 
-    /// The reply to this solicitation: `mac` has the address. Goes to all nodes if the sender has no address.
+    /// The reply to this solicitation: `mac` has the address. Goes to all nodes if the sender has
+    /// no address.
     #[must_use]
     pub const fn reply(&self, mac: MacAddr) -> NeighbourAdvertisement {
         let destination = if self.source.is_unspecified() {

@@ -110,7 +110,8 @@ impl TcpHeader {
     /// The most bytes of options that the data offset allows.
     pub const MAX_OPTIONS: u8 = 40;
 
-    /// Writes the header; the caller writes the options. Their length is cut to a multiple of four within the maximum.
+    /// Writes the header; the caller writes the options. Their length is cut to a multiple of four
+    /// within the maximum.
     #[inline]
     pub const fn emit(&self, buffer: &mut [u8; Self::LEN]) {
         let [s0, s1] = self.source_port.to_be_bytes();

@@ -25,7 +25,8 @@ pub struct UdpHeader {
     pub destination_port: u16,
     /// Length of the payload in bytes, at most [`UdpHeader::MAX_PAYLOAD`].
     pub payload_len: u16,
-    /// Checksum over pseudo header, header and payload; [`UdpHeader::NO_CHECKSUM`] if the sender did not compute one.
+    /// Checksum over pseudo header, header and payload; [`UdpHeader::NO_CHECKSUM`] if the sender
+    /// did not compute one.
     pub checksum: u16,
 }
 

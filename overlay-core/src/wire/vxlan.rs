@@ -47,12 +47,14 @@ pub enum VxlanError {
     /// An encrypted datagram in the format of this crate (`seal`).
     #[error("VXLAN flags {flags:#04x}: the datagram is encrypted")]
     Encrypted { flags: u8 },
-    /// The Group Policy extension ([draft-smith-vxlan-group-policy]), whose policies must not be ignored.
+    /// The Group Policy extension ([draft-smith-vxlan-group-policy]), whose policies must not be
+    /// ignored.
     ///
     /// [draft-smith-vxlan-group-policy]: https://datatracker.ietf.org/doc/html/draft-smith-vxlan-group-policy
     #[error("VXLAN flags {flags:#04x}: group policies are not supported")]
     GroupPolicy { flags: u8 },
-    /// The Generic Protocol Extension ([draft-ietf-nvo3-vxlan-gpe]): the payload may be another protocol than Ethernet.
+    /// The Generic Protocol Extension ([draft-ietf-nvo3-vxlan-gpe]): the payload may be another
+    /// protocol than Ethernet.
     ///
     /// [draft-ietf-nvo3-vxlan-gpe]: https://datatracker.ietf.org/doc/html/draft-ietf-nvo3-vxlan-gpe
     #[error("VXLAN flags {flags:#04x}: the Generic Protocol Extension is not supported")]
@@ -60,7 +62,8 @@ pub enum VxlanError {
     /// A version of the Generic Protocol Extension other than 0.
     #[error("VXLAN version {version} is not supported")]
     Version { version: u8 },
-    /// An operations, administration and maintenance (OAM) packet of the Generic Protocol Extension.
+    /// An operations, administration and maintenance (OAM) packet of the Generic Protocol
+    /// Extension.
     #[error("VXLAN flags {flags:#04x}: OAM packets are not supported")]
     Maintenance { flags: u8 },
 }
@@ -91,8 +94,8 @@ impl VxlanHeader {
 impl<'a> VxlanPacket<'a> {
     /// Parses the payload of a UDP datagram.
     ///
-    /// Reserved bits are ignored, as the RFC requires, except those that other formats use: encrypted datagrams, the
-    /// Group Policy extension and the Generic Protocol Extension.
+    /// Reserved bits are ignored, as the RFC requires, except those that other formats use:
+    /// encrypted datagrams, the Group Policy extension and the Generic Protocol Extension.
     ///
     /// # Errors
     /// [`VxlanError`] if the payload is too short, has no valid VNI or has another format.

@@ -26,7 +26,8 @@ fn the_outer_header_gets_the_ecn_field_of_the_inner_header() {
     assert_eq!(outer.ecn, Ecn::NotEct);
 }
 
-/// The table of RFC 6040 §4.2: rows are inner fields, columns outer fields, both in the order of `ALL`.
+/// The table of RFC 6040 §4.2: rows are inner fields, columns outer fields, both in the order of
+/// `ALL`.
 #[test]
 fn the_ecn_fields_are_combined_as_in_rfc_6040() {
     use Ecn::{Ce, Ect0, Ect1, NotEct};

@@ -1,4 +1,5 @@
-//! Decodes the layers of a packet (label, encryption, checksum, compression, compound) and its messages.
+//! Decodes the layers of a packet (label, encryption, checksum, compression, compound) and its
+//! messages.
 
 use overlay_gossip::wire::{Envelope, Reader, Token, decompress};
 use serde_json::{Map, Value, json};

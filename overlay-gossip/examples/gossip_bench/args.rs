@@ -2,8 +2,9 @@
 
 use clap::{Parser, ValueEnum};
 
-/// Measures clusters of real processes: the time until all know each other, the resources of an idle cluster, and the time
-/// until a failure is detected. Different kinds of clusters run alternately (A B C, C B A, ...) on the same host.
+/// Measures clusters of real processes: the time until all know each other, the resources of an
+/// idle cluster, and the time until a failure is detected. Different kinds of clusters run
+/// alternately (A B C, C B A, ...) on the same host.
 #[derive(Debug, Parser)]
 #[command(name = "gossip-bench", after_help = HELP)]
 pub(crate) struct Args {

@@ -111,7 +111,8 @@ impl Cluster {
         }
     }
 
-    /// Kills a random agent, up to two seconds after `pause`, until all others have declared it dead.
+    /// Kills a random agent, up to two seconds after `pause`, until all others have declared it
+    /// dead.
     pub(crate) async fn kill(&mut self, pause: Duration) -> io::Result<Times> {
         let phase = rand::rng().random_range(0..2000);
         sleep(pause + Duration::from_millis(phase)).await;
@@ -233,7 +234,7 @@ impl Times {
 }
 
 const JOIN_TIMEOUT: Duration = Duration::from_secs(300);
-/// Agents that gossip has not reached receive the event with the next push/pull: after up to 90 s with 100 members, and up
-/// to 150 s with 300.
+/// Agents that gossip has not reached receive the event with the next push/pull: after up to 90 s
+/// with 100 members, and up to 150 s with 300.
 const EVENT_TIMEOUT: Duration = Duration::from_secs(160);
 const TIMEOUT: Duration = Duration::from_secs(60);

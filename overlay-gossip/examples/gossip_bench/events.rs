@@ -69,7 +69,8 @@ impl Events {
             .flat_map(|observers| observers.values().copied())
     }
 
-    /// Waits until each event was reported by this number of observers. `false`: `end` has come before.
+    /// Waits until each event was reported by this number of observers. `false`: `end` has come
+    /// before.
     pub(crate) async fn wait(&mut self, events: &[Event], observers: usize, end: Instant) -> bool {
         loop {
             self.receive_all();

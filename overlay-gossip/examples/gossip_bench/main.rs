@@ -1,4 +1,5 @@
-//! Measures clusters of real processes: Debian's `serf` and the example `agent`, alternately, in their own namespaces.
+//! Measures clusters of real processes: Debian's `serf` and the example `agent`, alternately, in
+//! their own namespaces.
 //!
 //! ```text
 //!   gossip-bench ── unshare ──▶ gossip-bench --inside ──┬── agent n0   127.0.1.1:7946
@@ -6,7 +7,8 @@
 //!                                                       └── ...        commands by pipe or RPC, events on stdout
 //! ```
 //!
-//! `cargo run --release -p overlay-gossip --example gossip-bench -- --help` lists options and examples.
+//! `cargo run --release -p overlay-gossip --example gossip-bench -- --help` lists options and
+//! examples.
 #![allow(
     clippy::print_stdout,
     clippy::print_stderr,

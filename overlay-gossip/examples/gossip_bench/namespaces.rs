@@ -1,4 +1,5 @@
-//! Network and process namespaces: the addresses and the traffic belong to the benchmark alone, and no process remains.
+//! Network and process namespaces: the addresses and the traffic belong to the benchmark alone, and
+//! no process remains.
 
 use std::error::Error;
 use std::io;

@@ -1,4 +1,5 @@
-//! A part of serf's RPC protocol: `MessagePack` maps over TCP, a header and a body in each direction.
+//! A part of serf's RPC protocol: `MessagePack` maps over TCP, a header and a body in each
+//! direction.
 
 use std::io;
 use std::net::Ipv4Addr;

@@ -69,7 +69,8 @@ pub(crate) fn load() -> Option<f64> {
         .ok()
 }
 
-/// Seconds in user mode and in the kernel. `schedstat` of the threads is more precise than `stat`, which counts 10 ms steps.
+/// Seconds in user mode and in the kernel. `schedstat` of the threads is more precise than `stat`,
+/// which counts 10 ms steps.
 fn processor_time(process: u32) -> Option<f64> {
     let threads = read_dir(format!("/proc/{process}/task")).ok()?;
     let times = threads.flatten().map(|thread| {

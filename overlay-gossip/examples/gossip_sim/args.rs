@@ -11,7 +11,8 @@ use overlay_gossip::sim::scenario::{Plan, Scenario};
 
 /// Simulates clusters of nodes that speak memberlist's protocol, on a virtual clock.
 ///
-/// The nodes run the same code and exchange the same messages as real ones. The seed determines a simulation completely.
+/// The nodes run the same code and exchange the same messages as real ones. The seed determines a
+/// simulation completely.
 #[derive(Parser, Debug)]
 #[command(name = "gossip-sim", after_long_help = HELP)]
 pub(crate) struct Args {
@@ -51,7 +52,8 @@ pub(crate) struct Args {
     /// churn: number of nodes that join [default: a tenth of the nodes]
     #[arg(long)]
     pub(crate) joins: Option<usize>,
-    /// churn: number of nodes that die, alternately killed and powered off [default: a fiftieth of the nodes]
+    /// churn: number of nodes that die, alternately killed and powered off [default: a fiftieth of
+    /// the nodes]
     #[arg(long)]
     pub(crate) deaths: Option<usize>,
     /// burst: number of records that are created at once
@@ -60,7 +62,8 @@ pub(crate) struct Args {
     /// Print a JSON object instead of a table
     #[arg(long)]
     pub(crate) json: bool,
-    /// Write an SVG file with the time until all nodes agree and the traffic, for 10 to --nodes nodes
+    /// Write an SVG file with the time until all nodes agree and the traffic, for 10 to --nodes
+    /// nodes
     #[arg(long, value_name = "FILE.svg")]
     pub(crate) picture: Option<PathBuf>,
 }

@@ -1,6 +1,7 @@
 //! Simulates clusters and measures how long it takes until all nodes agree, and their traffic.
 //!
-//! `cargo run --release -p overlay-gossip --example gossip-sim -- --help` lists scenarios and examples.
+//! `cargo run --release -p overlay-gossip --example gossip-sim -- --help` lists scenarios and
+//! examples.
 #![allow(
     clippy::print_stdout,
     clippy::disallowed_methods,

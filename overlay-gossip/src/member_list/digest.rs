@@ -35,7 +35,8 @@ impl MemberList {
         }
     }
 
-    /// Removes a member from the counters and the digest and, if `addr_changed`, from the index of addresses.
+    /// Removes a member from the counters and the digest and, if `addr_changed`, from the index of
+    /// addresses.
     pub(super) fn remove_from_totals(&mut self, id: u32, addr_changed: bool) {
         let Some(old) = self
             .entries

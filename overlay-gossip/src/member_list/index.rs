@@ -103,7 +103,8 @@ impl MemberList {
         }
     }
 
-    /// Points the address of a member to it. If several members have one address, the newest one counts.
+    /// Points the address of a member to it. If several members have one address, the newest one
+    /// counts.
     pub(super) fn index_addr(&mut self, id: u32) {
         let Some(addr) = self.entry(id).map(|entry| entry.member.addr) else {
             return;

@@ -1,7 +1,7 @@
 //! The member list, with indexes by name and address, an order for probes and a digest.
 //!
-//! An entry takes about 50 bytes beside the [`Member`], which simulated nodes share: ten thousand nodes that know each other fit
-//! into one process.
+//! An entry takes about 50 bytes beside the [`Member`], which simulated nodes share: ten thousand
+//! nodes that know each other fit into one process.
 
 mod digest;
 mod index;
@@ -111,7 +111,8 @@ impl MemberList {
         self.entries.first()
     }
 
-    /// For fields that are not part of the digest and the indexes; others are changed by [`update`](Self::update).
+    /// For fields that are not part of the digest and the indexes; others are changed by
+    /// [`update`](Self::update).
     pub(crate) fn get_mut(&mut self, name: &str) -> Option<&mut Entry> {
         let id = self.id(name)?;
         self.entries.get_mut(to_usize(id))
@@ -153,7 +154,8 @@ impl MemberList {
         self.up
     }
 
-    /// Number of members that are alive or suspect and support this crate's extensions, including this node.
+    /// Number of members that are alive or suspect and support this crate's extensions, including
+    /// this node.
     pub(crate) fn up_with_extensions(&self) -> usize {
         self.up_with_extensions
     }
@@ -212,7 +214,8 @@ impl MemberList {
         }
     }
 
-    /// Uses this allocation for the member if its content is the same, so that simulated nodes share memory.
+    /// Uses this allocation for the member if its content is the same, so that simulated nodes
+    /// share memory.
     #[cfg(feature = "sim")]
     pub(crate) fn intern(&mut self, member: &Arc<Member>) {
         if let Some(entry) = self.get_mut(member.name.as_str())
@@ -223,7 +226,8 @@ impl MemberList {
     }
 }
 
-/// `ceil(log10(members + 1))`, at least 1: the factor by which memberlist scales retransmissions and timeouts.
+/// `ceil(log10(members + 1))`, at least 1: the factor by which memberlist scales retransmissions
+/// and timeouts.
 pub(crate) fn log_scale(members: usize) -> u32 {
     members.checked_ilog10().map_or(1, |log| log + 1)
 }

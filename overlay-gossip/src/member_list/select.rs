@@ -41,7 +41,8 @@ impl MemberList {
         if len == 0 {
             return selected;
         }
-        // Searches from a random position, and from a new one after each match, so that neighbours are not selected together.
+        // Searches from a random position, and from a new one after each match, so that neighbours
+        // are not selected together.
         let mut position = rng.random_range(0..len);
         let mut misses = 0;
         while selected.len() < count && misses < len {

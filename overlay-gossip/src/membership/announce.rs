@@ -88,7 +88,8 @@ impl Membership {
         });
     }
 
-    /// If a member still sends a report that this node has refuted, it has not received the refutation: sends it again.
+    /// If a member still sends a report that this node has refuted, it has not received the
+    /// refutation: sends it again.
     pub(super) fn repeat_refutation(
         &mut self,
         now: Instant,
@@ -112,7 +113,8 @@ impl Membership {
         }
     }
 
-    /// Another node has this node's name, or repeats a message of an earlier run of this node, which must be replaced.
+    /// Another node has this node's name, or repeats a message of an earlier run of this node,
+    /// which must be replaced.
     pub(super) fn on_alive_self(&mut self, now: Instant, alive: &Alive<'_>, addr: SocketAddr) {
         let Some(entry) = self.members.local() else {
             return;

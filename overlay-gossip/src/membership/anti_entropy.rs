@@ -6,7 +6,8 @@
 //!                                    ◀── ack with the other side's buckets; the same in return
 //! ```
 //!
-//! Members without this extension ignore the additional fields. With them, and if too much differs, a push-pull does the same.
+//! Members without this extension ignore the additional fields. With them, and if too much differs,
+//! a push-pull does the same.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -79,7 +80,8 @@ impl Membership {
         }
     }
 
-    /// Compares the member list with another member's, by a push-pull if the member does not support anything else.
+    /// Compares the member list with another member's, by a push-pull if the member does not
+    /// support anything else.
     pub(super) fn sync_with(&mut self, now: Instant, name: &NodeName) {
         let Some(entry) = self.members.get(name.as_str()) else {
             return;
@@ -108,8 +110,8 @@ impl Membership {
         self.transmit(to, &message, false);
     }
 
-    /// A member has sent digests of buckets: sends it the members in those that differ and, if `reply_to` is given, this node's
-    /// digests.
+    /// A member has sent digests of buckets: sends it the members in those that differ and, if
+    /// `reply_to` is given, this node's digests.
     pub(super) fn on_digest_buckets(
         &mut self,
         now: Instant,
@@ -181,8 +183,8 @@ impl Membership {
         }
     }
 
-    /// An unknown node has sent digests of buckets: replies with this node's, which are no longer than the request, so that it sends
-    /// what is missing here.
+    /// An unknown node has sent digests of buckets: replies with this node's, which are no longer
+    /// than the request, so that it sends what is missing here.
     pub(super) fn on_digest_buckets_of_unknown_node(
         &mut self,
         now: Instant,
@@ -201,8 +203,9 @@ impl Membership {
         }
     }
 
-    /// A member has sent a message from another address than its known one. It has probably moved. If it is dead or suspect here, it
-    /// may not know that: sends it the suspicion, so that it can refute.
+    /// A member has sent a message from another address than its known one. It has probably moved.
+    /// If it is dead or suspect here, it may not know that: sends it the suspicion, so that it can
+    /// refute.
     pub(super) fn on_unexpected_address(
         &mut self,
         now: Instant,
@@ -248,7 +251,8 @@ impl Membership {
     }
 }
 
-/// The message with which this node passes on the state of a member. A dead member is reported as suspect, so that it can refute.
+/// The message with which this node passes on the state of a member. A dead member is reported as
+/// suspect, so that it can refute.
 fn current_state(member: &Arc<Member>, local_name: &NodeName) -> Bytes {
     let incarnation = member.incarnation;
     let update = match member.state {

@@ -9,9 +9,11 @@ use bytes::Bytes;
 use crate::wire::message::{Alive, FailureReport, IpBytes, Message};
 use crate::{Member, NodeName};
 
-/// Each message is sent a limited number of times, the least sent first. A newer message about a member replaces older ones.
+/// Each message is sent a limited number of times, the least sent first. A newer message about a
+/// member replaces older ones.
 ///
-/// Messages are encoded when they are sent: they take little memory, also in simulations with ten thousand queues.
+/// Messages are encoded when they are sent: they take little memory, also in simulations with ten
+/// thousand queues.
 #[derive(Debug, Default)]
 pub(super) struct BroadcastQueue {
     order: BTreeMap<Rank, u32>,
@@ -175,7 +177,8 @@ impl BroadcastQueue {
         self.push(topic, update, Priority::Normal);
     }
 
-    /// Queues a message and keeps those that it makes obsolete. Only nodes that violate a rule on purpose do this.
+    /// Queues a message and keeps those that it makes obsolete. Only nodes that violate a rule on
+    /// purpose do this.
     pub(super) fn push_without_replacing(&mut self, name: &NodeName, update: MemberUpdate) {
         self.last_seq += 1;
         let unique =
@@ -190,8 +193,8 @@ impl BroadcastQueue {
         );
     }
 
-    /// Takes messages for one datagram with `room` bytes; each needs `overhead` more. Messages that have been sent `max_transmits`
-    /// times leave the queue.
+    /// Takes messages for one datagram with `room` bytes; each needs `overhead` more. Messages that
+    /// have been sent `max_transmits` times leave the queue.
     pub(super) fn take(&mut self, room: usize, overhead: usize, max_transmits: u32) -> Vec<Bytes> {
         let selected = self.select(room, overhead);
         let mut bytes = Vec::with_capacity(selected.iter().map(|(rank, _)| rank.len.0).sum());
@@ -350,7 +353,8 @@ impl BroadcastQueue {
         states.any(|item| !names.insert(&item.topic.member))
     }
 
-    /// Uses this allocation for the member if its content is the same, so that simulated nodes share memory.
+    /// Uses this allocation for the member if its content is the same, so that simulated nodes
+    /// share memory.
     pub(super) fn intern(&mut self, member: &Arc<Member>) {
         let topic = Topic {
             member: member.name.clone(),

@@ -1,8 +1,9 @@
 //! Whether this node is connected to the cluster.
 //!
-//! A node that receives nothing most likely has a problem of its own: its process was paused, or its network is down. It declares
-//! no member dead until it has received messages without a gap for a while. If it receives nothing for longer than the
-//! longest suspicion, it declares the other members dead.
+//! A node that receives nothing most likely has a problem of its own: its process was paused, or
+//! its network is down. It declares no member dead until it has received messages without a gap for
+//! a while. If it receives nothing for longer than the longest suspicion, it declares the other
+//! members dead.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};

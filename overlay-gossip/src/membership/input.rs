@@ -42,7 +42,8 @@ impl Membership {
             .map_err(InputError::from)
     }
 
-    /// Handles the messages of a datagram. After the first one, an error is counted and ends the datagram.
+    /// Handles the messages of a datagram. After the first one, an error is counted and ends the
+    /// datagram.
     fn on_messages(
         &mut self,
         now: Instant,

@@ -1,7 +1,7 @@
 //! Lifeguard's local health score.
 
-/// 0 is healthy. The score grows when probes fail for reasons on this side; it extends the time between probes and their
-/// timeouts.
+/// 0 is healthy. The score grows when probes fail for reasons on this side; it extends the time
+/// between probes and their timeouts.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct LocalHealth {
     score: u32,

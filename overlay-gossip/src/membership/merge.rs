@@ -1,7 +1,7 @@
 //! Merges what messages say about other members into the member list.
 //!
-//! A member alone raises its incarnation. A message with a higher incarnation wins; with the same incarnation, suspect wins over
-//! alive, and dead over both.
+//! A member alone raises its incarnation. A message with a higher incarnation wins; with the same
+//! incarnation, suspect wins over alive, and dead over both.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -289,7 +289,8 @@ impl Membership {
         }
     }
 
-    /// Replaces a member in the list, and informs the tables and the connections that monitor members.
+    /// Replaces a member in the list, and informs the tables and the connections that monitor
+    /// members.
     pub(super) fn update_member(&mut self, now: Instant, member: Member) {
         let (name, state) = (member.name.clone(), member.state);
         let old_state = self
@@ -328,7 +329,8 @@ impl Membership {
 
 /// Whether an alive message from a known address is older than what is known about the member.
 fn is_outdated(known: &Member, incarnation: u32) -> bool {
-    // The largest incarnation cannot be raised: there, the member's own message wins over suspicions.
+    // The largest incarnation cannot be raised: there, the member's own message wins over
+    // suspicions.
     let is_refutation = incarnation == u32::MAX
         && known.incarnation == u32::MAX
         && matches!(known.state, MemberState::Suspect | MemberState::Dead);

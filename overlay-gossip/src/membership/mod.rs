@@ -55,8 +55,9 @@ use crate::{
 
 /// Membership and tables of one node, without sockets, clock or threads.
 ///
-/// Pass inputs to [`handle_input`](Self::handle_input) and call [`handle_timeout`](Self::handle_timeout) at the time of
-/// [`poll_timeout`](Self::poll_timeout). After each call, handle outputs until [`poll_output`](Self::poll_output) returns `None`.
+/// Pass inputs to [`handle_input`](Self::handle_input) and call
+/// [`handle_timeout`](Self::handle_timeout) at the time of [`poll_timeout`](Self::poll_timeout).
+/// After each call, handle outputs until [`poll_output`](Self::poll_output) returns `None`.
 ///
 /// ```
 /// use std::time::{Duration, Instant};
@@ -103,7 +104,8 @@ pub struct Membership {
     stats: Stats,
 }
 
-/// Why an input was rejected. It has changed nothing, except that an unreadable reply ends its exchange.
+/// Why an input was rejected. It has changed nothing, except that an unreadable reply ends its
+/// exchange.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum InputError {
@@ -130,8 +132,8 @@ enum LeaveState {
 impl Membership {
     /// Creates a node that knows no other members.
     ///
-    /// `seed` determines all random choices. It must be unpredictable and different in each run if the cluster has keys: nonces are
-    /// derived from it.
+    /// `seed` determines all random choices. It must be unpredictable and different in each run if
+    /// the cluster has keys: nonces are derived from it.
     #[must_use]
     pub fn new(mut config: Config, now: Instant, seed: u64) -> Self {
         config
@@ -187,12 +189,13 @@ impl Membership {
         node
     }
 
-    /// Handles a datagram, a TCP request, or the result of an [`Action::Dial`](crate::Action::Dial).
+    /// Handles a datagram, a TCP request, or the result of an
+    /// [`Action::Dial`](crate::Action::Dial).
     ///
     /// # Errors
     ///
-    /// [`InputError`] when the sender is wrong; [`stats`](Self::stats) counts it. If a datagram has several messages and the first
-    /// one is valid, invalid ones are only counted.
+    /// [`InputError`] when the sender is wrong; [`stats`](Self::stats) counts it. If a datagram has
+    /// several messages and the first one is valid, invalid ones are only counted.
     pub fn handle_input(&mut self, now: Instant, input: Input<'_>) -> Result<(), InputError> {
         match input {
             Input::Datagram { from, payload } => self.on_datagram(now, from, payload),
@@ -231,7 +234,8 @@ impl Membership {
         self.outputs.pop_front()
     }
 
-    /// Time at which to call [`handle_timeout`](Self::handle_timeout); `None`: no timeout is pending.
+    /// Time at which to call [`handle_timeout`](Self::handle_timeout); `None`: no timeout is
+    /// pending.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Instant> {
         let leave = match self.leave_state {
@@ -267,7 +271,8 @@ impl Membership {
         self.add_seed(now, peer);
     }
 
-    /// Leaves the cluster. [`Event::Left`] follows when the message has been gossiped, or after [`Config::leave_timeout`].
+    /// Leaves the cluster. [`Event::Left`] follows when the message has been gossiped, or after
+    /// [`Config::leave_timeout`].
     pub fn leave(&mut self, now: Instant) {
         if self.leave_state != LeaveState::Member {
             return;
@@ -292,13 +297,15 @@ impl Membership {
         self.send_table_messages();
     }
 
-    /// Detaches this node from a network: withdraws its records there and removes those of other nodes.
+    /// Detaches this node from a network: withdraws its records there and removes those of other
+    /// nodes.
     pub fn leave_network(&mut self, now: Instant, network: &NetworkId) {
         self.tables.leave_network(now, network);
         self.send_table_messages();
     }
 
-    /// Creates or changes a record of this node; [`Phase::Gone`] withdraws it. Joins the network if necessary.
+    /// Creates or changes a record of this node; [`Phase::Gone`] withdraws it. Joins the network if
+    /// necessary.
     ///
     /// # Errors
     ///
@@ -327,7 +334,8 @@ impl Membership {
         self.announce_metadata(now);
     }
 
-    /// Reports that a connection to a member was lost. It counts as a refused connection; the member can refute.
+    /// Reports that a connection to a member was lost. It counts as a refused connection; the
+    /// member can refute.
     pub fn report_lost_connection(&mut self, now: Instant, name: &NodeName) {
         self.suspect(now, name, SuspicionReason::ConnectionRefused);
     }
@@ -357,7 +365,8 @@ impl Membership {
         self.tables.record(owner, key, &self.members)
     }
 
-    /// Brings a snapshot of a table up to date. `changes` must be all changes since the snapshot; if they name single records, only these are read.
+    /// Brings a snapshot of a table up to date. `changes` must be all changes since the snapshot;
+    /// if they name single records, only these are read.
     pub fn update_snapshot(
         &self,
         snapshot: &mut TableSnapshot,
@@ -384,7 +393,8 @@ impl Membership {
         }
     }
 
-    /// The live nodes that are attached to a network, ordered by name; this node included if it is attached.
+    /// The live nodes that are attached to a network, ordered by name; this node included if it is
+    /// attached.
     #[must_use]
     pub fn peers(&self, network: &NetworkId) -> Vec<NodeName> {
         self.tables.peers(network, &self.members)

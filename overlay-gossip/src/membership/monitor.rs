@@ -7,8 +7,9 @@
 //!      │── ping, TCP ping ──▶ refused: suspect
 //! ```
 //!
-//! Members form a ring in the order of their hashed names. Each one monitors its successors, so that each is monitored by about as
-//! many members as it monitors. Members without this extension are not monitored.
+//! Members form a ring in the order of their hashed names. Each one monitors its successors, so
+//! that each is monitored by about as many members as it monitors. Members without this extension
+//! are not monitored.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -124,7 +125,8 @@ impl Membership {
         }
     }
 
-    /// Keeps the connection of a member that monitors this node open; `false` if there are too many.
+    /// Keeps the connection of a member that monitors this node open; `false` if there are too
+    /// many.
     pub(super) fn keep_open(&mut self, now: Instant, id: StreamId, seq: u32) -> bool {
         let has_room = self.monitors.incoming.len() < MAX_INCOMING;
         if has_room {
@@ -145,7 +147,8 @@ impl Membership {
             .map(|monitor| monitor.since + CONNECTION_TIME)
     }
 
-    /// Closes incoming connections that are old enough, or all of them. The ack shows that this process still runs.
+    /// Closes incoming connections that are old enough, or all of them. The ack shows that this
+    /// process still runs.
     pub(super) fn close_monitors(&mut self, now: Instant, all: bool) {
         while let Some(monitor) = self.monitors.incoming.first().copied() {
             if !all && now < monitor.since + CONNECTION_TIME {

@@ -1,7 +1,8 @@
 //! Members whose names are claimed from another address.
 //!
-//! The member may have moved. As long as it replies at its known address, it keeps the name. If it is declared dead, the node at the
-//! other address takes over at once and need not announce itself again.
+//! The member may have moved. As long as it replies at its known address, it keeps the name. If it
+//! is declared dead, the node at the other address takes over at once and need not announce itself
+//! again.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,4 +1,5 @@
-//! Push-pulls: two nodes exchange their complete state over TCP, to join, and to repair what gossip missed.
+//! Push-pulls: two nodes exchange their complete state over TCP, to join, and to repair what gossip
+//! missed.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -103,7 +104,8 @@ impl Membership {
         .to_vec()
     }
 
-    /// Merges the state of another node. Members that are dead there become suspects here, so that they can refute.
+    /// Merges the state of another node. Members that are dead there become suspects here, so that
+    /// they can refute.
     pub(super) fn merge_push_pull(
         &mut self,
         now: Instant,
@@ -161,7 +163,8 @@ impl Membership {
         Ok(())
     }
 
-    /// A seed has replied. It may not know nodes that joined at the same time: soon, some more members are asked.
+    /// A seed has replied. It may not know nodes that joined at the same time: soon, some more
+    /// members are asked.
     pub(super) fn on_joined(&mut self, now: Instant, peer: SocketAddr, members: usize) {
         if let Some(seed) = self.seeds.get_mut(&peer) {
             seed.has_replied = true;
@@ -208,7 +211,8 @@ impl Membership {
         );
     }
 
-    /// Dials the seeds that have not replied yet, or all of them if this node is alone; and sometimes a dead member.
+    /// Dials the seeds that have not replied yet, or all of them if this node is alone; and
+    /// sometimes a dead member.
     fn reconnect(&mut self) {
         let is_alone = self.members.up() <= 1;
         let seeds = self
@@ -217,7 +221,8 @@ impl Membership {
             .filter(|(_, seed)| is_alone || !seed.has_replied);
         let seeds: Vec<SocketAddr> = seeds.map(|(peer, _)| *peer).collect();
         seeds.into_iter().for_each(|peer| self.dial_seed(peer));
-        // All members do this: the probability keeps the number of connections to each dead member constant.
+        // All members do this: the probability keeps the number of connections to each dead member
+        // constant.
         let (dead, up) = (self.members.dead(), self.members.up().max(1));
         if self.rng.random_range(0..up) < dead.saturating_mul(DIALS_PER_DEAD_MEMBER)
             && let Some(name) = self.members.random_dead(&mut self.rng)
@@ -272,7 +277,8 @@ pub(super) fn random_part(rng: &mut StdRng, interval: Duration) -> Duration {
     interval.mul_f64(rng.random_range(0.0..1.0))
 }
 
-/// As memberlist: from 32 members on, the interval between push-pulls grows by one with each doubling.
+/// As memberlist: from 32 members on, the interval between push-pulls grows by one with each
+/// doubling.
 fn interval_factor(members: usize) -> u32 {
     members
         .saturating_sub(1)

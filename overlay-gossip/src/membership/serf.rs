@@ -17,7 +17,8 @@ use crate::wire::packet::COMPOUND_OVERHEAD;
 use crate::{Config, Event, MemberState, NodeName, ProtocolVersions};
 
 impl Membership {
-    /// As [`new`](Self::new), for a node that speaks serf. It has [`ProtocolVersions::SERF`] and the tags as metadata.
+    /// As [`new`](Self::new), for a node that speaks serf. It has [`ProtocolVersions::SERF`] and
+    /// the tags as metadata.
     #[must_use]
     pub fn with_serf(mut config: Config, options: Options, now: Instant, seed: u64) -> Self {
         config.versions = ProtocolVersions::SERF;
@@ -28,8 +29,9 @@ impl Membership {
         node
     }
 
-    /// Sends a user event to all members, including this node: [`serf::Event::User`]. With `coalesce`, members deliver only the last
-    /// one of several events of this name within a short time.
+    /// Sends a user event to all members, including this node: [`serf::Event::User`]. With
+    /// `coalesce`, members deliver only the last one of several events of this name within a short
+    /// time.
     ///
     /// # Errors
     ///
@@ -48,8 +50,9 @@ impl Membership {
         Ok(())
     }
 
-    /// Sends a query to the members that match, including this node. Replies follow as [`serf::Event::QueryAck`] and
-    /// [`serf::Event::QueryResponse`]; after the timeout, [`serf::Event::QueryFinished`].
+    /// Sends a query to the members that match, including this node. Replies follow as
+    /// [`serf::Event::QueryAck`] and [`serf::Event::QueryResponse`]; after the timeout,
+    /// [`serf::Event::QueryFinished`].
     ///
     /// # Errors
     ///
@@ -73,7 +76,8 @@ impl Membership {
         Ok(id)
     }
 
-    /// Responds to a query that was received with [`serf::Event::Query`]. The sender ignores all responses but the first one.
+    /// Responds to a query that was received with [`serf::Event::Query`]. The sender ignores all
+    /// responses but the first one.
     ///
     /// # Errors
     ///
@@ -193,7 +197,8 @@ impl Membership {
             .is_some_and(|serf| serf.is_leaving(name.as_str()))
     }
 
-    /// Gossip for one datagram if messages of serf are waiting. They get a third of the room, and what is left of the rest.
+    /// Gossip for one datagram if messages of serf are waiting. They get a third of the room, and
+    /// what is left of the rest.
     pub(super) fn take_gossip_with_serf(
         &mut self,
         room: usize,
@@ -208,7 +213,8 @@ impl Membership {
             .iter()
             .map(|message| message.len() + COMPOUND_OVERHEAD)
             .sum();
-        // Push-pulls repeat lost messages. With anti-entropy there are no regular push-pulls: messages are sent more often instead.
+        // Push-pulls repeat lost messages. With anti-entropy there are no regular push-pulls:
+        // messages are sent more often instead.
         let additional = if self.config.anti_entropy {
             ADDITIONAL_TRANSMITS
         } else {
@@ -248,8 +254,8 @@ impl Membership {
         }
     }
 
-    /// Sends a message to a member, or to a node that claims a member's name. Other addresses get nothing, so that nobody can
-    /// use this node to send datagrams to other hosts.
+    /// Sends a message to a member, or to a node that claims a member's name. Other addresses get
+    /// nothing, so that nobody can use this node to send datagrams to other hosts.
     fn send_serf_message(&mut self, to: SocketAddr, body: &[u8]) {
         if self.members.by_addr(to).is_some() || self.name_claims.has_claimant_at(to) {
             self.transmit(to, &Message::User(body).to_vec(), false);
@@ -295,7 +301,8 @@ impl Membership {
         }
         let is_claimant = self.name_claims.has_claimant_at(query.reply_to);
         match &mut self.serf {
-            // The sender claims a member's name. Later, this node knows whether the member has moved there.
+            // The sender claims a member's name. Later, this node knows whether the member has
+            // moved there.
             Some(serf) if is_claimant => {
                 let until = now + query.deadline.saturating_duration_since(now) * 3 / 4;
                 serf.postpone(until, query);
@@ -304,7 +311,8 @@ impl Membership {
         }
     }
 
-    /// Responds with the member that has the name. A node whose own name is in question does not respond.
+    /// Responds with the member that has the name. A node whose own name is in question does not
+    /// respond.
     fn respond_to_name_conflict(&mut self, now: Instant, query: &ReceivedQuery) {
         let Ok(name) = std::str::from_utf8(&query.payload) else {
             return;
@@ -356,5 +364,6 @@ impl Membership {
     }
 }
 
-/// With 98 members, each message is sent 8 times, and 3 % of them miss a member (98·e⁻⁸). With 12 times, 0.06 % do.
+/// With 98 members, each message is sent 8 times, and 3 % of them miss a member (98·e⁻⁸). With 12
+/// times, 0.06 % do.
 const ADDITIONAL_TRANSMITS: u32 = 4;

@@ -21,7 +21,8 @@ impl Membership {
         self.monitors.is_incomplete = true;
     }
 
-    /// Uses this allocation for the member wherever its content is the same: simulated nodes share memory.
+    /// Uses this allocation for the member wherever its content is the same: simulated nodes share
+    /// memory.
     pub(crate) fn intern(&mut self, member: &Arc<Member>) {
         self.members.intern(member);
         self.broadcasts.intern(member);

@@ -1,7 +1,7 @@
 //! Suspicions: the time in which a suspect can refute, and the evidence against it.
 //!
-//! The time is long at first. Each member that confirms the suspicion shortens it; reports of refused connections and of
-//! unanswered pings shorten it more.
+//! The time is long at first. Each member that confirms the suspicion shortens it; reports of
+//! refused connections and of unanswered pings shorten it more.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -160,8 +160,8 @@ impl Suspicion {
         refused || unanswered || confirmed
     }
 
-    /// Whether [`add_report`](Self::add_report) would change nothing. Most reports are known already; this needs no
-    /// allocation.
+    /// Whether [`add_report`](Self::add_report) would change nothing. Most reports are known
+    /// already; this needs no allocation.
     pub(super) fn is_known(&self, report: &FailureReport<'_>, quorums: &Quorums) -> bool {
         let refusal_known = !report.refused
             || quorums.refusal_timeout.is_zero()
@@ -217,7 +217,8 @@ impl Suspicion {
         true
     }
 
-    /// Reduces the time to `timeout` after the start, but leaves at least a quarter of it from now on.
+    /// Reduces the time to `timeout` after the start, but leaves at least a quarter of it from now
+    /// on.
     fn limit_time(&mut self, now: Instant, timeout: Duration) {
         self.deadline = self
             .deadline
@@ -267,7 +268,8 @@ impl Quorums {
     }
 }
 
-/// Whether a report of this member adds nothing to those of `members`, of which `quorum` are needed.
+/// Whether a report of this member adds nothing to those of `members`, of which `quorum` are
+/// needed.
 fn is_counted(member: &str, members: &BTreeSet<NodeName>, quorum: usize) -> bool {
     members.len() >= quorum || members.contains(member)
 }

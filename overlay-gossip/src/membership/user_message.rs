@@ -13,7 +13,8 @@ pub enum SendError {
     /// The member list does not contain the receiver.
     #[error("{name} is not a member of the cluster")]
     UnknownMember { name: NodeName },
-    /// The message does not fit into a datagram of [`Config::max_datagram_len`](crate::Config::max_datagram_len).
+    /// The message does not fit into a datagram of
+    /// [`Config::max_datagram_len`](crate::Config::max_datagram_len).
     #[error("the message has {len} bytes; at most {max} fit into a datagram")]
     TooLong { len: usize, max: usize },
     /// The receiver would take it for a message of the tables.
@@ -25,8 +26,9 @@ pub enum SendError {
 }
 
 impl Membership {
-    /// Sends a message to one member, in a datagram that may be lost or duplicated. The receiver gets
-    /// [`Event::Message`](crate::Event::Message) if it has [`Config::user_messages`](crate::Config::user_messages).
+    /// Sends a message to one member, in a datagram that may be lost or duplicated. The receiver
+    /// gets [`Event::Message`](crate::Event::Message) if it has
+    /// [`Config::user_messages`](crate::Config::user_messages).
     ///
     /// # Errors
     ///

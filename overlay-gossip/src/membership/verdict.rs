@@ -119,7 +119,8 @@ impl Membership {
         Some(interval * 3 / 4 * self.health.factor())
     }
 
-    /// With a bad health score, sends the verdict to the member itself first, so that it can refute before others learn of it.
+    /// With a bad health score, sends the verdict to the member itself first, so that it can refute
+    /// before others learn of it.
     fn notify_dead_member(&mut self, report: &FailureReport<'_>) {
         let Some(to) = self.members.get(report.node).map(|entry| entry.member.addr) else {
             return;

@@ -2,8 +2,9 @@
 
 /// A Lamport clock: its next time is greater than all times that it has received.
 ///
-/// Any member may send any time. No clock counts up to [`MAX_COUNTED`]; beyond it, a received time may exceed the clock only by
-/// [`MAX_JUMP`]. So a false time cannot use up the remaining ones, and members that received it still accept later times.
+/// Any member may send any time. No clock counts up to [`MAX_COUNTED`]; beyond it, a received time
+/// may exceed the clock only by [`MAX_JUMP`]. So a false time cannot use up the remaining ones, and
+/// members that received it still accept later times.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct LamportClock {
     time: u64,

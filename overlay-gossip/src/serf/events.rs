@@ -164,7 +164,8 @@ impl Events {
             .collect()
     }
 
-    /// Writes the recent events as serf's push-pull has them: one slot for each of the last ticks, most of them empty.
+    /// Writes the recent events as serf's push-pull has them: one slot for each of the last ticks,
+    /// most of them empty.
     pub(super) fn emit(&self, w: &mut Writer<'_>) {
         w.array(usize::try_from(MAX_AGE).unwrap_or_default());
         let clock = self.clock.now();

@@ -1,5 +1,5 @@
-//! serf's protocol above the membership: intents, tags, user events and queries. `serf members` shows nodes of this crate like its
-//! own, and both can be in one cluster.
+//! serf's protocol above the membership: intents, tags, user events and queries. `serf members`
+//! shows nodes of this crate like its own, and both can be in one cluster.
 //!
 //! ```text
 //!   user message ──▶ clock ─┬─ join, leave ──▶ status of members: left or failed
@@ -8,7 +8,8 @@
 //!   Membership::query ──────▶ all members, or those that match ──▶ Event::QueryAck, QueryResponse, QueryFinished
 //! ```
 //!
-//! [`Membership::with_serf`](crate::Membership::with_serf) and `Agent::bind_serf` create nodes that speak it.
+//! [`Membership::with_serf`](crate::Membership::with_serf) and `Agent::bind_serf` create nodes that
+//! speak it.
 
 mod clock;
 mod events;
@@ -44,8 +45,8 @@ pub(crate) use self::wire::{conflict_response, relay_message};
 pub struct Options {
     /// The node's tags. They replace [`Config::metadata`](crate::Config::metadata).
     pub tags: Tags,
-    /// Time for which a user event that may be coalesced waits for a newer one of its name. Zero, as serf's library: events do not
-    /// wait. The serf agent: 1 s.
+    /// Time for which a user event that may be coalesced waits for a newer one of its name. Zero,
+    /// as serf's library: events do not wait. The serf agent: 1 s.
     pub quiescent_period: Duration,
     /// Longest time that such an event waits while newer ones arrive. The serf agent: 3 s.
     pub coalesce_period: Duration,
@@ -57,7 +58,8 @@ pub struct Options {
 pub enum Event {
     /// A member sent an event to all members.
     User(UserEvent),
-    /// A member sent a query. Call [`respond_to_query`](crate::Membership::respond_to_query) if you know its name.
+    /// A member sent a query. Call [`respond_to_query`](crate::Membership::respond_to_query) if you
+    /// know its name.
     Query(ReceivedQuery),
     /// A member has received a query of this node.
     QueryAck {
@@ -84,8 +86,8 @@ pub enum Event {
         /// Number of members that responded.
         responses: usize,
     },
-    /// A member changed the keys of the cluster, as `serf keys` does. They are in use already: the first one encrypts, all of them
-    /// decrypt. Store them for the next start.
+    /// A member changed the keys of the cluster, as `serf keys` does. They are in use already: the
+    /// first one encrypts, all of them decrypt. Store them for the next start.
     KeysChanged {
         /// All keys.
         keys: Vec<Key>,

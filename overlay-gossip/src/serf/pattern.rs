@@ -1,7 +1,8 @@
 //! Untrusted regular expressions in the syntax of Go (RE2). Memory and time are limited.
 //!
-//! `regex-lite` evaluates them. Its syntax differs in details, so each expression is parsed by Go's rules and translated. Expressions
-//! that Go rejects are rejected. Unicode classes (`\pL`) are not supported, and `(?i)` ignores the case of ASCII letters only.
+//! `regex-lite` evaluates them. Its syntax differs in details, so each expression is parsed by Go's
+//! rules and translated. Expressions that Go rejects are rejected. Unicode classes (`\pL`) are not
+//! supported, and `(?i)` ignores the case of ASCII letters only.
 
 use std::fmt::Write as _;
 use std::iter::Peekable;
@@ -9,7 +10,8 @@ use std::str::Chars;
 
 use regex_lite::{Regex, RegexBuilder};
 
-/// Whether `pattern` matches a part of `text`; `None` if it is invalid or needs more than `max_len` bytes.
+/// Whether `pattern` matches a part of `text`; `None` if it is invalid or needs more than `max_len`
+/// bytes.
 pub(super) fn is_match(pattern: &str, text: &str, max_len: usize) -> Option<bool> {
     compile(pattern, max_len).map(|regex| regex.is_match(text))
 }

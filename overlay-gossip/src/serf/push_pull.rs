@@ -35,7 +35,8 @@ impl Serf {
         out
     }
 
-    /// Merges the state of another node. `joining`: this node has just joined, and ignores earlier events.
+    /// Merges the state of another node. `joining`: this node has just joined, and ignores earlier
+    /// events.
     pub(crate) fn merge(
         &mut self,
         now: Instant,

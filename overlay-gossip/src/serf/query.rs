@@ -28,15 +28,16 @@ pub struct Query {
     pub payload: Bytes,
     /// Names of the members that receive it; empty: all members.
     pub nodes: Vec<NodeName>,
-    /// Tags and regular expressions in Go's syntax (RE2); members receive the query if all of them match. A missing tag counts as
-    /// empty.
+    /// Tags and regular expressions in Go's syntax (RE2); members receive the query if all of them
+    /// match. A missing tag counts as empty.
     pub tags: BTreeMap<String, String>,
     /// Whether members acknowledge the query: [`Event::QueryAck`].
     pub ack: bool,
-    /// Number of other members that also relay each response, in case the direct one is lost. Has no effect in clusters with fewer
-    /// members.
+    /// Number of other members that also relay each response, in case the direct one is lost. Has
+    /// no effect in clusters with fewer members.
     pub relay: u8,
-    /// Time for responses. `None`: 16 gossip intervals for each digit of the number of members, as serf.
+    /// Time for responses. `None`: 16 gossip intervals for each digit of the number of members, as
+    /// serf.
     pub timeout: Option<Duration>,
 }
 

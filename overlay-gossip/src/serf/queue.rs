@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-/// A bounded queue: messages are sent a limited number of times, the least sent first, then this node's own, then the
-/// oldest.
+/// A bounded queue: messages are sent a limited number of times, the least sent first, then this
+/// node's own, then the oldest.
 #[derive(Debug, Default)]
 pub(crate) struct BroadcastQueue {
     messages: BTreeMap<Rank, Bytes>,
@@ -50,8 +50,8 @@ impl BroadcastQueue {
         }
     }
 
-    /// Takes messages for one datagram with `room` bytes; each needs `overhead` more. Messages that have been sent
-    /// `max_transmits` times leave the queue.
+    /// Takes messages for one datagram with `room` bytes; each needs `overhead` more. Messages that
+    /// have been sent `max_transmits` times leave the queue.
     pub(crate) fn take(
         &mut self,
         mut room: usize,

@@ -54,7 +54,8 @@ pub(crate) enum Effect {
     /// Gossip a message of this node.
     Broadcast(Vec<u8>),
     Event(Event),
-    /// A member leaves, or an operator declares that a dead one has left. `prune`: remove it from the list.
+    /// A member leaves, or an operator declares that a dead one has left. `prune`: remove it from
+    /// the list.
     MemberLeft {
         name: NodeName,
         prune: bool,
@@ -410,7 +411,8 @@ impl Serf {
         }
     }
 
-    /// The status that an intent replaces; `None` if the intent is outdated, or there are too many statuses.
+    /// The status that an intent replaces; `None` if the intent is outdated, or there are too many
+    /// statuses.
     fn outdated_status(&mut self, intent: Intent<'_>) -> Option<&mut Status> {
         let name = NodeName::new(intent.node).ok()?;
         let is_known = self.statuses.contains_key(&name);

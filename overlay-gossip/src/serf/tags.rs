@@ -6,7 +6,8 @@ use std::fmt;
 use crate::Metadata;
 use crate::wire::{Reader, WireError, Writer};
 
-/// The tags of a node, as `serf members` shows them. They always fit into the [`Metadata`] of a member.
+/// The tags of a node, as `serf members` shows them. They always fit into the [`Metadata`] of a
+/// member.
 ///
 /// ```
 /// use overlay_gossip::serf::Tags;
@@ -49,7 +50,8 @@ impl Tags {
     ///
     /// # Errors
     ///
-    /// [`TagsError::TooLong`] when all tags together would exceed the 512 bytes of a member's metadata.
+    /// [`TagsError::TooLong`] when all tags together would exceed the 512 bytes of a member's
+    /// metadata.
     pub fn insert(
         &mut self,
         key: impl Into<String>,
@@ -105,8 +107,9 @@ impl Tags {
         out
     }
 
-    /// Parses the metadata of a member. Plain text is the tag `role`, as in the first versions of serf. Invalid metadata has no tags,
-    /// nor has metadata whose tags are longer in the encoding of [`to_metadata`](Self::to_metadata) than it allows.
+    /// Parses the metadata of a member. Plain text is the tag `role`, as in the first versions of
+    /// serf. Invalid metadata has no tags, nor has metadata whose tags are longer in the encoding
+    /// of [`to_metadata`](Self::to_metadata) than it allows.
     #[must_use]
     pub fn parse(metadata: &[u8]) -> Self {
         let tags = match metadata {

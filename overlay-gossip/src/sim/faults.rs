@@ -12,7 +12,8 @@ use super::World;
 pub struct NetworkQuality {
     /// Shortest delay in one direction; random delays are up to twice as long.
     pub delay: Duration,
-    /// Share of lost datagrams. It also delays TCP: 200 ms for each lost segment, 1 s during connection setup.
+    /// Share of lost datagrams. It also delays TCP: 200 ms for each lost segment, 1 s during
+    /// connection setup.
     pub loss: f64,
     /// Share of datagrams that arrive twice.
     pub duplicate: f64,

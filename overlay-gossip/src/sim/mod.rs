@@ -116,7 +116,8 @@ pub fn name(node: usize) -> NodeName {
 }
 
 impl World {
-    /// Starts `count` nodes that do not know each other. They use `config` with their own name, address and generation.
+    /// Starts `count` nodes that do not know each other. They use `config` with their own name,
+    /// address and generation.
     #[must_use]
     #[expect(
         clippy::disallowed_methods,
@@ -351,8 +352,8 @@ impl World {
         self.run_until(time, |_| false);
     }
 
-    /// Runs the simulation until the condition holds and returns the time that it took; `None` after `limit`. The condition is
-    /// evaluated after each step.
+    /// Runs the simulation until the condition holds and returns the time that it took; `None`
+    /// after `limit`. The condition is evaluated after each step.
     pub fn run_until(
         &mut self,
         limit: Duration,

@@ -1,4 +1,5 @@
-//! Which nodes consider which ones up, with counters, so that agreement can be checked after each step.
+//! Which nodes consider which ones up, with counters, so that agreement can be checked after each
+//! step.
 
 #[derive(Debug, Default)]
 pub(super) struct Views {
@@ -24,7 +25,8 @@ impl Views {
         self.rows[node].clear();
         self.running[node] = true;
         self.running_count += 1;
-        // Other nodes that considered it up were wrong and are right now; all others are wrong now. It is wrong about all others.
+        // Other nodes that considered it up were wrong and are right now; all others are wrong now.
+        // It is wrong about all others.
         let others = self.running_count - 1;
         self.errors = self.errors + others - 2 * self.observers[node] + others;
         self.errors += 1; // `set` corrects it

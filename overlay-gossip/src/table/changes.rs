@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{NetworkId, NodeName};
 
-/// What has changed since the last call of [`Membership::take_changes`](crate::Membership::take_changes).
+/// What has changed since the last call of
+/// [`Membership::take_changes`](crate::Membership::take_changes).
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct Changes {
@@ -19,7 +20,8 @@ pub struct Changes {
 
 impl Changes {
     /// Owner and key of the records that have changed in one of [`tables`](Self::tables), for
-    /// [`Membership::record`](crate::Membership::record). `None`: any record may have, for example after more than 256 changes.
+    /// [`Membership::record`](crate::Membership::record). `None`: any record may have, for example
+    /// after more than 256 changes.
     #[must_use]
     pub fn records(&self, network: &NetworkId, table: &str) -> Option<&[(NodeName, String)]> {
         self.records

@@ -4,8 +4,8 @@ use std::cmp::Ordering;
 
 use crate::{NetworkId, Record, TableSnapshot};
 
-/// Computes the changes between consecutive snapshots of one table. Applied in order, they give the last snapshot, even if
-/// intermediate states were missed. Only changed records are cloned.
+/// Computes the changes between consecutive snapshots of one table. Applied in order, they give the
+/// last snapshot, even if intermediate states were missed. Only changed records are cloned.
 ///
 /// ```
 /// use overlay_gossip::{NetworkId, RecordChange, TableDiff};
@@ -62,8 +62,8 @@ impl TableDiff {
         &self.records
     }
 
-    /// Takes a new snapshot, as returned by `records`, and returns the changes in order of owner and key. Records of other tables
-    /// are ignored.
+    /// Takes a new snapshot, as returned by `records`, and returns the changes in order of owner
+    /// and key. Records of other tables are ignored.
     pub fn update(&mut self, snapshot: impl Into<TableSnapshot>) -> Vec<RecordChange> {
         let old = std::mem::replace(&mut self.records, snapshot.into());
         let is_own =

@@ -135,7 +135,8 @@ impl Tables {
         packer.finish()
     }
 
-    /// Whether the owner of a record sends it to all nodes of the network itself, so that relaying it is less urgent.
+    /// Whether the owner of a record sends it to all nodes of the network itself, so that relaying
+    /// it is less urgent.
     pub(super) fn is_sent_directly(&self, network: &NetworkId, members: &MemberList) -> bool {
         self.network_size(network, members) <= MAX_DIRECT_RECEIVERS
     }

@@ -1,10 +1,11 @@
 //! Generations: the numbers of an owner's runs.
 //!
-//! A record of a newer generation replaces all versions of older ones. When an owner starts a new generation, its older records are
-//! stale, and removed after a while.
+//! A record of a newer generation replaces all versions of older ones. When an owner starts a new
+//! generation, its older records are stale, and removed after a while.
 //!
-//! Any node may claim any generation and version of any owner. So each new one may exceed the last known one, or the largest that a
-//! clock gives, only by a margin. The owner can always exceed a false claim, and other nodes accept that.
+//! Any node may claim any generation and version of any owner. So each new one may exceed the last
+//! known one, or the largest that a clock gives, only by a margin. The owner can always exceed a
+//! false claim, and other nodes accept that.
 
 use std::collections::BTreeSet;
 use std::time::Instant;
@@ -18,7 +19,8 @@ use crate::{MemberState, NetworkId, NodeName};
 pub(super) struct OwnerGenerations {
     /// The newest one; 0: none is known.
     pub(super) current: u64,
-    /// The owner has left the cluster in this generation: records of it and of older ones are ignored.
+    /// The owner has left the cluster in this generation: records of it and of older ones are
+    /// ignored.
     ended: u64,
     /// Time at which records of older generations are removed.
     remove_older_at: Option<Instant>,
@@ -59,7 +61,8 @@ impl Tables {
                 self.remove_all_records(owner);
             }
             MemberState::Alive => {
-                // After it had left, the owner may return with any generation: its clock may have been set back.
+                // After it had left, the owner may return with any generation: its clock may have
+                // been set back.
                 if let Some(generations) = self
                     .generations
                     .get_mut(owner)
@@ -88,7 +91,8 @@ impl Tables {
         );
     }
 
-    /// Writes all records of this node again, in a generation and with versions above `min_version`.
+    /// Writes all records of this node again, in a generation and with versions above
+    /// `min_version`.
     pub(super) fn set_generation(&mut self, now: Instant, generation: u64, min_version: u64) {
         self.generation = generation;
         self.version = self.version.max(min_version).max(first_version(generation));
@@ -108,8 +112,8 @@ impl Tables {
         }
     }
 
-    /// Whether records of this generation of another node are accepted. The first one of a new generation limits the time of older
-    /// records.
+    /// Whether records of this generation of another node are accepted. The first one of a new
+    /// generation limits the time of older records.
     pub(super) fn accept_generation(
         &mut self,
         now: Instant,
@@ -191,7 +195,8 @@ impl Tables {
         }
     }
 
-    /// Marks all tables with records of this owner as changed: the records may be stale now, or not any more.
+    /// Marks all tables with records of this owner as changed: the records may be stale now, or not
+    /// any more.
     fn mark_changed(&mut self, owner: &NodeName) {
         for network in self.store.networks_of(owner) {
             if network.is_cluster() {

@@ -39,7 +39,8 @@ impl Tables {
         {
             return;
         }
-        // The owner sends new records to all nodes of a small network itself: relaying them is less urgent there.
+        // The owner sends new records to all nodes of a small network itself: relaying them is less
+        // urgent there.
         let (transmits, due) = match self.is_sent_directly(&network, members) {
             true => (1, now + self.settings.gossip_interval),
             false => (0, now + self.settings.batch_delay),
@@ -104,7 +105,8 @@ impl Tables {
         }
     }
 
-    /// Another node has sent a record of this node: of an older generation, or one that was withdrawn and removed here.
+    /// Another node has sent a record of this node: of an older generation, or one that was
+    /// withdrawn and removed here.
     fn on_own_record(
         &mut self,
         now: Instant,
@@ -130,7 +132,8 @@ impl Tables {
             return;
         }
         if generation > self.generation || record.version > self.version {
-            // Continues above the record, and in the next generation if few versions are left in this one.
+            // Continues above the record, and in the next generation if few versions are left in
+            // this one.
             let is_used_up = record.version > max_version(generation) - MARGIN;
             let next = if generation > self.generation || is_used_up {
                 generation + 1
@@ -155,7 +158,8 @@ impl Tables {
         Some((record.generation, record.version))
     }
 
-    /// An owner was detached from a network: removes its records there, whose own withdrawals may have been lost.
+    /// An owner was detached from a network: removes its records there, whose own withdrawals may
+    /// have been lost.
     fn remove_detached(&mut self, attachment: &TableKey, owner: &NodeName, version: u64) {
         if let Ok(network) = NetworkId::new(&*attachment.key) {
             self.remove_records(&network, owner, |record| record.version < version);

@@ -1,11 +1,13 @@
-//! Replicated tables: each record has one owner, who alone writes it, and is stored by all nodes of its network.
+//! Replicated tables: each record has one owner, who alone writes it, and is stored by all nodes of
+//! its network.
 //!
 //! ```text
 //!   publish ─▶ store ─▶ distribution: at once to all nodes of the network, or to some, which relay it
 //!                └────▶ sync: a random node per network compares hashes; records that differ are sent
 //! ```
 //!
-//! That a node is attached to a network is itself a record, in a network without a name that all nodes belong to.
+//! That a node is attached to a network is itself a record, in a network without a name that all
+//! nodes belong to.
 
 mod changes;
 mod diff;
@@ -360,7 +362,8 @@ impl Tables {
         );
     }
 
-    /// Updates changes and attachments; `true` if another node was attached to a network of this node.
+    /// Updates changes and attachments; `true` if another node was attached to a network of this
+    /// node.
     fn on_record_change(
         &mut self,
         network: &NetworkId,

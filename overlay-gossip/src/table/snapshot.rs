@@ -7,8 +7,8 @@ use crate::{NodeName, Record};
 
 /// The records of a table at one moment, ordered by owner and key.
 ///
-/// Clones share their memory, also after some records were [`set`](Self::set). So a change copies at most 256 records, and
-/// [`TableDiff`](crate::TableDiff) compares only these.
+/// Clones share their memory, also after some records were [`set`](Self::set). So a change copies
+/// at most 256 records, and [`TableDiff`](crate::TableDiff) compares only these.
 ///
 /// ```
 /// use overlay_gossip::{NodeName, TableSnapshot};

@@ -1,4 +1,5 @@
-//! Comparison of tables with another node: first one hash per network, then one per owner, then the records that differ.
+//! Comparison of tables with another node: first one hash per network, then one per owner, then the
+//! records that differ.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
@@ -22,7 +23,8 @@ impl Tables {
     pub(super) fn sync_with_random_peers(&mut self, members: &MemberList) {
         let mut networks_by_peer: BTreeMap<NodeName, BTreeSet<NetworkId>> = BTreeMap::new();
         for network in self.joined.clone() {
-            // While this node has no attachment records, it leaves the comparison to nodes that have some.
+            // While this node has no attachment records, it leaves the comparison to nodes that
+            // have some.
             if network.is_cluster() && self.store.hash(&network) == 0 {
                 continue;
             }
@@ -39,7 +41,8 @@ impl Tables {
         }
     }
 
-    /// Plans a comparison with a node that has appeared. In a large cluster, only some nodes do that.
+    /// Plans a comparison with a node that has appeared. In a large cluster, only some nodes do
+    /// that.
     pub(super) fn add_new_peer(&mut self, now: Instant, peer: &NodeName, members: &MemberList) {
         let up = u32::try_from(members.up()).unwrap_or(u32::MAX);
         if self.rng.random_range(0..up.max(1)) < SYNCS_WITH_NEW_PEER {
@@ -97,8 +100,9 @@ impl Tables {
         }
     }
 
-    /// Sends the records that the other node does not have and, if it wants a reply, digests of this node's. Not those of members that
-    /// this node has removed: otherwise nodes would give them back to each other for ever.
+    /// Sends the records that the other node does not have and, if it wants a reply, digests of
+    /// this node's. Not those of members that this node has removed: otherwise nodes would give
+    /// them back to each other for ever.
     pub(super) fn on_digest(
         &mut self,
         from: &NodeName,

@@ -34,7 +34,8 @@ pub(super) struct Driver {
     leave_waiters: Vec<oneshot::Sender<()>>,
     /// Tables whose snapshot is outdated.
     outdated_tables: BTreeSet<(NetworkId, String)>,
-    /// Next time for snapshots of tables. It limits the processor time for large tables that change often.
+    /// Next time for snapshots of tables. It limits the processor time for large tables that change
+    /// often.
     next_snapshot: Instant,
 }
 

@@ -39,8 +39,9 @@ use crate::{
 
 /// A running member: a task with a UDP and a TCP socket on one port.
 ///
-/// Clones control the same member. Commands take effect in their order, but not at once; queries return snapshots. When the last
-/// clone is dropped, the sockets close as with [`shutdown`](Self::shutdown).
+/// Clones control the same member. Commands take effect in their order, but not at once; queries
+/// return snapshots. When the last clone is dropped, the sockets close as with
+/// [`shutdown`](Self::shutdown).
 #[derive(Clone, Debug)]
 pub struct Agent {
     snapshot: Arc<SharedSnapshot>,
@@ -62,8 +63,9 @@ enum Command {
 impl Agent {
     /// Binds the sockets and starts the member. It knows no other members yet.
     ///
-    /// `advertise` is the address at which other members reach this one. Port 0 stands for the bound port, an unspecified address
-    /// for the address of `bind`. The channel of events is unbounded; drop the receiver if it is not read.
+    /// `advertise` is the address at which other members reach this one. Port 0 stands for the
+    /// bound port, an unspecified address for the address of `bind`. The channel of events is
+    /// unbounded; drop the receiver if it is not read.
     ///
     /// # Errors
     ///
@@ -148,16 +150,16 @@ impl Agent {
         });
     }
 
-    /// Leaves the cluster. Returns when the message has been gossiped, or after [`Config::leave_timeout`]. The node sends nothing
-    /// from then on.
+    /// Leaves the cluster. Returns when the message has been gossiped, or after
+    /// [`Config::leave_timeout`]. The node sends nothing from then on.
     pub async fn leave(&self) {
         let (done, left) = oneshot::channel();
         let _ = self.commands.send(Command::Leave(done));
         let _ = left.await;
     }
 
-    /// Closes the sockets and returns when they are closed. Other members will consider this node dead unless it has
-    /// [left](Self::leave).
+    /// Closes the sockets and returns when they are closed. Other members will consider this node
+    /// dead unless it has [left](Self::leave).
     pub async fn shutdown(&self) {
         let (done, closed) = oneshot::channel();
         let _ = self.commands.send(Command::Shutdown(done));
@@ -180,9 +182,11 @@ impl Agent {
         self.call(move |membership, now| membership.leave_network(now, &network));
     }
 
-    /// Creates or changes a record of this node; [`Phase::Gone`] withdraws it. Joins the network if necessary.
+    /// Creates or changes a record of this node; [`Phase::Gone`] withdraws it. Joins the network if
+    /// necessary.
     ///
-    /// Errors are only counted, in [`Stats::records_refused`]; [`try_publish`](Self::try_publish) returns them.
+    /// Errors are only counted, in [`Stats::records_refused`]; [`try_publish`](Self::try_publish)
+    /// returns them.
     pub fn publish(&self, network: NetworkId, table: &str, key: &str, phase: Phase, value: Bytes) {
         let (table, key) = (table.to_owned(), key.to_owned());
         self.call(move |membership, now| {
@@ -238,7 +242,8 @@ impl Agent {
         self.snapshot.records(network, table)
     }
 
-    /// The live nodes that are attached to a network, ordered by name; this node included if it is attached.
+    /// The live nodes that are attached to a network, ordered by name; this node included if it is
+    /// attached.
     #[must_use]
     pub fn peers(&self, network: &NetworkId) -> Vec<NodeName> {
         self.snapshot.peers(network)
@@ -266,13 +271,15 @@ impl Agent {
         self.snapshot.stats()
     }
 
-    /// Reports that a connection to a member was lost. It counts as a refused connection; the member can refute.
+    /// Reports that a connection to a member was lost. It counts as a refused connection; the
+    /// member can refute.
     pub fn report_lost_connection(&self, name: &NodeName) {
         let name = name.clone();
         self.call(move |membership, now| membership.report_lost_connection(now, &name));
     }
 
-    /// Calls a function of the membership in the task. Does nothing after [`shutdown`](Self::shutdown).
+    /// Calls a function of the membership in the task. Does nothing after
+    /// [`shutdown`](Self::shutdown).
     fn call(&self, operation: impl FnOnce(&mut Membership, Instant) + Send + 'static) {
         let _ = self.commands.send(Command::Call(Box::new(operation)));
     }

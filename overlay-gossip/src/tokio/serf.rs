@@ -14,7 +14,8 @@ use crate::serf::{
 use crate::{Config, Event, Membership};
 
 impl Agent {
-    /// As [`bind`](Self::bind), for a member that speaks serf: `serf members` shows it with its tags.
+    /// As [`bind`](Self::bind), for a member that speaks serf: `serf members` shows it with its
+    /// tags.
     ///
     /// # Errors
     ///
@@ -35,8 +36,8 @@ impl Agent {
     ///
     /// # Errors
     ///
-    /// [`EventError::TooLong`] when name and payload have more than 512 bytes. A node without serf sends
-    /// nothing.
+    /// [`EventError::TooLong`] when name and payload have more than 512 bytes. A node without serf
+    /// sends nothing.
     pub fn send_event(&self, name: &str, payload: Bytes, coalesce: bool) -> Result<(), EventError> {
         check_event(name, &payload)?;
         let name = name.to_owned();
@@ -50,15 +51,16 @@ impl Agent {
     ///
     /// # Errors
     ///
-    /// [`QueryError`] when the query is invalid, too many are running, or serf is not enabled, or this node has been shut
-    /// down.
+    /// [`QueryError`] when the query is invalid, too many are running, or serf is not enabled, or
+    /// this node has been shut down.
     pub async fn query(&self, query: Query) -> Result<QueryId, QueryError> {
         let (done, id) = oneshot::channel();
         self.call(move |membership, now| drop(done.send(membership.query(now, &query))));
         id.await.unwrap_or(Err(QueryError::Stopped))
     }
 
-    /// Responds to a query; see [`Membership::respond_to_query`]. A response that is too long or too late is not sent.
+    /// Responds to a query; see [`Membership::respond_to_query`]. A response that is too long or
+    /// too late is not sent.
     pub fn respond_to_query(&self, query: ReceivedQuery, payload: Bytes) {
         self.call(move |membership, now| {
             let _ = membership.respond_to_query(now, &query, &payload);

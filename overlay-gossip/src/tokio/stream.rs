@@ -96,7 +96,8 @@ impl Streams {
         {
             return;
         }
-        // The reply to a member that monitors this node comes when the connection shall end. The member may close it earlier.
+        // The reply to a member that monitors this node comes when the connection shall end. The
+        // member may close it earlier.
         let mut buf = [0; 16];
         let reply = ::tokio::select! {
             reply = &mut received_reply => reply.unwrap_or_default(),

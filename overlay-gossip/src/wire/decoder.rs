@@ -25,8 +25,9 @@ pub struct Decoder {
 }
 
 impl Decoder {
-    /// Removes label, encryption and checksum, and returns the messages, each with its type byte. Compound and compressed messages
-    /// are replaced by their content, up to [`MAX_DEPTH`] levels and [`MAX_DECOMPRESSED_LEN`] bytes.
+    /// Removes label, encryption and checksum, and returns the messages, each with its type byte.
+    /// Compound and compressed messages are replaced by their content, up to [`MAX_DEPTH`] levels
+    /// and [`MAX_DECOMPRESSED_LEN`] bytes.
     ///
     /// # Errors
     ///

@@ -1,11 +1,12 @@
-//! LZW as Go's `compress/lzw` writes it: least significant bit first, literals of 8 bits, codes of 9 to 12 bits.
+//! LZW as Go's `compress/lzw` writes it: least significant bit first, literals of 8 bits, codes of
+//! 9 to 12 bits.
 //!
 //! ```text
 //!   0..=255 a byte │ 256 clear the table │ 257 end │ 258.. a sequence of earlier output and one more byte
 //! ```
 //!
-//! Each code stands for a part of the output, so the table stores positions instead of bytes, and the length of the output is known
-//! before it is written.
+//! Each code stands for a part of the output, so the table stores positions instead of bytes, and
+//! the length of the output is known before it is written.
 
 use weezl::BitOrder;
 
@@ -138,7 +139,8 @@ impl<'a> Decoder<'a> {
     }
 
     fn sequence(&mut self, code: usize) -> Result<Sequence, WireError> {
-        // The new code stands for the last sequence and the first byte of this one, which follows it in the output.
+        // The new code stands for the last sequence and the first byte of this one, which follows
+        // it in the output.
         let new = self.last.map(|last| Span {
             len: last.len + 1,
             ..last

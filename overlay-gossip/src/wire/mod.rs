@@ -6,8 +6,8 @@
 //!   message    type byte │ MessagePack map                                          message/, msgpack.rs
 //! ```
 //!
-//! [`Decoder`] splits datagrams without allocations; [`Message`] borrows from them. [`FrameScanner`](crate::FrameScanner) finds the
-//! end of a message in a TCP stream.
+//! [`Decoder`] splits datagrams without allocations; [`Message`] borrows from them.
+//! [`FrameScanner`](crate::FrameScanner) finds the end of a message in a TCP stream.
 
 mod decoder;
 mod keyring;
@@ -46,7 +46,8 @@ pub enum WireError {
     /// The message has the label of another cluster.
     #[error("label of another cluster")]
     WrongLabel,
-    /// The decompressed message, or one of its parts, is too long, or compound messages are nested too deeply.
+    /// The decompressed message, or one of its parts, is too long, or compound messages are nested
+    /// too deeply.
     #[error("the message or one of its parts is too long, or nested too deeply")]
     Limit,
     /// The type of the message is unknown.
@@ -58,7 +59,8 @@ pub enum WireError {
 ///
 /// # Errors
 ///
-/// [`WireError::Limit`] when the result is longer than `max_len`; other errors when the input is no LZW.
+/// [`WireError::Limit`] when the result is longer than `max_len`; other errors when the input is no
+/// LZW.
 pub fn decompress(compressed: &[u8], max_len: usize) -> Result<Vec<u8>, WireError> {
     lzw::decompress(compressed, max_len, &mut lzw::Table::default())
 }

@@ -1,5 +1,5 @@
-//! MessagePack as memberlist writes it: maps with sorted keys, and the type `raw` of the old specification for text and bytes.
-//! [`Reader`] accepts the new specification, too.
+//! MessagePack as memberlist writes it: maps with sorted keys, and the type `raw` of the old
+//! specification for text and bytes. [`Reader`] accepts the new specification, too.
 
 use super::WireError;
 
@@ -119,7 +119,8 @@ fn unsigned(value: i64) -> Result<u64, WireError> {
 }
 
 impl<'a> Reader<'a> {
-    /// Reads a map. `field` gets each key; it reads the value and returns `true`, or returns `false` to skip the value.
+    /// Reads a map. `field` gets each key; it reads the value and returns `true`, or returns
+    /// `false` to skip the value.
     #[inline]
     pub fn map(
         &mut self,

@@ -7,7 +7,8 @@ use super::keyring::{self, Keyring};
 use super::{WireError, Writer, lzw, tag};
 use crate::Key;
 
-/// The outer layers of all messages of a cluster: label, encryption, compression. By default, there are none.
+/// The outer layers of all messages of a cluster: label, encryption, compression. By default, there
+/// are none.
 #[derive(Debug)]
 pub struct Envelope {
     pub(super) keyring: Keyring,
@@ -26,8 +27,8 @@ impl Default for Envelope {
 }
 
 impl Envelope {
-    /// Encrypts with the first key and decrypts with all of them; without keys, everything is plain text. An empty label means
-    /// none; longer ones than 255 bytes are truncated.
+    /// Encrypts with the first key and decrypts with all of them; without keys, everything is plain
+    /// text. An empty label means none; longer ones than 255 bytes are truncated.
     #[must_use]
     pub fn new(keys: &[Key], label: &str) -> Self {
         let mut label = label.as_bytes().to_vec();
@@ -91,8 +92,8 @@ impl Envelope {
         labelled.into()
     }
 
-    /// Decrypts a body. `header` is the authenticated clear text before it: the label; in streams, the five bytes of the frame and
-    /// the label.
+    /// Decrypts a body. `header` is the authenticated clear text before it: the label; in streams,
+    /// the five bytes of the frame and the label.
     ///
     /// # Errors
     ///
@@ -101,7 +102,8 @@ impl Envelope {
         self.keyring.open(body, header)
     }
 
-    /// Decrypts the body of a datagram into a buffer; `false` if it is plain text and that is allowed.
+    /// Decrypts the body of a datagram into a buffer; `false` if it is plain text and that is
+    /// allowed.
     pub(super) fn open_into(
         &self,
         body: &[u8],

@@ -8,7 +8,8 @@ use super::packet::{self, Envelope};
 use super::{Reader, WireError, Writer, decoder, keyring, lzw, tag};
 use crate::{MemberState, ProtocolVersions};
 
-/// Finds the end of a message in a TCP stream. Needs no keys. Create one for each stream and direction.
+/// Finds the end of a message in a TCP stream. Needs no keys. Create one for each stream and
+/// direction.
 ///
 /// ```
 /// use overlay_gossip::FrameScanner;
@@ -30,8 +31,8 @@ pub struct FrameScanner {
 enum Part {
     Label,
     Header,
-    /// Values such as the members of a push-pull, and the application's data after them. Each byte is scanned once: this happens before
-    /// the sender is authenticated.
+    /// Values such as the members of a push-pull, and the application's data after them. Each byte
+    /// is scanned once: this happens before the sender is authenticated.
     Values {
         left: u64,
         user_len: usize,
@@ -51,12 +52,13 @@ impl FrameScanner {
         }
     }
 
-    /// The length of the message at the start of `buf`; `None` if it is incomplete. `buf` must start with the bytes of the previous
-    /// call.
+    /// The length of the message at the start of `buf`; `None` if it is incomplete. `buf` must
+    /// start with the bytes of the previous call.
     ///
     /// # Errors
     ///
-    /// [`WireError::Limit`] as soon as the message is known to be too long; other errors when it is invalid.
+    /// [`WireError::Limit`] as soon as the message is known to be too long; other errors when it is
+    /// invalid.
     pub fn frame_len(&mut self, buf: &[u8]) -> Result<Option<usize>, WireError> {
         match self.advance(buf) {
             Err(WireError::Truncated) if buf.len() <= self.max_len => Ok(None),

@@ -1,4 +1,5 @@
-//! Invalid messages in any order, with clock changes: no panic, no endless loop, at most 1 MiB of additional memory.
+//! Invalid messages in any order, with clock changes: no panic, no endless loop, at most 1 MiB of
+//! additional memory.
 #![allow(
     clippy::unwrap_used,
     clippy::indexing_slicing,

@@ -1,4 +1,5 @@
-//! Runs a membership with inputs that a sequence of bytes encodes: messages, failures, calls and clock changes.
+//! Runs a membership with inputs that a sequence of bytes encodes: messages, failures, calls and
+//! clock changes.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};

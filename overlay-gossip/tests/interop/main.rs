@@ -1,4 +1,5 @@
-//! Clusters of real serf agents and agents of this crate, on loopback addresses that no other test uses.
+//! Clusters of real serf agents and agents of this crate, on loopback addresses that no other test
+//! uses.
 #![allow(
     clippy::unwrap_used,
     clippy::indexing_slicing,
@@ -134,7 +135,8 @@ async fn members_tags_and_events() {
     println!("serf is declared dead after {:?}", start.elapsed());
 }
 
-/// Runs two tests that wait most of the time. Each has its own runtime because calls of `serf` block.
+/// Runs two tests that wait most of the time. Each has its own runtime because calls of `serf`
+/// block.
 fn run_in_parallel(
     a: impl Future<Output = ()> + Send + 'static,
     b: impl Future<Output = ()> + Send + 'static,

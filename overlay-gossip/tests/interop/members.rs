@@ -97,7 +97,8 @@ async fn rejoin_after_leaving() {
     // A running member refutes that it has left.
     real.call(&["force-leave", "a"]);
     let (c, _c_events) = start_agent("c", 84, 5, &[]).await;
-    // Only a member that remembers its death makes it refute that at once; `moving` may never have known it.
+    // Only a member that remembers its death makes it refute that at once; `moving` may never have
+    // known it.
     c.join(vec![moving.addr, real.addr]);
     wait_until("c has rejoined", 10, || {
         real.status("c") == "alive" && state(&a, "c") == Some(MemberState::Alive)

@@ -97,7 +97,8 @@ struct Relay {
 }
 
 impl Relay {
-    /// Forwards what is sent to `advertised[i]` to `bound[i]`. The source address is the advertised one of the sender.
+    /// Forwards what is sent to `advertised[i]` to `bound[i]`. The source address is the advertised
+    /// one of the sender.
     async fn start(bound: &[SocketAddr], advertised: &[SocketAddr]) -> Self {
         let relay = Self {
             forwarded: Arc::default(),

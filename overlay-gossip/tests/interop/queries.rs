@@ -44,7 +44,8 @@ pub(crate) async fn both_directions() {
     query_from_serf(&real);
     query_from_agent(&b, &mut results).await;
 
-    // A second node uses the name `a`. serf asks all members which one is right, and the second one exits.
+    // A second node uses the name `a`. serf asks all members which one is right, and the second one
+    // exits.
     let join = format!("-join={}", addr(83, 1));
     let Some(mut second) = SerfAgent::start(&ip(83, 5), "a", &[&join]) else {
         return;

@@ -4,8 +4,9 @@ use overlay_gossip::{Event, serf};
 
 use super::cluster::Cluster;
 
-/// In clusters of this size, memberlist sends each message eight times, and one message of thirty does not reach all members.
-/// With real timers, the next push/pull repairs that; this test ends before.
+/// In clusters of this size, memberlist sends each message eight times, and one message of thirty
+/// does not reach all members. With real timers, the next push/pull repairs that; this test ends
+/// before.
 #[test]
 fn events_soon_reach_all_nodes() {
     let mut cluster = Cluster::new(&["web"; 98]);

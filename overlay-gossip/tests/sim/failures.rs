@@ -142,7 +142,8 @@ fn deaths(world: &World) -> Vec<(usize, NodeName)> {
     deaths
 }
 
-/// The times until all other nodes have a node in this state after `end` was called for it, for several seeds, sorted.
+/// The times until all other nodes have a node in this state after `end` was called for it, for
+/// several seeds, sorted.
 fn detection_times(
     seeds: u64,
     count: usize,

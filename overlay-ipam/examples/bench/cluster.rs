@@ -69,7 +69,8 @@ pub(crate) fn networks() -> f64 {
     each * 65_536.0 / 1e6
 }
 
-/// Thousands of commands per second with a million leases in 17 networks. Half of them are releases.
+/// Thousands of commands per second with a million leases in 17 networks. Half of them are
+/// releases.
 pub(crate) fn applies() -> f64 {
     with_million(|million| {
         let commands = 200_000;

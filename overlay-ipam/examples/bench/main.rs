@@ -1,6 +1,7 @@
 //! Benchmarks, measured in CPU time of the thread.
 //!
-//! Prints median, minimum and maximum of several rounds. Each round contains all rows. `--json` prints one object.
+//! Prints median, minimum and maximum of several rounds. Each round contains all rows. `--json`
+//! prints one object.
 #![expect(clippy::print_stdout, reason = "a benchmark prints")]
 #![allow(clippy::cast_precision_loss, reason = "a benchmark divides")]
 

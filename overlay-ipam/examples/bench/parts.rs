@@ -38,7 +38,8 @@ fn release_allocate(net: IpNet, percent: u32, times: u32) -> f64 {
     )
 }
 
-/// Releases a random address and allocates the next one. Released addresses are in quarantine for 8 steps.
+/// Releases a random address and allocates the next one. Released addresses are in quarantine for 8
+/// steps.
 fn release_allocate_of(net: IpNet, live: u32, times: u32) -> f64 {
     let mut pool = AddrPool::new(net, None);
     let mut live: Vec<IpAddr> = (0..live).filter_map(|_| pool.allocate()).collect();

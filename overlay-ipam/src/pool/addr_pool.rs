@@ -9,16 +9,16 @@ use crate::{
     quarantine::QuarantineQueue,
 };
 
-/// Allocates the addresses of a prefix. It searches from the last allocated address on, so a released address is
-/// allocated again after all others.
+/// Allocates the addresses of a prefix. It searches from the last allocated address on, so a
+/// released address is allocated again after all others.
 ///
 /// ```text
 ///   used = unassignable ∪ in use ∪ quarantined      free = everything else
 ///          .0 .255                 └── two queues, one for each length of quarantine
 /// ```
 ///
-/// Allocation and release change a few words of two bitmaps, independent of the number of used addresses. The pool does
-/// not know the owners.
+/// Allocation and release change a few words of two bitmaps, independent of the number of used
+/// addresses. The pool does not know the owners.
 ///
 /// ```
 /// use overlay_ipam::{AddrPool, AddressKind, Quarantine, QuarantineClock};
@@ -60,8 +60,8 @@ pub enum AddressKind {
 }
 
 impl AddrPool {
-    /// All assignable addresses are free. [`allocate`](Self::allocate) uses only addresses of `range`; a range that is
-    /// not in the prefix is ignored.
+    /// All assignable addresses are free. [`allocate`](Self::allocate) uses only addresses of
+    /// `range`; a range that is not in the prefix is ignored.
     pub fn new(net: IpNet, range: Option<IpNet>) -> Self {
         let net = net.trunc();
         let last = addr_bits::last_offset(net);
@@ -112,8 +112,8 @@ impl AddrPool {
             .is_some_and(|offset| self.used.insert(offset))
     }
 
-    /// Releases an address, at once or with a quarantine; returns whether it was in use. For each kind, a quarantine
-    /// must not end before the previous one.
+    /// Releases an address, at once or with a quarantine; returns whether it was in use. For each
+    /// kind, a quarantine must not end before the previous one.
     #[inline]
     pub fn release(
         &mut self,
@@ -312,7 +312,8 @@ impl AddrPool {
             || (self.unassignable > 1 && offset == self.used.last())
     }
 
-    /// Whether the used offsets are exactly the unassignable ones, `leased` and the quarantined ones, without overlap.
+    /// Whether the used offsets are exactly the unassignable ones, `leased` and the quarantined
+    /// ones, without overlap.
     pub(crate) fn is_consistent(&self, leased: impl Iterator<Item = u128>) -> bool {
         let mut rebuilt = Self::new(self.net, None);
         leased
@@ -342,8 +343,8 @@ impl AddrPool {
     }
 }
 
-/// Offsets that no host may have: network and broadcast address of IPv4, subnet-router anycast address of IPv6. None in
-/// the two longest prefixes ([RFC 3021], [RFC 6164]).
+/// Offsets that no host may have: network and broadcast address of IPv4, subnet-router anycast
+/// address of IPv6. None in the two longest prefixes ([RFC 3021], [RFC 6164]).
 ///
 /// [RFC 3021]: https://www.rfc-editor.org/rfc/rfc3021
 /// [RFC 6164]: https://www.rfc-editor.org/rfc/rfc6164

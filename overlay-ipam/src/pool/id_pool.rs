@@ -7,8 +7,8 @@ use std::ops::{Bound, RangeBounds};
 
 use crate::{NumberSet, Quarantine, QuarantineClock, quarantine::QuarantineQueue};
 
-/// Allocates the identifiers of a range. It searches from the last allocated identifier on, so a released one is allocated
-/// again after all others.
+/// Allocates the identifiers of a range. It searches from the last allocated identifier on, so a
+/// released one is allocated again after all others.
 ///
 /// ```
 /// let mut ports = overlay_ipam::IdPool::new(30_000..=32_767);
@@ -95,8 +95,8 @@ impl IdPool {
         self.free(id)
     }
 
-    /// Releases the identifier with a quarantine; returns whether it was in use. A quarantine must not end before the
-    /// previous one.
+    /// Releases the identifier with a quarantine; returns whether it was in use. A quarantine must
+    /// not end before the previous one.
     ///
     /// ```
     /// use overlay_ipam::{IdPool, Quarantine, QuarantineClock};

@@ -6,8 +6,9 @@ use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 
 /// Disjoint IPv4 and IPv6 prefixes, each with a value.
 ///
-/// The keys are in sorted chunks of at most 128 keys, and a sorted array contains the first key of each chunk. A search is
-/// two binary searches in a few hundred bytes each, where a tree would have a cache miss at every level.
+/// The keys are in sorted chunks of at most 128 keys, and a sorted array contains the first key of
+/// each chunk. A search is two binary searches in a few hundred bytes each, where a tree would have
+/// a cache miss at every level.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct PrefixMap {
     v4: SortedMap<u64>,

@@ -8,8 +8,8 @@ use crate::{
 
 /// Disjoint subnets in use, and the pools from which new ones are allocated.
 ///
-/// Subnets outside of all pools can be claimed too. Finding a free subnet of the pool's own length is a bitmap search;
-/// other lengths iterate over the subnets in use.
+/// Subnets outside of all pools can be claimed too. Finding a free subnet of the pool's own length
+/// is a bitmap search; other lengths iterate over the subnets in use.
 ///
 /// ```
 /// use overlay_ipam::{PoolSpec, SubnetPool};
@@ -31,8 +31,8 @@ pub struct SubnetPool {
 }
 
 impl SubnetPool {
-    /// No subnet is in use. Pools are searched in the order of their addresses, IPv4 first; a pool inside of another one
-    /// is ignored, and so is one of length 0.
+    /// No subnet is in use. Pools are searched in the order of their addresses, IPv4 first; a pool
+    /// inside of another one is ignored, and so is one of length 0.
     pub fn new(pools: &[PoolSpec]) -> Self {
         let mut pool = Self {
             pools: Vec::new(),
@@ -66,7 +66,8 @@ impl SubnetPool {
         }
     }
 
-    /// Replaces the prefixes that [`find_free`](Self::find_free) excludes; they can still be claimed.
+    /// Replaces the prefixes that [`find_free`](Self::find_free) excludes; they can still be
+    /// claimed.
     pub fn set_exclusions(&mut self, nets: impl IntoIterator<Item = IpNet>) {
         self.exclusions = Default::default();
         let [v4, v6] = &mut self.exclusions;
@@ -80,7 +81,8 @@ impl SubnetPool {
         }
     }
 
-    /// Takes the subnet (host bits are ignored) unless it overlaps one in use; returns whether it was free.
+    /// Takes the subnet (host bits are ignored) unless it overlaps one in use; returns whether it
+    /// was free.
     pub fn claim(&mut self, net: IpNet) -> bool {
         self.claim_for(net, 0)
     }
@@ -119,8 +121,9 @@ impl SubnetPool {
         self.used.overlapping(net).map(|(net, _)| net)
     }
 
-    /// The lowest free subnet that overlaps neither `avoid` nor an exclusion. Without an IP version IPv4 comes first;
-    /// without a length it is that of the pool. The subnet stays free until it is [claimed](Self::claim).
+    /// The lowest free subnet that overlaps neither `avoid` nor an exclusion. Without an IP version
+    /// IPv4 comes first; without a length it is that of the pool. The subnet stays free until it is
+    /// [claimed](Self::claim).
     pub fn find_free(
         &self,
         ip_version: Option<IpVersion>,

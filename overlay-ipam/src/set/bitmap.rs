@@ -109,7 +109,8 @@ impl Bitmap {
             .sum()
     }
 
-    /// The lowest absent number that is at least `n`. It can be higher than the `last` of [`new`](Self::new).
+    /// The lowest absent number that is at least `n`. It can be higher than the `last` of
+    /// [`new`](Self::new).
     #[inline]
     pub(crate) fn next_absent(&self, n: u32) -> Option<u32> {
         let word = n >> 6;
@@ -240,7 +241,8 @@ fn word_at(words: &[u64], number: u32) -> u64 {
     words.get(index(number)).copied().unwrap_or(0)
 }
 
-/// The indices of the words that contain `first..=last`, each with a mask of the bits in that range.
+/// The indices of the words that contain `first..=last`, each with a mask of the bits in that
+/// range.
 fn masked_words(first: u32, last: u32) -> impl Iterator<Item = (u32, u64)> {
     (first >> 6..=last >> 6).map(move |number| {
         let low = if number == first >> 6 {

@@ -4,9 +4,10 @@ use crate::{set::bitmap::Bitmap, set::ranges::Ranges};
 
 /// A subset of `0..=last` with a fast search for the next absent number.
 ///
-/// Up to 2²⁴ numbers (an IPv4 /8, all VNIs, all ports) it is a bitmap with three levels of summaries: at most 2.2 MB, no
-/// memory for parts that were never used, and every operation reads a few words. Above that it is a map of ranges: an IPv6
-/// prefix needs no memory when it is empty, and little when it is filled in order.
+/// Up to 2²⁴ numbers (an IPv4 /8, all VNIs, all ports) it is a bitmap with three levels of
+/// summaries: at most 2.2 MB, no memory for parts that were never used, and every operation reads a
+/// few words. Above that it is a map of ranges: an IPv6 prefix needs no memory when it is empty,
+/// and little when it is filled in order.
 ///
 /// ```
 /// let mut set = overlay_ipam::NumberSet::new(255);
@@ -80,7 +81,8 @@ impl NumberSet {
             }
     }
 
-    /// Adds the number; returns whether it was absent. Numbers above [`last`](Self::last) are ignored.
+    /// Adds the number; returns whether it was absent. Numbers above [`last`](Self::last) are
+    /// ignored.
     #[inline]
     pub fn insert(&mut self, n: u128) -> bool {
         if n > self.last {

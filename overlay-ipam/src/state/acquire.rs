@@ -198,7 +198,8 @@ struct DryRun<'i> {
     clock: QuarantineClock,
     /// By network and subnet.
     pools: BTreeMap<(u32, usize), AddrPool>,
-    /// Owners of the addresses that earlier requests of the batch have allocated, by network, subnet and offset.
+    /// Owners of the addresses that earlier requests of the batch have allocated, by network,
+    /// subnet and offset.
     holders: BTreeMap<(u32, usize, u128), Owner>,
 }
 

@@ -225,7 +225,8 @@ impl Ipam {
         }
     }
 
-    /// Whether no acknowledgement is later than the last release, and the clock contains those of all nodes.
+    /// Whether no acknowledgement is later than the last release, and the clock contains those of
+    /// all nodes.
     pub(crate) fn has_valid_acks(&self) -> bool {
         self.acks.iter().all(|(_, acked)| acked <= self.release_seq)
             && self

@@ -1,4 +1,5 @@
-//! The encoding of snapshots: numbers of variable length, most of them differences to a previous one.
+//! The encoding of snapshots: numbers of variable length, most of them differences to a previous
+//! one.
 
 use std::net::IpAddr;
 
@@ -74,7 +75,8 @@ impl Writer {
     }
 }
 
-/// Reads the values that a [`Writer`] has written. The input can be manipulated, so memory is never reserved for a count.
+/// Reads the values that a [`Writer`] has written. The input can be manipulated, so memory is never
+/// reserved for a count.
 #[derive(Debug)]
 pub(crate) struct Reader<'b> {
     bytes: &'b [u8],

@@ -180,7 +180,8 @@ impl Ipam {
             .ok_or_else(|| self.pools_exhausted(clock, ip_version, len))
     }
 
-    /// Checks a subnet that was requested by name. It may contain `grown_from`, the subnet that it replaces.
+    /// Checks a subnet that was requested by name. It may contain `grown_from`, the subnet that it
+    /// replaces.
     pub(crate) fn check_subnet(
         &self,
         pool: &SubnetPool,

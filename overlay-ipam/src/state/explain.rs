@@ -52,7 +52,8 @@ pub enum AddressState {
         subnet: IpNet,
         dynamic: bool,
     },
-    /// Released and in quarantine until that time, or until all nodes have acknowledged the release.
+    /// Released and in quarantine until that time, or until all nodes have acknowledged the
+    /// release.
     Quarantined {
         network: NetworkKey,
         subnet: IpNet,

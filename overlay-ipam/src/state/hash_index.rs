@@ -1,6 +1,7 @@
 //! A hash index of ids.
 
-/// A hash table of ids of items that are stored elsewhere: 4 bytes per slot, linear probing, at most three quarters full.
+/// A hash table of ids of items that are stored elsewhere: 4 bytes per slot, linear probing, at
+/// most three quarters full.
 ///
 /// The order of the slots depends on earlier operations, so there is no iterator.
 #[derive(Clone, Debug, Default)]
@@ -44,8 +45,8 @@ impl HashIndex {
         }
     }
 
-    /// Sorts ids with their hashes nearly by slot, those with the same hash next to each other. If they are pushed in this
-    /// order, consecutive writes are close to each other in memory.
+    /// Sorts ids with their hashes nearly by slot, those with the same hash next to each other. If
+    /// they are pushed in this order, consecutive writes are close to each other in memory.
     pub(crate) fn sort_by_slot(&self, items: Vec<(u64, u32)>) -> Vec<(u64, u32)> {
         // A counting sort by region: first the number of items, then the position of the next one.
         let mut positions = vec![0_usize; self.slots.len() / REGION_LEN + 1];
@@ -161,7 +162,8 @@ impl HashIndex {
     }
 }
 
-/// A hash function without a random seed. Keys that an attacker could choose are replaced by numbers before.
+/// A hash function without a random seed. Keys that an attacker could choose are replaced by
+/// numbers before.
 #[inline]
 pub(crate) fn mix(a: u64, b: u64, c: u64) -> u64 {
     let mut hash = a.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ b.rotate_left(32);

@@ -18,10 +18,11 @@ use crate::{
 
 /// The networks of a cluster with their subnets and leases.
 ///
-/// The state is a function of the applied commands: [`apply`](Self::apply) uses no clock, no random numbers and no hash
-/// order. Replicas that apply the same commands are equal, and so is a replica that was restored from a
-/// [snapshot](Self::snapshot) in between. Search positions, quarantines and generations are part of the state, so a new
-/// leader does not allocate the same addresses again.
+/// The state is a function of the applied commands: [`apply`](Self::apply) uses no clock, no random
+/// numbers and no hash order. Replicas that apply the same commands are equal, and so is a replica
+/// that was restored from a [snapshot](Self::snapshot) in between. Search positions, quarantines
+/// and generations are part of the state, so a new leader does not allocate the same addresses
+/// again.
 ///
 /// ```
 /// use overlay_ipam::{Command, Config, Ipam, NetworkKey};
@@ -89,8 +90,8 @@ impl Ipam {
         }
     }
 
-    /// Applies a command, completely or not at all. `at_ms` is the time by the clock of the proposer. If it is earlier
-    /// than that of a previous command, the previous time stays.
+    /// Applies a command, completely or not at all. `at_ms` is the time by the clock of the
+    /// proposer. If it is earlier than that of a previous command, the previous time stays.
     ///
     /// # Errors
     ///

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-/// Lease ids by offset from the first address of the subnet: pages of 64 for up to 2²⁴ addresses, a tree for more.
+/// Lease ids by offset from the first address of the subnet: pages of 64 for up to 2²⁴ addresses, a
+/// tree for more.
 #[derive(Clone, Debug)]
 pub(crate) enum LeaseMap {
     Dense(Vec<Option<Box<Page>>>),

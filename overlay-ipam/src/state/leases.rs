@@ -20,8 +20,9 @@ use crate::{
 ///   by_owner          owner ─▶ its leases in all networks, those of one network next to each other
 /// ```
 ///
-/// Leases have ids and are linked by them. A lease costs its own 56 bytes, two index slots of four bytes each, and its entry
-/// in the [`LeaseMap`](super::lease_map::LeaseMap) of the subnet. Ids are not visible outside of the state machine.
+/// Leases have ids and are linked by them. A lease costs its own 56 bytes, two index slots of four
+/// bytes each, and its entry in the [`LeaseMap`](super::lease_map::LeaseMap) of the subnet. Ids are
+/// not visible outside of the state machine.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Leases {
     /// Chunks of at most [`CHUNK_LEN`] leases, so that growth never copies all of them.
@@ -126,7 +127,8 @@ impl Leases {
             .map(|entry| self.owner(entry))
     }
 
-    /// Adds a lease. If the owner has one in the network already, the new one gets the same generation.
+    /// Adds a lease. If the owner has one in the network already, the new one gets the same
+    /// generation.
     pub(crate) fn insert(&mut self, owner: &Owner, lease: NewLease) -> u32 {
         let owner = self.intern(owner);
         let last = self
@@ -259,7 +261,8 @@ impl Leases {
         })
     }
 
-    /// Links a lease after `last`, the last one of its owner in the network, or else before all leases of its owner.
+    /// Links a lease after `last`, the last one of its owner in the network, or else before all
+    /// leases of its owner.
     fn link(&mut self, id: u32, entry: &LeaseEntry, last: Option<u32>) {
         if let Some((before, &LeaseEntry { next: after, .. })) =
             last.and_then(|last| self.with_id(last))

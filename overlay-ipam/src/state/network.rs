@@ -43,8 +43,8 @@ impl Network {
         [first, versions.find(|version| Some(*version) != first)]
     }
 
-    /// Sorts the leases of one owner: by subnet for gateways and auxiliary addresses, else by IP version, that of the
-    /// first subnet first.
+    /// Sorts the leases of one owner: by subnet for gateways and auxiliary addresses, else by IP
+    /// version, that of the first subnet first.
     pub(crate) fn sort_leases(&self, owner: &Owner, leases: &mut [Lease]) {
         if leases.len() > 1 {
             leases.sort_by_key(|lease| (self.sort_key(owner, lease.addr), lease.addr));

@@ -49,8 +49,8 @@ impl Ipam {
         }
     }
 
-    /// Replaces the exclusions of a node without updating the subnet pool. Returns whether the pool must be updated: a
-    /// prefix is excluded by the first node, or by no node any more.
+    /// Replaces the exclusions of a node without updating the subnet pool. Returns whether the pool
+    /// must be updated: a prefix is excluded by the first node, or by no node any more.
     pub(crate) fn count_exclusions(&mut self, node: &OwnerKey, prefixes: &[IpNet]) -> bool {
         let prefixes: BTreeSet<IpNet> = prefixes
             .iter()
@@ -78,8 +78,8 @@ impl Ipam {
         changed
     }
 
-    /// The first excluded prefix that overlaps `net`, with a node that excludes it. Prefixes that overlap `grown_from`, the
-    /// subnet that `net` replaces, are ignored.
+    /// The first excluded prefix that overlaps `net`, with a node that excludes it. Prefixes that
+    /// overlap `grown_from`, the subnet that `net` replaces, are ignored.
     pub(crate) fn overlapping_exclusion(
         &self,
         net: IpNet,

@@ -31,14 +31,14 @@ impl Ipam {
             .map_or(&[], |(_, network)| &network.subnets)
     }
 
-    /// The lease of an owner in a network. If the owner has an IPv4 and an IPv6 address, it is the one of the first subnet's
-    /// IP version.
+    /// The lease of an owner in a network. If the owner has an IPv4 and an IPv6 address, it is the
+    /// one of the first subnet's IP version.
     pub fn lease(&self, network: &NetworkKey, owner: &Owner) -> Option<Lease> {
         self.leases(network, owner).into_iter().next()
     }
 
-    /// The leases of an owner in a network: one for each IP version; for gateways and auxiliary addresses one for each
-    /// subnet.
+    /// The leases of an owner in a network: one for each IP version; for gateways and auxiliary
+    /// addresses one for each subnet.
     pub fn leases(&self, network: &NetworkKey, owner: &Owner) -> Vec<Lease> {
         let Some((id, network)) = self.find(network) else {
             return Vec::new();
@@ -82,8 +82,8 @@ impl Ipam {
         self.leases.get(id).map(|entry| self.leases.owner(entry))
     }
 
-    /// All owners with leases, in order, without gateways and auxiliary addresses. The caller can compare them with the
-    /// existing objects to find leaked leases.
+    /// All owners with leases, in order, without gateways and auxiliary addresses. The caller can
+    /// compare them with the existing objects to find leaked leases.
     pub fn owners(&self) -> impl Iterator<Item = Owner> + use<> {
         self.leases.owners().collect::<BTreeSet<_>>().into_iter()
     }
@@ -101,8 +101,8 @@ impl Ipam {
             .collect()
     }
 
-    /// The usage of each subnet of a network by kind of owner, at `at_ms` or the time of the last command, whichever is
-    /// later. Takes time linear in the number of leases.
+    /// The usage of each subnet of a network by kind of owner, at `at_ms` or the time of the last
+    /// command, whichever is later. Takes time linear in the number of leases.
     pub fn usage_by_owner(&self, network: &NetworkKey, at_ms: u64) -> Vec<UsageByOwner> {
         let clock = QuarantineClock {
             now_ms: self.clock.now_ms.max(at_ms),
@@ -135,14 +135,15 @@ impl Ipam {
         &self.config
     }
 
-    /// The release sequence: the number of commands that have released something. A node that has removed all state about
-    /// the addresses released so far acknowledges this number with [`Ack`](crate::Command::Ack).
+    /// The release sequence: the number of commands that have released something. A node that has
+    /// removed all state about the addresses released so far acknowledges this number with
+    /// [`Ack`](crate::Command::Ack).
     pub fn release_seq(&self) -> u64 {
         self.release_seq
     }
 
-    /// The current time and acknowledgements, for quarantines outside of this state machine, as in an
-    /// [`IdPool`](crate::IdPool).
+    /// The current time and acknowledgements, for quarantines outside of this state machine, as in
+    /// an [`IdPool`](crate::IdPool).
     pub fn quarantine_clock(&self) -> QuarantineClock {
         self.clock
     }
@@ -164,9 +165,10 @@ impl Ipam {
             .map(|(node, prefixes)| (node, prefixes.as_slice()))
     }
 
-    /// Quarantined addresses of a network that were released after `acked_seq`, in the order of their release. A node that
-    /// has acknowledged up to `acked_seq` must still remove its state about them. Contains the oldest addresses, at most
-    /// `limit` for each subnet and [`AddressKind`](crate::AddressKind).
+    /// Quarantined addresses of a network that were released after `acked_seq`, in the order of
+    /// their release. A node that has acknowledged up to `acked_seq` must still remove its state
+    /// about them. Contains the oldest addresses, at most `limit` for each subnet and
+    /// [`AddressKind`](crate::AddressKind).
     ///
     /// ```
     /// use overlay_ipam::{AddressRequest, Command, Ipam, Owner};
@@ -206,8 +208,8 @@ impl Ipam {
         self.first_seq(self.subnet_states(network), acked_seq)
     }
 
-    /// The first release whose addresses or subnets are still quarantined in any network. Acknowledgements of earlier
-    /// releases have no effect.
+    /// The first release whose addresses or subnets are still quarantined in any network.
+    /// Acknowledgements of earlier releases have no effect.
     pub fn first_quarantined_seq_of_all(&self) -> Option<u64> {
         let networks = self.networks.iter().flatten();
         let addresses = networks
@@ -230,7 +232,8 @@ impl Ipam {
             .min()
     }
 
-    /// The subnets that overlap a prefix, in order, with their networks; `None` for quarantined subnets.
+    /// The subnets that overlap a prefix, in order, with their networks; `None` for quarantined
+    /// subnets.
     pub fn overlapping_subnets(
         &self,
         net: IpNet,

@@ -1,4 +1,5 @@
-//! Snapshots of the state. They contain only what cannot be derived, and the leases in the order of their addresses.
+//! Snapshots of the state. They contain only what cannot be derived, and the leases in the order of
+//! their addresses.
 
 use crate::{
     AddrPool, AddressKind, Config, Ipam, NetworkKey, Owner, OwnerKey, PoolSpec, Quarantine,

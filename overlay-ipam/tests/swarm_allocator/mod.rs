@@ -1,4 +1,5 @@
-//! A model of the rules of Docker Swarm's allocator that caused known bugs. It contains no code of Docker.
+//! A model of the rules of Docker Swarm's allocator that caused known bugs. It contains no code of
+//! Docker.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -19,7 +20,8 @@ pub(crate) enum Rules {
     NodesAllocateIpv6,
     /// A new leader allocates the addresses of all objects again.
     NewLeaderReallocates,
-    /// A new leader iterates over the objects once: it claims the addresses that they have and allocates missing ones.
+    /// A new leader iterates over the objects once: it claims the addresses that they have and
+    /// allocates missing ones.
     NewLeaderReadsOnce,
 }
 

@@ -1,4 +1,5 @@
-//! A TCP and UDP load balancer on loopback. Its clients do not notice that its servers are replaced.
+//! A TCP and UDP load balancer on loopback. Its clients do not notice that its servers are
+//! replaced.
 #![allow(
     clippy::disallowed_types,
     clippy::disallowed_methods,

@@ -36,7 +36,8 @@ pub fn query(data: &[u8]) {
     );
 }
 
-/// Executes the data as commands of four bytes. Each flow must stay with its backend while this one is there and healthy.
+/// Executes the data as commands of four bytes. Each flow must stay with its backend while this one
+/// is there and healthy.
 pub fn balancer(data: &[u8]) {
     let mut config = Config::default();
     config.max_flows = 300;

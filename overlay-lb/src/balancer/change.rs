@@ -5,7 +5,8 @@ use crate::{Frontend, Policy, maglev::NO_OWNER};
 
 /// Something that a data plane has to update.
 ///
-/// A change reports the state at the time of the call. Several changes of one thing are reported once.
+/// A change reports the state at the time of the call. Several changes of one thing are reported
+/// once.
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub enum Change<'a, S, B> {

@@ -15,10 +15,11 @@ pub enum Outcome {
 impl<S: Copy + Ord, B: Copy + Eq> Balancer<S, B> {
     /// Reports the result of a probe or of a real connection.
     ///
-    /// After [`Config::fall`](crate::Config::fall) consecutive failures a backend gets no flows; its clients get
-    /// [`Verdict::Reset`](crate::Verdict::Reset). After [`Config::rise`](crate::Config::rise) consecutive successes it is back,
-    /// or on trial after [`Config::retry_interval`](crate::Config::retry_interval) without reports. If all backends of a
-    /// service have failed, they are used as if none had.
+    /// After [`Config::fall`](crate::Config::fall) consecutive failures a backend gets no flows;
+    /// its clients get [`Verdict::Reset`](crate::Verdict::Reset). After
+    /// [`Config::rise`](crate::Config::rise) consecutive successes it is back, or on trial after
+    /// [`Config::retry_interval`](crate::Config::retry_interval) without reports. If all backends
+    /// of a service have failed, they are used as if none had.
     pub fn report(&mut self, now: Duration, service: S, backend: B, outcome: Outcome) {
         let Some(index) = self.index_of(service, backend) else {
             return;
@@ -69,7 +70,8 @@ impl<S: Copy + Ord, B: Copy + Eq> Balancer<S, B> {
         }
     }
 
-    /// When to call [`Balancer::handle_timeout`]; `None`: no backend has failed. Expired flows set no deadline.
+    /// When to call [`Balancer::handle_timeout`]; `None`: no backend has failed. Expired flows set
+    /// no deadline.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Duration> {
         self.retries.front().map(|(deadline, _)| *deadline)

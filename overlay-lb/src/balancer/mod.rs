@@ -25,7 +25,8 @@ use service::{Member, Members, Service};
 
 /// Services with their backends and flows.
 ///
-/// `S` and `B` are ids that the caller chooses, for example integers. The id of a backend is unique within its service.
+/// `S` and `B` are ids that the caller chooses, for example integers. The id of a backend is unique
+/// within its service.
 ///
 /// ```
 /// use std::time::Duration;
@@ -65,7 +66,8 @@ pub struct Balancer<S, B> {
     reported_slots: Vec<u64>,
     /// What [`Balancer::poll_change`] has to report.
     pending: VecDeque<Pending<S>>,
-    /// Whether the caller uses [`Balancer::poll_change`]. Otherwise removed services would accumulate in `pending`.
+    /// Whether the caller uses [`Balancer::poll_change`]. Otherwise removed services would
+    /// accumulate in `pending`.
     is_polled: bool,
     /// Failed backends in the order in which they are tried again.
     retries: VecDeque<(Duration, u32)>,
@@ -108,7 +110,8 @@ struct Timeouts {
 }
 
 impl<S: Copy + Ord, B: Copy + Eq> Balancer<S, B> {
-    /// A balancer without services. Balancers with the same `seed` choose alike. Attackers who know it can slow down lookups.
+    /// A balancer without services. Balancers with the same `seed` choose alike. Attackers who know
+    /// it can slow down lookups.
     #[must_use]
     pub fn new(config: Config, seed: u64) -> Self {
         let timeouts = Timeouts {
@@ -222,7 +225,8 @@ impl<S: Copy + Ord, B: Copy + Eq> Balancer<S, B> {
         Ok(())
     }
 
-    /// Removes a backend. Clients with connections to it get [`Verdict::Reset`]; UDP flows move to other backends.
+    /// Removes a backend. Clients with connections to it get [`Verdict::Reset`]; UDP flows move to
+    /// other backends.
     pub fn remove_backend(&mut self, service: S, id: B) {
         let Some(index) = self.index_of(service, id) else {
             return;
@@ -252,8 +256,8 @@ impl<S: Copy + Ord, B: Copy + Eq> Balancer<S, B> {
             .map(|index| &self.members[index].backend)
     }
 
-    /// How many flows a backend has. Expired ones count for up to 10 s more if [`Balancer::handle_timeout`] is called before, or
-    /// if new flows arrive often.
+    /// How many flows a backend has. Expired ones count for up to 10 s more if
+    /// [`Balancer::handle_timeout`] is called before, or if new flows arrive often.
     #[must_use]
     pub fn flows_of(&self, service: S, id: B) -> u32 {
         self.index_of(service, id)

@@ -14,8 +14,8 @@ use crate::{
 pub enum Verdict<B> {
     /// Send it to this backend.
     Forward(B),
-    /// The connection's backend was removed or has failed: reset the connection, so that the client opens a new one at once.
-    /// The flow is forgotten.
+    /// The connection's backend was removed or has failed: reset the connection, so that the client
+    /// opens a new one at once. The flow is forgotten.
     Reset,
     /// The service is unknown, or has no backend for new flows.
     NoBackend,
@@ -30,7 +30,8 @@ impl<S: Copy + Ord, B: Copy + Eq> Balancer<S, B> {
         self.pick_hashed(Seconds::new(now), service, &flow, self.hasher.flow(&flow))
     }
 
-    /// Chooses the backends of several packets, which is faster than one by one when there are many flows.
+    /// Chooses the backends of several packets, which is faster than one by one when there are many
+    /// flows.
     ///
     /// `verdicts` is cleared and gets one verdict for each packet.
     pub fn pick_batch(
@@ -56,7 +57,8 @@ impl<S: Copy + Ord, B: Copy + Eq> Balancer<S, B> {
         }
     }
 
-    /// Chooses the backend of a new connection, even if an earlier one had the same addresses and ports.
+    /// Chooses the backend of a new connection, even if an earlier one had the same addresses and
+    /// ports.
     pub fn open(&mut self, now: Duration, service: S, flow: Flow) -> Verdict<B> {
         let (now, hash) = (Seconds::new(now), self.hasher.flow(&flow));
         if let Some((position, _)) = self.flows.find(now, hash) {
@@ -65,10 +67,11 @@ impl<S: Copy + Ord, B: Copy + Eq> Balancer<S, B> {
         self.pick_new(now, service, &flow, hash)
     }
 
-    /// Forgets a flow that has ended. Without this call it is forgotten when it has been idle for long.
+    /// Forgets a flow that has ended. Without this call it is forgotten when it has been idle for
+    /// long.
     ///
-    /// `linger` is the time in which late packets still reach the same backend: zero for a proxy, a minute or so for a forwarder
-    /// that has seen a FIN.
+    /// `linger` is the time in which late packets still reach the same backend: zero for a proxy, a
+    /// minute or so for a forwarder that has seen a FIN.
     pub fn close(&mut self, now: Duration, flow: Flow, linger: Duration) {
         let now = Seconds::new(now);
         if let Some((position, _)) = self.flows.find(now, self.hasher.flow(&flow)) {

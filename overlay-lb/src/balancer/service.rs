@@ -90,7 +90,8 @@ impl<B> Service<B> {
     /// Decides which backends get new flows and which keep theirs.
     pub(super) fn update_shares<S>(&mut self, members: &mut Members<S, B>) {
         let mut backends = self.members.iter().map(|index| &members[*index]);
-        // If all backends have failed, the checks are more likely to be wrong than all backends are to be down.
+        // If all backends have failed, the checks are more likely to be wrong than all backends are
+        // to be down.
         let ignores_health =
             !backends.any(|member| member.is_active() && member.failed_until.is_none());
         for index in &self.members {
@@ -161,8 +162,8 @@ impl<B> Service<B> {
             .filter(|index| *index != NO_OWNER)
     }
 
-    /// The next backend in smooth weighted round robin: each backend adds its share to its counter; the largest counter
-    /// wins and is reduced by the sum of all shares.
+    /// The next backend in smooth weighted round robin: each backend adds its share to its counter;
+    /// the largest counter wins and is reduced by the sum of all shares.
     pub(super) fn next_in_turn<S>(&self, members: &mut Members<S, B>) -> Option<u32> {
         let mut total = 0;
         let mut next = None;
@@ -180,8 +181,8 @@ impl<B> Service<B> {
         Some(index)
     }
 
-    /// The backend with the fewest flows in relation to its share. The hash decides where the search begins, so that several
-    /// nodes do not choose the same backend first.
+    /// The backend with the fewest flows in relation to its share. The hash decides where the
+    /// search begins, so that several nodes do not choose the same backend first.
     pub(super) fn least_loaded<S>(
         &self,
         members: &Members<S, B>,

@@ -1,10 +1,11 @@
 //! Tables that assign hashes to owners: Maglev with bounded loads.
 //!
-//! As in [Maglev §3.4] each owner has a permutation of the slots, and the owners take turns in claiming slots. In Maglev a turn
-//! lasts until a free slot is found, so a change of one owner shifts the turns of all others, and up to 4 % of the slots
-//! change hands without need. Here a turn is one attempt. A slot belongs to the owner whose permutation reaches it first, which
-//! does not depend on the other owners. This is rendezvous hashing, and its shares are uneven; therefore an owner stops at a
-//! limit that is [`OVERLOAD`] above its fair share.
+//! As in [Maglev §3.4] each owner has a permutation of the slots, and the owners take turns in
+//! claiming slots. In Maglev a turn lasts until a free slot is found, so a change of one owner
+//! shifts the turns of all others, and up to 4 % of the slots change hands without need. Here a
+//! turn is one attempt. A slot belongs to the owner whose permutation reaches it first, which does
+//! not depend on the other owners. This is rendezvous hashing, and its shares are uneven; therefore
+//! an owner stops at a limit that is [`OVERLOAD`] above its fair share.
 //!
 //! [Maglev §3.4]: https://research.google/pubs/pub44824/
 
@@ -17,8 +18,8 @@ use core::hint::select_unpredictable;
 use crate::flow::mix;
 use permutation::Permutation;
 
-/// An owner gets at most 1/6 more slots than its weight demands, rounded up or down. With a lower limit more slots change hands
-/// without need, with a higher one the shares are less even.
+/// An owner gets at most 1/6 more slots than its weight demands, rounded up or down. With a lower
+/// limit more slots change hands without need, with a higher one the shares are less even.
 const OVERLOAD: u64 = 6;
 
 /// The owner of a slot in a table without owners.
@@ -40,8 +41,8 @@ pub(crate) struct Owner {
 pub(crate) struct TableBuilder {
     /// The result of the last [`TableBuilder::build`].
     table: Vec<u32>,
-    /// When an owner makes its attempts. They follow each other like the events of a Poisson process: then the chance to be the
-    /// first at a slot is proportional to the weight.
+    /// When an owner makes its attempts. They follow each other like the events of a Poisson
+    /// process: then the chance to be the first at a slot is proportional to the weight.
     schedule: Vec<f32>,
     claims: Vec<Claim>,
     contests: Vec<Contest>,
@@ -87,7 +88,8 @@ impl TableBuilder {
         }
     }
 
-    /// Each owner of positive weight gets at least one slot, if there are enough. Without owners all slots have [`NO_OWNER`].
+    /// Each owner of positive weight gets at least one slot, if there are enough. Without owners
+    /// all slots have [`NO_OWNER`].
     pub(crate) fn build(&mut self, owners: impl Iterator<Item = Owner> + Clone) -> &[u32] {
         let len = self.table.len();
         let heaviest = owners.clone().map(|owner| owner.weight).max().unwrap_or(0);
@@ -143,7 +145,8 @@ impl TableBuilder {
         }
     }
 
-    /// Gives the free slots to the owners that would reach them first: the same result as more turns, in less time.
+    /// Gives the free slots to the owners that would reach them first: the same result as more
+    /// turns, in less time.
     fn finish(&mut self) {
         let Self {
             table,
@@ -204,7 +207,8 @@ impl Claim {
     /// `limit` is in 1/256 of a slot.
     fn new(owner: Owner, len: usize, heaviest: u32, limit: u64) -> Self {
         let key = mix(owner.key);
-        // Limits are rounded by chance: otherwise one more owner could change the limits of all others at once.
+        // Limits are rounded by chance: otherwise one more owner could change the limits of all
+        // others at once.
         let room = (limit + (key >> 56)) / 256;
         Self {
             id: owner.id,
@@ -238,14 +242,16 @@ impl Claim {
     }
 }
 
-/// A table of `len` slots in which each key has a share that follows its weight: for data planes that hash by themselves.
+/// A table of `len` slots in which each key has a share that follows its weight: for data planes
+/// that hash by themselves.
 ///
-/// A flow with hash `h` belongs to slot `h % len`. `len` is rounded up to a power of two. The table depends on its arguments
-/// alone, so every node builds the same one. When a key joins, leaves or changes its weight, almost no slots change hands but
-/// those that the change requires (`cargo bench -p overlay-lb` prints the shares).
+/// A flow with hash `h` belongs to slot `h % len`. `len` is rounded up to a power of two. The table
+/// depends on its arguments alone, so every node builds the same one. When a key joins, leaves or
+/// changes its weight, almost no slots change hands but those that the change requires
+/// (`cargo bench -p overlay-lb` prints the shares).
 ///
-/// A key gets at most 1/6 more than its share, rounded up, and at least one slot if there are enough. A key of weight 0 gets
-/// none. Without any positive weight the table is empty.
+/// A key gets at most 1/6 more than its share, rounded up, and at least one slot if there are
+/// enough. A key of weight 0 gets none. Without any positive weight the table is empty.
 ///
 /// ```
 /// use std::collections::BTreeMap;

@@ -1,4 +1,5 @@
-/// An order of the slots of a table whose length is a power of two, derived from a key. Both directions are computed.
+/// An order of the slots of a table whose length is a power of two, derived from a key. Both
+/// directions are computed.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Permutation {
     offset: u32,
@@ -45,7 +46,8 @@ impl Permutation {
     }
 }
 
-/// The inverse of an odd number modulo 2³², by Newton's method: each step doubles the number of correct bits, at first 3.
+/// The inverse of an odd number modulo 2³², by Newton's method: each step doubles the number of
+/// correct bits, at first 3.
 const fn inverse(odd: u32) -> u32 {
     let mut inverse = odd;
     let mut correct_bits = 3;

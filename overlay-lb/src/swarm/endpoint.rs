@@ -37,7 +37,8 @@ pub struct Endpoint {
     pub node: String,
     /// The task's addresses on this network.
     pub addresses: Vec<IpAddr>,
-    /// The service's virtual IPs on this network; none if names lead to the tasks themselves (`dnsrr`).
+    /// The service's virtual IPs on this network; none if names lead to the tasks themselves
+    /// (`dnsrr`).
     pub vips: Vec<IpAddr>,
     /// Further names of the service on this network.
     pub aliases: Vec<String>,
@@ -94,7 +95,8 @@ pub enum Phase {
     Starting,
     /// It gets new flows.
     Ready,
-    /// It keeps its flows and gets no new ones, except through published ports while no task is ready.
+    /// It keeps its flows and gets no new ones, except through published ports while no task is
+    /// ready.
     Draining,
     /// It has ended.
     Gone,

@@ -1,4 +1,5 @@
-//! Endpoints as records of `overlay-gossip`: the key is the task's id, and the value is the endpoint as JSON.
+//! Endpoints as records of `overlay-gossip`: the key is the task's id, and the value is the
+//! endpoint as JSON.
 
 use alloc::{string::String, vec::Vec};
 
@@ -23,9 +24,11 @@ pub enum RecordError {
 }
 
 impl Endpoint {
-    /// The value of the endpoint's record. Publish it with the key [`id`](Self::id); `Endpoint::try_from(&record)` reads it.
+    /// The value of the endpoint's record. Publish it with the key [`id`](Self::id);
+    /// `Endpoint::try_from(&record)` reads it.
     ///
-    /// Readers trust the addresses and names in it. If nodes do not trust each other, take these from an authority instead.
+    /// Readers trust the addresses and names in it. If nodes do not trust each other, take these
+    /// from an authority instead.
     ///
     /// ```
     /// use overlay_gossip::{Config, Membership, NetworkId, NodeName, Profile, RecordKey};

@@ -13,19 +13,21 @@ pub struct MeshTable {
 
 /// Where the flows of one published port go.
 ///
-/// The node that a client contacts selects one of [`nodes`](PortTable::nodes) for a new connection; the data plane keeps established
-/// connections where they are. The selected node selects one of its [`local`](PortTable::local) tasks: then replacing a task on its
-/// node changes nothing on other nodes. Or the first node selects one of [`serving`](PortTable::serving) itself.
+/// The node that a client contacts selects one of [`nodes`](PortTable::nodes) for a new connection;
+/// the data plane keeps established connections where they are. The selected node selects one of
+/// its [`local`](PortTable::local) tasks: then replacing a task on its node changes nothing on
+/// other nodes. Or the first node selects one of [`serving`](PortTable::serving) itself.
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct PortTable {
     /// Id of the service that has the port.
     pub service: String,
-    /// The nodes with ready tasks, else those with draining ones, and their weights. A weight is the number of these tasks; with
-    /// more than 4,096 tasks it is a proportional share of 4,096. The same on every node; empty if no task serves the port.
+    /// The nodes with ready tasks, else those with draining ones, and their weights. A weight is
+    /// the number of these tasks; with more than 4,096 tasks it is a proportional share of 4,096.
+    /// The same on every node; empty if no task serves the port.
     pub nodes: BTreeMap<String, u16>,
-    /// Ids of the ready tasks on this node, and the ports on which they listen; the draining ones if none is ready, else the
-    /// starting ones.
+    /// Ids of the ready tasks on this node, and the ports on which they listen; the draining ones
+    /// if none is ready, else the starting ones.
     pub local: Vec<(String, u16)>,
     /// The tasks that count for [`nodes`](Self::nodes).
     pub serving: Vec<ServingTask>,
@@ -57,8 +59,8 @@ impl MeshTable {
         }
     }
 
-    /// The addresses of the [`serving`](PortTable::serving) tasks, by protocol number and published port.
-    /// `overlay_linux::nft::Ruleset::published_ports` turns them into nf_tables rules.
+    /// The addresses of the [`serving`](PortTable::serving) tasks, by protocol number and published
+    /// port. `overlay_linux::nft::Ruleset::published_ports` turns them into nf_tables rules.
     ///
     /// ```
     /// use overlay_lb::{Protocol, swarm::{Endpoint, Phase, PublishedPort, View}};
@@ -122,7 +124,8 @@ impl ServingTask {
 }
 
 impl View {
-    /// The published ports as `this_node` handles them; only [`PortTable::local`] depends on the node.
+    /// The published ports as `this_node` handles them; only [`PortTable::local`] depends on the
+    /// node.
     ///
     /// If several services publish a port, one of them has it.
     #[must_use]
@@ -166,7 +169,8 @@ impl View {
             .into_iter()
             .filter(|task| task.node == this_node)
             .collect();
-        // Other nodes may not know yet that a task is draining, and may learn earlier than this one that a task is ready.
+        // Other nodes may not know yet that a task is draining, and may learn earlier than this one
+        // that a task is ready.
         let local = in_first_phase(&own, &[Phase::Ready, Phase::Draining, Phase::Starting]);
         let local = local
             .filter_map(|task| Some((task.id.clone(), *published_ports(task).get(&port)?)))

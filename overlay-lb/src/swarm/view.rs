@@ -11,9 +11,10 @@ use super::{Endpoint, Phase, PortKey, endpoint::published_ports};
 
 /// All tasks of one network at one moment.
 ///
-/// Endpoints may come in any order and more than once; equal sets make equal views. Of several endpoints with one id the one in
-/// the last phase counts. Endpoints of ended tasks are left out. [`insert`](View::insert) and [`remove`](View::remove) change one
-/// task, at a cost that does not depend on the others.
+/// Endpoints may come in any order and more than once; equal sets make equal views. Of several
+/// endpoints with one id the one in the last phase counts. Endpoints of ended tasks are left out.
+/// [`insert`](View::insert) and [`remove`](View::remove) change one task, at a cost that does not
+/// depend on the others.
 ///
 /// ```
 /// use overlay_lb::swarm::{Endpoint, Phase, View};
@@ -61,7 +62,8 @@ impl View {
         view
     }
 
-    /// Adds an endpoint, or replaces the one with its id, and returns that. An endpoint of an ended task is removed.
+    /// Adds an endpoint, or replaces the one with its id, and returns that. An endpoint of an ended
+    /// task is removed.
     pub fn insert(&mut self, endpoint: Endpoint) -> Option<Endpoint> {
         if endpoint.phase == Phase::Gone {
             self.remove(&endpoint.id)
@@ -70,8 +72,9 @@ impl View {
         }
     }
 
-    /// Sets the aliases of all services as pairs of stack and alias. For the tasks of that stack, such an alias never means a service of
-    /// another one, also while their own service has no endpoint.
+    /// Sets the aliases of all services as pairs of stack and alias. For the tasks of that stack,
+    /// such an alias never means a service of another one, also while their own service has no
+    /// endpoint.
     pub fn reserve_aliases<'a>(&mut self, aliases: impl IntoIterator<Item = (&'a str, &'a str)>) {
         self.reserved_aliases.clear();
         for (stack, alias) in aliases {
@@ -171,8 +174,8 @@ impl View {
             .filter_map(|id| self.endpoints.get(id))
     }
 
-    /// If several services claim a virtual IP or port, one of them has it: of those with a ready task, else of all, the one with
-    /// the lowest id. Traffic of two services is never mixed.
+    /// If several services claim a virtual IP or port, one of them has it: of those with a ready
+    /// task, else of all, the one with the lowest id. Traffic of two services is never mixed.
     fn of_one_service<'v>(&'v self, ids: Option<&'v BTreeSet<Arc<str>>>) -> Vec<&'v Endpoint> {
         let mut tasks: Vec<&Endpoint> = self.at(ids).collect();
         let owner = tasks

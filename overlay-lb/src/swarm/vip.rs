@@ -22,7 +22,8 @@ use super::{Endpoint, View};
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct VirtualIpTable {
-    /// Addresses of ready tasks for each virtual IP, of the same IP version, sorted. Without addresses, connections are refused.
+    /// Addresses of ready tasks for each virtual IP, of the same IP version, sorted. Without
+    /// addresses, connections are refused.
     pub vips: BTreeMap<IpAddr, Vec<IpAddr>>,
 }
 
@@ -40,7 +41,8 @@ impl View {
         }
     }
 
-    /// One virtual IP of [`virtual_ip_table`](Self::virtual_ip_table), at a cost that does not depend on the others; `None` if no task has it.
+    /// One virtual IP of [`virtual_ip_table`](Self::virtual_ip_table), at a cost that does not
+    /// depend on the others; `None` if no task has it.
     #[must_use]
     pub fn virtual_ip(&self, vip: IpAddr) -> Option<Vec<IpAddr>> {
         let tasks = self.with_vip(vip);
@@ -49,7 +51,8 @@ impl View {
 }
 
 impl VirtualIpTable {
-    /// Takes one virtual IP from the view again, at a cost that does not depend on the others. Call it for those of a changed endpoint.
+    /// Takes one virtual IP from the view again, at a cost that does not depend on the others. Call
+    /// it for those of a changed endpoint.
     pub fn update(&mut self, view: &View, vip: IpAddr) {
         self.vips.remove(&vip);
         self.vips

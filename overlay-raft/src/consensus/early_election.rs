@@ -1,4 +1,5 @@
-//! Elections without the election timeout, because the leader's process has ended or the leader is silent.
+//! Elections without the election timeout, because the leader's process has ended or the leader is
+//! silent.
 
 use raft::eraftpb::{Message, MessageType};
 use raft::{INVALID_ID, StateRole};
@@ -23,7 +24,8 @@ pub(crate) struct EarlyElection {
 pub(crate) struct LeaderContact {
     /// The last message of the newest leader.
     last: Option<Heard>,
-    /// The last message of the leader before it. A later message from it shows that it was only slow.
+    /// The last message of the leader before it. A later message from it shows that it was only
+    /// slow.
     replaced: Option<Heard>,
     /// The longest recent time between two messages of a leader.
     longest_gap: u64,
@@ -81,7 +83,8 @@ impl Consensus {
         }
     }
 
-    /// Forgets a leader that has been silent for too long, if the other voters can elect another one.
+    /// Forgets a leader that has been silent for too long, if the other voters can elect another
+    /// one.
     pub(crate) fn suspect_silent_leader(&mut self) {
         let (engine, contact) = (&self.engine.raft, &self.leader_contact);
         let Some(leader) = MemberId::from_engine(engine.leader_id) else {
@@ -102,8 +105,8 @@ impl Consensus {
         }
     }
 
-    /// If this member follows the leader `ended`, it forgets it, so that it votes for another one at once. The first of the other
-    /// voters starts an election in the tick `start`.
+    /// If this member follows the leader `ended`, it forgets it, so that it votes for another one
+    /// at once. The first of the other voters starts an election in the tick `start`.
     pub(crate) fn replace_leader(&mut self, ended: MemberId, start: u64) {
         let engine = &mut self.engine.raft;
         if engine.state != StateRole::Follower || engine.leader_id != ended.get() {
@@ -137,7 +140,8 @@ impl Consensus {
             return false;
         }
         if self.engine.raft.term > election.term {
-            // A candidate has won the pre-vote. Its votes need two writes to disk, which can take longer than the interval.
+            // A candidate has won the pre-vote. Its votes need two writes to disk, which can take
+            // longer than the interval.
             election.term = self.engine.raft.term;
             election.interval = election.interval.saturating_mul(2);
             election.next = election

@@ -18,8 +18,8 @@ use crate::output::{Action, Event, Input, Output, PersistId, ProposalId, Role, S
 use crate::read_index::ReadQueue;
 use crate::{Config, InputError, MemberId, ProposeError, ResumeError};
 
-/// One member of a Raft cluster as a state machine without I/O. The caller provides network, disk and clock, and contains
-/// the replicated [`StateMachine`](crate::StateMachine).
+/// One member of a Raft cluster as a state machine without I/O. The caller provides network, disk
+/// and clock, and contains the replicated [`StateMachine`](crate::StateMachine).
 ///
 /// ```
 /// use std::time::Instant;
@@ -71,8 +71,8 @@ pub struct Consensus {
     /// Leader and term of the last [`Event::LeaderChanged`].
     pub(crate) reported_leader: (u64, u64),
     pub(crate) was_leader: bool,
-    /// The leader has transferred the leadership to this member during a write. A candidate with pending writes could win the
-    /// election with entries that a crash would delete.
+    /// The leader has transferred the leadership to this member during a write. A candidate with
+    /// pending writes could win the election with entries that a crash would delete.
     pub(crate) delayed_election: Option<Message>,
     pub(crate) early_election: Option<EarlyElection>,
     leader_contact: LeaderContact,
@@ -118,11 +118,12 @@ impl fmt::Debug for Consensus {
 }
 
 impl Consensus {
-    /// Starts a member with its persistent state: [`PersistentState::bootstrap`] for the first member of a cluster,
-    /// [`PersistentState::default`] for a member that will be added to a cluster, otherwise the content of its
-    /// [`LogStore`](crate::LogStore).
+    /// Starts a member with its persistent state: [`PersistentState::bootstrap`] for the first
+    /// member of a cluster, [`PersistentState::default`] for a member that will be added to a
+    /// cluster, otherwise the content of its [`LogStore`](crate::LogStore).
     ///
-    /// The first outputs restore the state machine. The only member of a cluster becomes the leader at once.
+    /// The first outputs restore the state machine. The only member of a cluster becomes the leader
+    /// at once.
     ///
     /// # Errors
     ///
@@ -238,8 +239,9 @@ impl Consensus {
         Ok(())
     }
 
-    /// Handles heartbeats and elections. After a long pause of the process it performs only one tick, so that messages that
-    /// have arrived in the meantime are handled before an election starts.
+    /// Handles heartbeats and elections. After a long pause of the process it performs only one
+    /// tick, so that messages that have arrived in the meantime are handled before an election
+    /// starts.
     pub fn handle_timeout(&mut self, now: Instant) {
         if now < self.next_tick || self.final_role.is_some() {
             return;
@@ -271,8 +273,8 @@ impl Consensus {
         }
     }
 
-    /// Persists the commit index, so that a restarted member can apply committed entries without a leader. This also happens
-    /// regularly; call it before an orderly stop.
+    /// Persists the commit index, so that a restarted member can apply committed entries without a
+    /// leader. This also happens regularly; call it before an orderly stop.
     pub fn persist_commit(&mut self) {
         if self.persisted_commit < self.hard_state.commit {
             self.persist_hard_state();
@@ -287,7 +289,8 @@ impl Consensus {
         self.outputs.pop_front()
     }
 
-    /// The time of the next [`handle_timeout`](Self::handle_timeout); `None` if this member takes no part any more.
+    /// The time of the next [`handle_timeout`](Self::handle_timeout); `None` if this member takes
+    /// no part any more.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Instant> {
         self.final_role.is_none().then_some(self.next_tick)
@@ -478,8 +481,8 @@ impl Consensus {
         self.compact(snapshot);
     }
 
-    /// The engine waits for a report on each snapshot that it has sent. If a receiver does not acknowledge it in time, it is
-    /// reported as failed, and the engine sends it again.
+    /// The engine waits for a report on each snapshot that it has sent. If a receiver does not
+    /// acknowledge it in time, it is reported as failed, and the engine sends it again.
     fn resend_snapshots(&mut self) {
         let progress = self.engine.raft.prs().iter();
         let receivers: BTreeSet<MemberId> = progress

@@ -75,7 +75,8 @@ impl Consensus {
             || (self.final_role.is_none() && self.engine.raft.leader_id == id.get())
     }
 
-    /// The context of a member. A sender can be newer than this member's log; its own messages contain its context.
+    /// The context of a member. A sender can be newer than this member's log; its own messages
+    /// contain its context.
     pub(crate) fn context_of(&self, id: MemberId) -> Bytes {
         let from_messages = self.peers.get(&id).and_then(|peer| peer.context.clone());
         let in_log = self.membership.members.get(&id);
@@ -91,8 +92,8 @@ impl Consensus {
         }
     }
 
-    /// As the leader, makes the next learner a voter that has caught up. Otherwise, a member that is not running could prevent
-    /// a majority.
+    /// As the leader, makes the next learner a voter that has caught up. Otherwise, a member that
+    /// is not running could prevent a majority.
     pub(crate) fn promote_learner(&mut self) {
         if !self.can_change_members() {
             return;
@@ -103,8 +104,8 @@ impl Consensus {
         }
     }
 
-    /// With constant load, a learner never has all entries. It has caught up if it acknowledges, within the election timeout,
-    /// the entry that was the last one when this time began.
+    /// With constant load, a learner never has all entries. It has caught up if it acknowledges,
+    /// within the election timeout, the entry that was the last one when this time began.
     fn has_caught_up(&mut self, id: MemberId) -> bool {
         let acknowledged = self.acknowledged_by(id);
         let end = Target {

@@ -10,7 +10,8 @@ use super::request::{Applied, FatalError, Reply, Shared};
 use crate::output::{Input, Status};
 use crate::{MemberId, Snapshot, StateMachine};
 
-/// A thread that changes the state machine, so that neither a slow reader nor a large snapshot delays the heartbeats.
+/// A thread that changes the state machine, so that neither a slow reader nor a large snapshot
+/// delays the heartbeats.
 pub(super) struct Applier {
     queue: Option<mpsc::Sender<Job>>,
     /// Finished snapshots, and the error that has stopped the thread.

@@ -10,7 +10,8 @@ use crate::{LogStore, StoreError};
 /// A thread that writes to the [`LogStore`], so that no task waits for an fsync.
 pub(super) struct DiskWriter {
     queue: Option<mpsc::Sender<Persist>>,
-    /// The last `Persist` of each completed write. After [`StoreError::Full`] the thread tries again.
+    /// The last `Persist` of each completed write. After [`StoreError::Full`] the thread tries
+    /// again.
     pub(super) results: async_mpsc::UnboundedReceiver<Result<PersistId, StoreError>>,
     thread: Option<JoinHandle<()>>,
 }
@@ -62,7 +63,8 @@ impl DiskWriter {
     }
 }
 
-/// Waits before the next attempt, which also writes the requests that have arrived meanwhile. False if the member stops.
+/// Waits before the next attempt, which also writes the requests that have arrived meanwhile. False
+/// if the member stops.
 fn wait_for_space(requests: &mpsc::Receiver<Persist>, batch: &mut Vec<Persist>) -> bool {
     std::thread::sleep(RETRY_INTERVAL);
     loop {

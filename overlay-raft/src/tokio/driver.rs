@@ -278,5 +278,6 @@ async fn sleep_until(deadline: Option<Instant>) {
     }
 }
 
-/// Number of requests that are handled before their outputs. They share network messages and disk writes.
+/// Number of requests that are handled before their outputs. They share network messages and disk
+/// writes.
 const MAX_REQUEST_BATCH: usize = 1024;

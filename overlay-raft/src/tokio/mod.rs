@@ -1,5 +1,5 @@
-//! A driver for the runtime `tokio`: one task owns the [`Consensus`](crate::Consensus), one thread writes to the disk, and one
-//! changes the state machine.
+//! A driver for the runtime `tokio`: one task owns the [`Consensus`](crate::Consensus), one thread
+//! writes to the disk, and one changes the state machine.
 //!
 //! ```text
 //!   start ──▶ Raft (handle) ── Request ──▶ driver (task) ── Persist ──▶ disk_writer (thread) ── LogStore
@@ -7,9 +7,10 @@
 //!                                              └── Transmit ──▶ network ──▶ Raft::receive of other members
 //! ```
 //!
-//! The feature `tcp` adds `TcpTransport`, which connects the members. With another network, the caller sends each
-//! [`Transmit`](crate::Transmit) to its receiver, whose context contains for instance its address, and passes the message to
-//! [`Raft::receive`] there. Messages can be lost or reordered, but this makes the cluster slower.
+//! The feature `tcp` adds `TcpTransport`, which connects the members. With another network, the
+//! caller sends each [`Transmit`](crate::Transmit) to its receiver, whose context contains for
+//! instance its address, and passes the message to [`Raft::receive`] there. Messages can be lost or
+//! reordered, but this makes the cluster slower.
 
 mod applier;
 mod disk_writer;

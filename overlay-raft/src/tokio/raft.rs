@@ -12,7 +12,8 @@ use crate::{
     MAX_COMMAND_LEN, MAX_CONTEXT_LEN, MemberChange, MemberId, ProposeError, Snapshot, StateMachine,
 };
 
-/// A handle to a running member. It can be cloned. The member stops when the last handle is dropped.
+/// A handle to a running member. It can be cloned. The member stops when the last handle is
+/// dropped.
 ///
 /// ```
 /// use overlay_raft::{MemberId, ProposeError, StateMachine, tokio::Raft};
@@ -39,7 +40,8 @@ impl<S: StateMachine> Raft<S> {
     ///
     /// # Errors
     ///
-    /// See [`ProposeError`]. After `LeadershipLost`, `Stopped` and `Timeout` the command may still be committed.
+    /// See [`ProposeError`]. After `LeadershipLost`, `Stopped` and `Timeout` the command may still
+    /// be committed.
     pub async fn propose(&self, command: Vec<u8>) -> Result<Applied, ProposeError> {
         check_len(command.len(), MAX_COMMAND_LEN)?;
         self.request(|reply| Request::Propose {
@@ -49,33 +51,34 @@ impl<S: StateMachine> Raft<S> {
         .await
     }
 
-    /// Handles a message of another member. Invalid messages are counted and ignored. A message is dropped if more than
-    /// 128 MiB are waiting.
+    /// Handles a message of another member. Invalid messages are counted and ignored. A message is
+    /// dropped if more than 128 MiB are waiting.
     pub fn receive(&self, message: Bytes) {
         self.queue_message(message, false);
     }
 
-    /// Handles a message over a connection whose peer has lost its rights as a member: if it was removed from the cluster, it is
-    /// told so. The message has no other effect.
+    /// Handles a message over a connection whose peer has lost its rights as a member: if it was
+    /// removed from the cluster, it is told so. The message has no other effect.
     pub fn receive_from_former_member(&self, message: Bytes) {
         self.queue_message(message, true);
     }
 
-    /// Reports that a message could not be delivered. The leader then sends less to this member until it replies.
+    /// Reports that a message could not be delivered. The leader then sends less to this member
+    /// until it replies.
     pub fn report_unreachable(&self, member: MemberId) {
         let _ = self
             .requests
             .send(Request::Input(Input::Unreachable { member }));
     }
 
-    /// Reports that the process of a member has ended, for instance because its port refuses connections. If it was the leader, this
-    /// member need not wait for the election timeout.
+    /// Reports that the process of a member has ended, for instance because its port refuses
+    /// connections. If it was the leader, this member need not wait for the election timeout.
     pub fn report_ended(&self, member: MemberId) {
         let _ = self.requests.send(Request::Input(Input::Ended { member }));
     }
 
-    /// Replaces [`Config::snapshot_every`](crate::Config::snapshot_every) and [`Config::keep_entries`](crate::Config::keep_entries) of
-    /// this member.
+    /// Replaces [`Config::snapshot_every`](crate::Config::snapshot_every) and
+    /// [`Config::keep_entries`](crate::Config::keep_entries) of this member.
     pub fn set_snapshot_interval(&self, snapshot_every: u64, keep_entries: u64) {
         let _ = self
             .requests
@@ -87,8 +90,9 @@ impl<S: StateMachine> Raft<S> {
 
     /// Adds a member, or replaces its context. Returns the log index of the change.
     ///
-    /// The new member is a learner at first: it gets the log, but has no vote. It becomes a voter automatically when it has
-    /// caught up: wait until [`Status::voters`] contains it before you stop another member.
+    /// The new member is a learner at first: it gets the log, but has no vote. It becomes a voter
+    /// automatically when it has caught up: wait until [`Status::voters`] contains it before you
+    /// stop another member.
     ///
     /// # Errors
     ///
@@ -100,17 +104,20 @@ impl<S: StateMachine> Raft<S> {
 
     /// Removes a member. Returns the log index of the change.
     ///
-    /// If the leader removes itself, the others need an election. To avoid it, [transfer](Self::transfer_leadership) the
-    /// leadership first, and let the new leader remove this member.
+    /// If the leader removes itself, the others need an election. To avoid it,
+    /// [transfer](Self::transfer_leadership) the leadership first, and let the new leader remove
+    /// this member.
     ///
     /// # Errors
     ///
-    /// See [`ProposeError`]. The removal fails if the remaining reachable members would not be a majority.
+    /// See [`ProposeError`]. The removal fails if the remaining reachable members would not be a
+    /// majority.
     pub async fn remove_member(&self, id: MemberId) -> Result<u64, ProposeError> {
         self.change_members(MemberChange::Remove { id }).await
     }
 
-    /// Transfers the leadership. Returns when the other member leads, or without success after twice the election timeout.
+    /// Transfers the leadership. Returns when the other member leads, or without success after
+    /// twice the election timeout.
     pub async fn transfer_leadership(&self, to: MemberId) {
         let (reply, timeout) = oneshot::channel();
         if self
@@ -127,7 +134,8 @@ impl<S: StateMachine> Raft<S> {
                 .await;
     }
 
-    /// Waits until this member has applied all commands that were confirmed before the call. Works on all members.
+    /// Waits until this member has applied all commands that were confirmed before the call. Works
+    /// on all members.
     ///
     /// # Errors
     ///
@@ -136,7 +144,8 @@ impl<S: StateMachine> Raft<S> {
         self.request(|reply| Request::Read { reply }).await
     }
 
-    /// The present state with its position in the log, for a backup; see [`SoleMember::restore`](crate::SoleMember::restore).
+    /// The present state with its position in the log, for a backup; see
+    /// [`SoleMember::restore`](crate::SoleMember::restore).
     ///
     /// # Errors
     ///
@@ -189,7 +198,8 @@ impl<S: StateMachine> Raft<S> {
             .unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The number of messages that [`receive`](Self::receive) has dropped because too many were waiting.
+    /// The number of messages that [`receive`](Self::receive) has dropped because too many were
+    /// waiting.
     #[must_use]
     pub fn dropped_messages(&self) -> usize {
         self.shared.dropped_messages.load(Ordering::Relaxed)

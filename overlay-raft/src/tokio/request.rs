@@ -32,7 +32,8 @@ pub enum FatalError {
     /// The state machine cannot apply a command.
     #[error(transparent)]
     Apply(#[from] ApplyError),
-    /// The log lacks entries that this member has confirmed earlier; see [`Event::LogLost`](crate::Event::LogLost).
+    /// The log lacks entries that this member has confirmed earlier; see
+    /// [`Event::LogLost`](crate::Event::LogLost).
     #[error("{LOG_LOST}")]
     LogLost,
 }

@@ -19,16 +19,18 @@ use crate::{
 /// How a member starts.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Start {
-    /// As the first member of a new cluster. It becomes the leader at once. The store must be empty.
+    /// As the first member of a new cluster. It becomes the leader at once. The store must be
+    /// empty.
     ///
-    /// Use it only when an operator asks for a new cluster, never because the store is empty: a member that has lost its disk would
-    /// create a second cluster and confirm commands that the first one does not have.
+    /// Use it only when an operator asks for a new cluster, never because the store is empty: a
+    /// member that has lost its disk would create a second cluster and confirm commands that the
+    /// first one does not have.
     Bootstrap {
         /// The context of this member for the others, for instance its address.
         context: Vec<u8>,
     },
-    /// As a new member, which waits until the leader [adds](Raft::add_member) it. The store must be empty, and the id must never
-    /// have been used before.
+    /// As a new member, which waits until the leader [adds](Raft::add_member) it. The store must be
+    /// empty, and the id must never have been used before.
     Join,
     /// With the stored state, after a restart.
     Resume,
@@ -52,7 +54,8 @@ pub enum StartError {
         "the store contains the log of a member already; resume this member, or delete its log first"
     )]
     NotEmpty,
-    /// The log of this member does not exist any more. Without it, the member could elect a leader that lacks committed entries.
+    /// The log of this member does not exist any more. Without it, the member could elect a leader
+    /// that lacks committed entries.
     #[error("{LOG_LOST}")]
     LogLost,
     /// The context or the first snapshot is larger than its limit.
@@ -70,8 +73,8 @@ pub enum StartError {
     NoRuntime,
 }
 
-/// Starts a member that stores its log in this directory, in a [`RedbLog`](crate::RedbLog). Each member needs its own directory.
-/// Otherwise like [`start_with_store`].
+/// Starts a member that stores its log in this directory, in a [`RedbLog`](crate::RedbLog). Each
+/// member needs its own directory. Otherwise like [`start_with_store`].
 ///
 /// # Errors
 ///
@@ -88,8 +91,8 @@ pub fn start<S: StateMachine>(
 
 /// Starts a member with any [`LogStore`].
 ///
-/// Must be called in a tokio runtime. Returns after the log was read. The receiver contains the messages for the other
-/// members. It must be read all the time, because its length is unlimited.
+/// Must be called in a tokio runtime. Returns after the log was read. The receiver contains the
+/// messages for the other members. It must be read all the time, because its length is unlimited.
 ///
 /// # Errors
 ///

@@ -5,8 +5,8 @@
 //!  Raft::receive ◀── one task per connection ◀── connection ── other members
 //! ```
 //!
-//! Each message is preceded by its length, four bytes in network byte order. Snapshots have a connection of their own, so that
-//! heartbeats need not wait for them.
+//! Each message is preceded by its length, four bytes in network byte order. Snapshots have a
+//! connection of their own, so that heartbeats need not wait for them.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -27,11 +27,11 @@ use super::Raft;
 use super::tls::Tls;
 use crate::{MAX_MESSAGE_LEN, MemberId, StateMachine, Transmit};
 
-/// Connects a member with the others over TCP. The context of each member must be its address, such as `10.0.0.1:7000` or
-/// `db1.example:7000`.
+/// Connects a member with the others over TCP. The context of each member must be its address, such
+/// as `10.0.0.1:7000` or `db1.example:7000`.
 ///
-/// Without [`with_tls`](Self::with_tls), everyone who can connect to the port can change the cluster: use it only in a trusted
-/// network.
+/// Without [`with_tls`](Self::with_tls), everyone who can connect to the port can change the
+/// cluster: use it only in a trusted network.
 ///
 /// ```
 /// # use overlay_raft::{ApplyError, Config, MemberId, RestoreError, StateMachine};
@@ -95,7 +95,8 @@ impl TcpTransport {
         }
     }
 
-    /// Encrypts all connections, and accepts only members with a certificate. All members must do this.
+    /// Encrypts all connections, and accepts only members with a certificate. All members must do
+    /// this.
     #[cfg(feature = "tls")]
     #[must_use]
     pub fn with_tls(mut self, tls: Tls) -> Self {
@@ -103,8 +104,8 @@ impl TcpTransport {
         self
     }
 
-    /// Transports messages until the member [stops](Raft::shutdown). `outgoing` is the receiver that [`start`](super::start) has
-    /// returned. Dropping the future closes all connections.
+    /// Transports messages until the member [stops](Raft::shutdown). `outgoing` is the receiver
+    /// that [`start`](super::start) has returned. Dropping the future closes all connections.
     pub async fn run<S: StateMachine>(
         self,
         raft: Raft<S>,
@@ -186,7 +187,8 @@ struct Connector {
 }
 
 impl Connector {
-    /// Sends the messages of the queue until it is closed, or nothing was sent for [`IDLE_TIMEOUT`].
+    /// Sends the messages of the queue until it is closed, or nothing was sent for
+    /// [`IDLE_TIMEOUT`].
     async fn send_messages<S: StateMachine>(self, raft: Raft<S>, mut queue: mpsc::Receiver<Bytes>) {
         while let Ok(Some(first)) = timeout(IDLE_TIMEOUT, queue.recv()).await {
             let result = match self.connect().await {
@@ -278,8 +280,9 @@ async fn receive_messages<S: StateMachine>(
     }
 }
 
-/// Small messages are sent at once. The connection fails when the other member is silent for [`PEER_TIMEOUT`]; otherwise TCP would
-/// repeat lost packets after minutes only, also when the network works again.
+/// Small messages are sent at once. The connection fails when the other member is silent for
+/// [`PEER_TIMEOUT`]; otherwise TCP would repeat lost packets after minutes only, also when the
+/// network works again.
 fn set_options(stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let socket = SockRef::from(stream);

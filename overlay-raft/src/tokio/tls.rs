@@ -12,8 +12,8 @@ use tokio_rustls::rustls::server::{ParsedCertificate, VerifierBuilderError, WebP
 use tokio_rustls::rustls::{self, ClientConfig, RootCertStore, ServerConfig};
 use tokio_rustls::{TlsAcceptor, TlsConnector, client, server};
 
-/// Mutual TLS for [`TcpTransport`](super::TcpTransport): both ends of a connection must have a certificate that is issued by the same
-/// authority for the same name.
+/// Mutual TLS for [`TcpTransport`](super::TcpTransport): both ends of a connection must have a
+/// certificate that is issued by the same authority for the same name.
 #[derive(Clone)]
 pub struct Tls {
     connector: TlsConnector,
@@ -37,9 +37,9 @@ pub enum TlsError {
 }
 
 impl Tls {
-    /// `name` identifies the cluster, for instance `raft.example`: the certificates of all members contain it as a DNS name,
-    /// in addition to any others. It need not be in the DNS. `chain` begins with the certificate of this member, which must be valid for
-    /// servers and clients.
+    /// `name` identifies the cluster, for instance `raft.example`: the certificates of all members
+    /// contain it as a DNS name, in addition to any others. It need not be in the DNS. `chain`
+    /// begins with the certificate of this member, which must be valid for servers and clients.
     ///
     /// # Errors
     ///
@@ -120,7 +120,8 @@ mod tests {
         assert!(are_connected(&member, &ours.issue("raft.example")).await);
         assert!(!are_connected(&member, &ours.issue("web.example")).await);
         assert!(!are_connected(&member, &others.issue("raft.example")).await);
-        // A server of another cluster is not trusted, and a client that expects its name is not either.
+        // A server of another cluster is not trusted, and a client that expects its name is not
+        // either.
         let mut client = ours.issue("web.example");
         client.name = member.name.clone();
         assert!(!are_connected(&member, &client).await);

@@ -1,5 +1,5 @@
-//! Simulations of whole clusters with virtual time, message loss, reordering, partitions and crashes. Each one depends only
-//! on its seed.
+//! Simulations of whole clusters with virtual time, message loss, reordering, partitions and
+//! crashes. Each one depends only on its seed.
 #![allow(
     clippy::unwrap_used,
     clippy::indexing_slicing,

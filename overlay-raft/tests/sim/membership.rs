@@ -183,7 +183,8 @@ fn a_member_without_its_log_takes_no_part() {
     }
 }
 
-/// The only member with a committed command is not connected. The empty member must not elect a leader without the command.
+/// The only member with a committed command is not connected. The empty member must not elect a
+/// leader without the command.
 #[test]
 fn an_empty_member_does_not_vote() {
     for seed in 0..20 {

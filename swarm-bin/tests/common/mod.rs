@@ -1,6 +1,7 @@
 //! Nodes without a swarm, and the programs that control them: `docker`, `curl`, `swarm-bin`.
 //!
-//! Every command has a time limit. A separate process stops the nodes and removes their files, even if the test is killed.
+//! Every command has a time limit. A separate process stops the nodes and removes their files, even
+//! if the test is killed.
 
 use std::{
     collections::BTreeSet,
@@ -26,7 +27,8 @@ use serde_json::Value;
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum User {
     Root,
-    /// A user without privileges: the current user or, if that is root, a user ID without an account.
+    /// A user without privileges: the current user or, if that is root, a user ID without an
+    /// account.
     Ordinary,
 }
 
@@ -58,7 +60,8 @@ pub struct Node {
     pub addr: String,
 }
 
-/// A user with a home directory and a copy of `swarm-bin`. Dropping it stops the demos that were started there.
+/// A user with a home directory and a copy of `swarm-bin`. Dropping it stops the demos that were
+/// started there.
 pub struct UserSession {
     pub user: User,
     pub home: PathBuf,
@@ -92,7 +95,8 @@ pub struct CommandOutput {
     command: String,
 }
 
-/// Waits until no other test runs a cluster, because clusters share the CPU cores. Works for tests in different processes, too.
+/// Waits until no other test runs a cluster, because clusters share the CPU cores. Works for tests
+/// in different processes, too.
 pub fn cluster_lock() -> File {
     let file = File::create(concat!(env!("CARGO_TARGET_TMPDIR"), "/cluster.lock")).unwrap();
     file.lock().unwrap();
@@ -258,7 +262,8 @@ fn command(user: User, program: &str, home: &Path) -> Command {
 }
 
 impl Cluster {
-    /// Starts nodes without a swarm. Returns `None` and prints the reason if that is not possible for this user.
+    /// Starts nodes without a swarm. Returns `None` and prints the reason if that is not possible
+    /// for this user.
     pub fn start(user: User, nodes: usize) -> Option<Self> {
         let session = UserSession::start(user)?;
         let output = session.swarm_bin(&format!("demo --bare --keep --json --nodes {nodes}"));
@@ -374,7 +379,8 @@ impl Cluster {
         self.run_in_network(pid, &["curl", "-s", "-S", "-m", &seconds, "-w", "\n", url])
     }
 
-    /// Sends requests to port 8080 of these nodes in turn, one every 20 ms, each over a new connection.
+    /// Sends requests to port 8080 of these nodes in turn, one every 20 ms, each over a new
+    /// connection.
     pub fn start_requests(&self, nodes: &[usize]) -> BackgroundRequests {
         let output = tempfile::tempfile().unwrap();
         let mut command = self.session.nsenter(self.client_pid, &["-n"]);
@@ -682,7 +688,8 @@ fn read_all(file: &mut File) -> String {
     String::from_utf8_lossy(&bytes).into_owned()
 }
 
-/// Waits until `condition` returns true; returns the time that passed. Panics after `timeout`, extended by [`slow`].
+/// Waits until `condition` returns true; returns the time that passed. Panics after `timeout`,
+/// extended by [`slow`].
 pub fn wait_until(
     description: &str,
     timeout: Duration,

@@ -4,7 +4,8 @@ use std::fmt;
 use std::path::PathBuf;
 use std::str::FromStr;
 
-/// The address of a daemon, as in `DOCKER_HOST`: `unix:///run/swarm-bin.sock` or `tcp://192.0.2.1:2375`.
+/// The address of a daemon, as in `DOCKER_HOST`: `unix:///run/swarm-bin.sock` or
+/// `tcp://192.0.2.1:2375`.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum DaemonAddress {
     /// The path of a unix socket.

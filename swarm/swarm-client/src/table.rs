@@ -1,4 +1,5 @@
-//! Tables in the format of the docker command: columns as wide as their widest cell, three spaces between them.
+//! Tables in the format of the docker command: columns as wide as their widest cell, three spaces
+//! between them.
 
 /// A table with a header row.
 #[derive(Clone, Debug)]

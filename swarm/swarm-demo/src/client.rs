@@ -13,7 +13,8 @@ use swarm_client::system_error::Context as _;
 
 use crate::error::DemoError;
 
-/// Sends requests until standard input is closed, and prints their outcomes as lines of JSON (internal)
+/// Sends requests until standard input is closed, and prints their outcomes as lines of JSON
+/// (internal)
 #[derive(Clone, Debug, clap::Args)]
 pub struct ClientArgs {
     /// Address of a server; may be repeated

@@ -38,7 +38,8 @@ pub struct RunningNode {
 }
 
 impl Cluster {
-    /// Starts `count` nodes, the client and other computers, with files below `dir`. The daemons may not answer yet.
+    /// Starts `count` nodes, the client and other computers, with files below `dir`. The daemons
+    /// may not answer yet.
     ///
     /// # Errors
     ///
@@ -56,7 +57,8 @@ impl Cluster {
         })
     }
 
-    /// Simulates a power failure: disconnects a node and kills its first process, with which the kernel ends all others.
+    /// Simulates a power failure: disconnects a node and kills its first process, with which the
+    /// kernel ends all others.
     ///
     /// # Errors
     ///
@@ -121,7 +123,8 @@ impl RunningNode {
         matches!(self.first_process.try_wait(), Ok(None))
     }
 
-    /// Runs blocking `work` in its network. The thread does not belong to the runtime, so an interrupted demo does not wait for it.
+    /// Runs blocking `work` in its network. The thread does not belong to the runtime, so an
+    /// interrupted demo does not wait for it.
     pub(crate) async fn run<R: Send + 'static>(
         &self,
         work: impl FnOnce() -> R + Send + 'static,

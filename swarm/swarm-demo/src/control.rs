@@ -106,7 +106,8 @@ impl KillArgs {
     }
 }
 
-/// The supervisor's socket for `demo-kill`. A request is the name of a node; the answer is [`KILLED`] or an error message.
+/// The supervisor's socket for `demo-kill`. A request is the name of a node; the answer is
+/// [`KILLED`] or an error message.
 #[derive(Debug)]
 pub(crate) struct KillRequests(UnixListener);
 

@@ -18,8 +18,9 @@ use tokio::time::timeout;
 
 /// Checks what this computer supports, and explains how to add what is missing
 ///
-/// The checks run in temporary namespaces and change nothing on this computer. The exit code is 0 if the demo can run.
-/// If a daemon answers at --host or DOCKER_HOST, its errors and warnings are shown, too.
+/// The checks run in temporary namespaces and change nothing on this computer. The exit code is 0
+/// if the demo can run. If a daemon answers at --host or DOCKER_HOST, its errors and warnings are
+/// shown, too.
 #[derive(Clone, Copy, Debug, clap::Args)]
 pub struct DoctorArgs {
     /// Prints a JSON list
@@ -208,7 +209,8 @@ fn explain_namespaces(created: io::Result<()>) -> Result<String, String> {
     })
 }
 
-/// Configures the kernel like a node does. After a failure, the note lists everything that the kernel refused.
+/// Configures the kernel like a node does. After a failure, the note lists everything that the
+/// kernel refused.
 fn check_kernel() -> Result<String, String> {
     swarm_node::check_kernel()
         .map(|()| String::new())

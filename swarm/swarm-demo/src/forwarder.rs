@@ -1,4 +1,5 @@
-//! Forwards a port of the user's computer to the published port of the demo's nodes, which have a network of their own.
+//! Forwards a port of the user's computer to the published port of the demo's nodes, which have a
+//! network of their own.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -35,15 +36,16 @@ struct Nodes {
 
 /// A node that does not accept a connection within this time is skipped.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(300);
-/// Until the swarm has noticed a power cut, the other nodes forward some connections to the dead tasks.
+/// Until the swarm has noticed a power cut, the other nodes forward some connections to the dead
+/// tasks.
 const CONNECT_ATTEMPTS: usize = 16;
 const MAX_CONNECTIONS: usize = 256;
 /// If the first port is in use, one of the next ones is taken.
 const PORTS: std::ops::Range<u16> = SERVICE_PORT..SERVICE_PORT + 100;
 
 impl Forwarder {
-    /// Listens at the first free port of the loopback interface from 8080. Call it before the process enters another network
-    /// namespace.
+    /// Listens at the first free port of the loopback interface from 8080. Call it before the
+    /// process enters another network namespace.
     ///
     /// # Errors
     ///
@@ -74,7 +76,8 @@ impl Forwarder {
         format!("http://localhost:{}", self.port)
     }
 
-    /// Forwards connections as long as the runtime exists. `client` is the host from which the nodes are reached.
+    /// Forwards connections as long as the runtime exists. `client` is the host from which the
+    /// nodes are reached.
     ///
     /// # Errors
     ///
@@ -110,7 +113,8 @@ impl Forwarder {
 }
 
 impl Nodes {
-    /// Connects to the published port of a node that runs, first of the one that accepted the last connection.
+    /// Connects to the published port of a node that runs, first of the one that accepted the last
+    /// connection.
     #[expect(
         clippy::disallowed_types,
         reason = "the socket is opened in the client's network"

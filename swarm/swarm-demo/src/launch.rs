@@ -128,7 +128,8 @@ impl DemoArgs {
     }
 }
 
-/// Returns the supervisor's description of the demo with process IDs of this PID namespace and the command to stop it.
+/// Returns the supervisor's description of the demo with process IDs of this PID namespace and the
+/// command to stop it.
 fn with_outer_pids(
     demo: &Value,
     stop_command: &str,

@@ -9,11 +9,13 @@ pub struct Process {
     /// ID in this process's PID namespace.
     pub pid: u32,
     parent_pid: u32,
-    /// IDs in this PID namespace and the nested ones; the last is the ID in the process's own namespace.
+    /// IDs in this PID namespace and the nested ones; the last is the ID in the process's own
+    /// namespace.
     nested_pids: Vec<u32>,
     /// Resident memory in KiB.
     pub(crate) resident_kib: u64,
-    /// Part of the resident memory that is mapped from files. Processes of the same program share it.
+    /// Part of the resident memory that is mapped from files. Processes of the same program share
+    /// it.
     file_kib: u64,
     /// First argument: the subcommand, if the process runs this program.
     pub subcommand: String,
@@ -78,7 +80,8 @@ impl Processes {
                 .unwrap_or_default()
     }
 
-    /// Converts `inner_pid`, an ID in the PID namespace of the process `first_pid`, into an ID of this namespace.
+    /// Converts `inner_pid`, an ID in the PID namespace of the process `first_pid`, into an ID of
+    /// this namespace.
     pub(crate) fn outer_pid(&self, first_pid: u32, inner_pid: u32) -> Option<u32> {
         let depth = self
             .by_pid

@@ -1,7 +1,9 @@
-//! What the demo and the benchmarks run in: a temporary directory, and namespaces whose first process is a supervisor.
+//! What the demo and the benchmarks run in: a temporary directory, and namespaces whose first
+//! process is a supervisor.
 //!
-//! The supervisor is this program with an internal subcommand. It calls [`enter`], ends when its standard input is closed, and prints
-//! its result to standard output. When it ends, the kernel kills all processes that it has started.
+//! The supervisor is this program with an internal subcommand. It calls [`enter`], ends when its
+//! standard input is closed, and prints its result to standard output. When it ends, the kernel
+//! kills all processes that it has started.
 
 use std::ffi::OsString;
 use std::fs;
@@ -45,8 +47,8 @@ pub struct Supervisor {
 }
 
 impl Sandbox {
-    /// Creates the namespace, and a directory below `TMPDIR` whose name is `prefix` and six random characters. Call it before there
-    /// are threads.
+    /// Creates the namespace, and a directory below `TMPDIR` whose name is `prefix` and six random
+    /// characters. Call it before there are threads.
     ///
     /// # Errors
     ///
@@ -77,8 +79,8 @@ impl Sandbox {
         Ok(sandbox)
     }
 
-    /// Runs `swarm-bin SUBCOMMAND --dir DIR ARGS` until it closes its standard output. Returns `None` if this process got a signal
-    /// first; then the supervisor has ended.
+    /// Runs `swarm-bin SUBCOMMAND --dir DIR ARGS` until it closes its standard output. Returns
+    /// `None` if this process got a signal first; then the supervisor has ended.
     ///
     /// # Errors
     ///
@@ -160,7 +162,8 @@ impl Drop for Sandbox {
     }
 }
 
-/// Gives the supervisor its own session, network, mounts and host name. Call it before there are threads.
+/// Gives the supervisor its own session, network, mounts and host name. Call it before there are
+/// threads.
 ///
 /// # Errors
 ///
@@ -177,8 +180,8 @@ pub fn enter() -> Result<(), SystemError> {
     set_up.context("set up the loopback interface")
 }
 
-/// Removes the directory of a sandbox, and the working directories of its nodes' tasks. Tries again for a second, because killed
-/// processes may still write to it.
+/// Removes the directory of a sandbox, and the working directories of its nodes' tasks. Tries again
+/// for a second, because killed processes may still write to it.
 pub fn remove_files(dir: &Path) {
     for node in DemoNode::nodes(dir, MAX_NODES) {
         swarm_node::runtime::remove_task_files(&node.dir.join("data"));
@@ -193,7 +196,8 @@ pub fn remove_files(dir: &Path) {
     }
 }
 
-/// Makes the next child process the first one of a new PID namespace. Returns whether that needed a user namespace.
+/// Makes the next child process the first one of a new PID namespace. Returns whether that needed a
+/// user namespace.
 fn create_pid_namespace() -> Result<bool, DemoError> {
     let result = unshare(Namespaces::PID);
     // An ordinary user, or root without capabilities in a container.

@@ -40,7 +40,8 @@ impl Scenario {
         }
     }
 
-    /// Extends the time limits of the steps if that of the whole demo, in seconds, is longer than usual.
+    /// Extends the time limits of the steps if that of the whole demo, in seconds, is longer than
+    /// usual.
     #[must_use]
     pub(crate) fn with_time_limit(mut self, seconds: u64) -> Self {
         self.slowness = u32::try_from(seconds.div_ceil(DEFAULT_TIMEOUT))
@@ -65,8 +66,8 @@ impl Scenario {
         self.create_networks(cluster).await
     }
 
-    /// Creates a swarm with all nodes. Its networks have this prefix length; each task with published ports needs an address of
-    /// the ingress network.
+    /// Creates a swarm with all nodes. Its networks have this prefix length; each task with
+    /// published ports needs an address of the ingress network.
     ///
     /// # Errors
     ///
@@ -457,7 +458,8 @@ impl Scenario {
             let reason = format!("not every task answered: {:?}", stats.by_task);
             return Err(DemoError::StepFailed { step, reason });
         }
-        // A share outside of 40 to 60 % is likely with few requests. With 300 its probability is 0.1 %.
+        // A share outside of 40 to 60 % is likely with few requests. With 300 its probability is
+        // 0.1 %.
         if stats.answered >= 300 && (min_share < 40 || max_share > 60) {
             let reason = format!("{min_share} to {max_share} % by each task");
             return Err(DemoError::StepFailed { step, reason });
@@ -573,7 +575,8 @@ async fn network_names(client: &Client) -> Result<BTreeSet<String>, ApiError> {
         .collect())
 }
 
-/// Returns the IDs of the nodes that run the service's tasks; an error while fewer than [`REPLICAS`] tasks run.
+/// Returns the IDs of the nodes that run the service's tasks; an error while fewer than
+/// [`REPLICAS`] tasks run.
 async fn nodes_with_tasks(manager: &Client) -> Result<Vec<String>, String> {
     let tasks = manager
         .get(&format!("/tasks?{}", filters(&[("service", SERVICE)])))

@@ -5,13 +5,14 @@ use std::io;
 use nix::sys::signal::Signal;
 use nix::sys::signalfd::{SfdFlags, SigSet, SignalFd};
 
-/// Unblocks all signals. The process that started this one may have blocked SIGTERM, and every task would inherit that.
-/// Call it before there are threads.
+/// Unblocks all signals. The process that started this one may have blocked SIGTERM, and every task
+/// would inherit that. Call it before there are threads.
 pub fn unblock_all() {
     let _ = SigSet::empty().thread_set_mask(); // fails only for an invalid argument
 }
 
-/// Blocks these signals and returns a non-blocking descriptor from which they are read. Call it before there are threads.
+/// Blocks these signals and returns a non-blocking descriptor from which they are read. Call it
+/// before there are threads.
 ///
 /// # Errors
 ///

@@ -1,4 +1,5 @@
-//! `swarm-bin demo-supervisor`: the first process of the demo's namespaces. It runs the cluster and the scenario.
+//! `swarm-bin demo-supervisor`: the first process of the demo's namespaces. It runs the cluster and
+//! the scenario.
 
 use std::fs::File;
 use std::io;

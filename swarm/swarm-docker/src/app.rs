@@ -53,7 +53,8 @@ impl AppState {
         self.node.local_status().node_id
     }
 
-    /// ID of an object that exists on this node only. It depends on the name and the node's data directory.
+    /// ID of an object that exists on this node only. It depends on the name and the node's data
+    /// directory.
     pub(crate) fn local_id(&self, name: &str) -> String {
         let data_dir = self.node.config().data_dir.as_os_str();
         sha256_hex(&[data_dir.as_encoded_bytes(), name.as_bytes()])

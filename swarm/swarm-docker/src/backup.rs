@@ -1,4 +1,5 @@
-//! Backup and restoration of the swarm. Extensions: Docker's operators copy a directory of the stopped daemon.
+//! Backup and restoration of the swarm. Extensions: Docker's operators copy a directory of the
+//! stopped daemon.
 
 use axum::Json;
 use axum::body::to_bytes;
@@ -19,8 +20,8 @@ pub(crate) async fn backup(
     ))
 }
 
-/// `POST /swarm/restore`: continues the swarm of the backup in the body. The parameter `advertiseAddr` is an address or interface of
-/// this node. The answer is the node's ID.
+/// `POST /swarm/restore`: continues the swarm of the backup in the body. The parameter
+/// `advertiseAddr` is an address or interface of this node. The answer is the node's ID.
 pub(crate) async fn restore(
     State(app): State<AppState>,
     params: Params,

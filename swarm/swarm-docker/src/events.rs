@@ -49,7 +49,8 @@ struct History {
 }
 
 impl EventLog {
-    /// Starts a task that converts changes into events. It ends with the channel, or when the log is dropped.
+    /// Starts a task that converts changes into events. It ends with the channel, or when the log
+    /// is dropped.
     pub(crate) fn start(changes: broadcast::Receiver<Change>) -> Arc<Self> {
         let mut wakeups = changes.resubscribe();
         let history = Mutex::new(History {
@@ -77,7 +78,8 @@ impl EventLog {
         self.new_events.receiver_count()
     }
 
-    /// Converts all pending changes into events, so that a request does not depend on when the task runs.
+    /// Converts all pending changes into events, so that a request does not depend on when the task
+    /// runs.
     fn update(&self) -> MutexGuard<'_, History> {
         let mut history = self.history.lock().unwrap_or_else(PoisonError::into_inner);
         loop {

@@ -23,7 +23,8 @@ impl Params {
         self.0.get(name).map_or("", String::as_str)
     }
 
-    /// Returns a boolean parameter. As in Docker, all values are true except for "", 0, no, false and none.
+    /// Returns a boolean parameter. As in Docker, all values are true except for "", 0, no, false
+    /// and none.
     pub(crate) fn flag(&self, name: &str) -> bool {
         let text = self.text(name).trim().to_ascii_lowercase();
         !matches!(text.as_str(), "" | "0" | "no" | "false" | "none")

@@ -6,12 +6,14 @@ use serde::Deserialize;
 
 use crate::error::{ApiError, truncated};
 
-/// Values by key. An object must match every key, by any of its values. Labels are the exception: all of them must match.
+/// Values by key. An object must match every key, by any of its values. Labels are the exception:
+/// all of them must match.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(crate) struct Filters(BTreeMap<String, BTreeSet<String>>);
 
 impl Filters {
-    /// Parses `{"name":{"web":true}}` and the older format `{"name":["web"]}`. Other keys than `known` are errors.
+    /// Parses `{"name":{"web":true}}` and the older format `{"name":["web"]}`. Other keys than
+    /// `known` are errors.
     pub(crate) fn parse(text: &str, known: &[&str]) -> Result<Self, ApiError> {
         if text.is_empty() {
             return Ok(Self::default());
@@ -64,7 +66,8 @@ impl Filters {
         self.any_value(key, |value| text.starts_with(value))
     }
 
-    /// Whether the key is absent, or the text contains one of its values. `^` and `$` match the start and the end of the text.
+    /// Whether the key is absent, or the text contains one of its values. `^` and `$` match the
+    /// start and the end of the text.
     pub(crate) fn substring(&self, key: &str, text: &str) -> bool {
         self.any_value(key, |value| {
             let (value, at_start) = value

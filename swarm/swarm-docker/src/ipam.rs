@@ -1,4 +1,5 @@
-//! Handlers below `/ipam`: the state of the address allocation. They are extensions of the Engine API.
+//! Handlers below `/ipam`: the state of the address allocation. They are extensions of the Engine
+//! API.
 
 use std::net::IpAddr;
 

@@ -6,7 +6,8 @@ use std::sync::LazyLock;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-/// Parses a request body. Field names may have any case: docker-py sends `{"replicated": {"Replicas": 5}}`.
+/// Parses a request body. Field names may have any case: docker-py sends
+/// `{"replicated": {"Replicas": 5}}`.
 pub(crate) fn from_slice<T: DeserializeOwned>(body: &[u8]) -> Result<T, serde_json::Error> {
     let mut value = serde_json::from_slice(body)?;
     restore_case(&mut value);

@@ -11,8 +11,9 @@
 //!              swarm_node::Node                      view
 //! ```
 //!
-//! A handler converts a request into an action, which the node proposes to the swarm, or into a query of the state, whose
-//! result [`view`] converts into JSON. Requests for containers, images and volumes get an error.
+//! A handler converts a request into an action, which the node proposes to the swarm, or into a
+//! query of the state, whose result [`view`] converts into JSON. Requests for containers, images
+//! and volumes get an error.
 #![forbid(unsafe_code)]
 
 mod app;

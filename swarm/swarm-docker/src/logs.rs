@@ -60,7 +60,8 @@ pub(crate) async fn task_logs(
     ))
 }
 
-/// The output of all tasks of a service, also of those that start later. Ends when the service is removed.
+/// The output of all tasks of a service, also of those that start later. Ends when the service is
+/// removed.
 fn follow(app: &AppState, service: ServiceId, mut options: LogOptions) -> mpsc::Receiver<TaskLine> {
     let (sender, receiver) = mpsc::channel(256);
     let node = app.node.clone();
@@ -176,7 +177,8 @@ fn options(params: &Params) -> Result<LogOptions, ApiError> {
 struct LogFormat {
     details: bool,
     timestamps: bool,
-    /// Whether a header in front of each line names its stream. Docker omits it for tasks with a terminal.
+    /// Whether a header in front of each line names its stream. Docker omits it for tasks with a
+    /// terminal.
     multiplexed: bool,
     service: ServiceId,
 }
@@ -203,7 +205,8 @@ fn frames(
     })
 }
 
-/// Formats `time details line`. The header of a multiplexed stream has eight bytes: number of the stream, three zeros, length.
+/// Formats `time details line`. The header of a multiplexed stream has eight bytes: number of the
+/// stream, three zeros, length.
 fn frame(line: &TaskLine, format: &LogFormat) -> Bytes {
     let mut text = Vec::with_capacity(line.line.len().saturating_add(256));
     if format.timestamps {

@@ -90,7 +90,8 @@ pub(crate) async fn remove(
     Ok(StatusCode::OK)
 }
 
-/// Whether the other managers can work without this node. True for the last manager, for which the state has another error.
+/// Whether the other managers can work without this node. True for the last manager, for which the
+/// state has another error.
 fn has_majority_without(managers: &BTreeMap<NodeId, ManagerHealth>, id: NodeId) -> bool {
     let others = managers.iter().filter(|(other, _)| **other != id);
     let reachable = others

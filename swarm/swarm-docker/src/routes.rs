@@ -32,8 +32,8 @@ pub(crate) fn routes(app: AppState) -> Router {
         .with_state(app)
 }
 
-/// A manager answers only after it has all changes that any manager has confirmed. Without a majority of the managers, the request
-/// fails.
+/// A manager answers only after it has all changes that any manager has confirmed. Without a
+/// majority of the managers, the request fails.
 async fn read_barrier(
     State(app): State<AppState>,
     request: Request,

@@ -21,7 +21,8 @@ pub fn router(node: Node) -> Router {
     version::route_versions(routes::routes(AppState::start(node)))
 }
 
-/// Serves the Engine API of a node until `shutdown` completes. Requests that are still running are aborted two seconds later.
+/// Serves the Engine API of a node until `shutdown` completes. Requests that are still running are
+/// aborted two seconds later.
 ///
 /// ```no_run
 /// use swarm_node::{Node, NodeConfig};
@@ -52,7 +53,8 @@ pub async fn serve(
     }
 }
 
-/// Completes [`SHUTDOWN_TIMEOUT`] after the shutdown has started. Streams of events and logs would never end by themselves.
+/// Completes [`SHUTDOWN_TIMEOUT`] after the shutdown has started. Streams of events and logs would
+/// never end by themselves.
 async fn shutdown_timeout(started: oneshot::Receiver<()>) -> Result<(), RecvError> {
     started.await?;
     tokio::time::sleep(SHUTDOWN_TIMEOUT).await;

@@ -147,8 +147,8 @@ fn warnings(reply: Reply, rejection: Option<String>) -> Option<Vec<String>> {
     (!warnings.is_empty()).then_some(warnings)
 }
 
-/// Checks a specification, replaces the names of networks by their IDs, and removes the values that [`ServiceView`] adds to
-/// every specification.
+/// Checks a specification, replaces the names of networks by their IDs, and removes the values that
+/// [`ServiceView`] adds to every specification.
 fn normalise(app: &AppState, spec: ServiceSpec) -> Result<ServiceSpec, ApiError> {
     let mut spec = without_fixed_values(spec);
     check_service(&spec)?;

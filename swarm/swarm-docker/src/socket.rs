@@ -8,12 +8,14 @@ use std::path::Path;
 
 use tokio::net::UnixListener;
 
-/// Listens on a unix socket that only its owner and group may use, because whoever uses it can run programs as this user. Creates its
-/// directory, and replaces the socket of a server that has ended. See [`serve`](crate::serve) for an example.
+/// Listens on a unix socket that only its owner and group may use, because whoever uses it can run
+/// programs as this user. Creates its directory, and replaces the socket of a server that has
+/// ended. See [`serve`](crate::serve) for an example.
 ///
 /// # Errors
 ///
-/// `AddrInUse` if a server listens there, `AlreadyExists` if the path is not a socket, and those of the file system.
+/// `AddrInUse` if a server listens there, `AlreadyExists` if the path is not a socket, and those of
+/// the file system.
 ///
 /// # Panics
 ///

@@ -173,7 +173,8 @@ fn rotation_warning(state: &SwarmState) -> Option<String> {
     })
 }
 
-/// A warning while nodes that are not managers any more may have the key of the certificate authority.
+/// A warning while nodes that are not managers any more may have the key of the certificate
+/// authority.
 fn former_managers_warning(cluster: &Cluster) -> Option<String> {
     let nodes: Vec<&str> = cluster
         .root_ca
@@ -190,7 +191,8 @@ fn former_managers_warning(cluster: &Cluster) -> Option<String> {
     })
 }
 
-/// The swarm part of `docker info`. Without a majority of the managers, it contains the error instead of the swarm's state.
+/// The swarm part of `docker info`. Without a majority of the managers, it contains the error
+/// instead of the swarm's state.
 async fn swarm_info(app: &AppState) -> SwarmInfoView {
     let mut local = app.node.local_status();
     if local.is_manager

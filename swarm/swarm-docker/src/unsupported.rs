@@ -1,5 +1,5 @@
-//! Handlers for containers, images, volumes and plugins, which this daemon does not have: lists are empty, other requests
-//! get an error.
+//! Handlers for containers, images, volumes and plugins, which this daemon does not have: lists are
+//! empty, other requests get an error.
 
 use std::time::Duration;
 
@@ -14,8 +14,8 @@ use serde_json::{Value, json};
 use crate::error::{ApiError, truncated};
 use crate::extract::BODY_LIMIT;
 
-/// Reads the request's body before it is answered. A client that is still sending when the connection is closed does not
-/// read the answer.
+/// Reads the request's body before it is answered. A client that is still sending when the
+/// connection is closed does not read the answer.
 pub(crate) async fn drain_body(request: Request, next: Next) -> Response {
     let (parts, body) = request.into_parts();
     // `docker build -` may send an endless body.
@@ -80,8 +80,8 @@ pub(crate) async fn plugin(method: Method, Path(rest): Path<String>) -> ApiError
     }
 }
 
-/// `GET /distribution/{name}/json`. The `docker` command asks for the digest of an image before it creates a service, and
-/// continues without one after this error.
+/// `GET /distribution/{name}/json`. The `docker` command asks for the digest of an image before it
+/// creates a service, and continues without one after this error.
 pub(crate) async fn distribution(Path(rest): Path<String>) -> ApiError {
     let name = rest.strip_suffix("/json").unwrap_or(&rest);
     ApiError::not_found(format!(

@@ -18,7 +18,8 @@ pub const MAX_API_VERSION: &str = "1.45";
 /// The oldest supported version of the Engine API.
 pub const MIN_API_VERSION: &str = "1.24";
 
-/// Removes the version from paths before they are routed. A path without a version means the newest one.
+/// Removes the version from paths before they are routed. A path without a version means the newest
+/// one.
 pub(crate) fn route_versions(routes: Router) -> Router {
     let routes = TowerToHyperService::new(routes);
     Router::new().fallback(move |request: Request| {

@@ -1,7 +1,8 @@
 //! The name server of a task, with the task's rules: `cargo bench -p swarm-node --bench dns`.
 //!
-//! Median, least and most of several rounds. `-- --json` prints one object. The latency is that of one client which waits for each
-//! answer. The CPU time of the server is that of all threads but the clients'.
+//! Median, least and most of several rounds. `-- --json` prints one object. The latency is that of
+//! one client which waits for each answer. The CPU time of the server is that of all threads but
+//! the clients'.
 #![expect(clippy::print_stdout, reason = "a benchmark prints")]
 #![allow(
     clippy::cast_precision_loss,

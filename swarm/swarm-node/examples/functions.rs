@@ -1,4 +1,5 @@
-//! A swarm of three nodes whose tasks are functions of this program: `cargo run -p swarm-node --example functions`, as any user.
+//! A swarm of three nodes whose tasks are functions of this program: `cargo run -p swarm-node
+//! --example functions`, as any user.
 #![allow(clippy::print_stdout, reason = "the output of an example")]
 
 use std::{io, sync::Arc, time::Duration};

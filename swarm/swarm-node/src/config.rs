@@ -22,7 +22,8 @@ pub struct NodeConfig {
     pub gossip_port: u16,
     /// Raft's unit of time: an election takes 10 to 20 ticks. 100 ms.
     pub raft_tick: Duration,
-    /// Interval in which the kernel's networking state is compared with the desired state, in addition to each change. 5 s.
+    /// Interval in which the kernel's networking state is compared with the desired state, in
+    /// addition to each change. 5 s.
     pub resync_interval: Duration,
     /// Name servers for names outside of the swarm; `None`: those in `/etc/resolv.conf`.
     pub upstream_dns: Option<Vec<IpAddr>>,
@@ -76,8 +77,9 @@ pub struct InitRequest {
     pub availability: String,
     /// The cluster's settings.
     pub spec: SwarmSpec,
-    /// If this node is a manager, it continues its swarm as the only manager, with all objects and settings; of this request, only the
-    /// addresses have an effect. For swarms that have lost the majority of their managers.
+    /// If this node is a manager, it continues its swarm as the only manager, with all objects and
+    /// settings; of this request, only the addresses have an effect. For swarms that have lost the
+    /// majority of their managers.
     pub force_new_cluster: bool,
 }
 

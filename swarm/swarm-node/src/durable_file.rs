@@ -7,7 +7,8 @@ use std::{
     path::Path,
 };
 
-/// Creates or replaces a file. Returns when it is on disk. After a power cut meanwhile, it has the old or the new content.
+/// Creates or replaces a file. Returns when it is on disk. After a power cut meanwhile, it has the
+/// old or the new content.
 pub(crate) fn replace(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
     let mut draft = path.as_os_str().to_owned();
     draft.push(".draft");
@@ -15,7 +16,8 @@ pub(crate) fn replace(path: &Path, content: &[u8], mode: u32) -> io::Result<()> 
     rename(draft.as_ref(), path)
 }
 
-/// Creates a file and writes its content to the disk. An existing one is deleted first, so that the mode is always set.
+/// Creates a file and writes its content to the disk. An existing one is deleted first, so that the
+/// mode is always set.
 pub(crate) fn create(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
     match fs::remove_file(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),

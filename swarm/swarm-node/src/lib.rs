@@ -11,10 +11,12 @@
 //!   └────────────────────┘                     └──────────────────────────────┘
 //! ```
 //!
-//! This crate connects the protocols, which do not know each other. The networking state of a node's kernel is a function of
-//! two inputs: its assignment from the leader, and the endpoints in the gossip tables.
+//! This crate connects the protocols, which do not know each other. The networking state of a
+//! node's kernel is a function of two inputs: its assignment from the leader, and the endpoints in
+//! the gossip tables.
 //!
-//! It logs with `tracing`: `info` for sessions, roles and task states, `warn` for failures that need attention.
+//! It logs with `tracing`: `info` for sessions, roles and task states, `warn` for failures that
+//! need attention.
 #![forbid(unsafe_code)]
 
 mod clock;

@@ -13,8 +13,8 @@ use crate::spec::PublishMode;
 impl State {
     /// All inconsistencies of the state, as texts. Any of them is a bug.
     ///
-    /// It checks addresses ([`audit_addresses`](Self::audit_addresses)), VNIs and published ports, and that reported routes and
-    /// acknowledgements belong to existing nodes.
+    /// It checks addresses ([`audit_addresses`](Self::audit_addresses)), VNIs and published ports,
+    /// and that reported routes and acknowledgements belong to existing nodes.
     pub fn audit(&self) -> Vec<String> {
         let mut findings = self.audit_addresses();
         self.audit_vnis(&mut findings);
@@ -23,8 +23,9 @@ impl State {
         findings
     }
 
-    /// Hosts with routes that overlap a subnet of the swarm, as texts. Such a network cannot be created, but a host can get the
-    /// route later. Tasks of the network and those hosts cannot reach each other.
+    /// Hosts with routes that overlap a subnet of the swarm, as texts. Such a network cannot be
+    /// created, but a host can get the route later. Tasks of the network and those hosts cannot
+    /// reach each other.
     pub fn route_conflicts(&self) -> Vec<String> {
         let mut conflicts = Vec::new();
         for (by, routes) in self.ipam.exclusions() {
@@ -44,9 +45,9 @@ impl State {
 
     /// All inconsistencies of addresses, as texts. Any of them is a bug.
     ///
-    /// The allocator checks itself ([`overlay_ipam::Ipam::audit`]). Then its leases are compared with the objects in both
-    /// directions: each address of a node, task, container or service is a lease of that owner, and each lease belongs to an
-    /// object that has the address.
+    /// The allocator checks itself ([`overlay_ipam::Ipam::audit`]). Then its leases are compared
+    /// with the objects in both directions: each address of a node, task, container or service is a
+    /// lease of that owner, and each lease belongs to an object that has the address.
     pub fn audit_addresses(&self) -> Vec<String> {
         let mut findings: Vec<String> = self
             .ipam

@@ -22,7 +22,8 @@ use crate::{ConfigId, NetworkId, NodeId, SecretId, ServiceId, TaskId, Timestamp}
 /// It contains everything that managers cannot compute: time, ids, random bytes.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct Command {
-    /// The time by the clock of the leader that wrote it to the log, see [`State::time_at`](crate::State::time_at).
+    /// The time by the clock of the leader that wrote it to the log, see
+    /// [`State::time_at`](crate::State::time_at).
     pub at: Timestamp,
     /// The change.
     pub action: Action,
@@ -41,12 +42,13 @@ impl Command {
         self
     }
 
-    /// The entry of the log. It was read back, because a manager that cannot read an entry has to stop.
+    /// The entry of the log. It was read back, because a manager that cannot read an entry has to
+    /// stop.
     ///
     /// # Errors
     ///
-    /// An unknown field, which specifications and descriptions keep, is nested too deeply or has a number that JSON does not
-    /// preserve.
+    /// An unknown field, which specifications and descriptions keep, is nested too deeply or has a
+    /// number that JSON does not preserve.
     pub fn to_entry(&self) -> Result<Vec<u8>, CommandError> {
         let json = self.to_json();
         if nesting(&json) > MAX_NESTING {
@@ -64,8 +66,8 @@ impl Command {
     ///
     /// # Errors
     ///
-    /// A newer version has written the command, and this one does not know all parts of it. Without them, the states of the managers
-    /// would differ.
+    /// A newer version has written the command, and this one does not know all parts of it. Without
+    /// them, the states of the managers would differ.
     pub fn from_json(bytes: &[u8]) -> Result<Self, CommandError> {
         let command: Self =
             serde_json::from_slice(bytes).map_err(|error| CommandError::Unknown { error })?;
@@ -115,10 +117,12 @@ fn nesting(json: &[u8]) -> usize {
     deepest
 }
 
-/// `serde_json` reads 127 levels. Snapshots and assignments contain the values of commands a few levels deeper.
+/// `serde_json` reads 127 levels. Snapshots and assignments contain the values of commands a few
+/// levels deeper.
 const MAX_NESTING: usize = 100;
 
-/// The path of the first value in `written` that is missing or different in `known`. The values can be secret.
+/// The path of the first value in `written` that is missing or different in `known`. The values can
+/// be secret.
 fn lost_part(path: &str, written: &Value, known: &Value) -> Option<String> {
     match (written, known) {
         (Value::Object(written), Value::Object(known)) => {
@@ -141,9 +145,10 @@ fn lost_part(path: &str, written: &Value, known: &Value) -> Option<String> {
 
 /// A change of the state.
 ///
-/// Managers of different versions can work together until one of them uses a new action or a new field of an action. Then the older
-/// ones stop, see [`Command::from_json`]. Specifications keep unknown fields, because Docker's clients send them: if applying an action
-/// depends on a new field of a specification, give the action a new field, too.
+/// Managers of different versions can work together until one of them uses a new action or a new
+/// field of an action. Then the older ones stop, see [`Command::from_json`]. Specifications keep
+/// unknown fields, because Docker's clients send them: if applying an action depends on a new field
+/// of a specification, give the action a new field, too.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "fields are named as those of the objects")]
 pub enum Action {
@@ -169,9 +174,9 @@ pub enum Action {
     StartRootRotation {
         successor: Box<RootCa>,
     },
-    /// All nodes have certificates of the successor with this certificate: it becomes the certificate authority. Also replaces the join
-    /// tokens, which contain the digest of the certificate, and the keys of the networks and of the gossip, which former
-    /// managers know.
+    /// All nodes have certificates of the successor with this certificate: it becomes the
+    /// certificate authority. Also replaces the join tokens, which contain the digest of the
+    /// certificate, and the keys of the networks and of the gossip, which former managers know.
     FinishRootRotation {
         certificate: String,
         tokens: JoinTokens,
@@ -197,8 +202,9 @@ pub enum Action {
         version: u64,
         spec: NodeSpec,
     },
-    /// Replaces the networks that a node's host reaches outside of the swarm: those of its interfaces and name servers. New
-    /// subnets avoid them. At most 1,024; default routes, loopback, link-local and multicast networks are ignored.
+    /// Replaces the networks that a node's host reaches outside of the swarm: those of its
+    /// interfaces and name servers. New subnets avoid them. At most 1,024; default routes,
+    /// loopback, link-local and multicast networks are ignored.
     ReportRoutes {
         node: NodeId,
         nets: Vec<IpNet>,
@@ -229,8 +235,8 @@ pub enum Action {
     UnsetManager {
         node: NodeId,
     },
-    /// The node continues the cluster as its only manager, because a majority of the managers was lost. The other managers become
-    /// workers.
+    /// The node continues the cluster as its only manager, because a majority of the managers was
+    /// lost. The other managers become workers.
     ForceNewCluster {
         node: NodeId,
         raft_id: u64,
@@ -240,8 +246,8 @@ pub enum Action {
         id: NetworkId,
         spec: Box<NetworkSpec>,
     },
-    /// Adds addresses to a network. A subnet that contains one of the network's subnets replaces it, and no address changes; any
-    /// other subnet is added.
+    /// Adds addresses to a network. A subnet that contains one of the network's subnets replaces
+    /// it, and no address changes; any other subnet is added.
     GrowNetwork {
         id: NetworkId,
         subnet: Box<IpamConfig>,
@@ -249,8 +255,8 @@ pub enum Action {
     RemoveNetwork {
         id: NetworkId,
     },
-    /// Starts to replace the keys of an encrypted network, with this time between two steps (`None`:
-    /// [`KeyRotation::DEFAULT_GRACE`](crate::object::KeyRotation::DEFAULT_GRACE)).
+    /// Starts to replace the keys of an encrypted network, with this time between two steps
+    /// (`None`: [`KeyRotation::DEFAULT_GRACE`](crate::object::KeyRotation::DEFAULT_GRACE)).
     RotateNetworkKeys {
         id: NetworkId,
         grace: Option<Duration>,
@@ -274,7 +280,8 @@ pub enum Action {
         node: NodeId,
         updates: Vec<TaskStatusUpdate>,
     },
-    /// The result of [`reconcile::plan`](crate::reconcile::plan). Steps that do not fit the state any more are skipped.
+    /// The result of [`reconcile::plan`](crate::reconcile::plan). Steps that do not fit the state
+    /// any more are skipped.
     Plan {
         steps: Vec<PlanStep>,
     },
@@ -412,7 +419,8 @@ pub enum PlanStep {
     Assign { task: TaskId, node: NodeId },
     /// Sets a later desired state.
     SetDesired { task: TaskId, state: TaskState },
-    /// Sets the status of a task that no node reports: why it waits, or that it has ended. `state: None` keeps the state.
+    /// Sets the status of a task that no node reports: why it waits, or that it has ended.
+    /// `state: None` keeps the state.
     SetStatus {
         task: TaskId,
         state: Option<TaskState>,
@@ -427,8 +435,9 @@ pub enum PlanStep {
         spec_version: u64,
         status: Option<UpdateStatus>,
     },
-    /// Returns to the previous specification, unless the service has changed since `spec_version`. With `discard_failed`, the failed
-    /// specification does not become the previous one. Otherwise it does, as in entries of earlier versions.
+    /// Returns to the previous specification, unless the service has changed since `spec_version`.
+    /// With `discard_failed`, the failed specification does not become the previous one. Otherwise
+    /// it does, as in entries of earlier versions.
     Rollback {
         service: ServiceId,
         spec_version: u64,
@@ -461,7 +470,8 @@ pub struct CreateTask {
     pub task: TaskId,
     /// The service.
     pub service: ServiceId,
-    /// Index of the state for which this was planned. If another plan was applied since, the step is skipped.
+    /// Index of the state for which this was planned. If another plan was applied since, the step
+    /// is skipped.
     pub base_index: u64,
     /// The service's `spec_version` when this was planned. If it has changed, the step is skipped.
     pub spec_version: u64,

@@ -100,8 +100,8 @@ impl Constraint {
     }
 }
 
-/// The value of `node.labels.x` or `engine.labels.x`: empty if the node does not have it, `None` for other keys. The name of
-/// the label is case-sensitive, the rest of the key is not. As Docker.
+/// The value of `node.labels.x` or `engine.labels.x`: empty if the node does not have it, `None`
+/// for other keys. The name of the label is case-sensitive, the rest of the key is not. As Docker.
 pub(crate) fn label<'a>(node: &'a Node, key: &str) -> Option<&'a str> {
     let (labels, name) = match strip_prefix_ignore_case(key, "node.labels.") {
         Some(name) => (&node.spec.labels, name),

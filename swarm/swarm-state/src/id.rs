@@ -22,7 +22,8 @@ impl Id {
     /// Characters in an id.
     pub const LEN: usize = 25;
 
-    /// 128 random bits as a number of base 36. The proposer of a command generates them, not [`State::apply`](crate::State::apply).
+    /// 128 random bits as a number of base 36. The proposer of a command generates them, not
+    /// [`State::apply`](crate::State::apply).
     pub fn from_random(bytes: [u8; 16]) -> Self {
         let mut number = u128::from_be_bytes(bytes);
         let mut text = [b'0'; Self::LEN];

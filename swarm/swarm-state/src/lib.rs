@@ -1,4 +1,5 @@
-//! The state of a swarm: nodes, networks, services and tasks, and the deterministic functions that change it.
+//! The state of a swarm: nodes, networks, services and tasks, and the deterministic functions that
+//! change it.
 //!
 //! ```text
 //!   users, nodes ── Command ──▶ log ──▶ State::apply(index, command) ──▶ Reply | RequestError
@@ -9,9 +10,10 @@
 //!                                └── Leader ◀── reconcile::plan(state, now, ids)
 //! ```
 //!
-//! All managers apply the same log and have the same [`State`], since `apply` reads no clock and generates no random
-//! numbers. The [`Leader`](leader::Leader) proposes the result of [`reconcile::plan`], until there is nothing left to do. `apply` also
-//! allocates addresses, VNIs and ports, so the caller gets an error if none is free. Released ones are in quarantine for 30 s
+//! All managers apply the same log and have the same [`State`], since `apply` reads no clock and
+//! generates no random numbers. The [`Leader`](leader::Leader) proposes the result of
+//! [`reconcile::plan`], until there is nothing left to do. `apply` also allocates addresses, VNIs
+//! and ports, so the caller gets an error if none is free. Released ones are in quarantine for 30 s
 //! (virtual IPs, subnets and VNIs: 60 s), or until all ready nodes have acknowledged the release.
 //!
 //! | module | content |

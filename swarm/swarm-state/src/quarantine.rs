@@ -1,4 +1,5 @@
-//! The released addresses and networks that a node has to acknowledge before they are assigned again.
+//! The released addresses and networks that a node has to acknowledge before they are assigned
+//! again.
 
 use std::net::IpAddr;
 
@@ -19,7 +20,8 @@ pub struct QuarantinedAddress {
     pub release_seq: u64,
 }
 
-/// A network that was detached from the node: it was removed, or the node has no task in it any more.
+/// A network that was detached from the node: it was removed, or the node has no task in it any
+/// more.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct DetachedNetwork {
     /// The network.
@@ -83,7 +85,8 @@ impl PendingReleases {
         pending
     }
 
-    /// Keeps at most [`MAX_ENTRIES_PER_KIND`] entries of each kind, the oldest ones. Entries of one release stay together.
+    /// Keeps at most [`MAX_ENTRIES_PER_KIND`] entries of each kind, the oldest ones. Entries of one
+    /// release stay together.
     fn truncate(&mut self) {
         let excess_address = self
             .addresses

@@ -31,7 +31,8 @@ pub enum NetworkUser {
     Task(TaskId),
 }
 
-/// Lookups by a term of the user: an id, else a name, else a unique prefix of an id. The texts of errors are Docker's.
+/// Lookups by a term of the user: an id, else a name, else a unique prefix of an id. The texts of
+/// errors are Docker's.
 impl State {
     /// Finds a node; its name is its host name.
     ///

@@ -4,8 +4,8 @@ use std::collections::{BTreeSet, VecDeque};
 
 use crate::table::Affected;
 
-/// The services and nodes that the last entries of the log have affected. It follows from the log: a copy of the state starts without
-/// it, and it does not count in comparisons.
+/// The services and nodes that the last entries of the log have affected. It follows from the log:
+/// a copy of the state starts without it, and it does not count in comparisons.
 #[derive(Debug, Default)]
 pub(crate) struct RecentChanges {
     /// Everything after this index is contained; `None` before the first entry.

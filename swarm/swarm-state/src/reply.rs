@@ -115,7 +115,8 @@ impl RequestError {
         }
     }
 
-    /// An error whose text begins with `rpc error: code = … desc = `, as errors of Docker's managers do.
+    /// An error whose text begins with `rpc error: code = … desc = `, as errors of Docker's
+    /// managers do.
     pub fn rpc(kind: RequestErrorKind, text: impl fmt::Display) -> Self {
         Self {
             kind,

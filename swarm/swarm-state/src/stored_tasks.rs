@@ -1,4 +1,5 @@
-//! The tasks in a snapshot. Those with the same specification are stored together, with one copy of it.
+//! The tasks in a snapshot. Those with the same specification are stored together, with one copy of
+//! it.
 
 use std::fmt;
 use std::sync::Arc;

@@ -8,7 +8,8 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
-/// Nanoseconds since 1970-01-01T00:00:00Z. Its text and its JSON are RFC 3339 with up to nine decimals.
+/// Nanoseconds since 1970-01-01T00:00:00Z. Its text and its JSON are RFC 3339 with up to nine
+/// decimals.
 ///
 /// The proposer of a command sets the time; this crate reads no clock.
 ///

@@ -49,7 +49,8 @@ impl State {
         self.network_usage_at_ms(network, self.now.as_millis())
     }
 
-    /// The same when the leader's clock shows `clock`: quarantines end although no command is applied.
+    /// The same when the leader's clock shows `clock`: quarantines end although no command is
+    /// applied.
     pub fn network_usage_at(&self, network: NetworkId, clock: Timestamp) -> Vec<SubnetUsage> {
         self.network_usage_at_ms(network, self.time_at(clock).as_millis())
     }

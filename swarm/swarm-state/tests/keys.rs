@@ -456,7 +456,8 @@ impl Removed {
 }
 
 proptest! {
-    /// Nodes whose keys are outdated by less than the shortest grace can communicate with all others.
+    /// Nodes whose keys are outdated by less than the shortest grace can communicate with all
+    /// others.
     #[test]
     fn keys_can_be_outdated_by_a_grace(
         asked in prop::collection::vec((0..400_u64, 20..90_u64), 0..12),

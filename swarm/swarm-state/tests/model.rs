@@ -1,4 +1,5 @@
-//! Random commands and failures: addresses are unique, task states never decrease, and the desired state is reached.
+//! Random commands and failures: addresses are unique, task states never decrease, and the desired
+//! state is reached.
 #![allow(
     clippy::unwrap_used,
     clippy::indexing_slicing,

@@ -1,4 +1,5 @@
-//! Released addresses, subnets and VNIs are in quarantine for 30 s or 60 s, or until all nodes have acknowledged the release.
+//! Released addresses, subnets and VNIs are in quarantine for 30 s or 60 s, or until all nodes have
+//! acknowledged the release.
 #![allow(
     clippy::unwrap_used,
     clippy::indexing_slicing,

@@ -32,8 +32,8 @@ use crate::swarms::{SwarmReport, run_with_swarms};
 
 /// Causes faults of managers under load, and looks for lost writes; needs root
 ///
-/// Starts three managers in network namespaces of this computer. Fails if a write was acknowledged, but is missing afterwards on
-/// any manager.
+/// Starts three managers in network namespaces of this computer. Fails if a write was acknowledged,
+/// but is missing afterwards on any manager.
 #[derive(Clone, Copy, Debug, clap::Args)]
 #[command(after_help = "\
 Faults, each for 0.5 to 2.5 s, of one manager after another:
@@ -260,7 +260,8 @@ impl Swarm {
 /// Space for the data of a manager.
 const DISK_BYTES: u64 = 128 << 20;
 const BEFORE_FAULT: Duration = Duration::from_millis(300);
-/// Every fifth fault is this short, others are up to five times as long. Elections need up to two seconds.
+/// Every fifth fault is this short, others are up to five times as long. Elections need up to two
+/// seconds.
 const SHORTEST_FAULT: Duration = Duration::from_millis(500);
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);

@@ -1,8 +1,8 @@
 //! Docker's layout: a namespace with a bridge and a VXLAN device, and a veth pair to the container.
 //!
-//! As in Docker, the VXLAN device is created in the node's namespace and then moved, so that its UDP socket stays there. It
-//! learns addresses, answers ARP from its neighbour table, and has permanent forwarding entries. The bridge netfilter
-//! settings are the kernel's defaults.
+//! As in Docker, the VXLAN device is created in the node's namespace and then moved, so that its
+//! UDP socket stays there. It learns addresses, answers ARP from its neighbour table, and has
+//! permanent forwarding entries. The bridge netfilter settings are the kernel's defaults.
 
 use std::fmt::Write as _;
 use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! Third-party overlays in user space. They connect the two nodes directly, without containers, bridges or veth pairs,
-//! which gives them an advantage.
+//! Third-party overlays in user space. They connect the two nodes directly, without containers,
+//! bridges or veth pairs, which gives them an advantage.
 
 use std::fs;
 use std::net::Ipv4Addr;
@@ -118,7 +118,8 @@ pub(super) fn wireguard_go(config: &TestbedConfig) -> Result<Testbed, BenchError
     let [(secret_a, public_a), (secret_b, public_b)] =
         &[wireguard_key_pair(a)?, wireguard_key_pair(b)?];
     let mut processes = Vec::new();
-    // The names differ because both processes create a control socket, named after the interface, in the same directory.
+    // The names differ because both processes create a control socket, named after the interface,
+    // in the same directory.
     for (node, peer, secret, public, dev) in [
         (a, b, secret_a, public_b, "bench1"),
         (b, a, secret_b, public_a, "bench2"),
@@ -263,7 +264,8 @@ fn write(file: &Path, text: &str) -> Result<(), BenchError> {
     Ok(fs::write(file, text).context("write a configuration file")?)
 }
 
-/// Returns the command that installs the missing ones of these programs; `None` if all are installed.
+/// Returns the command that installs the missing ones of these programs; `None` if all are
+/// installed.
 pub(super) fn install_command(programs: &[Program]) -> Option<String> {
     let missing = programs.iter().filter(|program| program.find().is_err());
     let packages: Vec<_> = missing.map(|program| program.package).collect();

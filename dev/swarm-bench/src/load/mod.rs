@@ -124,10 +124,11 @@ pub(crate) struct RoundTrips {
     pub(crate) p99_us: f64,
 }
 
-/// Selects the congestion control of a TCP socket; accepted connections have that of their listener.
+/// Selects the congestion control of a TCP socket; accepted connections have that of their
+/// listener.
 ///
-/// The default of some computers, BBR, sends by a timer. This slows down a data plane in user space more than the kernel's, and differs from
-/// what most computers do. Every user may select Reno.
+/// The default of some computers, BBR, sends by a timer. This slows down a data plane in user space
+/// more than the kernel's, and differs from what most computers do. Every user may select Reno.
 fn use_reno(socket: &impl AsFd) -> io::Result<()> {
     Ok(setsockopt(socket, TcpCongestion, &"reno".into())?)
 }

@@ -1,4 +1,5 @@
-//! Requests of 100 bytes with answers of 200 bytes, over connections that stay or over a new one each.
+//! Requests of 100 bytes with answers of 200 bytes, over connections that stay or over a new one
+//! each.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -29,8 +30,9 @@ pub(super) fn answer(at: SocketAddr) -> io::Result<()> {
     })
 }
 
-/// Sends requests for `duration`, one at a time over each of `connections`. With `reconnect`, each request has its own
-/// connection, which the server closes. `rate` limits the average number of requests per second.
+/// Sends requests for `duration`, one at a time over each of `connections`. With `reconnect`, each
+/// request has its own connection, which the server closes. `rate` limits the average number of
+/// requests per second.
 ///
 /// # Errors
 ///

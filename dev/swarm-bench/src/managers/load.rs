@@ -21,7 +21,8 @@ pub(super) struct Load {
 }
 
 impl Load {
-    /// Sends the requests `from..to`, or as many of them as are answered within `duration`. Returns the next number.
+    /// Sends the requests `from..to`, or as many of them as are answered within `duration`. Returns
+    /// the next number.
     ///
     /// # Errors
     ///

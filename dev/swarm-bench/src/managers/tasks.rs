@@ -67,7 +67,8 @@ pub(super) async fn measure(dir: &Path, services: u32) -> Result<Vec<Row>, Bench
     Ok(rows.into_iter().flatten().collect())
 }
 
-/// Creates the services `from..to` one after another. Returns the time of each request in milliseconds.
+/// Creates the services `from..to` one after another. Returns the time of each request in
+/// milliseconds.
 async fn create(manager: &ManagerHost, from: u32, to: u32) -> Result<Vec<f64>, BenchError> {
     let failed = |error| BenchError::program("service create", error);
     let mut connection = Connection::open(&manager.socket()).await.map_err(failed)?;

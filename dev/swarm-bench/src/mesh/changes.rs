@@ -1,7 +1,8 @@
 //! The time until the kernels of all nodes have applied a change, and its costs.
 //!
-//! A change is the end of a task's program: its node publishes that, and all nodes remove the task from their rules. The task
-//! is not replaced, so the last transaction of nf_tables within [`WINDOW`] belongs to this change.
+//! A change is the end of a task's program: its node publishes that, and all nodes remove the task
+//! from their rules. The task is not replaced, so the last transaction of nf_tables within
+//! [`WINDOW`] belongs to this change.
 
 use std::os::fd::AsFd as _;
 use std::thread::sleep;
@@ -21,7 +22,8 @@ use crate::error::BenchError;
 use crate::measure::format_number;
 use crate::rows::Row;
 
-/// Measures `changes` in a swarm whose services run. With `in_tasks`, the namespaces of the tasks are observed, too.
+/// Measures `changes` in a swarm whose services run. With `in_tasks`, the namespaces of the tasks
+/// are observed, too.
 ///
 /// # Errors
 ///
@@ -181,7 +183,8 @@ fn pid(process: u32) -> Pid {
     Pid::from_raw(i32::try_from(process).unwrap_or_default())
 }
 
-/// Time for which the nodes are observed after each change: that between the periodic checks of a daemon, which are its idle load.
+/// Time for which the nodes are observed after each change: that between the periodic checks of a
+/// daemon, which are its idle load.
 const WINDOW: Duration = Duration::from_secs(5);
 /// Limits the CPU time that the observation takes from the daemons.
 const POLL_PAUSE: Duration = Duration::from_millis(1);

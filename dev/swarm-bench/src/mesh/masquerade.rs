@@ -1,9 +1,10 @@
-//! Docker's layout for published ports: a host translates the destination to a container on another host, and replaces the source
-//! with its own address on the ingress network, so that the replies return. Thus the client's address is lost. The ingress network
-//! consists of a bridge and a VXLAN device on each host.
+//! Docker's layout for published ports: a host translates the destination to a container on another
+//! host, and replaces the source with its own address on the ingress network, so that the replies
+//! return. Thus the client's address is lost. The ingress network consists of a bridge and a VXLAN
+//! device on each host.
 //!
-//! nf_tables selects the container, because many kernels have no IPVS. Docker's packets pass one more namespace and bridge
-//! on the first host.
+//! nf_tables selects the container, because many kernels have no IPVS. Docker's packets pass one
+//! more namespace and bridge on the first host.
 
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -77,7 +78,8 @@ impl MasqueradeHosts {
     }
 }
 
-/// Connects a host with the ingress network, where it has the address `own`, and loads the rules, which are the same on all hosts.
+/// Connects a host with the ingress network, where it has the address `own`, and loads the rules,
+/// which are the same on all hosts.
 fn prepare_host(
     [host, other]: [&RunningNode; 2],
     own: Ipv4Addr,
@@ -112,7 +114,8 @@ fn prepare_host(
         .insert("net.ipv4.ip_forward".to_owned(), "1".to_owned());
     reconcile(netns, &["ob", "ov", "ve"], &desired)?;
     load_rules(netns, port)?;
-    // Docker's bridge is in a namespace without rules. The second file exists when connection tracking is active.
+    // Docker's bridge is in a namespace without rules. The second file exists when connection
+    // tracking is active.
     let settings = [
         ("/proc/sys/net/bridge/bridge-nf-call-iptables", "0"),
         (

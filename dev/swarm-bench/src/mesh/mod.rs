@@ -1,4 +1,5 @@
-//! `swarm-bin bench mesh`: requests through the routing mesh, and the time until all nodes have applied a change.
+//! `swarm-bin bench mesh`: requests through the routing mesh, and the time until all nodes have
+//! applied a change.
 //!
 //! ```text
 //!   client ─▶ ingress node ─▶ backend node ─▶ task         the routing mesh (requests)
@@ -72,7 +73,8 @@ struct MeshPlan {
     /// Number of published services, with one task each; more than the number of changes
     #[arg(long, default_value_t = 1000, value_parser = clap::value_parser!(u16).range(0..=10_000))]
     services: u16,
-    /// Also attaches the services to one overlay network: then a change reaches the virtual IPs in the namespaces of all tasks
+    /// Also attaches the services to one overlay network: then a change reaches the virtual IPs in
+    /// the namespaces of all tasks
     #[arg(long)]
     overlay: bool,
     /// At the end, opens 10,000 connections per second for this time; fails if one of them does

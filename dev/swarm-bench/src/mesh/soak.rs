@@ -1,4 +1,5 @@
-//! New connections at a constant rate for a long time: they must not fill the connection table of the ingress node.
+//! New connections at a constant rate for a long time: they must not fill the connection table of
+//! the ingress node.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -31,7 +32,8 @@ pub(super) fn measure(
     command.args(
         format!("bench-load request {to} --reconnect --rate {RATE} --seconds {seconds}").split(' '),
     );
-    // One address has too few ports to fill the table: its connections would replace each other's entries.
+    // One address has too few ports to fill the table: its connections would replace each other's
+    // entries.
     let netlink = Netlink::open_in(client).context("open netlink")?;
     let dev = LinkName::new("eth1").expect("the name is valid");
     for host in 200..232 {

@@ -1,4 +1,5 @@
-//! Invariants, which always hold, and the desired state, which the cluster reaches some time after the last fault.
+//! Invariants, which always hold, and the desired state, which the cluster reaches some time after
+//! the last fault.
 
 mod settled;
 mod state;

@@ -248,7 +248,8 @@ fn services(nodes: &[Node], state: &State) -> Result<(), Unsettled> {
     Ok(())
 }
 
-/// Checks that the endpoint table of each network contains exactly the running tasks, on all its nodes.
+/// Checks that the endpoint table of each network contains exactly the running tasks, on all its
+/// nodes.
 fn tables(nodes: &[Node], state: &State) -> Result<(), Unsettled> {
     let mut expected: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
     for task in state

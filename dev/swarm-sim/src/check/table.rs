@@ -23,8 +23,9 @@ struct Seen {
 }
 
 impl TableCheck {
-    /// Compares a table with the earlier ones. A task runs once, so its endpoint does not return. Only a stale record can expire
-    /// while its task runs without a daemon; the next daemon publishes it again.
+    /// Compares a table with the earlier ones. A task runs once, so its endpoint does not return.
+    /// Only a stale record can expire while its task runs without a daemon; the next daemon
+    /// publishes it again.
     pub(crate) fn check(
         &mut self,
         node: NodeIndex,

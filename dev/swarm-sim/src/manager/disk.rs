@@ -1,4 +1,5 @@
-//! The disk of a manager. Writes take time; a power failure loses unfinished ones, and a full disk finishes none.
+//! The disk of a manager. Writes take time; a power failure loses unfinished ones, and a full disk
+//! finishes none.
 
 use std::time::{Duration, Instant};
 

@@ -46,7 +46,8 @@ impl Manager {
         .min()
     }
 
-    /// Does what the leader has to do now. `absent` are the members that are not alive according to the gossip.
+    /// Does what the leader has to do now. `absent` are the members that are not alive according to
+    /// the gossip.
     pub(crate) fn run_leader(&mut self, time: Time, absent: &AbsentMembers) {
         let is_ready = self.is_ready();
         let Some(leadership) = &mut self.leadership else {
@@ -103,7 +104,8 @@ impl Manager {
         ready_at.is_some_and(|index| self.raft.applied() >= index)
     }
 
-    /// Updates the state after this manager was elected or has lost the leadership. Returns whether this happened.
+    /// Updates the state after this manager was elected or has lost the leadership. Returns whether
+    /// this happened.
     pub(super) fn update_leadership(&mut self, time: Time) -> bool {
         let leads = self.raft.is_leader();
         if leads == self.leadership.is_some() {

@@ -1,4 +1,5 @@
-//! A manager: a Raft member with its replicated state; the leader also has sessions with workers and runs the reconcilers.
+//! A manager: a Raft member with its replicated state; the leader also has sessions with workers
+//! and runs the reconcilers.
 
 mod disk;
 mod leadership;
@@ -29,7 +30,8 @@ use leadership::Leadership;
 pub(crate) use requests::{Request, RequestFailure};
 use sessions::Connection;
 
-/// Time for a new manager to get its vote, as in `swarm-node`. Then the node starts again as another member.
+/// Time for a new manager to get its vote, as in `swarm-node`. Then the node starts again as
+/// another member.
 const JOIN_RAFT_TIMEOUT: Duration = Duration::from_secs(15);
 
 #[derive(Debug)]

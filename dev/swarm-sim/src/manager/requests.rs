@@ -69,7 +69,8 @@ impl Manager {
         }
     }
 
-    /// Handles a read; [`ManagerOutput::Read`] means that the state contains everything that was confirmed before.
+    /// Handles a read; [`ManagerOutput::Read`] means that the state contains everything that was
+    /// confirmed before.
     pub(crate) fn read(&mut self, now: Instant, id: ReadId) {
         if self.mutation == Some(Mutation::StaleReads) {
             return self.out.push_back(ManagerOutput::Read(id));

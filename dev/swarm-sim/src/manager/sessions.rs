@@ -143,7 +143,8 @@ impl Manager {
             .min()
     }
 
-    /// Sends assignments and heartbeats: in all sessions after a change of the state, otherwise in those with a timeout.
+    /// Sends assignments and heartbeats: in all sessions after a change of the state, otherwise in
+    /// those with a timeout.
     pub(super) fn serve_sessions(&mut self, now: Instant, all: bool) {
         let (mut closed, mut removed) = (Vec::new(), Vec::new());
         for (node, connection) in self

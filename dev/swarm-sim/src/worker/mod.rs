@@ -1,4 +1,5 @@
-//! A worker: connects to the leader, runs the assigned tasks, reports their states and publishes their endpoints.
+//! A worker: connects to the leader, runs the assigned tasks, reports their states and publishes
+//! their endpoints.
 
 mod session;
 mod task_run;

@@ -1,4 +1,5 @@
-//! Transports the worker's side of its session with the leader, [`swarm_state::leader::WorkerSession`].
+//! Transports the worker's side of its session with the leader,
+//! [`swarm_state::leader::WorkerSession`].
 
 use std::time::Instant;
 

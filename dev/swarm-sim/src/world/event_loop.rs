@@ -74,7 +74,8 @@ impl World {
         }
     }
 
-    /// Passes changes of the gossip to worker, manager and checks. Returns whether this can cause outputs.
+    /// Passes changes of the gossip to worker, manager and checks. Returns whether this can cause
+    /// outputs.
     fn handle_changes(&mut self, node: NodeIndex) -> bool {
         let time = self.time_of(node);
         let Some(running) = &mut self.node_mut(node).running else {

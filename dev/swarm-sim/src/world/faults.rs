@@ -31,7 +31,8 @@ impl World {
         self.drain_outputs(node);
     }
 
-    /// Ends the daemon of a node without a warning. Its processes continue, and the next [`power_on`](Self::power_on) adopts them.
+    /// Ends the daemon of a node without a warning. Its processes continue, and the next
+    /// [`power_on`](Self::power_on) adopts them.
     pub fn crash_daemon(&mut self, node: NodeIndex) {
         if self.node(node).is_up() {
             self.note(format!("the daemon of {node} crashes"));
@@ -39,7 +40,8 @@ impl World {
         }
     }
 
-    /// Stops the daemon of a node, which announces that it will start again. Its processes continue, as after a crash.
+    /// Stops the daemon of a node, which announces that it will start again. Its processes
+    /// continue, as after a crash.
     pub fn stop_daemon(&mut self, node: NodeIndex) {
         if self.node(node).is_up() {
             self.note(format!("the daemon of {node} stops"));
@@ -47,8 +49,8 @@ impl World {
         }
     }
 
-    /// Gives the host of a node another address. The daemon restarts with it, and its processes continue. Managers of this
-    /// simulation reach each other independently of the address.
+    /// Gives the host of a node another address. The daemon restarts with it, and its processes
+    /// continue. Managers of this simulation reach each other independently of the address.
     pub fn change_address(&mut self, node: NodeIndex) {
         if self.node(node).is_up() {
             self.note(format!("{node} gets another address"));
@@ -58,7 +60,8 @@ impl World {
         }
     }
 
-    /// Suspends the processes of a node, like SIGSTOP. What it receives waits until [`resume`](Self::resume).
+    /// Suspends the processes of a node, like SIGSTOP. What it receives waits until
+    /// [`resume`](Self::resume).
     pub fn suspend(&mut self, node: NodeIndex) {
         if self.node(node).is_up() && !self.node(node).is_suspended() {
             self.note(format!("{node} is suspended"));

@@ -1,4 +1,5 @@
-//! Requests of users. They are sent one after another; each is repeated until a leader has answered it.
+//! Requests of users. They are sent one after another; each is repeated until a leader has answered
+//! it.
 
 use std::time::{Duration, Instant};
 

@@ -41,7 +41,8 @@ impl World {
         self.request_join(node, is_manager);
     }
 
-    /// Lets a worker leave the swarm: its tasks end, and its gossip announces this. It does not start again.
+    /// Lets a worker leave the swarm: its tasks end, and its gossip announces this. It does not
+    /// start again.
     ///
     /// # Errors
     ///
@@ -89,7 +90,8 @@ impl World {
         self.queue_request(Request::SetAvailability { node, availability })
     }
 
-    /// Whether a node runs, has completed its join, and has never been a manager or been asked to become one. Only such a node can [`leave`](Self::leave).
+    /// Whether a node runs, has completed its join, and has never been a manager or been asked to
+    /// become one. Only such a node can [`leave`](Self::leave).
     pub fn can_leave(&self, node: NodeIndex) -> bool {
         let is_worker = node.0 >= self.config.managers && !self.promoted.contains(&node);
         let has_joined = self
@@ -108,7 +110,8 @@ impl World {
         })
     }
 
-    /// The `swarm join` of a node that has never got an assignment has failed. The user repeats it with the present managers.
+    /// The `swarm join` of a node that has never got an assignment has failed. The user repeats it
+    /// with the present managers.
     pub(super) fn repeat_joins(&mut self) {
         let managers = self.managers();
         for node in self.nodes() {

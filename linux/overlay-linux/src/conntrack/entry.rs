@@ -15,13 +15,15 @@ pub struct Entry {
     pub protocol: u8,
     /// Packets from the client, before translation.
     pub original: Tuple,
-    /// Packets from the server, before translation. Its source is the address to which the connection really leads.
+    /// Packets from the server, before translation. Its source is the address to which the
+    /// connection really leads.
     pub reply: Tuple,
     /// Bits as in [`Field::CtStatus`], such as [`Field::DNAT`].
     pub status: u32,
     /// The connection's mark.
     pub mark: u32,
-    /// The kernel's number of the entry. A later connection between the same addresses may get the same one.
+    /// The kernel's number of the entry. A later connection between the same addresses may get the
+    /// same one.
     pub id: u32,
     /// The zone, which rules can set; 0 by default.
     pub zone: u16,
@@ -80,9 +82,10 @@ impl Entry {
 
     /// The attributes by which the kernel finds this entry and no other.
     ///
-    /// The kernel looks an entry up by one direction and then compares the id, which is a hash of the original direction and
-    /// of the entry's address in memory. The next connection of the same client can get the same id. It has another reply
-    /// direction if the rules have changed, so the lookup is by the reply direction.
+    /// The kernel looks an entry up by one direction and then compares the id, which is a hash of
+    /// the original direction and of the entry's address in memory. The next connection of the same
+    /// client can get the same id. It has another reply direction if the rules have changed, so the
+    /// lookup is by the reply direction.
     pub(super) fn id_attributes(&self) -> Attributes {
         let mut attrs = Attributes::default();
         attrs
@@ -97,8 +100,8 @@ impl Entry {
 
 /// One direction of a connection.
 ///
-/// For ICMP, `source_port` is the identifier and `destination_port` is the type and the code. For other protocols without ports
-/// both are 0.
+/// For ICMP, `source_port` is the identifier and `destination_port` is the type and the code. For
+/// other protocols without ports both are 0.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[expect(missing_docs, reason = "the names describe them")]

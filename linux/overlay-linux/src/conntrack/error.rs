@@ -22,7 +22,8 @@ pub enum ConntrackError {
         operation: &'static str,
         source: io::Error,
     },
-    /// The kernel rejected an operation. `EPERM`: `CAP_NET_ADMIN` is missing in the network namespace.
+    /// The kernel rejected an operation. `EPERM`: `CAP_NET_ADMIN` is missing in the network
+    /// namespace.
     #[error("{operation}: {errno:?} ({}){}", errno.desc(), explanation(reason))]
     Rejected {
         operation: &'static str,

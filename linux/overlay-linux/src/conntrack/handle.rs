@@ -12,10 +12,12 @@ use crate::link::IpVersion;
 use crate::netlink::{RequestError, Socket, find_u32, netfilter_header};
 use crate::netns::NetNs;
 
-/// The connection tracking of one network namespace. It belongs to the namespace in which it was opened, wherever it is used.
+/// The connection tracking of one network namespace. It belongs to the namespace in which it was
+/// opened, wherever it is used.
 ///
-/// Listing the entries takes milliseconds, because the kernel searches one table for all namespaces. Calls from several threads
-/// wait for each other. They need `CAP_NET_ADMIN` in the namespace.
+/// Listing the entries takes milliseconds, because the kernel searches one table for all
+/// namespaces. Calls from several threads wait for each other. They need `CAP_NET_ADMIN` in the
+/// namespace.
 ///
 /// ```no_run
 /// use std::net::IpAddr;
@@ -64,7 +66,8 @@ impl Conntrack {
         opened.map_err(|error| ConntrackError::new("enter the network namespace", error))?
     }
 
-    /// The entries of one IP version, in no particular order. If others are deleted meanwhile, one may be listed twice.
+    /// The entries of one IP version, in no particular order. If others are deleted meanwhile, one
+    /// may be listed twice.
     ///
     /// There may be as many as the sysctl `net.netfilter.nf_conntrack_max` allows.
     /// [`delete_matching`](Self::delete_matching) does not collect them.
@@ -97,7 +100,8 @@ impl Conntrack {
         count.ok_or(ConntrackError::Malformed { operation })
     }
 
-    /// Deletes an entry. `false`: it does not exist any more, even if the same client has a new one.
+    /// Deletes an entry. `false`: it does not exist any more, even if the same client has a new
+    /// one.
     ///
     /// # Errors
     /// All but [`ConntrackError::Unsupported`].
@@ -107,13 +111,14 @@ impl Conntrack {
 
     /// Deletes the entries for which `is_stale` returns true. Returns their number.
     ///
-    /// The current rules decide on the next packet of such a connection, as on a new one. The entries are not collected, so
-    /// memory does not grow with their number. A packet that the kernel is processing at this moment can create an entry by
-    /// the previous rules; if that matters, call this function again. `is_stale` must not use this handle.
+    /// The current rules decide on the next packet of such a connection, as on a new one. The
+    /// entries are not collected, so memory does not grow with their number. A packet that the
+    /// kernel is processing at this moment can create an entry by the previous rules; if that
+    /// matters, call this function again. `is_stale` must not use this handle.
     ///
     /// # Errors
-    /// Those of [`entries`](Self::entries) and [`delete`](Self::delete). An entry that is malformed or cannot be deleted does
-    /// not keep the others from being deleted.
+    /// Those of [`entries`](Self::entries) and [`delete`](Self::delete). An entry that is malformed
+    /// or cannot be deleted does not keep the others from being deleted.
     pub fn delete_matching(
         &self,
         mut is_stale: impl FnMut(&Entry) -> bool,
@@ -137,8 +142,8 @@ impl Conntrack {
 
     /// Deletes the entries whose timeout is over, in all network namespaces. Takes milliseconds.
     ///
-    /// The kernel deletes them after up to a minute. Until then they count towards `nf_conntrack_max`, and new connections are dropped if
-    /// it is reached.
+    /// The kernel deletes them after up to a minute. Until then they count towards
+    /// `nf_conntrack_max`, and new connections are dropped if it is reached.
     ///
     /// # Errors
     /// Those of [`entries`](Self::entries).

@@ -1,7 +1,8 @@
 //! The connections that the kernel tracks: list and delete their entries.
 //!
-//! The kernel evaluates NAT rules only for the first packet of a connection. Later packets follow the entry, even if the rules
-//! have changed since. So a UDP client that sends continuously keeps its first backend:
+//! The kernel evaluates NAT rules only for the first packet of a connection. Later packets follow
+//! the entry, even if the rules have changed since. So a UDP client that sends continuously keeps
+//! its first backend:
 //!
 //! ```text
 //!   client:5000 ──▶ VIP:53 ── entry: VIP:53 is A:53 ──▶ A, which was removed

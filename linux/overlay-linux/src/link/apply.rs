@@ -81,10 +81,12 @@ impl Netlink {
         Ok(report)
     }
 
-    /// Changes the namespace from one desired state, which was applied without a failure, to another one. Reads nothing, so the kernel
-    /// does only the work of the differences, and changes by other programs are not repaired.
+    /// Changes the namespace from one desired state, which was applied without a failure, to
+    /// another one. Reads nothing, so the kernel does only the work of the differences, and changes
+    /// by other programs are not repaired.
     ///
-    /// Returns `None` and changes nothing if a link of both states differs. Then, and after failed steps, use [`reconcile`](Self::reconcile).
+    /// Returns `None` and changes nothing if a link of both states differs. Then, and after failed
+    /// steps, use [`reconcile`](Self::reconcile).
     #[must_use = "the report has the failed steps"]
     pub fn update(&self, from: &Desired, to: &Desired) -> Option<Report> {
         let report = self.apply(&plan_update(from, to)?);
@@ -97,7 +99,8 @@ impl Netlink {
         Some(report)
     }
 
-    /// Applies the steps in order. After a failure, the steps that do not depend on the failed one are still applied.
+    /// Applies the steps in order. After a failure, the steps that do not depend on the failed one
+    /// are still applied.
     #[must_use = "the report has the failed steps"]
     pub fn apply(&self, ops: &[Op]) -> Report {
         let mut report = Report::default();
@@ -207,8 +210,9 @@ impl<'a> Steps<'a> {
                     },
                 ..
             } => {
-                // With a number for its namespace, the macvlan is found again when it is not desired any more. Most
-                // namespaces have a number already, and then this request fails.
+                // With a number for its namespace, the macvlan is found again when it is not
+                // desired any more. Most namespaces have a number already, and then this request
+                // fails.
                 let _ = self
                     .netlink
                     .request(&Message::NewNsId(encode::new_nsid(&macvlan.link.netns)), 0);
@@ -342,7 +346,8 @@ impl<'a> Steps<'a> {
         Ok(index)
     }
 
-    /// Adds what the kernel does not say: which device has the VNI of a new VXLAN device, and that an MTU is too small for IPv6.
+    /// Adds what the kernel does not say: which device has the VNI of a new VXLAN device, and that
+    /// an MTU is too small for IPv6.
     fn explain(&self, op: &Op, mut error: RequestError) -> LinkError {
         let operation = op.to_string();
         if let Change::AddAddress {

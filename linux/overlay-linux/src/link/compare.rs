@@ -12,7 +12,8 @@ use super::name::LinkName;
 use super::observed::{Observed, ObservedKind, ObservedLink};
 use super::route::{Route, Rule};
 
-/// Whether the observed link can be changed into the desired one. Otherwise it has to be deleted and created again.
+/// Whether the observed link can be changed into the desired one. Otherwise it has to be deleted
+/// and created again.
 pub(super) fn can_become(observed: &ObservedLink, desired: &Link) -> bool {
     match (&observed.kind, &desired.kind) {
         (_, LinkKind::Existing) | (ObservedKind::Bridge { .. }, LinkKind::Bridge) => true,
@@ -113,7 +114,8 @@ pub(super) fn is_same_route(observed: &Route, desired: &Route) -> bool {
         && observed.mtu == desired.mtu
 }
 
-/// Whether this rule selects the local table and no desired one does. Without such a rule a host receives no packets.
+/// Whether this rule selects the local table and no desired one does. Without such a rule a host
+/// receives no packets.
 pub(super) fn is_only_local_rule(rule: &Rule, desired: &Desired) -> bool {
     selects_local_table(rule)
         && !desired

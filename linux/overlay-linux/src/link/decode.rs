@@ -1,4 +1,5 @@
-//! Netlink messages → links, addresses, routes. `None`: the message describes an object that this crate does not support.
+//! Netlink messages → links, addresses, routes. `None`: the message describes an object that this
+//! crate does not support.
 
 use std::net::IpAddr;
 
@@ -50,7 +51,8 @@ pub(super) struct RawLink {
     pub(super) up: bool,
     pub(super) master: Option<u32>,
     pub(super) isolated: bool,
-    /// The index of the other end of a veth pair, or of the lower device of a macvlan, in its namespace.
+    /// The index of the other end of a veth pair, or of the lower device of a macvlan, in its
+    /// namespace.
     pub(super) other_end: Option<u32>,
     /// The number of that namespace, if it is another one.
     pub(super) other_nsid: Option<i32>,
@@ -281,7 +283,8 @@ fn mac_addr(bytes: &[u8]) -> Option<MacAddr> {
         .map(|octets: [u8; 6]| MacAddr::new(octets))
 }
 
-/// Forwarding entries do not tell the IP version of the tunnel endpoint. It follows from the length of the address.
+/// Forwarding entries do not tell the IP version of the tunnel endpoint. It follows from the length
+/// of the address.
 fn ip_addr(addr: &NeighbourAddress) -> Option<IpAddr> {
     if let NeighbourAddress::Inet(addr) = addr {
         Some(IpAddr::V4(*addr))

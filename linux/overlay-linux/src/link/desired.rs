@@ -38,7 +38,8 @@ pub struct Desired {
     /// Values below `/proc/sys`. Names are separated by dots or slashes: `net.ipv4.ip_forward`,
     /// `net/ipv4/conf/ofabric/rp_filter`.
     ///
-    /// Use slashes if the name of an interface can contain a dot. Values of `all` interfaces are written last.
+    /// Use slashes if the name of an interface can contain a dot. Values of `all` interfaces are
+    /// written last.
     pub sysctls: BTreeMap<String, String>,
 }
 
@@ -56,7 +57,8 @@ pub struct NeighbourKey {
 pub struct FdbEntry {
     /// The VXLAN device.
     pub dev: LinkName,
-    /// The destination of the frames. [`MacAddr::ZERO`]: unknown and broadcast destinations, which may have several `dst`.
+    /// The destination of the frames. [`MacAddr::ZERO`]: unknown and broadcast destinations, which
+    /// may have several `dst`.
     pub mac: MacAddr,
     /// The tunnel endpoint.
     pub dst: IpAddr,

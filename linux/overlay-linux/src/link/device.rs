@@ -32,7 +32,8 @@ pub struct Link {
     pub mac: Option<MacAddr>,
     /// The MTU in bytes; `None`: any.
     pub mtu: Option<u32>,
-    /// The maximum length of packets that the device segments, in bytes; `None`: any. The kernel's default is 65536.
+    /// The maximum length of packets that the device segments, in bytes; `None`: any. The kernel's
+    /// default is 65536.
     pub gso_max_size: Option<u32>,
     /// The bridge that the device is a port of; `None`: it is no port.
     pub master: Option<LinkName>,
@@ -40,7 +41,8 @@ pub struct Link {
     pub isolated: bool,
     /// The addresses with their prefix lengths. For IPv6 there is no duplicate address detection.
     ///
-    /// Other addresses are deleted, except link-local IPv6 addresses and those of [`LinkKind::Existing`] links.
+    /// Other addresses are deleted, except link-local IPv6 addresses and those of
+    /// [`LinkKind::Existing`] links.
     pub addresses: BTreeSet<IpNet>,
     /// Whether the link is set up.
     pub up: bool,
@@ -51,10 +53,10 @@ pub struct Link {
 pub enum LinkKind {
     /// A bridge. Spanning tree, multicast snooping and the bridge's own netfilter options are off.
     ///
-    /// If the module `br_netfilter` is loaded, netfilter still processes the frames as long as the sysctls
-    /// `net.bridge.bridge-nf-call-iptables`, `-ip6tables` and `-arptables` of the namespace are 1, which is the default. Set
-    /// them to 0 in [`Desired::sysctls`](super::Desired::sysctls) if no other program needs them. This is possible in a user
-    /// namespace, too.
+    /// If the module `br_netfilter` is loaded, netfilter still processes the frames as long as the
+    /// sysctls `net.bridge.bridge-nf-call-iptables`, `-ip6tables` and `-arptables` of the namespace
+    /// are 1, which is the default. Set them to 0 in [`Desired::sysctls`](super::Desired::sysctls)
+    /// if no other program needs them. This is possible in a user namespace, too.
     Bridge,
     /// A VXLAN device.
     Vxlan(Vxlan),
@@ -62,11 +64,13 @@ pub enum LinkKind {
     Veth(NetnsLink),
     /// A macvlan in another namespace, on top of a device of this one.
     Macvlan(Macvlan),
-    /// A link of another owner, such as `lo`. It is neither created nor deleted; missing settings and addresses are added.
+    /// A link of another owner, such as `lo`. It is neither created nor deleted; missing settings
+    /// and addresses are added.
     Existing,
 }
 
-/// The options of a VXLAN device. If one of them has to change, the device is deleted and created again.
+/// The options of a VXLAN device. If one of them has to change, the device is deleted and created
+/// again.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Vxlan {
     /// The network identifier.
@@ -75,7 +79,8 @@ pub struct Vxlan {
     pub local: IpAddr,
     /// The UDP port. 4789, as in RFC 7348.
     pub port: u16,
-    /// Whether the device answers ARP and ND requests from the neighbour table instead of forwarding them.
+    /// Whether the device answers ARP and ND requests from the neighbour table instead of
+    /// forwarding them.
     pub proxy: bool,
     /// Whether the device learns forwarding entries from received packets.
     pub learning: bool,
@@ -85,10 +90,11 @@ pub struct Vxlan {
     pub l3miss: bool,
 }
 
-/// A macvlan in bridge mode: macvlans on the same device exchange frames directly, all other frames go through the device.
+/// A macvlan in bridge mode: macvlans on the same device exchange frames directly, all other frames
+/// go through the device.
 ///
-/// Packets pass two devices less than with a veth pair and a bridge. The lower device must not be a port of a bridge. Its
-/// namespace cannot reach the macvlans through it.
+/// Packets pass two devices less than with a veth pair and a bridge. The lower device must not be a
+/// port of a bridge. Its namespace cannot reach the macvlans through it.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Macvlan {
     /// The lower device, in this namespace.
@@ -97,7 +103,8 @@ pub struct Macvlan {
     pub link: NetnsLink,
 }
 
-/// A link in another network namespace: the other end of a veth pair, or a macvlan. It is always set up.
+/// A link in another network namespace: the other end of a veth pair, or a macvlan. It is always
+/// set up.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct NetnsLink {
     /// Its namespace.
@@ -158,8 +165,9 @@ impl Link {
 
     /// A macvlan `link` on top of `lower`.
     ///
-    /// It is not in this namespace. Its key in [`Desired::links`](super::Desired::links) only has to differ from the names of
-    /// the links here, and the settings of the [`Link`] are ignored; those of `link` count.
+    /// It is not in this namespace. Its key in [`Desired::links`](super::Desired::links) only has
+    /// to differ from the names of the links here, and the settings of the [`Link`] are ignored;
+    /// those of `link` count.
     #[must_use]
     pub fn macvlan(lower: LinkName, link: NetnsLink) -> Self {
         Self::of_kind(LinkKind::Macvlan(Macvlan { lower, link }))

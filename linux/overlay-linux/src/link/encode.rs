@@ -56,7 +56,8 @@ pub(super) fn link_up(name: &LinkName, up: bool) -> LinkMessage {
     message
 }
 
-/// A new link without master and addresses, and down; `None`: for macvlans, see [`new_macvlan`]; existing links are not created.
+/// A new link without master and addresses, and down; `None`: for macvlans, see [`new_macvlan`];
+/// existing links are not created.
 pub(super) fn new_link(name: &LinkName, link: &Link) -> Option<LinkMessage> {
     let mut message = named_link(name);
     put_settings(&mut message, link.mac, link.mtu, link.gso_max_size);
@@ -329,8 +330,9 @@ fn header_table(table: u32) -> u8 {
     u8::try_from(table).unwrap_or(0)
 }
 
-/// The source ports of VXLAN packets, which distribute the flows over paths and queues. Each one is an entry in the host's
-/// connection tracking. With the kernel's default of 28,232 ports, each new connection in a tunnel would add entries.
+/// The source ports of VXLAN packets, which distribute the flows over paths and queues. Each one is
+/// an entry in the host's connection tracking. With the kernel's default of 28,232 ports, each new
+/// connection in a tunnel would add entries.
 const SOURCE_PORTS: (u16, u16) = (49_152, 49_152 + 256);
 /// `NETNSA_NSID_NOT_ASSIGNED`.
 const NSID_NOT_ASSIGNED: i32 = -1;

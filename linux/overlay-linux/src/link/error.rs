@@ -11,7 +11,8 @@ use crate::netlink::{RequestError, explanation};
 #[expect(missing_docs, reason = "the messages name the fields")]
 #[non_exhaustive]
 pub enum LinkError {
-    /// The kernel rejected an operation. `EPERM`: `CAP_NET_ADMIN` is missing in the network namespace.
+    /// The kernel rejected an operation. `EPERM`: `CAP_NET_ADMIN` is missing in the network
+    /// namespace.
     #[error("{operation}: {errno:?} ({}){}", errno.desc(), explanation(reason))]
     Rejected {
         operation: String,

@@ -19,8 +19,8 @@ use super::name::LinkName;
 use crate::netlink::{self, RequestError, Socket};
 use crate::netns::NetNs;
 
-/// The links, addresses and routes of one network namespace. It belongs to the namespace in which it was opened, wherever it
-/// is used.
+/// The links, addresses and routes of one network namespace. It belongs to the namespace in which
+/// it was opened, wherever it is used.
 ///
 /// Calls block for microseconds. Calls from several threads wait for each other.
 ///
@@ -37,7 +37,8 @@ use crate::netns::NetNs;
 pub struct Netlink {
     netns: NetNs,
     socket: Mutex<Socket>,
-    /// Sockets in the namespaces that the desired state names, by inode. Opening one requires a new thread.
+    /// Sockets in the namespaces that the desired state names, by inode. Opening one requires a new
+    /// thread.
     others: Mutex<BTreeMap<u64, Arc<Self>>>,
 }
 
@@ -105,7 +106,8 @@ impl Netlink {
         }
     }
 
-    /// Lets the link with this index send the longest packets of a [`Coalescer`] without segmenting them. Returns whether it does.
+    /// Lets the link with this index send the longest packets of a [`Coalescer`] without segmenting
+    /// them. Returns whether it does.
     pub(crate) fn enable_big_tcp(&self, index: u32) -> bool {
         let max_frame_len = u32::try_from(Coalescer::BIG_TCP_MAX_LEN + 64).unwrap_or_default();
         let mut query = LinkMessage::default();
@@ -136,7 +138,8 @@ impl Netlink {
         )
     }
 
-    /// Closes the sockets in other namespaces that are not in use any more. A namespace exists as long as a socket in it.
+    /// Closes the sockets in other namespaces that are not in use any more. A namespace exists as
+    /// long as a socket in it.
     pub(super) fn close_others(&self, desired: &Desired) {
         let elsewhere = desired.links.values().filter_map(Link::in_other_namespace);
         let in_use: BTreeSet<u64> = elsewhere.map(|link| link.netns.inode()).collect();

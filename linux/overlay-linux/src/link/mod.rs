@@ -1,13 +1,13 @@
-//! Links, addresses, routes, policy rules, neighbours, forwarding entries and sysctls of a network namespace, as desired
-//! state.
+//! Links, addresses, routes, policy rules, neighbours, forwarding entries and sysctls of a network
+//! namespace, as desired state.
 //!
 //! ```text
 //!   Desired ───────────────────────┬─ plan ─▶ [Op] ─▶ Netlink::apply ─▶ Report
 //!   Netlink::observe ─▶ Observed ──┘
 //! ```
 //!
-//! [`plan()`] is a pure function; [`Netlink::reconcile`] is all three steps. Repeat it regularly: if nothing has changed it
-//! does nothing, and changes by other programs are undone.
+//! [`plan()`] is a pure function; [`Netlink::reconcile`] is all three steps. Repeat it regularly:
+//! if nothing has changed it does nothing, and changes by other programs are undone.
 
 mod apply;
 mod compare;

@@ -2,7 +2,8 @@ use std::borrow::Borrow;
 use std::fmt;
 use std::str::FromStr;
 
-/// The name of a network interface: 1 to 15 bytes, no `/`, `:` or white space, neither `.` nor `..`.
+/// The name of a network interface: 1 to 15 bytes, no `/`, `:` or white space, neither `.` nor
+/// `..`.
 ///
 /// ```
 /// use overlay_linux::link::LinkName;

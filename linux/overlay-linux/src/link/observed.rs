@@ -10,8 +10,8 @@ use super::name::LinkName;
 use super::route::{Route, Rule};
 use crate::netns::NetNs;
 
-/// The observed state of a namespace, as read by [`Netlink::observe`](super::Netlink::observe): what is owned, and what the
-/// desired state contains.
+/// The observed state of a namespace, as read by [`Netlink::observe`](super::Netlink::observe):
+/// what is owned, and what the desired state contains.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct Observed {
     /// Links by name. Macvlans in other namespaces have the key of the desired state.

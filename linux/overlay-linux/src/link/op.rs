@@ -14,7 +14,8 @@ use crate::netns::NetNs;
 /// One step from the observed to the desired state.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Op {
-    /// The namespace to change; `None`: that of the [`Netlink`](super::Netlink) that applies the step.
+    /// The namespace to change; `None`: that of the [`Netlink`](super::Netlink) that applies the
+    /// step.
     pub netns: Option<Arc<NetNs>>,
     /// The change.
     pub change: Change,
@@ -25,7 +26,8 @@ pub struct Op {
 #[expect(missing_docs, reason = "the variants name their fields")]
 #[non_exhaustive]
 pub enum Change {
-    /// Creates a device, with the other end of a veth pair, or a macvlan. It has no master and no addresses, and is down.
+    /// Creates a device, with the other end of a veth pair, or a macvlan. It has no master and no
+    /// addresses, and is down.
     CreateLink { name: LinkName, link: Link },
     /// Deletes a device with its addresses, routes and entries.
     DeleteLink { name: LinkName },

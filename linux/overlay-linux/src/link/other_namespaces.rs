@@ -137,9 +137,11 @@ impl OtherNamespace {
 }
 
 impl Netlink {
-    /// Macvlans in other namespaces on top of links for which `is_lower` returns true, without the desired ones.
+    /// Macvlans in other namespaces on top of links for which `is_lower` returns true, without the
+    /// desired ones.
     ///
-    /// Namespaces that cannot be read, for lack of privilege or because they were deleted, are skipped.
+    /// Namespaces that cannot be read, for lack of privilege or because they were deleted, are
+    /// skipped.
     pub(super) fn orphan_macvlans(
         &self,
         links: &LinkTable,

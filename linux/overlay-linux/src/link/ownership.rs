@@ -1,13 +1,15 @@
 use std::ops::RangeInclusive;
 
-/// The objects of a namespace that belong to one desired state. They are deleted if they are not desired.
+/// The objects of a namespace that belong to one desired state. They are deleted if they are not
+/// desired.
 ///
 /// Besides the links, routing tables and rules given here these are
 /// - addresses, neighbours and forwarding entries on owned links,
 /// - routes over owned links that have the protocol number [`Ownership::PROTOCOL`].
 ///
-/// A route with this protocol number over another link is replaced if a desired route has the same destination, but not
-/// deleted: put such routes into an owned table. Several desired states may share a namespace if they own different objects.
+/// A route with this protocol number over another link is replaced if a desired route has the same
+/// destination, but not deleted: put such routes into an owned table. Several desired states may
+/// share a namespace if they own different objects.
 ///
 /// ```
 /// use overlay_linux::link::Ownership;
@@ -29,8 +31,9 @@ impl Ownership {
 
     /// All links whose names match one of the patterns.
     ///
-    /// A pattern with `#` is a complete name, in which each `#` matches one digit of `0123456789abcdef`. Any other pattern is
-    /// the beginning of a name. Do not use `ve`: links of other programs are named `veth0`.
+    /// A pattern with `#` is a complete name, in which each `#` matches one digit of
+    /// `0123456789abcdef`. Any other pattern is the beginning of a name. Do not use `ve`: links of
+    /// other programs are named `veth0`.
     #[must_use]
     pub fn links<P: Into<String>>(patterns: impl IntoIterator<Item = P>) -> Self {
         Self {
@@ -51,8 +54,8 @@ impl Ownership {
 
     /// All policy rules with these preferences.
     ///
-    /// A range that begins at 0 includes the rule for the local table. That one is deleted only if another desired rule
-    /// selects the local table.
+    /// A range that begins at 0 includes the rule for the local table. That one is deleted only if
+    /// another desired rule selects the local table.
     #[must_use]
     pub fn with_rules(self, prefs: RangeInclusive<u32>) -> Self {
         Self {

@@ -18,11 +18,13 @@ use crate::netns::NetNs;
 
 /// The steps from the observed to the desired state; none if they are equal.
 ///
-/// New objects are created before old ones are deleted, with two exceptions. Links that cannot be changed as desired (such as
-/// a VXLAN device with another VNI), and owned devices with a VNI that a new device needs, are deleted first. So are orphan
-/// macvlans: their lower device cannot become a bridge port, and has each MAC address only once.
+/// New objects are created before old ones are deleted, with two exceptions. Links that cannot be
+/// changed as desired (such as a VXLAN device with another VNI), and owned devices with a VNI that
+/// a new device needs, are deleted first. So are orphan macvlans: their lower device cannot become
+/// a bridge port, and has each MAC address only once.
 ///
-/// After an address was deleted a second plan may be necessary, because the kernel may delete other addresses with it.
+/// After an address was deleted a second plan may be necessary, because the kernel may delete other
+/// addresses with it.
 #[must_use]
 pub fn plan(observed: &Observed, desired: &Desired) -> Vec<Op> {
     let mut plan = Plan::default();
@@ -45,7 +47,8 @@ pub fn plan(observed: &Observed, desired: &Desired) -> Vec<Op> {
     plan.finish(&observed, desired)
 }
 
-/// The steps from a state that was applied to another one; `None` if a link that both contain differs.
+/// The steps from a state that was applied to another one; `None` if a link that both contain
+/// differs.
 pub(super) fn plan_update(from: &Desired, to: &Desired) -> Option<Vec<Op>> {
     let mut plan = Plan::default();
     for (name, link) in &to.links {
@@ -631,7 +634,8 @@ impl Plan {
     }
 
     fn sysctls(&mut self, observed: &Observed, desired: &Desired) {
-        // A value for all interfaces can change those of single ones, which therefore are written first.
+        // A value for all interfaces can change those of single ones, which therefore are written
+        // first.
         let (all, single): (Vec<_>, Vec<_>) = desired
             .sysctls
             .iter()

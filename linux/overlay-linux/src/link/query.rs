@@ -22,7 +22,8 @@ pub struct Interface {
     pub index: u32,
     /// The name.
     pub name: LinkName,
-    /// The kernel's name of its type: `veth`, `bridge`, `vxlan`; `loopback`, or `device` for hardware.
+    /// The kernel's name of its type: `veth`, `bridge`, `vxlan`; `loopback`, or `device` for
+    /// hardware.
     pub kind: String,
     /// The MAC address, if it has one of six bytes.
     pub mac: Option<MacAddr>,

@@ -22,7 +22,8 @@ pub struct Route {
     pub onlink: bool,
     /// The source address of packets that this host sends.
     pub src: Option<IpAddr>,
-    /// The MTU of the path in bytes, which also limits the TCP segments of both sides; `None`: that of the interface.
+    /// The MTU of the path in bytes, which also limits the TCP segments of both sides; `None`: that
+    /// of the interface.
     pub mtu: Option<u32>,
 }
 
@@ -82,7 +83,8 @@ impl Route {
         }
     }
 
-    /// A route in the main table to a network on the link `dev`. With `lo`, all addresses of the network belong to this host.
+    /// A route in the main table to a network on the link `dev`. With `lo`, all addresses of the
+    /// network belong to this host.
     #[must_use]
     pub fn on_link(dest: IpNet, dev: LinkName) -> Self {
         Self {

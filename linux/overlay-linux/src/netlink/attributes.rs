@@ -1,8 +1,10 @@
-//! Netlink attributes: a writer that reports overlong values and a reader that does not panic on malformed ones.
+//! Netlink attributes: a writer that reports overlong values and a reader that does not panic on
+//! malformed ones.
 
 /// A sequence of netlink attributes under construction.
 ///
-/// The length of an attribute has 16 bits. After a longer value [`Attributes::finish`] returns `None`.
+/// The length of an attribute has 16 bits. After a longer value [`Attributes::finish`] returns
+/// `None`.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Attributes {
     bytes: Vec<u8>,

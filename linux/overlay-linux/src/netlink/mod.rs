@@ -1,6 +1,8 @@
-//! Netlink: the sockets, messages and attributes by which the kernel's network configuration is read and changed.
+//! Netlink: the sockets, messages and attributes by which the kernel's network configuration is
+//! read and changed.
 //!
-//! This is the transport below [`link`](crate::link), [`nft`](crate::nft) and [`conntrack`](crate::conntrack).
+//! This is the transport below [`link`](crate::link), [`nft`](crate::nft) and
+//! [`conntrack`](crate::conntrack).
 
 mod attributes;
 mod message;

@@ -132,7 +132,8 @@ impl Socket {
         }
     }
 
-    /// Discards the rest of a reply that was not read to its end. The kernel rejects a list request before that.
+    /// Discards the rest of a reply that was not read to its end. The kernel rejects a list request
+    /// before that.
     pub(crate) fn discard_replies(&self) -> io::Result<()> {
         let mut datagram = Vec::new();
         while self.receive(&mut datagram, libc::MSG_DONTWAIT)? {}
@@ -146,7 +147,8 @@ impl Socket {
             .or_else(|_| setsockopt(&fd, sockopt::RcvBuf, &len))?)
     }
 
-    /// Makes room for one request of `len` bytes; without privilege `net.core.wmem_max` is the limit.
+    /// Makes room for one request of `len` bytes; without privilege `net.core.wmem_max` is the
+    /// limit.
     pub(crate) fn set_send_buffer(&self, len: usize) -> io::Result<()> {
         let fd = self.socket.as_fd();
         Ok(setsockopt(&fd, sockopt::SndBufForce, &len)

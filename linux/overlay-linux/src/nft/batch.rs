@@ -5,7 +5,8 @@ use std::fmt;
 use super::program::{EncodedElement, Program};
 use super::ruleset::{BaseChain, Policy, Set, TableKey};
 
-/// The operations that lead from the observed to the desired state. The kernel applies all of them or none.
+/// The operations that lead from the observed to the desired state. The kernel applies all of them
+/// or none.
 #[derive(Clone, Debug, Default)]
 pub struct Batch {
     pub(super) ops: Vec<Op>,
@@ -38,7 +39,8 @@ pub(super) enum Action {
         owner: String,
         protected: bool,
     },
-    /// Clears the flag `dormant`, which excludes the table from packet processing. Protects a table again whose socket was closed.
+    /// Clears the flag `dormant`, which excludes the table from packet processing. Protects a table
+    /// again whose socket was closed.
     ActivateTable {
         protected: bool,
     },

@@ -21,7 +21,8 @@ pub enum NftError {
     /// The desired state is invalid.
     #[error(transparent)]
     Plan(#[from] PlanError),
-    /// The kernel rejected an operation. `EPERM`: `CAP_NET_ADMIN` is missing in the network namespace.
+    /// The kernel rejected an operation. `EPERM`: `CAP_NET_ADMIN` is missing in the network
+    /// namespace.
     #[error("{operation}: {errno:?} ({}){}", errno.desc(), explanation(reason))]
     Rejected {
         operation: String,

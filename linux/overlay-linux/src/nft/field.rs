@@ -39,7 +39,8 @@ pub enum Field {
     VxlanFlags,
     /// The network identifier of a VXLAN header. Match VXLAN's UDP port first.
     VxlanVni,
-    /// The type of the route to the packet's destination: [`Field::LOCAL`] if it is an address of this host.
+    /// The type of the route to the packet's destination: [`Field::LOCAL`] if it is an address of
+    /// this host.
     RouteOfDestination,
     /// The type of the route to the packet's source.
     RouteOfSource,

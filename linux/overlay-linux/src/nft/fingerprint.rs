@@ -1,4 +1,5 @@
-//! Fingerprints of rules and set definitions. They are stored in the kernel, so that an observation shows what has changed.
+//! Fingerprints of rules and set definitions. They are stored in the kernel, so that an observation
+//! shows what has changed.
 
 use super::ruleset::{Set, SetData};
 use super::value::Type;

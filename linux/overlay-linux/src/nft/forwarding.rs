@@ -1,7 +1,8 @@
 //! Rules in the forward chains of other owners.
 //!
-//! A packet that one chain accepts can still be dropped by another chain at the same hook. Firewalls such as ufw drop forwarded
-//! packets by default. A table of our own cannot prevent that: the accepting rule must be in their chain.
+//! A packet that one chain accepts can still be dropped by another chain at the same hook.
+//! Firewalls such as ufw drop forwarded packets by default. A table of our own cannot prevent that:
+//! the accepting rule must be in their chain.
 
 use std::collections::BTreeMap;
 
@@ -21,14 +22,16 @@ use super::user_data::{TAG_COMMENT, find_tag};
 use crate::netlink::{Attributes, attributes, find, find_str, find_u32, find_u64, text};
 
 impl Nft {
-    /// Adds rules at the beginning of all forward chains of other owners that accept packets from and to these devices.
-    /// Deletes the rules of earlier calls that are not needed any more, and their copies from a saved and restored firewall.
+    /// Adds rules at the beginning of all forward chains of other owners that accept packets from
+    /// and to these devices. Deletes the rules of earlier calls that are not needed any more, and
+    /// their copies from a saved and restored firewall.
     ///
-    /// Chains that change packets (the priority of `mangle` or earlier, and the policy `accept`) get no rules.
+    /// Chains that change packets (the priority of `mangle` or earlier, and the policy `accept`)
+    /// get no rules.
     ///
     /// # Errors
-    /// Those of [`Nft::reconcile`], after all other tables were changed. Tables that belong to a running process (`flags owner`)
-    /// cannot be changed.
+    /// Those of [`Nft::reconcile`], after all other tables were changed. Tables that belong to a
+    /// running process (`flags owner`) cannot be changed.
     pub fn accept_forwarding(&mut self, devices: &[&str]) -> Result<Report, NftError> {
         let (mut report, mut is_unchanged) = (Report::default(), true);
         for _ in 0..MAX_ATTEMPTS {
@@ -44,7 +47,8 @@ impl Nft {
                 tables.entry(key.table).or_default().extend(ops);
             }
             let mut errors = Vec::new();
-            // One transaction for each table: the kernel discards all of it if the table cannot be changed.
+            // One transaction for each table: the kernel discards all of it if the table cannot be
+            // changed.
             for ops in tables.into_values().filter(|ops| !ops.is_empty()) {
                 let batch = Batch { ops, generation };
                 match self.apply(&batch) {
@@ -57,7 +61,8 @@ impl Nft {
                     Err(error) => errors.push(error),
                 }
             }
-            // Our own tables were not read: an earlier change by another program may have affected them.
+            // Our own tables were not read: an earlier change by another program may have affected
+            // them.
             self.known_generation = generation.filter(|_| is_unchanged);
             if !errors
                 .iter()

@@ -25,7 +25,8 @@ pub struct Report {
     pub ops: Vec<String>,
 }
 
-/// The nf_tables of one network namespace. It belongs to the namespace in which it was opened, wherever it is used.
+/// The nf_tables of one network namespace. It belongs to the namespace in which it was opened,
+/// wherever it is used.
 ///
 /// Calls block for microseconds to milliseconds. They need `CAP_NET_ADMIN` in the namespace.
 ///
@@ -87,19 +88,21 @@ impl Nft {
         self
     }
 
-    /// Protects new tables as long as this value exists: other programs cannot change them, and `nft flush ruleset` skips them.
-    /// Afterwards the tables stay, and the next `Nft` can change them. Has no effect before Linux 6.9.
+    /// Protects new tables as long as this value exists: other programs cannot change them, and
+    /// `nft flush ruleset` skips them. Afterwards the tables stay, and the next `Nft` can change
+    /// them. Has no effect before Linux 6.9.
     #[must_use]
     pub const fn with_protection(mut self) -> Self {
         self.protect = true;
         self
     }
 
-    /// Observes the tables, plans the difference to the desired ones and applies it. Starts again if another program changes
-    /// rules meanwhile.
+    /// Observes the tables, plans the difference to the desired ones and applies it. Starts again
+    /// if another program changes rules meanwhile.
     ///
     /// # Errors
-    /// [`NftError::Plan`] if `desired` is invalid; those of [`observe`](Self::observe) and [`apply`](Self::apply).
+    /// [`NftError::Plan`] if `desired` is invalid; those of [`observe`](Self::observe) and
+    /// [`apply`](Self::apply).
     pub fn reconcile(&mut self, desired: &Ruleset) -> Result<Report, NftError> {
         for _ in 0..MAX_ATTEMPTS {
             let batch = plan(&self.observe()?, desired)?;
@@ -124,14 +127,16 @@ impl Nft {
         })
     }
 
-    /// Changes chains and elements of static sets without reading the tables: the cost depends only on the arguments.
+    /// Changes chains and elements of static sets without reading the tables: the cost depends only
+    /// on the arguments.
     ///
-    /// Both rulesets contain only the elements and chains that may differ. Those of `from` are in the kernel, as an earlier call has left
-    /// them. No table or set is created or deleted.
+    /// Both rulesets contain only the elements and chains that may differ. Those of `from` are in
+    /// the kernel, as an earlier call has left them. No table or set is created or deleted.
     ///
     /// # Errors
-    /// [`NftError::Busy`] if any program has changed rules since the last call: then use [`reconcile`](Self::reconcile), which
-    /// repairs them. Otherwise those of [`apply`](Self::apply).
+    /// [`NftError::Busy`] if any program has changed rules since the last call: then use
+    /// [`reconcile`](Self::reconcile), which repairs them. Otherwise those of
+    /// [`apply`](Self::apply).
     pub fn update(&mut self, from: &Ruleset, to: &Ruleset) -> Result<Report, NftError> {
         let batch = Batch {
             ops: plan_update(from, to)?,
@@ -197,8 +202,8 @@ impl Nft {
     /// Applies a plan as one transaction.
     ///
     /// # Errors
-    /// [`NftError::Busy`] if rules were changed since the observation; [`NftError::Rejected`] names the first operation that
-    /// the kernel rejected.
+    /// [`NftError::Busy`] if rules were changed since the observation; [`NftError::Rejected`] names
+    /// the first operation that the kernel rejected.
     pub fn apply(&mut self, batch: &Batch) -> Result<(), NftError> {
         if batch.is_empty() {
             self.known_generation = batch.generation;

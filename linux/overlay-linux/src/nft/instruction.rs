@@ -170,7 +170,8 @@ pub(super) fn number_generator(dest: u32, random: bool, range: NumberRange) -> I
     })
 }
 
-/// Looks up a key in a set of the table. `dest` is the register for the data; `None`: only whether there is the key counts.
+/// Looks up a key in a set of the table. `dest` is the register for the data; `None`: only whether
+/// there is the key counts.
 pub(super) fn lookup(set: &str, source: u32, dest: Option<u32>, negate: bool) -> Instruction {
     plain("lookup", |a| {
         a.put_str(NFTA_LOOKUP_SET, set);

@@ -26,7 +26,8 @@ pub(super) struct Request {
 }
 
 impl Op {
-    /// The messages of this operation. `set_id` is the number of the last set that the batch creates; it is increased.
+    /// The messages of this operation. `set_id` is the number of the last set that the batch
+    /// creates; it is increased.
     pub(super) fn requests(&self, set_id: &mut u32) -> Vec<Request> {
         match &self.action {
             Action::AddTable { owner, protected } => {
@@ -267,7 +268,8 @@ impl Op {
         )
     }
 
-    /// Splits the elements into several messages: the list is one attribute, whose length has 16 bits.
+    /// Splits the elements into several messages: the list is one attribute, whose length has 16
+    /// bits.
     fn element_requests(
         &self,
         kind: u16,
@@ -317,7 +319,8 @@ fn element_attributes(key: &[u8], data: &EncodedData) -> Attributes {
     a
 }
 
-/// With these flags only the socket that created the table can change it. The table outlives the socket.
+/// With these flags only the socket that created the table can change it. The table outlives the
+/// socket.
 const fn table_flags(protected: bool) -> u32 {
     if protected {
         NFT_TABLE_F_OWNER | NFT_TABLE_F_PERSIST
@@ -370,7 +373,8 @@ fn put_types(a: &mut Attributes, key: &[Type], data: &SetData, flags: u32) {
 
 /// The types of a concatenation as `nft` encodes them: six bits each.
 fn type_number(types: &[Type]) -> u32 {
-    // For `nft` an integer has no length, and it crashes if one is a component. A mark has the same length and byte order.
+    // For `nft` an integer has no length, and it crashes if one is a component. A mark has the same
+    // length and byte order.
     let is_concatenation = types.len() > 1;
     let types = types.iter().map(|ty| {
         if is_concatenation && *ty == Type::Integer {
@@ -394,7 +398,8 @@ fn set_tags(key: &[Type], data: &SetData) -> Vec<u8> {
     tags
 }
 
-/// The types of each end if the data are a range of addresses with a port. `nft` can list a translation to a range only in this form.
+/// The types of each end if the data are a range of addresses with a port. `nft` can list a
+/// translation to a range only in this form.
 fn interval_of(types: &[Type]) -> Option<&[Type]> {
     let (first, last) = types.split_at_checked(2)?;
     (first == last && matches!(first, [Type::Ipv4 | Type::Ipv6, Type::Port])).then_some(first)
@@ -409,5 +414,6 @@ fn byte_order(types: &[Type]) -> u32 {
 }
 
 const DEFAULT_DYNAMIC_SIZE: u32 = 65_535;
-/// The maximum length of the elements in one message, in bytes; a quarter of what the attribute could hold.
+/// The maximum length of the elements in one message, in bytes; a quarter of what the attribute
+/// could hold.
 const MAX_ELEMENT_LIST_LEN: usize = 16 * 1024;

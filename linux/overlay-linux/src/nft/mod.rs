@@ -1,5 +1,5 @@
-//! nf_tables: tables, chains, rules and sets as desired state. Changes are atomic transactions; the `nft` program is not
-//! needed.
+//! nf_tables: tables, chains, rules and sets as desired state. Changes are atomic transactions; the
+//! `nft` program is not needed.
 //!
 //! ```text
 //!   Ruleset (desired) ──┬─▶ plan ─▶ Batch ─▶ Nft::apply ─▶ kernel: all operations, or none and the rejected one
@@ -8,8 +8,8 @@
 //!
 //! [`plan()`] is a pure function; [`Nft::reconcile`] is all three steps.
 //!
-//! Each table names its owner in the kernel, and each set and rule has a fingerprint there. So a restarted process finds its
-//! tables again, and tables of other owners are not changed.
+//! Each table names its owner in the kernel, and each set and rule has a fingerprint there. So a
+//! restarted process finds its tables again, and tables of other owners are not changed.
 //!
 //! | here | in the language of `nft` |
 //! |---|---|

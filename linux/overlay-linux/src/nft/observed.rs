@@ -151,7 +151,8 @@ impl Observed {
         }
     }
 
-    /// The table that a chain, rule, set or list of elements belongs to. All of them name it in attribute 1.
+    /// The table that a chain, rule, set or list of elements belongs to. All of them name it in
+    /// attribute 1.
     fn table_of(&mut self, family: u8, message: &[u8]) -> Option<&mut ObservedTable> {
         let name = find_str(message, NFTA_CHAIN_TABLE)?;
         let key = TableKey {
@@ -201,12 +202,14 @@ pub(super) struct ObservedSet {
     pub(super) elements: BTreeMap<Vec<u8>, EncodedData>,
 }
 
-/// The fingerprint in the user data of a rule or a set. `user_data` is the number of that attribute.
+/// The fingerprint in the user data of a rule or a set. `user_data` is the number of that
+/// attribute.
 pub(super) fn fingerprint(message: &[u8], user_data: u16) -> Option<Fingerprint> {
     find_tag(find(message, user_data)?, TAG_FINGERPRINT).and_then(Fingerprint::from_bytes)
 }
 
-/// The device of a hook. Depending on its version the kernel shows a name, a list with one name, or both.
+/// The device of a hook. Depending on its version the kernel shows a name, a list with one name, or
+/// both.
 fn hook_device(hook: &[u8]) -> Option<String> {
     find_str(hook, NFTA_HOOK_DEV).or_else(|| {
         let (_, name) = attributes(find(hook, NFTA_HOOK_DEVS)?).next()?;

@@ -1,4 +1,5 @@
-//! The planner: the operations from the observed to the desired state, in an order that the kernel accepts.
+//! The planner: the operations from the observed to the desired state, in an order that the kernel
+//! accepts.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -42,9 +43,9 @@ pub enum PlanError {
 
 /// The operations from the observed to the desired state; none if they are equal.
 ///
-/// Unchanged rules are not touched and keep their counters. Of a changed chain only the rules between the first and the last
-/// difference are replaced. Elements of static sets are added and deleted one by one. Dynamic sets keep their elements
-/// unless their definition changes.
+/// Unchanged rules are not touched and keep their counters. Of a changed chain only the rules
+/// between the first and the last difference are replaced. Elements of static sets are added and
+/// deleted one by one. Dynamic sets keep their elements unless their definition changes.
 ///
 /// # Errors
 /// [`PlanError`] if the desired state is invalid.
@@ -103,9 +104,11 @@ pub fn plan(observed: &Observed, desired: &Ruleset) -> Result<Batch, PlanError> 
     })
 }
 
-/// The operations that change the elements of existing static sets and the chains of existing tables, without an observation of the tables.
+/// The operations that change the elements of existing static sets and the chains of existing
+/// tables, without an observation of the tables.
 ///
-/// Both rulesets contain only the elements and chains that may differ: those of `from` are in the kernel, those of `to` shall be.
+/// Both rulesets contain only the elements and chains that may differ: those of `from` are in the
+/// kernel, those of `to` shall be.
 pub(super) fn plan_update(from: &Ruleset, to: &Ruleset) -> Result<Vec<Op>, PlanError> {
     let (mut deleted, mut added) = (Vec::new(), Vec::new());
     for (table, set) in &set_names(from) | &set_names(to) {
@@ -193,7 +196,8 @@ fn elements_of(
     })
 }
 
-/// The operations of all tables by stage. References are removed before their targets and added after them.
+/// The operations of all tables by stage. References are removed before their targets and added
+/// after them.
 #[derive(Default)]
 struct Stages {
     tables: Vec<Op>,
@@ -310,7 +314,8 @@ impl TablePlan<'_> {
         Ok(())
     }
 
-    /// Returns whether an existing set is replaced, so that all rules that use it have to be replaced, too.
+    /// Returns whether an existing set is replaced, so that all rules that use it have to be
+    /// replaced, too.
     fn plan_set(&mut self, name: &str, set: &Set) -> Result<bool, CompileError> {
         check_set(name, set)?;
         for data in set.elements.values() {
@@ -501,7 +506,8 @@ impl TablePlan<'_> {
         self.add_rules(name, head, new, before);
     }
 
-    /// Adds rules before the one with the handle `before`. `first` is the index of the first one in the chain.
+    /// Adds rules before the one with the handle `before`. `first` is the index of the first one in
+    /// the chain.
     fn add_rules(&mut self, name: &str, first: usize, programs: Vec<Program>, before: Option<u64>) {
         for (index, program) in programs.into_iter().enumerate() {
             let (chain, index, program) = (name.to_owned(), first + index, Box::new(program));
@@ -541,7 +547,8 @@ fn is_current(program: &Program, rule: &ObservedRule, replaced_sets: &BTreeSet<S
     rule.fingerprint == Some(program.fingerprint) && program.named_sets.is_disjoint(replaced_sets)
 }
 
-/// Returns the keys to delete, and leaves in `desired` the elements to add. An element whose data changed is both.
+/// Returns the keys to delete, and leaves in `desired` the elements to add. An element whose data
+/// changed is both.
 fn difference(
     current: &BTreeMap<Vec<u8>, EncodedData>,
     desired: &mut Vec<EncodedElement>,
@@ -558,7 +565,8 @@ fn difference(
     keys
 }
 
-/// Whether the chain can stay. The kernel cannot change the type, the hook, the priority or the device of a chain.
+/// Whether the chain can stay. The kernel cannot change the type, the hook, the priority or the
+/// device of a chain.
 fn same_hook(
     family: Family,
     desired: Option<&BaseChain>,

@@ -1,4 +1,5 @@
-//! Maps that distribute the connections of ports among destinations. The chains are the same for all ports.
+//! Maps that distribute the connections of ports among destinations. The chains are the same for
+//! all ports.
 //!
 //! ```text
 //!   ports   protocol . port          → goto CHAINS-N     N: number of slots of this port
@@ -14,8 +15,9 @@ use super::value::{Type, Value};
 /// Translates the destination of new connections by their protocol and port, for rules of your own.
 /// [`Ruleset::published_ports`](super::Ruleset::published_ports) builds a complete ruleset.
 ///
-/// A hash of the client's address and port selects the destination. When ports and destinations come and go, only elements of maps
-/// change, and the time for a connection does not depend on their number.
+/// A hash of the client's address and port selects the destination. When ports and destinations
+/// come and go, only elements of maps change, and the time for a connection does not depend on
+/// their number.
 ///
 /// ```
 /// use std::net::SocketAddr;
@@ -58,7 +60,8 @@ impl PortBalancer<'_> {
         self.add_maps(table);
         for count in (1..=MAX_SINGLE_SLOTS).chain(LARGE_SLOT_COUNTS) {
             let modulus = u32::try_from(count).unwrap_or(u32::MAX);
-            // A hash, not round robin: ports share the chains, so clients that alternate between two ports would always get the same destinations.
+            // A hash, not round robin: ports share the chains, so clients that alternate between
+            // two ports would always get the same destinations.
             let input = Box::new(Expression::concat([self.source, Field::TransportSource]));
             let hash = Expression::Hash {
                 input,
@@ -81,12 +84,12 @@ impl PortBalancer<'_> {
         }
     }
 
-    /// Adds the elements of a port, and the maps if the table does not have them. So a table with only the changed ports can be
-    /// passed to [`Nft::update`](super::Nft::update).
+    /// Adds the elements of a port, and the maps if the table does not have them. So a table with
+    /// only the changed ports can be passed to [`Nft::update`](super::Nft::update).
     ///
-    /// `protocol` is the number in the IP header, such as 6 for TCP. Repeat a destination to give it a larger share. Up to 32
-    /// destinations get equal shares; those of up to 256 differ by at most 1/16; at most 4,096 are used. Without destinations,
-    /// connections are not translated.
+    /// `protocol` is the number in the IP header, such as 6 for TCP. Repeat a destination to give
+    /// it a larger share. Up to 32 destinations get equal shares; those of up to 256 differ by at
+    /// most 1/16; at most 4,096 are used. Without destinations, connections are not translated.
     pub fn add_port(&self, table: &mut Table, protocol: u8, port: u16, destinations: &[Value]) {
         self.add_maps(table);
         let count = slot_count(destinations.len());
@@ -112,7 +115,8 @@ impl PortBalancer<'_> {
         }
     }
 
-    /// The last statement of a rule in a `nat` chain: it translates the connection if its port has destinations.
+    /// The last statement of a rule in a `nat` chain: it translates the connection if its port has
+    /// destinations.
     #[must_use]
     pub fn translate(&self) -> Statement {
         let key = Expression::concat([Field::L4Protocol, Field::TransportDestination]);
@@ -151,7 +155,8 @@ fn slot_count(destinations: usize) -> usize {
         .unwrap_or(last)
 }
 
-/// Up to this number of destinations each one has a slot. More destinations share one of [`LARGE_SLOT_COUNTS`].
+/// Up to this number of destinations each one has a slot. More destinations share one of
+/// [`LARGE_SLOT_COUNTS`].
 const MAX_SINGLE_SLOTS: usize = 32;
 /// Up to 256 destinations each one has at least 16 slots.
 const LARGE_SLOT_COUNTS: [usize; 3] = [1024, 2048, 4096];

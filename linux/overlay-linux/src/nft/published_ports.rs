@@ -14,22 +14,25 @@ use crate::link::IpVersion;
 /// The source address that the servers of a published port see.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum SourceAddress {
-    /// The client's own. The servers must send their replies through this host, for example with their default route.
+    /// The client's own. The servers must send their replies through this host, for example with
+    /// their default route.
     Client,
-    /// That of this host (masquerading, as in Docker's routing mesh). The servers need no route to the clients.
+    /// That of this host (masquerading, as in Docker's routing mesh). The servers need no route to
+    /// the clients.
     Host,
 }
 
 impl Ruleset {
-    /// Rules for a host that publishes ports: new connections to them, at any of its addresses except loopback addresses, go to one
-    /// of their servers.
+    /// Rules for a host that publishes ports: new connections to them, at any of its addresses
+    /// except loopback addresses, go to one of their servers.
     ///
-    /// The keys of `servers` are protocol numbers (6 is TCP, 17 is UDP) and ports. A connection gets a server of its own IP version;
-    /// if there is none, it is not translated. `name` is the name of the tables, one for each of `versions`. The host must forward packets
+    /// The keys of `servers` are protocol numbers (6 is TCP, 17 is UDP) and ports. A connection
+    /// gets a server of its own IP version; if there is none, it is not translated. `name` is the
+    /// name of the tables, one for each of `versions`. The host must forward packets
     /// (`net.ipv4.ip_forward`), and have routes to the servers.
     ///
-    /// When servers come and go, only elements of sets change (see [`PortBalancer`]), and established connections stay where they
-    /// are.
+    /// When servers come and go, only elements of sets change (see [`PortBalancer`]), and
+    /// established connections stay where they are.
     ///
     /// ```no_run
     /// use std::collections::BTreeMap;
@@ -49,7 +52,8 @@ impl Ruleset {
     ) -> Self {
         let mut ruleset = Self::default();
         for version in versions {
-            // Also without servers: the kernel stops translating established connections when the last `nat` chain is deleted.
+            // Also without servers: the kernel stops translating established connections when the
+            // last `nat` chain is deleted.
             match version {
                 IpVersion::V4 => {
                     add_rules(ruleset.table(TableKey::ip(name)), IPV4, servers, source)

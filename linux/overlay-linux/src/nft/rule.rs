@@ -180,7 +180,8 @@ pub enum Statement {
         /// Continues if the set does *not* contain the key.
         negate: bool,
     },
-    /// Writes a field. If the value is looked up in a map that does not have the key, the rule ends.
+    /// Writes a field. If the value is looked up in a map that does not have the key, the rule
+    /// ends.
     Set {
         /// The field.
         target: WritableField,
@@ -226,16 +227,17 @@ pub enum Statement {
     Reject(Reject),
     /// Counts packets and bytes.
     Counter,
-    /// Sends the packet to a neighbour of a device (family netdev). The kernel takes both MAC addresses from its own tables and
-    /// decrements the packet's TTL.
+    /// Sends the packet to a neighbour of a device (family netdev). The kernel takes both MAC
+    /// addresses from its own tables and decrements the packet's TTL.
     Forward {
         /// The device's index.
         device: Expression,
         /// The neighbour's address, of the packet's IP version.
         neighbour: IpAddr,
     },
-    /// Delivers the packet to a local socket that listens at this address, whatever the packet's destination (hook
-    /// prerouting). The socket needs `IP_TRANSPARENT`. If there is no such socket, the rule ends.
+    /// Delivers the packet to a local socket that listens at this address, whatever the packet's
+    /// destination (hook prerouting). The socket needs `IP_TRANSPARENT`. If there is no such
+    /// socket, the rule ends.
     TransparentProxy(SocketAddr),
     /// Continues as long as the rate is not exceeded.
     Limit {
@@ -316,7 +318,8 @@ pub enum UpdateOp {
 /// The new address of a translated connection.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct NatTarget {
-    /// An address, an address and a port, or the first and the last address of a network, each followed by the same port.
+    /// An address, an address and a port, or the first and the last address of a network, each
+    /// followed by the same port.
     pub to: Expression,
     /// The components of `to`.
     pub types: Vec<Type>,

@@ -192,7 +192,8 @@ pub struct BaseChain {
     pub kind: ChainKind,
     /// The hook.
     pub hook: Hook,
-    /// The order among the chains of one hook, lowest first: raw is -300, mangle -150, dstnat -100, filter 0.
+    /// The order among the chains of one hook, lowest first: raw is -300, mangle -150, dstnat -100,
+    /// filter 0.
     pub priority: i32,
     /// The verdict on packets for which no rule has one.
     pub policy: Policy,
@@ -310,8 +311,8 @@ impl Policy {
 
 /// A named set, map or verdict map.
 ///
-/// The elements of a *static* set are part of the desired state. Those of a *dynamic* set are written by rules; they
-/// are kept as long as the definition of the set does not change.
+/// The elements of a *static* set are part of the desired state. Those of a *dynamic* set are
+/// written by rules; they are kept as long as the definition of the set does not change.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Set {
     /// The components of the key.

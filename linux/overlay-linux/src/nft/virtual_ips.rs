@@ -6,9 +6,10 @@
 //!   refused    virtual IP
 //! ```
 //!
-//! The chain `rewrite` takes the next slot until one has a server. So no rule depends on the number of servers, except for the number of
-//! slots: 8, or the next power of two. Each virtual IP has its own counter. With a shared one, a client that uses two services in turn
-//! would reach only half of their servers.
+//! The chain `rewrite` takes the next slot until one has a server. So no rule depends on the number
+//! of servers, except for the number of slots: 8, or the next power of two. Each virtual IP has its
+//! own counter. With a shared one, a client that uses two services in turn would reach only half of
+//! their servers.
 
 use std::{collections::BTreeMap, net::IpAddr};
 
@@ -19,14 +20,15 @@ use super::ruleset::{BaseChain, Chain, ElementData, Hook, Ruleset, Set, Table, T
 use super::value::{Type, Value};
 
 impl Ruleset {
-    /// Rules for the network namespace of clients: new connections to a virtual IP go to its servers in turn, or are refused if it
-    /// has none.
+    /// Rules for the network namespace of clients: new connections to a virtual IP go to its
+    /// servers in turn, or are refused if it has none.
     ///
-    /// The destination is replaced where the client is, so the servers see the client's address. `name` is that of the tables.
-    /// Servers of the other IP version are ignored. The rules overwrite the conntrack mark of these connections.
+    /// The destination is replaced where the client is, so the servers see the client's address.
+    /// `name` is that of the tables. Servers of the other IP version are ignored. The rules
+    /// overwrite the conntrack mark of these connections.
     ///
-    /// The time for a connection does not depend on the number of virtual IPs. To change some of them, see
-    /// [`virtual_ip_entries`](Self::virtual_ip_entries).
+    /// The time for a connection does not depend on the number of virtual IPs. To change some of
+    /// them, see [`virtual_ip_entries`](Self::virtual_ip_entries).
     ///
     /// ```no_run
     /// use std::{collections::BTreeMap, net::IpAddr};
@@ -55,11 +57,13 @@ impl Ruleset {
         ruleset
     }
 
-    /// The part of [`virtual_ips`](Self::virtual_ips) that belongs to these virtual IPs. Pass the old and the new entries of changed,
-    /// added and removed virtual IPs to [`Nft::update`](super::Nft::update). To add the first one of an IP version, or to remove
-    /// the last one, apply the complete rules.
+    /// The part of [`virtual_ips`](Self::virtual_ips) that belongs to these virtual IPs. Pass the
+    /// old and the new entries of changed, added and removed virtual IPs to
+    /// [`Nft::update`](super::Nft::update). To add the first one of an IP version, or to remove the
+    /// last one, apply the complete rules.
     ///
-    /// When servers come and go, only elements of sets differ. A chain changes only when their number crosses 8, 16, 32 and so on.
+    /// When servers come and go, only elements of sets differ. A chain changes only when their
+    /// number crosses 8, 16, 32 and so on.
     ///
     /// ```no_run
     /// use std::{collections::BTreeMap, net::IpAddr};
@@ -156,7 +160,8 @@ fn add_base_chains(table: &mut Table, destination: Field) {
     for _ in 0..MIN_SLOTS {
         rewrite.rules.extend([next_slot.clone(), translate.clone()]);
     }
-    // Connections on other processors may have taken all slots with servers. If there is a server, the first slot has one.
+    // Connections on other processors may have taken all slots with servers. If there is a server,
+    // the first slot has one.
     let first = Expression::Concat(vec![destination.into(), 0_u32.into()]).lookup("servers");
     let first = NatTarget {
         to: first,

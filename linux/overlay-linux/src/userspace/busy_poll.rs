@@ -2,10 +2,11 @@
 
 use std::time::{Duration, Instant};
 
-/// Decides between polling and sleeping. After each period of polling without result, polling is skipped for more work.
+/// Decides between polling and sleeping. After each period of polling without result, polling is
+/// skipped for more work.
 ///
-/// How soon the next work comes depends on the last one: a local program answers sooner than another node. So both have their own
-/// history.
+/// How soon the next work comes depends on the last one: a local program answers sooner than
+/// another node. So both have their own history.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct BusyPoll {
     duration: Duration,

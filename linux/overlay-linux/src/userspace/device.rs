@@ -16,7 +16,8 @@ pub enum PortDevice {
     Packet(PacketSocket),
 }
 
-/// A TAP device: an interface whose frames this process reads and writes. Needs access to `/dev/net/tun`.
+/// A TAP device: an interface whose frames this process reads and writes. Needs access to
+/// `/dev/net/tun`.
 ///
 /// The interface may be moved to another namespace. It is deleted when this value is dropped.
 #[derive(Debug)]
@@ -25,7 +26,8 @@ pub struct Tap {
     udp_segmentation: bool,
 }
 
-/// A packet socket: reads all frames that an interface receives, and sends frames through it. Needs `CAP_NET_RAW`.
+/// A packet socket: reads all frames that an interface receives, and sends frames through it. Needs
+/// `CAP_NET_RAW`.
 #[derive(Debug)]
 pub struct PacketSocket {
     pub(super) fd: OwnedFd,
@@ -34,10 +36,12 @@ pub struct PacketSocket {
 }
 
 impl Tap {
-    /// Creates a device in the calling thread's network namespace, or opens an existing one that is not in use.
+    /// Creates a device in the calling thread's network namespace, or opens an existing one that is
+    /// not in use.
     ///
     /// # Errors
-    /// `EACCES` or `ENOENT` for `/dev/net/tun`; `EPERM` without `CAP_NET_ADMIN`; `EBUSY` if another program uses the device.
+    /// `EACCES` or `ENOENT` for `/dev/net/tun`; `EPERM` without `CAP_NET_ADMIN`; `EBUSY` if another
+    /// program uses the device.
     pub fn open(name: &LinkName) -> io::Result<Self> {
         let opened = sys::open_tap(name)?;
         Ok(Self {
@@ -80,10 +84,12 @@ impl PacketSocket {
         })
     }
 
-    /// Passes TCP over IPv4 to the task in packets of up to 256 KiB instead of 64 KiB, which increases the throughput by a quarter.
+    /// Passes TCP over IPv4 to the task in packets of up to 256 KiB instead of 64 KiB, which
+    /// increases the throughput by a quarter.
     ///
-    /// Raises `gso_max_size` and `gso_ipv4_max_size` of the interface, which must be in the namespace of `netlink`. The packets stay small if
-    /// the interface does not accept that, and before Linux 6.3.
+    /// Raises `gso_max_size` and `gso_ipv4_max_size` of the interface, which must be in the
+    /// namespace of `netlink`. The packets stay small if the interface does not accept that, and
+    /// before Linux 6.3.
     #[must_use]
     pub fn with_big_tcp(self, netlink: &Netlink) -> Self {
         Self {

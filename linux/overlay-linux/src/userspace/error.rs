@@ -9,7 +9,8 @@ use overlay_core::{NetworkError, PortId};
 #[expect(missing_docs, reason = "the messages name the fields")]
 #[non_exhaustive]
 pub enum UserPlaneError {
-    /// The receiving socket could not be opened. `EADDRINUSE`: a VXLAN device or another data plane uses the port.
+    /// The receiving socket could not be opened. `EADDRINUSE`: a VXLAN device or another data plane
+    /// uses the port.
     #[error("cannot receive tunnel packets at {local}: {source}")]
     Listen {
         local: SocketAddr,

@@ -160,7 +160,8 @@ impl EventLoop {
         }
     }
 
-    /// After a single packet, reads from where its answer is expected, which saves the call of epoll. Returns what is expected next.
+    /// After a single packet, reads from where its answer is expected, which saves the call of
+    /// epoll. Returns what is expected next.
     fn poll_for_answers(
         &mut self,
         mut expected: Source,
@@ -320,7 +321,8 @@ impl EventLoop {
 
     /// Detaches ports whose devices were deleted.
     ///
-    /// The kernel reports only that an interface is down. As long as one is, this checks regularly whether it was deleted.
+    /// The kernel reports only that an interface is down. As long as one is, this checks regularly
+    /// whether it was deleted.
     fn check_ports(&mut self, now: Instant) {
         let due = self.next_check.is_some_and(|time| time <= now);
         if !self.ports_need_check.take() && !due {
@@ -389,7 +391,8 @@ fn now() -> Instant {
 /// Data of epoll events. Ports have 32-bit numbers.
 const COMMANDS: u64 = u64::MAX;
 const UNDERLAY: u64 = u64::MAX - 1;
-/// The number of reads from the expected source between two calls of epoll, which serves the other sources.
+/// The number of reads from the expected source between two calls of epoll, which serves the other
+/// sources.
 const MAX_DIRECT_READS: usize = 4;
 /// The maximum number of events that one call returns.
 const MAX_EVENTS: usize = 64;

@@ -13,10 +13,12 @@ use super::event_loop::EventLoop;
 use super::stats::UserPlaneStats;
 use super::underlay::Underlay;
 
-/// A running user-space data plane: a thread that forwards frames between the tasks of this node and other nodes.
+/// A running user-space data plane: a thread that forwards frames between the tasks of this node
+/// and other nodes.
 ///
-/// It belongs to the network namespace of the thread that started it, and stops when it is dropped. Calls may come from any
-/// thread. They wait until the current batch of frames is forwarded, which takes microseconds.
+/// It belongs to the network namespace of the thread that started it, and stops when it is dropped.
+/// Calls may come from any thread. They wait until the current batch of frames is forwarded, which
+/// takes microseconds.
 ///
 /// ```no_run
 /// use overlay_core::{Location, MacAddr, Network, PortId, Vni};
@@ -101,10 +103,12 @@ impl UserPlane {
         })??)
     }
 
-    /// Begins a new session in all encrypted networks; see [`Seal::set_session`](overlay_core::seal::Seal::set_session).
+    /// Begins a new session in all encrypted networks; see
+    /// [`Seal::set_session`](overlay_core::seal::Seal::set_session).
     ///
     /// # Errors
-    /// [`UserPlaneError::Session`] if it is not newer than the current one; [`UserPlaneError::Stopped`].
+    /// [`UserPlaneError::Session`] if it is not newer than the current one;
+    /// [`UserPlaneError::Stopped`].
     pub fn set_session(&self, session: Session) -> Result<(), UserPlaneError> {
         Ok(self
             .commands
@@ -114,7 +118,8 @@ impl UserPlane {
     /// Connects a port to a device, and closes its previous one.
     ///
     /// # Errors
-    /// [`UserPlaneError::Attach`] if the kernel cannot poll the device; [`UserPlaneError::Stopped`].
+    /// [`UserPlaneError::Attach`] if the kernel cannot poll the device;
+    /// [`UserPlaneError::Stopped`].
     pub fn attach(&self, port: PortId, device: PortDevice) -> Result<(), UserPlaneError> {
         let attached = self.commands.request(|reply| Command::Attach {
             port,

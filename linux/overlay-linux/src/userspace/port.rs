@@ -25,7 +25,8 @@ pub(super) struct Port {
     verify: VerifiedChecksum,
     /// Whether the kernel accepts super-frames of UDP (Linux 6.2 and later).
     coalesces_udp: bool,
-    /// The number of frames until TCP packets may be longer than 64 KiB again; `None`: they never may.
+    /// The number of frames until TCP packets may be longer than 64 KiB again; `None`: they never
+    /// may.
     big_tcp_pause: Option<u32>,
     /// Whether all frames of the last batch were large.
     receives_large_frames: bool,
@@ -107,7 +108,8 @@ impl Port {
         }
     }
 
-    /// Adds a frame, which is at `offset` in `storage`, to the coalesced ones, or sends those first.
+    /// Adds a frame, which is at `offset` in `storage`, to the coalesced ones, or sends those
+    /// first.
     pub(super) fn push(
         &mut self,
         storage: &[u8],
@@ -172,7 +174,8 @@ impl Port {
         }
     }
 
-    /// Sends the frames of a refused packet again. The kernel needs contiguous pages for a long packet, and may not have them.
+    /// Sends the frames of a refused packet again. The kernel needs contiguous pages for a long
+    /// packet, and may not have them.
     fn send_without_big_tcp(&mut self, storage: &[u8], payload: &[BufferRange], header_len: usize) {
         self.big_tcp_pause = Some(BIG_TCP_PAUSE);
         self.reset_coalescer();
@@ -277,7 +280,8 @@ mod tests {
     use super::*;
     use crate::userspace::PacketSocket;
 
-    /// A Unix socket refuses datagrams that are longer than its buffer, which is twice the set value.
+    /// A Unix socket refuses datagrams that are longer than its buffer, which is twice the set
+    /// value.
     #[test]
     fn a_refused_big_packet_is_sent_in_parts() {
         for (buffer, expected) in [(200_000, &[100_000][..]), (45_000, &[64_000, 36_000])] {

@@ -9,8 +9,9 @@ use crate::link::Netlink;
 
 /// The networks of a [`UserPlane`], as [`reconcile`](Self::reconcile) has set them.
 ///
-/// The number of each port is the index of the interface that leads to its task: one end of a veth pair. Virtual IPs need nothing here.
-/// As with the kernel's data plane, they are [rules](crate::nft::Ruleset::virtual_ips) in the client's namespace.
+/// The number of each port is the index of the interface that leads to its task: one end of a veth
+/// pair. Virtual IPs need nothing here. As with the kernel's data plane, they are
+/// [rules](crate::nft::Ruleset::virtual_ips) in the client's namespace.
 ///
 /// ```no_run
 /// use overlay_core::{MacAddr, Network, PortId, Vni};
@@ -42,12 +43,14 @@ pub struct UserPlaneReport {
 }
 
 impl UserPlaneNetworks {
-    /// Sets the networks that have changed and attaches their ports. Removes other networks, with their keys and ports.
+    /// Sets the networks that have changed and attaches their ports. Removes other networks, with
+    /// their keys and ports.
     ///
-    /// If a change is refused, the network stays as it is. But it forwards nothing if it should now be encrypted or has lost a port.
+    /// If a change is refused, the network stays as it is. But it forwards nothing if it should now
+    /// be encrypted or has lost a port.
     ///
-    /// Call it in the namespace of the ports' interfaces, always with the same data plane. An encrypted network also needs
-    /// [`UserPlane::set_keys`].
+    /// Call it in the namespace of the ports' interfaces, always with the same data plane. An
+    /// encrypted network also needs [`UserPlane::set_keys`].
     pub fn reconcile(
         &mut self,
         plane: &UserPlane,
@@ -77,8 +80,8 @@ impl UserPlaneNetworks {
         report
     }
 
-    /// The plane refuses a port that another network still has. So refused networks are tried again after the others, until a round has
-    /// no success.
+    /// The plane refuses a port that another network still has. So refused networks are tried again
+    /// after the others, until a round has no success.
     fn set_networks(
         &mut self,
         plane: &UserPlane,
@@ -102,7 +105,8 @@ impl UserPlaneNetworks {
         }
     }
 
-    /// Empties the refused networks that should now be encrypted or have lost a port. Returns whether there was one.
+    /// Empties the refused networks that should now be encrypted or have lost a port. Returns
+    /// whether there was one.
     fn clear_unsafe_networks(
         &mut self,
         plane: &UserPlane,

@@ -14,7 +14,8 @@ pub struct UserPlaneStats {
     pub seal: SealStats,
     /// Traffic with other nodes.
     pub underlay: UnderlayStats,
-    /// Traffic with tasks. A port whose device was deleted stays in the list until it is detached or attached again.
+    /// Traffic with tasks. A port whose device was deleted stays in the list until it is detached
+    /// or attached again.
     pub ports: BTreeMap<PortId, PortStats>,
     /// How often the thread slept.
     pub sleeps: u64,
@@ -24,7 +25,8 @@ pub struct UserPlaneStats {
     pub scheduling_error: Option<Errno>,
 }
 
-/// The traffic with other nodes. A message is one datagram, or several of one flow that the kernel segments or has coalesced.
+/// The traffic with other nodes. A message is one datagram, or several of one flow that the kernel
+/// segments or has coalesced.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct UnderlayStats {
@@ -34,7 +36,8 @@ pub struct UnderlayStats {
     pub received_messages: u64,
     /// Received datagrams.
     pub received_datagrams: u64,
-    /// Received datagrams with an unsegmented super-frame: from a kernel's VXLAN device over a virtual wire.
+    /// Received datagrams with an unsegmented super-frame: from a kernel's VXLAN device over a
+    /// virtual wire.
     pub received_unsegmented: u64,
     /// Bytes of received payloads.
     pub received_bytes: u64,
@@ -58,8 +61,9 @@ pub struct UnderlayStats {
     pub send_errors: u64,
     /// The last error of sending.
     pub last_error: Option<Errno>,
-    /// Messages that the kernel could not segment, so that each datagram needed a call. If this is a large part, the MTU of the
-    /// tasks is too large for the underlay, or the network card does not compute checksums.
+    /// Messages that the kernel could not segment, so that each datagram needed a call. If this is
+    /// a large part, the MTU of the tasks is too large for the underlay, or the network card does
+    /// not compute checksums.
     pub segmented_in_userspace: u64,
     /// Frames from tasks that could not be segmented.
     pub malformed_frames: u64,
@@ -93,7 +97,8 @@ pub struct PortStats {
     pub bad_checksums: u64,
     /// Frames dropped because the kernel's send queue was full.
     pub queue_full: u64,
-    /// Frames that the kernel rejected, for example because they were longer than the MTU, and failed receive calls.
+    /// Frames that the kernel rejected, for example because they were longer than the MTU, and
+    /// failed receive calls.
     pub errors: u64,
     /// The last error.
     pub last_error: Option<Errno>,

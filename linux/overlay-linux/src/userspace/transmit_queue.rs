@@ -17,8 +17,9 @@ use super::underlay::Underlay;
 
 /// The datagrams of one batch.
 ///
-/// Headers and small or encrypted payloads are written to an arena. Large payloads stay in the storage of the received frames.
-/// Datagrams of the same length, node and socket are joined to one message, which the kernel segments.
+/// Headers and small or encrypted payloads are written to an arena. Large payloads stay in the
+/// storage of the received frames. Datagrams of the same length, node and socket are joined to one
+/// message, which the kernel segments.
 pub(super) struct TransmitQueue {
     arena: Vec<u8>,
     /// Messages that are not queued any more are reused for their memory.
@@ -51,7 +52,8 @@ pub(super) struct TransmitContext<'c> {
     pub(super) stats: &'c mut UnderlayStats,
 }
 
-/// Datagrams for one node through one socket, with the same ECN field. All have the same length, only the last one may be shorter.
+/// Datagrams for one node through one socket, with the same ECN field. All have the same length,
+/// only the last one may be shorter.
 struct Message {
     to: RawSocketAddr,
     vtep: IpAddr,
@@ -341,7 +343,8 @@ impl Message {
         }
     }
 
-    /// Whether a datagram of this length can be appended. After a shorter datagram there can be no other.
+    /// Whether a datagram of this length can be appended. After a shorter datagram there can be no
+    /// other.
     const fn has_room(&self, len: usize) -> bool {
         len <= self.segment_len
             && self.total_len == self.segment_len * self.count
@@ -381,8 +384,9 @@ impl Message {
         })
     }
 
-    /// Handles a message that the kernel rejected. If the kernel cannot segment it (the datagrams are longer than the path
-    /// MTU, or the network card does not compute checksums), the datagrams are sent one by one.
+    /// Handles a message that the kernel rejected. If the kernel cannot segment it (the datagrams
+    /// are longer than the path MTU, or the network card does not compute checksums), the datagrams
+    /// are sent one by one.
     fn handle_error(
         &self,
         errno: Errno,

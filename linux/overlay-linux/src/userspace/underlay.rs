@@ -103,7 +103,8 @@ fn open(local: SocketAddr) -> io::Result<OwnedFd> {
     if local.is_ipv6() {
         let v6_only = i32::from(!local.ip().is_unspecified());
         sys::set_int_option(fd.as_fd(), libc::IPPROTO_IPV6, libc::IPV6_V6ONLY, v6_only)?;
-        // Routers do not fragment IPv6 packets. This host does it, by the path MTU that routers report.
+        // Routers do not fragment IPv6 packets. This host does it, by the path MTU that routers
+        // report.
         let discovery = libc::IPV6_PMTUDISC_DONT;
         sys::set_int_option(
             fd.as_fd(),
@@ -112,7 +113,8 @@ fn open(local: SocketAddr) -> io::Result<OwnedFd> {
             discovery,
         )?;
     }
-    // Routers may fragment IPv4 packets, as RFC 7348 allows. This host ignores reported MTUs, which can be forged.
+    // Routers may fragment IPv4 packets, as RFC 7348 allows. This host ignores reported MTUs, which
+    // can be forged.
     sys::set_int_option(
         fd.as_fd(),
         libc::IPPROTO_IP,
@@ -129,8 +131,8 @@ fn bind(fd: BorrowedFd<'_>, addr: SocketAddr) -> io::Result<()> {
     }?)
 }
 
-/// Drops datagrams whose UDP checksum is 0. The filter of a UDP socket sees packets from the UDP header on: the checksum is
-/// at offset 6.
+/// Drops datagrams whose UDP checksum is 0. The filter of a UDP socket sees packets from the UDP
+/// header on: the checksum is at offset 6.
 const DROP_WITHOUT_CHECKSUM: [FilterInstruction; 4] = [
     FilterInstruction {
         code: LOAD_HALF_WORD,

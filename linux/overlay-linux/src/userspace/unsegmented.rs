@@ -7,10 +7,10 @@ use overlay_core::wire::{
 
 /// The offload header of the inner frame of a message, if that is an unsegmented super-frame.
 ///
-/// Over a virtual wire such as a veth pair, the kernel neither segments super-frames nor completes their checksums. The message is
-/// one datagram then, as long as its inner frame. `segment_len`, which the kernel sets for UDP only, is the length of the inner
-/// datagrams. A message of several datagrams is longer than its first inner frame, and complete packets have complete
-/// checksums.
+/// Over a virtual wire such as a veth pair, the kernel neither segments super-frames nor completes
+/// their checksums. The message is one datagram then, as long as its inner frame. `segment_len`,
+/// which the kernel sets for UDP only, is the length of the inner datagrams. A message of several
+/// datagrams is longer than its first inner frame, and complete packets have complete checksums.
 pub(super) fn unsegmented(payload: &[u8], segment_len: Option<u16>) -> Option<Offload> {
     // Most messages hold one datagram.
     if payload.len() <= segment_len.map_or(MAX_SEGMENTED_LEN, usize::from) {
@@ -23,7 +23,8 @@ pub(super) fn unsegmented(payload: &[u8], segment_len: Option<u16>) -> Option<Of
     }
     let headers_len = layout.payload - EthernetHeader::LEN;
     let (kind, checksum_offset, size) = match (layout.protocol, layout.version) {
-        // The segment size of TCP is unknown. Any size is correct, because TCP has no message boundaries.
+        // The segment size of TCP is unknown. Any size is correct, because TCP has no message
+        // boundaries.
         (protocol::TCP, IpVersion::V4) => {
             (SegmentKind::Tcp4, 16, INNER_MTU.saturating_sub(headers_len))
         }
@@ -77,5 +78,6 @@ fn u16_at(bytes: &[u8], offset: usize) -> Option<u16> {
 
 /// The MTU inside of a network whose underlay has an MTU of 1500.
 const INNER_MTU: usize = 1450;
-/// The maximum length of a datagram with one segment: a VXLAN header, an Ethernet header and a packet.
+/// The maximum length of a datagram with one segment: a VXLAN header, an Ethernet header and a
+/// packet.
 const MAX_SEGMENTED_LEN: usize = 8 + EthernetHeader::LEN + INNER_MTU;

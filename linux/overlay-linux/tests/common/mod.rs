@@ -73,8 +73,8 @@ pub struct Task {
     pub ip: Ipv4Addr,
 }
 
-/// The desired state of one host in an overlay network with VNI 4097: a bridge, a VXLAN device, the local task, and the entries
-/// for the remote task.
+/// The desired state of one host in an overlay network with VNI 4097: a bridge, a VXLAN device, the
+/// local task, and the entries for the remote task.
 pub fn overlay(host: IpAddr, task: &Task, remote_host: IpAddr, remote_task: Ipv4Addr) -> Desired {
     let (bridge, tunnel) = (name("ob001001"), name("ov001001"));
     let mut desired = Desired::default();
@@ -132,7 +132,8 @@ pub fn wire(a: &NetNs, address_a: &str, b: &Arc<NetNs>, address_b: &str) {
     assert!(report.is_ok(), "{report}");
 }
 
-/// Sends a megabyte from one namespace to a server in another one. Returns the client's address as the server sees it.
+/// Sends a megabyte from one namespace to a server in another one. Returns the client's address as
+/// the server sees it.
 pub fn tcp(client: &NetNs, server: &NetNs, ip: IpAddr) -> IpAddr {
     const LEN: usize = 1 << 20;
     let listener = server
@@ -162,8 +163,8 @@ pub fn tcp(client: &NetNs, server: &NetNs, ip: IpAddr) -> IpAddr {
     server.join().unwrap()
 }
 
-/// Sends an ICMP echo request with `len` bytes of payload and waits for the reply. Needs `net.ipv4.ping_group_range` in the
-/// namespace.
+/// Sends an ICMP echo request with `len` bytes of payload and waits for the reply. Needs
+/// `net.ipv4.ping_group_range` in the namespace.
 pub fn ping(from: &NetNs, to: IpAddr, len: usize) {
     use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, socket};
     let socket = from
@@ -185,7 +186,8 @@ pub fn ping(from: &NetNs, to: IpAddr, len: usize) {
     let mut echo = vec![0; 8 + len];
     echo[0] = 8;
     let mut reply = vec![0; 65536];
-    // A new veth pair may drop packets for up to a second, until the kernel has noticed its carrier.
+    // A new veth pair may drop packets for up to a second, until the kernel has noticed its
+    // carrier.
     let received = (0..50).find_map(|_| {
         socket.send(&echo).unwrap();
         socket.recv(&mut reply).ok()
@@ -197,7 +199,8 @@ pub fn ping(from: &NetNs, to: IpAddr, len: usize) {
     );
 }
 
-/// Runs `test` as the user `nobody` who is root of a user namespace, in a new process with one thread.
+/// Runs `test` as the user `nobody` who is root of a user namespace, in a new process with one
+/// thread.
 pub fn run_as_ordinary_user(test: fn()) -> ExitCode {
     if std::env::var_os(CHILD).is_some() {
         return run_in_user_namespace(test);

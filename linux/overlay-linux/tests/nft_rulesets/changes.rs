@@ -184,7 +184,8 @@ fn a_rejected_batch_changes_nothing_and_names_the_operation() {
         nft.reconcile(&good).unwrap();
         let mut bad = vips(&[(1, "a"), (2, "b")]);
         let table = bad.table(TableKey::ip("vips"));
-        // The kernel allows `masquerade` only in NAT chains. It rejects the last operation of the batch.
+        // The kernel allows `masquerade` only in NAT chains. It rejects the last operation of the
+        // batch.
         table.chain(
             "z",
             Chain::base(BaseChain::filter(Hook::Input, 0))

@@ -170,7 +170,8 @@ fn a_table_that_cannot_be_changed_does_not_affect_others() {
     });
 }
 
-/// Waits until the tables have no socket. A process that another test starts has a copy of it until its `exec`.
+/// Waits until the tables have no socket. A process that another test starts has a copy of it until
+/// its `exec`.
 fn close(nft: Nft) {
     drop(nft);
     assert!((0..1000).any(|_| !list().unwrap().contains("flags owner")));

@@ -21,7 +21,8 @@ pub(crate) fn in_namespace(what: &str, test: impl FnOnce(&mut Nft) + Send) {
         .unwrap();
 }
 
-/// The output of `nft list ruleset` for the current namespace; `None`: the program is not installed.
+/// The output of `nft list ruleset` for the current namespace; `None`: the program is not
+/// installed.
 pub(crate) fn list() -> Option<String> {
     let Ok(output) = Command::new("nft").args(["list", "ruleset"]).output() else {
         println!("skipped: nft not found");

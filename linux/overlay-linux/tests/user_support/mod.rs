@@ -1,4 +1,5 @@
-//! Two hosts with a task each in an overlay network. Each host uses the user-space or the kernel data plane.
+//! Two hosts with a task each in an overlay network. Each host uses the user-space or the kernel
+//! data plane.
 #![allow(dead_code, unreachable_pub, reason = "each test uses a part of it")]
 #![allow(
     clippy::unwrap_used,
@@ -437,7 +438,8 @@ pub fn ping(from: &NetNs, to: IpAddr, len: usize) {
     let mut echo = vec![0; 8 + len];
     echo[0] = kind;
     let mut reply = vec![0; 65536];
-    // A new veth pair may drop packets for up to a second, until the kernel has noticed its carrier.
+    // A new veth pair may drop packets for up to a second, until the kernel has noticed its
+    // carrier.
     let received = (0..50).find_map(|_| {
         if socket
             .connect(SocketAddr::new(to, 0))

@@ -43,7 +43,8 @@ struct PendingPing {
     stage: Stage,
 }
 
-/// `scheduled`: the ping is the regular probe of its target, not an additional one to verify a suspicion.
+/// `scheduled`: the ping is the regular probe of its target, not an additional one to verify a
+/// suspicion.
 #[derive(Debug)]
 enum Stage {
     /// Waits for the reply to the direct ping; the probe ends at `deadline`.
@@ -141,8 +142,8 @@ impl Membership {
         now.saturating_duration_since(due) > self.config.probe_interval.max(MIN_PAUSE)
     }
 
-    /// Pings a suspect that another member reported, with a probability that leads to [`Config::suspicion_verifiers`] pings in
-    /// the cluster.
+    /// Pings a suspect that another member reported, with a probability that leads to
+    /// [`Config::suspicion_verifiers`] pings in the cluster.
     ///
     /// [`Config::suspicion_verifiers`]: crate::Config::suspicion_verifiers
     pub(super) fn verify_suspicion(

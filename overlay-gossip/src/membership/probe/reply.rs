@@ -111,7 +111,8 @@ impl Membership {
                     entry.udp_blocked = false;
                 }
             }
-            // Another member may have relayed the reply, so it says nothing about UDP between this node and the target.
+            // Another member may have relayed the reply, so it says nothing about UDP between this
+            // node and the target.
             Stage::Indirect { scheduled, .. } => self.on_reply(now, &ping.target, scheduled),
         }
         if ack.omit_payload {
@@ -203,7 +204,8 @@ impl Membership {
         }
     }
 
-    /// Replies go to the address in the ping only if a member has it: nobody can use this node to send datagrams to other hosts.
+    /// Replies go to the address in the ping only if a member has it: nobody can use this node to
+    /// send datagrams to other hosts.
     fn reply_addr(&self, from: SocketAddr, source: &Source<'_>) -> SocketAddr {
         source
             .socket_addr()

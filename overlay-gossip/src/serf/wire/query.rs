@@ -200,7 +200,8 @@ pub(crate) fn relay_message(to: SocketAddr, name: &str, response: &[u8]) -> Opti
     (out.len() <= MAX_MESSAGE_LEN).then_some(out)
 }
 
-/// The response to a query about a name that two nodes use: the member that this node knows by that name.
+/// The response to a query about a name that two nodes use: the member that this node knows by that
+/// name.
 pub(crate) fn conflict_response(known: Option<&Member>, is_leaving: bool) -> Vec<u8> {
     let mut out = vec![CONFLICT];
     let mut w = Writer(&mut out);

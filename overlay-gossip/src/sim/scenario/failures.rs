@@ -14,7 +14,8 @@ use crate::sim::{Traffic, World};
 
 pub(super) fn death(plan: &Plan, seed: u64, progress: &mut dyn FnMut(&World)) -> Outcome {
     let mut world = plan.connected_world(seed, plan.nodes);
-    // Each node has received something from each other one, if the cluster is not too large. The phase of the probes is random.
+    // Each node has received something from each other one, if the cluster is not too large. The
+    // phase of the probes is random.
     let warm_up = Duration::from_secs(if plan.nodes <= 300 { 60 } else { 15 });
     let phase = Duration::from_millis(world.rng().random_range(0..2000));
     run_for(&mut world, warm_up + phase, progress);

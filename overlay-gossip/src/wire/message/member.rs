@@ -13,7 +13,8 @@ pub struct FailureReport<'a> {
     pub incarnation: u32,
     /// Name of the member.
     pub node: &'a str,
-    /// Name of the member that reports it. In a "dead" message: if it is `node`, it leaves the cluster.
+    /// Name of the member that reports it. In a "dead" message: if it is `node`, it leaves the
+    /// cluster.
     pub from: &'a str,
     /// The host of `node` refused a connection of `from`. An extension of this crate.
     pub refused: bool,

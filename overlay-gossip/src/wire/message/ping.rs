@@ -18,7 +18,8 @@ pub struct Ping<'a> {
     pub digest: Option<u64>,
     /// Digests of parts of the member list, 4 bytes each. An extension of this crate.
     pub buckets: Option<&'a [u8]>,
-    /// Over TCP: keep the connection open instead of replying, so that it breaks when the process ends. An extension of this crate.
+    /// Over TCP: keep the connection open instead of replying, so that it breaks when the process
+    /// ends. An extension of this crate.
     pub monitor: bool,
 }
 
@@ -50,7 +51,8 @@ pub struct Ack<'a> {
     pub digest: Option<u64>,
     /// Digests of parts of the member list, 4 bytes each. An extension of this crate.
     pub buckets: Option<&'a [u8]>,
-    /// The field `Payload` is omitted if there is no payload. Only replies to pings with a digest do that.
+    /// The field `Payload` is omitted if there is no payload. Only replies to pings with a digest
+    /// do that.
     pub(crate) omit_payload: bool,
 }
 

@@ -1,7 +1,7 @@
 //! Fast insertion of all leases of a snapshot.
 //!
-//! [`Leases::insert`] has several cache misses per lease at random places of the indices. Here the leases are stored first;
-//! then both indices are filled in the order of their slots.
+//! [`Leases::insert`] has several cache misses per lease at random places of the indices. Here the
+//! leases are stored first; then both indices are filled in the order of their slots.
 
 use super::{LeaseEntry, Leases, NewLease, Owner, hash_in_network, hash_owner, packed_owner};
 use crate::state::hash_index::HashIndex;
@@ -17,8 +17,8 @@ impl Leases {
         self.store(LeaseEntry::new(owner, lease))
     }
 
-    /// Builds the indices of leases that were all [appended](Self::append). Returns the first lease that is in conflict
-    /// with another one of the same owner and network.
+    /// Builds the indices of leases that were all [appended](Self::append). Returns the first lease
+    /// that is in conflict with another one of the same owner and network.
     pub(crate) fn build_indices(
         &mut self,
         conflict: impl Fn(&LeaseEntry, &LeaseEntry) -> bool,

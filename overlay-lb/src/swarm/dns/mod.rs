@@ -12,8 +12,9 @@
 //! | unknown name without a dot, also after `tasks.`; unknown slot | [`Answer::NxDomain`] |
 //! | any other name | [`Answer::Forward`] |
 //!
-//! If services of several stacks have the same alias, a task reaches the one of its own stack. Upper and lower case are equal.
-//! Of several views the first that has an address for the name answers.
+//! If services of several stacks have the same alias, a task reaches the one of its own stack.
+//! Upper and lower case are equal. Of several views the first that has an address for the name
+//! answers.
 //!
 //! [`Query`] reads and answers packets. Sockets belong to the caller.
 
@@ -338,7 +339,8 @@ fn ready_tasks(tasks: &[&Endpoint]) -> Found {
     }
 }
 
-/// Of several services with one name those with a ready task count. If none has one, their virtual IPs are still answered.
+/// Of several services with one name those with a ready task count. If none has one, their virtual
+/// IPs are still answered.
 fn virtual_ips_or_tasks(tasks: &[&Endpoint]) -> Found {
     let ready = tasks.iter().filter(|task| task.takes_new_flows());
     let mut addrs: BTreeSet<IpAddr> = ready.flat_map(|task| task.vips.iter().copied()).collect();
@@ -363,7 +365,8 @@ fn virtual_ips_or_tasks(tasks: &[&Endpoint]) -> Found {
     Found { addrs, ttl_s }
 }
 
-/// The name of the task with an address, or of the service with that virtual IP. A ready task counts before others.
+/// The name of the task with an address, or of the service with that virtual IP. A ready task
+/// counts before others.
 fn name_of(view: &View, addr: IpAddr) -> Option<&str> {
     let tasks = view
         .with_address(addr)
@@ -384,7 +387,8 @@ const fn is_kind(addr: IpAddr, kind: Kind) -> bool {
     }
 }
 
-/// The address that a name under `in-addr.arpa` or `ip6.arpa` spells backwards ([RFC 1035 §3.5], [RFC 3596 §2.5]).
+/// The address that a name under `in-addr.arpa` or `ip6.arpa` spells backwards ([RFC 1035 §3.5],
+/// [RFC 3596 §2.5]).
 ///
 /// [RFC 1035 §3.5]: https://www.rfc-editor.org/rfc/rfc1035#section-3.5
 /// [RFC 3596 §2.5]: https://www.rfc-editor.org/rfc/rfc3596#section-2.5

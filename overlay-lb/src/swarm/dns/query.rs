@@ -97,7 +97,8 @@ struct Reader<'p>(&'p [u8]);
 const MIN_UDP_LEN: u16 = 512;
 const MAX_LABEL_LEN: usize = 63;
 const MAX_NAME_LEN: usize = 255;
-/// The record with which client and server announce their capabilities: no name, type 41, the longest packet over UDP.
+/// The record with which client and server announce their capabilities: no name, type 41, the
+/// longest packet over UDP.
 const OPT_RECORD: [u8; 11] = [0, 0, 41, 0x10, 0, 0, 0, 0, 0, 0, 0];
 const OPT: u16 = 41;
 /// Length of a record without its data.
@@ -160,7 +161,8 @@ impl Query {
         })
     }
 
-    /// The question, as of a task without a stack. Bytes that no name of a swarm contains are replaced.
+    /// The question, as of a task without a stack. Bytes that no name of a swarm contains are
+    /// replaced.
     #[must_use]
     pub fn question(&self) -> Question<'_> {
         Question::new(&self.name, self.kind)
@@ -172,8 +174,8 @@ impl Query {
         self.edns_len.unwrap_or(0).max(MIN_UDP_LEN)
     }
 
-    /// The packet that answers this one. If it would exceed `max_len`, it has fewer records and tells the client to ask again over
-    /// TCP.
+    /// The packet that answers this one. If it would exceed `max_len`, it has fewer records and
+    /// tells the client to ask again over TCP.
     ///
     /// [`Answer::Forward`] makes a refusal.
     #[must_use]
@@ -215,7 +217,8 @@ impl Query {
         Reply::new(self, code, u16::MAX).into_packet()
     }
 
-    /// The result in a packet from another name server; `None` if the packet does not answer this query.
+    /// The result in a packet from another name server; `None` if the packet does not answer this
+    /// query.
     #[must_use]
     pub fn code_in(&self, packet: &[u8]) -> Option<ResponseCode> {
         let (header, body) = Header::parse(packet)?;

@@ -65,7 +65,8 @@ impl BackupArgs {
     }
 }
 
-/// Writes or replaces a file that only its owner can read. Follows symbolic links, and writes into pipes and devices.
+/// Writes or replaces a file that only its owner can read. Follows symbolic links, and writes into
+/// pipes and devices.
 fn write_private(path: &Path, content: &[u8]) -> io::Result<()> {
     let path = &match fs::metadata(path) {
         Ok(existing) if !existing.is_file() => {

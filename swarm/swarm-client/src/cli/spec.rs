@@ -13,8 +13,8 @@ pub(super) fn labels(pairs: &[String]) -> Value {
     Value::Object(pairs.collect::<Map<_, _>>())
 }
 
-/// Combines the subnets, gateways and ranges of the same index. A gateway without a subnet gets its own entry, which the
-/// daemon refuses.
+/// Combines the subnets, gateways and ranges of the same index. A gateway without a subnet gets its
+/// own entry, which the daemon refuses.
 pub(super) fn ipam_config(subnets: &[String], gateways: &[String], ranges: &[String]) -> Value {
     let count = subnets.len().max(gateways.len()).max(ranges.len());
     let entries = (0..count).map(|i| {
@@ -31,7 +31,8 @@ pub(super) fn ipam_config(subnets: &[String], gateways: &[String], ranges: &[Str
     entries.collect()
 }
 
-/// Parses a published port: `8080:80`, `80`, `53:53/udp`, or `published=8080,target=80,protocol=tcp,mode=host`.
+/// Parses a published port: `8080:80`, `80`, `53:53/udp`, or
+/// `published=8080,target=80,protocol=tcp,mode=host`.
 ///
 /// # Errors
 ///

@@ -8,7 +8,8 @@ use crate::app::AppState;
 use crate::error::ApiError;
 use crate::view::{NetworkView, SubnetView};
 
-/// Returns the networks of this node, and those of the swarm: on a manager all, on a worker those of its tasks.
+/// Returns the networks of this node, and those of the swarm: on a manager all, on a worker those
+/// of its tasks.
 pub(super) fn all(app: &AppState) -> Vec<NetworkView> {
     let of_swarm = app
         .node
@@ -33,7 +34,8 @@ pub(super) fn all(app: &AppState) -> Vec<NetworkView> {
     networks
 }
 
-/// Finds a network by ID, or else by name, or else by the beginning of its ID. An empty `scope` means all scopes.
+/// Finds a network by ID, or else by name, or else by the beginning of its ID. An empty `scope`
+/// means all scopes.
 pub(super) fn find(
     all: Vec<NetworkView>,
     term: &str,
@@ -65,7 +67,8 @@ pub(super) fn find(
     }
 }
 
-/// Returns the target of a service's network as in the swarm's state: the ID of a network, or `host`.
+/// Returns the target of a service's network as in the swarm's state: the ID of a network, or
+/// `host`.
 pub(crate) fn service_network(app: &AppState, term: &str) -> Result<String, ApiError> {
     let in_swarm = app.read(|state| {
         let network = state.find_network(term).ok()?;

@@ -1,4 +1,5 @@
-//! Handlers below `/networks`. Beside the networks of the swarm, there are those that exist on every Docker host.
+//! Handlers below `/networks`. Beside the networks of the swarm, there are those that exist on
+//! every Docker host.
 
 mod gateway;
 mod lookup;
@@ -59,7 +60,8 @@ pub(crate) async fn inspect(
     Path(term): Path<String>,
     params: Params,
 ) -> Result<Json<NetworkView>, ApiError> {
-    // Services can use the host's network, so the `docker` command looks for it in the scope of the swarm.
+    // Services can use the host's network, so the `docker` command looks for it in the scope of the
+    // swarm.
     let is_host_network = term == NetworkTarget::HOST && app.read(|_| ()).is_ok();
     let scope = if is_host_network {
         ""
@@ -122,8 +124,9 @@ pub(crate) async fn remove(
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// `POST /networks/{id}/rotate-keys`: starts to replace the keys of an encrypted network. The parameter `grace` is the time
-/// between two steps, in seconds. An extension: in Docker, keys are only replaced periodically.
+/// `POST /networks/{id}/rotate-keys`: starts to replace the keys of an encrypted network. The
+/// parameter `grace` is the time between two steps, in seconds. An extension: in Docker, keys are
+/// only replaced periodically.
 pub(crate) async fn rotate_keys(
     State(app): State<AppState>,
     Path(term): Path<String>,
@@ -153,8 +156,9 @@ pub(crate) async fn rotate_keys(
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// `POST /networks/{id}/grow`: adds addresses to a network. A subnet that contains one of the network's subnets replaces it;
-/// any other subnet is added. The body is an entry of `IPAM.Config`. An extension: Docker cannot change subnets.
+/// `POST /networks/{id}/grow`: adds addresses to a network. A subnet that contains one of the
+/// network's subnets replaces it; any other subnet is added. The body is an entry of `IPAM.Config`.
+/// An extension: Docker cannot change subnets.
 pub(crate) async fn grow(
     State(app): State<AppState>,
     Path(term): Path<String>,
@@ -179,7 +183,8 @@ pub(crate) async fn grow(
     }))
 }
 
-/// `docker network prune`: on a manager, removes unused networks of the swarm. This node's own networks are never removed.
+/// `docker network prune`: on a manager, removes unused networks of the swarm. This node's own
+/// networks are never removed.
 pub(crate) async fn prune(
     State(app): State<AppState>,
     params: Params,

@@ -31,7 +31,8 @@ pub struct SubnetStatusView {
     pub dynamic_ips_available: u64,
 }
 
-/// Result of the audit: numbers of checked objects, inconsistencies, and routes of nodes that overlap with networks.
+/// Result of the audit: numbers of checked objects, inconsistencies, and routes of nodes that
+/// overlap with networks.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct AuditView {

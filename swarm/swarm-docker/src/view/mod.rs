@@ -1,4 +1,5 @@
-//! The JSON objects of the API, computed from the state without I/O. They have the same fields as those of Docker.
+//! The JSON objects of the API, computed from the state without I/O. They have the same fields as
+//! those of Docker.
 #![expect(missing_docs, reason = "fields are named as in the Engine API")]
 
 mod ipam;

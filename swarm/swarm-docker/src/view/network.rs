@@ -214,7 +214,8 @@ impl ContainerView {
     }
 }
 
-/// Returns the subnets of a network as the user has requested them, with allocated values where the request has none.
+/// Returns the subnets of a network as the user has requested them, with allocated values where the
+/// request has none.
 pub(super) fn subnets(network: &Network) -> Vec<SubnetView> {
     let mut requested = network.spec.subnets().iter();
     let subnets = network.subnets.iter().map(|subnet| {
@@ -240,7 +241,8 @@ pub(super) fn subnets(network: &Network) -> Vec<SubnetView> {
     subnets.collect()
 }
 
-/// Whether the request leaves the choice to the allocator, with or without a prefix length: `0.0.0.0/20`.
+/// Whether the request leaves the choice to the allocator, with or without a prefix length:
+/// `0.0.0.0/20`.
 fn is_any(subnet: &str) -> bool {
     subnet.is_empty()
         || subnet
@@ -264,7 +266,8 @@ fn has_v6(subnets: &[Subnet]) -> bool {
     subnets.iter().any(|subnet| subnet.net.addr().is_ipv6())
 }
 
-/// Returns the endpoints on a node by container ID: tasks, attached containers, and the node's own endpoint.
+/// Returns the endpoints on a node by container ID: tasks, attached containers, and the node's own
+/// endpoint.
 fn containers(state: &State, network: &Network, node: NodeId) -> BTreeMap<String, ContainerView> {
     let mut all = BTreeMap::new();
     for task in state.tasks_on(node).filter(|task| !task.has_ended()) {

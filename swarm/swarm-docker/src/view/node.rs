@@ -73,7 +73,8 @@ impl NodeView {
     }
 }
 
-/// Returns the address from which the node is connected or, if it is unknown, the address of its manager.
+/// Returns the address from which the node is connected or, if it is unknown, the address of its
+/// manager.
 fn address(node: &Node) -> String {
     let of_node = node.status.addr.filter(|addr| !addr.is_unspecified());
     let addr = of_node

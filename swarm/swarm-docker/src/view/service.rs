@@ -163,8 +163,8 @@ impl ServiceView {
 
 /// Adds the values that Docker adds to every specification.
 ///
-/// Docker's Go client dereferences the numbers in the mode and the files of secrets and configs without a check, so they must
-/// be present.
+/// Docker's Go client dereferences the numbers in the mode and the files of secrets and configs
+/// without a check, so they must be present.
 fn with_fixed_values(spec: &ServiceSpec) -> ServiceSpec {
     let mut spec = spec.clone();
     spec.mode.fill_defaults();
@@ -206,7 +206,8 @@ fn with_port_defaults(mut ports: Vec<PortConfig>) -> Vec<PortConfig> {
     ports
 }
 
-/// Removes the values that [`ServiceView`] adds. Clients send them back in updates, where they must not count as a change.
+/// Removes the values that [`ServiceView`] adds. Clients send them back in updates, where they must
+/// not count as a change.
 pub(crate) fn without_fixed_values(mut spec: ServiceSpec) -> ServiceSpec {
     if spec.task_template.runtime == RUNTIME {
         spec.task_template.runtime.clear();

@@ -1,4 +1,5 @@
-//! The `docker` command controls a swarm of three nodes in namespaces. Needs root or user namespaces.
+//! The `docker` command controls a swarm of three nodes in namespaces. Needs root or user
+//! namespaces.
 #![allow(
     clippy::unwrap_used,
     clippy::indexing_slicing,

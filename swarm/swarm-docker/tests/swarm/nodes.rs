@@ -94,7 +94,8 @@ impl Node {
         std::fs::read_to_string(self.dir.path().join("data").join(path)).unwrap()
     }
 
-    /// Runs `docker` with arguments that are separated by spaces. A tilde stands for a space in an argument.
+    /// Runs `docker` with arguments that are separated by spaces. A tilde stands for a space in an
+    /// argument.
     pub fn run(&self, line: &str) -> CommandOutput {
         self.run_with(line, "")
     }

@@ -133,7 +133,8 @@ fn networks(master: &Node, node01: &Node) {
     );
 }
 
-/// Answers contain the address usage of API 1.52 in all versions. The extensions `/ipam/…` are available.
+/// Answers contain the address usage of API 1.52 in all versions. The extensions `/ipam/…` are
+/// available.
 fn address_usage(master: &Node) {
     let status = "network inspect helloNew --format {{json~.Status}}";
     assert_eq!(

@@ -28,8 +28,8 @@ use super::{
     user_plane::UserPlaneHandle,
 };
 
-/// Programs the kernel as for a node with tasks, published ports, virtual IPs and networks of each kind, in namespaces that are
-/// deleted afterwards.
+/// Programs the kernel as for a node with tasks, published ports, virtual IPs and networks of each
+/// kind, in namespaces that are deleted afterwards.
 ///
 /// Requires `CAP_NET_ADMIN` and `CAP_SYS_ADMIN`, or a user namespace.
 ///
@@ -63,8 +63,8 @@ pub fn check_kernel() -> Result<(), Vec<DataPlaneFailure>> {
     }
 }
 
-/// Whether this process may create network namespaces (`CAP_SYS_ADMIN`) and configure its own (`CAP_NET_ADMIN`). A node needs both;
-/// root in a container often has neither. Nothing is changed.
+/// Whether this process may create network namespaces (`CAP_SYS_ADMIN`) and configure its own
+/// (`CAP_NET_ADMIN`). A node needs both; root in a container often has neither. Nothing is changed.
 #[must_use]
 pub fn has_privileges() -> bool {
     let created = NetNs::create().map_err(DataPlaneFailure::of_node).err();

@@ -54,7 +54,8 @@ pub(crate) struct DesiredState {
     /// Published ports that are open at some of the node's addresses only.
     pub(crate) publish_on: BTreeMap<PortKey, PublishOn>,
     pub(crate) gateway: GatewayBridge,
-    /// The node's session in encrypted networks, newer than all earlier ones. `None`: nothing can be encrypted yet.
+    /// The node's session in encrypted networks, newer than all earlier ones. `None`: nothing can
+    /// be encrypted yet.
     pub(crate) seal_session: Option<Session>,
 }
 
@@ -112,7 +113,8 @@ impl DesiredState {
             })
     }
 
-    /// The length of packets of an IP version that fit into the tunnels of the ingress network to all nodes.
+    /// The length of packets of an IP version that fit into the tunnels of the ingress network to
+    /// all nodes.
     pub(crate) fn ingress_mtu(&self, version: IpVersion) -> Option<u32> {
         let ingress = self.ingress.as_ref()?;
         let peers = ingress
@@ -156,8 +158,9 @@ impl DesiredState {
             .filter_map(|interface| self.vips.get(&interface.network))
     }
 
-    /// The mesh subnet of each task, by the task's address on the gateway bridge. If more than 512 tasks run on
-    /// the node, some have none. Empty if the gateway bridge has no address of this IP version.
+    /// The mesh subnet of each task, by the task's address on the gateway bridge. If more than 512
+    /// tasks run on the node, some have none. Empty if the gateway bridge has no address of this IP
+    /// version.
     pub(crate) fn mesh_subnets(&self, version: IpVersion) -> BTreeMap<Ipv4Addr, IpNet> {
         let mut networks = BTreeMap::new();
         let is_served = self.gateway.own(version).is_some();
@@ -308,7 +311,8 @@ pub(crate) enum HostIpv6 {
     /// The kernel does not support IPv6: tasks have none either.
     #[default]
     Missing,
-    /// Disabled by the administrator, or the MTU of the ingress network is too small for it. Tasks still use it to reach each other.
+    /// Disabled by the administrator, or the MTU of the ingress network is too small for it. Tasks
+    /// still use it to reach each other.
     Disabled,
     Enabled {
         /// The host's interfaces that accept router advertisements, and `default` if new ones do.
@@ -395,7 +399,8 @@ pub(crate) struct OverlayNetwork {
     /// Endpoints on other nodes.
     pub(crate) remote: RemoteEndpoints,
     pub(crate) data_plane: DataPlaneKind,
-    /// MTU of the path between the nodes, if the user has set it (`--opt com.docker.network.driver.mtu`).
+    /// MTU of the path between the nodes, if the user has set it
+    /// (`--opt com.docker.network.driver.mtu`).
     pub(crate) max_mtu: Option<u16>,
 }
 
@@ -429,7 +434,8 @@ pub(crate) struct DesiredTask {
     pub(crate) host_ports: Vec<HostPort>,
     /// Whether the task has a default route: not if all its networks are internal.
     pub(crate) has_default_route: bool,
-    /// Whether the task is connected to the gateway bridge: if it has a default route or published ports.
+    /// Whether the task is connected to the gateway bridge: if it has a default route or published
+    /// ports.
     pub(crate) is_on_gateway_bridge: bool,
 }
 
@@ -472,7 +478,8 @@ impl Default for GatewayBridge {
 }
 
 impl GatewayBridge {
-    /// Its IPv6 network: a unique local one ([RFC 4193]), randomly generated once and the same on all nodes.
+    /// Its IPv6 network: a unique local one ([RFC 4193]), randomly generated once and the same on
+    /// all nodes.
     ///
     /// [RFC 4193]: https://www.rfc-editor.org/rfc/rfc4193
     const NETWORK6: Ipv6Net =
@@ -483,7 +490,8 @@ impl GatewayBridge {
         self.interface(self.address.addr(), version)
     }
 
-    /// The address of an IP version on the interface with the IPv4 address `ip`. The IPv6 address ends with the IPv4 one.
+    /// The address of an IP version on the interface with the IPv4 address `ip`. The IPv6 address
+    /// ends with the IPv4 one.
     pub(crate) fn interface(&self, ip: Ipv4Addr, version: IpVersion) -> Option<IpNet> {
         match version {
             IpVersion::V4 => Some(IpNet::V4(Ipv4Net::new_assert(
@@ -499,8 +507,8 @@ impl GatewayBridge {
         }
     }
 
-    /// The lowest unused address after `last`, continuing at the start of the network; `None` if all are in use.
-    /// Prefers addresses whose mesh subnet is unused too.
+    /// The lowest unused address after `last`, continuing at the start of the network; `None` if
+    /// all are in use. Prefers addresses whose mesh subnet is unused too.
     pub(crate) fn next_free(
         &self,
         used: &BTreeSet<Ipv4Addr>,

@@ -1,13 +1,14 @@
-//! Connections to published ports that the ingress node addresses to a task, instead of its node. The packets pass neither connection
-//! tracking nor the routing tables of the task's node: it forwards them where they arrive, and does not change their addresses.
+//! Connections to published ports that the ingress node addresses to a task, instead of its node.
+//! The packets pass neither connection tracking nor the routing tables of the task's node: it
+//! forwards them where they arrive, and does not change their addresses.
 //!
 //! ```text
 //!   ingress node X ── ofabric ─▶ to (Y, T, X) ───▶ vg.… ─ task T         Y is this node
 //!                  ◀─ ofabric ── from (Y, T, X) ◀─ vg.… ─ task T
 //! ```
 //!
-//! The addresses are explained in [`mesh_addresses`]. A kernel without this ability ([`are_supported`]) and IPv6 use the chains of
-//! `routing_mesh::backend_node`.
+//! The addresses are explained in [`mesh_addresses`]. A kernel without this ability
+//! ([`are_supported`]) and IPv6 use the chains of `routing_mesh::backend_node`.
 
 use std::{
     net::{IpAddr, Ipv4Addr},
@@ -31,8 +32,8 @@ use super::{
     mark, mesh_addresses,
 };
 
-/// All addresses of connections that are addressed to a task of this node; `None` if the task has no published ports, or a number is too
-/// large.
+/// All addresses of connections that are addressed to a task of this node; `None` if the task has
+/// no published ports, or a number is too large.
 pub(super) fn subnet(state: &DesiredState, task: &DesiredTask) -> Option<Ipv4Net> {
     let ingress = state
         .ingress
@@ -42,14 +43,16 @@ pub(super) fn subnet(state: &DesiredState, task: &DesiredTask) -> Option<Ipv4Net
     mesh_addresses::direct_subnet(node, mark::host_part(task.ingress_addr?, ingress.address)?)
 }
 
-/// Whether other nodes address all connections of this IP version to tasks of this node, and none to the node. Then it needs neither marks
-/// nor policy rules for replies, which every packet of the host would pass.
+/// Whether other nodes address all connections of this IP version to tasks of this node, and none
+/// to the node. Then it needs neither marks nor policy rules for replies, which every packet of the
+/// host would pass.
 pub(super) fn serve_all_connections(state: &DesiredState, version: IpVersion) -> bool {
     let Some(ingress) = &state.ingress else {
         return true;
     };
     let number = |address| mark::host_part(address, ingress.address).unwrap_or(u32::MAX);
-    // Any address that a task can get: connections through the node would outlast the task that has made them necessary.
+    // Any address that a task can get: connections through the node would outlast the task that has
+    // made them necessary.
     let (own, last_task) = (
         number(ingress.address.addr()),
         number(ingress.address.broadcast()).saturating_sub(1),

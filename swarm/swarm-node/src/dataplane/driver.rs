@@ -57,14 +57,16 @@ pub(crate) struct EndpointUpdate {
 
 /// Changes and requests within this time are served by one pass.
 const CHANGE_DEBOUNCE: Duration = Duration::from_millis(3);
-/// Time after a pass that changed something until the next one: other programs may have changed something during the first one.
+/// Time after a pass that changed something until the next one: other programs may have changed
+/// something during the first one.
 const CONFIRMATION_DELAY: Duration = Duration::from_millis(200);
-/// Passes that take longer are logged: tasks wait for them, and clients are sent to tasks that have ended.
+/// Passes that take longer are logged: tasks wait for them, and clients are sent to tasks that have
+/// ended.
 const SLOW_PASS: Duration = Duration::from_secs(2);
 
 impl DataPlane {
-    /// Starts the data plane. The first pass waits for [`enable`](Self::enable); later ones follow at the latest after
-    /// `interval`. `desired_state` gets the host's own interfaces.
+    /// Starts the data plane. The first pass waits for [`enable`](Self::enable); later ones follow
+    /// at the latest after `interval`. `desired_state` gets the host's own interfaces.
     pub(crate) fn start(
         desired_state: impl Fn(&[Interface]) -> Result<DesiredState, DataPlaneFailure>
         + Send
@@ -108,8 +110,8 @@ impl DataPlane {
         }
     }
 
-    /// Allows passes. Call it when the desired state is complete: a restarted daemon would otherwise remove what it does not
-    /// know yet.
+    /// Allows passes. Call it when the desired state is complete: a restarted daemon would
+    /// otherwise remove what it does not know yet.
     pub(crate) fn enable(&self) {
         self.enabled.send_replace(true);
     }
@@ -153,7 +155,8 @@ impl DataPlane {
             .collect()
     }
 
-    /// Ends the passes and the user-space data plane. The kernel's state stays. Waits for a pass that is running.
+    /// Ends the passes and the user-space data plane. The kernel's state stays. Waits for a pass
+    /// that is running.
     pub(crate) async fn stop(&self) {
         self.task.abort();
         self.user_plane.stop();
@@ -236,7 +239,8 @@ impl<F: Fn(&[Interface]) -> Result<DesiredState, DataPlaneFailure> + Send + Sync
         }
     }
 
-    /// Changes published ports, and overlay networks unless a pass follows. Returns false if a pass is necessary.
+    /// Changes published ports, and overlay networks unless a pass follows. Returns false if a pass
+    /// is necessary.
     async fn update_endpoints(&self, reconciler: &mut Option<Reconciler>, reason: Reason) -> bool {
         let Some(mut present) = reconciler.take() else {
             return false;
@@ -365,7 +369,8 @@ impl KernelChanges {
         changes
     }
 
-    /// Discards the notifications about own changes. If some may be about changes by other programs, a pass follows after `delay`.
+    /// Discards the notifications about own changes. If some may be about changes by other
+    /// programs, a pass follows after `delay`.
     fn ignore_own_changes(&mut self, reconciler: Option<&mut Reconciler>, delay: Duration) {
         let Changes {
             links,
@@ -407,7 +412,8 @@ fn log_report(report: &SyncReport, previous: &SyncReport) {
     }
 }
 
-/// Removes everything that belongs to the swarm from the node's namespace, after the node has left it.
+/// Removes everything that belongs to the swarm from the node's namespace, after the node has left
+/// it.
 pub(crate) fn remove_everything() -> Vec<DataPlaneFailure> {
     let mut reconciler = Reconciler::new(UserPlaneHandle::default(), watch::Sender::default());
     let mut failures = reconciler.sync(DesiredState::default()).failures;

@@ -42,8 +42,9 @@ pub(crate) fn is_own_link(name: &str) -> bool {
     links::scope().owns_link(name)
 }
 
-/// The gateway bridge's address with its network: that of the existing bridge, which an earlier daemon or the administrator created,
-/// or the configured one, or the first of Docker's default networks that the host does not reach in another way.
+/// The gateway bridge's address with its network: that of the existing bridge, which an earlier
+/// daemon or the administrator created, or the configured one, or the first of Docker's default
+/// networks that the host does not reach in another way.
 pub(crate) fn gateway_network(data_dir: &Path) -> Ipv4Net {
     let netlink = Netlink::open().ok();
     let bridge = netlink
@@ -99,8 +100,8 @@ fn ipv4_net(net: &IpNet) -> Option<Ipv4Net> {
     }
 }
 
-/// The interfaces on which clients and other nodes can arrive: all active ones except loopback and the data plane's own, also tunnels
-/// such as WireGuard's.
+/// The interfaces on which clients and other nodes can arrive: all active ones except loopback and
+/// the data plane's own, also tunnels such as WireGuard's.
 pub(crate) fn external_devices(interfaces: &[Interface]) -> BTreeSet<String> {
     let external = interfaces
         .iter()
@@ -122,7 +123,8 @@ pub(crate) fn host_ipv6(interfaces: &[Interface], ingress_mtu: u16) -> HostIpv6 
         sysctl("default", "disable_ipv6"),
     ) {
         (Some(0), Some(0)) if ingress_mtu >= mtu::MIN_IPV6 => {
-            // Also interfaces that come up or are created later. New ones have the settings of `default`.
+            // Also interfaces that come up or are created later. New ones have the settings of
+            // `default`.
             let external = interfaces.iter().filter(|interface| is_external(interface));
             let devices = external
                 .map(|interface| interface.name.as_str())
@@ -149,11 +151,12 @@ fn sysctl(device: &str, key: &str) -> Option<u8> {
     text.trim().parse().ok()
 }
 
-/// Shortens the time for which the entry of a closed TCP connection is kept in this thread's network namespace, from 120 s. With
-/// 10,000 connections per second there are 100,000 such entries then, and at most as many expired ones; the kernel's table has
-/// 262,144 by default.
+/// Shortens the time for which the entry of a closed TCP connection is kept in this thread's
+/// network namespace, from 120 s. With 10,000 connections per second there are 100,000 such entries
+/// then, and at most as many expired ones; the kernel's table has 262,144 by default.
 pub(crate) fn shorten_time_wait_timeout() {
-    // Fails if this process may not change it: then the table is full at 2,000 connections per second.
+    // Fails if this process may not change it: then the table is full at 2,000 connections per
+    // second.
     let _ = std::fs::write(
         "/proc/sys/net/netfilter/nf_conntrack_tcp_timeout_time_wait",
         "10",

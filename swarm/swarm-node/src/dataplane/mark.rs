@@ -1,28 +1,30 @@
 //! Packet marks that name the ingress node of a connection.
 //!
-//! The backend node stores the mark in the connection's conntrack entry. Replies carry it, and a policy rule selects the
-//! routing table with the same number, whose only route leads back to the ingress node.
+//! The backend node stores the mark in the connection's conntrack entry. Replies carry it, and a
+//! policy rule selects the routing table with the same number, whose only route leads back to the
+//! ingress node.
 
 use std::net::IpAddr;
 use std::ops::RangeInclusive;
 
 use ipnet::IpNet;
 
-/// The upper byte of all marks. The lower three bytes are the host part of the node's address in the ingress network.
+/// The upper byte of all marks. The lower three bytes are the host part of the node's address in
+/// the ingress network.
 pub(crate) const BASE: u32 = 0x5a00_0000;
 /// Selects the upper byte.
 pub(crate) const MASK: u32 = 0xff00_0000;
 /// All possible marks, which are also numbers of routing tables.
 pub(crate) const RANGE: RangeInclusive<u32> = BASE..=BASE | !MASK;
 
-/// The mark of the node with this address in the ingress network. `None` for IPv6 and for networks of more than 2²⁴
-/// addresses.
+/// The mark of the node with this address in the ingress network. `None` for IPv6 and for networks
+/// of more than 2²⁴ addresses.
 pub(crate) fn of_node(address: IpAddr, network: IpNet) -> Option<u32> {
     host_part(address, network).map(|number| BASE | number)
 }
 
-/// The number of the node or task with this address in the ingress network: the host part of the address. `None` also for addresses of
-/// other networks.
+/// The number of the node or task with this address in the ingress network: the host part of the
+/// address. `None` also for addresses of other networks.
 pub(crate) fn host_part(address: IpAddr, network: IpNet) -> Option<u32> {
     let (IpAddr::V4(address), IpNet::V4(network)) = (address, network) else {
         return None;

@@ -1,7 +1,8 @@
 //! Addresses that only the routing mesh uses: between its nodes, and between a node and its tasks.
 //!
-//! A client may use one source port for connections to several nodes at the same time. If all of them were translated to one
-//! address of the task, its kernel could not tell them apart. So the destination names the ingress node all the way:
+//! A client may use one source port for connections to several nodes at the same time. If all of
+//! them were translated to one address of the task, its kernel could not tell them apart. So the
+//! destination names the ingress node all the way:
 //!
 //! ```text
 //!   client ─▶ 192.0.2.1:8080 ─ ingress node X ─▶ (Y, X) ─ backend node Y ─▶ 198.18.T.X ─ task T: all of 198.18.T.0/24 is local
@@ -9,17 +10,18 @@
 //!
 //! (Y, X) is the address 240.0.0.0 + Y·2⁸ + X: 240.0.3.2 for Y = 3 and X = 2.
 //!
-//! If X selects the task itself, the address names it too, and Y translates nothing (`direct_tasks`):
+//! If X selects the task itself, the address names it too, and Y translates nothing
+//! (`direct_tasks`):
 //!
 //! ```text
 //!   client ─▶ 192.0.2.1:8080 ─ ingress node X ─▶ (Y, T, X) ─ backend node Y ─▶ (Y, T, X) ─ task T: all of (Y, T, …) is local
 //! ```
 //!
-//! (Y, T, X) is 240.64.0.0 + Y·2²⁰ + T·2⁸ + X, where T is the number of the task's address in the ingress network. It exists if X is
-//! less than 256, Y less than 252 and T less than 4,095.
+//! (Y, T, X) is 240.64.0.0 + Y·2²⁰ + T·2⁸ + X, where T is the number of the task's address in the
+//! ingress network. It exists if X is less than 256, Y less than 252 and T less than 4,095.
 //!
-//! Neither range is routed on the Internet: 240.0.0.0/4 is reserved ([RFC 1112]), 198.18.0.0/15 is for benchmarks ([RFC 2544]).
-//! For IPv6 both are unique local networks.
+//! Neither range is routed on the Internet: 240.0.0.0/4 is reserved ([RFC 1112]), 198.18.0.0/15 is
+//! for benchmarks ([RFC 2544]). For IPv6 both are unique local networks.
 //!
 //! [RFC 1112]: https://www.rfc-editor.org/rfc/rfc1112#section-4
 //! [RFC 2544]: https://www.rfc-editor.org/rfc/rfc2544#appendix-C
@@ -37,23 +39,26 @@ pub(super) const fn between_nodes(version: IpVersion) -> IpNet {
     }
 }
 
-/// The destination of this node's relays: the routing mesh chooses a node for them as for any client. No node has the number 0.
+/// The destination of this node's relays: the routing mesh chooses a node for them as for any
+/// client. No node has the number 0.
 pub(super) const ANY_NODE: Ipv4Addr = Ipv4Addr::new(240, 0, 0, 1);
 
-/// All addresses of connections that end at the node with this number; `None` if the number is too large.
+/// All addresses of connections that end at the node with this number; `None` if the number is too
+/// large.
 pub(super) fn to_node(node: u32, version: IpVersion) -> Option<IpNet> {
     let first = node_address(0, node, version)?;
     IpNet::new(first, if version == IpVersion::V4 { 24 } else { 96 }).ok()
 }
 
-/// All addresses of connections that end at one task, by the numbers of its node and of the task; `None` if a number is too
-/// large. The last byte is the number of the ingress node.
+/// All addresses of connections that end at one task, by the numbers of its node and of the task;
+/// `None` if a number is too large. The last byte is the number of the ingress node.
 pub(super) fn direct_subnet(node: u32, task: u32) -> Option<Ipv4Net> {
     let fits = (1..DIRECT_NODES).contains(&node) && task < DIRECT_TASKS;
     fits.then(|| Ipv4Net::new_assert(Ipv4Addr::from_bits(DIRECT + (node << 20 | task << 8)), 24))
 }
 
-/// The destination of connections from one node to a task of another one; `None` if a number is too large.
+/// The destination of connections from one node to a task of another one; `None` if a number is too
+/// large.
 pub(super) fn direct_address(ingress: u32, node: u32, task: u32) -> Option<Ipv4Addr> {
     let network = direct_subnet(node, task).filter(|_| ingress <= 0xff)?;
     Some(Ipv4Addr::from_bits(network.addr().to_bits() | ingress))
@@ -71,7 +76,8 @@ pub(super) const DIRECT_RANGE: [Ipv4Addr; 2] = [
     Ipv4Addr::new(255, 255, 254, 255),
 ];
 
-/// The destination of connections from one node to another, by the nodes' numbers in the ingress network.
+/// The destination of connections from one node to another, by the nodes' numbers in the ingress
+/// network.
 pub(super) fn node_address(ingress: u32, backend: u32, version: IpVersion) -> Option<IpAddr> {
     match version {
         IpVersion::V4 => {
@@ -85,8 +91,9 @@ pub(super) fn node_address(ingress: u32, backend: u32, version: IpVersion) -> Op
     }
 }
 
-/// The first address of an IPv4 mesh subnet, with the prefix length of the whole range. With that of the subnet, its last address would
-/// be a broadcast address, to which no connection is possible.
+/// The first address of an IPv4 mesh subnet, with the prefix length of the whole range. With that
+/// of the subnet, its last address would be a broadcast address, to which no connection is
+/// possible.
 pub(super) fn with_range(subnet: IpNet) -> IpNet {
     let prefix_len = if IpNet::V4(TASKS4).contains(&subnet) {
         TASKS4.prefix_len()
@@ -104,8 +111,9 @@ pub(super) const fn task_subnets(version: IpVersion) -> IpNet {
     }
 }
 
-/// The mesh subnet of a task, which has one address for each ingress node. It is derived from the task's address on the gateway
-/// bridge. For IPv4 there are 512 subnets, and ingress nodes whose numbers have the same last byte share an address.
+/// The mesh subnet of a task, which has one address for each ingress node. It is derived from the
+/// task's address on the gateway bridge. For IPv4 there are 512 subnets, and ingress nodes whose
+/// numbers have the same last byte share an address.
 pub(crate) fn task_subnet(bridge_addr: Ipv4Addr, version: IpVersion) -> IpNet {
     let bridge_addr = bridge_addr.to_bits();
     match version {
@@ -136,7 +144,8 @@ const DIRECT: u32 = 0xf040_0000;
 const DIRECT_NODES: u32 = 252;
 /// Without the network that ends with the broadcast address.
 const DIRECT_TASKS: u32 = 4095;
-/// Randomly generated once, as [RFC 4193](https://www.rfc-editor.org/rfc/rfc4193) asks; beside the gateway bridge's network.
+/// Randomly generated once, as [RFC 4193](https://www.rfc-editor.org/rfc/rfc4193) asks; beside the
+/// gateway bridge's network.
 const NODES6: Ipv6Net =
     Ipv6Net::new_assert(Ipv6Addr::new(0xfd73, 0xaeaa, 0xb819, 1, 0, 0, 0, 0), 64);
 const TASKS4: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(198, 18, 0, 0), 15);

@@ -7,12 +7,14 @@
 //!                         └───────── after changes, and every 5 s ◀─────────────┘
 //! ```
 //!
-//! After a change of the desired state, a pass applies the differences to the last one and reads nothing. If only endpoints have changed,
-//! there is no pass: transactions change the map elements of their ports ([`published_ports`], `routing_mesh::port_maps`) and of their
-//! virtual IPs (`virtual_ips`). The large tables are [`shared_map`]s, so neither copying nor comparing them reads the other services.
+//! After a change of the desired state, a pass applies the differences to the last one and reads
+//! nothing. If only endpoints have changed, there is no pass: transactions change the map elements
+//! of their ports ([`published_ports`], `routing_mesh::port_maps`) and of their virtual IPs
+//! (`virtual_ips`). The large tables are [`shared_map`]s, so neither copying nor comparing them
+//! reads the other services.
 //!
-//! Other passes compare the state of the kernel with the complete desired state. So a lost update, a change by another program and a
-//! restart of the daemon are repaired in the same way.
+//! Other passes compare the state of the kernel with the complete desired state. So a lost update,
+//! a change by another program and a restart of the daemon are repaired in the same way.
 
 mod check;
 pub(crate) mod desired_state;

@@ -1,7 +1,9 @@
-//! Records in which nodes describe themselves to each other, in the gossip tables of the ingress network.
+//! Records in which nodes describe themselves to each other, in the gossip tables of the ingress
+//! network.
 //!
-//! A false record affects only connections to the swarm's published ports. It says whether the node accepts IPv6 and addresses of single
-//! tasks over the ingress network, and has the node's IPv6 addresses and MTU.
+//! A false record affects only connections to the swarm's published ports. It says whether the node
+//! accepts IPv6 and addresses of single tasks over the ingress network, and has the node's IPv6
+//! addresses and MTU.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -26,8 +28,8 @@ const MAX_NODE_ADDRESSES: usize = 32;
 pub(crate) struct NodeRecord {
     /// Whether it accepts IPv6 over the ingress network.
     pub(crate) ipv6: bool,
-    /// Its IPv6 addresses for clients. The IPv4 address comes from the managers, because the same private IPv4 address can
-    /// belong to another host at each node.
+    /// Its IPv6 addresses for clients. The IPv4 address comes from the managers, because the same
+    /// private IPv4 address can belong to another host at each node.
     pub(crate) addresses: BTreeSet<Ipv6Addr>,
     /// Whether it forwards connections that are addressed to one of its tasks ([`direct_tasks`]).
     #[serde(default)]

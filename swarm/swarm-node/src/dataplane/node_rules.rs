@@ -75,7 +75,8 @@ impl NodeRules {
         }
     }
 
-    /// Changes only these ports. Returns false and changes nothing if the rules in the kernel are not known.
+    /// Changes only these ports. Returns false and changes nothing if the rules in the kernel are
+    /// not known.
     pub(super) fn update_ports(&mut self, PortChanges(changes): &PortChanges) -> bool {
         let (Some(applied), Some(nft)) = (&self.applied, &mut self.nft) else {
             return false;
@@ -102,7 +103,8 @@ impl NodeRules {
         true
     }
 
-    /// Applies the differences to the known rules. Returns the number of steps; `None` if the kernel has to be read.
+    /// Applies the differences to the known rules. Returns the number of steps; `None` if the
+    /// kernel has to be read.
     fn update(&mut self, desired: &Rules, state: &DesiredState) -> Option<usize> {
         let Rules {
             tables: mut from,
@@ -140,7 +142,8 @@ impl NodeRules {
         try_update(self.nft.as_mut()?, &from, &to)
     }
 
-    /// Compares all rules with the kernel, also those in the host's firewall. Returns the number of steps.
+    /// Compares all rules with the kernel, also those in the host's firewall. Returns the number of
+    /// steps.
     fn reconcile(&mut self, desired: &Rules, state: &DesiredState) -> Result<usize, NftError> {
         let mut ruleset = desired.tables.clone();
         add_ports(

@@ -177,8 +177,8 @@ fn backend(port: u16) -> Backend {
     Backend::new((Ipv4Addr::UNSPECIFIED, port).into())
 }
 
-/// Replaces the backends of a port. The balancer only reports what has changed: nf_tables selects the backends, so the policy does not
-/// matter.
+/// Replaces the backends of a port. The balancer only reports what has changed: nf_tables selects
+/// the backends, so the policy does not matter.
 fn set_backends<'a, B: Copy + Ord + 'a>(
     balancer: &mut Balancer<PortKey, B>,
     port: PortKey,

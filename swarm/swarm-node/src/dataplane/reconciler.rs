@@ -22,7 +22,8 @@ use super::{
     virtual_ips::TaskRules,
 };
 
-/// Brings the kernel to the desired state, one pass after the other. Keeps what was applied, and its sockets to the kernel.
+/// Brings the kernel to the desired state, one pass after the other. Keeps what was applied, and
+/// its sockets to the kernel.
 #[derive(Debug)]
 pub(super) struct Reconciler {
     netlink: Option<Netlink>,
@@ -73,7 +74,8 @@ impl Reconciler {
         }
     }
 
-    /// The next pass compares all links with the kernel, and the node's rules if another program has changed any.
+    /// The next pass compares all links with the kernel, and the node's rules if another program
+    /// has changed any.
     pub(super) fn forget_links(&mut self) {
         (self.host_interfaces, self.links) = (None, None);
     }
@@ -167,8 +169,8 @@ impl Reconciler {
         report
     }
 
-    /// Reserves the published ports, and applies the rules of the node's namespace. Returns the state without the ports that other
-    /// programs use.
+    /// Reserves the published ports, and applies the rules of the node's namespace. Returns the
+    /// state without the ports that other programs use.
     fn sync_rules(
         &mut self,
         state: Arc<DesiredState>,
@@ -191,8 +193,9 @@ impl Reconciler {
         state
     }
 
-    /// Changes some published ports without reading the rules of the others. Returns false if a pass is necessary instead:
-    /// after a failure, after changes by other programs, and for new ports.
+    /// Changes some published ports without reading the rules of the others. Returns false if a
+    /// pass is necessary instead: after a failure, after changes by other programs, and for new
+    /// ports.
     pub(super) fn update_ports(&mut self, changes: PortChanges) -> bool {
         if changes.0.is_empty() {
             return true;
@@ -215,7 +218,8 @@ impl Reconciler {
         true
     }
 
-    /// Changes the forwarding entries and virtual IPs that differ. Returns false if a pass is necessary because of a failure.
+    /// Changes the forwarding entries and virtual IPs that differ. Returns false if a pass is
+    /// necessary because of a failure.
     pub(super) fn update_overlays(&mut self, endpoints: OverlayEndpoints) -> bool {
         let state = DesiredState::clone(&self.applied).with_endpoints(endpoints);
         if (&state.overlays, &state.vips) == (&self.applied.overlays, &self.applied.vips) {

@@ -2,7 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-/// Permits passes at once after single changes, and limits them to 5 % of the time if changes never end.
+/// Permits passes at once after single changes, and limits them to 5 % of the time if changes never
+/// end.
 #[derive(Debug, Default)]
 pub(super) struct RepairBudget {
     /// When all passes until now make up 5 % of the time.

@@ -6,7 +6,8 @@ use nix::errno::Errno;
 use overlay_lb::swarm::PortKey;
 use swarm_state::{NetworkId, TaskId, object::Task};
 
-/// A part of the desired networking state that the node could not establish. It tries again every few seconds.
+/// A part of the desired networking state that the node could not establish. It tries again every
+/// few seconds.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct DataPlaneFailure {
     /// What is affected.
@@ -101,7 +102,8 @@ impl SyncReport {
             .any(|failure| failure.object == FailedObject::Node)
     }
 
-    /// The first failure that affects this task, if only its published ports or its traffic to other networks.
+    /// The first failure that affects this task, if only its published ports or its traffic to
+    /// other networks.
     pub(crate) fn failure_affecting(&self, task: &Task) -> Option<&DataPlaneFailure> {
         self.interface_failure(task).or_else(|| {
             self.failures

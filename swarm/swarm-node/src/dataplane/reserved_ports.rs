@@ -1,14 +1,16 @@
-//! Reserves published ports on the node: a program of the host keeps a port that it uses, and no program can open a published
-//! port.
+//! Reserves published ports on the node: a program of the host keeps a port that it uses, and no
+//! program can open a published port.
 //!
-//! nf_tables translates most connections to published ports before they reach these sockets. Two kinds of clients reach them, and
-//! are relayed to a task:
+//! nf_tables translates most connections to published ports before they reach these sockets. Two
+//! kinds of clients reach them, and are relayed to a task:
 //!
 //! - programs that connect to `[::1]`, because such packets cannot leave the loopback device;
-//! - tasks of this node, because the selected task may be on this node too, and ports of the gateway bridge are isolated.
+//! - tasks of this node, because the selected task may be on this node too, and ports of the
+//!   gateway bridge are isolated.
 //!
-//! Packets of other hosts arrive here if `publish-on` excludes them from a port in host mode, or if another program has deleted
-//! our rules. They are dropped, so that the client sends them again when the rules are restored.
+//! Packets of other hosts arrive here if `publish-on` excludes them from a port in host mode, or if
+//! another program has deleted our rules. They are dropped, so that the client sends them again
+//! when the rules are restored.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -45,7 +47,8 @@ struct Reservation {
 }
 
 impl ReservedPorts {
-    /// Reserves the published ports of the state and releases others. Returns those that another program uses.
+    /// Reserves the published ports of the state and releases others. Returns those that another
+    /// program uses.
     pub(super) fn reserve(&mut self, state: &DesiredState) -> BTreeSet<PortKey> {
         let host_ports = state.tasks.values().flat_map(|task| &task.host_ports);
         let host_ports = host_ports.map(|port| PortKey::new(port.protocol, port.published));
@@ -128,7 +131,8 @@ impl Drop for Reservation {
     }
 }
 
-/// Opens a socket that accepts packets only from the loopback interface and the one with the index `gateway`.
+/// Opens a socket that accepts packets only from the loopback interface and the one with the index
+/// `gateway`.
 fn bind(protocol: Protocol, address: SocketAddr, gateway: u32) -> io::Result<Socket> {
     let is_stream = protocol != Protocol::Udp;
     let kind = if is_stream { Type::STREAM } else { Type::DGRAM };
@@ -267,9 +271,11 @@ const CONNECTION_INTERVAL: Duration = Duration::from_millis(100);
 const MAX_DATAGRAM_LEN: usize = 65_535;
 /// Maximum number of connections to one port at a time.
 const MAX_CONNECTIONS: usize = 4096;
-/// Maximum number of clients of one port at a time. A new one replaces the one that has been silent for the longest time.
+/// Maximum number of clients of one port at a time. A new one replaces the one that has been silent
+/// for the longest time.
 const MAX_DATAGRAM_FLOWS: usize = 1024;
-/// After this time without an answer a client can get another task. The default of connection tracking for UDP.
+/// After this time without an answer a client can get another task. The default of connection
+/// tracking for UDP.
 const DATAGRAM_FLOW_TIMEOUT: Duration = Duration::from_secs(120);
 
 #[cfg(test)]

@@ -2,9 +2,11 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-/// An ordered map for large tables of which several versions exist: the present one, the desired one of a pass, and the applied one.
+/// An ordered map for large tables of which several versions exist: the present one, the desired
+/// one of a pass, and the applied one.
 ///
-/// Cloning copies nothing. A change copies one chunk and the pointers to the others, and a comparison skips the chunks that both maps share.
+/// Cloning copies nothing. A change copies one chunk and the pointers to the others, and a
+/// comparison skips the chunks that both maps share.
 #[derive(Clone, Debug)]
 pub(crate) struct SharedMap<K, V>(Arc<Vec<Chunk<K, V>>>);
 

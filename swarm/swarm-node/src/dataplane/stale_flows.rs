@@ -1,8 +1,10 @@
-//! Deletes conntrack entries that lead to ended tasks or to nodes which no longer serve, and those of closed connections.
+//! Deletes conntrack entries that lead to ended tasks or to nodes which no longer serve, and those
+//! of closed connections.
 //!
-//! An established TCP connection ends by itself. But each datagram of a flow, and each repeated SYN, renews its conntrack entry,
-//! and with it the translation to the old address. Established connections lose their entry only if their node is down: then the next
-//! packet reaches another task, which resets the connection.
+//! An established TCP connection ends by itself. But each datagram of a flow, and each repeated
+//! SYN, renews its conntrack entry, and with it the translation to the old address. Established
+//! connections lose their entry only if their node is down: then the next packet reaches another
+//! task, which resets the connection.
 
 use std::{
     collections::{BTreeSet, HashSet},
@@ -32,19 +34,22 @@ use super::{
 };
 
 const TCP: u8 = 6;
-/// Time between two checks. The answer to a SYN arrives earlier; without one, the client repeats the SYN after a second.
+/// Time between two checks. The answer to a SYN arrives earlier; without one, the client repeats
+/// the SYN after a second.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
-/// Checks after each change. Packets that were on their way may have created an entry by the old rules.
+/// Checks after each change. Packets that were on their way may have created an entry by the old
+/// rules.
 const CHECKS_PER_CHANGE: u32 = 2;
 
-/// Time between two deletions of expired entries. The kernel may leave them for a minute: with 10,000 connections per second that is more
-/// than its table has.
+/// Time between two deletions of expired entries. The kernel may leave them for a minute: with
+/// 10,000 connections per second that is more than its table has.
 const EXPIRED_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Deletes stale entries after each change of the rules, until the sender is dropped. Passes of the data plane do not wait for
-/// it: a busy node has hundreds of thousands of entries.
+/// Deletes stale entries after each change of the rules, until the sender is dropped. Passes of the
+/// data plane do not wait for it: a busy node has hundreds of thousands of entries.
 ///
-/// Each check of a namespace takes milliseconds. A task's namespace is checked only if the change concerns it and it has entries.
+/// Each check of a namespace takes milliseconds. A task's namespace is checked only if the change
+/// concerns it and it has entries.
 pub(super) async fn run(mut states: watch::Receiver<AppliedState>) {
     let mut stale_flows = StaleFlows::default();
     let mut checked = Arc::<DesiredState>::default();
@@ -97,13 +102,14 @@ fn affected_tasks(before: &DesiredState, after: &DesiredState) -> impl Iterator<
 /// Finds and deletes stale entries.
 #[derive(Debug, Default)]
 pub(super) struct StaleFlows {
-    /// Stale TCP connections without an answer in the last check. They are deleted in the next one: until then the answer may be
-    /// on its way, and without the entry it would be lost.
+    /// Stale TCP connections without an answer in the last check. They are deleted in the next one:
+    /// until then the answer may be on its way, and without the entry it would be lost.
     unanswered: HashSet<Entry>,
 }
 
 impl StaleFlows {
-    /// Deletes the entries in the namespace of the node, and in those of these tasks. Returns the errors.
+    /// Deletes the entries in the namespace of the node, and in those of these tasks. Returns the
+    /// errors.
     pub(super) fn delete(
         &mut self,
         applied: &AppliedState,
@@ -130,8 +136,8 @@ impl StaleFlows {
         errors
     }
 
-    /// Entries of published ports: translated to a task that no longer exists or to a node that does not serve the port, or not
-    /// translated although a node serves it.
+    /// Entries of published ports: translated to a task that no longer exists or to a node that
+    /// does not serve the port, or not translated although a node serves it.
     fn delete_in_node(
         &mut self,
         AppliedState { state, ports }: &AppliedState,
@@ -183,7 +189,8 @@ impl StaleFlows {
         )
     }
 
-    /// Entries of virtual IPs: translated to an address that is not a backend, or not translated although there are backends.
+    /// Entries of virtual IPs: translated to an address that is not a backend, or not translated
+    /// although there are backends.
     fn delete_in_task(
         &mut self,
         state: &DesiredState,

@@ -1,4 +1,5 @@
-//! Configures the user-space data plane: forwarding tables, keys and ports of the networks that this process forwards.
+//! Configures the user-space data plane: forwarding tables, keys and ports of the networks that
+//! this process forwards.
 //!
 //! ```text
 //!   task ─ eth0 ═veth═ ve.… ─ AF_PACKET ─▶ UserPlane ─ UDP 4789 ─▶ other nodes
@@ -6,8 +7,8 @@
 //!   other nodes ─ UDP 4789 ─ tproxy, by VNI ─▶ socket at 4790
 //! ```
 //!
-//! The kernel's VXLAN devices occupy port 4789 of the host. Arriving datagrams of these networks are passed to a second port
-//! (`user_plane_rules`); between nodes only 4789 is used.
+//! The kernel's VXLAN devices occupy port 4789 of the host. Arriving datagrams of these networks
+//! are passed to a second port (`user_plane_rules`); between nodes only 4789 is used.
 
 use std::{
     collections::BTreeMap,
@@ -39,7 +40,8 @@ use super::{
 #[derive(Clone, Debug, Default)]
 pub(super) struct UserPlaneHandle(Arc<Mutex<Lifecycle>>);
 
-/// It starts only once per run of the daemon: a second one would use the nonces of encrypted networks again.
+/// It starts only once per run of the daemon: a second one would use the nonces of encrypted
+/// networks again.
 #[derive(Debug, Default)]
 enum Lifecycle {
     #[default]
@@ -211,7 +213,8 @@ fn counter_name(kind: &str, reason: &str) -> String {
     )
 }
 
-/// The address of its socket: the port after that of VXLAN if the kernel's devices occupy the latter.
+/// The address of its socket: the port after that of VXLAN if the kernel's devices occupy the
+/// latter.
 pub(super) const fn local_addr(underlay: &Underlay) -> SocketAddr {
     let port = if underlay.kernel_vxlan {
         underlay.port.wrapping_add(1)

@@ -1,7 +1,8 @@
 //! nf_tables rules of the node's namespace that pass VXLAN datagrams to the user-space data plane.
 //!
-//! The kernel's VXLAN devices occupy the UDP port. A `tproxy` rule passes the datagrams of the other networks, selected by
-//! VNI, to the socket of the user-space data plane. The host's own firewall rules see them with the port of VXLAN.
+//! The kernel's VXLAN devices occupy the UDP port. A `tproxy` rule passes the datagrams of the
+//! other networks, selected by VNI, to the socket of the user-space data plane. The host's own
+//! firewall rules see them with the port of VXLAN.
 
 use overlay_linux::nft::{
     BaseChain, Chain, Field, Hook, Rule, Ruleset, Set, Statement, TableKey, Type, Verdict,
@@ -43,7 +44,8 @@ pub(super) fn add_tables(ruleset: &mut Ruleset, state: &DesiredState) {
                 Chain::base(BaseChain::filter(Hook::Prerouting, -150)).rule(steer),
             );
     }
-    // Only the user-space data plane reads the packets of these tasks; the host's own stack must not see them.
+    // Only the user-space data plane reads the packets of these tasks; the host's own stack must
+    // not see them.
     let table = ruleset.table(TableKey::netdev("swarm-user"));
     for (id, task) in &state.tasks {
         for link in state

@@ -34,14 +34,16 @@ impl TaskRules {
         self.netns == task.netns
     }
 
-    /// If another program has changed rules, the next [`sync`](Self::sync) compares all of them with the kernel.
+    /// If another program has changed rules, the next [`sync`](Self::sync) compares all of them
+    /// with the kernel.
     pub(super) fn check(&mut self) {
         if !self.nft.is_unchanged().unwrap_or_default() {
             self.applied = None;
         }
     }
 
-    /// Applies the virtual IPs of the task's networks with one transaction. Returns the number of steps.
+    /// Applies the virtual IPs of the task's networks with one transaction. Returns the number of
+    /// steps.
     pub(super) fn sync(
         &mut self,
         state: &DesiredState,
@@ -56,7 +58,8 @@ impl TaskRules {
         Ok(steps)
     }
 
-    /// Changes only the virtual IPs that differ. Returns the number of steps; `None` if the kernel has to be read.
+    /// Changes only the virtual IPs that differ. Returns the number of steps; `None` if the kernel
+    /// has to be read.
     fn update(&mut self, desired: &[VirtualIps]) -> Option<usize> {
         let applied = self
             .applied

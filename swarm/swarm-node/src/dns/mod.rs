@@ -1,9 +1,11 @@
 //! The name server of a task, at 127.0.0.11 in its network namespace.
 //!
-//! It listens on another port than 53, so that a program of the task can listen at `0.0.0.0:53`; rules translate the port.
+//! It listens on another port than 53, so that a program of the task can listen at `0.0.0.0:53`;
+//! rules translate the port.
 //!
-//! It answers names of services and tasks from the same endpoints that the load balancer uses. Other names are forwarded to
-//! the host's name servers, several at a time; the first usable answer is returned. Names of the swarm are never forwarded.
+//! It answers names of services and tasks from the same endpoints that the load balancer uses.
+//! Other names are forwarded to the host's name servers, several at a time; the first usable answer
+//! is returned. Names of the swarm are never forwarded.
 
 mod port_rules;
 mod server;
@@ -19,8 +21,8 @@ use tokio::task::JoinSet;
 pub(crate) use self::port_rules::translate_port;
 use crate::config::NodeConfig;
 
-/// Contents of a task's `/etc/resolv.conf`. Without search domains of its own the task has the host's, as with Docker; the domain
-/// `.` means none.
+/// Contents of a task's `/etc/resolv.conf`. Without search domains of its own the task has the
+/// host's, as with Docker; the domain `.` means none.
 pub(crate) fn resolv_conf(task: &str, dns: &DnsConfig) -> String {
     let mut search = dns.search.clone();
     if search.is_empty() {
@@ -50,7 +52,8 @@ pub(crate) fn host_resolv_conf() -> String {
     std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default()
 }
 
-/// The name servers for names outside of the swarm: those of the configuration, else at most three of the host's.
+/// The name servers for names outside of the swarm: those of the configuration, else at most three
+/// of the host's.
 pub(crate) fn upstream_servers(config: &NodeConfig) -> Vec<IpAddr> {
     config.upstream_dns.clone().unwrap_or_else(|| {
         host_settings("nameserver")
@@ -72,7 +75,8 @@ fn host_settings(keyword: &str) -> impl Iterator<Item = String> {
         .into_iter()
 }
 
-/// Runs the name server of one task until the returned set is dropped. `resolver` is called for each query.
+/// Runs the name server of one task until the returned set is dropped. `resolver` is called for
+/// each query.
 pub(crate) fn serve(
     resolver: impl Fn(Question<'_>) -> Answer + Send + Sync + 'static,
     netns: Arc<NetNs>,

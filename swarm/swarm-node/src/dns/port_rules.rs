@@ -8,8 +8,9 @@ use overlay_linux::nft::{
 
 use super::server;
 
-/// Adds rules for a task's namespace that lead queries from port 53 to the name server's own port. If `rules` do not have the table
-/// yet, only packets of the loopback device need connection tracking.
+/// Adds rules for a task's namespace that lead queries from port 53 to the name server's own port.
+/// If `rules` do not have the table yet, only packets of the loopback device need connection
+/// tracking.
 pub(crate) fn translate_port(rules: &mut Ruleset, table: TableKey) {
     let only_queries = !rules.tables.contains_key(&table);
     let mut chain = Chain::base(BaseChain::nat(Hook::Output, -100));

@@ -1,5 +1,5 @@
-//! Forwards queries to the upstream servers. Each server gets the query a little later than the one before; the first usable
-//! answer counts.
+//! Forwards queries to the upstream servers. Each server gets the query a little later than the one
+//! before; the first usable answer counts.
 
 use std::{
     io,
@@ -21,7 +21,8 @@ const UPSTREAM_STAGGER: Duration = Duration::from_millis(100);
 const QUERY_TIMEOUT: Duration = Duration::from_secs(4);
 const DNS_PORT: u16 = 53;
 
-/// The first usable answer, or else the last negative one; `None` if no server answers. `packet` contains the query.
+/// The first usable answer, or else the last negative one; `None` if no server answers. `packet`
+/// contains the query.
 pub(super) async fn forward(
     servers: &[IpAddr],
     query: &Query,

@@ -55,7 +55,8 @@ pub(super) async fn serve(
 
 async fn propose(manager: &Manager, json: &str) -> ControlReply {
     let command = match Command::from_json(json.as_bytes()) {
-        // Only the leader's clock counts: one that is ahead would end the quarantine of addresses early.
+        // Only the leader's clock counts: one that is ahead would end the quarantine of addresses
+        // early.
         Ok(command) => Command {
             at: clock::now(),
             ..command
@@ -79,7 +80,8 @@ fn reply_to(result: Result<(), ControlReply>) -> ControlReply {
     result.map_or_else(|reply| reply, |()| ControlReply::Done)
 }
 
-/// Adds a node to the Raft group, or changes its address there. A new member gets its vote when it has the log.
+/// Adds a node to the Raft group, or changes its address there. A new member gets its vote when it
+/// has the log.
 async fn add_member(
     manager: &Manager,
     node: NodeId,
@@ -144,7 +146,8 @@ fn raft_id_of(manager: &Manager, node: NodeId) -> Option<MemberId> {
         .find_map(|(id, context)| (MemberContext::from_bytes(context)?.node == node).then_some(*id))
 }
 
-/// Removes a node from the Raft group, and its manager from the state. The leader cannot remove itself: its successor does.
+/// Removes a node from the Raft group, and its manager from the state. The leader cannot remove
+/// itself: its successor does.
 pub(super) async fn remove_member(manager: &Manager, node: NodeId) -> Result<(), ControlReply> {
     if let Some(raft_id) = raft_id_of(manager, node) {
         manager

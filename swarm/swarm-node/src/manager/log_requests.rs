@@ -1,4 +1,5 @@
-//! Requests of the leader for the output of tasks, and the messages that other parts of the manager send in a session.
+//! Requests of the leader for the output of tasks, and the messages that other parts of the manager
+//! send in a session.
 
 use std::{
     collections::BTreeMap,
@@ -36,7 +37,8 @@ pub(super) struct LogChunk {
 }
 
 impl LogRequests {
-    /// Allows requests in a session, which replaces an earlier one of the node. Returns the messages to send to the node.
+    /// Allows requests in a session, which replaces an earlier one of the node. Returns the
+    /// messages to send to the node.
     pub(super) fn open(&self, session: SessionId) -> mpsc::UnboundedReceiver<LeaderMessage> {
         let (messages, receiver) = mpsc::unbounded_channel();
         let requests = NodeRequests {
@@ -99,7 +101,8 @@ impl LogRequests {
                 return;
             };
             let done = chunk.done;
-            // A slow receiver loses its request: waiting for it would block the session, and the node would seem dead.
+            // A slow receiver loses its request: waiting for it would block the session, and the
+            // node would seem dead.
             let delivered = requests
                 .receivers
                 .get(&request)

@@ -1,5 +1,5 @@
-//! A manager: a member of the Raft group, the server of port 2377 and, while it leads, the driver of
-//! [`Leader`](swarm_state::leader::Leader).
+//! A manager: a member of the Raft group, the server of port 2377 and, while it leads, the driver
+//! of [`Leader`](swarm_state::leader::Leader).
 //!
 //! ```text
 //!   node ── propose, read ──▶ Manager ──▶ Raft<ReplicatedState> ── raft_transport ──▶ other managers

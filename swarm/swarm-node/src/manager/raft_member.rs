@@ -61,7 +61,8 @@ pub(crate) struct Manager {
     pub(crate) node: NodeId,
     pub(crate) data_key: DataKey,
     pub(super) log_requests: LogRequests,
-    /// What this manager decides while it leads. Lock it after the state, see [`decide`](Self::decide).
+    /// What this manager decides while it leads. Lock it after the state, see
+    /// [`decide`](Self::decide).
     decisions: Mutex<Leader>,
     /// Tells the leader which nodes are dead; set once the worker has started the agent.
     pub(super) gossip: OnceLock<Agent>,
@@ -136,13 +137,14 @@ impl Manager {
         self.raft.with(|replicated| read(replicated.state()))
     }
 
-    /// Calls the state machine that decides for the leader. `decide` must not call [`read`](Self::read).
+    /// Calls the state machine that decides for the leader. `decide` must not call
+    /// [`read`](Self::read).
     pub(super) fn decide<R>(&self, decide: impl FnOnce(&mut Leader) -> R) -> R {
         decide(&mut lock(&self.decisions))
     }
 
-    /// Waits until [`read`](Self::read) returns everything that any manager has confirmed before this call. Concurrent calls share one
-    /// message to the leader.
+    /// Waits until [`read`](Self::read) returns everything that any manager has confirmed before
+    /// this call. Concurrent calls share one message to the leader.
     pub(crate) async fn read_barrier(&self) -> Result<(), RequestError> {
         match self.raft.read_barrier().await {
             Ok(_) => Ok(()),
@@ -151,7 +153,8 @@ impl Manager {
         }
     }
 
-    /// Why this manager has stopped, and what the operator can do; `None` if it runs or recovers by itself.
+    /// Why this manager has stopped, and what the operator can do; `None` if it runs or recovers by
+    /// itself.
     pub(crate) fn failure(&self) -> Option<String> {
         let error = self
             .raft
@@ -215,7 +218,8 @@ impl Manager {
             .and_then(|context| MemberContext::from_bytes(context))
     }
 
-    /// Commits a command, on a follower through the leader. Returns after this manager has applied it.
+    /// Commits a command, on a follower through the leader. Returns after this manager has applied
+    /// it.
     pub(crate) async fn propose(&self, action: Action) -> Result<Reply, RequestError> {
         let command = action.at(clock::now()).with_random(clock::random);
         let deadline = Instant::from_std(clock::instant() + PROPOSE_TIMEOUT);
@@ -329,7 +333,8 @@ impl Manager {
         self.credentials.borrow().clone()
     }
 
-    /// Waits until this node trusts a root certificate that does not cover the certificates of an accepted peer.
+    /// Waits until this node trusts a root certificate that does not cover the certificates of an
+    /// accepted peer.
     pub(super) async fn distrusts(
         &self,
         peer: &[CertificateDer<'_>],

@@ -1,4 +1,5 @@
-//! Sends Raft messages to the other managers, over one connection per peer, and another one for snapshots.
+//! Sends Raft messages to the other managers, over one connection per peer, and another one for
+//! snapshots.
 
 use std::{collections::BTreeMap, io::ErrorKind, net::SocketAddr, sync::Arc, time::Duration};
 
@@ -24,8 +25,8 @@ const MAX_QUEUED_MESSAGES: usize = 4096;
 const RETRY_INTERVAL: Duration = Duration::from_millis(150);
 /// A connection without a message for this time is idle. Those of the leader never are.
 const IDLE_TIME: Duration = Duration::from_millis(300);
-/// Pauses before the connections to a leader that may have ended. While a process ends, its port can be open for longer than its
-/// connections.
+/// Pauses before the connections to a leader that may have ended. While a process ends, its port
+/// can be open for longer than its connections.
 const CHECK_PAUSES: [Duration; 4] = [
     Duration::ZERO,
     Duration::from_millis(10),
@@ -79,8 +80,8 @@ pub(super) async fn run(manager: Arc<Manager>, mut outgoing: UnboundedReceiver<T
     }
 }
 
-/// After the loss of the connection from the leader: if its port refuses connections, its process has ended, and the others elect
-/// another leader at once.
+/// After the loss of the connection from the leader: if its port refuses connections, its process
+/// has ended, and the others elect another leader at once.
 pub(super) async fn check_process(manager: &Manager, node: NodeId) {
     let Some(leader) = manager.leader().filter(|leader| leader.node == node) else {
         return;
@@ -104,8 +105,9 @@ pub(super) async fn check_process(manager: &Manager, node: NodeId) {
     }
 }
 
-/// Runs until the connection fails or the peer's address changes. If it fails just after a message that followed a long pause, returns
-/// that message: the peer's host has probably restarted meanwhile.
+/// Runs until the connection fails or the peer's address changes. If it fails just after a message
+/// that followed a long pause, returns that message: the peer's host has probably restarted
+/// meanwhile.
 async fn send_all(
     connection: &mut Connection,
     first: Bytes,
@@ -120,7 +122,8 @@ async fn send_all(
         let sent = clock::instant();
         let next = tokio::select! {
             next = queue.recv() => next?,
-            // The peer sends nothing: this returns when it closes the connection. A message would be lost.
+            // The peer sends nothing: this returns when it closes the connection. A message would
+            // be lost.
             _ = connection.recv_bytes(None) => return (was_idle && sent.elapsed() < IDLE_TIME).then_some(message),
         };
         (message, was_idle) = (next, sent.elapsed() >= IDLE_TIME);

@@ -1,5 +1,5 @@
-//! Replaces the swarm's certificate authority (`docker swarm ca --rotate`). All steps are entries of the log, so another leader can
-//! continue.
+//! Replaces the swarm's certificate authority (`docker swarm ca --rotate`). All steps are entries
+//! of the log, so another leader can continue.
 //!
 //! ```text
 //!   operator: another value of ForceRotate
@@ -9,8 +9,9 @@
 //!   nodes:    trust only the new authority; close connections of peers that have no certificate of it
 //! ```
 //!
-//! In between, nodes with old and new certificates trust each other: every new certificate comes with the one that the old
-//! authority has issued to the new one. A node that is down delays the end, since it could not return afterwards. Start or remove it.
+//! In between, nodes with old and new certificates trust each other: every new certificate comes
+//! with the one that the old authority has issued to the new one. A node that is down delays the
+//! end, since it could not return afterwards. Start or remove it.
 
 use std::{error::Error, sync::Arc, time::Duration};
 
@@ -107,8 +108,8 @@ fn create_successor(present: &StoredCa, forced_rotation: u64) -> Result<StoredCa
     let new = RootCa::generate(now)?;
     let cross_signed =
         RootCa::from_pem(&present.certificate, &present.key)?.cross_sign(&new, now)?;
-    // A node that was off when the present authority replaced the former one still trusts that one. No node trusts an older one,
-    // because all have a certificate of the present authority.
+    // A node that was off when the present authority replaced the former one still trusts that one.
+    // No node trusts an older one, because all have a certificate of the present authority.
     let by_former = present
         .cross_signed
         .split_inclusive(END_OF_CERTIFICATE)

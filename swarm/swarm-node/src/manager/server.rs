@@ -1,4 +1,5 @@
-//! Serves port 2377: checks the peer against the swarm's state and answers by purpose of the connection.
+//! Serves port 2377: checks the peer against the swarm's state and answers by purpose of the
+//! connection.
 
 use std::{
     future::pending,
@@ -29,7 +30,8 @@ use crate::{
 /// A control connection without a request is closed after this time.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 const PERMISSION_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// A Raft connection in which nothing arrives for this long is closed; heartbeats are far more frequent.
+/// A Raft connection in which nothing arrives for this long is closed; heartbeats are far more
+/// frequent.
 const RAFT_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Accepts connections until the manager stops.
@@ -40,7 +42,8 @@ pub(super) async fn run(manager: Arc<Manager>, mut listener: Listener) {
     }
 }
 
-/// Closes the connection if the certificate authority of the peer is replaced and the peer has no certificate of its successor.
+/// Closes the connection if the certificate authority of the peer is replaced and the peer has no
+/// certificate of its successor.
 async fn serve_while_trusted(manager: Arc<Manager>, Accepted { connection, hello }: Accepted) {
     let (certificates, config) = (
         connection.peer_certificates(),
@@ -130,15 +133,17 @@ async fn serve(manager: Arc<Manager>, mut connection: Connection, hello: Hello) 
     }
 }
 
-/// The state of this manager can be older than the promotion of the peer, which may lead by now and correct it.
+/// The state of this manager can be older than the promotion of the peer, which may lead by now and
+/// correct it.
 fn is_promotion_unknown(manager: &Manager, promoted: Option<Timestamp>) -> bool {
     promoted > Some(manager.read(State::now))
 }
 
-/// Whether the state still grants what the peer's certificate allows: the node may have been removed or demoted since the
-/// certificate was issued or the connection was opened. A removed node may open a session or request a certificate, and learns of its
-/// removal. A demoted manager stays in the Raft group until another one leads; afterwards, the reply to a Raft message tells it that it
-/// was removed.
+/// Whether the state still grants what the peer's certificate allows: the node may have been
+/// removed or demoted since the certificate was issued or the connection was opened. A removed node
+/// may open a session or request a certificate, and learns of its removal. A demoted manager stays
+/// in the Raft group until another one leads; afterwards, the reply to a Raft message tells it that
+/// it was removed.
 fn is_allowed(manager: &Manager, peer: Option<NodeId>, hello: &Hello) -> bool {
     let Some(node) = peer else { return true };
     let (removed, demoted, in_raft_group) = manager.read(|state| {
@@ -216,11 +221,13 @@ const WRONG_TOKEN: &str =
     "rpc error: code = InvalidArgument desc = A valid join token is necessary to join this cluster";
 const NO_CLUSTER: &str = "this manager has not received the cluster's state yet; try again";
 
-/// Issues the next certificate of a node. Its role is the one in the swarm's state, not the one of the present certificate.
+/// Issues the next certificate of a node. Its role is the one in the swarm's state, not the one of
+/// the present certificate.
 ///
-/// The present certificate may have expired, so that a swarm continues whose nodes were all off for a long time. This gives no rights to
-/// former nodes, because the state knows them; the manager first makes sure that its state is current. To limit the use of stolen
-/// copies, an expired certificate is refused after the node has renewed a newer one.
+/// The present certificate may have expired, so that a swarm continues whose nodes were all off for
+/// a long time. This gives no rights to former nodes, because the state knows them; the manager
+/// first makes sure that its state is current. To limit the use of stolen copies, an expired
+/// certificate is refused after the node has renewed a newer one.
 async fn renew(
     manager: &Arc<Manager>,
     peer: Option<&PeerIdentity>,
@@ -270,14 +277,14 @@ async fn renew(
     }
 }
 
-/// The start of the renewed certificate's validity, for the state. If it is from the future, it must not seem newer than its successor,
-/// which is valid since one hour ago, in whole seconds.
+/// The start of the renewed certificate's validity, for the state. If it is from the future, it
+/// must not seem newer than its successor, which is valid since one hour ago, in whole seconds.
 fn renewed_since(not_before: SystemTime, now: SystemTime) -> Timestamp {
     clock::timestamp(not_before.min(now - MAX_CLOCK_SKEW - Duration::from_secs(1)))
 }
 
-/// The role in the next certificate. A demoted manager keeps its own until it has left the Raft group: the last one has no successor, and
-/// all others would refuse it as a worker.
+/// The role in the next certificate. A demoted manager keeps its own until it has left the Raft
+/// group: the last one has no successor, and all others would refuse it as a worker.
 fn role(node: &Node) -> CertRole {
     if node.manager.is_some() {
         CertRole::Manager
@@ -288,8 +295,9 @@ fn role(node: &Node) -> CertRole {
 
 const UNKNOWN_NODE: &str = "the node is not part of this cluster";
 
-/// Issues the next certificate of this manager without the others, which cannot be reached with an expired one. It gets no new rights:
-/// it has the key of the certificate authority, and the others check its role in the state.
+/// Issues the next certificate of this manager without the others, which cannot be reached with an
+/// expired one. It gets no new rights: it has the key of the certificate authority, and the others
+/// check its role in the state.
 pub(crate) fn renew_own_certificate(
     manager: &Manager,
     key: &NodeKey,

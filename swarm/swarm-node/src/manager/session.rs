@@ -1,4 +1,5 @@
-//! The leader's side of a worker's session: receives the node's reports, and sends what [`Leader`](swarm_state::leader::Leader) decides.
+//! The leader's side of a worker's session: receives the node's reports, and sends what
+//! [`Leader`](swarm_state::leader::Leader) decides.
 
 use std::{
     sync::Arc,
@@ -28,7 +29,8 @@ use crate::{
     },
 };
 
-/// Minimum interval between two reports of a node's routes, or of its failures. Workers send them less often.
+/// Minimum interval between two reports of a node's routes, or of its failures. Workers send them
+/// less often.
 const MIN_REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Serves one session until the connection is lost or another manager leads.
@@ -120,7 +122,8 @@ async fn read_loop(manager: &Manager, mut reader: FrameReader, session: SessionI
             }
             WorkerMessage::Restarting => report(manager, Input::Restarting(session)),
             WorkerMessage::Statuses(updates) => {
-                // After a failure the session ends, and the worker reports all states in the next one.
+                // After a failure the session ends, and the worker reports all states in the next
+                // one.
                 if let Err(rejection) = manager
                     .propose(Action::UpdateTaskStatuses { node, updates })
                     .await
@@ -173,7 +176,8 @@ async fn report_failures(manager: &Manager, node: NodeId, text: &str) -> Result<
     Ok(())
 }
 
-/// Stores the networks that a node's host reaches by itself. The node stays usable if they are rejected.
+/// Stores the networks that a node's host reaches by itself. The node stays usable if they are
+/// rejected.
 async fn report_routes(manager: &Manager, node: NodeId, nets: Vec<IpNet>) {
     if nets.len() > MAX_REPORTED_ROUTES {
         tracing::warn!(%node, routes = nets.len(), max = MAX_REPORTED_ROUTES, "ignoring the node's routes: too many");

@@ -33,13 +33,15 @@ pub(super) struct ActiveNode {
     background: AbortHandle,
 }
 
-/// Time for the first assignment and the start of the gossip agent. On a busy host, changes of the data plane take 10 s.
+/// Time for the first assignment and the start of the gossip agent. On a busy host, changes of the
+/// data plane take 10 s.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time to leave the Raft group. Without a majority the node leaves the swarm all the same.
 const LEAVE_RAFT_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl ActiveNode {
-    /// Starts a node that has joined a swarm, and stores its membership when it is ready. After an error nothing runs.
+    /// Starts a node that has joined a swarm, and stores its membership when it is ready. After an
+    /// error nothing runs.
     pub(super) async fn start_new(
         config: &NodeConfig,
         credentials: Credentials,
@@ -99,7 +101,8 @@ impl ActiveNode {
         }
     }
 
-    /// Waits for the first assignment and the gossip agent, and until this node's manager has applied that it is ready.
+    /// Waits for the first assignment and the gossip agent, and until this node's manager has
+    /// applied that it is ready.
     async fn ready(&self) -> Result<(), RequestError> {
         let mut gossip = self.worker.cluster.gossip.subscribe(); // starts after the first assignment
         let started = timeout(READY_TIMEOUT, gossip.wait_for(Option::is_some)).await;
@@ -124,8 +127,8 @@ impl ActiveNode {
         })
     }
 
-    /// If this node leads, lets another manager lead and waits for a session with it. Only the leader that gets the announcement of
-    /// a restart waits for the node's return.
+    /// If this node leads, lets another manager lead and waits for a session with it. Only the
+    /// leader that gets the announcement of a restart waits for the node's return.
     pub(super) async fn hand_over_leadership(&self) {
         let Some(manager) = self.manager.as_ref().filter(|manager| manager.is_leader()) else {
             return;
@@ -184,7 +187,8 @@ async fn leave_raft(manager: &Manager) {
     }
 }
 
-/// Another voter that can take over the leadership: a reachable one, or with `allow_unreachable` any.
+/// Another voter that can take over the leadership: a reachable one, or with `allow_unreachable`
+/// any.
 pub(super) fn successor(manager: &Manager, allow_unreachable: bool) -> Option<MemberId> {
     let status = manager.raft.status();
     let status = status.borrow();

@@ -1,4 +1,5 @@
-//! A node whose host gets another address continues with that one: a manager tells the others, a worker the leader.
+//! A node whose host gets another address continues with that one: a manager tells the others, a
+//! worker the leader.
 
 use std::{
     io::ErrorKind,
@@ -57,7 +58,8 @@ impl Node {
     }
 }
 
-/// Whether the host does not have this address any more. Unlike reading the interfaces, this takes microseconds on any host.
+/// Whether the host does not have this address any more. Unlike reading the interfaces, this takes
+/// microseconds on any host.
 async fn has_lost(addr: IpAddr) -> bool {
     let bound = UdpSocket::bind((addr, 0)).await;
     bound.is_err_and(|error| error.kind() == ErrorKind::AddrNotAvailable)

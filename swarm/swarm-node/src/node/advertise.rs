@@ -13,8 +13,8 @@ use crate::dataplane::external_devices;
 
 /// Resolves `--listen-addr`, `--advertise-addr` and `--data-path-addr`.
 ///
-/// `manager` is the manager through which the node joins: without `--advertise-addr` the node advertises the address from
-/// which it reaches that manager.
+/// `manager` is the manager through which the node joins: without `--advertise-addr` the node
+/// advertises the address from which it reaches that manager.
 pub(super) fn resolve(
     listen: &str,
     advertise: &str,
@@ -58,8 +58,8 @@ pub(super) fn resolve(
     })
 }
 
-/// Replaces addresses that the host has lost by the new ones of the same interfaces. `None` if no address has changed, or if an
-/// interface has no new address, or several.
+/// Replaces addresses that the host has lost by the new ones of the same interfaces. `None` if no
+/// address has changed, or if an interface has no new address, or several.
 pub(super) fn replace_lost(stored: &StateFile) -> Result<Option<StateFile>, RequestError> {
     let interfaces = Netlink::open()
         .map_err(internal)?
@@ -73,7 +73,8 @@ pub(super) fn replace_lost(stored: &StateFile) -> Result<Option<StateFile>, Requ
     Ok(is_changed.then_some(replaced))
 }
 
-/// Replaces addresses that this host does not have: by those of the interfaces with the same names, or by the host's only address.
+/// Replaces addresses that this host does not have: by those of the interfaces with the same names,
+/// or by the host's only address.
 pub(super) fn on_this_host(stored: &StateFile) -> Result<StateFile, RequestError> {
     let interfaces = Netlink::open()
         .map_err(internal)?
@@ -93,7 +94,8 @@ pub(super) fn on_this_host(stored: &StateFile) -> Result<StateFile, RequestError
     })
 }
 
-/// Calls `replacement` with each stored address that the host does not have, and with the name of its former interface.
+/// Calls `replacement` with each stored address that the host does not have, and with the name of
+/// its former interface.
 fn replace(
     stored: &StateFile,
     interfaces: &[Interface],
@@ -150,7 +152,8 @@ fn listen_addr(
             Err(_) => own_address(addr, interfaces)?,
         },
     };
-    // The Docker CLI always sends port 2377. It must not override the port in the node's configuration.
+    // The Docker CLI always sends port 2377. It must not override the port in the node's
+    // configuration.
     let port = port.filter(|port| *port != 2377).unwrap_or(default_port);
     Ok(SocketAddr::new(ip, port))
 }

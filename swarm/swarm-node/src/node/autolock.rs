@@ -1,4 +1,5 @@
-//! Locks a manager (`docker swarm init --autolock`): its keys on disk are encrypted with the unlock key, which is in the swarm's state.
+//! Locks a manager (`docker swarm init --autolock`): its keys on disk are encrypted with the unlock
+//! key, which is in the swarm's state.
 //!
 //! After a restart, the node waits for `docker swarm unlock`. Its tasks continue meanwhile.
 
@@ -58,7 +59,8 @@ impl Node {
         if !DataKey::is_exposed(&dir) {
             return Ok(data_key);
         }
-        // The private key of the node is encrypted with the former data key. `maintain` encrypts it again.
+        // The private key of the node is encrypted with the former data key. `maintain` encrypts it
+        // again.
         if let Some(identity) = store::load_locked(&identity_dir, Some(&data_key))? {
             store::save(&identity_dir, &identity)?;
         }

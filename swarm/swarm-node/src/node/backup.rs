@@ -5,8 +5,9 @@
 //!   the snapshot of the Raft log: the state with all keys and secrets, and the members of the group
 //! ```
 //!
-//! The restored manager has the id of the one that made the backup, so its labels and tasks stay the same. It gets a new certificate,
-//! because the former one can be expired. The other managers become workers, as with `--force-new-cluster`.
+//! The restored manager has the id of the one that made the backup, so its labels and tasks stay
+//! the same. It gets a new certificate, because the former one can be expired. The other managers
+//! become workers, as with `--force-new-cluster`.
 
 use overlay_raft::{Snapshot, StateMachine as _};
 use ring::digest::{SHA256, digest};
@@ -43,8 +44,8 @@ struct Header {
 const FORMAT: u32 = 1;
 
 impl Node {
-    /// Makes a backup of the swarm for [`restore`](Self::restore). It contains everything that was confirmed before the call, including
-    /// all secrets and the key of the certificate authority.
+    /// Makes a backup of the swarm for [`restore`](Self::restore). It contains everything that was
+    /// confirmed before the call, including all secrets and the key of the certificate authority.
     ///
     /// # Errors
     /// This node is not a manager, or there is no majority of managers.
@@ -67,8 +68,9 @@ impl Node {
         Ok(backup)
     }
 
-    /// Continues the swarm of a backup, with this node as its only manager. `advertise_addr` is an address or interface of this host;
-    /// empty: the address in the backup, or else the host's only address.
+    /// Continues the swarm of a backup, with this node as its only manager. `advertise_addr` is an
+    /// address or interface of this host; empty: the address in the backup, or else the host's only
+    /// address.
     ///
     /// # Errors
     /// This node is in a swarm, the backup is damaged, or the host has no such address.

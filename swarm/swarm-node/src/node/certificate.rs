@@ -26,13 +26,15 @@ use crate::{
     worker::{RenewError, Worker},
 };
 
-/// Shortest time between two renewals by age. If the clocks of the nodes differ, a new certificate can be old at once.
+/// Shortest time between two renewals by age. If the clocks of the nodes differ, a new certificate
+/// can be old at once.
 const MIN_RENEWAL_INTERVAL: Duration = Duration::from_secs(60);
 /// Pause after a failure, or if the issuer does not know yet that it has a successor.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// A suspended computer renews its certificate at most this long after it has resumed.
 const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(60);
-/// When the issuer changes, the nodes request their certificates within this time, multiplied by their number.
+/// When the issuer changes, the nodes request their certificates within this time, multiplied by
+/// their number.
 const TIME_PER_NODE: Duration = Duration::from_millis(2);
 
 /// What has to change.
@@ -88,8 +90,9 @@ pub(super) async fn maintain(config: &NodeConfig, worker: &Worker, manager: Opti
     }
 }
 
-/// The shortest time until the next renewal by age. A certificate that is not valid is replaced at once, but if that has succeeded,
-/// not again: the clock of this node may be so late that no new certificate is valid yet.
+/// The shortest time until the next renewal by age. A certificate that is not valid is replaced at
+/// once, but if that has succeeded, not again: the clock of this node may be so late that no new
+/// certificate is valid yet.
 fn pause_after(step: Step, was_valid: bool, has_succeeded: bool) -> Duration {
     let is_renewed = step == Step::Renew && has_succeeded;
     if was_valid || is_renewed {
@@ -99,7 +102,8 @@ fn pause_after(step: Step, was_valid: bool, has_succeeded: bool) -> Duration {
     }
 }
 
-/// Takes a step. Uses the new credentials for later connections, also after a restart, and returns them.
+/// Takes a step. Uses the new credentials for later connections, also after a restart, and returns
+/// them.
 async fn take(
     step: Step,
     config: &NodeConfig,
@@ -148,7 +152,8 @@ fn next_step(identity: &NodeIdentity, assignment: Option<&Assignment>) -> Option
     }
 }
 
-/// Reads the system's clock repeatedly, because timers stop while the computer is suspended, and the clock may be corrected.
+/// Reads the system's clock repeatedly, because timers stop while the computer is suspended, and
+/// the clock may be corrected.
 async fn sleep_until_renewal(certificate: &PeerIdentity) {
     let renewal_time = certificate.renewal_time(u32::from_be_bytes(clock::random()));
     while let Some(left) = time_until_renewal(certificate, renewal_time, clock::system_now()) {

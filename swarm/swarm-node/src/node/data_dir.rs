@@ -47,7 +47,8 @@ impl DataDirLock {
 
 impl Drop for DataDirLock {
     fn drop(&mut self) {
-        // Closing is not enough: a child process that is just starting has a copy of the descriptor.
+        // Closing is not enough: a child process that is just starting has a copy of the
+        // descriptor.
         let _ = self.0.unlock();
     }
 }

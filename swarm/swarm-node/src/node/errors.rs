@@ -14,7 +14,8 @@ pub(super) const WRONG_UNLOCK_KEY: &str = "swarm could not be unlocked: invalid 
 pub(super) const NOT_IN_SWARM: &str = "This node is not part of a swarm";
 pub(super) const JOIN_TIMEOUT: &str = "Timeout was reached before node joined. The attempt to join the swarm will continue in the background. Use the \"docker info\" command to see the current swarm status of your node.";
 
-/// The error for a manager that leaves without `--force`. `managers` is the number of voters, including this node.
+/// The error for a manager that leaves without `--force`. `managers` is the number of voters,
+/// including this node.
 pub(super) fn force_required(managers: usize) -> RequestError {
     let what =
         "You are attempting to leave the swarm on a node that is participating as a manager.";

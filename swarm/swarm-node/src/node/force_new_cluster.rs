@@ -21,7 +21,8 @@ use crate::{
 const LEADER_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(15);
 
 impl Node {
-    /// Makes this node the only manager of its swarm. Its tasks keep running. After an error the node continues as before.
+    /// Makes this node the only manager of its swarm. Its tasks keep running. After an error the
+    /// node continues as before.
     pub(super) async fn force_new_cluster(
         &self,
         request: &InitRequest,
@@ -106,7 +107,8 @@ pub(super) fn with_addresses(
     })
 }
 
-/// This node as the only member of the Raft group. The first command of its log removes the other managers from the state.
+/// This node as the only member of the Raft group. The first command of its log removes the other
+/// managers from the state.
 pub(super) fn sole_member(node: NodeId, state: &StateFile) -> Result<SoleMember, RequestError> {
     let addr = state.manager_addr().to_string();
     let raft_id = state.raft_id.unwrap_or_default();

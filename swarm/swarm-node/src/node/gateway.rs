@@ -16,8 +16,8 @@ use crate::{dataplane, durable_file};
 const SHARED: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(100, 64, 0, 0), 10);
 
 impl Node {
-    /// The network of the bridge `docker_gwbridge`, with the bridge's own address. `None` if the node is in no swarm and no network
-    /// was [set](Self::set_gateway_network).
+    /// The network of the bridge `docker_gwbridge`, with the bridge's own address. `None` if the
+    /// node is in no swarm and no network was [set](Self::set_gateway_network).
     #[must_use]
     pub fn gateway_network(&self) -> Option<Ipv4Net> {
         if let Membership::Active(node) = self.membership() {
@@ -26,11 +26,12 @@ impl Node {
         dataplane::configured_gateway_network(&self.inner.config.data_dir)
     }
 
-    /// Sets the address and network of `docker_gwbridge`, such as `10.11.0.1/16`, for all later swarms of this data directory. With `None`
-    /// the node selects a free network again.
+    /// Sets the address and network of `docker_gwbridge`, such as `10.11.0.1/16`, for all later
+    /// swarms of this data directory. With `None` the node selects a free network again.
     ///
     /// # Errors
-    /// The node is in a swarm, the network is not usable for tasks, or the data directory cannot be written.
+    /// The node is in a swarm, the network is not usable for tasks, or the data directory cannot be
+    /// written.
     pub async fn set_gateway_network(&self, address: Option<Ipv4Net>) -> Result<(), RequestError> {
         let _transition = self.begin_transition().await?;
         if !matches!(self.membership(), Membership::Inactive) {

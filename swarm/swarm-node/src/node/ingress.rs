@@ -1,5 +1,5 @@
-//! Keeps the ingress network of a new swarm clear of the host's own networks. Other networks need this only inside tasks, but
-//! the ingress network is on the hosts themselves.
+//! Keeps the ingress network of a new swarm clear of the host's own networks. Other networks need
+//! this only inside tasks, but the ingress network is on the hosts themselves.
 
 use ipnet::IpNet;
 use swarm_state::{Action, NetworkId, RequestError, State, spec::NetworkSpec};

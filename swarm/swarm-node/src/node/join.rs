@@ -26,7 +26,8 @@ pub(super) enum JoinError {
     /// No manager could be reached. The node tries again in the background.
     Unreachable,
     Rejected(RequestError),
-    /// The node got a certificate, but could not start with it. Another attempt would add another node to the swarm.
+    /// The node got a certificate, but could not start with it. Another attempt would add another
+    /// node to the swarm.
     Failed(RequestError),
 }
 
@@ -99,7 +100,8 @@ fn manager_addr(text: &str, default_port: u16) -> Option<SocketAddr> {
         .or_else(|| Some(SocketAddr::new(text.parse().ok()?, default_port)))
 }
 
-/// Requests a certificate from each manager in turn. Returns it with the address of the manager that issued it.
+/// Requests a certificate from each manager in turn. Returns it with the address of the manager
+/// that issued it.
 async fn request_certificate(
     managers: &[SocketAddr],
     token: &JoinToken,

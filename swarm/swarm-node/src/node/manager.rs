@@ -115,7 +115,8 @@ pub(super) fn start(
     Ok(manager::start(config)?)
 }
 
-/// Continues with the stored log. If it is lost, this node becomes a worker, and the other managers make it a manager again.
+/// Continues with the stored log. If it is lost, this node becomes a worker, and the other managers
+/// make it a manager again.
 pub(super) async fn resume(
     config: &NodeConfig,
     credentials: &Credentials,
@@ -162,7 +163,8 @@ pub(super) async fn resume(
                 )));
             }
             tracing::error!(dir = %dir.display(), %error, "the Raft log is missing or damaged; this node joins the other managers again");
-            // The key with which the identity may be encrypted is deleted before the node becomes a manager again.
+            // The key with which the identity may be encrypted is deleted before the node becomes a
+            // manager again.
             store::save(&identity_dir(&config.data_dir), &credentials.identity)
                 .map_err(internal)?;
             state.raft_id = None;
@@ -220,8 +222,8 @@ fn is_announced(state: &State, node: NodeId, raft_id: u64, addr: &str) -> bool {
     })
 }
 
-/// Starts a manager in the Raft group that the manager at `peer` belongs to. After an error this node is not a member of the
-/// group.
+/// Starts a manager in the Raft group that the manager at `peer` belongs to. After an error this
+/// node is not a member of the group.
 pub(super) async fn join(
     config: &NodeConfig,
     credentials: &Credentials,

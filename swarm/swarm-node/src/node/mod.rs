@@ -65,7 +65,8 @@ struct Inner {
     config: NodeConfig,
     changes: broadcast::Sender<Change>,
     membership: Mutex<Membership>,
-    /// The key of the manager's files, as soon as it is known. A locked manager needs it to start again.
+    /// The key of the manager's files, as soon as it is known. A locked manager needs it to start
+    /// again.
     data_key: Mutex<Option<DataKey>>,
     /// Held while the node joins or leaves a swarm or changes its role. Empty after the shutdown.
     transition: sync::Mutex<Option<DataDirLock>>,
@@ -79,7 +80,8 @@ enum Membership {
     Active(Arc<ActiveNode>),
     /// The node is a manager whose keys are encrypted, and waits for the unlock key.
     Locked,
-    /// The node belongs to a swarm, but could not start; or a join in the background was refused. With the reason.
+    /// The node belongs to a swarm, but could not start; or a join in the background was refused.
+    /// With the reason.
     Failed(String),
 }
 
@@ -101,10 +103,12 @@ const ROLE_CHANGE_INTERVAL: Duration = Duration::from_secs(2);
 const ROLE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 impl Node {
-    /// Starts a node. If the data directory belongs to a member of a swarm, the node continues its membership.
+    /// Starts a node. If the data directory belongs to a member of a swarm, the node continues its
+    /// membership.
     ///
-    /// If that fails (a damaged log or certificate, a port in use), the node starts nevertheless and tries again every second.
-    /// [`Node::local_status`] returns the reason, and `leave` with `force` ends the membership.
+    /// If that fails (a damaged log or certificate, a port in use), the node starts nevertheless
+    /// and tries again every second. [`Node::local_status`] returns the reason, and `leave` with
+    /// `force` ends the membership.
     ///
     /// # Errors
     /// The data directory cannot be used, or another node uses it.
@@ -204,7 +208,8 @@ impl Node {
         )))
     }
 
-    /// Makes `node` the present membership, and follows what the managers decide about it. Returns true.
+    /// Makes `node` the present membership, and follows what the managers decide about it. Returns
+    /// true.
     fn activate(&self, node: ActiveNode) -> bool {
         let node = Arc::new(node);
         self.set_data_key(
@@ -282,7 +287,8 @@ impl Node {
         Ok(())
     }
 
-    /// Stops the node. Tasks and the kernel's networking state stay for the next start, which may then use the data directory.
+    /// Stops the node. Tasks and the kernel's networking state stay for the next start, which may
+    /// then use the data directory.
     pub async fn shutdown(&self) {
         let Ok(mut transition) = self.begin_transition().await else {
             return;
@@ -298,7 +304,8 @@ impl Node {
         *transition = None;
     }
 
-    /// Waits until no other change of the membership runs. Fails after the shutdown: another node may have the data directory.
+    /// Waits until no other change of the membership runs. Fails after the shutdown: another node
+    /// may have the data directory.
     async fn begin_transition(
         &self,
     ) -> Result<sync::MutexGuard<'_, Option<DataDirLock>>, RequestError> {
@@ -310,7 +317,8 @@ impl Node {
         }
     }
 
-    /// Creates a swarm with this node as its first manager, or continues one: see [`InitRequest::force_new_cluster`].
+    /// Creates a swarm with this node as its first manager, or continues one: see
+    /// [`InitRequest::force_new_cluster`].
     ///
     /// # Errors
     /// The node is already in a swarm, or the host has no such address. The texts are Docker's.
@@ -331,10 +339,12 @@ impl Node {
         .await
     }
 
-    /// Joins a swarm. If no manager can be reached, returns an error and tries again in the background.
+    /// Joins a swarm. If no manager can be reached, returns an error and tries again in the
+    /// background.
     ///
     /// # Errors
-    /// The token is wrong, no manager answers, or the node is already in a swarm. The texts are Docker's.
+    /// The token is wrong, no manager answers, or the node is already in a swarm. The texts are
+    /// Docker's.
     pub async fn join(&self, request: JoinRequest) -> Result<(), RequestError> {
         let node = self.clone();
         run_to_completion(async move {
@@ -378,7 +388,8 @@ impl Node {
         }
     }
 
-    /// Leaves the swarm: stops the node's tasks and removes its networking state. Managers require `force`.
+    /// Leaves the swarm: stops the node's tasks and removes its networking state. Managers require
+    /// `force`.
     ///
     /// # Errors
     /// The node is in no swarm, or it is a manager and `force` is not set. The texts are Docker's.
@@ -426,7 +437,8 @@ impl Node {
         )
     }
 
-    /// Stops the tasks and removes the networking state of a membership that could not be continued.
+    /// Stops the tasks and removes the networking state of a membership that could not be
+    /// continued.
     async fn remove_leftovers(&self) {
         let config = &self.inner.config;
         let tasks = config.data_dir.join("tasks");
@@ -441,7 +453,8 @@ impl Node {
         let _ = fs::remove_dir_all(tasks);
     }
 
-    /// Reads the cluster's state as this manager has applied it. It can be old: see [`read_barrier`](Self::read_barrier).
+    /// Reads the cluster's state as this manager has applied it. It can be old: see
+    /// [`read_barrier`](Self::read_barrier).
     ///
     /// # Errors
     /// This node is not a manager. The text is Docker's.
@@ -449,7 +462,8 @@ impl Node {
         Ok(self.manager()?.read(read))
     }
 
-    /// Waits until [`read`](Self::read) returns everything that any manager has confirmed before this call.
+    /// Waits until [`read`](Self::read) returns everything that any manager has confirmed before
+    /// this call.
     ///
     /// # Errors
     /// There is no leader, or this node is not a manager. The texts are Docker's.
@@ -457,8 +471,8 @@ impl Node {
         self.manager()?.read_barrier().await
     }
 
-    /// Changes the cluster's state, on a follower through the leader. After it returns, [`read`](Self::read) sees the change,
-    /// unless this follower does not get it within 20 s.
+    /// Changes the cluster's state, on a follower through the leader. After it returns,
+    /// [`read`](Self::read) sees the change, unless this follower does not get it within 20 s.
     ///
     /// # Errors
     /// The state rejects the action, there is no leader, or this node is not a manager.
@@ -522,7 +536,8 @@ fn create_private_dir(dir: &Path) -> io::Result<()> {
     fs::set_permissions(dir, fs::Permissions::from_mode(0o700))
 }
 
-/// Runs the future to completion even if the caller is cancelled: a half-finished join cannot be resumed.
+/// Runs the future to completion even if the caller is cancelled: a half-finished join cannot be
+/// resumed.
 async fn run_to_completion<T: Send + 'static>(
     future: impl Future<Output = Result<T, RequestError>> + Send + 'static,
 ) -> Result<T, RequestError> {

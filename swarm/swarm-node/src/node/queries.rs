@@ -211,7 +211,8 @@ impl Node {
         counters.chain(node.worker.data_plane.counters()).collect()
     }
 
-    /// Differences between the desired networking state and the kernel that could not be removed; empty on a healthy node.
+    /// Differences between the desired networking state and the kernel that could not be removed;
+    /// empty on a healthy node.
     #[must_use]
     pub fn data_plane_failures(&self) -> Vec<DataPlaneFailure> {
         let Membership::Active(node) = self.membership() else {

@@ -12,12 +12,14 @@ use swarm_state::RequestError;
 use super::errors::{ALREADY_IN_SWARM, unavailable};
 use crate::{durable_file, security::store};
 
-/// Contents of `node.json`. The file is written when the node has joined: if it exists, the node continues its membership.
+/// Contents of `node.json`. The file is written when the node has joined: if it exists, the node
+/// continues its membership.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(super) struct StateFile {
     pub(super) addr: IpAddr,
     pub(super) data_path_addr: IpAddr,
-    /// The interface that had `addr` when the node joined. If the host loses the address, the node takes the interface's new one.
+    /// The interface that had `addr` when the node joined. If the host loses the address, the node
+    /// takes the interface's new one.
     #[serde(default)]
     pub(super) interface: String,
     /// The same for `data_path_addr`.
@@ -87,7 +89,8 @@ pub(super) fn delete_incomplete(data_dir: &Path) -> Result<(), RequestError> {
     Ok(())
 }
 
-/// Deletes everything that belongs to a membership: state file, assignment, Raft log and certificate.
+/// Deletes everything that belongs to a membership: state file, assignment, Raft log and
+/// certificate.
 pub(super) fn delete_membership(data_dir: &Path) {
     let _ = fs::remove_file(path(data_dir));
     let _ = fs::remove_file(data_dir.join("assignment.json"));

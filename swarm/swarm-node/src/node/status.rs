@@ -13,7 +13,8 @@ pub enum LocalState {
     Pending,
     /// In a swarm.
     Active,
-    /// In a swarm as a manager, but it needs the unlock key; see [`Node::unlock`](crate::Node::unlock).
+    /// In a swarm as a manager, but it needs the unlock key; see
+    /// [`Node::unlock`](crate::Node::unlock).
     Locked,
     /// In a swarm, but it could not start; see [`LocalStatus::error`].
     Error,
@@ -24,7 +25,8 @@ pub enum LocalState {
 pub struct LocalStatus {
     /// Whether the node is in a swarm.
     pub state: LocalState,
-    /// Why the node could not start, or why the manager of an active node has stopped; otherwise empty.
+    /// Why the node could not start, or why the manager of an active node has stopped; otherwise
+    /// empty.
     pub error: String,
     /// The node's id in the swarm.
     pub node_id: Option<NodeId>,
@@ -32,7 +34,8 @@ pub struct LocalStatus {
     pub cluster_id: Option<ClusterId>,
     /// The address that the node advertises.
     pub addr: Option<IpAddr>,
-    /// Whether it is a manager, so that [`Node::read`](crate::Node::read) and [`Node::propose`](crate::Node::propose) work.
+    /// Whether it is a manager, so that [`Node::read`](crate::Node::read) and
+    /// [`Node::propose`](crate::Node::propose) work.
     pub is_manager: bool,
     /// The swarm's managers as far as known, `(id, address:port)`.
     pub managers: Vec<(NodeId, String)>,

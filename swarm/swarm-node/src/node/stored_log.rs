@@ -45,8 +45,9 @@ pub enum ReadLogError {
     Snapshot(#[from] RestoreError),
 }
 
-/// Reads the Raft log in the data directory of a manager that does not run. The first value is the snapshot with the state of the swarm,
-/// the others are entries: commands and changes of the members. They contain all secrets.
+/// Reads the Raft log in the data directory of a manager that does not run. The first value is the
+/// snapshot with the state of the swarm, the others are entries: commands and changes of the
+/// members. They contain all secrets.
 ///
 /// # Errors
 /// See [`ReadLogError`].

@@ -34,8 +34,8 @@ impl Connection {
     /// Connects to a manager and verifies its certificate; `timeout` covers both. `server_name` is
     /// [`tls::SERVER_NAME`](crate::security::tls::SERVER_NAME) for a manager.
     ///
-    /// In TLS 1.3 the client's handshake ends before the server has verified the client's certificate. If the server rejects
-    /// it, the first [`Connection::recv`] fails.
+    /// In TLS 1.3 the client's handshake ends before the server has verified the client's
+    /// certificate. If the server rejects it, the first [`Connection::recv`] fails.
     ///
     /// # Errors
     /// No connection within `timeout`, or `config` does not trust the server.
@@ -49,9 +49,11 @@ impl Connection {
         Self::from_stream(stream, addr).ok_or(DialError::Protocol { addr })
     }
 
-    /// Connects to `addr` **without verifying the server**, to download a root certificate whose digest is known.
+    /// Connects to `addr` **without verifying the server**, to download a root certificate whose
+    /// digest is known.
     ///
-    /// [`peer`](Self::peer) is `None`, and frames are limited to [`Frames::MAX_UNAUTHENTICATED_LEN`].
+    /// [`peer`](Self::peer) is `None`, and frames are limited to
+    /// [`Frames::MAX_UNAUTHENTICATED_LEN`].
     ///
     /// # Errors
     /// No connection within `timeout`, or the server has another protocol.
@@ -73,7 +75,8 @@ impl Connection {
         })
     }
 
-    /// The peer's verified identity. `None` for a client without a certificate and for an unverified server.
+    /// The peer's verified identity. `None` for a client without a certificate and for an
+    /// unverified server.
     pub fn peer(&self) -> Option<&PeerIdentity> {
         self.peer.as_ref()
     }
@@ -177,8 +180,8 @@ impl Connection {
     }
 }
 
-/// Sends small frames without delay, and reports an unreachable peer after [`TCP_USER_TIMEOUT`] instead of TCP's default of
-/// several minutes.
+/// Sends small frames without delay, and reports an unreachable peer after [`TCP_USER_TIMEOUT`]
+/// instead of TCP's default of several minutes.
 pub(super) fn set_tcp_options(tcp: &TcpStream) -> io::Result<()> {
     tcp.set_nodelay(true)?;
     socket2::SockRef::from(tcp).set_tcp_user_timeout(Some(TCP_USER_TIMEOUT))
@@ -187,7 +190,8 @@ pub(super) fn set_tcp_options(tcp: &TcpStream) -> io::Result<()> {
 /// The connection fails when sent bytes stay unacknowledged for this long.
 const TCP_USER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Why a connection could not be established. The texts are those of Go's `net` package, which users of Docker know.
+/// Why a connection could not be established. The texts are those of Go's `net` package, which
+/// users of Docker know.
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages name the fields")]
 #[non_exhaustive]

@@ -12,8 +12,8 @@ use super::logs::{LogOptions, TaskLine};
 pub(crate) enum ControlRequest {
     /// Commits a command. It stays JSON until the leader has checked that it knows all its parts.
     Propose(Box<RawValue>),
-    /// Adds the sender to the Raft group, with an id that was never used before. An earlier member of the same node is removed. With the id of
-    /// a member, changes its address.
+    /// Adds the sender to the Raft group, with an id that was never used before. An earlier member
+    /// of the same node is removed. With the id of a member, changes its address.
     JoinRaft {
         node: NodeId,
         raft_id: u64,

@@ -1,5 +1,5 @@
-//! Certificate enrollment: how a node gets its first certificate with a join token, and later ones with the present
-//! certificate.
+//! Certificate enrollment: how a node gets its first certificate with a join token, and later ones
+//! with the present certificate.
 //!
 //! ```text
 //!   node                                      manager
@@ -27,10 +27,12 @@ const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// The manager signs after a majority has stored the new node.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Downloads the root certificate from the manager at `addr` and compares its digest with the token's.
+/// Downloads the root certificate from the manager at `addr` and compares its digest with the
+/// token's.
 ///
 /// # Errors
-/// The manager cannot be reached within 5 s, does not reply within 10 s, or has another root certificate.
+/// The manager cannot be reached within 5 s, does not reply within 10 s, or has another root
+/// certificate.
 pub async fn fetch_root_ca(addr: SocketAddr, token: &JoinToken) -> Result<String, EnrollmentError> {
     let mut connection = Connection::dial_unverified(addr, DIAL_TIMEOUT).await?;
     connection.send(&Hello::RootCa).await?;
@@ -43,11 +45,12 @@ pub async fn fetch_root_ca(addr: SocketAddr, token: &JoinToken) -> Result<String
     Ok(ca_pem)
 }
 
-/// Requests a certificate for `key` from the manager at `addr`. `ca_pem` comes from [`fetch_root_ca`]; this function sets
-/// the request's `csr_pem`.
+/// Requests a certificate for `key` from the manager at `addr`. `ca_pem` comes from
+/// [`fetch_root_ca`]; this function sets the request's `csr_pem`.
 ///
 /// # Errors
-/// The manager cannot be reached or refuses, or the certificate does not belong to the key and the root.
+/// The manager cannot be reached or refuses, or the certificate does not belong to the key and the
+/// root.
 pub async fn request_certificate(
     addr: SocketAddr,
     ca_pem: &str,
@@ -61,8 +64,8 @@ pub async fn request_certificate(
     checked_identity(connection.recv(REPLY_TIMEOUT).await?, key, None)
 }
 
-/// Requests a certificate for the new `key` from the manager at `addr`, authenticated by the present `identity`. The new
-/// certificate has the role that the cluster's state has for the node.
+/// Requests a certificate for the new `key` from the manager at `addr`, authenticated by the
+/// present `identity`. The new certificate has the role that the cluster's state has for the node.
 ///
 /// # Errors
 /// The manager cannot be reached or refuses, or the certificate does not belong to this node.
@@ -85,8 +88,8 @@ pub async fn renew_certificate(
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum EnrollmentError {
-    /// The manager's root certificate is not the one of the join token: the manager belongs to another cluster, or the
-    /// connection was intercepted.
+    /// The manager's root certificate is not the one of the join token: the manager belongs to
+    /// another cluster, or the connection was intercepted.
     #[error("remote CA does not match fingerprint. Expected: {expected}")]
     WrongCluster {
         /// The digest in the token.

@@ -18,8 +18,9 @@ use tokio_util::codec::{Framed, LengthDelimitedCodec};
 
 /// Messages over a byte stream: a `u32` length, big-endian, then JSON or raw bytes.
 ///
-/// At first a frame holds at most [`Frames::MAX_UNAUTHENTICATED_LEN`] bytes in both directions. After an error the stream is
-/// in an undefined state: drop it. Receiving is cancel-safe; sending is not.
+/// At first a frame holds at most [`Frames::MAX_UNAUTHENTICATED_LEN`] bytes in both directions.
+/// After an error the stream is in an undefined state: drop it. Receiving is cancel-safe; sending
+/// is not.
 ///
 /// ```
 /// use std::time::Duration;
@@ -76,7 +77,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Frames<S> {
     /// Sends a message as JSON.
     ///
     /// # Errors
-    /// The message is too long, the connection is closed, or the peer reads too slowly: 10 s and 1 s for each 128 KiB.
+    /// The message is too long, the connection is closed, or the peer reads too slowly: 10 s and 1
+    /// s for each 128 KiB.
     pub async fn send<T: Serialize + ?Sized>(&mut self, message: &T) -> Result<(), FrameError> {
         self.send_bytes(encode(message)?).await
     }
@@ -84,7 +86,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Frames<S> {
     /// Receives a message as JSON. Without a timeout (`None`) waits until the connection is closed.
     ///
     /// # Errors
-    /// The connection is closed, nothing arrived within `timeout`, or the frame is not such a message.
+    /// The connection is closed, nothing arrived within `timeout`, or the frame is not such a
+    /// message.
     pub async fn recv<T: DeserializeOwned>(
         &mut self,
         timeout: impl Into<Option<Duration>>,
@@ -206,8 +209,8 @@ impl<S> fmt::Debug for FrameWriter<S> {
 
 /// Why a frame was not sent or received.
 ///
-/// The connection can only be used again after a send failed with [`FrameError::TooLong`] or [`FrameError::Malformed`]: then
-/// nothing was sent.
+/// The connection can only be used again after a send failed with [`FrameError::TooLong`] or
+/// [`FrameError::Malformed`]: then nothing was sent.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum FrameError {

@@ -30,9 +30,10 @@ pub struct Accepted {
 
 /// Accepts connections; rejects and counts unauthorised ones.
 ///
-/// At most 64 handshakes run at a time, of them 32 with the same address, each for at most 5 s including the first frame. A new one
-/// replaces the oldest: clients that send nothing cannot keep others from connecting.
-/// At most 64 connections of peers without a certificate are open at a time; more are closed.
+/// At most 64 handshakes run at a time, of them 32 with the same address, each for at most 5 s
+/// including the first frame. A new one replaces the oldest: clients that send nothing cannot keep
+/// others from connecting. At most 64 connections of peers without a certificate are open at a
+/// time; more are closed.
 #[derive(Debug)]
 pub struct Listener {
     tcp: TcpListener,
@@ -207,8 +208,8 @@ pub struct ListenerHandle {
 }
 
 impl ListenerHandle {
-    /// Replaces the configuration for later handshakes, after the certificate or the root has changed. Open connections
-    /// are not affected.
+    /// Replaces the configuration for later handshakes, after the certificate or the root has
+    /// changed. Open connections are not affected.
     pub fn set_config(&self, config: Arc<ServerConfig>) {
         self.config.send_replace(config);
     }
@@ -234,7 +235,8 @@ impl ListenerHandle {
 pub struct ListenerStats {
     /// Authorised connections.
     pub accepted: u64,
-    /// Not TLS, another application protocol, or a certificate that is expired or belongs to another cluster.
+    /// Not TLS, another application protocol, or a certificate that is expired or belongs to
+    /// another cluster.
     pub bad_handshake: u64,
     /// No complete handshake and first frame within 5 s.
     pub timed_out: u64,

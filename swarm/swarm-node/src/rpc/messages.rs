@@ -29,7 +29,8 @@ pub enum Hello {
 }
 
 impl Hello {
-    /// The role that the peer's certificate must have at least; `None` if no certificate is required.
+    /// The role that the peer's certificate must have at least; `None` if no certificate is
+    /// required.
     pub fn required_role(&self) -> Option<CertRole> {
         match self {
             Self::RootCa | Self::IssueCertificate(_) => None,
@@ -74,7 +75,8 @@ impl fmt::Debug for IssueRequest {
     }
 }
 
-/// A node's request for its next certificate. The present certificate, shown in the handshake, identifies the node.
+/// A node's request for its next certificate. The present certificate, shown in the handshake,
+/// identifies the node.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub struct RenewRequest {
     /// Certificate signing request for the node's new key.

@@ -14,8 +14,9 @@
 //! | requests that managers forward to the leader | `control` |
 //! | Raft | raw bytes of `overlay-raft` |
 //!
-//! A frame holds at most 64 KiB before the peer has shown a certificate of the cluster, and 16 MiB afterwards. Messages are
-//! JSON, so that a new version can add fields while an older one still runs.
+//! A frame holds at most 64 KiB before the peer has shown a certificate of the cluster, and 16 MiB
+//! afterwards. Messages are JSON, so that a new version can add fields while an older one still
+//! runs.
 
 mod connection;
 pub(crate) mod control;

@@ -1,4 +1,5 @@
-//! Messages of a session: the connection over which a worker reports to the leader and gets its assignment.
+//! Messages of a session: the connection over which a worker reports to the leader and gets its
+//! assignment.
 
 use std::net::IpAddr;
 
@@ -34,7 +35,8 @@ pub(crate) enum WorkerMessage {
     },
     /// The host's own networks, complete; sent when they change.
     Routes(Vec<IpNet>),
-    /// The failures of the data plane, for the node's status; empty when they are repaired. Sent when they change.
+    /// The failures of the data plane, for the node's status; empty when they are repaired. Sent
+    /// when they change.
     Failures(String),
     /// The node no longer uses any address that was released up to this release sequence.
     Released {

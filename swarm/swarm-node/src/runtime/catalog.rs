@@ -16,8 +16,8 @@ pub struct Program {
     pub args: Vec<String>,
 }
 
-/// The known images: a built-in HTTP program with the names that tutorials use, and `host:///path/to/program` (or
-/// `host/path/to/program`) for any program of the host.
+/// The known images: a built-in HTTP program with the names that tutorials use, and
+/// `host:///path/to/program` (or `host/path/to/program`) for any program of the host.
 ///
 /// ```
 /// use swarm_node::runtime::{Catalog, LaunchSpec};
@@ -47,7 +47,8 @@ impl Catalog {
     /// The program of a task, with the command and the arguments of its service.
     ///
     /// # Errors
-    /// [`RuntimeError::NoSuchImage`] for unknown names, [`RuntimeError::CannotRun`] if the host's program is missing.
+    /// [`RuntimeError::NoSuchImage`] for unknown names, [`RuntimeError::CannotRun`] if the host's
+    /// program is missing.
     pub fn resolve(&self, launch: &LaunchSpec) -> Result<Program, RuntimeError> {
         let mut program = match host_path(&launch.image) {
             Some(path) => host_program(&path)?,
@@ -91,7 +92,8 @@ fn name_of(image: &str) -> &str {
     name.strip_prefix("docker.io/").unwrap_or(name)
 }
 
-/// The path in `host:///bin/sh`, or in `host/bin/sh` for compose files, which accept only valid image names.
+/// The path in `host:///bin/sh`, or in `host/bin/sh` for compose files, which accept only valid
+/// image names.
 fn host_path(image: &str) -> Option<String> {
     let path = image.strip_prefix("host://").map(str::to_owned);
     path.or_else(|| image.strip_prefix("host/").map(|path| format!("/{path}")))

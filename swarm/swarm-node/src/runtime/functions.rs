@@ -1,4 +1,5 @@
-//! Tasks as functions of this process, for tests and for programs that bring their services with them.
+//! Tasks as functions of this process, for tests and for programs that bring their services with
+//! them.
 
 use std::{
     collections::BTreeMap,
@@ -21,11 +22,12 @@ use super::{
     task_runtime::{AdoptedTask, LaunchSpec, RunningTask, RuntimeError, TaskExit, TaskRuntime},
 };
 
-/// Runs tasks as asynchronous functions, each on a thread of its own in the network namespace of the task.
+/// Runs tasks as asynchronous functions, each on a thread of its own in the network namespace of
+/// the task.
 ///
-/// The image of a service names the function. A task that shall stop ends at its next `await`. A function that does not await
-/// cannot be stopped: its task counts as ended after the grace period, but the thread continues. Tasks end with this process and
-/// have no logs.
+/// The image of a service names the function. A task that shall stop ends at its next `await`. A
+/// function that does not await cannot be stopped: its task counts as ended after the grace period,
+/// but the thread continues. Tasks end with this process and have no logs.
 ///
 /// ```
 /// use swarm_node::runtime::FunctionRuntime;
@@ -63,7 +65,8 @@ impl FunctionRuntime {
         Self::default()
     }
 
-    /// Adds the function for tasks of the services with this image. If it returns an error, the task has failed.
+    /// Adds the function for tasks of the services with this image. If it returns an error, the
+    /// task has failed.
     #[must_use]
     pub fn with_image<F>(
         mut self,

@@ -1,8 +1,9 @@
 //! The built-in HTTP program. It answers with its task, its node and the client's address.
 //!
-//! `GET /` returns a line of text, and to browsers a page that asks again each second; `GET /json` returns an object,
-//! `GET /bytes/N` N bytes (at most 64 MiB). After a request with the query `?close` the connection is closed, so that the next one
-//! may reach another task. It answers datagrams to the same port too. It listens on `$PORT`, by default 8080, and ends on SIGTERM.
+//! `GET /` returns a line of text, and to browsers a page that asks again each second; `GET /json`
+//! returns an object, `GET /bytes/N` N bytes (at most 64 MiB). After a request with the query
+//! `?close` the connection is closed, so that the next one may reach another task. It answers
+//! datagrams to the same port too. It listens on `$PORT`, by default 8080, and ends on SIGTERM.
 
 use std::{
     ffi::OsString,
@@ -220,7 +221,8 @@ struct Request {
     accepts_html: bool,
 }
 
-/// Reads the head of a request; requests with a body are rejected. `None` at the end of the connection.
+/// Reads the head of a request; requests with a body are rejected. `None` at the end of the
+/// connection.
 fn read_request(reader: &mut impl BufRead) -> io::Result<Option<Request>> {
     let mut head = reader.take(MAX_HEAD_LEN);
     let mut line = String::new();

@@ -34,7 +34,8 @@ const SOFT_FILE_LIMIT: u64 = 1024;
 /// First argument of the process.
 pub(super) const COMMAND: &str = "task-init";
 
-/// `task-init <task directory>`. Standard input is a pipe to the shim for an error message; executing the program closes it.
+/// `task-init <task directory>`. Standard input is a pipe to the shim for an error message;
+/// executing the program closes it.
 pub(super) fn main(args: &[OsString]) -> i32 {
     let Some(dir) = args.first() else { return 2 };
     let Ok(pipe) = io::stdin().as_fd().try_clone_to_owned() else {
@@ -59,7 +60,8 @@ fn exec_program(dir: &TaskDir) -> Result<Infallible, io::Error> {
     unshare(CloneFlags::CLONE_NEWNS)?;
     mount_files(dir)?;
     if !launch.host_network {
-        // As in Docker's containers, every user may use low ports and ping. Fails where /proc/sys is read-only.
+        // As in Docker's containers, every user may use low ports and ping. Fails where /proc/sys
+        // is read-only.
         let _ = fs::write("/proc/sys/net/ipv4/ip_unprivileged_port_start", "0");
         let _ = fs::write("/proc/sys/net/ipv4/ping_group_range", "0 2147483647");
     }
@@ -84,7 +86,8 @@ fn mount_files(dir: &TaskDir) -> io::Result<()> {
     let none = None::<&Path>;
     mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_PRIVATE, none)?;
     let options = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
-    // Fails in some containers, where parts of /proc are masked. The program then sees the processes of the host.
+    // Fails in some containers, where parts of /proc are masked. The program then sees the
+    // processes of the host.
     let _ = mount(Some("proc"), "/proc", Some("proc"), options, none);
     for name in ["resolv.conf", "hosts", "hostname"] {
         let target = Path::new("/etc").join(name);

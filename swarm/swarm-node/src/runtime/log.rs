@@ -57,7 +57,8 @@ pub(super) struct LogWriter {
     path: PathBuf,
     file: File,
     len: u64,
-    /// The rest of a frame that was written in part when the disk was full. Without it, the reader could not find the next frame.
+    /// The rest of a frame that was written in part when the disk was full. Without it, the reader
+    /// could not find the next frame.
     rest: Vec<u8>,
 }
 

@@ -6,8 +6,9 @@
 //!                                                 writes the log  IPC namespaces, in the task's netns
 //! ```
 //!
-//! The shim keeps running when the daemon stops. A restarted daemon finds the task in its directory and adopts it, without
-//! loss of output or exit code. For container images, implement [`TaskRuntime`] with an OCI runtime.
+//! The shim keeps running when the daemon stops. A restarted daemon finds the task in its directory
+//! and adopts it, without loss of output or exit code. For container images, implement
+//! [`TaskRuntime`] with an OCI runtime.
 
 mod catalog;
 mod functions;
@@ -30,7 +31,8 @@ pub use process::ProcessRuntime;
 pub use task_runtime::{AdoptedTask, LaunchSpec, RunningTask, RuntimeError, TaskExit, TaskRuntime};
 pub use unsupported_options::unsupported_option;
 
-/// Removes all files of the tasks that a node with this data directory has started, also those outside of the directory.
+/// Removes all files of the tasks that a node with this data directory has started, also those
+/// outside of the directory.
 ///
 /// For nodes whose processes were killed and that do not start again.
 pub fn remove_task_files(data_dir: &Path) {
@@ -43,7 +45,8 @@ pub fn remove_task_files(data_dir: &Path) {
     }
 }
 
-/// Runs the shim, the init process or a built-in program, if this process was started as one of them. Otherwise it returns.
+/// Runs the shim, the init process or a built-in program, if this process was started as one of
+/// them. Otherwise it returns.
 ///
 /// Call it first in `main` of a program that uses [`ProcessRuntime`].
 pub fn run_helper_process() {

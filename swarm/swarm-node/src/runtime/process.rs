@@ -1,4 +1,5 @@
-//! The default runtime: runs a task as a process of the host in namespaces of its own. It requires no other software.
+//! The default runtime: runs a task as a process of the host in namespaces of its own. It requires
+//! no other software.
 
 use std::{
     collections::BTreeMap,
@@ -63,7 +64,8 @@ impl ProcessRuntime {
         self.exits.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Waits in the background for the exit of a task. `shim` is its shim, unless an earlier daemon has started it.
+    /// Waits in the background for the exit of a task. `shim` is its shim, unless an earlier daemon
+    /// has started it.
     fn watch_exit(&self, task: &str, shim: Option<Child>) {
         let (sender, exit) = watch::channel(None);
         self.exits().insert(task.to_owned(), exit);
@@ -80,7 +82,8 @@ impl ProcessRuntime {
                     break exit;
                 }
                 if !processes.is_some_and(|it| is_running(it.shim, it.shim_started)) {
-                    // The shim was killed. The kernel kills the program with it, unless the program has another user.
+                    // The shim was killed. The kernel kills the program with it, unless the program
+                    // has another user.
                     if let Some(processes) = processes {
                         signal_init(processes, Signal::SIGKILL);
                     }

@@ -1,7 +1,9 @@
-//! The shim: the parent process of a task's program. It creates the PID, host name and IPC namespaces, writes the
-//! output to the log, and stores the exit code. It keeps running when the daemon stops.
+//! The shim: the parent process of a task's program. It creates the PID, host name and IPC
+//! namespaces, writes the output to the log, and stores the exit code. It keeps running when the
+//! daemon stops.
 //!
-//! Its standard input is the task's network namespace. Its standard output is a pipe to the daemon for one line, a [`Report`].
+//! Its standard input is the task's network namespace. Its standard output is a pipe to the daemon
+//! for one line, a [`Report`].
 
 use std::{
     ffi::OsString,
@@ -103,8 +105,8 @@ fn report(report: &Report) {
     let _ = io::stdout().flush();
 }
 
-/// Copies the program's output into the log until the program ends. It uses no threads: after `unshare(CLONE_NEWPID)` a
-/// process cannot create any.
+/// Copies the program's output into the log until the program ends. It uses no threads: after
+/// `unshare(CLONE_NEWPID)` a process cannot create any.
 fn run_until_exit(dir: &TaskDir, mut child: Child, mut log: LogWriter) -> i32 {
     let out = child
         .stdout

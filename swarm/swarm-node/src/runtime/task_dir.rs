@@ -21,7 +21,8 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 #[derive(Clone, Debug)]
 pub(super) struct TaskDir(PathBuf);
 
-/// The processes of a task. With their start times they are unique, even if the kernel uses an id again.
+/// The processes of a task. With their start times they are unique, even if the kernel uses an id
+/// again.
 #[derive(Clone, Copy, Debug, serde::Deserialize, serde::Serialize)]
 pub(super) struct Processes {
     pub(super) shim: u32,
@@ -64,8 +65,8 @@ impl TaskDir {
         self.load("processes.json")
     }
 
-    /// Like [`processes`](Self::processes); `None` if they were not stored. Waits while the file cannot be read, for example because this
-    /// process has too many open files.
+    /// Like [`processes`](Self::processes); `None` if they were not stored. Waits while the file
+    /// cannot be read, for example because this process has too many open files.
     pub(super) async fn stored_processes(&self) -> Option<Processes> {
         loop {
             match self.processes() {
@@ -105,7 +106,8 @@ impl TaskDir {
         self.0.join("log")
     }
 
-    /// Creates an empty working directory. It is not below the data directory, which only root can enter.
+    /// Creates an empty working directory. It is not below the data directory, which only root can
+    /// enter.
     pub(super) fn create_work_dir(&self, owner: Option<User>) -> io::Result<PathBuf> {
         let path = self.work_dir();
         let created = fs::DirBuilder::new()
@@ -172,8 +174,8 @@ pub(super) fn start_time(pid: u32) -> io::Result<Option<u64>> {
         .filter(|_| !has_ended)) // field 22 in proc(5)
 }
 
-/// Whether the process `pid` that started at `started` still runs. Also if the answer is unknown, for example because this process has too
-/// many open files.
+/// Whether the process `pid` that started at `started` still runs. Also if the answer is unknown,
+/// for example because this process has too many open files.
 pub(super) fn is_running(pid: u32, started: u64) -> bool {
     start_time(pid).map_or(true, |time| time == Some(started))
 }

@@ -86,9 +86,10 @@ pub enum RuntimeError {
     },
 }
 
-/// Runs tasks. For each new task, the worker calls `check`, `start` and `wait`; `stop` during `wait`, unless the program ends by itself;
-/// and `remove` when the log is not kept any longer. When the node leaves the swarm, it calls `stop` for all tasks, also for ended ones
-/// and those that never started: then `stop` returns at once.
+/// Runs tasks. For each new task, the worker calls `check`, `start` and `wait`; `stop` during
+/// `wait`, unless the program ends by itself; and `remove` when the log is not kept any longer.
+/// When the node leaves the swarm, it calls `stop` for all tasks, also for ended ones and those
+/// that never started: then `stop` returns at once.
 pub trait TaskRuntime: fmt::Debug + Send + Sync + 'static {
     /// Checks that the task can be started. Changes nothing.
     ///
@@ -114,8 +115,8 @@ pub trait TaskRuntime: fmt::Debug + Send + Sync + 'static {
         grace: Duration,
     ) -> BoxFuture<'a, TaskExit>;
 
-    /// The recorded end of the task, also under an earlier daemon. `None`: it never ran here, still runs, or its record was lost in a
-    /// power cut.
+    /// The recorded end of the task, also under an earlier daemon. `None`: it never ran here, still
+    /// runs, or its record was lost in a power cut.
     fn past_exit(&self, task: &str) -> Option<TaskExit>;
 
     /// Deletes an ended task and its log.

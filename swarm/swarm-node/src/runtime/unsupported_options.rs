@@ -1,10 +1,11 @@
-//! Options of a service that a [`LaunchSpec`](crate::runtime::LaunchSpec) cannot express. Tasks with such an option are rejected by
-//! every runtime, instead of running without it.
+//! Options of a service that a [`LaunchSpec`](crate::runtime::LaunchSpec) cannot express. Tasks
+//! with such an option are rejected by every runtime, instead of running without it.
 
 use serde_json::Value;
 use swarm_state::spec::TaskSpec;
 
-/// Fields of the container specification that only a container runtime supports, by their name in the API.
+/// Fields of the container specification that only a container runtime supports, by their name in
+/// the API.
 const UNSUPPORTED_FIELDS: [&str; 10] = [
     "Mounts",
     "HealthCheck",
@@ -54,7 +55,8 @@ pub fn unsupported_option(spec: &TaskSpec) -> Option<String> {
     ))
 }
 
-/// Whether a value differs from null, false, zero and empty, which the Docker CLI sends for options that are not set.
+/// Whether a value differs from null, false, zero and empty, which the Docker CLI sends for options
+/// that are not set.
 fn is_set(value: &Value) -> bool {
     match value {
         Value::Null => false,

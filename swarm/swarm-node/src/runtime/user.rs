@@ -23,9 +23,10 @@ impl User {
         if !launch.user.is_empty() {
             return Self::parse(&launch.user).map(Some);
         }
-        // Without an explicit request, a program of the host does not get root's rights on the host's files. In the user
-        // namespace of an ordinary user, root has only that user's rights, and `nobody` may not exist. The command of a service can
-        // replace the built-in program by one of the host.
+        // Without an explicit request, a program of the host does not get root's rights on the
+        // host's files. In the user namespace of an ordinary user, root has only that user's
+        // rights, and `nobody` may not exist. The command of a service can replace the built-in
+        // program by one of the host.
         let is_host_program = catalog::is_host_program(&launch.image) || !launch.command.is_empty();
         Ok((is_host_program && has_nobody()).then_some(Self::NOBODY))
     }

@@ -13,8 +13,8 @@ use swarm_state::{ClusterId, NodeId};
 use super::identity::{self, CertRole};
 use super::token::CaDigest;
 
-/// The certificate authority of a cluster: an ECDSA P-256 key and its self-signed certificate, named `swarm-ca` as
-/// SwarmKit's. `Debug` omits the key.
+/// The certificate authority of a cluster: an ECDSA P-256 key and its self-signed certificate,
+/// named `swarm-ca` as SwarmKit's. `Debug` omits the key.
 ///
 /// ```
 /// use std::time::SystemTime;
@@ -51,10 +51,12 @@ impl RootCa {
         })
     }
 
-    /// Reads a root from two PEM texts. The certificate's text is not changed, so that its digest stays the same.
+    /// Reads a root from two PEM texts. The certificate's text is not changed, so that its digest
+    /// stays the same.
     ///
     /// # Errors
-    /// A text cannot be parsed, the certificate is not an authority's, or the key does not belong to it.
+    /// A text cannot be parsed, the certificate is not an authority's, or the key does not belong
+    /// to it.
     pub fn from_pem(cert_pem: &str, key_pem: &str) -> Result<Self, CaError> {
         let key = KeyPair::from_pem(key_pem).map_err(|_| CaError::Key)?;
         let certificate =
@@ -89,8 +91,8 @@ impl RootCa {
         CaDigest::of(&self.cert_pem)
     }
 
-    /// Issues a certificate for the key of another authority, so that nodes which trust only this one accept certificates of the other
-    /// one.
+    /// Issues a certificate for the key of another authority, so that nodes which trust only this
+    /// one accept certificates of the other one.
     ///
     /// # Errors
     /// `now` is not in the years 1970 to 9999, or the cryptographic library failed.
@@ -108,8 +110,8 @@ impl RootCa {
     /// The request's subject, names and extensions are ignored.
     ///
     /// # Errors
-    /// The request is longer than 16 KiB, malformed or not signed by its own key, the key is not a P-256 key, or the validity
-    /// is not in the years 1970 to 9999.
+    /// The request is longer than 16 KiB, malformed or not signed by its own key, the key is not a
+    /// P-256 key, or the validity is not in the years 1970 to 9999.
     pub fn sign_csr(
         &self,
         csr_pem: &str,

@@ -15,10 +15,12 @@ use swarm_state::object::KeyBytes;
 use super::{sealer::Sealer, unlock_key::UnlockKey};
 use crate::{clock, durable_file};
 
-/// The data key of a manager. It stays the same as long as the log exists, and is in the log's directory.
+/// The data key of a manager. It stays the same as long as the log exists, and is in the log's
+/// directory.
 ///
-/// A locked swarm (`--autolock`) keeps the data key itself encrypted, with the unlock key, which is only in the state and in the operator's
-/// hands. So a change of the unlock key replaces one small file.
+/// A locked swarm (`--autolock`) keeps the data key itself encrypted, with the unlock key, which is
+/// only in the state and in the operator's hands. So a change of the unlock key replaces one small
+/// file.
 #[derive(Clone)]
 pub(crate) struct DataKey([u8; 32]);
 
@@ -67,7 +69,8 @@ impl DataKeyError {
 }
 
 impl DataKey {
-    /// Reads the key of the log in `dir`. Creates one for a new log. A log of an earlier version, which did not encrypt, is encrypted.
+    /// Reads the key of the log in `dir`. Creates one for a new log. A log of an earlier version,
+    /// which did not encrypt, is encrypted.
     pub(crate) fn open(dir: &Path, unlock_key: Option<&UnlockKey>) -> Result<Self, DataKeyError> {
         finish_encryption(dir)?;
         if let Some(key) = Self::load(dir, unlock_key)? {
@@ -79,7 +82,8 @@ impl DataKey {
         }
     }
 
-    /// Whether the key in `dir` is encrypted, but was on the disk without encryption before. Deleted files and old backups may contain it.
+    /// Whether the key in `dir` is encrypted, but was on the disk without encryption before.
+    /// Deleted files and old backups may contain it.
     pub(crate) fn is_exposed(dir: &Path) -> bool {
         Self::read(dir)
             .ok()
@@ -95,7 +99,8 @@ impl DataKey {
         }
     }
 
-    /// Replaces the log in `dir` by a copy with a new key. After a crash, there is either the old or the new log with its key.
+    /// Replaces the log in `dir` by a copy with a new key. After a crash, there is either the old
+    /// or the new log with its key.
     fn encrypt_again(
         dir: &Path,
         state: PersistentState,

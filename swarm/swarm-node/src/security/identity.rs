@@ -57,8 +57,8 @@ impl fmt::Display for CertRole {
 
 /// The identity of a peer, from its certificate.
 ///
-/// Reading a certificate does not verify it. The identities that [`tls`](super::tls) and [`rpc`](crate::rpc) return come
-/// from verified handshakes.
+/// Reading a certificate does not verify it. The identities that [`tls`](super::tls) and
+/// [`rpc`](crate::rpc) return come from verified handshakes.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct PeerIdentity {
     /// The common name.
@@ -77,7 +77,8 @@ impl PeerIdentity {
     /// Reads the subject of a node certificate in DER.
     ///
     /// # Errors
-    /// The bytes are not a certificate, or it is an authority's, or its subject does not name a node.
+    /// The bytes are not a certificate, or it is an authority's, or its subject does not name a
+    /// node.
     pub fn from_der(certificate: &[u8]) -> Result<Self, IdentityError> {
         let (_, certificate) =
             X509Certificate::from_der(certificate).map_err(|_| IdentityError::NotACertificate)?;
@@ -117,7 +118,8 @@ impl PeerIdentity {
         })
     }
 
-    /// Time until the certificate expires; zero when it has, and while it is not valid yet, because the issuer's clock was ahead.
+    /// Time until the certificate expires; zero when it has, and while it is not valid yet, because
+    /// the issuer's clock was ahead.
     pub fn remaining(&self, now: SystemTime) -> Duration {
         if now < self.not_before {
             return Duration::ZERO;
@@ -148,7 +150,8 @@ pub struct RoleError {
     pub actual: Option<CertRole>,
 }
 
-/// A node's certificate and private key, and the root certificate that it trusts. `Debug` omits the key.
+/// A node's certificate and private key, and the root certificate that it trusts. `Debug` omits the
+/// key.
 #[derive(Clone)]
 pub struct NodeIdentity {
     ca_pem: String,
@@ -267,8 +270,8 @@ pub enum IdentityError {
     },
 }
 
-/// A trusted root and the authority that issues certificates to nodes, both in PEM, in the format of the Docker API. Issuers that
-/// cannot be read have empty fields.
+/// A trusted root and the authority that issues certificates to nodes, both in PEM, in the format
+/// of the Docker API. Issuers that cannot be read have empty fields.
 pub fn tls_info(trust_root: &str, issuer: &str) -> TlsInfo {
     tls_info_of(trust_root, first_certificate(issuer).ok())
 }

@@ -8,8 +8,8 @@
 //!                        CN node id, OU role, O cluster id      └──▶ store::save, store::load
 //! ```
 //!
-//! Every later connection is authenticated in both directions with node certificates of the same cluster. The role in the
-//! certificate decides what a peer may do ([`PeerIdentity::require`]).
+//! Every later connection is authenticated in both directions with node certificates of the same
+//! cluster. The role in the certificate decides what a peer may do ([`PeerIdentity::require`]).
 
 pub mod ca;
 mod data_key;

@@ -15,7 +15,8 @@ use crate::clock;
 ///   key    = HMAC-SHA256(data key, purpose | salt)
 /// ```
 ///
-/// Each sealer draws its own salt, and so has its own key, for which the counter is a nonce that never repeats.
+/// Each sealer draws its own salt, and so has its own key, for which the counter is a nonce that
+/// never repeats.
 pub(crate) struct Sealer {
     data_key: hmac::Key,
     purpose: &'static str,

@@ -20,8 +20,8 @@ use crate::durable_file;
 
 /// Writes the identity, and returns when it is on disk.
 ///
-/// After a crash in between, [`load`] returns either the old identity or the new one: the new key is on disk before the
-/// certificate is replaced, and `load` completes the change.
+/// After a crash in between, [`load`] returns either the old identity or the new one: the new key
+/// is on disk before the certificate is replaced, and `load` completes the change.
 ///
 /// # Errors
 /// The directory cannot be created or written.

@@ -6,11 +6,11 @@
 //! | [`client_config`] | node's | managers of this cluster |
 //! | [`client_config_anonymous`] | none | managers with the given root |
 //!
-//! A fourth one, for [`Connection::dial_unverified`](crate::rpc::Connection::dial_unverified), accepts any server. It is private
-//! to the crate.
+//! A fourth one, for [`Connection::dial_unverified`](crate::rpc::Connection::dial_unverified),
+//! accepts any server. It is private to the crate.
 //!
-//! Sessions are not resumed, because a resumed session would have the identity of a certificate that may have expired or been
-//! replaced since. A renewed certificate requires a new configuration
+//! Sessions are not resumed, because a resumed session would have the identity of a certificate
+//! that may have expired or been replaced since. A renewed certificate requires a new configuration
 //! ([`ListenerHandle::set_config`](crate::rpc::ListenerHandle::set_config)).
 
 use std::sync::Arc;
@@ -37,7 +37,8 @@ pub const ALPN: &[u8] = b"overlay-mgr/1";
 /// The DNS name of every manager in its certificate. Workers do not have it.
 pub const SERVER_NAME: &str = "swarm-manager";
 
-/// The configuration of a manager's port. A client needs no certificate, but if it has one, it must be of this cluster.
+/// The configuration of a manager's port. A client needs no certificate, but if it has one, it must
+/// be of this cluster.
 ///
 /// # Errors
 /// The identity's certificates or key cannot be used.
@@ -79,7 +80,8 @@ pub fn client_config(identity: &NodeIdentity) -> Result<Arc<ClientConfig>, TlsEr
     Ok(finish_client(config))
 }
 
-/// The configuration of a node that joins: it has no certificate, but the root certificate that its token confirms.
+/// The configuration of a node that joins: it has no certificate, but the root certificate that its
+/// token confirms.
 ///
 /// # Errors
 /// `ca_pem` contains no usable certificate.
@@ -91,8 +93,9 @@ pub fn client_config_anonymous(ca_pem: &str) -> Result<Arc<ClientConfig>, TlsErr
     Ok(finish_client(config))
 }
 
-/// Accepts **any** server certificate. Only for downloading a root certificate whose digest is compared with the join token's
-/// afterwards, as [`rpc::enrollment::fetch_root_ca`](crate::rpc::enrollment::fetch_root_ca) does.
+/// Accepts **any** server certificate. Only for downloading a root certificate whose digest is
+/// compared with the join token's afterwards, as
+/// [`rpc::enrollment::fetch_root_ca`](crate::rpc::enrollment::fetch_root_ca) does.
 pub(crate) fn client_config_without_verification() -> Result<Arc<ClientConfig>, TlsError> {
     let config = ClientConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&rustls::version::TLS13])?
@@ -129,8 +132,8 @@ pub(crate) fn check_chain(identity: &NodeIdentity) -> Result<(), TlsError> {
     Ok(())
 }
 
-/// Whether a peer's certificates, which were accepted earlier, are also accepted by a node with the given root. Certificates that are
-/// not valid any more are.
+/// Whether a peer's certificates, which were accepted earlier, are also accepted by a node with the
+/// given root. Certificates that are not valid any more are.
 pub(crate) fn is_issued_below(ca_pem: &str, certificates: &[CertificateDer<'_>]) -> bool {
     let verifier = roots(ca_pem).ok().and_then(|roots| {
         WebPkiClientVerifier::builder_with_provider(roots, provider())
@@ -195,8 +198,8 @@ macro_rules! verify_signatures {
     };
 }
 
-/// Accepts the certificate of a client if the root has signed it and it names this cluster. If it is not valid now, the
-/// [`Listener`](crate::rpc::Listener) allows only to request the next one.
+/// Accepts the certificate of a client if the root has signed it and it names this cluster. If it
+/// is not valid now, the [`Listener`](crate::rpc::Listener) allows only to request the next one.
 #[derive(Debug)]
 struct ClusterClientVerifier {
     webpki: Arc<dyn ClientCertVerifier>,
@@ -229,7 +232,8 @@ impl ClientCertVerifier for ClusterClientVerifier {
     }
 }
 
-/// Accepts the certificate of a server if the root has signed it, it is valid now and for the name, and it names this cluster.
+/// Accepts the certificate of a server if the root has signed it, it is valid now and for the name,
+/// and it names this cluster.
 #[derive(Debug)]
 struct ClusterServerVerifier {
     webpki: Arc<WebPkiServerVerifier>,

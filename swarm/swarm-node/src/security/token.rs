@@ -5,7 +5,8 @@ use std::str::FromStr;
 
 use subtle::ConstantTimeEq;
 
-/// SHA-256 of the root certificate's PEM text. A joining node compares it before it trusts a manager.
+/// SHA-256 of the root certificate's PEM text. A joining node compares it before it trusts a
+/// manager.
 ///
 /// `Display` prints 64 hexadecimal digits.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
@@ -29,11 +30,12 @@ impl fmt::Display for CaDigest {
     }
 }
 
-/// The right to join a cluster in one role: the digest of the cluster's root certificate, and the secret of the role.
+/// The right to join a cluster in one role: the digest of the cluster's root certificate, and the
+/// secret of the role.
 ///
-/// The text format is Docker's: `SWMTKN-1-`, 50 base 36 digits of the digest, `-`, 25 base 36 digits of the
-/// secret. Version 2 tokens without the FIPS flag (`SWMTKN-2-0-…`) are accepted and printed as version 1. `Debug` omits the
-/// secret.
+/// The text format is Docker's: `SWMTKN-1-`, 50 base 36 digits of the digest, `-`, 25 base 36
+/// digits of the secret. Version 2 tokens without the FIPS flag (`SWMTKN-2-0-…`) are accepted and
+/// printed as version 1. `Debug` omits the secret.
 ///
 /// ```
 /// use swarm_node::security::JoinToken;
@@ -112,7 +114,8 @@ impl FromStr for JoinToken {
     }
 }
 
-/// The text is not a join token. The message is Docker's and does not contain the text, because that may be a secret.
+/// The text is not a join token. The message is Docker's and does not contain the text, because
+/// that may be a secret.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
 #[error("invalid join token")]
 pub struct TokenError;
@@ -132,7 +135,8 @@ fn to_base36<const N: usize>(mut number: [u8; N], len: usize) -> String {
     digits.into_iter().collect()
 }
 
-/// Parses a base 36 number in lower case into big-endian bytes. Fails if it needs more than `N` bytes.
+/// Parses a base 36 number in lower case into big-endian bytes. Fails if it needs more than `N`
+/// bytes.
 fn from_base36<const N: usize>(text: &str) -> Result<[u8; N], TokenError> {
     let mut number = [0_u8; N];
     for digit in text.chars() {

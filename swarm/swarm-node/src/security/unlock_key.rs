@@ -75,7 +75,8 @@ impl FromStr for UnlockKey {
     }
 }
 
-/// The text is not an unlock key. The message is Docker's and does not contain the text, because that may be a secret.
+/// The text is not an unlock key. The message is Docker's and does not contain the text, because
+/// that may be a secret.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
 #[error("invalid key string")]
 pub struct UnlockKeyError;

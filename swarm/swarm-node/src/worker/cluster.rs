@@ -54,14 +54,16 @@ impl ClusterView {
             .map(|network| network.id)
     }
 
-    /// The backends of each published port. Must not be locked while the endpoints are read: changes lock the endpoints first.
+    /// The backends of each published port. Must not be locked while the endpoints are read:
+    /// changes lock the endpoints first.
     pub(super) fn published_ports(&self) -> MutexGuard<'_, PublishedPorts> {
         self.published_ports
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether a task reaches addresses outside of the swarm: not if all its overlay networks are internal.
+    /// Whether a task reaches addresses outside of the swarm: not if all its overlay networks are
+    /// internal.
     pub(super) fn has_default_route(&self, assigned: &AssignedTask) -> bool {
         let assignment = self.assignment();
         let networks = assignment
@@ -73,7 +75,8 @@ impl ClusterView {
         overlays.peek().is_none() || overlays.any(|network| !network.internal)
     }
 
-    /// Answers a question of a task with the endpoints of its networks, without the ingress network.
+    /// Answers a question of a task with the endpoints of its networks, without the ingress
+    /// network.
     pub(super) fn resolve(&self, task: TaskId, question: Question<'_>) -> Answer {
         let Some(assignment) = self.assignment() else {
             return answer(&[], question);

@@ -38,7 +38,8 @@ pub(super) fn build(
     let Some(worker) = worker.upgrade() else {
         return Err(DataPlaneFailure::of_node("the worker has stopped"));
     };
-    // Before the assignment, which then contains all these tasks: the properties that depend on it are set only once.
+    // Before the assignment, which then contains all these tasks: the properties that depend on it
+    // are set only once.
     let sandboxes = worker.sandboxes.all();
     let Some(assignment) = worker.cluster.assignment() else {
         return Ok(DesiredState::default());
@@ -115,7 +116,8 @@ pub(super) fn endpoint_update(worker: &Weak<Worker>) -> EndpointUpdate {
     EndpointUpdate { ports, overlays }
 }
 
-/// The ports of services that are published at some addresses only. Host-mode ports of a removed service are open at none.
+/// The ports of services that are published at some addresses only. Host-mode ports of a removed
+/// service are open at none.
 fn publish_limits(assignment: &Assignment) -> BTreeMap<PortKey, PublishOn> {
     let services = assignment
         .services
@@ -153,14 +155,16 @@ fn publish_limits(assignment: &Assignment) -> BTreeMap<PortKey, PublishOn> {
     limits
 }
 
-/// Whether the node serves published ports over IPv6: if it has IPv6, and clients can reach any node over it.
+/// Whether the node serves published ports over IPv6: if it has IPv6, and clients can reach any
+/// node over it.
 fn serves_ipv6(underlay: &Underlay, nodes: &BTreeMap<String, NodeRecord>) -> bool {
     underlay.ipv6.is_enabled()
         && (underlay.reachable().any(|ip| ip.is_ipv6())
             || nodes.values().any(NodeRecord::serves_ipv6))
 }
 
-/// The user-space data plane forwards encrypted networks, and others if the user or the kernel requires it.
+/// The user-space data plane forwards encrypted networks, and others if the user or the kernel
+/// requires it.
 fn data_plane_kind(network: &AssignedNetwork, kernel_vxlan: bool) -> DataPlaneKind {
     let use_kernel = match network.data_plane {
         DataPlaneMode::Kernel => true,
@@ -269,7 +273,8 @@ fn desired_task(
     sandbox: Sandbox,
 ) -> DesiredTask {
     let task = assignment.task(id);
-    // A task needs no interface on the ingress network: its node receives the traffic of published ports.
+    // A task needs no interface on the ingress network: its node receives the traffic of published
+    // ports.
     let ingress = assignment.networks.iter().filter(|network| network.ingress);
     let ingress: Vec<NetworkId> = ingress.map(|network| network.id).collect();
     let attachments = task.iter().flat_map(|assigned| &assigned.task.networks);

@@ -1,4 +1,5 @@
-//! A draining task is stopped only when the other nodes of its networks have confirmed that their rules know it, or after 5 s.
+//! A draining task is stopped only when the other nodes of its networks have confirmed that their
+//! rules know it, or after 5 s.
 //!
 //! ```text
 //!   the task's node ── Query, again every 100 ms ──▶ other node: the task is not ready in its tables,
@@ -73,7 +74,8 @@ impl Drains {
         }
     }
 
-    /// Waits for the confirmations for a task that was published as draining, at most for [`CONFIRMATION_TIMEOUT`].
+    /// Waits for the confirmations for a task that was published as draining, at most for
+    /// [`CONFIRMATION_TIMEOUT`].
     pub(super) async fn wait_for_peers(&self, agent: &Agent, task: &Task) {
         let networks = task
             .networks

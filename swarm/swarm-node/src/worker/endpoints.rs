@@ -1,9 +1,12 @@
-//! Endpoint records: how nodes publish the phases of their tasks in the gossip tables of each network.
+//! Endpoint records: how nodes publish the phases of their tasks in the gossip tables of each
+//! network.
 //!
-//! The key of a record is the task's id, and its value is empty: addresses, names and ports come from the managers. A record
-//! counts only if they assigned this task of this network to the record's owner, so no node can claim the traffic of others.
+//! The key of a record is the task's id, and its value is empty: addresses, names and ports come
+//! from the managers. A record counts only if they assigned this task of this network to the
+//! record's owner, so no node can claim the traffic of others.
 //!
-//! Forwarding entries, load balancing and names all come from the same records. Only changed records are applied.
+//! Forwarding entries, load balancing and names all come from the same records. Only changed
+//! records are applied.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -163,8 +166,8 @@ impl EndpointReader {
         }
     }
 
-    /// Continues with another assignment, and reads only the endpoints of changed services again. Returns `None` and changes nothing if the
-    /// nodes or networks differ.
+    /// Continues with another assignment, and reads only the endpoints of changed services again.
+    /// Returns `None` and changes nothing if the nodes or networks differ.
     pub(super) fn set_assignment(
         &mut self,
         assignment: &Arc<Assignment>,

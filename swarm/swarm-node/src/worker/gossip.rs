@@ -1,4 +1,5 @@
-//! Runs the gossip agent: joins the nodes and networks of the assignment, and reads the endpoints of those networks.
+//! Runs the gossip agent: joins the nodes and networks of the assignment, and reads the endpoints
+//! of those networks.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -104,7 +105,8 @@ async fn follow_assignment(
     }
 }
 
-/// Reads the changed records, or all of them if the nodes or networks have changed. Tells the data plane what has changed.
+/// Reads the changed records, or all of them if the nodes or networks have changed. Tells the data
+/// plane what has changed.
 fn update_endpoints(
     worker: &Worker,
     agent: &Agent,
@@ -170,7 +172,8 @@ fn keys(assignment: &Assignment) -> Vec<Key> {
         .collect()
 }
 
-/// Contacts the nodes of the assignment that the agent does not know at their addresses. It contacts dead members by itself.
+/// Contacts the nodes of the assignment that the agent does not know at their addresses. It
+/// contacts dead members by itself.
 fn join_peers(agent: &Agent, assignment: &Assignment) {
     let members = agent.members();
     let members: BTreeMap<_, _> = members
@@ -209,7 +212,8 @@ fn join_networks(agent: &Agent, assignment: &Assignment, joined: &mut BTreeSet<N
     *joined = desired;
 }
 
-/// Enables the data plane when the endpoints of the other nodes can be expected to be known. Then receives their messages.
+/// Enables the data plane when the endpoints of the other nodes can be expected to be known. Then
+/// receives their messages.
 async fn handle_events(
     worker: &Worker,
     assignment: &Assignment,

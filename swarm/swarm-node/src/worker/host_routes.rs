@@ -1,4 +1,5 @@
-//! The networks that the host reaches by itself. The managers assign no subnets that overlap with them.
+//! The networks that the host reaches by itself. The managers assign no subnets that overlap with
+//! them.
 
 use std::{collections::BTreeSet, net::IpAddr, sync::Arc, time::Duration};
 
@@ -18,7 +19,8 @@ use crate::{
     rpc::session::MAX_REPORTED_ROUTES,
 };
 
-/// Pause between two reads, longer on hosts with very many routes: reading uses at most 1 % of the time.
+/// Pause between two reads, longer on hosts with very many routes: reading uses at most 1 % of the
+/// time.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Reads the routes periodically until the worker stops.
@@ -56,8 +58,8 @@ pub(crate) fn read(config: &NodeConfig) -> Result<Vec<IpNet>, String> {
     ))
 }
 
-/// Routes on links that do not belong to the swarm. Routes through a gateway are left out: they often cover all of 10.0.0.0/8,
-/// and no subnet would be left for the swarm.
+/// Routes on links that do not belong to the swarm. Routes through a gateway are left out: they
+/// often cover all of 10.0.0.0/8, and no subnet would be left for the swarm.
 fn reported_networks(routes: &[Route], name_servers: &[IpAddr], gateway: Ipv4Net) -> Vec<IpNet> {
     let on_link = routes.iter().filter(|route| {
         let is_own = route

@@ -50,7 +50,8 @@ pub(super) fn launch_spec(worker: &Worker, assigned: &AssignedTask) -> LaunchSpe
     }
 }
 
-/// Unknown placeholders stay as they are, because the service can be older than the check of its specification.
+/// Unknown placeholders stay as they are, because the service can be older than the check of its
+/// specification.
 fn expand_placeholders(
     spec: &mut ContainerSpec,
     assigned: &AssignedTask,

@@ -49,7 +49,8 @@ impl ManagerAccess {
         *lock(&self.addresses) = addresses;
     }
 
-    /// Adds a manager that the session has found. With an expired certificate, this node gets no assignment that names it.
+    /// Adds a manager that the session has found. With an expired certificate, this node gets no
+    /// assignment that names it.
     pub(super) fn add_address(&self, manager: SocketAddr) {
         let mut addresses = lock(&self.addresses);
         if !addresses.contains(&manager) {
@@ -61,7 +62,8 @@ impl ManagerAccess {
         self.credentials.borrow().clone()
     }
 
-    /// Waits until this node has its certificate from another authority than at the time of this call, or trusts another root.
+    /// Waits until this node has its certificate from another authority than at the time of this
+    /// call, or trusts another root.
     pub(super) fn authority_changed(&self) -> impl Future<Output = ()> + use<> {
         let present = self.credentials().identity.tls_info();
         let mut credentials = self.credentials.subscribe();
@@ -77,8 +79,8 @@ impl ManagerAccess {
         self.credentials.send_replace(credentials);
     }
 
-    /// Requests a certificate for a new key from each manager in turn. Returns it with the address of the manager that
-    /// issued it.
+    /// Requests a certificate for a new key from each manager in turn. Returns it with the address
+    /// of the manager that issued it.
     pub(crate) async fn renew_certificate(&self) -> Result<(NodeIdentity, SocketAddr), RenewError> {
         let present = self.credentials().identity;
         let mut last_error = RenewError::NoManager;

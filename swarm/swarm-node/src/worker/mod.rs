@@ -1,4 +1,5 @@
-//! A worker: runs the tasks that the leader assigns, publishes their endpoints, and programs the kernel's networking.
+//! A worker: runs the tasks that the leader assigns, publishes their endpoints, and programs the
+//! kernel's networking.
 //!
 //! ```text
 //!   leader ◀── session ──▶ assignment ──▶ task_supervisor ──▶ runtime
@@ -57,13 +58,15 @@ pub(crate) use shared::{Worker, WorkerConfig};
 /// Time for tasks to stop when the node leaves the swarm.
 const STOP_GRACE: Duration = Duration::from_secs(2);
 
-/// Whether the last assignment of this node names other managers; `None` if there is no assignment with managers.
+/// Whether the last assignment of this node names other managers; `None` if there is no assignment
+/// with managers.
 pub(crate) fn knows_other_managers(data_dir: &Path, node: NodeId) -> Option<bool> {
     let managers = saved::load_assignment(data_dir, node)?.managers;
     (!managers.is_empty()).then(|| managers.iter().any(|(id, _)| *id != node))
 }
 
-/// Starts a worker. It continues with the assignment, the tasks and the kernel state of an earlier daemon.
+/// Starts a worker. It continues with the assignment, the tasks and the kernel state of an earlier
+/// daemon.
 pub(crate) fn start(
     config: WorkerConfig,
     credentials: Credentials,
@@ -118,7 +121,8 @@ pub(crate) fn start(
 }
 
 impl Worker {
-    /// Stops the worker. Tasks, their namespaces and the kernel's networking state stay for the next start.
+    /// Stops the worker. Tasks, their namespaces and the kernel's networking state stay for the
+    /// next start.
     pub(crate) async fn stop(&self) {
         self.reports.restart.send().await;
         self.background_tasks().abort_all();
@@ -129,7 +133,8 @@ impl Worker {
         }
     }
 
-    /// Stops the worker and its tasks, and removes everything of the swarm from the kernel and the data directory.
+    /// Stops the worker and its tasks, and removes everything of the swarm from the kernel and the
+    /// data directory.
     pub(crate) async fn remove(&self) {
         self.background_tasks().abort_all();
         self.data_plane.stop().await;

@@ -8,7 +8,8 @@ use tokio::time::sleep;
 use super::shared::Worker;
 use crate::dataplane::SyncReport;
 
-/// Reports the status `running` again whenever its error changes. The task keeps running: its successor could be placed on the same node.
+/// Reports the status `running` again whenever its error changes. The task keeps running: its
+/// successor could be placed on the same node.
 pub(super) async fn report_network_failures(
     worker: Arc<Worker>,
     id: TaskId,

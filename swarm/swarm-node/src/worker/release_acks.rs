@@ -1,4 +1,5 @@
-//! Acknowledges released addresses: the managers assign an address again when every node has stopped using it.
+//! Acknowledges released addresses: the managers assign an address again when every node has
+//! stopped using it.
 
 use std::{collections::BTreeSet, net::IpAddr, sync::Arc, time::Duration};
 
@@ -60,11 +61,12 @@ enum Usage {
     Unknown,
 }
 
-/// Checks that no endpoint has an address or a network that the assignment lists as released, and that a later pass of the
-/// data plane succeeds.
+/// Checks that no endpoint has an address or a network that the assignment lists as released, and
+/// that a later pass of the data plane succeeds.
 ///
-/// Endpoints that were read with an earlier assignment do not count: they may contain virtual IPs of removed services.
-/// Endpoints that arrive during the pass count: after a restart the pass waits until those of other nodes are known.
+/// Endpoints that were read with an earlier assignment do not count: they may contain virtual IPs
+/// of removed services. Endpoints that arrive during the pass count: after a restart the pass waits
+/// until those of other nodes are known.
 async fn check(
     endpoints: &watch::Receiver<EndpointTables>,
     assignment: &Arc<Assignment>,
@@ -88,7 +90,8 @@ async fn check(
     }
 }
 
-/// Whether the endpoints or the assigned tasks contain a released address, or the endpoints a network that the node has left.
+/// Whether the endpoints or the assigned tasks contain a released address, or the endpoints a
+/// network that the node has left.
 fn contain_released(endpoints: &EndpointTables, assignment: &Assignment) -> bool {
     let left = assignment.detached_networks.iter().map(|left| left.network);
     let mut left = left.filter(|left| {

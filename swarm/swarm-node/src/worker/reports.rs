@@ -14,7 +14,8 @@ use tokio::{
 pub(super) struct Reports {
     /// States of the local tasks, until the managers know their end.
     pub(super) tasks: watch::Sender<BTreeMap<TaskId, TaskStatus>>,
-    /// The networks that the host reaches by itself; `None` before they are read for the first time.
+    /// The networks that the host reaches by itself; `None` before they are read for the first
+    /// time.
     pub(super) host_routes: watch::Sender<Option<Vec<IpNet>>>,
     /// The node uses no address that was released up to this release sequence.
     pub(super) release_seq: watch::Sender<u64>,

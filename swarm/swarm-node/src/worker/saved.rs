@@ -16,8 +16,8 @@ use crate::durable_file;
 
 const SERVICES_DELAY: Duration = Duration::from_secs(1);
 
-/// The last assignment of this node, with which it continues while no manager is reachable. An assignment of another
-/// membership is ignored.
+/// The last assignment of this node, with which it continues while no manager is reachable. An
+/// assignment of another membership is ignored.
 pub(super) fn load_assignment(data_dir: &Path, node: NodeId) -> Option<Assignment> {
     let bytes = fs::read(assignment_file(data_dir)).ok()?;
     serde_json::from_slice(&bytes)
@@ -25,8 +25,8 @@ pub(super) fn load_assignment(data_dir: &Path, node: NodeId) -> Option<Assignmen
         .filter(|assignment: &Assignment| assignment.node == node)
 }
 
-/// Saves each new assignment, without delaying its use. Changes that affect only its services are collected for a while: they are
-/// frequent, and the list can be long.
+/// Saves each new assignment, without delaying its use. Changes that affect only its services are
+/// collected for a while: they are frequent, and the list can be long.
 pub(super) async fn run(worker: Arc<Worker>) {
     let mut assignments = worker.cluster.assignment.subscribe();
     let mut saved: Option<Arc<Assignment>> = None;
@@ -55,7 +55,8 @@ pub(super) fn save_assignment(worker: &Worker) {
     let draft = file.with_extension("draft");
     let saved = serde_json::to_vec(&*assignment).map_err(std::io::Error::other);
     let saved = saved.and_then(|bytes| durable_file::create(&draft, &bytes, 0o600));
-    // The new name need not be on disk yet: after a power cut, the former assignment is good enough.
+    // The new name need not be on disk yet: after a power cut, the former assignment is good
+    // enough.
     let saved = saved.and_then(|()| fs::rename(&draft, &file));
     if let Err(error) = saved {
         tracing::warn!(file = %file.display(), %error, "cannot save the assignment for the next start");
@@ -66,8 +67,8 @@ pub(super) fn delete_assignment(data_dir: &Path) {
     let _ = fs::remove_file(assignment_file(data_dir));
 }
 
-/// The generation of this run in the gossip: greater than all earlier ones, also if the clock was set back. Otherwise other nodes would
-/// prefer the records of an earlier run.
+/// The generation of this run in the gossip: greater than all earlier ones, also if the clock was
+/// set back. Otherwise other nodes would prefer the records of an earlier run.
 pub(super) fn next_generation(data_dir: &Path, now: Timestamp) -> u64 {
     let path = data_dir.join("generation");
     let last = fs::read_to_string(&path)

@@ -14,9 +14,10 @@ use crate::{clock, durable_file};
 
 /// The session number, also saved in the data directory for the next run.
 ///
-/// A new session begins with each run, with each connection to a leader, and when the host's clock jumps. A virtual machine that
-/// was restored from a snapshot with its memory notices this by one of the last two: its connections are closed, and its clock is
-/// corrected. Until then it repeats numbers that it has already used.
+/// A new session begins with each run, with each connection to a leader, and when the host's clock
+/// jumps. A virtual machine that was restored from a snapshot with its memory notices this by one
+/// of the last two: its connections are closed, and its clock is corrected. Until then it repeats
+/// numbers that it has already used.
 #[derive(Debug)]
 pub(super) struct SealSession {
     file: PathBuf,
@@ -42,7 +43,8 @@ const MAX_CLOCK_DRIFT: Duration = Duration::from_secs(1);
 impl SealSession {
     /// Begins the session of this run, after those of earlier runs.
     ///
-    /// Without a record of earlier runs, the node's clock is not trusted: there is no session before the leader has sent its time.
+    /// Without a record of earlier runs, the node's clock is not trusted: there is no session
+    /// before the leader has sent its time.
     pub(super) fn load(data_dir: &Path) -> Self {
         let file = data_dir.join("session");
         let last = fs::read_to_string(&file)
@@ -85,7 +87,8 @@ impl SealSession {
         state.session = Some(next);
     }
 
-    /// Begins a new session if the time of day has jumped since the last call. Returns whether it did.
+    /// Begins a new session if the time of day has jumped since the last call. Returns whether it
+    /// did.
     pub(super) fn check_clock(&self) -> bool {
         let now = ClockReading::now();
         let last = std::mem::replace(&mut self.state().last_check, now);

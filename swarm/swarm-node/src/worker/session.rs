@@ -1,4 +1,5 @@
-//! Connects [`WorkerSession`], the worker's side of its session with the leader, with the network, the gossip and the node's reports.
+//! Connects [`WorkerSession`], the worker's side of its session with the leader, with the network,
+//! the gossip and the node's reports.
 
 use std::{
     net::SocketAddr,
@@ -90,7 +91,8 @@ pub(crate) fn members(agent: &Agent) -> Vec<Member> {
     members.collect()
 }
 
-/// Reports the failures of the data plane whenever they change. The leader forgets them at the start of a session.
+/// Reports the failures of the data plane whenever they change. The leader forgets them at the
+/// start of a session.
 async fn send_failures(worker: Arc<Worker>, messages: mpsc::Sender<WorkerMessage>) {
     let (reports, mut sent) = (worker.data_plane.reports(), String::new());
     loop {

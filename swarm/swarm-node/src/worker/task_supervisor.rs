@@ -38,17 +38,19 @@ const BRIDGE_ADDR: &str = "bridge_addr";
 /// Used if the service does not specify them, as in Docker.
 const DEFAULT_STOP_SIGNAL: &str = "SIGTERM";
 const DEFAULT_STOP_GRACE: Duration = Duration::from_secs(10);
-/// Time for the last connections of a draining task, from the change of the rules of all nodes to its stop signal.
+/// Time for the last connections of a draining task, from the change of the rules of all nodes to
+/// its stop signal.
 const DRAIN_TIME: Duration = Duration::from_millis(300);
-/// Time for a restarted daemon to find the nodes that have to confirm a draining task. It enables its data plane then.
+/// Time for a restarted daemon to find the nodes that have to confirm a draining task. It enables
+/// its data plane then.
 const PEERS_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time for a record of this node to appear in its own tables.
 const OWN_RECORD_TIMEOUT: Duration = Duration::from_millis(200);
 /// Number of ended tasks whose logs are kept.
 const MAX_KEPT_LOGS: usize = 32;
 
-/// Finds the tasks that an earlier daemon left running. Must be called before the first pass of the data plane, which would
-/// otherwise remove their interfaces.
+/// Finds the tasks that an earlier daemon left running. Must be called before the first pass of the
+/// data plane, which would otherwise remove their interfaces.
 pub(super) fn adopt(worker: &Worker) -> BTreeMap<TaskId, AdoptedTask> {
     let mut adopted = BTreeMap::new();
     for found in worker.runtime.adopt() {
@@ -108,8 +110,8 @@ pub(super) async fn run(worker: Arc<Worker>, mut adopted: BTreeMap<TaskId, Adopt
                     changed
                 });
             }
-            // Adopted tasks that are not assigned any more get a supervisor too: it stops them. They may be newer than the
-            // assignment that the last daemon has saved.
+            // Adopted tasks that are not assigned any more get a supervisor too: it stops them.
+            // They may be newer than the assignment that the last daemon has saved.
             let known = adopted
                 .keys()
                 .filter(|id| !is_saved || assigned.contains_key(id));
@@ -403,7 +405,8 @@ impl TaskSupervisor {
     }
 }
 
-/// Publishes the task's endpoints in the selected networks. False if it has none or the gossip agent does not run yet.
+/// Publishes the task's endpoints in the selected networks. False if it has none or the gossip
+/// agent does not run yet.
 fn publish(
     worker: &Worker,
     assigned: &AssignedTask,
@@ -417,8 +420,9 @@ fn publish(
     !assigned.task.networks.is_empty()
 }
 
-/// Waits until the program listens on the target ports of its published ports, and this node's rules lead to it. Only then may other nodes send
-/// connections, because they would be refused or lost.
+/// Waits until the program listens on the target ports of its published ports, and this node's
+/// rules lead to it. Only then may other nodes send connections, because they would be refused or
+/// lost.
 async fn prepare_published_ports(worker: Arc<Worker>, assigned: Option<AssignedTask>) {
     let ingress = worker.cluster.ingress_network();
     let Some((assigned, ingress)) = assigned.zip(ingress) else {
@@ -485,13 +489,14 @@ fn status(state: TaskState, message: &str, err: String) -> TaskStatus {
     }
 }
 
-/// A network namespace for a task. Its interfaces ignore router advertisements: another task could redirect traffic with
-/// them.
+/// A network namespace for a task. Its interfaces ignore router advertisements: another task could
+/// redirect traffic with them.
 fn create_netns() -> io::Result<NetNs> {
     let netns = NetNs::create()?;
     let _ = netns.run(|| {
         dataplane::shorten_time_wait_timeout();
-        // The default for later interfaces. The file is missing without IPv6, and /proc may be read-only.
+        // The default for later interfaces. The file is missing without IPv6, and /proc may be
+        // read-only.
         std::fs::write("/proc/sys/net/ipv6/conf/default/accept_ra", "0")
     })?;
     Ok(netns)

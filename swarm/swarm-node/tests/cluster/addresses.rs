@@ -1,4 +1,5 @@
-//! Addresses of networks: full networks, released addresses, and subnets that avoid the networks of the hosts.
+//! Addresses of networks: full networks, released addresses, and subnets that avoid the networks of
+//! the hosts.
 
 use std::{
     collections::BTreeMap,
@@ -26,10 +27,12 @@ use crate::{
     specs::internal_service,
 };
 
-/// Time until all nodes have acknowledged a release. Without acknowledgements the quarantine lasts at least 30 s.
+/// Time until all nodes have acknowledged a release. Without acknowledgements the quarantine lasts
+/// at least 30 s.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A network of 16 addresses is filled, emptied by one service, and grown, while the leader's daemon crashes.
+/// A network of 16 addresses is filled, emptied by one service, and grown, while the leader's
+/// daemon crashes.
 pub fn full_network() {
     let mut cluster = Cluster::with_managers();
     let small = cluster.create_network(json!({"Name": "small", "Driver": "overlay",
@@ -37,7 +40,8 @@ pub fn full_network() {
     let service = |name: &str, replicas| internal_service(name, small.as_str(), replicas);
     let web = cluster.create_service(service("web", 3));
     cluster.wait_for_tasks(0, web, 3);
-    // In use: network, broadcast, gateway, one virtual IP, three tasks, three nodes. Each filler uses two of the other six.
+    // In use: network, broadcast, gateway, one virtual IP, three tasks, three nodes. Each filler
+    // uses two of the other six.
     let fillers = [1, 2, 3].map(|i| cluster.create_service(service(&format!("filler{i}"), 1)));
     for filler in fillers {
         cluster.wait_for_tasks(0, filler, 1);
@@ -265,7 +269,8 @@ fn leader(cluster: &Cluster, manager: usize) -> Option<usize> {
         .position(|node| node.handle.local_status().node_id == Some(leader))
 }
 
-/// Tasks with addresses of the original half of the subnet and tasks with addresses of the new half reach each other.
+/// Tasks with addresses of the original half of the subnet and tasks with addresses of the new half
+/// reach each other.
 fn check_connections_in_grown_network(cluster: &Cluster, network: NetworkId, service: ServiceId) {
     let tasks: Vec<(u32, IpNet)> = cluster.read(1, |state| {
         let running = state

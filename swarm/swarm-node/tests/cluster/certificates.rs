@@ -59,7 +59,8 @@ pub fn expiry() {
     assert_eq!(lifetime(&identity(&cluster, 1)), 3 * HOUR);
 }
 
-/// The Raft log of a manager contains the key of the certificate authority, and a demoted manager may have copied it.
+/// The Raft log of a manager contains the key of the certificate authority, and a demoted manager
+/// may have copied it.
 pub fn former_manager() {
     let mut cluster = Cluster::with_managers();
     let copied = cluster.read(2, |state| state.cluster().unwrap().root_ca.clone());
@@ -233,7 +234,8 @@ fn renew(cluster: &Cluster, identity: &NodeIdentity) -> Result<NodeIdentity, Str
     })
 }
 
-/// All managers of a locked swarm restart. A worker does not need the key, also if it was a manager.
+/// All managers of a locked swarm restart. A worker does not need the key, also if it was a
+/// manager.
 pub fn autolock() {
     let mut cluster = Cluster::with_managers();
     let service = cluster.create_service(published_service(3));

@@ -101,7 +101,8 @@ pub fn answers_ping(from: &NetNs, ip: IpAddr) -> bool {
     reply.unwrap().unwrap_or(false)
 }
 
-/// Resolves a name to its IPv4 or IPv6 addresses at a task's name server. The code is `ServFail` if the server does not answer.
+/// Resolves a name to its IPv4 or IPv6 addresses at a task's name server. The code is `ServFail` if
+/// the server does not answer.
 pub fn resolve(from: &NetNs, name: &str, ipv6: bool) -> (ResponseCode, BTreeSet<IpAddr>) {
     let record_type = if ipv6 {
         RecordType::AAAA

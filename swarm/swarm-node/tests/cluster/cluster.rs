@@ -1,5 +1,5 @@
-//! A cluster of nodes on one network segment. All daemons run in this process; each has its own network namespace and its own
-//! runtime, whose threads are in that namespace.
+//! A cluster of nodes on one network segment. All daemons run in this process; each has its own
+//! network namespace and its own runtime, whose threads are in that namespace.
 
 use std::{
     net::IpAddr,
@@ -574,8 +574,8 @@ pub fn unique() -> [u8; 16] {
     bytes
 }
 
-/// Waits until `condition` holds, and returns the elapsed time. Panics after `timeout`, which `TIMEOUT_FACTOR` extends on slow
-/// computers.
+/// Waits until `condition` holds, and returns the elapsed time. Panics after `timeout`, which
+/// `TIMEOUT_FACTOR` extends on slow computers.
 pub fn wait_until(what: &str, timeout: Duration, mut condition: impl FnMut() -> bool) -> Duration {
     let timeout =
         timeout * std::env::var("TIMEOUT_FACTOR").map_or(1, |factor| factor.parse().unwrap());

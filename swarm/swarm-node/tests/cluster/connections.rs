@@ -28,7 +28,8 @@ use crate::{
     specs::{internal_service, published_service, tcp_and_udp_port},
 };
 
-/// A proxy outside of the swarm has the same port for connections to several nodes, at the same time or one soon after another.
+/// A proxy outside of the swarm has the same port for connections to several nodes, at the same
+/// time or one soon after another.
 pub fn one_client_port() {
     let cluster = Cluster::with_workers(2);
     let service = cluster.create_service(published_service(1));
@@ -63,7 +64,8 @@ pub fn one_client_port() {
     }
 }
 
-/// The hosts have policy rules of the highest priority that cover the addresses of the mesh, as some VPNs do.
+/// The hosts have policy rules of the highest priority that cover the addresses of the mesh, as
+/// some VPNs do.
 pub fn short_path() {
     let cluster = Cluster::with_workers(1);
     for node in 0..2 {
@@ -99,7 +101,8 @@ pub fn short_path() {
     }
 }
 
-/// The task runs on the node with the larger MTU. A switch would drop its tunnel packets without a message.
+/// The task runs on the node with the larger MTU. A switch would drop its tunnel packets without a
+/// message.
 pub fn different_mtus() {
     let cluster = Cluster::new(2);
     cluster.output(1, "ip link set eth1 mtu 1400");
@@ -141,7 +144,8 @@ fn connect_from(netns: &NetNs, from: SocketAddr, to: SocketAddr) -> io::Result<T
     })?
 }
 
-/// Connections that were tried again in a namespace, because the first packet or its answer was lost.
+/// Connections that were tried again in a namespace, because the first packet or its answer was
+/// lost.
 fn repeated_syns(netns: &NetNs) -> u64 {
     let text = netns
         .run(|| fs::read_to_string("/proc/thread-self/net/netstat"))
@@ -268,8 +272,8 @@ pub fn many_updates() {
     );
 }
 
-/// Replaces the tasks of a service again and again while a client opens 200 connections per second. Each update takes at least
-/// `period`. Returns the time of the slowest request.
+/// Replaces the tasks of a service again and again while a client opens 200 connections per second.
+/// Each update takes at least `period`. Returns the time of the slowest request.
 fn update_under_load(updates: u32, period: Duration) -> Duration {
     let cluster = Cluster::with_workers(2);
     let service = cluster.create_service(published_service(6));
@@ -376,7 +380,8 @@ pub fn many_neighbours() {
     streams_beside_other_tasks(10, 20);
 }
 
-/// Streams to a task keep flowing while `rounds` times `tasks` other tasks start and stop on its node.
+/// Streams to a task keep flowing while `rounds` times `tasks` other tasks start and stop on its
+/// node.
 fn streams_beside_other_tasks(rounds: u32, tasks: usize) {
     let cluster = Cluster::with_workers(1);
     let network = cluster.create_network(json!({"Name": "green", "Driver": "overlay"}));
@@ -469,7 +474,8 @@ fn streams_beside_other_tasks(rounds: u32, tasks: usize) {
 const STREAM_PORT: u16 = 7000;
 const TICK: Duration = Duration::from_millis(2);
 
-/// Gives this thread real-time priority if that is permitted, so that other programs on a busy computer cause no gaps.
+/// Gives this thread real-time priority if that is permitted, so that other programs on a busy
+/// computer cause no gaps.
 fn prefer_this_thread() {
     let _ = Command::new("chrt")
         .args(["--fifo", "--pid", "1", &gettid().to_string()])

@@ -1,4 +1,5 @@
-//! Networks on the user-space data plane, encrypted networks, and the kernel data plane with bridges.
+//! Networks on the user-space data plane, encrypted networks, and the kernel data plane with
+//! bridges.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -25,7 +26,8 @@ use crate::{
     specs::internal_service,
 };
 
-/// Three nodes with a network of both IP versions, a service with a task on each node, and a client task.
+/// Three nodes with a network of both IP versions, a service with a task on each node, and a client
+/// task.
 struct Setup {
     cluster: Cluster,
     network: NetworkId,
@@ -64,7 +66,8 @@ impl Setup {
         }
     }
 
-    /// Tasks of all nodes answer at both virtual IPs, also with large answers, and datagrams are answered.
+    /// Tasks of all nodes answer at both virtual IPs, also with large answers, and datagrams are
+    /// answered.
     fn check(&self) {
         let from = self.cluster.task_namespace(0, self.client);
         for vip in &self.vips {
@@ -192,8 +195,8 @@ pub fn key_rotation() {
     }
 }
 
-/// After a worker has lost its connection to the leader, it may have been restored from a snapshot with its memory. It must not use
-/// its earlier nonces again.
+/// After a worker has lost its connection to the leader, it may have been restored from a snapshot
+/// with its memory. It must not use its earlier nonces again.
 pub fn new_session() {
     let mut setup = Setup::new(&json!({"encrypted": ""}));
     let before = sessions(&capture(&setup));

@@ -209,7 +209,8 @@ pub fn damaged_log() {
     }
 }
 
-/// Starts the third node. Returns when it is a new member of the Raft group and has a network that was created before.
+/// Starts the third node. Returns when it is a new member of the Raft group and has a network that
+/// was created before.
 fn restart_as_manager(cluster: &mut Cluster, network: &str) {
     let node = cluster.nodes[2].handle.local_status().node_id.unwrap();
     let raft_id = |state: &State| {

@@ -15,7 +15,8 @@ use crate::{
     specs::published_service,
 };
 
-/// Hosts that forward nothing by default, a rule for one node, a firewall that starts again, and an address that moves to a node.
+/// Hosts that forward nothing by default, a rule for one node, a firewall that starts again, and an
+/// address that moves to a node.
 pub fn default_drop() {
     let cluster = Cluster::with_workers(1);
     let forward = BaseChain {

@@ -26,7 +26,8 @@ use crate::{
     specs::{internal_service, published_service, script_service, tcp_and_udp_port},
 };
 
-/// The manager's port is in use when the daemon starts again: `init`, `join` and `leave` without force keep the present state.
+/// The manager's port is in use when the daemon starts again: `init`, `join` and `leave` without
+/// force keep the present state.
 pub fn failed_start() {
     let mut cluster = Cluster::with_workers(0);
     let network = cluster.create_network(json!({"Name": "kept", "Driver": "overlay"}));
@@ -110,7 +111,8 @@ pub fn host_program() {
     }
 }
 
-/// Tasks send to the MAC address of the gateway bridge: it must not change when other tasks start and stop.
+/// Tasks send to the MAC address of the gateway bridge: it must not change when other tasks start
+/// and stop.
 pub fn gateway_mac() {
     let cluster = Cluster::with_workers(0);
     let mut addresses = BTreeSet::new();
@@ -127,7 +129,8 @@ pub fn gateway_mac() {
     assert_eq!(addresses.len(), 1, "{addresses:?}");
 }
 
-/// Tasks cannot reach the ports that nodes use among each other. Tasks of internal networks cannot reach any node.
+/// Tasks cannot reach the ports that nodes use among each other. Tasks of internal networks cannot
+/// reach any node.
 pub fn isolation() {
     let cluster = Cluster::with_workers(1);
     let internal =
@@ -193,7 +196,8 @@ pub fn isolation() {
     );
 }
 
-/// Clients behind a router have addresses of the ingress network, of the gateway bridge, and of an overlay network.
+/// Clients behind a router have addresses of the ingress network, of the gateway bridge, and of an
+/// overlay network.
 pub fn overlapping_clients() {
     let cluster = Cluster::with_workers(1);
     let ipam = json!({"Config": [{"Subnet": "10.9.0.0/24"}]});
@@ -255,7 +259,8 @@ pub fn change(netns: &NetNs, change: Change) {
     assert!(report.is_ok(), "{report}");
 }
 
-/// The first server of `--dns` is silent. Queries from internal networks could carry data out (CVE-2024-29018).
+/// The first server of `--dns` is silent. Queries from internal networks could carry data out
+/// (CVE-2024-29018).
 pub fn name_servers() {
     let cluster = Cluster::with_workers(0);
     let server = cluster

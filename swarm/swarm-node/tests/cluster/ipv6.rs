@@ -59,7 +59,8 @@ impl Net {
         }
     }
 
-    /// Each client reaches each task, and both tasks at each virtual IP. The tasks see the client's own address.
+    /// Each client reaches each task, and both tasks at each virtual IP. The tasks see the client's
+    /// own address.
     fn check(&self, cluster: &Cluster) {
         for from in cluster.task_namespaces(0, self.client) {
             for task in self.tasks.iter().flatten() {
@@ -168,7 +169,8 @@ pub fn names() {
                     .collect()
             };
             let tasks = select(&net.tasks.concat());
-            // A name without addresses of this version has no records, and the code is not an error.
+            // A name without addresses of this version has no records, and the code is not an
+            // error.
             let expected = (ResponseCode::NoError, tasks.clone());
             wait_until("all tasks have names", TIMEOUT, || {
                 resolve(&from, &tasks_name, ipv6) == expected
@@ -229,7 +231,8 @@ pub fn published_ports() {
     for node in 0..2 {
         let failures = cluster.nodes[node].handle.data_plane_failures();
         assert!(failures.is_empty(), "{failures:?}");
-        // Router advertisements are accepted from the segment, not from tasks and not from the ingress network.
+        // Router advertisements are accepted from the segment, not from tasks and not from the
+        // ingress network.
         let accept_ra = ["eth1", "default", "docker_gwbridge", "ofabric"]
             .map(|device| cluster.ipv6_setting(node, &format!("{device}/accept_ra")));
         assert_eq!(accept_ra, ["2", "2", "0", "0"]);
@@ -408,7 +411,8 @@ pub fn disabled() {
     Net::new(&cluster, "both", json!({"EnableIPv6": true})).check(&cluster);
 }
 
-/// The path between the nodes has the smallest MTU for IPv6, as with Tailscale. So the tunnels are too small for it.
+/// The path between the nodes has the smallest MTU for IPv6, as with Tailscale. So the tunnels are
+/// too small for it.
 pub fn small_mtu() {
     let cluster = Cluster::new(2);
     for node in &cluster.nodes {
@@ -499,7 +503,8 @@ fn wait_for_nodes(from: &NetNs, to: SocketAddr, count: usize) {
     });
 }
 
-/// The interfaces of a task that accept router advertisements: another task could redirect their traffic.
+/// The interfaces of a task that accept router advertisements: another task could redirect their
+/// traffic.
 fn accepting_router_advertisements(netns: &NetNs) -> Vec<String> {
     let conf = "/proc/sys/net/ipv6/conf";
     let read = || {

@@ -1,7 +1,9 @@
-//! Whole clusters in network namespaces: real daemons, packets and crashes. Requires root or user namespaces.
+//! Whole clusters in network namespaces: real daemons, packets and crashes. Requires root or user
+//! namespaces.
 //!
-//! `cargo test -p swarm-node --test cluster NAME` runs the scenarios whose name contains `NAME`, `-- --list` lists them. A failed
-//! scenario prints the log events of all nodes. Those with `--ignored` are measurements that take minutes.
+//! `cargo test -p swarm-node --test cluster
+//! NAME` runs the scenarios whose name contains `NAME`, `-- --list` lists them. A failed scenario
+//! prints the log events of all nodes. Those with `--ignored` are measurements that take minutes.
 #![allow(
     clippy::unwrap_used,
     clippy::indexing_slicing,

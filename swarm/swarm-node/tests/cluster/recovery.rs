@@ -145,7 +145,8 @@ pub fn changed_addresses() {
     );
 }
 
-/// One after the other, the hosts of three managers get other addresses. Each time, two of them are a majority.
+/// One after the other, the hosts of three managers get other addresses. Each time, two of them are
+/// a majority.
 pub fn changed_addresses_of_managers() {
     let mut cluster = Cluster::with_managers();
     for (node, addr) in [(2, "192.168.99.152"), (0, "192.168.99.150")] {

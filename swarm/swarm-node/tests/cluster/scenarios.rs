@@ -277,7 +277,8 @@ pub const ALL: &[(&str, fn())] = &[
     ),
 ];
 
-/// Measurements that take minutes: `cargo test --profile dist -p swarm-node --test cluster -- --ignored --nocapture`.
+/// Measurements that take minutes: `cargo test --profile dist -p swarm-node --test cluster --
+/// --ignored --nocapture`.
 pub const LONG: &[(&str, fn())] = &[
     (
         "20_rolling_updates_lose_none_of_20000_connections",

@@ -326,7 +326,8 @@ pub fn large_answers() {
     }
 }
 
-/// Clients send datagrams from one socket through a published port and a virtual IP, while the task is replaced.
+/// Clients send datagrams from one socket through a published port and a virtual IP, while the task
+/// is replaced.
 pub fn udp_flows() {
     let cluster = Cluster::with_workers(2);
     let green = cluster.create_network(json!({"Name": "green", "Driver": "overlay"}));
@@ -395,7 +396,8 @@ pub fn udp_flows() {
     flows_follow_a_replaced_task(&cluster, server, &clients);
 }
 
-/// Kills the only task of a service that all clients use, and waits until the next one answers them.
+/// Kills the only task of a service that all clients use, and waits until the next one answers
+/// them.
 pub fn flows_follow_a_replaced_task(cluster: &Cluster, server: ServiceId, clients: &[UdpClient]) {
     for client in clients {
         wait_until("a datagram is answered", TIMEOUT, || {

@@ -94,7 +94,8 @@ async fn peers_of_another_cluster_are_rejected_on_both_sides() {
         .unwrap_err();
     assert!(matches!(error, DialError::Tls { .. }), "{error}");
 
-    // The server rejects its certificate also if the client trusts the server's root, and one of the same root for another cluster.
+    // The server rejects its certificate also if the client trusts the server's root, and one of
+    // the same root for another cluster.
     let mixed =
         NodeIdentity::new(root().cert_pem(), stranger.cert_pem(), stranger.key_pem()).unwrap();
     refused_by_server(addr, lenient_client(&mixed)).await;

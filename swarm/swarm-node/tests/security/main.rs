@@ -1,4 +1,5 @@
-//! Join tokens, certificates, and connections to managers: which peers are accepted, and the errors of the others.
+//! Join tokens, certificates, and connections to managers: which peers are accepted, and the errors
+//! of the others.
 #![allow(
     clippy::unwrap_used,
     clippy::indexing_slicing,

@@ -104,7 +104,8 @@ pub async fn dial(
     Connection::dial(addr, config, tls::SERVER_NAME, TIMEOUT).await
 }
 
-/// Returns the configuration of a client with a certificate that does not check the server's cluster.
+/// Returns the configuration of a client with a certificate that does not check the server's
+/// cluster.
 pub fn lenient_client(identity: &NodeIdentity) -> Arc<rustls::ClientConfig> {
     use rustls::pki_types::pem::PemObject;
     let mut config = (*tls::client_config_anonymous(root().cert_pem()).unwrap()).clone();
@@ -121,7 +122,8 @@ pub fn lenient_client(identity: &NodeIdentity) -> Arc<rustls::ClientConfig> {
     Arc::new(config)
 }
 
-/// The client's handshake ends before the server has verified its certificate, so the first `recv` fails.
+/// The client's handshake ends before the server has verified its certificate, so the first `recv`
+/// fails.
 pub async fn refused_by_server(addr: SocketAddr, config: Arc<rustls::ClientConfig>) {
     let mut client = dial(addr, config).await.unwrap();
     let _ = client.send(&Hello::Session).await;

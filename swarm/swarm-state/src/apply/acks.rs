@@ -6,7 +6,8 @@
 //!       └─▶ nodes that never had it: acknowledged here                           └─▶ AckAddresses ─▶ free again
 //! ```
 //!
-//! What is not acknowledged becomes free after its [quarantine time](overlay_ipam::QuarantineTimes).
+//! What is not acknowledged becomes free after its [quarantine
+//! time](overlay_ipam::QuarantineTimes).
 
 use std::collections::BTreeMap;
 
@@ -20,10 +21,11 @@ use crate::table::Key;
 use crate::{Action, NetworkId, NodeId, ReplyValue, State};
 
 impl State {
-    /// Selects the acknowledgements for an [`Action::AckAddresses`] from those that nodes have sent: those of all nodes if
-    /// together they free something, otherwise none.
+    /// Selects the acknowledgements for an [`Action::AckAddresses`] from those that nodes have
+    /// sent: those of all nodes if together they free something, otherwise none.
     ///
-    /// The leader commits a result at most once per second, so the log grows slowly, and only while something is in quarantine.
+    /// The leader commits a result at most once per second, so the log grows slowly, and only while
+    /// something is in quarantine.
     pub fn acks_to_commit(&self, sent: &BTreeMap<NodeId, u64>) -> BTreeMap<NodeId, u64> {
         let Some(first) = self.ipam.first_quarantined_seq_of_all() else {
             return BTreeMap::new();
@@ -53,8 +55,8 @@ impl State {
         ReplyValue::Done
     }
 
-    /// Updates, after a command, the set of nodes whose acknowledgements the allocator needs, and acknowledges releases for
-    /// nodes that are not affected by them.
+    /// Updates, after a command, the set of nodes whose acknowledgements the allocator needs, and
+    /// acknowledges releases for nodes that are not affected by them.
     #[expect(
         clippy::wildcard_enum_match_arm,
         reason = "few actions change the set of ready nodes"
@@ -136,7 +138,8 @@ impl State {
         }
     }
 
-    /// Tells the allocator which nodes are ready: it needs their acknowledgements. Returns whether the set has changed.
+    /// Tells the allocator which nodes are ready: it needs their acknowledgements. Returns whether
+    /// the set has changed.
     fn update_ack_nodes(&mut self) -> bool {
         let ready_nodes: Vec<OwnerKey> = self.ready_nodes().map(node_key).collect();
         let changed = ready_nodes.len() != self.ipam.nodes().count()
@@ -150,8 +153,8 @@ impl State {
         changed
     }
 
-    /// Acknowledges releases for nodes that have never used what was released. Has no effect while one node blocks all
-    /// releases.
+    /// Acknowledges releases for nodes that have never used what was released. Has no effect while
+    /// one node blocks all releases.
     fn ack_for_unaffected_nodes(&mut self) {
         if self.ipam.quarantine_clock().acked_seq == self.ipam.release_seq()
             || self
@@ -196,7 +199,8 @@ impl State {
         });
     }
 
-    /// The release sequence up to which the node uses nothing that was released, if it has acknowledged `acked`.
+    /// The release sequence up to which the node uses nothing that was released, if it has
+    /// acknowledged `acked`.
     fn effective_ack(&self, node: NodeId, acked: u64) -> u64 {
         let now_ms = self.quarantine_clock().now_ms;
         let detached = self.detached_networks.get(&node).into_iter().flatten();

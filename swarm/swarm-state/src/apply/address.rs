@@ -39,7 +39,8 @@ impl State {
             .check(self.now.as_millis(), &IpamCommand::Acquire { requests })
     }
 
-    /// The text of an error for users, with the network's name and the time at which an address becomes free.
+    /// The text of an error for users, with the network's name and the time at which an address
+    /// becomes free.
     #[expect(
         clippy::wildcard_enum_match_arm,
         reason = "the others concern the creation of networks"
@@ -150,7 +151,8 @@ impl State {
         missing.map(|network| request(*network, &owner)).collect()
     }
 
-    /// Stores the leases of a node in the node. Returns whether there were any; leases of other owners are ignored.
+    /// Stores the leases of a node in the node. Returns whether there were any; leases of other
+    /// owners are ignored.
     pub(super) fn store_attachments(
         &mut self,
         node: NodeId,
@@ -182,8 +184,8 @@ impl State {
         true
     }
 
-    /// Releases a node's own addresses in networks without a task or container on the node, except the ingress network.
-    /// Returns whether there were any.
+    /// Releases a node's own addresses in networks without a task or container on the node, except
+    /// the ingress network. Returns whether there were any.
     pub(super) fn detach_node(&mut self, node: NodeId) -> bool {
         let Some(known) = self.nodes.get(&node) else {
             return false;
@@ -225,7 +227,8 @@ pub(crate) fn task_requests(state: &State, service: &Service, task: TaskId) -> V
         .collect()
 }
 
-/// The same, and one address for a node in each network that no node is attached to: the task's node will need it.
+/// The same, and one address for a node in each network that no node is attached to: the task's
+/// node will need it.
 pub(crate) fn task_and_node_requests(
     state: &State,
     service: &Service,
@@ -248,7 +251,8 @@ pub(super) struct TaskNetwork {
     pub(super) aliases: Vec<String>,
 }
 
-/// The networks of a service's tasks. The ingress network is the first one, if the routing mesh publishes a port.
+/// The networks of a service's tasks. The ingress network is the first one, if the routing mesh
+/// publishes a port.
 pub(super) fn task_networks(state: &State, service: &Service) -> Vec<TaskNetwork> {
     let mut networks = Vec::new();
     if service.spec.endpoint().ingress_ports().next().is_some() {

@@ -167,7 +167,8 @@ impl State {
                 text,
             ));
         };
-        // Changes the version of the specification: updates that contain the present tokens must fail.
+        // Changes the version of the specification: updates that contain the present tokens must
+        // fail.
         self.change_cluster(changes, None, |cluster| {
             cluster.root_ca = *successor;
             cluster.tokens = tokens.clone();
@@ -281,9 +282,11 @@ fn unique_local(cluster: ClusterId) -> IpNet {
     IpNet::V6(Ipv6Net::new_assert(addr, 48))
 }
 
-/// The longest quarantine of released addresses. It ends earlier when all ready nodes have acknowledged the release.
+/// The longest quarantine of released addresses. It ends earlier when all ready nodes have
+/// acknowledged the release.
 ///
-/// Addresses of tasks and nodes: 30 s, as AWS's VPC CNI. Virtual IPs: 60 s, since clients cache names. Subnets and VNIs: 60 s.
+/// Addresses of tasks and nodes: 30 s, as AWS's VPC CNI. Virtual IPs: 60 s, since clients cache
+/// names. Subnets and VNIs: 60 s.
 const QUARANTINE: QuarantineTimes = QuarantineTimes {
     address_ms: 30_000,
     vip_ms: 60_000,

@@ -11,8 +11,9 @@ use crate::spec::IpamConfig;
 use crate::{Change, ChangeEvent, NetworkId, ObjectKind, ReplyValue, RequestError, State};
 
 impl State {
-    /// A subnet that contains one of the network's subnets replaces it: no address changes, only the prefix length. Any other
-    /// subnet is added, except to the ingress network, where nodes and tasks are numbered by their host part.
+    /// A subnet that contains one of the network's subnets replaces it: no address changes, only
+    /// the prefix length. Any other subnet is added, except to the ingress network, where nodes and
+    /// tasks are numbered by their host part.
     pub(super) fn grow_network(
         &mut self,
         changes: &mut Vec<Change>,

@@ -98,8 +98,9 @@ impl State {
         true
     }
 
-    /// Takes the next step of the gossip's key rotation, unless one was taken after `since`. The first key of the list is the
-    /// one that is used. The version of the cluster does not change, so that updates by users stay in sequence.
+    /// Takes the next step of the gossip's key rotation, unless one was taken after `since`. The
+    /// first key of the list is the one that is used. The version of the cluster does not change,
+    /// so that updates by users stay in sequence.
     pub(super) fn step_gossip_keys(&mut self, since: Timestamp, random: Option<&KeyBytes>) -> bool {
         let (now, rotation) = (self.now, self.gossip_rotation);
         let Some(keys) = self

@@ -175,8 +175,8 @@ fn change(kind: ObjectKind, id: impl ToString, name: &str, event: ChangeEvent) -
     }
 }
 
-/// Checks that the specification has not changed since the caller read the object. Other changes, such as a new status, do not
-/// conflict with an update.
+/// Checks that the specification has not changed since the caller read the object. Other changes,
+/// such as a new status, do not conflict with an update.
 fn check_version(given: u64, current: Meta) -> Result<(), RequestError> {
     if (current.spec_version..=current.version).contains(&given) {
         Ok(())

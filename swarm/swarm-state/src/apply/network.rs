@@ -438,7 +438,8 @@ fn allocate_vnis(
     Ok((vni_pool, vnis))
 }
 
-/// All VNIs are in use or in quarantine. Those in quarantine are not assigned before its end, which the error names.
+/// All VNIs are in use or in quarantine. Those in quarantine are not assigned before its end, which
+/// the error names.
 pub(super) fn vnis_exhausted(vni_pool: &IdPool) -> RequestError {
     let quarantined = vni_pool.quarantined().count();
     let used = vni_pool

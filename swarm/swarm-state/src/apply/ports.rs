@@ -11,7 +11,8 @@ use crate::table::Key;
 use crate::{RequestError, RequestErrorKind, ServiceId, State};
 
 impl State {
-    /// Checks the published ports of a service for conflicts with each other and with other services.
+    /// Checks the published ports of a service for conflicts with each other and with other
+    /// services.
     pub(super) fn check_ports(
         &self,
         id: ServiceId,
@@ -71,7 +72,8 @@ impl State {
         }
     }
 
-    /// Another service that has published the port. Several services can publish the same port in host mode.
+    /// Another service that has published the port. Several services can publish the same port in
+    /// host mode.
     fn port_user(&self, id: ServiceId, port: &PortConfig) -> Option<(&Service, PublishMode)> {
         let key = Key::Port(port.protocol(), port.published_port);
         for service in self.services.find(&key).filter(|service| service.id != id) {
@@ -87,8 +89,8 @@ impl State {
         None
     }
 
-    /// Selects numbers for published ports without one. Returns the ports, and the port pools afterwards; the state does not
-    /// change.
+    /// Selects numbers for published ports without one. Returns the ports, and the port pools
+    /// afterwards; the state does not change.
     pub(super) fn resolve_ports(
         &self,
         spec: &EndpointSpec,

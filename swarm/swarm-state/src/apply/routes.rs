@@ -48,7 +48,8 @@ impl State {
             .map_or(&[], |(_, nets)| nets)
     }
 
-    /// An explanation for an exhausted address pool: the node with a route that covers a whole pool.
+    /// An explanation for an exhausted address pool: the node with a route that covers a whole
+    /// pool.
     pub(super) fn route_over_pool(&self) -> Option<String> {
         let pools = &self.ipam.config().pools;
         for (node, routes) in self.ipam.exclusions() {
@@ -81,8 +82,9 @@ impl State {
     }
 }
 
-/// Whether a new subnet has to avoid the route. Routes that overlap an existing subnet count too: they are reported as
-/// conflicts, and the subnet is not assigned again. Nodes do not report their routes into the swarm.
+/// Whether a new subnet has to avoid the route. Routes that overlap an existing subnet count too:
+/// they are reported as conflicts, and the subnet is not assigned again. Nodes do not report their
+/// routes into the swarm.
 fn is_relevant(net: IpNet) -> bool {
     let is_unused = RESERVED.contains(&net)
         || (is_special_purpose(net.network()) && is_special_purpose(net.broadcast()));

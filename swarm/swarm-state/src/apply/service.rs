@@ -109,8 +109,8 @@ impl State {
         Ok(ReplyValue::Done)
     }
 
-    /// Returns to the previous specification after a failed update. Pauses the update if that specification is not valid any
-    /// more.
+    /// Returns to the previous specification after a failed update. Pauses the update if that
+    /// specification is not valid any more.
     pub(super) fn roll_back(
         &mut self,
         changes: &mut Vec<Change>,
@@ -182,8 +182,8 @@ impl State {
         Ok(())
     }
 
-    /// Checks a specification, allocates ports and virtual IPs, releases those that are not needed any more, and stores the
-    /// service.
+    /// Checks a specification, allocates ports and virtual IPs, releases those that are not needed
+    /// any more, and stores the service.
     fn allocate_and_store(
         &mut self,
         mut service: Service,

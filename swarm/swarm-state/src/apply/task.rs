@@ -131,7 +131,8 @@ impl State {
         given
     }
 
-    /// If the node gets no address, only the task's error is set. Returns whether the state has changed.
+    /// If the node gets no address, only the task's error is set. Returns whether the state has
+    /// changed.
     pub(super) fn assign_task(
         &mut self,
         changes: &mut Vec<Change>,
@@ -301,7 +302,8 @@ impl State {
         name.is_some()
     }
 
-    /// Allocates an address for a new task in each of its networks. If one has no free address, the task gets none and waits.
+    /// Allocates an address for a new task in each of its networks. If one has no free address, the
+    /// task gets none and waits.
     fn allocate_addresses(&mut self, service: &Service, task: &mut Task) {
         let networks = task_networks(self, service);
         let requests = task_requests(self, service, task.id);
@@ -391,7 +393,8 @@ impl State {
     }
 }
 
-/// Truncates the texts and lists that a node reports, so that the state does not grow without bound.
+/// Truncates the texts and lists that a node reports, so that the state does not grow without
+/// bound.
 fn truncated(status: &TaskStatus) -> TaskStatus {
     let container = status.container.as_ref();
     TaskStatus {

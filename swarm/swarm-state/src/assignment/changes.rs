@@ -13,7 +13,8 @@ use crate::{ConfigId, NetworkId, NodeId, SecretId, ServiceId, TaskId};
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct AssignmentChanges {
-    /// Everything except the lists below, which are empty here; `None` if nothing of it has changed.
+    /// Everything except the lists below, which are empty here; `None` if nothing of it has
+    /// changed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub settings: Option<Box<Assignment>>,
     /// Changes of [`Assignment::tasks`].

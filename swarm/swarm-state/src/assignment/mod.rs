@@ -25,7 +25,8 @@ use crate::{DetachedNetwork, NetworkId, NodeId, QuarantinedAddress, ServiceId, S
 pub use changes::{AssignmentChanges, ListChanges};
 pub(crate) use sent::SentAssignment;
 
-/// Everything that a worker needs to know. It is always complete and replaces the previous assignment.
+/// Everything that a worker needs to know. It is always complete and replaces the previous
+/// assignment.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct Assignment {
     /// The node.
@@ -55,11 +56,12 @@ pub struct Assignment {
     pub managers: Vec<(NodeId, String)>,
     /// All nodes, this one included.
     pub nodes: Vec<AssignedNode>,
-    /// The certificate authority that the node trusts, in PEM; empty in the assignments of earlier versions.
+    /// The certificate authority that the node trusts, in PEM; empty in the assignments of earlier
+    /// versions.
     #[serde(default)]
     pub trust_root: String,
-    /// The certificate authority from which the node needs a certificate, in PEM. While `trust_root` is being replaced, this is its
-    /// successor.
+    /// The certificate authority from which the node needs a certificate, in PEM. While
+    /// `trust_root` is being replaced, this is its successor.
     #[serde(default)]
     pub certificate_issuer: String,
     /// The keys of the gossip. The node uses the first one and accepts all.
@@ -72,19 +74,22 @@ pub struct Assignment {
     /// Networks that were detached from the node and that it has not acknowledged.
     #[serde(default)]
     pub detached_networks: Vec<DetachedNetwork>,
-    /// The release sequence to acknowledge as soon as the node's tables contain none of `quarantined` and
-    /// `detached_networks`; 0: nothing.
+    /// The release sequence to acknowledge as soon as the node's tables contain none of
+    /// `quarantined` and `detached_networks`; 0: nothing.
     #[serde(default)]
     pub release_seq: u64,
-    /// While the node should become a manager: a log index at which it is not a manager. Otherwise 0.
+    /// While the node should become a manager: a log index at which it is not a manager. Otherwise
+    /// 0.
     #[serde(default, skip_serializing_if = "is_default")]
     pub worker_at: u64,
 }
 
 impl Assignment {
-    /// Whether the member `raft_id` of this node was removed from the Raft group after `own_state`, the state of this member.
+    /// Whether the member `raft_id` of this node was removed from the Raft group after `own_state`,
+    /// the state of this member.
     ///
-    /// A manager that was demoted and promoted while it was off may know no present member that could tell it.
+    /// A manager that was demoted and promoted while it was off may know no present member that
+    /// could tell it.
     pub fn excludes_member(&self, own_state: &State, raft_id: u64) -> bool {
         let manager = own_state
             .node(self.node)
@@ -207,14 +212,16 @@ pub struct AssignedService {
     pub mode: EndpointMode,
     /// Its virtual IPs; none with `dnsrr`.
     pub virtual_ips: Vec<VirtualIp>,
-    /// Its published ports. In the mode `host` the number may be 0 (see [`PortConfig::port_on_node`]).
+    /// Its published ports. In the mode `host` the number may be 0 (see
+    /// [`PortConfig::port_on_node`]).
     pub ports: Vec<PortConfig>,
     /// Its additional names, by network.
     pub aliases: BTreeMap<NetworkId, Vec<String>>,
     /// Where its published ports are open on each node.
     #[serde(default)]
     pub publish_on: PublishOn,
-    /// Its tasks that have not ended. Nodes use the addresses that are named here, whatever other nodes publish.
+    /// Its tasks that have not ended. Nodes use the addresses that are named here, whatever other
+    /// nodes publish.
     #[serde(default)]
     pub tasks: Vec<ServiceTask>,
     /// The stack that it belongs to.

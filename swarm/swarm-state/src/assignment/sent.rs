@@ -11,7 +11,8 @@ use super::{managers, set_releases, settings, tasks};
 use crate::table::{Affected, Key};
 use crate::{NodeId, State};
 
-/// The assignment that a worker has got. An update costs only what has changed in the state since then.
+/// The assignment that a worker has got. An update costs only what has changed in the state since
+/// then.
 #[derive(Debug)]
 pub(crate) struct SentAssignment {
     assignment: Assignment,
@@ -20,7 +21,8 @@ pub(crate) struct SentAssignment {
     versions: Versions,
 }
 
-/// The versions of the tables whose changes [`RecentChanges`](crate::recent_changes::RecentChanges) does not contain.
+/// The versions of the tables whose changes [`RecentChanges`](crate::recent_changes::RecentChanges)
+/// does not contain.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 struct Versions {
     nodes: u64,
@@ -47,7 +49,8 @@ impl SentAssignment {
 
     /// Updates the assignment and returns the changes; `None` if the node does not exist any more.
     ///
-    /// Released addresses change often and are not urgent. Their changes are left out unless `with_releases`.
+    /// Released addresses change often and are not urgent. Their changes are left out unless
+    /// `with_releases`.
     pub(crate) fn update(
         &mut self,
         state: &State,

@@ -7,7 +7,8 @@ use crate::spec::{Dispatcher, NodeState};
 use crate::{NodeId, NodeStatusUpdate, State};
 
 impl Leader {
-    /// Returns the ready nodes that have left or failed. Lost connections to others are also reported to the gossip.
+    /// Returns the ready nodes that have left or failed. Lost connections to others are also
+    /// reported to the gossip.
     pub(super) fn check_nodes(
         &mut self,
         now: Instant,
@@ -44,7 +45,8 @@ impl Leader {
         failed
     }
 
-    /// Sessions of earlier terms say nothing about their nodes, except for a recent announcement of a restart.
+    /// Sessions of earlier terms say nothing about their nodes, except for a recent announcement of
+    /// a restart.
     pub(super) fn forget_closed_sessions(&mut self, now: Instant) {
         self.sessions.retain(|_, session| {
             session.is_connected
@@ -102,12 +104,14 @@ impl Leader {
     }
 }
 
-/// A node that the gossip declares dead stays ready while its last message is newer than this: a supervisor may restart a
-/// crashed daemon in this time.
+/// A node that the gossip declares dead stays ready while its last message is newer than this: a
+/// supervisor may restart a crashed daemon in this time.
 const CRASH_GRACE: Duration = Duration::from_millis(1500);
 /// Time for a restart that the daemon has announced. Its tasks are not replaced meanwhile.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(15);
-/// A node without a message for this many heartbeat periods is down, whatever the gossip says. 3, as SwarmKit.
+/// A node without a message for this many heartbeat periods is down, whatever the gossip says. 3,
+/// as SwarmKit.
 const MISSED_PERIODS: u32 = 3;
-/// The limit for short periods. After an election, nodes need this time to notice it and to find the new leader.
+/// The limit for short periods. After an election, nodes need this time to notice it and to find
+/// the new leader.
 const MIN_SILENCE: Duration = Duration::from_secs(5);

@@ -1,5 +1,5 @@
-//! The decisions of the leader, as a state machine without I/O: which nodes are down, what to propose, when released addresses are
-//! free, and what each worker gets.
+//! The decisions of the leader, as a state machine without I/O: which nodes are down, what to
+//! propose, when released addresses are free, and what each worker gets.
 //!
 //! ```text
 //!   sessions, gossip ── handle_input(now, Input) ──▶ ┌────────┐ ── poll_output ───▶ Output: propose, remove a manager, …
@@ -7,14 +7,16 @@
 //!   State, applied by the driver ── &State ────────▶ └────────┘ ── poll_session ──▶ SessionOutput: an assignment, a heartbeat
 //! ```
 //!
-//! The state belongs to the log, so the driver passes a reference to it. The driver commits what the leader proposes, transports the
-//! messages of the sessions, and answers each [`Output`] before it gets the next one:
+//! The state belongs to the log, so the driver passes a reference to it. The driver commits what
+//! the leader proposes, transports the messages of the sessions, and answers each [`Output`] before
+//! it gets the next one:
 //!
-//! 1. [`Leader::lead`] when this manager was elected and has applied everything that earlier leaders have committed. Again after a
-//!    proposal that failed.
-//! 2. [`Leader::poll_output`] after each change of the state and at [`Leader::poll_timeout`], until it returns `None`.
-//! 3. For each session whose node is registered, [`Leader::poll_session`] within [`CHANGE_DEBOUNCE`] after a change of the state and at
-//!    [`Leader::next_heartbeat`].
+//! 1. [`Leader::lead`] when this manager was elected and has applied everything that earlier
+//!    leaders have committed. Again after a proposal that failed.
+//! 2. [`Leader::poll_output`] after each change of the state and at [`Leader::poll_timeout`], until
+//!    it returns `None`.
+//! 3. For each session whose node is registered, [`Leader::poll_session`] within
+//!    [`CHANGE_DEBOUNCE`] after a change of the state and at [`Leader::next_heartbeat`].
 //!
 //! [`WorkerSession`] is the other end of a session.
 
@@ -45,7 +47,8 @@ pub struct Leader {
     node: NodeId,
     /// The term in which this manager leads.
     term: u64,
-    /// The beginning of this term, or the end of a later pause of this process. Silence of nodes before it does not count.
+    /// The beginning of this term, or the end of a later pause of this process. Silence of nodes
+    /// before it does not count.
     since: Instant,
     /// The last session of each node.
     sessions: BTreeMap<NodeId, Session>,
@@ -131,14 +134,16 @@ impl FromIterator<Member> for AbsentMembers {
 /// Work for the driver.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Output {
-    /// Commit this action, then answer with [`Input::Applied`]. If it fails, call [`Leader::lead`] as after an election.
+    /// Commit this action, then answer with [`Input::Applied`]. If it fails, call [`Leader::lead`]
+    /// as after an election.
     Propose(Action),
     /// Answer with [`Input::AbsentMembers`].
     ListAbsentMembers,
-    /// Remove this node from the Raft group and propose [`Action::UnsetManager`], then answer with [`Input::RemovalFinished`].
+    /// Remove this node from the Raft group and propose [`Action::UnsetManager`], then answer with
+    /// [`Input::RemovalFinished`].
     RemoveManager(NodeId),
-    /// Report to the gossip that this node has no session any more. The gossip counts it as a refused connection: the process may have
-    /// ended, or its host is silent. No answer.
+    /// Report to the gossip that this node has no session any more. The gossip counts it as a
+    /// refused connection: the process may have ended, or its host is silent. No answer.
     ReportLostConnection(NodeId),
 }
 
@@ -164,8 +169,8 @@ impl Leader {
         }
     }
 
-    /// This manager leads in the Raft term `term`, and its state contains everything that earlier leaders have committed. Unanswered
-    /// outputs are void.
+    /// This manager leads in the Raft term `term`, and its state contains everything that earlier
+    /// leaders have committed. Unanswered outputs are void.
     pub fn lead(&mut self, now: Instant, term: u64) {
         if term != self.term {
             self.term = term;
@@ -182,8 +187,8 @@ impl Leader {
         self.next_plan = now;
     }
 
-    /// Handles an answer, or an event of a session. Events of sessions that another one has replaced have no effect, except
-    /// [`Input::Released`], which counts for the node.
+    /// Handles an answer, or an event of a session. Events of sessions that another one has
+    /// replaced have no effect, except [`Input::Released`], which counts for the node.
     pub fn handle_input(&mut self, now: Instant, input: Input) {
         self.notice_pause(now);
         match input {
@@ -211,7 +216,8 @@ impl Leader {
         }
     }
 
-    /// The next work; `None` if there is nothing to do before the state changes or [`poll_timeout`](Self::poll_timeout).
+    /// The next work; `None` if there is nothing to do before the state changes or
+    /// [`poll_timeout`](Self::poll_timeout).
     ///
     /// `date` is the time by the leader's clock, and `ids` generates random ids for new tasks.
     pub fn poll_output(
@@ -230,13 +236,14 @@ impl Leader {
         output
     }
 
-    /// The time at which [`poll_output`](Self::poll_output) can return something although the state has not changed. `None`: after the
-    /// answer to the last output.
+    /// The time at which [`poll_output`](Self::poll_output) can return something although the state
+    /// has not changed. `None`: after the answer to the last output.
     pub fn poll_timeout(&self) -> Option<Instant> {
         (!self.awaits_answer).then_some(self.next_plan)
     }
 
-    /// After a pause of this process or its computer, the nodes get time to send messages: the silence was not theirs.
+    /// After a pause of this process or its computer, the nodes get time to send messages: the
+    /// silence was not theirs.
     fn notice_pause(&mut self, now: Instant) {
         if now.saturating_duration_since(self.last_call) > MAX_PAUSE {
             self.since = now;
@@ -299,7 +306,8 @@ impl Leader {
         None
     }
 
-    /// Another node that should be a worker and is still in the Raft group. The leader itself first hands over its leadership.
+    /// Another node that should be a worker and is still in the Raft group. The leader itself first
+    /// hands over its leadership.
     fn demoted_manager(&self, now: Instant, state: &State) -> Option<NodeId> {
         if self.last_removal.is_some_and(|(_, until)| now < until) {
             return None;
@@ -317,7 +325,8 @@ impl Leader {
     }
 }
 
-/// The number of steps that fit into one entry of the log. A task is stopped and replaced in the same entry.
+/// The number of steps that fit into one entry of the log. A task is stopped and replaced in the
+/// same entry.
 fn plan_len(plan: &[PlanStep]) -> usize {
     let rest = plan.iter().take(2 * MAX_STEPS).skip(MAX_STEPS);
     let replacements = rest
@@ -333,7 +342,8 @@ const MAX_CLOCK_STEP: Duration = Duration::from_secs(1);
 
 /// Interval in which the leader checks nodes, and the longest pause between two plans.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Without a pause there is a call at least every [`POLL_INTERVAL`], or for the next message of a session.
+/// Without a pause there is a call at least every [`POLL_INTERVAL`], or for the next message of a
+/// session.
 const MAX_PAUSE: Duration = Duration::from_secs(1);
 /// Minimum interval between two log entries with acknowledged releases.
 const MIN_ACK_INTERVAL: Duration = Duration::from_secs(1);

@@ -8,7 +8,8 @@ use crate::spec::NodeRole;
 pub enum RoleChange {
     /// Start a manager with an empty log, which joins the Raft group.
     Promote,
-    /// Transfer the leadership to another manager: the leader cannot be removed from the Raft group.
+    /// Transfer the leadership to another manager: the leader cannot be removed from the Raft
+    /// group.
     TransferLeadership,
     /// Stop the manager and delete its log.
     Demote,
@@ -21,13 +22,14 @@ pub enum ManagerState {
     Follower,
     /// It leads.
     Leader,
-    /// It can never take part again: it was removed from the group, or its log is lost. The node can become another member.
+    /// It can never take part again: it was removed from the group, or its log is lost. The node
+    /// can become another member.
     Excluded,
 }
 
 impl RoleChange {
-    /// The next step of a node with this assignment and this manager, if any. `None` if the node has the desired role, or if the managers
-    /// have not prepared the change yet.
+    /// The next step of a node with this assignment and this manager, if any. `None` if the node
+    /// has the desired role, or if the managers have not prepared the change yet.
     pub const fn next(assignment: &Assignment, manager: Option<ManagerState>) -> Option<Self> {
         match (manager, assignment.desired_role, assignment.role) {
             (None, NodeRole::Manager, _) => Some(Self::Promote),

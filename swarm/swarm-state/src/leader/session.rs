@@ -40,7 +40,8 @@ pub enum AssignmentUpdate {
 }
 
 impl AssignmentUpdate {
-    /// The assignment after this message. `None` if there are changes without an assignment, which the leader does not send.
+    /// The assignment after this message. `None` if there are changes without an assignment, which
+    /// the leader does not send.
     pub fn apply(self, current: Option<&Assignment>) -> Option<Assignment> {
         match self {
             Self::Complete(assignment) => Some(*assignment),
@@ -79,8 +80,9 @@ impl Session {
 }
 
 impl Leader {
-    /// Opens a session, which replaces an earlier one of the node. Propose [`Action::RegisterNode`](crate::Action::RegisterNode) for it,
-    /// which makes the node ready, before the first [`poll_session`](Self::poll_session).
+    /// Opens a session, which replaces an earlier one of the node. Propose
+    /// [`Action::RegisterNode`](crate::Action::RegisterNode) for it, which makes the node ready,
+    /// before the first [`poll_session`](Self::poll_session).
     pub fn open_session(&mut self, now: Instant, node: NodeId) -> SessionId {
         self.last_session += 1;
         let number = self.last_session;
@@ -116,7 +118,8 @@ impl Leader {
             session.next_heartbeat = now + HEARTBEAT_INTERVAL;
         }
         let assignment = match &mut session.sent {
-            // Addresses in quarantine change often and are not urgent: they are sent with the next heartbeat.
+            // Addresses in quarantine change often and are not urgent: they are sent with the next
+            // heartbeat.
             Some(sent) => sent
                 .update(state, heartbeat)
                 .filter(|changes| !changes.is_empty())

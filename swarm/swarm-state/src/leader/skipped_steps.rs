@@ -1,5 +1,5 @@
-//! Steps of a plan that had no effect. They are not proposed again without a delay: otherwise a disagreement between
-//! `reconcile::plan` and [`State::apply`] would fill the log.
+//! Steps of a plan that had no effect. They are not proposed again without a delay: otherwise a
+//! disagreement between `reconcile::plan` and [`State::apply`] would fill the log.
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -34,7 +34,8 @@ impl SkippedSteps {
         mut plan: Vec<PlanStep>,
     ) -> Vec<PlanStep> {
         self.delayed.retain(|_, end| *end > now);
-        // The result does not name the skipped steps, but a step that had an effect is not planned again.
+        // The result does not name the skipped steps, but a step that had an effect is not planned
+        // again.
         for step in mem::take(&mut self.partly_skipped) {
             let was_created =
                 matches!(&step, PlanStep::Create(create) if state.task(create.task).is_some());

@@ -1,5 +1,5 @@
-//! The worker's side of its session with the leader, as a state machine without I/O: which manager to contact, when to give a
-//! connection up, and what to report.
+//! The worker's side of its session with the leader, as a state machine without I/O: which manager
+//! to contact, when to give a connection up, and what to report.
 //!
 //! ```text
 //!   assignment, gossip ─────▶ ┌───────────────┐ ── poll_dial ────▶ the manager to connect to
@@ -7,9 +7,10 @@
 //!   Reports ────────────────▶ └───────────────┘ ── poll_report ──▶ Report: task states, released addresses, heartbeats
 //! ```
 //!
-//! The driver connects to the manager that [`WorkerSession::poll_dial`] returns, sends what [`WorkerSession::poll_report`] returns, and
-//! calls both again after each input, after each change of the reports, and at [`WorkerSession::poll_timeout`]. It closes a connection
-//! when [`WorkerSession::manager`] does not return its manager any more.
+//! The driver connects to the manager that [`WorkerSession::poll_dial`] returns, sends what
+//! [`WorkerSession::poll_report`] returns, and calls both again after each input, after each change
+//! of the reports, and at [`WorkerSession::poll_timeout`]. It closes a connection when
+//! [`WorkerSession::manager`] does not return its manager any more.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -53,7 +54,8 @@ struct Manager {
 #[derive(Debug)]
 struct Connection {
     manager: SocketAddr,
-    /// The gossip had declared the manager dead before. It is outdated, or there is no other manager.
+    /// The gossip had declared the manager dead before. It is outdated, or there is no other
+    /// manager.
     ignores_gossip: bool,
     /// `None` while the driver connects.
     established: Option<Established>,
@@ -114,7 +116,8 @@ pub enum Report {
 }
 
 impl WorkerSession {
-    /// The session of a node that knows these managers, and those of the assignment that it had before a restart.
+    /// The session of a node that knows these managers, and those of the assignment that it had
+    /// before a restart.
     pub fn new(now: Instant, managers: Vec<SocketAddr>, assignment: Option<&Assignment>) -> Self {
         let managers = managers
             .into_iter()
@@ -144,8 +147,8 @@ impl WorkerSession {
         self.nodes = node_addresses(assignment);
     }
 
-    /// Sets the members of the gossip. Gives the connection up if its manager has failed or has moved to another address, which is earlier
-    /// than the timeout of the connection.
+    /// Sets the members of the gossip. Gives the connection up if its manager has failed or has
+    /// moved to another address, which is earlier than the timeout of the connection.
     pub fn set_members(&mut self, now: Instant, members: impl IntoIterator<Item = Member>) {
         self.members = members.into_iter().collect();
         let Some(connection) = self
@@ -204,7 +207,8 @@ impl WorkerSession {
         }
     }
 
-    /// The manager to which the driver has to connect now; `None` if there is a connection, or if it is too early.
+    /// The manager to which the driver has to connect now; `None` if there is a connection, or if
+    /// it is too early.
     pub fn poll_dial(&mut self, now: Instant) -> Option<SocketAddr> {
         self.expire(now);
         if self.is_removed || self.connection.is_some() || now < self.next_attempt {
@@ -312,8 +316,9 @@ impl WorkerSession {
         next
     }
 
-    /// Another node that may be a manager by now: all known ones can be replaced while this node is away. After [`SEARCH_DELAY`]
-    /// without a leader, each round of the known managers is followed by one other node, at the same port.
+    /// Another node that may be a manager by now: all known ones can be replaced while this node is
+    /// away. After [`SEARCH_DELAY`] without a leader, each round of the known managers is followed
+    /// by one other node, at the same port.
     fn search(&mut self, now: Instant) -> Option<SocketAddr> {
         let managers = self.reachable_managers();
         if now < self.last_contact + SEARCH_DELAY || self.attempts_since_search < managers.len() {
@@ -365,7 +370,8 @@ impl WorkerSession {
         members.peek().is_some() && members.all(|member| !member.is_up)
     }
 
-    /// The address of a manager according to the gossip, which knows a changed address earlier than the next assignment.
+    /// The address of a manager according to the gossip, which knows a changed address earlier than
+    /// the next assignment.
     fn present_addr(&self, manager: SocketAddr) -> SocketAddr {
         let known = self.managers.iter().find(|known| known.addr == manager);
         let node = known.and_then(|known| known.node);

@@ -34,7 +34,8 @@ pub struct Cluster {
     /// The keys of the gossip. Nodes use the first one and accept all; empty: no encryption.
     #[serde(default)]
     pub gossip_keys: Vec<GossipKey>,
-    /// The key that unlocks restarted managers, if [`EncryptionConfig::auto_lock_managers`](crate::spec::EncryptionConfig) is set.
+    /// The key that unlocks restarted managers, if
+    /// [`EncryptionConfig::auto_lock_managers`](crate::spec::EncryptionConfig) is set.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unlock_key: Option<KeyBytes>,
 }
@@ -69,19 +70,22 @@ impl Cluster {
 
 /// The cluster's certificate authority. Its `Debug` hides the key.
 ///
-/// It is replaced in two steps. While it has a successor, nodes trust this authority, and the successor issues their certificates. When
-/// all nodes have such a certificate, the successor takes its place.
+/// It is replaced in two steps. While it has a successor, nodes trust this authority, and the
+/// successor issues their certificates. When all nodes have such a certificate, the successor takes
+/// its place.
 #[derive(Clone, Default, Eq, PartialEq, Serialize, Deserialize)]
 pub struct RootCa {
     /// The self-signed certificate in PEM.
     pub certificate: String,
     /// The private key in PEM.
     pub key: String,
-    /// A certificate in PEM that the previous authority has issued for the same key; empty for the first authority. With it, nodes that
-    /// trust only the previous authority accept certificates of this one.
+    /// A certificate in PEM that the previous authority has issued for the same key; empty for the
+    /// first authority. With it, nodes that trust only the previous authority accept certificates
+    /// of this one.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub cross_signed: String,
-    /// The value of [`CaConfig::force_rotate`](crate::spec::CaConfig::force_rotate) for which this authority was created.
+    /// The value of [`CaConfig::force_rotate`](crate::spec::CaConfig::force_rotate) for which this
+    /// authority was created.
     #[serde(default)]
     pub forced_rotation: u64,
     /// Nodes that were managers and so may have a copy of the key.

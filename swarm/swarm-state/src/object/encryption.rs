@@ -75,9 +75,10 @@ pub struct NetworkKeys {
 ///                 ╰──── grace ────╯╰──── grace ───╯
 /// ```
 ///
-/// After the removal of a node ([`revoked`](Self::revoked)) the next key is installed with the next step, and steps follow
-/// each other within [`REVOCATION_GRACE`](Self::REVOCATION_GRACE). So keys that the node knows are not accepted for longer
-/// than a minute, also if nodes are removed one after another.
+/// After the removal of a node ([`revoked`](Self::revoked)) the next key is installed with the next
+/// step, and steps follow each other within [`REVOCATION_GRACE`](Self::REVOCATION_GRACE). So keys
+/// that the node knows are not accepted for longer than a minute, also if nodes are removed one
+/// after another.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 pub struct KeyRotation {
     /// The last step.
@@ -100,8 +101,8 @@ impl KeyRotation {
     pub const DEFAULT_GRACE: Duration = Duration::from_secs(60);
     /// Longest time between two steps.
     pub const MAX_GRACE: Duration = Duration::from_secs(24 * 3600);
-    /// Longest time between two steps after the removal of a node. It takes up to three steps until no key is accepted that
-    /// the node knows: 54 s.
+    /// Longest time between two steps after the removal of a node. It takes up to three steps until
+    /// no key is accepted that the node knows: 54 s.
     pub const REVOCATION_GRACE: Duration = Duration::from_secs(18);
 
     /// No rotation is running; the next one begins after [`INTERVAL`](Self::INTERVAL).
@@ -137,7 +138,8 @@ impl KeyRotation {
         };
     }
 
-    /// A removed node knows all keys. They are replaced at once, or as soon as all nodes have the key that was installed last.
+    /// A removed node knows all keys. They are replaced at once, or as soon as all nodes have the
+    /// key that was installed last.
     pub(crate) fn revoke(&mut self, now: Timestamp) {
         self.revoked = true;
         self.grace = self.grace.min(Self::REVOCATION_GRACE);
@@ -200,7 +202,8 @@ impl Keyring {
         Some(())
     }
 
-    /// Uses the key that was installed last. Keeps the previous one; older ones have been out of use for a grace.
+    /// Uses the key that was installed last. Keeps the previous one; older ones have been out of
+    /// use for a grace.
     pub(crate) fn use_newest(&mut self) {
         let previous = self.active;
         let distances = self.keys.keys().map(|id| id.wrapping_sub(previous)); // ids start again after the last one

@@ -26,7 +26,8 @@ use crate::Timestamp;
 pub struct Meta {
     /// Index of the log entry that last changed the object.
     pub version: u64,
-    /// Index of the log entry that last changed its specification. Updates must contain this version or a later one.
+    /// Index of the log entry that last changed its specification. Updates must contain this
+    /// version or a later one.
     pub spec_version: u64,
     /// Time of its creation.
     pub created_at: Timestamp,

@@ -36,7 +36,8 @@ pub struct Network {
 keywords! {
     /// The data plane that forwards a network's frames on every node: `--opt plane=…`.
     DataPlaneMode {
-        /// The kernel where that is possible, else the node's process. Encrypted networks need the latter.
+        /// The kernel where that is possible, else the node's process. Encrypted networks need the
+        /// latter.
         Auto = "auto",
         /// The kernel's VXLAN device.
         Kernel = "kernel",

@@ -31,7 +31,8 @@ pub struct Node {
     pub attachments: BTreeMap<NetworkId, Vec<IpNet>>,
     /// The address of its VXLAN tunnels.
     pub data_path_addr: Option<IpAddr>,
-    /// Start of the validity of the newest certificate with which the node has requested its next one.
+    /// Start of the validity of the newest certificate with which the node has requested its next
+    /// one.
     #[serde(default)]
     pub renewed_certificate: Timestamp,
 }

@@ -78,7 +78,8 @@ impl Service {
 pub struct ServiceEndpoint {
     /// The specification.
     pub spec: EndpointSpec,
-    /// The published ports. Those in the ingress network have a number here, also if the specification has none.
+    /// The published ports. Those in the ingress network have a number here, also if the
+    /// specification has none.
     pub ports: Vec<PortConfig>,
     /// One virtual IP per network and IP version; none with `dnsrr`.
     pub virtual_ips: Vec<VirtualIp>,

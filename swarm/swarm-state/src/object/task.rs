@@ -84,7 +84,8 @@ impl Task {
     }
 }
 
-/// A slot within a service. One task of a slot should run, or two during an update that starts the new task first.
+/// A slot within a service. One task of a slot should run, or two during an update that starts the
+/// new task first.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(crate) enum TaskSlot {
     /// The number of a replica.
@@ -124,7 +125,8 @@ pub struct ContainerStatus {
     pub exit_code: i32,
 }
 
-/// A task's addresses in a network. Those in the ingress network are only reserved: no interface has them.
+/// A task's addresses in a network. Those in the ingress network are only reserved: no interface
+/// has them.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct Attachment {
     /// The network.
@@ -160,7 +162,8 @@ keywords! {
         Complete = "complete",
         /// Stopped, as desired.
         Shutdown = "shutdown",
-        /// Its program has ended with an error, could not be started, or was lost in a restart of its node.
+        /// Its program has ended with an error, could not be started, or was lost in a restart of
+        /// its node.
         Failed = "failed",
         /// It could not be prepared.
         Rejected = "rejected",

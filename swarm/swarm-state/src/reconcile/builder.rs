@@ -78,8 +78,9 @@ impl<'a> PlanBuilder<'a> {
         }));
     }
 
-    /// Creates the successor of an updated or moved task. Tasks with the desired state [`TaskState::Ready`] wait until the old task has
-    /// stopped; `runs_alongside` continues until the new task runs.
+    /// Creates the successor of an updated or moved task. Tasks with the desired state
+    /// [`TaskState::Ready`] wait until the old task has stopped; `runs_alongside` continues until
+    /// the new task runs.
     pub(super) fn create_successor(
         &mut self,
         service: &Service,

@@ -7,8 +7,8 @@ use crate::constraint::meets_constraints;
 use crate::object::{Service, Task};
 use crate::spec::{EndpointSpec, Nanos, PortConfig, TaskSpec};
 
-/// Whether the task must be replaced, because its specification is outdated. Two changes do not count: a new placement that
-/// the task's node meets, and a default value that was absent.
+/// Whether the task must be replaced, because its specification is outdated. Two changes do not
+/// count: a new placement that the task's node meets, and a default value that was absent.
 pub(crate) fn is_dirty(state: &State, service: &Service, task: &Task) -> bool {
     if task.spec_version == service.spec_version {
         return false;
@@ -45,7 +45,8 @@ fn same_port(a: &PortConfig, b: &PortConfig) -> bool {
         && a.published_port == b.published_port
 }
 
-/// The specification without its placement and without empty values, with defaults for absent values.
+/// The specification without its placement and without empty values, with defaults for absent
+/// values.
 fn normalized(spec: &TaskSpec) -> Value {
     let mut spec = TaskSpec {
         placement: None,

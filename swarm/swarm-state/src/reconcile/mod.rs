@@ -6,8 +6,8 @@
 //!   for all keys:                                    rotate
 //! ```
 //!
-//! The leader proposes the result of [`plan`] and calls it again after it was applied, until it is empty. Then the leader
-//! waits for a change or for [`next_deadline`].
+//! The leader proposes the result of [`plan`] and calls it again after it was applied, until it is
+//! empty. Then the leader waits for a change or for [`next_deadline`].
 
 mod builder;
 mod dirty;
@@ -33,9 +33,9 @@ use service_tasks::ServiceWithTasks;
 
 /// The next steps towards the desired state; empty if there is nothing to do now.
 ///
-/// `now` is the time by the leader's clock. `ids` generates random ids for new tasks. When the plan is applied, steps that the
-/// state does not allow any more are skipped. Services without steps are not examined again before something changes that
-/// concerns them.
+/// `now` is the time by the leader's clock. `ids` generates random ids for new tasks. When the plan
+/// is applied, steps that the state does not allow any more are skipped. Services without steps are
+/// not examined again before something changes that concerns them.
 pub fn plan(state: &State, now: Timestamp, ids: &mut impl FnMut() -> TaskId) -> Vec<PlanStep> {
     let time = state.time_at(now);
     let mut cache = state.plan_cache.lock();
@@ -75,8 +75,8 @@ pub fn plan(state: &State, now: Timestamp, ids: &mut impl FnMut() -> TaskId) -> 
     plan.finish()
 }
 
-/// The next time, by the leader's clock, at which [`plan`] can return steps although the state has not changed. `None`: only
-/// after a change.
+/// The next time, by the leader's clock, at which [`plan`] can return steps although the state has
+/// not changed. `None`: only after a change.
 pub fn next_deadline(state: &State, now: Timestamp) -> Option<Timestamp> {
     let time = state.time_at(now);
     let mut cache = state.plan_cache.lock();

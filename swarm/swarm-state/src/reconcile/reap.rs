@@ -23,8 +23,8 @@ pub(super) fn plan(plan: &mut PlanBuilder<'_>, service_tasks: &ServiceWithTasks<
     let limit = state.history_limit().map(|limit| limit.max(attempts));
     for (task_slot, tasks) in &service_tasks.task_slots {
         let node_is_gone = matches!(task_slot, TaskSlot::Node(node) if state.node(*node).is_none());
-        // It shows how long the update has monitored the slot, and whether it has failed there. The last task shows that the slot is
-        // not to be started again.
+        // It shows how long the update has monitored the slot, and whether it has failed there. The
+        // last task shows that the slot is not to be started again.
         let first_updated = tasks
             .iter()
             .find(|task| is_updating && task.spec_version == service.spec_version);

@@ -46,8 +46,8 @@ fn scale(plan: &mut PlanBuilder<'_>, service_tasks: &ServiceWithTasks<'_>, repli
     }
 }
 
-/// The slots to remove when a service is scaled down. The remaining tasks are balanced among the nodes; slots with running
-/// tasks and low numbers are kept first, those without a node last.
+/// The slots to remove when a service is scaled down. The remaining tasks are balanced among the
+/// nodes; slots with running tasks and low numbers are kept first, those without a node last.
 fn surplus_slots(service_tasks: &ServiceWithTasks<'_>, slots: &[u64], replicas: u64) -> Vec<u64> {
     let mut candidates = Vec::new();
     for slot in slots {
@@ -73,7 +73,8 @@ fn surplus_slots(service_tasks: &ServiceWithTasks<'_>, slots: &[u64], replicas: 
         .collect()
 }
 
-/// Starts tasks in slots from 0 until enough of them have completed, a limited number at the same time.
+/// Starts tasks in slots from 0 until enough of them have completed, a limited number at the same
+/// time.
 fn run_job(
     plan: &mut PlanBuilder<'_>,
     service_tasks: &ServiceWithTasks<'_>,
@@ -101,7 +102,8 @@ fn run_job(
     }
 }
 
-/// Whether no task of a job's slot has completed or can still complete, and the restart policy allows another one.
+/// Whether no task of a job's slot has completed or can still complete, and the restart policy
+/// allows another one.
 fn needs_run(service: &Service, tasks: &[&Task], now: Timestamp) -> bool {
     !tasks
         .iter()

@@ -48,14 +48,14 @@ pub(super) fn deadlines(service_tasks: &ServiceWithTasks<'_>, deadlines: &mut Ve
     deadlines.extend(ended.map(|task| task.not_before));
 }
 
-/// Whether the task has ended and its own start delay is over. Otherwise a task that fails during its preparation, for example
-/// because of an unknown image, would be replaced without any delay.
+/// Whether the task has ended and its own start delay is over. Otherwise a task that fails during
+/// its preparation, for example because of an unknown image, would be replaced without any delay.
 fn is_due_for_restart(task: &Task, now: Timestamp) -> bool {
     task.has_ended() && now >= task.not_before
 }
 
-/// Whether the restart policy of `previous`, the last task of a slot, allows another one. Restarts count if they are in the
-/// policy's window before the end of `previous`.
+/// Whether the restart policy of `previous`, the last task of a slot, allows another one. Restarts
+/// count if they are in the policy's window before the end of `previous`.
 pub(super) fn should_restart(
     service: &Service,
     tasks: &[&Task],
@@ -87,7 +87,8 @@ pub(super) fn should_restart(
     u64::try_from(counted.count()).unwrap_or(u64::MAX) < limit
 }
 
-/// Whether a slot stays without a running task, because the last one has ended and its restart policy allows no other one.
+/// Whether a slot stays without a running task, because the last one has ended and its restart
+/// policy allows no other one.
 ///
 /// A rollback starts such slots again, unless they have a task of the rollback.
 pub(super) fn has_given_up(service: &Service, tasks: &[&Task], now: Timestamp) -> bool {
@@ -102,8 +103,9 @@ pub(super) fn has_given_up(service: &Service, tasks: &[&Task], now: Timestamp) -
     })
 }
 
-/// Whether the task's node is removed, down or drained, or does not meet the constraints any more. An update moves tasks of
-/// replicated services to nodes that meet new constraints; those of global services cannot move.
+/// Whether the task's node is removed, down or drained, or does not meet the constraints any more.
+/// An update moves tasks of replicated services to nodes that meet new constraints; those of global
+/// services cannot move.
 fn must_move(state: &State, service: &Service, task: &Task) -> bool {
     let Some(id) = task.node_id else { return false };
     let Some(node) = state.node(id) else {

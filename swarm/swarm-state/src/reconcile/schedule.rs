@@ -1,4 +1,5 @@
-//! Assigns pending tasks to nodes. Tasks for which no address was free when they were created first try again to get one.
+//! Assigns pending tasks to nodes. Tasks for which no address was free when they were created first
+//! try again to get one.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -49,7 +50,8 @@ pub(super) fn plan(plan: &mut PlanBuilder<'_>, mut tasks: Vec<&Task>) {
     }
 }
 
-/// The times at which quarantined addresses become free that unassigned tasks of a service or their nodes need.
+/// The times at which quarantined addresses become free that unassigned tasks of a service or their
+/// nodes need.
 pub(super) fn deadlines(
     state: &State,
     service_tasks: &ServiceWithTasks<'_>,
@@ -84,17 +86,20 @@ fn timestamp(ms: u64) -> Option<Timestamp> {
     i64::try_from(ms).ok().map(Timestamp::from_millis)
 }
 
-/// The suitable nodes for pending tasks with the same specification, so that not all nodes are checked for each task.
+/// The suitable nodes for pending tasks with the same specification, so that not all nodes are
+/// checked for each task.
 ///
-/// The best node has the fewest recent failures of the service, then the fewest tasks of the service on nodes with the same values for
-/// the labels of the placement preferences, then the fewest tasks of the service, then the fewest tasks. Of equal nodes it is the
-/// oldest: IDs are random, and the same commands should give the same placement.
+/// The best node has the fewest recent failures of the service, then the fewest tasks of the
+/// service on nodes with the same values for the labels of the placement preferences, then the
+/// fewest tasks of the service, then the fewest tasks. Of equal nodes it is the oldest: IDs are
+/// random, and the same commands should give the same placement.
 struct Candidates<'a> {
     /// The first task.
     task: &'a Task,
     /// Without placement preferences there is only one.
     groups: Vec<NodeGroup>,
-    /// The number of the service's tasks in each branch: on the nodes that agree in the first label, in the first two, and so on.
+    /// The number of the service's tasks in each branch: on the nodes that agree in the first
+    /// label, in the first two, and so on.
     branch_tasks: Vec<u64>,
     /// Why there is no suitable node.
     explanation: Option<String>,
@@ -234,7 +239,8 @@ fn best_group<'g>(groups: &'g mut [NodeGroup], branch_tasks: &[u64]) -> Option<&
     best.map(|(_, group)| group)
 }
 
-/// Whether a pending task has no suitable node, and would have one without the host-mode ports or replicas of its own service.
+/// Whether a pending task has no suitable node, and would have one without the host-mode ports or
+/// replicas of its own service.
 pub(super) fn is_blocked_by_service(state: &State, loads: &Loads, task: &Task) -> bool {
     let mut is_blocked = false;
     for node in permitted_nodes(state, task) {

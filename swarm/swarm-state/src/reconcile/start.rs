@@ -1,4 +1,5 @@
-//! Starts waiting tasks: after the delay of a restart, and after the old task of the slot has stopped.
+//! Starts waiting tasks: after the delay of a restart, and after the old task of the slot has
+//! stopped.
 
 use std::time::Duration;
 
@@ -38,7 +39,8 @@ pub(super) fn is_stopping(state: &State, task: &Task) -> bool {
         && node.is_some_and(|node| node.status.state != NodeState::Down)
 }
 
-/// The time at which a task starts although the old task has not stopped: after one minute, as in Docker.
+/// The time at which a task starts although the old task has not stopped: after one minute, as in
+/// Docker.
 fn start_deadline(task: &Task) -> Timestamp {
     task.meta
         .created_at

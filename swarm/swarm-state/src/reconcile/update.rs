@@ -1,5 +1,5 @@
-//! Rolling updates: replaces tasks with an outdated specification, a limited number at the same time, and monitors the new
-//! ones.
+//! Rolling updates: replaces tasks with an outdated specification, a limited number at the same
+//! time, and monitors the new ones.
 
 use std::time::Duration;
 
@@ -106,7 +106,8 @@ pub(super) fn deadlines(
 /// A slot that the update concerns.
 struct SlotState<'a> {
     task_slot: TaskSlot,
-    /// Tasks with an outdated specification that should run; also the last task of a slot that is not restarted.
+    /// Tasks with an outdated specification that should run; also the last task of a slot that is
+    /// not restarted.
     old: Vec<&'a Task>,
     /// The other tasks that should run.
     new: Vec<&'a Task>,
@@ -117,7 +118,8 @@ struct SlotState<'a> {
 }
 
 impl SlotState<'_> {
-    /// The old tasks whose successor runs (`start-first`). The successor is outdated, too, if another update has followed.
+    /// The old tasks whose successor runs (`start-first`). The successor is outdated, too, if
+    /// another update has followed.
     fn superseded(&self) -> &[&Task] {
         if self.new.iter().any(|task| is_running(task)) {
             return &self.old;
@@ -138,14 +140,15 @@ impl SlotState<'_> {
         !self.old.is_empty() && !self.new.is_empty() && !self.has_failed()
     }
 
-    /// Whether a new task has ended by itself. The update continues with other slots, and the restart policy applies to this one. As
-    /// SwarmKit.
+    /// Whether a new task has ended by itself. The update continues with other slots, and the
+    /// restart policy applies to this one. As SwarmKit.
     fn has_failed(&self) -> bool {
         self.updated.iter().any(|task| has_ended_by_itself(task))
     }
 
-    /// Whether the slot counts towards the parallelism: no new task has started before the delay of the update.
-    /// Whether it still runs does not matter: failures that are not tolerated end the update.
+    /// Whether the slot counts towards the parallelism: no new task has started before the delay of
+    /// the update. Whether it still runs does not matter: failures that are not tolerated end the
+    /// update.
     fn is_busy(&self, service: &Service, config: &UpdateConfig, now: Timestamp) -> bool {
         let delay = config.delay.duration();
         let waits = !self.updated.is_empty()
@@ -238,8 +241,8 @@ fn replace(
     plan.create_successor(service, slot.task_slot, desired, kept);
 }
 
-/// The first task of the update that waits because tasks of the same service use the host-mode ports or the maximum of
-/// replicas per node. With `start-first`, it would wait for ever.
+/// The first task of the update that waits because tasks of the same service use the host-mode
+/// ports or the maximum of replicas per node. With `start-first`, it would wait for ever.
 fn blocked_task<'a>(
     plan: &PlanBuilder<'_>,
     service_tasks: &ServiceWithTasks<'a>,
@@ -262,7 +265,8 @@ fn blocked_task<'a>(
         .copied()
 }
 
-/// Why the update has failed: in too many slots, a task has ended within the monitor time, or is not restarted.
+/// Why the update has failed: in too many slots, a task has ended within the monitor time, or is
+/// not restarted.
 fn failure(
     service_tasks: &ServiceWithTasks<'_>,
     config: &UpdateConfig,
@@ -307,8 +311,9 @@ fn failed_task<'a>(
     })
 }
 
-/// Whether the slot already had the specification when the update started. This happens if a finished update continues on a node
-/// that was paused. Failures in the other slots are not caused by it.
+/// Whether the slot already had the specification when the update started. This happens if a
+/// finished update continues on a node that was paused. Failures in the other slots are not caused
+/// by it.
 fn was_updated_before(service: &Service, tasks: &[&Task]) -> bool {
     let started_at = service
         .update_status
@@ -404,9 +409,9 @@ fn is_complete(
     }
 }
 
-/// Whether a task of the slot runs, since the monitor time if the update has started it; or the last one has ended and is not
-/// restarted; or the slot was updated before. If a failure is tolerated, it is enough that a new task had started before the
-/// monitor time.
+/// Whether a task of the slot runs, since the monitor time if the update has started it; or the
+/// last one has ended and is not restarted; or the slot was updated before. If a failure is
+/// tolerated, it is enough that a new task had started before the monitor time.
 fn has_result(service: &Service, tasks: &[&Task], config: &UpdateConfig, now: Timestamp) -> bool {
     let tolerates_failure = config.failure_action() == FailureAction::Continue
         || failed_task(service, tasks, config, now).is_some();
@@ -466,7 +471,8 @@ fn config(service: &Service) -> UpdateConfig {
     config.clone().unwrap_or_else(UpdateConfig::docker_default)
 }
 
-/// How long the last tasks are monitored: the monitor time, or the delay and a second if that is longer. As Docker.
+/// How long the last tasks are monitored: the monitor time, or the delay and a second if that is
+/// longer. As Docker.
 fn monitor_time(config: &UpdateConfig) -> Duration {
     let delay = config.delay.duration();
     let delay = if delay.is_zero() {

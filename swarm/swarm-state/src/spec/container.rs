@@ -5,7 +5,8 @@ use serde::{Deserialize, Serialize};
 use super::lenient::{is_default, nullable};
 use super::{Extra, Labels, Nanos};
 
-/// The container of a task, or the process that runs in its place. Fields for container runtimes stay in `extra`.
+/// The container of a task, or the process that runs in its place. Fields for container runtimes
+/// stay in `extra`.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub struct ContainerSpec {

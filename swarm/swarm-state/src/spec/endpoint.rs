@@ -51,7 +51,8 @@ pub struct PortConfig {
     /// The port in the task.
     #[serde(deserialize_with = "nullable", skip_serializing_if = "is_default")]
     pub target_port: u16,
-    /// The port on the nodes. 0: in the mode `ingress` the cluster selects one from 30000, in the mode `host` it is the target port.
+    /// The port on the nodes. 0: in the mode `ingress` the cluster selects one from 30000, in the
+    /// mode `host` it is the target port.
     #[serde(deserialize_with = "nullable", skip_serializing_if = "is_default")]
     pub published_port: u16,
     /// Absent means [`PublishMode::Ingress`].
@@ -73,7 +74,8 @@ impl PortConfig {
         self.publish_mode.unwrap_or_default()
     }
 
-    /// The port that a task opens on its own node, in the mode `host`: without a published port, the target port.
+    /// The port that a task opens on its own node, in the mode `host`: without a published port,
+    /// the target port.
     pub fn port_on_node(&self) -> u16 {
         if self.published_port == 0 {
             self.target_port

@@ -10,7 +10,8 @@ pub struct KeywordError {
     pub allowed: &'static str,
 }
 
-/// Declares enumerations with their keywords. The first variant is the default, and the meaning of `""`.
+/// Declares enumerations with their keywords. The first variant is the default, and the meaning of
+/// `""`.
 macro_rules! keywords {
     ($($(#[$doc:meta])* $name:ident { $($(#[$vdoc:meta])* $variant:ident = $keyword:literal,)* })*) => {$(
         $(#[$doc])*

@@ -1,7 +1,7 @@
 //! Specifications: what users ask for, in the JSON format of the Docker Engine API.
 //!
-//! The API and the replicated state use the same types. `null`, absent and empty mean the same. Unknown fields are kept in
-//! `extra` and written back. Durations are nanoseconds.
+//! The API and the replicated state use the same types. `null`, absent and empty mean the same.
+//! Unknown fields are kept in `extra` and written back. Durations are nanoseconds.
 
 mod container;
 mod endpoint;

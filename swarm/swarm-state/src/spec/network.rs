@@ -56,7 +56,8 @@ impl NetworkSpec {
     }
 }
 
-/// The MTU of the path between the nodes, if the user has set it with the option `com.docker.network.driver.mtu`.
+/// The MTU of the path between the nodes, if the user has set it with the option
+/// `com.docker.network.driver.mtu`.
 ///
 /// # Errors
 /// The message for the user: it is not a number from 576 to 65535.
@@ -90,7 +91,8 @@ pub struct IpamSpec {
     pub extra: Extra,
 }
 
-/// One subnet, as the user wrote it. [`State::apply`](crate::State::apply) parses it, so that its errors can name the value.
+/// One subnet, as the user wrote it. [`State::apply`](crate::State::apply) parses it, so that its
+/// errors can name the value.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub struct IpamConfig {

@@ -58,7 +58,8 @@ pub struct NodeDescription {
     pub extra: Extra,
 }
 
-/// A certificate authority. Differences between a node and the swarm show that the node needs a new certificate.
+/// A certificate authority. Differences between a node and the swarm show that the node needs a new
+/// certificate.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub struct TlsInfo {

@@ -33,7 +33,8 @@ pub struct Placeholders<'a> {
     pub task_slot: &'a str,
 }
 
-/// A text contains an unknown placeholder, or one that Docker knows and this crate does not support.
+/// A text contains an unknown placeholder, or one that Docker knows and this crate does not
+/// support.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages name the fields")]
 #[non_exhaustive]
@@ -49,7 +50,8 @@ pub enum PlaceholderError {
 }
 
 impl Placeholders<'_> {
-    /// Replaces the placeholders in the host name and in the values of the environment. Unknown ones stay as they are.
+    /// Replaces the placeholders in the host name and in the values of the environment. Unknown
+    /// ones stay as they are.
     ///
     /// # Errors
     ///

@@ -11,7 +11,8 @@ use super::ServiceSpec;
 
 /// Where the published ports of a service are open on each node. Empty: at all addresses.
 ///
-/// The Docker CLI has no option for it, so it is the service label [`PublishOn::LABEL`]: a list of interfaces, addresses and networks.
+/// The Docker CLI has no option for it, so it is the service label [`PublishOn::LABEL`]: a list of
+/// interfaces, addresses and networks.
 ///
 /// ```
 /// use swarm_state::spec::PublishOn;

@@ -50,7 +50,8 @@ pub struct ServiceSpec {
 }
 
 impl ServiceSpec {
-    /// The desired number of replicas; `None` if the service is not replicated. 1 by default, as Docker.
+    /// The desired number of replicas; `None` if the service is not replicated. 1 by default, as
+    /// Docker.
     pub fn replicas(&self) -> Option<u64> {
         match &self.mode {
             ServiceMode::Replicated(replicated) => Some(replicated.replicas.unwrap_or(1)),
@@ -193,7 +194,8 @@ pub struct UpdateConfig {
 }
 
 impl UpdateConfig {
-    /// The configuration of services that have none: one slot at a time, 5 s monitor time, pause on failure, stop first.
+    /// The configuration of services that have none: one slot at a time, 5 s monitor time, pause on
+    /// failure, stop first.
     pub fn docker_default() -> Self {
         Self {
             parallelism: 1,

@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 use super::lenient::{is_default, nullable};
 use super::{Extra, Labels, Nanos};
 
-/// The body of `POST /swarm/update`, and a part of `POST /swarm/init`. Zero and absent mean Docker's default.
+/// The body of `POST /swarm/update`, and a part of `POST /swarm/init`. Zero and absent mean
+/// Docker's default.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub struct SwarmSpec {
@@ -98,7 +99,8 @@ pub struct Orchestration {
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub struct RaftSpec {
-    /// Entries between snapshots. 10 000, as Docker. Snapshots of a large state are rarer, and 16 MiB of entries can cause an earlier one.
+    /// Entries between snapshots. 10 000, as Docker. Snapshots of a large state are rarer, and 16
+    /// MiB of entries can cause an earlier one.
     #[serde(deserialize_with = "nullable")]
     pub snapshot_interval: u64,
     /// Old snapshots kept. 0, as Docker; the API refuses other values.
@@ -122,8 +124,9 @@ pub struct RaftSpec {
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub struct Dispatcher {
-    /// A node that is silent for three periods is down. 5 s, as Docker. With a period up to that, it is down earlier if the gossip
-    /// declares it dead. Heartbeats are sent every 0.5 s in any case.
+    /// A node that is silent for three periods is down. 5 s, as Docker. With a period up to that,
+    /// it is down earlier if the gossip declares it dead. Heartbeats are sent every 0.5 s in any
+    /// case.
     #[serde(deserialize_with = "nullable")]
     pub heartbeat_period: Nanos,
     /// Unknown fields.

@@ -8,7 +8,8 @@ use crate::object::{Task, TaskState};
 use crate::spec::{Protocol, PublishMode};
 use crate::{NodeId, ServiceId, State, Timestamp};
 
-/// The load of each node, including the tasks that a plan assigns. A clone shares the loads of all nodes until they change.
+/// The load of each node, including the tasks that a plan assigns. A clone shares the loads of all
+/// nodes until they change.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Loads {
     /// The time of the plan.
@@ -101,7 +102,8 @@ impl Loads {
         self.nodes.get(&node).map_or(&self.empty, |load| &**load)
     }
 
-    /// The number of recent failures on a node of tasks with the same specification; 0 if there are few.
+    /// The number of recent failures on a node of tasks with the same specification; 0 if there are
+    /// few.
     pub(crate) fn recent_failures(&self, node: NodeId, task: &Task) -> usize {
         let recent = self
             .on(node)

@@ -22,7 +22,8 @@ use crate::{ConfigId, NetworkId, NodeId, SecretId, ServiceId, TaskId, Timestamp}
 
 /// The replicated state of the swarm: the result of all commands of the log.
 ///
-/// States that applied the same commands are equal, even if one of them was restored from a snapshot.
+/// States that applied the same commands are equal, even if one of them was restored from a
+/// snapshot.
 ///
 /// ```
 /// use swarm_state::{Action, State, Timestamp};
@@ -104,8 +105,8 @@ impl State {
         }
     }
 
-    /// A cheap copy for [`to_json`](Self::to_json) on another thread. It shares the objects with this state, and finds none by
-    /// their names.
+    /// A cheap copy for [`to_json`](Self::to_json) on another thread. It shares the objects with
+    /// this state, and finds none by their names.
     #[must_use]
     pub fn to_snapshot(&self) -> Self {
         Self {
@@ -154,9 +155,10 @@ impl State {
 
     /// The time of the state when the leader's clock shows `clock`.
     ///
-    /// It is the leader's time, but never goes back. If the leader's clock was ahead and was corrected, or if the next leader's
-    /// clock is behind, the time of the state goes on from where it was, a little slower until the clock has caught up. So a
-    /// wrong clock does not delay restarts, key rotations and the end of quarantines.
+    /// It is the leader's time, but never goes back. If the leader's clock was ahead and was
+    /// corrected, or if the next leader's clock is behind, the time of the state goes on from where
+    /// it was, a little slower until the clock has caught up. So a wrong clock does not delay
+    /// restarts, key rotations and the end of quarantines.
     pub fn time_at(&self, clock: Timestamp) -> Timestamp {
         let elapsed = clock.since(self.leader_clock.unwrap_or(clock));
         clock.max(self.now.plus(elapsed - elapsed / SLOWDOWN))
@@ -218,7 +220,8 @@ impl State {
     }
 }
 
-/// Increase it with each new field of the state that older managers must not ignore. They stop when they get such a snapshot.
+/// Increase it with each new field of the state that older managers must not ignore. They stop when
+/// they get such a snapshot.
 const SNAPSHOT_FORMAT: u32 = 1;
 
 const fn present_format() -> u32 {

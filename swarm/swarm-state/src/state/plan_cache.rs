@@ -1,5 +1,5 @@
-//! What earlier plans have found out. A plan examines only the services that may need steps, so its costs depend on what has
-//! changed, not on the size of the state.
+//! What earlier plans have found out. A plan examines only the services that may need steps, so its
+//! costs depend on what has changed, not on the size of the state.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -10,8 +10,8 @@ use crate::object::Node;
 use crate::table::{Affected, Key};
 use crate::{NodeId, ServiceId, State, Timestamp};
 
-/// Remembers which services need no steps. All of it follows from the state: a copy starts without it, and it does not count in
-/// comparisons.
+/// Remembers which services need no steps. All of it follows from the state: a copy starts without
+/// it, and it does not count in comparisons.
 #[derive(Default)]
 pub(crate) struct PlanCache(Mutex<Memory>);
 
@@ -129,7 +129,8 @@ impl Memory {
         self.due.first().map(|(at, _)| *at)
     }
 
-    /// Adds the services that have tasks on changed nodes, and all global ones if a node has changed.
+    /// Adds the services that have tasks on changed nodes, and all global ones if a node has
+    /// changed.
     fn compare_nodes(&mut self, state: &State) {
         let nodes = nodes(state);
         let ids: BTreeSet<&NodeId> = nodes.keys().chain(self.nodes.keys()).collect();

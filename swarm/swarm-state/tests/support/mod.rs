@@ -1,5 +1,5 @@
-//! A simulated cluster: one state, one clock, and nodes that carry out their assignments. The tests of `swarm-docker` use it
-//! too.
+//! A simulated cluster: one state, one clock, and nodes that carry out their assignments. The tests
+//! of `swarm-docker` use it too.
 #![allow(dead_code, unreachable_pub, reason = "each test uses a part")]
 
 use std::time::Duration;
@@ -280,7 +280,8 @@ impl World {
         self.settle();
     }
 
-    /// All nodes acknowledge the releases in their assignments; returns the number of committed acknowledgements.
+    /// All nodes acknowledge the releases in their assignments; returns the number of committed
+    /// acknowledgements.
     pub fn acknowledge(&mut self) -> usize {
         let nodes = self.nodes.clone();
         self.acknowledge_by(&nodes)
@@ -361,8 +362,8 @@ impl World {
         tasks
     }
 
-    /// The next state of a task. The programs `true` and `false` end at once, `missing` is rejected, all others run until they are
-    /// stopped.
+    /// The next state of a task. The programs `true` and `false` end at once, `missing` is
+    /// rejected, all others run until they are stopped.
     fn step(&self, task: &Task) -> Option<TaskStatusUpdate> {
         use TaskState::*;
         let image = image_of(task);

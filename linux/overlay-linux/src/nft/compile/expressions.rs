@@ -123,7 +123,8 @@ impl ProgramBuilder<'_> {
         match map {
             MapRef::Named(name) => {
                 let key_types = &self.named_set(name)?.key;
-                // The result replaces the key if nothing follows it: both would not fit with a range of IPv6 addresses.
+                // The result replaces the key if nothing follows it: both would not fit with a
+                // range of IPv6 addresses.
                 if dest + types.iter().copied().map(register_count).sum::<u32>()
                     == self.next_register
                 {
@@ -156,7 +157,8 @@ impl ProgramBuilder<'_> {
         Ok(())
     }
 
-    /// Looks up a hash or a generated number in an anonymous map. If all values are equal, loads the value directly.
+    /// Looks up a hash or a generated number in an anonymous map. If all values are equal, loads
+    /// the value directly.
     fn load_selection(
         &mut self,
         selector: &Selector,

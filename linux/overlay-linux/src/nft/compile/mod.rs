@@ -1,4 +1,5 @@
-//! Translates rules into programs of the kernel: checks types, chooses registers, adds protocol checks.
+//! Translates rules into programs of the kernel: checks types, chooses registers, adds protocol
+//! checks.
 //!
 //! ```text
 //!   protocol      where a field is, and which protocol a packet must have for it
@@ -214,8 +215,8 @@ impl ProgramBuilder<'_> {
         Ok(())
     }
 
-    /// Converts a number in host byte order, because the kernel compares bytes from left to right. Returns whether the
-    /// constants have to be reversed, too.
+    /// Converts a number in host byte order, because the kernel compares bytes from left to right.
+    /// Returns whether the constants have to be reversed, too.
     fn convert_to_network_order(
         &mut self,
         register: u32,
@@ -379,8 +380,8 @@ impl ProgramBuilder<'_> {
         Ok(())
     }
 
-    /// Loads an address, and ends the rule for packets of the other IP version. Returns the number of the family and the
-    /// register.
+    /// Loads an address, and ends the rule for packets of the other IP version. Returns the number
+    /// of the family and the register.
     fn address(&mut self, address: IpAddr) -> Result<(u8, u32), CompileError> {
         let (protocol, family, ty) = match address {
             IpAddr::V4(_) => (Protocol::Ipv4, Family::Ip, Type::Ipv4),

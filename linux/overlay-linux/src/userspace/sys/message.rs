@@ -108,7 +108,8 @@ impl Control {
         }
     }
 
-    /// The control messages of an outgoing message, and their length: the segment length and the ECN field.
+    /// The control messages of an outgoing message, and their length: the segment length and the
+    /// ECN field.
     pub(super) fn outgoing(
         to: &RawSocketAddr,
         segment_len: Option<u16>,

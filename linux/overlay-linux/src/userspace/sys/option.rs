@@ -13,7 +13,8 @@ pub(in super::super) fn set_int_option(
     set(fd, level, option, &value)
 }
 
-/// Sets the size of the receive buffer in bytes; without privilege `net.core.rmem_max` is the limit.
+/// Sets the size of the receive buffer in bytes; without privilege `net.core.rmem_max` is the
+/// limit.
 pub(in super::super) fn set_receive_buffer(fd: BorrowedFd<'_>, len: usize) -> io::Result<()> {
     set_buffer(fd, len, libc::SO_RCVBUFFORCE, libc::SO_RCVBUF)
 }
@@ -64,7 +65,8 @@ pub(in super::super) fn attach_filter(
     set(fd, libc::SOL_SOCKET, libc::SO_ATTACH_FILTER, &description)
 }
 
-/// The number of packets that the socket dropped because its buffer was full or its filter rejected them.
+/// The number of packets that the socket dropped because its buffer was full or its filter rejected
+/// them.
 pub(in super::super) fn drops(fd: BorrowedFd<'_>) -> io::Result<u64> {
     let mut values = [0_u32; 9];
     let mut len = libc::socklen_t::try_from(size_of_val(&values)).map_err(|_| Errno::EINVAL)?;

@@ -48,7 +48,8 @@ impl ReceiveBatch {
         let len = capacity * buffer_len;
         let mut memory = vec![0_u8; len.max(HUGE_PAGE_LEN) + HUGE_PAGE_LEN];
         let offset = memory.as_ptr().addr().wrapping_neg() % HUGE_PAGE_LEN;
-        // SAFETY: the range is inside of `memory`, and this advice does not change its content. A kernel without huge pages refuses it.
+        // SAFETY: the range is inside of `memory`, and this advice does not change its content. A
+        // kernel without huge pages refuses it.
         unsafe {
             libc::madvise(
                 memory.as_mut_ptr().add(offset).cast(),
@@ -88,7 +89,8 @@ impl ReceiveBatch {
         self.received.len()
     }
 
-    /// Receives up to `max_messages` messages without blocking. Returns their number, which may be 0.
+    /// Receives up to `max_messages` messages without blocking. Returns their number, which may be
+    /// 0.
     pub(in super::super) fn receive(
         &mut self,
         fd: BorrowedFd<'_>,
@@ -98,7 +100,8 @@ impl ReceiveBatch {
         self.iovecs.clear();
         let storage = self.storage_mut().as_mut_ptr();
         for index in 0..max_messages.min(self.received.len()) {
-            // SAFETY: `storage` has `received.len()` buffers of `buffer_len` bytes, and `index` is less than their number.
+            // SAFETY: `storage` has `received.len()` buffers of `buffer_len` bytes, and `index` is
+            // less than their number.
             let buffer = unsafe { storage.add(index * self.buffer_len) };
             self.iovecs.push(libc::iovec {
                 iov_base: buffer.cast(),
@@ -126,8 +129,9 @@ impl ReceiveBatch {
         }
         let count = u32::try_from(self.headers.len()).unwrap_or(u32::MAX);
         let (headers, timeout) = (self.headers.as_mut_ptr(), std::ptr::null_mut());
-        // SAFETY: `headers` points to `count` headers. They point to addresses, control messages and buffers in `self`, each with
-        // its own length. Nothing else accesses them during the call.
+        // SAFETY: `headers` points to `count` headers. They point to addresses, control messages
+        // and buffers in `self`, each with its own length. Nothing else accesses them during the
+        // call.
         let received =
             unsafe { libc::recvmmsg(fd.as_raw_fd(), headers, count, libc::MSG_DONTWAIT, timeout) };
         let received = match Errno::result(received) {
@@ -139,7 +143,8 @@ impl ReceiveBatch {
         Ok(received)
     }
 
-    /// Fills up to `max_frames` buffers with `read`, which returns the number of bytes, or 0 if there is nothing to read.
+    /// Fills up to `max_frames` buffers with `read`, which returns the number of bytes, or 0 if
+    /// there is nothing to read.
     ///
     /// After an error the batch ends. The error is returned only if the batch is empty.
     pub(in super::super) fn read_each(

@@ -10,8 +10,8 @@ use super::message::{Control, RawSocketAddr};
 /// A message to send.
 pub(in super::super) struct OutgoingMessage<Slices> {
     pub(in super::super) to: RawSocketAddr,
-    /// The length of the datagrams into which the kernel segments the message; the last one may be shorter. `None`: the
-    /// message is one datagram.
+    /// The length of the datagrams into which the kernel segments the message; the last one may be
+    /// shorter. `None`: the message is one datagram.
     pub(in super::super) segment_len: Option<u16>,
     /// The ECN field of the IP header.
     pub(in super::super) ecn: Ecn,
@@ -94,8 +94,9 @@ impl SendBatch {
         }
         let count = u32::try_from(self.headers.len()).unwrap_or(u32::MAX);
         let headers = self.headers.as_mut_ptr();
-        // SAFETY: `headers` points to `count` headers. They point to addresses and control messages in `self.messages` and to
-        // iovecs in `self.iovecs`, and those point to slices that outlive the call ('b). The kernel only reads them.
+        // SAFETY: `headers` points to `count` headers. They point to addresses and control messages
+        // in `self.messages` and to iovecs in `self.iovecs`, and those point to slices that outlive
+        // the call ('b). The kernel only reads them.
         let sent = unsafe { libc::sendmmsg(fd.as_raw_fd(), headers, count, libc::MSG_DONTWAIT) };
         Ok(Errno::result(sent).map(|sent| usize::try_from(sent).unwrap_or(0))?)
     }

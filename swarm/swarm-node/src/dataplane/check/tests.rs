@@ -99,7 +99,8 @@ fn a_changed_port_needs_no_pass_and_leaves_nothing_to_do() {
     checked.unwrap();
 }
 
-/// A complete pass finds nothing to do after each of them. That they read nothing shows in a deleted route, which they do not restore.
+/// A complete pass finds nothing to do after each of them. That they read nothing shows in a
+/// deleted route, which they do not restore.
 #[test]
 fn changes_are_applied_completely_without_reading_the_kernel() {
     let [Ok(node), Ok(task), Ok(neighbour)] = [(); 3].map(|()| create_netns()) else {
@@ -199,7 +200,8 @@ fn changed_endpoints_are_applied_without_a_pass() {
     checked.unwrap();
 }
 
-/// There is no periodic check in this test. The second route is deleted while the data plane makes changes of its own.
+/// There is no periodic check in this test. The second route is deleted while the data plane makes
+/// changes of its own.
 #[test]
 fn changes_by_other_programs_are_repaired_after_their_notification() {
     let [Ok(node), Ok(task), Ok(neighbour)] = [(); 3].map(|()| create_netns()) else {

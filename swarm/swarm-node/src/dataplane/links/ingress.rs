@@ -22,7 +22,8 @@ pub(super) fn add_device(desired: &mut Desired, ingress: &IngressNetwork, underl
         port: underlay.port,
         ..Vxlan::new(ingress.vni, underlay.addr)
     };
-    // Without a route to the subnet, which would hide clients with such addresses. All routes to other nodes are `onlink`.
+    // Without a route to the subnet, which would hide clients with such addresses. All routes to
+    // other nodes are `onlink`.
     let address = IpNet::from(ingress.address.addr());
     let mut link = Link::vxlan(vxlan)
         .with_mtu(underlay.inner_mtu(ingress.max_mtu))
@@ -34,10 +35,12 @@ pub(super) fn add_device(desired: &mut Desired, ingress: &IngressNetwork, underl
     set_sysctl(desired, "net.ipv4.conf.ofabric.rp_filter", "0");
     // Otherwise the kernel looks up the source of each packet in all routing tables.
     set_sysctl(desired, "net.ipv4.conf.ofabric.accept_local", "1");
-    // `curl 127.0.0.1:8080` leaves by these devices. `swarm-gateway` drops what others send to 127.0.0.0/8.
+    // `curl 127.0.0.1:8080` leaves by these devices. `swarm-gateway` drops what others send to
+    // 127.0.0.0/8.
     set_sysctl(desired, "net.ipv4.conf.ofabric.route_localnet", "1");
     set_sysctl(desired, "net.ipv4.conf.docker_gwbridge.route_localnet", "1");
-    // A program can only connect to an address with a route, even if nf_tables replaces the address.
+    // A program can only connect to an address with a route, even if nf_tables replaces the
+    // address.
     let any_node = IpNet::from(IpAddr::V4(mesh_addresses::ANY_NODE));
     add_mesh_route(desired, Route::on_link(any_node, name(INGRESS_DEVICE)));
     if underlay.ipv6 != HostIpv6::Missing {
@@ -45,7 +48,8 @@ pub(super) fn add_device(desired: &mut Desired, ingress: &IngressNetwork, underl
     }
 }
 
-/// The tunnel to another node, and the routes to it when it is the backend node. For IPv6 also the route for replies.
+/// The tunnel to another node, and the routes to it when it is the backend node. For IPv6 also the
+/// route for replies.
 pub(super) fn add_peer(
     desired: &mut Desired,
     ingress: &IngressNetwork,

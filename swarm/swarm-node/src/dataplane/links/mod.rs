@@ -21,8 +21,8 @@ use super::{
     report::FailedObject,
 };
 
-/// Routing table with the IPv6 routes to nodes and tasks that serve published ports; in a task's namespace, with the route for answers from
-/// its mesh subnets. No node has this mark.
+/// Routing table with the IPv6 routes to nodes and tasks that serve published ports; in a task's
+/// namespace, with the route for answers from its mesh subnets. No node has this mark.
 const MESH_ROUTING_TABLE: u32 = mark::BASE;
 /// Preference of the policy rules for published ports.
 const RULE_PREFERENCE: u32 = 147;
@@ -92,7 +92,8 @@ pub(super) fn desired(state: &DesiredState) -> Desired {
     desired
 }
 
-/// Adds the neighbours and forwarding entries for the endpoints on other nodes, except those that another state has, too.
+/// Adds the neighbours and forwarding entries for the endpoints on other nodes, except those that
+/// another state has, too.
 pub(super) fn with_remote(
     mut desired: Desired,
     state: &DesiredState,
@@ -123,8 +124,8 @@ pub(super) fn with_remote(
     desired
 }
 
-/// Deletes the route to the whole subnet of the gateway bridge, which the kernel adds. It would hide clients and servers with such
-/// addresses; each task has its own route.
+/// Deletes the route to the whole subnet of the gateway bridge, which the kernel adds. It would
+/// hide clients and servers with such addresses; each task has its own route.
 pub(super) fn delete_gateway_route(state: &DesiredState) -> Option<Op> {
     let route = Route::on_link(state.gateway.address.into(), name(GATEWAY_BRIDGE));
     state
@@ -138,8 +139,8 @@ fn add_gateway_bridge(desired: &mut Desired, state: &DesiredState, underlay: &Un
     for version in [IpVersion::V4, IpVersion::V6] {
         bridge.addresses.extend(state.gateway.own(version));
     }
-    // Otherwise the bridge has the lowest MAC address of its ports. It would change when tasks start and stop, and other tasks
-    // would send to the old address for up to a minute.
+    // Otherwise the bridge has the lowest MAC address of its ports. It would change when tasks
+    // start and stop, and other tasks would send to the old address for up to a minute.
     bridge.mac = Some(MacAddr::from_ipv4(state.gateway.address.addr()));
     desired.links.insert(name(GATEWAY_BRIDGE), bridge);
     for task in state
@@ -153,8 +154,9 @@ fn add_gateway_bridge(desired: &mut Desired, state: &DesiredState, underlay: &Un
         ));
     }
     set_sysctl(desired, "net.ipv4.ip_forward", "1");
-    // Requests to published ports arrive on `ofabric`, but the main routing table reaches their clients through another interface:
-    // strict filtering would drop them. The kernel uses the greater one of these two values.
+    // Requests to published ports arrive on `ofabric`, but the main routing table reaches their
+    // clients through another interface: strict filtering would drop them. The kernel uses the
+    // greater one of these two values.
     set_sysctl(desired, "net.ipv4.conf.all.rp_filter", "0");
     set_sysctl(desired, "net.ipv4.conf.docker_gwbridge.rp_filter", "0");
     if underlay.ipv6 != HostIpv6::Missing {
@@ -186,9 +188,11 @@ fn set_sysctl(desired: &mut Desired, key: &str, value: &str) {
     desired.sysctls.insert(key.to_owned(), value.to_owned());
 }
 
-/// Adds a route to addresses of the routing mesh. It takes precedence over the policy rules of the host, such as those of a VPN.
+/// Adds a route to addresses of the routing mesh. It takes precedence over the policy rules of the
+/// host, such as those of a VPN.
 ///
-/// Those of IPv4 are in the table `local`, which comes first without a rule: the first rule makes all lookups of the host slower.
+/// Those of IPv4 are in the table `local`, which comes first without a rule: the first rule makes
+/// all lookups of the host slower.
 fn add_mesh_route(desired: &mut Desired, route: Route) {
     let version = IpVersion::of(route.dest.addr());
     if version == IpVersion::V4 {
@@ -251,7 +255,8 @@ fn add_overlay_device(
         .next_back()
         .is_some_and(|remote| remote.ip.is_ipv6())
     {
-        // Required to answer neighbour discovery, also if the host has disabled IPv6. The device needs no address.
+        // Required to answer neighbour discovery, also if the host has disabled IPv6. The device
+        // needs no address.
         for (key, value) in [("addr_gen_mode", "1"), ("disable_ipv6", "0")] {
             set_ipv6(desired, device.as_ref(), key, value);
         }

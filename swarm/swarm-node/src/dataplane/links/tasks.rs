@@ -49,7 +49,8 @@ pub(super) fn add_links(
             DataPlaneKind::Kernel(Layout::Bridge) => Link::veth(peer)
                 .with_mtu(mtu)
                 .with_master(bridge_name(network.vni)),
-            // The user-space data plane reads the task's packets here, and each must fit into one datagram.
+            // The user-space data plane reads the task's packets here, and each must fit into one
+            // datagram.
             DataPlaneKind::User(_) => {
                 Link::veth(peer.with_gso_max_size(GSO_MAX_SIZE)).with_mtu(mtu)
             }
@@ -95,9 +96,10 @@ pub(super) fn add_links(
     desired.links.insert(device, link);
 }
 
-/// Makes the task's mesh subnets local in its namespace. Answers from there leave through the gateway, also to
-/// clients whose address is in one of the task's overlay networks. The route has the MTU of the ingress network, so that
-/// the TCP segments of both sides fit into its tunnels. Returns the number of changes.
+/// Makes the task's mesh subnets local in its namespace. Answers from there leave through the
+/// gateway, also to clients whose address is in one of the task's overlay networks. The route has
+/// the MTU of the ingress network, so that the TCP segments of both sides fit into its tunnels.
+/// Returns the number of changes.
 pub(in crate::dataplane) fn prepare_task(
     state: &DesiredState,
     task: &DesiredTask,

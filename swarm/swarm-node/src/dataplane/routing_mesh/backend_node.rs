@@ -1,5 +1,6 @@
-//! Rules of the backend node: a local task gets the connection, and its replies return through the ingress node. Also the rules of
-//! ports in host mode, for which the node of the task is both, and the chain that both nodes need: `drop-untranslated`.
+//! Rules of the backend node: a local task gets the connection, and its replies return through the
+//! ingress node. Also the rules of ports in host mode, for which the node of the task is both, and
+//! the chain that both nodes need: `drop-untranslated`.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -44,8 +45,9 @@ pub(super) fn add_chains(
         .chain("drop-untranslated", drop_untranslated(underlay));
 }
 
-/// The port that stands for a published port between nodes if the ingress node does not select the task. Except for 32768 it
-/// differs, so that a host's firewall rule for the published port affects only connections that enter at that host.
+/// The port that stands for a published port between nodes if the ingress node does not select the
+/// task. Except for 32768 it differs, so that a host's firewall rule for the published port affects
+/// only connections that enter at that host.
 pub(super) const fn internal_port(published: u16) -> u16 {
     match published ^ 0x8000 {
         0 => published,
@@ -122,8 +124,9 @@ impl HostPortRule {
     }
 }
 
-/// The task's address for connections that enter at this node, whose number is `own`. Datagrams go to the address on the
-/// gateway bridge, because programs answer them from there, whatever address they were sent to.
+/// The task's address for connections that enter at this node, whose number is `own`. Datagrams go
+/// to the address on the gateway bridge, because programs answer them from there, whatever address
+/// they were sent to.
 fn task_address(
     state: &DesiredState,
     task: &DesiredTask,
@@ -148,8 +151,8 @@ fn task_address(
         .map(|net| net.addr())
 }
 
-/// Drops packets to published ports that were not translated. Without this rule the kernel would refuse the connection while
-/// the rules are being changed; so the client sends its packet again.
+/// Drops packets to published ports that were not translated. Without this rule the kernel would
+/// refuse the connection while the rules are being changed; so the client sends its packet again.
 fn drop_untranslated(underlay: &Underlay) -> Chain {
     let devices = underlay.devices.iter().map(String::as_str);
     let new_connection = Rule::new()

@@ -1,5 +1,5 @@
-//! Protects the ports that nodes use among each other: VXLAN packets are accepted only from nodes of the swarm, and tasks reach none of
-//! these ports. Also closes 127.0.0.0/8.
+//! Protects the ports that nodes use among each other: VXLAN packets are accepted only from nodes
+//! of the swarm, and tasks reach none of these ports. Also closes 127.0.0.0/8.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -47,7 +47,8 @@ pub(super) fn add_chains(
     let mut incoming = Chain::base(BaseChain::filter(Hook::Prerouting, -300))
         .rule(to_tunnel.clone().goto("tunnels"));
     if ip.version == IpVersion::V4 {
-        // `egress` and `links` open 127.0.0.0/8 for connections that leave the node. Others must not reach it.
+        // `egress` and `links` open 127.0.0.0/8 for connections that leave the node. Others must
+        // not reach it.
         let network = Expression::from(ip.destination).masked(LOOPBACK.netmask().to_bits());
         let to_loopback = Rule::new().when(network, LOOPBACK.network());
         let from_others = to_loopback.when_in(Field::IifName, [GATEWAY_BRIDGE, INGRESS_DEVICE]);
@@ -64,7 +65,8 @@ pub(super) fn add_chains(
         .chain("control", close_for_tasks(underlay, ip));
 }
 
-/// Packets to the port of VXLAN. Connection tracking is of no use for them: both directions go to the same port.
+/// Packets to the port of VXLAN. Connection tracking is of no use for them: both directions go to
+/// the same port.
 fn tunnels(underlay: &Underlay, ip: IpFields) -> Chain {
     let from_node = Rule::new()
         .when_in_set(ip.source, "vteps")
@@ -79,8 +81,8 @@ fn tunnels(underlay: &Underlay, ip: IpFields) -> Chain {
         .rule(from_others.verdict(Verdict::Drop))
 }
 
-/// Packets of tasks. Without these rules, VXLAN packets of a task would enter any network that is not encrypted, because they arrive at
-/// other nodes with the address of the task's node.
+/// Packets of tasks. Without these rules, VXLAN packets of a task would enter any network that is
+/// not encrypted, because they arrive at other nodes with the address of the task's node.
 fn close_for_tasks(underlay: &Underlay, ip: IpFields) -> Chain {
     let to_nodes = [
         Rule::new().when(Field::RouteOfDestination, Field::LOCAL),

@@ -1,5 +1,5 @@
-//! Rules for the gateway bridge: tasks reach other networks with the node's address, and each other only through their
-//! overlay networks.
+//! Rules for the gateway bridge: tasks reach other networks with the node's address, and each other
+//! only through their overlay networks.
 
 use std::{collections::BTreeSet, net::Ipv4Addr};
 
@@ -63,9 +63,9 @@ pub(super) fn add_chains(
             .rules
             .push(from_loopback.then(Statement::Masquerade));
     }
-    // From outside only translated connections reach tasks, not packets that are routed to a task's address. Untranslated packets from
-    // the ingress network must not leave by the host's default route, and must not create a conntrack entry, which the client's next
-    // attempt would use.
+    // From outside only translated connections reach tasks, not packets that are routed to a task's
+    // address. Untranslated packets from the ingress network must not leave by the host's default
+    // route, and must not create a conntrack entry, which the client's next attempt would use.
     let mesh = mesh_addresses::task_subnets(ip.version);
     let isolate_tasks = Chain::base(BaseChain::filter(Hook::Forward, 0))
         .rule(translated.verdict(Verdict::Accept))
@@ -79,7 +79,8 @@ pub(super) fn add_chains(
                 .when(Field::OifName, GATEWAY_BRIDGE)
                 .verdict(Verdict::Drop),
         )
-        // Any destination can be another address of a node, which accepts VXLAN packets from this one.
+        // Any destination can be another address of a node, which accepts VXLAN packets from this
+        // one.
         .rule(
             from_gateway_bridge()
                 .when(Field::UdpDestination, underlay.port)
@@ -94,7 +95,8 @@ pub(super) fn add_chains(
                 .unless(Field::OifName, GATEWAY_BRIDGE)
                 .verdict(Verdict::Drop),
         )
-        // These addresses are for answers only. Tasks without access to other networks have them, too.
+        // These addresses are for answers only. Tasks without access to other networks have them,
+        // too.
         .rule(
             from_gateway_bridge()
                 .when_any_bit(Field::CtState, Field::NEW)
@@ -134,9 +136,10 @@ fn internal_tasks(state: &DesiredState) -> impl Iterator<Item = &DesiredTask> {
         .filter(|task| task.is_on_gateway_bridge && !task.has_default_route)
 }
 
-/// Datagrams to published ports go to the task's address on the gateway bridge, and the task routes its answers by their destination
-/// only. So a client with an address in one of the task's own networks gets answers only if the node replaces that address. The same
-/// is true for all clients of a task without a default route.
+/// Datagrams to published ports go to the task's address on the gateway bridge, and the task routes
+/// its answers by their destination only. So a client with an address in one of the task's own
+/// networks gets answers only if the node replaces that address. The same is true for all clients
+/// of a task without a default route.
 fn masquerade_hidden_clients(state: &DesiredState, gateway: IpNet, ip: IpFields) -> Chain {
     let published = state
         .tasks

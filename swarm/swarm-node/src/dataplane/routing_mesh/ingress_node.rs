@@ -1,5 +1,6 @@
-//! Rules of the ingress node: select the backend node of a new connection, or its task. Connection tracking keeps the choice. The
-//! chain `incoming` is also the entry for connections from other ingress nodes.
+//! Rules of the ingress node: select the backend node of a new connection, or its task. Connection
+//! tracking keeps the choice. The chain `incoming` is also the entry for connections from other
+//! ingress nodes.
 
 use std::net::{IpAddr, Ipv6Addr};
 
@@ -78,8 +79,9 @@ fn translate_incoming(host_ports: &[HostPortRule], ip: IpFields) -> Chain {
     chain
 }
 
-/// Ports that are open at some addresses only: connections to other addresses are not translated, and `drop-untranslated` drops them.
-/// For ports in host mode, the socket filter of `reserved_ports` does.
+/// Ports that are open at some addresses only: connections to other addresses are not translated,
+/// and `drop-untranslated` drops them. For ports in host mode, the socket filter of
+/// `reserved_ports` does.
 fn add_address_limits(table: &mut Table, state: &DesiredState, ip: IpFields) {
     let mut limited = Set::verdicts([Type::Protocol, Type::Port]);
     for (&PortKey { protocol, port, .. }, publish_on) in &state.publish_on {
@@ -108,8 +110,9 @@ fn add_address_limits(table: &mut Table, state: &DesiredState, ip: IpFields) {
     table.set("limited", limited);
 }
 
-/// Connections of this node's programs. This node selects the backend node, whichever node they connect to: another one could
-/// select this node, where conntrack knows the connection as an outgoing one.
+/// Connections of this node's programs. This node selects the backend node, whichever node they
+/// connect to: another one could select this node, where conntrack knows the connection as an
+/// outgoing one.
 fn translate_local_output(host_ports: &[HostPortRule], ip: IpFields) -> Chain {
     let mut chain = Chain::base(BaseChain::nat(Hook::Output, -100));
     if ip.version == IpVersion::V4 {
@@ -152,7 +155,8 @@ fn to_other_node(rule: Rule, ip: IpFields) -> Rule {
     rule.when_in_set(ip.destination, "peer-addresses")
 }
 
-/// Leads a connection of a task to the relay of this node ([`reserved_ports`](crate::dataplane::reserved_ports)).
+/// Leads a connection of a task to the relay of this node
+/// ([`reserved_ports`](crate::dataplane::reserved_ports)).
 const fn relay() -> Statement {
     Statement::Redirect { port: None }
 }

@@ -9,12 +9,13 @@
 //!   TCP over IPv4: hash → task T of Y; destination := (Y, T, X), which Y forwards without these rules    `direct_tasks`
 //! ```
 //!
-//! Only destinations are translated, so the task sees the client's own address. X selects Y by a hash, weighted with the number
-//! of ready tasks, and Y selects one of its tasks; for TCP over IPv4, X selects the task.
-//! Connection tracking keeps established connections where they are.
+//! Only destinations are translated, so the task sees the client's own address. X selects Y by a
+//! hash, weighted with the number of ready tasks, and Y selects one of its tasks; for TCP over
+//! IPv4, X selects the task. Connection tracking keeps established connections where they are.
 //!
-//! All chains exist once per IP version. Chains of the type `filter` see every packet, so the first condition of a rule is one that few
-//! packets fulfil; the name of a device is the most expensive condition.
+//! All chains exist once per IP version. Chains of the type `filter` see every packet, so the first
+//! condition of a rule is one that few packets fulfil; the name of a device is the most expensive
+//! condition.
 
 mod backend_node;
 mod control_ports;
@@ -70,7 +71,8 @@ fn ip_versions(state: &DesiredState) -> impl Iterator<Item = IpFields> {
         .filter(|ip| state.gateway.own(ip.version).is_some())
 }
 
-/// The networks of connections to nodes that serve a port, for each published port (protocol number and port).
+/// The networks of connections to nodes that serve a port, for each published port (protocol number
+/// and port).
 pub(super) fn serving_node_subnets(
     state: &DesiredState,
     ports: &Ports,

@@ -1,5 +1,5 @@
-//! The maps that lead connections to nodes and tasks. The chains are the same for all ports: when tasks come and go, only elements
-//! of these maps change.
+//! The maps that lead connections to nodes and tasks. The chains are the same for all ports: when
+//! tasks come and go, only elements of these maps change.
 //!
 //! ```text
 //!   ingress node   ports       protocol . port                   (to drop what was not translated)
@@ -9,8 +9,9 @@
 //!                  tasks       protocol . internal port . slot   → first-last address . port    slot: another hash
 //! ```
 //!
-//! If the number of slots changes, the port uses another chain. `first-last address` is the network of one task: the translation
-//! replaces the prefix of the destination and keeps the host part, which names the ingress node.
+//! If the number of slots changes, the port uses another chain. `first-last address` is the network
+//! of one task: the translation replaces the prefix of the destination and keeps the host part,
+//! which names the ingress node.
 
 use std::{
     collections::BTreeMap,
@@ -34,7 +35,8 @@ use crate::dataplane::{
     published_ports::{PortBackends, ServingTask},
 };
 
-/// Seeds of the flow hashes. They differ, because the flows that reach a backend node have similar values of the first hash.
+/// Seeds of the flow hashes. They differ, because the flows that reach a backend node have similar
+/// values of the first hash.
 const INGRESS_HASH_SEED: u32 = 0xfeed;
 const BACKEND_HASH_SEED: u32 = 0x5eed;
 
@@ -145,7 +147,8 @@ impl Destinations {
             let Some(task) = self.tasks.get(id) else {
                 continue;
             };
-            // Datagrams go to the address on the gateway bridge: programs answer them from there, whatever address they were sent to.
+            // Datagrams go to the address on the gateway bridge: programs answer them from there,
+            // whatever address they were sent to.
             let (first, last, address) = match task.mesh {
                 Some((subnet, own)) if protocol != Protocol::Udp => {
                     (subnet.network(), subnet.broadcast(), own)
@@ -166,7 +169,8 @@ impl Destinations {
                 destinations.extend_from_slice(&own);
             } else if let Some(other) = self.nodes.get(node.as_str()) {
                 let tasks = backends.serving.values().filter(|task| task.node == *node);
-                // Programs answer datagrams from another address than the one that they were sent to.
+                // Programs answer datagrams from another address than the one that they were sent
+                // to.
                 let direct = other.direct.filter(|_| protocol == Protocol::Tcp);
                 let tasks = tasks
                     .map(|task| self.direct_address(direct?, task))
@@ -181,12 +185,14 @@ impl Destinations {
         }
         let key = Value::concat([protocol.number().into(), Value::from(port)]);
         ports(table).elements.insert(key, ElementData::Nothing);
-        // Without destinations, a chain `drop-untranslated…` drops the packet, and the client sends it again.
+        // Without destinations, a chain `drop-untranslated…` drops the packet, and the client sends
+        // it again.
         ingress_balancer(self.ip).add_port(table, protocol.number(), port, &destinations);
         backend_balancer(self.ip).add_port(table, protocol.number(), internal_port, &from_others);
     }
 
-    /// The address and port of a task of the node with this number; `None` if a number is too large.
+    /// The address and port of a task of the node with this number; `None` if a number is too
+    /// large.
     fn direct_address(&self, node: u32, task: &ServingTask) -> Option<Value> {
         let (own, ingress) = self.own;
         let address =
