@@ -12,7 +12,7 @@ The first line is the last snapshot, with the state of the swarm; the others are
 secrets and keys. The log of a locked swarm (--autolock) needs the unlock key on standard input.
 
 Examples:
-  swarm-bin raft-log | jq -c '[.index, .command.action]'
+  swarm-bin raft-log | jq -c '[.index, .command.operation]'
   swarm-bin raft-log | head -n 1 | jq .state.services")]
 pub(crate) struct RaftLogArgs {
     /// The daemon's data directory

@@ -263,7 +263,7 @@ fn a_new_node_continues_the_swarm_of_a_backup() {
         .collect();
     assert!(
         log.iter()
-            .any(|record| record["command"]["action"]["CreateService"]["spec"]["Name"] == "web")
+            .any(|record| record["command"]["operation"]["CreateService"]["spec"]["Name"] == "web")
     );
 
     kill_process(cluster.nodes[0].pid);

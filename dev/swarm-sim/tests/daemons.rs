@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde_json::json;
 use swarm_sim::{Config, Failure, Mutation, Violation, World};
-use swarm_state::{Action, NetworkId, TaskId};
+use swarm_state::{NetworkId, Operation, TaskId};
 
 const fn secs(seconds: u64) -> Duration {
     Duration::from_secs(seconds)
@@ -99,7 +99,7 @@ fn tasks_of_a_node_that_leaves_are_replaced_at_once_and_the_node_can_be_removed(
         let known = world.state().unwrap().node(node.node_id()).unwrap();
         assert_eq!(known.status.message, "the node has left", "seed {seed}");
         world.run_until(secs(1), |world| world.running("web") == 6)?;
-        let removal = world.request(Action::RemoveNode {
+        let removal = world.request(Operation::RemoveNode {
             id: node.node_id(),
             force: false,
         });
@@ -137,7 +137,7 @@ fn swarm_with_small_network(config: Config, subnet: &str, replicas: u64) -> Resu
     let id = NetworkId::from_random([7; 16]);
     let spec =
         json!({"Name": "small", "Driver": "overlay", "IPAM": {"Config": [{"Subnet": subnet}]}});
-    world.request(Action::CreateNetwork {
+    world.request(Operation::CreateNetwork {
         id,
         spec: Box::new(serde_json::from_value(spec).unwrap()),
     });

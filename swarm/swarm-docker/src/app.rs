@@ -5,7 +5,7 @@ use std::sync::Arc;
 use axum::extract::FromRef;
 use sha2::{Digest as _, Sha256};
 use swarm_node::Node;
-use swarm_state::{Action, NodeId, Reply, ReplyValue, RequestError, State, Timestamp};
+use swarm_state::{NodeId, Operation, Reply, ReplyValue, RequestError, State, Timestamp};
 
 use crate::clock;
 use crate::error::ApiError;
@@ -44,8 +44,8 @@ impl AppState {
     }
 
     /// Changes the swarm's state.
-    pub(crate) async fn propose(&self, action: Action) -> Result<Reply, ApiError> {
-        Ok(self.node.propose(action).await?)
+    pub(crate) async fn propose(&self, operation: Operation) -> Result<Reply, ApiError> {
+        Ok(self.node.propose(operation).await?)
     }
 
     /// ID of this node; `None` outside of a swarm.

@@ -4,7 +4,7 @@ use axum::Json;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use swarm_state::spec::ConfigSpec;
-use swarm_state::{Action, ConfigId};
+use swarm_state::{ConfigId, Operation};
 
 use crate::app::AppState;
 use crate::error::ApiError;
@@ -46,7 +46,7 @@ pub(crate) async fn create(
     Body(spec): Body<ConfigSpec>,
 ) -> Result<(StatusCode, Json<CreateResponse>), ApiError> {
     let id = ConfigId::from_random(rand::random());
-    app.propose(Action::CreateConfig { id, spec }).await?;
+    app.propose(Operation::CreateConfig { id, spec }).await?;
     Ok((StatusCode::CREATED, Json(CreateResponse::new(&id))))
 }
 
@@ -63,7 +63,7 @@ pub(crate) async fn update(
         let text = "rpc error: code = InvalidArgument desc = only updates to Labels are allowed";
         return Err(ApiError::bad_request(text));
     }
-    app.propose(Action::UpdateConfig {
+    app.propose(Operation::UpdateConfig {
         id: config.id,
         version,
         labels: spec.labels,
@@ -78,6 +78,6 @@ pub(crate) async fn remove(
     Path(term): Path<String>,
 ) -> Result<StatusCode, ApiError> {
     let id = app.find(|state| Ok(state.find_config(&term)?.id))?;
-    app.propose(Action::RemoveConfig { id }).await?;
+    app.propose(Operation::RemoveConfig { id }).await?;
     Ok(StatusCode::NO_CONTENT)
 }

@@ -11,7 +11,7 @@
 //!              swarm_node::Node                      view
 //! ```
 //!
-//! A handler converts a request into an action, which the node proposes to the swarm, or into a
+//! A handler converts a request into an operation, which the node proposes to the swarm, or into a
 //! query of the state, whose result [`view`] converts into JSON. Requests for containers, images
 //! and volumes get an error.
 #![forbid(unsafe_code)]

@@ -7,7 +7,7 @@ use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use swarm_node::ManagerHealth;
 use swarm_state::spec::{NodeRole, NodeSpec};
-use swarm_state::{Action, NodeId, RequestError, RequestErrorKind};
+use swarm_state::{NodeId, Operation, RequestError, RequestErrorKind};
 
 use crate::app::AppState;
 use crate::error::ApiError;
@@ -70,7 +70,7 @@ pub(crate) async fn update(
         let text = "can't remove member from the raft: this would result in a loss of quorum";
         return Err(RequestError::rpc(RequestErrorKind::FailedPrecondition, text).into());
     }
-    app.propose(Action::UpdateNode { id, version, spec })
+    app.propose(Operation::UpdateNode { id, version, spec })
         .await?;
     Ok(StatusCode::OK)
 }
@@ -82,7 +82,7 @@ pub(crate) async fn remove(
     params: Params,
 ) -> Result<StatusCode, ApiError> {
     let id = find(&app, &term)?;
-    app.propose(Action::RemoveNode {
+    app.propose(Operation::RemoveNode {
         id,
         force: params.flag("force"),
     })

@@ -4,7 +4,7 @@ use axum::Json;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use swarm_state::spec::SecretSpec;
-use swarm_state::{Action, SecretId};
+use swarm_state::{Operation, SecretId};
 
 use crate::app::AppState;
 use crate::error::ApiError;
@@ -46,7 +46,7 @@ pub(crate) async fn create(
     Body(spec): Body<SecretSpec>,
 ) -> Result<(StatusCode, Json<CreateResponse>), ApiError> {
     let id = SecretId::from_random(rand::random());
-    app.propose(Action::CreateSecret { id, spec }).await?;
+    app.propose(Operation::CreateSecret { id, spec }).await?;
     Ok((StatusCode::CREATED, Json(CreateResponse::new(&id))))
 }
 
@@ -63,7 +63,7 @@ pub(crate) async fn update(
         let text = "rpc error: code = InvalidArgument desc = only updates to Labels are allowed";
         return Err(ApiError::bad_request(text));
     }
-    app.propose(Action::UpdateSecret {
+    app.propose(Operation::UpdateSecret {
         id: secret.id,
         version,
         labels: spec.labels,
@@ -78,6 +78,6 @@ pub(crate) async fn remove(
     Path(term): Path<String>,
 ) -> Result<StatusCode, ApiError> {
     let id = app.find(|state| Ok(state.find_secret(&term)?.id))?;
-    app.propose(Action::RemoveSecret { id }).await?;
+    app.propose(Operation::RemoveSecret { id }).await?;
     Ok(StatusCode::NO_CONTENT)
 }

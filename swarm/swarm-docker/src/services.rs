@@ -6,7 +6,7 @@ use axum::http::StatusCode;
 use serde::Serialize;
 use swarm_node::runtime::unsupported_option;
 use swarm_state::spec::ServiceSpec;
-use swarm_state::{Action, Reply, ServiceId};
+use swarm_state::{Operation, Reply, ServiceId};
 
 use crate::app::{AppState, warning};
 use crate::error::{ApiError, truncated};
@@ -72,7 +72,7 @@ pub(crate) async fn create(
     }
     let spec = Box::new(normalise(&app, spec)?);
     let rejection = rejection_warning(&app, &spec);
-    let reply = app.propose(Action::CreateService { id, spec }).await?;
+    let reply = app.propose(Operation::CreateService { id, spec }).await?;
     Ok((
         StatusCode::CREATED,
         Json(CreateResponse {
@@ -102,7 +102,7 @@ pub(crate) async fn update(
     let spec = Box::new(normalise(&app, spec)?);
     let rejection = rejection_warning(&app, &spec).filter(|_| !rollback);
     let reply = app
-        .propose(Action::UpdateService {
+        .propose(Operation::UpdateService {
             id,
             version,
             spec,
@@ -120,7 +120,7 @@ pub(crate) async fn remove(
     Path(term): Path<String>,
 ) -> Result<StatusCode, ApiError> {
     let id = app.find(|state| Ok(state.find_service(&term)?.id))?;
-    app.propose(Action::RemoveService { id }).await?;
+    app.propose(Operation::RemoveService { id }).await?;
     Ok(StatusCode::OK)
 }
 

@@ -10,7 +10,7 @@ use swarm_node::security::{JoinToken, UnlockKey};
 use swarm_node::{InitRequest, JoinRequest};
 use swarm_state::object::Cluster;
 use swarm_state::spec::{Availability, Nanos, SwarmSpec};
-use swarm_state::{Action, RequestError, RequestErrorKind};
+use swarm_state::{Operation, RequestError, RequestErrorKind};
 
 use crate::app::AppState;
 use crate::error::{ApiError, truncated};
@@ -74,14 +74,14 @@ pub(crate) async fn update(
     if params.flag("rotateManagerToken") {
         tokens.get_or_insert_with(|| cluster.tokens.clone()).manager = new_token(&cluster);
     }
-    app.propose(Action::UpdateCluster {
+    app.propose(Operation::UpdateCluster {
         version,
         spec: Box::new(spec),
         tokens,
     })
     .await?;
     if params.flag("rotateManagerUnlockKey") {
-        app.propose(Action::RotateUnlockKey {}).await?;
+        app.propose(Operation::RotateUnlockKey {}).await?;
     }
     Ok(StatusCode::OK)
 }

@@ -20,7 +20,7 @@ use swarm_docker::view::{
 };
 use swarm_node::ManagerHealth;
 use swarm_state::spec::NetworkTarget;
-use swarm_state::{Action, ConfigId, SecretId, ServiceId, assignment};
+use swarm_state::{ConfigId, Operation, SecretId, ServiceId, assignment};
 
 #[test]
 fn the_swarm_equals_the_recorded_one() {
@@ -70,7 +70,7 @@ fn encrypted_networks_have_the_option_encrypted_and_no_keys() {
     let id = world.create_network(json!({"Name": "enc", "Driver": "overlay", "Scope": "",
         "IPAM": {"Driver": "default", "Options": {}, "Config": []}, "Options": {"encrypted": ""},
         "CheckDuplicate": true}));
-    world.ok(Action::RotateNetworkKeys { id, grace: None });
+    world.ok(Operation::RotateNetworkKeys { id, grace: None });
     let network = world.state.network(id).unwrap();
     assert_eq!(
         network.keys.as_ref().unwrap().keyring.keys[&2].0,
@@ -250,12 +250,12 @@ fn secrets_are_shown_without_and_configs_with_their_data() {
     );
     let labels = json!({"com.docker.stack.namespace": "sec"});
     let spec = json!({"Name": "sec_s1", "Labels": labels, "Data": "aGkK"});
-    world.ok(Action::CreateSecret {
+    world.ok(Operation::CreateSecret {
         id: secret,
         spec: serde_json::from_value(spec).unwrap(),
     });
     let spec = json!({"Name": "mycfg", "Labels": {}, "Data": "aGkK"});
-    world.ok(Action::CreateConfig {
+    world.ok(Operation::CreateConfig {
         id: config,
         spec: serde_json::from_value(spec).unwrap(),
     });

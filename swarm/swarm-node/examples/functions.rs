@@ -8,7 +8,7 @@ use overlay_lab::Lab;
 use swarm_node::{
     InitRequest, JoinRequest, Node, NodeConfig, runtime::FunctionRuntime, runtime::LaunchSpec,
 };
-use swarm_state::{Action, ServiceId, object::TaskState};
+use swarm_state::{Operation, ServiceId, object::TaskState};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::{net::TcpListener, net::TcpStream, runtime::Runtime, time::sleep};
 
@@ -75,7 +75,7 @@ async fn run_service(manager: &Node) -> Outcome<()> {
         "TaskTemplate": {"ContainerSpec": {"Image": "greeter"}}, "EndpointSpec": {"Ports": [{"TargetPort": 80, "PublishedPort": 8080}]}}"#,
     );
     manager
-        .propose(Action::CreateService {
+        .propose(Operation::CreateService {
             id,
             spec: Box::new(serde_json::from_str(spec)?),
         })

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use swarm_node::runtime::{FunctionRuntime, LaunchSpec};
 use swarm_node::{InitRequest, JoinRequest, Node, NodeConfig};
-use swarm_state::{Action, ServiceId};
+use swarm_state::{Operation, ServiceId};
 use tokio::{io::AsyncWriteExt, net::TcpListener};
 
 const SERVICE: &str = r#"{"Name": "greeter", "Mode": {"Global": {}},
@@ -41,7 +41,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
             ServiceId::from_random([7; 16]),
             serde_json::from_str(SERVICE)?,
         );
-        node.propose(Action::CreateService { id, spec }).await?;
+        node.propose(Operation::CreateService { id, spec }).await?;
         let token = node.read(|state| Some(state.cluster()?.tokens.worker.clone()))?;
         println!(
             "arguments for other machines: THIS-ADDRESS:2377 {}",

@@ -15,7 +15,7 @@ use std::time::Instant;
 use serde_json::{Value, json};
 use swarm_state::object::{Cluster, TaskState, TaskStatus};
 use swarm_state::{
-    Action, ClusterId, ConfigId, CreateTask, NetworkId, NewNode, NodeId, PlanStep, ServiceId,
+    ClusterId, ConfigId, CreateTask, NetworkId, NewNode, NodeId, Operation, PlanStep, ServiceId,
     State, TaskId, TaskStatusUpdate, Timestamp, assignment, reconcile,
 };
 
@@ -79,7 +79,7 @@ fn main() {
         });
         rows.push((format!("plan/100000_tasks_on_1000_nodes{name}"), plan));
         let apply = median(1, || {
-            world.apply(Action::Plan {
+            world.apply(Operation::Plan {
                 steps: std::mem::take(&mut steps),
             })
         });
@@ -145,22 +145,22 @@ impl World {
             if number == 0 {
                 let cluster = Box::new(Cluster::new(ClusterId::from_random(world.bits())));
                 let ingress = NetworkId::from_random(world.bits());
-                world.apply(Action::InitCluster {
+                world.apply(Operation::InitCluster {
                     cluster,
                     node,
                     ingress,
                 });
                 let subnet = serde_json::from_value(json!({"Subnet": "10.0.0.0/20"})).unwrap();
-                world.apply(Action::GrowNetwork {
+                world.apply(Operation::GrowNetwork {
                     id: ingress,
                     subnet: Box::new(subnet),
                 });
             } else {
-                world.apply(Action::JoinNode { node });
+                world.apply(Operation::JoinNode { node });
             }
             let engine = json!({"Engine": {"Labels": {"rack": (number % 25).to_string()}}});
             let description = serde_json::from_value(engine).unwrap();
-            world.apply(Action::RegisterNode {
+            world.apply(Operation::RegisterNode {
                 id,
                 description,
                 addr,
@@ -176,12 +176,12 @@ impl World {
         (u128::from(self.count) << 96 | u128::from(self.count)).to_be_bytes()
     }
 
-    fn apply(&mut self, action: Action) {
+    fn apply(&mut self, operation: Operation) {
         self.count += 1;
         self.state
             .apply(
                 self.count,
-                &action.at(Timestamp::from_millis(1_790_000_000_000)),
+                &operation.at(Timestamp::from_millis(1_790_000_000_000)),
             )
             .unwrap();
     }
@@ -189,7 +189,7 @@ impl World {
     fn create_config(&mut self) {
         let id = ConfigId::from_random(self.bits());
         let spec = json!({"Name": format!("c{}", self.count), "Data": ""});
-        self.apply(Action::CreateConfig {
+        self.apply(Operation::CreateConfig {
             id,
             spec: serde_json::from_value(spec).unwrap(),
         });
@@ -203,7 +203,7 @@ impl World {
         let id = ServiceId::from_random(self.bits());
         let template = json!({"ContainerSpec": {"Image": "hello"}, "Placement": placement});
         let spec = json!({"Name": format!("s{}", self.count), "TaskTemplate": template});
-        self.apply(Action::CreateService {
+        self.apply(Operation::CreateService {
             id,
             spec: Box::new(serde_json::from_value(spec).unwrap()),
         });
@@ -214,7 +214,7 @@ impl World {
     fn run_task(&mut self, service: ServiceId) -> TaskId {
         let task = self.create_task(service, 1);
         let node = self.nodes[usize::try_from(self.count).unwrap() % self.nodes.len()];
-        self.apply(Action::Plan {
+        self.apply(Operation::Plan {
             steps: vec![PlanStep::Assign { task, node }],
         });
         task
@@ -234,7 +234,7 @@ impl World {
             not_before: Timestamp::default(),
             runs_alongside: None,
         };
-        self.apply(Action::Plan {
+        self.apply(Operation::Plan {
             steps: vec![PlanStep::Create(create)],
         });
         task
@@ -246,7 +246,7 @@ impl World {
             state,
             ..TaskStatus::default()
         };
-        self.apply(Action::UpdateTaskStatuses {
+        self.apply(Operation::UpdateTaskStatuses {
             node,
             updates: vec![TaskStatusUpdate { task, status }],
         });

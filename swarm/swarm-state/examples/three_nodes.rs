@@ -6,7 +6,8 @@ use std::error::Error;
 use swarm_state::object::Cluster;
 use swarm_state::spec::{NodeDescription, NodeRole};
 use swarm_state::{
-    Action, ClusterId, NetworkId, NewNode, NodeId, ServiceId, State, TaskId, Timestamp, reconcile,
+    ClusterId, NetworkId, NewNode, NodeId, Operation, ServiceId, State, TaskId, Timestamp,
+    reconcile,
 };
 
 fn main() -> Result<(), Box<dyn Error>> {
@@ -34,20 +35,20 @@ fn main() -> Result<(), Box<dyn Error>> {
         if number == 1 {
             let cluster = Box::new(Cluster::new(ClusterId::from_random([1; 16])));
             let ingress = NetworkId::from_random([9; 16]);
-            swarm.apply(Action::InitCluster {
+            swarm.apply(Operation::InitCluster {
                 cluster,
                 node,
                 ingress,
             })?;
         } else {
-            swarm.apply(Action::JoinNode { node })?;
+            swarm.apply(Operation::JoinNode { node })?;
         }
         let description = Box::new(NodeDescription {
             hostname: format!("n{number}"),
             ..Default::default()
         });
         let addr = [192, 168, 99, number].into();
-        swarm.apply(Action::RegisterNode {
+        swarm.apply(Operation::RegisterNode {
             id,
             description,
             addr,
@@ -58,7 +59,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         r#"{"Name": "helloworld", "TaskTemplate": {"ContainerSpec": {"Image": "hello"}}, "Mode": {"Replicated": {"Replicas": 4}},
             "EndpointSpec": {"Ports": [{"TargetPort": 8080, "PublishedPort": 8080}]}}"#,
     )?);
-    swarm.apply(Action::CreateService {
+    swarm.apply(Operation::CreateService {
         id: ServiceId::from_random([8; 16]),
         spec,
     })?;
@@ -88,11 +89,11 @@ struct Swarm {
 }
 
 impl Swarm {
-    fn apply(&mut self, action: Action) -> Result<(), Box<dyn Error>> {
+    fn apply(&mut self, operation: Operation) -> Result<(), Box<dyn Error>> {
         self.index += 1;
         self.state.apply(
             self.index,
-            &action.at(Timestamp::from_millis(1_790_000_000_000)),
+            &operation.at(Timestamp::from_millis(1_790_000_000_000)),
         )?;
         Ok(())
     }
@@ -108,7 +109,7 @@ impl Swarm {
             if steps.is_empty() {
                 break;
             }
-            self.apply(Action::Plan { steps })?;
+            self.apply(Operation::Plan { steps })?;
         }
         Ok(())
     }

@@ -26,17 +26,17 @@ pub struct Command {
     /// [`State::time_at`](crate::State::time_at).
     pub at: Timestamp,
     /// The change.
-    pub action: Action,
-    /// [`Action::random_blocks`] blocks of 32 random bytes, for new keys.
+    pub operation: Operation,
+    /// [`Operation::random_blocks`] blocks of 32 random bytes, for new keys.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub random: Vec<KeyBytes>,
 }
 
 impl Command {
-    /// Adds random bytes, if the action creates keys.
+    /// Adds random bytes, if the operation creates keys.
     #[must_use]
     pub fn with_random(mut self, mut draw: impl FnMut() -> [u8; 32]) -> Self {
-        self.random = (0..self.action.random_blocks())
+        self.random = (0..self.operation.random_blocks())
             .map(|_| KeyBytes(draw().to_vec()))
             .collect();
         self
@@ -145,13 +145,13 @@ fn lost_part(path: &str, written: &Value, known: &Value) -> Option<String> {
 
 /// A change of the state.
 ///
-/// Managers of different versions can work together until one of them uses a new action or a new
-/// field of an action. Then the older ones stop, see [`Command::from_json`]. Specifications keep
-/// unknown fields, because Docker's clients send them: if applying an action depends on a new field
-/// of a specification, give the action a new field, too.
+/// Managers of different versions can work together until one of them uses a new operation or a new
+/// field of an operation. Then the older ones stop, see [`Command::from_json`]. Specifications keep
+/// unknown fields, because Docker's clients send them: if applying an operation depends on a new
+/// field of a specification, give the operation a new field, too.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "fields are named as those of the objects")]
-pub enum Action {
+pub enum Operation {
     /// Creates the cluster with its first manager and the ingress network.
     InitCluster {
         cluster: Box<Cluster>,
@@ -321,18 +321,18 @@ pub enum Action {
     Tick {},
 }
 
-impl Action {
-    /// A command with this time. Actions that create keys also need [`Command::with_random`].
+impl Operation {
+    /// A command with this time. Operations that create keys also need [`Command::with_random`].
     pub const fn at(self, at: Timestamp) -> Command {
         Command {
             at,
-            action: self,
+            operation: self,
             random: Vec::new(),
         }
     }
 
     /// The number of blocks of random bytes that the command needs.
-    #[expect(clippy::wildcard_enum_match_arm, reason = "few actions create keys")]
+    #[expect(clippy::wildcard_enum_match_arm, reason = "few operations create keys")]
     pub fn random_blocks(&self) -> usize {
         match self {
             Self::CreateNetwork { .. }
@@ -347,7 +347,7 @@ impl Action {
     }
 }
 
-/// The fields of [`Action::AttachContainer`].
+/// The fields of [`Operation::AttachContainer`].
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct AttachContainer {
     /// A new id.
@@ -368,7 +368,7 @@ pub struct AttachContainer {
     pub aliases: Vec<String>,
 }
 
-/// The fields of [`Action::JoinNode`].
+/// The fields of [`Operation::JoinNode`].
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct NewNode {
     /// Its id.

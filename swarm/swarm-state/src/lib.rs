@@ -5,7 +5,7 @@
 //!   users, nodes ── Command ──▶ log ──▶ State::apply(index, command) ──▶ Reply | RequestError
 //!                                ▲                │
 //!                                │                ├──▶ assignment(state, node): the work of one node
-//!                 Action::Plan ──┘                ├──▶ queries
+//!                 Operation::Plan ──┘                ├──▶ queries
 //!                                ▲                ▼
 //!                                └── Leader ◀── reconcile::plan(state, now, ids)
 //! ```
@@ -20,7 +20,7 @@
 //! |---|---|
 //! | [`spec`] | specifications: the request types of the Docker Engine API |
 //! | [`object`] | the objects of the state |
-//! | [`Command`], [`Action`], [`PlanStep`] | changes |
+//! | [`Command`], [`Operation`], [`PlanStep`] | changes |
 //! | [`State`] | the replicated state, with its queries |
 //! | [`reconcile`] | the next steps towards the desired state |
 //! | [`Assignment`] | the work of one node |
@@ -52,7 +52,7 @@ pub use assignment::{
     ListChanges, ServiceTask, assignment,
 };
 pub use command::{
-    Action, AttachContainer, Command, CommandError, CreateTask, NewNode, NodeStatusUpdate,
+    AttachContainer, Command, CommandError, CreateTask, NewNode, NodeStatusUpdate, Operation,
     PlanStep, TaskStatusUpdate,
 };
 pub use id::{ClusterId, ConfigId, Id, IdError, NetworkId, NodeId, SecretId, ServiceId, TaskId};

@@ -13,7 +13,7 @@ use std::time::Duration;
 use support::{World, web};
 use swarm_state::object::TaskState;
 use swarm_state::spec::{IpamConfig, ServiceSpec};
-use swarm_state::{Action, NetworkId, ServiceId, State};
+use swarm_state::{NetworkId, Operation, ServiceId, State};
 
 #[test]
 fn ingress_addresses_are_allocated_to_gateway_nodes_services_and_tasks() {
@@ -230,7 +230,7 @@ fn removed_objects_release_their_addresses() {
     let service = world.create_service(web("web", 4, 8080, &["n"]));
     world.settle();
     assert_eq!(in_use(&world), before + 2 + 8 + 2); // virtual IPs, tasks in two networks, nodes in one
-    world.ok(Action::RemoveService { id: service });
+    world.ok(Operation::RemoveService { id: service });
     world.settle();
     assert_eq!((in_use(&world), world.state.tasks().len()), (before, 0));
     assert!(
@@ -240,7 +240,7 @@ fn removed_objects_release_their_addresses() {
             .values()
             .all(|node| !node.attachments.contains_key(&network))
     );
-    world.ok(Action::RemoveNetwork { id: network });
+    world.ok(Operation::RemoveNetwork { id: network });
     world.create_service(web("web", 1, 8080, &[]));
 }
 
@@ -304,13 +304,13 @@ fn a_full_network_can_grow() {
     let made = names.iter().take_while(|name| {
         let id = ServiceId::from_random(world.bits());
         let spec = Box::new(serde_json::from_str(&web(name, 0, 0, &["small"])).unwrap());
-        world.apply(Action::CreateService { id, spec }).is_ok()
+        world.apply(Operation::CreateService { id, spec }).is_ok()
     });
     assert_eq!(made.count(), 13, "a virtual IP for each, and the gateway");
     let id = ServiceId::from_random(world.bits());
     let spec: Box<ServiceSpec> =
         Box::new(serde_json::from_str(&web("late", 1, 0, &["small"])).unwrap());
-    let refused = world.refused(Action::CreateService {
+    let refused = world.refused(Operation::CreateService {
         id,
         spec: spec.clone(),
     });
@@ -322,9 +322,9 @@ fn a_full_network_can_grow() {
     // one is removed: it works after the quarantine of its address
     let first = *world.state.services().keys().next().unwrap();
     let kept = world.state.services().values().nth(1).unwrap().clone();
-    world.ok(Action::RemoveService { id: first });
+    world.ok(Operation::RemoveService { id: first });
     world.run_for(Duration::from_secs(61));
-    world.ok(Action::CreateService {
+    world.ok(Operation::CreateService {
         id,
         spec: spec.clone(),
     });
@@ -335,7 +335,7 @@ fn a_full_network_can_grow() {
         "no address is left for the task"
     );
 
-    let grow = |subnet: &str| Action::GrowNetwork {
+    let grow = |subnet: &str| Operation::GrowNetwork {
         id: network,
         subnet: Box::new(IpamConfig {
             subnet: subnet.to_owned(),

@@ -9,7 +9,7 @@
 mod support;
 
 use support::{World, web};
-use swarm_state::Action;
+use swarm_state::Operation;
 
 #[test]
 fn the_audit_finds_inconsistencies() {
@@ -22,7 +22,7 @@ fn the_audit_finds_inconsistencies() {
     let other = world.create_service(web("y", 1, 8081, &["a"]));
     world.settle();
     let node = world.nodes[0];
-    world.ok(Action::ReportRoutes {
+    world.ok(Operation::ReportRoutes {
         node,
         nets: vec!["172.31.0.0/16".parse().unwrap()],
     });

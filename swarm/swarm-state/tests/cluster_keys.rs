@@ -10,7 +10,7 @@ mod support;
 
 use support::World;
 use swarm_state::object::{JoinTokens, RootCa};
-use swarm_state::{Action, Assignment, assignment};
+use swarm_state::{Assignment, Operation, assignment};
 
 #[test]
 fn the_successor_issues_certificates_before_nodes_trust_it() {
@@ -19,7 +19,7 @@ fn the_successor_issues_certificates_before_nodes_trust_it() {
 
     request_rotation(&mut world);
     assert!(world.state.cluster().unwrap().needs_new_root());
-    world.ok(Action::StartRootRotation {
+    world.ok(Operation::StartRootRotation {
         successor: root("new", 1),
     });
     let cluster = world.state.cluster().unwrap();
@@ -30,7 +30,7 @@ fn the_successor_issues_certificates_before_nodes_trust_it() {
         worker: "w".to_owned(),
         manager: "m".to_owned(),
     };
-    let finish = |certificate: &str| Action::FinishRootRotation {
+    let finish = |certificate: &str| Operation::FinishRootRotation {
         certificate: certificate.to_owned(),
         tokens: tokens.clone(),
     };
@@ -56,18 +56,18 @@ fn the_successor_issues_certificates_before_nodes_trust_it() {
 #[test]
 fn updates_from_before_the_end_of_a_rotation_are_out_of_sequence() {
     let mut world = World::new(1);
-    world.ok(Action::StartRootRotation {
+    world.ok(Operation::StartRootRotation {
         successor: root("new", 0),
     });
     let cluster = world.state.cluster().unwrap();
     let (version, spec) = (cluster.meta.version, Box::new(cluster.spec.clone()));
-    let update = Action::UpdateCluster {
+    let update = Operation::UpdateCluster {
         version,
         spec,
         tokens: Some(cluster.tokens.clone()),
     };
     let tokens = JoinTokens::default();
-    world.ok(Action::FinishRootRotation {
+    world.ok(Operation::FinishRootRotation {
         certificate: "new".to_owned(),
         tokens,
     });
@@ -88,34 +88,34 @@ fn former_managers_are_known_until_the_key_is_replaced() {
         )
     };
     for (node, raft_id) in [(second, 2), (third, 3)] {
-        world.ok(Action::SetManager {
+        world.ok(Operation::SetManager {
             node,
             raft_id,
             addr: "192.168.99.101:2377".to_owned(),
         });
     }
-    world.ok(Action::UnsetManager { node: second });
+    world.ok(Operation::UnsetManager { node: second });
     assert_eq!(former(&world), (1, 1));
-    world.ok(Action::RemoveNode {
+    world.ok(Operation::RemoveNode {
         id: second,
         force: true,
     });
     assert_eq!(former(&world), (1, 1), "it keeps its copy");
 
-    world.ok(Action::StartRootRotation {
+    world.ok(Operation::StartRootRotation {
         successor: root("new", 0),
     });
     assert_eq!(former(&world), (1, 0));
-    world.ok(Action::UnsetManager { node: third });
+    world.ok(Operation::UnsetManager { node: third });
     assert_eq!(former(&world), (2, 1), "it has both keys");
-    world.ok(Action::SetManager {
+    world.ok(Operation::SetManager {
         node: third,
         raft_id: 4,
         addr: "192.168.99.102:2377".to_owned(),
     });
     assert_eq!(former(&world), (1, 0), "it is a manager again");
     let tokens = JoinTokens::default();
-    world.ok(Action::FinishRootRotation {
+    world.ok(Operation::FinishRootRotation {
         certificate: "new".to_owned(),
         tokens,
     });
@@ -129,7 +129,7 @@ fn a_locked_swarm_has_an_unlock_key() {
     assert!(key(&world).is_none());
     assert!(
         world
-            .refused(Action::RotateUnlockKey {})
+            .refused(Operation::RotateUnlockKey {})
             .contains("there is no unlock key")
     );
     set_autolock(&mut world, true);
@@ -140,7 +140,7 @@ fn a_locked_swarm_has_an_unlock_key() {
         Some(&first),
         "other settings do not change it"
     );
-    world.ok(Action::RotateUnlockKey {});
+    world.ok(Operation::RotateUnlockKey {});
     assert_ne!(key(&world).unwrap(), first);
     set_autolock(&mut world, false);
     assert!(key(&world).is_none());
@@ -150,7 +150,7 @@ fn set_autolock(world: &mut World, auto_lock_managers: bool) {
     let cluster = world.state.cluster().unwrap();
     let (version, mut spec) = (cluster.meta.version, Box::new(cluster.spec.clone()));
     spec.encryption_config.auto_lock_managers = auto_lock_managers;
-    world.ok(Action::UpdateCluster {
+    world.ok(Operation::UpdateCluster {
         version,
         spec,
         tokens: None,
@@ -161,7 +161,7 @@ fn request_rotation(world: &mut World) {
     let cluster = world.state.cluster().unwrap();
     let (version, mut spec) = (cluster.meta.version, Box::new(cluster.spec.clone()));
     spec.ca_config.force_rotate += 1;
-    world.ok(Action::UpdateCluster {
+    world.ok(Operation::UpdateCluster {
         version,
         spec,
         tokens: None,

@@ -15,7 +15,8 @@ use support::{World, web};
 use swarm_state::object::TaskState;
 use swarm_state::spec::{NodeRole, ServiceSpec};
 use swarm_state::{
-    Action, AttachContainer, ClusterId, NetworkId, NewNode, NodeId, ServiceId, SubnetUsage, TaskId,
+    AttachContainer, ClusterId, NetworkId, NewNode, NodeId, Operation, ServiceId, SubnetUsage,
+    TaskId,
 };
 
 #[test]
@@ -140,7 +141,7 @@ fn if_one_ip_version_is_exhausted_no_address_of_the_other_is_allocated() {
         let refused = loop {
             let id = ServiceId::from_random(world.bits());
             let before = used(&world, network);
-            match world.apply(Action::CreateService {
+            match world.apply(Operation::CreateService {
                 id,
                 spec: spec(made),
             }) {
@@ -168,7 +169,7 @@ fn if_one_ip_version_is_exhausted_no_address_of_the_other_is_allocated() {
         }));
         // neither does a container, whose node also needs an address
         let first = *world.state.services().keys().next().unwrap();
-        world.ok(Action::RemoveService { id: first });
+        world.ok(Operation::RemoveService { id: first });
         world.plan();
         let before = used(&world, network);
         let refused = attach(&mut world, network, 0).unwrap_err();
@@ -184,7 +185,7 @@ fn if_one_ip_version_is_exhausted_no_address_of_the_other_is_allocated() {
 fn a_node_without_both_addresses_cannot_join() {
     let mut world = World::new(1);
     let ingress = world.state.ingress().unwrap().id;
-    world.ok(Action::RemoveNetwork { id: ingress });
+    world.ok(Operation::RemoveNetwork { id: ingress });
     let body = serde_json::json!({"Name": "in", "Ingress": true, "EnableIPv6": true,
         "IPAM": {"Config": [{"Subnet": "10.9.0.0/24"}, {"Subnet": "fd12::/126"}]}});
     let ingress = world.create_network(body.to_string());
@@ -197,7 +198,7 @@ fn a_node_without_both_addresses_cannot_join() {
         hostname: "late".to_owned(),
         addr: None,
     };
-    let refused = world.refused(Action::JoinNode { node });
+    let refused = world.refused(Operation::JoinNode { node });
     assert!(
         refused.contains(
             "the ingress network has no address for the node: network in has no free IPv6"
@@ -206,7 +207,7 @@ fn a_node_without_both_addresses_cannot_join() {
     assert_eq!(used(&world, ingress), before);
 
     // an ingress network that is too small for the nodes is not created
-    world.ok(Action::RemoveNetwork { id: ingress });
+    world.ok(Operation::RemoveNetwork { id: ingress });
     let tight = body
         .to_string()
         .replace("fd12::/126", "fd13::/127")
@@ -245,7 +246,7 @@ fn attach(world: &mut World, network: NetworkId, node: usize) -> Result<(), Stri
         aliases: Vec::new(),
     };
     world
-        .apply(Action::AttachContainer(attach))
+        .apply(Operation::AttachContainer(attach))
         .map(|_| ())
         .map_err(|rejection| rejection.message)
 }

@@ -15,7 +15,7 @@ use serde_json::json;
 use support::{World, create, image, image_of, images, update_state, web};
 use swarm_state::object::{Task, TaskState, UpdateState};
 use swarm_state::spec::Availability;
-use swarm_state::{Action, ServiceId};
+use swarm_state::{Operation, ServiceId};
 
 #[test]
 fn a_failing_update_pauses_or_rolls_back() {
@@ -281,8 +281,8 @@ fn start_first_updates_a_replica_whose_restart_was_skipped() {
         .id;
     world.report(first, TaskState::Rejected);
     let steps = world.next_steps();
-    world.ok(Action::Plan { steps: Vec::new() });
-    world.ok(Action::Plan { steps });
+    world.ok(Operation::Plan { steps: Vec::new() });
+    world.ok(Operation::Plan { steps });
     world.run_for(Duration::from_secs(60));
     assert_eq!(images(&world, service), ["new"]);
 }
@@ -421,7 +421,7 @@ fn an_automatic_rollback_cannot_be_rolled_back() {
     );
     let known = world.state.service(service).unwrap();
     let (version, spec) = (known.meta.version, Box::new(known.spec.clone()));
-    let text = world.refused(Action::UpdateService {
+    let text = world.refused(Operation::UpdateService {
         id: service,
         version,
         spec,
@@ -444,7 +444,7 @@ fn an_automatic_rollback_of_an_earlier_version_keeps_the_failed_specification() 
     let spec_version = world.state.service(service).unwrap().spec_version;
     let step =
         json!({"Rollback": {"service": service, "spec_version": spec_version, "message": ""}});
-    world.ok(Action::Plan {
+    world.ok(Operation::Plan {
         steps: vec![serde_json::from_value(step).unwrap()],
     });
     let previous = world

@@ -10,7 +10,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use swarm_state::spec::*;
-use swarm_state::{Action, Command, CommandError, ServiceId, Timestamp};
+use swarm_state::{Command, CommandError, Operation, ServiceId, Timestamp};
 
 #[test]
 fn recorded_bodies_lose_no_field() {
@@ -45,7 +45,7 @@ fn commands_of_newer_managers_are_refused_if_a_part_is_unknown() {
     let bodies: Vec<Value> = serde_json::from_str(include_str!("golden/bodies.json")).unwrap();
     for entry in bodies.iter().filter(|entry| entry["kind"] == "ServiceSpec") {
         let spec = serde_json::from_value(entry["body"].clone()).unwrap();
-        let create = Action::CreateService {
+        let create = Operation::CreateService {
             id: ServiceId::from_random([7; 16]),
             spec,
         };
@@ -53,14 +53,14 @@ fn commands_of_newer_managers_are_refused_if_a_part_is_unknown() {
         Command::from_json(&command).unwrap();
 
         let mut newer: Value = serde_json::from_slice(&command).unwrap();
-        newer["action"]["CreateService"]["colour"] = "blue".into();
+        newer["operation"]["CreateService"]["colour"] = "blue".into();
         let error = Command::from_json(&serde_json::to_vec(&newer).unwrap()).unwrap_err();
         assert_eq!(
             error.to_string(),
-            "unknown part of a command: /action/CreateService/colour"
+            "unknown part of a command: /operation/CreateService/colour"
         );
     }
-    let unknown = br#"{"at":0,"action":{"PaintService":{}}}"#;
+    let unknown = br#"{"at":0,"operation":{"PaintService":{}}}"#;
     assert!(matches!(
         Command::from_json(unknown),
         Err(CommandError::Unknown { .. })

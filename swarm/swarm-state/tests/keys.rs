@@ -18,7 +18,7 @@ use swarm_state::object::{
     Cipher, DataPlaneMode, GossipKey, KeyBytes, KeyRotation, KeyRotationStep, Keyring, NetworkKeys,
 };
 use swarm_state::spec::NodeState;
-use swarm_state::{Action, Command, NetworkId, State, Timestamp, assignment};
+use swarm_state::{Command, NetworkId, Operation, State, Timestamp, assignment};
 
 const MINUTE: Duration = Duration::from_secs(60);
 const DAY: Duration = Duration::from_secs(24 * 3600);
@@ -122,7 +122,7 @@ fn unsupported_options_are_refused() {
         );
     }
     let ingress = world.state.ingress().unwrap().id;
-    world.ok(Action::RemoveNetwork { id: ingress });
+    world.ok(Operation::RemoveNetwork { id: ingress });
     let encrypted = json!({"Name": "i", "Ingress": true, "Options": {"encrypted": ""}});
     assert_eq!(
         refused(&mut world, &encrypted),
@@ -141,7 +141,7 @@ fn keys_come_from_the_command_and_are_never_printed() {
     let mut world = World::new(1);
     let id = NetworkId::from_random(world.bits());
     let spec = serde_json::from_value(json!({"Name": "n", "Options": {"encrypted": ""}})).unwrap();
-    let create = Action::CreateNetwork {
+    let create = Operation::CreateNetwork {
         id,
         spec: Box::new(spec),
     };
@@ -233,7 +233,7 @@ fn a_rotation_can_be_requested_at_any_time() {
     let mut world = World::new(1);
     let plain = world.create_network(r#"{"Name":"plain"}"#);
     let id = world.create_network(r#"{"Name":"n","Options":{"encrypted":""}}"#);
-    let rotate = |id, seconds: Option<u64>| Action::RotateNetworkKeys {
+    let rotate = |id, seconds: Option<u64>| Operation::RotateNetworkKeys {
         id,
         grace: seconds.map(Duration::from_secs),
     };
@@ -291,7 +291,7 @@ fn key_ids_start_again_after_the_last_one() {
         let keyring = &mut state["networks"][id.as_str()]["keys"]["keyring"];
         *keyring = json!({"cipher": "aes-128-gcm", "active": 65535, "keys": {"65535": keyring["keys"]["1"]}});
     });
-    world.ok(Action::RotateNetworkKeys { id, grace: None });
+    world.ok(Operation::RotateNetworkKeys { id, grace: None });
     assert_eq!(ring(&world.state, id), (65535, vec![0, 65535]));
     world.run_for(MINUTE);
     assert_eq!(ring(&world.state, id), (0, vec![0, 65535]));
@@ -304,7 +304,7 @@ fn the_key_of_the_gossip_is_rotated() {
     let mut world = World::new(1);
     world.run_for(KeyRotation::INTERVAL * 2);
     assert!(gossip(&world.state).is_empty(), "plain stays plain");
-    world.ok(Action::SetGossipKeys {
+    world.ok(Operation::SetGossipKeys {
         keys: vec![GossipKey([1; 16])],
     });
     let version = world.state.cluster().unwrap().meta.version;
@@ -341,13 +341,13 @@ fn keys_that_a_removed_node_knows_are_not_accepted_for_more_than_a_minute() {
             world.run_for(KeyRotation::INTERVAL + MINUTE)
         }),
         ("a slow rotation begins", &|world, id| {
-            world.ok(Action::RotateNetworkKeys {
+            world.ok(Operation::RotateNetworkKeys {
                 id,
                 grace: Some(DAY),
             });
         }),
         ("a slow rotation ends", &|world, id| {
-            world.ok(Action::RotateNetworkKeys {
+            world.ok(Operation::RotateNetworkKeys {
                 id,
                 grace: Some(DAY),
             });
@@ -358,7 +358,7 @@ fn keys_that_a_removed_node_knows_are_not_accepted_for_more_than_a_minute() {
             &|world, _| {
                 let right = world.now;
                 world.now = right.plus(DAY * 30);
-                world.ok(Action::Tick {});
+                world.ok(Operation::Tick {});
                 world.settle();
                 world.now = right;
             },
@@ -366,14 +366,14 @@ fn keys_that_a_removed_node_knows_are_not_accepted_for_more_than_a_minute() {
     ];
     for (scenario, prepare) in scenarios {
         let mut world = World::new(2);
-        world.ok(Action::SetGossipKeys {
+        world.ok(Operation::SetGossipKeys {
             keys: vec![GossipKey([1; 16])],
         });
         let id = world.create_network(r#"{"Name":"n","Options":{"encrypted":""}}"#);
         prepare(&mut world, id);
         let removed = Removed::new(&mut world, id, 1);
         world.plan();
-        let slow = Action::RotateNetworkKeys {
+        let slow = Operation::RotateNetworkKeys {
             id,
             grace: Some(DAY),
         };
@@ -393,7 +393,7 @@ fn keys_that_a_removed_node_knows_are_not_accepted_for_more_than_a_minute() {
 #[test]
 fn nodes_that_are_removed_one_after_another_do_not_delay_the_revocation() {
     let mut world = World::new(12);
-    world.ok(Action::SetGossipKeys {
+    world.ok(Operation::SetGossipKeys {
         keys: vec![GossipKey([1; 16])],
     });
     let id = world.create_network(r#"{"Name":"n","Options":{"encrypted":""}}"#);
@@ -434,7 +434,7 @@ impl Removed {
         let gossip_keys = gossip(&world.state).to_vec();
         let id = world.nodes[node];
         world.set_node(id, NodeState::Down);
-        world.ok(Action::RemoveNode { id, force: false });
+        world.ok(Operation::RemoveNode { id, force: false });
         Self {
             at: world.now,
             network_keys,
@@ -474,7 +474,7 @@ proptest! {
                 world.settle();
                 history.push((world.now, keys(&world.state, id).keyring.clone()));
             }
-            world.ok(Action::RotateNetworkKeys { id, grace: Some(Duration::from_secs(grace)) });
+            world.ok(Operation::RotateNetworkKeys { id, grace: Some(Duration::from_secs(grace)) });
             history.push((world.now, keys(&world.state, id).keyring.clone()));
         }
         let mut used = BTreeMap::new();
@@ -498,7 +498,7 @@ proptest! {
 
 fn refused(world: &mut World, spec: &Value) -> String {
     let id = NetworkId::from_random(world.bits());
-    world.refused(Action::CreateNetwork {
+    world.refused(Operation::CreateNetwork {
         id,
         spec: Box::new(serde_json::from_value(spec.clone()).unwrap()),
     })

@@ -16,7 +16,7 @@ use support::{World, web};
 use swarm_state::leader::{AbsentMembers, Input, Leader, Output, SessionId, SessionOutput};
 use swarm_state::spec::{NodeRole, NodeSpec, NodeState};
 use swarm_state::{
-    Action, Assignment, AttachContainer, NodeId, PlanStep, ReplyValue, TaskId, Timestamp,
+    Assignment, AttachContainer, NodeId, Operation, PlanStep, ReplyValue, TaskId, Timestamp,
 };
 
 #[test]
@@ -199,8 +199,8 @@ fn acknowledgements_are_committed_at_most_once_per_second() {
             address,
             aliases,
         };
-        test.world.ok(Action::AttachContainer(attach));
-        test.world.ok(Action::DetachContainer { id });
+        test.world.ok(Operation::AttachContainer(attach));
+        test.world.ok(Operation::DetachContainer { id });
         for session in sessions {
             test.handle(Input::Released {
                 session,
@@ -238,7 +238,7 @@ fn a_session_gets_changed_assignments_and_heartbeats() {
     assert!(matches!(test.poll_session(session), SessionOutput::Close));
     assert!(test.sent(replaced_by).0.is_some());
     test.world.set_node(node, NodeState::Down);
-    test.world.ok(Action::RemoveNode {
+    test.world.ok(Operation::RemoveNode {
         id: node,
         force: false,
     });
@@ -261,14 +261,14 @@ fn a_demoted_manager_is_removed_from_the_raft_group() {
                 ..known.spec.clone()
             },
         );
-        test.world.ok(Action::UpdateNode {
+        test.world.ok(Operation::UpdateNode {
             id: node,
             version,
             spec,
         });
     };
     set_role(&mut test, NodeRole::Manager);
-    test.world.ok(Action::SetManager {
+    test.world.ok(Operation::SetManager {
         node,
         raft_id: 2,
         addr: "192.168.99.101:2377".to_owned(),
@@ -289,7 +289,7 @@ fn demoted_managers_are_removed_in_turn() {
     let mut demoted = [test.world.nodes[1], test.world.nodes[2]];
     demoted.sort();
     for (node, raft_id) in demoted.into_iter().zip(2..) {
-        test.world.ok(Action::SetManager {
+        test.world.ok(Operation::SetManager {
             node,
             raft_id,
             addr: format!("192.168.99.{raft_id}:2377"),
@@ -308,7 +308,7 @@ fn demoted_managers_are_removed_in_turn() {
 fn time_goes_on_after_the_clock_was_set_back() {
     let mut test = LeaderTest::new(1);
     test.world.now = test.world.now.plus(Duration::from_secs(7200));
-    test.world.ok(Action::Tick {});
+    test.world.ok(Operation::Tick {});
     let before = test.world.state.now();
     test.world.now = Timestamp::from_nanos(test.world.now.as_nanos() - 7_200_000_000_000);
     test.run(2000);
@@ -421,16 +421,16 @@ impl LeaderTest {
                     self.removals.push(node);
                     Input::RemovalFinished
                 }
-                Output::Propose(Action::Plan { steps }) if self.skip_plans => {
+                Output::Propose(Operation::Plan { steps }) if self.skip_plans => {
                     self.plans.push(steps.clone());
                     Input::Applied(ReplyValue::SkippedCount(steps.len()))
                 }
-                Output::Propose(action) => {
-                    if let Action::Plan { steps } = &action {
+                Output::Propose(operation) => {
+                    if let Operation::Plan { steps } = &operation {
                         self.plans.push(steps.clone());
                     }
-                    self.acks += usize::from(matches!(action, Action::AckAddresses { .. }));
-                    Input::Applied(self.world.ok(action).value)
+                    self.acks += usize::from(matches!(operation, Operation::AckAddresses { .. }));
+                    Input::Applied(self.world.ok(operation).value)
                 }
             };
             self.handle(answer);

@@ -21,7 +21,7 @@ use swarm_state::leader::{HEARTBEAT_INTERVAL, Leader, SessionId, SessionOutput};
 use swarm_state::object::TaskState;
 use swarm_state::spec::{Availability, NodeState, ServiceMode};
 use swarm_state::{
-    Action, Assignment, NetworkId, NodeId, PlanStep, ServiceId, State, TaskId, assignment,
+    Assignment, NetworkId, NodeId, Operation, PlanStep, ServiceId, State, TaskId, assignment,
 };
 
 #[derive(Clone, Debug)]
@@ -120,7 +120,7 @@ proptest! {
         }
         // all releases are acknowledged, or their quarantine is over
         world.now = world.now.plus(Duration::from_secs(61));
-        world.ok(Action::Tick {});
+        world.ok(Operation::Tick {});
         let marks = world.state.nodes().keys().map(|node| assignment(&world.state, *node).unwrap().release_seq);
         prop_assert_eq!(marks.sum::<u64>(), 0);
         replay(&world);
@@ -198,7 +198,7 @@ fn take(world: &mut World, step: &Step, stale: &mut Vec<PlanStep>) {
             let id = ServiceId::from_random(world.bits());
             attempt(
                 world,
-                Action::CreateService {
+                Operation::CreateService {
                     id,
                     spec: Box::new(serde_json::from_str(&body).unwrap()),
                 },
@@ -234,7 +234,7 @@ fn take(world: &mut World, step: &Step, stale: &mut Vec<PlanStep>) {
         }),
         Step::RemoveService { service } => {
             if let Some(id) = pick(world.state.services().keys(), service) {
-                world.ok(Action::RemoveService { id });
+                world.ok(Operation::RemoveService { id });
             }
         }
         Step::CreateNetwork { encrypted, dual } => {
@@ -253,7 +253,7 @@ fn take(world: &mut World, step: &Step, stale: &mut Vec<PlanStep>) {
             if let Some(id) = pick(world.state.networks().keys(), network) {
                 attempt(
                     world,
-                    Action::RotateNetworkKeys {
+                    Operation::RotateNetworkKeys {
                         id,
                         grace: Some(Duration::from_secs(grace)),
                     },
@@ -264,7 +264,7 @@ fn take(world: &mut World, step: &Step, stale: &mut Vec<PlanStep>) {
             if let Some(id) =
                 pick(world.state.networks().keys(), network).filter(|id| !is_ingress(world, *id))
             {
-                attempt(world, Action::RemoveNetwork { id });
+                attempt(world, Operation::RemoveNetwork { id });
             }
         }
         Step::Node { node, state } => {
@@ -281,7 +281,7 @@ fn take(world: &mut World, step: &Step, stale: &mut Vec<PlanStep>) {
             if let Some(id) = pick(world.state.nodes().keys(), node) {
                 attempt(
                     world,
-                    Action::RemoveNode {
+                    Operation::RemoveNode {
                         id,
                         force: node % 2 == 0,
                     },
@@ -307,7 +307,7 @@ fn take(world: &mut World, step: &Step, stale: &mut Vec<PlanStep>) {
                         .parse()
                         .unwrap()
                 };
-                world.ok(Action::ReportRoutes {
+                world.ok(Operation::ReportRoutes {
                     node,
                     nets: nets.iter().copied().map(net).collect(),
                 });
@@ -328,13 +328,13 @@ fn take(world: &mut World, step: &Step, stale: &mut Vec<PlanStep>) {
         }
         Step::StalePlan => {
             let steps = world.next_steps();
-            world.ok(Action::Plan {
+            world.ok(Operation::Plan {
                 steps: stale.clone(),
             });
-            world.ok(Action::Plan {
+            world.ok(Operation::Plan {
                 steps: steps.clone(),
             });
-            world.ok(Action::Plan {
+            world.ok(Operation::Plan {
                 steps: steps.clone(),
             });
             *stale = steps;
@@ -350,10 +350,10 @@ fn take(world: &mut World, step: &Step, stale: &mut Vec<PlanStep>) {
     }
 }
 
-/// Applies an action. If it is refused, no object has changed.
-fn attempt(world: &mut World, action: Action) {
+/// Applies an operation. If it is refused, no object has changed.
+fn attempt(world: &mut World, operation: Operation) {
     let before = world.state.clone();
-    if world.apply(action).is_err() {
+    if world.apply(operation).is_err() {
         assert_eq!(world.state.nodes(), before.nodes());
         assert_eq!(world.state.networks(), before.networks());
         assert_eq!(world.state.services(), before.services());
@@ -525,5 +525,5 @@ fn available(world: &mut World, id: NodeId, availability: Availability) {
     let node = world.state.node(id).unwrap();
     let (version, mut spec) = (node.meta.version, node.spec.clone());
     spec.availability = availability;
-    world.ok(Action::UpdateNode { id, version, spec });
+    world.ok(Operation::UpdateNode { id, version, spec });
 }

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use support::{World, image};
 use swarm_state::object::TaskState;
 use swarm_state::reconcile::parse_constraint;
-use swarm_state::{Action, NodeId, ServiceId};
+use swarm_state::{NodeId, Operation, ServiceId};
 
 #[test]
 fn of_equal_nodes_the_oldest_gets_the_task() {
@@ -245,7 +245,7 @@ fn unassigned_tasks_disappear_with_their_service() {
     );
     world.settle();
     assert_eq!(world.state.tasks_of(service).count(), 3);
-    world.ok(Action::RemoveService { id: service });
+    world.ok(Operation::RemoveService { id: service });
     world.settle();
     assert!(world.state.tasks().is_empty());
 }

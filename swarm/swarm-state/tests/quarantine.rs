@@ -15,7 +15,7 @@ use std::time::Duration;
 use support::{World, web};
 use swarm_state::object::TaskState;
 use swarm_state::spec::NodeState;
-use swarm_state::{Action, AttachContainer, NetworkId, NodeId, State, TaskId, assignment};
+use swarm_state::{AttachContainer, NetworkId, NodeId, Operation, State, TaskId, assignment};
 
 #[test]
 fn an_address_is_free_when_all_its_nodes_have_acknowledged_the_release() {
@@ -27,7 +27,7 @@ fn an_address_is_free_when_all_its_nodes_have_acknowledged_the_release() {
     attach(&mut world, network, first, None).unwrap();
     let (other, _) = attach(&mut world, network, second, None).unwrap();
     let (mine, address) = attach(&mut world, network, first, Some("10.0.1.77")).unwrap();
-    world.ok(Action::DetachContainer { id: mine });
+    world.ok(Operation::DetachContainer { id: mine });
 
     let refused = attach(&mut world, network, first, Some("10.0.1.77")).unwrap_err();
     assert!(
@@ -71,7 +71,7 @@ fn an_address_is_free_when_all_its_nodes_have_acknowledged_the_release() {
     assert_eq!(world.acknowledge(), 0);
 
     // a node that leaves the network has to acknowledge this
-    world.ok(Action::DetachContainer { id: other });
+    world.ok(Operation::DetachContainer { id: other });
     let assigned = assignment(&world.state, second).unwrap();
     assert_eq!(
         (
@@ -103,7 +103,7 @@ fn acknowledgements_of_nodes_that_are_down_are_not_needed() {
     };
     attach(&mut world, network, second, None).unwrap();
     let (mine, _) = attach(&mut world, network, first, Some("10.0.1.77")).unwrap();
-    world.ok(Action::DetachContainer { id: mine });
+    world.ok(Operation::DetachContainer { id: mine });
     assert_eq!(world.acknowledge_by(&[first]), 0);
     world.set_node(second, NodeState::Down);
     assert_eq!(
@@ -113,7 +113,7 @@ fn acknowledgements_of_nodes_that_are_down_are_not_needed() {
     );
     assert_eq!(world.acknowledge_by(&[first]), 1);
     let (mine, _) = attach(&mut world, network, first, Some("10.0.1.77")).unwrap();
-    world.ok(Action::DetachContainer { id: mine });
+    world.ok(Operation::DetachContainer { id: mine });
     world.set_node(second, NodeState::Ready);
     let assigned = assignment(&world.state, second).unwrap();
     assert_eq!(
@@ -134,7 +134,7 @@ fn unused_addresses_need_no_acknowledgement() {
     let mut world = World::new(2);
     world.create_network(r#"{"Name":"small","IPAM":{"Config":[{"Subnet":"10.9.0.0/30"}]}}"#);
     let idle = world.create_service(web("idle", 0, 0, &["small"]));
-    world.ok(Action::RemoveService { id: idle });
+    world.ok(Operation::RemoveService { id: idle });
     world.create_service(web("next", 0, 0, &["small"])); // the only free address
     assert_eq!(
         world.state.ipam().quarantine_clock().acked_seq,
@@ -184,8 +184,8 @@ fn subnet_and_vni_of_a_removed_network_are_in_quarantine() {
     world.create_service(web("web", 1, 0, &["first"]));
     world.settle();
     let service = *world.state.services().keys().next().unwrap();
-    world.ok(Action::RemoveService { id: service });
-    world.ok(Action::RemoveNetwork { id: first }); // while its task is still shutting down
+    world.ok(Operation::RemoveService { id: service });
+    world.ok(Operation::RemoveNetwork { id: first }); // while its task is still shutting down
     let assigned = assignment(&world.state, world.nodes[0]).unwrap();
     assert_eq!(
         (
@@ -214,7 +214,7 @@ fn subnet_and_vni_of_a_removed_network_are_in_quarantine() {
     );
 
     // no node has used this network
-    world.ok(Action::RemoveNetwork { id: next });
+    world.ok(Operation::RemoveNetwork { id: next });
     world.create_network(r#"{"Name":"at-once"}"#);
 }
 
@@ -226,9 +226,9 @@ fn a_vni_is_not_assigned_during_its_quarantine() {
     let service = world.create_service(web("web", 1, 0, &["first"]));
     world.settle();
     world.edit(|image| image["vnis"]["last"] = 4098.into());
-    world.ok(Action::RemoveService { id: service });
+    world.ok(Operation::RemoveService { id: service });
     world.settle();
-    world.ok(Action::RemoveNetwork { id: first });
+    world.ok(Operation::RemoveNetwork { id: first });
     let refused = world.create_network_or(r#"{"Name":"third"}"#).unwrap_err();
     let text = "no VXLAN id is free (2 in use, 1 in quarantine until 2026-09-21T14:14:20Z)";
     assert_eq!(
@@ -368,7 +368,7 @@ fn attach(
         aliases,
     };
     world
-        .apply(Action::AttachContainer(attach))
+        .apply(Operation::AttachContainer(attach))
         .map_err(|rejection| rejection.message)?;
     Ok((
         id,

@@ -16,7 +16,9 @@ use support::{World, web};
 use swarm_state::object::{TaskState, TaskStatus};
 use swarm_state::reconcile::parse_constraint;
 use swarm_state::spec::{Availability, NodeState};
-use swarm_state::{Action, NodeId, ReplyValue, ServiceId, TaskStatusUpdate, assignment, reconcile};
+use swarm_state::{
+    NodeId, Operation, ReplyValue, ServiceId, TaskStatusUpdate, assignment, reconcile,
+};
 
 #[test]
 fn tasks_of_a_removed_node_move_whatever_the_restart_policy_is() {
@@ -27,7 +29,7 @@ fn tasks_of_a_removed_node_move_whatever_the_restart_policy_is() {
     );
     let service = support::create(&mut world, "sleep", &policy, &mode);
     world.settle();
-    world.ok(Action::RemoveNode {
+    world.ok(Operation::RemoveNode {
         id: world.nodes[1],
         force: true,
     });
@@ -84,7 +86,7 @@ fn a_global_service_has_a_task_on_each_node() {
     assert_eq!(per_node(&world, service), [1, 1, 1]);
     world.set_node(late, NodeState::Down);
     world.settle();
-    world.ok(Action::RemoveNode {
+    world.ok(Operation::RemoveNode {
         id: late,
         force: false,
     });
@@ -133,7 +135,7 @@ fn a_leader_whose_clock_was_ahead_does_not_delay_restarts() {
     world.settle();
     let right = world.now;
     world.now = right.plus(Duration::from_secs(30 * 24 * 3600));
-    world.ok(Action::Tick {});
+    world.ok(Operation::Tick {});
     world.now = right;
     let task = world.running(service)[0].id;
     world.report(task, TaskState::Failed);
@@ -406,7 +408,7 @@ fn tasks_run_on_suitable_nodes_or_have_the_reason_in_their_status() {
         .map(|task| task.status.err.clone());
     let expected = "no suitable node (scheduling constraints not satisfied on 3 nodes)";
     assert!(errs.into_iter().all(|err| err == expected));
-    world.ok(Action::RemoveService { id: nowhere });
+    world.ok(Operation::RemoveService { id: nowhere });
     let manager = world.create_service(body("node.role == manager"));
     world.settle();
     let here = world.nodes[0];
@@ -447,7 +449,7 @@ fn only_the_node_of_a_task_can_report_its_status_which_is_truncated() {
         task: task.id,
         status,
     }];
-    let reply = world.ok(Action::UpdateTaskStatuses {
+    let reply = world.ok(Operation::UpdateTaskStatuses {
         node: other,
         updates: updates.clone(),
     });
@@ -455,7 +457,7 @@ fn only_the_node_of_a_task_can_report_its_status_which_is_truncated() {
         (reply.value, reply.changes.len()),
         (ReplyValue::SkippedCount(1), 0)
     );
-    world.ok(Action::UpdateTaskStatuses {
+    world.ok(Operation::UpdateTaskStatuses {
         node: task.node_id.unwrap(),
         updates,
     });

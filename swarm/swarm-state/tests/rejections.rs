@@ -14,7 +14,7 @@ use support::{World, web};
 use swarm_state::object::Cluster;
 use swarm_state::spec::{NodeRole, NodeState};
 use swarm_state::{
-    Action, AttachContainer, ClusterId, ConfigId, NetworkId, NewNode, NodeId, RequestErrorKind,
+    AttachContainer, ClusterId, ConfigId, NetworkId, NewNode, NodeId, Operation, RequestErrorKind,
     SecretId, ServiceId, State, TaskId, Timestamp,
 };
 
@@ -26,7 +26,7 @@ fn networks() {
     let mut refused = |body: &str| {
         let before = world.state.clone();
         let id = NetworkId::from_random(world.bits());
-        let text = world.refused(Action::CreateNetwork {
+        let text = world.refused(Operation::CreateNetwork {
             id,
             spec: Box::new(serde_json::from_str(body).unwrap()),
         });
@@ -93,7 +93,10 @@ fn networks() {
     let in_use = format!(
         "rpc error: code = FailedPrecondition desc = network {hello} is in use by service {service}"
     );
-    assert_eq!(world.refused(Action::RemoveNetwork { id: hello }), in_use);
+    assert_eq!(
+        world.refused(Operation::RemoveNetwork { id: hello }),
+        in_use
+    );
     let next = world.create_network(r#"{"Name":"after"}"#);
     assert_eq!(
         world.state.network(next).unwrap().vni.get(),
@@ -109,7 +112,7 @@ fn services() {
     let mut refused = |body: &str| {
         let before = world.state.clone();
         let id = ServiceId::from_random(world.bits());
-        let text = world.refused(Action::CreateService {
+        let text = world.refused(Operation::CreateService {
             id,
             spec: Box::new(serde_json::from_str(body).unwrap()),
         });
@@ -161,7 +164,7 @@ fn updates_need_the_current_version() {
     let service = world.state.service(id).unwrap().clone();
     let spec = || Box::new(service.spec.clone());
     let version = service.meta.version;
-    let stale = Action::UpdateService {
+    let stale = Operation::UpdateService {
         id,
         version: version - 1,
         spec: spec(),
@@ -178,7 +181,7 @@ fn updates_need_the_current_version() {
     );
     let mut renamed = spec();
     renamed.name = "other".to_owned();
-    let text = world.refused(Action::UpdateService {
+    let text = world.refused(Operation::UpdateService {
         id,
         version,
         spec: renamed,
@@ -190,7 +193,7 @@ fn updates_need_the_current_version() {
     );
     let mut global = spec();
     global.mode = serde_json::from_str(r#"{"Global":{}}"#).unwrap();
-    let text = world.refused(Action::UpdateService {
+    let text = world.refused(Operation::UpdateService {
         id,
         version,
         spec: global,
@@ -200,7 +203,7 @@ fn updates_need_the_current_version() {
         text,
         "rpc error: code = Unimplemented desc = service mode change is not allowed"
     );
-    let text = world.refused(Action::UpdateService {
+    let text = world.refused(Operation::UpdateService {
         id,
         version,
         spec: spec(),
@@ -229,7 +232,7 @@ fn changes_of_the_status_do_not_conflict_with_updates() {
         "the status of the update has changed"
     );
     let (id, version) = (service, read.meta.version);
-    let update = Action::UpdateService {
+    let update = Operation::UpdateService {
         id,
         version,
         spec: Box::new(read.spec),
@@ -242,7 +245,7 @@ fn changes_of_the_status_do_not_conflict_with_updates() {
     );
 
     world.set_node(node.id, NodeState::Disconnected);
-    let update = Action::UpdateNode {
+    let update = Operation::UpdateNode {
         id: node.id,
         version: node.meta.version,
         spec: node.spec,
@@ -258,11 +261,11 @@ fn changes_of_the_status_do_not_conflict_with_updates() {
 fn published_ports_need_the_ingress_network() {
     let mut world = World::new(2);
     let ingress = world.state.ingress().unwrap().id;
-    world.ok(Action::RemoveNetwork { id: ingress });
+    world.ok(Operation::RemoveNetwork { id: ingress });
     let id = ServiceId::from_random(world.bits());
     let spec = Box::new(serde_json::from_str(&web("web", 1, 80, &[])).unwrap());
     assert_eq!(
-        world.refused(Action::CreateService { id, spec }),
+        world.refused(Operation::CreateService { id, spec }),
         "rpc error: code = FailedPrecondition desc = service needs ingress network, but no ingress network is present"
     );
     let new = world.create_network(r#"{"Name":"my-ingress","Ingress":true}"#);
@@ -283,7 +286,7 @@ fn nodes() {
     let (version, mut spec) = (node.meta.version, node.spec.clone());
     spec.role = NodeRole::Worker;
     assert_eq!(
-        world.refused(Action::UpdateNode {
+        world.refused(Operation::UpdateNode {
             id: manager,
             version,
             spec
@@ -291,7 +294,7 @@ fn nodes() {
         "rpc error: code = FailedPrecondition desc = attempting to demote the last manager of the swarm"
     );
     assert_eq!(
-        world.refused(Action::RemoveNode {
+        world.refused(Operation::RemoveNode {
             id: worker,
             force: false
         }),
@@ -299,7 +302,7 @@ fn nodes() {
             "rpc error: code = FailedPrecondition desc = node {worker} is not down and can't be removed"
         )
     );
-    let text = world.refused(Action::RemoveNode {
+    let text = world.refused(Operation::RemoveNode {
         id: manager,
         force: true,
     });
@@ -308,7 +311,7 @@ fn nodes() {
         "{text}"
     );
     world.set_node(worker, NodeState::Down);
-    world.ok(Action::RemoveNode {
+    world.ok(Operation::RemoveNode {
         id: worker,
         force: false,
     });
@@ -321,7 +324,7 @@ fn nodes() {
     };
     assert!(
         world
-            .refused(Action::JoinNode { node: again })
+            .refused(Operation::JoinNode { node: again })
             .contains("was removed from the swarm")
     );
     assert_eq!(
@@ -339,7 +342,7 @@ fn containers_outside_of_services() {
     let (id, node) = (TaskId::from_random([5; 16]), world.nodes[0]);
     let attach = |network| {
         let (container, name) = ("c".repeat(64), "box".to_owned());
-        Action::AttachContainer(AttachContainer {
+        Operation::AttachContainer(AttachContainer {
             id,
             network,
             node,
@@ -361,14 +364,14 @@ fn containers_outside_of_services() {
     );
     assert!(work.attachments.contains_key(&open));
     assert_eq!(
-        world.refused(Action::RemoveNetwork { id: open }),
+        world.refused(Operation::RemoveNetwork { id: open }),
         format!(
             "rpc error: code = FailedPrecondition desc = network {open} is in use by task {id}"
         )
     );
-    world.ok(Action::DetachContainer { id });
+    world.ok(Operation::DetachContainer { id });
     assert!(world.state.node(node).unwrap().address(open).is_none());
-    world.ok(Action::RemoveNetwork { id: open });
+    world.ok(Operation::RemoveNetwork { id: open });
 }
 
 #[test]
@@ -381,11 +384,11 @@ fn secrets_and_configs() {
     let spec = |name: &str| {
         serde_json::from_str(&format!(r#"{{"Name":"{name}","Data":"aGkK"}}"#)).unwrap()
     };
-    world.ok(Action::CreateSecret {
+    world.ok(Operation::CreateSecret {
         id: secret,
         spec: spec("sec_s1"),
     });
-    let twice = Action::CreateSecret {
+    let twice = Operation::CreateSecret {
         id: SecretId::from_random([3; 16]),
         spec: spec("sec_s1"),
     };
@@ -394,7 +397,7 @@ fn secrets_and_configs() {
         "rpc error: code = AlreadyExists desc = secret sec_s1 already exists"
     );
     let file = r#"{"Name":"cfg","Data":"aGkK"}"#;
-    world.ok(Action::CreateConfig {
+    world.ok(Operation::CreateConfig {
         id: config,
         spec: serde_json::from_str(file).unwrap(),
     });
@@ -402,12 +405,12 @@ fn secrets_and_configs() {
         "Secrets": [{"SecretID": secret, "SecretName": "sec_s1"}], "Configs": [{"ConfigID": config, "ConfigName": "cfg"}]}}});
     world.create_service(body.to_string());
     assert_eq!(
-        world.refused(Action::RemoveSecret { id: secret }),
+        world.refused(Operation::RemoveSecret { id: secret }),
         "rpc error: code = InvalidArgument desc = secret 'sec_s1' is in use by the following service: sec_web"
     );
     assert!(
         world
-            .refused(Action::RemoveConfig { id: config })
+            .refused(Operation::RemoveConfig { id: config })
             .contains("config 'cfg' is in use")
     );
     world.settle();
@@ -422,11 +425,11 @@ fn secrets_and_configs() {
 #[test]
 fn the_cluster_is_created_first_and_only_once() {
     let mut state = State::new();
-    let action = Action::RemoveService {
+    let operation = Operation::RemoveService {
         id: ServiceId::from_random([1; 16]),
     };
     let rejection = state
-        .apply(1, &action.at(Timestamp::default()))
+        .apply(1, &operation.at(Timestamp::default()))
         .unwrap_err();
     assert!(
         rejection
@@ -444,7 +447,7 @@ fn the_cluster_is_created_first_and_only_once() {
         addr: None,
     };
     let cluster = Box::new(Cluster::new(ClusterId::from_random([1; 16])));
-    let again = Action::InitCluster {
+    let again = Operation::InitCluster {
         cluster,
         node,
         ingress: NetworkId::from_random([1; 16]),
@@ -463,7 +466,7 @@ fn prefixes_must_be_unique() {
         [[1; 16], [1, 1, 1, 1, 1, 1, 1, 1, 1, 1, 1, 1, 1, 1, 1, 2]].map(ServiceId::from_random);
     for (id, name) in ids.iter().zip(["a", "b"]) {
         let spec = Box::new(serde_json::from_str(&web(name, 1, 0, &[])).unwrap());
-        world.ok(Action::CreateService { id: *id, spec });
+        world.ok(Operation::CreateService { id: *id, spec });
     }
     let common = &ids[0].as_str()[..10];
     let text = world.state.find_service(common).unwrap_err().message;
@@ -486,14 +489,14 @@ fn unknown_fields_that_cannot_be_read_again() {
         let description = serde_json::from_str(&format!(r#"{{"Unknown":{value}}}"#)).unwrap();
         let id = NodeId::from_random([1; 16]);
         let addr = "192.0.2.1".parse().unwrap();
-        let action = Action::RegisterNode {
+        let operation = Operation::RegisterNode {
             id,
             description: Box::new(description),
             addr,
             data_path_addr: None,
         };
         assert!(
-            action.at(Timestamp::default()).to_entry().is_err(),
+            operation.at(Timestamp::default()).to_entry().is_err(),
             "{value}"
         );
     }

@@ -10,7 +10,7 @@ mod support;
 
 use ipnet::IpNet;
 use support::{World, web};
-use swarm_state::{Action, NodeId, RequestErrorKind, State};
+use swarm_state::{NodeId, Operation, RequestErrorKind, State};
 
 #[test]
 fn a_subnet_that_overlaps_a_route_of_a_host_is_refused() {
@@ -62,7 +62,7 @@ fn a_subnet_that_overlaps_a_route_of_a_host_is_refused() {
             .create_network_or(named("lan", "10.0.1.0/24"))
             .is_err()
     );
-    world.ok(Action::RemoveNode {
+    world.ok(Operation::RemoveNode {
         id: second,
         force: true,
     });
@@ -180,7 +180,7 @@ fn subnets_of_removed_networks_are_not_used_again_if_a_route_overlaps_them() {
         world.state.route_conflicts(),
         ["node n1 uses 10.0.1.7/32, which overlaps 10.0.1.0/24 of network apps"]
     );
-    world.ok(Action::RemoveNetwork { id: apps });
+    world.ok(Operation::RemoveNetwork { id: apps });
     assert_eq!(world.state.route_conflicts(), Vec::<String>::new());
     assert!(
         world
@@ -200,12 +200,12 @@ fn reports_are_limited_and_need_an_existing_node() {
             .map(|n| IpNet::new(std::net::Ipv4Addr::from(0xac10_0000 + n).into(), 32).unwrap())
             .collect()
     };
-    world.ok(Action::ReportRoutes {
+    world.ok(Operation::ReportRoutes {
         node,
         nets: many(1024),
     });
     assert_eq!(world.state.reported_routes(node).len(), 1024);
-    let refused = world.refused(Action::ReportRoutes {
+    let refused = world.refused(Operation::ReportRoutes {
         node,
         nets: many(1025),
     });
@@ -216,7 +216,7 @@ fn reports_are_limited_and_need_an_existing_node() {
     assert_eq!(world.state.reported_routes(node).len(), 1024);
     let nobody = NodeId::from_random([9; 16]);
     let refused = world
-        .apply(Action::ReportRoutes {
+        .apply(Operation::ReportRoutes {
             node: nobody,
             nets: Vec::new(),
         })
@@ -226,7 +226,7 @@ fn reports_are_limited_and_need_an_existing_node() {
 
 fn report(world: &mut World, node: NodeId, nets: &[&str]) -> swarm_state::Reply {
     let nets = nets.iter().map(|net| net.parse().unwrap()).collect();
-    world.ok(Action::ReportRoutes { node, nets })
+    world.ok(Operation::ReportRoutes { node, nets })
 }
 
 fn named(name: &str, subnet: &str) -> String {

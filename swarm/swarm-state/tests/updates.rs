@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use serde_json::json;
 use support::{World, create, image, images, update_state, web};
-use swarm_state::Action;
+use swarm_state::Operation;
 use swarm_state::object::{TaskState, UpdateState};
 use swarm_state::spec::{Availability, UpdateOrder};
 
@@ -98,7 +98,7 @@ fn a_rollback_to_an_invalid_specification_pauses() {
             serde_json::from_str(r#"{"Parallelism":1,"FailureAction":"rollback"}"#).unwrap();
     });
     world.settle();
-    world.ok(Action::RemoveNetwork { id: network });
+    world.ok(Operation::RemoveNetwork { id: network });
     let task = world.running(service)[0].id;
     world.report(task, TaskState::Failed);
     world.run_for(Duration::from_secs(30));
@@ -237,7 +237,7 @@ fn a_rollback_starts_services_that_are_not_restarted() {
             assert_eq!(update_state(&world, service), Some(UpdateState::Paused));
             let known = world.state.service(service).unwrap();
             let (version, spec) = (known.meta.version, Box::new(known.spec.clone()));
-            world.ok(Action::UpdateService {
+            world.ok(Operation::UpdateService {
                 id: service,
                 version,
                 spec,

@@ -5,7 +5,7 @@ use std::time::Instant;
 use overlay_raft::Input as RaftInput;
 use rand::Rng;
 use swarm_state::leader::{AbsentMembers, Input, Output};
-use swarm_state::{Action, ReplyValue, TaskId};
+use swarm_state::{Operation, ReplyValue, TaskId};
 
 use super::{Manager, ManagerOutput, Purpose, Time};
 use crate::Mutation;
@@ -86,8 +86,8 @@ impl Manager {
                     self.leader.handle_input(time.now, Input::RemovalFinished);
                 }
                 Output::RemoveManager(node) => self.remove_member(time, node),
-                Output::Propose(action) => {
-                    self.propose_for_leader(time, action);
+                Output::Propose(operation) => {
+                    self.propose_for_leader(time, operation);
                     break;
                 }
             }
@@ -140,8 +140,8 @@ impl Manager {
         }
     }
 
-    fn propose_for_leader(&mut self, time: Time, action: Action) {
-        if let Action::SetNodeStatus { nodes } = &action {
+    fn propose_for_leader(&mut self, time: Time, operation: Operation) {
+        if let Operation::SetNodeStatus { nodes } = &operation {
             if self.mutation == Some(Mutation::FailuresIgnored) {
                 return self
                     .leader
@@ -161,6 +161,6 @@ impl Manager {
                 self.out.push_back(ManagerOutput::Note(text));
             }
         }
-        self.propose(time, action, Purpose::Leader);
+        self.propose(time, operation, Purpose::Leader);
     }
 }

@@ -18,8 +18,8 @@ use rand::SeedableRng;
 use rand::rngs::StdRng;
 use swarm_state::leader::{CHANGE_DEBOUNCE, Input as LeaderInput, Leader, ManagerState};
 use swarm_state::{
-    Action, Assignment, Command, NodeId, ObjectKind, Reply, RequestError, RequestErrorKind, State,
-    Timestamp,
+    Assignment, Command, NodeId, ObjectKind, Operation, Reply, RequestError, RequestErrorKind,
+    State, Timestamp,
 };
 
 use crate::message::{Frame, LeaderMessage};
@@ -313,9 +313,9 @@ impl Manager {
         }
     }
 
-    fn propose(&mut self, time: Time, action: Action, purpose: Purpose) {
+    fn propose(&mut self, time: Time, operation: Operation, purpose: Purpose) {
         let id = self.proposal(purpose);
-        let command = Bytes::from(action.at(time.at).to_entry().unwrap_or_default());
+        let command = Bytes::from(operation.at(time.at).to_entry().unwrap_or_default());
         let _ = self
             .raft
             .handle_input(time.now, Input::Proposal { id, command });
@@ -355,7 +355,11 @@ impl Manager {
                     .push_back(ManagerOutput::Reply(id, Err(RequestFailure::Unavailable)));
             }
             Purpose::Remove(node) => {
-                self.propose(time, Action::UnsetManager { node }, Purpose::UnsetManager);
+                self.propose(
+                    time,
+                    Operation::UnsetManager { node },
+                    Purpose::UnsetManager,
+                );
             }
             Purpose::UnsetManager => self
                 .leader

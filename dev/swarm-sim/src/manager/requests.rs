@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use overlay_raft::{Input, MemberChange, MemberId};
 use serde_json::json;
 use swarm_state::spec::{Availability, Nanos, NodeRole, NodeSpec, UpdateConfig, UpdateOrder};
-use swarm_state::{Action, NodeId, Reply, RequestError, State};
+use swarm_state::{NodeId, Operation, Reply, RequestError, State};
 
 use super::{Manager, ManagerOutput, Purpose, Time};
 use crate::request_id::{ReadId, RequestId};
@@ -22,7 +22,7 @@ pub(crate) enum RequestFailure {
 /// A request of a user.
 #[derive(Clone, Debug)]
 pub(crate) enum Request {
-    Action(Action),
+    Operation(Operation),
     /// Adds a node to the Raft group. It replaces the member that the node was before.
     AddManager {
         node: NodeIndex,
@@ -56,13 +56,13 @@ impl Manager {
         if let Request::AddManager { node, member } = request {
             return self.add_member(time.now, id, node, member);
         }
-        let Some(action) = resolve(&self.state, request) else {
+        let Some(operation) = resolve(&self.state, request) else {
             return self
                 .out
                 .push_back(ManagerOutput::Reply(id, Ok(Reply::default())));
         };
-        let is_write = matches!(action, Action::CreateConfig { .. });
-        self.propose(time, action, Purpose::User(id));
+        let is_write = matches!(operation, Operation::CreateConfig { .. });
+        self.propose(time, operation, Purpose::User(id));
         if is_write && self.mutation == Some(Mutation::ConfirmsBeforeCommit) {
             self.out
                 .push_back(ManagerOutput::Reply(id, Ok(Reply::default())));
@@ -140,7 +140,11 @@ impl Manager {
                 MemberChange::Remove { id: member },
                 Purpose::Remove(node),
             ),
-            None => self.propose(time, Action::UnsetManager { node }, Purpose::UnsetManager),
+            None => self.propose(
+                time,
+                Operation::UnsetManager { node },
+                Purpose::UnsetManager,
+            ),
         }
     }
 
@@ -185,16 +189,16 @@ impl Manager {
     }
 }
 
-/// The action for a request in this state; `None` if there is nothing to do.
-fn resolve(state: &State, request: Request) -> Option<Action> {
+/// The operation for a request in this state; `None` if there is nothing to do.
+fn resolve(state: &State, request: Request) -> Option<Operation> {
     match request {
-        Request::Action(action) => Some(action),
+        Request::Operation(operation) => Some(operation),
         Request::Scale { service, replicas } => {
             let service = state.find_service(&service).ok()?;
             let mut spec = serde_json::to_value(&service.spec).ok()?;
             *spec.pointer_mut("/Mode/Replicated/Replicas")? = json!(replicas);
             let spec = Box::new(serde_json::from_value(spec).ok()?);
-            Some(Action::UpdateService {
+            Some(Operation::UpdateService {
                 id: service.id,
                 version: service.meta.version,
                 spec,
@@ -212,7 +216,7 @@ fn resolve(state: &State, request: Request) -> Option<Action> {
                 monitor,
                 ..UpdateConfig::docker_default()
             });
-            Some(Action::UpdateService {
+            Some(Operation::UpdateService {
                 id: service.id,
                 version: service.meta.version,
                 spec,
@@ -225,13 +229,13 @@ fn resolve(state: &State, request: Request) -> Option<Action> {
                 availability,
                 ..node.spec.clone()
             };
-            Some(Action::UpdateNode {
+            Some(Operation::UpdateNode {
                 id: node.id,
                 version: node.meta.version,
                 spec,
             })
         }
-        Request::RemoveService { service } => Some(Action::RemoveService {
+        Request::RemoveService { service } => Some(Operation::RemoveService {
             id: state.find_service(&service).ok()?.id,
         }),
         Request::SetRole { node, role } => {
@@ -242,7 +246,7 @@ fn resolve(state: &State, request: Request) -> Option<Action> {
                 role,
                 ..node.spec.clone()
             };
-            Some(Action::UpdateNode {
+            Some(Operation::UpdateNode {
                 id: node.id,
                 version: node.meta.version,
                 spec,

@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use swarm_state::leader::{Input, SESSION_READ_TIMEOUT, SessionId, SessionOutput};
 use swarm_state::spec::NodeDescription;
-use swarm_state::{Action, NodeId};
+use swarm_state::{NodeId, Operation};
 
 use super::{Manager, ManagerOutput, Purpose, Time};
 use crate::message::{Frame, LeaderMessage, WorkerMessage};
@@ -75,8 +75,8 @@ impl Manager {
                 .handle_input(time.now, Input::Restarting(session)),
             WorkerMessage::Closed => self.close(time.now, node, number),
             WorkerMessage::Statuses(updates) => {
-                let action = Action::UpdateTaskStatuses { node, updates };
-                self.propose(time, action, Purpose::Statuses(node, number));
+                let operation = Operation::UpdateTaskStatuses { node, updates };
+                self.propose(time, operation, Purpose::Statuses(node, number));
             }
         }
     }
@@ -220,7 +220,7 @@ impl Manager {
             hostname: from.to_string(),
             ..NodeDescription::default()
         });
-        let register = Action::RegisterNode {
+        let register = Operation::RegisterNode {
             id: node,
             description,
             addr,

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use swarm_state::spec::ConfigSpec;
-use swarm_state::{Action, ConfigId, State};
+use swarm_state::{ConfigId, Operation, State};
 
 use super::{ReadId, RequestId, World};
 use crate::NodeIndex;
@@ -30,7 +30,7 @@ impl World {
             name: id.to_string(),
             ..ConfigSpec::default()
         };
-        let request = self.request(Action::CreateConfig { id, spec });
+        let request = self.request(Operation::CreateConfig { id, spec });
         self.clients.writes.insert(request, id);
     }
 

@@ -8,7 +8,7 @@ use serde_json::json;
 use swarm_state::object::Cluster;
 use swarm_state::spec::{NodeRole, UpdateOrder};
 use swarm_state::{
-    Action, ClusterId, NetworkId, NewNode, Reply, RequestError, RequestErrorKind, ServiceId,
+    ClusterId, NetworkId, NewNode, Operation, Reply, RequestError, RequestErrorKind, ServiceId,
 };
 
 use super::{RequestId, World};
@@ -17,9 +17,9 @@ use crate::manager::{Request, RequestFailure};
 use rand::Rng;
 
 impl World {
-    /// Sends an action after all earlier requests.
-    pub fn request(&mut self, action: Action) -> RequestId {
-        self.queue_request(Request::Action(action))
+    /// Sends an operation after all earlier requests.
+    pub fn request(&mut self, operation: Operation) -> RequestId {
+        self.queue_request(Request::Operation(operation))
     }
 
     /// The result of a request; `None` while it is pending.
@@ -33,7 +33,7 @@ impl World {
         let spec = json!({"Name": name, "Driver": "overlay"});
         let spec = serde_json::from_value(spec).unwrap_or_default();
         self.note(format!("a user creates network {name}"));
-        self.request(Action::CreateNetwork {
+        self.request(Operation::CreateNetwork {
             id,
             spec: Box::new(spec),
         });
@@ -65,7 +65,7 @@ impl World {
         self.note(format!(
             "a user creates service {name} with {replicas} replicas"
         ));
-        self.request(Action::CreateService {
+        self.request(Operation::CreateService {
             id,
             spec: Box::new(spec),
         });
@@ -116,7 +116,7 @@ impl World {
     pub(super) fn request_cluster(&mut self, first: NodeIndex) {
         let cluster = Box::new(Cluster::new(ClusterId::from_random(self.rng.random())));
         let ingress = NetworkId::from_random(self.rng.random());
-        self.request(Action::InitCluster {
+        self.request(Operation::InitCluster {
             cluster,
             node: new_node(first, NodeRole::Manager),
             ingress,
@@ -130,7 +130,7 @@ impl World {
         } else {
             NodeRole::Worker
         };
-        self.request(Action::JoinNode {
+        self.request(Operation::JoinNode {
             node: new_node(node, role),
         });
         if manager {
@@ -212,7 +212,7 @@ impl World {
 
     fn request_manager_status(&mut self, node: NodeIndex, member: MemberId) {
         let raft_id = member.get();
-        self.request(Action::SetManager {
+        self.request(Operation::SetManager {
             node: node.node_id(),
             raft_id,
             addr: node.manager_addr(),

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use rand::Rng;
-use swarm_state::Action;
+use swarm_state::Operation;
 use swarm_state::leader::RoleChange;
 use swarm_state::spec::{Availability, NodeRole};
 
@@ -104,7 +104,7 @@ impl World {
     /// Removes a node that is down from the swarm. It learns this when it starts.
     pub fn remove_node(&mut self, node: NodeIndex) -> RequestId {
         self.note(format!("a user removes {node}"));
-        self.request(Action::RemoveNode {
+        self.request(Operation::RemoveNode {
             id: node.node_id(),
             force: false,
         })

@@ -14,7 +14,7 @@ use overlay_core::wire::IpVersion;
 use serde::{Deserialize, Serialize};
 use swarm_node::LocalState;
 use swarm_state::spec::{IpamConfig, NetworkSpec, NetworkTarget, max_mtu};
-use swarm_state::{Action, NetworkId, RequestErrorKind};
+use swarm_state::{NetworkId, Operation, RequestErrorKind};
 
 use crate::app::{AppState, warning};
 use crate::clock;
@@ -92,7 +92,7 @@ pub(crate) async fn create(
     }
     let spec = Box::new(validate(&app, spec)?);
     let id = NetworkId::from_random(rand::random());
-    let reply = app.propose(Action::CreateNetwork { id, spec }).await?;
+    let reply = app.propose(Operation::CreateNetwork { id, spec }).await?;
     let created = CreateResponse {
         id: id.to_string(),
         warning: warning(reply).unwrap_or_default(),
@@ -120,7 +120,7 @@ pub(crate) async fn remove(
         let text = format!("error while removing network: network {name} has active endpoints");
         return Err(ApiError::forbidden(text));
     };
-    app.propose(Action::RemoveNetwork { id }).await?;
+    app.propose(Operation::RemoveNetwork { id }).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -152,7 +152,8 @@ pub(crate) async fn rotate_keys(
         );
         return Err(ApiError::bad_request(text));
     };
-    app.propose(Action::RotateNetworkKeys { id, grace }).await?;
+    app.propose(Operation::RotateNetworkKeys { id, grace })
+        .await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -173,7 +174,7 @@ pub(crate) async fn grow(
         return Err(ApiError::bad_request(text));
     };
     let reply = app
-        .propose(Action::GrowNetwork {
+        .propose(Operation::GrowNetwork {
             id,
             subnet: Box::new(subnet),
         })
@@ -359,7 +360,7 @@ async fn remove_unused(app: &AppState, filters: &Filters) -> Result<Option<Vec<S
     let mut deleted = Vec::new();
     for network in unused.collect::<Vec<_>>() {
         let Ok(id) = network.id.parse() else { continue };
-        match app.node.propose(Action::RemoveNetwork { id }).await {
+        match app.node.propose(Operation::RemoveNetwork { id }).await {
             Ok(_) => deleted.push(network.name),
             Err(error) if error.kind == RequestErrorKind::Unavailable => return Err(error.into()),
             Err(_) => {} // used since the check

@@ -9,7 +9,7 @@ use hyper_util::service::TowerToHyperService;
 use serde_json::Value;
 use swarm_node::security::tls_info;
 use swarm_node::{Node, NodeConfig};
-use swarm_state::Action;
+use swarm_state::Operation;
 
 #[path = "../../../swarm-state/tests/support/mod.rs"]
 mod cluster;
@@ -131,7 +131,7 @@ pub fn recorded_cluster() -> World {
             Box::new(node.description.clone()),
         );
         description.tls_info = Some(tls_info(&root, &root));
-        world.ok(Action::RegisterNode {
+        world.ok(Operation::RegisterNode {
             id,
             description,
             addr,

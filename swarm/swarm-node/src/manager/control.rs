@@ -3,7 +3,7 @@
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use overlay_raft::{MemberId, ProposeError};
-use swarm_state::{Action, Command, NodeId, RequestError, RequestErrorKind};
+use swarm_state::{Command, NodeId, Operation, RequestError, RequestErrorKind};
 use tokio::{net::TcpStream, time::timeout};
 
 use super::{
@@ -160,7 +160,7 @@ pub(super) async fn remove_member(manager: &Manager, node: NodeId) -> Result<(),
     if manager.read(|state| state.node(node).is_none_or(|node| node.manager.is_none())) {
         return Ok(());
     }
-    let command = Action::UnsetManager { node }.at(clock::now());
+    let command = Operation::UnsetManager { node }.at(clock::now());
     let (_, result) = manager
         .propose_as_leader(&command)
         .await

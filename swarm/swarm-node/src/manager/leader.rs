@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use overlay_raft::Role;
 use swarm_state::{
-    Action, RequestError, TaskId,
+    Operation, RequestError, TaskId,
     leader::{Input, Output},
 };
 use tokio::time::{sleep, sleep_until};
@@ -17,7 +17,7 @@ use crate::{clock, worker::members};
 
 /// A command of the leader that was not applied.
 struct FailedCommand {
-    /// The name of its action.
+    /// The name of its operation.
     command: String,
     rejection: RequestError,
 }
@@ -110,20 +110,20 @@ fn new_task_id() -> TaskId {
 
 async fn execute(manager: &Arc<Manager>, output: Output) -> Result<(), FailedCommand> {
     let answer = match output {
-        Output::Propose(action) => {
-            if let Action::SetNodeStatus { nodes } = &action {
+        Output::Propose(operation) => {
+            if let Operation::SetNodeStatus { nodes } = &operation {
                 for node in nodes {
                     tracing::warn!(node = %node.id, error = %node.message, "node is down");
                 }
             }
             // Not through another leader: that one decides for itself.
-            let command = action.at(clock::now()).with_random(clock::random);
+            let command = operation.at(clock::now()).with_random(clock::random);
             let applied = manager.propose_as_leader(&command).await;
             let reply = applied
                 .map_err(|error| propose_error(&error))
                 .and_then(|(_, reply)| reply);
             let reply = reply.map_err(|rejection| FailedCommand {
-                command: name_of(&command.action),
+                command: name_of(&command.operation),
                 rejection,
             })?;
             Input::Applied(reply.value)
@@ -147,9 +147,9 @@ async fn execute(manager: &Arc<Manager>, output: Output) -> Result<(), FailedCom
     Ok(())
 }
 
-/// The name of an action, without its fields: they can contain keys.
-fn name_of(action: &Action) -> String {
-    let json = serde_json::to_value(action).unwrap_or_default();
+/// The name of an operation, without its fields: they can contain keys.
+fn name_of(operation: &Operation) -> String {
+    let json = serde_json::to_value(operation).unwrap_or_default();
     let name = json
         .as_object()
         .and_then(|tagged| tagged.keys().next())

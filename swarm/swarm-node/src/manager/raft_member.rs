@@ -14,7 +14,7 @@ use overlay_raft::{
 };
 use rustls::{ServerConfig, pki_types::CertificateDer};
 use swarm_state::{
-    Action, Change, Command, NodeId, Reply, RequestError, RequestErrorKind, State,
+    Change, Command, NodeId, Operation, Reply, RequestError, RequestErrorKind, State,
     leader::{Leader, ManagerState},
 };
 use tokio::{
@@ -220,8 +220,8 @@ impl Manager {
 
     /// Commits a command, on a follower through the leader. Returns after this manager has applied
     /// it.
-    pub(crate) async fn propose(&self, action: Action) -> Result<Reply, RequestError> {
-        let command = action.at(clock::now()).with_random(clock::random);
+    pub(crate) async fn propose(&self, operation: Operation) -> Result<Reply, RequestError> {
+        let command = operation.at(clock::now()).with_random(clock::random);
         let deadline = Instant::from_std(clock::instant() + PROPOSE_TIMEOUT);
         loop {
             match self.propose_as_leader(&command).await {

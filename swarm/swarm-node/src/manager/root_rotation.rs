@@ -16,7 +16,7 @@
 use std::{error::Error, sync::Arc, time::Duration};
 
 use swarm_state::{
-    Action, State,
+    Operation, State,
     object::{Cluster, JoinTokens, RootCa as StoredCa},
 };
 use tokio::time::sleep;
@@ -62,7 +62,7 @@ async fn take_step(manager: &Manager) -> Result<(), Box<dyn Error + Send + Sync>
     else {
         return Ok(());
     };
-    let action = if cluster.needs_new_root() {
+    let operation = if cluster.needs_new_root() {
         let successor = Box::new(create_successor(
             &cluster.root_ca,
             cluster.spec.ca_config.force_rotate,
@@ -70,7 +70,7 @@ async fn take_step(manager: &Manager) -> Result<(), Box<dyn Error + Send + Sync>
         tracing::info!(
             "replacing the swarm's certificate authority: all nodes get new certificates"
         );
-        Action::StartRootRotation { successor }
+        Operation::StartRootRotation { successor }
     } else if let Some(successor) = cluster.root_ca.successor.filter(|_| all_have_it) {
         tracing::info!(
             "all nodes have new certificates: the old certificate authority is not trusted any more"
@@ -79,14 +79,16 @@ async fn take_step(manager: &Manager) -> Result<(), Box<dyn Error + Send + Sync>
             worker: JoinToken::generate(&successor.certificate).to_string(),
             manager: JoinToken::generate(&successor.certificate).to_string(),
         };
-        Action::FinishRootRotation {
+        Operation::FinishRootRotation {
             certificate: successor.certificate,
             tokens,
         }
     } else {
         return Ok(());
     };
-    let (_, result) = manager.propose_as_leader(&action.at(clock::now())).await?;
+    let (_, result) = manager
+        .propose_as_leader(&operation.at(clock::now()))
+        .await?;
     result?;
     Ok(())
 }

@@ -8,7 +8,7 @@ use std::{
 };
 
 use swarm_state::{
-    Action, NewNode, NodeId, State, Timestamp,
+    NewNode, NodeId, Operation, State, Timestamp,
     object::{Cluster, Node},
     spec::NodeRole,
 };
@@ -196,7 +196,7 @@ async fn issue(manager: &Manager, connection: &Connection, request: IssueRequest
         hostname: String::new(),
         addr,
     };
-    match manager.propose(Action::JoinNode { node }).await {
+    match manager.propose(Operation::JoinNode { node }).await {
         Ok(_) => {
             tracing::info!(node = %id, %cert_role, remote = %connection.remote_addr(), "issued a certificate to a new node");
             IssueReply::Issued(issued)
@@ -268,7 +268,7 @@ async fn renew(
             let proposer = Arc::clone(manager);
             manager.spawn(async move {
                 let _ = proposer
-                    .propose(Action::RenewCertificate { node, valid_since })
+                    .propose(Operation::RenewCertificate { node, valid_since })
                     .await; // or at the next renewal
             });
             IssueReply::Issued(issued)

@@ -9,7 +9,7 @@ use std::{
 use ipnet::IpNet;
 use overlay_raft::Role;
 use swarm_state::{
-    Action, NodeId, NodeStatusUpdate, RequestError, State, assignment,
+    NodeId, NodeStatusUpdate, Operation, RequestError, State, assignment,
     leader::{
         AssignmentUpdate, CHANGE_DEBOUNCE, Input, SESSION_READ_TIMEOUT, SessionId, SessionOutput,
     },
@@ -62,7 +62,7 @@ pub(super) async fn serve(manager: Arc<Manager>, mut connection: Connection, nod
     }
     let session = manager.decide(|leader| leader.open_session(clock::instant(), node));
     let messages = manager.log_requests.open(session);
-    let register = Action::RegisterNode {
+    let register = Operation::RegisterNode {
         id: node,
         description,
         addr,
@@ -125,7 +125,7 @@ async fn read_loop(manager: &Manager, mut reader: FrameReader, session: SessionI
                 // After a failure the session ends, and the worker reports all states in the next
                 // one.
                 if let Err(rejection) = manager
-                    .propose(Action::UpdateTaskStatuses { node, updates })
+                    .propose(Operation::UpdateTaskStatuses { node, updates })
                     .await
                 {
                     tracing::warn!(%node, error = %rejection.message, "cannot store task states");
@@ -171,7 +171,7 @@ async fn report_failures(manager: &Manager, node: NodeId, text: &str) -> Result<
             .node(node)
             .is_some_and(|node| node.status.state == NodeState::Ready)
     }) {
-        manager.propose(Action::SetNodeStatus { nodes }).await?;
+        manager.propose(Operation::SetNodeStatus { nodes }).await?;
     }
     Ok(())
 }
@@ -184,7 +184,9 @@ async fn report_routes(manager: &Manager, node: NodeId, nets: Vec<IpNet>) {
         return;
     }
     if manager.read(|state| state.reported_routes(node) != nets)
-        && let Err(rejection) = manager.propose(Action::ReportRoutes { node, nets }).await
+        && let Err(rejection) = manager
+            .propose(Operation::ReportRoutes { node, nets })
+            .await
     {
         tracing::warn!(%node, error = %rejection.message, "ignoring the node's routes");
     }

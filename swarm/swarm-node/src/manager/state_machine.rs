@@ -53,13 +53,13 @@ impl ReplicatedState {
     }
 }
 
-/// The name of a command's action, for the log. Its fields can contain secrets.
-fn action_name(command: &[u8]) -> Option<String> {
+/// The name of a command's operation, for the log. Its fields can contain secrets.
+fn operation_name(command: &[u8]) -> Option<String> {
     let command: Value = serde_json::from_slice(command).ok()?;
-    let action = command.get("action")?;
-    let name = action
+    let operation = command.get("operation")?;
+    let name = operation
         .as_str()
-        .or_else(|| action.as_object()?.keys().next().map(String::as_str));
+        .or_else(|| operation.as_object()?.keys().next().map(String::as_str));
     name.map(str::to_owned)
 }
 
@@ -113,7 +113,11 @@ const MAX_COMPRESSION_RATIO: usize = 255;
 impl StateMachine for ReplicatedState {
     fn apply(&mut self, index: u64, command: &[u8]) -> Result<Vec<u8>, ApplyError> {
         if tracing::enabled!(Level::DEBUG) {
-            tracing::debug!(index, command = action_name(command), "applying a command");
+            tracing::debug!(
+                index,
+                command = operation_name(command),
+                "applying a command"
+            );
         }
         let command = Command::from_json(command).map_err(|error| {
             ApplyError::new(
@@ -169,8 +173,8 @@ mod tests {
 
     #[test]
     fn a_command_of_a_newer_version_stops_the_manager_and_changes_nothing() {
-        let known =
-            swarm_state::Action::Plan { steps: Vec::new() }.at(swarm_state::Timestamp::default());
+        let known = swarm_state::Operation::Plan { steps: Vec::new() }
+            .at(swarm_state::Timestamp::default());
         let known = serde_json::to_string(&known).unwrap();
         assert!(
             ReplicatedState::detached()

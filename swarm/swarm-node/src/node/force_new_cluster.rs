@@ -1,7 +1,7 @@
 //! `docker swarm init --force-new-cluster`: a manager continues its swarm without the others.
 
 use overlay_raft::{MemberId, SoleMember};
-use swarm_state::{Action, NodeId, RequestError};
+use swarm_state::{NodeId, Operation, RequestError};
 use tokio::time::timeout;
 
 use super::{
@@ -112,7 +112,7 @@ pub(super) fn with_addresses(
 pub(super) fn sole_member(node: NodeId, state: &StateFile) -> Result<SoleMember, RequestError> {
     let addr = state.manager_addr().to_string();
     let raft_id = state.raft_id.unwrap_or_default();
-    let command = Action::ForceNewCluster {
+    let command = Operation::ForceNewCluster {
         node,
         raft_id,
         addr: addr.clone(),

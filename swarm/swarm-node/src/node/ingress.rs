@@ -2,7 +2,7 @@
 //! this only inside tasks, but the ingress network is on the hosts themselves.
 
 use ipnet::IpNet;
-use swarm_state::{Action, NetworkId, RequestError, State, spec::NetworkSpec};
+use swarm_state::{NetworkId, Operation, RequestError, State, spec::NetworkSpec};
 use tokio::task::spawn_blocking;
 
 use crate::{clock, config::NodeConfig, manager::Manager, worker::host_routes};
@@ -23,11 +23,11 @@ pub(super) async fn avoid_host_routes(
     let spec = manager.read(|state| overlapping_spec(state, ingress, &nets));
     if spec.is_some() {
         manager
-            .propose(Action::RemoveNetwork { id: ingress })
+            .propose(Operation::RemoveNetwork { id: ingress })
             .await?;
     }
     manager
-        .propose(Action::ReportRoutes {
+        .propose(Operation::ReportRoutes {
             node: manager.node,
             nets,
         })
@@ -35,7 +35,7 @@ pub(super) async fn avoid_host_routes(
     if let Some(spec) = spec {
         let id = NetworkId::from_random(clock::random());
         let created = manager
-            .propose(Action::CreateNetwork {
+            .propose(Operation::CreateNetwork {
                 id,
                 spec: Box::new(spec),
             })

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use overlay_raft::{MemberId, tokio::Start};
 use swarm_state::{
-    Action, Change, ClusterId, NetworkId, NewNode, NodeId, RequestError,
+    Change, ClusterId, NetworkId, NewNode, NodeId, Operation, RequestError,
     object::{Cluster, GossipKey, JoinTokens, KeyBytes, Meta, RootCa as StoredCa},
     spec::{Availability, NodeRole},
 };
@@ -116,13 +116,13 @@ async fn store_cluster(
     addr: String,
 ) -> Result<(), RequestError> {
     let ingress = NetworkId::from_random(clock::random());
-    let set_manager = Action::SetManager {
+    let set_manager = Operation::SetManager {
         node: node.id,
         raft_id,
         addr,
     };
     manager
-        .propose(Action::InitCluster {
+        .propose(Operation::InitCluster {
             cluster: Box::new(cluster),
             node,
             ingress,

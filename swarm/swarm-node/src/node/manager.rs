@@ -6,7 +6,9 @@ use overlay_raft::{
     MemberId, RedbLog, ResumeError,
     tokio::{Start, StartError},
 };
-use swarm_state::{Action, Change, NodeId, RequestError, RequestErrorKind, State, spec::NodeRole};
+use swarm_state::{
+    Change, NodeId, Operation, RequestError, RequestErrorKind, State, spec::NodeRole,
+};
 use tokio::{
     sync::broadcast,
     time::{sleep, timeout},
@@ -202,7 +204,7 @@ async fn announce_address(manager: Arc<Manager>, RaftMember { id, addr }: RaftMe
         sleep(ANNOUNCE_INTERVAL).await;
     }
     while !manager.read(|state| is_announced(state, node, raft_id, &text)) {
-        let set_manager = Action::SetManager {
+        let set_manager = Operation::SetManager {
             node,
             raft_id,
             addr: text.clone(),
@@ -309,7 +311,7 @@ async fn join_raft(
     .await?;
     let registered = timeout(JOIN_RAFT_TIMEOUT, async {
         manager
-            .propose(Action::SetManager {
+            .propose(Operation::SetManager {
                 node,
                 raft_id,
                 addr: text,

@@ -27,7 +27,7 @@ use std::{
     time::Duration,
 };
 
-use swarm_state::{Action, Change, NodeId, Reply, RequestError, State, leader::RoleChange};
+use swarm_state::{Change, NodeId, Operation, Reply, RequestError, State, leader::RoleChange};
 use tokio::{
     sync::{self, broadcast},
     task::{AbortHandle, spawn_blocking},
@@ -475,9 +475,9 @@ impl Node {
     /// [`read`](Self::read) sees the change, unless this follower does not get it within 20 s.
     ///
     /// # Errors
-    /// The state rejects the action, there is no leader, or this node is not a manager.
-    pub async fn propose(&self, action: Action) -> Result<Reply, RequestError> {
-        self.manager()?.propose(action).await
+    /// The state rejects the operation, there is no leader, or this node is not a manager.
+    pub async fn propose(&self, operation: Operation) -> Result<Reply, RequestError> {
+        self.manager()?.propose(operation).await
     }
 
     fn manager(&self) -> Result<Arc<Manager>, RequestError> {

@@ -16,7 +16,7 @@ use overlay_linux::{
 use serde_json::json;
 use swarm_node::{InitRequest, LocalState};
 use swarm_state::{
-    Action, NetworkId, NodeId, ServiceId, State, TaskId,
+    NetworkId, NodeId, Operation, ServiceId, State, TaskId,
     object::{Task, TaskState},
     spec::IpamConfig,
 };
@@ -70,7 +70,7 @@ pub fn full_network() {
     );
 
     cluster
-        .propose(1, Action::RemoveService { id: fillers[0] })
+        .propose(1, Operation::RemoveService { id: fillers[0] })
         .unwrap();
     let mut next = None;
     let free = wait_until("the addresses are free", RELEASE_TIMEOUT, || {
@@ -94,7 +94,7 @@ pub fn full_network() {
         ..IpamConfig::default()
     });
     cluster
-        .propose(1, Action::GrowNetwork { id: small, subnet })
+        .propose(1, Operation::GrowNetwork { id: small, subnet })
         .unwrap();
     assert_eq!(
         Holders::read(&cluster, 1).addresses(),
@@ -125,7 +125,7 @@ pub fn host_networks() {
         let spec = Box::new(serde_json::from_value(spec).unwrap());
         cluster.propose(
             1,
-            Action::CreateNetwork {
+            Operation::CreateNetwork {
                 id: NetworkId::from_random(unique()),
                 spec,
             },

@@ -18,7 +18,7 @@ use swarm_node::{
     },
 };
 use swarm_state::{
-    Action, NetworkId, State, Timestamp,
+    NetworkId, Operation, State, Timestamp,
     object::{Node, RootCa as StoredCa},
     spec::{Nanos, NodeRole, NodeState, TlsInfo},
 };
@@ -48,7 +48,7 @@ pub fn expiry() {
     cluster
         .propose(
             0,
-            Action::UpdateCluster {
+            Operation::UpdateCluster {
                 version,
                 spec: Box::new(spec),
                 tokens: None,
@@ -136,7 +136,7 @@ pub fn expired() {
     cluster
         .propose(
             0,
-            Action::RemoveNode {
+            Operation::RemoveNode {
                 id: removed,
                 force: true,
             },
@@ -248,7 +248,7 @@ pub fn autolock() {
     cluster
         .propose(
             0,
-            Action::UpdateCluster {
+            Operation::UpdateCluster {
                 version,
                 spec,
                 tokens: None,
@@ -419,7 +419,7 @@ fn request_rotation(cluster: &Cluster, manager: usize) {
     cluster
         .propose(
             manager,
-            Action::UpdateCluster {
+            Operation::UpdateCluster {
                 version,
                 spec,
                 tokens: None,
@@ -476,7 +476,7 @@ fn remove_network(
     identity: &NodeIdentity,
     id: NetworkId,
 ) -> Result<Value, FrameError> {
-    let command = Action::RemoveNetwork { id }.at(Timestamp::from_millis(0));
+    let command = Operation::RemoveNetwork { id }.at(Timestamp::from_millis(0));
     let command: Value = serde_json::from_slice(&command.to_entry().unwrap()).unwrap();
     let mut connection = dial(cluster, identity, &Hello::Control);
     cluster.run(2, async move {

@@ -27,7 +27,7 @@ use swarm_node::{
     runtime::{Stream, remove_task_files},
 };
 use swarm_state::{
-    Action, NetworkId, ServiceId, State, TaskId,
+    NetworkId, Operation, ServiceId, State, TaskId,
     object::{Task, TaskState},
 };
 use tempfile::TempDir;
@@ -219,9 +219,9 @@ impl Cluster {
         self.nodes[node].handle.read(read).unwrap()
     }
 
-    pub fn propose(&self, node: usize, action: Action) -> Result<(), String> {
+    pub fn propose(&self, node: usize, operation: Operation) -> Result<(), String> {
         let handle = self.nodes[node].handle.clone();
-        self.run(node, async move { handle.propose(action).await })
+        self.run(node, async move { handle.propose(operation).await })
             .map(drop)
             .map_err(|error| error.message)
     }
@@ -229,7 +229,8 @@ impl Cluster {
     pub fn create_network(&self, spec: serde_json::Value) -> NetworkId {
         let id = NetworkId::from_random(unique());
         let spec = Box::new(serde_json::from_value(spec).unwrap());
-        self.propose(0, Action::CreateNetwork { id, spec }).unwrap();
+        self.propose(0, Operation::CreateNetwork { id, spec })
+            .unwrap();
         id
     }
 
@@ -238,7 +239,7 @@ impl Cluster {
         let id = NetworkId::from_random(unique());
         let spec = serde_json::json!({"Name": name, "Driver": "overlay"});
         let spec = Box::new(serde_json::from_value(spec).unwrap());
-        self.propose(manager, Action::CreateNetwork { id, spec })
+        self.propose(manager, Operation::CreateNetwork { id, spec })
             .unwrap();
         id
     }
@@ -255,7 +256,7 @@ impl Cluster {
     ) -> Result<ServiceId, String> {
         let id = ServiceId::from_random(unique());
         let spec = Box::new(serde_json::from_value(spec).unwrap());
-        self.propose(manager, Action::CreateService { id, spec })
+        self.propose(manager, Operation::CreateService { id, spec })
             .map(|()| id)
     }
 
@@ -271,7 +272,7 @@ impl Cluster {
             let spec = Box::new(serde_json::from_value(spec).unwrap());
             self.propose(
                 0,
-                Action::UpdateService {
+                Operation::UpdateService {
                     id,
                     version,
                     spec,
@@ -291,7 +292,7 @@ impl Cluster {
         spec.mode =
             serde_json::from_value(serde_json::json!({"Replicated": {"Replicas": replicas}}))
                 .unwrap();
-        let update = Action::UpdateService {
+        let update = Operation::UpdateService {
             id,
             version,
             spec: Box::new(spec),

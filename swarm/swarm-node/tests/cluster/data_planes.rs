@@ -17,7 +17,7 @@ use std::{
 
 use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, socket};
 use serde_json::{Value, json};
-use swarm_state::{Action, NetworkId, ServiceId};
+use swarm_state::{NetworkId, Operation, ServiceId};
 
 use crate::{
     client::{UdpClient, fetch, get, wait_for_answer},
@@ -180,7 +180,7 @@ pub fn key_rotation() {
     };
     for _ in 0..2 {
         let before = active_key();
-        let rotate = Action::RotateNetworkKeys {
+        let rotate = Operation::RotateNetworkKeys {
             id: *network,
             grace: Some(Duration::from_millis(500)),
         };

@@ -13,7 +13,7 @@ use swarm_node::read_log;
 use swarm_node::rpc::{Connection, messages::Hello};
 use swarm_node::security::{store, tls};
 use swarm_state::{
-    Action, NodeId, State,
+    NodeId, Operation, State,
     object::TaskState,
     spec::{NodeRole, NodeSpec},
 };
@@ -179,7 +179,7 @@ pub fn lost_log() {
     cluster.stop_daemon(0);
     let log = read_log(cluster.nodes[0].dir.path(), None).unwrap();
     assert!(log.iter().any(
-        |record| record["command"]["action"]["CreateNetwork"]["spec"]["Name"] == "in-the-log"
+        |record| record["command"]["operation"]["CreateNetwork"]["spec"]["Name"] == "in-the-log"
     ));
     fs::remove_file(cluster.raft_log(0)).unwrap();
     cluster.restart_daemon(0);
@@ -280,8 +280,8 @@ pub fn newer_command() {
     let cluster = Cluster::with_workers(1);
     let mut control = open_connection(&cluster, 0, 0, Hello::Control);
     let reply = cluster.run(1, async move {
-        let mut command = serde_json::to_value(Action::Tick {}.at(Default::default())).unwrap();
-        command["action"]["Tick"]["colour"] = "blue".into();
+        let mut command = serde_json::to_value(Operation::Tick {}.at(Default::default())).unwrap();
+        command["operation"]["Tick"]["colour"] = "blue".into();
         control.send(&json!({"propose": command})).await.unwrap();
         control.recv::<serde_json::Value>(TIMEOUT).await.unwrap()
     });
@@ -408,7 +408,7 @@ pub fn set_role(cluster: &Cluster, node: usize, role: NodeRole) {
         )
     });
     cluster
-        .propose(0, Action::UpdateNode { id, version, spec })
+        .propose(0, Operation::UpdateNode { id, version, spec })
         .unwrap();
 }
 

@@ -18,7 +18,7 @@ use overlay_linux::{
 use serde_json::json;
 use socket2::{Domain, Protocol, Socket, Type};
 use swarm_node::{InitRequest, JoinRequest, LocalState};
-use swarm_state::Action;
+use swarm_state::Operation;
 
 use crate::{
     client::{UdpClient, get, get_within, resolve, wait_for_answer},
@@ -104,7 +104,7 @@ pub fn host_program() {
             output().lines().collect::<Vec<_>>(),
             [uid, &dir, "0", "writable"]
         );
-        cluster.propose(0, Action::RemoveService { id }).unwrap();
+        cluster.propose(0, Operation::RemoveService { id }).unwrap();
         wait_until("the working directory is removed", TIMEOUT, || {
             !Path::new(&dir).exists()
         });
@@ -124,7 +124,7 @@ pub fn gateway_mac() {
         cluster.wait_for_tasks(0, id, 2);
         let netlink = Netlink::open_in(&cluster.nodes[0].netns).unwrap();
         addresses.insert(netlink.interface("docker_gwbridge").unwrap().unwrap().mac);
-        cluster.propose(0, Action::RemoveService { id }).unwrap();
+        cluster.propose(0, Operation::RemoveService { id }).unwrap();
     }
     assert_eq!(addresses.len(), 1, "{addresses:?}");
 }
@@ -357,7 +357,7 @@ pub fn publish_on() {
             is_open,
             "{interface}"
         );
-        cluster.propose(0, Action::RemoveService { id }).unwrap();
+        cluster.propose(0, Operation::RemoveService { id }).unwrap();
         let opens =
             (0..15).any(|_| get_within(&cluster.client, to, Duration::from_millis(40)).is_ok());
         assert!(

@@ -12,7 +12,7 @@ use overlay_linux::{
     netns::NetNs,
 };
 use serde_json::json;
-use swarm_state::{Action, NetworkId, ServiceId, State, object::TaskState};
+use swarm_state::{NetworkId, Operation, ServiceId, State, object::TaskState};
 
 use crate::{
     client::{self, UdpClient, fetch, get, get_within, wait_for_answer},
@@ -172,7 +172,7 @@ pub fn same_name() {
             Box::new(serde_json::from_value(json!({"Name": "same", "Driver": "overlay"})).unwrap());
         cluster.propose(
             manager,
-            Action::CreateNetwork {
+            Operation::CreateNetwork {
                 id: NetworkId::from_random(unique()),
                 spec,
             },
@@ -237,11 +237,11 @@ pub fn changed_networks() {
     });
     assert_eq!(resolve(&from, "live"), resolve(&from, "next"));
     for id in [client, next] {
-        cluster.propose(0, Action::RemoveService { id }).unwrap();
+        cluster.propose(0, Operation::RemoveService { id }).unwrap();
     }
     let is_removed = || {
         cluster
-            .propose(0, Action::RemoveNetwork { id: blue })
+            .propose(0, Operation::RemoveNetwork { id: blue })
             .is_ok()
     };
     wait_until("the network can be removed", TIMEOUT, is_removed);

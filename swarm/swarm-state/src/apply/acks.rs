@@ -18,10 +18,10 @@ use super::address::{network_key, node_key};
 use crate::spec::NodeState;
 use crate::state::Detachment;
 use crate::table::Key;
-use crate::{Action, NetworkId, NodeId, ReplyValue, State};
+use crate::{NetworkId, NodeId, Operation, ReplyValue, State};
 
 impl State {
-    /// Selects the acknowledgements for an [`Action::AckAddresses`] from those that nodes have
+    /// Selects the acknowledgements for an [`Operation::AckAddresses`] from those that nodes have
     /// sent: those of all nodes if together they free something, otherwise none.
     ///
     /// The leader commits a result at most once per second, so the log grows slowly, and only while
@@ -59,19 +59,19 @@ impl State {
     /// acknowledges releases for nodes that are not affected by them.
     #[expect(
         clippy::wildcard_enum_match_arm,
-        reason = "few actions change the set of ready nodes"
+        reason = "few operations change the set of ready nodes"
     )]
-    pub(super) fn update_release_acks(&mut self, action: &Action, release_seq_before: u64) {
-        let changed = match action {
-            Action::InitCluster { .. }
-            | Action::RegisterNode { .. }
-            | Action::SetNodeStatus { .. }
-            | Action::RemoveNode { .. } => self.update_ack_nodes(),
-            Action::Tick {} => {
+    pub(super) fn update_release_acks(&mut self, operation: &Operation, release_seq_before: u64) {
+        let changed = match operation {
+            Operation::InitCluster { .. }
+            | Operation::RegisterNode { .. }
+            | Operation::SetNodeStatus { .. }
+            | Operation::RemoveNode { .. } => self.update_ack_nodes(),
+            Operation::Tick {} => {
                 self.drop_finished_detachments();
                 true
             }
-            Action::AckAddresses { .. } => {
+            Operation::AckAddresses { .. } => {
                 self.update_ack_nodes();
                 self.drop_finished_detachments();
                 true

@@ -20,7 +20,7 @@ use std::fmt;
 
 use crate::object::Meta;
 use crate::{
-    Action, Change, ChangeEvent, Command, ObjectKind, Reply, ReplyValue, RequestError,
+    Change, ChangeEvent, Command, ObjectKind, Operation, Reply, ReplyValue, RequestError,
     RequestErrorKind, State,
 };
 
@@ -42,14 +42,17 @@ impl State {
         self.now = self.time_at(command.at);
         self.leader_clock = Some(command.at);
         if self.cluster.is_none()
-            && !matches!(command.action, Action::InitCluster { .. } | Action::Tick {})
+            && !matches!(
+                command.operation,
+                Operation::InitCluster { .. } | Operation::Tick {}
+            )
         {
             return Err(RequestError::new(RequestErrorKind::Unavailable, NO_SWARM));
         }
         let mut changes = Vec::new();
         let release_seq_before = self.ipam.release_seq();
         let value = self.dispatch(&mut changes, command)?;
-        self.update_release_acks(&command.action, release_seq_before);
+        self.update_release_acks(&command.operation, release_seq_before);
         let mut affected = self.services.take_affected();
         affected.append(&mut self.tasks.take_affected());
         self.recent_changes.record(previous, self.index, &affected);
@@ -63,28 +66,28 @@ impl State {
         command: &Command,
     ) -> Result<ReplyValue, RequestError> {
         let mut random = command.random.iter();
-        match &command.action {
-            Action::InitCluster {
+        match &command.operation {
+            Operation::InitCluster {
                 cluster,
                 node,
                 ingress,
             } => self.init_cluster(changes, cluster, node, *ingress),
-            Action::UpdateCluster {
+            Operation::UpdateCluster {
                 version,
                 spec,
                 tokens,
             } => self.update_cluster(changes, *version, spec, tokens.as_ref(), random.next()),
-            Action::RotateUnlockKey {} => self.rotate_unlock_key(changes, random.next()),
-            Action::SetGossipKeys { keys } => self.set_gossip_keys(changes, keys),
-            Action::StartRootRotation { successor } => {
+            Operation::RotateUnlockKey {} => self.rotate_unlock_key(changes, random.next()),
+            Operation::SetGossipKeys { keys } => self.set_gossip_keys(changes, keys),
+            Operation::StartRootRotation { successor } => {
                 Ok(self.start_root_rotation(changes, successor))
             }
-            Action::FinishRootRotation {
+            Operation::FinishRootRotation {
                 certificate,
                 tokens,
             } => self.finish_root_rotation(changes, certificate, tokens),
-            Action::JoinNode { node } => self.join_node(changes, node),
-            Action::RegisterNode {
+            Operation::JoinNode { node } => self.join_node(changes, node),
+            Operation::RegisterNode {
                 id,
                 description,
                 addr,
@@ -96,37 +99,37 @@ impl State {
                 };
                 self.register_node(changes, *id, description, addrs)
             }
-            Action::SetNodeStatus { nodes } => self.set_node_status(changes, nodes),
-            Action::UpdateNode { id, version, spec } => {
+            Operation::SetNodeStatus { nodes } => self.set_node_status(changes, nodes),
+            Operation::UpdateNode { id, version, spec } => {
                 self.update_node(changes, *id, *version, spec)
             }
-            Action::ReportRoutes { node, nets } => self.report_routes(*node, nets),
-            Action::AckAddresses { acks } => Ok(self.ack_addresses(acks)),
-            Action::RemoveNode { id, force } => self.remove_node(changes, *id, *force),
-            Action::RenewCertificate { node, valid_since } => {
+            Operation::ReportRoutes { node, nets } => self.report_routes(*node, nets),
+            Operation::AckAddresses { acks } => Ok(self.ack_addresses(acks)),
+            Operation::RemoveNode { id, force } => self.remove_node(changes, *id, *force),
+            Operation::RenewCertificate { node, valid_since } => {
                 self.renew_certificate(*node, *valid_since)
             }
-            Action::SetManager {
+            Operation::SetManager {
                 node,
                 raft_id,
                 addr,
             } => self.set_manager(changes, *node, *raft_id, addr),
-            Action::UnsetManager { node } => self.unset_manager(changes, *node),
-            Action::ForceNewCluster {
+            Operation::UnsetManager { node } => self.unset_manager(changes, *node),
+            Operation::ForceNewCluster {
                 node,
                 raft_id,
                 addr,
             } => self.force_new_cluster(changes, *node, *raft_id, addr),
-            Action::CreateNetwork { id, spec } => {
+            Operation::CreateNetwork { id, spec } => {
                 self.create_network(changes, *id, spec, random.next())
             }
-            Action::GrowNetwork { id, subnet } => self.grow_network(changes, *id, subnet),
-            Action::RemoveNetwork { id } => self.remove_network(changes, *id),
-            Action::RotateNetworkKeys { id, grace } => {
+            Operation::GrowNetwork { id, subnet } => self.grow_network(changes, *id, subnet),
+            Operation::RemoveNetwork { id } => self.remove_network(changes, *id),
+            Operation::RotateNetworkKeys { id, grace } => {
                 self.rotate_keys(changes, *id, *grace, random.next())
             }
-            Action::CreateService { id, spec } => self.create_service(changes, *id, spec),
-            Action::UpdateService {
+            Operation::CreateService { id, spec } => self.create_service(changes, *id, spec),
+            Operation::UpdateService {
                 id,
                 version,
                 spec,
@@ -135,28 +138,28 @@ impl State {
                 let spec = if *rollback { None } else { Some(&**spec) };
                 self.update_service(changes, *id, *version, spec)
             }
-            Action::RemoveService { id } => self.remove_service(changes, *id),
-            Action::UpdateTaskStatuses { node, updates } => {
+            Operation::RemoveService { id } => self.remove_service(changes, *id),
+            Operation::UpdateTaskStatuses { node, updates } => {
                 Ok(self.update_task_statuses(changes, *node, updates))
             }
-            Action::Plan { steps } => Ok(self.apply_plan(changes, steps, random)),
-            Action::AttachContainer(attach) => self.attach_container(changes, attach),
-            Action::DetachContainer { id } => Ok(self.detach_container(changes, *id)),
-            Action::CreateSecret { id, spec } => self.create_secret(changes, *id, spec),
-            Action::UpdateSecret {
+            Operation::Plan { steps } => Ok(self.apply_plan(changes, steps, random)),
+            Operation::AttachContainer(attach) => self.attach_container(changes, attach),
+            Operation::DetachContainer { id } => Ok(self.detach_container(changes, *id)),
+            Operation::CreateSecret { id, spec } => self.create_secret(changes, *id, spec),
+            Operation::UpdateSecret {
                 id,
                 version,
                 labels,
             } => self.update_secret(changes, *id, *version, labels),
-            Action::RemoveSecret { id } => self.remove_secret(changes, *id),
-            Action::CreateConfig { id, spec } => self.create_config(changes, *id, spec),
-            Action::UpdateConfig {
+            Operation::RemoveSecret { id } => self.remove_secret(changes, *id),
+            Operation::CreateConfig { id, spec } => self.create_config(changes, *id, spec),
+            Operation::UpdateConfig {
                 id,
                 version,
                 labels,
             } => self.update_config(changes, *id, *version, labels),
-            Action::RemoveConfig { id } => self.remove_config(changes, *id),
-            Action::Tick {} => {
+            Operation::RemoveConfig { id } => self.remove_config(changes, *id),
+            Operation::Tick {} => {
                 self.tick();
                 Ok(ReplyValue::Done)
             }

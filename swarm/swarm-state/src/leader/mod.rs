@@ -31,7 +31,7 @@ use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use crate::spec::NodeRole;
-use crate::{Action, NodeId, PlanStep, ReplyValue, State, TaskId, Timestamp, reconcile};
+use crate::{NodeId, Operation, PlanStep, ReplyValue, State, TaskId, Timestamp, reconcile};
 pub use role_change::{ManagerState, RoleChange};
 use session::Session;
 pub use session::{
@@ -75,7 +75,7 @@ pub struct Leader {
 pub enum Input {
     /// Answers [`Output::ListAbsentMembers`].
     AbsentMembers(AbsentMembers),
-    /// Answers [`Output::Propose`]: the result of the applied action.
+    /// Answers [`Output::Propose`]: the result of the applied operation.
     Applied(ReplyValue),
     /// Answers [`Output::RemoveManager`], also if it has failed.
     RemovalFinished,
@@ -134,13 +134,13 @@ impl FromIterator<Member> for AbsentMembers {
 /// Work for the driver.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Output {
-    /// Commit this action, then answer with [`Input::Applied`]. If it fails, call [`Leader::lead`]
-    /// as after an election.
-    Propose(Action),
+    /// Commit this operation, then answer with [`Input::Applied`]. If it fails, call
+    /// [`Leader::lead`] as after an election.
+    Propose(Operation),
     /// Answer with [`Input::AbsentMembers`].
     ListAbsentMembers,
-    /// Remove this node from the Raft group and propose [`Action::UnsetManager`], then answer with
-    /// [`Input::RemovalFinished`].
+    /// Remove this node from the Raft group and propose [`Operation::UnsetManager`], then answer
+    /// with [`Input::RemovalFinished`].
     RemoveManager(NodeId),
     /// Report to the gossip that this node has no session any more. The gossip counts it as a
     /// refused connection: the process may have ended, or its host is silent. No answer.
@@ -265,7 +265,7 @@ impl Leader {
         if let Some(members) = self.absent_members.take() {
             let nodes = self.check_nodes(now, state, &members);
             if !nodes.is_empty() {
-                return Some(Output::Propose(Action::SetNodeStatus { nodes }));
+                return Some(Output::Propose(Operation::SetNodeStatus { nodes }));
             }
         }
         if let Some(node) = self.lost_connections.pop_front() {
@@ -284,7 +284,7 @@ impl Leader {
                     MIN_ACK_INTERVAL
                 };
             if !acks.is_empty() {
-                return Some(Output::Propose(Action::AckAddresses { acks }));
+                return Some(Output::Propose(Operation::AckAddresses { acks }));
             }
         }
         if state
@@ -292,13 +292,13 @@ impl Leader {
             .is_some_and(|last| last.since(date) > MAX_CLOCK_STEP)
         {
             // The clock was set back. The time of the state goes on from here.
-            return Some(Output::Propose(Action::Tick {}));
+            return Some(Output::Propose(Operation::Tick {}));
         }
         let mut plan = reconcile::plan(state, date, ids);
         plan.truncate(plan_len(&plan)); // the next plan contains the rest
         let steps = self.skipped_steps.hold_back(now, state, plan);
         if !steps.is_empty() {
-            return Some(Output::Propose(Action::Plan { steps }));
+            return Some(Output::Propose(Operation::Plan { steps }));
         }
         let pause =
             reconcile::next_deadline(state, date).map_or(POLL_INTERVAL, |next| next.since(date));

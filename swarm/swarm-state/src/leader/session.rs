@@ -81,7 +81,7 @@ impl Session {
 
 impl Leader {
     /// Opens a session, which replaces an earlier one of the node. Propose
-    /// [`Action::RegisterNode`](crate::Action::RegisterNode) for it, which makes the node ready,
+    /// [`Operation::RegisterNode`](crate::Operation::RegisterNode) for it, which makes the node ready,
     /// before the first [`poll_session`](Self::poll_session).
     pub fn open_session(&mut self, now: Instant, node: NodeId) -> SessionId {
         self.last_session += 1;

@@ -26,10 +26,10 @@ use crate::{ConfigId, NetworkId, NodeId, SecretId, ServiceId, TaskId, Timestamp}
 /// snapshot.
 ///
 /// ```
-/// use swarm_state::{Action, State, Timestamp};
+/// use swarm_state::{Operation, State, Timestamp};
 ///
 /// let mut state = State::new();
-/// state.apply(1, &Action::Tick {}.at(Timestamp::from_millis(5)))?;
+/// state.apply(1, &Operation::Tick {}.at(Timestamp::from_millis(5)))?;
 /// assert_eq!(State::from_json(&state.to_json())?, state);
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
@@ -164,7 +164,7 @@ impl State {
         clock.max(self.now.plus(elapsed - elapsed / SLOWDOWN))
     }
 
-    /// The cluster; `None` before [`crate::Action::InitCluster`].
+    /// The cluster; `None` before [`crate::Operation::InitCluster`].
     pub const fn cluster(&self) -> Option<&Cluster> {
         self.cluster.as_ref()
     }

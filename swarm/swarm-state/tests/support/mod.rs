@@ -11,7 +11,7 @@ use swarm_state::spec::{
     ResourceLimits, ServiceSpec,
 };
 use swarm_state::{
-    Action, ClusterId, Command, NetworkId, NewNode, NodeId, NodeStatusUpdate, PlanStep, Reply,
+    ClusterId, Command, NetworkId, NewNode, NodeId, NodeStatusUpdate, Operation, PlanStep, Reply,
     RequestError, ServiceId, State, TaskId, TaskStatusUpdate, Timestamp, assignment, reconcile,
 };
 
@@ -90,18 +90,18 @@ impl World {
         };
         if let Some(cluster) = cluster {
             let ingress = NetworkId::from_random(self.bits());
-            self.ok(Action::InitCluster {
+            self.ok(Operation::InitCluster {
                 cluster,
                 node: node.clone(),
                 ingress,
             });
-            self.ok(Action::SetManager {
+            self.ok(Operation::SetManager {
                 node: id,
                 raft_id: 1,
                 addr: format!("{addr}:2377"),
             });
         } else {
-            self.ok(Action::JoinNode { node: node.clone() });
+            self.ok(Operation::JoinNode { node: node.clone() });
         }
         let description = NodeDescription {
             hostname: node.hostname,
@@ -117,7 +117,7 @@ impl World {
             },
             ..Default::default()
         };
-        self.ok(Action::RegisterNode {
+        self.ok(Operation::RegisterNode {
             id,
             description: Box::new(description),
             addr,
@@ -133,9 +133,9 @@ impl World {
         bits(self.ids)
     }
 
-    pub fn apply(&mut self, action: Action) -> Result<Reply, RequestError> {
+    pub fn apply(&mut self, operation: Operation) -> Result<Reply, RequestError> {
         let index = u64::try_from(self.log.len()).unwrap() + 1;
-        let command = action.at(self.now).with_random(|| {
+        let command = operation.at(self.now).with_random(|| {
             let bits = self.bits();
             self.key_bytes
                 .unwrap_or_else(|| [bits, bits].concat().try_into().unwrap())
@@ -147,18 +147,19 @@ impl World {
         reply
     }
 
-    pub fn ok(&mut self, action: Action) -> Reply {
-        self.apply(action).unwrap_or_else(|error| panic!("{error}"))
+    pub fn ok(&mut self, operation: Operation) -> Reply {
+        self.apply(operation)
+            .unwrap_or_else(|error| panic!("{error}"))
     }
 
-    pub fn refused(&mut self, action: Action) -> String {
-        self.apply(action).unwrap_err().message
+    pub fn refused(&mut self, operation: Operation) -> String {
+        self.apply(operation).unwrap_err().message
     }
 
     pub fn create_service(&mut self, json: impl ToString) -> ServiceId {
         let id = ServiceId::from_random(self.bits());
         let spec = serde_json::from_str(&json.to_string()).unwrap();
-        self.ok(Action::CreateService {
+        self.ok(Operation::CreateService {
             id,
             spec: Box::new(spec),
         });
@@ -174,7 +175,7 @@ impl World {
         let service = self.state.service(id).unwrap();
         let (version, mut spec) = (service.meta.version, Box::new(service.spec.clone()));
         change(&mut spec);
-        self.ok(Action::UpdateService {
+        self.ok(Operation::UpdateService {
             id,
             version,
             spec,
@@ -187,7 +188,7 @@ impl World {
         let node = self.state.node(id).unwrap();
         let (version, mut spec) = (node.meta.version, node.spec.clone());
         change(&mut spec);
-        self.ok(Action::UpdateNode { id, version, spec });
+        self.ok(Operation::UpdateNode { id, version, spec });
     }
 
     pub fn set_availability(&mut self, id: NodeId, availability: Availability) {
@@ -196,7 +197,7 @@ impl World {
 
     pub fn set_node(&mut self, id: NodeId, state: NodeState) {
         let message = String::new();
-        self.ok(Action::SetNodeStatus {
+        self.ok(Operation::SetNodeStatus {
             nodes: vec![NodeStatusUpdate { id, state, message }],
         });
     }
@@ -208,7 +209,7 @@ impl World {
             if steps.is_empty() {
                 return round;
             }
-            self.ok(Action::Plan { steps });
+            self.ok(Operation::Plan { steps });
         }
         panic!("the plans do not end");
     }
@@ -249,7 +250,7 @@ impl World {
             let updates: Vec<TaskStatusUpdate> = steps.collect();
             if !updates.is_empty() {
                 has_worked = true;
-                self.ok(Action::UpdateTaskStatuses { node, updates });
+                self.ok(Operation::UpdateTaskStatuses { node, updates });
             }
         }
         has_worked
@@ -297,7 +298,7 @@ impl World {
         let acks = self.state.acks_to_commit(&sent);
         let count = acks.len();
         if count > 0 {
-            self.ok(Action::AckAddresses { acks });
+            self.ok(Operation::AckAddresses { acks });
         }
         count
     }
@@ -307,7 +308,7 @@ impl World {
             subnet: subnet.to_owned(),
             ..IpamConfig::default()
         };
-        self.apply(Action::GrowNetwork {
+        self.apply(Operation::GrowNetwork {
             id,
             subnet: Box::new(subnet),
         })
@@ -316,7 +317,8 @@ impl World {
     pub fn create_network_or(&mut self, json: impl ToString) -> Result<NetworkId, RequestError> {
         let id = NetworkId::from_random(self.bits());
         let spec = Box::new(serde_json::from_str(&json.to_string()).unwrap());
-        self.apply(Action::CreateNetwork { id, spec }).map(|_| id)
+        self.apply(Operation::CreateNetwork { id, spec })
+            .map(|_| id)
     }
 
     pub fn scale(&mut self, id: ServiceId, replicas: u64) {
@@ -345,7 +347,7 @@ impl World {
             message: state.to_string(),
             ..Default::default()
         };
-        self.ok(Action::UpdateTaskStatuses {
+        self.ok(Operation::UpdateTaskStatuses {
             node,
             updates: vec![TaskStatusUpdate { task, status }],
         });
