@@ -13,7 +13,7 @@ use crate::object::{
 };
 use crate::spec::{
     Availability, ConfigSpec, IpamConfig, Labels, NetworkSpec, NodeDescription, NodeRole, NodeSpec,
-    NodeState, SecretSpec, ServiceSpec, SwarmSpec, is_default,
+    NodeState, SecretSpec, ServiceSpec, SwarmSpec,
 };
 use crate::{ConfigId, NetworkId, NodeId, SecretId, ServiceId, TaskId, Timestamp};
 
@@ -361,10 +361,8 @@ pub struct AttachContainer {
     /// The container's name.
     pub name: String,
     /// The requested address (`docker run --ip`).
-    #[serde(default)]
     pub address: Option<IpAddr>,
     /// Additional names of the container in this network.
-    #[serde(default)]
     pub aliases: Vec<String>,
 }
 
@@ -376,13 +374,10 @@ pub struct NewNode {
     /// Its role.
     pub role: NodeRole,
     /// Whether it runs tasks.
-    #[serde(default)]
     pub availability: Availability,
     /// Its host name, if known.
-    #[serde(default)]
     pub hostname: String,
     /// Its address, if known.
-    #[serde(default)]
     pub addr: Option<IpAddr>,
 }
 
@@ -394,7 +389,6 @@ pub struct NodeStatusUpdate {
     /// Its state.
     pub state: NodeState,
     /// The reason.
-    #[serde(default)]
     pub message: String,
 }
 
@@ -436,14 +430,12 @@ pub enum PlanStep {
         status: Option<UpdateStatus>,
     },
     /// Returns to the previous specification, unless the service has changed since `spec_version`.
-    /// With `discard_failed`, the failed specification does not become the previous one. Otherwise
-    /// it does, as in entries of earlier versions.
+    /// The failed specification is discarded, so that `docker service rollback` cannot start it
+    /// again.
     Rollback {
         service: ServiceId,
         spec_version: u64,
         message: String,
-        #[serde(default, skip_serializing_if = "is_default")]
-        discard_failed: bool,
     },
     /// Takes the next step of a network's key rotation, unless one was taken after `since`.
     StepNetworkKeys {
@@ -484,6 +476,5 @@ pub struct CreateTask {
     /// The task does not run before this time.
     pub not_before: Timestamp,
     /// The previous task of the slot, if it continues until the new one runs.
-    #[serde(default, rename = "replaces")]
     pub runs_alongside: Option<TaskId>,
 }

@@ -22,7 +22,6 @@ pub enum ReplyValue {
     /// Corrections of the request, as a text for the user; empty: none.
     Warning(String),
     /// The number of skipped steps or reports; 0: all were applied.
-    #[serde(rename = "Skipped")]
     SkippedCount(usize),
 }
 
@@ -38,7 +37,6 @@ pub struct Change {
     /// The kind of change.
     pub event: ChangeEvent,
     /// Changed attributes such as (`state`, `ready`, `down`): name, old value, new value.
-    #[serde(default)]
     pub details: Vec<(String, String, String)>,
 }
 

@@ -4,7 +4,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use serde::de::{MapAccess, SeqAccess, Visitor};
+use serde::de::{SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::TaskId;
@@ -49,7 +49,7 @@ pub(crate) fn serialize<S: Serializer>(
 pub(crate) fn deserialize<'de, D: Deserializer<'de>>(
     from: D,
 ) -> Result<Table<TaskId, Task>, D::Error> {
-    from.deserialize_any(TasksVisitor)
+    from.deserialize_seq(TasksVisitor)
 }
 
 fn has_same_spec(a: &Task, b: &Task) -> bool {
@@ -85,15 +85,6 @@ impl<'de> Visitor<'de> for TasksVisitor {
                     }),
                 ));
             }
-        }
-        Ok(Table::with(all))
-    }
-
-    /// Earlier snapshots contain each task with its specification.
-    fn visit_map<A: MapAccess<'de>>(self, mut tasks: A) -> Result<Self::Value, A::Error> {
-        let mut all = Vec::new();
-        while let Some((id, task)) = tasks.next_entry()? {
-            all.push((id, Arc::new(task)));
         }
         Ok(Table::with(all))
     }

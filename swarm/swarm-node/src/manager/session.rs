@@ -9,7 +9,7 @@ use std::{
 use ipnet::IpNet;
 use overlay_raft::Role;
 use swarm_state::{
-    NodeId, NodeStatusUpdate, Operation, RequestError, State, assignment,
+    NodeId, NodeStatusUpdate, Operation, RequestError, State,
     leader::{
         AssignmentUpdate, CHANGE_DEBOUNCE, Input, SESSION_READ_TIMEOUT, SessionId, SessionOutput,
     },
@@ -45,7 +45,6 @@ pub(super) async fn serve(manager: Arc<Manager>, mut connection: Connection, nod
         addr,
         data_path_addr,
         routes,
-        accepts_changes,
     }) = connection.recv(SESSION_READ_TIMEOUT).await
     else {
         return;
@@ -77,7 +76,7 @@ pub(super) async fn serve(manager: Arc<Manager>, mut connection: Connection, nod
             let (reader, writer) = connection.split();
             tokio::select! {
                 () = read_loop(&manager, reader, session) => {}
-                () = write_loop(&manager, writer, session, messages, accepts_changes) => {}
+                () = write_loop(&manager, writer, session, messages) => {}
             }
             tracing::info!(%node, "session ended");
         }
@@ -197,14 +196,10 @@ async fn write_loop(
     mut writer: FrameWriter,
     session: SessionId,
     mut messages: mpsc::UnboundedReceiver<LeaderMessage>,
-    accepts_changes: bool,
 ) {
     let time = manager.read(State::now).max(clock::now());
     if writer
-        .send(&LeaderMessage::Registered {
-            time,
-            accepts_failures: true,
-        })
+        .send(&LeaderMessage::Registered { time })
         .await
         .is_err()
     {
@@ -231,15 +226,9 @@ async fn write_loop(
             }
             SessionOutput::Close => return,
         };
-        let assignment = update.and_then(|update| match update {
-            AssignmentUpdate::Complete(assignment) => Some(LeaderMessage::Assignment(assignment)),
-            AssignmentUpdate::Changes(changes) if accepts_changes => {
-                Some(LeaderMessage::AssignmentChanges(changes))
-            }
-            AssignmentUpdate::Changes(_) => {
-                let assignment = manager.read(|state| assignment(state, session.node()))?;
-                Some(LeaderMessage::Assignment(Box::new(assignment)))
-            }
+        let assignment = update.map(|update| match update {
+            AssignmentUpdate::Complete(assignment) => LeaderMessage::Assignment(assignment),
+            AssignmentUpdate::Changes(changes) => LeaderMessage::AssignmentChanges(changes),
         });
         let abandoned = if heartbeat {
             manager.log_requests.take_abandoned(session.node())

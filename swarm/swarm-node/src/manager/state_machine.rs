@@ -1,6 +1,6 @@
 //! The swarm's state as the state machine of the Raft log.
 
-use std::{borrow::Cow, collections::BTreeMap};
+use std::collections::BTreeMap;
 
 use lz4_flex::block::DecompressError;
 use overlay_raft::{ApplyError, MemberId, RestoreError, StateMachine};
@@ -73,24 +73,21 @@ pub(crate) fn decode_reply(bytes: &[u8]) -> Result<Reply, RequestError> {
     })
 }
 
-/// The snapshot of a state in JSON: [`COMPRESSED`], the length of the JSON, and an LZ4 block.
+/// The snapshot of a state in JSON: the length of the JSON, and an LZ4 block.
 fn compress(json: &[u8]) -> Vec<u8> {
-    [COMPRESSED, &lz4_flex::compress_prepend_size(json)].concat()
+    lz4_flex::compress_prepend_size(json)
 }
 
-/// The JSON of a snapshot. Those of earlier versions are not compressed.
-fn decompress(snapshot: &[u8]) -> Result<Cow<'_, [u8]>, RestoreError> {
-    let Some(compressed) = snapshot.strip_prefix(COMPRESSED) else {
-        return Ok(snapshot.into());
-    };
-    let (len, block) = lz4_flex::block::uncompressed_size(compressed).map_err(damaged)?;
+/// The JSON of a snapshot.
+fn decompress(snapshot: &[u8]) -> Result<Vec<u8>, RestoreError> {
+    let (len, block) = lz4_flex::block::uncompressed_size(snapshot).map_err(damaged)?;
     let max = MAX_JSON_LEN.min(block.len().saturating_mul(MAX_COMPRESSION_RATIO));
     if len > max {
         return Err(RestoreError::new(format!(
             "it has {len} bytes; the limit is {max} bytes"
         )));
     }
-    Ok(lz4_flex::decompress(block, len).map_err(damaged)?.into())
+    lz4_flex::decompress(block, len).map_err(damaged)
 }
 
 fn damaged(error: DecompressError) -> RestoreError {
@@ -103,8 +100,6 @@ pub(crate) fn snapshot_to_json(snapshot: &[u8]) -> Result<Value, RestoreError> {
         .map_err(|error| RestoreError::new(error.to_string()))
 }
 
-/// The first bytes of a compressed snapshot. JSON starts with `{`.
-const COMPRESSED: &[u8] = b"LZ4\n";
 /// Maximum length of a snapshot's JSON.
 const MAX_JSON_LEN: usize = 2 << 30;
 /// LZ4 cannot compress more.
@@ -158,13 +153,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn snapshots_are_restored_with_and_without_compression() {
+    fn snapshots_are_restored() {
         let state = ReplicatedState::detached();
-        for snapshot in [
-            state.snapshot(),
-            state.start_snapshot()(),
-            state.state.to_json(),
-        ] {
+        for snapshot in [state.snapshot(), state.start_snapshot()()] {
             let mut restored = ReplicatedState::detached();
             restored.restore(&snapshot).unwrap();
             assert_eq!(restored.state, state.state);
@@ -191,7 +182,7 @@ mod tests {
     #[test]
     fn damaged_snapshots_are_rejected() {
         let snapshot = ReplicatedState::detached().snapshot();
-        let too_long = [COMPRESSED, &[0xff; 4], &snapshot].concat();
+        let too_long = [&[0xff; 4], snapshot.as_slice()].concat();
         for damaged in [
             &snapshot[..snapshot.len() - 1],
             &snapshot[..6],

@@ -140,7 +140,7 @@ fn is_valid(identity: &NodeIdentity) -> bool {
 
 /// What the managers want to change about the certificates; `None`: nothing.
 fn next_step(identity: &NodeIdentity, assignment: Option<&Assignment>) -> Option<Step> {
-    let assignment = assignment.filter(|assignment| !assignment.trust_root.is_empty())?;
+    let assignment = assignment?;
     let wanted = tls_info(&assignment.trust_root, &assignment.certificate_issuer);
     let present = identity.tls_info();
     if present.cert_issuer_public_key != wanted.cert_issuer_public_key {

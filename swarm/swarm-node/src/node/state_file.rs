@@ -20,10 +20,8 @@ pub(super) struct StateFile {
     pub(super) data_path_addr: IpAddr,
     /// The interface that had `addr` when the node joined. If the host loses the address, the node
     /// takes the interface's new one.
-    #[serde(default)]
     pub(super) interface: String,
     /// The same for `data_path_addr`.
-    #[serde(default)]
     pub(super) data_path_interface: String,
     /// Where the manager listens.
     pub(super) listen: SocketAddr,

@@ -63,7 +63,6 @@ pub struct IssueRequest {
     /// Join token, as the user entered it.
     pub token: String,
     /// Whether the scheduler may assign tasks to the node.
-    #[serde(default)]
     pub availability: Availability,
 }
 

@@ -27,11 +27,7 @@ pub(crate) enum WorkerMessage {
         addr: IpAddr,
         data_path_addr: Option<IpAddr>,
         /// The host's own networks; `None` before they were read for the first time.
-        #[serde(default)]
         routes: Option<Vec<IpNet>>,
-        /// Whether the worker understands [`LeaderMessage::AssignmentChanges`].
-        #[serde(default)]
-        accepts_changes: bool,
     },
     /// The host's own networks, complete; sent when they change.
     Routes(Vec<IpNet>),
@@ -67,9 +63,6 @@ pub(crate) enum LeaderMessage {
     Registered {
         /// The time of the cluster, which no change of a manager sets back.
         time: Timestamp,
-        /// Whether the leader understands [`WorkerMessage::Failures`].
-        #[serde(default)]
-        accepts_failures: bool,
     },
     /// The complete assignment of the node.
     Assignment(Box<Assignment>),

@@ -35,10 +35,8 @@ impl fmt::Debug for DataKey {
 struct StoredKey {
     key: KeyBytes,
     /// Whether the key is encrypted with the unlock key.
-    #[serde(default)]
     locked: bool,
     /// Whether an encrypted key has been on this disk without encryption.
-    #[serde(default)]
     exposed: bool,
 }
 
@@ -69,15 +67,16 @@ impl DataKeyError {
 }
 
 impl DataKey {
-    /// Reads the key of the log in `dir`. Creates one for a new log. A log of an earlier version,
-    /// which did not encrypt, is encrypted.
+    /// Reads the key of the log in `dir`. Creates one for a new log.
     pub(crate) fn open(dir: &Path, unlock_key: Option<&UnlockKey>) -> Result<Self, DataKeyError> {
         finish_encryption(dir)?;
         if let Some(key) = Self::load(dir, unlock_key)? {
             return Ok(key);
         }
         match RedbLog::open(dir)?.load()? {
-            Some(state) => Self::encrypt_again(dir, state, None),
+            Some(_) => Err(DataKeyError::Damaged {
+                path: dir.join(FILE),
+            }),
             None => Self::create(dir, None),
         }
     }
@@ -94,7 +93,7 @@ impl DataKey {
     /// Encrypts the log with another key, and that one with the unlock key.
     pub(crate) fn replace(&self, dir: &Path, unlock_key: &UnlockKey) -> Result<Self, DataKeyError> {
         match self.open_log(dir)?.load()? {
-            Some(state) => Self::encrypt_again(dir, state, Some(unlock_key)),
+            Some(state) => Self::encrypt_again(dir, state, unlock_key),
             None => Ok(self.clone()),
         }
     }
@@ -104,12 +103,12 @@ impl DataKey {
     fn encrypt_again(
         dir: &Path,
         state: PersistentState,
-        unlock_key: Option<&UnlockKey>,
+        unlock_key: &UnlockKey,
     ) -> Result<Self, DataKeyError> {
         let draft = dir.with_extension("draft");
         let _ = fs::remove_dir_all(&draft); // of an interrupted attempt
         fs::create_dir_all(&draft).map_err(|source| io_error(&draft, source))?;
-        let key = Self::create(&draft, unlock_key)?;
+        let key = Self::create(&draft, Some(unlock_key))?;
         key.open_log(&draft)?.save(&[Persist {
             id: PersistId(0),
             hard_state: state.hard_state,
@@ -214,7 +213,7 @@ impl DataKey {
     }
 }
 
-/// Replaces a log that is not encrypted by its complete encrypted copy, if there is one.
+/// Replaces the log by its complete copy with a new key, if there is one.
 fn finish_encryption(dir: &Path) -> Result<(), DataKeyError> {
     let complete = dir.with_extension("new");
     if !complete.exists() {
@@ -242,24 +241,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_log_that_is_not_encrypted_is_encrypted_once() {
+    fn the_log_is_encrypted_and_an_interrupted_replacement_is_finished() {
         let parent = tempfile::tempdir().unwrap();
         let dir = parent.path().join("raft");
         let state = state();
-        RedbLog::open(&dir)
+        let key = DataKey::open(&dir, None).unwrap();
+        key.open_log(&dir)
             .unwrap()
             .save(&[persist(&state)])
             .unwrap();
-        assert!(contains_secret(&dir));
-        for _ in 0..2 {
-            let key = DataKey::open(&dir, None).unwrap();
-            assert_eq!(
-                key.open_log(&dir).unwrap().load().unwrap().as_ref(),
-                Some(&state)
-            );
-            assert!(!contains_secret(&dir));
-        }
-        assert_eq!(fs::read_dir(parent.path()).unwrap().count(), 1);
+        assert!(!contains_secret(&dir));
 
         fs::rename(&dir, dir.with_extension("new")).unwrap(); // a crash between the two steps
         fs::create_dir(&dir).unwrap();

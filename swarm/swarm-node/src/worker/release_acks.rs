@@ -136,6 +136,7 @@ mod tests {
             "node": swarm_state::NodeId::from_random([2; 16]), "desired_role": "worker", "role": "worker",
             "availability": "active", "attachments": {}, "tasks": [], "networks": [], "services": [], "secrets": [],
             "configs": [], "managers": [], "nodes": [], "gossip_keys": [], "data_path_port": 4789,
+            "containers": [], "trust_root": "", "certificate_issuer": "", "detached_networks": [],
             "quarantined": [{"network": network, "addr": RELEASED, "release_seq": 3}], "release_seq": 3,
         });
         Arc::new(serde_json::from_value(assignment).unwrap())

@@ -209,11 +209,8 @@ impl Session<'_> {
                     assignment.update(*changes);
                     self.set_assignment(assignment);
                 }
-                LeaderMessage::Registered {
-                    time,
-                    accepts_failures,
-                } => {
-                    if accepts_failures && reporters.is_empty() {
+                LeaderMessage::Registered { time } => {
+                    if reporters.is_empty() {
                         reporters.spawn(send_failures(Arc::clone(worker), messages.clone()));
                     }
                     worker.seal_session.begin(time);
@@ -307,7 +304,6 @@ impl Session<'_> {
                     addr: worker.config.addr,
                     data_path_addr: Some(worker.config.data_path_addr),
                     routes,
-                    accepts_changes: true,
                 }
             }
             Report::Routes(routes) => WorkerMessage::Routes(routes),

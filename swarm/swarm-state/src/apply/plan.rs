@@ -56,11 +56,7 @@ impl State {
                 service,
                 spec_version,
                 message,
-                discard_failed,
-            } => {
-                self.is_at(*service, *spec_version)
-                    && self.roll_back(changes, *service, message, *discard_failed)
-            }
+            } => self.is_at(*service, *spec_version) && self.roll_back(changes, *service, message),
             PlanStep::StepNetworkKeys { network, since } => {
                 self.step_network_keys(changes, *network, *since, random.next())
             }

@@ -116,7 +116,6 @@ impl State {
         changes: &mut Vec<Change>,
         id: ServiceId,
         message: &str,
-        discard_failed: bool,
     ) -> bool {
         let Some(known) = self.services.get(&id) else {
             return false;
@@ -130,7 +129,7 @@ impl State {
             .as_ref()
             .and_then(|status| status.started_at);
         service.update_status = Some(rollback_started(self, message));
-        service.previous_spec = (!discard_failed).then(|| service.spec.clone());
+        service.previous_spec = None;
         let Err(error) = self.change_service(changes, service, &previous) else {
             return true;
         };

@@ -42,7 +42,6 @@ pub struct Assignment {
     /// Its tasks with their desired states, by id. Other tasks must not run.
     pub tasks: Vec<AssignedTask>,
     /// Its containers outside of services that are attached to networks.
-    #[serde(default)]
     pub containers: Vec<AttachedContainer>,
     /// The ingress network, and the networks of those tasks and containers.
     pub networks: Vec<AssignedNetwork>,
@@ -56,27 +55,21 @@ pub struct Assignment {
     pub managers: Vec<(NodeId, String)>,
     /// All nodes, this one included.
     pub nodes: Vec<AssignedNode>,
-    /// The certificate authority that the node trusts, in PEM; empty in the assignments of earlier
-    /// versions.
-    #[serde(default)]
+    /// The certificate authority that the node trusts, in PEM.
     pub trust_root: String,
     /// The certificate authority from which the node needs a certificate, in PEM. While
     /// `trust_root` is being replaced, this is its successor.
-    #[serde(default)]
     pub certificate_issuer: String,
     /// The keys of the gossip. The node uses the first one and accepts all.
     pub gossip_keys: Vec<GossipKey>,
     /// UDP port of VXLAN.
     pub data_path_port: u16,
     /// Released addresses that the node has not acknowledged; the oldest ones, at most 1,024.
-    #[serde(default)]
     pub quarantined: Vec<QuarantinedAddress>,
     /// Networks that were detached from the node and that it has not acknowledged.
-    #[serde(default)]
     pub detached_networks: Vec<DetachedNetwork>,
     /// The release sequence to acknowledge as soon as the node's tables contain none of
     /// `quarantined` and `detached_networks`; 0: nothing.
-    #[serde(default)]
     pub release_seq: u64,
     /// While the node should become a manager: a log index at which it is not a manager. Otherwise
     /// 0.
@@ -160,7 +153,6 @@ pub struct AssignedTask {
     /// Its service's labels.
     pub service_labels: Labels,
     /// The service does not exist any more, so its labels are unknown.
-    #[serde(default)]
     pub is_service_removed: bool,
 }
 
@@ -194,10 +186,8 @@ pub struct AssignedNetwork {
     /// Whether containers outside of services can be attached.
     pub attachable: bool,
     /// The data plane that forwards its frames.
-    #[serde(default)]
     pub data_plane: DataPlaneMode,
     /// Its keys, if it is encrypted.
-    #[serde(default)]
     pub keyring: Option<Keyring>,
 }
 
@@ -218,14 +208,11 @@ pub struct AssignedService {
     /// Its additional names, by network.
     pub aliases: BTreeMap<NetworkId, Vec<String>>,
     /// Where its published ports are open on each node.
-    #[serde(default)]
     pub publish_on: PublishOn,
     /// Its tasks that have not ended. Nodes use the addresses that are named here, whatever other
     /// nodes publish.
-    #[serde(default)]
     pub tasks: Vec<ServiceTask>,
     /// The stack that it belongs to.
-    #[serde(default)]
     pub stack: Option<String>,
 }
 

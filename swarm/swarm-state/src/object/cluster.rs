@@ -16,7 +16,6 @@ pub struct Cluster {
     /// Its id.
     pub id: ClusterId,
     /// Version and times.
-    #[serde(default)]
     pub meta: Meta,
     /// Its specification, with defaults.
     pub spec: SwarmSpec,
@@ -25,14 +24,12 @@ pub struct Cluster {
     /// The tokens with which nodes join.
     pub tokens: JoinTokens,
     /// The pools for subnets of networks; empty: 10.0.0.0/8.
-    #[serde(default)]
     pub default_pools: Vec<IpNet>,
     /// Prefix length of those subnets. 24, as Docker.
     pub subnet_size: u8,
     /// UDP port of VXLAN. 4789, as Docker.
     pub data_path_port: u16,
     /// The keys of the gossip. Nodes use the first one and accept all; empty: no encryption.
-    #[serde(default)]
     pub gossip_keys: Vec<GossipKey>,
     /// The key that unlocks restarted managers, if
     /// [`EncryptionConfig::auto_lock_managers`](crate::spec::EncryptionConfig) is set.
@@ -86,7 +83,6 @@ pub struct RootCa {
     pub cross_signed: String,
     /// The value of [`CaConfig::force_rotate`](crate::spec::CaConfig::force_rotate) for which this
     /// authority was created.
-    #[serde(default)]
     pub forced_rotation: u64,
     /// Nodes that were managers and so may have a copy of the key.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]

@@ -26,7 +26,6 @@ pub struct Network {
     /// Corrections of the request, as a text for the user; empty: none.
     pub warning: String,
     /// The data plane that forwards its frames.
-    #[serde(default)]
     pub data_plane: DataPlaneMode,
     /// Its keys, if it is encrypted. The API never returns them.
     #[serde(default, skip_serializing_if = "Option::is_none")]

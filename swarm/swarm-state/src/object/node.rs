@@ -33,7 +33,6 @@ pub struct Node {
     pub data_path_addr: Option<IpAddr>,
     /// Start of the validity of the newest certificate with which the node has requested its next
     /// one.
-    #[serde(default)]
     pub renewed_certificate: Timestamp,
 }
 

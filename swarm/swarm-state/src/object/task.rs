@@ -104,13 +104,10 @@ pub struct TaskStatus {
     /// An explanation for users.
     pub message: String,
     /// The reason of a failure or delay; empty: none.
-    #[serde(default)]
     pub err: String,
     /// Its container.
-    #[serde(default)]
     pub container: Option<ContainerStatus>,
     /// Not used. Docker lists the ports in host mode here.
-    #[serde(default)]
     pub port_status: Vec<PortConfig>,
 }
 

@@ -336,7 +336,6 @@ fn reaction(service: &Service, config: &UpdateConfig, reason: &str) -> Option<Pl
                 service: service.id,
                 spec_version: service.spec_version,
                 message: format!("update rolled back {reason}"),
-                discard_failed: true, // `docker service rollback` would start it again
             })
         }
         FailureAction::Pause | FailureAction::Rollback => Some(pause(service, reason)),

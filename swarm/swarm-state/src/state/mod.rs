@@ -36,7 +36,7 @@ use crate::{ConfigId, NetworkId, NodeId, SecretId, ServiceId, TaskId, Timestamp}
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
 pub struct State {
     /// Always [`SNAPSHOT_FORMAT`].
-    #[serde(default = "present_format", deserialize_with = "check_format")]
+    #[serde(deserialize_with = "check_format")]
     pub(crate) format: u32,
     pub(crate) index: u64,
     pub(crate) now: Timestamp,
@@ -223,10 +223,6 @@ impl State {
 /// Increase it with each new field of the state that older managers must not ignore. They stop when
 /// they get such a snapshot.
 const SNAPSHOT_FORMAT: u32 = 1;
-
-const fn present_format() -> u32 {
-    SNAPSHOT_FORMAT
-}
 
 fn check_format<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<u32, D::Error> {
     match u32::deserialize(deserializer)? {

@@ -136,18 +136,21 @@ fn assignment(web: TaskId, owner: NodeId, networks: [NetworkId; 2]) -> Arc<Assig
     let service = json!({
         "id": ServiceId::from_random([7; 16]), "name": "web", "mode": "vip", "virtual_ips": [], "aliases": {},
         "ports": [{"Protocol": "tcp", "TargetPort": 80, "PublishedPort": 8080, "PublishMode": "ingress"}],
+        "publish_on": swarm_state::spec::PublishOn::default(),
         "tasks": [{"id": web, "container_name": "web.1", "node": owner, "networks": [attachment]}],
     });
     let networks = networks.map(|id| {
         json!({
             "id": id, "name": id, "vni": "4096", "subnets": [], "options": {}, "ingress": id == ingress,
-            "internal": false, "attachable": false,
+            "internal": false, "attachable": false, "data_plane": "auto",
         })
     });
     let assignment = json!({
         "node": owner, "desired_role": "worker", "role": "worker", "availability": "active", "attachments": {},
         "tasks": [], "networks": networks, "services": [service], "secrets": [], "configs": [], "managers": [],
         "nodes": [], "gossip_keys": [], "data_path_port": 4789,
+        "containers": [], "trust_root": "", "certificate_issuer": "",
+        "quarantined": [], "detached_networks": [], "release_seq": 0,
     });
     Arc::new(serde_json::from_value(assignment).unwrap())
 }
