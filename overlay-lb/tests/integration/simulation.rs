@@ -1,5 +1,4 @@
 //! Ten thousand connections during a thousand random changes.
-#![allow(clippy::unwrap_used, reason = "tests")]
 
 use std::{net::SocketAddr, time::Duration};
 

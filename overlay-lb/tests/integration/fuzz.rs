@@ -1,16 +1,8 @@
 //! Runs the functions of the fuzz targets in `fuzz/` on stable Rust, with random inputs.
-#![allow(
-    clippy::indexing_slicing,
-    clippy::expect_used,
-    clippy::unwrap_used,
-    unreachable_pub,
-    reason = "tests"
-)]
-
-#[path = "../fuzz/src/lib.rs"]
-mod targets;
 
 use proptest::prelude::*;
+
+use crate::fuzz_targets as targets;
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(500))]

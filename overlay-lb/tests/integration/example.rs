@@ -1,6 +1,6 @@
 //! Runs the load balancer of `examples/balancer`, which fails if a client loses its connection.
 
-#[path = "../examples/balancer/main.rs"]
+#[path = "../../examples/balancer/main.rs"]
 mod balancer;
 
 #[test]

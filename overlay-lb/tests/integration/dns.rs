@@ -1,5 +1,4 @@
 //! What names mean, question by question.
-#![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "tests")]
 
 use std::net::IpAddr;
 

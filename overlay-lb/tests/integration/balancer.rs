@@ -1,5 +1,4 @@
 //! What clients, operators and data planes can rely on.
-#![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "tests")]
 
 use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 

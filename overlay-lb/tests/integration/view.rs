@@ -1,5 +1,4 @@
 //! Virtual IPs, published ports and names from the same tasks.
-#![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "tests")]
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

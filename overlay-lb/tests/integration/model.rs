@@ -1,5 +1,4 @@
 //! Random commands against a naive model that keeps everything in maps.
-#![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "tests")]
 
 use std::{
     collections::BTreeMap,

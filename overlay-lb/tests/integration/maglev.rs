@@ -1,10 +1,4 @@
 //! The table of slots: the shares of the keys, and how many slots change hands.
-#![allow(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    clippy::cast_precision_loss,
-    reason = "tests"
-)]
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,0 +1,19 @@
+//! The integration tests of overlay-lb.
+#![allow(
+    clippy::cast_precision_loss,
+    clippy::expect_used,
+    clippy::indexing_slicing,
+    clippy::unwrap_used,
+    unreachable_pub,
+    reason = "tests"
+)]
+
+mod balancer;
+mod dns;
+mod example;
+mod fuzz;
+mod fuzz_targets;
+mod maglev;
+mod model;
+mod simulation;
+mod view;
