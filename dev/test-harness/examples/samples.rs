@@ -1,0 +1,46 @@
+//! One test of each kind. Some fail on purpose: `tests/outcomes.rs` checks how they are reported.
+
+#[macro_use]
+extern crate test_harness;
+
+use std::process::ExitCode;
+
+fn main() -> ExitCode {
+    test_harness::main()
+}
+
+#[test]
+fn passes() {}
+
+#[test(alone)]
+fn passes_alone() {}
+
+#[test]
+fn panics() {
+    panic!("the message of the panic");
+}
+
+#[test]
+fn returns_an_error() -> Result<(), &'static str> {
+    Err("the error")
+}
+
+#[test]
+fn exits_early() {
+    std::process::exit(0);
+}
+
+#[test(programs("sh", "no-such-program"))]
+fn lacks_a_program() {}
+
+#[test]
+#[ignore = "takes an hour"]
+fn is_long() {}
+
+mod module {
+    #[test]
+    fn lacks_a_feature() {
+        let thread = std::thread::spawn(|| test_harness::cannot_run("needs a quantum link"));
+        let _ = thread.join();
+    }
+}

@@ -1,0 +1,87 @@
+//! The process of one test. It writes its outcome to a file, so that a test that calls `exit(0)`
+//! does not pass.
+
+use std::fmt::Display;
+use std::fs::File;
+use std::io::Write;
+use std::panic;
+use std::process::ExitCode;
+use std::sync::OnceLock;
+
+use crate::programs::require_program;
+use crate::registry::{Privileges, Test};
+
+/// Ends a test that cannot run on this machine. It is reported as ignored with this reason, or as
+/// failed if `CI` is set.
+pub fn cannot_run(reason: impl Display) -> ! {
+    // The reason is not the payload, because a payload is lost if the test joins a thread.
+    CANNOT_RUN.get_or_init(|| reason.to_string());
+    panic::resume_unwind(Box::new(()))
+}
+
+/// What the process does.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum Mode {
+    Run,
+    CheckRequirements,
+}
+
+impl Mode {
+    pub(crate) const fn flag(self) -> &'static str {
+        match self {
+            Self::Run => "--run-one-test",
+            Self::CheckRequirements => "--check-one-test",
+        }
+    }
+
+    pub(crate) fn from_flag(flag: &str) -> Option<Self> {
+        [Self::Run, Self::CheckRequirements]
+            .into_iter()
+            .find(|mode| mode.flag() == flag)
+    }
+}
+
+/// Runs the test on the main thread: only a process with one thread can enter a user namespace.
+pub(crate) fn main(mode: Mode, name: &str, outcome_path: &str) -> ExitCode {
+    let test = Test::all()
+        .find(|test| test.name() == name)
+        .expect("the parent has the same tests");
+    // Open it now. The test may change its user and its mounts.
+    let mut outcome_file = File::create(outcome_path).expect("the parent has created the file");
+
+    let result = panic::catch_unwind(|| {
+        meet_requirements(test);
+        match mode {
+            Mode::Run => (test.function)(),
+            Mode::CheckRequirements => ExitCode::SUCCESS,
+        }
+    });
+
+    let outcome = match (CANNOT_RUN.get(), result) {
+        (Some(reason), _) => format!("{CANNOT_RUN_PREFIX}{reason}"),
+        (None, Ok(code)) if code == ExitCode::SUCCESS => PASSED.to_owned(),
+        (None, _) => return ExitCode::FAILURE,
+    };
+    outcome_file
+        .write_all(outcome.as_bytes())
+        .expect("write the outcome");
+    ExitCode::SUCCESS
+}
+
+fn meet_requirements(test: &Test) {
+    for program in test.programs {
+        require_program(program);
+    }
+
+    if test.privileges != Privileges::Unchanged {
+        #[cfg(target_os = "linux")]
+        crate::linux::acquire(test.privileges);
+        #[cfg(not(target_os = "linux"))]
+        cannot_run("needs Linux");
+    }
+}
+
+pub(crate) const PASSED: &str = "passed";
+pub(crate) const CANNOT_RUN_PREFIX: &str = "cannot run: ";
+
+static CANNOT_RUN: OnceLock<String> = OnceLock::new();

@@ -1,0 +1,20 @@
+#![doc = include_str!("../README.md")]
+#![forbid(unsafe_code)]
+
+mod child;
+#[cfg(target_os = "linux")]
+mod linux;
+mod programs;
+mod registry;
+mod runner;
+mod wait;
+
+pub use child::cannot_run;
+#[doc(hidden)]
+pub use inventory;
+pub use programs::{example, require_program};
+#[doc(hidden)]
+pub use registry::Test;
+pub use runner::main;
+pub use test_harness_macros::test;
+pub use wait::{scaled, wait_for, wait_until};

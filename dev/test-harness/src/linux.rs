@@ -1,0 +1,76 @@
+//! The user and the namespaces of a test. The base crates use the harness too, so it does not
+//! depend on `overlay-linux`.
+
+use std::{fs, io, thread};
+
+use nix::mount::{MsFlags, mount};
+use nix::sched::{CloneFlags, unshare};
+use nix::sys::prctl;
+use nix::unistd::{Gid, Uid, getegid, geteuid, setgid, setgroups, setuid};
+
+use crate::child::cannot_run;
+use crate::registry::Privileges;
+
+/// Makes this process root, with its own mounts and the right to create namespaces.
+pub(crate) fn acquire(privileges: Privileges) {
+    if privileges == Privileges::Root && !geteuid().is_root() {
+        cannot_run("needs root");
+    }
+
+    if privileges == Privileges::OrdinaryUser
+        && geteuid().is_root()
+        && let Err(error) = become_nobody()
+    {
+        cannot_run(format!("cannot become the user nobody: {error}"));
+    }
+
+    if !geteuid().is_root()
+        && let Err(error) = enter_user_namespace()
+    {
+        cannot_run(format!("needs root or user namespaces: {error}"));
+    }
+
+    // Root in a container usually lacks CAP_SYS_ADMIN.
+    if let Err(error) = enter_mount_namespace() {
+        cannot_run(format!("cannot create a mount namespace: {error}"));
+    }
+    if let Err(error) = try_network_namespace() {
+        cannot_run(format!("cannot create a network namespace: {error}"));
+    }
+}
+
+fn become_nobody() -> io::Result<()> {
+    setgroups(&[])?;
+    setgid(Gid::from_raw(NOBODY))?;
+    setuid(Uid::from_raw(NOBODY))?;
+
+    // After `setuid`, root owns /proc/self/uid_map until the process is dumpable again.
+    prctl::set_dumpable(true)?;
+    std::env::set_current_dir("/")
+}
+
+fn enter_user_namespace() -> io::Result<()> {
+    let user = geteuid();
+    let group = getegid();
+    unshare(CloneFlags::CLONE_NEWUSER)?;
+
+    fs::write("/proc/self/setgroups", "deny")?;
+    fs::write("/proc/self/uid_map", format!("0 {user} 1"))?;
+    fs::write("/proc/self/gid_map", format!("0 {group} 1"))
+}
+
+fn enter_mount_namespace() -> nix::Result<()> {
+    unshare(CloneFlags::CLONE_NEWNS)?;
+
+    // With systemd, mounts are shared: those of the test would appear on the host.
+    let flags = MsFlags::MS_REC | MsFlags::MS_PRIVATE;
+    mount(None::<&str>, "/", None::<&str>, flags, None::<&str>)
+}
+
+fn try_network_namespace() -> nix::Result<()> {
+    thread::spawn(|| unshare(CloneFlags::CLONE_NEWNET))
+        .join()
+        .expect("`unshare` does not panic")
+}
+
+const NOBODY: u32 = 65534;

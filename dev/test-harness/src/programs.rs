@@ -1,0 +1,97 @@
+//! Programs that tests run: installed ones, and the examples of the workspace.
+
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::time::SystemTime;
+use std::{env, fs};
+
+use serde_json::Value;
+
+use crate::child::cannot_run;
+
+/// Returns the path of an installed program, or ends the test with [`cannot_run`].
+pub fn require_program(name: &str) -> PathBuf {
+    let search_path = env::var_os("PATH").unwrap_or_default();
+    env::split_paths(&search_path)
+        .map(|dir| dir.join(name))
+        .find(|path| path.is_file())
+        .unwrap_or_else(|| cannot_run(format!("needs the program {name}")))
+}
+
+/// Returns the path of an example of a package. Builds it if it is missing or older than its
+/// sources, as after `cargo test --test NAME`.
+///
+/// # Panics
+///
+/// If the example cannot be built.
+pub fn example(package: &str, name: &str) -> PathBuf {
+    // Cargo is not asked first. It selects features for the packages on its command line, so it
+    // would compile the dependencies again after `cargo test --workspace`.
+    let program = profile_dir().join("examples").join(name);
+    if is_up_to_date(&program) {
+        return program;
+    }
+    build_example(package, name)
+}
+
+/// `target/debug`, for a test in `target/debug/deps`.
+fn profile_dir() -> PathBuf {
+    let test = env::current_exe().expect("the path of the test");
+    let dir = test.ancestors().nth(2).expect("the test is in `deps`");
+
+    // With `build.build-dir`, tests are not in the target directory.
+    match (env::var_os("CARGO_TARGET_DIR"), dir.file_name()) {
+        (Some(target), Some(profile)) => Path::new(&target).join(profile),
+        _ => dir.to_owned(),
+    }
+}
+
+/// Compares a program with the sources that Cargo lists in its dep-info file.
+fn is_up_to_date(program: &Path) -> bool {
+    let Some(built) = modified(program) else {
+        return false;
+    };
+    let rule = fs::read_to_string(program.with_extension("d")).unwrap_or_default();
+    let Some((_, sources)) = rule.split_once(": ") else {
+        return false;
+    };
+
+    sources
+        .split_whitespace()
+        .all(|source| modified(source.as_ref()).is_some_and(|changed| changed <= built))
+}
+
+fn modified(path: &Path) -> Option<SystemTime> {
+    fs::metadata(path).ok()?.modified().ok()
+}
+
+fn build_example(package: &str, name: &str) -> PathBuf {
+    let mut cargo = Command::new(env!("CARGO"));
+    cargo
+        .args(["build", "--package", package, "--example", name])
+        .args(["--all-features", "--message-format=json-render-diagnostics"])
+        .stderr(Stdio::inherit());
+
+    // Cargo sets these for the test. The build script of `ring` runs again if they change.
+    for (variable, _) in env::vars_os() {
+        let text = variable.to_string_lossy();
+        if text.starts_with("CARGO_PKG_") || text.starts_with("CARGO_MANIFEST_") {
+            cargo.env_remove(&variable);
+        }
+    }
+
+    let output = cargo.output().expect("start cargo");
+    assert!(output.status.success(), "cannot build the example {name}");
+
+    // The example is built last.
+    String::from_utf8_lossy(&output.stdout)
+        .lines()
+        .rev()
+        .find_map(executable)
+        .expect("cargo names the executable")
+}
+
+fn executable(cargo_message: &str) -> Option<PathBuf> {
+    let message: Value = serde_json::from_str(cargo_message).ok()?;
+    message.get("executable")?.as_str().map(PathBuf::from)
+}

@@ -1,0 +1,83 @@
+//! The tests of this binary, as `#[test]` registers them.
+
+use std::process::ExitCode;
+
+/// A test and its options. Each option of `#[test(…)]` is a method.
+#[derive(Debug)]
+pub struct Test {
+    path: &'static str,
+    pub(crate) function: fn() -> ExitCode,
+    pub(crate) privileges: Privileges,
+    pub(crate) programs: &'static [&'static str],
+    pub(crate) runs_alone: bool,
+    pub(crate) ignore_reason: Option<&'static str>,
+}
+
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum Privileges {
+    Unchanged,
+    Namespaces,
+    OrdinaryUser,
+    Root,
+}
+
+inventory::collect!(Test);
+
+#[expect(missing_docs, reason = "the README describes the options")]
+impl Test {
+    pub const fn new(path: &'static str, function: fn() -> ExitCode) -> Self {
+        Self {
+            path,
+            function,
+            privileges: Privileges::Unchanged,
+            programs: &[],
+            runs_alone: false,
+            ignore_reason: None,
+        }
+    }
+
+    pub const fn namespaces(mut self) -> Self {
+        self.privileges = Privileges::Namespaces;
+        self
+    }
+
+    pub const fn ordinary_user(mut self) -> Self {
+        self.privileges = Privileges::OrdinaryUser;
+        self
+    }
+
+    pub const fn root(mut self) -> Self {
+        self.privileges = Privileges::Root;
+        self
+    }
+
+    pub const fn programs(mut self, programs: &'static [&'static str]) -> Self {
+        self.programs = programs;
+        self
+    }
+
+    pub const fn alone(mut self) -> Self {
+        self.runs_alone = true;
+        self
+    }
+
+    pub const fn ignore(mut self, reason: &'static str) -> Self {
+        self.ignore_reason = Some(reason);
+        self
+    }
+
+    pub(crate) fn all() -> impl Iterator<Item = &'static Self> {
+        inventory::iter::<Self>.into_iter()
+    }
+
+    /// The path without the name of the crate, as in the standard harness.
+    pub(crate) fn name(&self) -> &'static str {
+        self.path
+            .split_once("::")
+            .map_or(self.path, |(_, name)| name)
+    }
+
+    pub(crate) fn has_requirements(&self) -> bool {
+        self.privileges != Privileges::Unchanged || !self.programs.is_empty()
+    }
+}
