@@ -4,7 +4,7 @@ use axum::Json;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use serde::Serialize;
-use swarm_node::runtime::unsupported_option;
+use swarm_node::unsupported_option;
 use swarm_state::spec::ServiceSpec;
 use swarm_state::{Operation, Reply, ServiceId};
 

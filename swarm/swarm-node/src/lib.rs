@@ -29,8 +29,8 @@ mod durable_file;
 mod manager;
 mod node;
 pub mod rpc;
-pub mod runtime;
 pub mod security;
+mod unsupported_options;
 mod worker;
 
 pub use config::{InitRequest, JoinRequest, NodeConfig};
@@ -39,3 +39,5 @@ pub use node::{
     LocalState, LocalStatus, ManagerHealth, NetworkPeer, Node, ReadLogError, StartError, read_log,
 };
 pub use rpc::{LogOptions, TaskLine};
+pub use swarm_runtime as runtime;
+pub use unsupported_options::unsupported_option;

@@ -30,7 +30,8 @@ use super::{
 };
 use crate::{
     clock, dataplane, dns,
-    runtime::{AdoptedTask, RunningTask, TaskExit, unsupported_option},
+    runtime::{AdoptedTask, RunningTask, TaskExit},
+    unsupported_option,
 };
 
 /// The annotation of a task that keeps its gateway address over a restart of the daemon.

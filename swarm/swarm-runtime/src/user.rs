@@ -2,13 +2,13 @@
 
 use std::{fs, io};
 
-use super::{catalog, task_runtime::LaunchSpec};
+use crate::{catalog, task_runtime::LaunchSpec};
 
 /// User id and group id of a program.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) struct User {
-    pub(super) uid: u32,
-    pub(super) gid: u32,
+pub(crate) struct User {
+    pub(crate) uid: u32,
+    pub(crate) gid: u32,
 }
 
 impl User {
@@ -19,7 +19,7 @@ impl User {
     };
 
     /// The user in the task's specification. `None`: the daemon's user.
-    pub(super) fn of(launch: &LaunchSpec) -> io::Result<Option<Self>> {
+    pub(crate) fn of(launch: &LaunchSpec) -> io::Result<Option<Self>> {
         if !launch.user.is_empty() {
             return Self::parse(&launch.user).map(Some);
         }

@@ -24,7 +24,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use super::{
+use crate::{
     catalog::Catalog,
     log::LogReader,
     shim::{self, Report},
@@ -44,7 +44,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Time for the shim to report that the program runs.
 const START_TIMEOUT: Duration = Duration::from_secs(10);
 /// The exit of a program that was killed: 128 + SIGKILL.
-pub(super) const KILLED: TaskExit = TaskExit { code: 137 };
+pub(crate) const KILLED: TaskExit = TaskExit { code: 137 };
 
 impl ProcessRuntime {
     /// A runtime that stores its tasks below `root`.
@@ -283,7 +283,7 @@ fn system_error(what: &'static str) -> impl FnOnce(io::Error) -> RuntimeError {
 }
 
 /// Parses `SIGTERM`, `TERM` or a number. Anything else is SIGTERM.
-pub(super) fn parse_signal(name: &str) -> Signal {
+pub(crate) fn parse_signal(name: &str) -> Signal {
     let upper = name.trim().to_ascii_uppercase();
     let full = if upper.starts_with("SIG") {
         upper.clone()
@@ -300,7 +300,7 @@ pub(super) fn parse_signal(name: &str) -> Signal {
 }
 
 /// The container id in the API: 64 hexadecimal digits that depend on the task only.
-pub(super) fn container_id(task: &str) -> String {
+pub(crate) fn container_id(task: &str) -> String {
     let digest = ring::digest::digest(&ring::digest::SHA256, task.as_bytes());
     digest
         .as_ref()

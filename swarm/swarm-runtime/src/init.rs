@@ -21,7 +21,7 @@ use nix::{
     unistd::sethostname,
 };
 
-use super::{
+use crate::{
     catalog::{Catalog, Program},
     task_dir::TaskDir,
     task_runtime::LaunchSpec,
@@ -32,11 +32,11 @@ use super::{
 const SOFT_FILE_LIMIT: u64 = 1024;
 
 /// First argument of the process.
-pub(super) const COMMAND: &str = "task-init";
+pub(crate) const COMMAND: &str = "task-init";
 
 /// `task-init <task directory>`. Standard input is a pipe to the shim for an error message;
 /// executing the program closes it.
-pub(super) fn main(args: &[OsString]) -> i32 {
+pub(crate) fn main(args: &[OsString]) -> i32 {
     let Some(dir) = args.first() else { return 2 };
     let Ok(pipe) = io::stdin().as_fd().try_clone_to_owned() else {
         return 2;

@@ -9,6 +9,7 @@
 //! The shim keeps running when the daemon stops. A restarted daemon finds the task in its directory
 //! and adopts it, without loss of output or exit code. For container images, implement
 //! [`TaskRuntime`] with an OCI runtime.
+#![forbid(unsafe_code)]
 
 mod catalog;
 mod functions;
@@ -19,7 +20,6 @@ mod process;
 mod shim;
 mod task_dir;
 mod task_runtime;
-mod unsupported_options;
 mod user;
 
 use std::{fs, path::Path};
@@ -29,7 +29,6 @@ pub use functions::FunctionRuntime;
 pub use log::{LogEntry, LogReader, Stream};
 pub use process::ProcessRuntime;
 pub use task_runtime::{AdoptedTask, LaunchSpec, RunningTask, RuntimeError, TaskExit, TaskRuntime};
-pub use unsupported_options::unsupported_option;
 
 /// Removes all files of the tasks that a node with this data directory has started, also those
 /// outside of the directory.

@@ -22,10 +22,10 @@ use nix::sys::{
 };
 
 /// First argument of the program's process.
-pub(super) const COMMAND: &str = "task-hello";
+pub(crate) const COMMAND: &str = "task-hello";
 
 /// `task-hello <task name> <node name>`
-pub(super) fn main(args: &[OsString]) -> i32 {
+pub(crate) fn main(args: &[OsString]) -> i32 {
     let mut args = args.iter().map(|arg| arg.to_string_lossy().into_owned());
     let (task, node) = (
         args.next().unwrap_or_default(),

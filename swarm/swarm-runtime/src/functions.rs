@@ -16,7 +16,7 @@ use tokio::{
     time::timeout,
 };
 
-use super::{
+use crate::{
     log::LogReader,
     process::{KILLED, container_id, parse_signal},
     task_runtime::{AdoptedTask, LaunchSpec, RunningTask, RuntimeError, TaskExit, TaskRuntime},
@@ -30,7 +30,7 @@ use super::{
 /// but the thread continues. Tasks end with this process and have no logs.
 ///
 /// ```
-/// use swarm_node::runtime::FunctionRuntime;
+/// use swarm_runtime::FunctionRuntime;
 /// use tokio::{io::AsyncWriteExt, net::TcpListener};
 ///
 /// let runtime = FunctionRuntime::new().with_image("greeter", |task| async move {

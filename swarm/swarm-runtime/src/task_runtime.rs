@@ -4,7 +4,7 @@ use futures_util::future::BoxFuture;
 use overlay_linux::netns::NetNs;
 use serde::{Deserialize, Serialize};
 
-use super::log::LogReader;
+use crate::log::LogReader;
 
 /// How to start a task. It is stored in the task's directory for a restart of the daemon.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
@@ -15,7 +15,7 @@ pub struct LaunchSpec {
     pub name: String,
     /// The host name of the node.
     pub node: String,
-    /// The image in the service's specification, see [`Catalog`](super::Catalog).
+    /// The image in the service's specification, see [`Catalog`](crate::Catalog).
     pub image: String,
     /// Replaces the image's program.
     pub command: Vec<String>,

@@ -47,13 +47,13 @@ pub struct LogEntry {
 }
 
 /// Maximum length of a frame's line, as in Docker.
-pub(super) const MAX_LINE_LEN: usize = 16 * 1024;
+pub(crate) const MAX_LINE_LEN: usize = 16 * 1024;
 /// The log is rotated at this size. One older file is kept.
 const MAX_FILE_LEN: u64 = 8 * 1024 * 1024;
 
 /// Appends frames and rotates the file.
 #[derive(Debug)]
-pub(super) struct LogWriter {
+pub(crate) struct LogWriter {
     path: PathBuf,
     file: File,
     len: u64,
@@ -63,7 +63,7 @@ pub(super) struct LogWriter {
 }
 
 impl LogWriter {
-    pub(super) fn open(path: PathBuf) -> io::Result<Self> {
+    pub(crate) fn open(path: PathBuf) -> io::Result<Self> {
         let file = File::options().create(true).append(true).open(&path)?;
         let len = file.metadata()?.len();
         Ok(Self {
@@ -74,7 +74,7 @@ impl LogWriter {
         })
     }
 
-    pub(super) fn append(&mut self, at_ns: u64, stream: Stream, line: &[u8]) -> io::Result<()> {
+    pub(crate) fn append(&mut self, at_ns: u64, stream: Stream, line: &[u8]) -> io::Result<()> {
         for piece in line.chunks(MAX_LINE_LEN) {
             let rest = std::mem::take(&mut self.rest);
             self.write(&rest, true)?;
@@ -122,7 +122,7 @@ pub struct LogReader {
 }
 
 impl LogReader {
-    pub(super) fn open(path: &Path) -> io::Result<Self> {
+    pub(crate) fn open(path: &Path) -> io::Result<Self> {
         let mut parts = vec![BufReader::new(File::open(path)?)];
         if let Ok(old) = File::open(older(path)) {
             parts.push(BufReader::new(old)); // popped first

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use super::{
+use crate::{
     hello,
     task_runtime::{LaunchSpec, RuntimeError},
 };
@@ -20,7 +20,7 @@ pub struct Program {
 /// `host:///path/to/program` (or `host/path/to/program`) for any program of the host.
 ///
 /// ```
-/// use swarm_node::runtime::{Catalog, LaunchSpec};
+/// use swarm_runtime::{Catalog, LaunchSpec};
 ///
 /// fn launch(image: &str) -> LaunchSpec {
 ///     LaunchSpec { image: image.into(), ..LaunchSpec::default() }
@@ -100,7 +100,7 @@ fn host_path(image: &str) -> Option<String> {
 }
 
 /// Whether the image is a program of the host.
-pub(super) fn is_host_program(image: &str) -> bool {
+pub(crate) fn is_host_program(image: &str) -> bool {
     host_path(image).is_some()
 }
 

@@ -19,7 +19,7 @@ use nix::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{
+use crate::{
     init,
     log::{LogWriter, MAX_LINE_LEN, Stream},
     task_dir::{Processes, TaskDir, start_time},
@@ -27,11 +27,11 @@ use super::{
 };
 
 /// First argument of the process.
-pub(super) const COMMAND: &str = "task-shim";
+pub(crate) const COMMAND: &str = "task-shim";
 
 /// What the shim reports to the daemon.
 #[derive(Debug, Deserialize, Serialize)]
-pub(super) enum Report {
+pub(crate) enum Report {
     /// The program runs; `init` is its process id.
     Started { init: u32 },
     /// The program could not be started.
@@ -39,7 +39,7 @@ pub(super) enum Report {
 }
 
 /// `task-shim <task directory>`
-pub(super) fn main(args: &[OsString]) -> i32 {
+pub(crate) fn main(args: &[OsString]) -> i32 {
     let Some(dir) = args.first() else { return 2 };
     let dir = TaskDir::new(dir);
     match start(&dir) {

@@ -10,7 +10,7 @@ use std::{
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::time::sleep;
 
-use super::{
+use crate::{
     task_runtime::{LaunchSpec, TaskExit},
     user::User,
 };
@@ -19,28 +19,28 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// `<data dir>/tasks/<task id>`.
 #[derive(Clone, Debug)]
-pub(super) struct TaskDir(PathBuf);
+pub(crate) struct TaskDir(PathBuf);
 
 /// The processes of a task. With their start times they are unique, even if the kernel uses an id
 /// again.
 #[derive(Clone, Copy, Debug, serde::Deserialize, serde::Serialize)]
-pub(super) struct Processes {
-    pub(super) shim: u32,
-    pub(super) shim_started: u64,
-    pub(super) init: u32,
-    pub(super) init_started: u64,
+pub(crate) struct Processes {
+    pub(crate) shim: u32,
+    pub(crate) shim_started: u64,
+    pub(crate) init: u32,
+    pub(crate) init_started: u64,
 }
 
 impl TaskDir {
-    pub(super) fn new(path: impl Into<PathBuf>) -> Self {
+    pub(crate) fn new(path: impl Into<PathBuf>) -> Self {
         Self(path.into())
     }
 
-    pub(super) fn path(&self) -> &Path {
+    pub(crate) fn path(&self) -> &Path {
         &self.0
     }
 
-    pub(super) fn create(&self, launch: &LaunchSpec) -> io::Result<()> {
+    pub(crate) fn create(&self, launch: &LaunchSpec) -> io::Result<()> {
         fs::create_dir_all(&self.0)?;
         write(&self.0.join("resolv.conf"), launch.resolv_conf.as_bytes())?;
         write(
@@ -57,17 +57,17 @@ impl TaskDir {
         self.save("launch.json", launch)
     }
 
-    pub(super) fn launch(&self) -> io::Result<LaunchSpec> {
+    pub(crate) fn launch(&self) -> io::Result<LaunchSpec> {
         self.load("launch.json")
     }
 
-    pub(super) fn processes(&self) -> io::Result<Processes> {
+    pub(crate) fn processes(&self) -> io::Result<Processes> {
         self.load("processes.json")
     }
 
     /// Like [`processes`](Self::processes); `None` if they were not stored. Waits while the file
     /// cannot be read, for example because this process has too many open files.
-    pub(super) async fn stored_processes(&self) -> Option<Processes> {
+    pub(crate) async fn stored_processes(&self) -> Option<Processes> {
         loop {
             match self.processes() {
                 Ok(processes) => return Some(processes),
@@ -83,32 +83,32 @@ impl TaskDir {
     }
 
     /// The task's processes while its program runs.
-    pub(super) fn running_processes(&self) -> Option<Processes> {
+    pub(crate) fn running_processes(&self) -> Option<Processes> {
         let processes = self.processes().ok().filter(|_| self.exit().is_none())?;
         is_running(processes.shim, processes.shim_started).then_some(processes)
     }
 
-    pub(super) fn save_processes(&self, processes: Processes) -> io::Result<()> {
+    pub(crate) fn save_processes(&self, processes: Processes) -> io::Result<()> {
         self.save("processes.json", &processes)
     }
 
-    pub(super) fn exit(&self) -> Option<TaskExit> {
+    pub(crate) fn exit(&self) -> Option<TaskExit> {
         self.load("exit.json").ok()
     }
 
     /// Records how the program ended and removes its working directory.
-    pub(super) fn save_exit(&self, exit: TaskExit) -> io::Result<()> {
+    pub(crate) fn save_exit(&self, exit: TaskExit) -> io::Result<()> {
         self.remove_work_dir();
         self.save("exit.json", &exit)
     }
 
-    pub(super) fn log(&self) -> PathBuf {
+    pub(crate) fn log(&self) -> PathBuf {
         self.0.join("log")
     }
 
     /// Creates an empty working directory. It is not below the data directory, which only root can
     /// enter.
-    pub(super) fn create_work_dir(&self, owner: Option<User>) -> io::Result<PathBuf> {
+    pub(crate) fn create_work_dir(&self, owner: Option<User>) -> io::Result<PathBuf> {
         let path = self.work_dir();
         let created = fs::DirBuilder::new()
             .mode(0o700)
@@ -135,7 +135,7 @@ impl TaskDir {
         let _ = fs::remove_dir_all(self.work_dir()); // does not exist if the service specifies a directory
     }
 
-    pub(super) fn remove(&self) -> io::Result<()> {
+    pub(crate) fn remove(&self) -> io::Result<()> {
         self.remove_work_dir(); // the shim may have been killed
         fs::remove_dir_all(&self.0)
     }
@@ -153,7 +153,7 @@ impl TaskDir {
 }
 
 /// The start time of a process, in clock ticks since boot; `None` if it has ended.
-pub(super) fn start_time(pid: u32) -> io::Result<Option<u64>> {
+pub(crate) fn start_time(pid: u32) -> io::Result<Option<u64>> {
     let stat = match fs::read(format!("/proc/{pid}/stat")) {
         Err(error)
             if error.kind() == io::ErrorKind::NotFound || error.raw_os_error() == Some(ESRCH) =>
@@ -176,7 +176,7 @@ pub(super) fn start_time(pid: u32) -> io::Result<Option<u64>> {
 
 /// Whether the process `pid` that started at `started` still runs. Also if the answer is unknown,
 /// for example because this process has too many open files.
-pub(super) fn is_running(pid: u32, started: u64) -> bool {
+pub(crate) fn is_running(pid: u32, started: u64) -> bool {
     start_time(pid).map_or(true, |time| time == Some(started))
 }
 
