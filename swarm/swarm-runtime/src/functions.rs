@@ -17,7 +17,7 @@ use tokio::{
 };
 
 use crate::{
-    log::LogReader,
+    logs::{LogOptions, LogReader},
     process::{KILLED, container_id, parse_signal},
     task_runtime::{AdoptedTask, LaunchSpec, RunningTask, RuntimeError, TaskExit, TaskRuntime},
 };
@@ -227,7 +227,7 @@ impl TaskRuntime for FunctionRuntime {
             .collect()
     }
 
-    fn logs(&self, _: &str) -> io::Result<LogReader> {
+    fn logs(&self, _: &str, _: LogOptions) -> io::Result<LogReader> {
         Err(io::Error::new(
             io::ErrorKind::Unsupported,
             "a function has no log",

@@ -26,7 +26,8 @@ use tokio::{
 
 use crate::{
     catalog::Catalog,
-    log::LogReader,
+    log_file,
+    logs::{LogOptions, LogReader},
     shim::{self, Report},
     task_dir::{Processes, TaskDir, is_running, start_time},
     task_runtime::{AdoptedTask, LaunchSpec, RunningTask, RuntimeError, TaskExit, TaskRuntime},
@@ -272,8 +273,8 @@ impl TaskRuntime for ProcessRuntime {
         tasks.into_iter().map(|(_, task)| task).collect()
     }
 
-    fn logs(&self, task: &str) -> io::Result<LogReader> {
-        LogReader::open(&self.dir(task).log())
+    fn logs(&self, task: &str, options: LogOptions) -> io::Result<LogReader> {
+        log_file::read(&self.dir(task).log(), options)
     }
 }
 

@@ -21,7 +21,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     init,
-    log::{LogWriter, MAX_LINE_LEN, Stream},
+    log_file::{LogWriter, MAX_LINE_LEN},
+    logs::Stream,
     task_dir::{Processes, TaskDir, start_time},
     task_runtime::TaskExit,
 };

@@ -17,6 +17,19 @@ use crate::{
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
+/// Removes all files of the tasks that the default runtime of a node with this data directory has
+/// started, also those outside of the directory.
+///
+/// For nodes whose processes were killed and that do not start again.
+pub fn remove_task_files(data_dir: &Path) {
+    let Ok(entries) = fs::read_dir(data_dir.join("tasks")) else {
+        return;
+    };
+    for entry in entries.flatten() {
+        let _ = TaskDir::new(entry.path()).remove();
+    }
+}
+
 /// `<data dir>/tasks/<task id>`.
 #[derive(Clone, Debug)]
 pub(crate) struct TaskDir(PathBuf);

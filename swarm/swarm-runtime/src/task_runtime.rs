@@ -4,7 +4,7 @@ use futures_util::future::BoxFuture;
 use overlay_linux::netns::NetNs;
 use serde::{Deserialize, Serialize};
 
-use crate::log::LogReader;
+use crate::logs::{LogOptions, LogReader};
 
 /// How to start a task. It is stored in the task's directory for a restart of the daemon.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
@@ -32,11 +32,10 @@ pub struct LaunchSpec {
     /// Further lines for `/etc/hosts`.
     pub hosts: Vec<String>,
     /// Whether the task uses the node's own network namespace.
-    #[serde(default)]
     pub host_network: bool,
     /// Contents of the task's `/etc/resolv.conf`.
     pub resolv_conf: String,
-    /// Values that the worker stores with the task and reads again after a restart.
+    /// Values that the agent stores with the task and reads again after a restart.
     pub annotations: BTreeMap<String, String>,
 }
 
@@ -86,10 +85,18 @@ pub enum RuntimeError {
     },
 }
 
-/// Runs tasks. For each new task, the worker calls `check`, `start` and `wait`; `stop` during
-/// `wait`, unless the program ends by itself; and `remove` when the log is not kept any longer.
-/// When the node leaves the swarm, it calls `stop` for all tasks, also for ended ones and those
-/// that never started: then `stop` returns at once.
+/// Runs tasks.
+///
+/// For each new task, the node's agent calls `check`, `start` and `wait`; `stop` during `wait`,
+/// unless the program ends by itself; and `remove` when the log is not kept any longer. When the
+/// node leaves the swarm, it calls `stop` for all tasks, also for ended ones and those that never
+/// started: then `stop` returns at once.
+///
+/// `adopt`, `ended` and `past_exit` tell a new agent what happened before it started. That is after
+/// a restart of the daemon, and when the node changes its role. By default they report nothing, so
+/// the new agent reports the earlier tasks as failed, and the managers replace them.
+///
+/// The argument `task` is always [`LaunchSpec::task`]. The crate's README shows an implementation.
 pub trait TaskRuntime: fmt::Debug + Send + Sync + 'static {
     /// Checks that the task can be started. Changes nothing.
     ///
@@ -117,20 +124,30 @@ pub trait TaskRuntime: fmt::Debug + Send + Sync + 'static {
 
     /// The recorded end of the task, also under an earlier daemon. `None`: it never ran here, still
     /// runs, or its record was lost in a power cut.
-    fn past_exit(&self, task: &str) -> Option<TaskExit>;
+    fn past_exit(&self, _task: &str) -> Option<TaskExit> {
+        None
+    }
 
     /// Deletes an ended task and its log.
     fn remove(&self, task: &str);
 
     /// Finds the running tasks of an earlier daemon.
-    fn adopt(&self) -> Vec<AdoptedTask>;
+    fn adopt(&self) -> Vec<AdoptedTask> {
+        Vec::new()
+    }
 
     /// The ended tasks that are not removed, the oldest first, also those of an earlier daemon.
-    fn ended(&self) -> Vec<String>;
+    fn ended(&self) -> Vec<String> {
+        Vec::new()
+    }
 
-    /// Reads the task's output from the beginning.
+    /// Reads the part of the task's output that `options` select.
+    ///
+    /// The output can be stored anywhere. [`LogReader::select`] applies the options to it, and
+    /// [`LogReader::new`] takes a source that has applied them. Work that has to wait, such as a
+    /// request to a container engine, belongs into the reader's stream.
     ///
     /// # Errors
     /// The task has no log, or it cannot be read.
-    fn logs(&self, task: &str) -> io::Result<LogReader>;
+    fn logs(&self, task: &str, options: LogOptions) -> io::Result<LogReader>;
 }

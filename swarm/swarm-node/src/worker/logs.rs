@@ -1,23 +1,21 @@
 //! Sends the output of local tasks to the leader, on request.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, future, sync::Arc};
 
+use futures_util::{Stream, StreamExt, stream};
 use swarm_state::{NodeId, TaskId};
 use tokio::{
     sync::mpsc,
     task::{AbortHandle, JoinSet},
-    time::sleep,
 };
 
 use super::shared::Worker;
 use crate::{
     rpc::{LogOptions, TaskLine, session::WorkerMessage},
-    runtime::{LogReader, Stream},
+    runtime::LogReader,
 };
 
 const MAX_LINES_PER_MESSAGE: usize = 64;
-/// Interval in which new output is read for requests that follow it.
-const FOLLOW_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The requests for output in one session. They end with it.
 pub(super) struct LogStreams {
@@ -71,59 +69,48 @@ async fn send_output(
     options: LogOptions,
 ) -> Option<()> {
     let node = worker.cluster.assignment()?.node;
-    let mut readers: Vec<(TaskId, LogReader)> = tasks
-        .into_iter()
-        .filter_map(|task| Some((task, worker.runtime.logs(task.as_str()).ok()?)))
-        .collect();
-    let mut tail = options.tail;
-    loop {
-        let mut lines: Vec<TaskLine> = Vec::new();
-        for (task, reader) in &mut readers {
-            let mut new = read_lines(reader, *task, node, options);
-            if let Some(tail) = tail {
-                new.drain(..new.len().saturating_sub(tail));
-            }
-            lines.extend(new);
+
+    let mut readers = Vec::new();
+    for task in tasks {
+        // A task that has not started, or that was removed, has no log.
+        if let Ok(reader) = worker.runtime.logs(task.as_str(), options) {
+            readers.push(task_lines(reader, task, node).ready_chunks(MAX_LINES_PER_MESSAGE));
         }
-        for lines in lines.chunks(MAX_LINES_PER_MESSAGE) {
-            messages
-                .send(WorkerMessage::Logs {
-                    request,
-                    lines: lines.to_vec(),
-                    done: false,
-                })
-                .await
-                .ok()?;
-        }
-        if !options.follow {
-            return Some(());
-        }
-        tail = None; // applies to earlier output only
-        sleep(FOLLOW_INTERVAL).await;
     }
+
+    let mut batches = stream::select_all(readers);
+    while let Some(lines) = batches.next().await {
+        let message = WorkerMessage::Logs {
+            request,
+            lines,
+            done: false,
+        };
+        messages.send(message).await.ok()?;
+    }
+
+    // Only the client ends a request that follows the output, also if the tasks have ended.
+    if options.follow {
+        future::pending::<()>().await;
+    }
+    Some(())
 }
 
-fn read_lines(
-    reader: &mut LogReader,
-    task: TaskId,
-    node: NodeId,
-    options: LogOptions,
-) -> Vec<TaskLine> {
-    let mut lines = Vec::new();
-    while let Ok(Some(entry)) = reader.next_entry() {
-        let is_selected = match entry.stream {
-            Stream::Stdout => options.stdout,
-            Stream::Stderr => options.stderr,
-        };
-        if is_selected && entry.at_ns >= options.since_ns {
-            lines.push(TaskLine {
+/// The lines of a reader, up to its first error.
+fn task_lines(reader: LogReader, task: TaskId, node: NodeId) -> impl Stream<Item = TaskLine> {
+    reader.scan((), move |(), entry| {
+        let line = match entry {
+            Ok(entry) => Some(TaskLine {
                 task,
                 node,
                 stream: entry.stream,
                 at_ns: entry.at_ns,
                 line: entry.line,
-            });
-        }
-    }
-    lines
+            }),
+            Err(error) => {
+                tracing::warn!(%task, %error, "cannot read the log of a task");
+                None
+            }
+        };
+        future::ready(line)
+    })
 }

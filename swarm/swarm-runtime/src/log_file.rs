@@ -10,46 +10,40 @@
 use std::{
     fs::File,
     io::{self, BufReader, Read, Write},
+    iter,
     path::{Path, PathBuf},
+    time::Duration,
 };
 
-use serde::{Deserialize, Serialize};
+use futures_util::stream;
+use tokio::time::sleep;
 
-/// The stream of a line.
-#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub enum Stream {
-    /// Standard output.
-    Stdout,
-    /// Standard error.
-    Stderr,
-}
-
-impl Stream {
-    /// 1 or 2, as in the log frames of the Engine API.
-    #[must_use]
-    pub fn number(self) -> u8 {
-        match self {
-            Self::Stdout => 1,
-            Self::Stderr => 2,
-        }
-    }
-}
-
-/// One line of output.
-#[derive(Clone, Debug, Eq, PartialEq)]
-pub struct LogEntry {
-    /// Time of the line, in nanoseconds since 1970.
-    pub at_ns: u64,
-    /// The stream to which the program wrote it.
-    pub stream: Stream,
-    /// The line with its line feed. Lines of more than 16 KiB are split.
-    pub line: Vec<u8>,
-}
+use crate::logs::{LogEntry, LogOptions, LogReader, Stream};
 
 /// Maximum length of a frame's line, as in Docker.
 pub(crate) const MAX_LINE_LEN: usize = 16 * 1024;
 /// The log is rotated at this size. One older file is kept.
 const MAX_FILE_LEN: u64 = 8 * 1024 * 1024;
+/// Interval in which a reader that follows the log looks for new lines.
+const FOLLOW_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Reads the lines of the log at `path` that `options` select.
+pub(crate) fn read(path: &Path, options: LogOptions) -> io::Result<LogReader> {
+    let mut frames = FrameReader::open(path)?;
+    let earlier: Vec<LogEntry> = iter::from_fn(|| frames.next_entry().ok()?).collect();
+
+    let later = stream::unfold(frames, |mut frames| async move {
+        loop {
+            // An error can be temporary: the file does not exist for a moment during a rotation.
+            if let Ok(Some(entry)) = frames.next_entry() {
+                return Some((entry, frames));
+            }
+            sleep(FOLLOW_INTERVAL).await;
+        }
+    });
+
+    Ok(LogReader::select(options, earlier, later))
+}
 
 /// Appends frames and rotates the file.
 #[derive(Debug)]
@@ -115,14 +109,14 @@ impl LogWriter {
 
 /// Reads the frames in order. It can follow a log that is still written.
 #[derive(Debug)]
-pub struct LogReader {
+struct FrameReader {
     path: PathBuf,
     parts: Vec<BufReader<File>>,
     pending: Vec<u8>,
 }
 
-impl LogReader {
-    pub(crate) fn open(path: &Path) -> io::Result<Self> {
+impl FrameReader {
+    fn open(path: &Path) -> io::Result<Self> {
         let mut parts = vec![BufReader::new(File::open(path)?)];
         if let Ok(old) = File::open(older(path)) {
             parts.push(BufReader::new(old)); // popped first
@@ -146,10 +140,7 @@ impl LogReader {
     }
 
     /// The next line; `None` if there is none yet.
-    ///
-    /// # Errors
-    /// The file cannot be read or is not a log.
-    pub fn next_entry(&mut self) -> io::Result<Option<LogEntry>> {
+    fn next_entry(&mut self) -> io::Result<Option<LogEntry>> {
         loop {
             if let Some(entry) = self.parse()? {
                 return Ok(Some(entry));
@@ -221,7 +212,7 @@ mod tests {
         let path = dir.path().join("log");
         let mut writer = LogWriter::open(path.clone()).unwrap();
         writer.append(7, Stream::Stdout, b"one\n").unwrap();
-        let mut reader = LogReader::open(&path).unwrap();
+        let mut reader = FrameReader::open(&path).unwrap();
         assert_eq!(reader.next_entry().unwrap().unwrap().line, b"one\n");
         assert_eq!(reader.next_entry().unwrap(), None);
         writer
@@ -245,7 +236,7 @@ mod tests {
                 .append(1, Stream::Stdout, &[0; MAX_LINE_LEN])
                 .unwrap();
         }
-        let mut reader = LogReader::open(&path).unwrap();
+        let mut reader = FrameReader::open(&path).unwrap();
         while reader.next_entry().unwrap().is_some() {}
         for _ in 0..600 {
             writer

@@ -1,0 +1,84 @@
+//! An own runtime with logs. Its tasks write their arguments and end.
+#![expect(clippy::print_stdout, reason = "an example")]
+
+use std::{collections::BTreeMap, io, sync::Mutex, time::Duration};
+
+use futures_util::{FutureExt, TryStreamExt, future::BoxFuture, stream};
+use swarm_runtime::{
+    LaunchSpec, LogEntry, LogOptions, LogReader, NetNs, RunningTask, RuntimeError, Stream,
+    TaskExit, TaskRuntime,
+};
+
+#[derive(Debug, Default)]
+struct EchoRuntime {
+    output: Mutex<BTreeMap<String, Vec<LogEntry>>>,
+}
+
+impl TaskRuntime for EchoRuntime {
+    fn check(&self, _: &LaunchSpec) -> Result<(), RuntimeError> {
+        Ok(())
+    }
+
+    fn start<'a>(
+        &'a self,
+        launch: &'a LaunchSpec,
+        _: &'a NetNs, // a real runtime starts its workload in this network namespace
+    ) -> BoxFuture<'a, Result<RunningTask, RuntimeError>> {
+        let lines = launch.args.iter().map(|arg| LogEntry {
+            at_ns: 0,
+            stream: Stream::Stdout,
+            line: format!("{arg}\n").into_bytes(),
+        });
+        let mut output = self.output.lock().expect("no thread has panicked");
+        output.insert(launch.task.clone(), lines.collect());
+
+        let running = RunningTask {
+            pid: std::process::id(),
+            container_id: format!("{:0>64}", output.len()),
+        };
+        async { Ok(running) }.boxed()
+    }
+
+    fn wait<'a>(&'a self, _: &'a str) -> BoxFuture<'a, TaskExit> {
+        async { TaskExit { code: 0 } }.boxed()
+    }
+
+    fn stop<'a>(&'a self, task: &'a str, _: &'a str, _: Duration) -> BoxFuture<'a, TaskExit> {
+        self.wait(task)
+    }
+
+    fn remove(&self, task: &str) {
+        let mut output = self.output.lock().expect("no thread has panicked");
+        output.remove(task);
+    }
+
+    fn logs(&self, task: &str, options: LogOptions) -> io::Result<LogReader> {
+        let output = self.output.lock().expect("no thread has panicked");
+        let earlier = output.get(task).ok_or(io::ErrorKind::NotFound)?;
+
+        // The task has ended, so there are no later lines to follow.
+        Ok(LogReader::select(options, earlier.clone(), stream::empty()))
+    }
+}
+
+#[tokio::main(flavor = "current_thread")]
+async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    let runtime = EchoRuntime::default();
+    let launch = LaunchSpec {
+        task: "first".to_owned(),
+        args: ["one", "two", "three"].map(String::from).into(),
+        ..LaunchSpec::default()
+    };
+    runtime.start(&launch, &NetNs::current()?).await?;
+
+    let last_two = LogOptions {
+        stdout: true,
+        tail: Some(2),
+        ..LogOptions::default()
+    };
+    let mut reader = runtime.logs("first", last_two)?;
+    while let Some(entry) = reader.try_next().await? {
+        print!("{}", String::from_utf8_lossy(&entry.line));
+    }
+    Ok(())
+}

@@ -1,0 +1,138 @@
+//! The output of tasks, independent of where a runtime stores it.
+
+use std::{
+    fmt, io,
+    pin::Pin,
+    task::{Context, Poll},
+};
+
+use futures_util::{
+    StreamExt, future,
+    stream::{self, BoxStream},
+};
+use serde::{Deserialize, Serialize};
+
+/// The lines of one task, the oldest first. [`TaskRuntime::logs`](crate::TaskRuntime::logs) returns
+/// it.
+///
+/// It is a [`futures_util::Stream`]. The node stops reading at the first error, and drops the
+/// reader when its client has gone.
+pub struct LogReader {
+    entries: BoxStream<'static, io::Result<LogEntry>>,
+}
+
+impl LogReader {
+    /// A reader for a source that has applied the [`LogOptions`] already, such as a container
+    /// engine.
+    pub fn new(entries: impl stream::Stream<Item = io::Result<LogEntry>> + Send + 'static) -> Self {
+        Self {
+            entries: entries.boxed(),
+        }
+    }
+
+    /// A reader that applies `options` to the complete output of a task.
+    ///
+    /// `earlier` are the lines that the task has written so far. `later` yields those that it
+    /// writes from now on; it is read only with [`follow`](LogOptions::follow).
+    ///
+    /// ```
+    /// use futures_util::stream;
+    /// use swarm_runtime::{LogEntry, LogOptions, LogReader, Stream};
+    ///
+    /// let earlier = [LogEntry { at_ns: 1, stream: Stream::Stdout, line: b"ready\n".to_vec() }];
+    /// let options = LogOptions { stdout: true, tail: Some(10), ..LogOptions::default() };
+    /// let reader = LogReader::select(options, earlier, stream::empty());
+    /// # drop(reader);
+    /// ```
+    pub fn select(
+        options: LogOptions,
+        earlier: impl IntoIterator<Item = LogEntry>,
+        later: impl stream::Stream<Item = LogEntry> + Send + 'static,
+    ) -> Self {
+        let mut selected: Vec<LogEntry> = earlier
+            .into_iter()
+            .filter(|entry| options.selects(entry))
+            .collect();
+        if let Some(tail) = options.tail {
+            selected.drain(..selected.len().saturating_sub(tail));
+        }
+
+        let earlier = stream::iter(selected);
+        if !options.follow {
+            return Self::new(earlier.map(Ok));
+        }
+
+        let later = later.filter(move |entry| future::ready(options.selects(entry)));
+        Self::new(earlier.chain(later).map(Ok))
+    }
+}
+
+impl stream::Stream for LogReader {
+    type Item = io::Result<LogEntry>;
+
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        self.entries.poll_next_unpin(context)
+    }
+}
+
+impl fmt::Debug for LogReader {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("LogReader").finish_non_exhaustive()
+    }
+}
+
+/// Which part of a task's output to read. The default selects no stream.
+#[derive(Clone, Copy, Debug, Default, Deserialize, Serialize)]
+pub struct LogOptions {
+    /// Whether to wait for further lines after the last one.
+    pub follow: bool,
+    /// Number of lines to read from the end of the output so far; `None`: all.
+    pub tail: Option<usize>,
+    /// Skips lines older than this, in nanoseconds since 1970.
+    pub since_ns: u64,
+    /// Whether to read stdout.
+    pub stdout: bool,
+    /// Whether to read stderr.
+    pub stderr: bool,
+}
+
+impl LogOptions {
+    fn selects(self, entry: &LogEntry) -> bool {
+        let is_selected_stream = match entry.stream {
+            Stream::Stdout => self.stdout,
+            Stream::Stderr => self.stderr,
+        };
+        is_selected_stream && entry.at_ns >= self.since_ns
+    }
+}
+
+/// One line of output.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct LogEntry {
+    /// Time of the line, in nanoseconds since 1970.
+    pub at_ns: u64,
+    /// The stream to which the program wrote it.
+    pub stream: Stream,
+    /// The line with its line feed. A runtime splits lines of more than 16 KiB, as Docker does.
+    pub line: Vec<u8>,
+}
+
+/// The stream of a line.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub enum Stream {
+    /// Standard output.
+    Stdout,
+    /// Standard error.
+    Stderr,
+}
+
+impl Stream {
+    /// 1 or 2, as in the log frames of the Engine API.
+    #[must_use]
+    pub fn number(self) -> u8 {
+        match self {
+            Self::Stdout => 1,
+            Self::Stderr => 2,
+        }
+    }
+}

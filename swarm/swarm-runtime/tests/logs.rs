@@ -1,0 +1,165 @@
+//! A runtime outside of this crate can provide logs.
+#![allow(clippy::unwrap_used, missing_docs, reason = "tests")]
+
+use std::{io, sync::Mutex, time::Duration};
+
+use futures_util::{FutureExt, StreamExt, future::BoxFuture, stream};
+use swarm_runtime::{
+    LaunchSpec, LogEntry, LogOptions, LogReader, NetNs, RunningTask, RuntimeError, Stream,
+    TaskExit, TaskRuntime,
+};
+use tokio::sync::mpsc;
+
+#[test]
+fn without_follow_the_log_ends_after_the_earlier_lines() {
+    let runtime = MemoryRuntime::with_four_lines();
+    let mut reader = runtime.logs("task", BOTH).unwrap();
+    runtime.write(5, Stream::Stdout);
+
+    assert_eq!(available(&mut reader), [1, 2, 3, 4]);
+    assert!(reader.next().now_or_never().unwrap().is_none());
+}
+
+#[test]
+fn tail_counts_only_the_selected_lines() {
+    let runtime = MemoryRuntime::with_four_lines();
+    for (tail, expected) in [(0, &[][..]), (1, &[3]), (9, &[1, 3])] {
+        let options = LogOptions {
+            tail: Some(tail),
+            stderr: false,
+            ..BOTH
+        };
+        let mut reader = runtime.logs("task", options).unwrap();
+        assert_eq!(available(&mut reader), expected, "tail {tail}");
+    }
+}
+
+#[test]
+fn since_includes_a_line_with_that_time() {
+    let runtime = MemoryRuntime::with_four_lines();
+    let options = LogOptions {
+        since_ns: 3,
+        ..BOTH
+    };
+    let mut reader = runtime.logs("task", options).unwrap();
+    assert_eq!(available(&mut reader), [3, 4]);
+}
+
+#[test]
+fn follow_waits_for_later_lines_and_tail_does_not_limit_them() {
+    let runtime = MemoryRuntime::with_four_lines();
+    let options = LogOptions {
+        follow: true,
+        tail: Some(1),
+        stdout: false,
+        ..BOTH
+    };
+    let mut reader = runtime.logs("task", options).unwrap();
+    assert_eq!(available(&mut reader), [4]);
+    assert!(reader.next().now_or_never().is_none(), "the reader waits");
+
+    runtime.write(5, Stream::Stderr);
+    runtime.write(6, Stream::Stdout);
+    runtime.write(7, Stream::Stderr);
+    assert_eq!(available(&mut reader), [5, 7]);
+}
+
+#[test]
+fn a_source_that_selects_by_itself_can_report_an_error() {
+    let items = [Ok(entry(1, Stream::Stdout)), Err(io::Error::other("gone"))];
+    let reader = LogReader::new(stream::iter(items));
+
+    let read: Vec<_> = reader.collect().now_or_never().unwrap();
+    assert!(matches!(read[..], [Ok(_), Err(_)]), "{read:?}");
+}
+
+#[test]
+fn the_readme_shows_the_example() {
+    let example = include_str!("../examples/echo.rs");
+    let (_, code) = example.split_once("\n\n").unwrap();
+    assert!(include_str!("../README.md").contains(code));
+}
+
+/// Keeps the output of one task in memory.
+#[derive(Debug, Default)]
+struct MemoryRuntime {
+    lines: Mutex<Vec<LogEntry>>,
+    followers: Mutex<Vec<mpsc::UnboundedSender<LogEntry>>>,
+}
+
+impl MemoryRuntime {
+    /// Lines 1 and 3 are on stdout, 2 and 4 on stderr.
+    fn with_four_lines() -> Self {
+        let runtime = Self::default();
+        for at_ns in [1, 3] {
+            runtime.write(at_ns, Stream::Stdout);
+            runtime.write(at_ns + 1, Stream::Stderr);
+        }
+        runtime
+    }
+
+    fn write(&self, at_ns: u64, stream: Stream) {
+        self.lines.lock().unwrap().push(entry(at_ns, stream));
+        for follower in self.followers.lock().unwrap().iter() {
+            let _ = follower.send(entry(at_ns, stream));
+        }
+    }
+}
+
+impl TaskRuntime for MemoryRuntime {
+    fn logs(&self, _: &str, options: LogOptions) -> io::Result<LogReader> {
+        let (follower, mut receiver) = mpsc::unbounded_channel();
+        self.followers.lock().unwrap().push(follower);
+
+        let earlier = self.lines.lock().unwrap().clone();
+        let later = stream::poll_fn(move |context| receiver.poll_recv(context));
+        Ok(LogReader::select(options, earlier, later))
+    }
+
+    fn check(&self, _: &LaunchSpec) -> Result<(), RuntimeError> {
+        unimplemented!()
+    }
+
+    fn start<'a>(
+        &'a self,
+        _: &'a LaunchSpec,
+        _: &'a NetNs,
+    ) -> BoxFuture<'a, Result<RunningTask, RuntimeError>> {
+        unimplemented!()
+    }
+
+    fn wait<'a>(&'a self, _: &'a str) -> BoxFuture<'a, TaskExit> {
+        unimplemented!()
+    }
+
+    fn stop<'a>(&'a self, _: &'a str, _: &'a str, _: Duration) -> BoxFuture<'a, TaskExit> {
+        unimplemented!()
+    }
+
+    fn remove(&self, _: &str) {}
+}
+
+fn entry(at_ns: u64, stream: Stream) -> LogEntry {
+    LogEntry {
+        at_ns,
+        stream,
+        line: b"line\n".to_vec(),
+    }
+}
+
+/// The times of the lines that can be read without waiting.
+fn available(reader: &mut LogReader) -> Vec<u64> {
+    let mut times = Vec::new();
+    while let Some(Some(entry)) = reader.next().now_or_never() {
+        times.push(entry.unwrap().at_ns);
+    }
+    times
+}
+
+const BOTH: LogOptions = LogOptions {
+    follow: false,
+    tail: None,
+    since_ns: 0,
+    stdout: true,
+    stderr: true,
+};
