@@ -1,6 +1,6 @@
 //! Resolves image names to programs of the host.
 
-use std::path::Path;
+use std::{os::unix::fs::PermissionsExt, path::Path};
 
 use crate::{
     hello,
@@ -59,6 +59,7 @@ impl Catalog {
                 });
             }
         };
+
         if let Some((first, rest)) = launch.command.split_first() {
             program = Program {
                 path: first.clone(),
@@ -85,6 +86,8 @@ fn hello_program(launch: &LaunchSpec) -> Program {
 /// The name without digest and tag: `a/b:latest@sha256:…` is `a/b`.
 fn name_of(image: &str) -> &str {
     let image = image.split('@').next().unwrap_or(image);
+
+    // A colon before a slash belongs to the port of a registry.
     let name = match image.rsplit_once(':') {
         Some((name, tag)) if !tag.contains('/') => name,
         _ => image,
@@ -95,8 +98,11 @@ fn name_of(image: &str) -> &str {
 /// The path in `host:///bin/sh`, or in `host/bin/sh` for compose files, which accept only valid
 /// image names.
 fn host_path(image: &str) -> Option<String> {
-    let path = image.strip_prefix("host://").map(str::to_owned);
-    path.or_else(|| image.strip_prefix("host/").map(|path| format!("/{path}")))
+    if let Some(path) = image.strip_prefix("host://") {
+        return Some(path.to_owned());
+    }
+    let path = image.strip_prefix("host/")?;
+    Some(format!("/{path}"))
 }
 
 /// Whether the image is a program of the host.
@@ -105,16 +111,18 @@ pub(crate) fn is_host_program(image: &str) -> bool {
 }
 
 fn host_program(path: &str) -> Result<Program, RuntimeError> {
-    use std::os::unix::fs::PermissionsExt;
     // The CLI appends `:latest` to image names without a tag.
     let path = path.strip_suffix(":latest").unwrap_or(path);
+
     if !Path::new(path).is_absolute() {
         return Err(cannot_run(path, "the path after host:// must be absolute"));
     }
+
     let meta = std::fs::metadata(path).map_err(|error| cannot_run(path, error.to_string()))?;
     if !meta.is_file() || meta.permissions().mode() & 0o111 == 0 {
         return Err(cannot_run(path, "not an executable file"));
     }
+
     Ok(Program {
         path: path.to_owned(),
         args: Vec::new(),

@@ -18,16 +18,16 @@ use tokio::{
 
 use crate::{
     logs::{LogOptions, LogReader},
-    process::{KILLED, container_id, parse_signal},
+    process::{KILLED, container_id, parse_signal, system_error},
     task_runtime::{AdoptedTask, LaunchSpec, RunningTask, RuntimeError, TaskExit, TaskRuntime},
 };
 
 /// Runs tasks as asynchronous functions, each on a thread of its own in the network namespace of
 /// the task.
 ///
-/// The image of a service names the function. A task that shall stop ends at its next `await`. A
-/// function that does not await cannot be stopped: its task counts as ended after the grace period,
-/// but the thread continues. Tasks end with this process and have no logs.
+/// The image of a service names the function. A stopped task ends at its next `await`. A function
+/// that does not await cannot be stopped: its task counts as ended after the grace period, but the
+/// thread continues. Tasks end with this process and have no logs.
 ///
 /// ```
 /// use swarm_runtime::FunctionRuntime;
@@ -54,7 +54,7 @@ struct FunctionTask {
     /// Ends the function with this exit code.
     stop: Option<oneshot::Sender<TaskExit>>,
     exit: watch::Receiver<Option<TaskExit>>,
-    /// For a worker that starts again in this process.
+    /// For an agent that starts again in this process.
     adopted: AdoptedTask,
 }
 
@@ -84,10 +84,12 @@ impl FunctionRuntime {
     }
 
     fn function(&self, image: &str) -> Result<Function, RuntimeError> {
-        let function = self.functions.get(image).map(Arc::clone);
-        function.ok_or_else(|| RuntimeError::NoSuchImage {
-            image: image.to_owned(),
-        })
+        match self.functions.get(image) {
+            Some(function) => Ok(Arc::clone(function)),
+            None => Err(RuntimeError::NoSuchImage {
+                image: image.to_owned(),
+            }),
+        }
     }
 
     fn tasks(&self) -> MutexGuard<'_, BTreeMap<String, FunctionTask>> {
@@ -100,43 +102,22 @@ impl FunctionRuntime {
         netns: &NetNs,
     ) -> Result<RunningTask, RuntimeError> {
         let function = self.function(&launch.image)?;
-        let (stop, stopped) = oneshot::channel();
-        let (ended, exit) = watch::channel(None);
+        let netns = netns
+            .try_clone()
+            .map_err(system_error("network namespace"))?;
         let running = RunningTask {
             pid: std::process::id(),
             container_id: container_id(&launch.task),
         };
-        let started = netns.try_clone().map(Arc::new).and_then(|netns| {
-            let adopted = AdoptedTask {
-                launch: launch.clone(),
-                running: running.clone(),
-                netns: Arc::clone(&netns),
-            };
-            let launch = launch.clone();
-            let thread = thread::Builder::new()
-                .name(launch.name.clone())
-                .spawn(move || {
-                    let exit = netns.enter().and_then(|()| run(function(launch), stopped));
-                    let exit = exit.unwrap_or_else(|error| {
-                        tracing::warn!(%error, "a task has failed");
-                        TaskExit { code: 1 }
-                    });
-                    let _ = ended.send(Some(exit));
-                });
-            thread.map(|_| adopted)
-        });
-        let adopted = started.map_err(|source| RuntimeError::System {
-            what: "start a thread",
-            source,
-        })?;
-        self.tasks().insert(
-            launch.task.clone(),
-            FunctionTask {
-                stop: Some(stop),
-                exit,
-                adopted,
-            },
-        );
+        let adopted = AdoptedTask {
+            launch: launch.clone(),
+            running: running.clone(),
+            netns: Arc::new(netns),
+        };
+
+        let task =
+            FunctionTask::spawn(function, adopted).map_err(system_error("start a thread"))?;
+        self.tasks().insert(launch.task.clone(), task);
         Ok(running)
     }
 
@@ -145,11 +126,38 @@ impl FunctionRuntime {
         let Some(mut exit) = exit else {
             return PANICKED;
         };
-        exit.wait_for(Option::is_some)
-            .await
-            .ok()
-            .and_then(|exit| *exit)
-            .unwrap_or(PANICKED)
+
+        // The thread drops the sender without a value only if the function has panicked.
+        match exit.wait_for(Option::is_some).await {
+            Ok(exit) => exit.unwrap_or(PANICKED),
+            Err(_) => PANICKED,
+        }
+    }
+}
+
+impl FunctionTask {
+    /// Runs the function on a new thread in the task's network namespace.
+    fn spawn(function: Function, adopted: AdoptedTask) -> io::Result<Self> {
+        let (stop, stopped) = oneshot::channel();
+        let (ended, exit) = watch::channel(None);
+        let launch = adopted.launch.clone();
+        let netns = Arc::clone(&adopted.netns);
+
+        let thread = thread::Builder::new().name(launch.name.clone());
+        thread.spawn(move || {
+            let result = netns.enter().and_then(|()| run(function(launch), stopped));
+            let exit = result.unwrap_or_else(|error| {
+                tracing::warn!(%error, "a task has failed");
+                TaskExit { code: 1 }
+            });
+            let _ = ended.send(Some(exit));
+        })?;
+
+        Ok(Self {
+            stop: Some(stop),
+            exit,
+            adopted,
+        })
     }
 }
 
@@ -161,6 +169,7 @@ fn run(
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
+
     runtime.block_on(async {
         tokio::select! {
             result = function => result.map(|()| TaskExit { code: 0 }),
@@ -198,6 +207,7 @@ impl TaskRuntime for FunctionRuntime {
         if let Some(stop) = self.tasks().get_mut(task).and_then(|task| task.stop.take()) {
             let _ = stop.send(stopped);
         }
+
         async move { timeout(grace, self.exit(task)).await.unwrap_or(stopped) }.boxed()
     }
 
@@ -210,8 +220,7 @@ impl TaskRuntime for FunctionRuntime {
     }
 
     fn adopt(&self) -> Vec<AdoptedTask> {
-        let tasks = self.tasks();
-        tasks
+        self.tasks()
             .values()
             .filter(|task| task.exit.borrow().is_none())
             .map(|task| task.adopted.clone())
@@ -219,8 +228,7 @@ impl TaskRuntime for FunctionRuntime {
     }
 
     fn ended(&self) -> Vec<String> {
-        let tasks = self.tasks();
-        tasks
+        self.tasks()
             .iter()
             .filter(|(_, task)| task.exit.borrow().is_some())
             .map(|(id, _)| id.clone())

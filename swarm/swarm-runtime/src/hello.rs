@@ -4,15 +4,20 @@
 //! returns an object, `GET /bytes/N` N bytes (at most 64 MiB). After a request with the query
 //! `?close` the connection is closed, so that the next one may reach another task. It answers
 //! datagrams to the same port too. It listens on `$PORT`, by default 8080, and ends on SIGTERM.
+#![expect(
+    clippy::disallowed_types,
+    reason = "a program of its own, not a state machine"
+)]
 
 use std::{
     ffi::OsString,
     io::{self, BufRead, BufReader, Read, Write},
-    net::{Ipv4Addr, Ipv6Addr, SocketAddr},
+    net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, TcpStream, UdpSocket},
     sync::{
         Arc,
         atomic::{AtomicUsize, Ordering},
     },
+    thread,
     time::Duration,
 };
 
@@ -27,15 +32,14 @@ pub(crate) const COMMAND: &str = "task-hello";
 /// `task-hello <task name> <node name>`
 pub(crate) fn main(args: &[OsString]) -> i32 {
     let mut args = args.iter().map(|arg| arg.to_string_lossy().into_owned());
-    let (task, node) = (
-        args.next().unwrap_or_default(),
-        args.next().unwrap_or_default(),
-    );
+    let task = args.next().unwrap_or_default();
+    let node = args.next().unwrap_or_default();
     let identity = Arc::new(Identity { task, node });
     let port = std::env::var("PORT")
         .ok()
         .and_then(|port| port.parse().ok())
         .unwrap_or(8080);
+
     match serve(port, &identity) {
         Ok(()) => 0,
         Err(error) => {
@@ -55,26 +59,21 @@ struct Identity {
 const MAX_CONNECTIONS: usize = 256;
 const MAX_HEAD_LEN: u64 = 8 * 1024;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+const MAX_BYTES_LEN: u64 = 64 * 1024 * 1024;
+const STACK_SIZE: usize = 64 * 1024;
 
-#[expect(
-    clippy::disallowed_types,
-    reason = "a program of its own, not a state machine"
-)]
-type Socket = std::net::TcpStream;
-
-#[expect(
-    clippy::disallowed_types,
-    reason = "a program of its own, not a state machine"
-)]
 fn serve(port: u16, identity: &Arc<Identity>) -> io::Result<()> {
     end_on_sigterm()?;
-    let listener = std::net::TcpListener::bind((Ipv6Addr::UNSPECIFIED, port))
-        .or_else(|_| std::net::TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)))?;
+
+    // An IPv6 socket also serves IPv4. The second attempt is for kernels without IPv6.
+    let listener = TcpListener::bind((Ipv6Addr::UNSPECIFIED, port))
+        .or_else(|_| TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)))?;
     answer_datagrams(port, identity)?;
     eprintln!(
         "{} on {} listens on port {port}",
         identity.task, identity.node
     );
+
     let open = Arc::new(AtomicUsize::new(0));
     for socket in listener.incoming() {
         let Ok(socket) = socket else { continue };
@@ -82,9 +81,11 @@ fn serve(port: u16, identity: &Arc<Identity>) -> io::Result<()> {
             open.fetch_sub(1, Ordering::Relaxed);
             continue;
         }
-        let (identity, open) = (Arc::clone(identity), Arc::clone(&open));
-        std::thread::Builder::new()
-            .stack_size(64 * 1024)
+
+        let identity = Arc::clone(identity);
+        let open = Arc::clone(&open);
+        thread::Builder::new()
+            .stack_size(STACK_SIZE)
             .spawn(move || {
                 let _ = serve_connection(&socket, &identity);
                 open.fetch_sub(1, Ordering::Relaxed);
@@ -94,16 +95,13 @@ fn serve(port: u16, identity: &Arc<Identity>) -> io::Result<()> {
 }
 
 /// Answers any datagram with the line of text.
-#[expect(
-    clippy::disallowed_types,
-    reason = "a program of its own, not a state machine"
-)]
 fn answer_datagrams(port: u16, identity: &Arc<Identity>) -> io::Result<()> {
-    let socket = std::net::UdpSocket::bind((Ipv6Addr::UNSPECIFIED, port))
-        .or_else(|_| std::net::UdpSocket::bind((Ipv4Addr::UNSPECIFIED, port)))?;
+    let socket = UdpSocket::bind((Ipv6Addr::UNSPECIFIED, port))
+        .or_else(|_| UdpSocket::bind((Ipv4Addr::UNSPECIFIED, port)))?;
     let identity = Arc::clone(identity);
-    std::thread::Builder::new()
-        .stack_size(64 * 1024)
+
+    thread::Builder::new()
+        .stack_size(STACK_SIZE)
         .spawn(move || {
             let mut buffer = [0; 64];
             while let Ok((_, peer)) = socket.recv_from(&mut buffer) {
@@ -124,51 +122,55 @@ fn end_on_sigterm() -> io::Result<()> {
     set.add(Signal::SIGTERM);
     set.add(Signal::SIGINT);
     set.thread_block()?; // also in all later threads
+
     let signals = SignalFd::new(&set)?;
-    std::thread::spawn(move || {
+    thread::spawn(move || {
         let _ = signals.read_signal();
         std::process::exit(0);
     });
     Ok(())
 }
 
-fn serve_connection(socket: &Socket, identity: &Identity) -> io::Result<()> {
+fn serve_connection(socket: &TcpStream, identity: &Identity) -> io::Result<()> {
     socket.set_read_timeout(Some(IDLE_TIMEOUT))?;
     socket.set_write_timeout(Some(IDLE_TIMEOUT))?;
     socket.set_nodelay(true)?;
-    let (local, peer) = (
-        canonical(socket.local_addr()?),
-        canonical(socket.peer_addr()?),
-    );
+    let local = canonical(socket.local_addr()?);
+    let peer = canonical(socket.peer_addr()?);
+
     let mut reader = BufReader::new(socket);
     while let Some(request) = read_request(&mut reader)? {
-        let (status, kind, body) = respond(&request, identity, local, peer);
-        let close = request.close;
-        let connection = if close { "close" } else { "keep-alive" };
-        let bytes = requested_bytes(&request.path);
-        let (status, kind) = if bytes.is_some() {
-            ("200 OK", "application/octet-stream")
-        } else {
-            (status, kind)
-        };
-        let length = bytes.unwrap_or(body.len() as u64);
-        let head = format!(
-            "HTTP/1.1 {status}\r\nContent-Type: {kind}\r\nContent-Length: {length}\r\nConnection: {connection}\r\n\r\n"
-        );
-        let mut wire = socket;
-        match bytes {
-            _ if request.method == "HEAD" => wire.write_all(head.as_bytes())?,
-            None => wire.write_all((head + &body).as_bytes())?,
-            Some(length) => {
-                wire.write_all(head.as_bytes())?;
-                io::copy(&mut io::repeat(b'x').take(length), &mut wire)?;
-            }
-        }
-        if close {
+        let response = respond(&request, identity, local, peer);
+        write_response(socket, &request, response)?;
+        if request.close {
             break;
         }
     }
     Ok(())
+}
+
+#[derive(Debug)]
+struct Response {
+    status: &'static str,
+    content_type: &'static str,
+    body: Body,
+}
+
+#[derive(Debug)]
+enum Body {
+    Text(String),
+    /// So many bytes without meaning.
+    Filler(u64),
+}
+
+impl Response {
+    fn ok(content_type: &'static str, body: Body) -> Self {
+        Self {
+            status: "200 OK",
+            content_type,
+            body,
+        }
+    }
 }
 
 fn respond(
@@ -176,41 +178,78 @@ fn respond(
     identity: &Identity,
     local: SocketAddr,
     peer: SocketAddr,
-) -> (&'static str, &'static str, String) {
-    let (own, client) = (local.ip(), peer.ip());
+) -> Response {
+    if let Some(len) = requested_bytes(&request.path) {
+        return Response::ok("application/octet-stream", Body::Filler(len));
+    }
+
+    let Identity { task, node } = identity;
+    let address = local.ip();
+    let client = peer.ip();
     match request.path.as_str() {
         "/json" => {
-            let body = serde_json::json!({
-                "task": identity.task, "node": identity.node, "address": own.to_string(),
-                "client": client.to_string(), "client_port": peer.port(),
+            let object = serde_json::json!({
+                "task": task,
+                "node": node,
+                "address": address.to_string(),
+                "client": client.to_string(),
+                "client_port": peer.port(),
             });
-            ("200 OK", "application/json", body.to_string())
+            Response::ok("application/json", Body::Text(object.to_string()))
         }
-        "/" if request.accepts_html => ("200 OK", "text/html; charset=utf-8", PAGE.to_owned()),
+        "/" if request.accepts_html => {
+            Response::ok("text/html; charset=utf-8", Body::Text(PAGE.to_owned()))
+        }
         "/" => {
-            let body = format!(
-                "hello from {} on {} ({own}), you are {client}",
-                identity.task, identity.node
-            );
-            ("200 OK", "text/plain; charset=utf-8", body)
+            let line = format!("hello from {task} on {node} ({address}), you are {client}");
+            Response::ok(PLAIN_TEXT, Body::Text(line))
         }
-        _ => (
-            "404 Not Found",
-            "text/plain; charset=utf-8",
-            "try / or /json".to_owned(),
-        ),
+        _ => Response {
+            status: "404 Not Found",
+            content_type: PLAIN_TEXT,
+            body: Body::Text("try / or /json".to_owned()),
+        },
     }
 }
 
+fn write_response(mut socket: &TcpStream, request: &Request, response: Response) -> io::Result<()> {
+    let Response {
+        status,
+        content_type,
+        body,
+    } = response;
+    let len = match &body {
+        Body::Text(text) => text.len() as u64,
+        Body::Filler(len) => *len,
+    };
+    let connection = if request.close { "close" } else { "keep-alive" };
+    let head = format!(
+        "HTTP/1.1 {status}\r\nContent-Type: {content_type}\r\nContent-Length: {len}\r\n\
+         Connection: {connection}\r\n\r\n"
+    );
+
+    if request.method == "HEAD" {
+        return socket.write_all(head.as_bytes());
+    }
+    match body {
+        // One write: with TCP_NODELAY, two would be two segments.
+        Body::Text(text) => socket.write_all((head + &text).as_bytes()),
+        Body::Filler(len) => {
+            socket.write_all(head.as_bytes())?;
+            io::copy(&mut io::repeat(b'x').take(len), &mut socket)?;
+            Ok(())
+        }
+    }
+}
+
+const PLAIN_TEXT: &str = "text/plain; charset=utf-8";
 /// The page for browsers. It loads `/json`.
 const PAGE: &str = include_str!("hello.html");
 
 /// The number in `/bytes/N`.
 fn requested_bytes(path: &str) -> Option<u64> {
-    path.strip_prefix("/bytes/")?
-        .parse()
-        .ok()
-        .filter(|length| *length <= 64 << 20)
+    let len = path.strip_prefix("/bytes/")?.parse().ok()?;
+    (len <= MAX_BYTES_LEN).then_some(len)
 }
 
 #[derive(Debug)]
@@ -229,6 +268,7 @@ fn read_request(reader: &mut impl BufRead) -> io::Result<Option<Request>> {
     if head.read_line(&mut line)? == 0 {
         return Ok(None);
     }
+
     let mut words = line.split_ascii_whitespace();
     let (Some(method), Some(path), Some(version)) = (words.next(), words.next(), words.next())
     else {
@@ -241,6 +281,7 @@ fn read_request(reader: &mut impl BufRead) -> io::Result<Option<Request>> {
         close: version == "HTTP/1.0" || query == "close",
         accepts_html: false,
     };
+
     loop {
         let mut header = String::new();
         if head.read_line(&mut header)? == 0 {
@@ -250,6 +291,7 @@ fn read_request(reader: &mut impl BufRead) -> io::Result<Option<Request>> {
         if header.is_empty() {
             return Ok(Some(request));
         }
+
         let Some((name, value)) = header.split_once(':') else {
             continue;
         };

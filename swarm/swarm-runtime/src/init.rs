@@ -30,6 +30,8 @@ use crate::{
 
 /// The usual soft limit of open files. Some programs take much longer with a larger one.
 const SOFT_FILE_LIMIT: u64 = 1024;
+/// As in Docker's containers.
+const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 /// First argument of the process.
 pub(crate) const COMMAND: &str = "task-init";
@@ -38,24 +40,23 @@ pub(crate) const COMMAND: &str = "task-init";
 /// executing the program closes it.
 pub(crate) fn main(args: &[OsString]) -> i32 {
     let Some(dir) = args.first() else { return 2 };
+    // The copy is closed on exec, which tells the shim that the program runs.
     let Ok(pipe) = io::stdin().as_fd().try_clone_to_owned() else {
         return 2;
-    }; // close-on-exec
+    };
+
     let Err(error) = exec_program(&TaskDir::new(dir));
     let _ = File::from(pipe).write_all(error.to_string().as_bytes());
     127
 }
 
 fn exec_program(dir: &TaskDir) -> Result<Infallible, io::Error> {
-    prctl::set_pdeathsig(Signal::SIGKILL)?; // the program ends with its shim
-    SigSet::empty().thread_set_mask()?; // the daemon may have blocked signals
-    if let Ok((_, hard)) = getrlimit(Resource::RLIMIT_NOFILE) {
-        let _ = setrlimit(Resource::RLIMIT_NOFILE, hard.min(SOFT_FILE_LIMIT), hard); // the daemon may have raised it
-    }
+    reset_process()?;
     let launch = dir.launch()?;
     let program = Catalog
         .resolve(&launch)
         .map_err(|error| io::Error::other(error.to_string()))?;
+
     sethostname(&launch.hostname)?;
     unshare(CloneFlags::CLONE_NEWNS)?;
     mount_files(dir)?;
@@ -65,11 +66,13 @@ fn exec_program(dir: &TaskDir) -> Result<Infallible, io::Error> {
         let _ = fs::write("/proc/sys/net/ipv4/ip_unprivileged_port_start", "0");
         let _ = fs::write("/proc/sys/net/ipv4/ping_group_range", "0 2147483647");
     }
+
     let user = User::of(&launch)?;
     let work_dir = match &launch.dir {
         Some(dir) => PathBuf::from(dir),
         None => dir.create_work_dir(user)?,
     };
+
     let mut command = command(&program, &launch, &work_dir);
     if let Some(user) = user {
         command.uid(user.uid).gid(user.gid);
@@ -81,25 +84,36 @@ fn exec_program(dir: &TaskDir) -> Result<Infallible, io::Error> {
     )))
 }
 
+/// Ties this process to the shim, and undoes what it has inherited from the daemon.
+fn reset_process() -> io::Result<()> {
+    prctl::set_pdeathsig(Signal::SIGKILL)?;
+
+    // The daemon may have blocked signals and raised its limit of open files.
+    SigSet::empty().thread_set_mask()?;
+    if let Ok((_, hard)) = getrlimit(Resource::RLIMIT_NOFILE) {
+        let _ = setrlimit(Resource::RLIMIT_NOFILE, hard.min(SOFT_FILE_LIMIT), hard);
+    }
+    Ok(())
+}
+
 /// Mounts `/proc` and the task's files in `/etc`.
 fn mount_files(dir: &TaskDir) -> io::Result<()> {
     let none = None::<&Path>;
+
+    // Otherwise the following mounts would propagate to the host.
     mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_PRIVATE, none)?;
-    let options = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
+
     // Fails in some containers, where parts of /proc are masked. The program then sees the
     // processes of the host.
+    let options = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
     let _ = mount(Some("proc"), "/proc", Some("proc"), options, none);
+
     for name in ["resolv.conf", "hosts", "hostname"] {
         let target = Path::new("/etc").join(name);
         if target.exists() {
-            mount(
-                Some(&dir.path().join(name)),
-                &target,
-                none,
-                MsFlags::MS_BIND,
-                none,
-            )
-            .map_err(|error| io::Error::other(format!("bind {}: {error}", target.display())))?;
+            let source = dir.path().join(name);
+            mount(Some(&source), &target, none, MsFlags::MS_BIND, none)
+                .map_err(|error| io::Error::other(format!("bind {}: {error}", target.display())))?;
         }
     }
     Ok(())
@@ -107,12 +121,15 @@ fn mount_files(dir: &TaskDir) -> io::Result<()> {
 
 fn command(program: &Program, launch: &LaunchSpec, work_dir: &Path) -> Command {
     let mut command = Command::new(&program.path);
-    command.args(&program.args).env_clear().stdin(Stdio::null());
-    command.env(
-        "PATH",
-        "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin",
-    );
     command
+        .args(&program.args)
+        .current_dir(work_dir)
+        .stdin(Stdio::null());
+
+    // The variables of the service come last, so that they replace the defaults.
+    command
+        .env_clear()
+        .env("PATH", DEFAULT_PATH)
         .env("HOSTNAME", &launch.hostname)
         .env("HOME", work_dir);
     for variable in &launch.env {
@@ -120,6 +137,5 @@ fn command(program: &Program, launch: &LaunchSpec, work_dir: &Path) -> Command {
             command.env(key, value);
         }
     }
-    command.current_dir(work_dir);
     command
 }

@@ -11,6 +11,7 @@ use std::{
     fs::File,
     io::{self, BufReader, Read, Write},
     iter,
+    os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -20,6 +21,8 @@ use tokio::time::sleep;
 
 use crate::logs::{LogEntry, LogOptions, LogReader, Stream};
 
+/// Length of a frame without its line.
+const HEADER_LEN: usize = 13;
 /// Maximum length of a frame's line, as in Docker.
 pub(crate) const MAX_LINE_LEN: usize = 16 * 1024;
 /// The log is rotated at this size. One older file is kept.
@@ -70,21 +73,32 @@ impl LogWriter {
 
     pub(crate) fn append(&mut self, at_ns: u64, stream: Stream, line: &[u8]) -> io::Result<()> {
         for piece in line.chunks(MAX_LINE_LEN) {
-            let rest = std::mem::take(&mut self.rest);
-            self.write(&rest, true)?;
+            self.finish_partial_frame()?;
             if self.len > MAX_FILE_LEN {
-                std::fs::rename(&self.path, older(&self.path))?;
-                *self = Self::open(self.path.clone())?;
+                self.rotate()?;
             }
+
             let len = u32::try_from(piece.len()).map_err(io::Error::other)?;
-            let mut frame = Vec::with_capacity(13 + piece.len());
+            let mut frame = Vec::with_capacity(HEADER_LEN + piece.len());
             frame.extend_from_slice(&at_ns.to_be_bytes());
             frame.push(stream.number());
             frame.extend_from_slice(&len.to_be_bytes());
             frame.extend_from_slice(piece);
+
             self.write(&frame, false)?;
-            self.len += 13 + u64::from(len);
+            self.len += frame.len() as u64;
         }
+        Ok(())
+    }
+
+    fn finish_partial_frame(&mut self) -> io::Result<()> {
+        let rest = std::mem::take(&mut self.rest);
+        self.write(&rest, true)
+    }
+
+    fn rotate(&mut self) -> io::Result<()> {
+        std::fs::rename(&self.path, older(&self.path))?;
+        *self = Self::open(self.path.clone())?;
         Ok(())
     }
 
@@ -96,7 +110,10 @@ impl LogWriter {
                 Ok(written) => left = left.get(written..).unwrap_or_default(),
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => {
-                    if is_rest || left.len() < bytes.len() {
+                    // A frame of which nothing was written can be dropped. A partial one has to be
+                    // completed later.
+                    let is_partial = is_rest || left.len() < bytes.len();
+                    if is_partial {
                         self.rest = left.to_vec();
                     }
                     return Err(error);
@@ -111,7 +128,9 @@ impl LogWriter {
 #[derive(Debug)]
 struct FrameReader {
     path: PathBuf,
+    /// The files that are not read to their end, the newest first.
     parts: Vec<BufReader<File>>,
+    /// Bytes that were read but not parsed yet.
     pending: Vec<u8>,
 }
 
@@ -119,8 +138,9 @@ impl FrameReader {
     fn open(path: &Path) -> io::Result<Self> {
         let mut parts = vec![BufReader::new(File::open(path)?)];
         if let Ok(old) = File::open(older(path)) {
-            parts.push(BufReader::new(old)); // popped first
+            parts.push(BufReader::new(old));
         }
+
         Ok(Self {
             path: path.to_owned(),
             parts,
@@ -130,13 +150,13 @@ impl FrameReader {
 
     /// The file that was started by a rotation; `None` if the present one is still the newest.
     fn next_file(&self) -> io::Result<Option<File>> {
-        use std::os::unix::fs::MetadataExt;
         let Some(present) = self.parts.last() else {
             return Ok(None);
         };
+
         let newest = File::open(&self.path)?;
-        let rotated = newest.metadata()?.ino() != present.get_ref().metadata()?.ino();
-        Ok(rotated.then_some(newest))
+        let is_rotated = newest.metadata()?.ino() != present.get_ref().metadata()?.ino();
+        Ok(is_rotated.then_some(newest))
     }
 
     /// The next line; `None` if there is none yet.
@@ -145,14 +165,16 @@ impl FrameReader {
             if let Some(entry) = self.parse()? {
                 return Ok(Some(entry));
             }
+
             let Some(part) = self.parts.last_mut() else {
                 return Ok(None);
             };
             let mut chunk = [0; 4096];
-            let n = part.read(&mut chunk)?;
-            if n > 0 {
+            let len = part.read(&mut chunk)?;
+
+            if len > 0 {
                 self.pending
-                    .extend_from_slice(chunk.get(..n).unwrap_or_default());
+                    .extend_from_slice(chunk.get(..len).unwrap_or_default());
             } else if self.parts.len() > 1 {
                 self.parts.pop();
             } else if let Some(newest) = self.next_file()? {
@@ -163,6 +185,7 @@ impl FrameReader {
         }
     }
 
+    /// Takes the first frame out of `pending`; `None` if it is not complete.
     fn parse(&mut self) -> io::Result<Option<LogEntry>> {
         let Some((at, rest)) = self.pending.split_first_chunk::<8>() else {
             return Ok(None);
@@ -173,6 +196,7 @@ impl FrameReader {
         let Some((len, rest)) = rest.split_first_chunk::<4>() else {
             return Ok(None);
         };
+
         let len = u32::from_be_bytes(*len) as usize;
         if len > MAX_LINE_LEN {
             return Err(io::Error::new(
@@ -180,9 +204,11 @@ impl FrameReader {
                 format!("log line of {len} bytes, the maximum is {MAX_LINE_LEN}"),
             ));
         }
+
         let Some(line) = rest.get(..len) else {
             return Ok(None);
         };
+
         let stream = if stream == 2 {
             Stream::Stderr
         } else {
@@ -193,7 +219,7 @@ impl FrameReader {
             stream,
             line: line.to_vec(),
         };
-        self.pending.drain(..13 + len);
+        self.pending.drain(..HEADER_LEN + len);
         Ok(Some(entry))
     }
 }

@@ -70,31 +70,10 @@ impl ProcessRuntime {
     fn watch_exit(&self, task: &str, shim: Option<Child>) {
         let (sender, exit) = watch::channel(None);
         self.exits().insert(task.to_owned(), exit);
+
         let dir = self.dir(task);
         tokio::spawn(async move {
-            let processes = dir.stored_processes().await;
-            // The shim ends with the code of the program, unless it is killed.
-            let code = match shim {
-                Some(mut shim) => shim.wait().await.ok().and_then(|status| status.code()),
-                None => None,
-            };
-            let exit = loop {
-                if let Some(exit) = dir.exit() {
-                    break exit;
-                }
-                if !processes.is_some_and(|it| is_running(it.shim, it.shim_started)) {
-                    // The shim was killed. The kernel kills the program with it, unless the program
-                    // has another user.
-                    if let Some(processes) = processes {
-                        signal_init(processes, Signal::SIGKILL);
-                    }
-                    break dir
-                        .exit()
-                        .or(code.map(|code| TaskExit { code }))
-                        .unwrap_or(KILLED);
-                }
-                sleep(POLL_INTERVAL).await;
-            };
+            let exit = wait_for_exit(&dir, shim).await;
             let _ = sender.send(Some(exit));
         });
     }
@@ -111,8 +90,11 @@ impl ProcessRuntime {
         netns: &NetNs,
     ) -> Result<RunningTask, RuntimeError> {
         let dir = self.dir(&launch.task);
-        let _ = dir.remove(); // of an earlier attempt
+        let _ = dir.remove(); // an earlier attempt may have left it
         dir.create(launch).map_err(system_error("task directory"))?;
+
+        // The shim gets the network namespace as its standard input, and has a process group of its
+        // own so that a signal to the daemon's group does not end it.
         let netns = netns
             .as_fd()
             .try_clone_to_owned()
@@ -128,6 +110,7 @@ impl ProcessRuntime {
             .process_group(0)
             .spawn()
             .map_err(system_error("shim"))?;
+
         match read_report(&mut shim).await.map_err(system_error("shim"))? {
             Report::Started { init } => {
                 self.watch_exit(&launch.task, Some(shim));
@@ -151,33 +134,71 @@ impl ProcessRuntime {
         let Some(mut exit) = exit else {
             return self.dir(task).exit().unwrap_or(KILLED);
         };
-        exit.wait_for(Option::is_some)
-            .await
-            .ok()
-            .and_then(|exit| *exit)
-            .unwrap_or(KILLED)
+
+        match exit.wait_for(Option::is_some).await {
+            Ok(exit) => exit.unwrap_or(KILLED),
+            Err(_) => KILLED,
+        }
     }
+}
+
+/// Waits until the program of a task has ended.
+async fn wait_for_exit(dir: &TaskDir, shim: Option<Child>) -> TaskExit {
+    let processes = dir.stored_processes().await;
+
+    // The shim ends with the code of the program, unless it is killed. That code is the only record
+    // if the disk is full.
+    let shim_code = match shim {
+        Some(mut shim) => shim.wait().await.ok().and_then(|status| status.code()),
+        None => None,
+    };
+
+    // An adopted shim is not a child of this process, so it has to be polled.
+    loop {
+        if let Some(exit) = dir.exit() {
+            return exit;
+        }
+        let is_shim_running =
+            processes.is_some_and(|processes| is_running(processes.shim, processes.shim_started));
+        if !is_shim_running {
+            break;
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+
+    // The shim may have been killed. The kernel kills the program with it, unless the program has
+    // another user.
+    if let Some(processes) = processes {
+        signal_init(processes, Signal::SIGKILL);
+    }
+
+    // The shim may also have stored the exit between the two checks above.
+    let shim_exit = shim_code.map(|code| TaskExit { code });
+    dir.exit().or(shim_exit).unwrap_or(KILLED)
 }
 
 /// Reads the one line that the shim writes. Kills the shim if it takes too long.
 async fn read_report(shim: &mut Child) -> io::Result<Report> {
     let stdout = shim.stdout.take().ok_or(io::ErrorKind::BrokenPipe)?;
+
     let mut line = String::new();
     let read = timeout(START_TIMEOUT, BufReader::new(stdout).read_line(&mut line)).await;
     if read.is_err() {
         let _ = shim.start_kill();
         return Err(io::ErrorKind::TimedOut.into());
     }
+
     serde_json::from_str(&line).map_err(|_| {
         io::Error::other("ended without a report; see shim.log in the task's directory")
     })
 }
 
 fn signal_init(processes: Processes, signal: Signal) {
-    // Not `is_running`: the id may belong to another process now.
-    if start_time(processes.init).is_ok_and(|time| time == Some(processes.init_started))
-        && let Ok(pid) = i32::try_from(processes.init)
-    {
+    // Not `is_running`, which is also true if the answer is unknown: the id may belong to another
+    // process now.
+    let is_same_process =
+        start_time(processes.init).is_ok_and(|time| time == Some(processes.init_started));
+    if is_same_process && let Ok(pid) = i32::try_from(processes.init) {
         let _ = kill(Pid::from_raw(pid), signal);
     }
 }
@@ -210,6 +231,7 @@ impl TaskRuntime for ProcessRuntime {
             if let Ok(exit) = timeout(grace, self.exit(task)).await {
                 return exit;
             }
+
             self.signal(task, Signal::SIGKILL);
             self.exit(task).await
         }
@@ -230,18 +252,21 @@ impl TaskRuntime for ProcessRuntime {
         let Ok(entries) = fs::read_dir(&self.root) else {
             return Vec::new();
         };
+
         let mut adopted = Vec::new();
         for entry in entries.flatten() {
             let dir = TaskDir::new(entry.path());
             let (Ok(launch), Some(processes)) = (dir.launch(), dir.running_processes()) else {
+                // A program can outlive a shim that was killed, see `wait_for_exit`.
                 if let Ok(processes) = dir.processes() {
-                    signal_init(processes, Signal::SIGKILL); // its shim was killed, as in `watch_exit`
+                    signal_init(processes, Signal::SIGKILL);
                 }
                 continue;
             };
             let Ok(netns) = NetNs::of_process(processes.shim) else {
                 continue;
             };
+
             self.watch_exit(&launch.task, None);
             let running = RunningTask {
                 pid: processes.init,
@@ -257,18 +282,21 @@ impl TaskRuntime for ProcessRuntime {
     }
 
     fn ended(&self) -> Vec<String> {
-        let entries = fs::read_dir(&self.root).into_iter().flatten().flatten();
-        let ended =
-            entries.filter(|entry| TaskDir::new(entry.path()).running_processes().is_none());
-        let mut tasks: Vec<_> = ended
-            .map(|entry| {
-                let changed = entry
-                    .metadata()
-                    .and_then(|metadata| metadata.modified())
-                    .ok();
-                (changed, entry.file_name().to_string_lossy().into_owned())
-            })
-            .collect();
+        let Ok(entries) = fs::read_dir(&self.root) else {
+            return Vec::new();
+        };
+
+        let mut tasks = Vec::new();
+        for entry in entries.flatten() {
+            if TaskDir::new(entry.path()).running_processes().is_some() {
+                continue;
+            }
+            // The directory was last modified when the shim stored the exit.
+            let ended_at = entry.metadata().and_then(|metadata| metadata.modified());
+            let task = entry.file_name().to_string_lossy().into_owned();
+            tasks.push((ended_at.ok(), task));
+        }
+
         tasks.sort_unstable();
         tasks.into_iter().map(|(_, task)| task).collect()
     }
@@ -279,25 +307,19 @@ impl TaskRuntime for ProcessRuntime {
 }
 
 /// Converts the error of an operation on `what`.
-fn system_error(what: &'static str) -> impl FnOnce(io::Error) -> RuntimeError {
+pub(crate) fn system_error(what: &'static str) -> impl FnOnce(io::Error) -> RuntimeError {
     move |source| RuntimeError::System { what, source }
 }
 
 /// Parses `SIGTERM`, `TERM` or a number. Anything else is SIGTERM.
 pub(crate) fn parse_signal(name: &str) -> Signal {
     let upper = name.trim().to_ascii_uppercase();
-    let full = if upper.starts_with("SIG") {
-        upper.clone()
-    } else {
-        format!("SIG{upper}")
-    };
-    let number = upper
-        .parse::<i32>()
-        .ok()
-        .and_then(|number| Signal::try_from(number).ok());
-    number
-        .or_else(|| full.parse().ok())
-        .unwrap_or(Signal::SIGTERM)
+    if let Ok(number) = upper.parse::<i32>() {
+        return Signal::try_from(number).unwrap_or(Signal::SIGTERM);
+    }
+
+    let short = upper.strip_prefix("SIG").unwrap_or(&upper);
+    format!("SIG{short}").parse().unwrap_or(Signal::SIGTERM)
 }
 
 /// The container id in the API: 64 hexadecimal digits that depend on the task only.
@@ -329,6 +351,7 @@ mod tests {
             fs::create_dir(root.path().join(task)).unwrap();
             std::thread::sleep(Duration::from_millis(10)); // the order is that of the directories' times
         }
+
         let this = std::process::id();
         let started = start_time(this).unwrap().unwrap();
         let processes = Processes {
@@ -340,6 +363,7 @@ mod tests {
         TaskDir::new(root.path().join("running"))
             .save_processes(processes)
             .unwrap();
+
         assert_eq!(
             ProcessRuntime::new(root.path().into()).ended(),
             ["ended-first", "ended-last"]

@@ -9,8 +9,12 @@ use std::{
     ffi::OsString,
     fs::File,
     io::{self, Read, Write},
-    os::fd::{AsFd, OwnedFd},
+    os::{
+        fd::{AsFd, OwnedFd},
+        unix::process::ExitStatusExt,
+    },
     process::{Child, Command, ExitStatus, Stdio},
+    time::{SystemTime, UNIX_EPOCH},
 };
 
 use nix::{
@@ -43,6 +47,7 @@ pub(crate) enum Report {
 pub(crate) fn main(args: &[OsString]) -> i32 {
     let Some(dir) = args.first() else { return 2 };
     let dir = TaskDir::new(dir);
+
     match start(&dir) {
         Ok((child, log)) => {
             report(&Report::Started { init: child.id() });
@@ -60,10 +65,14 @@ pub(crate) fn main(args: &[OsString]) -> i32 {
 
 fn start(dir: &TaskDir) -> io::Result<(Child, LogWriter)> {
     let log = LogWriter::open(dir.log())?;
-    let _ = nix::unistd::setsid(); // fails if the process leads a group already, which is sufficient
+
+    // This fails if the process leads a group already, which is sufficient.
+    let _ = nix::unistd::setsid();
     setns(io::stdin().as_fd(), CloneFlags::CLONE_NEWNET)?;
+
     // No mount namespace: the shim reads the node's /proc.
     unshare(CloneFlags::CLONE_NEWUTS | CloneFlags::CLONE_NEWIPC | CloneFlags::CLONE_NEWPID)?;
+
     let (reader, writer) = io::pipe()?;
     let mut child = Command::new("/proc/self/exe")
         .arg(init::COMMAND)
@@ -72,19 +81,21 @@ fn start(dir: &TaskDir) -> io::Result<(Child, LogWriter)> {
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .spawn()?;
+
     if let Err(error) = save_processes(dir, child.id()) {
-        // Nobody could stop it.
+        // Without the stored process id, the daemon could not stop the program.
         child.kill()?;
         child.wait()?;
         return Err(error);
     }
+
+    // Init writes its error to the pipe. When it executes the program, the pipe is closed.
     let mut failure = String::new();
-    File::from(OwnedFd::from(reader))
-        .take(4096)
-        .read_to_string(&mut failure)?; // ends when init executes the program
+    reader.take(4096).read_to_string(&mut failure)?;
     if failure.is_empty() {
         return Ok((child, log));
     }
+
     child.wait()?;
     Err(io::Error::other(failure))
 }
@@ -109,39 +120,45 @@ fn report(report: &Report) {
 /// Copies the program's output into the log until the program ends. It uses no threads: after
 /// `unshare(CLONE_NEWPID)` a process cannot create any.
 fn run_until_exit(dir: &TaskDir, mut child: Child, mut log: LogWriter) -> i32 {
-    let out = child
-        .stdout
-        .take()
-        .map(OwnedFd::from)
-        .map(|fd| Pipe::new(fd, Stream::Stdout));
-    let err = child
-        .stderr
-        .take()
-        .map(OwnedFd::from)
-        .map(|fd| Pipe::new(fd, Stream::Stderr));
-    let mut pipes: Vec<Pipe> = out.into_iter().chain(err).collect();
-    while !pipes.is_empty() {
-        let ready: Vec<bool> = {
-            let mut fds: Vec<_> = pipes
-                .iter()
-                .map(|pipe| PollFd::new(pipe.file.as_fd(), PollFlags::POLLIN))
-                .collect();
-            match poll(&mut fds, PollTimeout::NONE) {
-                Ok(_) => fds.iter().map(|fd| fd.any().unwrap_or(true)).collect(),
-                Err(nix::Error::EINTR) => continue,
-                Err(_) => break,
-            }
-        };
-        let mut ready = ready.into_iter();
-        pipes.retain_mut(|pipe| !ready.next().unwrap_or(true) || pipe.copy_lines(&mut log));
+    let mut pipes = Vec::new();
+    if let Some(stdout) = child.stdout.take() {
+        pipes.push(Pipe::new(stdout.into(), Stream::Stdout));
     }
+    if let Some(stderr) = child.stderr.take() {
+        pipes.push(Pipe::new(stderr.into(), Stream::Stderr));
+    }
+
+    while !pipes.is_empty() {
+        let readable = match wait_until_readable(&pipes) {
+            Ok(readable) => readable,
+            Err(nix::Error::EINTR) => continue,
+            Err(_) => break,
+        };
+        for (pipe, is_readable) in pipes.iter_mut().zip(readable) {
+            if is_readable {
+                pipe.copy_lines(&mut log);
+            }
+        }
+        pipes.retain(|pipe| !pipe.is_closed);
+    }
+
+    // If the disk is full, the daemon gets the code as that of the shim.
     let code = child.wait().map_or(255, exit_code);
     let _ = dir.save_exit(TaskExit { code });
-    code // for the daemon, if the disk is full
+    code
+}
+
+/// Waits until at least one pipe has data or is closed. Returns for each pipe whether it has.
+fn wait_until_readable(pipes: &[Pipe]) -> nix::Result<Vec<bool>> {
+    let mut fds: Vec<_> = pipes
+        .iter()
+        .map(|pipe| PollFd::new(pipe.file.as_fd(), PollFlags::POLLIN))
+        .collect();
+    poll(&mut fds, PollTimeout::NONE)?;
+    Ok(fds.iter().map(|fd| fd.any().unwrap_or(true)).collect())
 }
 
 fn exit_code(status: ExitStatus) -> i32 {
-    use std::os::unix::process::ExitStatusExt;
     status
         .code()
         .or_else(|| status.signal().map(|signal| 128 + signal))
@@ -154,6 +171,7 @@ struct Pipe {
     file: File,
     stream: Stream,
     line: Vec<u8>,
+    is_closed: bool,
 }
 
 impl Pipe {
@@ -162,43 +180,44 @@ impl Pipe {
             file: File::from(fd),
             stream,
             line: Vec::new(),
+            is_closed: false,
         }
     }
 
-    /// Reads once and logs the complete lines. False at the end of the stream.
-    fn copy_lines(&mut self, log: &mut LogWriter) -> bool {
+    /// Reads once and logs the complete lines.
+    fn copy_lines(&mut self, log: &mut LogWriter) {
         let mut chunk = [0; 8192];
-        let n = match self.file.read(&mut chunk) {
-            Ok(n) => n,
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => return true,
+        let len = match self.file.read(&mut chunk) {
+            Ok(len) => len,
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => return,
             Err(_) => 0,
         };
-        if n == 0 {
-            if !self.line.is_empty() {
-                let _ = log.append(now_ns(), self.stream, &self.line);
-            }
-            return false;
+        if len == 0 {
+            self.flush_line(log);
+            self.is_closed = true;
+            return;
         }
-        for piece in chunk
-            .get(..n)
-            .unwrap_or_default()
-            .split_inclusive(|&byte| byte == b'\n')
-        {
+
+        let received = chunk.get(..len).unwrap_or_default();
+        for piece in received.split_inclusive(|&byte| byte == b'\n') {
             self.line.extend_from_slice(piece);
             if piece.ends_with(b"\n") || self.line.len() >= MAX_LINE_LEN {
-                let _ = log.append(now_ns(), self.stream, &self.line); // the program continues if the disk is full
-                self.line.clear();
+                self.flush_line(log);
             }
         }
-        true
+    }
+
+    fn flush_line(&mut self, log: &mut LogWriter) {
+        // If the disk is full, the line is lost and the program continues.
+        let _ = log.append(now_ns(), self.stream, &self.line);
+        self.line.clear();
     }
 }
 
 #[expect(clippy::disallowed_methods, reason = "the shim is a driver")]
 fn now_ns() -> u64 {
-    std::time::SystemTime::now()
-        .duration_since(std::time::UNIX_EPOCH)
-        .map_or(0, |since| {
-            u64::try_from(since.as_nanos()).unwrap_or(u64::MAX)
-        })
+    let since_1970 = SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .unwrap_or_default();
+    u64::try_from(since_1970.as_nanos()).unwrap_or(u64::MAX)
 }

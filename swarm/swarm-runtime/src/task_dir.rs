@@ -55,11 +55,11 @@ impl TaskDir {
 
     pub(crate) fn create(&self, launch: &LaunchSpec) -> io::Result<()> {
         fs::create_dir_all(&self.0)?;
+
         write(&self.0.join("resolv.conf"), launch.resolv_conf.as_bytes())?;
-        write(
-            &self.0.join("hostname"),
-            format!("{}\n", launch.hostname).as_bytes(),
-        )?;
+        let hostname = format!("{}\n", launch.hostname);
+        write(&self.0.join("hostname"), hostname.as_bytes())?;
+
         let mut hosts =
             String::from("127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\n");
         for line in &launch.hosts {
@@ -67,6 +67,7 @@ impl TaskDir {
             hosts.push('\n');
         }
         write(&self.0.join("hosts"), hosts.as_bytes())?;
+
         self.save("launch.json", launch)
     }
 
@@ -84,12 +85,9 @@ impl TaskDir {
         loop {
             match self.processes() {
                 Ok(processes) => return Some(processes),
-                Err(error)
-                    if error.kind() == io::ErrorKind::NotFound
-                        || error.raw_os_error().is_none() =>
-                {
-                    return None;
-                }
+                Err(error) if error.kind() == io::ErrorKind::NotFound => return None,
+                // The content is damaged, so another attempt would fail too.
+                Err(error) if error.raw_os_error().is_none() => return None,
                 Err(_) => sleep(RETRY_INTERVAL).await,
             }
         }
@@ -97,7 +95,10 @@ impl TaskDir {
 
     /// The task's processes while its program runs.
     pub(crate) fn running_processes(&self) -> Option<Processes> {
-        let processes = self.processes().ok().filter(|_| self.exit().is_none())?;
+        let processes = self.processes().ok()?;
+        if self.exit().is_some() {
+            return None;
+        }
         is_running(processes.shim, processes.shim_started).then_some(processes)
     }
 
@@ -123,29 +124,20 @@ impl TaskDir {
     /// enter.
     pub(crate) fn create_work_dir(&self, owner: Option<User>) -> io::Result<PathBuf> {
         let path = self.work_dir();
-        let created = fs::DirBuilder::new()
-            .mode(0o700)
-            .create(&path)
-            .and_then(|()| match owner {
-                Some(User { uid, gid }) => std::os::unix::fs::lchown(&path, Some(uid), Some(gid)),
-                None => Ok(()),
-            });
-        match created {
-            Ok(()) => Ok(path),
-            Err(error) => Err(io::Error::other(format!(
-                "create {}: {error}",
-                path.display()
-            ))),
-        }
+        create_private_dir(&path, owner)
+            .map_err(|error| io::Error::other(format!("create {}: {error}", path.display())))?;
+        Ok(path)
     }
 
     fn work_dir(&self) -> PathBuf {
         let task = self.0.file_name().unwrap_or_default().to_string_lossy();
-        Path::new("/tmp").join(format!("swarm-task-{task}")) // not TMPDIR, which may be private
+        // Not TMPDIR, which the task's user may be unable to enter.
+        Path::new("/tmp").join(format!("swarm-task-{task}"))
     }
 
     fn remove_work_dir(&self) {
-        let _ = fs::remove_dir_all(self.work_dir()); // does not exist if the service specifies a directory
+        // It does not exist if the service specifies a directory.
+        let _ = fs::remove_dir_all(self.work_dir());
     }
 
     pub(crate) fn remove(&self) -> io::Result<()> {
@@ -154,37 +146,45 @@ impl TaskDir {
     }
 
     fn save<T: Serialize>(&self, name: &str, value: &T) -> io::Result<()> {
-        write(
-            &self.0.join(name),
-            &serde_json::to_vec(value).map_err(io::Error::other)?,
-        )
+        let json = serde_json::to_vec(value).map_err(io::Error::other)?;
+        write(&self.0.join(name), &json)
     }
 
     fn load<T: DeserializeOwned>(&self, name: &str) -> io::Result<T> {
-        serde_json::from_slice(&fs::read(self.0.join(name))?).map_err(io::Error::other)
+        let json = fs::read(self.0.join(name))?;
+        serde_json::from_slice(&json).map_err(io::Error::other)
     }
+}
+
+fn create_private_dir(path: &Path, owner: Option<User>) -> io::Result<()> {
+    fs::DirBuilder::new().mode(0o700).create(path)?;
+    if let Some(User { uid, gid }) = owner {
+        std::os::unix::fs::lchown(path, Some(uid), Some(gid))?;
+    }
+    Ok(())
 }
 
 /// The start time of a process, in clock ticks since boot; `None` if it has ended.
 pub(crate) fn start_time(pid: u32) -> io::Result<Option<u64>> {
     let stat = match fs::read(format!("/proc/{pid}/stat")) {
-        Err(error)
-            if error.kind() == io::ErrorKind::NotFound || error.raw_os_error() == Some(ESRCH) =>
-        {
-            return Ok(None);
-        }
-        stat => stat?,
+        Ok(stat) => stat,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        Err(error) if error.raw_os_error() == Some(ESRCH) => return Ok(None),
+        Err(error) => return Err(error),
     };
-    let stat = String::from_utf8_lossy(&stat); // the name of the program can have any bytes
-    let mut fields = stat
-        .rsplit_once(')')
-        .map_or("", |(_, fields)| fields)
-        .split_ascii_whitespace();
-    let has_ended = fields.next() == Some("Z");
-    Ok(fields
-        .nth(18)
-        .and_then(|time| time.parse().ok())
-        .filter(|_| !has_ended)) // field 22 in proc(5)
+
+    // Field 2 is the name of the program in parentheses. It can contain any bytes, also spaces and
+    // `)`.
+    let stat = String::from_utf8_lossy(&stat);
+    let after_name = stat.rsplit_once(')').map_or("", |(_, fields)| fields);
+    let mut fields = after_name.split_ascii_whitespace();
+
+    // In proc(5), field 3 is the state and field 22 the start time.
+    let is_zombie = fields.next() == Some("Z");
+    if is_zombie {
+        return Ok(None);
+    }
+    Ok(fields.nth(18).and_then(|time| time.parse().ok()))
 }
 
 /// Whether the process `pid` that started at `started` still runs. Also if the answer is unknown,

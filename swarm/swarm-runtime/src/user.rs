@@ -1,6 +1,6 @@
 //! The user of a task's program.
 
-use std::{fs, io};
+use std::{fs, io, ops::Range};
 
 use crate::{catalog, task_runtime::LaunchSpec};
 
@@ -23,12 +23,16 @@ impl User {
         if !launch.user.is_empty() {
             return Self::parse(&launch.user).map(Some);
         }
+
         // Without an explicit request, a program of the host does not get root's rights on the
         // host's files. In the user namespace of an ordinary user, root has only that user's
         // rights, and `nobody` may not exist. The command of a service can replace the built-in
         // program by one of the host.
         let is_host_program = catalog::is_host_program(&launch.image) || !launch.command.is_empty();
-        Ok((is_host_program && has_nobody()).then_some(Self::NOBODY))
+        if is_host_program && has_nobody() {
+            return Ok(Some(Self::NOBODY));
+        }
+        Ok(None)
     }
 
     /// `1000` is user and group, `1000:100` are both; `root` is the only name.
@@ -56,16 +60,17 @@ fn has_nobody() -> bool {
     let Ok(map) = fs::read_to_string("/proc/self/uid_map") else {
         return false;
     };
-    map.lines().any(|line| {
-        let mut fields = line
-            .split_ascii_whitespace()
-            .filter_map(|field| field.parse::<u64>().ok());
-        let (first, _, count) = (fields.next(), fields.next(), fields.next());
-        let nobody = u64::from(User::NOBODY.uid);
-        first
-            .zip(count)
-            .is_some_and(|(first, count)| (first..first + count).contains(&nobody))
-    })
+    map.lines()
+        .filter_map(mapped_ids)
+        .any(|ids| ids.contains(&User::NOBODY.uid.into()))
+}
+
+/// The ids inside the namespace in a line of `uid_map`: first id inside, first id outside, count.
+fn mapped_ids(line: &str) -> Option<Range<u64>> {
+    let mut fields = line.split_ascii_whitespace();
+    let first: u64 = fields.next()?.parse().ok()?;
+    let count: u64 = fields.nth(1)?.parse().ok()?;
+    Some(first..first + count)
 }
 
 #[cfg(test)]
