@@ -90,14 +90,7 @@ pub(crate) async fn update(
     Body(spec): Body<ServiceSpec>,
 ) -> Result<Json<UpdateResponse>, ApiError> {
     let version = params.version("service")?;
-    let rollback = match params.text("rollback") {
-        "" => false,
-        "previous" => true,
-        other => {
-            let text = format!("unrecognized rollback option {}", truncated(other));
-            return Err(ApiError::bad_request(text));
-        }
-    };
+    let rollback = is_rollback(params.text("rollback"))?;
     let id = app.find(|state| Ok(state.find_service(&term)?.id))?;
     let spec = Box::new(normalise(&app, spec)?);
     let rejection = rejection_warning(&app, &spec).filter(|_| !rollback);
@@ -122,6 +115,18 @@ pub(crate) async fn remove(
     let id = app.find(|state| Ok(state.find_service(&term)?.id))?;
     app.propose(Operation::RemoveService { id }).await?;
     Ok(StatusCode::OK)
+}
+
+/// Parses the query parameter `rollback`. Docker CLI 29 sends `none` with every other update.
+fn is_rollback(option: &str) -> Result<bool, ApiError> {
+    match option {
+        "" | "none" => Ok(false),
+        "previous" => Ok(true),
+        other => {
+            let text = format!("unrecognized rollback option {}", truncated(other));
+            Err(ApiError::bad_request(text))
+        }
+    }
 }
 
 /// Why nodes will reject the tasks of a service.
@@ -187,4 +192,17 @@ impl CreateResponse {
 #[serde(rename_all = "PascalCase")]
 pub(crate) struct UpdateResponse {
     warnings: Option<Vec<String>>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_rollback_option_none_means_an_ordinary_update() {
+        assert_eq!(is_rollback("none"), Ok(false));
+        assert_eq!(is_rollback(""), Ok(false));
+        assert_eq!(is_rollback("previous"), Ok(true));
+        assert_eq!(is_rollback("next").unwrap_err().status, 400);
+    }
 }
