@@ -2,7 +2,11 @@
 //!
 //! They are not in `State::apply`, because it must give the same result for old entries of the log.
 
-use swarm_state::spec::{Nanos, Placeholders, ResourceLimits, ServiceSpec, UpdateConfig};
+use std::net::IpAddr;
+
+use swarm_state::spec::{
+    DnsConfig, Nanos, Placeholders, ResourceLimits, ServiceSpec, UpdateConfig,
+};
 use swarm_state::{RequestError, RequestErrorKind};
 
 /// Checks the values of a service.
@@ -24,6 +28,9 @@ pub(crate) fn check_service(spec: &ServiceSpec) -> Result<(), RequestError> {
             ..Placeholders::default()
         };
         values.expand(&mut container.clone()).map_err(invalid)?;
+        if let Some(dns) = &container.dns_config {
+            check_dns(dns)?;
+        }
     }
     if spec.mode.is_job() && spec.update_config.is_some() {
         return Err(invalid("Jobs may not have an update config"));
@@ -48,6 +55,17 @@ fn check_resources(resources: &ResourceLimits) -> Result<(), RequestError> {
         return Err(invalid(format!(
             "invalid memory value {memory_bytes}: Must be at least 4MiB"
         )));
+    }
+    Ok(())
+}
+
+/// Docker's Go client parses these addresses, so one invalid address would break `docker service
+/// ls` for all services.
+fn check_dns(dns: &DnsConfig) -> Result<(), RequestError> {
+    for server in &dns.nameservers {
+        if server.parse::<IpAddr>().is_err() {
+            return Err(invalid(format!("invalid DNS server address {server:?}")));
+        }
     }
     Ok(())
 }
@@ -141,6 +159,13 @@ mod tests {
             (
                 template("ContainerSpec", json!({"Env": ["A={{.Name}}"]})),
                 "expanding \"{{.Name}}\" failed: can't evaluate \".Name\"",
+            ),
+            (
+                template(
+                    "ContainerSpec",
+                    json!({"DNSConfig": {"Nameservers": ["::1", "dns.test"]}}),
+                ),
+                "invalid DNS server address \"dns.test\"",
             ),
         ] {
             let result = check_service(&serde_json::from_value(change.clone()).unwrap());

@@ -1,5 +1,7 @@
 //! The networks of the swarm and of this node, by name or ID.
 
+use std::collections::BTreeMap;
+
 use ipnet::Ipv4Net;
 use swarm_state::NetworkId;
 use swarm_state::spec::{Labels, NetworkTarget};
@@ -102,9 +104,10 @@ fn local_network(app: &AppState, name: &str, driver: &str) -> NetworkView {
 fn gateway_bridge(app: &AppState, subnet: Ipv4Net) -> NetworkView {
     let mut bridge = local_network(app, GATEWAY_BRIDGE, "bridge");
     bridge.ipam.config.push(SubnetView {
-        subnet: subnet.trunc().to_string(),
-        gateway: subnet.addr().to_string(),
-        ..SubnetView::default()
+        subnet: subnet.trunc().into(),
+        ip_range: None,
+        gateway: subnet.addr().into(),
+        auxiliary_addresses: BTreeMap::new(),
     });
     bridge.options = gateway_options();
     bridge

@@ -246,7 +246,7 @@ fn with_details(app: &AppState, view: NetworkView, id: NetworkId, verbose: bool)
         .into_iter()
         .map(|peer| PeerView {
             name: peer.name,
-            ip: peer.addr.to_string(),
+            ip: peer.addr,
         })
         .collect();
     view

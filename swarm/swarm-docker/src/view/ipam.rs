@@ -19,7 +19,7 @@ pub struct NetworkStatusView {
 #[derive(Clone, Debug, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct IpamStatusView {
-    pub subnets: BTreeMap<String, SubnetStatusView>,
+    pub subnets: BTreeMap<IpNet, SubnetStatusView>,
 }
 
 /// Address usage of a subnet. Addresses in quarantine count as used.
@@ -90,7 +90,7 @@ impl NetworkStatusView {
                 ips_in_use: saturating(subnet.unavailable()),
                 dynamic_ips_available: saturating(subnet.available),
             };
-            (subnet.subnet.to_string(), view)
+            (subnet.subnet, view)
         });
         Self {
             ipam: IpamStatusView {

@@ -1,5 +1,8 @@
 //! The JSON objects of the API, computed from the state without I/O. They have the same fields as
 //! those of Docker.
+//!
+//! Docker's Go client parses addresses, prefixes and MAC addresses, and fails on the whole response
+//! if one is invalid. So these fields have address types here, never `String`.
 #![expect(missing_docs, reason = "fields are named as in the Engine API")]
 
 mod ipam;
@@ -31,7 +34,9 @@ pub use task::{
 pub(crate) use verbose::services as network_services;
 pub use verbose::{BackendView, InfoView, NetworkServiceView};
 
-use serde::Serialize;
+use std::fmt::Display;
+
+use serde::{Serialize, Serializer};
 use swarm_state::Timestamp;
 use swarm_state::object::Meta;
 
@@ -63,5 +68,14 @@ impl MetaView {
             created_at: meta.created_at,
             updated_at: meta.updated_at,
         }
+    }
+}
+
+/// Serialises an absent address as `""`, which is Go's text for the zero value of its address
+/// types.
+fn or_empty<S: Serializer>(addr: &Option<impl Display>, serializer: S) -> Result<S::Ok, S::Error> {
+    match addr {
+        Some(addr) => serializer.collect_str(addr),
+        None => serializer.serialize_str(""),
     }
 }

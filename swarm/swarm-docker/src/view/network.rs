@@ -1,16 +1,19 @@
 //! Networks and their containers.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 
 use ipnet::IpNet;
+use overlay_core::MacAddr;
 use overlay_ipam::Subnet;
 use serde::Serialize;
 use swarm_state::object::{Attachment, Network};
-use swarm_state::spec::Labels;
+use swarm_state::spec::{IpamConfig, Labels};
 use swarm_state::{AssignedNetwork, NodeId, State, Timestamp};
 
 use super::ipam::NetworkStatusView;
 use super::node_attachment::node_attachment;
+use super::or_empty;
 use super::verbose::NetworkServiceView;
 use crate::app::sha256_hex;
 
@@ -55,16 +58,15 @@ pub struct IpamView {
 }
 
 /// A subnet.
-#[derive(Clone, Debug, Default, Serialize)]
+#[derive(Clone, Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct SubnetView {
-    pub subnet: String,
-    #[serde(rename = "IPRange", skip_serializing_if = "String::is_empty")]
-    pub ip_range: String,
-    #[serde(skip_serializing_if = "String::is_empty")]
-    pub gateway: String,
-    #[serde(skip_serializing_if = "Labels::is_empty")]
-    pub auxiliary_addresses: Labels,
+    pub subnet: IpNet,
+    #[serde(rename = "IPRange", skip_serializing_if = "Option::is_none")]
+    pub ip_range: Option<IpNet>,
+    pub gateway: IpAddr,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub auxiliary_addresses: BTreeMap<String, IpAddr>,
 }
 
 /// The configuration-only network that another network uses. Always empty: there are none.
@@ -75,17 +77,17 @@ pub struct ConfigFromView {
 }
 
 /// An endpoint on this node.
-#[derive(Clone, Debug, Default, Serialize)]
+#[derive(Clone, Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct ContainerView {
     pub name: String,
     #[serde(rename = "EndpointID")]
     pub endpoint_id: String,
-    pub mac_address: String,
-    #[serde(rename = "IPv4Address")]
-    pub ipv4_address: String,
-    #[serde(rename = "IPv6Address")]
-    pub ipv6_address: String,
+    pub mac_address: MacAddr,
+    #[serde(rename = "IPv4Address", serialize_with = "or_empty")]
+    pub ipv4_address: Option<IpNet>,
+    #[serde(rename = "IPv6Address", serialize_with = "or_empty")]
+    pub ipv6_address: Option<IpNet>,
 }
 
 /// A node of the network.
@@ -94,7 +96,7 @@ pub struct ContainerView {
 pub struct PeerView {
     pub name: String,
     #[serde(rename = "IP")]
-    pub ip: String,
+    pub ip: IpAddr,
 }
 
 impl NetworkView {
@@ -206,9 +208,9 @@ impl ContainerView {
         let endpoint_id = sha256_hex(&[name.as_bytes(), network.id.as_str().as_bytes()]);
         Self {
             endpoint_id,
-            mac_address: attachment.mac.to_string(),
-            ipv4_address: ipv4.map(ToString::to_string).unwrap_or_default(),
-            ipv6_address: ipv6.map(ToString::to_string).unwrap_or_default(),
+            mac_address: attachment.mac,
+            ipv4_address: ipv4.copied(),
+            ipv6_address: ipv6.copied(),
             name,
         }
     }
@@ -217,48 +219,40 @@ impl ContainerView {
 /// Returns the subnets of a network as the user has requested them, with allocated values where the
 /// request has none.
 pub(super) fn subnets(network: &Network) -> Vec<SubnetView> {
-    let mut requested = network.spec.subnets().iter();
-    let subnets = network.subnets.iter().map(|subnet| {
-        let allocated = allocated(subnet);
-        let Some(requested) = requested.next() else {
-            return allocated;
-        };
-        SubnetView {
-            subnet: if is_any(&requested.subnet) {
-                allocated.subnet
-            } else {
-                requested.subnet.clone()
-            },
-            ip_range: requested.ip_range.clone(),
-            gateway: if requested.gateway.is_empty() {
-                allocated.gateway
-            } else {
-                requested.gateway.clone()
-            },
-            auxiliary_addresses: requested.auxiliary_addresses.clone(),
-        }
+    let mut requests = network.spec.subnets().iter();
+    let views = network.subnets.iter().map(|subnet| match requests.next() {
+        Some(request) => requested(request, subnet),
+        None => allocated(subnet),
     });
-    subnets.collect()
+    views.collect()
 }
 
-/// Whether the request leaves the choice to the allocator, with or without a prefix length:
-/// `0.0.0.0/20`.
-fn is_any(subnet: &str) -> bool {
-    subnet.is_empty()
-        || subnet
-            .parse()
-            .is_ok_and(|net: IpNet| net.network().is_unspecified())
+/// The managers have refused invalid requests, so a value that does not parse is an empty one.
+fn requested(request: &IpamConfig, subnet: &Subnet) -> SubnetView {
+    // A request such as `0.0.0.0/20` only sets the prefix length.
+    let net = request.subnet.parse::<IpNet>().ok();
+    let fixed_net = net.filter(|net| !net.network().is_unspecified());
+
+    let auxiliary_addresses = request
+        .auxiliary_addresses
+        .iter()
+        .filter_map(|(name, addr)| Some((name.clone(), addr.parse().ok()?)))
+        .collect();
+
+    SubnetView {
+        subnet: fixed_net.unwrap_or(subnet.net),
+        ip_range: request.ip_range.parse().ok(),
+        gateway: request.gateway.parse().unwrap_or(subnet.gateway),
+        auxiliary_addresses,
+    }
 }
 
 fn allocated(subnet: &Subnet) -> SubnetView {
     SubnetView {
-        subnet: subnet.net.to_string(),
-        ip_range: subnet
-            .range
-            .map(|range| range.to_string())
-            .unwrap_or_default(),
-        gateway: subnet.gateway.to_string(),
-        auxiliary_addresses: Labels::new(),
+        subnet: subnet.net,
+        ip_range: subnet.range,
+        gateway: subnet.gateway,
+        auxiliary_addresses: BTreeMap::new(),
     }
 }
 

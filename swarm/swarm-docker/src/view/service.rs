@@ -1,5 +1,6 @@
 //! Services.
 
+use ipnet::IpNet;
 use serde::Serialize;
 use swarm_state::object::{Service, UpdateStatus};
 use swarm_state::spec::{
@@ -46,8 +47,7 @@ pub struct EndpointView {
 pub struct VirtualIpView {
     #[serde(rename = "NetworkID")]
     pub network_id: String,
-    /// With prefix length.
-    pub addr: String,
+    pub addr: IpNet,
 }
 
 /// Status of the last update.
@@ -91,7 +91,7 @@ impl ServiceView {
             .iter()
             .map(|vip| VirtualIpView {
                 network_id: vip.network.to_string(),
-                addr: vip.addr.to_string(),
+                addr: vip.addr,
             });
         Self {
             meta: MetaView::new(&service.id, service.meta),

@@ -1,5 +1,6 @@
 //! Tasks.
 
+use ipnet::IpNet;
 use serde::Serialize;
 use swarm_state::object::{Network, Task, TaskState};
 use swarm_state::spec::{Labels, PortConfig, TaskSpec};
@@ -69,8 +70,7 @@ pub struct PortStatusView {
 #[serde(rename_all = "PascalCase")]
 pub struct AttachmentView {
     pub network: AttachedNetworkView,
-    /// With prefix lengths.
-    pub addresses: Vec<String>,
+    pub addresses: Vec<IpNet>,
 }
 
 /// The network of an [`AttachmentView`].
@@ -96,14 +96,9 @@ impl TaskView {
         }
         let attachments = task.networks.iter().filter_map(|attachment| {
             let network = state.network(attachment.network_id)?;
-            let addresses = attachment
-                .addresses
-                .iter()
-                .map(ToString::to_string)
-                .collect();
             Some(AttachmentView {
                 network: AttachedNetworkView::new(network),
-                addresses,
+                addresses: attachment.addresses.clone(),
             })
         });
         Self {

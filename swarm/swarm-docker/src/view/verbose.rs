@@ -1,20 +1,22 @@
 //! The services of a network: `docker network inspect --verbose`.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 
 use serde::Serialize;
 use swarm_state::object::{Network, Service, Task, TaskState};
 use swarm_state::{NodeId, State};
 
 use super::node_attachment::node_attachment;
+use super::or_empty;
 use crate::app::sha256_hex;
 
 /// A service in a network.
 #[derive(Clone, Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct NetworkServiceView {
-    #[serde(rename = "VIP")]
-    pub vip: String,
+    #[serde(rename = "VIP", serialize_with = "or_empty")]
+    pub vip: Option<IpAddr>,
     pub ports: Vec<String>,
     #[serde(rename = "LocalLBIndex")]
     pub local_lb_index: u32,
@@ -29,15 +31,15 @@ pub struct BackendView {
     #[serde(rename = "EndpointID")]
     pub endpoint_id: String,
     #[serde(rename = "EndpointIP")]
-    pub endpoint_ip: String,
+    pub endpoint_ip: IpAddr,
     pub info: InfoView,
 }
 
 /// Location of a [`BackendView`].
 #[derive(Clone, Debug, Serialize)]
 pub struct InfoView {
-    #[serde(rename = "Host IP")]
-    pub host_ip: String,
+    #[serde(rename = "Host IP", serialize_with = "or_empty")]
+    pub host_ip: Option<IpAddr>,
 }
 
 /// Returns the services of a network by name. The nodes' own endpoints have an empty name.
@@ -51,7 +53,7 @@ pub(crate) fn services(state: &State, network: &Network) -> BTreeMap<String, Net
         let vip = service.virtual_ip(network.id);
         if vip.is_some() || !tasks.is_empty() {
             let view = NetworkServiceView {
-                vip: vip.map_or_else(absent_address, |vip| vip.addr().to_string()),
+                vip: vip.map(|vip| vip.addr()),
                 ports: ports(service, network),
                 local_lb_index: 0,
                 tasks,
@@ -64,7 +66,7 @@ pub(crate) fn services(state: &State, network: &Network) -> BTreeMap<String, Net
         .keys()
         .filter_map(|node| node_backend(state, network, *node));
     let nodes = NetworkServiceView {
-        vip: absent_address(),
+        vip: None,
         ports: Vec::new(),
         local_lb_index: 0,
         tasks: backends.collect(),
@@ -83,7 +85,7 @@ fn backend(state: &State, network: &Network, task: &Task) -> Option<BackendView>
     Some(BackendView {
         endpoint_id: sha256_hex(&[name.as_bytes(), network.id.as_str().as_bytes()]),
         name,
-        endpoint_ip: addr.addr().to_string(),
+        endpoint_ip: addr.addr(),
         info: InfoView {
             host_ip: underlay_address(state, task.node_id?),
         },
@@ -103,18 +105,16 @@ fn node_backend(state: &State, network: &Network, node: NodeId) -> Option<Backen
             network.id.as_str().as_bytes(),
         ]),
         name,
-        endpoint_ip: addr.to_string(),
+        endpoint_ip: addr,
         info: InfoView {
             host_ip: underlay_address(state, node),
         },
     })
 }
 
-fn underlay_address(state: &State, node: NodeId) -> String {
-    let addr = state
-        .node(node)
-        .and_then(|node| node.data_path_addr.or(node.status.addr));
-    addr.map(|addr| addr.to_string()).unwrap_or_default()
+fn underlay_address(state: &State, node: NodeId) -> Option<IpAddr> {
+    let node = state.node(node)?;
+    node.data_path_addr.or(node.status.addr)
 }
 
 fn ports(service: &Service, network: &Network) -> Vec<String> {
@@ -133,7 +133,18 @@ fn ports(service: &Service, network: &Network) -> Vec<String> {
         .collect()
 }
 
-/// Go's text for an absent address.
-fn absent_address() -> String {
-    "<nil>".to_owned()
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_absent_vip_is_a_text_that_go_can_parse() {
+        let view = NetworkServiceView {
+            vip: None,
+            ports: Vec::new(),
+            local_lb_index: 0,
+            tasks: Vec::new(),
+        };
+        assert_eq!(serde_json::to_value(view).unwrap()["VIP"], "");
+    }
 }
