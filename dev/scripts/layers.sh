@@ -14,8 +14,8 @@ declare -A may=(
   [swarm-sim]="*"
   [swarm-client]=""
   [swarm-demo]="swarm-client swarm-node overlay-lab overlay-linux"
-  [swarm-bench]="swarm-client swarm-demo overlay-core overlay-lab overlay-linux"
-  [swarm-bin]="swarm-bench swarm-client swarm-demo swarm-docker swarm-node"
+  [swarm-bench]="swarm-bin swarm-client swarm-demo overlay-core overlay-lab overlay-linux"
+  [swarm-bin]="swarm-client swarm-demo swarm-docker swarm-node"
 )
 bad=0
 for manifest in {.,linux,swarm,dev}/*/Cargo.toml; do

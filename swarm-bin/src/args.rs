@@ -5,18 +5,29 @@ use std::process::ExitCode;
 
 use clap::error::ContextKind;
 use clap::{CommandFactory as _, Parser, Subcommand};
-use swarm_bench::BenchError;
 use swarm_client::api::{ApiError, Client};
 use swarm_client::cli::{self, ClientError};
 use swarm_client::daemon_address::{DaemonAddress, DaemonAddressError};
 use swarm_client::out;
 use swarm_client::system_error::{Context as _, SystemError};
-use swarm_demo::DemoError;
 use swarm_demo::doctor::{DoctorArgs, ProbeArgs};
+use swarm_demo::{DemoError, signals};
 use swarm_node::ReadLogError;
 
 use crate::daemon::{DaemonArgs, DaemonError};
 use crate::raft_log::RaftLogArgs;
+
+/// Runs the command line of this process. Call it before there are threads.
+pub fn main() -> ExitCode {
+    // A task's helper processes are this program with an internal command; there it does not return.
+    swarm_node::runtime::run_helper_process();
+    signals::unblock_all();
+
+    Cli::parse_or_exit().run().unwrap_or_else(|error| {
+        out::stderr_line(error);
+        ExitCode::FAILURE
+    })
+}
 
 /// Docker Swarm's overlay network in one program: daemon, client and demo
 #[derive(Debug, Parser)]
@@ -53,8 +64,6 @@ enum Command {
     DemoStop(swarm_demo::StopArgs),
     Doctor(DoctorArgs),
     #[command(subcommand)]
-    Bench(swarm_bench::BenchCommand),
-    #[command(subcommand)]
     Swarm(cli::SwarmCommand),
     #[command(subcommand)]
     Node(cli::NodeCommand),
@@ -77,18 +86,6 @@ enum Command {
     DemoClient(swarm_demo::ClientArgs),
     #[command(hide = true)]
     DoctorProbe(ProbeArgs),
-    #[command(hide = true)]
-    BenchRun(swarm_bench::RunArgs),
-    #[command(hide = true)]
-    BenchMeshRun(swarm_bench::MeshRunArgs),
-    #[command(hide = true)]
-    BenchManagersRun(swarm_bench::ManagersRunArgs),
-    #[command(hide = true)]
-    BenchFaultsRun(swarm_bench::FaultsRunArgs),
-    #[command(hide = true)]
-    BenchHost(swarm_bench::UserPlaneArgs),
-    #[command(hide = true)]
-    BenchLoad(swarm_bench::LoadArgs),
 }
 
 /// Why a command failed.
@@ -98,8 +95,6 @@ pub(crate) enum CommandError {
     Daemon(#[from] DaemonError),
     #[error("swarm-bin demo: {0}")]
     Demo(#[from] DemoError),
-    #[error("swarm-bin bench: {0}")]
-    Bench(#[from] BenchError),
     #[error("{0}")]
     Client(#[from] ClientError),
     #[error("DOCKER_HOST: {0}")]
@@ -149,13 +144,6 @@ impl Cli {
             Command::DemoNode(args) => args.run()?,
             Command::DemoClient(args) => args.run()?,
             Command::DoctorProbe(args) => return Ok(args.run()),
-            Command::Bench(command) => return Ok(command.run()?),
-            Command::BenchRun(args) => return Ok(args.run()?),
-            Command::BenchMeshRun(args) => args.run()?,
-            Command::BenchManagersRun(args) => args.run()?,
-            Command::BenchFaultsRun(args) => args.run()?,
-            Command::BenchHost(args) => args.run()?,
-            Command::BenchLoad(args) => args.run()?,
             Command::Swarm(command) => run_client(host, |client| command.run(client))?,
             Command::Node(command) => run_client(host, |client| command.run(client))?,
             Command::Network(command) => run_client(host, |client| command.run(client))?,
@@ -279,10 +267,6 @@ mod tests {
             "backup /root/swarm.backup",
             "restore /root/swarm.backup --advertise-addr eth1",
             "demo --keep --json --nodes 5",
-            "bench dataplane --only docker,raw --tests pps64 --rounds 9 --seconds 0.3 --json",
-            "bench mesh --services 100 --changes 5 --rounds 9 --json",
-            "bench faults --count 1000 --json",
-            "bench managers --objects 1000,100000 --clients 64 --etcd /opt/etcd/bin/etcd",
             "daemon --host unix:///a.sock --data-dir /a",
         ] {
             let words = std::iter::once("swarm-bin").chain(line.split(' '));

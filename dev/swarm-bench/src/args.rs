@@ -1,34 +1,52 @@
-//! The command line of the benchmark.
+//! The command line.
 
 use std::collections::BTreeSet;
-use std::ffi::OsString;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use clap::{Args, Subcommand, ValueEnum};
+use clap::{Args, Parser, Subcommand, ValueEnum};
 use swarm_client::out;
 use swarm_client::table::Table;
 
 use crate::error::BenchError;
 use crate::faults::FaultsArgs;
-use crate::launch;
+use crate::launch::launch;
 use crate::layout::Layout;
+use crate::load::LoadArgs;
 use crate::managers::ManagersArgs;
 use crate::measure::Test;
 use crate::mesh::MeshArgs;
 use crate::process::IPERF3;
+use crate::supervisor::DataplaneRun;
 use crate::tuning::Tuning;
+use crate::user_plane::UserPlaneArgs;
 
 /// Measures data planes, the routing mesh, the managers and their faults
-#[derive(Clone, Debug, Subcommand)]
-#[expect(
-    missing_docs,
-    reason = "clap would print it instead of the help of the arguments"
-)]
-pub enum BenchCommand {
+#[derive(Debug, Parser)]
+pub(crate) struct Cli {
+    /// Prints one JSON object
+    #[arg(long, global = true)]
+    json: bool,
+    /// Measures this swarm-bin executable instead of the built-in daemon; not for `dataplane`
+    #[arg(long, global = true, value_name = "FILE")]
+    swarm_bin: Option<PathBuf>,
+    /// Directory of the sandbox. Only the supervisor has it.
+    #[arg(long, global = true, hide = true)]
+    dir: Option<PathBuf>,
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Debug, Subcommand)]
+enum Command {
     Dataplane(DataplaneArgs),
     Mesh(MeshArgs),
     Managers(ManagersArgs),
     Faults(FaultsArgs),
+    #[command(hide = true)]
+    BenchHost(UserPlaneArgs),
+    #[command(hide = true)]
+    BenchLoad(LoadArgs),
 }
 
 /// Measures throughput and latency between containers on two nodes; needs root
@@ -48,17 +66,14 @@ Rows:
 Client, server and both nodes share the CPU cores, so the throughput shows the CPU time per byte.
 
 Examples:
-  swarm-bin bench dataplane                                      all tests, about five minutes
-  swarm-bin bench dataplane --list                               lists the layouts and missing programs
-  swarm-bin bench dataplane --only docker,kernel_plane --rounds 9
-  swarm-bin bench dataplane --only docker,user_plane --tests tcp_rr --seconds 0.3 --rounds 1
-  swarm-bin bench dataplane --json > dataplane.json")]
-pub struct DataplaneArgs {
+  swarm-bench dataplane                                      all tests, about five minutes
+  swarm-bench dataplane --list                               lists the layouts and missing programs
+  swarm-bench dataplane --only docker,kernel_plane --rounds 9
+  swarm-bench dataplane --only docker,user_plane --tests tcp_rr --seconds 0.3 --rounds 1
+  swarm-bench dataplane --json > dataplane.json")]
+pub(crate) struct DataplaneArgs {
     #[command(flatten)]
     plan: Plan,
-    /// Prints one JSON object
-    #[arg(long)]
-    json: bool,
     /// Lists the layouts and missing programs; does not need root
     #[arg(long)]
     list: bool,
@@ -107,30 +122,50 @@ pub(crate) enum Load {
     Iperf3,
 }
 
-impl BenchCommand {
-    /// Runs the benchmark, or lists the layouts.
+impl Cli {
+    /// Runs the command and returns the exit code of the process.
     ///
     /// # Errors
     ///
-    /// The benchmark did not start.
-    pub fn run(self) -> Result<ExitCode, BenchError> {
-        let args = match self {
-            Self::Dataplane(args) => args,
-            Self::Mesh(args) => return args.run(),
-            Self::Managers(args) => return args.run(),
-            Self::Faults(args) => return args.run(),
-        };
-        let layouts = args.plan.layouts()?;
-        if args.list {
+    /// The benchmark did not start, or failed.
+    pub(crate) fn run(self) -> Result<ExitCode, BenchError> {
+        let json = self.json;
+        let swarm_bin = self.swarm_bin.as_deref();
+        match (self.command, self.dir.as_deref()) {
+            (Command::BenchHost(args), _) => args.run()?,
+            (Command::BenchLoad(args), _) => args.run()?,
+            (Command::Dataplane(args), None) => return args.launch(swarm_bin),
+            (_, None) => return launch(swarm_bin),
+            (Command::Dataplane(args), Some(dir)) => {
+                return DataplaneRun {
+                    plan: args.plan,
+                    dir,
+                }
+                .run(json);
+            }
+            (Command::Mesh(args), Some(dir)) => args.run(dir, json)?,
+            (Command::Managers(args), Some(dir)) => args.run(dir, json)?,
+            (Command::Faults(args), Some(dir)) => args.run(dir, json)?,
+        }
+        Ok(ExitCode::SUCCESS)
+    }
+}
+
+impl DataplaneArgs {
+    /// Starts the supervisor, or lists the layouts.
+    fn launch(self, swarm_bin: Option<&Path>) -> Result<ExitCode, BenchError> {
+        if swarm_bin.is_some() {
+            return Err(BenchError::NoDaemon);
+        }
+
+        let layouts = self.plan.layouts()?;
+        if self.list {
             out::line(layout_list(&layouts));
             return Ok(ExitCode::SUCCESS);
         }
-        args.plan.iperf3()?;
-        let json = args.json.then(|| "--json".into());
-        launch::launch(
-            "bench-run",
-            args.plan.command_line().into_iter().chain(json),
-        )
+
+        self.plan.iperf3()?;
+        launch(None)
     }
 }
 
@@ -212,36 +247,6 @@ impl Plan {
             self.seconds
         ))
     }
-
-    /// Returns the arguments that describe this plan.
-    pub(crate) fn command_line(&self) -> Vec<OsString> {
-        let mut args: Vec<OsString> = vec![
-            "--rounds".into(),
-            self.rounds.to_string().into(),
-            "--seconds".into(),
-        ];
-        args.push(self.seconds.to_string().into());
-        for layout in &self.only {
-            args.extend(["--only".into(), layout.into()]);
-        }
-        for test in &self.tests {
-            args.push("--tests".into());
-            args.extend(value_name(*test));
-        }
-        args.extend(self.all.then(|| "--all".into()));
-        args.extend(self.stats.then(|| "--stats".into()));
-        args.push("--load".into());
-        args.extend(value_name(self.load));
-        args.extend(self.tuning.command_line().into_iter().map(OsString::from));
-        args
-    }
-}
-
-/// Returns a value as it is written on the command line.
-fn value_name(value: impl ValueEnum) -> Option<OsString> {
-    value
-        .to_possible_value()
-        .map(|value| value.get_name().into())
 }
 
 fn layout_list(layouts: &[&Layout]) -> String {
@@ -270,7 +275,7 @@ fn parse_seconds(text: &str) -> Result<f64, String> {
 
 #[cfg(test)]
 mod tests {
-    use clap::Parser;
+    use clap::CommandFactory as _;
 
     use super::*;
 
@@ -285,14 +290,17 @@ mod tests {
     }
 
     #[test]
-    fn a_plan_round_trips_through_the_command_line() {
-        let plan = plan(
-            "--rounds 3 --seconds 0.25 --only raw,docker --tests tcp_rr,pps64 --all --load own --stats --busy-poll 50 --nice -5",
-        );
-        let args = std::iter::once("x".into()).chain(plan.command_line());
-        let parsed = CommandLine::parse_from(args).plan;
-        assert_eq!(format!("{plan:?}"), format!("{parsed:?}"));
-        assert_eq!(parsed.tests(), [Test::Pps64, Test::TcpRr]);
+    fn documented_command_lines_parse() {
+        Cli::command().debug_assert();
+        for line in [
+            "dataplane --only docker,raw --tests pps64 --rounds 9 --seconds 0.3 --json",
+            "mesh --services 100 --changes 5 --rounds 9 --swarm-bin /opt/old/swarm-bin",
+            "faults --count 1000 --json",
+            "managers --objects 1000,100000 --clients 64 --etcd /opt/etcd/bin/etcd",
+        ] {
+            let words = std::iter::once("swarm-bench").chain(line.split(' '));
+            assert!(Cli::try_parse_from(words).is_ok(), "{line}");
+        }
     }
 
     #[test]

@@ -7,16 +7,16 @@ use swarm_demo::DemoError;
 
 /// Why the benchmark, or one layout of it, failed.
 #[derive(Debug, thiserror::Error)]
-#[expect(missing_docs, reason = "the messages describe the variants")]
-#[non_exhaustive]
-pub enum BenchError {
+pub(crate) enum BenchError {
     #[error(
         "the benchmark needs root: it creates interfaces, changes their offloads and starts other programs; \
-         run it with sudo. `swarm-bin bench dataplane --list` shows what it measures"
+         run it with sudo. `swarm-bench dataplane --list` shows what it measures"
     )]
     NotRoot,
-    #[error("there is no layout {name:?}; `swarm-bin bench dataplane --list` lists all layouts")]
+    #[error("there is no layout {name:?}; `swarm-bench dataplane --list` lists all layouts")]
     UnknownLayout { name: String },
+    #[error("`dataplane` measures libraries and starts no daemon; leave out --swarm-bin")]
+    NoDaemon,
     /// A program or a device is missing. The report omits the layout and names what is missing.
     #[error("absent: {name} ({remedy})")]
     Absent { name: String, remedy: String },

@@ -294,7 +294,7 @@ fn description(command: &Command) -> String {
         .unwrap_or_default()
         .to_string_lossy();
     let program = if program == "exe" {
-        "swarm-bin".into()
+        "swarm-bench".into()
     } else {
         program
     };

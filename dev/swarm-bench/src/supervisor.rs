@@ -1,7 +1,6 @@
-//! `swarm-bin bench-run`: the first process of the benchmark's namespaces. It builds the testbeds
-//! and runs the rounds.
+//! The supervisor of `swarm-bench dataplane`: it builds the testbeds and runs the rounds.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::ExitCode;
 
 use overlay_linux::mount;
@@ -19,19 +18,12 @@ use crate::process::exit_when_stdin_is_closed;
 use crate::report::{OmissionKind, Report};
 use crate::testbed::Testbed;
 
-/// Runs the benchmark in its own PID namespace (internal)
-///
-/// Ends when standard input is closed.
-#[derive(Clone, Debug, clap::Args)]
-pub struct RunArgs {
-    #[command(flatten)]
-    plan: Plan,
-    /// Directory for the files of the testbeds
-    #[arg(long)]
-    dir: PathBuf,
-    /// Prints one JSON object
-    #[arg(long)]
-    json: bool,
+/// One run of the benchmark, in its own PID namespace. It ends when standard input is closed.
+#[derive(Debug)]
+pub(crate) struct DataplaneRun<'a> {
+    pub(crate) plan: Plan,
+    /// Directory for the files of the testbeds.
+    pub(crate) dir: &'a Path,
 }
 
 /// A layout whose testbed is ready for tests.
@@ -40,16 +32,17 @@ struct ReadyLayout {
     testbed: Testbed,
 }
 
-impl RunArgs {
+impl DataplaneRun<'_> {
     /// Runs the benchmark. The exit code says whether all layouts worked whose programs are
     /// installed.
     ///
     /// # Errors
     ///
     /// The namespaces cannot be prepared.
-    pub fn run(self) -> Result<ExitCode, BenchError> {
+    pub(crate) fn run(self, json: bool) -> Result<ExitCode, BenchError> {
         prepare_namespaces()?;
-        exit_when_stdin_is_closed(self.dir.clone());
+        exit_when_stdin_is_closed(self.dir.to_owned());
+
         let mut report = Report::new(self.plan.rounds, self.plan.seconds, self.plan.iperf3()?);
         out::stderr_line(self.plan.summary()?);
         micro::measure(&mut report)?;
@@ -59,7 +52,8 @@ impl RunArgs {
         };
         let layouts = self.build_testbeds(&runner, &mut report)?;
         self.run_rounds(&runner, layouts, &mut report);
-        out::line(if self.json {
+
+        out::line(if json {
             report.json().to_string()
         } else {
             report.text()
@@ -80,7 +74,7 @@ impl RunArgs {
         let mut ready = Vec::new();
         for layout in self.plan.layouts()? {
             let testbed = layout
-                .build(&self.dir, self.plan.tuning)
+                .build(self.dir, self.plan.tuning)
                 .and_then(|mut testbed| {
                     runner.wait_until_connected(&testbed)?;
                     testbed.check_processes().map(|()| testbed)

@@ -7,6 +7,7 @@ use swarm_client::system_error::Context as _;
 use swarm_client::table::Table;
 use swarm_demo::sandbox;
 
+use crate::daemon::other_executable;
 use crate::error::BenchError;
 use crate::measure::format_number;
 use crate::process::exit_when_stdin_is_closed;
@@ -44,7 +45,12 @@ pub(crate) fn run_with_swarms<T>(
 
 impl SwarmReport {
     /// The report as one JSON object or as text.
-    pub(crate) fn render(&self, as_json: bool) -> String {
+    pub(crate) fn render(mut self, as_json: bool) -> String {
+        if let Some(path) = other_executable() {
+            self.parameters
+                .push(("swarm_bin", path.display().to_string().into()));
+        }
+
         if as_json {
             self.json().to_string()
         } else {

@@ -1,4 +1,4 @@
-//! `swarm-bin bench-host`: the user-space data plane of one node, as a process in the node's
+//! `swarm-bench bench-host`: the user-space data plane of one node, as a process in the node's
 //! namespace.
 
 use std::collections::BTreeMap;
@@ -28,7 +28,7 @@ use crate::tuning::Tuning;
 ///
 /// Prints `ready`, runs until standard input is closed, and prints its counters.
 #[derive(Clone, Debug, Args)]
-pub struct UserPlaneArgs {
+pub(crate) struct UserPlaneArgs {
     /// Address of this node on the underlay
     #[arg(long)]
     local: Ipv4Addr,
@@ -137,7 +137,7 @@ impl UserPlaneArgs {
     /// # Errors
     ///
     /// The data plane did not start.
-    pub fn run(self) -> Result<(), BenchError> {
+    pub(crate) fn run(self) -> Result<(), BenchError> {
         let config = self.tuning.plane_config((self.local, VXLAN_PORT).into());
         let plane = UserPlane::start(config).map_err(user_plane_error("start"))?;
         let vni_under_test = vni(0)?;

@@ -2,7 +2,7 @@
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
-use std::process::ExitCode;
+use std::process::{Command, ExitCode};
 
 use serde_json::{Value, json};
 use swarm_client::api::{items, number, text};
@@ -56,11 +56,14 @@ impl DemoArgs {
     ///
     /// The demo did not start, or its supervisor was killed.
     pub fn run(self) -> Result<ExitCode, DemoError> {
+        let mut command = Command::new("/proc/self/exe");
+        command.arg("demo-supervisor").args(self.supervisor_args());
+
         let sandbox = Sandbox::create(DIRECTORY_PREFIX)?;
         let Some(Supervisor {
             mut process,
             output,
-        }) = sandbox.run("demo-supervisor", self.supervisor_args())?
+        }) = sandbox.run(command)?
         else {
             return Ok(ExitCode::FAILURE);
         };

@@ -13,7 +13,7 @@ pub struct Process {
     /// namespace.
     nested_pids: Vec<u32>,
     /// Resident memory in KiB.
-    pub(crate) resident_kib: u64,
+    pub resident_kib: u64,
     /// Part of the resident memory that is mapped from files. Processes of the same program share
     /// it.
     file_kib: u64,

@@ -5,7 +5,6 @@
 //! standard input is closed, and prints its result to standard output. When it ends, the kernel
 //! kills all processes that it has started.
 
-use std::ffi::OsString;
 use std::fs;
 use std::io::{self, Read as _};
 use std::os::fd::AsFd;
@@ -79,24 +78,16 @@ impl Sandbox {
         Ok(sandbox)
     }
 
-    /// Runs `swarm-bin SUBCOMMAND --dir DIR ARGS` until it closes its standard output. Returns
-    /// `None` if this process got a signal first; then the supervisor has ended.
+    /// Runs `command` with the further arguments `--dir DIR`, until it closes its standard output.
+    /// Returns `None` if this process got a signal first; then the supervisor has ended.
     ///
     /// # Errors
     ///
     /// The supervisor did not start.
-    pub fn run(
-        &self,
-        subcommand: &str,
-        args: impl Iterator<Item = OsString>,
-    ) -> Result<Option<Supervisor>, SystemError> {
-        let mut command = Command::new("/proc/self/exe");
-        command
-            .arg(subcommand)
+    pub fn run(&self, mut command: Command) -> Result<Option<Supervisor>, SystemError> {
+        let mut process = command
             .arg("--dir")
             .arg(&self.dir)
-            .args(args);
-        let mut process = command
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()

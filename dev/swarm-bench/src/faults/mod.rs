@@ -1,4 +1,4 @@
-//! `swarm-bin bench faults`: three managers under load, and one fault after another.
+//! `swarm-bench faults`: three managers under load, and one fault after another.
 //!
 //! ```text
 //!   writers ─ one for each manager ─▶ managers ◀─ fault, end of the fault
@@ -9,9 +9,7 @@ mod fault;
 mod writers;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ffi::OsString;
-use std::path::{Path, PathBuf};
-use std::process::ExitCode;
+use std::path::Path;
 use std::time::Duration;
 
 use clap::ValueEnum as _;
@@ -25,7 +23,6 @@ use tokio::time::{sleep, timeout};
 use self::fault::Fault;
 use self::writers::{Writers, read};
 use crate::error::BenchError;
-use crate::launch::launch;
 use crate::managers::host::ManagerHost;
 use crate::rows::Row;
 use crate::swarms::{SwarmReport, run_with_swarms};
@@ -50,27 +47,12 @@ Rows:
   lost_writes      acknowledged writes that are missing
 
 Examples:
-  swarm-bin bench faults
-  swarm-bin bench faults --count 1000 --json")]
-pub struct FaultsArgs {
+  swarm-bench faults
+  swarm-bench faults --count 1000 --json")]
+pub(crate) struct FaultsArgs {
     /// Number of faults
     #[arg(long, default_value_t = 60)]
     count: u32,
-    /// Prints one JSON object
-    #[arg(long)]
-    json: bool,
-}
-
-/// Runs the faults in a PID namespace of its own (internal)
-///
-/// Ends when standard input is closed.
-#[derive(Clone, Debug, clap::Args)]
-pub struct FaultsRunArgs {
-    #[command(flatten)]
-    plan: FaultsArgs,
-    /// Directory for the files of the managers
-    #[arg(long)]
-    dir: PathBuf,
 }
 
 /// What one fault has caused.
@@ -92,39 +74,22 @@ struct Swarm {
 }
 
 impl FaultsArgs {
-    /// Runs the benchmark.
-    ///
-    /// # Errors
-    ///
-    /// It did not start.
-    pub(crate) fn run(self) -> Result<ExitCode, BenchError> {
-        let args = ["--count".into(), self.count.to_string().into()];
-        launch(
-            "bench-faults-run",
-            args.into_iter()
-                .chain(self.json.then(|| OsString::from("--json"))),
-        )
-    }
-}
-
-impl FaultsRunArgs {
     /// Runs the faults and prints the report.
     ///
     /// # Errors
     ///
     /// A write is lost, or the managers did not recover.
-    pub fn run(self) -> Result<(), BenchError> {
-        let FaultsArgs { count, json } = self.plan;
-        let (rows, lost) = run_with_swarms(&self.dir, self.cause_faults())?;
-        let parameters = vec![("faults", count.into())];
-        out::line(
-            SwarmReport {
-                benchmark: "faults",
-                parameters,
-                rows,
-            }
-            .render(json),
-        );
+    pub(crate) fn run(self, dir: &Path, json: bool) -> Result<(), BenchError> {
+        let (rows, lost) = run_with_swarms(dir, self.cause_faults(dir))?;
+
+        let parameters = vec![("faults", self.count.into())];
+        let report = SwarmReport {
+            benchmark: "faults",
+            parameters,
+            rows,
+        };
+        out::line(report.render(json));
+
         let lost: Vec<&str> = lost.iter().map(String::as_str).collect();
         match lost.as_slice() {
             [] => Ok(()),
@@ -135,11 +100,11 @@ impl FaultsRunArgs {
         }
     }
 
-    async fn cause_faults(&self) -> Result<(Vec<Row>, BTreeSet<String>), BenchError> {
-        let mut swarm = Swarm::start(&self.dir).await?;
+    async fn cause_faults(self, dir: &Path) -> Result<(Vec<Row>, BTreeSet<String>), BenchError> {
+        let mut swarm = Swarm::start(dir).await?;
         let (mut outcomes, mut lost) = (BTreeMap::<Fault, Vec<Outcome>>::new(), BTreeSet::new());
         let all = Fault::value_variants().iter().copied().cycle();
-        for (number, fault) in (1..=self.plan.count).zip(all) {
+        for (number, fault) in (1..=self.count).zip(all) {
             let mut outcome = swarm.cause(fault).await?;
             let Outcome {
                 no_writes,
@@ -150,7 +115,7 @@ impl FaultsRunArgs {
             out::stderr_line(format_args!(
                 "{number} of {}   {fault}: {no_writes:.1?} without writes, all managers answer after {recovery:.1?}, {failed} \
                  requests failed",
-                self.plan.count
+                self.count
             ));
             if !outcome.lost.is_empty() {
                 out::stderr_line(format_args!("lost writes: {:?}", outcome.lost));

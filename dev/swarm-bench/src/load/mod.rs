@@ -1,4 +1,4 @@
-//! `swarm-bin bench-load`: the client and the server of each test, as processes in the containers.
+//! `swarm-bench bench-load`: the client and the server of each test, as processes in the containers.
 //!
 //! ```text
 //!   client                   server             measured
@@ -33,7 +33,7 @@ use crate::error::BenchError;
 
 /// Runs the client or the server of a test (internal)
 #[derive(Clone, Debug, Args)]
-pub struct LoadArgs {
+pub(crate) struct LoadArgs {
     #[command(subcommand)]
     role: Role,
 }
@@ -152,7 +152,7 @@ impl LoadArgs {
     /// # Errors
     ///
     /// A socket operation failed.
-    pub fn run(self) -> Result<(), BenchError> {
+    pub(crate) fn run(self) -> Result<(), BenchError> {
         let result = match self.role {
             Role::Sink { at, streams } => {
                 bulk::receive(at, streams).map(|result| print_json(&result))

@@ -15,7 +15,7 @@ use swarm_client::api::{ApiError, Client, text};
 use swarm_client::cli::default_spec;
 use swarm_client::daemon_address::DaemonAddress;
 use swarm_client::system_error::Context as _;
-use swarm_demo::{DemoError, wait_until};
+use swarm_demo::{DemoError, Processes, wait_until};
 
 use crate::error::BenchError;
 use crate::process::own_program;
@@ -160,13 +160,12 @@ impl ManagerHost {
     /// Resident memory of the daemon in bytes.
     pub(crate) fn memory(&self) -> f64 {
         let pid = self.daemon.as_ref().map_or(0, |daemon| daemon.id());
-        let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
-        let line = status
-            .lines()
-            .find_map(|line| line.strip_prefix("VmRSS:")?.trim().strip_suffix(" kB"));
-        line.and_then(|kib| kib.parse::<f64>().ok())
-            .unwrap_or_default()
-            * 1024.0
+        let processes = Processes::read();
+        let kib = processes
+            .tree(pid)
+            .first()
+            .map_or(0, |daemon| daemon.resident_kib);
+        kib as f64 * 1024.0
     }
 }
 

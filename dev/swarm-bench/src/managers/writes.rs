@@ -11,7 +11,7 @@ use swarm_client::system_error::Context as _;
 use swarm_client::{clock, out};
 use swarm_demo::{DemoError, wait_until};
 
-use super::ManagersPlan;
+use super::ManagersArgs;
 use super::host::{ManagerHost, START_TIMEOUT, spawn};
 use super::load::{Connection, Load, post};
 use crate::error::BenchError;
@@ -34,7 +34,7 @@ struct Side {
 /// # Errors
 ///
 /// A server did not start, or a request failed.
-pub(super) async fn measure(dir: &Path, plan: &ManagersPlan) -> Result<Vec<Row>, BenchError> {
+pub(super) async fn measure(dir: &Path, plan: &ManagersArgs) -> Result<Vec<Row>, BenchError> {
     let mut lab = Lab::new().map_err(DemoError::from)?;
     let manager = ManagerHost::start(&mut lab, dir, 1).await?;
     manager.init_swarm().await?;

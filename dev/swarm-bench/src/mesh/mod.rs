@@ -1,4 +1,4 @@
-//! `swarm-bin bench mesh`: requests through the routing mesh, and the time until all nodes have
+//! `swarm-bench mesh`: requests through the routing mesh, and the time until all nodes have
 //! applied a change.
 //!
 //! ```text
@@ -14,19 +14,17 @@ mod masquerade;
 mod requests;
 mod soak;
 
-use std::ffi::OsString;
-use std::path::PathBuf;
-use std::process::ExitCode;
+use std::path::Path;
 use std::time::Duration;
 
 use serde_json::json;
 use swarm_client::api::{Client, items, text};
+use swarm_client::system_error::Context as _;
 use swarm_client::{clock, out};
 use swarm_demo::{Cluster, DemoError, Scenario, wait_until};
 
 use self::masquerade::MasqueradeHosts;
 use crate::error::BenchError;
-use crate::launch::launch;
 use crate::rows::Row;
 use crate::swarms::{SwarmReport, run_with_swarms};
 
@@ -45,22 +43,12 @@ Rows:
   soak/…                 with --soak: the rate, lost first packets, and the size of the ingress node's connection table
 
 Examples:
-  swarm-bin bench mesh                                   1,000 published services; takes about 4 minutes
-  swarm-bin bench mesh --services 10 --changes 5
-  swarm-bin bench mesh --services 100 --overlay          changes of virtual IPs; the goal is for published ports
-  swarm-bin bench mesh --services 0 --changes 0 --json   only the requests
-  swarm-bin bench mesh --services 0 --changes 0 --rounds 0 --soak 3600")]
-pub struct MeshArgs {
-    #[command(flatten)]
-    plan: MeshPlan,
-    /// Prints one JSON object
-    #[arg(long)]
-    json: bool,
-}
-
-/// What to measure.
-#[derive(Clone, Copy, Debug, clap::Args)]
-struct MeshPlan {
+  swarm-bench mesh                                   1,000 published services; takes about 4 minutes
+  swarm-bench mesh --services 10 --changes 5
+  swarm-bench mesh --services 100 --overlay          changes of virtual IPs; the goal is for published ports
+  swarm-bench mesh --services 0 --changes 0 --json   only the requests
+  swarm-bench mesh --services 0 --changes 0 --rounds 0 --soak 3600")]
+pub(crate) struct MeshArgs {
     /// Number of rounds with requests
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(0..=1000))]
     rounds: u32,
@@ -82,68 +70,23 @@ struct MeshPlan {
     soak: u16,
 }
 
-/// Runs the benchmark of the routing mesh in its own PID namespace (internal)
-///
-/// Ends when standard input is closed.
-#[derive(Clone, Debug, clap::Args)]
-pub struct MeshRunArgs {
-    #[command(flatten)]
-    plan: MeshPlan,
-    /// Directory for the files of the nodes
-    #[arg(long)]
-    dir: PathBuf,
-    /// Prints one JSON object
-    #[arg(long)]
-    json: bool,
-}
-
 impl MeshArgs {
-    /// Runs the benchmark.
-    ///
-    /// # Errors
-    ///
-    /// It did not start.
-    pub(crate) fn run(self) -> Result<ExitCode, BenchError> {
-        let MeshPlan {
-            rounds,
-            seconds,
-            changes,
-            services,
-            overlay,
-            soak,
-        } = self.plan;
-        let args = format!(
-            "--rounds {rounds} --seconds {seconds} --changes {changes} --services {services} --soak {soak}"
-        );
-        let flags = [
-            overlay.then_some("--overlay"),
-            self.json.then_some("--json"),
-        ]
-        .into_iter()
-        .flatten();
-        launch(
-            "bench-mesh-run",
-            args.split(' ').chain(flags).map(OsString::from),
-        )
-    }
-}
-
-impl MeshRunArgs {
     /// Runs the benchmark and prints the report.
     ///
     /// # Errors
     ///
     /// The swarm did not start, or a measurement failed.
-    pub fn run(self) -> Result<(), BenchError> {
-        let rows = run_with_swarms(&self.dir, self.measure())?;
-        let MeshPlan {
+    pub(crate) fn run(self, dir: &Path, json: bool) -> Result<(), BenchError> {
+        let rows = run_with_swarms(dir, self.measure(dir))?;
+
+        let Self {
             rounds,
             seconds,
             changes,
             services,
             overlay,
             soak,
-        } = self.plan;
+        } = self;
         let parameters = vec![
             ("rounds", rounds.into()),
             ("seconds", seconds.into()),
@@ -152,30 +95,30 @@ impl MeshRunArgs {
             ("overlay", overlay.into()),
             ("soak", soak.into()),
         ];
-        out::line(
-            SwarmReport {
-                benchmark: "mesh",
-                parameters,
-                rows,
-            }
-            .render(self.json),
-        );
+        let report = SwarmReport {
+            benchmark: "mesh",
+            parameters,
+            rows,
+        };
+        out::line(report.render(json));
         Ok(())
     }
 
-    async fn measure(&self) -> Result<Vec<Row>, BenchError> {
-        let MeshPlan {
+    async fn measure(self, dir: &Path) -> Result<Vec<Row>, BenchError> {
+        let Self {
             rounds,
             seconds,
             changes,
             services,
             overlay,
             soak,
-        } = self.plan;
-        let cluster = Cluster::start(&self.dir, NODES, MasqueradeHosts::list(&self.dir))?;
+        } = self;
+        let cluster = Cluster::start(dir, NODES, MasqueradeHosts::list(dir))?;
+
         // The ingress network needs two addresses for each service.
         let prefix_len = if services <= 2000 { 20 } else { 17 };
         Scenario::new(0).create_swarm(&cluster, prefix_len).await?;
+
         let networks = if overlay { &[NETWORK][..] } else { &[] };
         if overlay {
             let body = json!({"Name": NETWORK, "Driver": "overlay", "IPAM": {"Config": [{"Subnet": "10.200.0.0/16"}]}});
@@ -185,6 +128,7 @@ impl MeshRunArgs {
                 source,
             })?;
         }
+
         let begin = clock::now();
         for number in 0..services {
             create_service(
@@ -201,6 +145,7 @@ impl MeshRunArgs {
         out::stderr_line(format_args!(
             "{services} published services started in {started:.1} s"
         ));
+
         let mut rows = Vec::new();
         if changes > 0 {
             rows.extend(changes::measure(&cluster, changes, overlay)?);
@@ -220,12 +165,16 @@ async fn create_service(
     constraints: &[&str],
     networks: &[&str],
 ) -> Result<(), BenchError> {
+    // The daemon may be another executable, so the task needs this program's path. It runs as root
+    // because other users may not reach that path.
+    let program = std::env::current_exe().context("find this program")?;
+    let image = format!("host://{}", program.display());
     let address = format!("0.0.0.0:{port}");
     let body = json!({
         "Name": name,
         "TaskTemplate": {
             "ContainerSpec": {
-                "Image": "hello", "Command": ["/proc/self/exe"], "Args": ["bench-load", "answer", address],
+                "Image": image, "User": "root", "Args": ["bench-load", "answer", address],
             },
             "Networks": networks.iter().map(|name| json!({"Target": name})).collect::<Vec<_>>(),
             "Placement": {"Constraints": constraints},

@@ -18,8 +18,8 @@ use serde_json::Value;
 #[test]
 fn the_report_has_rows_and_no_files_remain() {
     let Some(temporary) = set_up() else { return };
-    let line = "bench dataplane --rounds 1 --seconds 0.2 --only raw,kernel_plane --json";
-    let output = swarm_bin(line, &temporary).output().unwrap();
+    let line = "dataplane --rounds 1 --seconds 0.2 --only raw,kernel_plane --json";
+    let output = swarm_bench(line, &temporary).output().unwrap();
     let report = String::from_utf8_lossy(&output.stdout);
     assert!(output.status.success(), "{}", stderr(&output));
     let report: Value = serde_json::from_str(&report).expect("one JSON object");
@@ -65,8 +65,8 @@ fn the_report_has_rows_and_no_files_remain() {
 #[test]
 fn the_mesh_is_measured_with_a_whole_swarm() {
     let Some(temporary) = set_up() else { return };
-    let line = "bench mesh --services 3 --changes 2 --rounds 1 --seconds 0.1 --json";
-    let output = swarm_bin(line, &temporary).output().unwrap();
+    let line = "mesh --services 3 --changes 2 --rounds 1 --seconds 0.1 --json";
+    let output = swarm_bench(line, &temporary).output().unwrap();
     assert!(output.status.success(), "{}", stderr(&output));
     let report: Value = serde_json::from_slice(&output.stdout).expect("one JSON object");
     let rows: Vec<&str> = report["rows"]
@@ -93,7 +93,7 @@ fn the_mesh_is_measured_with_a_whole_swarm() {
 #[test]
 fn no_acknowledged_write_is_lost_in_any_fault() {
     let Some(temporary) = set_up() else { return };
-    let output = swarm_bin("bench faults --count 6 --json", &temporary)
+    let output = swarm_bench("faults --count 6 --json", &temporary)
         .output()
         .unwrap();
     assert!(output.status.success(), "{}", stderr(&output));
@@ -120,9 +120,8 @@ fn no_acknowledged_write_is_lost_in_any_fault() {
 #[test]
 fn an_interrupt_ends_everything() {
     let Some(temporary) = set_up() else { return };
-    let line =
-        "bench dataplane --rounds 900 --seconds 0.2 --only kernel_plane,user_plane --tests tcp_rr";
-    let child = swarm_bin(line, &temporary)
+    let line = "dataplane --rounds 900 --seconds 0.2 --only kernel_plane,user_plane --tests tcp_rr";
+    let child = swarm_bench(line, &temporary)
         .stderr(Stdio::null())
         .spawn()
         .unwrap();
@@ -164,7 +163,7 @@ fn an_interrupt_ends_everything() {
 #[test]
 fn the_list_needs_no_root_and_unknown_layouts_are_named() {
     let temporary = tempfile::tempdir().unwrap();
-    let output = swarm_bin("bench dataplane --list", &temporary)
+    let output = swarm_bench("dataplane --list", &temporary)
         .output()
         .unwrap();
     let report = String::from_utf8_lossy(&output.stdout);
@@ -174,7 +173,7 @@ fn the_list_needs_no_root_and_unknown_layouts_are_named() {
             "{report}"
         );
     }
-    let output = swarm_bin("bench dataplane --only nobody", &temporary)
+    let output = swarm_bench("dataplane --only nobody", &temporary)
         .output()
         .unwrap();
     assert!(
@@ -197,8 +196,8 @@ fn set_up() -> Option<tempfile::TempDir> {
     Some(tempfile::tempdir().unwrap())
 }
 
-fn swarm_bin(line: &str, temporary: &tempfile::TempDir) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_swarm-bin"));
+fn swarm_bench(line: &str, temporary: &tempfile::TempDir) -> Command {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_swarm-bench"));
     command
         .args(line.split(' '))
         .env("TMPDIR", temporary.path())

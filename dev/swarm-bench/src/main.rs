@@ -1,0 +1,58 @@
+//! Benchmarks of the data planes, the routing mesh and the managers.
+//!
+//! ```text
+//!  launch        the process that the user started; all others end with it
+//!    └─ supervisor    the same command line with `--dir`, as the first process of new namespaces
+//! ```
+//!
+//! `dataplane` compares our data planes with Docker's and third-party ones:
+//!
+//! ```text
+//!  testbed   two nodes and two containers per layout, in their own namespaces (layout, testbed)
+//!     container ─ eth0 ─┐ node ─ eth0 ═ underlay, MTU 1500 ═ eth0 ─ node ┌─ eth0 ─ container
+//!       client          └─ data plane under test ═══════════════════════─┘          server
+//!  rounds    each runs every test in every testbed, with a client and a server (measure, load)
+//!  report    median, minimum and maximum; ratios are computed within a round (report, rows, goals)
+//! ```
+//!
+//! Three benchmarks start whole swarms: `mesh` measures published ports, `managers` the managers,
+//! and `faults` what faults of managers cost. This program contains their daemon (daemon).
+#![forbid(unsafe_code)]
+
+mod args;
+mod daemon;
+mod error;
+mod faults;
+mod goals;
+mod launch;
+mod layout;
+mod load;
+mod managers;
+mod measure;
+mod mesh;
+mod process;
+mod report;
+mod rows;
+mod supervisor;
+mod swarms;
+mod testbed;
+mod tuning;
+mod user_plane;
+
+use std::process::ExitCode;
+
+use clap::Parser as _;
+use swarm_client::out;
+use swarm_demo::signals;
+
+fn main() -> ExitCode {
+    if daemon::is_requested() {
+        return daemon::run();
+    }
+
+    signals::unblock_all();
+    args::Cli::parse().run().unwrap_or_else(|error| {
+        out::stderr_line(format_args!("swarm-bench: {error}"));
+        ExitCode::FAILURE
+    })
+}

@@ -1,0 +1,23 @@
+//! The program `swarm-bin`: a daemon for the `docker` command, a client with the same commands, and
+//! a demo.
+//!
+//! | command | purpose |
+//! |---|---|
+//! | `daemon` | runs one node and serves its Engine API |
+//! | `swarm`, `node`, `network`, `service`, `info` | client commands, as in `docker` |
+//! | `ipam` | checks that no address is used twice, explains one address |
+//! | `backup`, `restore` | saves and restores the state of the swarm |
+//! | `raft-log` | prints the Raft log of a stopped manager |
+//! | `demo` | runs a whole swarm in namespaces on this computer |
+//! | `doctor` | checks what this computer supports |
+//!
+//! The library only has [`main`], for programs that must contain the daemon, such as the
+//! benchmarks. To embed a node, use `swarm-node` and `swarm-docker`.
+#![forbid(unsafe_code)]
+
+mod args;
+mod daemon;
+mod logging;
+mod raft_log;
+
+pub use args::main;
