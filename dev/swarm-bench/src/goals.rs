@@ -30,7 +30,6 @@ impl Goal {
         Self::new("user_plane_sealed/tcp_bulk/vs_user_plane", 0.4, 0.7),
         Self::new("user_plane/tcp_bulk/vs_nebula", 8.0, 12.0),
         Self::new("user_plane/tcp_bulk/vs_fastd", 6.0, 10.0),
-        Self::new("codec/parse", 15.0, 9.0),
         Self::new("mesh/requests/vs_masquerade", 0.95, 1.05),
         Self::new("mesh/connections/vs_masquerade", 0.9, 1.0),
         Self::new("soak/repeated_syns", 0.0, 0.0),

@@ -17,15 +17,7 @@ pub(crate) struct Report {
     load: &'static str,
     /// By layout and metric; then by round.
     samples: BTreeMap<(&'static str, Metric), BTreeMap<u32, f64>>,
-    packet_costs: Vec<PacketCost>,
     omissions: Vec<Omission>,
-}
-
-/// Time that a step of the packet path takes, measured several times.
-#[derive(Clone, Debug)]
-struct PacketCost {
-    name: String,
-    nanoseconds: Vec<f64>,
 }
 
 /// A layout without results.
@@ -70,14 +62,6 @@ impl Report {
             .insert(round, value);
     }
 
-    /// Adds the time that a step of the packet path takes, measured several times.
-    pub(crate) fn add_packet_cost(&mut self, name: impl Into<String>, nanoseconds: Vec<f64>) {
-        self.packet_costs.push(PacketCost {
-            name: name.into(),
-            nanoseconds,
-        });
-    }
-
     /// Adds the reason why a layout has no results, or no further ones.
     pub(crate) fn omit(&mut self, kind: OmissionKind, layout: &'static str, reason: String) {
         self.omissions.push(Omission {
@@ -96,11 +80,7 @@ impl Report {
 
     /// The report as JSON.
     pub(crate) fn json(&self) -> Value {
-        let rows = self
-            .ratios()
-            .into_iter()
-            .chain(self.layout_rows())
-            .chain(self.packet_cost_rows());
+        let rows = self.ratios().into_iter().chain(self.layout_rows());
         json!({
             "benchmark": "dataplane",
             "rounds": self.rounds,
@@ -141,16 +121,7 @@ impl Report {
             kernel_release(),
         )];
         parts.push(self.layout_table());
-        parts.push(goal_table(
-            self.ratios().into_iter().chain(self.packet_cost_rows()),
-        ));
-        let mut costs = Table::new(["PACKET PATH", "NANOSECONDS", "MIN TO MAX"]);
-        for Row { name, summary, .. } in self.packet_cost_rows() {
-            let Summary { median, min, max } = summary;
-            let range = format!("{} to {}", format_number(min), format_number(max));
-            costs.row([name, format_number(median), range]);
-        }
-        parts.push(costs.render());
+        parts.push(goal_table(self.ratios().into_iter()));
         for Omission {
             kind,
             layout,
@@ -254,13 +225,6 @@ impl Report {
         rows
     }
 
-    fn packet_cost_rows(&self) -> Vec<Row> {
-        let costs = self.packet_costs.iter();
-        costs
-            .filter_map(|cost| Row::new(cost.name.clone(), cost.nanoseconds.clone(), "ns"))
-            .collect()
-    }
-
     fn summary(&self, layout: &'static str, metric: Metric) -> Option<Summary> {
         Summary::new(
             self.samples
@@ -287,7 +251,6 @@ mod tests {
                 report.add_sample("nebula", Metric::TcpBulk, round, value);
             }
         }
-        report.add_packet_cost("codec/parse", vec![9.5, 8.0, 30.0]);
         report.omit(OmissionKind::Absent, "tinc", "apt install tinc".to_owned());
         let json = report.json();
         let ratio = row(&json, "nebula/tcp_bulk/vs_docker");
@@ -296,11 +259,6 @@ mod tests {
             (&json!(0.05), &json!(0.05), &json!(0.05))
         );
         assert_eq!(row(&json, "docker/tcp_bulk")["unit"], "Gbit/s");
-        let parse = row(&json, "codec/parse");
-        assert_eq!(
-            (&parse["median"], &parse["met"]),
-            (&json!(9.5), &json!(true))
-        );
         assert_eq!(json["absent"][0]["why"], "apt install tinc");
         assert!(!report.has_failures());
         let text = report.text();

@@ -13,7 +13,6 @@ use crate::error::BenchError;
 use crate::layout::Layout;
 use crate::load::CONNECT_TIMEOUT;
 use crate::measure::{Sample, TestRunner};
-use crate::micro;
 use crate::process::exit_when_stdin_is_closed;
 use crate::report::{OmissionKind, Report};
 use crate::testbed::Testbed;
@@ -45,7 +44,6 @@ impl DataplaneRun<'_> {
 
         let mut report = Report::new(self.plan.rounds, self.plan.seconds, self.plan.iperf3()?);
         out::stderr_line(self.plan.summary()?);
-        micro::measure(&mut report)?;
         let runner = TestRunner {
             seconds: self.plan.seconds,
             iperf3: self.plan.iperf3()?,

@@ -50,7 +50,6 @@ fn the_report_has_rows_and_no_files_remain() {
             );
         }
     }
-    assert!(median("codec/parse") > 0.0);
     assert_eq!(
         (&report["absent"], &report["failed"]),
         (&Value::Array(vec![]), &Value::Array(vec![]))
