@@ -15,9 +15,9 @@
 //! ```
 //!
 //! The state machines of `overlay-gossip`, `overlay-raft` and `swarm-state` are the real ones,
-//! including the leader's decisions. This crate simulates what `swarm-node` does with sockets,
-//! disks and processes: sessions end when a message is lost, disks lose unfinished writes in a
-//! power failure, and processes take time and can fail.
+//! including the decisions of the leader and of the task supervisors. This crate simulates what
+//! `swarm-node` does with sockets, disks and processes: sessions end when a message is lost, disks
+//! lose unfinished writes in a power failure, and processes take time and can fail.
 //!
 //! | module | content |
 //! |---|---|

@@ -239,7 +239,7 @@ impl Node {
         let Some(running) = &mut self.running else {
             return;
         };
-        running.worker.handle_timeout(time.now, time.at);
+        running.worker.handle_timeout(time);
         if let Some(manager) = &mut running.manager {
             manager.handle_timeout(time.now);
         }

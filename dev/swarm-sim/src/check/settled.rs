@@ -265,16 +265,12 @@ fn tables(nodes: &[Node], state: &State) -> Result<(), Unsettled> {
             continue;
         }
         for attachment in &task.networks {
-            let addresses: Vec<String> = attachment
-                .addresses
-                .iter()
-                .map(ToString::to_string)
-                .collect();
+            let value = crate::worker::endpoint_value(attachment);
             let row = row(
                 owner.as_str(),
                 task.id.as_str(),
                 Phase::Ready,
-                addresses.join(" ").as_bytes(),
+                value.as_bytes(),
             );
             expected
                 .entry(attachment.network_id.to_string())

@@ -2,9 +2,9 @@
 //! their endpoints.
 
 mod session;
-mod task_run;
+mod tasks;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;
 use std::time::Instant;
 
@@ -12,24 +12,25 @@ use bytes::Bytes;
 use overlay_gossip::Phase;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
-use swarm_state::leader::WorkerSession;
+use swarm_state::leader::{EarlierTasks, LocalTasks, WorkerSession};
 use swarm_state::object::{Attachment, TaskStatus};
-use swarm_state::{Assignment, NetworkId, TaskId, Timestamp};
+use swarm_state::{Assignment, NetworkId, TaskId};
 
 use crate::manager::Time;
 use crate::message::{Frame, WorkerMessage};
 use crate::{Config, Mutation, NodeIndex, Processes};
 use session::Connection;
-use task_run::TaskRun;
+pub(crate) use tasks::endpoint_value;
+use tasks::{Process, SupervisedTask};
 
 /// The content of a worker's disk.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct WorkerDisk {
     assignment: Option<Assignment>,
-    /// Tasks whose process was started. They are not started again.
-    started: BTreeSet<TaskId>,
-    /// Processes that continue without the daemon. A power failure ends them.
-    processes: BTreeMap<TaskId, TaskRun>,
+    /// The exit codes of the processes that have ended.
+    exit_codes: BTreeMap<TaskId, i32>,
+    /// The running processes. They continue without the daemon; a power failure ends them.
+    processes: BTreeMap<TaskId, Process>,
     /// How often the host got another address.
     pub(crate) address_changes: u8,
     /// Managers known before the first assignment.
@@ -54,7 +55,8 @@ pub(crate) struct Worker {
     pub(crate) has_left: bool,
     /// The states that any leader has got, for [`Mutation::StatesNotRepeated`].
     reported: BTreeMap<TaskId, TaskStatus>,
-    runs: BTreeMap<TaskId, TaskRun>,
+    tasks: LocalTasks,
+    supervised: BTreeMap<TaskId, SupervisedTask>,
     /// The states of tasks, until they are not assigned any more.
     statuses: BTreeMap<TaskId, TaskStatus>,
     /// The release sequence up to which the node uses no released address any more.
@@ -96,47 +98,52 @@ impl Worker {
     /// Starts a worker with the content of its disk.
     pub(crate) fn new(
         me: NodeIndex,
-        disk: WorkerDisk,
+        mut disk: WorkerDisk,
         config: &Config,
         time: Time,
         seed: u64,
     ) -> Self {
-        let Time { now, at } = time;
+        if config.mutation == Some(Mutation::TasksNotAdopted) {
+            disk.processes.clear();
+        }
+
         let managers = disk
             .managers
             .iter()
             .filter_map(|manager| manager.manager_addr().parse().ok());
-        let session = WorkerSession::new(now, managers.collect(), disk.assignment.as_ref());
+        let session = WorkerSession::new(time.now, managers.collect(), disk.assignment.as_ref());
         let mut worker = Self {
             me,
             ip: me.ip_after(disk.address_changes),
             processes: config.processes,
             mutation: config.mutation,
             rng: StdRng::seed_from_u64(seed),
-            assignment: disk.assignment.clone(),
+            assignment: None,
             is_disk_full: false,
             session,
             connection: None,
             sessions: seed << 16, // no number is used twice
             has_left: false,
             reported: BTreeMap::new(),
-            runs: BTreeMap::new(),
+            tasks: LocalTasks::new(EarlierTasks::default()),
+            supervised: BTreeMap::new(),
             statuses: BTreeMap::new(),
             release_seq: 0,
             out: VecDeque::new(),
             disk,
         };
-        if worker.disk.assignment.is_some() {
-            worker.out.push_back(WorkerOutput::Assigned);
+
+        // A process that has ended while no daemon ran is not adopted.
+        worker.reap_processes(time.now);
+        worker.tasks = worker.disk.local_tasks();
+        if let Some(saved) = worker.disk.assignment.clone() {
+            worker.assign(time, saved);
         }
-        worker.adopt_processes(at);
         worker
     }
 
     /// The content of the disk, and the processes that continue, after the end of the daemon.
-    pub(crate) fn into_disk(mut self) -> WorkerDisk {
-        self.disk.processes = self.runs;
-        self.disk.processes.retain(|_, run| run.has_process());
+    pub(crate) fn into_disk(self) -> WorkerDisk {
         self.disk
     }
 
@@ -145,14 +152,16 @@ impl Worker {
     }
 
     pub(crate) fn poll_timeout(&self) -> Option<Instant> {
-        let runs = self.runs.values().filter_map(|task_run| task_run.due);
-        runs.chain(self.session.poll_timeout().filter(|_| !self.has_left))
-            .min()
+        let mut session = self.session.poll_timeout();
+        if self.has_left {
+            session = None;
+        }
+        session.into_iter().chain(self.next_task_event()).min()
     }
 
-    pub(crate) fn handle_timeout(&mut self, now: Instant, at: Timestamp) {
-        self.handle_due_runs(now, at);
-        self.maintain_session(now);
+    pub(crate) fn handle_timeout(&mut self, time: Time) {
+        self.drive_tasks(time);
+        self.maintain_session(time.now);
     }
 
     pub(crate) const fn assignment(&self) -> Option<&Assignment> {
@@ -171,18 +180,15 @@ impl Worker {
 
     /// The tasks that are running.
     pub(crate) fn running(&self) -> impl Iterator<Item = TaskId> {
-        self.runs
+        self.supervised
             .iter()
-            .filter(|(_, task_run)| task_run.is_running())
+            .filter(|(_, task)| task.supervisor.is_running())
             .map(|(id, _)| *id)
     }
 
     /// All tasks with a process.
     pub(crate) fn processes(&self) -> impl Iterator<Item = TaskId> {
-        self.runs
-            .iter()
-            .filter(|(_, task_run)| task_run.has_process())
-            .map(|(id, _)| *id)
+        self.disk.processes.keys().copied()
     }
 
     fn note(&mut self, text: String) {

@@ -7,6 +7,7 @@ use swarm_state::Timestamp;
 use swarm_state::leader::{Member, Report, Reports, WorkerInput};
 
 use super::{Worker, WorkerOutput};
+use crate::manager::Time;
 use crate::message::{Frame, LeaderMessage, WorkerMessage};
 use crate::{Mutation, NodeIndex};
 
@@ -25,6 +26,7 @@ impl Worker {
         if self.has_left {
             return;
         }
+
         if let Some(manager) = self
             .session
             .poll_dial(now)
@@ -39,6 +41,7 @@ impl Worker {
             });
             self.session.handle_input(now, WorkerInput::Connected);
         }
+
         let reports = Reports {
             tasks: &self.statuses,
             release_seq: self.release_seq,
@@ -56,6 +59,7 @@ impl Worker {
                 Report::Routes(_) | Report::Heartbeat => WorkerMessage::Heartbeat,
             });
         }
+
         for message in messages {
             self.send(message);
         }
@@ -78,6 +82,7 @@ impl Worker {
         if connection.number != frame.session || self.session.manager().is_none() {
             return;
         }
+
         let input = match &frame.body {
             LeaderMessage::Redirect(leader) => WorkerInput::Redirected(
                 leader.and_then(|leader| leader.manager_addr().parse().ok()),
@@ -91,17 +96,20 @@ impl Worker {
             }
             LeaderMessage::Assignment(_) | LeaderMessage::Heartbeat => WorkerInput::Received,
         };
+
         connection.next_received += 1;
         self.session.handle_input(now, input);
         if input == WorkerInput::Removed {
             self.out.push_back(WorkerOutput::Removed);
         }
+
         if let LeaderMessage::Assignment(update) = frame.body
             && input == WorkerInput::Received
             && let Some(assignment) = update.apply(self.assignment())
         {
             self.session.set_assignment(&assignment);
-            self.assign(now, at, assignment);
+            self.assign(Time { now, at }, assignment);
+            self.maintain_session(now);
         }
     }
 
@@ -134,6 +142,7 @@ impl Worker {
         let Some(connection) = &mut self.connection else {
             return;
         };
+
         if let WorkerMessage::Statuses(updates) = &mut body
             && self.mutation == Some(Mutation::StatesNotRepeated)
         {
@@ -144,6 +153,7 @@ impl Worker {
                     != Some(&update.status)
             });
         }
+
         let frame = Frame {
             session: connection.number,
             sequence: connection.next_sent,

@@ -18,12 +18,15 @@
 //! 3. For each session whose node is registered, [`Leader::poll_session`] within
 //!    [`CHANGE_DEBOUNCE`] after a change of the state and at [`Leader::next_heartbeat`].
 //!
-//! [`WorkerSession`] is the other end of a session.
+//! [`WorkerSession`] is the other end of a session. [`LocalTasks`] and [`TaskSupervisor`] decide
+//! what the worker does with the tasks that it gets.
 
 mod failed_nodes;
+mod local_tasks;
 mod role_change;
 mod session;
 mod skipped_steps;
+mod task_supervisor;
 mod worker_session;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -32,12 +35,17 @@ use std::time::{Duration, Instant};
 
 use crate::spec::NodeRole;
 use crate::{NodeId, Operation, PlanStep, ReplyValue, State, TaskId, Timestamp, reconcile};
+pub use local_tasks::{EarlierTasks, LocalTasks};
 pub use role_change::{ManagerState, RoleChange};
 use session::Session;
 pub use session::{
     AssignmentUpdate, CHANGE_DEBOUNCE, HEARTBEAT_INTERVAL, SessionId, SessionOutput,
 };
 use skipped_steps::SkippedSteps;
+pub use task_supervisor::{
+    EndpointPhase, NodeNetwork, TaskAction, TaskCondition, TaskHistory, TaskInput, TaskOutput,
+    TaskSupervisor,
+};
 pub use worker_session::{Report, Reports, SESSION_READ_TIMEOUT, WorkerInput, WorkerSession};
 
 /// The decisions of the leader.
