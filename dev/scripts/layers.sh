@@ -11,6 +11,7 @@ declare -A may=(
   [swarm-runtime]="overlay-linux"
   [swarm-node]="overlay-core overlay-gossip overlay-ipam overlay-lb overlay-raft overlay-linux swarm-runtime swarm-state"
   [swarm-docker]="swarm-node swarm-state overlay-ipam overlay-core"
+  [gossip-tools]="*"
   [swarm-sim]="*"
   [swarm-client]=""
   [swarm-demo]="swarm-client swarm-node overlay-lab overlay-linux"

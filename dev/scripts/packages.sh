@@ -5,7 +5,7 @@ set -euo pipefail
 cd "$(dirname "$0")/../.."
 dir=$PWD/target/packages
 rm -f target/package/*.crate
-cargo package --quiet --workspace --exclude swarm-sim --no-verify --allow-dirty 2>&1 | { grep -A4 '^error' || true; }
+cargo package --quiet --workspace --exclude gossip-tools --exclude swarm-sim --no-verify --allow-dirty 2>&1 | { grep -A4 '^error' || true; }
 rm -rf "$dir/crates" "$dir/examples"
 mkdir -p "$dir/crates" "$dir/examples"
 printf '[workspace]\nmembers = ["examples/*", "crates/swarm-bin-*"]\nresolver = "3"\n\n[patch.crates-io]\n' >"$dir/Cargo.toml"

@@ -149,7 +149,7 @@ pub struct Config {
     /// Largest value of a record. 64 KiB.
     pub max_value_len: usize,
     /// A rule of the protocol to violate, to test the simulator's checks.
-    #[cfg(feature = "sim")]
+    #[cfg(feature = "sim-hooks")]
     #[doc(hidden)]
     pub broken_rule: Option<ProtocolRule>,
 }
@@ -157,8 +157,8 @@ pub struct Config {
 /// A rule of the protocol that tests of the simulator violate on purpose.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[cfg_attr(
-    not(feature = "sim"),
-    expect(unreachable_pub, reason = "exported with the feature sim")
+    not(feature = "sim-hooks"),
+    expect(unreachable_pub, reason = "exported with the feature sim-hooks")
 )]
 pub enum ProtocolRule {
     /// A dead member becomes alive only by a message that is newer than its death.
@@ -271,12 +271,12 @@ impl Config {
     }
 
     /// Whether this node violates a rule on purpose.
-    #[cfg(feature = "sim")]
+    #[cfg(feature = "sim-hooks")]
     pub(crate) fn breaks(&self, rule: ProtocolRule) -> bool {
         self.broken_rule == Some(rule)
     }
 
-    #[cfg(not(feature = "sim"))]
+    #[cfg(not(feature = "sim-hooks"))]
     #[expect(clippy::unused_self, reason = "only simulated nodes violate rules")]
     pub(crate) fn breaks(&self, _rule: ProtocolRule) -> bool {
         false
@@ -332,7 +332,7 @@ impl Config {
             old_generation_retention: Duration::from_secs(10),
             max_records: 1_000_000,
             max_value_len: 64 << 10,
-            #[cfg(feature = "sim")]
+            #[cfg(feature = "sim-hooks")]
             broken_rule: None,
         }
     }

@@ -17,7 +17,6 @@
 //! | [`wire`] | the wire format: messages, compression, encryption, streams |
 //! | `tokio` | the driver (feature `tokio`) |
 //! | `serf` | serf's protocol above the membership (feature `serf`) |
-//! | `sim` | simulated clusters on a virtual clock (feature `sim`) |
 //!
 //! With the feature `tracing`, the crate logs changes of members, and for each suspicion and death
 //! its evidence.
@@ -35,14 +34,15 @@ mod name;
 mod output;
 #[cfg(feature = "serf")]
 pub mod serf;
-#[cfg(feature = "sim")]
-pub mod sim;
 mod stats;
 mod table;
 #[cfg(feature = "tokio")]
 pub mod tokio;
 pub mod wire;
 
+#[cfg(feature = "sim-hooks")]
+#[doc(hidden)]
+pub use config::ProtocolRule;
 pub use config::{Config, Profile};
 pub use key::{Key, KeyError};
 pub use member::{Member, MemberState, ProtocolVersions};

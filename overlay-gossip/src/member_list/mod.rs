@@ -216,7 +216,7 @@ impl MemberList {
 
     /// Uses this allocation for the member if its content is the same, so that simulated nodes
     /// share memory.
-    #[cfg(feature = "sim")]
+    #[cfg(feature = "sim-hooks")]
     pub(crate) fn intern(&mut self, member: &Arc<Member>) {
         if let Some(entry) = self.get_mut(member.name.as_str())
             && entry.member == *member

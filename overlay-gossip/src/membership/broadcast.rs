@@ -343,7 +343,7 @@ impl BroadcastQueue {
     }
 }
 
-#[cfg(feature = "sim")]
+#[cfg(feature = "sim-hooks")]
 impl BroadcastQueue {
     /// Whether there are several messages about the state of one member.
     pub(super) fn is_contradictory(&self) -> bool {

@@ -17,8 +17,8 @@ mod probe;
 mod push_pull;
 #[cfg(feature = "serf")]
 mod serf;
-#[cfg(feature = "sim")]
-mod sim;
+#[cfg(feature = "sim-hooks")]
+mod sim_hooks;
 mod suspicion;
 mod user_message;
 mod verdict;

@@ -115,7 +115,7 @@ struct Settings {
     gossip_interval: Duration,
     gossip_nodes: usize,
     retransmit_multiplier: u32,
-    #[cfg(feature = "sim")]
+    #[cfg(feature = "sim-hooks")]
     broken_rule: Option<ProtocolRule>,
 }
 
@@ -136,7 +136,7 @@ impl Settings {
             gossip_interval: config.gossip_interval,
             gossip_nodes: config.gossip_nodes.max(1),
             retransmit_multiplier: config.retransmit_multiplier.max(1),
-            #[cfg(feature = "sim")]
+            #[cfg(feature = "sim-hooks")]
             broken_rule: config.broken_rule,
         }
     }
@@ -411,12 +411,12 @@ impl Tables {
         }
     }
 
-    #[cfg(feature = "sim")]
+    #[cfg(feature = "sim-hooks")]
     fn breaks(&self, rule: ProtocolRule) -> bool {
         self.settings.broken_rule == Some(rule)
     }
 
-    #[cfg(not(feature = "sim"))]
+    #[cfg(not(feature = "sim-hooks"))]
     #[expect(clippy::unused_self, reason = "only simulated nodes violate rules")]
     fn breaks(&self, _rule: ProtocolRule) -> bool {
         false

@@ -1,0 +1,95 @@
+//! A member of a memberlist or serf cluster: prints events as JSON and reads commands.
+#![allow(
+    clippy::print_stdout,
+    clippy::print_stderr,
+    reason = "prints to the terminal"
+)]
+
+mod commands;
+mod options;
+mod report;
+
+use std::error::Error;
+use std::process::ExitCode;
+
+use overlay_gossip::tokio::Agent;
+use tokio::io::{AsyncBufReadExt, BufReader};
+use tokio::signal::unix::{SignalKind, signal};
+
+use crate::commands::Commands;
+use crate::options::Options;
+use crate::report::print_event;
+
+#[tokio::main(flavor = "current_thread")]
+async fn main() -> ExitCode {
+    match options::parse(std::env::args().skip(1)) {
+        Ok(Some(options)) => match run(options).await {
+            Ok(()) => ExitCode::SUCCESS,
+            Err(error) => {
+                eprintln!("gossip-agent: {error}");
+                ExitCode::FAILURE
+            }
+        },
+        Ok(None) => {
+            println!("{}", options::HELP);
+            ExitCode::SUCCESS
+        }
+        Err(error) => {
+            eprintln!("gossip-agent: {error} (see --help)");
+            ExitCode::from(2)
+        }
+    }
+}
+
+async fn run(options: Options) -> Result<(), Box<dyn Error>> {
+    let Options {
+        config,
+        serf,
+        bind,
+        advertise,
+        join,
+    } = options;
+    let agent = match serf {
+        Some(serf) => Agent::bind_serf(config, serf, bind, advertise).await,
+        None => Agent::bind(config, bind, advertise).await,
+    };
+    let (agent, mut events) = agent.map_err(|error| format!("{bind}: {error}"))?;
+    eprintln!(
+        "gossip-agent: {} listens on {} (UDP and TCP)",
+        agent.name(),
+        agent.local_addr()
+    );
+    agent.join(join);
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut lines = BufReader::new(tokio::io::stdin()).lines();
+    let mut has_input = true;
+    let mut commands = Commands::new(agent.clone());
+    loop {
+        tokio::select! {
+            Some(event) = events.recv() => {
+                print_event(&event);
+                commands.on_event(event);
+            }
+            line = lines.next_line(), if has_input => match line {
+                Ok(Some(line)) if line.trim() == "leave" => break,
+                Ok(Some(line)) => {
+                    if let Err(error) = commands.run(&line).await {
+                        eprintln!("gossip-agent: {error}");
+                    }
+                }
+                // The agent continues without commands.
+                Ok(None) | Err(_) => has_input = false,
+            },
+            _ = terminate.recv() => break,
+            _ = interrupt.recv() => break,
+        }
+    }
+    agent.leave().await;
+    while let Ok(event) = events.try_recv() {
+        print_event(&event);
+    }
+    agent.shutdown().await;
+    // The thread that reads standard input would block the end of `main`.
+    std::process::exit(0);
+}

@@ -1,0 +1,20 @@
+//! Simulated clusters of `overlay-gossip`, and the programs of this crate.
+#![allow(
+    clippy::unwrap_used,
+    clippy::indexing_slicing,
+    clippy::disallowed_methods,
+    clippy::print_stdout,
+    clippy::wildcard_enum_match_arm,
+    unreachable_pub,
+    reason = "tests"
+)]
+
+mod agent;
+mod bench;
+mod chaos;
+mod decode;
+mod failures;
+mod joining;
+mod known_bugs;
+mod tables;
+mod world;
