@@ -58,6 +58,6 @@ pub use table::{
 pub use wire::WireError;
 pub use wire::stream::FrameScanner;
 
-#[cfg(all(doctest, feature = "serf", feature = "tokio"))]
+#[cfg(all(doctest, feature = "tokio"))]
 #[doc = include_str!("../README.md")]
 struct Readme;

@@ -170,27 +170,28 @@ fn messages_that_expand_too_much_are_rejected() {
 }
 
 #[test]
-fn serf_queries_are_answered_to_members_only() {
+fn serf_queries_and_responses_are_ignored() {
     let now = Instant::now();
-    let count_replies = |datagrams: &[&str]| {
-        let config = Config::new(NodeName::new("watcher").unwrap(), Profile::Lan);
-        let mut node = Membership::with_serf(config, serf::Options::default(), now, 1);
-        for name in datagrams {
-            let payload = &Vector::load(name).payload;
-            let from = "127.0.0.11:7946".parse().unwrap();
-            node.handle_input(now, Input::Datagram { from, payload })
-                .unwrap();
-        }
-        let outputs = std::iter::from_fn(|| node.poll_output());
-        outputs
-            .filter(|o| matches!(o, Output::Transmit(t) if t.payload.starts_with(b"\x08\x05")))
-            .count()
-    };
-    let members = "plain-07-compound_alive_alive_alive_user-join_crc";
-    let query = "plain-12-user-query_crc";
-    assert_eq!(count_replies(&[query]), 0);
-    assert_eq!(count_replies(&[members, query]), 1);
-    assert_eq!(count_replies(&[members, query, query]), 1);
+    let config = Config::new(NodeName::new("watcher").unwrap(), Profile::Lan);
+    let mut node = Membership::with_serf(config, serf::Options::default(), now, 1);
+    let from = "127.0.0.11:7946".parse().unwrap();
+
+    // The sender is a member.
+    let payload = &Vector::load("plain-07-compound_alive_alive_alive_user-join_crc").payload;
+    node.handle_input(now, Input::Datagram { from, payload })
+        .unwrap();
+    while node.poll_output().is_some() {}
+    let ignored_before = node.stats().ignored;
+
+    for name in ["plain-12-user-query_crc", "plain-11-user-queryResponse"] {
+        let payload = &Vector::load(name).payload;
+        node.handle_input(now, Input::Datagram { from, payload })
+            .unwrap();
+    }
+
+    assert!(node.poll_output().is_none());
+    assert_eq!(node.stats().ignored, ignored_before + 2);
+    assert_eq!(node.stats().malformed, 0);
 }
 
 proptest! {

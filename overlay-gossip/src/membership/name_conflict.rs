@@ -22,11 +22,6 @@ struct NameClaim {
 }
 
 impl NameClaims {
-    #[cfg(feature = "serf")]
-    pub(super) fn has_claimant_at(&self, addr: std::net::SocketAddr) -> bool {
-        self.0.values().any(|claim| claim.claimant.addr == addr)
-    }
-
     fn remove_expired(&mut self, now: Instant) {
         self.0.retain(|_, claim| claim.expires > now);
     }

@@ -1,17 +1,11 @@
 //! serf's protocol: carries out its effects, and connects it with the membership.
 
-use std::net::SocketAddr;
 use std::time::Instant;
 
 use bytes::Bytes;
-use rand::Rng;
 
 use super::{LeaveState, Membership};
-use crate::member_list::log_scale;
-use crate::serf::{
-    self, Effect, EventError, LocalNode, Options, Query, QueryContext, QueryError, QueryId,
-    ReceivedQuery, ResponseError, Serf, Tags,
-};
+use crate::serf::{self, Effect, EventError, Options, Serf, Tags};
 use crate::wire::message::{FailureReport, Message};
 use crate::wire::packet::COMPOUND_OVERHEAD;
 use crate::{Config, Event, MemberState, NodeName, ProtocolVersions};
@@ -50,50 +44,6 @@ impl Membership {
         Ok(())
     }
 
-    /// Sends a query to the members that match, including this node. Replies follow as
-    /// [`serf::Event::QueryAck`] and [`serf::Event::QueryResponse`]; after the timeout,
-    /// [`serf::Event::QueryFinished`].
-    ///
-    /// # Errors
-    ///
-    /// [`QueryError`] when the query is invalid, too many are running, or serf is not enabled.
-    pub fn query(&mut self, now: Instant, query: &Query) -> Result<QueryId, QueryError> {
-        let members = self.members.up();
-        let context = QueryContext {
-            local: LocalNode {
-                is_leaving: self.leave_state != LeaveState::Member,
-                metadata: &self.config.metadata,
-            },
-            reply_to: self.config.advertise,
-            id: self.rng.random::<u32>() >> 1,
-            default_timeout: self.config.gossip_interval * 16 * log_scale(members),
-            members,
-        };
-        let serf = self.serf.as_mut().ok_or(QueryError::Disabled)?;
-        let (id, effects) = serf.send_query(now, query, context)?;
-        self.next_gossip = self.next_gossip.min(now);
-        self.apply_effects(now, effects, &[]);
-        Ok(id)
-    }
-
-    /// Responds to a query that was received with [`serf::Event::Query`]. The sender ignores all
-    /// responses but the first one.
-    ///
-    /// # Errors
-    ///
-    /// [`ResponseError`] when the response is too long or too late, or serf is not enabled.
-    pub fn respond_to_query(
-        &mut self,
-        now: Instant,
-        query: &ReceivedQuery,
-        payload: &[u8],
-    ) -> Result<(), ResponseError> {
-        let serf = self.serf.as_mut().ok_or(ResponseError::Disabled)?;
-        let effect = serf.send_response(now, query, payload)?;
-        self.apply_effects(now, effect.into_iter().collect(), &[]);
-        Ok(())
-    }
-
     /// Changes the tags of this node.
     pub fn set_tags(&mut self, now: Instant, tags: &Tags) {
         self.set_metadata(now, tags.to_metadata());
@@ -101,13 +51,9 @@ impl Membership {
 
     pub(super) fn on_serf_message(&mut self, now: Instant, body: &[u8]) {
         let is_leaving = self.leave_state != LeaveState::Member;
-        let local = LocalNode {
-            is_leaving,
-            metadata: &self.config.metadata,
-        };
         let Some(serf) = &mut self.serf else { return };
         serf.remove_unused_statuses(now, |name| self.members.get(name.as_str()).is_some());
-        match serf.handle_message(now, body, local) {
+        match serf.handle_message(now, body, is_leaving) {
             Ok(effects) => self.apply_effects(now, effects, body),
             Err(error) => self.stats.count(error),
         }
@@ -246,101 +192,9 @@ impl Membership {
                 Effect::Broadcast(message) => self.queue_serf_message(&message, false),
                 Effect::Event(event) => self.event(Event::Serf(event)),
                 Effect::MemberLeft { name, prune } => self.on_member_left(now, &name, prune),
-                Effect::Send { to, message } => self.send_serf_message(to, &message),
-                Effect::Respond { query, response } => self.send_response(&query, &response),
-                Effect::InternalQuery(query) => self.on_internal_query(now, query),
-                Effect::NameConflict(query) => self.respond_to_name_conflict(now, &query),
+                Effect::Ignore => self.stats.ignored += 1,
             }
         }
-    }
-
-    /// Sends a message to a member, or to a node that claims a member's name. Other addresses get
-    /// nothing, so that nobody can use this node to send datagrams to other hosts.
-    fn send_serf_message(&mut self, to: SocketAddr, body: &[u8]) {
-        if self.members.by_addr(to).is_some() || self.name_claims.has_claimant_at(to) {
-            self.transmit(to, &Message::User(body).to_vec(), false);
-        } else {
-            self.stats.ignored += 1;
-        }
-    }
-
-    fn send_response(&mut self, query: &ReceivedQuery, response: &[u8]) {
-        let (to, relays) = (query.reply_to, usize::from(query.relay));
-        self.send_serf_message(to, response);
-        if relays == 0 || self.members.len() <= relays || self.members.by_addr(to).is_none() {
-            return;
-        }
-        let name = query.from.as_ref().map_or("", NodeName::as_str);
-        let Some(message) = serf::relay_message(to, name, response) else {
-            return;
-        };
-        let relays = self.members.random(&mut self.rng, relays, |entry| {
-            let member = &entry.member;
-            member.state == MemberState::Alive
-                && member.versions.has_checksums()
-                && member.addr != to
-        });
-        for name in relays {
-            if let Some(addr) = self
-                .members
-                .get(name.as_str())
-                .map(|entry| entry.member.addr)
-            {
-                self.send_serf_message(addr, &message);
-            }
-        }
-    }
-
-    fn on_internal_query(&mut self, now: Instant, query: Box<ReceivedQuery>) {
-        let name = query.internal_name().unwrap_or_default();
-        if name != "conflict" {
-            if let Some(response) = self.handle_key_query(name, &query.payload) {
-                let _ = self.respond_to_query(now, &query, &response);
-            }
-            return;
-        }
-        let is_claimant = self.name_claims.has_claimant_at(query.reply_to);
-        match &mut self.serf {
-            // The sender claims a member's name. Later, this node knows whether the member has
-            // moved there.
-            Some(serf) if is_claimant => {
-                let until = now + query.deadline.saturating_duration_since(now) * 3 / 4;
-                serf.postpone(until, query);
-            }
-            _ => self.respond_to_name_conflict(now, &query),
-        }
-    }
-
-    /// Responds with the member that has the name. A node whose own name is in question does not
-    /// respond.
-    fn respond_to_name_conflict(&mut self, now: Instant, query: &ReceivedQuery) {
-        let Ok(name) = std::str::from_utf8(&query.payload) else {
-            return;
-        };
-        if name == self.config.name.as_str() {
-            return;
-        }
-        let member = self.members.get(name).map(|entry| &*entry.member);
-        let is_leaving = member.is_some_and(|member| self.has_announced_leave(&member.name));
-        let response = serf::conflict_response(member, is_leaving);
-        let _ = self.respond_to_query(now, query, &response);
-    }
-
-    fn handle_key_query(&mut self, name: &str, payload: &[u8]) -> Option<Vec<u8>> {
-        // While plain text is accepted, senders are not authenticated and must not change keys.
-        let mut no_keys = Vec::new();
-        let keys = if self.config.verify_incoming {
-            &mut self.config.keys
-        } else {
-            &mut no_keys
-        };
-        let response = serf::handle_key_query(name, payload, keys)?;
-        if response.has_changed_keys {
-            self.envelope.set_keys(&self.config.keys);
-            let keys = self.config.keys.clone();
-            self.event(Event::Serf(serf::Event::KeysChanged { keys }));
-        }
-        Some(response.payload)
     }
 
     /// A member leaves, or an operator declares that a dead one has left.

@@ -1,23 +1,18 @@
-//! serf's protocol above the membership: intents, tags, user events and queries. `serf members`
-//! shows nodes of this crate like its own, and both can be in one cluster.
+//! serf's protocol above the membership: intents, tags and user events. `serf members` shows nodes
+//! of this crate like its own, and both can be in one cluster.
 //!
 //! ```text
 //!   user message ──▶ clock ─┬─ join, leave ──▶ status of members: left or failed
-//!                           ├─ user event ───▶ without duplicates, coalesced ──▶ Event::User
-//!                           └─ query ────────▶ relayed; if its filters match: acknowledged ──▶ Event::Query
-//!   Membership::query ──────▶ all members, or those that match ──▶ Event::QueryAck, QueryResponse, QueryFinished
+//!                           └─ user event ───▶ without duplicates, coalesced ──▶ Event::User
 //! ```
 //!
 //! [`Membership::with_serf`](crate::Membership::with_serf) and `Agent::bind_serf` create nodes that
-//! speak it.
+//! speak it. They neither answer nor relay queries, which includes those of `serf keys`;
+//! [`Stats::ignored`](crate::Stats::ignored) counts them.
 
 mod clock;
 mod events;
-mod filter;
-mod keys;
-mod pattern;
 mod push_pull;
-mod query;
 mod queue;
 mod state;
 mod tags;
@@ -27,18 +22,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::{Key, NodeName, ProtocolVersions};
+use crate::ProtocolVersions;
 
 pub use self::events::EventError;
-pub use self::query::{Query, QueryError, QueryId, ReceivedQuery, ResponseError};
 pub use self::tags::{Tags, TagsError};
 
 #[cfg(feature = "tokio")]
 pub(crate) use self::events::check_event;
-pub(crate) use self::keys::handle_key_query;
 pub(crate) use self::push_pull::after_serf_state;
-pub(crate) use self::state::{Effect, LocalNode, QueryContext, Serf};
-pub(crate) use self::wire::{conflict_response, relay_message};
+pub(crate) use self::state::{Effect, Serf};
 
 /// Configuration of serf's protocol.
 #[derive(Clone, Debug, Default)]
@@ -58,40 +50,6 @@ pub struct Options {
 pub enum Event {
     /// A member sent an event to all members.
     User(UserEvent),
-    /// A member sent a query. Call [`respond_to_query`](crate::Membership::respond_to_query) if you
-    /// know its name.
-    Query(ReceivedQuery),
-    /// A member has received a query of this node.
-    QueryAck {
-        /// The query.
-        query: QueryId,
-        /// The member.
-        from: NodeName,
-    },
-    /// A member has responded to a query of this node.
-    QueryResponse {
-        /// The query.
-        query: QueryId,
-        /// The member.
-        from: NodeName,
-        /// The response.
-        payload: Bytes,
-    },
-    /// The timeout of a query of this node has passed.
-    QueryFinished {
-        /// The query.
-        query: QueryId,
-        /// Number of members that acknowledged it.
-        acks: usize,
-        /// Number of members that responded.
-        responses: usize,
-    },
-    /// A member changed the keys of the cluster, as `serf keys` does. They are in use already: the
-    /// first one encrypts, all of them decrypt. Store them for the next start.
-    KeysChanged {
-        /// All keys.
-        keys: Vec<Key>,
-    },
 }
 
 /// An event that a member sent to all members.

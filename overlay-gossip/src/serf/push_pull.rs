@@ -18,7 +18,7 @@ impl Serf {
             .collect();
         let mut out = vec![PUSH_PULL];
         let mut w = Writer(&mut out);
-        w.map(6);
+        w.map(5);
         w.key("EventLTime").uint(self.events.clock.now());
         self.events.emit(w.key("Events"));
         w.key("LTime").uint(self.clock.now());
@@ -26,7 +26,6 @@ impl Serf {
         for member in left {
             w.raw(member.name.as_str().as_bytes());
         }
-        w.key("QueryLTime").uint(self.query_clock.now());
         w.key("StatusLTimes").long_map(members.len());
         for member in members {
             w.key(member.name.as_str())
@@ -46,8 +45,6 @@ impl Serf {
         let remote = RemoteState::parse(state)?;
         let mut effects = Vec::new();
         self.clock.witness(remote.clock.saturating_sub(1));
-        self.query_clock
-            .witness(remote.query_clock.saturating_sub(1));
         let is_event_clock_plausible = self
             .events
             .clock
@@ -100,7 +97,6 @@ impl Serf {
 struct RemoteState<'a> {
     clock: u64,
     event_clock: u64,
-    query_clock: u64,
     /// Times of the last intent of each member.
     status_times: BTreeMap<&'a str, u64>,
     left: BTreeSet<&'a str>,
@@ -117,7 +113,6 @@ impl<'a> RemoteState<'a> {
             match key {
                 b"LTime" => remote.clock = r.uint()?,
                 b"EventLTime" => remote.event_clock = r.uint()?,
-                b"QueryLTime" => remote.query_clock = r.uint()?,
                 b"StatusLTimes" => r.map(|name, r| {
                     let name = std::str::from_utf8(name).map_err(|_| WireError::Malformed)?;
                     let time = r.uint()?;

@@ -1,22 +1,15 @@
 //! The state of serf's protocol. It returns effects, which the membership carries out.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
 use super::clock::LamportClock;
 use super::events::{Events, check_event};
-use super::query::{MAX_RUNNING_QUERIES, MAX_TIMEOUT, RunningQueries};
 use super::queue::BroadcastQueue;
-use super::wire::{
-    Intent, MAX_MESSAGE_LEN, Message, QueryMessage, ResponseMessage, UserEventMessage,
-};
-use super::{
-    Event, EventError, Options, Query, QueryError, QueryId, ReceivedQuery, ResponseError,
-    UserEvent, filter,
-};
+use super::wire::{Intent, Message, UserEventMessage};
+use super::{Event, EventError, Options, UserEvent};
 use crate::NodeName;
 use crate::wire::WireError;
 
@@ -27,16 +20,10 @@ pub(crate) struct Serf {
     pub(crate) queue: BroadcastQueue,
     /// Clock of intents.
     pub(super) clock: LamportClock,
-    pub(super) query_clock: LamportClock,
     pub(super) events: Events,
     statuses: BTreeMap<NodeName, Status>,
     /// Time of the last removal of statuses without members.
     last_cleanup: Option<Instant>,
-    received_queries: BTreeSet<QueryId>,
-    /// Older queries are ignored.
-    min_query_time: u64,
-    running_queries: RunningQueries,
-    postponed_queries: BTreeMap<(Instant, QueryId), Box<ReceivedQuery>>,
 }
 
 /// The last intent of a member.
@@ -60,39 +47,8 @@ pub(crate) enum Effect {
         name: NodeName,
         prune: bool,
     },
-    /// Send a message to a member.
-    Send {
-        to: SocketAddr,
-        message: Vec<u8>,
-    },
-    /// Send a response, directly and by relays.
-    Respond {
-        query: Box<ReceivedQuery>,
-        response: Vec<u8>,
-    },
-    /// Answer a query that serf answers itself.
-    InternalQuery(Box<ReceivedQuery>),
-    /// Answer a query about a name that two nodes use; it was postponed.
-    NameConflict(Box<ReceivedQuery>),
-}
-
-/// What serf needs to know about this node.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct LocalNode<'a> {
-    pub(crate) is_leaving: bool,
-    pub(crate) metadata: &'a [u8],
-}
-
-/// What a new query needs beside its content.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct QueryContext<'a> {
-    pub(crate) local: LocalNode<'a>,
-    pub(crate) reply_to: SocketAddr,
-    /// A random number.
-    pub(crate) id: u32,
-    pub(crate) default_timeout: Duration,
-    /// Number of members.
-    pub(crate) members: usize,
+    /// Count the message that was received as ignored.
+    Ignore,
 }
 
 impl Serf {
@@ -102,22 +58,18 @@ impl Serf {
             options,
             queue: BroadcastQueue::default(),
             clock: LamportClock::starting_at(1),
-            query_clock: LamportClock::starting_at(1),
             events: Events::new(),
             statuses: BTreeMap::new(),
             last_cleanup: None,
-            received_queries: BTreeSet::new(),
-            min_query_time: 0,
-            running_queries: RunningQueries::default(),
-            postponed_queries: BTreeMap::new(),
         }
     }
 
+    /// `is_leaving`: this node leaves.
     pub(crate) fn handle_message(
         &mut self,
         now: Instant,
         body: &[u8],
-        local: LocalNode<'_>,
+        is_leaving: bool,
     ) -> Result<Vec<Effect>, WireError> {
         let mut effects = Vec::new();
         match Message::parse(body)? {
@@ -126,28 +78,14 @@ impl Serf {
                     effects.push(Effect::Relay);
                 }
             }
-            Message::Leave(intent) => self.on_leave_intent(intent, local.is_leaving, &mut effects),
+            Message::Leave(intent) => self.on_leave_intent(intent, is_leaving, &mut effects),
             Message::UserEvent(event) => {
                 if self.events.add(&event) {
                     effects.push(Effect::Relay);
                     effects.extend(self.deliver(now, &event).map(Effect::Event));
                 }
             }
-            Message::Query(query) => self.on_query(now, &query, local, &mut effects),
-            Message::Response(response) => {
-                effects.extend(
-                    self.running_queries
-                        .on_response(now, &response)
-                        .map(Effect::Event),
-                );
-            }
-            Message::Relay(relay) => {
-                effects.push(Effect::Send {
-                    to: relay.to,
-                    message: relay.response.to_vec(),
-                });
-            }
-            Message::Other => {}
+            Message::Other => effects.push(Effect::Ignore),
         }
         Ok(effects)
     }
@@ -171,81 +109,6 @@ impl Serf {
         let mut effects = vec![Effect::Broadcast(event.to_vec())];
         effects.extend(self.deliver(now, &event).map(Effect::Event));
         Ok(effects)
-    }
-
-    /// Sends a query to all members, including this node.
-    pub(crate) fn send_query(
-        &mut self,
-        now: Instant,
-        query: &Query,
-        context: QueryContext<'_>,
-    ) -> Result<(QueryId, Vec<Effect>), QueryError> {
-        let filters = query.encode_filters()?;
-        let local_name = self.local_name.clone();
-        let message = QueryMessage {
-            ltime: self.query_clock.now(),
-            id: context.id,
-            reply_to: Some(context.reply_to),
-            from: local_name.as_str(),
-            flags: if query.ack { QueryMessage::ACK } else { 0 },
-            relay: query.relay,
-            timeout: query
-                .timeout
-                .unwrap_or(context.default_timeout)
-                .min(MAX_TIMEOUT),
-            name: &query.name,
-            payload: &query.payload,
-            filters: &filters,
-        };
-        let encoded = message.to_vec();
-        if encoded.len() > MAX_MESSAGE_LEN {
-            return Err(QueryError::TooLong {
-                len: encoded.len(),
-                max: MAX_MESSAGE_LEN,
-            });
-        }
-        let running = self.running_queries.len();
-        if running >= MAX_RUNNING_QUERIES {
-            return Err(QueryError::TooManyQueries { running });
-        }
-        let id = QueryId {
-            ltime: message.ltime,
-            id: message.id,
-        };
-        self.running_queries
-            .add(id, now + message.timeout, query.ack, context.members);
-        let mut effects = vec![Effect::Broadcast(encoded)];
-        self.on_query(now, &message, context.local, &mut effects);
-        effects.retain(|effect| !matches!(effect, Effect::Relay));
-        Ok((id, effects))
-    }
-
-    /// Responds to a received query.
-    pub(crate) fn send_response(
-        &mut self,
-        now: Instant,
-        query: &ReceivedQuery,
-        payload: &[u8],
-    ) -> Result<Option<Effect>, ResponseError> {
-        if now > query.deadline {
-            return Err(ResponseError::Late);
-        }
-        let QueryId { ltime, id } = query.id;
-        let local_name = self.local_name.clone();
-        let response = ResponseMessage {
-            ltime,
-            id,
-            from: local_name.as_str(),
-            payload: Some(payload),
-        };
-        let encoded = response.to_vec();
-        if encoded.len() > MAX_MESSAGE_LEN {
-            return Err(ResponseError::TooLong {
-                len: encoded.len(),
-                max: MAX_MESSAGE_LEN,
-            });
-        }
-        Ok(self.respond(now, query, &response, encoded))
     }
 
     /// Announces that this node has joined.
@@ -287,45 +150,16 @@ impl Serf {
         }
     }
 
-    /// Returns a query as [`Effect::NameConflict`] at this time.
-    pub(crate) fn postpone(&mut self, until: Instant, query: Box<ReceivedQuery>) {
-        if self.postponed_queries.len() < MAX_POSTPONED_QUERIES {
-            self.postponed_queries.insert((until, query.id), query);
-        }
-    }
-
     pub(crate) fn poll_timeout(&self) -> Option<Instant> {
-        let postponed = self
-            .postponed_queries
-            .first_key_value()
-            .map(|((at, _), _)| *at);
-        let events = self.events.due(&self.options);
-        [events, self.running_queries.due(), postponed]
-            .into_iter()
-            .flatten()
-            .min()
+        self.events.due(&self.options)
     }
 
     pub(crate) fn handle_timeout(&mut self, now: Instant) -> Vec<Effect> {
-        let mut effects = Vec::new();
-        while let Some(first) = self
-            .postponed_queries
-            .first_entry()
-            .filter(|first| first.key().0 <= now)
-        {
-            effects.push(Effect::NameConflict(first.remove()));
-        }
-        let events = self
-            .events
+        self.events
             .take_due(now, &self.options)
             .into_iter()
-            .map(Event::User);
-        effects.extend(
-            events
-                .chain(self.running_queries.finish(now))
-                .map(Effect::Event),
-        );
-        effects
+            .map(|event| Effect::Event(Event::User(event)))
+            .collect()
     }
 
     pub(super) fn status_time(&self, name: &NodeName) -> u64 {
@@ -422,89 +256,11 @@ impl Serf {
         let status = self.statuses.entry(name).or_default();
         (!is_known || intent.ltime > status.ltime).then_some(status)
     }
-
-    fn on_query(
-        &mut self,
-        now: Instant,
-        query: &QueryMessage<'_>,
-        local: LocalNode<'_>,
-        effects: &mut Vec<Effect>,
-    ) {
-        if !self.query_clock.witness(query.ltime) {
-            return;
-        }
-        let id = QueryId {
-            ltime: query.ltime,
-            id: query.id,
-        };
-        let min_time = self
-            .query_clock
-            .now()
-            .saturating_sub(MAX_QUERY_AGE)
-            .max(self.min_query_time);
-        if query.ltime < min_time || !self.received_queries.insert(id) {
-            return;
-        }
-        while self.received_queries.len() > MAX_RECEIVED_QUERIES {
-            let Some(oldest) = self.received_queries.pop_first() else {
-                break;
-            };
-            self.min_query_time = oldest.ltime.saturating_add(1);
-        }
-        if query.is_broadcast() {
-            effects.push(Effect::Relay);
-        }
-        let Some(reply_to) = query.reply_to else {
-            return;
-        };
-        if !filter::matches(query.filters, self.local_name.as_str(), local.metadata) {
-            return;
-        }
-        let received = ReceivedQuery::new(now, query, reply_to);
-        if query.wants_ack() {
-            let name = self.local_name.clone();
-            let ack = ResponseMessage {
-                ltime: id.ltime,
-                id: id.id,
-                from: name.as_str(),
-                payload: None,
-            };
-            effects.extend(self.respond(now, &received, &ack, ack.to_vec()));
-        }
-        effects.push(match received.internal_name() {
-            Some(_) => Effect::InternalQuery(Box::new(received)),
-            None => Effect::Event(Event::Query(received)),
-        });
-    }
-
-    /// Sends an ack or a response. If the query is from this node, it is delivered at once.
-    fn respond(
-        &mut self,
-        now: Instant,
-        query: &ReceivedQuery,
-        response: &ResponseMessage<'_>,
-        encoded: Vec<u8>,
-    ) -> Option<Effect> {
-        if self.running_queries.contains(query.id) {
-            return self
-                .running_queries
-                .on_response(now, response)
-                .map(Effect::Event);
-        }
-        Some(Effect::Respond {
-            query: Box::new(query.clone()),
-            response: encoded,
-        })
-    }
 }
 
 pub(super) const MAX_STATUSES: usize = 65_536;
 /// There may be more members than [`MAX_STATUSES`]: limits the time for useless searches.
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(10);
-const MAX_RECEIVED_QUERIES: usize = 4096;
-const MAX_POSTPONED_QUERIES: usize = 64;
-/// In ticks, as serf.
-const MAX_QUERY_AGE: u64 = 512;
 
 #[cfg(test)]
 #[expect(

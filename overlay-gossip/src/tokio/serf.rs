@@ -4,13 +4,10 @@ use std::io;
 use std::net::SocketAddr;
 
 use ::tokio::sync::mpsc::UnboundedReceiver;
-use ::tokio::sync::oneshot;
 use bytes::Bytes;
 
 use super::Agent;
-use crate::serf::{
-    EventError, Options, Query, QueryError, QueryId, ReceivedQuery, Tags, check_event,
-};
+use crate::serf::{EventError, Options, Tags, check_event};
 use crate::{Config, Event, Membership};
 
 impl Agent {
@@ -45,26 +42,6 @@ impl Agent {
             let _ = membership.send_event(now, &name, &payload, coalesce); // checked above
         });
         Ok(())
-    }
-
-    /// Sends a query; see [`Membership::query`]. Responses arrive as events.
-    ///
-    /// # Errors
-    ///
-    /// [`QueryError`] when the query is invalid, too many are running, or serf is not enabled, or
-    /// this node has been shut down.
-    pub async fn query(&self, query: Query) -> Result<QueryId, QueryError> {
-        let (done, id) = oneshot::channel();
-        self.call(move |membership, now| drop(done.send(membership.query(now, &query))));
-        id.await.unwrap_or(Err(QueryError::Stopped))
-    }
-
-    /// Responds to a query; see [`Membership::respond_to_query`]. A response that is too long or
-    /// too late is not sent.
-    pub fn respond_to_query(&self, query: ReceivedQuery, payload: Bytes) {
-        self.call(move |membership, now| {
-            let _ = membership.respond_to_query(now, &query, &payload);
-        });
     }
 
     /// Changes the tags of this node.

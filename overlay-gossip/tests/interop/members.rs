@@ -128,6 +128,14 @@ async fn rejoin_after_failing() {
     })
     .await;
     moving.kill();
+    // A serf agent exits if it finds its name at another address and no member answers its query
+    // about the conflict in its favour. So it restarts only after the failure is known.
+    wait_until("a and b know that serf has failed", 25, || {
+        [&a, &b]
+            .iter()
+            .all(|agent| state(agent, "moving") == Some(MemberState::Dead))
+    })
+    .await;
     let join = format!("-join={}", addr(85, 2));
     let Some(mut moving) = SerfAgent::start(&ip(85, 4), "moving", &[&join]) else {
         return;

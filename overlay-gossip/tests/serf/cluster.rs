@@ -4,20 +4,16 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use overlay_gossip::serf::{
-    Options, Query, QueryError, QueryId, ReceivedQuery, ResponseError, Tags,
-};
+use overlay_gossip::serf::{Options, Tags};
 use overlay_gossip::{
     Action, Config, DialError, DialId, Event, Input, MemberState, Membership, NodeName, Output,
-    Profile, StreamId, serf,
+    Profile, StreamId,
 };
 
 pub struct Cluster {
     pub now: Instant,
     pub nodes: Vec<Membership>,
     pub events: Vec<Vec<Event>>,
-    /// Direct responses to queries from the first to the second node are lost.
-    pub lost_responses: Option<(usize, usize)>,
     stopped: BTreeSet<usize>,
 }
 
@@ -46,7 +42,6 @@ impl Cluster {
             now,
             nodes,
             events,
-            lost_responses: None,
             stopped: BTreeSet::new(),
         };
         for i in 1..roles.len() {
@@ -60,23 +55,6 @@ impl Cluster {
             assert_eq!(alive.count(), roles.len());
         }
         cluster
-    }
-
-    pub fn query(&mut self, i: usize, query: &Query) -> Result<QueryId, QueryError> {
-        let id = self.nodes[i].query(self.now, query);
-        self.deliver_all();
-        id
-    }
-
-    pub fn respond(
-        &mut self,
-        i: usize,
-        query: &ReceivedQuery,
-        payload: &str,
-    ) -> Result<(), ResponseError> {
-        let result = self.nodes[i].respond_to_query(self.now, query, payload.as_bytes());
-        self.deliver_all();
-        result
     }
 
     /// Delivers a datagram from an unknown address.
@@ -100,45 +78,6 @@ impl Cluster {
         self.nodes[observer].member(&name(subject)).unwrap().state
     }
 
-    /// The queries that a node has received.
-    pub fn received_queries(&self, i: usize) -> Vec<ReceivedQuery> {
-        let events = self.events[i].iter();
-        events
-            .filter_map(|event| match event {
-                Event::Serf(serf::Event::Query(query)) => Some(query.clone()),
-                _ => None,
-            })
-            .collect()
-    }
-
-    /// The names in the acknowledgements that a node has received, sorted.
-    pub fn acks(&self, i: usize) -> Vec<String> {
-        let events = self.events[i].iter();
-        let mut acks: Vec<String> = events
-            .filter_map(|event| match event {
-                Event::Serf(serf::Event::QueryAck { from, .. }) => Some(from.to_string()),
-                _ => None,
-            })
-            .collect();
-        acks.sort();
-        acks
-    }
-
-    /// The responses that a node has received, each with the name of the sender, sorted.
-    pub fn responses(&self, i: usize) -> Vec<String> {
-        let events = self.events[i].iter();
-        let mut responses: Vec<String> = events
-            .filter_map(|event| match event {
-                Event::Serf(serf::Event::QueryResponse { from, payload, .. }) => {
-                    Some(format!("{from} {}", String::from_utf8_lossy(payload)))
-                }
-                _ => None,
-            })
-            .collect();
-        responses.sort();
-        responses
-    }
-
     pub fn run(&mut self, ms: u64) {
         let end = self.now + Duration::from_millis(ms);
         while self.now < end {
@@ -158,10 +97,7 @@ impl Cluster {
             match output {
                 Output::Transmit(transmit) => {
                     let to = index(transmit.to);
-                    // Responses have their own datagram; gossip is in compound messages.
-                    let is_response = matches!(*transmit.payload, [8, 5, ..]);
-                    let is_lost = is_response && self.lost_responses == Some((i, to));
-                    if !is_lost && !self.stopped.contains(&to) {
+                    if !self.stopped.contains(&to) {
                         let input = Input::Datagram {
                             from: addr(i),
                             payload: &transmit.payload,

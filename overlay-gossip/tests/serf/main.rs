@@ -1,4 +1,4 @@
-//! serf's protocol between members without sockets: events, queries and forged messages.
+//! serf's protocol between members without sockets: events and forged messages.
 #![allow(
     clippy::unwrap_used,
     clippy::indexing_slicing,
@@ -14,4 +14,3 @@
 mod cluster;
 mod events;
 mod forged;
-mod queries;

@@ -44,37 +44,6 @@ fn agents_print_events_run_commands_and_leave() {
 }
 
 #[test]
-fn agents_send_queries_and_respond() {
-    let (addr_a, addr_b) = (addr(82, 1), addr(82, 2));
-    let mut a = Agent::start(&["--bind", &addr_a, "--name", "a", "--serf"]);
-    let args = [
-        "--bind", &addr_b, "--name", "b", "--tag", "role=web", "--join", &addr_a,
-    ];
-    let mut b = Agent::start(&args);
-    a.wait("member-join");
-    a.send("query uptime in seconds --tag role=^web$");
-    let query = b.wait("query");
-    assert_eq!(
-        (&query["name"], &query["payload"]),
-        (&"uptime".into(), &"in seconds".into())
-    );
-    assert_eq!(query["from"], "a");
-    b.send("answer uptime 12 or so");
-    let id = a.wait("query-sent")["query"].clone();
-    assert_eq!(a.wait("query-ack")["name"], "b");
-    let response = a.wait("query-answer");
-    assert_eq!(
-        (&response["name"], &response["payload"]),
-        (&"b".into(), &"12 or so".into())
-    );
-    let finished = a.wait("query-ended");
-    assert_eq!(
-        (&finished["query"], &finished["acks"], &finished["answers"]),
-        (&id, &1.into(), &1.into())
-    );
-}
-
-#[test]
 fn agents_publish_read_and_withdraw_records() {
     let (addr_a, addr_b) = (addr(82, 3), addr(82, 4));
     let mut a = Agent::start(&["--bind", &addr_a, "--name", "a"]);

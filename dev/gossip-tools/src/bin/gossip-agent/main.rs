@@ -16,7 +16,6 @@ use overlay_gossip::tokio::Agent;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::commands::Commands;
 use crate::options::Options;
 use crate::report::print_event;
 
@@ -64,17 +63,13 @@ async fn run(options: Options) -> Result<(), Box<dyn Error>> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut lines = BufReader::new(tokio::io::stdin()).lines();
     let mut has_input = true;
-    let mut commands = Commands::new(agent.clone());
     loop {
         tokio::select! {
-            Some(event) = events.recv() => {
-                print_event(&event);
-                commands.on_event(event);
-            }
+            Some(event) = events.recv() => print_event(&event),
             line = lines.next_line(), if has_input => match line {
                 Ok(Some(line)) if line.trim() == "leave" => break,
                 Ok(Some(line)) => {
-                    if let Err(error) = commands.run(&line).await {
+                    if let Err(error) = commands::run(&agent, &line).await {
                         eprintln!("gossip-agent: {error}");
                     }
                 }

@@ -18,7 +18,7 @@ usage: gossip-agent --bind IP:PORT --name NAME [--join IP:PORT]... [options]
   --key BASE64         key of the cluster (16, 24 or 32 bytes, as from `serf keygen`); may be repeated: the first one
                        encrypts, all of them decrypt
   --label TEXT         label of the cluster (memberlist 0.3 and later)
-  --serf               speak serf's protocol, too: intents, user events, queries, tags, changes of keys
+  --serf               speak serf's protocol, too: intents, user events, tags
   --tag KEY=VALUE      a tag, as in `serf members`; may be repeated; implies --serf
   --compress           compress messages if they get shorter, as serf does
   --profile lan|local|wan   timers of memberlist's profile with this name (default lan)
@@ -29,8 +29,6 @@ commands on standard input, one per line:
   members              prints {\"event\":\"members\",\"members\":[{\"name\",\"addr\",\"state\",...}]}
   join IP:PORT ...     joins members
   event NAME TEXT      sends a user event to all members (--serf)
-  query NAME [TEXT] [--node NAME]... [--tag KEY=PATTERN]...   sends a query to all members, or to some (--serf)
-  answer NAME TEXT     responds to the last query with this name
   publish NETWORK[/TABLE] KEY VALUE   writes a record and joins the network (default table: endpoints)
   withdraw NETWORK[/TABLE] KEY        removes it
   records NETWORK[/TABLE]             prints {\"event\":\"records\",...}: the records of all members in the network
@@ -38,14 +36,12 @@ commands on standard input, one per line:
   leave                leaves the cluster and exits; SIGTERM and SIGINT do the same, the end of the input does not
 
 events: {\"t_ms\":MILLISECONDS SINCE 1970,\"event\":KIND,\"name\":NAME,...}. KIND is member-join, member-update,
-suspect, refuted, member-failed, member-leave, user, query, query-ack, query-answer, query-ended, joined, join-failed,
-keys, left, or another one.
+suspect, refuted, member-failed, member-leave, user, joined, join-failed, left, or another one.
 
 example:
   gossip-agent --bind 127.0.0.1:7946 --name a --serf &
   gossip-agent --bind 127.0.0.2:7946 --name b --serf --join 127.0.0.1:7946
-  serf agent -node=c -bind=127.0.0.3:7946 -rpc-addr=127.0.0.3:7373 -join=127.0.0.1:7946
-  serf query -rpc-addr=127.0.0.3:7373 uptime      then write to a: answer uptime 12";
+  serf agent -node=c -bind=127.0.0.3:7946 -rpc-addr=127.0.0.3:7373 -join=127.0.0.1:7946";
 
 pub(crate) struct Options {
     pub(crate) config: Config,

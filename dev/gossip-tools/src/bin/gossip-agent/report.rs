@@ -3,8 +3,8 @@
 
 use std::time::SystemTime;
 
-use overlay_gossip::serf::{QueryId, Tags};
-use overlay_gossip::{DialError, Event, Member, NetworkId, NodeName, TableSnapshot, serf};
+use overlay_gossip::serf::Tags;
+use overlay_gossip::{DialError, Event, Member, NetworkId, TableSnapshot, serf};
 use serde_json::{Map, Value, json};
 
 pub(crate) fn print_event(event: &Event) {
@@ -24,10 +24,6 @@ pub(crate) fn print_members(members: &[Member]) {
         })
         .collect();
     print_line(json!({ "event": "members", "members": members }));
-}
-
-pub(crate) fn print_query(id: QueryId) {
-    print_line(json!({ "event": "query-sent", "query": id.to_string() }));
 }
 
 pub(crate) fn print_records(network: &NetworkId, table: &str, records: &TableSnapshot) {
@@ -74,28 +70,6 @@ fn event_to_json(event: &Event) -> Value {
         Event::Serf(serf::Event::User(event)) => json!({
             "event": "user", "name": event.name, "payload": String::from_utf8_lossy(&event.payload),
             "ltime": event.ltime }),
-        Event::Serf(serf::Event::Query(query)) => json!({
-            "event": "query", "name": query.name, "payload": String::from_utf8_lossy(&query.payload),
-            "from": query.from.as_ref().map(NodeName::as_str) }),
-        Event::Serf(serf::Event::QueryAck { query, from }) => {
-            json!({ "event": "query-ack", "query": query.to_string(), "name": from.as_str() })
-        }
-        Event::Serf(serf::Event::QueryResponse {
-            query,
-            from,
-            payload,
-        }) => json!({
-            "event": "query-answer", "query": query.to_string(), "name": from.as_str(),
-            "payload": String::from_utf8_lossy(payload) }),
-        Event::Serf(serf::Event::QueryFinished {
-            query,
-            acks,
-            responses,
-        }) => json!({
-            "event": "query-ended", "query": query.to_string(), "acks": acks, "answers": responses }),
-        Event::Serf(serf::Event::KeysChanged { keys }) => {
-            json!({ "event": "keys", "count": keys.len() })
-        }
         Event::Joined { peer, members } => {
             json!({ "event": "joined", "peer": peer.to_string(), "members": members })
         }

@@ -1,10 +1,5 @@
 //! serf's messages: bodies of memberlist's user messages with a type byte and a MessagePack map.
 
-mod query;
-
-pub(super) use self::query::{MAX_MESSAGE_LEN, QueryMessage, RelayMessage, ResponseMessage};
-pub(crate) use self::query::{conflict_response, relay_message};
-
 use crate::wire::{Reader, WireError, Writer};
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -12,10 +7,7 @@ pub(super) enum Message<'a> {
     Leave(Intent<'a>),
     Join(Intent<'a>),
     UserEvent(UserEventMessage<'a>),
-    Query(QueryMessage<'a>),
-    Response(ResponseMessage<'a>),
-    Relay(RelayMessage<'a>),
-    /// A valid message without effect here.
+    /// A valid message without effect here, such as a query.
     Other,
 }
 
@@ -44,10 +36,9 @@ impl<'a> Message<'a> {
             LEAVE => Intent::parse(&mut r).map(Self::Leave),
             JOIN => Intent::parse(&mut r).map(Self::Join),
             USER_EVENT => UserEventMessage::parse(&mut r).map(Self::UserEvent),
-            QUERY => QueryMessage::parse(&mut r).map(Self::Query),
-            RESPONSE => ResponseMessage::parse(&mut r).map(Self::Response),
-            RELAY => RelayMessage::parse(r).map(Self::Relay),
-            PUSH_PULL | CONFLICT | KEY_REQUEST | KEY_RESPONSE => Ok(Self::Other),
+            PUSH_PULL | QUERY | RESPONSE | CONFLICT | KEY_REQUEST | KEY_RESPONSE | RELAY => {
+                Ok(Self::Other)
+            }
             other => Err(WireError::UnknownType(other)),
         }
     }
@@ -157,6 +148,6 @@ const USER_EVENT: u8 = 3;
 const QUERY: u8 = 4;
 const RESPONSE: u8 = 5;
 const CONFLICT: u8 = 6;
-pub(super) const KEY_REQUEST: u8 = 7;
-pub(super) const KEY_RESPONSE: u8 = 8;
+const KEY_REQUEST: u8 = 7;
+const KEY_RESPONSE: u8 = 8;
 const RELAY: u8 = 9;
