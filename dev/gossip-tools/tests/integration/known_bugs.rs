@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use gossip_tools::sim::Stall;
 use gossip_tools::sim::scenario::{Outcome, Plan, Scenario};
+use gossip_tools::sim::{NetworkQuality, Stall};
 use overlay_gossip::*;
 
 use crate::world::{World, joined, ms, name, network_id};
@@ -28,7 +28,7 @@ fn the_last_state_of_a_node_counts_in_any_order_of_arrival() {
             world.publish(1, "net", "k", Phase::Ready, &round.to_string());
             world.run_for(ms(37));
         }
-        world.network = sim::NetworkQuality::default();
+        world.network = NetworkQuality::default();
         assert!(
             world
                 .run_until(ms(15_000), |w| w.tables_agree("net"))

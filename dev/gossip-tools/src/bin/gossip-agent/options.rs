@@ -82,13 +82,8 @@ pub(crate) fn parse(mut args: impl Iterator<Item = String>) -> Result<Option<Opt
                     }
                     "--label" => label.clone_from(&value),
                     "--profile" => {
-                        profile = match value.as_str() {
-                            "lan" => Profile::Lan,
-                            "local" => Profile::Local,
-                            "wan" => Profile::Wan,
-                            "fast" => Profile::Fast,
-                            _ => return Err(error(&"not lan, local, wan or fast")),
-                        }
+                        profile = parse_profile(&value)
+                            .ok_or_else(|| error(&"not lan, local, wan or fast"))?
                     }
                     "--tag" => {
                         speaks_serf = true;
@@ -135,4 +130,14 @@ pub(crate) fn parse(mut args: impl Iterator<Item = String>) -> Result<Option<Opt
         advertise: advertise.unwrap_or(bind),
         join,
     }))
+}
+
+fn parse_profile(text: &str) -> Option<Profile> {
+    match text {
+        "lan" => Some(Profile::Lan),
+        "local" => Some(Profile::Local),
+        "wan" => Some(Profile::Wan),
+        "fast" => Some(Profile::Fast),
+        _ => None,
+    }
 }
