@@ -243,7 +243,7 @@ pub(crate) fn configure_link(
     let links = [(link_name(dev)?, configure(Link::existing()))].into();
     reconcile(
         netns,
-        &[],
+        "configure_link",
         &Desired {
             links,
             ..Desired::default()
@@ -276,19 +276,14 @@ pub(crate) fn wait_for_link(
     Ok(())
 }
 
-/// Changes the links of a namespace to the desired ones. Others are deleted if their name begins
-/// with one of `prefixes`.
+/// Changes the links of a namespace to the desired ones. Other links of this owner are deleted.
 ///
 /// # Errors
 ///
 /// The kernel refused a change.
-pub(crate) fn reconcile(
-    netns: &NetNs,
-    prefixes: &[&'static str],
-    desired: &Desired,
-) -> Result<(), BenchError> {
+pub(crate) fn reconcile(netns: &NetNs, owner: &str, desired: &Desired) -> Result<(), BenchError> {
     let netlink = Netlink::open_in(netns).context("open a netlink socket")?;
-    let report = netlink.reconcile(&Ownership::links(prefixes.iter().copied()), desired)?;
+    let report = netlink.reconcile(&Ownership::new(owner), desired)?;
     if report.is_ok() {
         Ok(())
     } else {

@@ -96,7 +96,7 @@ async fn run_host(addr: IpAddr, task: Endpoint) -> Outcome<()> {
             .filter_map(|record| Endpoint::try_from(record).ok());
         let view = View::new(endpoints.chain([task.clone()]));
         Netlink::open()?.reconcile(
-            &Ownership::links(["ob", "ov", "ve"]),
+            &Ownership::new("orchestrator"),
             &overlay(&netns, &task, &view)?,
         )?;
         Nft::open_in(&netns)?

@@ -68,7 +68,7 @@ impl Host {
         let netlink =
             Netlink::open_in(&first.netns).map_err(system_error("open a netlink socket"))?;
         let report = netlink.reconcile(
-            &Ownership::links([interface]),
+            &Ownership::new("overlay-lab"),
             &Desired {
                 links,
                 ..Desired::default()

@@ -217,7 +217,7 @@ impl Lab {
         }
         let report = self
             .netlink
-            .reconcile(&Ownership::links(["switch", "port", "uplink"]), &desired)?;
+            .reconcile(&Ownership::new("overlay-lab"), &desired)?;
         if report.is_ok() {
             Ok(())
         } else {

@@ -147,7 +147,7 @@ fn connect_tasks(node: &Host, tasks: NetNs) {
     }
     let report = Netlink::open_in(node.netns())
         .unwrap()
-        .reconcile(&Ownership::links(["ve"]), &desired)
+        .reconcile(&Ownership::new("ve"), &desired)
         .unwrap();
     assert!(report.is_ok(), "{report}");
     thread::spawn(move || {

@@ -18,8 +18,6 @@ use overlay_linux::link::{
 };
 use overlay_linux::{netns::NetNs, userns};
 
-const LINK_PREFIXES: [&str; 3] = ["ob", "ov", "ve"];
-
 struct Task {
     netns: Arc<NetNs>,
     ip: Ipv4Addr,
@@ -41,7 +39,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     );
     print!(
         "{}",
-        Netlink::open_in(&host_a)?.reconcile(&Ownership::links(["eth"]), &wire)?
+        Netlink::open_in(&host_a)?.reconcile(&Ownership::new("underlay"), &wire)?
     );
 
     // The overlay network 10.0.1.0/24.
@@ -61,11 +59,11 @@ fn main() -> Result<(), Box<dyn Error>> {
         let netlink = Netlink::open_in(host)?;
         print!(
             "{}",
-            netlink.reconcile(&Ownership::links(LINK_PREFIXES), &desired)?
+            netlink.reconcile(&Ownership::new("overlay"), &desired)?
         );
         assert!(
             netlink
-                .reconcile(&Ownership::links(LINK_PREFIXES), &desired)?
+                .reconcile(&Ownership::new("overlay"), &desired)?
                 .is_noop()
         );
     }

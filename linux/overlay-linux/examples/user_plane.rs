@@ -107,7 +107,7 @@ fn add_link(host: &NetNs, name: &str, link: Link) -> Result<(), Box<dyn Error>> 
     desired.links.insert(LinkName::new(name)?, link);
     print!(
         "{}",
-        Netlink::open_in(host)?.reconcile(&Ownership::links([name]), &desired)?
+        Netlink::open_in(host)?.reconcile(&Ownership::new(name), &desired)?
     );
     Ok(())
 }

@@ -399,7 +399,7 @@ fn a_namespace_is_deleted_with_its_last_descriptor() {
     }
     let gone = a
         .netlink
-        .reconcile(&Ownership::links(["un"]), &with_wire(Desired::default()))
+        .reconcile(&Ownership::new("test"), &with_wire(Desired::default()))
         .unwrap();
     assert_eq!(
         gone.failed[0].1.to_string(),

@@ -20,7 +20,7 @@ use overlay_core::{MacAddr, Vni};
 use overlay_linux::link::{
     Change, Desired, FdbEntry, IpVersion, Link, LinkKind, LinkName, Macvlan, NeighbourKey,
     NetnsLink, Observed, ObservedKind, ObservedLink, ObservedNetnsLink, ObservedVxlan, Op,
-    OrphanMacvlan, Route, Rule, Vxlan, plan,
+    OrphanMacvlan, Ownership, Route, Rule, Vxlan, plan,
 };
 use overlay_linux::netns::NetNs;
 use proptest::collection::{btree_map, btree_set, vec};
@@ -52,7 +52,7 @@ proptest! {
     #[test]
     fn links_are_created_before_they_are_used(desired in desired()) {
         let mut created = BTreeSet::new();
-        for op in plan(&Observed::default(), &desired) {
+        for op in plan(&Ownership::new("test"), &Observed::default(), &desired) {
             if let Change::CreateLink { name, .. } = &op.change {
                 created.insert(name.clone());
             }
@@ -78,7 +78,7 @@ fn sysctls_of_all_interfaces_are_written_last() {
         sysctls,
         ..Desired::default()
     };
-    let written = plan(&Observed::default(), &desired)
+    let written = plan(&Ownership::new("test"), &Observed::default(), &desired)
         .into_iter()
         .map(|op| op.change);
     let written: Vec<String> = written
@@ -106,11 +106,11 @@ fn new_rules_are_added_before_old_ones_are_deleted() {
     };
     let mut desired = Desired::default();
     assert!(
-        plan(&observed, &desired).len() == 1,
+        plan(&Ownership::new("test"), &observed, &desired).len() == 1,
         "the last rule for the local table is kept"
     );
     desired.rules.insert(rule(100));
-    let changes: Vec<Change> = plan(&observed, &desired)
+    let changes: Vec<Change> = plan(&Ownership::new("test"), &observed, &desired)
         .into_iter()
         .map(|op| op.change)
         .collect();
@@ -125,7 +125,7 @@ fn new_rules_are_added_before_old_ones_are_deleted() {
 fn reconcile_fully(state: &mut Observed, desired: &Desired) -> Result<(), TestCaseError> {
     for _ in 0..3 {
         find_orphans(state, desired);
-        let ops = plan(state, desired);
+        let ops = plan(&Ownership::new("test"), state, desired);
         if ops.is_empty() {
             return Ok(());
         }
@@ -133,7 +133,7 @@ fn reconcile_fully(state: &mut Observed, desired: &Desired) -> Result<(), TestCa
             apply(state, &op).map_err(|why| TestCaseError::fail(format!("{op}: {why}")))?;
         }
     }
-    let left: Vec<String> = plan(state, desired)
+    let left: Vec<String> = plan(&Ownership::new("test"), state, desired)
         .iter()
         .map(ToString::to_string)
         .collect();
@@ -172,8 +172,8 @@ fn apply(state: &mut Observed, op: &Op) -> Result<(), &'static str> {
         state.links.get(needs).ok_or("ENODEV")?;
     }
     match op.change.clone() {
-        Change::CreateLink { name, link } => create(state, name, &link)?,
-        Change::DeleteLink { name } => {
+        Change::CreateLink { name, link, .. } => create(state, name, &link)?,
+        Change::DeleteLink { name, .. } => {
             state.links.remove(&name).ok_or("ENODEV")?;
             state
                 .links
@@ -342,6 +342,7 @@ fn create(state: &mut Observed, name: LinkName, link: &Link) -> Result<(), &'sta
     };
     let mtu = link.mtu.unwrap_or(1500);
     let new = ObservedLink {
+        group: Ownership::new("test").group(),
         kind,
         mac: link.mac,
         mtu,
@@ -380,7 +381,7 @@ fn lower_device(link: &ObservedLink) -> Option<&LinkName> {
 
 /// Applies a step in another namespace. The model has one link of each name there.
 fn apply_in_netns(state: &mut Observed, op: &Op) -> Result<(), &'static str> {
-    if let Change::DeleteLink { name } = &op.change {
+    if let Change::DeleteLink { name, .. } = &op.change {
         let is_it = |link: &ObservedLink| matches!(&link.kind, ObservedKind::Macvlan { link: peer, .. } if peer.name == *name);
         let key = state
             .links

@@ -199,7 +199,10 @@ fn changes_inside_a_task_are_undone() {
 
     let deletion = Op {
         netns: inside,
-        change: Change::DeleteLink { name: eth0 },
+        change: Change::DeleteLink {
+            name: eth0,
+            group: common::ownership().group().in_other_namespaces(),
+        },
     };
     assert!(netlink.apply(&[deletion]).is_ok());
     reconcile_fully(&netlink, &desired);
@@ -314,7 +317,7 @@ fn macvlans_of_other_programs_stay() {
         .insert(name("dm5"), Link::macvlan(eth1.clone(), other.peer()));
     assert!(
         netlink
-            .reconcile(&Ownership::links(["eth1"]), &of_others)
+            .reconcile(&Ownership::new("eth1"), &of_others)
             .unwrap()
             .is_ok()
     );
@@ -338,7 +341,7 @@ fn a_macvlan_without_lower_device_is_skipped() {
     );
     assert!(
         netlink
-            .reconcile(&Ownership::links(["flannel"]), &foreign)
+            .reconcile(&Ownership::new("flannel"), &foreign)
             .unwrap()
             .is_ok()
     );

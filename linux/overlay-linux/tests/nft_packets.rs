@@ -327,9 +327,7 @@ fn exchange(one: &mut TcpStream, other: &mut TcpStream) {
 
 fn reconcile(netns: &NetNs, desired: &Desired) -> Netlink {
     let netlink = Netlink::open_in(netns).unwrap();
-    let report = netlink
-        .reconcile(&Ownership::links(["un"]), desired)
-        .unwrap();
+    let report = netlink.reconcile(&Ownership::new("test"), desired).unwrap();
     assert!(report.is_ok(), "{report}");
     netlink
 }

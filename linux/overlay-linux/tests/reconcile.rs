@@ -80,7 +80,7 @@ fn the_error_about_a_vni_in_use_names_the_device() {
     foreign.links.insert(name("flannel.1"), tunnel(5));
     assert!(
         netlink
-            .reconcile(&Ownership::links(["flannel"]), &foreign)
+            .reconcile(&Ownership::new("flannel"), &foreign)
             .unwrap()
             .is_ok()
     );
@@ -117,6 +117,7 @@ fn the_error_about_a_vni_in_use_names_the_device() {
     let duplicate = Op::new(Change::CreateLink {
         name: name("ov6"),
         link: Link::bridge(),
+        group: common::ownership().group(),
     });
     let error = netlink.apply(&[duplicate]).failed.remove(0).1.to_string();
     assert!(

@@ -104,7 +104,7 @@ fn a_port_with_a_deleted_device_is_detached_and_can_be_attached_again() {
             ..Link::existing()
         },
     );
-    let scope = Ownership::links(["zz"]);
+    let scope = Ownership::new("other");
     assert!(netlink.reconcile(&scope, &down).unwrap().is_ok());
     thread::sleep(Duration::from_millis(50));
     netlink.set_up(&name("ve1")).unwrap();
@@ -180,7 +180,7 @@ impl Host {
         let netlink = Netlink::open_in(&self.netns).unwrap();
         assert!(
             netlink
-                .reconcile(&Ownership::links([&link]), &desired)
+                .reconcile(&Ownership::new(&link), &desired)
                 .unwrap()
                 .is_ok()
         );

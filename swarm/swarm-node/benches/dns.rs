@@ -61,7 +61,7 @@ fn main() {
     assert!(
         Netlink::open()
             .unwrap()
-            .reconcile(&Ownership::links(["lo"]), &desired)
+            .reconcile(&Ownership::new("lo"), &desired)
             .unwrap()
             .is_ok()
     );

@@ -91,7 +91,7 @@ fn build(
                 .links
                 .insert(link_name(&format!("of{network}"))?, tunnel);
         }
-        reconcile(&local.node.netns, &["ov", "of", "ob", "ve"], &desired)?;
+        reconcile(&local.node.netns, "overlay", &desired)?;
     }
     Ok(Testbed::between_containers(sides))
 }

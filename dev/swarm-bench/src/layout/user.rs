@@ -153,7 +153,7 @@ fn create_veth(side: &Side, mtu: u16) -> Result<(), BenchError> {
             .sysctls
             .insert(format!("net/{key}"), value.to_owned());
     }
-    reconcile(&side.node.netns, &["ve"], &desired)
+    reconcile(&side.node.netns, "overlay", &desired)
 }
 
 const PLAIN: NetworkOptions = NetworkOptions {

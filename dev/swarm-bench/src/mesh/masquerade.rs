@@ -112,7 +112,7 @@ fn prepare_host(
     desired
         .sysctls
         .insert("net.ipv4.ip_forward".to_owned(), "1".to_owned());
-    reconcile(netns, &["ob", "ov", "ve"], &desired)?;
+    reconcile(netns, "overlay", &desired)?;
     load_rules(netns, port)?;
     // Docker's bridge is in a namespace without rules. The second file exists when connection
     // tracking is active.

@@ -12,14 +12,14 @@ use overlay_core::mtu;
 
 use super::compare::has_one_endpoint;
 use super::desired::Desired;
-use super::device::{Link, LinkKind};
+use super::device::{Link, LinkKind, Vxlan};
 use super::encode;
 use super::error::LinkError;
 use super::handle::Netlink;
 use super::name::LinkName;
 use super::observed::ObservedKind;
 use super::op::{Change, Op};
-use super::ownership::Ownership;
+use super::ownership::{LinkGroup, Ownership};
 use super::plan::{plan, plan_update};
 use super::sysctl;
 use crate::netlink::RequestError;
@@ -72,7 +72,7 @@ impl Netlink {
     /// Those of [`observe`](Self::observe). Failed steps are in the report.
     pub fn reconcile(&self, ownership: &Ownership, desired: &Desired) -> Result<Report, LinkError> {
         let observed = self.observe(ownership, desired)?;
-        let report = self.apply(&plan(&observed, desired));
+        let report = self.apply(&plan(ownership, &observed, desired));
         #[cfg(feature = "tracing")]
         report
             .done
@@ -88,8 +88,8 @@ impl Netlink {
     /// Returns `None` and changes nothing if a link of both states differs. Then, and after failed
     /// steps, use [`reconcile`](Self::reconcile).
     #[must_use = "the report has the failed steps"]
-    pub fn update(&self, from: &Desired, to: &Desired) -> Option<Report> {
-        let report = self.apply(&plan_update(from, to)?);
+    pub fn update(&self, ownership: &Ownership, from: &Desired, to: &Desired) -> Option<Report> {
+        let report = self.apply(&plan_update(ownership, from, to)?);
         self.close_others(to);
         #[cfg(feature = "tracing")]
         report
@@ -107,10 +107,12 @@ impl Netlink {
         let mut missing = BTreeSet::new();
         let mut steps = Steps::new(self);
         for op in ops {
-            let required = op
-                .required_link()
-                .map(|name| (namespace_key(op), name.clone()));
-            if required.is_some_and(|link| missing.contains(&link)) {
+            // A link of that name may exist, but then it belongs to another program.
+            let uses_missing_link = !missing.is_empty()
+                && op
+                    .used_links()
+                    .any(|name| missing.contains(&(namespace_key(op), name.to_owned())));
+            if uses_missing_link {
                 missing.extend(created_links(op));
                 report.skipped.push(op.clone());
                 continue;
@@ -135,7 +137,7 @@ impl Netlink {
 }
 
 /// A link, by the inode of its namespace and its name. `None` is the namespace of the [`Netlink`].
-type LinkKey = (Option<u64>, LinkName);
+type LinkKey = (Option<u64>, String);
 
 fn namespace_key(op: &Op) -> Option<u64> {
     op.netns.as_ref().map(|netns| netns.inode())
@@ -143,13 +145,13 @@ fn namespace_key(op: &Op) -> Option<u64> {
 
 /// The links that a step creates.
 fn created_links(op: &Op) -> Vec<LinkKey> {
-    let Change::CreateLink { name, link } = &op.change else {
+    let Change::CreateLink { name, link, .. } = &op.change else {
         return Vec::new();
     };
-    let mut created = vec![(namespace_key(op), name.clone())];
+    let mut created = vec![(namespace_key(op), name.to_string())];
     created.extend(
         link.in_other_namespace()
-            .map(|link| (Some(link.netns.inode()), link.name.clone())),
+            .map(|link| (Some(link.netns.inode()), link.name.to_string())),
     );
     created
 }
@@ -208,6 +210,7 @@ impl<'a> Steps<'a> {
                         kind: LinkKind::Macvlan(macvlan),
                         ..
                     },
+                group,
                 ..
             } => {
                 // With a number for its namespace, the macvlan is found again when it is not
@@ -220,18 +223,18 @@ impl<'a> Steps<'a> {
                     Message::NewLink(encode::new_macvlan(
                         self.index(op, &macvlan.lower)?,
                         macvlan,
+                        *group,
                     )),
                     NEW,
                 )
             }
-            Change::CreateLink { name, link } => match encode::new_link(name, link) {
-                Some(message) => (Message::NewLink(message), NEW),
-                None => return Ok(None),
-            },
-            Change::DeleteLink { name } => {
-                self.indexes.remove(name);
-                (Message::DelLink(encode::named_link(name)), 0)
+            Change::CreateLink { name, link, group } => {
+                match encode::new_link(name, link, *group) {
+                    Some(message) => (Message::NewLink(message), NEW),
+                    None => return Ok(None),
+                }
             }
+            Change::DeleteLink { name, group } => return self.link_deletion(op, name, *group),
             Change::DeleteOrphanMacvlan { macvlan } => {
                 (Message::DelLink(encode::orphan_macvlan(macvlan)), 0)
             }
@@ -324,6 +327,30 @@ impl<'a> Steps<'a> {
         Ok(Some(Request { message, flags }))
     }
 
+    /// The request that deletes a link; `None` if the link is gone.
+    fn link_deletion(
+        &mut self,
+        op: &Op,
+        name: &LinkName,
+        group: LinkGroup,
+    ) -> Result<Option<Request>, LinkError> {
+        self.indexes.remove(name);
+
+        // Another program may have replaced the link since the step was planned. Check the group,
+        // and delete by index, which the kernel does not reuse as it does names.
+        let link = self
+            .netlink
+            .link_by_name(name)
+            .map_err(|error| LinkError::new(op.to_string(), Some(name), error))?;
+        match link {
+            Some(link) if link.group == group => Ok(Some(Request {
+                message: Message::DelLink(encode::indexed_link(link.index)),
+                flags: 0,
+            })),
+            Some(_) | None => Ok(None),
+        }
+    }
+
     fn index(&mut self, op: &Op, name: &LinkName) -> Result<u32, LinkError> {
         if let Some(index) = self.indexes.get(name) {
             return Ok(*index);
@@ -346,8 +373,8 @@ impl<'a> Steps<'a> {
         Ok(index)
     }
 
-    /// Adds what the kernel does not say: which device has the VNI of a new VXLAN device, and that
-    /// an MTU is too small for IPv6.
+    /// Adds what the kernel does not say: which foreign link has the name or the VNI of a new
+    /// device, and that an MTU is too small for IPv6.
     fn explain(&self, op: &Op, mut error: RequestError) -> LinkError {
         let operation = op.to_string();
         if let Change::AddAddress {
@@ -362,27 +389,21 @@ impl<'a> Steps<'a> {
         {
             *reason = format!("IPv6 requires an MTU of at least {} bytes", mtu::MIN_IPV6);
         }
-        if let Change::CreateLink {
-            name,
-            link:
-                Link {
-                    kind: LinkKind::Vxlan(vxlan),
+        if let Change::CreateLink { name, link, group } = &op.change
+            && matches!(
+                error,
+                RequestError::Rejected {
+                    errno: Errno::EEXIST,
                     ..
-                },
-        } = &op.change
-            && let RequestError::Rejected {
-                errno: Errno::EEXIST,
-                ..
-            } = error
+                }
+            )
         {
-            let table = self.netlink.link_table().unwrap_or_default();
-            let holder = table.links.values().find(|link| {
-                link.name != *name
-                    && matches!(&link.kind, ObservedKind::Vxlan(other)
-                        if other.vni == Some(vxlan.vni) && other.port == vxlan.port)
-            });
-            if let Some(holder) = holder {
-                let holder = holder.name.clone();
+            if let Some(name) = self.taken_name(name, link, *group) {
+                return LinkError::NameTaken { operation, name };
+            }
+            if let LinkKind::Vxlan(vxlan) = &link.kind
+                && let Some(holder) = self.vni_holder(name, vxlan)
+            {
                 return LinkError::VniTaken {
                     operation,
                     vni: vxlan.vni,
@@ -391,12 +412,46 @@ impl<'a> Steps<'a> {
                 };
             }
         }
+
         let link = if let Change::CreateLink { .. } = op.change {
             None
         } else {
             op.required_link()
         };
         LinkError::new(operation, link, error)
+    }
+
+    /// The name of a new link or of its veth peer that a link of another owner has.
+    fn taken_name(&self, name: &LinkName, link: &Link, group: LinkGroup) -> Option<LinkName> {
+        let is_macvlan = matches!(link.kind, LinkKind::Macvlan(_));
+        if !is_macvlan
+            && let Ok(Some(holder)) = self.netlink.link_by_name(name)
+            && holder.group != group
+        {
+            return Some(holder.name);
+        }
+
+        let inner = link.in_other_namespace()?;
+        let netlink = self.netlink.other(&inner.netns).ok()?;
+        let holder = netlink.link_by_name(&inner.name).ok()??;
+        if holder.group == group.in_other_namespaces() {
+            return None;
+        }
+        Some(holder.name)
+    }
+
+    /// The device of another name that has this VNI and port.
+    fn vni_holder(&self, name: &LinkName, vxlan: &Vxlan) -> Option<LinkName> {
+        for link in self.netlink.link_table().ok()?.links.into_values() {
+            if let ObservedKind::Vxlan(other) = &link.kind
+                && other.vni == Some(vxlan.vni)
+                && other.port == vxlan.port
+                && link.name != *name
+            {
+                return Some(link.name);
+            }
+        }
+        None
     }
 }
 

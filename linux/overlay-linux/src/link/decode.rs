@@ -22,6 +22,7 @@ use overlay_core::{MacAddr, Vni};
 
 use super::name::LinkName;
 use super::observed::{ObservedKind, ObservedVxlan};
+use super::ownership::LinkGroup;
 use super::route::{IpVersion, Mark, Route, Rule, all_addresses};
 
 /// The value of the first attribute that matches a pattern.
@@ -42,6 +43,7 @@ macro_rules! first {
 pub(super) struct RawLink {
     pub(super) index: u32,
     pub(super) name: LinkName,
+    pub(super) group: LinkGroup,
     /// Without the other end of a veth pair.
     pub(super) kind: ObservedKind,
     pub(super) kind_name: String,
@@ -88,6 +90,8 @@ pub(super) fn link(message: &LinkMessage) -> Option<RawLink> {
     Some(RawLink {
         index: message.header.index,
         name,
+        group: first!(attributes, LinkAttribute::Group(group) => Some(LinkGroup::new(*group)))
+            .unwrap_or_default(),
         kind,
         kind_name,
         mac: first!(attributes, LinkAttribute::Address(mac) => mac_addr(mac)),

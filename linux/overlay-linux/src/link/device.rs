@@ -64,8 +64,9 @@ pub enum LinkKind {
     Veth(NetnsLink),
     /// A macvlan in another namespace, on top of a device of this one.
     Macvlan(Macvlan),
-    /// A link of another owner, such as `lo`. It is neither created nor deleted; missing settings
-    /// and addresses are added.
+    /// A link of another owner, such as `lo` or an interface of the host. It is neither created nor
+    /// deleted; missing settings and addresses are added, and stay when they are not desired any
+    /// more.
     Existing,
 }
 

@@ -27,7 +27,7 @@ use super::desired::FdbEntry;
 use super::device::{Link, LinkKind, Macvlan, NetnsLink, Vxlan};
 use super::name::LinkName;
 use super::observed::OrphanMacvlan;
-use super::ownership::Ownership;
+use super::ownership::{LinkGroup, Ownership};
 use super::route::{IpVersion, Route, Rule};
 use crate::netns::NetNs;
 
@@ -36,6 +36,12 @@ pub(super) fn named_link(name: &LinkName) -> LinkMessage {
     message
         .attributes
         .push(LinkAttribute::IfName(name.to_string()));
+    message
+}
+
+pub(super) fn indexed_link(index: u32) -> LinkMessage {
+    let mut message = LinkMessage::default();
+    message.header.index = index;
     message
 }
 
@@ -58,8 +64,8 @@ pub(super) fn link_up(name: &LinkName, up: bool) -> LinkMessage {
 
 /// A new link without master and addresses, and down; `None`: for macvlans, see [`new_macvlan`];
 /// existing links are not created.
-pub(super) fn new_link(name: &LinkName, link: &Link) -> Option<LinkMessage> {
-    let mut message = named_link(name);
+pub(super) fn new_link(name: &LinkName, link: &Link, group: LinkGroup) -> Option<LinkMessage> {
+    let mut message = link_with(name, LinkAttribute::Group(group.into()));
     put_settings(&mut message, link.mac, link.mtu, link.gso_max_size);
     let info = match &link.kind {
         LinkKind::Bridge => bridge_options(),
@@ -70,7 +76,7 @@ pub(super) fn new_link(name: &LinkName, link: &Link) -> Option<LinkMessage> {
             ]
         }
         LinkKind::Veth(peer) => {
-            let data = InfoData::Veth(InfoVeth::Peer(netns_link(peer)));
+            let data = InfoData::Veth(InfoVeth::Peer(netns_link(peer, group)));
             vec![LinkInfo::Kind(InfoKind::Veth), LinkInfo::Data(data)]
         }
         LinkKind::Macvlan(_) | LinkKind::Existing => return None,
@@ -80,8 +86,8 @@ pub(super) fn new_link(name: &LinkName, link: &Link) -> Option<LinkMessage> {
 }
 
 /// A new macvlan without addresses, and down. `lower` is the index of its lower device.
-pub(super) fn new_macvlan(lower: u32, macvlan: &Macvlan) -> LinkMessage {
-    let mut message = netns_link(&macvlan.link);
+pub(super) fn new_macvlan(lower: u32, macvlan: &Macvlan, group: LinkGroup) -> LinkMessage {
+    let mut message = netns_link(&macvlan.link, group);
     message.attributes.push(LinkAttribute::Link(lower));
     let data = InfoData::MacVlan(vec![InfoMacVlan::Mode(MacVlanMode::Bridge)]);
     message.attributes.push(LinkAttribute::LinkInfo(vec![
@@ -176,8 +182,9 @@ fn vxlan_options(vxlan: &Vxlan) -> Vec<InfoVxlan> {
     ]
 }
 
-fn netns_link(peer: &NetnsLink) -> LinkMessage {
-    let mut message = named_link(&peer.name);
+fn netns_link(peer: &NetnsLink, owner: LinkGroup) -> LinkMessage {
+    let group = owner.in_other_namespaces();
+    let mut message = link_with(&peer.name, LinkAttribute::Group(group.into()));
     put_settings(&mut message, peer.mac, peer.mtu, peer.gso_max_size);
     message
         .attributes

@@ -28,6 +28,9 @@ pub enum LinkError {
         port: u16,
         holder: LinkName,
     },
+    /// A link of another owner has the name of a desired link. It was not changed.
+    #[error("{operation}: link {name:?} already exists and belongs to another program")]
+    NameTaken { operation: String, name: LinkName },
     /// There is no link of this name.
     #[error("{operation}: no link {name:?}")]
     NoLink { operation: String, name: LinkName },

@@ -11,6 +11,7 @@ use nix::errno::Errno;
 use nix::libc::NETLINK_ROUTE;
 use overlay_core::offload::Coalescer;
 
+use super::decode::{self, RawLink};
 use super::desired::Desired;
 use super::device::Link;
 use super::encode;
@@ -25,13 +26,16 @@ use crate::netns::NetNs;
 /// Calls block for microseconds. Calls from several threads wait for each other.
 ///
 /// ```no_run
+/// use ipnet::IpNet;
 /// use overlay_linux::link::{Desired, Link, LinkName, Netlink, Ownership};
 ///
+/// let bridge = Link::bridge().with_address("10.0.1.1/24".parse::<IpNet>()?);
 /// let mut desired = Desired::default();
-/// desired.links.insert(LinkName::new("br-web")?, Link::bridge().with_address("10.0.1.1/24".parse::<ipnet::IpNet>()?));
-/// let netlink = Netlink::open()?;
-/// let owned = Ownership::links(["br-"]); // bridges of earlier runs are deleted, other links are not
-/// print!("{}", netlink.reconcile(&owned, &desired)?);
+/// desired.links.insert(LinkName::new("br-web")?, bridge);
+///
+/// // Links from earlier runs of this program are deleted. Those of other programs stay.
+/// let ownership = Ownership::new("my-orchestrator");
+/// print!("{}", Netlink::open()?.reconcile(&ownership, &desired)?);
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 pub struct Netlink {
@@ -86,7 +90,7 @@ impl Netlink {
         .map(drop)
     }
 
-    /// Deletes a link. `false`: there is no link of that name.
+    /// Deletes a link of any owner, like `ip link delete`. `false`: there is no link of that name.
     ///
     /// # Errors
     ///
@@ -104,6 +108,25 @@ impl Netlink {
                 error,
             )),
         }
+    }
+
+    /// The link of this name; `None`: there is none.
+    pub(super) fn link_by_name(&self, name: &LinkName) -> Result<Option<RawLink>, RequestError> {
+        let request = RouteNetlinkMessage::GetLink(encode::named_link(name));
+        let reply = match self.request(&request, 0) {
+            Err(RequestError::Rejected {
+                errno: Errno::ENODEV,
+                ..
+            }) => return Ok(None),
+            reply => reply?,
+        };
+
+        let Some(RouteNetlinkMessage::NewLink(message)) = reply.first() else {
+            return Err(RequestError::Malformed);
+        };
+        decode::link(message)
+            .map(Some)
+            .ok_or(RequestError::Malformed)
     }
 
     /// Lets the link with this index send the longest packets of a [`Coalescer`] without segmenting

@@ -33,6 +33,7 @@ impl LinkTable {
 
     pub(super) fn observed(&self, raw: &RawLink) -> ObservedLink {
         ObservedLink {
+            group: raw.group,
             kind: raw.kind.clone(),
             mac: raw.mac,
             mtu: raw.mtu,
@@ -55,12 +56,12 @@ impl LinkTable {
     pub(super) fn owned_routes(
         &self,
         routes: Vec<RawRoute>,
-        is_owned: impl Fn(&RawRoute, Option<&LinkName>) -> bool,
+        is_owned: impl Fn(&RawRoute, Option<&RawLink>) -> bool,
     ) -> BTreeSet<Route> {
         routes
             .into_iter()
             .filter(|raw| raw.protocol != RouteProtocol::Kernel)
-            .filter(|raw| is_owned(raw, raw.index.and_then(|index| self.name(index))))
+            .filter(|raw| is_owned(raw, raw.index.and_then(|index| self.links.get(&index))))
             .map(|raw| self.route(raw))
             .collect()
     }

@@ -39,7 +39,7 @@ pub use observed::{
     Observed, ObservedKind, ObservedLink, ObservedNetnsLink, ObservedVxlan, OrphanMacvlan,
 };
 pub use op::{Change, Op};
-pub use ownership::Ownership;
+pub use ownership::{LinkGroup, Ownership};
 pub use plan::plan;
 pub use query::{Interface, ResolvedRoute};
 pub use route::{IpVersion, Mark, Route, Rule};

@@ -1,108 +1,166 @@
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use netlink_packet_route::route::RouteProtocol;
+use overlay_core::MacAddr;
 
+use super::decode::RawLink;
 use super::desired::{Desired, FdbEntry, NeighbourKey};
 use super::device::LinkKind;
 use super::error::LinkError;
 use super::handle::Netlink;
+use super::lists::LinkTable;
 use super::name::LinkName;
-use super::observed::{Observed, ObservedKind};
+use super::observed::{Observed, ObservedKind, ObservedLink};
 use super::other_namespaces::OtherNamespaces;
-use super::ownership::Ownership;
+use super::ownership::{LinkGroup, Ownership};
+use super::route::Route;
 use super::sysctl;
 
 impl Netlink {
-    /// Reads the owned objects, and the other objects that `desired` contains.
+    /// Reads the owned objects, and the other objects that `desired` contains. Links of other
+    /// owners are read only if they are desired as [`LinkKind::Existing`].
     ///
     /// # Errors
     ///
     /// [`LinkError`] if a list cannot be read, also one of another namespace with a desired link.
     pub fn observe(&self, ownership: &Ownership, desired: &Desired) -> Result<Observed, LinkError> {
         self.close_others(desired);
+
         let table = self.link_table()?;
+        let group = ownership.group();
+        let links = self.observe_links(&table, group, desired)?;
+        let orphan_macvlans = self.orphan_macvlans(&table, group, desired)?;
+        let neighbours = self.observe_neighbours(&table, group, desired)?;
+        let fdb = self.observe_fdb(&table, group, desired)?;
+        let routes = self.observe_routes(&table, ownership, desired)?;
+
+        let mut rules = self.rules()?;
+        rules.retain(|rule| ownership.owns_rule(rule.pref));
+        rules.sort();
+
+        let sysctls = sysctl::read(self.netns(), desired.sysctls.keys())
+            .map_err(|error| LinkError::new("read /proc/sys", None, error))?;
+
+        Ok(Observed {
+            links,
+            orphan_macvlans,
+            neighbours,
+            fdb,
+            routes,
+            rules,
+            sysctls,
+        })
+    }
+
+    fn observe_links(
+        &self,
+        table: &LinkTable,
+        group: LinkGroup,
+        desired: &Desired,
+    ) -> Result<BTreeMap<LinkName, ObservedLink>, LinkError> {
         let mut other_namespaces = OtherNamespaces::new(self);
-        let mut observed = Observed::default();
+        let mut links = BTreeMap::new();
+
         for raw in table.links.values() {
-            let desired = desired.links.get(&raw.name);
-            if !ownership.owns_link(raw.name.as_str()) && desired.is_none() {
+            // A foreign link with a desired name is left out, too. The plan then tries to create
+            // the desired link, which fails, and all steps that need it are skipped.
+            let desired_kind = desired.links.get(&raw.name).map(|link| &link.kind);
+            if raw.group != group && desired_kind != Some(&LinkKind::Existing) {
                 continue;
             }
+
             let mut link = table.observed(raw);
-            if let (ObservedKind::Veth { other_end }, Some(LinkKind::Veth(desired))) =
-                (&mut link.kind, desired.map(|link| &link.kind))
+            if let ObservedKind::Veth { other_end } = &mut link.kind
+                && let Some(LinkKind::Veth(desired_end)) = desired_kind
             {
-                *other_end = other_namespaces.veth_end(raw, desired)?;
+                *other_end = other_namespaces.veth_end(raw, desired_end)?;
             }
-            observed.links.insert(raw.name.clone(), link);
+            links.insert(raw.name.clone(), link);
         }
+
         for (name, link) in &desired.links {
-            if let LinkKind::Macvlan(desired) = &link.kind
-                && !observed.links.contains_key(name)
-                && let Some(found) = other_namespaces.macvlan(&table, &desired.link)?
+            if let LinkKind::Macvlan(macvlan) = &link.kind
+                && !links.contains_key(name)
+                && let Some(found) = other_namespaces.macvlan(table, group, &macvlan.link)?
             {
-                observed.links.insert(name.clone(), found);
+                links.insert(name.clone(), found);
             }
         }
-        // Other programs can have macvlans on links that are not ours.
-        observed.orphan_macvlans =
-            self.orphan_macvlans(&table, |name| is_managed(name, ownership, desired), desired)?;
+
+        Ok(links)
+    }
+
+    fn observe_neighbours(
+        &self,
+        table: &LinkTable,
+        group: LinkGroup,
+        desired: &Desired,
+    ) -> Result<BTreeMap<NeighbourKey, MacAddr>, LinkError> {
+        let mut neighbours = BTreeMap::new();
         for neighbour in self.neighbours()? {
-            let Some(dev) = table.name(neighbour.index).cloned() else {
+            let Some(link) = table.links.get(&neighbour.index) else {
                 continue;
             };
-            let owned = ownership.owns_link(dev.as_str());
+
             let key = NeighbourKey {
-                dev,
+                dev: link.name.clone(),
                 ip: neighbour.ip,
             };
-            if owned || desired.neighbours.contains_key(&key) {
-                observed.neighbours.insert(key, neighbour.mac);
+            if link.group == group || desired.neighbours.contains_key(&key) {
+                neighbours.insert(key, neighbour.mac);
             }
         }
-        for entry in self.forwarding_entries()? {
-            let Some(dev) = table.name(entry.index) else {
+        Ok(neighbours)
+    }
+
+    fn observe_fdb(
+        &self,
+        table: &LinkTable,
+        group: LinkGroup,
+        desired: &Desired,
+    ) -> Result<BTreeSet<FdbEntry>, LinkError> {
+        let mut fdb = BTreeSet::new();
+        for raw in self.forwarding_entries()? {
+            let Some(link) = table.links.get(&raw.index) else {
                 continue;
             };
-            let link = observed.links.get(dev);
-            if link.is_some_and(|link| matches!(link.kind, ObservedKind::Vxlan(_))) {
-                let entry = FdbEntry {
-                    dev: dev.clone(),
-                    mac: entry.mac,
-                    dst: entry.dst,
-                    vni: entry.vni,
-                };
-                observed.fdb.insert(entry);
+            if !matches!(link.kind, ObservedKind::Vxlan(_)) {
+                continue;
+            }
+
+            let entry = FdbEntry {
+                dev: link.name.clone(),
+                mac: raw.mac,
+                dst: raw.dst,
+                vni: raw.vni,
+            };
+            if link.group == group || desired.fdb.contains(&entry) {
+                fdb.insert(entry);
             }
         }
+        Ok(fdb)
+    }
+
+    fn observe_routes(
+        &self,
+        table: &LinkTable,
+        ownership: &Ownership,
+        desired: &Desired,
+    ) -> Result<BTreeSet<Route>, LinkError> {
         let desired_dests: BTreeSet<_> = desired
             .routes
             .iter()
             .map(|route| (route.table, route.dest.trunc()))
             .collect();
-        observed.routes = table.owned_routes(self.raw_routes()?, |raw, dev| {
-            let our_protocol = raw.protocol == RouteProtocol::from(Ownership::PROTOCOL);
-            let is_desired = desired_dests.contains(&(raw.route.table, raw.route.dest));
-            let over_owned = dev.is_some_and(|dev: &LinkName| ownership.owns_link(dev.as_str()));
-            ownership.owns_table(raw.route.table) || our_protocol && (is_desired || over_owned)
-        });
-        observed.rules = self
-            .rules()?
-            .into_iter()
-            .filter(|rule| ownership.owns_rule(rule.pref))
-            .collect();
-        observed.rules.sort();
-        observed.sysctls = sysctl::read(self.netns(), desired.sysctls.keys())
-            .map_err(|error| LinkError::new("read /proc/sys", None, error))?;
-        Ok(observed)
-    }
-}
 
-/// Whether a link is ours, or will be created by us.
-fn is_managed(name: &LinkName, ownership: &Ownership, desired: &Desired) -> bool {
-    ownership.owns_link(name.as_str())
-        || desired
-            .links
-            .get(name)
-            .is_some_and(|link| link.kind != LinkKind::Existing)
+        Ok(table.owned_routes(self.raw_routes()?, |raw, link| {
+            let has_our_protocol = raw.protocol == RouteProtocol::from(Ownership::PROTOCOL);
+            let is_desired = desired_dests.contains(&(raw.route.table, raw.route.dest));
+            let is_over_owned_link =
+                link.is_some_and(|link: &RawLink| link.group == ownership.group());
+
+            ownership.owns_table(raw.route.table)
+                || (has_our_protocol && (is_desired || is_over_owned_link))
+        }))
+    }
 }

@@ -7,6 +7,7 @@ use overlay_core::{MacAddr, Vni};
 
 use super::desired::{FdbEntry, NeighbourKey};
 use super::name::LinkName;
+use super::ownership::LinkGroup;
 use super::route::{Route, Rule};
 use crate::netns::NetNs;
 
@@ -16,7 +17,7 @@ use crate::netns::NetNs;
 pub struct Observed {
     /// Links by name. Macvlans in other namespaces have the key of the desired state.
     pub links: BTreeMap<LinkName, ObservedLink>,
-    /// Macvlans on top of these links that are not desired.
+    /// Owned macvlans on top of links of this namespace that are not desired.
     pub orphan_macvlans: BTreeSet<OrphanMacvlan>,
     /// Permanent neighbours on these links.
     pub neighbours: BTreeMap<NeighbourKey, MacAddr>,
@@ -33,6 +34,8 @@ pub struct Observed {
 /// An observed link.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct ObservedLink {
+    /// The mark of its owner.
+    pub group: LinkGroup,
     /// The type of the device.
     pub kind: ObservedKind,
     /// The MAC address.
@@ -95,7 +98,7 @@ pub struct ObservedVxlan {
     pub checksums: bool,
 }
 
-/// A macvlan in another namespace, on top of a link of this one, that is not desired.
+/// An owned macvlan in another namespace, on top of a link of this one, that is not desired.
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub struct OrphanMacvlan {
     /// The number that this namespace has for the other one.

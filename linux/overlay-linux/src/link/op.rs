@@ -8,7 +8,9 @@ use super::desired::{FdbEntry, NeighbourKey};
 use super::device::{Link, LinkKind};
 use super::name::LinkName;
 use super::observed::OrphanMacvlan;
+use super::ownership::LinkGroup;
 use super::route::{Route, Rule};
+use super::sysctl;
 use crate::netns::NetNs;
 
 /// One step from the observed to the desired state.
@@ -26,11 +28,15 @@ pub struct Op {
 #[expect(missing_docs, reason = "the variants name their fields")]
 #[non_exhaustive]
 pub enum Change {
-    /// Creates a device, with the other end of a veth pair, or a macvlan. It has no master and no
-    /// addresses, and is down.
-    CreateLink { name: LinkName, link: Link },
-    /// Deletes a device with its addresses, routes and entries.
-    DeleteLink { name: LinkName },
+    /// Creates a device, with the other end of a veth pair, or a macvlan, for the owner that has
+    /// this group. It has no master and no addresses, and is down.
+    CreateLink {
+        name: LinkName,
+        link: Link,
+        group: LinkGroup,
+    },
+    /// Deletes a device with its addresses, routes and entries, if it has this group.
+    DeleteLink { name: LinkName, group: LinkGroup },
     /// Deletes a macvlan in a namespace of which only the number is known.
     DeleteOrphanMacvlan { macvlan: OrphanMacvlan },
     /// Sets the MAC address.
@@ -114,6 +120,21 @@ impl Op {
             Change::SetRoute { route } | Change::DeleteRoute { route } => route.dev.as_ref(),
         }
     }
+
+    /// The names of all links that this step changes or uses.
+    pub(super) fn used_links(&self) -> impl Iterator<Item = &str> {
+        let other = if let Change::SetMaster { master, .. } = &self.change {
+            master.as_ref().map(LinkName::as_str)
+        } else if let Change::SetSysctl { name, .. } = &self.change {
+            sysctl::device(name)
+        } else {
+            None
+        };
+        self.required_link()
+            .map(LinkName::as_str)
+            .into_iter()
+            .chain(other)
+    }
 }
 
 impl Change {
@@ -144,7 +165,7 @@ impl fmt::Display for Change {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::CreateLink { name, .. } => write!(f, "link {name:?}: create"),
-            Self::DeleteLink { name } => write!(f, "link {name:?}: delete"),
+            Self::DeleteLink { name, .. } => write!(f, "link {name:?}: delete"),
             Self::DeleteOrphanMacvlan {
                 macvlan: OrphanMacvlan { nsid, name, lower },
             } => {

@@ -15,9 +15,8 @@ use super::encode;
 use super::error::LinkError;
 use super::handle::Netlink;
 use super::lists::LinkTable;
-use super::name::LinkName;
 use super::observed::{ObservedKind, ObservedLink, ObservedNetnsLink, OrphanMacvlan};
-use super::ownership::Ownership;
+use super::ownership::{LinkGroup, Ownership};
 use super::route::Route;
 use crate::netns::NetNs;
 
@@ -57,30 +56,33 @@ impl<'n> OtherNamespaces<'n> {
         Ok(raw.map(|raw| namespace.observed(raw, &desired.netns)))
     }
 
-    /// The macvlan with the desired namespace and name, if it is on top of one of `links`.
+    /// The owner's macvlan with the desired namespace and name, if it is on top of one of `links`.
     pub(super) fn macvlan(
         &mut self,
         links: &LinkTable,
+        owner: LinkGroup,
         desired: &NetnsLink,
     ) -> Result<Option<ObservedLink>, LinkError> {
         let namespace = self.namespace(&desired.netns)?;
-        let raw = namespace
-            .table
-            .links
-            .values()
-            .find(|raw| raw.name == desired.name && is_macvlan(raw));
-        let raw =
-            raw.filter(|raw| raw.other_nsid.is_some() && raw.other_nsid == namespace.our_nsid);
-        Ok(raw.and_then(|raw| {
-            let kind = ObservedKind::Macvlan {
-                lower: raw.other_end.and_then(|index| links.name(index))?.clone(),
-                bridge_mode: raw.bridge_mode,
-                link: namespace.observed(raw, &desired.netns),
-            };
-            Some(ObservedLink {
-                kind,
-                ..namespace.table.observed(raw)
-            })
+        let mut candidates = namespace.table.links.values();
+        let Some(raw) = candidates.find(|raw| raw.name == desired.name) else {
+            return Ok(None);
+        };
+        if !is_macvlan_of(owner, raw) {
+            return Ok(None);
+        }
+        let Some(lower) = lower_device(raw, links, namespace.our_nsid) else {
+            return Ok(None);
+        };
+
+        let kind = ObservedKind::Macvlan {
+            lower: lower.name.clone(),
+            bridge_mode: raw.bridge_mode,
+            link: namespace.observed(raw, &desired.netns),
+        };
+        Ok(Some(ObservedLink {
+            kind,
+            ..namespace.table.observed(raw)
         }))
     }
 
@@ -137,20 +139,16 @@ impl OtherNamespace {
 }
 
 impl Netlink {
-    /// Macvlans in other namespaces on top of links for which `is_lower` returns true, without the
-    /// desired ones.
+    /// The owner's macvlans in other namespaces on top of `links`, without the desired ones.
     ///
     /// Namespaces that cannot be read, for lack of privilege or because they were deleted, are
     /// skipped.
     pub(super) fn orphan_macvlans(
         &self,
         links: &LinkTable,
-        is_lower: impl Fn(&LinkName) -> bool,
+        owner: LinkGroup,
         desired: &Desired,
     ) -> Result<BTreeSet<OrphanMacvlan>, LinkError> {
-        if !links.links.values().any(|link| is_lower(&link.name)) {
-            return Ok(BTreeSet::new());
-        }
         let mut desired_links = BTreeSet::new();
         for link in desired.links.values() {
             if let LinkKind::Macvlan(macvlan) = &link.kind
@@ -159,41 +157,41 @@ impl Netlink {
                 desired_links.insert((nsid, &macvlan.link.name));
             }
         }
+
         let mut orphans = BTreeSet::new();
         for nsid in self.nsids()? {
             let list = self
                 .list(&Message::GetLink(encode::macvlans_in(nsid)))
                 .unwrap_or_default();
+
             // Listing macvlans can give this namespace a number for itself.
             let our_nsid = if list.is_empty() {
                 None
             } else {
                 self.nsid(self.netns())?
             };
+
             for message in list {
                 let Message::NewLink(message) = message else {
                     continue;
                 };
-                let Some(raw) = decode::link(&message).filter(is_macvlan) else {
+                let Some(raw) = decode::link(&message) else {
                     continue;
                 };
-                let here = our_nsid.is_some() && raw.other_nsid == our_nsid;
-                let lower = raw
-                    .other_end
-                    .filter(|_| here)
-                    .and_then(|index| links.name(index));
-                let Some(lower) = lower.filter(|lower| is_lower(lower)) else {
+                let Some(lower) = lower_device(&raw, links, our_nsid) else {
                     continue;
                 };
-                if !desired_links.contains(&(nsid, &raw.name)) {
+
+                if is_macvlan_of(owner, &raw) && !desired_links.contains(&(nsid, &raw.name)) {
                     orphans.insert(OrphanMacvlan {
                         nsid,
                         name: raw.name,
-                        lower: lower.clone(),
+                        lower: lower.name.clone(),
                     });
                 }
             }
         }
+
         Ok(orphans)
     }
 
@@ -220,14 +218,27 @@ fn nsid(message: &Message) -> Option<i32> {
     }
 }
 
-fn is_macvlan(link: &RawLink) -> bool {
-    link.kind_name == "macvlan"
+fn is_macvlan_of(owner: LinkGroup, link: &RawLink) -> bool {
+    link.kind_name == "macvlan" && link.group == owner.in_other_namespaces()
+}
+
+/// The lower device of a macvlan, if it is one of `links`. `our_nsid` is the number of their
+/// namespace in the message that described the macvlan.
+fn lower_device<'a>(
+    macvlan: &RawLink,
+    links: &'a LinkTable,
+    our_nsid: Option<i32>,
+) -> Option<&'a RawLink> {
+    if macvlan.other_nsid? != our_nsid? {
+        return None;
+    }
+    links.links.get(&macvlan.other_end?)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::link::Link;
+    use crate::link::{Link, LinkName};
 
     /// Otherwise the links in it would be created again, and tasks would lose their connections.
     #[test]
@@ -239,15 +250,9 @@ mod tests {
             .links
             .insert(name("ve1"), Link::macvlan(name("ov1"), inside));
         let netlink = Netlink::open().unwrap();
-        assert!(
-            netlink
-                .observe(&Ownership::links(["ve", "ov"]), &Desired::default())
-                .is_ok()
-        );
-        assert!(
-            netlink
-                .observe(&Ownership::links(["ve", "ov"]), &desired)
-                .is_err()
-        );
+        let ownership = Ownership::new("test");
+
+        assert!(netlink.observe(&ownership, &Desired::default()).is_ok());
+        assert!(netlink.observe(&ownership, &desired).is_err());
     }
 }

@@ -1,43 +1,61 @@
+use std::fmt;
 use std::ops::RangeInclusive;
 
-/// The objects of a namespace that belong to one desired state. They are deleted if they are not
-/// desired.
+use super::query::Interface;
+
+/// The objects of a namespace that belong to one program. They are deleted if they are not desired.
 ///
-/// Besides the links, routing tables and rules given here these are
-/// - addresses, neighbours and forwarding entries on owned links,
-/// - routes over owned links that have the protocol number [`Ownership::PROTOCOL`].
+/// A link is owned if it was created with an `Ownership` of the same name, also by an earlier
+/// process: it has the owner's [`LinkGroup`]. Its name does not matter. Other links are never
+/// replaced or deleted. If one of them has the name of a desired link, the report has
+/// [`LinkError::NameTaken`](super::LinkError::NameTaken). To configure such a link, desire it as
+/// [`Link::existing`](super::Link::existing).
+///
+/// Besides these links and the routing tables and rules given here, the owner has
+/// - the addresses, neighbours and FDB entries on its links,
+/// - the routes over its links that have the protocol number [`Ownership::PROTOCOL`].
 ///
 /// A route with this protocol number over another link is replaced if a desired route has the same
-/// destination, but not deleted: put such routes into an owned table. Several desired states may
-/// share a namespace if they own different objects.
+/// destination, but not deleted: put such routes into an owned table. Several owners may share a
+/// namespace if their names, tables and rules differ.
 ///
-/// ```
-/// use overlay_linux::link::Ownership;
+/// ```no_run
+/// use overlay_linux::link::{Netlink, Ownership};
 ///
-/// let ownership = Ownership::links(["ob", "ov", "ve########"]).with_tables(1000..=1999).with_rules(100..=199);
-/// assert!(ownership.owns_link("ov001001") && !ownership.owns_link("eth0"));
-/// assert!(ownership.owns_link("ve0123abcd") && !ownership.owns_link("veth0"));
+/// let ownership = Ownership::new("my-orchestrator")
+///     .with_tables(1000..=1999)
+///     .with_rules(100..=199);
+///
+/// for interface in Netlink::open()?.interfaces()? {
+///     if ownership.owns_link(&interface) {
+///         println!("{} is ours", interface.name);
+///     }
+/// }
+/// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Ownership {
-    link_patterns: Vec<String>,
+    group: LinkGroup,
     tables: Option<RangeInclusive<u32>>,
     rules: Option<RangeInclusive<u32>>,
 }
+
+/// The group of a link (`IFLA_GROUP`), as `ip link` shows it. It marks the link's owner.
+///
+/// The kernel sets it in the request that creates the link, so a crash cannot leave a link without
+/// it. Links of programs that set no group have 0.
+#[derive(Clone, Copy, Debug, Default, Eq, Hash, Ord, PartialEq, PartialOrd)]
+pub struct LinkGroup(u32);
 
 impl Ownership {
     /// The protocol number of our routes and rules. No known routing daemon uses it.
     pub const PROTOCOL: u8 = 147;
 
-    /// All links whose names match one of the patterns.
-    ///
-    /// A pattern with `#` is a complete name, in which each `#` matches one digit of
-    /// `0123456789abcdef`. Any other pattern is the beginning of a name. Do not use `ve`: links of
-    /// other programs are named `veth0`.
+    /// The links of the owner with this name, such as the name of your program.
     #[must_use]
-    pub fn links<P: Into<String>>(patterns: impl IntoIterator<Item = P>) -> Self {
+    pub fn new(owner: &str) -> Self {
         Self {
-            link_patterns: patterns.into_iter().map(Into::into).collect(),
+            group: LinkGroup::of_owner(owner),
             tables: None,
             rules: None,
         }
@@ -64,12 +82,17 @@ impl Ownership {
         }
     }
 
-    /// Whether a link of this name is owned.
+    /// The group of the owned links: a hash of the owner's name. Two names have the same group
+    /// with a probability of 2⁻²⁹.
     #[must_use]
-    pub fn owns_link(&self, name: &str) -> bool {
-        self.link_patterns
-            .iter()
-            .any(|pattern| matches(pattern, name))
+    pub const fn group(&self) -> LinkGroup {
+        self.group
+    }
+
+    /// Whether this interface is an owned link.
+    #[must_use]
+    pub fn owns_link(&self, interface: &Interface) -> bool {
+        interface.group == self.group
     }
 
     /// Whether all routes of this table are owned.
@@ -89,12 +112,55 @@ impl Ownership {
     }
 }
 
-fn matches(pattern: &str, name: &str) -> bool {
-    if !pattern.contains('#') {
-        return name.starts_with(pattern);
+impl LinkGroup {
+    /// The group with this number.
+    #[must_use]
+    pub const fn new(group: u32) -> Self {
+        Self(group)
     }
-    pattern.len() == name.len()
-        && pattern.bytes().zip(name.bytes()).all(|(expected, found)| {
-            expected == found || expected == b'#' && matches!(found, b'0'..=b'9' | b'a'..=b'f')
-        })
+
+    /// The group of the veth peers and macvlans that this owner creates in other namespaces.
+    ///
+    /// It differs from the owner's group, so that the same owner can reconcile those namespaces
+    /// without deleting them.
+    #[must_use]
+    pub const fn in_other_namespaces(self) -> Self {
+        Self(self.0 | 1)
+    }
+
+    /// The 32-bit FNV-1a hash of the name. It must never change: links outlive programs.
+    fn of_owner(name: &str) -> Self {
+        let mut hash: u32 = 0x811c_9dc5;
+        for byte in name.bytes() {
+            hash = (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193);
+        }
+
+        // Bit 31 is clear, because `ip` treats groups as signed numbers. Bit 30 is set, to avoid
+        // the small numbers that administrators choose. Bit 0 is for `in_other_namespaces`.
+        Self(0x4000_0000 | (hash & 0x3fff_fffe))
+    }
+}
+
+impl From<LinkGroup> for u32 {
+    fn from(group: LinkGroup) -> Self {
+        group.0
+    }
+}
+
+impl fmt::Display for LinkGroup {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Otherwise a new version would not recognise the links of the previous one.
+    #[test]
+    fn the_group_of_a_name_never_changes() {
+        // The FNV-1a hash of "foobar" is 0xbf9cf968.
+        assert_eq!(u32::from(Ownership::new("foobar").group()), 0x7f9c_f968);
+    }
 }

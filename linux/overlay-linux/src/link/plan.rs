@@ -13,6 +13,7 @@ use super::device::{Link, LinkKind, Macvlan, NetnsLink};
 use super::name::LinkName;
 use super::observed::{Observed, ObservedKind, ObservedLink, ObservedNetnsLink};
 use super::op::{Change, Op};
+use super::ownership::{LinkGroup, Ownership};
 use super::route::Route;
 use crate::netns::NetNs;
 
@@ -26,8 +27,8 @@ use crate::netns::NetNs;
 /// After an address was deleted a second plan may be necessary, because the kernel may delete other
 /// addresses with it.
 #[must_use]
-pub fn plan(observed: &Observed, desired: &Desired) -> Vec<Op> {
-    let mut plan = Plan::default();
+pub fn plan(ownership: &Ownership, observed: &Observed, desired: &Desired) -> Vec<Op> {
+    let mut plan = Plan::new(ownership);
     let deleted = plan.delete_conflicting_links(observed, desired);
     let observed = without_links(observed, &deleted);
     for (name, link) in &desired.links {
@@ -38,19 +39,15 @@ pub fn plan(observed: &Observed, desired: &Desired) -> Vec<Op> {
         .keys()
         .filter(|name| !desired.links.contains_key(*name))
     {
-        plan.push(
-            Stage::DeleteLink,
-            None,
-            Change::DeleteLink { name: name.clone() },
-        );
+        plan.delete_link(Stage::DeleteLink, name);
     }
     plan.finish(&observed, desired)
 }
 
 /// The steps from a state that was applied to another one; `None` if a link that both contain
 /// differs.
-pub(super) fn plan_update(from: &Desired, to: &Desired) -> Option<Vec<Op>> {
-    let mut plan = Plan::default();
+pub(super) fn plan_update(ownership: &Ownership, from: &Desired, to: &Desired) -> Option<Vec<Op>> {
+    let mut plan = Plan::new(ownership);
     for (name, link) in &to.links {
         match from.links.get(name) {
             None => plan.link(None, name, link),
@@ -63,16 +60,13 @@ pub(super) fn plan_update(from: &Desired, to: &Desired) -> Option<Vec<Op>> {
         .iter()
         .filter(|(name, _)| !to.links.contains_key(*name))
     {
-        let (stage, netns, name) = match &link.kind {
+        match &link.kind {
             LinkKind::Existing => return None,
-            LinkKind::Macvlan(Macvlan { link, .. }) => {
-                (Stage::DeleteConflicting, Some(&link.netns), &link.name)
-            }
+            LinkKind::Macvlan(Macvlan { link, .. }) => plan.delete_macvlan(&link.netns, &link.name),
             LinkKind::Bridge | LinkKind::Vxlan(_) | LinkKind::Veth(_) => {
-                (Stage::DeleteLink, None, name)
+                plan.delete_link(Stage::DeleteLink, name);
             }
-        };
-        plan.push(stage, netns, Change::DeleteLink { name: name.clone() });
+        }
     }
     let present = Observed {
         neighbours: from.neighbours.clone(),
@@ -121,8 +115,10 @@ enum Stage {
     DeleteLink,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Plan {
+    /// The group of the owned links.
+    group: LinkGroup,
     steps: Vec<(Stage, Op)>,
 }
 
@@ -227,6 +223,13 @@ impl<'a> Settings<'a> {
 }
 
 impl Plan {
+    const fn new(ownership: &Ownership) -> Self {
+        Self {
+            group: ownership.group(),
+            steps: Vec::new(),
+        }
+    }
+
     fn push(&mut self, stage: Stage, netns: Option<&Arc<NetNs>>, change: Change) {
         self.steps.push((
             stage,
@@ -246,6 +249,22 @@ impl Plan {
         self.sysctls(observed, desired);
         self.steps.sort_by_key(|(stage, _)| *stage);
         self.steps.into_iter().map(|(_, op)| op).collect()
+    }
+
+    fn delete_link(&mut self, stage: Stage, name: &LinkName) {
+        let change = Change::DeleteLink {
+            name: name.clone(),
+            group: self.group,
+        };
+        self.push(stage, None, change);
+    }
+
+    fn delete_macvlan(&mut self, netns: &Arc<NetNs>, name: &LinkName) {
+        let change = Change::DeleteLink {
+            name: name.clone(),
+            group: self.group.in_other_namespaces(),
+        };
+        self.push(Stage::DeleteConflicting, Some(netns), change);
     }
 
     /// Deletes what prevents other steps. Returns the names of the deleted links.
@@ -304,17 +323,10 @@ impl Plan {
             .into_iter()
             .filter_map(|name| netns_link(observed.links.get(name)))
         {
-            let change = Change::DeleteLink {
-                name: macvlan.name.clone(),
-            };
-            self.push(Stage::DeleteConflicting, Some(&macvlan.netns), change);
+            self.delete_macvlan(&macvlan.netns, &macvlan.name);
         }
         for name in others {
-            self.push(
-                Stage::DeleteConflicting,
-                None,
-                Change::DeleteLink { name: name.clone() },
-            );
+            self.delete_link(Stage::DeleteConflicting, name);
         }
         deleted
     }
@@ -333,6 +345,7 @@ impl Plan {
                 Change::CreateLink {
                     name: name.clone(),
                     link: desired.clone(),
+                    group: self.group,
                 },
             );
         }

@@ -12,6 +12,7 @@ use super::encode::address_family;
 use super::error::LinkError;
 use super::handle::Netlink;
 use super::name::LinkName;
+use super::ownership::LinkGroup;
 use super::route::{IpVersion, Route};
 use crate::netlink::RequestError;
 
@@ -22,6 +23,8 @@ pub struct Interface {
     pub index: u32,
     /// The name.
     pub name: LinkName,
+    /// The mark of its owner; see [`Ownership::owns_link`](super::Ownership::owns_link).
+    pub group: LinkGroup,
     /// The kernel's name of its type: `veth`, `bridge`, `vxlan`; `loopback`, or `device` for
     /// hardware.
     pub kind: String,
@@ -61,6 +64,7 @@ impl Netlink {
         let interfaces = table.links.values().map(|raw| Interface {
             index: raw.index,
             name: raw.name.clone(),
+            group: raw.group,
             kind: raw.kind_name.clone(),
             mac: raw.mac,
             mtu: raw.mtu,

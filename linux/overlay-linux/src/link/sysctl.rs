@@ -27,6 +27,15 @@ pub(super) fn write(netns: &NetNs, name: &str, value: &str) -> io::Result<()> {
     netns.run(|| fs::write(path, value))?
 }
 
+/// The device in a name such as `net.ipv4.conf.eth0.rp_filter`.
+pub(super) fn device(name: &str) -> Option<&str> {
+    let separator = if name.contains('/') { '/' } else { '.' };
+    match name.split(separator).collect::<Vec<_>>()[..] {
+        ["net", _, "conf" | "neigh", device, _] => Some(device),
+        _ => None,
+    }
+}
+
 /// The file of a dotted or slashed name.
 fn path(name: &str) -> io::Result<PathBuf> {
     let relative = if name.contains('/') {

@@ -48,7 +48,7 @@ pub fn vni(vni: u32) -> Vni {
 }
 
 pub fn ownership() -> Ownership {
-    Ownership::links(["ob", "ov", "ve", "ofabric", "un"])
+    Ownership::new("test")
         .with_tables(1000..=1999)
         .with_rules(0..=199)
 }
@@ -127,7 +127,7 @@ pub fn wire(a: &NetNs, address_a: &str, b: &Arc<NetNs>, address_b: &str) {
     );
     let report = Netlink::open_in(a)
         .unwrap()
-        .reconcile(&Ownership::links(["un"]), &desired)
+        .reconcile(&Ownership::new("test"), &desired)
         .unwrap();
     assert!(report.is_ok(), "{report}");
 }

@@ -196,7 +196,7 @@ fn set_up(own: &mut Side, other: &Side, plan: &Plan, end: End) {
         let inside = Netlink::open_in(&own.task).unwrap();
         assert!(
             inside
-                .reconcile(&Ownership::links(["eth"]), &desired)
+                .reconcile(&Ownership::new("eth"), &desired)
                 .unwrap()
                 .is_ok()
         );
@@ -278,7 +278,7 @@ fn kernel(own: &Side, other: &Side, desired: &mut Desired, peer: NetnsLink) {
 
 pub fn apply(netlink: &Netlink, desired: &Desired) {
     let report = netlink
-        .reconcile(&Ownership::links(["ob", "ov", "ve"]), desired)
+        .reconcile(&Ownership::new("overlay"), desired)
         .unwrap();
     assert!(report.is_ok(), "{report}");
 }

@@ -100,7 +100,7 @@ fn create_uplink(node: &NetNs, neighbour: &Arc<NetNs>) -> Result<(), Box<dyn Err
     let peer = NetnsLink::new(Arc::clone(neighbour), LinkName::new("eth0")?);
     let link = Link::veth(peer).with_address("192.0.2.1/24".parse::<ipnet::IpNet>()?);
     desired.links.insert(LinkName::new(UPLINK)?, link);
-    let report = Netlink::open_in(node)?.reconcile(&Ownership::links([UPLINK]), &desired)?;
+    let report = Netlink::open_in(node)?.reconcile(&Ownership::new("uplink"), &desired)?;
     report
         .failed
         .into_iter()

@@ -37,19 +37,20 @@ fn create_vxlan_device() -> Option<Report> {
         .ok()
 }
 
-/// Whether the data plane created the interface of this name in the node's namespace.
-pub(crate) fn is_own_link(name: &str) -> bool {
-    links::scope().owns_link(name)
+/// Whether the data plane created the interface in the node's namespace.
+pub(crate) fn is_own_link(interface: &Interface) -> bool {
+    links::scope().owns_link(interface)
 }
 
 /// The gateway bridge's address with its network: that of the existing bridge, which an earlier
-/// daemon or the administrator created, or the configured one, or the first of Docker's default
+/// daemon created, or the configured one, or the first of Docker's default
 /// networks that the host does not reach in another way.
 pub(crate) fn gateway_network(data_dir: &Path) -> Ipv4Net {
     let netlink = Netlink::open().ok();
     let bridge = netlink
         .as_ref()
-        .and_then(|netlink| netlink.interface(GATEWAY_BRIDGE).ok()?);
+        .and_then(|netlink| netlink.interface(GATEWAY_BRIDGE).ok()?)
+        .filter(is_own_link);
     if let Some(existing) = bridge.and_then(|bridge| bridge.addresses.iter().find_map(ipv4_net)) {
         return existing;
     }
@@ -113,7 +114,7 @@ pub(crate) fn external_devices(interfaces: &[Interface]) -> BTreeSet<String> {
 
 fn is_external(interface: &Interface) -> bool {
     let name = interface.name.as_str();
-    interface.master.is_none() && name != "lo" && !is_own_link(name)
+    interface.master.is_none() && name != "lo" && !is_own_link(interface)
 }
 
 /// The state of IPv6 in the node's namespace. `ingress_mtu` is the MTU of the ingress network.
@@ -192,7 +193,7 @@ mod tests {
                 .to_string(),
             "172.18.0.1/16"
         );
-        reconcile(&netns, &desired);
+        reconcile(&netns, &links::scope(), &desired);
         assert_eq!(
             netns
                 .run(|| gateway_network(Path::new("/")))
@@ -203,7 +204,7 @@ mod tests {
         desired
             .links
             .insert(bridge, Link::bridge().with_address(own));
-        reconcile(&netns, &desired);
+        reconcile(&netns, &links::scope(), &desired);
         assert_eq!(
             netns
                 .run(|| gateway_network(Path::new("/")))
@@ -225,7 +226,7 @@ mod tests {
         desired
             .links
             .insert(eth9, Link::veth(NetnsLink::new(other, eth0)));
-        reconcile(&netns, &desired);
+        reconcile(&netns, &Ownership::new("host"), &desired);
         let mut interfaces = Netlink::open_in(&netns).unwrap().interfaces().unwrap();
         interfaces
             .iter_mut()
@@ -244,11 +245,9 @@ mod tests {
         );
     }
 
-    fn reconcile(netns: &NetNs, desired: &Desired) {
+    fn reconcile(netns: &NetNs, ownership: &Ownership, desired: &Desired) {
         let netlink = Netlink::open_in(netns).unwrap();
-        let report = netlink
-            .reconcile(&Ownership::links(["eth9", GATEWAY_BRIDGE]), desired)
-            .unwrap();
+        let report = netlink.reconcile(ownership, desired).unwrap();
         assert!(report.is_ok(), "{report}");
     }
 }

@@ -94,7 +94,7 @@ impl Reconciler {
         if self.host_interfaces.is_none() {
             let mut interfaces = open_netlink()?.interfaces()?;
             let scope = links::scope();
-            interfaces.retain(|interface| !scope.owns_link(interface.name.as_str()));
+            interfaces.retain(|interface| !scope.owns_link(interface));
             self.host_interfaces = Some(interfaces);
         }
         Ok(self.host_interfaces.as_deref().unwrap_or_default())
@@ -262,6 +262,7 @@ impl Reconciler {
         let updated = present.and_then(|present| {
             let from = links::with_remote(present, &self.applied, state);
             netlink.update(
+                &links::scope(),
                 &from,
                 &links::with_remote(desired.clone(), state, &self.applied),
             )
@@ -281,7 +282,16 @@ impl Reconciler {
         };
         self.links = outcome.is_ok().then_some(desired);
         report.steps += outcome.done.len();
-        let deletion = netlink.apply(links::delete_gateway_route(state).as_slice());
+
+        // If the gateway bridge is another program's, so is its route.
+        let is_foreign_bridge = outcome.failed.iter().any(|(_, error)| {
+            matches!(error, LinkError::NameTaken { name, .. } if name.as_str() == super::link_names::GATEWAY_BRIDGE)
+        });
+        let deletion = if is_foreign_bridge {
+            netlink.apply(&[])
+        } else {
+            netlink.apply(links::delete_gateway_route(state).as_slice())
+        };
         for (op, error) in outcome.failed.into_iter().chain(deletion.failed) {
             report
                 .failures
@@ -361,7 +371,8 @@ fn affected_object(state: &DesiredState, op: &Op) -> FailedObject {
     {
         return FailedObject::Task(*id);
     }
-    let link = if let Change::CreateLink { name, .. } | Change::DeleteLink { name } = &op.change {
+    let link = if let Change::CreateLink { name, .. } | Change::DeleteLink { name, .. } = &op.change
+    {
         Some(name)
     } else {
         op.required_link()

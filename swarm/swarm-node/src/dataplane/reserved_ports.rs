@@ -347,7 +347,7 @@ mod tests {
             .insert(eth1, Link::veth(peer).with_address(own));
         let report = Netlink::open_in(&node)
             .unwrap()
-            .reconcile(&Ownership::links(["eth1"]), &desired);
+            .reconcile(&Ownership::new("eth1"), &desired);
         assert!(report.unwrap().is_ok());
 
         let (free, reserved) = (([192, 0, 2, 1], 8081).into(), ([192, 0, 2, 1], 8080).into());

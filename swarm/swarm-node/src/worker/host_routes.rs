@@ -50,7 +50,21 @@ pub(super) async fn update(worker: &Worker) {
 /// The kernel's routes cannot be read.
 pub(crate) fn read(config: &NodeConfig) -> Result<Vec<IpNet>, String> {
     let netlink = Netlink::open().map_err(|error| format!("netlink: {error}"))?;
-    let routes = netlink.routes().map_err(|error| error.to_string())?;
+    let mut routes = netlink.routes().map_err(|error| error.to_string())?;
+    let interfaces = netlink.interfaces().map_err(|error| error.to_string())?;
+
+    let own_links: BTreeSet<_> = interfaces
+        .into_iter()
+        .filter(is_own_link)
+        .map(|interface| interface.name)
+        .collect();
+    routes.retain(|route| {
+        route
+            .dev
+            .as_ref()
+            .is_none_or(|dev| !own_links.contains(dev))
+    });
+
     Ok(reported_networks(
         &routes,
         &upstream_servers(config),
@@ -58,16 +72,12 @@ pub(crate) fn read(config: &NodeConfig) -> Result<Vec<IpNet>, String> {
     ))
 }
 
-/// Routes on links that do not belong to the swarm. Routes through a gateway are left out: they
+/// The on-link networks of the routes of the host. Routes through a gateway are left out: they
 /// often cover all of 10.0.0.0/8, and no subnet would be left for the swarm.
 fn reported_networks(routes: &[Route], name_servers: &[IpAddr], gateway: Ipv4Net) -> Vec<IpNet> {
-    let on_link = routes.iter().filter(|route| {
-        let is_own = route
-            .dev
-            .as_ref()
-            .is_some_and(|dev| is_own_link(dev.as_str()));
-        route.via.is_none() && !is_own && is_relevant(&route.dest)
-    });
+    let on_link = routes
+        .iter()
+        .filter(|route| route.via.is_none() && is_relevant(&route.dest));
     let mut networks: BTreeSet<IpNet> = on_link.map(|route| route.dest).collect();
     for server in name_servers.iter().map(|server| IpNet::from(*server)) {
         if is_relevant(&server) && !networks.iter().any(|net| net.contains(&server)) {
@@ -123,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn only_networks_on_foreign_links_are_reported() {
+    fn only_on_link_networks_are_reported() {
         let routes = [
             Route::default_via("192.0.2.1".parse().unwrap()),
             on_link("0.0.0.0/0", "ppp0"),
@@ -131,8 +141,6 @@ mod tests {
             on_link("192.0.2.0/24", "eth0"),
             on_link("10.0.1.0/24", "tun0"),
             on_link("172.17.0.0/16", "docker0"),
-            on_link("10.0.0.0/24", "ofabric"),
-            on_link("172.18.0.0/16", "docker_gwbridge"),
             on_link("fe80::/64", "eth0"),
             on_link("fd00:1::/64", "eth0"),
             on_link("ff00::/8", "eth0"),

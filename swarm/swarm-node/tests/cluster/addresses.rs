@@ -407,7 +407,7 @@ fn set_lan(host: &NetNs, address: Option<&str>) {
     }
     let report = Netlink::open_in(host)
         .unwrap()
-        .reconcile(&Ownership::links(["lan0"]), &desired)
+        .reconcile(&Ownership::new("lan0"), &desired)
         .unwrap();
     assert!(report.is_ok(), "{report}");
 }

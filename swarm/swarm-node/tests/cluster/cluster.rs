@@ -210,7 +210,7 @@ impl Cluster {
             .insert(Route::via(network.parse().unwrap(), via));
         let netlink = Netlink::open_in(&self.client).unwrap();
         let report = netlink
-            .reconcile(&Ownership::links(["none"]), &desired)
+            .reconcile(&Ownership::new("test"), &desired)
             .unwrap();
         assert!(report.is_ok(), "{report}");
     }

@@ -146,7 +146,10 @@ fn the_route_for_answers_of_a_task_is_restored_with_its_link() {
         assert!(
             Netlink::open()
                 .unwrap()
-                .apply(&[Op::new(Change::DeleteLink { name })])
+                .apply(&[Op::new(Change::DeleteLink {
+                    name,
+                    group: links::scope().group()
+                })])
                 .is_ok()
         );
         reconciler.forget_links();

@@ -21,6 +21,8 @@ use super::{
     report::FailedObject,
 };
 
+/// The owner of the links that the data plane creates. It must never change: links outlive daemons.
+const OWNER: &str = "swarm-node";
 /// Routing table with the IPv6 routes to nodes and tasks that serve published ports; in a task's
 /// namespace, with the route for answers from its mesh subnets. No node has this mark.
 const MESH_ROUTING_TABLE: u32 = mark::BASE;
@@ -29,16 +31,9 @@ const RULE_PREFERENCE: u32 = 147;
 
 /// Everything in the node's namespace that belongs to the swarm.
 pub(super) fn scope() -> Ownership {
-    Ownership::links([
-        "ob######",
-        "ov######",
-        "ve.",
-        "vg.",
-        INGRESS_DEVICE,
-        GATEWAY_BRIDGE,
-    ])
-    .with_tables(mark::RANGE)
-    .with_rules(RULE_PREFERENCE..=RULE_PREFERENCE)
+    Ownership::new(OWNER)
+        .with_tables(mark::RANGE)
+        .with_rules(RULE_PREFERENCE..=RULE_PREFERENCE)
 }
 
 /// Everything but the entries for endpoints on other nodes ([`with_remote`]).

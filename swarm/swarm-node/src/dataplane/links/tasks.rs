@@ -144,7 +144,7 @@ pub(in crate::dataplane) fn prepare_task(
     desired
         .links
         .extend([(name("lo"), loopback), (uplink, Link::existing())]);
-    let owned = Ownership::links(["none"])
+    let owned = Ownership::new(super::OWNER)
         .with_tables(MESH_ROUTING_TABLE..=MESH_ROUTING_TABLE)
         .with_rules(RULE_PREFERENCE..=RULE_PREFERENCE);
     let netlink = Netlink::open_in(&task.netns).map_err(|source| LinkError::Io {
