@@ -1,96 +1,125 @@
-//! A swarm of three nodes whose tasks are functions of this program: `cargo run -p swarm-node
-//! --example functions`, as any user.
+//! A swarm of three nodes whose tasks are functions of this program. It works as any user:
+//! `cargo run -p swarm-node --example functions`.
 #![allow(clippy::print_stdout, reason = "the output of an example")]
 
-use std::{io, sync::Arc, time::Duration};
+use std::{error::Error, io, path::Path, sync::Arc, time::Duration};
 
-use overlay_lab::Lab;
-use swarm_node::{
-    InitRequest, JoinRequest, Node, NodeConfig, runtime::FunctionRuntime, runtime::LaunchSpec,
-};
-use swarm_state::{Operation, ServiceId, object::TaskState};
+use overlay_lab::{Host, Lab};
+use swarm_node::runtime::{FunctionRuntime, LaunchSpec};
+use swarm_node::{InitRequest, JoinRequest, Node, NodeConfig};
+use swarm_state::{Operation, ServiceId, State, object::TaskState};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::{net::TcpListener, net::TcpStream, runtime::Runtime, time::sleep};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::{runtime::Runtime, time::sleep};
 
-type Outcome<T> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
+type Outcome<T> = Result<T, Box<dyn Error + Send + Sync>>;
+
+/// In the format of the Docker Engine API.
+const SERVICE: &str = r#"{
+    "Name": "greeter",
+    "Mode": {"Replicated": {"Replicas": 6}},
+    "TaskTemplate": {"ContainerSpec": {"Image": "greeter"}},
+    "EndpointSpec": {"Ports": [{"TargetPort": 80, "PublishedPort": 8080}]}
+}"#;
 
 fn main() -> Outcome<()> {
-    let (mut lab, dir, mut nodes, mut token) =
-        (Lab::new()?, tempfile::tempdir()?, Vec::new(), None);
-    for number in 1..=3 {
-        let host = lab.add_host(
-            &format!("node{number}"),
-            &[format!("192.0.2.{number}/24").parse()?],
-        )?;
-        let runtime = host.run(Runtime::new)??; // its threads are on the host
-        let mut config = NodeConfig::new(dir.path().join(host.name()));
-        config.runtime = Some(Arc::new(
-            FunctionRuntime::new().with_image("greeter", greet),
-        ));
-        let node = host.run(|| runtime.block_on(start_node(config, token.clone())))??;
-        if token.is_none() {
-            token = node.read(|state| Some(state.cluster()?.tokens.worker.clone()))?;
-        }
-        nodes.push((node, host, runtime));
-    }
-    let [(manager, host, runtime), ..] = nodes.as_slice() else {
-        return Ok(());
+    let mut lab = Lab::new()?;
+    let dir = tempfile::tempdir()?;
+    let manager = Machine::start(&mut lab, 1, dir.path())?;
+    let second = Machine::start(&mut lab, 2, dir.path())?;
+    let third = Machine::start(&mut lab, 3, dir.path())?;
+
+    manager.block_on(manager.node.init(InitRequest::default()))??;
+    let cluster = manager.node.read(|state| state.cluster().cloned())?;
+    let request = JoinRequest {
+        remote_addrs: vec!["192.0.2.1:2377".to_owned()],
+        token: cluster.ok_or("no cluster")?.tokens.worker,
+        ..JoinRequest::default()
     };
-    host.run(|| runtime.block_on(run_service(manager)))??;
-    nodes
-        .iter()
-        .try_for_each(|(node, host, runtime)| Ok(host.run(|| runtime.block_on(node.leave(true)))??))
-}
-
-async fn start_node(config: NodeConfig, token: Option<String>) -> Outcome<Node> {
-    let (node, remote_addrs) = (Node::start(config).await?, vec!["192.0.2.1:2377".into()]);
-    match token {
-        None => drop(node.init(InitRequest::default()).await?),
-        Some(token) => {
-            node.join(JoinRequest {
-                remote_addrs,
-                token,
-                ..JoinRequest::default()
-            })
-            .await?
-        }
+    for worker in [&second, &third] {
+        worker.block_on(worker.node.join(request.clone()))??;
     }
-    Ok(node)
+
+    manager.block_on(start_service(&manager.node))??;
+    manager.block_on(ask_each_node_twice())??;
+
+    for machine in [&manager, &second, &third] {
+        machine.block_on(machine.node.leave(true))??;
+    }
+    Ok(())
 }
 
-async fn greet(task: LaunchSpec) -> io::Result<()> {
-    let listener = TcpListener::bind("0.0.0.0:80").await?;
-    loop {
-        let (mut client, from) = listener.accept().await?;
-        client
-            .write_all(format!("{} greets {}\n", task.name, from.ip()).as_bytes())
-            .await?;
+/// A node on a simulated host, which is a network namespace.
+struct Machine {
+    node: Node,
+    host: Host,
+    tokio: Runtime,
+}
+
+impl Machine {
+    fn start(lab: &mut Lab, number: u8, dir: &Path) -> Outcome<Self> {
+        let addr = format!("192.0.2.{number}/24").parse()?;
+        let host = lab.add_host(&format!("node{number}"), &[addr])?;
+
+        // Threads inherit their network namespace, so each host needs its own tokio runtime.
+        let tokio = host.run(Runtime::new)??;
+
+        let runtime = FunctionRuntime::new().with_image("greeter", greet);
+        let mut config = NodeConfig::new(dir.join(host.name()));
+        config.runtime = Some(Arc::new(runtime));
+        let node = host.run(|| tokio.block_on(Node::start(config)))??;
+
+        Ok(Self { node, host, tokio })
+    }
+
+    /// Runs a future on this host.
+    fn block_on<T: Send>(&self, future: impl Future<Output = T> + Send) -> Outcome<T> {
+        Ok(self.host.run(|| self.tokio.block_on(future))?)
     }
 }
 
-async fn run_service(manager: &Node) -> Outcome<()> {
-    let (id, spec) = (
-        ServiceId::from_random([7; 16]),
-        r#"{"Name": "greeter", "Mode": {"Replicated": {"Replicas": 6}},
-        "TaskTemplate": {"ContainerSpec": {"Image": "greeter"}}, "EndpointSpec": {"Ports": [{"TargetPort": 80, "PublishedPort": 8080}]}}"#,
-    );
+async fn start_service(manager: &Node) -> Outcome<()> {
+    // The caller chooses the id. A real program takes random bytes.
+    let id = ServiceId::from_random([7; 16]);
+    let spec = serde_json::from_str(SERVICE)?;
     manager
-        .propose(Operation::CreateService {
-            id,
-            spec: Box::new(serde_json::from_str(spec)?),
-        })
+        .propose(Operation::CreateService { id, spec })
         .await?;
-    let is_running = |task: &&swarm_state::object::Task| task.status.state == TaskState::Running;
+
     manager
-        .wait_until(|state| state.tasks_of(id).filter(is_running).count() == 6)
+        .wait_until(|state| running_tasks(state, id) == 6)
         .await?;
+    Ok(())
+}
+
+fn running_tasks(state: &State, service: ServiceId) -> usize {
+    state
+        .tasks_of(service)
+        .filter(|task| task.status.state == TaskState::Running)
+        .count()
+}
+
+async fn ask_each_node_twice() -> io::Result<()> {
     for addr in ["192.0.2.1:8080", "192.0.2.2:8080", "192.0.2.3:8080"].repeat(2) {
+        // The other nodes learn of the tasks a moment later.
         while TcpStream::connect(addr).await.is_err() {
-            sleep(Duration::from_millis(50)).await; // the other nodes learn of the tasks a moment later
+            sleep(Duration::from_millis(50)).await;
         }
-        let (mut connection, mut answer) = (TcpStream::connect(addr).await?, String::new());
+
+        let mut connection = TcpStream::connect(addr).await?;
+        let mut answer = String::new();
         connection.read_to_string(&mut answer).await?;
         print!("{addr}: {answer}");
     }
     Ok(())
+}
+
+/// One task. It has a network namespace of its own.
+async fn greet(task: LaunchSpec) -> io::Result<()> {
+    let listener = TcpListener::bind("0.0.0.0:80").await?;
+    loop {
+        let (mut client, from) = listener.accept().await?;
+        let greeting = format!("{} greets {}\n", task.name, from.ip());
+        client.write_all(greeting.as_bytes()).await?;
+    }
 }
