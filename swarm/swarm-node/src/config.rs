@@ -25,7 +25,7 @@ pub struct NodeConfig {
     /// Interval in which the kernel's networking state is compared with the desired state, in
     /// addition to each change. 5 s.
     pub resync_interval: Duration,
-    /// Name servers for names outside of the swarm; `None`: those in `/etc/resolv.conf`.
+    /// DNS servers for names outside of the swarm; `None`: those in `/etc/resolv.conf`.
     pub upstream_dns: Option<Vec<IpAddr>>,
     /// Version of the embedding program, which `docker version` shows.
     pub version: String,
@@ -52,9 +52,10 @@ impl NodeConfig {
 
     /// The configured runtime, or a new one of the default type.
     pub(crate) fn task_runtime(&self) -> Arc<dyn TaskRuntime> {
-        self.runtime
-            .clone()
-            .unwrap_or_else(|| Arc::new(ProcessRuntime::new(self.data_dir.join("tasks"))))
+        match &self.runtime {
+            Some(runtime) => Arc::clone(runtime),
+            None => Arc::new(ProcessRuntime::new(self.data_dir.join("tasks"))),
+        }
     }
 }
 
@@ -78,8 +79,8 @@ pub struct InitRequest {
     /// The cluster's settings.
     pub spec: SwarmSpec,
     /// If this node is a manager, it continues its swarm as the only manager, with all objects and
-    /// settings; of this request, only the addresses have an effect. For swarms that have lost the
-    /// majority of their managers.
+    /// settings; of this request, only the addresses have an effect. For swarms that have lost
+    /// their quorum.
     pub force_new_cluster: bool,
 }
 

@@ -39,7 +39,8 @@ impl Credentials {
     ) -> Result<Connection, DialError> {
         let mut connection =
             Connection::dial(addr, self.client.clone(), tls::SERVER_NAME, DIAL_TIMEOUT).await?;
-        let _ = connection.send(hello).await; // after an error the first `recv` fails
+        // After an error the caller's first `recv` fails.
+        let _ = connection.send(hello).await;
         Ok(connection)
     }
 }

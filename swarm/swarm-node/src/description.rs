@@ -10,6 +10,10 @@ impl NodeConfig {
     /// Host name, platform, resources and version.
     pub(crate) fn description(&self) -> NodeDescription {
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
+        let nano_cpus = i64::try_from(cores)
+            .unwrap_or(1)
+            .saturating_mul(1_000_000_000);
+
         NodeDescription {
             hostname: self.hostname.clone(),
             platform: Platform {
@@ -18,9 +22,7 @@ impl NodeConfig {
                 ..Platform::default()
             },
             resources: ResourceLimits {
-                nano_cpus: i64::try_from(cores)
-                    .unwrap_or(1)
-                    .saturating_mul(1_000_000_000),
+                nano_cpus,
                 memory_bytes: total_memory().unwrap_or(0),
                 ..ResourceLimits::default()
             },
@@ -49,11 +51,7 @@ fn total_memory() -> Option<i64> {
     let total = text
         .lines()
         .find_map(|line| line.strip_prefix("MemTotal:"))?;
-    total
-        .trim()
-        .strip_suffix("kB")?
-        .trim()
-        .parse::<i64>()
-        .ok()?
-        .checked_mul(1024)
+    let digits = total.trim().strip_suffix("kB")?;
+    let kibibytes: i64 = digits.trim().parse().ok()?;
+    kibibytes.checked_mul(1024)
 }

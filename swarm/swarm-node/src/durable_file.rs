@@ -16,13 +16,10 @@ pub(crate) fn replace(path: &Path, content: &[u8], mode: u32) -> io::Result<()> 
     rename(draft.as_ref(), path)
 }
 
-/// Creates a file and writes its content to the disk. An existing one is deleted first, so that the
-/// mode is always set.
+/// Creates a file and fsyncs it. An existing one is deleted first, so that the mode is always set.
 pub(crate) fn create(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
-    match fs::remove_file(path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        Ok(()) | Err(_) => {}
-    }
+    remove(path)?;
+
     let mut file = OpenOptions::new()
         .write(true)
         .create_new(true)
@@ -35,6 +32,18 @@ pub(crate) fn create(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
 /// Renames a file within its directory. Returns when the new name is on disk.
 pub(crate) fn rename(from: &Path, to: &Path) -> io::Result<()> {
     fs::rename(from, to)?;
-    to.parent()
-        .map_or(Ok(()), |dir| File::open(dir)?.sync_all())
+
+    // The name is a part of the directory, which needs an fsync of its own.
+    if let Some(dir) = to.parent() {
+        File::open(dir)?.sync_all()?;
+    }
+    Ok(())
+}
+
+/// Deletes a file if it exists, without an fsync.
+pub(crate) fn remove(path: &Path) -> io::Result<()> {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        result => result,
+    }
 }

@@ -2,7 +2,7 @@
 //! with such an option are rejected by every runtime, instead of running without it.
 
 use serde_json::Value;
-use swarm_state::spec::TaskSpec;
+use swarm_state::spec::{ContainerSpec, TaskSpec};
 
 /// Fields of the container specification that only a container runtime supports, by their name in
 /// the API.
@@ -25,34 +25,52 @@ pub fn unsupported_option(spec: &TaskSpec) -> Option<String> {
     let Some(container) = &spec.container_spec else {
         return Some("the task has no container specification".to_owned());
     };
-    let limits = spec
-        .resources
-        .as_ref()
-        .and_then(|resources| resources.limits.as_ref());
-    let has_limits = limits.is_some_and(|limits| {
-        limits.nano_cpus != 0 || limits.memory_bytes != 0 || limits.extra.values().any(is_set)
-    });
-    let log_driver = spec
-        .extra
-        .get("LogDriver")
-        .and_then(|driver| driver.get("Name")?.as_str());
-    let has_log_driver = !matches!(log_driver, None | Some("" | "json-file" | "local"));
-    let unknown = UNSUPPORTED_FIELDS
-        .iter()
-        .find(|name| container.extra.get(**name).is_some_and(is_set));
-    let option = match () {
-        () if !container.secrets.is_empty() => "Secrets",
-        () if !container.configs.is_empty() => "Configs",
-        () if container.tty => "TTY",
-        () if container.init == Some(true) => "Init",
-        () if has_limits => "Resources.Limits",
-        () if spec.reservations().extra.values().any(is_set) => "generic resources",
-        () if has_log_driver => "this log driver",
-        () => unknown?,
-    };
+    let option = first_unsupported(spec, container)?;
     Some(format!(
         "this node does not support {option}; remove it from the service"
     ))
+}
+
+fn first_unsupported(spec: &TaskSpec, container: &ContainerSpec) -> Option<&'static str> {
+    let has_generic_resources = spec.reservations().extra.values().any(is_set);
+    let options = [
+        ("Secrets", !container.secrets.is_empty()),
+        ("Configs", !container.configs.is_empty()),
+        ("TTY", container.tty),
+        ("Init", container.init == Some(true)),
+        ("Resources.Limits", has_limits(spec)),
+        ("generic resources", has_generic_resources),
+        ("this log driver", has_other_log_driver(spec)),
+    ];
+    for (name, is_used) in options {
+        if is_used {
+            return Some(name);
+        }
+    }
+
+    UNSUPPORTED_FIELDS
+        .into_iter()
+        .find(|name| container.extra.get(*name).is_some_and(is_set))
+}
+
+fn has_limits(spec: &TaskSpec) -> bool {
+    let Some(limits) = spec
+        .resources
+        .as_ref()
+        .and_then(|resources| resources.limits.as_ref())
+    else {
+        return false;
+    };
+    limits.nano_cpus != 0 || limits.memory_bytes != 0 || limits.extra.values().any(is_set)
+}
+
+/// Whether the service requests a driver that does more than keep the log on the node.
+fn has_other_log_driver(spec: &TaskSpec) -> bool {
+    let name = spec
+        .extra
+        .get("LogDriver")
+        .and_then(|driver| driver.get("Name")?.as_str());
+    !matches!(name, None | Some("" | "json-file" | "local"))
 }
 
 /// Whether a value differs from null, false, zero and empty, which the Docker CLI sends for options
@@ -81,12 +99,14 @@ mod tests {
         let plain = serde_json::json!({"Image": "hello", "Init": false, "DNSConfig": {}, "Mounts": null,
             "Privileges": {"CredentialSpec": null, "SELinuxContext": null}});
         assert_eq!(unsupported_option(&spec(&plain)), None);
+
         let mount = serde_json::json!({"Image": "hello", "Mounts": [{"Type": "volume", "Target": "/data"}]});
         assert!(
             unsupported_option(&spec(&mount))
                 .unwrap()
                 .contains("Mounts")
         );
+
         for (driver, is_supported) in [("json-file", true), ("gelf", false)] {
             let mut spec = spec(&plain);
             spec.extra

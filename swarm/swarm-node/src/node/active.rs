@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use overlay_raft::MemberId;
+use overlay_raft::{MemberId, Status};
 use swarm_state::{ClusterId, NodeId, RequestError, spec::NodeState};
 use tokio::{
     task::AbortHandle,
@@ -22,7 +22,7 @@ use crate::{
     worker::{self, Worker, WorkerConfig},
 };
 
-/// The worker of a node in a swarm, and its manager if it has one.
+/// The agent of a node in a swarm, and its manager if it has one.
 #[derive(Debug)]
 pub(super) struct ActiveNode {
     pub(super) node_id: NodeId,
@@ -33,11 +33,13 @@ pub(super) struct ActiveNode {
     background: AbortHandle,
 }
 
-/// Time for the first assignment and the start of the gossip agent. On a busy host, changes of the
+/// Timeout for the first assignment and the start of the gossip. On a busy host, changes of the
 /// data plane take 10 s.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
-/// Time to leave the Raft group. Without a majority the node leaves the swarm all the same.
+const READY_POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// Timeout for leaving the Raft group. Without a quorum the node leaves the swarm all the same.
 const LEAVE_RAFT_TIMEOUT: Duration = Duration::from_secs(5);
+const LEAVE_RAFT_INTERVAL: Duration = Duration::from_millis(200);
 
 impl ActiveNode {
     /// Starts a node that has joined a swarm, and stores its membership when it is ready. After an
@@ -48,32 +50,41 @@ impl ActiveNode {
         state: &StateFile,
         manager: Option<Arc<Manager>>,
     ) -> Result<Self, RequestError> {
-        // Before the node starts, which may replace the identity at once.
+        // The identity is saved before the node starts, because the node may replace it at once.
         let saved = autolock::save_identity(config, manager.as_deref(), &credentials.identity);
         let node = Self::start(config, credentials, state, manager);
+
         let stored = async {
             saved.map_err(internal)?;
             node.ready().await?;
             state.save(&config.data_dir).map_err(internal)
         };
-        if let Err(rejection) = stored.await {
+        if let Err(error) = stored.await {
             node.remove().await;
-            return Err(rejection);
+            return Err(error);
         }
         Ok(node)
     }
 
-    /// Starts the worker. `manager` runs already.
+    /// Starts the agent. `manager` runs already.
     pub(super) fn start(
         config: &NodeConfig,
         credentials: Credentials,
         state: &StateFile,
         manager: Option<Arc<Manager>>,
     ) -> Self {
-        let own = manager.iter().map(|_| state.manager_addr());
-        let managers: Vec<SocketAddr> = own
-            .chain(state.managers.iter().filter_map(|addr| addr.parse().ok()))
-            .collect();
+        // The agent tries the node's own manager first.
+        let mut managers: Vec<SocketAddr> = Vec::new();
+        if manager.is_some() {
+            managers.push(state.manager_addr());
+        }
+        managers.extend(
+            state
+                .managers
+                .iter()
+                .filter_map(|addr| addr.parse::<SocketAddr>().ok()),
+        );
+
         let identity = Arc::clone(&credentials.identity);
         let worker_config = WorkerConfig {
             node: config.clone(),
@@ -81,16 +92,12 @@ impl ActiveNode {
             data_path_addr: state.data_path_addr,
         };
         let worker = worker::start(worker_config, credentials, managers);
-        let background = {
-            let (config, worker, manager) = (config.clone(), Arc::clone(&worker), manager.clone());
-            tokio::spawn(async move {
-                tokio::join!(
-                    connect_gossip(&worker, manager.as_deref()),
-                    autolock::maintain(&config, &worker, manager.as_deref()),
-                    certificate::maintain(&config, &worker, manager.as_deref())
-                );
-            })
-        };
+        let background = tokio::spawn(maintain(
+            config.clone(),
+            Arc::clone(&worker),
+            manager.clone(),
+        ));
+
         Self {
             node_id: identity.subject().node_id,
             cluster_id: identity.subject().cluster_id,
@@ -101,19 +108,26 @@ impl ActiveNode {
         }
     }
 
-    /// Waits for the first assignment and the gossip agent, and until this node's manager has
-    /// applied that it is ready.
+    /// Waits for the first assignment and the gossip, and until this node's manager has applied
+    /// that it is ready.
     async fn ready(&self) -> Result<(), RequestError> {
-        let mut gossip = self.worker.cluster.gossip.subscribe(); // starts after the first assignment
-        let started = timeout(READY_TIMEOUT, gossip.wait_for(Option::is_some)).await;
-        started.map(drop).map_err(|_| internal(NOT_READY))?;
+        // The gossip starts after the first assignment.
+        let mut gossip = self.worker.cluster.gossip.subscribe();
+        if timeout(READY_TIMEOUT, gossip.wait_for(Option::is_some))
+            .await
+            .is_err()
+        {
+            return Err(internal(NOT_READY));
+        }
+
+        // A timeout is no error here: the other managers know already that the node is ready.
         if let Some(manager) = &self.manager {
-            let _ = timeout(READY_TIMEOUT, async {
+            let applied = async {
                 while !self.is_ready(manager) {
-                    sleep(Duration::from_millis(5)).await;
+                    sleep(READY_POLL_INTERVAL).await;
                 }
-            })
-            .await; // the other managers know it already
+            };
+            let _ = timeout(READY_TIMEOUT, applied).await;
         }
         Ok(())
     }
@@ -133,9 +147,10 @@ impl ActiveNode {
         let Some(manager) = self.manager.as_ref().filter(|manager| manager.is_leader()) else {
             return;
         };
-        let Some(successor) = successor(manager, false) else {
+        let Some(successor) = reachable_successor(manager) else {
             return;
         };
+
         let mut sessions = self.worker.cluster.session_started.subscribe();
         manager.raft.transfer_leadership(successor).await;
         let _ = timeout(HANDOVER_TIMEOUT, sessions.changed()).await;
@@ -164,13 +179,26 @@ impl ActiveNode {
 }
 
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(2);
-const NOT_READY: &str = "the managers sent no assignment or the gossip agent did not start in time; see the daemon's log for the reason (is the gossip port in use?)";
+const NOT_READY: &str = "the managers sent no assignment or the gossip agent did not start in time; \
+    see the daemon's log for the reason (is the gossip port in use?)";
+
+/// The background work of an active node.
+async fn maintain(config: NodeConfig, worker: Arc<Worker>, manager: Option<Arc<Manager>>) {
+    let manager = manager.as_deref();
+    tokio::join!(
+        connect_gossip(&worker, manager),
+        autolock::maintain(&config, &worker, manager),
+        certificate::maintain(&config, &worker, manager)
+    );
+}
 
 /// Leaves the Raft group. The leader hands over its leadership first.
 async fn leave_raft(manager: &Manager) {
-    let Some(successor) = successor(manager, true) else {
+    // The last voter has no group to leave.
+    let Some(successor) = any_successor(manager) else {
         return;
     };
+
     if manager.is_leader() {
         manager.raft.transfer_leadership(successor).await;
         let mut status = manager.raft.status();
@@ -178,45 +206,46 @@ async fn leave_raft(manager: &Manager) {
             .wait_for(|status| status.leader.is_some_and(|leader| leader != status.id))
             .await;
     }
+
     loop {
         let request = ControlRequest::LeaveRaft { node: manager.node };
         if let LeaderReply::Reply(ControlReply::Done) = manager.ask_leader(&request).await {
             return;
         }
-        sleep(Duration::from_millis(200)).await;
+        sleep(LEAVE_RAFT_INTERVAL).await;
     }
 }
 
-/// Another voter that can take over the leadership: a reachable one, or with `allow_unreachable`
-/// any.
-pub(super) fn successor(manager: &Manager, allow_unreachable: bool) -> Option<MemberId> {
-    let status = manager.raft.status();
-    let status = status.borrow();
-    let mut others = status
+/// Another voter that is known to be reachable.
+pub(super) fn reachable_successor(manager: &Manager) -> Option<MemberId> {
+    let status = manager.raft.status().borrow().clone();
+    other_voters(&status).find(|voter| status.reachable.get(voter) == Some(&true))
+}
+
+/// Another voter; if possible, one that is not known to be unreachable.
+fn any_successor(manager: &Manager) -> Option<MemberId> {
+    let status = manager.raft.status().borrow().clone();
+    other_voters(&status)
+        .find(|voter| status.reachable.get(voter) != Some(&false))
+        .or_else(|| other_voters(&status).next())
+}
+
+fn other_voters(status: &Status) -> impl Iterator<Item = MemberId> {
+    status
         .voters
         .iter()
         .copied()
-        .filter(|voter| *voter != status.id);
-    let reachable = others.clone().find(|voter| {
-        status
-            .reachable
-            .get(voter)
-            .copied()
-            .unwrap_or(allow_unreachable)
-    });
-    reachable.or_else(|| others.next().filter(|_| allow_unreachable))
+        .filter(|voter| *voter != status.id)
 }
 
-/// Passes the gossip agent to the manager when it runs.
+/// Passes the gossip to the manager when it runs.
 async fn connect_gossip(worker: &Worker, manager: Option<&Manager>) {
     let Some(manager) = manager else { return };
-    let mut gossip = worker.cluster.gossip.subscribe();
-    let agent = gossip
-        .wait_for(Option::is_some)
-        .await
-        .ok()
-        .and_then(|agent| agent.clone());
-    if let Some(agent) = agent {
-        manager.set_gossip(agent);
+
+    let mut started = worker.cluster.gossip.subscribe();
+    if let Ok(gossip) = started.wait_for(Option::is_some).await
+        && let Some(gossip) = gossip.clone()
+    {
+        manager.set_gossip(gossip);
     }
 }

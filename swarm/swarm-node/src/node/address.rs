@@ -10,7 +10,7 @@ use std::{
 
 use tokio::{net::UdpSocket, task::spawn_blocking, time::sleep};
 
-use super::{Membership, Node, active::ActiveNode, advertise, state_file::StateFile};
+use super::{Node, active::ActiveNode, advertise, state_file::StateFile};
 use crate::clock;
 
 /// Pause between two checks. The other nodes declare this one dead after 1.5 to 3 s.
@@ -19,10 +19,10 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 impl Node {
     /// Restarts the node, but not its tasks, when its host has another address. Ends with the node.
     pub(super) async fn follow_address(self, node: Weak<ActiveNode>) {
-        let data_dir = self.inner.config.data_dir.clone();
-        let Ok(Some(stored)) = StateFile::load(&data_dir) else {
+        let Ok(Some(stored)) = StateFile::load(&self.inner.config.data_dir) else {
             return;
         };
+
         let mut pause = CHECK_INTERVAL;
         while node.strong_count() > 0 {
             sleep(pause).await;
@@ -30,16 +30,16 @@ impl Node {
                 pause = CHECK_INTERVAL;
                 continue;
             }
+
+            // Reading very many interfaces takes long. The pause limits it to 10 % of the time.
             let start = clock::instant();
-            let stored = stored.clone();
-            let has_moved =
-                spawn_blocking(move || matches!(advertise::replace_lost(&stored), Ok(Some(_))));
-            let has_moved = has_moved.await.unwrap_or(false);
-            // Reading very many interfaces takes long. It uses at most 10 % of the time.
+            let has_moved = has_replacement(stored.clone()).await;
             pause = CHECK_INTERVAL.max(clock::instant().duration_since(start) * 10);
+
             let Some(node) = node.upgrade() else { return };
             if has_moved {
-                return self.restart(&node).await;
+                self.restart(&node).await;
+                return;
             }
         }
     }
@@ -49,13 +49,17 @@ impl Node {
         let Ok(_transition) = self.begin_transition().await else {
             return;
         };
-        if matches!(self.membership(), Membership::Active(present) if Arc::ptr_eq(&present, node)) {
+        if self.is_present(node) {
             node.stop().await;
-            if !self.resume().await {
-                tokio::spawn(self.clone().resume_later());
-            }
+            self.resume_or_retry().await;
         }
     }
+}
+
+/// Whether the host has a new address in place of a stored one.
+async fn has_replacement(stored: StateFile) -> bool {
+    let replaced = spawn_blocking(move || advertise::replace_lost(&stored)).await;
+    matches!(replaced, Ok(Ok(Some(_))))
 }
 
 /// Whether the host does not have this address any more. Unlike reading the interfaces, this takes

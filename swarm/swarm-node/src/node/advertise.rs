@@ -25,6 +25,7 @@ pub(super) fn resolve(
     let netlink = Netlink::open().map_err(internal)?;
     let interfaces = netlink.interfaces().map_err(internal)?;
     let listen = listen_addr(listen, &interfaces, default_port)?;
+
     let (addr, port) = split_port(advertise);
     let addr = match (addr, manager) {
         ("", Some(manager)) => {
@@ -38,48 +39,41 @@ pub(super) fn resolve(
         ("", None) => only_address(&interfaces)?,
         (addr, _) => own_address(addr, &interfaces)?,
     };
+
     let data_path_addr = match split_port(data_path).0 {
         "" => addr,
         data_path => own_address(data_path, &interfaces)?,
     };
-    let port = port.unwrap_or_else(|| listen.port());
-    let [interface, data_path_interface] =
-        [addr, data_path_addr].map(|addr| interface_with(addr, &interfaces).unwrap_or_default());
-    let managers = Vec::new();
+
     Ok(StateFile {
         addr,
         data_path_addr,
-        interface,
-        data_path_interface,
+        interface: interface_with(addr, &interfaces).unwrap_or_default(),
+        data_path_interface: interface_with(data_path_addr, &interfaces).unwrap_or_default(),
         listen,
-        port,
+        port: port.unwrap_or(listen.port()),
         raft_id: None,
-        managers,
+        managers: Vec::new(),
     })
 }
 
 /// Replaces addresses that the host has lost by the new ones of the same interfaces. `None` if no
 /// address has changed, or if an interface has no new address, or several.
 pub(super) fn replace_lost(stored: &StateFile) -> Result<Option<StateFile>, RequestError> {
-    let interfaces = Netlink::open()
-        .map_err(internal)?
-        .interfaces()
-        .map_err(internal)?;
+    let interfaces = read_interfaces()?;
     let replaced = replace(stored, &interfaces, |addr, interface| {
         Ok(only_address_of(interface, addr.is_ipv4(), &interfaces).unwrap_or(addr))
     })?;
+
     let is_changed =
-        (replaced.addr, replaced.data_path_addr) != (stored.addr, stored.data_path_addr);
+        replaced.addr != stored.addr || replaced.data_path_addr != stored.data_path_addr;
     Ok(is_changed.then_some(replaced))
 }
 
 /// Replaces addresses that this host does not have: by those of the interfaces with the same names,
 /// or by the host's only address.
 pub(super) fn on_this_host(stored: &StateFile) -> Result<StateFile, RequestError> {
-    let interfaces = Netlink::open()
-        .map_err(internal)?
-        .interfaces()
-        .map_err(internal)?;
+    let interfaces = read_interfaces()?;
     let replaced = replace(
         stored,
         &interfaces,
@@ -88,10 +82,16 @@ pub(super) fn on_this_host(stored: &StateFile) -> Result<StateFile, RequestError
             None => only_address(&interfaces),
         },
     )?;
+
     Ok(StateFile {
         managers: Vec::new(),
         ..replaced
     })
+}
+
+fn read_interfaces() -> Result<Vec<Interface>, RequestError> {
+    let netlink = Netlink::open().map_err(internal)?;
+    netlink.interfaces().map_err(internal)
 }
 
 /// Calls `replacement` with each stored address that the host does not have, and with the name of
@@ -101,42 +101,53 @@ fn replace(
     interfaces: &[Interface],
     replacement: impl Fn(IpAddr, &str) -> Result<IpAddr, RequestError>,
 ) -> Result<StateFile, RequestError> {
-    let present = |addr: IpAddr, interface: &str| match interface_with(addr, interfaces) {
-        Some(_) => Ok(addr),
-        None => replacement(addr, interface),
-    };
-    let addr = present(stored.addr, &stored.interface)?;
-    let data_path_addr = present(stored.data_path_addr, &stored.data_path_interface)?;
-    let listen_ip = if stored.listen.ip() == stored.addr {
-        addr
-    } else {
-        stored.listen.ip()
-    };
-    let listen = SocketAddr::new(listen_ip, stored.listen.port());
-    Ok(StateFile {
-        addr,
-        data_path_addr,
-        listen,
-        ..stored.clone()
-    })
+    let mut replaced = stored.clone();
+    if interface_with(stored.addr, interfaces).is_none() {
+        replaced.addr = replacement(stored.addr, &stored.interface)?;
+    }
+    if interface_with(stored.data_path_addr, interfaces).is_none() {
+        replaced.data_path_addr = replacement(stored.data_path_addr, &stored.data_path_interface)?;
+    }
+
+    // A manager that has listened only on its advertised address moves with it.
+    if stored.listen.ip() == stored.addr {
+        replaced.listen = SocketAddr::new(replaced.addr, stored.listen.port());
+    }
+    Ok(replaced)
 }
 
 /// The name of the interface that has this address.
 fn interface_with(addr: IpAddr, interfaces: &[Interface]) -> Option<String> {
-    let found = interfaces
+    interfaces
         .iter()
-        .find(|interface| interface.addresses.iter().any(|net| net.addr() == addr));
-    found.map(|interface| interface.name.to_string())
+        .find(|interface| interface.addresses.iter().any(|net| net.addr() == addr))
+        .map(|interface| interface.name.to_string())
 }
 
 /// The only address of an interface in one IP version that other hosts can reach.
 fn only_address_of(name: &str, ipv4: bool, interfaces: &[Interface]) -> Option<IpAddr> {
-    let interface = interfaces
+    let addresses: Vec<IpAddr> = usable_addresses(interface_named(name, interfaces)?)
+        .filter(|ip| ip.is_ipv4() == ipv4)
+        .collect();
+    match addresses.as_slice() {
+        [only] => Some(*only),
+        _ => None,
+    }
+}
+
+fn interface_named<'a>(name: &str, interfaces: &'a [Interface]) -> Option<&'a Interface> {
+    interfaces
         .iter()
-        .find(|interface| interface.name.as_str() == name)?;
-    let addresses = interface.addresses.iter().map(ipnet::IpNet::addr);
-    let mut usable = addresses.filter(|ip| ip.is_ipv4() == ipv4 && !is_link_local(*ip));
-    usable.next().filter(|_| usable.next().is_none())
+        .find(|interface| interface.name.as_str() == name)
+}
+
+/// The addresses of an interface that other hosts can reach.
+fn usable_addresses(interface: &Interface) -> impl Iterator<Item = IpAddr> {
+    interface
+        .addresses
+        .iter()
+        .map(ipnet::IpNet::addr)
+        .filter(|ip| !is_link_local_or_loopback(*ip))
 }
 
 fn listen_addr(
@@ -152,6 +163,7 @@ fn listen_addr(
             Err(_) => own_address(addr, interfaces)?,
         },
     };
+
     // The Docker CLI always sends port 2377. It must not override the port in the node's
     // configuration.
     let port = port.filter(|port| *port != 2377).unwrap_or(default_port);
@@ -160,16 +172,18 @@ fn listen_addr(
 
 /// Splits `addr:port`, `addr`, `[v6]:port`, `eth1:2377`.
 fn split_port(text: &str) -> (&str, Option<u16>) {
+    // An IPv6 address has colons, but no port.
     if text.parse::<IpAddr>().is_ok() {
         return (text, None);
     }
-    match text.rsplit_once(':') {
-        Some((addr, port)) if port.parse::<u16>().is_ok() => (
-            addr.trim_start_matches('[').trim_end_matches(']'),
-            port.parse().ok(),
-        ),
-        _ => (text, None),
+
+    if let Some((addr, port)) = text.rsplit_once(':')
+        && let Ok(port) = port.parse()
+    {
+        let addr = addr.trim_start_matches('[').trim_end_matches(']');
+        return (addr, Some(port));
     }
+    (text, None)
 }
 
 /// An address of this host, or the only address of an interface.
@@ -183,16 +197,13 @@ fn own_address(text: &str, interfaces: &[Interface]) -> Result<IpAddr, RequestEr
             None => Err(invalid_argument(UNKNOWN_ADDRESS)),
         };
     }
-    let interface = interfaces
-        .iter()
-        .find(|interface| interface.name.as_str() == text);
-    let interface = interface.ok_or_else(|| invalid_argument(NOT_AN_ADDRESS))?;
-    let addresses = interface
-        .addresses
-        .iter()
-        .map(ipnet::IpNet::addr)
-        .filter(|ip| !is_link_local(*ip));
-    let (ipv4, ipv6): (Vec<IpAddr>, Vec<IpAddr>) = addresses.partition(IpAddr::is_ipv4);
+
+    let interface =
+        interface_named(text, interfaces).ok_or_else(|| invalid_argument(NOT_AN_ADDRESS))?;
+    let (ipv4, ipv6): (Vec<IpAddr>, Vec<IpAddr>) =
+        usable_addresses(interface).partition(IpAddr::is_ipv4);
+
+    // IPv4 is preferred.
     match (ipv4.as_slice(), ipv6.as_slice()) {
         ([ip], _) | ([], [ip]) => Ok(*ip),
         ([a, b, ..], _) => Err(invalid_argument(format!(
@@ -210,17 +221,17 @@ fn own_address(text: &str, interfaces: &[Interface]) -> Result<IpAddr, RequestEr
 /// The host's only IPv4 address that other hosts can reach, except for those of tunnels.
 fn only_address(interfaces: &[Interface]) -> Result<IpAddr, RequestError> {
     let devices = external_devices(interfaces);
-    let candidates: Vec<(&str, IpAddr)> = interfaces
-        .iter()
-        .filter(|interface| interface.mac.is_some() && devices.contains(interface.name.as_str()))
-        .flat_map(|interface| {
-            interface
-                .addresses
-                .iter()
-                .map(|net| (interface.name.as_str(), net.addr()))
-        })
-        .filter(|(_, ip)| ip.is_ipv4() && !is_link_local(*ip))
-        .collect();
+    let mut candidates: Vec<(&str, IpAddr)> = Vec::new();
+    for interface in interfaces {
+        let name = interface.name.as_str();
+        let is_tunnel = interface.mac.is_none();
+        if is_tunnel || !devices.contains(name) {
+            continue;
+        }
+        let ipv4 = usable_addresses(interface).filter(IpAddr::is_ipv4);
+        candidates.extend(ipv4.map(|ip| (name, ip)));
+    }
+
     let remedy = "specify one with --advertise-addr";
     let several =
         "could not choose an IP address to advertise since this system has multiple addresses";
@@ -238,15 +249,18 @@ fn only_address(interfaces: &[Interface]) -> Result<IpAddr, RequestError> {
     }
 }
 
-fn is_link_local(ip: IpAddr) -> bool {
+fn is_link_local_or_loopback(ip: IpAddr) -> bool {
     match ip {
         IpAddr::V4(ip) => ip.is_link_local() || ip.is_loopback(),
         IpAddr::V6(ip) => ip.is_unicast_link_local() || ip.is_loopback(),
     }
 }
 
-const NOT_AN_ADDRESS: &str = "advertise address must be a non-zero IP address or network interface (with optional port number)";
-const UNKNOWN_ADDRESS: &str = "must specify a listening address because the address to advertise is not recognized as a system address, and a system's IP address to use could not be uniquely identified";
+const NOT_AN_ADDRESS: &str = "advertise address must be a non-zero IP address or network interface \
+    (with optional port number)";
+const UNKNOWN_ADDRESS: &str = "must specify a listening address because the address to advertise \
+    is not recognized as a system address, and a system's IP address to use could not be uniquely \
+    identified";
 
 #[cfg(test)]
 mod tests {

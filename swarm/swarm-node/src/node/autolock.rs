@@ -3,7 +3,7 @@
 //!
 //! After a restart, the node waits for `docker swarm unlock`. Its tasks continue meanwhile.
 
-use std::{error::Error, sync::PoisonError, time::Duration};
+use std::{error::Error, time::Duration};
 
 use swarm_state::{RequestError, RequestErrorKind};
 use tokio::time::sleep;
@@ -14,13 +14,13 @@ use super::{
         NOT_IN_SWARM, NOT_LOCKED, WRONG_UNLOCK_KEY, cannot_start, internal, invalid_argument,
         unavailable,
     },
-    run_to_completion,
+    lock, run_to_completion,
     state_file::{identity_dir, raft_dir},
 };
 use crate::{
     config::NodeConfig,
     manager::Manager,
-    security::{DataKey, DataKeyError, NodeIdentity, UnlockKey, UnlockKeyError, store},
+    security::{DataKey, DataKeyError, NodeIdentity, UnlockKey, store},
     worker::Worker,
 };
 
@@ -32,14 +32,10 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 impl Node {
     /// The key of the manager's files; `None` if the key or the log is damaged.
     pub(super) fn data_key(&self) -> Result<Option<DataKey>, ResumeError> {
-        if let Some(key) = &*self
-            .inner
-            .data_key
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-        {
-            return Ok(Some(key.clone()));
+        if let Some(key) = lock(&self.inner.data_key).clone() {
+            return Ok(Some(key));
         }
+
         match DataKey::open(&raft_dir(&self.inner.config.data_dir), None) {
             Ok(key) => Ok(Some(key)),
             Err(DataKeyError::Locked) => Err(ResumeError::Locked),
@@ -55,24 +51,23 @@ impl Node {
         unlock_key: &UnlockKey,
     ) -> Result<DataKey, Box<dyn Error + Send + Sync>> {
         let data_dir = &self.inner.config.data_dir;
-        let (dir, identity_dir) = (raft_dir(data_dir), identity_dir(data_dir));
+        let dir = raft_dir(data_dir);
         if !DataKey::is_exposed(&dir) {
             return Ok(data_key);
         }
-        // The private key of the node is encrypted with the former data key. `maintain` encrypts it
-        // again.
+
+        // The private key of the node is encrypted with the former data key, so it is decrypted
+        // first. `maintain` encrypts it again.
+        let identity_dir = identity_dir(data_dir);
         if let Some(identity) = store::load_locked(&identity_dir, Some(&data_key))? {
             store::save(&identity_dir, &identity)?;
         }
+
         Ok(data_key.replace(&dir, unlock_key)?)
     }
 
     pub(super) fn set_data_key(&self, key: Option<DataKey>) {
-        *self
-            .inner
-            .data_key
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner) = key;
+        *lock(&self.inner.data_key) = key;
     }
 
     /// Continues the membership of a manager that was locked (`--autolock`) and has been restarted.
@@ -81,34 +76,35 @@ impl Node {
     /// The node is not locked, or the key is wrong. The texts are Docker's.
     pub async fn unlock(&self, key: String) -> Result<(), RequestError> {
         let node = self.clone();
-        run_to_completion(async move {
-            let _transition = node.begin_transition().await?;
-            match node.membership() {
-                Membership::Locked => {}
-                Membership::Inactive => return Err(unavailable(NOT_IN_SWARM)),
-                Membership::Pending(_) | Membership::Active(_) | Membership::Failed(_) => {
-                    return Err(RequestError::new(
-                        RequestErrorKind::AlreadyExists,
-                        NOT_LOCKED,
-                    ));
-                }
+        run_to_completion(async move { node.unlock_now(&key).await }).await
+    }
+
+    async fn unlock_now(&self, key: &str) -> Result<(), RequestError> {
+        let _transition = self.begin_transition().await?;
+        match self.membership() {
+            Membership::Locked => {}
+            Membership::Inactive => return Err(unavailable(NOT_IN_SWARM)),
+            Membership::Pending(_) | Membership::Active(_) | Membership::Failed(_) => {
+                return Err(RequestError::new(
+                    RequestErrorKind::AlreadyExists,
+                    NOT_LOCKED,
+                ));
             }
-            let key: UnlockKey = key
-                .parse()
-                .map_err(|error: UnlockKeyError| invalid_argument(error.to_string()))?;
-            let dir = raft_dir(&node.inner.config.data_dir);
-            let data_key = DataKey::open(&dir, Some(&key)).map_err(unlock_error)?;
-            let data_key = node.replace_exposed(data_key, &key).map_err(internal)?;
-            node.set_data_key(Some(data_key));
-            if !node.resume().await {
-                tokio::spawn(node.clone().resume_later());
-            }
-            if let Membership::Failed(reason) = node.membership() {
-                return Err(cannot_start(&reason));
-            }
-            Ok(())
-        })
-        .await
+        }
+
+        let key = key
+            .parse::<UnlockKey>()
+            .map_err(|error| invalid_argument(error.to_string()))?;
+        let dir = raft_dir(&self.inner.config.data_dir);
+        let stored_key = DataKey::open(&dir, Some(&key)).map_err(unlock_error)?;
+        let data_key = self.replace_exposed(stored_key, &key).map_err(internal)?;
+        self.set_data_key(Some(data_key));
+
+        self.resume_or_retry().await;
+        if let Membership::Failed(reason) = self.membership() {
+            return Err(cannot_start(&reason));
+        }
+        Ok(())
     }
 }
 
@@ -127,14 +123,17 @@ fn unlock_error(error: DataKeyError) -> RequestError {
 /// Encrypts the keys again whenever the unlock key changes, until the manager stops.
 pub(super) async fn maintain(config: &NodeConfig, worker: &Worker, manager: Option<&Manager>) {
     let Some(manager) = manager else { return };
+
     // An outdated state could contain an earlier unlock key.
     while manager.raft.read_barrier().await.is_err() {
         sleep(RETRY_INTERVAL).await;
     }
-    let dir = raft_dir(&config.data_dir);
+
+    // The unlock key on disk: `Some(None)` if there is none, `None` if there is an unknown one.
+    let is_locked = DataKey::is_locked(&raft_dir(&config.data_dir));
+    let mut present = if is_locked { None } else { Some(None) };
+
     let mut status = manager.raft.status();
-    // `None`: locked, with an unknown key.
-    let mut present = (!DataKey::is_locked(&dir)).then_some(None);
     loop {
         let wanted = unlock_key(manager);
         if present != Some(wanted) {
@@ -149,6 +148,7 @@ pub(super) async fn maintain(config: &NodeConfig, worker: &Worker, manager: Opti
             );
             present = Some(wanted);
         }
+
         if status.changed().await.is_err() {
             return;
         }
@@ -162,14 +162,11 @@ fn change_lock(
     manager: &Manager,
     unlock_key: Option<&UnlockKey>,
 ) -> Result<(), Box<dyn Error + Send + Sync>> {
-    manager
-        .data_key
-        .save(&raft_dir(&config.data_dir), unlock_key)?;
-    save_identity(
-        config,
-        Some(manager),
-        &worker.managers.credentials().identity,
-    )?;
+    let dir = raft_dir(&config.data_dir);
+    manager.data_key.save(&dir, unlock_key)?;
+
+    let identity = worker.managers.credentials().identity;
+    save_identity(config, Some(manager), &identity)?;
     Ok(())
 }
 
@@ -185,8 +182,10 @@ pub(super) fn save_identity(
     identity: &NodeIdentity,
 ) -> Result<(), store::StoreError> {
     let dir = identity_dir(&config.data_dir);
-    match manager.filter(|manager| unlock_key(manager).is_some()) {
-        Some(manager) => store::save_locked(&dir, identity, &manager.data_key),
-        None => store::save(&dir, identity),
+    if let Some(manager) = manager
+        && unlock_key(manager).is_some()
+    {
+        return store::save_locked(&dir, identity, &manager.data_key);
     }
+    store::save(&dir, identity)
 }

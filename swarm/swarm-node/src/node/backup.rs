@@ -48,20 +48,20 @@ impl Node {
     /// confirmed before the call, including all secrets and the key of the certificate authority.
     ///
     /// # Errors
-    /// This node is not a manager, or there is no majority of managers.
+    /// This node is not a manager, or the managers have no quorum.
     pub async fn backup(&self) -> Result<Vec<u8>, RequestError> {
         let manager = self.manager()?;
         manager.read_barrier().await?;
+
         let snapshot = manager.raft.snapshot().await.map_err(internal)?.to_bytes();
-        let membership = StateFile::load(&self.inner.config.data_dir).map_err(internal)?;
         let header = Header {
             format: FORMAT,
             created_at: clock::now(),
             node: manager.node,
-            membership: membership
-                .ok_or_else(|| internal("node.json is missing in the data directory"))?,
+            membership: StateFile::load_existing(&self.inner.config.data_dir)?,
             sha256: sha256(&snapshot),
         };
+
         let mut backup = serde_json::to_vec(&header).map_err(internal)?;
         backup.push(b'\n');
         backup.extend_from_slice(&snapshot);
@@ -80,48 +80,64 @@ impl Node {
         advertise_addr: String,
     ) -> Result<NodeId, RequestError> {
         let node = self.clone();
-        run_to_completion(async move {
-            let _transition = node.begin_transition().await?;
-            node.check_not_in_swarm()?;
-            let (header, snapshot) = parse(&backup)?;
-            let config = &node.inner.config;
-            let state = if advertise_addr.is_empty() {
-                advertise::on_this_host(&header.membership)?
-            } else {
-                let request = InitRequest {
-                    advertise_addr,
-                    ..InitRequest::default()
-                };
-                with_addresses(config, header.membership, &request)?
+        run_to_completion(async move { node.restore_now(&backup, advertise_addr).await }).await
+    }
+
+    async fn restore_now(
+        &self,
+        backup: &[u8],
+        advertise_addr: String,
+    ) -> Result<NodeId, RequestError> {
+        let _transition = self.begin_transition().await?;
+        self.check_not_in_swarm()?;
+
+        let (header, snapshot) = parse(backup)?;
+        let config = &self.inner.config;
+        let state = if advertise_addr.is_empty() {
+            advertise::on_this_host(&header.membership)?
+        } else {
+            let request = InitRequest {
+                advertise_addr,
+                ..InitRequest::default()
             };
-            delete_incomplete(&config.data_dir)?;
-            let restored = match store_membership(config, header.node, &state, snapshot) {
-                Ok(()) => {
-                    node.resume().await;
-                    node.lead_alone().await
-                }
-                Err(error) => Err(error),
-            };
-            if restored.is_err() {
-                if let Membership::Active(active) = node.membership() {
-                    active.remove().await;
-                }
-                delete_membership(&config.data_dir);
-                node.set_membership(Membership::Inactive);
+            with_addresses(config, header.membership, &request)?
+        };
+
+        delete_incomplete(&config.data_dir)?;
+        let restored = self.start_restored(header.node, &state, snapshot).await;
+
+        // After an error the node is in no swarm, as before.
+        if restored.is_err() {
+            if let Some(active) = self.active() {
+                active.remove().await;
             }
-            restored
-        })
-        .await
+            delete_membership(&config.data_dir);
+            self.set_membership(Membership::Inactive);
+        }
+        restored
+    }
+
+    async fn start_restored(
+        &self,
+        node: NodeId,
+        state: &StateFile,
+        snapshot: Snapshot,
+    ) -> Result<NodeId, RequestError> {
+        store_membership(&self.inner.config, node, state, snapshot)?;
+        self.resume().await;
+        self.lead_alone().await
     }
 }
 
 /// Checks a backup before anything is changed.
 fn parse(backup: &[u8]) -> Result<(Header, Snapshot), RequestError> {
-    let end = backup.iter().position(|byte| *byte == b'\n');
-    let (header, snapshot) = end
-        .and_then(|end| backup.split_at_checked(end + 1))
+    let end_of_line = backup
+        .iter()
+        .position(|byte| *byte == b'\n')
         .ok_or_else(not_a_backup)?;
-    let header: Header = serde_json::from_slice(header).map_err(|_| not_a_backup())?;
+    let (first_line, snapshot) = backup.split_at(end_of_line + 1);
+    let header: Header = serde_json::from_slice(first_line).map_err(|_| not_a_backup())?;
+
     if header.format != FORMAT {
         let format = header.format;
         return Err(invalid_argument(format!(
@@ -133,6 +149,7 @@ fn parse(backup: &[u8]) -> Result<(Header, Snapshot), RequestError> {
             "the backup is damaged: its digest is wrong",
         ));
     }
+
     let snapshot = Snapshot::from_bytes(snapshot.to_vec().into()).map_err(internal)?;
     Ok((header, snapshot))
 }
@@ -148,6 +165,7 @@ fn store_membership(
     state: &StateFile,
     snapshot: Snapshot,
 ) -> Result<(), RequestError> {
+    // The key of the certificate authority is a part of the state.
     let mut replayed = ReplicatedState::detached();
     replayed.restore(&snapshot.data).map_err(internal)?;
     let cluster = replayed
@@ -156,11 +174,13 @@ fn store_membership(
         .ok_or_else(|| internal("the backup contains no cluster"))?;
     let identity = create_identity(cluster, node).map_err(internal)?;
     store::save(&identity_dir(&config.data_dir), &identity).map_err(internal)?;
+
     let (_, mut log) = open_log(&config.data_dir, None).map_err(internal)?;
-    let sole_member = sole_member(node, state)?;
-    sole_member
+    sole_member(node, state)?
         .restore(snapshot, &mut log, ReplicatedState::detached())
         .map_err(internal)?;
+
+    // This file comes last, because it makes the node a member.
     state.save(&config.data_dir).map_err(internal)
 }
 
@@ -170,11 +190,8 @@ fn create_identity(
 ) -> Result<NodeIdentity, Box<dyn std::error::Error>> {
     let key = NodeKey::generate()?;
     let issued = issue_certificate(cluster, node, CertRole::Manager, &key.csr()?)?;
-    Ok(NodeIdentity::new(
-        issued.ca_pem,
-        issued.cert_pem,
-        key.pem(),
-    )?)
+    let identity = NodeIdentity::new(issued.ca_pem, issued.cert_pem, key.pem())?;
+    Ok(identity)
 }
 
 fn sha256(bytes: &[u8]) -> String {

@@ -10,11 +10,12 @@
 
 use std::{
     error::Error,
+    sync::Arc,
     time::{Duration, SystemTime},
 };
 
 use swarm_state::Assignment;
-use tokio::time::sleep;
+use tokio::{sync::watch, time::sleep};
 
 use super::autolock;
 use crate::{
@@ -59,19 +60,23 @@ pub(super) async fn maintain(config: &NodeConfig, worker: &Worker, manager: Opti
             sleep_until_renewal(identity.subject()).await;
         };
         let step = tokio::select! {
-            () = is_old => Step::Renew,
-            found = assignments.wait_for(|it| next_step(&identity, it.as_deref()).is_some()) => {
-                let step = found.ok().and_then(|assignment| next_step(&identity, assignment.as_deref()));
-                let Some(step) = step else { return }; // the worker has stopped
-                step
-            }
+                    () = is_old => Step::Renew,
+        step = wait_for_step(&mut assignments, &identity) => match step {
+                        Some(step) => step,
+                        None => return,
+                    },
         };
-        let (was_valid, assignment) = (is_valid(&identity), worker.cluster.assignment());
+
+        let was_valid = is_valid(&identity);
+        let assignment = worker.cluster.assignment();
         let result = take(step, config, worker, manager, assignment.as_deref()).await;
         pause = pause_after(step, was_valid, result.is_ok());
+
         match result {
             Ok(credentials) => {
                 tracing::info!(reason = ?step, "this node has new certificates");
+
+                // The manager may not have known of the new issuer yet. Do not ask again at once.
                 let is_unchanged =
                     next_step(&credentials.identity, assignment.as_deref()) == Some(step);
                 if is_unchanged {
@@ -88,6 +93,18 @@ pub(super) async fn maintain(config: &NodeConfig, worker: &Worker, manager: Opti
             }
         }
     }
+}
+
+/// Waits until an assignment requires other certificates; `None` if the agent has stopped.
+async fn wait_for_step(
+    assignments: &mut watch::Receiver<Option<Arc<Assignment>>>,
+    identity: &NodeIdentity,
+) -> Option<Step> {
+    let assignment = assignments
+        .wait_for(|assignment| next_step(identity, assignment.as_deref()).is_some())
+        .await
+        .ok()?;
+    next_step(identity, assignment.as_deref())
 }
 
 /// The shortest time until the next renewal by age. A certificate that is not valid is replaced at
@@ -112,26 +129,42 @@ async fn take(
     assignment: Option<&Assignment>,
 ) -> Result<Credentials, Box<dyn Error + Send + Sync>> {
     let identity = worker.managers.credentials().identity;
-    let changed = match (step, assignment, manager.filter(|_| !is_valid(&identity))) {
-        (Step::ChangeRoot, Some(assignment), _) => identity.with_root(&assignment.trust_root)?,
-        (_, _, Some(manager)) => renew_own_certificate(manager, &NodeKey::generate()?)?,
-        (step, assignment, None) => {
-            if let (Step::ChangeIssuer, Some(assignment)) = (step, assignment) {
-                let nodes = u32::try_from(assignment.nodes.len()).unwrap_or(u32::MAX);
-                let random = f64::from(u32::from_be_bytes(clock::random())) / f64::from(u32::MAX);
-                sleep(TIME_PER_NODE.saturating_mul(nodes).mul_f64(random)).await;
-            }
-            worker.managers.renew_certificate().await?.0
+    let changed = if step == Step::ChangeRoot
+        && let Some(assignment) = assignment
+    {
+        identity.with_root(&assignment.trust_root)?
+    } else if let Some(manager) = manager
+        && !is_valid(&identity)
+    {
+        // Managers whose certificates have all expired cannot reach each other.
+        renew_own_certificate(manager, &NodeKey::generate()?)?
+    } else {
+        if step == Step::ChangeIssuer
+            && let Some(assignment) = assignment
+        {
+            sleep(random_delay(assignment.nodes.len())).await;
         }
+        let (renewed, _issuer) = worker.managers.renew_certificate().await?;
+        renewed
     };
     let credentials = Credentials::new(changed)?;
-    // First of all: the managers may refuse the former certificate as soon as they see the new one.
+
+    // Save it before it is used: the managers may refuse the former certificate as soon as they see
+    // the new one.
     autolock::save_identity(config, manager, &credentials.identity)?;
+
     if let Some(manager) = manager {
         manager.set_credentials(credentials.clone());
     }
     worker.managers.set_credentials(credentials.clone());
     Ok(credentials)
+}
+
+/// Spreads the requests of all nodes over time.
+fn random_delay(nodes: usize) -> Duration {
+    let nodes = u32::try_from(nodes).unwrap_or(u32::MAX);
+    let fraction = f64::from(u32::from_be_bytes(clock::random())) / f64::from(u32::MAX);
+    TIME_PER_NODE.saturating_mul(nodes).mul_f64(fraction)
 }
 
 fn is_valid(identity: &NodeIdentity) -> bool {
@@ -143,6 +176,7 @@ fn next_step(identity: &NodeIdentity, assignment: Option<&Assignment>) -> Option
     let assignment = assignment?;
     let wanted = tls_info(&assignment.trust_root, &assignment.certificate_issuer);
     let present = identity.tls_info();
+
     if present.cert_issuer_public_key != wanted.cert_issuer_public_key {
         Some(Step::ChangeIssuer)
     } else if present.trust_root != wanted.trust_root {

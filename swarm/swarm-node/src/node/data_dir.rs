@@ -30,18 +30,17 @@ pub(super) struct DataDirLock(File);
 
 impl DataDirLock {
     pub(super) fn acquire(dir: &Path) -> Result<Self, StartError> {
-        let locked = File::open(dir)
-            .map_err(TryLockError::Error)
-            .and_then(|file| file.try_lock().map(|()| file));
-        locked.map(Self).map_err(|error| match error {
-            TryLockError::WouldBlock => StartError::DataDirInUse {
-                path: dir.to_owned(),
-            },
-            TryLockError::Error(source) => StartError::DataDir {
-                path: dir.to_owned(),
-                source,
-            },
-        })
+        let path = dir.to_owned();
+        let file = match File::open(dir) {
+            Ok(file) => file,
+            Err(source) => return Err(StartError::DataDir { path, source }),
+        };
+
+        match file.try_lock() {
+            Ok(()) => Ok(Self(file)),
+            Err(TryLockError::WouldBlock) => Err(StartError::DataDirInUse { path }),
+            Err(TryLockError::Error(source)) => Err(StartError::DataDir { path, source }),
+        }
     }
 }
 
@@ -67,6 +66,7 @@ mod tests {
             matches!(second, Err(StartError::DataDirInUse { .. })),
             "{second:?}"
         );
+
         first.shutdown().await;
         let _second = Node::start(NodeConfig::new(dir.path())).await.unwrap();
         assert_eq!(

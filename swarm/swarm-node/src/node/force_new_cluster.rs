@@ -1,5 +1,7 @@
 //! `docker swarm init --force-new-cluster`: a manager continues its swarm without the others.
 
+use std::time::Duration;
+
 use overlay_raft::{MemberId, SoleMember};
 use swarm_state::{NodeId, Operation, RequestError};
 use tokio::time::timeout;
@@ -7,18 +9,19 @@ use tokio::time::timeout;
 use super::{
     Membership, Node, ResumeError, advertise,
     errors::{ALREADY_IN_SWARM, LOCKED, NOT_A_MANAGER, cannot_start, internal, unavailable},
+    load_identity,
     manager::open_log,
-    state_file::{StateFile, identity_dir},
+    state_file::StateFile,
 };
 use crate::{
     clock,
     config::{InitRequest, NodeConfig},
     manager::{MemberContext, ReplicatedState},
-    security::{DataKey, store},
+    security::DataKey,
 };
 
-/// Time for the only manager to become the leader.
-const LEADER_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(15);
+/// Timeout for the only manager to become the leader.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(15);
 
 impl Node {
     /// Makes this node the only manager of its swarm. Its tasks keep running. After an error the
@@ -28,31 +31,38 @@ impl Node {
         request: &InitRequest,
     ) -> Result<NodeId, RequestError> {
         let config = &self.inner.config;
-        let stored = StateFile::load(&config.data_dir).map_err(internal)?;
-        let stored = stored.ok_or_else(|| unavailable(ALREADY_IN_SWARM))?; // the node is joining
+        let Some(stored) = StateFile::load(&config.data_dir).map_err(internal)? else {
+            return Err(unavailable(ALREADY_IN_SWARM)); // the node is joining
+        };
         if stored.raft_id.is_none() {
             return Err(unavailable(NOT_A_MANAGER));
         }
+
+        // Everything that can fail without the log comes before the node is stopped.
         let state = with_addresses(config, stored, request)?;
         let data_key = match self.data_key() {
             Ok(Some(key)) => key,
             Ok(None) => return Err(internal("the Raft log of this manager is damaged")),
             Err(ResumeError::Locked) => return Err(unavailable(LOCKED)),
-            Err(ResumeError::Rejected(rejection)) => return Err(rejection),
+            Err(ResumeError::Rejected(error)) => return Err(error),
         };
-        let identity = store::load_locked(&identity_dir(&config.data_dir), Some(&data_key))
-            .map_err(internal)?;
-        let identity = identity.ok_or_else(|| internal("the node's certificate is missing"))?;
+        let identity = load_identity(config, &state, Some(&data_key))?;
         let sole_member = sole_member(identity.subject().node_id, &state)?;
+
         let former = self.membership();
         if let Membership::Active(node) = &former {
             node.stop().await;
         }
         let rewritten = rewrite_log(config, sole_member, data_key)
             .and_then(|()| state.save(&config.data_dir).map_err(internal));
-        if !self.resume().await && !matches!(former, Membership::Failed(_)) {
+
+        // The node starts again also if the log was not rewritten. One that had failed before is
+        // tried again already.
+        let is_resumed = self.resume().await;
+        if !is_resumed && !matches!(former, Membership::Failed(_)) {
             tokio::spawn(self.clone().resume_later());
         }
+
         rewritten?;
         self.lead_alone().await
     }
@@ -88,6 +98,7 @@ pub(super) fn with_addresses(
             ..stored
         });
     }
+
     let stored_addr = stored.manager_addr().to_string();
     let advertise = if request.advertise_addr.is_empty() {
         &stored_addr
@@ -112,12 +123,13 @@ pub(super) fn with_addresses(
 pub(super) fn sole_member(node: NodeId, state: &StateFile) -> Result<SoleMember, RequestError> {
     let addr = state.manager_addr().to_string();
     let raft_id = state.raft_id.unwrap_or_default();
-    let command = Operation::ForceNewCluster {
+    let operation = Operation::ForceNewCluster {
         node,
         raft_id,
         addr: addr.clone(),
-    }
-    .at(clock::now());
+    };
+    let command = operation.at(clock::now());
+
     Ok(SoleMember {
         id: MemberId::new(raft_id).map_err(internal)?,
         context: MemberContext { node, addr }.to_bytes(),

@@ -1,6 +1,6 @@
 //! The operator's choice of the network of `docker_gwbridge`.
 
-use std::{fs, io, net::Ipv4Addr};
+use std::net::Ipv4Addr;
 
 use ipnet::{IpNet, Ipv4Net};
 use overlay_linux::link::Netlink;
@@ -20,7 +20,7 @@ impl Node {
     /// node is in no swarm and no network was [set](Self::set_gateway_network).
     #[must_use]
     pub fn gateway_network(&self) -> Option<Ipv4Net> {
-        if let Membership::Active(node) = self.membership() {
+        if let Some(node) = self.active() {
             return Some(node.worker.gateway_network());
         }
         dataplane::configured_gateway_network(&self.inner.config.data_dir)
@@ -35,41 +35,53 @@ impl Node {
     pub async fn set_gateway_network(&self, address: Option<Ipv4Net>) -> Result<(), RequestError> {
         let _transition = self.begin_transition().await?;
         if !matches!(self.membership(), Membership::Inactive) {
-            let text = "docker_gwbridge cannot be changed while the node is in a swarm; use \"docker swarm leave\" first";
+            let text = "docker_gwbridge cannot be changed while the node is in a swarm; \
+                use \"docker swarm leave\" first";
             return Err(RequestError::new(RequestErrorKind::PermissionDenied, text));
         }
+
         let path = self.inner.config.data_dir.join(dataplane::GATEWAY_FILE);
         let Some(address) = address else {
-            return match fs::remove_file(path) {
-                Err(error) if error.kind() != io::ErrorKind::NotFound => Err(internal(error)),
-                Ok(()) | Err(_) => Ok(()),
-            };
+            return durable_file::remove(&path).map_err(internal);
         };
-        if !(8..=30).contains(&address.prefix_len())
-            || [address.network(), address.broadcast()].contains(&address.addr())
-            || ![address.network(), address.broadcast()]
-                .iter()
-                .all(|addr| addr.is_private() || SHARED.contains(addr))
-        {
-            return Err(invalid_argument(format!(
-                "docker_gwbridge cannot have the address {address}: use a host address in a private subnet of the size /8 to /30"
-            )));
-        }
-        let routes = Netlink::open()
-            .map_err(internal)?
-            .routes()
-            .map_err(internal)?;
-        let subnet = IpNet::V4(address.trunc());
-        let mut on_link = routes
-            .iter()
-            .filter(|route| route.via.is_none() && route.dest.prefix_len() >= 8);
-        if let Some(route) =
-            on_link.find(|route| route.dest.contains(&subnet) || subnet.contains(&route.dest))
-        {
-            return Err(invalid_argument(format!(
-                "docker_gwbridge cannot have the subnet {subnet}, because this host has the {route}; use another one"
-            )));
-        }
+
+        check_address(address)?;
+        check_no_route_overlaps(address)?;
         durable_file::replace(&path, address.to_string().as_bytes(), 0o600).map_err(internal)
     }
+}
+
+fn check_address(address: Ipv4Net) -> Result<(), RequestError> {
+    let ends = [address.network(), address.broadcast()];
+    let has_usable_size = (8..=30).contains(&address.prefix_len());
+    let is_host_address = !ends.contains(&address.addr());
+    let is_private = ends
+        .iter()
+        .all(|end| end.is_private() || SHARED.contains(end));
+    if has_usable_size && is_host_address && is_private {
+        return Ok(());
+    }
+
+    Err(invalid_argument(format!(
+        "docker_gwbridge cannot have the address {address}: use a host address in a private \
+         subnet of the size /8 to /30"
+    )))
+}
+
+fn check_no_route_overlaps(address: Ipv4Net) -> Result<(), RequestError> {
+    let netlink = Netlink::open().map_err(internal)?;
+    let subnet = IpNet::V4(address.trunc());
+
+    for route in netlink.routes().map_err(internal)? {
+        // A very short prefix, such as that of a default route through a tunnel, is no subnet.
+        let is_attached_subnet = route.via.is_none() && route.dest.prefix_len() >= 8;
+        let overlaps = route.dest.contains(&subnet) || subnet.contains(&route.dest);
+        if is_attached_subnet && overlaps {
+            return Err(invalid_argument(format!(
+                "docker_gwbridge cannot have the subnet {subnet}, because this host has the \
+                 {route}; use another one"
+            )));
+        }
+    }
+    Ok(())
 }

@@ -20,42 +20,48 @@ pub(super) async fn avoid_host_routes(
     let Ok(Ok(nets)) = spawn_blocking(move || host_routes::read(&config)).await else {
         return Ok(());
     };
-    let spec = manager.read(|state| overlapping_spec(state, ingress, &nets));
-    if spec.is_some() {
+
+    // The routes are reported before the network is created again, so that its new subnet avoids
+    // them.
+    let replaced = manager.read(|state| overlapping_spec(state, ingress, &nets));
+    if replaced.is_some() {
         manager
             .propose(Operation::RemoveNetwork { id: ingress })
             .await?;
     }
+    let node = manager.node;
     manager
-        .propose(Operation::ReportRoutes {
-            node: manager.node,
-            nets,
-        })
+        .propose(Operation::ReportRoutes { node, nets })
         .await?;
-    if let Some(spec) = spec {
-        let id = NetworkId::from_random(clock::random());
-        let created = manager
-            .propose(Operation::CreateNetwork {
-                id,
-                spec: Box::new(spec),
-            })
-            .await;
-        created.map_err(|rejection| {
-            RequestError::new(rejection.kind, format!("{NO_FREE_POOL}: {rejection}"))
-        })?;
+
+    if let Some(spec) = replaced {
+        let create = Operation::CreateNetwork {
+            id: NetworkId::from_random(clock::random()),
+            spec: Box::new(spec),
+        };
+        if let Err(error) = manager.propose(create).await {
+            return Err(RequestError::new(
+                error.kind,
+                format!("{NO_FREE_POOL}: {error}"),
+            ));
+        }
     }
     Ok(())
 }
 
-const NO_FREE_POOL: &str = "this host has routes to every address of the swarm's pools; give others with --default-addr-pool";
+const NO_FREE_POOL: &str = "this host has routes to every address of the swarm's pools; \
+    give others with --default-addr-pool";
 
 /// The specification of the ingress network if one of `nets` overlaps with it.
 fn overlapping_spec(state: &State, ingress: NetworkId, nets: &[IpNet]) -> Option<NetworkSpec> {
     let network = state.network(ingress)?;
-    let overlaps = network.subnets.iter().any(|subnet| {
-        let subnet = subnet.net;
-        nets.iter()
-            .any(|net| subnet.contains(net) || net.contains(&subnet))
-    });
-    overlaps.then(|| network.spec.clone())
+    for subnet in &network.subnets {
+        let overlaps = nets
+            .iter()
+            .any(|net| subnet.net.contains(net) || net.contains(&subnet.net));
+        if overlaps {
+            return Some(network.spec.clone());
+        }
+    }
+    None
 }

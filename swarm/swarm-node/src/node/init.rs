@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use overlay_raft::{MemberId, tokio::Start};
+use overlay_raft::tokio::Start;
 use swarm_state::{
     Change, ClusterId, NetworkId, NewNode, NodeId, Operation, RequestError,
     object::{Cluster, GossipKey, JoinTokens, KeyBytes, Meta, RootCa as StoredCa},
@@ -26,6 +26,11 @@ use crate::{
     security::{CertRole, JoinToken, NodeCertificate, NodeIdentity, NodeKey, RootCa, Validity},
 };
 
+/// Prefix length of the subnets from the default pools. As in Docker.
+const DEFAULT_SUBNET_SIZE: u8 = 24;
+/// The port of VXLAN (RFC 7348).
+const DEFAULT_DATA_PATH_PORT: u16 = 4789;
+
 /// Creates a swarm. After an error the node is in no swarm.
 pub(super) async fn init(
     config: &NodeConfig,
@@ -41,6 +46,7 @@ pub(super) async fn init(
     )?;
     let availability = parse_availability(&request.availability)?;
     check_data_path_port(config, request.data_path_port)?;
+
     delete_incomplete(&config.data_dir)?;
     let node = create_swarm(config, request, state, availability, changes).await;
     if node.is_err() {
@@ -54,7 +60,8 @@ fn check_data_path_port(config: &NodeConfig, port: u16) -> Result<(), RequestErr
     let gossip = config.gossip_port;
     if port == u16::MAX || port == gossip || port + 1 == gossip {
         return Err(invalid_argument(format!(
-            "data path port {port} is not possible: this port and the next one must be free, and the gossip uses {gossip}"
+            "data path port {port} is not possible: this port and the next one must be free, and \
+             the gossip uses {gossip}"
         )));
     }
     Ok(())
@@ -69,26 +76,23 @@ async fn create_swarm(
 ) -> Result<ActiveNode, RequestError> {
     let node = NodeId::from_random(clock::random());
     let cluster_id = ClusterId::from_random(clock::random());
-    let (root, identity) =
-        create_certificates(node, cluster_id, request.spec.certificate_lifetime())
-            .map_err(internal)?;
+    let lifetime = request.spec.certificate_lifetime();
+    let (root, identity) = create_certificates(node, cluster_id, lifetime).map_err(internal)?;
     let credentials = Credentials::new(identity).map_err(internal)?;
-    let raft_id = MemberId::new(clock::random_raft_id()).map_err(internal)?;
-    state.raft_id = Some(raft_id.get());
-    let addr = state.manager_addr().to_string();
+
+    let member = RaftMember::new(&state)?;
+    state.raft_id = Some(member.id.get());
     let context = MemberContext {
         node,
-        addr: addr.clone(),
-    }
-    .to_bytes();
-    let listener = manager::listen(&credentials, &state).await?;
-    let start = Start::Bootstrap { context };
-    let member = RaftMember {
-        id: raft_id,
-        addr: state.manager_addr(),
+        addr: member.addr.to_string(),
     };
+    let start = Start::Bootstrap {
+        context: context.to_bytes(),
+    };
+    let listener = manager::listen(&credentials, &state).await?;
     let manager = manager::start(config, &credentials, listener, member, start, changes, None)
         .map_err(internal)?;
+
     let cluster = cluster(request, cluster_id, &root);
     let first = NewNode {
         id: node,
@@ -97,12 +101,11 @@ async fn create_swarm(
         hostname: config.hostname.clone(),
         addr: Some(state.addr),
     };
-    if let Err(rejection) =
-        store_cluster(config, &manager, cluster, first, raft_id.get(), addr).await
-    {
+    if let Err(error) = store_cluster(config, &manager, cluster, first, member).await {
         manager.stop().await;
-        return Err(rejection);
+        return Err(error);
     }
+
     ActiveNode::start_new(config, credentials, &state, Some(manager)).await
 }
 
@@ -112,22 +115,17 @@ async fn store_cluster(
     manager: &Manager,
     cluster: Cluster,
     node: NewNode,
-    raft_id: u64,
-    addr: String,
+    member: RaftMember,
 ) -> Result<(), RequestError> {
     let ingress = NetworkId::from_random(clock::random());
-    let set_manager = Operation::SetManager {
-        node: node.id,
-        raft_id,
-        addr,
+    let set_manager = member.set_manager(node.id);
+    let init_cluster = Operation::InitCluster {
+        cluster: Box::new(cluster),
+        node,
+        ingress,
     };
-    manager
-        .propose(Operation::InitCluster {
-            cluster: Box::new(cluster),
-            node,
-            ingress,
-        })
-        .await?;
+
+    manager.propose(init_cluster).await?;
     manager.propose(set_manager).await?;
     ingress::avoid_host_routes(config, manager, ingress).await
 }
@@ -141,6 +139,17 @@ pub(super) fn parse_availability(text: &str) -> Result<Availability, RequestErro
 }
 
 fn cluster(request: &InitRequest, id: ClusterId, root: &RootCa) -> Cluster {
+    let subnet_size = match request.subnet_size {
+        0 => DEFAULT_SUBNET_SIZE,
+        size => size,
+    };
+    let data_path_port = match request.data_path_port {
+        0 => DEFAULT_DATA_PATH_PORT,
+        port => port,
+    };
+    let is_locked = request.spec.encryption_config.auto_lock_managers;
+    let unlock_key = is_locked.then(|| KeyBytes(clock::random::<32>().to_vec()));
+
     Cluster {
         id,
         meta: Meta::default(),
@@ -156,22 +165,10 @@ fn cluster(request: &InitRequest, id: ClusterId, root: &RootCa) -> Cluster {
             manager: JoinToken::generate(root.cert_pem()).to_string(),
         },
         default_pools: request.default_pools.clone(),
-        subnet_size: if request.subnet_size == 0 {
-            24
-        } else {
-            request.subnet_size
-        },
-        data_path_port: if request.data_path_port == 0 {
-            4789
-        } else {
-            request.data_path_port
-        },
+        subnet_size,
+        data_path_port,
         gossip_keys: vec![GossipKey(clock::random())],
-        unlock_key: request
-            .spec
-            .encryption_config
-            .auto_lock_managers
-            .then(|| KeyBytes(clock::random::<32>().to_vec())),
+        unlock_key,
     }
 }
 
@@ -182,6 +179,7 @@ fn create_certificates(
 ) -> Result<(RootCa, NodeIdentity), Box<dyn std::error::Error>> {
     let now = clock::system_now();
     let root = RootCa::generate(now)?;
+
     let key = NodeKey::generate()?;
     let subject = NodeCertificate {
         node_id,

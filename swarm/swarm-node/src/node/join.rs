@@ -32,8 +32,8 @@ pub(super) enum JoinError {
 }
 
 impl From<RequestError> for JoinError {
-    fn from(rejection: RequestError) -> Self {
-        Self::Rejected(rejection)
+    fn from(error: RequestError) -> Self {
+        Self::Rejected(error)
     }
 }
 
@@ -52,7 +52,7 @@ impl JoinError {
         match self {
             Self::Unreachable => true,
             Self::Failed(_) => false,
-            Self::Rejected(rejection) => rejection.kind == RequestErrorKind::Unavailable,
+            Self::Rejected(error) => error.kind == RequestErrorKind::Unavailable,
         }
     }
 }
@@ -69,6 +69,7 @@ pub(super) async fn join(
         return Err(RequestError::rpc(RequestErrorKind::InvalidArgument, text).into());
     }
     let token: JoinToken = request.token.parse().map_err(internal)?;
+
     let managers: Vec<SocketAddr> = request
         .remote_addrs
         .iter()
@@ -84,7 +85,11 @@ pub(super) async fn join(
         config.manager_port,
         Some(first.ip()),
     )?;
+
+    // The manager adds the node to the swarm when it issues the certificate, so everything that can
+    // be checked comes before.
     let (identity, peer) = request_certificate(&managers, &token, availability).await?;
+
     delete_incomplete(&config.data_dir)?;
     let node = start_node(config, identity, peer, state, changes).await;
     if node.is_err() {
@@ -95,9 +100,11 @@ pub(super) async fn join(
 
 /// `host:port`; the port is optional.
 fn manager_addr(text: &str, default_port: u16) -> Option<SocketAddr> {
-    text.parse()
-        .ok()
-        .or_else(|| Some(SocketAddr::new(text.parse().ok()?, default_port)))
+    if let Ok(addr) = text.parse() {
+        return Some(addr);
+    }
+    let ip = text.parse().ok()?;
+    Some(SocketAddr::new(ip, default_port))
 }
 
 /// Requests a certificate from each manager in turn. Returns it with the address of the manager
@@ -109,17 +116,7 @@ async fn request_certificate(
 ) -> Result<(NodeIdentity, SocketAddr), JoinError> {
     let mut last_error = JoinError::Unreachable;
     for addr in managers {
-        let enrolled = async {
-            let ca_pem = enrollment::fetch_root_ca(*addr, token).await?;
-            let key = NodeKey::generate()?;
-            let request = IssueRequest {
-                token: token.to_string(),
-                availability,
-                ..IssueRequest::default()
-            };
-            enrollment::request_certificate(*addr, &ca_pem, &key, request).await
-        };
-        match enrolled.await {
+        match enroll(*addr, token, availability).await {
             Ok(identity) => return Ok((identity, *addr)),
             Err(error) => {
                 tracing::warn!(manager = %addr, %error, "cannot get a certificate");
@@ -128,6 +125,23 @@ async fn request_certificate(
         }
     }
     Err(last_error)
+}
+
+async fn enroll(
+    manager: SocketAddr,
+    token: &JoinToken,
+    availability: Availability,
+) -> Result<NodeIdentity, EnrollmentError> {
+    // The token is sent only to a manager whose root certificate has the token's digest.
+    let ca_pem = enrollment::fetch_root_ca(manager, token).await?;
+
+    let key = NodeKey::generate()?;
+    let request = IssueRequest {
+        token: token.to_string(),
+        availability,
+        ..IssueRequest::default()
+    };
+    enrollment::request_certificate(manager, &ca_pem, &key, request).await
 }
 
 /// Docker's kind and text of each error.
@@ -168,11 +182,13 @@ async fn start_node(
     state.managers = vec![peer.to_string()];
     let role = identity.subject().role;
     let credentials = Credentials::new(identity).map_err(internal)?;
+
     let manager = match role {
         CertRole::Manager => {
             Some(manager::join(config, &credentials, peer, &mut state, changes).await?)
         }
         CertRole::Worker => None,
     };
+
     ActiveNode::start_new(config, credentials, &state, manager).await
 }

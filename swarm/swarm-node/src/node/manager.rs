@@ -32,7 +32,7 @@ use crate::{
     worker,
 };
 
-/// Time for a new manager to receive the log and its vote.
+/// Timeout for a new manager to receive the log and its vote.
 const JOIN_RAFT_TIMEOUT: Duration = Duration::from_secs(15);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 const MAX_REQUESTS: usize = 20;
@@ -45,8 +45,9 @@ pub(super) async fn listen(
     credentials: &Credentials,
     state: &StateFile,
 ) -> Result<Listener, RequestError> {
-    let listener = Listener::bind(state.listen, Arc::clone(&credentials.server)).await;
-    listener.map_err(|error| internal(format!("listen on {}: {error}", state.listen)))
+    Listener::bind(state.listen, Arc::clone(&credentials.server))
+        .await
+        .map_err(|error| internal(format!("listen on {}: {error}", state.listen)))
 }
 
 /// Why a manager does not start.
@@ -78,7 +79,10 @@ pub(super) fn open_log(
     data_key: Option<DataKey>,
 ) -> Result<(DataKey, RedbLog), StartManagerError> {
     let dir = raft_dir(data_dir);
-    let data_key = data_key.map_or_else(|| DataKey::open(&dir, None), Ok)?;
+    let data_key = match data_key {
+        Some(key) => key,
+        None => DataKey::open(&dir, None)?,
+    };
     let log = data_key.open_log(&dir).map_err(StartError::from)?;
     Ok((data_key, log))
 }
@@ -89,6 +93,34 @@ pub(super) struct RaftMember {
     pub(super) id: MemberId,
     /// The advertised address.
     pub(super) addr: SocketAddr,
+}
+
+impl RaftMember {
+    /// A member with an id that was never used before.
+    pub(super) fn new(state: &StateFile) -> Result<Self, RequestError> {
+        Ok(Self {
+            id: MemberId::new(clock::random_raft_id()).map_err(internal)?,
+            addr: state.manager_addr(),
+        })
+    }
+
+    /// Stores this member in the swarm's state.
+    pub(super) fn set_manager(self, node: NodeId) -> Operation {
+        Operation::SetManager {
+            node,
+            raft_id: self.id.get(),
+            addr: self.addr.to_string(),
+        }
+    }
+
+    /// Adds this member to the Raft group, or changes its address there.
+    fn join_request(self, node: NodeId) -> ControlRequest {
+        ControlRequest::JoinRaft {
+            node,
+            raft_id: self.id.get(),
+            addr: self.addr.to_string(),
+        }
+    }
 }
 
 /// Starts the manager. `data_key` is the key of its log, if it is known already.
@@ -129,13 +161,13 @@ pub(super) async fn resume(
     let Some(raft_id) = state.raft_id else {
         return Ok(None);
     };
-    let raft_id = MemberId::new(raft_id).map_err(internal)?;
-    let listener = listen(credentials, state).await?;
     let member = RaftMember {
-        id: raft_id,
+        id: MemberId::new(raft_id).map_err(internal)?,
         addr: state.manager_addr(),
     };
-    match start(
+    let listener = listen(credentials, state).await?;
+
+    let started = start(
         config,
         credentials,
         listener,
@@ -143,85 +175,110 @@ pub(super) async fn resume(
         Start::Resume,
         changes,
         data_key,
-    ) {
+    );
+    match started {
         Ok(manager) => {
             manager.spawn(announce_address(Arc::clone(&manager), member));
             Ok(Some(manager))
         }
         Err(error) if error.is_log_lost() => {
-            let dir = raft_dir(&config.data_dir);
-            let node = credentials.identity.subject().node_id;
-            let has_others =
-                worker::knows_other_managers(&config.data_dir, node).unwrap_or_else(|| {
-                    state.managers.iter().any(|addr| {
-                        addr.parse()
-                            .is_ok_and(|addr: SocketAddr| addr != state.manager_addr())
-                    })
-                });
-            if !has_others {
-                return Err(unavailable(format!(
-                    "the Raft log of the swarm's only manager is missing or damaged in {} ({error}); restore this directory, or a backup with `swarm-bin restore`",
-                    dir.display()
-                )));
-            }
-            tracing::error!(dir = %dir.display(), %error, "the Raft log is missing or damaged; this node joins the other managers again");
-            // The key with which the identity may be encrypted is deleted before the node becomes a
-            // manager again.
-            store::save(&identity_dir(&config.data_dir), &credentials.identity)
-                .map_err(internal)?;
-            state.raft_id = None;
-            state.save(&config.data_dir).map_err(internal)?;
+            continue_as_worker(config, credentials, state, &error)?;
             Ok(None)
         }
         Err(error) => Err(internal(error)),
     }
 }
 
+/// Gives up a lost Raft log. That is possible only if another manager has its content.
+fn continue_as_worker(
+    config: &NodeConfig,
+    credentials: &Credentials,
+    state: &mut StateFile,
+    error: &StartManagerError,
+) -> Result<(), RequestError> {
+    let dir = raft_dir(&config.data_dir);
+    let node = credentials.identity.subject().node_id;
+
+    // The saved assignment is newer than the state file, if there is one.
+    let has_others = worker::knows_other_managers(&config.data_dir, node)
+        .unwrap_or_else(|| state.has_other_managers());
+    if !has_others {
+        return Err(unavailable(format!(
+            "the Raft log of the swarm's only manager is missing or damaged in {} ({error}); \
+             restore this directory, or a backup with `swarm-bin restore`",
+            dir.display()
+        )));
+    }
+    tracing::error!(
+        dir = %dir.display(),
+        %error,
+        "the Raft log is missing or damaged; this node joins the other managers again"
+    );
+
+    // The private key is saved without encryption: the data key is deleted before the node becomes
+    // a manager again.
+    store::save(&identity_dir(&config.data_dir), &credentials.identity).map_err(internal)?;
+    state.raft_id = None;
+    state.save(&config.data_dir).map_err(internal)
+}
+
 /// Registers this manager's address if the Raft group or the state has another one, or none.
-async fn announce_address(manager: Arc<Manager>, RaftMember { id, addr }: RaftMember) {
-    let (node, raft_id, text) = (manager.node, id.get(), addr.to_string());
-    while manager
-        .members()
-        .iter()
-        .any(|member| member.node == node && member.addr != text)
-    {
-        let others = manager
-            .members()
-            .into_iter()
-            .filter(|member| member.node != node);
-        let others = others.filter_map(|member| member.addr.parse().ok());
-        let join = ControlRequest::JoinRaft {
-            node,
-            raft_id,
-            addr: text.clone(),
-        };
-        for peer in others.chain([addr]).collect::<Vec<SocketAddr>>() {
-            if let Some(ControlReply::Done) = request(&manager.credentials(), peer, &join).await {
-                tracing::info!(%addr, "the managers know the new address of this one");
-                break;
-            }
-        }
+async fn announce_address(manager: Arc<Manager>, member: RaftMember) {
+    // The Raft group comes first: a manager that the others cannot reach cannot propose.
+    while has_outdated_address(&manager, member.addr) {
+        announce_to_group(&manager, member).await;
         sleep(ANNOUNCE_INTERVAL).await;
     }
-    while !manager.read(|state| is_announced(state, node, raft_id, &text)) {
-        let set_manager = Operation::SetManager {
-            node,
-            raft_id,
-            addr: text.clone(),
-        };
-        if let Err(error) = manager.propose(set_manager).await {
-            tracing::warn!(%addr, error = %error.message, "cannot store the new address of this manager; trying again");
+
+    while !manager.read(|state| is_announced(state, manager.node, member)) {
+        if let Err(error) = manager.propose(member.set_manager(manager.node)).await {
+            tracing::warn!(
+                addr = %member.addr,
+                error = %error.message,
+                "cannot store the new address of this manager; trying again"
+            );
             sleep(ANNOUNCE_INTERVAL).await;
         }
     }
 }
 
-/// Whether the state has this Raft id and address of a manager, or does not need them.
-fn is_announced(state: &State, node: NodeId, raft_id: u64, addr: &str) -> bool {
-    state.node(node).is_none_or(|node| match &node.manager {
-        Some(manager) => manager.raft_id == raft_id && manager.addr == addr,
+/// Whether the Raft group has another address of this manager.
+fn has_outdated_address(manager: &Manager, addr: SocketAddr) -> bool {
+    let addr = addr.to_string();
+    manager
+        .members()
+        .iter()
+        .any(|member| member.node == manager.node && member.addr != addr)
+}
+
+/// Asks each other manager in turn, and this one last.
+async fn announce_to_group(manager: &Manager, member: RaftMember) {
+    let mut peers: Vec<SocketAddr> = manager
+        .members()
+        .into_iter()
+        .filter(|other| other.node != manager.node)
+        .filter_map(|other| other.addr.parse().ok())
+        .collect();
+    peers.push(member.addr);
+
+    let join = member.join_request(manager.node);
+    for peer in peers {
+        if let Some(ControlReply::Done) = request(&manager.credentials(), peer, &join).await {
+            tracing::info!(addr = %member.addr, "the managers know the new address of this one");
+            return;
+        }
+    }
+}
+
+/// Whether the state has the Raft id and address of a manager, or does not need them.
+fn is_announced(state: &State, node: NodeId, member: RaftMember) -> bool {
+    let Some(node) = state.node(node) else {
+        return true;
+    };
+    match &node.manager {
+        Some(stored) => stored.raft_id == member.id.get() && stored.addr == member.addr.to_string(),
         None => node.spec.role == NodeRole::Worker,
-    })
+    }
 }
 
 /// Starts a manager in the Raft group that the manager at `peer` belongs to. After an error this
@@ -233,7 +290,9 @@ pub(super) async fn join(
     state: &mut StateFile,
     changes: broadcast::Sender<Change>,
 ) -> Result<Arc<Manager>, RequestError> {
-    let _ = fs::remove_dir_all(raft_dir(&config.data_dir)); // of a failed attempt
+    // A failed attempt may have left a log.
+    let _ = fs::remove_dir_all(raft_dir(&config.data_dir));
+
     let joined = try_join(config, credentials, peer, state, changes).await;
     if joined.is_err() {
         leave_raft(credentials, peer).await;
@@ -243,11 +302,13 @@ pub(super) async fn join(
 
 /// Undoes [`join`].
 pub(super) async fn abandon(manager: &Manager, credentials: &Credentials, peer: SocketAddr) {
-    leave_raft(credentials, peer).await; // may need its vote
+    // The manager stops last, because its removal may need its vote.
+    leave_raft(credentials, peer).await;
     manager.stop().await;
 }
 
-/// A member that does not run would still count for the majority.
+/// Removes this node from the Raft group. A member that does not run would still count for the
+/// quorum.
 async fn leave_raft(credentials: &Credentials, peer: SocketAddr) {
     let node = credentials.identity.subject().node_id;
     let _ = request(credentials, peer, &ControlRequest::LeaveRaft { node }).await;
@@ -261,12 +322,8 @@ async fn try_join(
     changes: broadcast::Sender<Change>,
 ) -> Result<Arc<Manager>, RequestError> {
     let listener = listen(credentials, state).await?;
-    let raft_id = MemberId::new(clock::random_raft_id()).map_err(internal)?;
-    let member = RaftMember {
-        id: raft_id,
-        addr: state.manager_addr(),
-    };
-    let manager = start(
+    let member = RaftMember::new(state)?;
+    let started = start(
         config,
         credentials,
         listener,
@@ -274,19 +331,22 @@ async fn try_join(
         Start::Join,
         changes,
         None,
-    )
-    .map_err(internal)?;
-    if let Err(rejection) =
-        join_raft(&manager, credentials, peer, raft_id, state.manager_addr()).await
-    {
-        if !manager.raft.status().borrow().voters.contains(&raft_id) {
+    );
+    let manager = started.map_err(internal)?;
+
+    if let Err(error) = join_raft(&manager, credentials, peer, member).await {
+        let is_voter = manager.raft.status().borrow().voters.contains(&member.id);
+        if !is_voter {
             manager.stop().await;
-            return Err(rejection);
+            return Err(error);
         }
-        // The others may need this vote for their next leader.
+
+        // The others may need this vote for their next leader, so the manager keeps running and
+        // completes its registration later.
         manager.spawn(announce_address(Arc::clone(&manager), member));
     }
-    state.raft_id = Some(raft_id.get());
+
+    state.raft_id = Some(member.id.get());
     Ok(manager)
 }
 
@@ -295,41 +355,28 @@ async fn join_raft(
     manager: &Manager,
     credentials: &Credentials,
     peer: SocketAddr,
-    raft_id: MemberId,
-    addr: SocketAddr,
+    member: RaftMember,
 ) -> Result<(), RequestError> {
-    let (node, raft_id, text) = (manager.node, raft_id.get(), addr.to_string());
-    request_membership(
-        credentials,
-        peer,
-        &ControlRequest::JoinRaft {
-            node,
-            raft_id,
-            addr: text.clone(),
-        },
-    )
-    .await?;
-    let registered = timeout(JOIN_RAFT_TIMEOUT, async {
-        manager
-            .propose(Operation::SetManager {
-                node,
-                raft_id,
-                addr: text,
-            })
-            .await?;
-        let mut status = manager.raft.status();
-        let voted = status
-            .wait_for(|status| status.voters.contains(&status.id))
-            .await;
-        voted
-            .map(drop)
-            .map_err(|_| internal("the new manager has stopped"))
-    });
-    registered.await.unwrap_or_else(|_| {
-        Err(unavailable(format!(
-            "no log from the other managers; can they reach this node at {addr}?"
-        )))
-    })
+    request_membership(credentials, peer, &member.join_request(manager.node)).await?;
+
+    match timeout(JOIN_RAFT_TIMEOUT, become_voter(manager, member)).await {
+        Ok(result) => result,
+        Err(_) => Err(unavailable(format!(
+            "no log from the other managers; can they reach this node at {}?",
+            member.addr
+        ))),
+    }
+}
+
+async fn become_voter(manager: &Manager, member: RaftMember) -> Result<(), RequestError> {
+    manager.propose(member.set_manager(manager.node)).await?;
+
+    let mut status = manager.raft.status();
+    status
+        .wait_for(|status| status.voters.contains(&status.id))
+        .await
+        .map_err(|_| internal("the new manager has stopped"))?;
+    Ok(())
 }
 
 async fn request_membership(
@@ -341,7 +388,7 @@ async fn request_membership(
     for _ in 0..MAX_REQUESTS {
         match request(credentials, peer, join).await {
             Some(ControlReply::Done) => return Ok(()),
-            Some(ControlReply::Rejected(rejection)) => reason = rejection.message,
+            Some(ControlReply::Rejected(error)) => reason = error.message,
             _ => {}
         }
         sleep(REQUEST_INTERVAL).await;

@@ -22,8 +22,9 @@ mod stored_log;
 
 use std::{
     fs, io,
+    os::unix::fs::{DirBuilderExt, PermissionsExt},
     path::Path,
-    sync::{Arc, Mutex, PoisonError, Weak},
+    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
     time::Duration,
 };
 
@@ -40,7 +41,7 @@ use crate::{
     dataplane,
     manager::Manager,
     runtime::{LaunchSpec, RuntimeError},
-    security::{DataKey, store},
+    security::{DataKey, NodeIdentity, store},
 };
 use active::ActiveNode;
 use data_dir::DataDirLock;
@@ -92,15 +93,21 @@ enum ResumeError {
 }
 
 impl From<RequestError> for ResumeError {
-    fn from(rejection: RequestError) -> Self {
-        Self::Rejected(rejection)
+    fn from(error: RequestError) -> Self {
+        Self::Rejected(error)
     }
 }
 
+/// Pause between two attempts to continue a stored membership.
 const RESUME_INTERVAL: Duration = Duration::from_secs(1);
+/// Pause between two attempts to join in the background.
 const REJOIN_INTERVAL: Duration = Duration::from_secs(5);
+/// Pause between two attempts to change the role.
 const ROLE_CHANGE_INTERVAL: Duration = Duration::from_secs(2);
+/// Interval in which the role is checked while the assignment does not change.
 const ROLE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// Grace period for the tasks of a membership that could not be continued.
+const LEFTOVER_GRACE: Duration = Duration::from_secs(2);
 
 impl Node {
     /// Starts a node. If the data directory belongs to a member of a swarm, the node continues its
@@ -118,6 +125,7 @@ impl Node {
             source,
         })?;
         let lock = DataDirLock::acquire(&config.data_dir)?;
+
         let inner = Inner {
             config,
             changes: broadcast::channel(1024).0,
@@ -128,10 +136,16 @@ impl Node {
         let node = Self {
             inner: Arc::new(inner),
         };
-        if !node.resume().await {
-            tokio::spawn(node.clone().resume_later());
-        }
+
+        node.resume_or_retry().await;
         Ok(node)
+    }
+
+    /// Continues the stored membership. If that fails, tries again in the background.
+    async fn resume_or_retry(&self) {
+        if !self.resume().await {
+            tokio::spawn(self.clone().resume_later());
+        }
     }
 
     /// Tries again until the node runs: the port may still be in use by an earlier daemon.
@@ -141,7 +155,12 @@ impl Node {
             let Ok(_transition) = self.begin_transition().await else {
                 return;
             };
-            if !matches!(self.membership(), Membership::Failed(_)) || self.resume().await {
+
+            // The node may have left the swarm meanwhile.
+            if !matches!(self.membership(), Membership::Failed(_)) {
+                return;
+            }
+            if self.resume().await {
                 return;
             }
         }
@@ -149,80 +168,82 @@ impl Node {
 
     /// Continues the stored membership, if there is one. False if that failed.
     async fn resume(&self) -> bool {
-        let membership = match self.start_stored().await {
-            Ok(Some(node)) => return self.activate(node),
-            Ok(None) => Membership::Inactive,
+        match self.start_stored().await {
+            Ok(Some(node)) => self.activate(node),
+            Ok(None) => self.set_membership(Membership::Inactive),
             Err(ResumeError::Locked) => {
                 tracing::warn!("this manager is locked; unlock it with \"docker swarm unlock\"");
-                Membership::Locked
+                self.set_membership(Membership::Locked);
             }
-            Err(ResumeError::Rejected(rejection)) => {
-                let reason = rejection.message;
-                if !matches!(self.membership(), Membership::Failed(known) if known == reason) {
-                    tracing::error!(
-                        reason,
-                        "cannot continue the node's membership; trying again every second"
-                    );
-                }
-                Membership::Failed(reason)
+            Err(ResumeError::Rejected(error)) => {
+                self.fail_to_resume(error.message);
+                return false;
             }
-        };
-        let is_ok = matches!(membership, Membership::Inactive | Membership::Locked);
-        self.set_membership(membership);
-        is_ok
+        }
+        true
     }
 
+    fn fail_to_resume(&self, reason: String) {
+        // The attempt is repeated every second, so each reason is logged only once.
+        let is_logged = matches!(self.membership(), Membership::Failed(known) if known == reason);
+        if !is_logged {
+            tracing::error!(
+                reason,
+                "cannot continue the node's membership; trying again every second"
+            );
+        }
+        self.set_membership(Membership::Failed(reason));
+    }
+
+    /// Starts the node from its data directory; `None` if it is in no swarm.
     async fn start_stored(&self) -> Result<Option<ActiveNode>, ResumeError> {
         let config = &self.inner.config;
         let Some(mut state) = StateFile::load(&config.data_dir).map_err(internal)? else {
             return Ok(None);
         };
+
         if let Ok(Some(moved)) = advertise::replace_lost(&state) {
-            tracing::warn!(former = %state.addr, present = %moved.addr, "the host has another address; the node continues with it");
+            tracing::warn!(
+                former = %state.addr,
+                present = %moved.addr,
+                "the host has another address; the node continues with it"
+            );
             moved.save(&config.data_dir).map_err(internal)?;
             state = moved;
         }
-        let data_key = if state.raft_id.is_some() {
-            self.data_key()?
-        } else {
-            None
-        };
-        let identity_dir = state_file::identity_dir(&config.data_dir);
-        let identity = store::load_locked(&identity_dir, data_key.as_ref()).map_err(|error| {
-            let has_lost_key = state.raft_id.is_some() && data_key.is_none();
-            internal(if has_lost_key {
-                format!("{error}; {}", errors::LOST_DATA_KEY)
-            } else {
-                error.to_string()
-            })
-        })?;
-        let identity = identity.ok_or_else(|| internal("the node's certificate is missing"))?;
+
+        // Only managers have a data key. In a locked swarm it also encrypts their private key.
+        let is_manager = state.raft_id.is_some();
+        let data_key = if is_manager { self.data_key()? } else { None };
+        let identity = load_identity(config, &state, data_key.as_ref())?;
         let credentials = Credentials::new(identity).map_err(internal)?;
+
         let changes = self.inner.changes.clone();
         let manager = manager::resume(config, &credentials, &mut state, changes, data_key).await?;
-        Ok(Some(ActiveNode::start(
-            config,
-            credentials,
-            &state,
-            manager,
-        )))
+        let node = ActiveNode::start(config, credentials, &state, manager);
+        Ok(Some(node))
     }
 
-    /// Makes `node` the present membership, and follows what the managers decide about it. Returns
-    /// true.
-    fn activate(&self, node: ActiveNode) -> bool {
+    /// Makes `node` the present membership, and follows what the managers decide about it.
+    fn activate(&self, node: ActiveNode) {
         let node = Arc::new(node);
-        self.set_data_key(
-            node.manager
-                .as_ref()
-                .map(|manager| manager.data_key.clone()),
+        let data_key = node
+            .manager
+            .as_ref()
+            .map(|manager| manager.data_key.clone());
+        self.set_data_key(data_key);
+        tracing::info!(
+            node = %node.node_id,
+            cluster = %node.cluster_id,
+            manager = node.manager.is_some(),
+            "node is active"
         );
-        tracing::info!(node = %node.node_id, cluster = %node.cluster_id, manager = node.manager.is_some(), "node is active");
-        self.set_membership(Membership::Active(Arc::clone(&node))); // first: these tasks end if it is another one
+
+        // The membership comes first: the following tasks act only on the present one.
+        self.set_membership(Membership::Active(Arc::clone(&node)));
         tokio::spawn(self.clone().follow_role(Arc::downgrade(&node)));
         tokio::spawn(self.clone().follow_removal(Arc::downgrade(&node)));
         tokio::spawn(self.clone().follow_address(Arc::downgrade(&node)));
-        true
     }
 
     /// Leaves the swarm when the managers have removed the node.
@@ -233,6 +254,7 @@ impl Node {
         if removed.wait_for(|removed| *removed).await.is_err() {
             return;
         }
+
         let Ok(_transition) = self.begin_transition().await else {
             return;
         };
@@ -245,33 +267,44 @@ impl Node {
 
     /// Changes the node's role whenever the managers want another one.
     async fn follow_role(self, node: Weak<ActiveNode>) {
-        let assignments = node
+        let Some(mut assignments) = node
             .upgrade()
-            .map(|node| node.worker.cluster.assignment.subscribe());
-        let Some(mut assignments) = assignments else {
+            .map(|node| node.worker.cluster.assignment.subscribe())
+        else {
             return;
         };
+
+        // `active` is dropped before each wait. Otherwise this task would keep a stopped node
+        // alive.
         while let Some(active) = node.upgrade() {
-            match role::pending_change(&active) {
-                None => {
-                    drop(active);
-                    // A lost Raft log does not change the assignment.
-                    if let Ok(Err(_)) = timeout(ROLE_CHECK_INTERVAL, assignments.changed()).await {
-                        return;
-                    }
-                    continue;
+            let Some(change) = role::pending_change(&active) else {
+                drop(active);
+
+                // The timeout is for a lost Raft log, which does not change the assignment.
+                let changed = timeout(ROLE_CHECK_INTERVAL, assignments.changed()).await;
+                let has_stopped = matches!(changed, Ok(Err(_)));
+                if has_stopped {
+                    return;
                 }
-                Some(RoleChange::TransferLeadership) => role::transfer_leadership(&active).await,
-                Some(change @ (RoleChange::Promote | RoleChange::Demote)) => {
+                continue;
+            };
+
+            match change {
+                RoleChange::TransferLeadership => role::transfer_leadership(&active).await,
+                RoleChange::Promote | RoleChange::Demote => {
                     tracing::info!(node = %active.node_id, ?change, "changing the node's role");
-                    match self.change_role(&active).await {
-                        Ok(()) => return, // `activate` has started another task
-                        Err(rejection) => {
-                            tracing::warn!(node = %active.node_id, ?change, error = %rejection.message, "cannot change the node's role");
-                        }
-                    }
+                    let Err(error) = self.change_role(&active).await else {
+                        return; // `activate` has started another such task
+                    };
+                    tracing::warn!(
+                        node = %active.node_id,
+                        ?change,
+                        error = %error.message,
+                        "cannot change the node's role"
+                    );
                 }
             }
+
             drop(active);
             sleep(ROLE_CHANGE_INTERVAL).await;
         }
@@ -279,11 +312,13 @@ impl Node {
 
     async fn change_role(&self, node: &Arc<ActiveNode>) -> Result<(), RequestError> {
         let _transition = self.begin_transition().await?;
-        if matches!(self.membership(), Membership::Active(present) if Arc::ptr_eq(&present, node)) {
-            let changed =
-                role::change(&self.inner.config, node, self.inner.changes.clone()).await?;
-            self.activate(changed);
+        if !self.is_present(node) {
+            return Ok(());
         }
+
+        let changes = self.inner.changes.clone();
+        let changed = role::change(&self.inner.config, node, changes).await?;
+        self.activate(changed);
         Ok(())
     }
 
@@ -293,6 +328,7 @@ impl Node {
         let Ok(mut transition) = self.begin_transition().await else {
             return;
         };
+
         match self.membership() {
             Membership::Active(node) => {
                 node.hand_over_leadership().await;
@@ -301,6 +337,8 @@ impl Node {
             Membership::Pending(joining) => joining.abort(),
             Membership::Inactive | Membership::Locked | Membership::Failed(_) => {}
         }
+
+        // This releases the data directory, and makes all later transitions fail.
         *transition = None;
     }
 
@@ -310,11 +348,10 @@ impl Node {
         &self,
     ) -> Result<sync::MutexGuard<'_, Option<DataDirLock>>, RequestError> {
         let transition = self.inner.transition.lock().await;
-        if transition.is_some() {
-            Ok(transition)
-        } else {
-            Err(unavailable("the node has been shut down"))
+        if transition.is_none() {
+            return Err(unavailable("the node has been shut down"));
         }
+        Ok(transition)
     }
 
     /// Creates a swarm with this node as its first manager, or continues one: see
@@ -324,19 +361,23 @@ impl Node {
     /// The node is already in a swarm, or the host has no such address. The texts are Docker's.
     pub async fn init(&self, request: InitRequest) -> Result<NodeId, RequestError> {
         let node = self.clone();
-        run_to_completion(async move {
-            let _transition = node.begin_transition().await?;
-            if request.force_new_cluster && !matches!(node.membership(), Membership::Inactive) {
-                return node.force_new_cluster(&request).await;
-            }
-            node.check_not_in_swarm()?;
-            let active =
-                init::init(&node.inner.config, &request, node.inner.changes.clone()).await?;
-            let id = active.node_id;
-            node.activate(active);
-            Ok(id)
-        })
-        .await
+        run_to_completion(async move { node.init_now(&request).await }).await
+    }
+
+    async fn init_now(&self, request: &InitRequest) -> Result<NodeId, RequestError> {
+        let _transition = self.begin_transition().await?;
+
+        // On a node that is in no swarm, `force_new_cluster` has no effect.
+        if request.force_new_cluster && !matches!(self.membership(), Membership::Inactive) {
+            return self.force_new_cluster(request).await;
+        }
+        self.check_not_in_swarm()?;
+
+        let changes = self.inner.changes.clone();
+        let active = init::init(&self.inner.config, request, changes).await?;
+        let id = active.node_id;
+        self.activate(active);
+        Ok(id)
     }
 
     /// Joins a swarm. If no manager can be reached, returns an error and tries again in the
@@ -347,24 +388,19 @@ impl Node {
     /// Docker's.
     pub async fn join(&self, request: JoinRequest) -> Result<(), RequestError> {
         let node = self.clone();
-        run_to_completion(async move {
-            let _transition = node.begin_transition().await?;
-            node.check_not_in_swarm()?;
-            match join::join(&node.inner.config, &request, node.inner.changes.clone()).await {
-                Ok(active) => {
-                    node.activate(active);
-                    Ok(())
-                }
-                Err(error) => {
-                    if matches!(error, JoinError::Unreachable) {
-                        let joining = tokio::spawn(node.clone().join_later(request)).abort_handle();
-                        node.set_membership(Membership::Pending(joining));
-                    }
-                    Err(error.into())
-                }
-            }
-        })
-        .await
+        run_to_completion(async move { node.join_now(request).await }).await
+    }
+
+    async fn join_now(&self, request: JoinRequest) -> Result<(), RequestError> {
+        let _transition = self.begin_transition().await?;
+        self.check_not_in_swarm()?;
+
+        let joined = self.try_join(&request).await;
+        if matches!(joined, Err(JoinError::Unreachable)) {
+            let joining = tokio::spawn(self.clone().join_later(request));
+            self.set_membership(Membership::Pending(joining.abort_handle()));
+        }
+        joined.map_err(RequestError::from)
     }
 
     async fn join_later(self, request: JoinRequest) {
@@ -373,19 +409,25 @@ impl Node {
             let Ok(_transition) = self.begin_transition().await else {
                 return;
             };
-            match join::join(&self.inner.config, &request, self.inner.changes.clone()).await {
-                Ok(active) => {
-                    self.activate(active);
-                    return;
-                }
+
+            match self.try_join(&request).await {
+                Ok(()) => return,
                 Err(error) if error.is_temporary() => {}
                 Err(error) => {
                     let reason = RequestError::from(error).message;
                     tracing::error!(error = reason, "cannot join the swarm");
-                    return self.set_membership(Membership::Failed(reason));
+                    self.set_membership(Membership::Failed(reason));
+                    return;
                 }
             }
         }
+    }
+
+    async fn try_join(&self, request: &JoinRequest) -> Result<(), JoinError> {
+        let changes = self.inner.changes.clone();
+        let active = join::join(&self.inner.config, request, changes).await?;
+        self.activate(active);
+        Ok(())
     }
 
     /// Leaves the swarm: stops the node's tasks and removes its networking state. Managers require
@@ -399,26 +441,30 @@ impl Node {
     }
 
     async fn leave_now(&self, force: bool) -> Result<(), RequestError> {
-        // Waits for a running attempt to join: if it was aborted, its manager would go on.
+        // A running attempt to join is not aborted, because the manager that it has started would
+        // keep running.
         let _transition = self.begin_transition().await?;
+        let data_dir = &self.inner.config.data_dir;
+        let has_raft_log = state_file::raft_dir(data_dir).exists();
+
         match self.membership() {
             Membership::Inactive => return Err(unavailable(NOT_IN_SWARM)),
             Membership::Pending(joining) => joining.abort(),
             Membership::Locked if !force => return Err(unavailable(LEAVE_LOCKED)),
-            Membership::Failed(reason)
-                if !force && state_file::raft_dir(&self.inner.config.data_dir).exists() =>
-            {
+            Membership::Failed(reason) if has_raft_log && !force => {
                 return Err(cannot_start(&reason));
             }
             Membership::Locked | Membership::Failed(_) => self.remove_leftovers().await,
             Membership::Active(node) => {
-                if let (Some(manager), false) = (&node.manager, force) {
-                    return Err(force_required(manager.raft.status().borrow().voters.len()));
+                if !force && let Some(manager) = &node.manager {
+                    let voters = manager.raft.status().borrow().voters.len();
+                    return Err(force_required(voters));
                 }
                 node.remove().await;
             }
         }
-        state_file::delete_membership(&self.inner.config.data_dir);
+
+        state_file::delete_membership(data_dir);
         self.set_membership(Membership::Inactive);
         tracing::info!("the node has left the swarm");
         Ok(())
@@ -431,26 +477,23 @@ impl Node {
             image: image.to_owned(),
             ..LaunchSpec::default()
         };
-        !matches!(
-            self.inner.config.task_runtime().check(&launch),
-            Err(RuntimeError::NoSuchImage { .. })
-        )
+        let checked = self.inner.config.task_runtime().check(&launch);
+        !matches!(checked, Err(RuntimeError::NoSuchImage { .. }))
     }
 
     /// Stops the tasks and removes the networking state of a membership that could not be
     /// continued.
     async fn remove_leftovers(&self) {
         let config = &self.inner.config;
-        let tasks = config.data_dir.join("tasks");
         let runtime = config.task_runtime();
         for found in runtime.adopt() {
-            runtime
-                .stop(&found.launch.task, "SIGTERM", Duration::from_secs(2))
-                .await;
-            runtime.remove(&found.launch.task);
+            let task = &found.launch.task;
+            runtime.stop(task, "SIGTERM", LEFTOVER_GRACE).await;
+            runtime.remove(task);
         }
+
         let _ = spawn_blocking(dataplane::remove_everything).await;
-        let _ = fs::remove_dir_all(tasks);
+        let _ = fs::remove_dir_all(config.data_dir.join("tasks"));
     }
 
     /// Reads the cluster's state as this manager has applied it. It can be old: see
@@ -494,10 +537,9 @@ impl Node {
     }
 
     fn check_not_in_swarm(&self) -> Result<(), RequestError> {
+        let data_dir = &self.inner.config.data_dir;
         match self.membership() {
-            Membership::Failed(reason)
-                if state_file::has_membership(&self.inner.config.data_dir) =>
-            {
+            Membership::Failed(reason) if state_file::has_membership(data_dir) => {
                 Err(cannot_start(&reason))
             }
             Membership::Locked => Err(unavailable(LOCKED)),
@@ -506,33 +548,58 @@ impl Node {
         }
     }
 
+    /// Whether `node` has not been replaced or removed.
+    fn is_present(&self, node: &Arc<ActiveNode>) -> bool {
+        self.active()
+            .is_some_and(|present| Arc::ptr_eq(&present, node))
+    }
+
+    fn active(&self) -> Option<Arc<ActiveNode>> {
+        let Membership::Active(node) = self.membership() else {
+            return None;
+        };
+        Some(node)
+    }
+
     fn membership(&self) -> Membership {
-        self.inner
-            .membership
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
+        lock(&self.inner.membership).clone()
     }
 
     fn set_membership(&self, membership: Membership) {
         if matches!(membership, Membership::Inactive) {
             self.set_data_key(None);
         }
-        *self
-            .inner
-            .membership
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner) = membership;
+        *lock(&self.inner.membership) = membership;
     }
+}
+
+fn load_identity(
+    config: &NodeConfig,
+    state: &StateFile,
+    data_key: Option<&DataKey>,
+) -> Result<NodeIdentity, RequestError> {
+    let dir = state_file::identity_dir(&config.data_dir);
+    let has_lost_key = state.raft_id.is_some() && data_key.is_none();
+    match store::load_locked(&dir, data_key) {
+        Ok(Some(identity)) => Ok(identity),
+        Ok(None) => Err(internal("the node's certificate is missing")),
+        Err(error) if has_lost_key => Err(internal(format!("{error}; {}", errors::LOST_DATA_KEY))),
+        Err(error) => Err(internal(error)),
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Creates a directory that only its owner can read, because it contains private keys.
 fn create_private_dir(dir: &Path) -> io::Result<()> {
-    use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
     fs::DirBuilder::new()
         .recursive(true)
         .mode(0o700)
         .create(dir)?;
+
+    // The directory may have existed with another mode.
     fs::set_permissions(dir, fs::Permissions::from_mode(0o700))
 }
 

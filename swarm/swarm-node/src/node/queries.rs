@@ -1,19 +1,15 @@
 //! Queries of a [`Node`] beside the replicated state.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+use std::collections::{BTreeMap, BTreeSet};
 
-use overlay_gossip::tokio::Agent;
 use swarm_state::{
-    AssignedNetwork, Assignment, Change, NetworkId, NodeId, RequestError, State, TaskId,
-    spec::NodeDescription,
+    AssignedNetwork, Change, NetworkId, NodeId, RequestError, State, TaskId, spec::NodeDescription,
 };
 use tokio::sync::{broadcast, mpsc};
 
 use super::{
     Membership, Node,
+    active::ActiveNode,
     status::{LocalState, LocalStatus, ManagerHealth, NetworkPeer},
 };
 use crate::{
@@ -48,6 +44,7 @@ impl Node {
             is_manager: false,
             managers: Vec::new(),
         };
+
         match self.membership() {
             Membership::Inactive => inactive,
             Membership::Pending(_) => LocalStatus {
@@ -63,125 +60,76 @@ impl Node {
                 error,
                 ..inactive
             },
-            Membership::Active(node) => LocalStatus {
-                state: LocalState::Active,
-                error: node
-                    .manager
-                    .as_ref()
-                    .and_then(|manager| manager.failure())
-                    .unwrap_or_default(),
-                node_id: Some(node.node_id),
-                cluster_id: Some(node.cluster_id),
-                addr: Some(node.addr),
-                is_manager: node.manager.is_some(),
-                managers: node
-                    .worker
-                    .cluster
-                    .assignment()
-                    .map(|it| it.managers.clone())
-                    .unwrap_or_default(),
-            },
+            Membership::Active(node) => active_status(&node),
         }
     }
 
     /// The managers; empty if this node is not one.
     #[must_use]
     pub fn managers(&self) -> BTreeMap<NodeId, ManagerHealth> {
-        let Membership::Active(node) = self.membership() else {
+        let Some(node) = self.active() else {
             return BTreeMap::new();
         };
         let Some(manager) = &node.manager else {
             return BTreeMap::new();
         };
-        let members = node
-            .worker
-            .cluster
-            .gossip()
-            .map(|agent| agent.members())
-            .unwrap_or_default();
-        let up = members.iter().filter(|member| member.state.is_up());
-        let up: BTreeSet<&str> = up.map(|member| member.name.as_str()).collect();
+
+        let gossip = node.worker.cluster.gossip();
+        let members = gossip.map(|gossip| gossip.members()).unwrap_or_default();
+        let up: BTreeSet<&str> = members
+            .iter()
+            .filter(|member| member.state.is_up())
+            .map(|member| member.name.as_str())
+            .collect();
         let status = manager.raft.status().borrow().clone();
         let is_leader = status.leader == Some(status.id);
-        let health = status.members.iter().filter_map(|(id, context)| {
-            let node = MemberContext::from_bytes(context)?.node;
+
+        let mut managers = BTreeMap::new();
+        for (id, context) in &status.members {
+            let Some(context) = MemberContext::from_bytes(context) else {
+                continue;
+            };
             let leader = status.leader == Some(*id);
+
             // Only the leader knows from Raft who is reachable; the others know it from the gossip.
-            let reachable = if is_leader {
+            let reachable = if leader || *id == status.id {
+                true
+            } else if is_leader {
                 status.reachable.get(id) == Some(&true)
             } else {
-                up.contains(node.as_str())
+                up.contains(context.node.as_str())
             };
-            Some((
-                node,
-                ManagerHealth {
-                    leader,
-                    reachable: reachable || leader || *id == status.id,
-                },
-            ))
-        });
-        health.collect()
+            managers.insert(context.node, ManagerHealth { leader, reachable });
+        }
+        managers
     }
 
     /// The nodes that take part in a network; empty if this node does not.
     #[must_use]
     pub fn network_peers(&self, network: NetworkId) -> Vec<NetworkPeer> {
-        let Some((agent, assignment)) = self.cluster() else {
-            return Vec::new();
-        };
-        if !assignment
-            .networks
-            .iter()
-            .any(|assigned| assigned.id == network)
-        {
-            return Vec::new();
-        }
-        let Ok(id) = overlay_gossip::NetworkId::new(network.as_str()) else {
-            return Vec::new();
-        };
-        let peers = agent.peers(&id).into_iter().filter_map(|name| {
-            let peer = assignment
-                .nodes
-                .iter()
-                .find(|peer| peer.id.as_str() == name.as_str())?;
-            let addr = peer.data_path_addr.or(peer.addr)?;
-            Some(NetworkPeer {
-                name: name.as_str().chars().take(12).collect(),
-                addr,
-            })
-        });
-        peers.collect()
-    }
-
-    fn cluster(&self) -> Option<(Agent, Arc<Assignment>)> {
-        let Membership::Active(node) = self.membership() else {
-            return None;
-        };
-        Some((
-            node.worker.cluster.gossip()?,
-            node.worker.cluster.assignment()?,
-        ))
+        self.active()
+            .and_then(|node| peers_of(&node, network))
+            .unwrap_or_default()
     }
 
     /// The networks that this node takes part in. Workers know them too.
     #[must_use]
     pub fn networks(&self) -> Vec<AssignedNetwork> {
-        let Membership::Active(node) = self.membership() else {
-            return Vec::new();
-        };
-        node.worker
-            .cluster
-            .assignment()
-            .map(|it| it.networks.clone())
+        let assignment = self
+            .active()
+            .and_then(|node| node.worker.cluster.assignment());
+        assignment
+            .map(|assignment| assignment.networks.clone())
             .unwrap_or_default()
     }
 
     /// Counters by name since the node became active: connections and datagrams by outcome.
     #[must_use]
     pub fn counters(&self) -> BTreeMap<String, u64> {
-        let Membership::Active(node) = self.membership() else {
+        let Some(node) = self.active() else {
             return BTreeMap::new();
         };
+
         let mut counters = Vec::new();
         if let Some(manager) = &node.manager {
             let port = manager.listener_stats();
@@ -194,8 +142,7 @@ impl Node {
                 ("manager_over_limit", port.over_limit),
             ]);
         }
-        if let Some(agent) = node.worker.cluster.gossip() {
-            let gossip = agent.stats();
+        if let Some(gossip) = node.worker.cluster.gossip().map(|gossip| gossip.stats()) {
             counters.extend([
                 ("gossip_datagrams_in", gossip.datagrams_in),
                 ("gossip_undecryptable", gossip.undecryptable),
@@ -205,17 +152,19 @@ impl Node {
                 ("gossip_records_refused", gossip.records_refused),
             ]);
         }
-        let counters = counters
+
+        counters
             .into_iter()
-            .map(|(name, count)| (name.to_owned(), count));
-        counters.chain(node.worker.data_plane.counters()).collect()
+            .map(|(name, count)| (name.to_owned(), count))
+            .chain(node.worker.data_plane.counters())
+            .collect()
     }
 
     /// Differences between the desired networking state and the kernel that could not be removed;
     /// empty on a healthy node.
     #[must_use]
     pub fn data_plane_failures(&self) -> Vec<DataPlaneFailure> {
-        let Membership::Active(node) = self.membership() else {
+        let Some(node) = self.active() else {
             return Vec::new();
         };
         node.worker.data_plane.reports().borrow().failures.clone()
@@ -254,4 +203,50 @@ impl Node {
     pub fn changes(&self) -> broadcast::Receiver<Change> {
         self.inner.changes.subscribe()
     }
+}
+
+fn active_status(node: &ActiveNode) -> LocalStatus {
+    let failure = node.manager.as_ref().and_then(|manager| manager.failure());
+    let assignment = node.worker.cluster.assignment();
+    let managers = assignment.map(|assignment| assignment.managers.clone());
+
+    LocalStatus {
+        state: LocalState::Active,
+        error: failure.unwrap_or_default(),
+        node_id: Some(node.node_id),
+        cluster_id: Some(node.cluster_id),
+        addr: Some(node.addr),
+        is_manager: node.manager.is_some(),
+        managers: managers.unwrap_or_default(),
+    }
+}
+
+/// `None` if the node does not take part in the network.
+fn peers_of(node: &ActiveNode, network: NetworkId) -> Option<Vec<NetworkPeer>> {
+    let gossip = node.worker.cluster.gossip()?;
+    let assignment = node.worker.cluster.assignment()?;
+    if !assignment
+        .networks
+        .iter()
+        .any(|assigned| assigned.id == network)
+    {
+        return None;
+    }
+
+    // The gossip says who takes part. The addresses come from the managers.
+    let network = overlay_gossip::NetworkId::new(network.as_str()).ok()?;
+    let mut peers = Vec::new();
+    for name in gossip.peers(&network) {
+        let known = assignment
+            .nodes
+            .iter()
+            .find(|peer| peer.id.as_str() == name.as_str());
+        if let Some(peer) = known
+            && let Some(addr) = peer.data_path_addr.or(peer.addr)
+        {
+            let name = name.as_str().chars().take(12).collect();
+            peers.push(NetworkPeer { name, addr });
+        }
+    }
+    Some(peers)
 }

@@ -1,41 +1,40 @@
 //! Changes the role of a running node. Its tasks keep running.
 
-use std::fs;
+use std::{fs, path::Path};
 
 use swarm_state::{
-    Change, RequestError,
+    Assignment, Change, RequestError,
     leader::{ManagerState, RoleChange},
 };
 use tokio::sync::broadcast;
 
 use super::{
-    active::{ActiveNode, successor},
+    active::{ActiveNode, reachable_successor},
     errors::internal,
     manager,
     state_file::{StateFile, identity_dir, raft_dir},
 };
-use crate::{config::NodeConfig, credentials::Credentials, security::store};
+use crate::{config::NodeConfig, credentials::Credentials, manager::Manager, security::store};
 
 /// `None` if the node has the desired role, or the managers have not prepared the change yet.
 pub(super) fn pending_change(node: &ActiveNode) -> Option<RoleChange> {
     let assignment = node.worker.cluster.assignment()?;
-    RoleChange::next(
-        &assignment,
-        node.manager.as_ref().map(|manager| {
-            let raft_id = manager.raft.status().borrow().id.get();
-            let is_excluded = manager.read(|state| assignment.excludes_member(state, raft_id));
-            if is_excluded {
-                ManagerState::Excluded
-            } else {
-                manager.state()
-            }
-        }),
-    )
+    let manager = node.manager.as_deref();
+    let state = manager.map(|manager| manager_state(manager, &assignment));
+    RoleChange::next(&assignment, state)
+}
+
+fn manager_state(manager: &Manager, assignment: &Assignment) -> ManagerState {
+    let raft_id = manager.raft.status().borrow().id.get();
+    if manager.read(|state| assignment.excludes_member(state, raft_id)) {
+        return ManagerState::Excluded;
+    }
+    manager.state()
 }
 
 pub(super) async fn transfer_leadership(node: &ActiveNode) {
     if let Some(manager) = &node.manager
-        && let Some(successor) = successor(manager, false)
+        && let Some(successor) = reachable_successor(manager)
     {
         manager.raft.transfer_leadership(successor).await;
     }
@@ -48,8 +47,9 @@ pub(super) async fn change(
     changes: broadcast::Sender<Change>,
 ) -> Result<ActiveNode, RequestError> {
     let data_dir = &config.data_dir;
-    let state = StateFile::load(data_dir).map_err(internal)?;
-    let mut state = state.ok_or_else(|| internal("node.json is missing in the data directory"))?;
+    let mut state = StateFile::load_existing(data_dir)?;
+
+    // The role is a part of the certificate.
     let (identity, peer) = node
         .worker
         .managers
@@ -64,23 +64,31 @@ pub(super) async fn change(
             .map(|(_, addr)| addr.clone())
             .collect();
     }
-    let promote = node.manager.is_none();
-    let mut manager = None;
-    if promote {
-        manager = Some(manager::join(config, &credentials, peer, &mut state, changes).await?);
+
+    let is_promotion = node.manager.is_none();
+    let manager = if is_promotion {
+        Some(manager::join(config, &credentials, peer, &mut state, changes).await?)
     } else {
         state.raft_id = None;
-    }
-    let saved = store::save(&identity_dir(data_dir), &credentials.identity).map_err(internal);
-    if let Err(error) = saved.and_then(|()| state.save(data_dir).map_err(internal)) {
+        None
+    };
+
+    // The node keeps running in its former role until the new one is on disk.
+    if let Err(error) = save(data_dir, &credentials, &state) {
         if let Some(manager) = manager {
             manager::abandon(&manager, &credentials, peer).await;
         }
         return Err(error);
     }
+
     node.stop().await;
-    if !promote {
+    if !is_promotion {
         let _ = fs::remove_dir_all(raft_dir(data_dir));
     }
     Ok(ActiveNode::start(config, credentials, &state, manager))
+}
+
+fn save(data_dir: &Path, credentials: &Credentials, state: &StateFile) -> Result<(), RequestError> {
+    store::save(&identity_dir(data_dir), &credentials.identity).map_err(internal)?;
+    state.save(data_dir).map_err(internal)
 }

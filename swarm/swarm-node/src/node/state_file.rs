@@ -9,7 +9,7 @@ use std::{
 use serde::{Deserialize, Serialize};
 use swarm_state::RequestError;
 
-use super::errors::{ALREADY_IN_SWARM, unavailable};
+use super::errors::{ALREADY_IN_SWARM, internal, unavailable};
 use crate::{durable_file, security::store};
 
 /// Contents of `node.json`. The file is written when the node has joined: if it exists, the node
@@ -44,12 +44,24 @@ impl StateFile {
         }
     }
 
+    /// The file of a node that is known to be in a swarm.
+    pub(super) fn load_existing(data_dir: &Path) -> Result<Self, RequestError> {
+        Self::load(data_dir)
+            .map_err(internal)?
+            .ok_or_else(|| internal("node.json is missing in the data directory"))
+    }
+
     pub(super) fn save(&self, data_dir: &Path) -> io::Result<()> {
-        durable_file::replace(
-            &path(data_dir),
-            &serde_json::to_vec(self).map_err(io::Error::other)?,
-            0o644,
-        )
+        let json = serde_json::to_vec(self).map_err(io::Error::other)?;
+        durable_file::replace(&path(data_dir), &json, 0o644)
+    }
+
+    /// Whether the file names a manager other than this node.
+    pub(super) fn has_other_managers(&self) -> bool {
+        self.managers
+            .iter()
+            .filter_map(|addr| addr.parse::<SocketAddr>().ok())
+            .any(|addr| addr != self.manager_addr())
     }
 
     /// The advertised address of this node's manager.

@@ -54,22 +54,24 @@ pub enum ReadLogError {
 pub fn read_log(data_dir: &Path, unlock_key: Option<&str>) -> Result<Vec<Value>, ReadLogError> {
     let dir = raft_dir(data_dir);
     let unlock_key: Option<UnlockKey> = unlock_key.map(str::parse).transpose()?;
-    let data_key = DataKey::load(&dir, unlock_key.as_ref()).map_err(|error| {
-        if matches!(error, DataKeyError::Locked) {
-            ReadLogError::Locked
-        } else {
-            ReadLogError::Key {
-                reason: error.to_string(),
-            }
+    let data_key = match DataKey::load(&dir, unlock_key.as_ref()) {
+        Ok(key) => key,
+        Err(DataKeyError::Locked) => return Err(ReadLogError::Locked),
+        Err(error) => {
+            let reason = error.to_string();
+            return Err(ReadLogError::Key { reason });
         }
-    })?;
-    let state = match data_key {
+    };
+
+    let stored = match data_key {
         Some(key) => key.open_log(&dir)?.load()?,
         None => None,
     };
-    let state = state.ok_or_else(|| ReadLogError::NoLog {
-        data_dir: data_dir.to_owned(),
-    })?;
+    let Some(state) = stored else {
+        let data_dir = data_dir.to_owned();
+        return Err(ReadLogError::NoLog { data_dir });
+    };
+
     let mut records = Vec::new();
     if let Some(snapshot) = state.snapshot {
         records.push(snapshot_record(&snapshot)?);
@@ -78,34 +80,26 @@ pub fn read_log(data_dir: &Path, unlock_key: Option<&str>) -> Result<Vec<Value>,
     Ok(records)
 }
 
-fn snapshot_record(
-    Snapshot {
-        index,
-        term,
-        membership,
-        data,
-    }: &Snapshot,
-) -> Result<Value, RestoreError> {
-    let state = snapshot_to_json(data)?;
-    Ok(json!({ "index": index, "term": term, "members": members(membership), "state": state }))
+fn snapshot_record(snapshot: &Snapshot) -> Result<Value, RestoreError> {
+    Ok(json!({
+        "index": snapshot.index,
+        "term": snapshot.term,
+        "members": members(&snapshot.membership),
+        "state": snapshot_to_json(&snapshot.data)?,
+    }))
 }
 
 fn members(membership: &Members) -> Value {
-    let members = membership.members.iter();
-    members
+    membership
+        .members
+        .iter()
         .map(|(id, context)| (id.to_string(), json!(MemberContext::from_bytes(context))))
         .collect()
 }
 
-fn entry_record(
-    Entry {
-        index,
-        term,
-        payload,
-    }: &Entry,
-) -> Value {
-    let mut record = json!({ "index": index, "term": term });
-    let content = match payload {
+fn entry_record(entry: &Entry) -> Value {
+    let mut record = json!({ "index": entry.index, "term": entry.term });
+    let (name, content) = match &entry.payload {
         Payload::Empty => return record,
         Payload::Command(command) => {
             let command: Option<Value> = serde_json::from_slice(command).ok();
@@ -120,8 +114,9 @@ fn entry_record(
         }
         Payload::Promotion(id) => ("promote_member", json!({ "id": id.get() })),
     };
+
     if let Some(fields) = record.as_object_mut() {
-        fields.insert(content.0.to_owned(), content.1);
+        fields.insert(name.to_owned(), content);
     }
     record
 }
