@@ -19,7 +19,7 @@ use crate::{
     },
 };
 
-/// Time for a TCP connection to a new manager.
+/// Timeout for a TCP connection to a new manager.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Answers a request of another manager.
@@ -50,6 +50,7 @@ pub(super) async fn serve(
         } => reply_to(add_member(&manager, node, raft_id, addr).await),
         ControlRequest::LeaveRaft { node } => reply_to(remove_member(&manager, node).await),
     };
+
     let _ = connection.send(&reply).await;
 }
 
@@ -63,21 +64,23 @@ async fn propose(manager: &Manager, json: &str) -> ControlReply {
         },
         Err(error) => {
             let reason = format!("the leader has an older version; update it first: {error}");
-            return ControlReply::Rejected(RequestError::rpc(
-                RequestErrorKind::InvalidArgument,
-                reason,
-            ));
+            let error = RequestError::rpc(RequestErrorKind::InvalidArgument, reason);
+            return ControlReply::Rejected(error);
         }
     };
+
     match manager.propose_as_leader(&command).await {
         Ok((index, Ok(reply))) => ControlReply::Applied { index, reply },
-        Ok((_, Err(rejection))) => ControlReply::Rejected(rejection),
+        Ok((_, Err(error))) => ControlReply::Rejected(error),
         Err(error) => failed(&error),
     }
 }
 
 fn reply_to(result: Result<(), ControlReply>) -> ControlReply {
-    result.map_or_else(|reply| reply, |()| ControlReply::Done)
+    match result {
+        Ok(()) => ControlReply::Done,
+        Err(reply) => reply,
+    }
 }
 
 /// Adds a node to the Raft group, or changes its address there. A new member gets its vote when it
@@ -94,6 +97,7 @@ async fn add_member(
             "the leader cannot reach the new manager at {addr}; is its port open?"
         )));
     }
+
     let context = MemberContext {
         node,
         addr: addr.clone(),
@@ -104,15 +108,13 @@ async fn add_member(
         // The node has another address now.
         Some(known) if known == raft_id => {}
         // The node has lost its log, or an attempt to join has failed.
-        Some(former) => drop(
-            manager
-                .raft
-                .remove_member(former)
-                .await
-                .map_err(|error| failed(&error))?,
-        ),
+        Some(former) => {
+            let removed = manager.raft.remove_member(former).await;
+            removed.map_err(|error| failed(&error))?;
+        }
         None => {}
     }
+
     manager
         .raft
         .add_member(raft_id, context.to_bytes())
@@ -131,19 +133,18 @@ async fn is_port_open(addr: &str) -> bool {
     let Ok(addr) = addr.parse::<SocketAddr>() else {
         return false;
     };
-    timeout(DIAL_TIMEOUT, TcpStream::connect(addr))
-        .await
-        .is_ok_and(|connected| connected.is_ok())
+    let connected = timeout(DIAL_TIMEOUT, TcpStream::connect(addr)).await;
+    matches!(connected, Ok(Ok(_)))
 }
 
 /// The node's id in the Raft group, which may be newer than the applied state.
 fn raft_id_of(manager: &Manager, node: NodeId) -> Option<MemberId> {
-    let status = manager.raft.status();
-    let status = status.borrow();
-    status
-        .members
-        .iter()
-        .find_map(|(id, context)| (MemberContext::from_bytes(context)?.node == node).then_some(*id))
+    for (id, context) in &manager.raft.status().borrow().members {
+        if MemberContext::from_bytes(context).is_some_and(|context| context.node == node) {
+            return Some(*id);
+        }
+    }
+    None
 }
 
 /// Removes a node from the Raft group, and its manager from the state. The leader cannot remove
@@ -157,9 +158,12 @@ pub(super) async fn remove_member(manager: &Manager, node: NodeId) -> Result<(),
             .map_err(|error| failed(&error))?;
         tracing::info!(%node, "removed a manager from the Raft group");
     }
-    if manager.read(|state| state.node(node).is_none_or(|node| node.manager.is_none())) {
+
+    let is_unset = manager.read(|state| state.node(node).is_none_or(|node| node.manager.is_none()));
+    if is_unset {
         return Ok(());
     }
+
     let command = Operation::UnsetManager { node }.at(clock::now());
     let (_, result) = manager
         .propose_as_leader(&command)

@@ -4,7 +4,7 @@
 use std::{
     collections::BTreeMap,
     sync::{
-        Mutex, PoisonError,
+        Mutex, MutexGuard, PoisonError,
         atomic::{AtomicU64, Ordering},
     },
 };
@@ -13,6 +13,9 @@ use swarm_state::{NodeId, leader::SessionId};
 use tokio::sync::mpsc;
 
 use crate::rpc::{TaskLine, session::LeaderMessage};
+
+/// A request ends if its receiver is behind by more chunks than this.
+const MAX_QUEUED_CHUNKS: usize = 4096;
 
 /// Open requests by node.
 #[derive(Debug, Default)]
@@ -46,20 +49,21 @@ impl LogRequests {
             messages,
             receivers: BTreeMap::new(),
         };
-        self.with(|by_node| by_node.insert(session.node(), requests));
+        self.by_node().insert(session.node(), requests);
         receiver
     }
 
     /// Ends all requests of a session.
     pub(super) fn close(&self, session: SessionId) {
-        self.with(|by_node| {
-            if by_node
-                .get(&session.node())
-                .is_some_and(|requests| requests.session == session)
-            {
-                by_node.remove(&session.node());
-            }
-        });
+        let mut by_node = self.by_node();
+
+        // A newer session of the node may have replaced this one.
+        let is_present = by_node
+            .get(&session.node())
+            .is_some_and(|requests| requests.session == session);
+        if is_present {
+            by_node.remove(&session.node());
+        }
     }
 
     /// Requests output from a node. Its lines arrive at the receiver; dropping it ends the request.
@@ -69,55 +73,58 @@ impl LogRequests {
         message: impl FnOnce(u64) -> LeaderMessage,
     ) -> Option<mpsc::Receiver<LogChunk>> {
         let request = self.next_id.fetch_add(1, Ordering::Relaxed);
-        self.with(|by_node| {
-            let requests = by_node.get_mut(&node)?;
-            requests.messages.send(message(request)).ok()?;
-            let (sender, receiver) = mpsc::channel(4096);
-            requests.receivers.insert(request, sender);
-            Some(receiver)
-        })
+        let mut by_node = self.by_node();
+        let requests = by_node.get_mut(&node)?;
+        requests.messages.send(message(request)).ok()?;
+
+        let (sender, receiver) = mpsc::channel(MAX_QUEUED_CHUNKS);
+        requests.receivers.insert(request, sender);
+        Some(receiver)
     }
 
     /// Removes and returns the requests whose receiver was dropped.
     pub(super) fn take_abandoned(&self, node: NodeId) -> Vec<u64> {
-        self.with(|by_node| {
-            let Some(requests) = by_node.get_mut(&node) else {
-                return Vec::new();
-            };
-            let receivers = requests.receivers.iter();
-            let abandoned = receivers
-                .filter(|(_, sender)| sender.is_closed())
-                .map(|(request, _)| *request)
-                .collect();
-            requests.receivers.retain(|_, sender| !sender.is_closed());
-            abandoned
-        })
+        let mut by_node = self.by_node();
+        let Some(requests) = by_node.get_mut(&node) else {
+            return Vec::new();
+        };
+
+        let mut abandoned = Vec::new();
+        for (request, sender) in &requests.receivers {
+            if sender.is_closed() {
+                abandoned.push(*request);
+            }
+        }
+        for request in &abandoned {
+            requests.receivers.remove(request);
+        }
+        abandoned
     }
 
     /// Passes lines to the receiver of the request. Ends the request if there is none any more.
     pub(super) fn deliver(&self, node: NodeId, request: u64, chunk: LogChunk) {
-        self.with(|by_node| {
-            let Some(requests) = by_node.get_mut(&node) else {
-                return;
-            };
-            let done = chunk.done;
-            // A slow receiver loses its request: waiting for it would block the session, and the
-            // node would seem dead.
-            let delivered = requests
-                .receivers
-                .get(&request)
-                .is_some_and(|sender| sender.try_send(chunk).is_ok());
-            if delivered && !done {
-                return;
-            }
+        let mut by_node = self.by_node();
+        let Some(requests) = by_node.get_mut(&node) else {
+            return;
+        };
+
+        // A slow receiver loses its request: waiting for it would block the session, and the
+        // node would seem dead.
+        let is_last = chunk.done;
+        let is_delivered = match requests.receivers.get(&request) {
+            Some(sender) => sender.try_send(chunk).is_ok(),
+            None => false,
+        };
+
+        if is_last {
             requests.receivers.remove(&request);
-            if !done {
-                let _ = requests.messages.send(LeaderMessage::StopLogs { request });
-            }
-        });
+        } else if !is_delivered {
+            requests.receivers.remove(&request);
+            let _ = requests.messages.send(LeaderMessage::StopLogs { request });
+        }
     }
 
-    fn with<R>(&self, access: impl FnOnce(&mut BTreeMap<NodeId, NodeRequests>) -> R) -> R {
-        access(&mut self.by_node.lock().unwrap_or_else(PoisonError::into_inner))
+    fn by_node(&self) -> MutexGuard<'_, BTreeMap<NodeId, NodeRequests>> {
+        self.by_node.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

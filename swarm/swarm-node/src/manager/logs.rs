@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use swarm_state::{NodeId, TaskId};
 use tokio::{sync::mpsc, task::JoinSet};
 
-use super::raft_member::Manager;
+use super::{log_requests::LogChunk, raft_member::Manager};
 use crate::rpc::{
     Connection, LogOptions, TaskLine,
     control::{ControlReply, ControlRequest},
@@ -15,6 +15,8 @@ use crate::rpc::{
 
 /// A request that follows the output ends when no line arrives for this long.
 const FOLLOW_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
+const MAX_QUEUED_LINES: usize = 256;
+const MAX_LINES_PER_REPLY: usize = 128;
 
 impl Manager {
     /// Output of these tasks from all nodes; a follower gets it through the leader.
@@ -23,7 +25,7 @@ impl Manager {
         tasks: Vec<TaskId>,
         options: LogOptions,
     ) -> mpsc::Receiver<TaskLine> {
-        let (sender, receiver) = mpsc::channel(256);
+        let (sender, receiver) = mpsc::channel(MAX_QUEUED_LINES);
         let manager = Arc::clone(self);
         tokio::spawn(async move {
             if manager.is_leader() {
@@ -50,33 +52,40 @@ async fn collect(
             }
         }
     });
+
     let mut nodes = JoinSet::new();
     for (node, tasks) in tasks_by_node {
-        let lines = manager
+        let requested = manager
             .log_requests
             .start(node, |request| LeaderMessage::Logs {
                 request,
                 tasks,
                 options,
             });
-        let Some(mut lines) = lines else { continue }; // no session
-        let sender = sender.clone();
-        nodes.spawn(async move {
-            while let Some(chunk) = lines.recv().await {
-                for line in chunk.lines {
-                    if sender.send(line).await.is_err() {
-                        return;
-                    }
-                }
-                if chunk.done {
-                    return;
-                }
-            }
-        });
+        // A node without a session contributes no lines.
+        if let Some(chunks) = requested {
+            nodes.spawn(forward(chunks, sender.clone()));
+        }
     }
+
+    // Dropping `nodes` ends the requests that are still open.
     tokio::select! {
         () = async { while nodes.join_next().await.is_some() {} } => {}
         () = sender.closed() => {}
+    }
+}
+
+/// Passes on the lines of one node, up to the last one.
+async fn forward(mut chunks: mpsc::Receiver<LogChunk>, sender: mpsc::Sender<TaskLine>) {
+    while let Some(chunk) = chunks.recv().await {
+        for line in chunk.lines {
+            if sender.send(line).await.is_err() {
+                return;
+            }
+        }
+        if chunk.done {
+            return;
+        }
     }
 }
 
@@ -88,15 +97,11 @@ async fn collect_through_leader(
     sender: &mpsc::Sender<TaskLine>,
 ) -> Option<()> {
     let addr = manager.leader()?.addr.parse().ok()?;
-    let mut connection = manager
-        .credentials()
-        .dial(addr, &Hello::Control)
-        .await
-        .ok()?;
-    connection
-        .send(&ControlRequest::Logs { tasks, options })
-        .await
-        .ok()?;
+    let credentials = manager.credentials();
+    let mut connection = credentials.dial(addr, &Hello::Control).await.ok()?;
+    let request = ControlRequest::Logs { tasks, options };
+    connection.send(&request).await.ok()?;
+
     loop {
         let reply = tokio::select! {
             reply = connection.recv::<ControlReply>(FOLLOW_TIMEOUT) => reply.ok()?,
@@ -105,6 +110,7 @@ async fn collect_through_leader(
         let ControlReply::Lines { lines, done } = reply else {
             return None;
         };
+
         for line in lines {
             sender.send(line).await.ok()?;
         }
@@ -121,19 +127,21 @@ pub(super) async fn stream_to_peer(
     tasks: Vec<TaskId>,
     options: LogOptions,
 ) {
-    let (sender, mut lines) = mpsc::channel(256);
+    let (sender, mut lines) = mpsc::channel(MAX_QUEUED_LINES);
     let manager = Arc::clone(manager);
     let collector = tokio::spawn(async move { collect(&manager, tasks, options, &sender).await });
+
     let mut batch = Vec::new();
     loop {
         let received = tokio::select! {
-            received = lines.recv_many(&mut batch, 128) => received,
+            received = lines.recv_many(&mut batch, MAX_LINES_PER_REPLY) => received,
             // The follower sends nothing more: this returns when it closes the connection.
             _ = connection.recv_bytes(FOLLOW_TIMEOUT) => 0,
         };
         if received == 0 {
             break;
         }
+
         let reply = ControlReply::Lines {
             lines: std::mem::take(&mut batch),
             done: false,
@@ -142,11 +150,11 @@ pub(super) async fn stream_to_peer(
             break;
         }
     }
+
     collector.abort();
-    let _ = connection
-        .send(&ControlReply::Lines {
-            lines: Vec::new(),
-            done: true,
-        })
-        .await;
+    let last = ControlReply::Lines {
+        lines: Vec::new(),
+        done: true,
+    };
+    let _ = connection.send(&last).await;
 }

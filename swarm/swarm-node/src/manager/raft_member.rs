@@ -64,7 +64,7 @@ pub(crate) struct Manager {
     /// What this manager decides while it leads. Lock it after the state, see
     /// [`decide`](Self::decide).
     decisions: Mutex<Leader>,
-    /// Tells the leader which nodes are dead; set once the worker has started the agent.
+    /// Tells the leader which nodes are dead; set once the agent has started the gossip.
     pub(super) gossip: OnceLock<Agent>,
     credentials: watch::Sender<Credentials>,
     listener: ListenerHandle,
@@ -81,10 +81,10 @@ pub(crate) enum LeaderReply {
     Reply(ControlReply),
 }
 
-/// Time for a proposal, including an election.
+/// Timeout for a proposal, including an election.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(20);
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
-/// Time for the reply of a leader after another one was elected.
+/// Timeout for the reply of a leader after another one was elected.
 const FORMER_LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 const SETTINGS_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -104,16 +104,16 @@ impl Manager {
         let context = MemberContext {
             node: config.node,
             addr: config.addr.to_string(),
-        }
-        .to_bytes();
+        };
         let raft_config = Config {
             tick: config.tick,
-            context: Some(context),
+            context: Some(context.to_bytes()),
             ..Config::new(config.raft_id)
         };
         let state = ReplicatedState::new(config.changes);
         let (raft, outgoing) =
             overlay_raft::tokio::start_with_store(raft_config, config.log, config.start, state)?;
+
         let manager = Self {
             raft,
             node: config.node,
@@ -128,9 +128,9 @@ impl Manager {
         Ok((Arc::new(manager), outgoing, config.listener))
     }
 
-    /// Passes the gossip agent to the leader's failure detection.
-    pub(crate) fn set_gossip(&self, agent: Agent) {
-        let _ = self.gossip.set(agent); // called once per manager
+    /// Passes the gossip to the leader's failure detection. Called once per manager.
+    pub(crate) fn set_gossip(&self, gossip: Agent) {
+        let _ = self.gossip.set(gossip);
     }
 
     pub(crate) fn read<R>(&self, read: impl FnOnce(&State) -> R) -> R {
@@ -156,10 +156,11 @@ impl Manager {
     /// Why this manager has stopped, and what the operator can do; `None` if it runs or recovers by
     /// itself.
     pub(crate) fn failure(&self) -> Option<String> {
-        let error = self
-            .raft
-            .fatal_error()
-            .filter(|error| !error.is_log_lost())?;
+        let error = self.raft.fatal_error()?;
+        if error.is_log_lost() {
+            return None;
+        }
+
         let advice = if matches!(error, FatalError::Store(_)) {
             "; check the disk and restart the daemon"
         } else {
@@ -169,10 +170,10 @@ impl Manager {
     }
 
     fn request_error(&self, error: &ProposeError) -> RequestError {
-        let failure = self
-            .failure()
-            .map(|failure| RequestError::new(RequestErrorKind::Unavailable, failure));
-        failure.unwrap_or_else(|| propose_error(error))
+        match self.failure() {
+            Some(failure) => RequestError::new(RequestErrorKind::Unavailable, failure),
+            None => propose_error(error),
+        }
     }
 
     pub(crate) fn is_leader(&self) -> bool {
@@ -199,9 +200,9 @@ impl Manager {
 
     /// Node ids and addresses of all managers, according to the Raft log.
     pub(crate) fn members(&self) -> Vec<MemberContext> {
-        let status = self.raft.status();
-        let status = status.borrow();
-        status
+        self.raft
+            .status()
+            .borrow()
             .members
             .values()
             .filter_map(|context| MemberContext::from_bytes(context))
@@ -210,12 +211,10 @@ impl Manager {
 
     /// Node id and address of the leader, if known.
     pub(crate) fn leader(&self) -> Option<MemberContext> {
-        let status = self.raft.status();
-        let status = status.borrow();
-        status
-            .members
-            .get(&status.leader?)
-            .and_then(|context| MemberContext::from_bytes(context))
+        let receiver = self.raft.status();
+        let status = receiver.borrow();
+        let context = status.members.get(&status.leader?)?;
+        MemberContext::from_bytes(context)
     }
 
     /// Commits a command, on a follower through the leader. Returns after this manager has applied
@@ -223,35 +222,49 @@ impl Manager {
     pub(crate) async fn propose(&self, operation: Operation) -> Result<Reply, RequestError> {
         let command = operation.at(clock::now()).with_random(clock::random);
         let deadline = Instant::from_std(clock::instant() + PROPOSE_TIMEOUT);
+
         loop {
             match self.propose_as_leader(&command).await {
                 Ok((_, result)) => return result,
                 Err(ProposeError::NotLeader { leader: Some(_) }) => {
-                    let json = serde_json::value::to_raw_value(&command).map_err(|error| {
-                        RequestError::rpc(RequestErrorKind::InvalidArgument, error)
-                    })?;
-                    let request = ControlRequest::Propose(json);
-                    match timeout_at(deadline, self.ask_leader(&request)).await {
-                        Ok(LeaderReply::Reply(ControlReply::Applied { index, reply })) => {
-                            let _ = timeout_at(deadline, self.raft.wait_applied(index)).await;
-                            return Ok(reply);
-                        }
-                        Ok(LeaderReply::Reply(ControlReply::Rejected(rejection))) => {
-                            return Err(rejection);
-                        }
-                        // Sending it again could execute it twice.
-                        Ok(LeaderReply::Unknown) => return Err(outcome_unknown()),
-                        Ok(LeaderReply::Reply(_) | LeaderReply::NotSent) => {}
-                        Err(_) => return Err(no_leader()),
+                    if let Some(reply) = self.forward(&command, deadline).await? {
+                        return Ok(reply);
                     }
                 }
                 Err(ProposeError::NotLeader { leader: None }) => {}
                 Err(error) => return Err(self.request_error(&error)),
             }
+
             if clock::instant() >= deadline.into_std() {
                 return Err(no_leader());
             }
             sleep(RETRY_INTERVAL).await;
+        }
+    }
+
+    /// Sends a command to the leader. `None` if it was not executed, and can be sent again.
+    async fn forward(
+        &self,
+        command: &Command,
+        deadline: Instant,
+    ) -> Result<Option<Reply>, RequestError> {
+        let json = serde_json::value::to_raw_value(command)
+            .map_err(|error| RequestError::rpc(RequestErrorKind::InvalidArgument, error))?;
+        let request = ControlRequest::Propose(json);
+        let Ok(outcome) = timeout_at(deadline, self.ask_leader(&request)).await else {
+            return Err(no_leader());
+        };
+
+        match outcome {
+            LeaderReply::Reply(ControlReply::Applied { index, reply }) => {
+                // The caller expects to read its own change on this manager.
+                let _ = timeout_at(deadline, self.raft.wait_applied(index)).await;
+                Ok(Some(reply))
+            }
+            LeaderReply::Reply(ControlReply::Rejected(error)) => Err(error),
+            // Sending it again could execute it twice.
+            LeaderReply::Unknown => Err(outcome_unknown()),
+            LeaderReply::Reply(_) | LeaderReply::NotSent => Ok(None),
         }
     }
 
@@ -263,12 +276,11 @@ impl Manager {
         let entry = match command.to_entry() {
             Ok(entry) => entry,
             Err(error) => {
-                return Ok((
-                    0,
-                    Err(RequestError::rpc(RequestErrorKind::InvalidArgument, error)),
-                ));
+                let error = RequestError::rpc(RequestErrorKind::InvalidArgument, error);
+                return Ok((0, Err(error)));
             }
         };
+
         let applied = self.raft.propose(entry).await?;
         Ok((applied.index, decode_reply(&applied.reply)))
     }
@@ -281,6 +293,8 @@ impl Manager {
         let Ok(addr) = leader.addr.parse() else {
             return LeaderReply::NotSent;
         };
+
+        // A leader that is silent must not delay the request when it has a successor.
         let credentials = self.credentials();
         let dialed = tokio::select! {
             dialed = credentials.dial(addr, &Hello::Control) => dialed.ok(),
@@ -289,15 +303,21 @@ impl Manager {
         let Some(mut connection) = dialed else {
             return LeaderReply::NotSent;
         };
+
         if connection.send(request).await.is_err() {
             return LeaderReply::Unknown;
         }
+
+        // A former leader may still have committed the request, so it gets some more time.
         let replaced = async {
             self.leader_replaced(leader.node).await;
             sleep(FORMER_LEADER_TIMEOUT).await;
         };
         tokio::select! {
-            reply = connection.recv(PROPOSE_TIMEOUT) => reply.map_or(LeaderReply::Unknown, LeaderReply::Reply),
+            reply = connection.recv(PROPOSE_TIMEOUT) => match reply {
+                Ok(reply) => LeaderReply::Reply(reply),
+                Err(_) => LeaderReply::Unknown,
+            },
             () = replaced => LeaderReply::Unknown,
         }
     }
@@ -342,6 +362,7 @@ impl Manager {
     ) {
         let mut credentials = self.credentials.subscribe();
         let distrusted = credentials.wait_for(|credentials| {
+            // The configuration that has accepted the peer need not be checked again.
             let is_unchanged =
                 accepted_with.is_some_and(|config| Arc::ptr_eq(config, &credentials.server));
             !is_unchanged && !tls::is_issued_below(credentials.identity.ca_pem(), peer)
@@ -388,12 +409,14 @@ pub(super) fn propose_error(error: &ProposeError) -> RequestError {
 fn outcome_unknown() -> RequestError {
     RequestError::rpc(
         RequestErrorKind::Unavailable,
-        "the connection to the leader failed before its reply; check whether the change was made before you try again",
+        "the connection to the leader failed before its reply; \
+         check whether the change was made before you try again",
     )
 }
 
 /// Docker's error, with its code.
 fn no_leader() -> RequestError {
-    let text = "rpc error: code = Unknown desc = The swarm does not have a leader. It's possible that too few managers are online. Make sure more than half of the managers are online.";
+    let text = "rpc error: code = Unknown desc = The swarm does not have a leader. It's possible \
+        that too few managers are online. Make sure more than half of the managers are online.";
     RequestError::new(RequestErrorKind::Unavailable, text)
 }

@@ -33,7 +33,7 @@ const CHECK_PAUSES: [Duration; 4] = [
     Duration::from_millis(40),
     Duration::from_millis(150),
 ];
-/// Time for one of these connections.
+/// Timeout for one of these connections.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A connection to a peer.
@@ -53,17 +53,21 @@ struct Peer {
 pub(super) async fn run(manager: Arc<Manager>, mut outgoing: UnboundedReceiver<Transmit>) {
     let mut peers: BTreeMap<Route, Peer> = BTreeMap::new();
     let mut tasks = JoinSet::new();
-    while let Some(Transmit {
-        to,
-        context,
-        message,
-        is_snapshot,
-    }) = outgoing.recv().await
-    {
+    while let Some(transmit) = outgoing.recv().await {
+        let Transmit {
+            to,
+            context,
+            message,
+            is_snapshot,
+        } = transmit;
+
+        // Snapshots have their own connection, so that they do not delay heartbeats.
         let route = Route {
             to,
             is_for_snapshots: is_snapshot,
-        }; // snapshots do not delay heartbeats
+        };
+
+        // Another context has another address. The former task ends when its queue is dropped.
         if peers.get(&route).is_none_or(|peer| peer.context != context) {
             let addr =
                 MemberContext::from_bytes(&context).and_then(|context| context.addr.parse().ok());
@@ -72,6 +76,7 @@ pub(super) async fn run(manager: Arc<Manager>, mut outgoing: UnboundedReceiver<T
             tasks.spawn(send_to_peer(Arc::clone(&manager), to, addr, messages));
             peers.insert(route, Peer { context, queue });
         }
+
         if let Some(peer) = peers.get(&route)
             && let Err(TrySendError::Closed(_)) = peer.queue.try_send(message)
         {
@@ -86,19 +91,21 @@ pub(super) async fn check_process(manager: &Manager, node: NodeId) {
     let Some(leader) = manager.leader().filter(|leader| leader.node == node) else {
         return;
     };
-    let (Ok(addr), Some(id)) = (
-        leader.addr.parse::<SocketAddr>(),
-        manager.raft.status().borrow().leader,
-    ) else {
+    let Ok(addr) = leader.addr.parse::<SocketAddr>() else {
         return;
     };
+    let Some(id) = manager.raft.status().borrow().leader else {
+        return;
+    };
+
     for pause in CHECK_PAUSES {
         sleep(pause).await;
         match timeout(CHECK_TIMEOUT, TcpStream::connect(addr)).await {
             Ok(Ok(_)) => {}
             Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => {
                 tracing::info!(%addr, "the leader has ended");
-                return manager.raft.report_ended(id);
+                manager.raft.report_ended(id);
+                return;
             }
             Ok(Err(_)) | Err(_) => return,
         }
@@ -113,20 +120,27 @@ async fn send_all(
     first: Bytes,
     queue: &mut mpsc::Receiver<Bytes>,
 ) -> Option<Bytes> {
-    let (mut message, mut was_idle) = (first, false);
+    let mut message = first;
+    let mut was_idle = false;
     loop {
         if let Err(error) = connection.send_bytes(message.clone()).await {
             tracing::debug!(%error, "cannot send a Raft message");
             return was_idle.then_some(message);
         }
+
         let sent = clock::instant();
         let next = tokio::select! {
-            next = queue.recv() => next?,
-            // The peer sends nothing: this returns when it closes the connection. A message would
-            // be lost.
-            _ = connection.recv_bytes(None) => return (was_idle && sent.elapsed() < IDLE_TIME).then_some(message),
+                    next = queue.recv() => next?,
+                    // The peer sends nothing: this returns when it closes the connection. A message
+                    // would be lost.
+                    _ = connection.recv_bytes(None) => {
+                        let is_probably_lost = was_idle && sent.elapsed() < IDLE_TIME;
+                        return is_probably_lost.then_some(message);
+                    }
         };
-        (message, was_idle) = (next, sent.elapsed() >= IDLE_TIME);
+
+        message = next;
+        was_idle = sent.elapsed() >= IDLE_TIME;
     }
 }
 
@@ -139,27 +153,35 @@ async fn send_to_peer(
 ) {
     let mut lost = None;
     loop {
-        let first = if lost.is_some() {
-            lost.take()
-        } else {
-            queue.recv().await
+        let first = match lost.take() {
+            Some(message) => Some(message),
+            None => queue.recv().await,
         };
         let Some(first) = first else { return };
+
         if let Ok(mut connection) = manager.credentials().dial(addr, &Hello::Raft).await {
             connection.allow_snapshots();
             let certificates = connection.peer_certificates();
             tokio::select! {
                 message = send_all(&mut connection, first, &mut queue) => lost = message,
                 () = manager.distrusts(&certificates, None) => {
-                    tracing::warn!(%addr, "closed a connection: the manager has no certificate of the new authority");
+                    tracing::warn!(
+                        %addr,
+                        "closed a connection: the manager has no certificate of the new authority"
+                    );
                 }
             }
         }
+
+        // Connect again at once. Followers use their connections only for elections, which a lost
+        // message would delay.
         if lost.is_some() {
-            continue; // followers need their connections only for elections
+            continue;
         }
+
+        // The queued messages are outdated after the pause. Raft sends again what is still needed.
         manager.raft.report_unreachable(peer);
-        while queue.try_recv().is_ok() {} // outdated
+        while queue.try_recv().is_ok() {}
         sleep(RETRY_INTERVAL).await;
     }
 }

@@ -37,14 +37,13 @@ pub(super) async fn run(manager: Arc<Manager>) {
     let mut status = manager.raft.status();
     loop {
         // The decision requires everything that earlier leaders have committed.
-        if manager.is_leader()
-            && manager.read(is_pending)
-            && manager.raft.read_barrier().await.is_ok()
-            && let Err(error) = take_step(&manager).await
-        {
+        let has_work = manager.is_leader() && manager.read(is_pending);
+        let is_ready = has_work && manager.raft.read_barrier().await.is_ok();
+        if is_ready && let Err(error) = take_step(&manager).await {
             tracing::warn!(%error, "cannot replace the certificate authority; trying again");
             sleep(RETRY_INTERVAL).await;
         }
+
         if status.changed().await.is_err() {
             return;
         }
@@ -57,24 +56,25 @@ fn is_pending(state: &State) -> bool {
 }
 
 async fn take_step(manager: &Manager) -> Result<(), Box<dyn Error + Send + Sync>> {
-    let Some((cluster, all_have_it)) =
-        manager.read(|state| Some((state.cluster()?.clone(), all_renewed(state))))
-    else {
+    let read = manager.read(|state| Some((state.cluster()?.clone(), all_renewed(state))));
+    let Some((cluster, have_all_renewed)) = read else {
         return Ok(());
     };
+
     let operation = if cluster.needs_new_root() {
-        let successor = Box::new(create_successor(
-            &cluster.root_ca,
-            cluster.spec.ca_config.force_rotate,
-        )?);
+        let successor = create_successor(&cluster.root_ca, cluster.spec.ca_config.force_rotate)?;
         tracing::info!(
             "replacing the swarm's certificate authority: all nodes get new certificates"
         );
-        Operation::StartRootRotation { successor }
-    } else if let Some(successor) = cluster.root_ca.successor.filter(|_| all_have_it) {
+        Operation::StartRootRotation {
+            successor: Box::new(successor),
+        }
+    } else if have_all_renewed && let Some(successor) = cluster.root_ca.successor {
         tracing::info!(
             "all nodes have new certificates: the old certificate authority is not trusted any more"
         );
+
+        // A join token contains the digest of the root certificate.
         let tokens = JoinTokens {
             worker: JoinToken::generate(&successor.certificate).to_string(),
             manager: JoinToken::generate(&successor.certificate).to_string(),
@@ -86,9 +86,9 @@ async fn take_step(manager: &Manager) -> Result<(), Box<dyn Error + Send + Sync>
     } else {
         return Ok(());
     };
-    let (_, result) = manager
-        .propose_as_leader(&operation.at(clock::now()))
-        .await?;
+
+    let command = operation.at(clock::now());
+    let (_, result) = manager.propose_as_leader(&command).await?;
     result?;
     Ok(())
 }
@@ -110,6 +110,7 @@ fn create_successor(present: &StoredCa, forced_rotation: u64) -> Result<StoredCa
     let new = RootCa::generate(now)?;
     let cross_signed =
         RootCa::from_pem(&present.certificate, &present.key)?.cross_sign(&new, now)?;
+
     // A node that was off when the present authority replaced the former one still trusts that one.
     // No node trusts an older one, because all have a certificate of the present authority.
     let by_former = present
@@ -117,6 +118,7 @@ fn create_successor(present: &StoredCa, forced_rotation: u64) -> Result<StoredCa
         .split_inclusive(END_OF_CERTIFICATE)
         .next()
         .unwrap_or_default();
+
     Ok(StoredCa {
         certificate: new.cert_pem().to_owned(),
         key: new.key_pem(),
@@ -152,14 +154,10 @@ mod tests {
 
         let trusts = |trusted: &StoredCa, issuer: &StoredCa| {
             let key = NodeKey::generate().unwrap();
-            let (node_id, cluster_id) = (
-                NodeId::from_random([1; 16]),
-                ClusterId::from_random([2; 16]),
-            );
             let node = NodeCertificate {
-                node_id,
+                node_id: NodeId::from_random([1; 16]),
                 role: CertRole::Manager,
-                cluster_id,
+                cluster_id: ClusterId::from_random([2; 16]),
             };
             let ca = RootCa::from_pem(&issuer.certificate, &issuer.key).unwrap();
             let certificate = ca
@@ -172,6 +170,7 @@ mod tests {
             assert_eq!(identity.tls_info().cert_issuer_public_key, issuer);
             check_chain(&identity).is_ok()
         };
+
         assert!(
             trusts(&first, &second) && trusts(&second, &third),
             "during a replacement"

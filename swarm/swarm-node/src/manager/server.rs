@@ -45,38 +45,37 @@ pub(super) async fn run(manager: Arc<Manager>, mut listener: Listener) {
 /// Closes the connection if the certificate authority of the peer is replaced and the peer has no
 /// certificate of its successor.
 async fn serve_while_trusted(manager: Arc<Manager>, Accepted { connection, hello }: Accepted) {
-    let (certificates, config) = (
-        connection.peer_certificates(),
-        connection.accepted_with().cloned(),
-    );
-    let (remote, trusting) = (connection.remote_addr(), Arc::clone(&manager));
+    let certificates = connection.peer_certificates();
+    let config = connection.accepted_with().cloned();
+    let remote = connection.remote_addr();
     let is_distrusted = async {
+        // A peer without a certificate has never been trusted.
         if certificates.is_empty() {
             pending::<()>().await;
         }
-        trusting.distrusts(&certificates, config.as_ref()).await;
+        manager.distrusts(&certificates, config.as_ref()).await;
     };
+
     tokio::select! {
-        () = serve(manager, connection, hello) => {}
-        () = is_distrusted => tracing::warn!(%remote, "closed a connection: its certificate authority was replaced"),
+        () = serve(Arc::clone(&manager), connection, hello) => {}
+        () = is_distrusted => {
+            tracing::warn!(%remote, "closed a connection: its certificate authority was replaced");
+        }
     }
 }
 
 async fn serve(manager: Arc<Manager>, mut connection: Connection, hello: Hello) {
     let peer = connection.peer().map(|peer| peer.node_id);
-    let is_raft = matches!(hello, Hello::Raft); // each message is checked
+
+    // In a Raft connection, each message is checked instead.
+    let is_raft = matches!(hello, Hello::Raft);
     if !is_raft && !is_allowed(&manager, peer, &hello) {
         return;
     }
+
     match hello {
         Hello::RootCa => {
-            let ca_pem = manager.read(|state| {
-                state
-                    .cluster()
-                    .map(|cluster| cluster.root_ca.certificate.clone())
-            });
-            let ca_pem =
-                ca_pem.unwrap_or_else(|| manager.credentials().identity.ca_pem().to_owned());
+            let ca_pem = root_certificate(&manager);
             let _ = connection.send(&RootCaReply { ca_pem }).await;
         }
         Hello::IssueCertificate(request) => {
@@ -87,56 +86,78 @@ async fn serve(manager: Arc<Manager>, mut connection: Connection, hello: Hello) 
             let reply = renew(&manager, connection.peer(), &request).await;
             let _ = connection.send(&reply).await;
         }
-        Hello::Raft => {
-            let promoted = connection
-                .peer()
-                .filter(|peer| peer.role == CertRole::Manager);
-            let promoted = promoted.map(|peer| clock::timestamp(peer.not_before + MAX_CLOCK_SKEW));
-            if is_promotion_unknown(&manager, promoted) || is_allowed(&manager, peer, &Hello::Raft)
-            {
-                connection.allow_snapshots();
-            }
-            while let Ok(message) = connection.recv_bytes(RAFT_IDLE_TIMEOUT).await {
-                if !is_promotion_unknown(&manager, promoted)
-                    && !is_allowed(&manager, peer, &Hello::Raft)
-                {
-                    return manager.raft.receive_from_former_member(message.freeze());
-                }
-                manager.raft.receive(message.freeze());
-            }
-            if let Some(node) = peer {
-                raft_transport::check_process(&manager, node).await;
-            }
-        }
+        Hello::Raft => serve_raft(&manager, connection).await,
         Hello::Session => {
             if let Some(node) = peer {
                 session::serve(manager, connection, node).await;
             }
         }
-        Hello::Control => {
-            if let Ok(request) = connection.recv(REQUEST_TIMEOUT).await
-                && is_allowed(&manager, peer, &Hello::Control)
-            {
-                // Only a stream of logs lasts. Other requests must not be cancelled half-way.
-                let is_stream = matches!(request, ControlRequest::Logs { .. });
-                let lost_right = async {
-                    while is_allowed(&manager, peer, &Hello::Control) {
-                        tokio::time::sleep(PERMISSION_CHECK_INTERVAL).await;
-                    }
-                };
-                tokio::select! {
-                    () = control::serve(Arc::clone(&manager), connection, request) => {}
-                    () = lost_right, if is_stream => {}
-                }
-            }
-        }
+        Hello::Control => serve_control(manager, connection).await,
     }
 }
 
-/// The state of this manager can be older than the promotion of the peer, which may lead by now and
-/// correct it.
-fn is_promotion_unknown(manager: &Manager, promoted: Option<Timestamp>) -> bool {
-    promoted > Some(manager.read(State::now))
+/// The root certificate in the state. A new manager that has no state yet answers with its own.
+fn root_certificate(manager: &Manager) -> String {
+    let stored = manager.read(|state| Some(state.cluster()?.root_ca.certificate.clone()));
+    stored.unwrap_or_else(|| manager.credentials().identity.ca_pem().to_owned())
+}
+
+/// Passes the messages of another manager to Raft.
+async fn serve_raft(manager: &Manager, mut connection: Connection) {
+    // The listener accepts this purpose only from peers with the certificate of a manager.
+    let Some(peer) = connection.peer().cloned() else {
+        return;
+    };
+    if is_raft_member(manager, &peer) {
+        connection.allow_snapshots();
+    }
+
+    while let Ok(message) = connection.recv_bytes(RAFT_IDLE_TIMEOUT).await {
+        if !is_raft_member(manager, &peer) {
+            manager.raft.receive_from_former_member(message.freeze());
+            return;
+        }
+        manager.raft.receive(message.freeze());
+    }
+
+    raft_transport::check_process(manager, peer.node_id).await;
+}
+
+fn is_raft_member(manager: &Manager, peer: &PeerIdentity) -> bool {
+    is_promotion_unknown(manager, peer) || is_allowed(manager, Some(peer.node_id), &Hello::Raft)
+}
+
+/// Answers one request of another manager.
+async fn serve_control(manager: Arc<Manager>, mut connection: Connection) {
+    let peer = connection.peer().map(|peer| peer.node_id);
+    let Ok(request) = connection.recv(REQUEST_TIMEOUT).await else {
+        return;
+    };
+
+    // The peer may have lost its right while this manager has waited for the request.
+    if !is_allowed(&manager, peer, &Hello::Control) {
+        return;
+    }
+
+    // Only a stream of logs lasts. Other requests must not be cancelled half-way.
+    let is_stream = matches!(request, ControlRequest::Logs { .. });
+    let lost_right = async {
+        while is_allowed(&manager, peer, &Hello::Control) {
+            tokio::time::sleep(PERMISSION_CHECK_INTERVAL).await;
+        }
+    };
+    tokio::select! {
+        () = control::serve(Arc::clone(&manager), connection, request) => {}
+        () = lost_right, if is_stream => {}
+    }
+}
+
+/// Whether the peer got a manager's certificate after the last entry that this manager has applied.
+/// Then the state cannot say whether the peer is a manager. The peer may lead by now, and only its
+/// messages can update the state.
+fn is_promotion_unknown(manager: &Manager, peer: &PeerIdentity) -> bool {
+    let issued_at = clock::timestamp(peer.not_before + MAX_CLOCK_SKEW);
+    peer.role == CertRole::Manager && issued_at > manager.read(State::now)
 }
 
 /// Whether the state still grants what the peer's certificate allows: the node may have been
@@ -146,15 +167,12 @@ fn is_promotion_unknown(manager: &Manager, promoted: Option<Timestamp>) -> bool 
 /// it was removed.
 fn is_allowed(manager: &Manager, peer: Option<NodeId>, hello: &Hello) -> bool {
     let Some(node) = peer else { return true };
-    let (removed, demoted, in_raft_group) = manager.read(|state| {
-        let found = state.node(node);
-        let demoted = found.is_some_and(|node| node.spec.role == NodeRole::Worker);
-        (
-            state.was_removed(node),
-            demoted,
-            found.is_some_and(|node| node.manager.is_some()),
-        )
-    });
+    let Standing {
+        removed,
+        demoted,
+        in_raft_group,
+    } = manager.read(|state| Standing::of(node, state));
+
     let allowed = match hello {
         Hello::Session | Hello::RenewCertificate(_) => true,
         Hello::Raft => !removed && (!demoted || in_raft_group),
@@ -167,6 +185,25 @@ fn is_allowed(manager: &Manager, peer: Option<NodeId>, hello: &Hello) -> bool {
     allowed
 }
 
+/// What the state says about the rights of a node.
+struct Standing {
+    removed: bool,
+    /// Whether its desired role is that of a worker.
+    demoted: bool,
+    in_raft_group: bool,
+}
+
+impl Standing {
+    fn of(id: NodeId, state: &State) -> Self {
+        let node = state.node(id);
+        Self {
+            removed: state.was_removed(id),
+            demoted: node.is_some_and(|node| node.spec.role == NodeRole::Worker),
+            in_raft_group: node.is_some_and(|node| node.manager.is_some()),
+        }
+    }
+}
+
 /// Issues the first certificate of a node. The reasons of a refusal are Docker's.
 async fn issue(manager: &Manager, connection: &Connection, request: IssueRequest) -> IssueReply {
     let Some(tokens) = manager.read(|state| Some(state.cluster()?.tokens.clone())) else {
@@ -175,33 +212,38 @@ async fn issue(manager: &Manager, connection: &Connection, request: IssueRequest
     let Ok(token) = request.token.parse::<JoinToken>() else {
         return refuse(WRONG_TOKEN);
     };
-    let (role, cert_role) = match (
-        is_token(&tokens.manager, &token),
-        is_token(&tokens.worker, &token),
-    ) {
-        (true, _) => (NodeRole::Manager, CertRole::Manager),
-        (false, true) => (NodeRole::Worker, CertRole::Worker),
-        (false, false) => return refuse(WRONG_TOKEN),
+
+    // The token decides the role.
+    let role = if is_token(&tokens.manager, &token) {
+        NodeRole::Manager
+    } else if is_token(&tokens.worker, &token) {
+        NodeRole::Worker
+    } else {
+        return refuse(WRONG_TOKEN);
     };
+
+    // Signing comes first, so that a bad request adds no node.
     let id = NodeId::from_random(clock::random());
+    let cert_role = CertRole::from(role);
     let issued = match sign(manager, id, cert_role, &request.csr_pem) {
         Ok(issued) => issued,
         Err(reason) => return refuse(&reason),
     };
-    let addr = Some(connection.remote_addr().ip());
+
+    let remote = connection.remote_addr();
     let node = NewNode {
         id,
         role,
         availability: request.availability,
         hostname: String::new(),
-        addr,
+        addr: Some(remote.ip()),
     };
     match manager.propose(Operation::JoinNode { node }).await {
         Ok(_) => {
-            tracing::info!(node = %id, %cert_role, remote = %connection.remote_addr(), "issued a certificate to a new node");
+            tracing::info!(node = %id, %cert_role, %remote, "issued a certificate to a new node");
             IssueReply::Issued(issued)
         }
-        Err(rejection) => refuse(&rejection.message),
+        Err(error) => refuse(&error.message),
     }
 }
 
@@ -238,16 +280,16 @@ async fn renew(
     };
     let node = peer.node_id;
     let has_expired = peer.remaining(clock::system_now()).is_zero();
-    let is_demoted = manager.read(|state| {
-        state
-            .node(node)
-            .is_some_and(|node| node.spec.role == NodeRole::Worker && node.manager.is_some())
-    });
-    if (has_expired || is_demoted)
+
+    // In these two cases an outdated state could grant too much.
+    let standing = manager.read(|state| Standing::of(node, state));
+    let is_being_demoted = standing.demoted && standing.in_raft_group;
+    if (has_expired || is_being_demoted)
         && let Err(error) = manager.raft.read_barrier().await
     {
         return refuse(&error.to_string());
     }
+
     if manager.read(|state| state.was_removed(node)) {
         return IssueReply::Removed;
     }
@@ -262,19 +304,20 @@ async fn renew(
     if has_expired && clock::timestamp(peer.not_before) < renewed {
         return refuse("the certificate has expired, and the node has had a newer one");
     }
+
     let valid_since = renewed_since(peer.not_before, clock::system_now());
-    match sign(manager, node, role, &request.csr_pem) {
-        Ok(issued) => {
-            let proposer = Arc::clone(manager);
-            manager.spawn(async move {
-                let _ = proposer
-                    .propose(Operation::RenewCertificate { node, valid_since })
-                    .await; // or at the next renewal
-            });
-            IssueReply::Issued(issued)
-        }
-        Err(reason) => refuse(&reason),
-    }
+    let issued = match sign(manager, node, role, &request.csr_pem) {
+        Ok(issued) => issued,
+        Err(reason) => return refuse(&reason),
+    };
+
+    // The node does not wait for this record. If it fails, the next renewal makes one.
+    let proposer = Arc::clone(manager);
+    manager.spawn(async move {
+        let record = Operation::RenewCertificate { node, valid_since };
+        let _ = proposer.propose(record).await;
+    });
+    IssueReply::Issued(issued)
 }
 
 /// The start of the renewed certificate's validity, for the state. If it is from the future, it
@@ -302,14 +345,13 @@ pub(crate) fn renew_own_certificate(
     manager: &Manager,
     key: &NodeKey,
 ) -> Result<NodeIdentity, IssueError> {
-    let role = manager.read(|state| state.node(manager.node).map(role));
-    let role = role.ok_or_else(|| IssueError::Refused(NO_CLUSTER.to_owned()))?;
+    let Some(role) = manager.read(|state| state.node(manager.node).map(role)) else {
+        return Err(IssueError::Refused(NO_CLUSTER.to_owned()));
+    };
+
     let issued = sign(manager, manager.node, role, &key.csr()?).map_err(IssueError::Refused)?;
-    Ok(NodeIdentity::new(
-        issued.ca_pem,
-        issued.cert_pem,
-        key.pem(),
-    )?)
+    let identity = NodeIdentity::new(issued.ca_pem, issued.cert_pem, key.pem())?;
+    Ok(identity)
 }
 
 /// Why a manager could not renew its own certificate.
@@ -342,10 +384,12 @@ pub(crate) fn issue_certificate(
     role: CertRole,
     csr_pem: &str,
 ) -> Result<Issued, String> {
-    let (cluster_id, root) = (cluster.id, &cluster.root_ca);
+    let cluster_id = cluster.id;
+    let root = &cluster.root_ca;
     let issuer = root.issuer();
     let ca =
         RootCa::from_pem(&issuer.certificate, &issuer.key).map_err(|error| error.to_string())?;
+
     let subject = NodeCertificate {
         node_id,
         role,
@@ -355,6 +399,8 @@ pub(crate) fn issue_certificate(
     let certificate = ca
         .sign_csr(csr_pem, &subject, validity)
         .map_err(|error| error.to_string())?;
+
+    // With the cross-signed certificate, nodes that still trust the former root accept this one.
     let cert_pem = certificate + &issuer.cross_signed;
     Ok(Issued {
         node_id,
@@ -372,10 +418,8 @@ mod tests {
 
     #[test]
     fn a_certificate_from_the_future_is_not_newer_than_its_successor() {
-        let (now, day) = (
-            UNIX_EPOCH + Duration::from_millis(1_790_000_000_900),
-            Duration::from_secs(24 * 3600),
-        );
+        let now = UNIX_EPOCH + Duration::from_millis(1_790_000_000_900);
+        let day = Duration::from_secs(24 * 3600);
         let next = Validity::new(now, day)
             .not_before
             .duration_since(UNIX_EPOCH)

@@ -1,4 +1,4 @@
-//! The leader's side of a worker's session: receives the node's reports, and sends what
+//! The leader's side of a session: receives the agent's reports, and sends what
 //! [`Leader`](swarm_state::leader::Leader) decides.
 
 use std::{
@@ -24,41 +24,44 @@ use super::{log_requests::LogChunk, raft_member::Manager};
 use crate::{
     clock,
     rpc::{
-        Connection, FrameReader, FrameWriter,
+        Connection, FrameError, FrameReader, FrameWriter,
         session::{LeaderMessage, MAX_FAILURES_LEN, MAX_REPORTED_ROUTES, WorkerMessage},
     },
 };
 
-/// Minimum interval between two reports of a node's routes, or of its failures. Workers send them
+/// Minimum interval between two reports of a node's routes, or of its failures. Agents send them
 /// less often.
 const MIN_REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Serves one session until the connection is lost or another manager leads.
 pub(super) async fn serve(manager: Arc<Manager>, mut connection: Connection, node: NodeId) {
     if !manager.is_leader() {
-        let leader = manager.leader().map(|leader| leader.addr);
-        let _ = connection.send(&LeaderMessage::Redirect { leader }).await;
+        let _ = connection.send(&redirect(&manager)).await;
         return;
     }
+
+    let first = connection.recv(SESSION_READ_TIMEOUT).await;
     let Ok(WorkerMessage::Register {
         description,
         addr,
         data_path_addr,
         routes,
-    }) = connection.recv(SESSION_READ_TIMEOUT).await
+    }) = first
     else {
         return;
     };
+
     if is_unknown(&manager, node) {
         // A new leader may still have to apply the entry with which the node has joined.
         if manager.read_barrier().await.is_err() {
-            return; // the worker tries again
+            return; // the agent tries again
         }
         if is_unknown(&manager, node) {
             let _ = connection.send(&LeaderMessage::Removed).await;
             return;
         }
     }
+
     let session = manager.decide(|leader| leader.open_session(clock::instant(), node));
     let messages = manager.log_requests.open(session);
     let register = Operation::RegisterNode {
@@ -70,22 +73,30 @@ pub(super) async fn serve(manager: Arc<Manager>, mut connection: Connection, nod
     match manager.propose(register).await {
         Ok(_) => {
             tracing::info!(%node, %addr, "session started");
+
+            // The routes are stored before the node gets networks, whose subnets have to avoid
+            // them.
             if let Some(routes) = routes {
-                report_routes(&manager, node, routes).await; // before the node gets networks
+                report_routes(&manager, node, routes).await;
             }
+
             let (reader, writer) = connection.split();
             tokio::select! {
                 () = read_loop(&manager, reader, session) => {}
-                () = write_loop(&manager, writer, session, messages) => {}
+                _ = write_loop(&manager, writer, session, messages) => {}
             }
             tracing::info!(%node, "session ended");
         }
-        Err(rejection) => {
-            tracing::warn!(%node, error = %rejection.message, "cannot register the node")
-        }
+        Err(error) => tracing::warn!(%node, error = %error.message, "cannot register the node"),
     }
+
     manager.log_requests.close(session);
-    manager.decide(|leader| leader.handle_input(clock::instant(), Input::Closed(session)));
+    report(&manager, Input::Closed(session));
+}
+
+fn redirect(manager: &Manager) -> LeaderMessage {
+    let leader = manager.leader().map(|leader| leader.addr);
+    LeaderMessage::Redirect { leader }
 }
 
 fn is_unknown(manager: &Manager, node: NodeId) -> bool {
@@ -94,7 +105,9 @@ fn is_unknown(manager: &Manager, node: NodeId) -> bool {
 
 async fn read_loop(manager: &Manager, mut reader: FrameReader, session: SessionId) {
     let node = session.node();
-    let [mut last_route_report, mut last_failure_report] = [clock::instant(); 2];
+    let mut last_route_report = clock::instant();
+    let mut last_failure_report = last_route_report;
+
     while let Ok(message) = reader.recv::<WorkerMessage>(SESSION_READ_TIMEOUT).await {
         report(manager, Input::Message(session));
         match message {
@@ -105,30 +118,24 @@ async fn read_loop(manager: &Manager, mut reader: FrameReader, session: SessionI
             }
             WorkerMessage::Failures(text) => {
                 limit_rate(&mut last_failure_report).await;
-                if let Err(rejection) = report_failures(manager, node, &text).await {
-                    tracing::warn!(%node, error = %rejection.message, "cannot store the node's failures");
-                    return; // the worker reports them again in the next session
+                if let Err(error) = report_failures(manager, node, &text).await {
+                    tracing::warn!(%node, error = %error.message, "cannot store the node's failures");
+                    return; // the agent reports them again in the next session
                 }
             }
             WorkerMessage::Released { release_seq } => {
-                report(
-                    manager,
-                    Input::Released {
-                        session,
-                        release_seq,
-                    },
-                );
+                let released = Input::Released {
+                    session,
+                    release_seq,
+                };
+                report(manager, released);
             }
             WorkerMessage::Restarting => report(manager, Input::Restarting(session)),
             WorkerMessage::Statuses(updates) => {
-                // After a failure the session ends, and the worker reports all states in the next
-                // one.
-                if let Err(rejection) = manager
-                    .propose(Operation::UpdateTaskStatuses { node, updates })
-                    .await
-                {
-                    tracing::warn!(%node, error = %rejection.message, "cannot store task states");
-                    return;
+                let update = Operation::UpdateTaskStatuses { node, updates };
+                if let Err(error) = manager.propose(update).await {
+                    tracing::warn!(%node, error = %error.message, "cannot store task states");
+                    return; // the agent reports all states in the next session
                 }
             }
             WorkerMessage::Logs {
@@ -136,9 +143,8 @@ async fn read_loop(manager: &Manager, mut reader: FrameReader, session: SessionI
                 lines,
                 done,
             } => {
-                manager
-                    .log_requests
-                    .deliver(node, request, LogChunk { lines, done });
+                let chunk = LogChunk { lines, done };
+                manager.log_requests.deliver(node, request, chunk);
             }
         }
     }
@@ -155,6 +161,12 @@ async fn limit_rate(last_report: &mut Instant) {
 
 /// Stores the failures as the status message of a ready node.
 async fn report_failures(manager: &Manager, node: NodeId, text: &str) -> Result<(), RequestError> {
+    let state = manager.read(|state| Some(state.node(node)?.status.state));
+    if state != Some(NodeState::Ready) {
+        return Ok(());
+    }
+
+    // The text comes from another node and is shown in terminals.
     let message = text
         .chars()
         .filter(|c| !c.is_control())
@@ -165,13 +177,7 @@ async fn report_failures(manager: &Manager, node: NodeId, text: &str) -> Result<
         state: NodeState::Ready,
         message,
     }];
-    if manager.read(|state| {
-        state
-            .node(node)
-            .is_some_and(|node| node.status.state == NodeState::Ready)
-    }) {
-        manager.propose(Operation::SetNodeStatus { nodes }).await?;
-    }
+    manager.propose(Operation::SetNodeStatus { nodes }).await?;
     Ok(())
 }
 
@@ -179,87 +185,96 @@ async fn report_failures(manager: &Manager, node: NodeId, text: &str) -> Result<
 /// rejected.
 async fn report_routes(manager: &Manager, node: NodeId, nets: Vec<IpNet>) {
     if nets.len() > MAX_REPORTED_ROUTES {
-        tracing::warn!(%node, routes = nets.len(), max = MAX_REPORTED_ROUTES, "ignoring the node's routes: too many");
+        tracing::warn!(
+            %node,
+            routes = nets.len(),
+            max = MAX_REPORTED_ROUTES,
+            "ignoring the node's routes: too many"
+        );
         return;
     }
-    if manager.read(|state| state.reported_routes(node) != nets)
-        && let Err(rejection) = manager
-            .propose(Operation::ReportRoutes { node, nets })
-            .await
-    {
-        tracing::warn!(%node, error = %rejection.message, "ignoring the node's routes");
+    if manager.read(|state| state.reported_routes(node) == nets) {
+        return;
+    }
+
+    let report = Operation::ReportRoutes { node, nets };
+    if let Err(error) = manager.propose(report).await {
+        tracing::warn!(%node, error = %error.message, "ignoring the node's routes");
     }
 }
 
+/// Returns `Ok` when the leader ends the session.
 async fn write_loop(
     manager: &Manager,
     mut writer: FrameWriter,
     session: SessionId,
     mut messages: mpsc::UnboundedReceiver<LeaderMessage>,
-) {
+) -> Result<(), FrameError> {
     let time = manager.read(State::now).max(clock::now());
-    if writer
-        .send(&LeaderMessage::Registered { time })
-        .await
-        .is_err()
-    {
-        return;
-    }
+    writer.send(&LeaderMessage::Registered { time }).await?;
+
     let mut status = manager.raft.status();
     loop {
         if status.borrow_and_update().role != Role::Leader {
-            let leader = manager.leader().map(|leader| leader.addr);
-            let _ = writer.send(&LeaderMessage::Redirect { leader }).await;
-            return;
+            return writer.send(&redirect(manager)).await;
         }
+
         let now = clock::instant();
         let output =
             manager.read(|state| manager.decide(|leader| leader.poll_session(now, session, state)));
-        let (update, heartbeat) = match output {
+        match output {
             SessionOutput::Send {
                 assignment,
                 heartbeat,
-            } => (assignment, heartbeat),
-            SessionOutput::Removed => {
-                let _ = writer.send(&LeaderMessage::Removed).await;
-                return;
+            } => {
+                if let Some(update) = assignment {
+                    writer.send(&assignment_message(update)).await?;
+                }
+                if heartbeat {
+                    send_heartbeat(manager, &mut writer, session.node()).await?;
+                }
             }
-            SessionOutput::Close => return,
-        };
-        let assignment = update.map(|update| match update {
-            AssignmentUpdate::Complete(assignment) => LeaderMessage::Assignment(assignment),
-            AssignmentUpdate::Changes(changes) => LeaderMessage::AssignmentChanges(changes),
-        });
-        let abandoned = if heartbeat {
-            manager.log_requests.take_abandoned(session.node())
-        } else {
-            Vec::new()
-        };
-        let abandoned = abandoned
-            .into_iter()
-            .map(|request| LeaderMessage::StopLogs { request });
-        let heartbeat = heartbeat.then_some(LeaderMessage::Heartbeat);
-        for message in assignment.into_iter().chain(abandoned).chain(heartbeat) {
-            if writer.send(&message).await.is_err() {
-                return;
-            }
+            SessionOutput::Removed => return writer.send(&LeaderMessage::Removed).await,
+            SessionOutput::Close => return Ok(()),
         }
+
         let Some(next) = manager.decide(|leader| leader.next_heartbeat(session)) else {
-            return;
+            return Ok(());
         };
         tokio::select! {
-            changed = changed(&mut status) => if !changed { return },
+            is_running = changed(&mut status) => if !is_running {
+                return Ok(());
+            },
             () = sleep_until(next.into()) => {}
-            Some(message) = messages.recv() => if writer.send(&message).await.is_err() {
-                return;
-            }
+            Some(message) = messages.recv() => writer.send(&message).await?,
         }
     }
 }
 
+fn assignment_message(update: AssignmentUpdate) -> LeaderMessage {
+    match update {
+        AssignmentUpdate::Complete(assignment) => LeaderMessage::Assignment(assignment),
+        AssignmentUpdate::Changes(changes) => LeaderMessage::AssignmentChanges(changes),
+    }
+}
+
+async fn send_heartbeat(
+    manager: &Manager,
+    writer: &mut FrameWriter,
+    node: NodeId,
+) -> Result<(), FrameError> {
+    // Without this, a request for the output of a silent task would outlive its client.
+    for request in manager.log_requests.take_abandoned(node) {
+        writer.send(&LeaderMessage::StopLogs { request }).await?;
+    }
+    writer.send(&LeaderMessage::Heartbeat).await
+}
+
 /// Waits for a change of the log; false when the manager stops.
 async fn changed(status: &mut watch::Receiver<overlay_raft::Status>) -> bool {
-    let changed = status.changed().await.is_ok();
+    let is_running = status.changed().await.is_ok();
+
+    // Changes that follow at once become a part of the same assignment.
     sleep(CHANGE_DEBOUNCE).await;
-    changed
+    is_running
 }

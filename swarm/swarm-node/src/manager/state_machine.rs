@@ -56,11 +56,16 @@ impl ReplicatedState {
 /// The name of a command's operation, for the log. Its fields can contain secrets.
 fn operation_name(command: &[u8]) -> Option<String> {
     let command: Value = serde_json::from_slice(command).ok()?;
-    let operation = command.get("operation")?;
-    let name = operation
-        .as_str()
-        .or_else(|| operation.as_object()?.keys().next().map(String::as_str));
-    name.map(str::to_owned)
+    let name = variant_name(command.get("operation")?)?;
+    Some(name.to_owned())
+}
+
+/// The variant of an enum in JSON: `"Name"` or `{"Name": fields}`.
+pub(super) fn variant_name(value: &Value) -> Option<&str> {
+    if let Some(tagged) = value.as_object() {
+        return tagged.keys().next().map(String::as_str);
+    }
+    value.as_str()
 }
 
 /// Decodes the result of a command that [`ReplicatedState::apply`] has encoded.
@@ -81,12 +86,15 @@ fn compress(json: &[u8]) -> Vec<u8> {
 /// The JSON of a snapshot.
 fn decompress(snapshot: &[u8]) -> Result<Vec<u8>, RestoreError> {
     let (len, block) = lz4_flex::block::uncompressed_size(snapshot).map_err(damaged)?;
+
+    // The length is checked before so much memory is allocated.
     let max = MAX_JSON_LEN.min(block.len().saturating_mul(MAX_COMPRESSION_RATIO));
     if len > max {
         return Err(RestoreError::new(format!(
             "it has {len} bytes; the limit is {max} bytes"
         )));
     }
+
     lz4_flex::decompress(block, len).map_err(damaged)
 }
 
@@ -96,8 +104,8 @@ fn damaged(error: DecompressError) -> RestoreError {
 
 /// The state in a snapshot.
 pub(crate) fn snapshot_to_json(snapshot: &[u8]) -> Result<Value, RestoreError> {
-    serde_json::from_slice(&decompress(snapshot)?)
-        .map_err(|error| RestoreError::new(error.to_string()))
+    let json = decompress(snapshot)?;
+    serde_json::from_slice(&json).map_err(|error| RestoreError::new(error.to_string()))
 }
 
 /// Maximum length of a snapshot's JSON.
@@ -114,12 +122,14 @@ impl StateMachine for ReplicatedState {
                 "applying a command"
             );
         }
+
         let command = Command::from_json(command).map_err(|error| {
             ApplyError::new(
                 index,
                 format!("{error}; a newer manager has written it: update this daemon"),
             )
         })?;
+
         let result: Result<Reply, RequestError> = self.state.apply(index, &command);
         if let Ok(reply) = &result {
             for change in &reply.changes {
@@ -172,6 +182,7 @@ mod tests {
                 .apply(1, known.as_bytes())
                 .is_ok()
         );
+
         let mut state = ReplicatedState::detached();
         let newer = known.replace("Plan", "Newer").replace("plan", "newer");
         let error = state.apply(1, newer.as_bytes()).unwrap_err();

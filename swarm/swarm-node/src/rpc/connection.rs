@@ -63,9 +63,11 @@ impl Connection {
             source: io::Error::other(error),
         })?;
         let stream = handshake(addr, config, SERVER_NAME, timeout).await?;
-        if stream.get_ref().1.alpn_protocol() != Some(ALPN) {
+        let (_, state) = stream.get_ref();
+        if state.alpn_protocol() != Some(ALPN) {
             return Err(DialError::Protocol { addr });
         }
+
         Ok(Self {
             frames: Frames::new(stream),
             peer: None,
@@ -151,11 +153,13 @@ impl Connection {
         if state.alpn_protocol() != Some(ALPN) {
             return None;
         }
+
         let peer = identity_of(state);
         let mut frames = Frames::new(stream);
         if peer.is_some() {
             frames.allow_long_frames();
         }
+
         Some(Self {
             frames,
             peer,
@@ -222,22 +226,31 @@ async fn handshake(
     let name = ServerName::try_from(server_name.to_owned()).map_err(|_| DialError::Name {
         name: server_name.to_owned(),
     })?;
-    let dialled = tokio::time::timeout(timeout, async {
-        let tcp = TcpStream::connect(addr)
-            .await
-            .map_err(|source| DialError::Connect { addr, source })?;
-        let tls = |source| DialError::Tls { addr, source };
-        set_tcp_options(&tcp).map_err(tls)?;
-        let stream = TlsConnector::from(config)
-            .connect(name, tcp)
-            .await
-            .map_err(tls)?;
-        Ok(stream.into())
-    });
-    dialled.await.map_err(|_| DialError::Timeout {
-        addr,
-        after: timeout,
-    })?
+
+    match tokio::time::timeout(timeout, connect(addr, config, name)).await {
+        Ok(result) => result,
+        Err(_) => Err(DialError::Timeout {
+            addr,
+            after: timeout,
+        }),
+    }
+}
+
+async fn connect(
+    addr: SocketAddr,
+    config: Arc<ClientConfig>,
+    name: ServerName<'static>,
+) -> Result<TlsStream<TcpStream>, DialError> {
+    let tcp = TcpStream::connect(addr)
+        .await
+        .map_err(|source| DialError::Connect { addr, source })?;
+    set_tcp_options(&tcp).map_err(|source| DialError::Tls { addr, source })?;
+
+    let stream = TlsConnector::from(config)
+        .connect(name, tcp)
+        .await
+        .map_err(|source| DialError::Tls { addr, source })?;
+    Ok(stream.into())
 }
 
 /// The error text of Go's `net` package; the system's text for other errors.

@@ -19,12 +19,12 @@ use super::{
     messages::{Hello, IssueReply, IssueRequest, RenewRequest, RootCaReply},
 };
 use crate::security::{
-    CaDigest, CaError, IdentityError, JoinToken, NodeIdentity, NodeKey, TlsError,
+    CaDigest, CaError, IdentityError, JoinToken, NodeIdentity, NodeKey, PeerIdentity, TlsError,
     tls::{self, check_chain},
 };
 
 const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
-/// The manager signs after a majority has stored the new node.
+/// The manager replies after a quorum has stored the new node.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Downloads the root certificate from the manager at `addr` and compares its digest with the
@@ -37,6 +37,7 @@ pub async fn fetch_root_ca(addr: SocketAddr, token: &JoinToken) -> Result<String
     let mut connection = Connection::dial_unverified(addr, DIAL_TIMEOUT).await?;
     connection.send(&Hello::RootCa).await?;
     let RootCaReply { ca_pem } = connection.recv(REPLY_TIMEOUT).await?;
+
     if CaDigest::of(&ca_pem) != token.digest() {
         return Err(EnrollmentError::WrongCluster {
             expected: token.digest(),
@@ -60,8 +61,10 @@ pub async fn request_certificate(
     request.csr_pem = key.csr()?;
     let config = tls::client_config_anonymous(ca_pem)?;
     let mut connection = Connection::dial(addr, config, tls::SERVER_NAME, DIAL_TIMEOUT).await?;
+
     connection.send(&Hello::IssueCertificate(request)).await?;
-    checked_identity(connection.recv(REPLY_TIMEOUT).await?, key, None)
+    let reply = connection.recv(REPLY_TIMEOUT).await?;
+    checked_identity(reply, key, None)
 }
 
 /// Requests a certificate for the new `key` from the manager at `addr`, authenticated by the
@@ -76,12 +79,13 @@ pub async fn renew_certificate(
 ) -> Result<NodeIdentity, EnrollmentError> {
     let config = tls::client_config(identity)?;
     let mut connection = Connection::dial(addr, config, tls::SERVER_NAME, DIAL_TIMEOUT).await?;
-    connection
-        .send(&Hello::RenewCertificate(RenewRequest {
-            csr_pem: key.csr()?,
-        }))
-        .await?;
-    checked_identity(connection.recv(REPLY_TIMEOUT).await?, key, Some(identity))
+
+    let request = RenewRequest {
+        csr_pem: key.csr()?,
+    };
+    connection.send(&Hello::RenewCertificate(request)).await?;
+    let reply = connection.recv(REPLY_TIMEOUT).await?;
+    checked_identity(reply, key, Some(identity))
 }
 
 /// Why a node got no certificate.
@@ -141,17 +145,25 @@ fn checked_identity(
         IssueReply::Removed => return Err(EnrollmentError::Removed),
         IssueReply::Refused { reason } => return Err(EnrollmentError::Refused { reason }),
     };
+
     let identity = NodeIdentity::new(issued.ca_pem, issued.cert_pem, key.pem())
         .map_err(EnrollmentError::Unusable)?;
     check_chain(&identity)?;
-    let subject = identity.subject();
-    let ids = (subject.node_id, subject.cluster_id);
-    let present_ids = present.map_or(ids, |old| (old.subject().node_id, old.subject().cluster_id));
-    if ids == present_ids && ids == (issued.node_id, issued.cluster_id) {
-        return Ok(identity);
+
+    let PeerIdentity {
+        node_id,
+        cluster_id,
+        ..
+    } = *identity.subject();
+    let matches_reply = node_id == issued.node_id && cluster_id == issued.cluster_id;
+    let matches_present = present
+        .map(NodeIdentity::subject)
+        .is_none_or(|present| node_id == present.node_id && cluster_id == present.cluster_id);
+    if !matches_reply || !matches_present {
+        return Err(EnrollmentError::WrongNode {
+            node_id,
+            cluster_id,
+        });
     }
-    Err(EnrollmentError::WrongNode {
-        node_id: subject.node_id,
-        cluster_id: subject.cluster_id,
-    })
+    Ok(identity)
 }

@@ -28,7 +28,8 @@ use tokio_util::codec::{Framed, LengthDelimitedCodec};
 ///
 /// # tokio::runtime::Builder::new_current_thread().enable_time().build()?.block_on(async {
 /// let (client, server) = tokio::io::duplex(1024);
-/// let (mut client, mut server) = (Frames::new(client), Frames::new(server));
+/// let mut client = Frames::new(client);
+/// let mut server = Frames::new(server);
 /// client.send(&("ping", 1)).await?;
 /// let (word, number): (String, u32) = server.recv(Duration::from_secs(1)).await?;
 /// assert_eq!((word.as_str(), number), ("ping", 1));
@@ -77,8 +78,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Frames<S> {
     /// Sends a message as JSON.
     ///
     /// # Errors
-    /// The message is too long, the connection is closed, or the peer reads too slowly: 10 s and 1
-    /// s for each 128 KiB.
+    /// The message is too long, the connection is closed, or the peer reads too slowly. The timeout
+    /// is 10 s plus 1 s for each 128 KiB.
     pub async fn send<T: Serialize + ?Sized>(&mut self, message: &T) -> Result<(), FrameError> {
         self.send_bytes(encode(message)?).await
     }
@@ -239,19 +240,19 @@ pub enum FrameError {
 
 impl FrameError {
     fn from_io(error: io::Error, limit: usize) -> Self {
-        if error
+        let is_too_long = error
             .get_ref()
-            .is_some_and(|inner| inner.is::<LengthDelimitedCodecError>())
-        {
+            .is_some_and(|inner| inner.is::<LengthDelimitedCodecError>());
+        if is_too_long {
             return Self::TooLong { limit };
         }
-        let kind = error.kind();
+
         let closed = [
             io::ErrorKind::UnexpectedEof,
             io::ErrorKind::ConnectionReset,
             io::ErrorKind::BrokenPipe,
         ];
-        if closed.contains(&kind) {
+        if closed.contains(&error.kind()) {
             Self::Closed
         } else {
             Self::Io(error)
@@ -277,6 +278,7 @@ async fn send_frame(
     if frame.len() > limit {
         return Err(FrameError::TooLong { limit });
     }
+
     let after = WRITE_TIMEOUT + Duration::from_secs(frame.len() as u64 / MIN_BYTES_PER_SECOND);
     match time::timeout(after, sink.send(frame)).await {
         Ok(sent) => sent.map_err(|error| FrameError::from_io(error, limit)),
@@ -295,11 +297,12 @@ async fn recv_frame(
             .await
             .map_err(|_| FrameError::Timeout { after })?,
     };
-    next.ok_or(FrameError::Closed)?
-        .map_err(|error| FrameError::from_io(error, limit))
+
+    let frame = next.ok_or(FrameError::Closed)?;
+    frame.map_err(|error| FrameError::from_io(error, limit))
 }
 
-/// Time for a short frame.
+/// Timeout for sending a short frame.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Long frames have more time.
+/// The timeout of a long frame allows for this rate.
 const MIN_BYTES_PER_SECOND: u64 = 128 << 10;

@@ -58,7 +58,7 @@ impl Listener {
     pub const MAX_HANDSHAKES_PER_ADDRESS: usize = 32;
     /// Maximum number of open connections of peers without a certificate.
     pub const MAX_UNAUTHENTICATED_PEERS: usize = 64;
-    /// Time from the TCP connection to the end of the first frame.
+    /// Timeout from the TCP connection to the end of the first frame.
     pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
     /// Listens on `addr`; port 0 lets the system choose.
@@ -111,7 +111,9 @@ impl Listener {
                         Err(error) => {
                             self.handle.counters.accept_failed.add();
                             tracing::warn!(%error, "cannot accept a connection");
-                            sleep(ACCEPT_RETRY_INTERVAL).await; // out of file descriptors: others will be closed
+
+                            // Probably out of file descriptors. Others will be closed soon.
+                            sleep(ACCEPT_RETRY_INTERVAL).await;
                         }
                     }
                 }
@@ -121,18 +123,17 @@ impl Listener {
 
     fn start_handshake(&mut self, stream: TcpStream, remote: SocketAddr) {
         self.make_room(remote.ip());
+
         let acceptor = TlsAcceptor::from(self.config.borrow().clone());
         let unauthenticated = Arc::clone(&self.unauthenticated);
         let task = self.handshakes.spawn(async move {
-            let accepted = handshake(acceptor, stream, remote, unauthenticated);
-            match timeout(Self::HANDSHAKE_TIMEOUT, accepted).await {
-                Ok(accepted) => accepted.map_err(|error| RejectedPeer { remote, error }),
-                Err(_) => Err(RejectedPeer {
-                    remote,
-                    error: AcceptError::Timeout,
-                }),
-            }
+            let handshake = handshake(acceptor, stream, remote, unauthenticated);
+            let result = timeout(Self::HANDSHAKE_TIMEOUT, handshake)
+                .await
+                .unwrap_or(Err(AcceptError::Timeout));
+            result.map_err(|error| RejectedPeer { remote, error })
         });
+
         self.pending.push_back(PendingHandshake {
             ip: remote.ip(),
             task,
@@ -143,6 +144,7 @@ impl Listener {
     fn make_room(&mut self, ip: IpAddr) {
         self.pending
             .retain(|handshake| !handshake.task.is_finished());
+
         let with_ip = self
             .pending
             .iter()
@@ -150,9 +152,12 @@ impl Listener {
             .count();
         let oldest = if with_ip >= Self::MAX_HANDSHAKES_PER_ADDRESS {
             self.pending.iter().position(|handshake| handshake.ip == ip)
+        } else if self.pending.len() >= Self::MAX_HANDSHAKES {
+            Some(0)
         } else {
-            (self.pending.len() >= Self::MAX_HANDSHAKES).then_some(0)
+            None
         };
+
         if let Some(handshake) = oldest.and_then(|index| self.pending.remove(index)) {
             handshake.task.abort();
         }
@@ -187,13 +192,14 @@ impl Listener {
 
     fn log_rejected(&mut self, RejectedPeer { remote, error }: &RejectedPeer) {
         let now = clock::instant();
-        if self
+        let is_too_soon = self
             .last_warning
-            .is_some_and(|last| now.duration_since(last) < MIN_WARNING_INTERVAL)
-        {
+            .is_some_and(|last| now.duration_since(last) < MIN_WARNING_INTERVAL);
+        if is_too_soon {
             self.unreported += 1;
             return;
         }
+
         self.last_warning = Some(now);
         let unreported = std::mem::take(&mut self.unreported);
         tracing::warn!(%remote, %error, unreported, "rejected a connection");
@@ -298,17 +304,21 @@ async fn handshake(
     let mut connection =
         Connection::from_stream(stream.into(), remote).ok_or(AcceptError::Protocol)?;
     connection.set_accepted_with(config);
+
     let hello: Hello = connection
         .recv(None)
         .await
         .map_err(|_| AcceptError::Hello)?;
     hello.authorise(connection.peer())?;
+
+    // The TLS verifier accepts a certificate of any age, so that its node can renew it.
     let is_invalid = connection
         .peer()
         .is_some_and(|peer| peer.remaining(clock::system_now()).is_zero());
     if is_invalid && !matches!(hello, Hello::RenewCertificate(_)) {
         return Err(AcceptError::NotValid);
     }
+
     if connection.peer().is_none() {
         let permit = unauthenticated
             .try_acquire_owned()

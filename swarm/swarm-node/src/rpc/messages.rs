@@ -22,7 +22,7 @@ pub enum Hello {
     RenewCertificate(RenewRequest),
     /// Raft messages follow.
     Raft,
-    /// A worker's session follows.
+    /// An agent's session follows.
     Session,
     /// Requests follow that another manager forwards to the leader.
     Control,

@@ -24,11 +24,14 @@ use super::token::CaDigest;
 /// let now = SystemTime::now();
 /// let root = RootCa::generate(now)?;
 /// let key = NodeKey::generate()?;
-/// let (node_id, cluster_id) = (NodeId::from_random([1; 16]), ClusterId::from_random([2; 16]));
-/// let node = NodeCertificate { node_id, role: CertRole::Manager, cluster_id };
+/// let node = NodeCertificate {
+///     node_id: NodeId::from_random([1; 16]),
+///     role: CertRole::Manager,
+///     cluster_id: ClusterId::from_random([2; 16]),
+/// };
 /// let cert_pem = root.sign_csr(&key.csr()?, &node, Validity::for_node(now))?;
 /// let identity = NodeIdentity::new(root.cert_pem(), cert_pem, key.pem())?;
-/// assert_eq!(identity.subject().node_id, node_id);
+/// assert_eq!(identity.subject().node_id, node.node_id);
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 pub struct RootCa {
@@ -62,12 +65,14 @@ impl RootCa {
         let certificate =
             identity::first_certificate(cert_pem).map_err(|_| CaError::Certificate)?;
         let public = identity::public_key(&certificate).map_err(|_| CaError::Certificate)?;
+
         if !is_authority(&certificate) {
             return Err(CaError::NotAnAuthority);
         }
         if public != key.der_bytes() {
             return Err(CaError::KeyMismatch);
         }
+
         let issuer =
             Issuer::from_ca_cert_der(&certificate, key).map_err(|_| CaError::Certificate)?;
         Ok(Self {
@@ -99,10 +104,10 @@ impl RootCa {
     pub fn cross_sign(&self, successor: &Self, now: SystemTime) -> Result<String, CaError> {
         let mut params = root_params(now)?;
         params.use_authority_key_identifier_extension = true;
-        Ok(params
+        let certificate = params
             .signed_by(successor.issuer.key(), &self.issuer)
-            .map_err(CaError::Sign)?
-            .pem())
+            .map_err(CaError::Sign)?;
+        Ok(certificate.pem())
     }
 
     /// Issues a certificate for `node` and the key of a certificate signing request in PEM.
@@ -124,18 +129,20 @@ impl RootCa {
                 max: MAX_CSR_LEN,
             });
         }
+
         let request = CertificateSigningRequestParams::from_pem(csr_pem).map_err(CaError::Csr)?;
         let key = request.public_key;
-        if key.algorithm() != &rcgen::PKCS_ECDSA_P256_SHA256
-            || key.der_bytes().len() != P256_POINT_LEN
-        {
+        let is_p256 = key.algorithm() == &rcgen::PKCS_ECDSA_P256_SHA256
+            && key.der_bytes().len() == P256_POINT_LEN;
+        if !is_p256 {
             return Err(CaError::CsrKey);
         }
+
         let params = node.params(validity)?;
-        Ok(params
+        let certificate = params
             .signed_by(&key, &self.issuer)
-            .map_err(CaError::Sign)?
-            .pem())
+            .map_err(CaError::Sign)?;
+        Ok(certificate.pem())
     }
 }
 
@@ -161,11 +168,13 @@ pub struct NodeCertificate {
 impl NodeCertificate {
     fn params(&self, validity: Validity) -> Result<CertificateParams, CaError> {
         let mut params = CertificateParams::default();
+
         let mut subject = DistinguishedName::new();
         subject.push(DnType::OrganizationName, self.cluster_id.as_str());
         subject.push(DnType::OrganizationalUnitName, self.role.as_str());
         subject.push(DnType::CommonName, self.node_id.as_str());
         params.distinguished_name = subject;
+
         let mut names = vec![self.role.as_str(), self.node_id.as_str()];
         if self.role == CertRole::Manager {
             names.push(CA_NAME);
@@ -174,6 +183,8 @@ impl NodeCertificate {
             let name = name.try_into().map_err(CaError::Sign)?;
             params.subject_alt_names.push(SanType::DnsName(name));
         }
+
+        // A manager uses the same certificate as a server and as a client.
         params.is_ca = IsCa::ExplicitNoCa;
         params.key_usages = vec![
             KeyUsagePurpose::DigitalSignature,
@@ -183,6 +194,7 @@ impl NodeCertificate {
             ExtendedKeyUsagePurpose::ServerAuth,
             ExtendedKeyUsagePurpose::ClientAuth,
         ];
+
         params.serial_number = Some(random_serial());
         params.use_authority_key_identifier_extension = true;
         validity.apply(&mut params)?;
@@ -217,14 +229,14 @@ impl Validity {
 
     fn apply(self, params: &mut CertificateParams) -> Result<(), CaError> {
         for at in [self.not_before, self.not_after] {
-            let seconds = at
+            let since_1970 = at
                 .duration_since(UNIX_EPOCH)
-                .map_err(|_| CaError::Validity)?
-                .as_secs();
-            if seconds > MAX_TIMESTAMP {
+                .map_err(|_| CaError::Validity)?;
+            if since_1970.as_secs() > MAX_TIMESTAMP {
                 return Err(CaError::Validity);
             }
         }
+
         params.not_before = self.not_before.into();
         params.not_after = self.not_after.into();
         Ok(())

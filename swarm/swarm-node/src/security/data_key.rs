@@ -15,8 +15,7 @@ use swarm_state::object::KeyBytes;
 use super::{sealer::Sealer, unlock_key::UnlockKey};
 use crate::{clock, durable_file};
 
-/// The data key of a manager. It stays the same as long as the log exists, and is in the log's
-/// directory.
+/// The data key of a manager. It is stored in the directory of the log.
 ///
 /// A locked swarm (`--autolock`) keeps the data key itself encrypted, with the unlock key, which is
 /// only in the state and in the operator's hands. So a change of the unlock key replaces one small
@@ -69,10 +68,12 @@ impl DataKeyError {
 impl DataKey {
     /// Reads the key of the log in `dir`. Creates one for a new log.
     pub(crate) fn open(dir: &Path, unlock_key: Option<&UnlockKey>) -> Result<Self, DataKeyError> {
-        finish_encryption(dir)?;
+        finish_replacement(dir)?;
         if let Some(key) = Self::load(dir, unlock_key)? {
             return Ok(key);
         }
+
+        // A new key could not decrypt an existing log.
         match RedbLog::open(dir)?.load()? {
             Some(_) => Err(DataKeyError::Damaged {
                 path: dir.join(FILE),
@@ -84,10 +85,7 @@ impl DataKey {
     /// Whether the key in `dir` is encrypted, but was on the disk without encryption before.
     /// Deleted files and old backups may contain it.
     pub(crate) fn is_exposed(dir: &Path) -> bool {
-        Self::read(dir)
-            .ok()
-            .flatten()
-            .is_some_and(|stored| stored.exposed)
+        matches!(Self::read(dir), Ok(Some(stored)) if stored.exposed)
     }
 
     /// Encrypts the log with another key, and that one with the unlock key.
@@ -106,8 +104,9 @@ impl DataKey {
         unlock_key: &UnlockKey,
     ) -> Result<Self, DataKeyError> {
         let draft = dir.with_extension("draft");
-        let _ = fs::remove_dir_all(&draft); // of an interrupted attempt
+        let _ = fs::remove_dir_all(&draft); // an interrupted attempt may have left it
         fs::create_dir_all(&draft).map_err(|source| io_error(&draft, source))?;
+
         let key = Self::create(&draft, Some(unlock_key))?;
         key.open_log(&draft)?.save(&[Persist {
             id: PersistId(0),
@@ -116,9 +115,11 @@ impl DataKey {
             first_index: 0,
             entries: state.entries,
         }])?;
+
+        // The name `new` marks the copy as complete. From here on, `open` finishes the replacement.
         let complete = dir.with_extension("new");
         fs::rename(&draft, &complete).map_err(|source| io_error(&draft, source))?;
-        finish_encryption(dir)?;
+        finish_replacement(dir)?;
         Ok(key)
     }
 
@@ -136,6 +137,7 @@ impl DataKey {
         let Some(stored) = Self::read(dir)? else {
             return Ok(None);
         };
+
         let key = match (stored.locked, unlock_key) {
             (false, _) => stored.key.0,
             (true, None) => return Err(DataKeyError::Locked),
@@ -144,6 +146,7 @@ impl DataKey {
                 key.ok_or(DataKeyError::WrongUnlockKey)?
             }
         };
+
         let key = key.try_into().map_err(|_| DataKeyError::Damaged {
             path: dir.join(FILE),
         })?;
@@ -167,22 +170,22 @@ impl DataKey {
         dir: &Path,
         unlock_key: Option<&UnlockKey>,
     ) -> Result<(), DataKeyError> {
-        let was_exposed = Self::read(dir)
-            .ok()
-            .flatten()
-            .is_some_and(|former| former.exposed || !former.locked);
+        let was_exposed =
+            matches!(Self::read(dir), Ok(Some(former)) if former.exposed || !former.locked);
+        let key = match unlock_key {
+            Some(unlock_key) => unlock_key.sealer().seal(FILE.as_bytes(), &self.0),
+            None => self.0.to_vec(),
+        };
         let stored = StoredKey {
-            key: KeyBytes(match unlock_key {
-                Some(unlock_key) => unlock_key.sealer().seal(FILE.as_bytes(), &self.0),
-                None => self.0.to_vec(),
-            }),
+            key: KeyBytes(key),
             locked: unlock_key.is_some(),
             exposed: unlock_key.is_some() && was_exposed,
         };
+
         let path = dir.join(FILE);
-        let bytes = serde_json::to_vec(&stored).map_err(io::Error::other);
-        let saved = bytes.and_then(|bytes| durable_file::replace(&path, &bytes, 0o600));
-        saved.map_err(|source| DataKeyError::Io { path, source })
+        let json = serde_json::to_vec(&stored)
+            .map_err(|error| io_error(&path, io::Error::other(error)))?;
+        durable_file::replace(&path, &json, 0o600).map_err(|source| io_error(&path, source))
     }
 
     /// Encrypts the private key of the node.
@@ -191,11 +194,13 @@ impl DataKey {
         format!("{LOCKED_KEY_PREFIX}{}", STANDARD.encode(sealed))
     }
 
-    /// Decrypts the private key of the node. A key that is not encrypted stays as it is.
+    /// Decrypts the private key of the node. A key that is not encrypted stays as it is; one that
+    /// cannot be decrypted becomes empty.
     pub(super) fn open_node_key(&self, stored: String) -> String {
         let Some(digits) = stored.strip_prefix(LOCKED_KEY_PREFIX) else {
             return stored;
         };
+
         let sealed = STANDARD.decode(digits).unwrap_or_default();
         let pem = Sealer::new(&self.0, NODE_KEY).open(&[], &sealed);
         pem.and_then(|pem| String::from_utf8(pem).ok())
@@ -214,11 +219,12 @@ impl DataKey {
 }
 
 /// Replaces the log by its complete copy with a new key, if there is one.
-fn finish_encryption(dir: &Path) -> Result<(), DataKeyError> {
+fn finish_replacement(dir: &Path) -> Result<(), DataKeyError> {
     let complete = dir.with_extension("new");
     if !complete.exists() {
         return Ok(());
     }
+
     let _ = fs::remove_dir_all(dir);
     fs::rename(&complete, dir).map_err(|source| io_error(&complete, source))
 }
@@ -261,9 +267,11 @@ mod tests {
     #[test]
     fn a_locked_key_needs_the_unlock_key() {
         let dir = tempfile::tempdir().unwrap();
-        let (first, second) = (UnlockKey::from([1; 32]), UnlockKey::from([2; 32]));
+        let first = UnlockKey::from([1; 32]);
+        let second = UnlockKey::from([2; 32]);
         let key = DataKey::open(dir.path(), None).unwrap();
         key.save(dir.path(), Some(&first)).unwrap();
+
         assert!(matches!(
             DataKey::open(dir.path(), None),
             Err(DataKeyError::Locked)
@@ -280,12 +288,14 @@ mod tests {
     #[test]
     fn a_key_that_was_not_always_locked_is_replaced() {
         let parent = tempfile::tempdir().unwrap();
-        let (dir, unlock_key) = (parent.path().join("raft"), UnlockKey::from([1; 32]));
+        let dir = parent.path().join("raft");
+        let unlock_key = UnlockKey::from([1; 32]);
         let exposed = DataKey::open(&dir, None).unwrap();
         let persist = persist(&state());
         exposed.open_log(&dir).unwrap().save(&[persist]).unwrap();
         exposed.save(&dir, Some(&unlock_key)).unwrap();
         assert!(DataKey::is_exposed(&dir));
+
         let key = exposed.replace(&dir, &unlock_key).unwrap();
         assert!(key.0 != exposed.0 && !DataKey::is_exposed(&dir));
         assert_eq!(key.open_log(&dir).unwrap().load().unwrap(), Some(state()));
@@ -314,11 +324,9 @@ mod tests {
     const SECRET: &[u8] = b"the key of the certificate authority";
 
     fn contains_secret(dir: &Path) -> bool {
-        let files = fs::read_dir(dir)
+        fs::read_dir(dir)
             .unwrap()
-            .map(|file| fs::read(file.unwrap().path()).unwrap());
-        files
-            .into_iter()
+            .map(|file| fs::read(file.unwrap().path()).unwrap())
             .any(|bytes| bytes.windows(SECRET.len()).any(|part| part == SECRET))
     }
 }

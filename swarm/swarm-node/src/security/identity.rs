@@ -87,11 +87,13 @@ impl PeerIdentity {
                 field: "basic constraints",
             });
         }
+
         let subject = certificate.subject();
         let node_id = single_attribute(subject, "CN", X509Name::iter_common_name)?;
         let unit: String = single_attribute(subject, "OU", X509Name::iter_organizational_unit)?;
         let cluster_id = single_attribute(subject, "O", X509Name::iter_organization)?;
         let role = CertRole::parse(&unit).ok_or(IdentityError::Subject { field: "OU" })?;
+
         let validity = certificate.validity();
         let not_before = system_time(validity.not_before.timestamp());
         let not_after = system_time(validity.not_after.timestamp());
@@ -172,16 +174,21 @@ impl NodeIdentity {
         cert_pem: impl Into<String>,
         key_pem: impl Into<String>,
     ) -> Result<Self, IdentityError> {
-        let (ca_pem, cert_pem, key_pem) = (ca_pem.into(), cert_pem.into(), key_pem.into());
+        let ca_pem = ca_pem.into();
+        let cert_pem = cert_pem.into();
+        let key_pem = key_pem.into();
+
         first_certificate(&ca_pem).map_err(|_| IdentityError::Root)?;
         let certificate = first_certificate(&cert_pem)?;
         let subject = PeerIdentity::from_der(&certificate)?;
         let key = rcgen::KeyPair::from_pem(&key_pem).map_err(|_| IdentityError::Key)?;
+
         if public_key(&certificate)? != key.der_bytes() {
             return Err(IdentityError::KeyMismatch {
                 node_id: subject.node_id,
             });
         }
+
         Ok(Self {
             ca_pem,
             cert_pem,
@@ -281,9 +288,8 @@ fn tls_info_of(trust_root: &str, issuer: Option<CertificateDer<'_>>) -> TlsInfo 
         trust_root: trust_root.to_owned(),
         ..TlsInfo::default()
     };
-    if let Some((_, issuer)) = issuer
-        .as_ref()
-        .and_then(|issuer| X509Certificate::from_der(issuer).ok())
+    if let Some(der) = &issuer
+        && let Ok((_, issuer)) = X509Certificate::from_der(der)
     {
         info.cert_issuer_subject = STANDARD.encode(issuer.subject().as_raw());
         info.cert_issuer_public_key = STANDARD.encode(issuer.public_key().raw);
@@ -303,6 +309,8 @@ pub(super) fn public_key(certificate: &[u8]) -> Result<Vec<u8>, IdentityError> {
     Ok(certificate.public_key().subject_public_key.data.to_vec())
 }
 
+/// The value of an attribute that occurs exactly once. A repeated one could be read differently by
+/// other programs.
 fn single_attribute<'a, T: FromStr, I>(
     subject: &'a X509Name<'a>,
     field: &'static str,
@@ -315,6 +323,7 @@ where
     let (Some(value), None) = (values.next(), values.next()) else {
         return Err(IdentityError::Subject { field });
     };
+
     let text = value
         .as_str()
         .map_err(|_| IdentityError::Subject { field })?;

@@ -41,9 +41,10 @@ impl Sealer {
 
     fn key(&mut self, salt: [u8; SALT_LEN]) -> &LessSafeKey {
         self.keys.entry(salt).or_insert_with(|| {
-            let key = hmac::sign(&self.data_key, &[self.purpose.as_bytes(), &salt].concat());
-            let key = UnboundKey::new(&CHACHA20_POLY1305, key.as_ref());
-            LessSafeKey::new(key.expect("HMAC-SHA256 has the length of the key"))
+            let derived = hmac::sign(&self.data_key, &[self.purpose.as_bytes(), &salt].concat());
+            let key = UnboundKey::new(&CHACHA20_POLY1305, derived.as_ref())
+                .expect("HMAC-SHA256 has the length of the key");
+            LessSafeKey::new(key)
         })
     }
 }
@@ -51,23 +52,29 @@ impl Sealer {
 impl RecordCipher for Sealer {
     fn seal(&mut self, name: &[u8], record: &[u8]) -> Vec<u8> {
         self.counter += 1;
-        let (salt, counter) = (self.salt, self.counter.to_be_bytes());
+        let salt = self.salt;
+        let counter = self.counter.to_be_bytes();
+
         let mut sealed =
             Vec::with_capacity(HEADER_LEN + record.len() + CHACHA20_POLY1305.tag_len());
-        for part in [salt.as_slice(), &counter, record] {
-            sealed.extend_from_slice(part);
-        }
+        sealed.extend_from_slice(&salt);
+        sealed.extend_from_slice(&counter);
+        sealed.extend_from_slice(record);
+
+        // The name is authenticated, so that a record cannot be moved to another name.
         let (_, text) = sealed.split_at_mut(HEADER_LEN);
         let tag = self
             .key(salt)
-            .seal_in_place_separate_tag(nonce(counter), Aad::from(name), text);
-        sealed.extend(tag.expect("records are shorter than 256 GiB").as_ref());
+            .seal_in_place_separate_tag(nonce(counter), Aad::from(name), text)
+            .expect("records are shorter than 256 GiB");
+        sealed.extend_from_slice(tag.as_ref());
         sealed
     }
 
     fn open(&mut self, name: &[u8], sealed: &[u8]) -> Option<Vec<u8>> {
         let (salt, rest) = sealed.split_first_chunk::<SALT_LEN>()?;
         let (counter, text) = rest.split_first_chunk::<8>()?;
+
         let mut text = text.to_vec();
         let len = self
             .key(*salt)
@@ -95,6 +102,7 @@ mod tests {
         let mut sealer = Sealer::new(&[1; 32], "log");
         let records: Vec<Vec<u8>> = (0..3).map(|_| sealer.seal(b"name", b"secret")).collect();
         assert!(records[0] != records[1] && !records[0].windows(6).any(|part| part == b"secret"));
+
         let open = |key: [u8; 32], purpose, name: &[u8], sealed: &[u8]| {
             Sealer::new(&key, purpose).open(name, sealed)
         };

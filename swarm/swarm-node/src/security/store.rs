@@ -42,10 +42,8 @@ fn write(dir: &Path, identity: &NodeIdentity, key: &str) -> Result<(), StoreErro
     // A change of the node's role, another unlock key and a new certificate can coincide.
     static WRITER: Mutex<()> = Mutex::new(());
     let _writer = WRITER.lock().unwrap_or_else(PoisonError::into_inner);
-    write_files(dir, identity, key).map_err(|source| StoreError::Write {
-        dir: dir.to_owned(),
-        source,
-    })
+
+    write_files(dir, identity, key).map_err(|source| write_error(dir, source))
 }
 
 fn write_files(dir: &Path, identity: &NodeIdentity, key: &str) -> io::Result<()> {
@@ -53,6 +51,7 @@ fn write_files(dir: &Path, identity: &NodeIdentity, key: &str) -> io::Result<()>
         .recursive(true)
         .mode(0o700)
         .create(dir)?;
+
     durable_file::create(&dir.join(NEW_KEY_FILE), key.as_bytes(), 0o600)?;
     durable_file::replace(&dir.join(ROOT_FILE), identity.ca_pem().as_bytes(), 0o644)?;
     durable_file::replace(&dir.join(CERT_FILE), identity.cert_pem().as_bytes(), 0o644)?;
@@ -75,37 +74,41 @@ pub(crate) fn load_locked(
     let Some(cert) = read(dir, CERT_FILE)? else {
         return Ok(None);
     };
+
     let ca = read(dir, ROOT_FILE)?.ok_or_else(|| StoreError::Missing {
         path: dir.join(ROOT_FILE),
     })?;
+
     let current = match read_key(dir, KEY_FILE, key)? {
-        Some(key) => NodeIdentity::new(ca.as_str(), cert.as_str(), key),
+        Some(pem) => NodeIdentity::new(ca.as_str(), cert.as_str(), pem),
         None => Err(IdentityError::Key),
     };
     let reason = match current {
         Ok(identity) => return Ok(Some(identity)),
         Err(reason) => reason,
     };
-    // A crash between the two renames of `save`.
-    let identity =
-        read_key(dir, NEW_KEY_FILE, key)?.and_then(|key| NodeIdentity::new(ca, cert, key).ok());
-    let identity = identity.ok_or_else(|| StoreError::Identity {
+
+    // After a crash in `save`, the new certificate can be in place while its key is not.
+    if let Some(pem) = read_key(dir, NEW_KEY_FILE, key)?
+        && let Ok(identity) = NodeIdentity::new(ca, cert, pem)
+    {
+        activate_new_key(dir).map_err(|source| write_error(dir, source))?;
+        return Ok(Some(identity));
+    }
+
+    Err(StoreError::Identity {
         dir: dir.to_owned(),
         source: reason,
-    })?;
-    activate_new_key(dir).map_err(|source| StoreError::Write {
-        dir: dir.to_owned(),
-        source,
-    })?;
-    Ok(Some(identity))
+    })
 }
 
 /// Reads a private key, and decrypts it if there is a data key.
 fn read_key(dir: &Path, name: &str, key: Option<&DataKey>) -> Result<Option<String>, StoreError> {
-    Ok(read(dir, name)?.map(|stored| match key {
-        Some(key) => key.open_node_key(stored),
-        None => stored,
-    }))
+    let stored = read(dir, name)?;
+    match key {
+        Some(key) => Ok(stored.map(|stored| key.open_node_key(stored))),
+        None => Ok(stored),
+    }
 }
 
 /// Deletes the identity if there is one.
@@ -114,15 +117,7 @@ fn read_key(dir: &Path, name: &str, key: Option<&DataKey>) -> Result<Option<Stri
 /// A file cannot be deleted.
 pub fn remove(dir: &Path) -> Result<(), StoreError> {
     for name in [KEY_FILE, NEW_KEY_FILE, CERT_FILE, ROOT_FILE] {
-        match fs::remove_file(dir.join(name)) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                return Err(StoreError::Write {
-                    dir: dir.to_owned(),
-                    source: error,
-                });
-            }
-            Ok(()) | Err(_) => {}
-        }
+        durable_file::remove(&dir.join(name)).map_err(|source| write_error(dir, source))?;
     }
     Ok(())
 }
@@ -152,6 +147,13 @@ fn read(dir: &Path, name: &str) -> Result<Option<String>, StoreError> {
         Ok(text) => Ok(Some(text)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(source) => Err(StoreError::Read { path, source }),
+    }
+}
+
+fn write_error(dir: &Path, source: io::Error) -> StoreError {
+    StoreError::Write {
+        dir: dir.to_owned(),
+        source,
     }
 }
 
@@ -204,7 +206,11 @@ mod tests {
         let identities = two_identities();
         std::thread::scope(|scope| {
             for identity in &identities {
-                scope.spawn(|| (0..20).for_each(|_| save(dir.path(), identity).unwrap()));
+                scope.spawn(|| {
+                    for _ in 0..20 {
+                        save(dir.path(), identity).unwrap();
+                    }
+                });
             }
         });
         assert!(load(dir.path()).unwrap().is_some());
@@ -216,14 +222,10 @@ mod tests {
         let root = RootCa::generate(now).unwrap();
         [1, 2].map(|seed| {
             let key = NodeKey::generate().unwrap();
-            let (node_id, cluster_id) = (
-                NodeId::from_random([seed; 16]),
-                ClusterId::from_random([9; 16]),
-            );
             let node = NodeCertificate {
-                node_id,
+                node_id: NodeId::from_random([seed; 16]),
                 role: CertRole::Worker,
-                cluster_id,
+                cluster_id: ClusterId::from_random([9; 16]),
             };
             let cert = root
                 .sign_csr(&key.csr().unwrap(), &node, Validity::for_node(now))

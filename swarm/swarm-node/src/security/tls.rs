@@ -50,11 +50,13 @@ pub fn server_config(identity: &NodeIdentity) -> Result<Arc<ServerConfig>, TlsEr
             .build()
             .map_err(|_| TlsError::Root)?;
     let cluster_id = identity.subject().cluster_id;
+
     let (chain, key) = chain_and_key(identity)?;
     let mut config = ServerConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS13])?
         .with_client_cert_verifier(Arc::new(ClusterClientVerifier { webpki, cluster_id }))
         .with_single_cert(chain, key)?;
+
     config.alpn_protocols = vec![ALPN.to_vec()];
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
@@ -71,6 +73,7 @@ pub fn client_config(identity: &NodeIdentity) -> Result<Arc<ClientConfig>, TlsEr
         webpki: server_verifier(identity.ca_pem())?,
         cluster_id,
     });
+
     let (chain, key) = chain_and_key(identity)?;
     let config = ClientConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&rustls::version::TLS13])?
@@ -122,10 +125,8 @@ pub enum TlsError {
 
 /// Checks that the root has signed the identity's certificate and that it is valid now.
 pub(crate) fn check_chain(identity: &NodeIdentity) -> Result<(), TlsError> {
-    let verifier =
-        WebPkiClientVerifier::builder_with_provider(roots(identity.ca_pem())?, provider())
-            .build()
-            .map_err(|_| TlsError::Root)?;
+    let verifier = client_verifier(identity.ca_pem())?;
+
     let (chain, _) = chain_and_key(identity)?;
     let (certificate, intermediates) = chain.split_first().ok_or(TlsError::Node)?;
     verifier.verify_client_cert(certificate, intermediates, UnixTime::now())?;
@@ -133,32 +134,40 @@ pub(crate) fn check_chain(identity: &NodeIdentity) -> Result<(), TlsError> {
 }
 
 /// Whether a peer's certificates, which were accepted earlier, are also accepted by a node with the
-/// given root. Certificates that are not valid any more are.
+/// given root. It does not matter whether they have expired since.
 pub(crate) fn is_issued_below(ca_pem: &str, certificates: &[CertificateDer<'_>]) -> bool {
-    let verifier = roots(ca_pem).ok().and_then(|roots| {
-        WebPkiClientVerifier::builder_with_provider(roots, provider())
-            .build()
-            .ok()
-    });
-    let (Some(verifier), Some((certificate, intermediates))) =
-        (verifier, certificates.split_first())
-    else {
+    let Ok(verifier) = client_verifier(ca_pem) else {
         return false;
     };
+    let Some((certificate, intermediates)) = certificates.split_first() else {
+        return false;
+    };
+
     let time = time_of_validity(certificate, UnixTime::now());
     verifier
         .verify_client_cert(certificate, intermediates, time)
         .is_ok()
 }
 
-/// The time next to `now` at which a certificate is valid.
+/// The time closest to `now` at which a certificate is valid. Verifying it at that time checks
+/// everything but its age.
 fn time_of_validity(certificate: &[u8], now: UnixTime) -> UnixTime {
     let Ok(peer) = PeerIdentity::from_der(certificate) else {
         return now;
     };
-    let [start, end] = [peer.not_before, peer.not_after]
-        .map(|time| time.duration_since(UNIX_EPOCH).unwrap_or_default());
-    UnixTime::since_unix_epoch(Duration::from_secs(now.as_secs()).max(start).min(end))
+
+    let start = peer
+        .not_before
+        .duration_since(UNIX_EPOCH)
+        .unwrap_or_default();
+    let end = peer
+        .not_after
+        .duration_since(UNIX_EPOCH)
+        .unwrap_or_default();
+
+    // Not `clamp`, which panics if a certificate ends before it starts.
+    let closest = Duration::from_secs(now.as_secs()).max(start).min(end);
+    UnixTime::since_unix_epoch(closest)
 }
 
 /// The verified identity of the peer after a handshake.
@@ -291,6 +300,12 @@ fn finish_client(mut config: ClientConfig) -> Arc<ClientConfig> {
     Arc::new(config)
 }
 
+fn client_verifier(ca_pem: &str) -> Result<Arc<dyn ClientCertVerifier>, TlsError> {
+    WebPkiClientVerifier::builder_with_provider(roots(ca_pem)?, provider())
+        .build()
+        .map_err(|_| TlsError::Root)
+}
+
 fn server_verifier(ca_pem: &str) -> Result<Arc<WebPkiServerVerifier>, TlsError> {
     WebPkiServerVerifier::builder_with_provider(roots(ca_pem)?, provider())
         .build()
@@ -302,11 +317,11 @@ fn roots(ca_pem: &str) -> Result<Arc<RootCertStore>, TlsError> {
     for certificate in CertificateDer::pem_slice_iter(ca_pem.as_bytes()) {
         roots.add(certificate.map_err(|_| TlsError::Root)?)?;
     }
+
     if roots.is_empty() {
-        Err(TlsError::Root)
-    } else {
-        Ok(Arc::new(roots))
+        return Err(TlsError::Root);
     }
+    Ok(Arc::new(roots))
 }
 
 fn chain_and_key(

@@ -17,16 +17,17 @@ impl CaDigest {
     pub fn of(ca_pem: &str) -> Self {
         let digest = ring::digest::digest(&ring::digest::SHA256, ca_pem.as_bytes());
         let mut bytes = [0; 32];
-        for (to, from) in bytes.iter_mut().zip(digest.as_ref()) {
-            *to = *from;
-        }
+        bytes.copy_from_slice(digest.as_ref());
         Self(bytes)
     }
 }
 
 impl fmt::Display for CaDigest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+        for byte in self.0 {
+            write!(f, "{byte:02x}")?;
+        }
+        Ok(())
     }
 }
 
@@ -69,7 +70,9 @@ impl JoinToken {
 
     /// Compares two tokens in constant time.
     pub fn matches(&self, other: &Self) -> bool {
-        (self.digest.0.ct_eq(&other.digest.0) & self.secret.ct_eq(&other.secret)).into()
+        // `&`, not `&&`: both parts are always compared.
+        let is_equal = self.digest.0.ct_eq(&other.digest.0) & self.secret.ct_eq(&other.secret);
+        is_equal.into()
     }
 }
 
@@ -99,6 +102,7 @@ impl FromStr for JoinToken {
         if text.len() > MAX_TOKEN_LEN {
             return Err(TokenError);
         }
+
         let parts: Vec<&str> = text.split('-').collect();
         let ([PREFIX, "1", digest, secret] | [PREFIX, "2", "0", digest, secret]) = parts.as_slice()
         else {
@@ -107,6 +111,7 @@ impl FromStr for JoinToken {
         if digest.len() != DIGEST_LEN || secret.len() != SECRET_LEN {
             return Err(TokenError);
         }
+
         Ok(Self {
             digest: CaDigest(from_base36(digest)?),
             secret: from_base36(secret)?,
@@ -124,6 +129,7 @@ pub struct TokenError;
 fn to_base36<const N: usize>(mut number: [u8; N], len: usize) -> String {
     let mut digits = vec!['0'; len];
     for digit in digits.iter_mut().rev() {
+        // Long division by 36. The remainder is the next digit from the right.
         let mut rest = 0_u32;
         for byte in &mut number {
             let value = rest * 256 + u32::from(*byte);
@@ -143,6 +149,8 @@ fn from_base36<const N: usize>(text: &str) -> Result<[u8; N], TokenError> {
         if digit.is_ascii_uppercase() {
             return Err(TokenError);
         }
+
+        // Multiplies the number by 36 and adds the digit.
         let mut carry = digit.to_digit(36).ok_or(TokenError)?;
         for byte in number.iter_mut().rev() {
             let value = u32::from(*byte) * 36 + carry;

@@ -40,12 +40,8 @@ impl TryFrom<&KeyBytes> for UnlockKey {
     type Error = UnlockKeyError;
 
     fn try_from(bytes: &KeyBytes) -> Result<Self, Self::Error> {
-        bytes
-            .0
-            .as_slice()
-            .try_into()
-            .map(Self)
-            .map_err(|_| UnlockKeyError)
+        let bytes = bytes.0.as_slice().try_into().map_err(|_| UnlockKeyError)?;
+        Ok(Self(bytes))
     }
 }
 
@@ -65,13 +61,9 @@ impl FromStr for UnlockKey {
     type Err = UnlockKeyError;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let bytes = text
-            .strip_prefix(PREFIX)
-            .and_then(|digits| STANDARD_NO_PAD.decode(digits).ok());
-        bytes
-            .and_then(|bytes| bytes.try_into().ok())
-            .map(Self)
-            .ok_or(UnlockKeyError)
+        let digits = text.strip_prefix(PREFIX).ok_or(UnlockKeyError)?;
+        let bytes = STANDARD_NO_PAD.decode(digits).map_err(|_| UnlockKeyError)?;
+        Self::try_from(&KeyBytes(bytes))
     }
 }
 
