@@ -1,9 +1,7 @@
 //! The swarm's state as the state machine of the Raft log.
 
-use std::collections::BTreeMap;
-
 use lz4_flex::block::DecompressError;
-use overlay_raft::{ApplyError, MemberId, RestoreError, StateMachine};
+use overlay_raft::{ApplyError, RestoreError, StateMachine};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use swarm_state::{Change, Command, NodeId, Reply, RequestError, RequestErrorKind, State};
@@ -154,8 +152,6 @@ impl StateMachine for ReplicatedState {
             State::from_json(&json).map_err(|error| RestoreError::new(error.to_string()))?;
         Ok(())
     }
-
-    fn members_changed(&mut self, _index: u64, _members: &BTreeMap<MemberId, Vec<u8>>) {}
 }
 
 #[cfg(test)]

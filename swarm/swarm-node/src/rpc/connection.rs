@@ -94,11 +94,6 @@ impl Connection {
         self.remote
     }
 
-    /// Address of this end.
-    pub fn local_addr(&self) -> Option<SocketAddr> {
-        self.frames.stream().get_ref().0.local_addr().ok()
-    }
-
     /// Sends a message as JSON.
     ///
     /// # Errors
