@@ -74,8 +74,10 @@ pub(crate) fn sha256_hex(parts: &[&[u8]]) -> String {
     let mut hash = Sha256::new();
     for part in parts {
         hash.update(part);
+        // The separator keeps ("ab", "c") and ("a", "bc") apart.
         hash.update([0]);
     }
+
     hash.finalize()
         .iter()
         .map(|byte| format!("{byte:02x}"))

@@ -14,10 +14,8 @@ use crate::extract::Params;
 pub(crate) async fn backup(
     State(app): State<AppState>,
 ) -> Result<([(HeaderName, &'static str); 1], Vec<u8>), ApiError> {
-    Ok((
-        [(header::CONTENT_TYPE, "application/octet-stream")],
-        app.node.backup().await?,
-    ))
+    let backup = app.node.backup().await?;
+    Ok(([(header::CONTENT_TYPE, "application/octet-stream")], backup))
 }
 
 /// `POST /swarm/restore`: continues the swarm of the backup in the body. The parameter
@@ -27,20 +25,18 @@ pub(crate) async fn restore(
     params: Params,
     request: Request,
 ) -> Result<Json<String>, ApiError> {
-    let backup = to_bytes(request.into_body(), MAX_BACKUP_LEN).await;
-    let backup = backup.map_err(|_| {
-        ApiError::new(
-            StatusCode::PAYLOAD_TOO_LARGE,
-            "the backup is incomplete or too large",
-        )
-    })?;
+    let backup = to_bytes(request.into_body(), MAX_BACKUP_LEN)
+        .await
+        .map_err(|_| {
+            ApiError::new(
+                StatusCode::PAYLOAD_TOO_LARGE,
+                "the backup is incomplete or too large",
+            )
+        })?;
+
     let advertise_addr = params.text("advertiseAddr").to_owned();
-    Ok(Json(
-        app.node
-            .restore(backup.into(), advertise_addr)
-            .await?
-            .to_string(),
-    ))
+    let node_id = app.node.restore(backup.into(), advertise_addr).await?;
+    Ok(Json(node_id.to_string()))
 }
 
 /// More than the largest snapshot of the managers' log.

@@ -23,23 +23,27 @@ pub(crate) fn parse_time(text: &str) -> Option<Timestamp> {
     if let Ok(timestamp) = text.parse() {
         return Some(timestamp);
     }
+
     let (seconds, fraction) = text.split_once('.').unwrap_or((text, ""));
     let seconds: i64 = seconds.parse().ok()?;
     if fraction.len() > 9 || !fraction.bytes().all(|b| b.is_ascii_digit()) {
         return None;
     }
+
+    // Padded on the right: ".5" is 500,000,000 ns.
     let nanos: i64 = format!("{fraction:0<9}").parse().ok()?;
-    Some(Timestamp::from_nanos(
-        seconds.checked_mul(1_000_000_000)?.checked_add(nanos)?,
-    ))
+    let since_1970 = seconds.checked_mul(NANOS_PER_SECOND)?.checked_add(nanos)?;
+    Some(Timestamp::from_nanos(since_1970))
 }
 
 /// Parses a time, or a duration before now such as `24h` or `1h30m`.
 pub(crate) fn parse_time_or_age(text: &str) -> Option<Timestamp> {
-    parse_time(text).or_else(|| {
-        let age = i64::try_from(parse_duration(text)?.as_nanos()).ok()?;
-        Some(Timestamp::from_nanos(now().as_nanos().saturating_sub(age)))
-    })
+    if let Some(time) = parse_time(text) {
+        return Some(time);
+    }
+
+    let age = i64::try_from(parse_duration(text)?.as_nanos()).ok()?;
+    Some(Timestamp::from_nanos(now().as_nanos().saturating_sub(age)))
 }
 
 /// Parses a duration of whole hours, minutes and seconds.
@@ -47,23 +51,29 @@ fn parse_duration(mut text: &str) -> Option<Duration> {
     let mut seconds = 0_u64;
     for (unit, factor) in [('h', 3600), ('m', 60), ('s', 1)] {
         if let Some((number, rest)) = text.split_once(unit) {
-            seconds = seconds.checked_add(number.parse::<u64>().ok()?.checked_mul(factor)?)?;
+            let count: u64 = number.parse().ok()?;
+            seconds = seconds.checked_add(count.checked_mul(factor)?)?;
             text = rest;
         }
     }
-    (text.is_empty() && seconds > 0).then(|| Duration::from_secs(seconds))
+
+    if !text.is_empty() || seconds == 0 {
+        return None;
+    }
+    Some(Duration::from_secs(seconds))
 }
 
 /// Formats a time as RFC 3339 with exactly nine decimal places, like Docker in logs.
 pub(crate) fn rfc3339_nano_fixed(nanos: u64) -> String {
     let nanos = i64::try_from(nanos).unwrap_or(i64::MAX);
-    let whole = Timestamp::from_nanos(nanos - nanos.rem_euclid(1_000_000_000)).to_string();
-    format!(
-        "{}.{:09}Z",
-        whole.trim_end_matches('Z'),
-        nanos.rem_euclid(1_000_000_000)
-    )
+    let fraction = nanos % NANOS_PER_SECOND;
+
+    // `Timestamp` omits trailing zeros, so it only formats the whole seconds.
+    let whole = Timestamp::from_nanos(nanos - fraction).to_string();
+    format!("{}.{fraction:09}Z", whole.trim_end_matches('Z'))
 }
+
+const NANOS_PER_SECOND: i64 = 1_000_000_000;
 
 #[cfg(test)]
 mod tests {

@@ -35,9 +35,8 @@ pub(crate) async fn inspect(
     State(app): State<AppState>,
     Path(term): Path<String>,
 ) -> Result<Json<ConfigView>, ApiError> {
-    Ok(Json(app.find(|state| {
-        state.find_config(&term).map(ConfigView::new)
-    })?))
+    let view = app.find(|state| state.find_config(&term).map(ConfigView::new))?;
+    Ok(Json(view))
 }
 
 /// `docker config create`.
@@ -59,10 +58,13 @@ pub(crate) async fn update(
 ) -> Result<StatusCode, ApiError> {
     let version = params.version("config")?;
     let config = app.find(|state| state.find_config(&term).cloned())?;
-    if spec.name != config.spec.name || !(spec.data.is_empty() || spec.data == config.spec.data) {
+
+    let changes_data = !spec.data.is_empty() && spec.data != config.spec.data;
+    if changes_data || spec.name != config.spec.name {
         let text = "rpc error: code = InvalidArgument desc = only updates to Labels are allowed";
         return Err(ApiError::bad_request(text));
     }
+
     app.propose(Operation::UpdateConfig {
         id: config.id,
         version,

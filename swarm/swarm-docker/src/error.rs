@@ -56,13 +56,11 @@ impl IntoResponse for ApiError {
             error = self.message,
             "request failed"
         );
-        (
-            self.status,
-            Json(ErrorBody {
-                message: &self.message,
-            }),
-        )
-            .into_response()
+
+        let body = ErrorBody {
+            message: &self.message,
+        };
+        (self.status, Json(body)).into_response()
     }
 }
 

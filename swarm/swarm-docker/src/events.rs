@@ -25,11 +25,15 @@ pub(crate) async fn events(
     params: Params,
 ) -> Result<Response, ApiError> {
     let filters = params.filters(&filter_keys())?;
-    let (since, until) = (params.time("since")?, params.time("until")?);
+    let since = params.time("since")?;
+    let until = params.time("until")?;
+
+    // Without `since`, the client only gets new events.
     let mut subscription = log.subscribe(filters, until);
     subscription
         .history
         .retain(|event| since.is_some_and(|since| event.timestamp() >= since));
+
     let lines = Body::from_stream(json_lines(subscription));
     Ok(([(header::CONTENT_TYPE, "application/json")], lines).into_response())
 }
@@ -61,13 +65,16 @@ impl EventLog {
             history,
             new_events: broadcast::channel(HISTORY_LEN).0,
         });
+
+        // The task has a weak reference, so that it does not keep the log alive.
         let weak_log = Arc::downgrade(&log);
         tokio::spawn(async move {
             while !matches!(wakeups.recv().await, Err(RecvError::Closed)) {
                 let Some(log) = weak_log.upgrade() else {
                     return;
                 };
-                drop(log.update());
+                // `update` returns the lock, which only `subscribe` needs.
+                let _history = log.update();
             }
         });
         log
@@ -88,9 +95,11 @@ impl EventLog {
                 Err(TryRecvError::Lagged(_)) => continue, // clients may miss events, as in Docker
                 Err(TryRecvError::Empty | TryRecvError::Closed) => return history,
             };
+
             let Some(event) = Event::from_change(&change, clock::now()).map(Arc::new) else {
                 continue;
             };
+
             history.events.push_back(Arc::clone(&event));
             if history.events.len() > HISTORY_LEN {
                 history.events.pop_front();
@@ -101,6 +110,7 @@ impl EventLog {
 
     /// Returns the last events and all new ones until the time `until`.
     fn subscribe(&self, filters: Filters, until: Option<Timestamp>) -> Subscription {
+        // The lock is held until the receiver exists, so no event is missed or delivered twice.
         let history = self.update();
         let new_events = self.new_events.subscribe();
         Subscription {
@@ -142,11 +152,13 @@ impl Event {
         if matches!(change.kind, ObjectKind::Cluster | ObjectKind::Task) {
             return None;
         }
+
         let mut attributes = BTreeMap::from([("name".to_owned(), change.name.clone())]);
         for (attribute, before, after) in &change.details {
             attributes.insert(format!("{attribute}.new"), after.clone());
             attributes.insert(format!("{attribute}.old"), before.clone());
         }
+
         Some(Self {
             kind: change.kind.as_str(),
             action: change.event.as_str(),
@@ -165,25 +177,24 @@ impl Event {
     }
 
     fn matches(&self, filters: &Filters) -> bool {
-        filters.exact("type", self.kind)
+        let matches_object = OBJECT_KINDS.iter().all(|kind| {
+            filters.any_value(kind, |name_or_id| {
+                self.kind == *kind && self.actor.matches(name_or_id)
+            })
+        });
+
+        matches_object
+            && filters.exact("type", self.kind)
             && filters.exact("event", self.action)
             && filters.exact("scope", self.scope)
-            && OBJECT_KINDS.iter().all(|kind| {
-                filters.any_value(kind, |name_or_id| {
-                    self.kind == *kind && self.actor.is(name_or_id)
-                })
-            })
     }
 }
 
 impl Actor {
     /// Whether its id or name begins with this text, as in Docker.
-    fn is(&self, name_or_id: &str) -> bool {
-        self.id.starts_with(name_or_id)
-            || self
-                .attributes
-                .get("name")
-                .is_some_and(|name| name.starts_with(name_or_id))
+    fn matches(&self, prefix: &str) -> bool {
+        let name = self.attributes.get("name");
+        self.id.starts_with(prefix) || name.is_some_and(|name| name.starts_with(prefix))
     }
 }
 
@@ -199,7 +210,9 @@ struct Subscription {
 fn json_lines(subscription: Subscription) -> impl Stream<Item = Result<Bytes, Infallible>> {
     stream::unfold(subscription, |mut subscription| async move {
         let event = subscription.next().await?;
-        let mut line = serde_json::to_vec(&*event).unwrap_or_default(); // cannot fail: all keys are strings
+
+        // Cannot fail: all keys are strings.
+        let mut line = serde_json::to_vec(&*event).unwrap_or_default();
         line.push(b'\n');
         Some((Ok(Bytes::from(line)), subscription))
     })
@@ -213,6 +226,7 @@ impl Subscription {
                 Some(event) => event,
                 None => self.next_new().await?,
             };
+
             if self.until.is_some_and(|until| event.timestamp() > until) {
                 return None;
             }
@@ -233,6 +247,7 @@ impl Subscription {
                         .ok()?
                 }
             };
+
             match received {
                 Ok(event) => return Some(event),
                 Err(RecvError::Lagged(_)) => {}
@@ -345,7 +360,8 @@ mod tests {
         let [one, two] = &lines[..] else {
             panic!("{lines:?}")
         };
-        let (one, two) = (str::from_utf8(one).unwrap(), str::from_utf8(two).unwrap());
+        let one = str::from_utf8(one).unwrap();
+        let two = str::from_utf8(two).unwrap();
         assert!(one.contains("one") && two.contains("two") && two.ends_with("}\n"));
     }
 }

@@ -32,22 +32,24 @@ impl Params {
 
     /// Returns a time; `None` if the parameter is absent.
     pub(crate) fn time(&self, name: &str) -> Result<Option<Timestamp>, ApiError> {
-        match self.text(name) {
-            "" => Ok(None),
-            text => clock::parse_time(text).map(Some).ok_or_else(|| {
-                ApiError::bad_request(format!(
-                    "invalid {name} '{}': use seconds since 1970, or RFC 3339 such as 2026-11-22T03:01:51Z",
-                    truncated(text)
-                ))
-            }),
+        let text = self.text(name);
+        if text.is_empty() {
+            return Ok(None);
         }
+
+        let Some(time) = clock::parse_time(text) else {
+            return Err(ApiError::bad_request(format!(
+                "invalid {name} '{}': use seconds since 1970, or RFC 3339 such as 2026-11-22T03:01:51Z",
+                truncated(text)
+            )));
+        };
+        Ok(Some(time))
     }
 
     /// Returns the version of the object that an update is based on.
     pub(crate) fn version(&self, kind: &str) -> Result<u64, ApiError> {
         let text = self.text("version");
-        let version = text.parse();
-        version.map_err(|_| {
+        text.parse().map_err(|_| {
             ApiError::bad_request(format!("invalid {kind} version '{}'", truncated(text)))
         })
     }
@@ -88,15 +90,20 @@ impl<S: Send + Sync, T: DeserializeOwned> FromRequest<S> for Body<T> {
                 "invalid JSON: got EOF while reading request body",
             ));
         }
-        let content_type = parts.headers.get(header::CONTENT_TYPE);
-        let content_type = content_type
+
+        // The media type may be followed by parameters, such as `; charset=utf-8`.
+        let content_type = parts
+            .headers
+            .get(header::CONTENT_TYPE)
             .and_then(|value| value.to_str().ok())
             .unwrap_or_default();
-        if content_type.split(';').next().map(str::trim) != Some("application/json") {
+        let media_type = content_type.split(';').next().map(str::trim);
+        if media_type != Some("application/json") {
             return Err(ApiError::bad_request(format!(
                 "unsupported Content-Type header ({content_type}): must be 'application/json'"
             )));
         }
+
         json::from_slice(&bytes)
             .map(Self)
             .map_err(|error| ApiError::bad_request(format!("invalid JSON: {error}")))

@@ -18,8 +18,10 @@ impl Filters {
         if text.is_empty() {
             return Ok(Self::default());
         }
+
         let parsed: BTreeMap<String, Option<Values>> = serde_json::from_str(text)
             .map_err(|_| ApiError::bad_request(format!("invalid filter: {}", truncated(text))))?;
+
         let mut filters = BTreeMap::new();
         for (key, values) in parsed {
             if !known.contains(&key.as_str()) {
@@ -28,6 +30,7 @@ impl Filters {
                     truncated(&key)
                 )));
             }
+
             let values: BTreeSet<String> = match values {
                 Some(Values::Set(set)) => set
                     .into_iter()
@@ -37,6 +40,7 @@ impl Filters {
                 Some(Values::List(list)) => list.into_iter().collect(),
                 None => BTreeSet::new(),
             };
+            // A key without values is the same as an absent key: it matches everything.
             if !values.is_empty() {
                 filters.insert(key, values);
             }
@@ -69,16 +73,15 @@ impl Filters {
     /// Whether the key is absent, or the text contains one of its values. `^` and `$` match the
     /// start and the end of the text.
     pub(crate) fn substring(&self, key: &str, text: &str) -> bool {
-        self.any_value(key, |value| {
-            let (value, at_start) = value
-                .strip_prefix('^')
-                .map_or((value, false), |rest| (rest, true));
-            match (at_start, value.strip_suffix('$')) {
-                (true, Some(whole)) => text == whole,
-                (true, None) => text.starts_with(value),
-                (false, Some(end)) => text.ends_with(end),
-                (false, None) => text.contains(value),
-            }
+        self.any_value(key, |value| match value.strip_prefix('^') {
+            Some(rest) => match rest.strip_suffix('$') {
+                Some(whole) => text == whole,
+                None => text.starts_with(rest),
+            },
+            None => match value.strip_suffix('$') {
+                Some(end) => text.ends_with(end),
+                None => text.contains(value),
+            },
         })
     }
 
@@ -96,6 +99,8 @@ impl Filters {
                 "0" | "f" | "false" => false,
                 _ => return Err(invalid_value(key, value)),
             };
+
+            // `true` and `false` for the same key contradict each other.
             if result.is_some_and(|previous| previous != boolean) {
                 return Err(invalid_value(key, value));
             }

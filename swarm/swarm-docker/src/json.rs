@@ -28,7 +28,11 @@ fn restore_case(value: &mut Value) {
                 fields.entry(name).or_insert(value);
             }
         }
-        Value::Array(items) => items.iter_mut().for_each(restore_case),
+        Value::Array(items) => {
+            for item in items {
+                restore_case(item);
+            }
+        }
         Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {}
     }
 }

@@ -9,7 +9,7 @@ use axum::extract::{Path, State};
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use futures_util::{Stream, stream};
-use swarm_node::{LogOptions, TaskLine};
+use swarm_node::{LogOptions, Node, TaskLine};
 use swarm_state::object::TaskState;
 use swarm_state::spec::TaskSpec;
 use swarm_state::{ServiceId, TaskId};
@@ -29,21 +29,22 @@ pub(crate) async fn service_logs(
     Path(term): Path<String>,
     params: Params,
 ) -> Result<Response, ApiError> {
-    let (service, has_terminal, tasks) = app.find(|state| {
+    let (format, tasks) = app.find(|state| {
         let service = state.find_service(&term)?;
+        let format = LogFormat::new(&params, service.id, &service.spec.task_template);
         let tasks = state.tasks_of(service.id).map(|task| task.id).collect();
-        Ok((service.id, has_terminal(&service.spec.task_template), tasks))
+        Ok((format, tasks))
     })?;
+
     let options = options(&params)?;
     let lines = if options.follow {
-        follow(&app, service, options)
+        let (sender, receiver) = mpsc::channel(FOLLOW_BUFFER_LINES);
+        tokio::spawn(follow(app.node.clone(), format.service, options, sender));
+        receiver
     } else {
         app.node.logs(tasks, options).await?
     };
-    Ok(respond(
-        lines,
-        LogFormat::new(&params, service, has_terminal),
-    ))
+    Ok(respond(lines, format))
 }
 
 /// `docker service logs TASK`.
@@ -54,62 +55,78 @@ pub(crate) async fn task_logs(
 ) -> Result<Response, ApiError> {
     let task = app.find(|state| state.find_task(&term).cloned())?;
     let lines = app.node.logs(vec![task.id], options(&params)?).await?;
-    Ok(respond(
-        lines,
-        LogFormat::new(&params, task.service_id, has_terminal(&task.spec)),
-    ))
+    let format = LogFormat::new(&params, task.service_id, &task.spec);
+    Ok(respond(lines, format))
 }
 
-/// The output of all tasks of a service, also of those that start later. Ends when the service is
-/// removed.
-fn follow(app: &AppState, service: ServiceId, mut options: LogOptions) -> mpsc::Receiver<TaskLine> {
-    let (sender, receiver) = mpsc::channel(256);
-    let node = app.node.clone();
-    tokio::spawn(async move {
-        let (mut changes, mut known, mut streams) =
-            (node.changes(), BTreeSet::new(), JoinSet::new());
-        while node
-            .read(|state| state.service(service).is_some())
-            .unwrap_or(false)
-        {
-            let new = node.read(|state| {
-                let with_output = state
-                    .tasks_of(service)
-                    .filter(|task| task.status.state >= TaskState::Running);
-                with_output
-                    .map(|task| task.id)
-                    .filter(|task| known.insert(*task))
-                    .collect::<Vec<_>>()
-            });
-            let Ok(new) = new else { return };
-            let read_until = if options.tail == Some(0) {
-                clock::now_ns()
-            } else {
-                options.since_ns
+/// Sends the output of all tasks of a service, also of those that start later. Ends when the
+/// service is removed, or the client is gone.
+async fn follow(
+    node: Node,
+    service: ServiceId,
+    mut options: LogOptions,
+    sender: mpsc::Sender<TaskLine>,
+) {
+    let mut changes = node.changes();
+    let mut known = BTreeSet::new();
+    let mut streams = JoinSet::new();
+
+    while let Some(tasks) = started_tasks(&node, service) {
+        // A stream that breaks before its first line resumes here. With `--tail 0` it must not
+        // repeat earlier output.
+        let read_until = if options.tail == Some(0) {
+            clock::now_ns()
+        } else {
+            options.since_ns
+        };
+        for task in tasks {
+            if !known.insert(task) {
+                continue;
+            }
+            let Ok(lines) = node.logs(vec![task], options).await else {
+                return;
             };
-            for task in new {
-                let Ok(lines) = node.logs(vec![task], options).await else {
+            streams.spawn(forward(task, lines, sender.clone(), read_until));
+        }
+
+        // `--tail` only limits the output from before the request.
+        options.tail = None;
+
+        tokio::select! {
+            change = changes.recv() => {
+                if change == Err(RecvError::Closed) {
+                    return;
+                }
+            }
+            // A stream ends when the leader changes, or the connection to its node is lost.
+            Some(Ok((task, read_until))) = streams.join_next() => {
+                sleep(RETRY_INTERVAL).await;
+                if !node.read(|state| state.task(task).is_some()).unwrap_or(false) {
+                    continue;
+                }
+
+                let resumed = LogOptions { since_ns: read_until + 1, ..options };
+                let Ok(lines) = node.logs(vec![task], resumed).await else {
                     return;
                 };
                 streams.spawn(forward(task, lines, sender.clone(), read_until));
             }
-            options.tail = None; // applies to earlier output only
-            tokio::select! {
-                change = changes.recv() => if change == Err(RecvError::Closed) { return },
-                // The leader has changed, or the connection to a node was lost.
-                Some(Ok((task, read_until))) = streams.join_next() => {
-                    sleep(RETRY_INTERVAL).await;
-                    if node.read(|state| state.task(task).is_some()).unwrap_or(false) {
-                        let options = LogOptions { since_ns: read_until + 1, ..options };
-                        let Ok(lines) = node.logs(vec![task], options).await else { return };
-                        streams.spawn(forward(task, lines, sender.clone(), read_until));
-                    }
-                }
-                () = sender.closed() => return,
-            }
+            () = sender.closed() => return,
         }
+    }
+}
+
+/// The tasks of a service that may have output. `None` if the service is removed, or this node is
+/// no longer a manager.
+fn started_tasks(node: &Node, service: ServiceId) -> Option<Vec<TaskId>> {
+    let tasks = node.read(|state| {
+        state.service(service)?;
+        let started = state
+            .tasks_of(service)
+            .filter(|task| task.status.state >= TaskState::Running);
+        Some(started.map(|task| task.id).collect())
     });
-    receiver
+    tasks.ok().flatten()
 }
 
 /// Returns the task and the time of its last line, or `read_until` if there was none.
@@ -128,16 +145,10 @@ async fn forward(
     (task, read_until)
 }
 
-/// Pause before lost output is requested again.
-const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-
 fn respond(lines: mpsc::Receiver<TaskLine>, format: LogFormat) -> Response {
     let content_type = if format.multiplexed { MULTIPLEXED } else { RAW };
-    (
-        [(header::CONTENT_TYPE, content_type)],
-        Body::from_stream(frames(lines, format)),
-    )
-        .into_response()
+    let body = Body::from_stream(frames(lines, format));
+    ([(header::CONTENT_TYPE, content_type)], body).into_response()
 }
 
 fn has_terminal(spec: &TaskSpec) -> bool {
@@ -147,12 +158,14 @@ fn has_terminal(spec: &TaskSpec) -> bool {
 }
 
 fn options(params: &Params) -> Result<LogOptions, ApiError> {
-    let (stdout, stderr) = (params.flag("stdout"), params.flag("stderr"));
+    let stdout = params.flag("stdout");
+    let stderr = params.flag("stderr");
     if !stdout && !stderr {
         return Err(ApiError::bad_request(
             "Bad parameters: you must choose at least one stream",
         ));
     }
+
     let since_ns = match params.text("since") {
         "" => 0,
         text => {
@@ -162,7 +175,9 @@ fn options(params: &Params) -> Result<LogOptions, ApiError> {
             u64::try_from(since.as_nanos()).unwrap_or(0)
         }
     };
-    let tail = params.text("tail").parse().ok(); // as in Docker, any other text means all lines
+    // As in Docker, any text that is not a number means all lines.
+    let tail = params.text("tail").parse().ok();
+
     Ok(LogOptions {
         follow: params.flag("follow"),
         tail,
@@ -184,12 +199,11 @@ struct LogFormat {
 }
 
 impl LogFormat {
-    fn new(params: &Params, service: ServiceId, has_terminal: bool) -> Self {
-        let [details, timestamps] = ["details", "timestamps"].map(|name| params.flag(name));
+    fn new(params: &Params, service: ServiceId, spec: &TaskSpec) -> Self {
         Self {
-            details,
-            timestamps,
-            multiplexed: !has_terminal,
+            details: params.flag("details"),
+            timestamps: params.flag("timestamps"),
+            multiplexed: !has_terminal(spec),
             service,
         }
     }
@@ -221,10 +235,12 @@ fn frame(line: &TaskLine, format: &LogFormat) -> Bytes {
         );
         text.extend_from_slice(details.as_bytes());
     }
+
     text.extend_from_slice(&line.line);
     if !format.multiplexed {
         return text.into();
     }
+
     let len = u32::try_from(text.len()).unwrap_or(u32::MAX); // tasks have shorter lines
     let mut framed = Vec::with_capacity(text.len().saturating_add(8));
     framed.extend_from_slice(&[line.stream.number(), 0, 0, 0]);
@@ -233,6 +249,10 @@ fn frame(line: &TaskLine, format: &LogFormat) -> Bytes {
     framed.into()
 }
 
+/// Pause before lost output is requested again.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// Lines that wait for a slow client before the tasks' streams are paused.
+const FOLLOW_BUFFER_LINES: usize = 256;
 const MULTIPLEXED: &str = "application/vnd.docker.multiplexed-stream";
 const RAW: &str = "application/vnd.docker.raw-stream";
 

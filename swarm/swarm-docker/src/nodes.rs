@@ -22,6 +22,7 @@ pub(crate) async fn list(
     let filters = params.filters(&["id", "label", "membership", "name", "node.label", "role"])?;
     filters.check_values("role", &["manager", "worker"])?;
     filters.check_values("membership", &["accepted", "pending"])?;
+
     let health = app.node.managers();
     let nodes = app.read(|state| {
         let matching = state.nodes().values().filter(|node| {
@@ -58,18 +59,18 @@ pub(crate) async fn update(
 ) -> Result<StatusCode, ApiError> {
     let version = params.version("node")?;
     let id = find(&app, &term)?;
+
     let is_manager = app.read(|state| {
         state
             .node(id)
             .is_some_and(|node| node.spec.role == NodeRole::Manager)
     })?;
-    if is_manager
-        && spec.role == NodeRole::Worker
-        && !has_majority_without(&app.node.managers(), id)
-    {
+    let is_demotion = is_manager && spec.role == NodeRole::Worker;
+    if is_demotion && !has_quorum_without(&app.node.managers(), id) {
         let text = "can't remove member from the raft: this would result in a loss of quorum";
         return Err(RequestError::rpc(RequestErrorKind::FailedPrecondition, text).into());
     }
+
     app.propose(Operation::UpdateNode { id, version, spec })
         .await?;
     Ok(StatusCode::OK)
@@ -90,15 +91,19 @@ pub(crate) async fn remove(
     Ok(StatusCode::OK)
 }
 
-/// Whether the other managers can work without this node. True for the last manager, for which the
-/// state has another error.
-fn has_majority_without(managers: &BTreeMap<NodeId, ManagerHealth>, id: NodeId) -> bool {
-    let others = managers.iter().filter(|(other, _)| **other != id);
-    let reachable = others
-        .clone()
-        .filter(|(_, health)| health.reachable)
+/// Whether the other managers have a quorum without this node.
+fn has_quorum_without(managers: &BTreeMap<NodeId, ManagerHealth>, id: NodeId) -> bool {
+    // The state refuses to demote the last manager, with an error of its own.
+    if !managers.contains_key(&id) || managers.len() == 1 {
+        return true;
+    }
+
+    let others = managers.len() - 1;
+    let reachable = managers
+        .iter()
+        .filter(|(other, health)| **other != id && health.reachable)
         .count();
-    !managers.contains_key(&id) || managers.len() == 1 || reachable > others.count() / 2
+    reachable > others / 2
 }
 
 /// Finds a node by ID, host name or the beginning of its ID; `self` is this node.
@@ -114,7 +119,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_manager_is_needed_if_the_others_have_no_majority_without_it() {
+    fn a_manager_is_needed_if_the_others_have_no_quorum_without_it() {
         for (reachable, first_can_leave) in [
             ("1", true),
             ("11", true),
@@ -134,11 +139,11 @@ mod tests {
                     },
                 )
             });
-            let result = has_majority_without(&managers.collect(), NodeId::from_random([0; 16]));
+            let result = has_quorum_without(&managers.collect(), NodeId::from_random([0; 16]));
             assert_eq!(result, first_can_leave, "{reachable}");
         }
         assert!(
-            has_majority_without(&BTreeMap::new(), NodeId::from_random([0; 16])),
+            has_quorum_without(&BTreeMap::new(), NodeId::from_random([0; 16])),
             "a worker"
         );
     }

@@ -21,7 +21,8 @@ pub(crate) fn routes(app: AppState) -> Router {
         .merge(service_routes())
         .merge(secret_routes())
         .route_layer(from_fn_with_state(app.clone(), read_barrier))
-        // These do not read the swarm's state, or also answer without a majority of the managers.
+        // The barrier only applies to the routes above. The following ones do not read the swarm's
+        // state, or must answer without a quorum.
         .merge(system_routes())
         .merge(membership_routes())
         .route("/configs/create", post(configs::create))
@@ -32,13 +33,14 @@ pub(crate) fn routes(app: AppState) -> Router {
         .with_state(app)
 }
 
-/// A manager answers only after it has all changes that any manager has confirmed. Without a
-/// majority of the managers, the request fails.
+/// Makes reads linearizable: a manager answers only after it has applied all committed changes.
+/// Without a quorum, the request fails.
 async fn read_barrier(
     State(app): State<AppState>,
     request: Request,
     next: Next,
 ) -> Result<Response, ApiError> {
+    // Workers have no state to wait for.
     if app.node.read(|_| ()).is_ok() {
         app.node.read_barrier().await?;
     }

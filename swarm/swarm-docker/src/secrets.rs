@@ -35,9 +35,8 @@ pub(crate) async fn inspect(
     State(app): State<AppState>,
     Path(term): Path<String>,
 ) -> Result<Json<SecretView>, ApiError> {
-    Ok(Json(app.find(|state| {
-        state.find_secret(&term).map(SecretView::new)
-    })?))
+    let view = app.find(|state| state.find_secret(&term).map(SecretView::new))?;
+    Ok(Json(view))
 }
 
 /// `docker secret create`.
@@ -59,10 +58,14 @@ pub(crate) async fn update(
 ) -> Result<StatusCode, ApiError> {
     let version = params.version("secret")?;
     let secret = app.find(|state| state.find_secret(&term).cloned())?;
-    if spec.name != secret.spec.name || !(spec.data.is_empty() || spec.data == secret.spec.data) {
+
+    // Clients do not know a secret's data, so empty data means no change.
+    let changes_data = !spec.data.is_empty() && spec.data != secret.spec.data;
+    if changes_data || spec.name != secret.spec.name {
         let text = "rpc error: code = InvalidArgument desc = only updates to Labels are allowed";
         return Err(ApiError::bad_request(text));
     }
+
     app.propose(Operation::UpdateSecret {
         id: secret.id,
         version,

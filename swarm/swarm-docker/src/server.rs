@@ -47,6 +47,7 @@ pub async fn serve(
         shutdown.await;
         let _ = shutdown_sender.send(()); // fails if the server has ended
     });
+
     tokio::select! {
         result = server => result,
         Ok(()) = shutdown_timeout(shutdown_started) => Ok(()),
@@ -61,5 +62,5 @@ async fn shutdown_timeout(started: oneshot::Receiver<()>) -> Result<(), RecvErro
     Ok(())
 }
 
-/// Time limit for requests that run when the shutdown starts.
+/// Time for which running requests may continue after the shutdown has started.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);

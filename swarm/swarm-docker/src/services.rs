@@ -26,6 +26,7 @@ pub(crate) async fn list(
         &["replicated", "global", "replicated-job", "global-job"],
     )?;
     let with_status = params.flag("status");
+
     let services = app.read(|state| {
         let matching = state.services().values().filter(|service| {
             filters.prefix("id", service.id.as_str())
@@ -44,6 +45,7 @@ pub(crate) async fn list(
         });
         views.collect()
     })?;
+
     Ok(Json(services))
 }
 
@@ -53,12 +55,11 @@ pub(crate) async fn inspect(
     Path(term): Path<String>,
     params: Params,
 ) -> Result<Json<ServiceView>, ApiError> {
-    let view = app.find(|state| state.find_service(&term).map(ServiceView::new))?;
-    Ok(Json(if params.flag("insertDefaults") {
-        view.with_defaults()
-    } else {
-        view
-    }))
+    let mut view = app.find(|state| state.find_service(&term).map(ServiceView::new))?;
+    if params.flag("insertDefaults") {
+        view = view.with_defaults();
+    }
+    Ok(Json(view))
 }
 
 /// `docker service create`.
@@ -70,16 +71,16 @@ pub(crate) async fn create(
     if spec.name.is_empty() {
         spec.name = format!("service_{:.12}", id.as_str()); // Docker, too, invents a name
     }
+
     let spec = Box::new(normalise(&app, spec)?);
     let rejection = rejection_warning(&app, &spec);
+
     let reply = app.propose(Operation::CreateService { id, spec }).await?;
-    Ok((
-        StatusCode::CREATED,
-        Json(CreateResponse {
-            warnings: warnings(reply, rejection),
-            ..CreateResponse::new(&id)
-        }),
-    ))
+    let response = CreateResponse {
+        id: id.to_string(),
+        warnings: warnings(reply, rejection),
+    };
+    Ok((StatusCode::CREATED, Json(response)))
 }
 
 /// `docker service update`, `scale`, `rollback`.
@@ -91,9 +92,17 @@ pub(crate) async fn update(
 ) -> Result<Json<UpdateResponse>, ApiError> {
     let version = params.version("service")?;
     let rollback = is_rollback(params.text("rollback"))?;
+
     let id = app.find(|state| Ok(state.find_service(&term)?.id))?;
     let spec = Box::new(normalise(&app, spec)?);
-    let rejection = rejection_warning(&app, &spec).filter(|_| !rollback);
+
+    // A rollback ignores the specification in the request.
+    let rejection = if rollback {
+        None
+    } else {
+        rejection_warning(&app, &spec)
+    };
+
     let reply = app
         .propose(Operation::UpdateService {
             id,
@@ -136,14 +145,16 @@ fn rejection_warning(app: &AppState, spec: &ServiceSpec) -> Option<String> {
             "no node can run this service. Each will answer: {reason}"
         ));
     }
+
     let image = &spec.task_template.container_spec.as_ref()?.image;
-    (!app.node.knows_image(image)).then(|| {
-        format!(
-            "the image {} is unknown, so its tasks will be rejected. Images of registries are not supported: use `hello`, \
-             or a program of the nodes as `host:///PATH`",
-            truncated(image)
-        )
-    })
+    if app.node.knows_image(image) {
+        return None;
+    }
+    Some(format!(
+        "the image {} is unknown, so its tasks will be rejected. Images of registries are not \
+         supported: use `hello`, or a program of the nodes as `host:///PATH`",
+        truncated(image)
+    ))
 }
 
 /// The warning of the managers, and the one of [`rejection_warning`].
@@ -157,12 +168,10 @@ fn warnings(reply: Reply, rejection: Option<String>) -> Option<Vec<String>> {
 fn normalise(app: &AppState, spec: ServiceSpec) -> Result<ServiceSpec, ApiError> {
     let mut spec = without_fixed_values(spec);
     check_service(&spec)?;
-    for network in spec
-        .task_template
-        .networks
-        .iter_mut()
-        .chain(&mut spec.networks)
-    {
+
+    // Older clients put the networks beside the task template, not into it.
+    let networks = spec.task_template.networks.iter_mut();
+    for network in networks.chain(&mut spec.networks) {
         network.target = networks::service_network(app, &network.target)?;
     }
     Ok(spec)

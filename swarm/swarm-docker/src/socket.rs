@@ -22,29 +22,37 @@ use tokio::net::UnixListener;
 /// Outside of a tokio runtime.
 pub fn listen(socket: impl AsRef<Path>) -> io::Result<UnixListener> {
     let socket = socket.as_ref();
-    match fs::symlink_metadata(socket) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-        Err(error) => return Err(error),
-        Ok(metadata) if !metadata.file_type().is_socket() => {
-            return Err(io::Error::new(
-                io::ErrorKind::AlreadyExists,
-                "the file exists and is not a socket",
-            ));
-        }
-        Ok(_) if UnixStream::connect(socket).is_ok() => {
-            return Err(io::Error::new(
-                io::ErrorKind::AddrInUse,
-                "another daemon listens there",
-            ));
-        }
-        Ok(_) => fs::remove_file(socket)?,
-    }
+    remove_stale(socket)?;
     if let Some(parent) = socket.parent() {
         fs::create_dir_all(parent)?;
     }
+
     let listener = UnixListener::bind(socket)?;
     fs::set_permissions(socket, fs::Permissions::from_mode(0o660))?;
     Ok(listener)
+}
+
+/// Removes the socket of a server that has ended. Fails if anything else is at the path.
+fn remove_stale(socket: &Path) -> io::Result<()> {
+    let metadata = match fs::symlink_metadata(socket) {
+        Ok(metadata) => metadata,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        Err(error) => return Err(error),
+    };
+
+    if !metadata.file_type().is_socket() {
+        return Err(io::Error::new(
+            io::ErrorKind::AlreadyExists,
+            "the file exists and is not a socket",
+        ));
+    }
+    if UnixStream::connect(socket).is_ok() {
+        return Err(io::Error::new(
+            io::ErrorKind::AddrInUse,
+            "another daemon listens there",
+        ));
+    }
+    fs::remove_file(socket)
 }
 
 #[cfg(test)]

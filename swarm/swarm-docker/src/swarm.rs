@@ -32,6 +32,7 @@ pub(crate) async fn join(
     Body(body): Body<JoinBody>,
 ) -> Result<StatusCode, ApiError> {
     check_availability(&body.availability)?;
+
     let request = JoinRequest {
         listen_addr: body.listen_addr,
         advertise_addr: body.advertise_addr,
@@ -67,6 +68,7 @@ pub(crate) async fn update(
     let version = params.version("swarm")?;
     let cluster = cluster(&app)?;
     check_spec(&spec)?;
+
     let mut tokens = None;
     if params.flag("rotateWorkerToken") {
         tokens.get_or_insert_with(|| cluster.tokens.clone()).worker = new_token(&cluster);
@@ -74,12 +76,15 @@ pub(crate) async fn update(
     if params.flag("rotateManagerToken") {
         tokens.get_or_insert_with(|| cluster.tokens.clone()).manager = new_token(&cluster);
     }
+
     app.propose(Operation::UpdateCluster {
         version,
         spec: Box::new(spec),
         tokens,
     })
     .await?;
+
+    // After the update, because the same request may turn on autolock.
     if params.flag("rotateManagerUnlockKey") {
         app.propose(Operation::RotateUnlockKey {}).await?;
     }
@@ -126,16 +131,19 @@ fn check_spec(spec: &SwarmSpec) -> Result<(), ApiError> {
     if has_pem(spec, "SigningCACert") || has_pem(spec, "SigningCAKey") {
         return Err(ApiError::unimplemented(OWN_CA));
     }
+
     let expiry = spec.ca_config.node_cert_expiry;
     if expiry != Nanos::default() && expiry < MIN_CERTIFICATE_EXPIRY {
         let text = "minimum certificate expiry time is 1h0m0s";
         return Err(RequestError::rpc(RequestErrorKind::InvalidArgument, text).into());
     }
+
     if spec.raft.keep_old_snapshots.is_some_and(|count| count > 0) {
         return Err(ApiError::unimplemented(
             "managers keep only the newest snapshot; use `swarm-bin backup` to save earlier states",
         ));
     }
+
     let external = spec
         .ca_config
         .extra
@@ -199,6 +207,7 @@ impl InitBody {
         spec.encryption_config.auto_lock_managers |= self.auto_lock_managers;
         check_spec(&spec)?;
         check_availability(&self.availability)?;
+
         let default_pools = self.default_addr_pool.iter().map(|text| {
             text.parse::<IpNet>().map_err(|_| {
                 let text = truncated(text);
@@ -207,24 +216,24 @@ impl InitBody {
                 ))
             })
         });
+        let default_pools = default_pools.collect::<Result<_, _>>()?;
+
+        // In both fields, 0 means the default.
+        let Ok(data_path_port @ (0 | 1024..=49151)) = u16::try_from(self.data_path_port) else {
+            return Err(ApiError::bad_request(
+                "Datapath port must be between 1024 and 49151",
+            ));
+        };
+        let Ok(subnet_size @ 0..=29) = u8::try_from(self.subnet_size) else {
+            return Err(ApiError::bad_request(
+                "subnet size must be between 1 and 29",
+            ));
+        };
+
         Ok(InitRequest {
-            default_pools: default_pools.collect::<Result<_, _>>()?,
-            data_path_port: match u16::try_from(self.data_path_port) {
-                Ok(port @ (0 | 1024..=49151)) => port,
-                _ => {
-                    return Err(ApiError::bad_request(
-                        "Datapath port must be between 1024 and 49151",
-                    ));
-                }
-            },
-            subnet_size: match u8::try_from(self.subnet_size) {
-                Ok(size @ 0..=29) => size,
-                _ => {
-                    return Err(ApiError::bad_request(
-                        "subnet size must be between 1 and 29",
-                    ));
-                }
-            },
+            default_pools,
+            data_path_port,
+            subnet_size,
             listen_addr: self.listen_addr,
             advertise_addr: self.advertise_addr,
             data_path_addr: self.data_path_addr,
@@ -262,9 +271,9 @@ pub(crate) struct UnlockKeyBody {
 
 /// Deserialises `null` as the default value.
 pub(crate) fn nullable<'de, D: Deserializer<'de>, T: Default + Deserialize<'de>>(
-    d: D,
+    deserializer: D,
 ) -> Result<T, D::Error> {
-    Ok(Option::<T>::deserialize(d)?.unwrap_or_default())
+    Ok(Option::<T>::deserialize(deserializer)?.unwrap_or_default())
 }
 
 /// 1 h, as Docker.

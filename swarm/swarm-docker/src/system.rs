@@ -9,7 +9,7 @@ use axum::response::{IntoResponse, Response};
 use serde::Serialize;
 use swarm_node::security::tls_info;
 use swarm_node::{LocalState, LocalStatus};
-use swarm_state::object::{Cluster, Node};
+use swarm_state::object::Cluster;
 use swarm_state::spec::NodeState;
 use swarm_state::{State as SwarmState, Timestamp};
 
@@ -25,11 +25,8 @@ pub(crate) async fn ping(State(app): State<AppState>) -> Response {
 
 /// `HEAD /_ping`.
 pub(crate) async fn ping_head(State(app): State<AppState>) -> Response {
-    (
-        ping_headers(&app.node.local_status()),
-        [(header::CONTENT_LENGTH, "0")],
-    )
-        .into_response()
+    let headers = ping_headers(&app.node.local_status());
+    (headers, [(header::CONTENT_LENGTH, "0")]).into_response()
 }
 
 fn ping_headers(local: &LocalStatus) -> [(&'static str, &'static str); 4] {
@@ -56,17 +53,15 @@ pub(crate) async fn version(State(app): State<AppState>) -> Json<VersionView> {
         ("KernelVersion", kernel_release()),
         ("MinAPIVersion", MIN_API_VERSION.to_owned()),
         ("Os", "linux".to_owned()),
-    ];
-    let details = details
-        .into_iter()
-        .map(|(name, value)| (name.to_owned(), value))
-        .collect();
+    ]
+    .map(|(name, value)| (name.to_owned(), value));
+
     Json(VersionView {
         platform: PlatformView { name: PLATFORM },
         components: vec![ComponentView {
             name: "Engine",
             version: version.clone(),
-            details,
+            details: details.into(),
         }],
         version,
         api_version: MAX_API_VERSION,
@@ -90,6 +85,7 @@ pub(crate) async fn info(State(app): State<AppState>) -> Json<InfoView> {
     let config = app.node.config();
     let description = app.node.description();
     let (operating_system, os_version) = operating_system();
+
     Json(InfoView {
         id: host_id(&app.local_id("daemon")),
         containers: 0,
@@ -138,61 +134,60 @@ pub(crate) async fn info(State(app): State<AppState>) -> Json<InfoView> {
 fn warnings(app: &AppState) -> Vec<String> {
     let failures = app.node.data_plane_failures();
     let mut warnings: Vec<String> = failures.iter().map(ToString::to_string).collect();
-    let root_ca = app.node.read(|state| {
-        Some([
-            former_managers_warning(state.cluster()?),
-            rotation_warning(state),
-        ])
+
+    // Only managers know the certificate authority.
+    let ca_warnings = app.node.read(|state| {
+        let former_managers = state.cluster().and_then(former_managers_warning);
+        [former_managers, rotation_warning(state)]
     });
-    warnings.extend(root_ca.ok().flatten().into_iter().flatten().flatten());
+    warnings.extend(ca_warnings.unwrap_or_default().into_iter().flatten());
     warnings
 }
 
 /// A warning while nodes that are down delay the replacement of the certificate authority.
 fn rotation_warning(state: &SwarmState) -> Option<String> {
-    let cluster = state
-        .cluster()
-        .filter(|cluster| cluster.is_rotating_root())?;
-    let wanted = tls_info("", &cluster.root_ca.issuer().certificate).cert_issuer_public_key;
-    let absent = state
-        .nodes()
-        .values()
-        .filter(|node| node.status.state != NodeState::Ready);
-    let delaying = absent.filter(|node| {
-        node.description
-            .tls_info
-            .as_ref()
-            .is_none_or(|tls_info| tls_info.cert_issuer_public_key != wanted)
-    });
-    let nodes: Vec<&str> = delaying.map(Node::display_name).collect();
-    (!nodes.is_empty()).then(|| {
-        format!(
-            "WARNING: the old certificate authority is trusted until these nodes have new certificates: {}. Start them, or remove them with \"docker node rm\"",
-            nodes.join(", ")
-        )
-    })
+    let cluster = state.cluster()?;
+    if !cluster.is_rotating_root() {
+        return None;
+    }
+
+    let new_issuer = tls_info("", &cluster.root_ca.issuer().certificate).cert_issuer_public_key;
+    let mut delaying = Vec::new();
+    for node in state.nodes().values() {
+        let tls_info = node.description.tls_info.as_ref();
+        let has_new_certificate =
+            tls_info.is_some_and(|info| info.cert_issuer_public_key == new_issuer);
+        if node.status.state != NodeState::Ready && !has_new_certificate {
+            delaying.push(node.display_name());
+        }
+    }
+    if delaying.is_empty() {
+        return None;
+    }
+
+    Some(format!(
+        "WARNING: the old certificate authority is trusted until these nodes have new certificates: {}. Start them, or remove them with \"docker node rm\"",
+        delaying.join(", ")
+    ))
 }
 
 /// A warning while nodes that are not managers any more may have the key of the certificate
 /// authority.
 fn former_managers_warning(cluster: &Cluster) -> Option<String> {
-    let nodes: Vec<&str> = cluster
-        .root_ca
-        .issuer()
-        .former_managers
-        .iter()
-        .map(|node| node.as_str())
-        .collect();
-    (!nodes.is_empty()).then(|| {
-        format!(
-            "WARNING: former managers may still have the key of the swarm's certificate authority: {}. Replace it with \"docker swarm ca --rotate\"",
-            nodes.join(", ")
-        )
-    })
+    let former_managers = &cluster.root_ca.issuer().former_managers;
+    if former_managers.is_empty() {
+        return None;
+    }
+
+    let nodes: Vec<&str> = former_managers.iter().map(|node| node.as_str()).collect();
+    Some(format!(
+        "WARNING: former managers may still have the key of the swarm's certificate authority: {}. Replace it with \"docker swarm ca --rotate\"",
+        nodes.join(", ")
+    ))
 }
 
-/// The swarm part of `docker info`. Without a majority of the managers, it contains the error
-/// instead of the swarm's state.
+/// The swarm part of `docker info`. Without a quorum, it contains the error instead of the swarm's
+/// state.
 async fn swarm_info(app: &AppState) -> SwarmInfoView {
     let mut local = app.node.local_status();
     if local.is_manager
@@ -200,19 +195,23 @@ async fn swarm_info(app: &AppState) -> SwarmInfoView {
     {
         local.error = error.message;
     }
-    let from_state = app.node.read(|state| {
-        let managers = state.nodes().values();
-        let managers =
-            managers.filter_map(|node| Some((node.id, node.manager.as_ref()?.addr.clone())));
-        (
-            state.cluster().map(ClusterView::new),
-            state.nodes().len(),
-            managers.collect(),
-        )
-    });
-    // Workers do not have the state.
-    let from_state = from_state.ok().filter(|_| local.error.is_empty());
-    let (cluster, nodes, managers) = from_state.unwrap_or((None, 0, local.managers));
+
+    // A worker, or a manager with an error, only reports the managers that it knows locally.
+    let mut cluster = None;
+    let mut nodes = 0;
+    let mut managers = local.managers;
+    if local.error.is_empty() {
+        let _ = app.node.read(|state| {
+            cluster = state.cluster().map(ClusterView::new);
+            nodes = state.nodes().len();
+            managers = state
+                .nodes()
+                .values()
+                .filter_map(|node| Some((node.id, node.manager.as_ref()?.addr.clone())))
+                .collect();
+        });
+    }
+
     let manager_count = if cluster.is_some() { managers.len() } else { 0 };
     let remote_managers: Vec<_> = managers
         .into_iter()
@@ -221,6 +220,7 @@ async fn swarm_info(app: &AppState) -> SwarmInfoView {
             addr,
         })
         .collect();
+
     SwarmInfoView {
         node_id: local.node_id.map(|id| id.to_string()).unwrap_or_default(),
         node_addr: local.addr.map(|addr| addr.to_string()).unwrap_or_default(),
@@ -259,10 +259,10 @@ fn operating_system() -> (String, String) {
 }
 
 fn os_release_field<'a>(os_release: &'a str, key: &str) -> Option<&'a str> {
-    let value = os_release
+    os_release
         .lines()
-        .find_map(|line| line.strip_prefix(key)?.strip_prefix('='));
-    value.map(|value| value.trim_matches('"'))
+        .find_map(|line| line.strip_prefix(key)?.strip_prefix('='))
+        .map(|value| value.trim_matches('"'))
 }
 
 /// Go's name of the architecture.

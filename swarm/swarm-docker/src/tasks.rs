@@ -55,12 +55,19 @@ impl TaskFilter {
     fn new(app: &AppState, params: &Params) -> Result<Self, ApiError> {
         let filters = params.filters(FILTER_KEYS)?;
         filters.check_values("desired-state", STATE_NAMES)?;
-        let services = filters.values("service");
-        let services = services.map(|term| app.find(|state| Ok(state.find_service(term)?.id)));
-        let nodes = filters.values("node").map(|term| nodes::find(app, term));
+
+        let services = filters
+            .values("service")
+            .map(|term| app.find(|state| Ok(state.find_service(term)?.id)))
+            .collect::<Result<_, _>>()?;
+        let nodes = filters
+            .values("node")
+            .map(|term| nodes::find(app, term))
+            .collect::<Result<_, _>>()?;
+
         Ok(Self {
-            services: services.collect::<Result<_, _>>()?,
-            nodes: nodes.collect::<Result<_, _>>()?,
+            services,
+            nodes,
             up_to_date: filters.boolean("_up-to-date")?,
             filters,
         })
@@ -73,22 +80,29 @@ impl TaskFilter {
             nodes,
             up_to_date,
         } = self;
-        filters.prefix("id", task.id.as_str())
+        let matches_service = services.is_empty() || services.contains(&task.service_id);
+        let matches_node =
+            nodes.is_empty() || task.node_id.is_some_and(|node| nodes.contains(&node));
+
+        matches_service
+            && matches_node
+            && filters.prefix("id", task.id.as_str())
             && filters.prefix("name", &task.container_name())
             && filters.exact("desired-state", task.desired_state.as_str())
             && filters.exact("runtime", "container")
             && self.matches_labels(state, task)
-            && (services.is_empty() || services.contains(&task.service_id))
-            && (nodes.is_empty() || task.node_id.is_some_and(|node| nodes.contains(&node)))
             && up_to_date.is_none_or(|up_to_date| state.is_up_to_date(task) == up_to_date)
     }
 
     /// Compares the labels of the task's service.
     fn matches_labels(&self, state: &SwarmState, task: &Task) -> bool {
-        self.filters.values("label").next().is_none()
-            || state
-                .service(task.service_id)
-                .is_some_and(|service| self.filters.labels("label", &service.spec.labels))
+        if self.filters.values("label").next().is_none() {
+            return true;
+        }
+
+        state
+            .service(task.service_id)
+            .is_some_and(|service| self.filters.labels("label", &service.spec.labels))
     }
 }
 

@@ -103,5 +103,5 @@ pub(crate) async fn page_not_found() -> ApiError {
 }
 
 const SERVICE_HINT: &str = "use `docker service create` to run a program";
-/// Time limit for reading the body of a request that gets an error.
+/// Timeout for reading the body of a request that gets an error.
 const BODY_TIMEOUT: Duration = Duration::from_secs(1);

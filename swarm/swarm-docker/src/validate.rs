@@ -12,17 +12,21 @@ use swarm_state::{RequestError, RequestErrorKind};
 /// Checks the values of a service.
 pub(crate) fn check_service(spec: &ServiceSpec) -> Result<(), RequestError> {
     let template = &spec.task_template;
-    for resources in template
-        .resources
-        .iter()
-        .flat_map(|it| [&it.limits, &it.reservations])
-    {
-        resources.as_ref().map_or(Ok(()), check_resources)?;
+    if let Some(resources) = &template.resources {
+        for limits in [&resources.limits, &resources.reservations]
+            .into_iter()
+            .flatten()
+        {
+            check_resources(limits)?;
+        }
     }
+
     let policy = template.restart_policy();
     check_duration("restart-delay", policy.delay)?;
     check_duration("restart-window", policy.window)?;
+
     if let Some(container) = &template.container_spec {
+        // Expanding a copy finds invalid placeholders now, not when the first task starts.
         let values = Placeholders {
             service_labels: Some(&spec.labels),
             ..Placeholders::default()
@@ -32,6 +36,7 @@ pub(crate) fn check_service(spec: &ServiceSpec) -> Result<(), RequestError> {
             check_dns(dns)?;
         }
     }
+
     if spec.mode.is_job() && spec.update_config.is_some() {
         return Err(invalid("Jobs may not have an update config"));
     }
@@ -45,6 +50,7 @@ fn check_resources(resources: &ResourceLimits) -> Result<(), RequestError> {
         memory_bytes,
         ..
     } = *resources;
+
     if nano_cpus != 0 && nano_cpus < MIN_NANO_CPUS {
         let cpus = nano_cpus as f64 / 1e9;
         return Err(invalid(format!(

@@ -21,6 +21,7 @@ pub const MIN_API_VERSION: &str = "1.24";
 /// Removes the version from paths before they are routed. A path without a version means the newest
 /// one.
 pub(crate) fn route_versions(routes: Router) -> Router {
+    // A layer of the router would run after the routing, which is too late to change the path.
     let routes = TowerToHyperService::new(routes);
     Router::new().fallback(move |request: Request| {
         let routes = routes.clone();
@@ -55,6 +56,7 @@ fn strip_version(mut request: Request) -> Result<Request, ApiError> {
     let Some((version, rest)) = split_version(path) else {
         return Ok(request);
     };
+
     check_version(version)?;
     let uri = Uri::try_from(rest).map_err(|_| ApiError::not_found("page not found"))?;
     *request.uri_mut() = uri;
@@ -69,17 +71,15 @@ fn split_version(path: &str) -> Option<(ApiVersion, &str)> {
 }
 
 fn check_version(version: ApiVersion) -> Result<(), ApiError> {
-    if MIN_API_VERSION
-        .parse()
-        .is_ok_and(|min: ApiVersion| version < min)
+    if let Ok(min) = MIN_API_VERSION.parse::<ApiVersion>()
+        && version < min
     {
         return Err(ApiError::bad_request(format!(
             "client version {version} is too old. Minimum supported API version is {MIN_API_VERSION}, please upgrade your client to a newer version"
         )));
     }
-    if MAX_API_VERSION
-        .parse()
-        .is_ok_and(|max: ApiVersion| version > max)
+    if let Ok(max) = MAX_API_VERSION.parse::<ApiVersion>()
+        && version > max
     {
         return Err(ApiError::bad_request(format!(
             "client version {version} is too new. Maximum supported API version is {MAX_API_VERSION}"

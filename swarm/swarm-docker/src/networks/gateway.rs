@@ -18,17 +18,18 @@ pub(super) async fn create(app: &AppState, spec: &NetworkSpec) -> Result<String,
             format!("network with name {GATEWAY_BRIDGE} already exists"),
         ));
     }
+
+    // Clients may repeat Docker's default options, but cannot change them.
     let fixed = gateway_options();
-    if let Some((name, _)) = spec
-        .options
-        .iter()
-        .find(|(name, value)| fixed.get(*name) != Some(value))
-    {
-        let name = truncated(name);
-        return Err(ApiError::bad_request(format!(
-            "the option {name} of {GATEWAY_BRIDGE} cannot be changed; leave it out"
-        )));
+    for (name, value) in &spec.options {
+        if fixed.get(name) != Some(value) {
+            return Err(ApiError::bad_request(format!(
+                "the option {} of {GATEWAY_BRIDGE} cannot be changed; leave it out",
+                truncated(name)
+            )));
+        }
     }
+
     let address = address(spec).ok_or_else(|| {
         ApiError::bad_request(format!(
             "{GATEWAY_BRIDGE} needs one IPv4 --subnet, and can have a --gateway in it; leave out all other flags"
@@ -43,17 +44,20 @@ fn address(spec: &NetworkSpec) -> Option<Ipv4Net> {
     let [config] = spec.subnets() else {
         return None;
     };
-    let is_plain = !(spec.internal || spec.ingress || spec.enable_ipv6 == Some(true))
-        && spec.labels.is_empty()
-        && config.ip_range.is_empty()
-        && config.auxiliary_addresses.is_empty();
+    let has_flags = spec.internal || spec.ingress || spec.enable_ipv6 == Some(true);
+    let limits_addresses = !config.ip_range.is_empty() || !config.auxiliary_addresses.is_empty();
+    if has_flags || limits_addresses || !spec.labels.is_empty() {
+        return None;
+    }
+
     let subnet: Ipv4Net = config.subnet.parse().ok()?;
     let gateway: Ipv4Addr = if config.gateway.is_empty() {
         subnet.hosts().next()?
     } else {
         config.gateway.parse().ok()?
     };
-    Ipv4Net::new(gateway, subnet.prefix_len())
-        .ok()
-        .filter(|_| is_plain && subnet.contains(&gateway))
+    if !subnet.contains(&gateway) {
+        return None;
+    }
+    Ipv4Net::new(gateway, subnet.prefix_len()).ok()
 }

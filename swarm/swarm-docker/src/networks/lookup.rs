@@ -13,26 +13,23 @@ use crate::view::{NetworkView, SubnetView};
 /// Returns the networks of this node, and those of the swarm: on a manager all, on a worker those
 /// of its tasks.
 pub(super) fn all(app: &AppState) -> Vec<NetworkView> {
-    let of_swarm = app
+    let mut networks: Vec<NetworkView> = app
         .node
-        .read(|state| state.networks().values().map(NetworkView::new).collect());
-    let mut networks: Vec<_> = of_swarm.unwrap_or_else(|_| {
-        app.node
-            .networks()
-            .iter()
-            .map(NetworkView::assigned)
-            .collect()
-    });
-    networks.extend(
-        PREDEFINED
-            .iter()
-            .map(|(name, driver)| local_network(app, name, driver)),
-    );
-    networks.extend(
-        app.node
-            .gateway_network()
-            .map(|subnet| gateway_bridge(app, subnet)),
-    );
+        .read(|state| state.networks().values().map(NetworkView::new).collect())
+        .unwrap_or_else(|_| {
+            app.node
+                .networks()
+                .iter()
+                .map(NetworkView::assigned)
+                .collect()
+        });
+
+    for (name, driver) in PREDEFINED {
+        networks.push(local_network(app, name, driver));
+    }
+    if let Some(subnet) = app.node.gateway_network() {
+        networks.push(gateway_bridge(app, subnet));
+    }
     networks
 }
 
@@ -47,6 +44,7 @@ pub(super) fn find(
         .into_iter()
         .filter(|network| scope.is_empty() || network.scope == scope)
         .collect();
+
     let matched_by = if matching.iter().any(|network| network.id == term) {
         matching.retain(|network| network.id == term);
         "ID"
@@ -57,6 +55,7 @@ pub(super) fn find(
         matching.retain(|network| !term.is_empty() && network.id.starts_with(term));
         "ID prefix"
     };
+
     let count = matching.len();
     match matching.pop() {
         None => Err(ApiError::not_found(format!("network {term} not found"))),
@@ -76,19 +75,25 @@ pub(crate) fn service_network(app: &AppState, term: &str) -> Result<String, ApiE
         let network = state.find_network(term).ok()?;
         (network.id.as_str() == term || network.spec.name == term).then_some(network.id)
     })?;
-    if let Some(id) = in_swarm.filter(|_| term != GATEWAY_BRIDGE) {
+    if let Some(id) = in_swarm
+        && term != GATEWAY_BRIDGE
+    {
         return Ok(id.to_string());
     }
+
+    // The term may also be an ID prefix, or mean a network of this node.
     let network = find(all(app), term, "")?;
     if network.id == app.local_id(NetworkTarget::HOST) {
         return Ok(NetworkTarget::HOST.to_owned());
     }
-    let id = network.id.parse::<NetworkId>();
-    id.map(|id| id.to_string()).map_err(|_| {
-        ApiError::forbidden(format!(
+
+    // Local networks have IDs of another format.
+    let Ok(id) = network.id.parse::<NetworkId>() else {
+        return Err(ApiError::forbidden(format!(
             "The network {term} cannot be used with services. Only networks scoped to the swarm can be used, such as those created with the overlay driver."
-        ))
-    })
+        )));
+    };
+    Ok(id.to_string())
 }
 
 /// Whether the network exists on every node, and cannot be created or removed.

@@ -36,6 +36,7 @@ pub(crate) async fn list(
     filters.check_values("scope", &["swarm", "local", "global"])?;
     filters.check_values("type", &["custom", "builtin"])?;
     let dangling = filters.boolean("dangling")?;
+
     let mut networks = lookup::all(&app);
     networks.retain(|network| {
         let kind = if lookup::is_predefined(&network.name) {
@@ -69,6 +70,8 @@ pub(crate) async fn inspect(
         params.text("scope")
     };
     let view = lookup::find(lookup::all(&app), &term, scope)?;
+
+    // Local networks have IDs of another format, and no details.
     let Ok(id) = view.id.parse::<NetworkId>() else {
         return Ok(Json(view));
     };
@@ -82,17 +85,17 @@ pub(crate) async fn create(
 ) -> Result<(StatusCode, Json<CreateResponse>), ApiError> {
     if spec.name == lookup::GATEWAY_BRIDGE && matches!(spec.driver.as_str(), "" | "bridge") {
         let id = gateway::create(&app, &spec).await?;
-        return Ok((
-            StatusCode::CREATED,
-            Json(CreateResponse {
-                id,
-                warning: String::new(),
-            }),
-        ));
+        let created = CreateResponse {
+            id,
+            warning: String::new(),
+        };
+        return Ok((StatusCode::CREATED, Json(created)));
     }
+
     let spec = Box::new(validate(&app, spec)?);
     let id = NetworkId::from_random(rand::random());
     let reply = app.propose(Operation::CreateNetwork { id, spec }).await?;
+
     let created = CreateResponse {
         id: id.to_string(),
         warning: warning(reply).unwrap_or_default(),
@@ -112,14 +115,18 @@ pub(crate) async fn remove(
             "{name} is a pre-defined network and cannot be removed"
         )));
     }
+
     if name == lookup::GATEWAY_BRIDGE && app.node.local_status().state == LocalState::Inactive {
         app.node.set_gateway_network(None).await?;
         return Ok(StatusCode::NO_CONTENT);
     }
+
+    // Only the gateway bridge is left of the local networks, and the swarm uses it.
     let Ok(id) = network.id.parse::<NetworkId>() else {
         let text = format!("error while removing network: network {name} has active endpoints");
         return Err(ApiError::forbidden(text));
     };
+
     app.propose(Operation::RemoveNetwork { id }).await?;
     Ok(StatusCode::NO_CONTENT)
 }
@@ -144,6 +151,7 @@ pub(crate) async fn rotate_keys(
             Some(Duration::from_secs(seconds))
         }
     };
+
     let network = lookup::find(lookup::all(&app), &term, "")?;
     let Ok(id) = network.id.parse::<NetworkId>() else {
         let text = format!(
@@ -173,6 +181,7 @@ pub(crate) async fn grow(
         );
         return Err(ApiError::bad_request(text));
     };
+
     let reply = app
         .propose(Operation::GrowNetwork {
             id,
@@ -191,6 +200,7 @@ pub(crate) async fn prune(
     params: Params,
 ) -> Result<Json<PruneResponse>, ApiError> {
     let filters = params.filters(&["label", "label!", "until"])?;
+
     let is_manager = app.node.local_status().is_manager;
     let networks_deleted = if is_manager {
         remove_unused(&app, &filters).await?
@@ -239,6 +249,8 @@ fn with_details(app: &AppState, view: NetworkView, id: NetworkId, verbose: bool)
             ..NetworkView::new(network).with_containers(state, network, app.own_node_id())
         })
     });
+
+    // A worker has no state, so it keeps the view of its assignment. It still knows the peers.
     let mut view = details.ok().flatten().unwrap_or(view);
     let mut peers = app.node.network_peers(id);
     peers.sort_by_key(|peer| peer.addr);
@@ -270,6 +282,7 @@ fn validate(app: &AppState, mut spec: NetworkSpec) -> Result<NetworkSpec, ApiErr
             "the network driver {driver} is not supported; use --driver overlay"
         )));
     }
+
     let local = app.node.local_status();
     if local.state == LocalState::Active && !local.is_manager {
         return Err(ApiError::forbidden(NOT_ON_WORKERS));
@@ -280,6 +293,7 @@ fn validate(app: &AppState, mut spec: NetworkSpec) -> Result<NetworkSpec, ApiErr
             error.message,
         ));
     }
+
     if name == lookup::GATEWAY_BRIDGE {
         return Err(ApiError::new(
             StatusCode::CONFLICT,
@@ -299,7 +313,10 @@ fn validate(app: &AppState, mut spec: NetworkSpec) -> Result<NetworkSpec, ApiErr
             ipam.driver
         )));
     }
+
     check_mtu(&spec).map_err(ApiError::bad_request)?;
+
+    // These fields belong to the request, not to the network, so they are not stored.
     spec.extra.remove("CheckDuplicate");
     let config_only = spec
         .extra
@@ -314,6 +331,7 @@ fn validate(app: &AppState, mut spec: NetworkSpec) -> Result<NetworkSpec, ApiErr
             "configuration-only networks are not supported; leave out --config-only and --config-from",
         ));
     }
+
     Ok(spec)
 }
 
@@ -322,43 +340,54 @@ fn check_mtu(spec: &NetworkSpec) -> Result<(), String> {
     let Some(mtu) = max_mtu(&spec.options)? else {
         return Ok(());
     };
-    let is_encrypted = spec.options.contains_key("encrypted");
-    let inner = if is_encrypted {
-        mtu::inner_encrypted
-    } else {
-        mtu::inner
-    };
-    // The tunnels need 20 bytes more between nodes that use IPv6 themselves.
-    let missing = mtu::MIN_IPV6.saturating_sub(inner(mtu, IpVersion::V4));
-    let has_ipv6 =
-        spec.enable_ipv6 == Some(true) || spec.subnets().iter().any(|it| it.subnet.contains(':'));
-    if missing == 0 || !has_ipv6 {
+    let has_ipv6_subnet = spec
+        .subnets()
+        .iter()
+        .any(|config| config.subnet.contains(':'));
+    if spec.enable_ipv6 != Some(true) && !has_ipv6_subnet {
         return Ok(());
     }
+
+    // This assumes an IPv4 underlay. Between nodes that use IPv6, the tunnel needs 20 bytes more.
+    let inner_mtu = if spec.options.contains_key("encrypted") {
+        mtu::inner_encrypted(mtu, IpVersion::V4)
+    } else {
+        mtu::inner(mtu, IpVersion::V4)
+    };
+    let missing = mtu::MIN_IPV6.saturating_sub(inner_mtu);
+    if missing == 0 {
+        return Ok(());
+    }
+
     Err(format!(
         "an MTU of {mtu} is too small for IPv6 in the network: use at least {}, or leave out --ipv6",
         mtu + missing
     ))
 }
 
+/// Removes the unused networks that match the filters, and returns their names.
 async fn remove_unused(app: &AppState, filters: &Filters) -> Result<Option<Vec<String>>, ApiError> {
     let mut until = None;
     for text in filters.values("until") {
-        let time = clock::parse_time_or_age(text);
-        until = Some(time.ok_or_else(|| {
-            ApiError::bad_request(format!("invalid filter 'until={}'", truncated(text)))
-        })?);
+        let Some(time) = clock::parse_time_or_age(text) else {
+            let message = format!("invalid filter 'until={}'", truncated(text));
+            return Err(ApiError::bad_request(message));
+        };
+        until = Some(time);
     }
-    let unused = lookup::all(app).into_iter().filter(|network| {
-        is_dangling(app, network)
-            && until.is_none_or(|until| network.created < until)
-            && filters.labels("label", &network.labels)
-            && !filters
-                .values("label!")
-                .any(|label| has_label(&network.labels, label))
+
+    let mut unused = lookup::all(app);
+    unused.retain(|network| {
+        let is_old_enough = until.is_none_or(|until| network.created < until);
+        let is_excluded = filters
+            .values("label!")
+            .any(|label| has_label(&network.labels, label));
+        let matches_labels = filters.labels("label", &network.labels) && !is_excluded;
+        is_old_enough && matches_labels && is_dangling(app, network)
     });
+
     let mut deleted = Vec::new();
-    for network in unused.collect::<Vec<_>>() {
+    for network in unused {
         let Ok(id) = network.id.parse() else { continue };
         match app.node.propose(Operation::RemoveNetwork { id }).await {
             Ok(_) => deleted.push(network.name),
@@ -374,6 +403,7 @@ fn is_dangling(app: &AppState, network: &NetworkView) -> bool {
     let Ok(id) = network.id.parse::<NetworkId>() else {
         return false;
     };
+
     let unused = app.node.read(|state| {
         let attached = state
             .containers()
@@ -427,17 +457,6 @@ mod tests {
 
     #[test]
     fn networks_with_ipv6_need_an_mtu_that_suffices_for_it() {
-        let check = |mtu: &str, ipv6: bool, encrypted: bool| {
-            let mut spec = NetworkSpec {
-                enable_ipv6: Some(ipv6),
-                ..NetworkSpec::default()
-            };
-            spec.options
-                .insert("com.docker.network.driver.mtu".to_owned(), mtu.to_owned());
-            spec.options
-                .extend(encrypted.then(|| ("encrypted".to_owned(), String::new())));
-            check_mtu(&spec)
-        };
         assert_eq!(check("1329", false, false), Ok(()));
         assert_eq!(check("1330", true, false), Ok(()));
         assert_eq!(check("1362", true, true), Ok(()));
@@ -451,5 +470,18 @@ mod tests {
                 .unwrap_err()
                 .contains("use at least 1362")
         );
+    }
+
+    fn check(mtu: &str, ipv6: bool, encrypted: bool) -> Result<(), String> {
+        let mut spec = NetworkSpec {
+            enable_ipv6: Some(ipv6),
+            ..NetworkSpec::default()
+        };
+        spec.options
+            .insert("com.docker.network.driver.mtu".to_owned(), mtu.to_owned());
+        if encrypted {
+            spec.options.insert("encrypted".to_owned(), String::new());
+        }
+        check_mtu(&spec)
     }
 }

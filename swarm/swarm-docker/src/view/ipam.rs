@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 use overlay_ipam::{AddressState, NetworkKey, Owner, OwnerKey};
 use serde::Serialize;
-use swarm_state::{NetworkId, State, Timestamp};
+use swarm_state::{NetworkId, NodeId, State, Timestamp};
 
 /// Status of a network, as in version 1.52 of the API.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize)]
@@ -113,6 +113,7 @@ impl AuditView {
             .services()
             .values()
             .flat_map(|service| &service.endpoint.ports);
+
         Self {
             networks: networks.len(),
             subnets: networks.clone().map(|network| network.subnets.len()).sum(),
@@ -130,10 +131,9 @@ impl ExplanationView {
     pub fn new(state: &State, address: IpAddr) -> Self {
         let explanation = state.ipam().explain(address);
         let mut view = Self::without_text(state, address, &explanation.state);
-        view.text = view.sentence(matches!(
-            explanation.state,
-            AddressState::Free { dynamic: false, .. }
-        ));
+        let out_of_range = matches!(explanation.state, AddressState::Free { dynamic: false, .. });
+        view.text = view.sentence(out_of_range);
+
         if let Some((node, route)) = &explanation.excluded {
             let node = node_name(state, node);
             view.text.push_str(&format!(
@@ -198,16 +198,15 @@ impl ExplanationView {
     }
 
     fn empty(address: IpAddr, state: AddressStateView) -> Self {
-        let (network, subnet, holder, text) = Default::default();
         Self {
             address,
-            network,
-            subnet,
+            network: String::new(),
+            subnet: String::new(),
             state,
-            holder,
+            holder: String::new(),
             since: None,
             until: None,
-            text,
+            text: String::new(),
         }
     }
 
@@ -224,10 +223,10 @@ impl ExplanationView {
             .ok()
             .and_then(|id: NetworkId| state.network(id));
         let name = network.map_or(key.as_str(), |network| network.spec.name.as_str());
-        let (network, subnet) = (name.to_owned(), subnet.to_string());
+
         Self {
-            network,
-            subnet,
+            network: name.to_owned(),
+            subnet: subnet.to_string(),
             ..Self::empty(address, address_state)
         }
     }
@@ -245,6 +244,7 @@ impl ExplanationView {
             "" => format!("{address} is in {subnet}, whose network was removed"),
             name => format!("{address} is in {subnet} of network {name}"),
         };
+
         match self.state {
             AddressStateView::Leased => {
                 let since = self
@@ -284,21 +284,7 @@ fn timestamp(since_1970_ms: u64) -> Timestamp {
 /// Returns the name of an address's owner, and the time when that object was created.
 fn holder(state: &State, owner: &Owner) -> (String, Option<Timestamp>) {
     match owner {
-        Owner::Task(id) => {
-            let id = id.to_string().parse().ok();
-            let task = id.and_then(|id| state.task(id));
-            let container = id.and_then(|id| state.containers().get(&id));
-            let (name, node, since) = match (task, container) {
-                (Some(task), _) => (&task.name, task.node_id, Some(task.meta.created_at)),
-                (None, Some(container)) => (&container.name, Some(container.node_id), None),
-                (None, None) => return (owner.to_string(), None),
-            };
-            let node = node.and_then(|node| state.node(node));
-            let location = node
-                .map(|node| format!(" on {}", node.description.hostname))
-                .unwrap_or_default();
-            (format!("task {name}{location}"), since)
-        }
+        Owner::Task(id) => task_holder(state, id).unwrap_or_else(|| (owner.to_string(), None)),
         Owner::Vip(id) => {
             let service = id.to_string().parse().ok().and_then(|id| state.service(id));
             let Some(service) = service else {
@@ -311,6 +297,28 @@ fn holder(state: &State, owner: &Owner) -> (String, Option<Timestamp>) {
         }
         Owner::Node(id) => (node_name(state, id), None),
         Owner::Gateway | Owner::Static(_) | Owner::Aux(_) => (owner.to_string(), None),
+    }
+}
+
+/// Tasks and attached containers have the same kind of owner.
+fn task_holder(state: &State, id: &OwnerKey) -> Option<(String, Option<Timestamp>)> {
+    let id = id.to_string().parse().ok()?;
+    if let Some(task) = state.task(id) {
+        let name = task_name(state, &task.name, task.node_id);
+        return Some((name, Some(task.meta.created_at)));
+    }
+
+    let container = state.containers().get(&id)?;
+    Some((
+        task_name(state, &container.name, Some(container.node_id)),
+        None,
+    ))
+}
+
+fn task_name(state: &State, name: &str, node: Option<NodeId>) -> String {
+    match node.and_then(|node| state.node(node)) {
+        Some(node) => format!("task {name} on {}", node.description.hostname),
+        None => format!("task {name}"),
     }
 }
 

@@ -206,6 +206,7 @@ impl ContainerView {
         let ipv4 = attachment.addresses.iter().find(|net| net.addr().is_ipv4());
         let ipv6 = attachment.addresses.iter().find(|net| net.addr().is_ipv6());
         let endpoint_id = sha256_hex(&[name.as_bytes(), network.id.as_str().as_bytes()]);
+
         Self {
             endpoint_id,
             mac_address: attachment.mac,
@@ -265,26 +266,22 @@ fn has_v6(subnets: &[Subnet]) -> bool {
 fn containers(state: &State, network: &Network, node: NodeId) -> BTreeMap<String, ContainerView> {
     let mut all = BTreeMap::new();
     for task in state.tasks_on(node).filter(|task| !task.has_ended()) {
-        let (Some(attachment), Some(container)) =
-            (task.attachment(network.id), &task.status.container)
-        else {
-            continue;
-        };
-        all.insert(
-            container.id.clone(),
-            ContainerView::new(task.container_name(), network, attachment),
-        );
+        if let Some(attachment) = task.attachment(network.id)
+            && let Some(container) = &task.status.container
+        {
+            let view = ContainerView::new(task.container_name(), network, attachment);
+            all.insert(container.id.clone(), view);
+        }
     }
-    for container in state
-        .containers()
-        .values()
-        .filter(|container| container.node_id == node)
-    {
-        if container.attachment.network_id == network.id {
+
+    for container in state.containers().values() {
+        if container.node_id == node && container.attachment.network_id == network.id {
             let view = ContainerView::new(container.name.clone(), network, &container.attachment);
             all.insert(container.container.clone(), view);
         }
     }
+
+    // The node's own endpoint has the names of Docker's load balancer sandbox.
     if let Some(attachment) = node_attachment(state, network, node) {
         let name = &network.spec.name;
         let key = if network.is_ingress() {
@@ -297,5 +294,6 @@ fn containers(state: &State, network: &Network, node: NodeId) -> BTreeMap<String
             ContainerView::new(format!("{name}-endpoint"), network, &attachment),
         );
     }
+
     all
 }

@@ -59,6 +59,7 @@ impl NodeView {
                 addr: manager.addr.clone(),
             }
         });
+
         Self {
             meta: MetaView::new(&node.id, node.meta),
             spec: node.spec.clone(),
@@ -76,10 +77,10 @@ impl NodeView {
 /// Returns the address from which the node is connected or, if it is unknown, the address of its
 /// manager.
 fn address(node: &Node) -> String {
-    let of_node = node.status.addr.filter(|addr| !addr.is_unspecified());
-    let addr = of_node
-        .or_else(|| manager_address(node))
-        .or(node.status.addr);
+    let addr = match node.status.addr {
+        Some(addr) if !addr.is_unspecified() => Some(addr),
+        unknown => manager_address(node).or(unknown),
+    };
     addr.map(|addr| addr.to_string()).unwrap_or_default()
 }
 

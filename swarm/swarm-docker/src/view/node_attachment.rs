@@ -1,5 +1,8 @@
 //! The endpoint that a node itself has in a network.
 
+use std::net::IpAddr;
+
+use overlay_core::MacAddr;
 use swarm_state::object::{Attachment, Network};
 use swarm_state::{NodeId, State};
 
@@ -10,11 +13,14 @@ pub(super) fn node_attachment(
     node: NodeId,
 ) -> Option<Attachment> {
     let addresses = state.node(node)?.attachments.get(&network.id)?.clone();
-    let v4 = addresses.iter().find_map(|addr| match addr.addr() {
-        std::net::IpAddr::V4(v4) => Some(v4),
-        std::net::IpAddr::V6(_) => None,
-    });
-    let mac = overlay_core::MacAddr::from_ipv4(v4?);
+
+    // The state stores no MAC address for nodes: it is derived from the IPv4 address.
+    let ipv4 = addresses.iter().find_map(|addr| match addr.addr() {
+        IpAddr::V4(ipv4) => Some(ipv4),
+        IpAddr::V6(_) => None,
+    })?;
+    let mac = MacAddr::from_ipv4(ipv4);
+
     Some(Attachment {
         network_id: network.id,
         addresses,

@@ -82,9 +82,14 @@ pub struct JobStatusView {
 
 impl ServiceView {
     pub fn new(service: &Service) -> Self {
-        let dnsrr = service.endpoint.spec.mode() == EndpointMode::Dnsrr;
-        // Docker allocates nothing for such a service, and shows an empty specification.
-        let has_no_endpoint = dnsrr && service.endpoint.ports.is_empty();
+        // For a service in DNS round-robin mode without ports, Docker allocates no endpoint and
+        // shows an empty specification.
+        let is_dnsrr = service.endpoint.spec.mode() == EndpointMode::Dnsrr;
+        let endpoint_spec = if is_dnsrr && service.endpoint.ports.is_empty() {
+            EndpointSpec::default()
+        } else {
+            with_endpoint_defaults(service.endpoint.spec.clone())
+        };
         let virtual_ips = service
             .endpoint
             .virtual_ips
@@ -93,16 +98,13 @@ impl ServiceView {
                 network_id: vip.network.to_string(),
                 addr: vip.addr,
             });
+
         Self {
             meta: MetaView::new(&service.id, service.meta),
             spec: with_fixed_values(&service.spec),
             previous_spec: service.previous_spec.as_ref().map(with_fixed_values),
             endpoint: EndpointView {
-                spec: if has_no_endpoint {
-                    EndpointSpec::default()
-                } else {
-                    with_endpoint_defaults(service.endpoint.spec.clone())
-                },
+                spec: endpoint_spec,
                 ports: with_port_defaults(service.endpoint.ports.clone()),
                 virtual_ips: virtual_ips.collect(),
             },
@@ -136,28 +138,35 @@ impl ServiceView {
         if let Some(container) = &mut template.container_spec {
             container.stop_grace_period = Some(container.stop_grace_period());
         }
+
         let mut policy = template.restart_policy();
         policy.condition.get_or_insert(RestartCondition::Any);
         policy.delay = Some(policy.delay());
         policy.max_attempts.get_or_insert(0);
         template.restart_policy = Some(policy);
-        let configs = [&mut self.spec.update_config, &mut self.spec.rollback_config];
-        // A job cannot have them, and clients send the answer back in updates.
-        for config in configs.into_iter().filter(|_| !self.spec.mode.is_job()) {
-            let config = config.get_or_insert_with(|| UpdateConfig {
-                parallelism: 1,
-                ..UpdateConfig::default()
-            });
-            config.failure_action.get_or_insert(FailureAction::Pause);
-            config.monitor = config
-                .monitor
-                .filter(|monitor| monitor.0 > 0)
-                .or(Some(Nanos::from_secs(5)));
-            config.order.get_or_insert(UpdateOrder::StopFirst);
+
+        // A job cannot have an update config, and clients send this response back in updates.
+        if !self.spec.mode.is_job() {
+            insert_update_defaults(&mut self.spec.update_config);
+            insert_update_defaults(&mut self.spec.rollback_config);
         }
+
         let endpoint = self.spec.endpoint_spec.get_or_insert_default();
         endpoint.mode.get_or_insert(EndpointMode::Vip);
         self
+    }
+}
+
+fn insert_update_defaults(config: &mut Option<UpdateConfig>) {
+    let config = config.get_or_insert_with(|| UpdateConfig {
+        parallelism: 1,
+        ..UpdateConfig::default()
+    });
+
+    config.failure_action.get_or_insert(FailureAction::Pause);
+    config.order.get_or_insert(UpdateOrder::StopFirst);
+    if config.monitor.is_none_or(|monitor| monitor.0 <= 0) {
+        config.monitor = Some(Nanos::from_secs(5));
     }
 }
 
@@ -172,20 +181,20 @@ fn with_fixed_values(spec: &ServiceSpec) -> ServiceSpec {
     if spec.task_template.runtime.is_empty() {
         spec.task_template.runtime = RUNTIME.to_owned();
     }
+
     if let Some(container) = &mut spec.task_template.container_spec {
         container
             .extra
-            .entry(ISOLATION.0)
-            .or_insert_with(|| ISOLATION.1.into());
+            .entry(ISOLATION)
+            .or_insert_with(|| DEFAULT_ISOLATION.into());
         for secret in &mut container.secrets {
             secret.file.get_or_insert_default();
         }
-        for config in container
-            .configs
-            .iter_mut()
-            .filter(|config| !config.extra.contains_key("Runtime"))
-        {
-            config.file.get_or_insert_default();
+        for config in &mut container.configs {
+            // A config for the runtime, such as a credential spec, is not a file.
+            if !config.extra.contains_key("Runtime") {
+                config.file.get_or_insert_default();
+            }
         }
     }
     spec
@@ -213,12 +222,10 @@ pub(crate) fn without_fixed_values(mut spec: ServiceSpec) -> ServiceSpec {
         spec.task_template.runtime.clear();
     }
     if let Some(container) = &mut spec.task_template.container_spec
-        && container
-            .extra
-            .get(ISOLATION.0)
-            .is_some_and(|value| value == ISOLATION.1 || value == "")
+        && let Some(isolation) = container.extra.get(ISOLATION)
+        && (isolation == DEFAULT_ISOLATION || isolation == "")
     {
-        container.extra.remove(ISOLATION.0);
+        container.extra.remove(ISOLATION);
     }
     spec
 }
@@ -233,7 +240,8 @@ fn update_status(status: &UpdateStatus) -> UpdateStatusView {
 }
 
 const RUNTIME: &str = "container";
-const ISOLATION: (&str, &str) = ("Isolation", "default");
+const ISOLATION: &str = "Isolation";
+const DEFAULT_ISOLATION: &str = "default";
 
 #[cfg(test)]
 mod tests {

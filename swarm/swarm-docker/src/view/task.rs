@@ -88,12 +88,14 @@ pub struct AttachedNetworkView {
 impl TaskView {
     pub fn new(state: &State, task: &Task) -> Self {
         let mut spec = (*task.spec).clone();
+        // Docker always shows this field.
         if let Some(container) = &mut spec.container_spec {
             container
                 .extra
                 .entry("Isolation")
                 .or_insert_with(|| "default".into());
         }
+
         let attachments = task.networks.iter().filter_map(|attachment| {
             let network = state.network(attachment.network_id)?;
             Some(AttachmentView {
@@ -101,6 +103,7 @@ impl TaskView {
                 addresses: attachment.addresses.clone(),
             })
         });
+
         Self {
             meta: MetaView::new(&task.id, task.meta),
             labels: Labels::new(),
@@ -151,23 +154,24 @@ impl AttachedNetworkView {
             "IPAMOptions": {"Driver": {"Name": "default"}},
             "Scope": "swarm",
         });
+
         // Docker omits flags that are false.
+        let has_ipv6 = network
+            .subnets
+            .iter()
+            .any(|subnet| subnet.net.addr().is_ipv6());
         let flags = [
-            (
-                "IPv6Enabled",
-                network
-                    .subnets
-                    .iter()
-                    .any(|subnet| subnet.net.addr().is_ipv6()),
-            ),
+            ("IPv6Enabled", has_ipv6),
             ("Internal", network_spec.internal),
             ("Attachable", network_spec.attachable),
             ("Ingress", network_spec.ingress),
         ];
-        if let Some(spec) = spec.as_object_mut() {
-            let flags = flags.into_iter().filter(|(_, value)| *value);
-            spec.extend(flags.map(|(name, value)| (name.to_owned(), value.into())));
+        for (name, is_set) in flags {
+            if is_set && let Some(fields) = spec.as_object_mut() {
+                fields.insert(name.to_owned(), true.into());
+            }
         }
+
         let configs = super::network::subnets(network);
         Self {
             meta: MetaView::new(&network.id, network.meta),

@@ -50,6 +50,8 @@ pub(crate) fn services(state: &State, network: &Network) -> BTreeMap<String, Net
             .tasks_of(service.id)
             .filter_map(|task| backend(state, network, task))
             .collect();
+
+        // A service in DNS round-robin mode has tasks in the network, but no VIP.
         let vip = service.virtual_ip(network.id);
         if vip.is_some() || !tasks.is_empty() {
             let view = NetworkServiceView {
@@ -61,6 +63,7 @@ pub(crate) fn services(state: &State, network: &Network) -> BTreeMap<String, Net
             all.insert(service.spec.name.clone(), view);
         }
     }
+
     let backends = state
         .nodes()
         .keys()
@@ -74,13 +77,16 @@ pub(crate) fn services(state: &State, network: &Network) -> BTreeMap<String, Net
     if !nodes.tasks.is_empty() {
         all.insert(String::new(), nodes);
     }
+
     all
 }
 
 fn backend(state: &State, network: &Network, task: &Task) -> Option<BackendView> {
-    let attachment = task.attachment(network.id)?;
-    let running = task.status.state == TaskState::Running;
-    let addr = attachment.addresses.first().filter(|_| running)?;
+    if task.status.state != TaskState::Running {
+        return None;
+    }
+    let addr = task.attachment(network.id)?.addresses.first()?;
+
     let name = task.container_name();
     Some(BackendView {
         endpoint_id: sha256_hex(&[name.as_bytes(), network.id.as_str().as_bytes()]),
@@ -97,6 +103,7 @@ fn node_backend(state: &State, network: &Network, node: NodeId) -> Option<Backen
         .addresses
         .first()?
         .addr();
+
     let name = format!("{}-endpoint", network.spec.name);
     Some(BackendView {
         endpoint_id: sha256_hex(&[
@@ -117,13 +124,16 @@ fn underlay_address(state: &State, node: NodeId) -> Option<IpAddr> {
     node.data_path_addr.or(node.status.addr)
 }
 
+/// Only the ingress network lists the published ports.
 fn ports(service: &Service, network: &Network) -> Vec<String> {
-    let ports = service
+    if !network.is_ingress() {
+        return Vec::new();
+    }
+
+    service
         .endpoint
         .ports
         .iter()
-        .filter(|_| network.is_ingress());
-    ports
         .map(|port| {
             format!(
                 "Target: {}, Publish: {}",
