@@ -55,21 +55,22 @@ impl FromStr for DaemonAddress {
     type Err = DaemonAddressError;
 
     fn from_str(text: &str) -> Result<Self, DaemonAddressError> {
-        let address = match text.split_once("://") {
-            Some(("unix", path)) if path.starts_with('/') => Some(Self::Unix(path.into())),
-            Some(("tcp", address)) => {
-                let address = address.trim_end_matches('/');
-                let port = address
-                    .rsplit_once(':')
-                    .and_then(|(_, port)| port.parse::<u16>().ok());
-                port.map(|_| Self::Tcp(address.to_owned()))
+        match text.split_once("://") {
+            Some(("unix", path)) if path.starts_with('/') => Ok(Self::Unix(path.into())),
+            Some(("tcp", address)) if has_port(address.trim_end_matches('/')) => {
+                Ok(Self::Tcp(address.trim_end_matches('/').to_owned()))
             }
-            _ => None,
-        };
-        address.ok_or_else(|| DaemonAddressError {
-            text: text.to_owned(),
-        })
+            _ => Err(DaemonAddressError {
+                text: text.to_owned(),
+            }),
+        }
     }
+}
+
+fn has_port(address: &str) -> bool {
+    address
+        .rsplit_once(':')
+        .is_some_and(|(_, port)| port.parse::<u16>().is_ok())
 }
 
 #[cfg(test)]

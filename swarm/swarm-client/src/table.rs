@@ -28,6 +28,7 @@ impl<const COLUMNS: usize> Table<COLUMNS> {
                 *width = (*width).max(cell.chars().count());
             }
         }
+
         let lines = self.rows.iter().map(|row| {
             let cells = row
                 .iter()

@@ -72,11 +72,10 @@ impl Client {
         if response.status().is_success() {
             return Ok(response.into_body());
         }
-        Err(self
-            .read(&Method::GET, path, response)
-            .await
-            .err()
-            .unwrap_or_else(|| self.malformed(&Method::GET, path, "neither a stream nor an error")))
+
+        // With this status, reading fails with the daemon's message.
+        self.read(&Method::GET, path, response).await?;
+        Err(self.malformed(&Method::GET, path, "neither a stream nor an error"))
     }
 
     async fn request(
@@ -97,14 +96,19 @@ impl Client {
     ) -> Result<Response<Incoming>, ApiError> {
         let request = build_request(method, path, body)
             .map_err(|error| self.malformed(method, path, error))?;
+
         let response = match &self.host {
             DaemonAddress::Unix(socket) => {
-                let stream = UnixStream::connect(socket).await;
-                exchange(stream.map_err(|source| self.unreachable(source))?, request).await
+                let stream = UnixStream::connect(socket)
+                    .await
+                    .map_err(|source| self.unreachable(source))?;
+                exchange(stream, request).await
             }
             DaemonAddress::Tcp(address) => {
-                let stream = TcpStream::connect(address).await;
-                exchange(stream.map_err(|source| self.unreachable(source))?, request).await
+                let stream = TcpStream::connect(address)
+                    .await
+                    .map_err(|source| self.unreachable(source))?;
+                exchange(stream, request).await
             }
         };
         response.map_err(|source| self.broken(method, path, source))
@@ -117,26 +121,27 @@ impl Client {
         response: Response<Incoming>,
     ) -> Result<Value, ApiError> {
         let status = response.status();
-        let bytes = match Limited::new(response.into_body(), MAX_BODY_LEN)
-            .collect()
-            .await
-        {
+        let body = Limited::new(response.into_body(), MAX_BODY_LEN);
+        let bytes = match body.collect().await {
             Ok(body) => body.to_bytes(),
             Err(error) => {
+                // An error that is not hyper's comes from the size limit.
                 return Err(match error.downcast::<hyper::Error>() {
                     Ok(source) => self.broken(method, path, *source),
                     Err(error) => self.malformed(method, path, error),
                 });
             }
         };
+
         let value = serde_json::from_slice::<Value>(&bytes);
         if status.is_success() {
             return Ok(value.unwrap_or_default());
         }
+
         let message = value
             .ok()
-            .and_then(|value| Some(value.get("message")?.as_str()?.to_owned()));
-        let message = message.unwrap_or_else(|| format!("{method} {path}: {status}"));
+            .and_then(|value| Some(value.get("message")?.as_str()?.to_owned()))
+            .unwrap_or_else(|| format!("{method} {path}: {status}"));
         Err(ApiError::Refused {
             status: status.as_u16(),
             message,
@@ -180,6 +185,7 @@ fn build_request(
             "user-agent",
             concat!("swarm-bin/", env!("CARGO_PKG_VERSION")),
         );
+
     match body {
         Some(body) => request
             .header("content-type", "application/json")
@@ -193,7 +199,9 @@ async fn exchange(
     request: Request<Full<Bytes>>,
 ) -> Result<Response<Incoming>, hyper::Error> {
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
-    tokio::spawn(connection); // ends when the body has been read
+
+    // This task does the connection's I/O. It ends when the body has been read.
+    tokio::spawn(connection);
     sender.send_request(request).await
 }
 

@@ -1,5 +1,7 @@
 //! Access to JSON answers, and encoding of queries.
 
+use std::collections::BTreeMap;
+
 use serde_json::Value;
 
 /// The text at a JSON pointer such as `/Spec/Name`; empty if there is none.
@@ -42,16 +44,14 @@ pub fn encode(part: &str) -> String {
 
 /// Returns the query `filters=…` for pairs of a key and a value.
 pub fn filters(pairs: &[(&str, &str)]) -> String {
-    let mut filters = serde_json::Map::new();
+    let mut filters: BTreeMap<&str, BTreeMap<&str, bool>> = BTreeMap::new();
     for (key, value) in pairs {
-        let values = filters
-            .entry(*key)
-            .or_insert_with(|| Value::Object(serde_json::Map::new()));
-        if let Some(values) = values.as_object_mut() {
-            values.insert((*value).to_owned(), Value::Bool(true));
-        }
+        filters.entry(key).or_default().insert(value, true);
     }
-    format!("filters={}", encode(&Value::Object(filters).to_string()))
+    format!(
+        "filters={}",
+        encode(&serde_json::json!(filters).to_string())
+    )
 }
 
 #[cfg(test)]

@@ -7,8 +7,10 @@ pub(super) fn ago(time: &str, now: u64) -> String {
     let Some(then) = parse_unix_seconds(time) else {
         return String::new();
     };
+
     let seconds = now.saturating_sub(then);
-    let (minutes, hours) = (seconds / 60, (seconds + 1800) / 3600);
+    let minutes = seconds / 60;
+    let hours = (seconds + 1800) / 3600; // rounded, as Docker does
     match seconds {
         0 => "less than a second ago".to_owned(),
         1 => "1 second ago".to_owned(),

@@ -56,6 +56,7 @@ impl BackupArgs {
             .map_err(|error| file_error(&self.file, io::Error::other(error)))?
             .to_bytes();
         write_private(&self.file, &backup).map_err(|error| file_error(&self.file, error))?;
+
         // The backup itself may go to standard output.
         out::stderr_line(format_args!(
             "saved the swarm in {}; keep this file secret",
@@ -78,6 +79,8 @@ fn write_private(path: &Path, content: &[u8]) -> io::Result<()> {
         Ok(_) => fs::canonicalize(path)?,
         Err(_) => path.to_owned(),
     };
+
+    // Write a draft, fsync it and rename it, so that a crash cannot destroy the former backup.
     let mut draft = path.as_os_str().to_owned();
     draft.push(".draft");
     let _ = fs::remove_file(&draft); // it could have other permissions
@@ -86,6 +89,7 @@ fn write_private(path: &Path, content: &[u8]) -> io::Result<()> {
         .create_new(true)
         .mode(0o600)
         .open(&draft)?;
+
     file.write_all(content)?;
     file.sync_all()?;
     fs::rename(&draft, path)
@@ -101,6 +105,7 @@ impl RestoreArgs {
         let backup = fs::read(&self.file).map_err(|error| file_error(&self.file, error))?;
         let path = format!("/swarm/restore?advertiseAddr={}", self.advertise_addr);
         let node = client.post_bytes(&path, backup).await?;
+
         out::line(format_args!(
             "this node ({}) is now the only manager of the swarm; `swarm-bin node ls` shows the others",
             node.as_str().unwrap_or_default()

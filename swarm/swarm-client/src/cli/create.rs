@@ -3,8 +3,8 @@
 use serde_json::{Value, json};
 
 use super::spec::{labels, parse_port};
-use super::{ClientError, wait};
-use crate::api::{Client, encode, items, text};
+use super::{ClientError, print_warnings, wait};
+use crate::api::{Client, encode, text};
 use crate::out;
 
 /// Creates a service
@@ -31,7 +31,7 @@ pub struct CreateArgs {
     /// Attaches the service to an overlay network
     #[arg(long = "network", value_name = "NETWORK")]
     networks: Vec<String>,
-    /// The service name resolves to `vip`: one virtual IP; `dnsrr`: the addresses of the tasks
+    /// What DNS answers for the service name. `vip`: one virtual IP; `dnsrr`: the tasks' addresses
     #[arg(long, value_enum, default_value_t = EndpointMode::Vip)]
     endpoint_mode: EndpointMode,
     /// Sets an environment variable
@@ -72,27 +72,21 @@ impl CreateArgs {
     pub(super) async fn run(self, client: &Client) -> Result<(), ClientError> {
         let mut network_ids = Vec::new();
         for name in &self.networks {
-            let network = client
-                .get(&format!("/networks/{}?scope=swarm", encode(name)))
-                .await?;
+            let path = format!("/networks/{}?scope=swarm", encode(name));
+            let network = client.get(&path).await?;
             network_ids.push(text(&network, "/Id").to_owned());
         }
-        let created = client
-            .post("/services/create", &self.spec(&network_ids)?)
-            .await?;
-        for warning in items(&created, "/Warnings") {
-            out::stderr_line(format_args!(
-                "WARNING: {}",
-                warning.as_str().unwrap_or_default()
-            ));
-        }
+
+        let spec = self.spec(&network_ids)?;
+        let created = client.post("/services/create", &spec).await?;
+        print_warnings(&created);
         let id = text(&created, "/ID");
         out::line(id);
-        if self.detach {
-            Ok(())
-        } else {
-            wait::until_converged(client, id).await
+
+        if !self.detach {
+            wait::until_converged(client, id).await?;
         }
+        Ok(())
     }
 
     /// The service specification for the API.
@@ -110,6 +104,7 @@ impl CreateArgs {
             EndpointMode::Vip => "vip",
             EndpointMode::Dnsrr => "dnsrr",
         };
+
         let mut container = json!({"Image": self.image, "Init": false, "DNSConfig": {}});
         if let Some(fields) = container.as_object_mut() {
             if !self.args.is_empty() {
@@ -122,6 +117,7 @@ impl CreateArgs {
                 fields.insert("Hostname".to_owned(), json!(hostname));
             }
         }
+
         let networks = network_ids
             .iter()
             .map(|id| json!({"Target": id}))

@@ -66,9 +66,8 @@ impl IpamCommand {
             }
             Self::Explain { output, address } => {
                 let path = format!("/ipam/explain?address={}", encode(&address.to_string()));
-                output.print(&client.get(&path).await?, |answer| {
-                    text(answer, "/Text").to_owned()
-                });
+                let explanation = client.get(&path).await?;
+                output.print(&explanation, |answer| text(answer, "/Text").to_owned());
                 Ok(())
             }
         }
@@ -89,15 +88,12 @@ fn format_audit(audit: &Value) -> String {
         format_count(number(audit, "/Vnis"), "VXLAN id"),
         format_count(number(audit, "/Ports"), "published port"),
     )];
-    for (kind, messages) in [
-        ("conflict", findings),
-        ("warning", items(audit, "/Warnings")),
-    ] {
-        lines.extend(
-            messages
-                .iter()
-                .map(|text| format!("{kind}: {}", text.as_str().unwrap_or_default())),
-        );
+
+    for finding in findings {
+        lines.push(format!("conflict: {}", text(finding, "")));
+    }
+    for warning in items(audit, "/Warnings") {
+        lines.push(format!("warning: {}", text(warning, "")));
     }
     lines.join("\n")
 }
@@ -106,10 +102,8 @@ fn format_audit(audit: &Value) -> String {
 fn format_count(count: u64, noun: &str) -> String {
     match count {
         1 => format!("1 {noun}"),
-        _ => format!(
-            "{count} {noun}{}",
-            if noun.ends_with("ss") { "es" } else { "s" }
-        ),
+        _ if noun.ends_with("ss") => format!("{count} {noun}es"),
+        _ => format!("{count} {noun}s"),
     }
 }
 

@@ -39,6 +39,8 @@ impl LogsArgs {
             digits: replicas.to_string().len(),
             by_task: BTreeMap::new(),
         };
+
+        // The details name each line's task and node, which the prefix needs.
         let path = format!(
             "/services/{}/logs?stdout=1&stderr=1&details=1&follow={}&timestamps={}&tail={}",
             text(&found, "/ID"),
@@ -47,15 +49,24 @@ impl LogsArgs {
             encode(&self.tail),
         );
         let mut body = client.stream(&path).await?;
+
+        // The chunks of the HTTP body do not end where the frames of the log end.
         let mut pending = BytesMut::new();
-        while let Some(frame) = body.frame().await {
-            let frame = frame.map_err(|error| self.error(error))?;
-            pending.extend_from_slice(frame.data_ref().map(AsRef::as_ref).unwrap_or_default());
+        while let Some(chunk) = body.frame().await {
+            let chunk = chunk.map_err(|error| self.error(error))?;
+            if let Some(data) = chunk.data_ref() {
+                pending.extend_from_slice(data);
+            }
+
             while let Some((is_stderr, line)) =
                 next_frame(&mut pending).map_err(|error| self.error(error))?
             {
                 let line = String::from_utf8_lossy(&line).into_owned();
-                let (time, details, rest) = split_line(&line, self.timestamps);
+                let LogLine {
+                    time,
+                    details,
+                    rest,
+                } = split_line(&line, self.timestamps);
                 let prefix = if self.raw {
                     String::new()
                 } else {
@@ -77,10 +88,10 @@ impl LogsArgs {
 
 /// Takes the next frame of the multiplexed stream: whether it belongs to stderr, and its content.
 fn next_frame(pending: &mut BytesMut) -> Result<Option<(bool, BytesMut)>, String> {
-    let [stream, _, _, _, len @ ..] = *pending.first_chunk::<8>().unwrap_or(&[0; 8]);
-    if pending.len() < HEADER_LEN {
+    let Some(&[stream, _, _, _, len @ ..]) = pending.first_chunk::<HEADER_LEN>() else {
         return Ok(None);
-    }
+    };
+
     let len = usize::try_from(u32::from_be_bytes(len)).unwrap_or(usize::MAX);
     if len > MAX_FRAME_LEN {
         return Err(format!(
@@ -90,21 +101,35 @@ fn next_frame(pending: &mut BytesMut) -> Result<Option<(bool, BytesMut)>, String
     if pending.len() < HEADER_LEN + len {
         return Ok(None);
     }
+
     pending.advance(HEADER_LEN);
-    Ok(Some((stream == 2, pending.split_to(len))))
+    Ok(Some((stream == STDERR, pending.split_to(len))))
 }
 
-/// Splits a line into the time (with a space), the details and the text.
-fn split_line(line: &str, timestamps: bool) -> (String, &str, &str) {
+/// The parts of a line of the log.
+#[derive(Debug, Eq, PartialEq)]
+struct LogLine<'a> {
+    /// With a space at the end; empty without `--timestamps`.
+    time: String,
+    /// Such as `com.docker.swarm.task.id=…`, separated by commas.
+    details: &'a str,
+    /// The output of the task.
+    rest: &'a str,
+}
+
+fn split_line(line: &str, timestamps: bool) -> LogLine<'_> {
     let (time, rest) = match line.split_once(' ') {
         Some((time, rest)) if timestamps => (format!("{time} "), rest),
         _ => (String::new(), line),
     };
-    match rest.split_once(' ') {
-        Some((details, rest)) if details.contains("com.docker.swarm.task.id=") => {
-            (time, details, rest)
-        }
-        _ => (time, "", rest),
+    let (details, rest) = match rest.split_once(' ') {
+        Some((details, rest)) if details.contains("com.docker.swarm.task.id=") => (details, rest),
+        _ => ("", rest),
+    };
+    LogLine {
+        time,
+        details,
+        rest,
     }
 }
 
@@ -132,6 +157,7 @@ impl TaskPrefixes<'_> {
         if let Some(prefix) = self.by_task.get(id) {
             return Ok(prefix.clone());
         }
+
         let task = self.client.get(&format!("/tasks/{}", encode(id))).await?;
         let node_id = detail(details, "com.docker.swarm.node.id");
         let node = self
@@ -139,6 +165,8 @@ impl TaskPrefixes<'_> {
             .get(&format!("/nodes/{}", encode(node_id)))
             .await?;
         let hostname = text(&node, "/Description/Hostname");
+
+        // The tasks of a global service have no slot; the node's ID takes its place.
         let slot = number(&task, "/Slot").to_string();
         let replica = if slot == "0" { node_id } else { &slot };
         let padding = " ".repeat(self.digits.saturating_sub(slot.len()));
@@ -147,6 +175,7 @@ impl TaskPrefixes<'_> {
             self.service,
             short_id(id)
         );
+
         self.by_task.insert(id.to_owned(), prefix.clone());
         Ok(prefix)
     }
@@ -154,6 +183,8 @@ impl TaskPrefixes<'_> {
 
 /// Number of the stream, three zeros, length.
 const HEADER_LEN: usize = 8;
+/// Number of the stream of standard error.
+const STDERR: u8 = 2;
 const MAX_FRAME_LEN: usize = 4 << 20;
 
 #[cfg(test)]
@@ -182,11 +213,19 @@ mod tests {
         let line = format!("2026-11-22T03:02:15Z {details} hello world\n");
         assert_eq!(
             split_line(&line, true),
-            ("2026-11-22T03:02:15Z ".to_owned(), details, "hello world\n")
+            LogLine {
+                time: "2026-11-22T03:02:15Z ".to_owned(),
+                details,
+                rest: "hello world\n"
+            }
         );
         assert_eq!(
             split_line("hello world\n", false),
-            (String::new(), "", "hello world\n")
+            LogLine {
+                time: String::new(),
+                details: "",
+                rest: "hello world\n"
+            }
         );
         assert_eq!(detail(details, "com.docker.swarm.task.id"), "t");
     }

@@ -10,21 +10,18 @@ pub(super) async fn find(client: &Client, service: &str) -> Result<Value, Client
     get_service(client, service, "").await
 }
 
+/// Like [`find`], with a query such as `?insertDefaults=true`.
 pub(super) async fn get_service(
     client: &Client,
     service: &str,
     query: &str,
 ) -> Result<Value, ClientError> {
-    client
-        .get(&format!("/services/{}{query}", encode(service)))
-        .await
-        .map_err(|error| {
-            if error.is_not_found() {
-                ClientError::NoSuchService {
-                    service: service.to_owned(),
-                }
-            } else {
-                error.into()
-            }
-        })
+    let path = format!("/services/{}{query}", encode(service));
+    match client.get(&path).await {
+        Ok(found) => Ok(found),
+        Err(error) if error.is_not_found() => Err(ClientError::NoSuchService {
+            service: service.to_owned(),
+        }),
+        Err(error) => Err(error.into()),
+    }
 }

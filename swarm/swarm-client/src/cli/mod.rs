@@ -16,7 +16,7 @@ mod wait;
 
 use serde_json::Value;
 
-use crate::api::ApiError;
+use crate::api::{ApiError, items, text};
 use crate::out;
 
 pub use backup::{BackupArgs, RestoreArgs};
@@ -93,6 +93,18 @@ impl OutputArgs {
             out::line(answer);
         } else {
             out::line(table(answer));
+        }
+    }
+}
+
+/// Prints the warnings in a response: the text `Warning`, and the list `Warnings`.
+fn print_warnings(response: &Value) {
+    let listed = items(response, "/Warnings")
+        .iter()
+        .map(|warning| text(warning, ""));
+    for warning in listed.chain([text(response, "/Warning")]) {
+        if !warning.is_empty() {
+            out::stderr_line(format_args!("WARNING: {warning}"));
         }
     }
 }

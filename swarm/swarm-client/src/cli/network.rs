@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::spec::{ipam_config, labels};
-use super::{ClientError, OutputArgs, short_id};
+use super::{ClientError, OutputArgs, print_warnings, short_id};
 use crate::api::{Client, encode, items, text};
 use crate::out;
 use crate::table::Table;
@@ -136,20 +136,16 @@ impl NetworkCommand {
                     "Options": labels(&options), "Labels": labels(&pairs),
                     "IPAM": {"Driver": "default", "Options": {}, "Config": ipam_config(&subnet, &gateway, &ip_range)},
                 });
+
                 let created = client.post("/networks/create", &body).await?;
-                if !text(&created, "/Warning").is_empty() {
-                    out::stderr_line(format_args!("WARNING: {}", text(&created, "/Warning")));
-                }
+                print_warnings(&created);
                 out::line(text(&created, "/Id"));
             }
             Self::Inspect { networks, verbose } => {
                 let mut objects = Vec::new();
                 for network in networks {
-                    objects.push(
-                        client
-                            .get(&format!("/networks/{}?verbose={verbose}", encode(&network)))
-                            .await?,
-                    );
+                    let path = format!("/networks/{}?verbose={verbose}", encode(&network));
+                    objects.push(client.get(&path).await?);
                 }
                 out::json(&Value::Array(objects));
             }
@@ -159,12 +155,8 @@ impl NetworkCommand {
                 subnet,
             } => {
                 let body = json!({"Subnet": subnet, "IPRange": ip_range.unwrap_or_default()});
-                let grown = client
-                    .post(&format!("/networks/{}/grow", encode(&network)), &body)
-                    .await?;
-                if !text(&grown, "/Warning").is_empty() {
-                    out::stderr_line(format_args!("WARNING: {}", text(&grown, "/Warning")));
-                }
+                let path = format!("/networks/{}/grow", encode(&network));
+                print_warnings(&client.post(&path, &body).await?);
                 out::line(network);
             }
             Self::RotateKeys { grace, networks } => {
@@ -179,21 +171,22 @@ impl NetworkCommand {
             }
             Self::Rm { networks } => {
                 for network in networks {
-                    client
-                        .delete(&format!("/networks/{}", encode(&network)))
-                        .await?;
+                    let path = format!("/networks/{}", encode(&network));
+                    client.delete(&path).await?;
                     out::line(network);
                 }
             }
         }
+
         Ok(())
     }
 }
 
 fn table(networks: &Value) -> String {
-    let mut table = Table::new(["NETWORK ID", "NAME", "DRIVER", "SCOPE"]);
     let mut networks = items(networks, "").to_vec();
     networks.sort_by_key(|network| text(network, "/Name").to_owned());
+
+    let mut table = Table::new(["NETWORK ID", "NAME", "DRIVER", "SCOPE"]);
     for network in &networks {
         let id = short_id(text(network, "/Id"));
         let cells = [

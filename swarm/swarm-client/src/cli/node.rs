@@ -63,19 +63,18 @@ fn table(nodes: &Value, own_id: &str) -> String {
         "ENGINE VERSION",
     ];
     let mut table = Table::new(header);
+
     let mut nodes = items(nodes, "").to_vec();
     nodes.sort_by_key(|node| text(node, "/Description/Hostname").to_owned());
     for node in &nodes {
         let id = text(node, "/ID");
-        let is_leader = node
-            .pointer("/ManagerStatus/Leader")
-            .and_then(Value::as_bool)
-            == Some(true);
+        let is_leader = node.pointer("/ManagerStatus/Leader") == Some(&Value::Bool(true));
         let manager = if is_leader {
             "Leader".to_owned()
         } else {
             capitalized(text(node, "/ManagerStatus/Reachability"))
         };
+
         table.row([
             format!("{id} {}", if id == own_id { '*' } else { ' ' }),
             text(node, "/Description/Hostname").to_owned(),
@@ -91,10 +90,10 @@ fn table(nodes: &Value, own_id: &str) -> String {
 /// Returns the word with its first letter in upper case.
 pub(super) fn capitalized(word: &str) -> String {
     let mut chars = word.chars();
-    chars
-        .next()
-        .map(|first| first.to_uppercase().collect::<String>() + chars.as_str())
-        .unwrap_or_default()
+    match chars.next() {
+        Some(first) => first.to_uppercase().chain(chars).collect(),
+        None => String::new(),
+    }
 }
 
 #[cfg(test)]

@@ -1,12 +1,15 @@
 //! `swarm-bin service …`
 
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
 use serde_json::{Value, json};
 
 use super::create::CreateArgs;
 use super::logs::LogsArgs;
 use super::lookup::{find, get_service};
 use super::node::capitalized;
-use super::{ClientError, OutputArgs, ago::ago, short_id, wait};
+use super::{ClientError, OutputArgs, ago::ago, print_warnings, short_id, wait};
 use crate::api::{Client, encode, filters, items, number, text};
 use crate::table::Table;
 use crate::{clock, out};
@@ -84,7 +87,8 @@ impl ServiceCommand {
             Self::Create(args) => args.run(&client).await?,
             Self::Logs(args) => args.run(&client).await?,
             Self::Ls { output } => {
-                output.print(&client.get("/services?status=true").await?, service_table)
+                let services = client.get("/services?status=true").await?;
+                output.print(&services, service_table);
             }
             Self::Ps { services, output } => ps(&client, &services, output).await?,
             Self::Inspect { services } => {
@@ -107,32 +111,42 @@ impl ServiceCommand {
             } => {
                 update(&client, &service, replicas, image.as_deref()).await?;
                 out::line(&service);
-                wait_unless_detached(&client, &service, detach).await?;
-            }
-            Self::Scale { scales, detach } => {
-                let scales = scales
-                    .iter()
-                    .map(|text| parse_scale(text))
-                    .collect::<Result<Vec<_>, _>>()?;
-                for (service, replicas) in &scales {
-                    update(&client, service, Some(*replicas), None).await?;
-                    out::line(format_args!("{service} scaled to {replicas}"));
-                }
-                for (service, _) in &scales {
-                    wait_unless_detached(&client, service, detach).await?;
+                if !detach {
+                    wait::until_converged(&client, &service).await?;
                 }
             }
+            Self::Scale { scales, detach } => scale(&client, &scales, detach).await?,
             Self::Rm { services } => {
                 for service in services {
-                    client
-                        .delete(&format!("/services/{}", encode(&service)))
-                        .await?;
+                    let path = format!("/services/{}", encode(&service));
+                    client.delete(&path).await?;
                     out::line(service);
                 }
             }
         }
+
         Ok(())
     }
+}
+
+async fn scale(client: &Client, arguments: &[String], detach: bool) -> Result<(), ClientError> {
+    // An invalid argument must fail before any service is changed.
+    let scales = arguments
+        .iter()
+        .map(|text| parse_scale(text))
+        .collect::<Result<Vec<_>, _>>()?;
+
+    for (service, replicas) in &scales {
+        update(client, service, Some(*replicas), None).await?;
+        out::line(format_args!("{service} scaled to {replicas}"));
+    }
+
+    if !detach {
+        for (service, _) in &scales {
+            wait::until_converged(client, service).await?;
+        }
+    }
+    Ok(())
 }
 
 /// Parses `SERVICE=REPLICAS`.
@@ -143,18 +157,6 @@ fn parse_scale(text: &str) -> Result<(&str, u64), ClientError> {
     scale.ok_or_else(|| ClientError::Scale {
         text: text.to_owned(),
     })
-}
-
-async fn wait_unless_detached(
-    client: &Client,
-    service: &str,
-    detach: bool,
-) -> Result<(), ClientError> {
-    if detach {
-        Ok(())
-    } else {
-        wait::until_converged(client, service).await
-    }
 }
 
 async fn update(
@@ -173,45 +175,45 @@ async fn update(
         };
         *replicated = json!({ "Replicas": replicas });
     }
-    if let (Some(image), Some(slot)) =
-        (image, spec.pointer_mut("/TaskTemplate/ContainerSpec/Image"))
+    if let Some(image) = image
+        && let Some(field) = spec.pointer_mut("/TaskTemplate/ContainerSpec/Image")
     {
-        *slot = Value::from(image);
+        *field = Value::from(image);
     }
-    let (id, version) = (text(&found, "/ID"), number(&found, "/Version/Index"));
+
+    // With the version, the daemon refuses the update if the service has changed since it was read.
+    let id = text(&found, "/ID");
+    let version = number(&found, "/Version/Index");
     let path = format!("/services/{id}/update?version={version}&registryAuthFrom=spec");
-    let answer = client.post(&path, &spec).await?;
-    for warning in items(&answer, "/Warnings") {
-        out::stderr_line(format_args!(
-            "WARNING: {}",
-            warning.as_str().unwrap_or_default()
-        ));
-    }
+    print_warnings(&client.post(&path, &spec).await?);
     Ok(())
 }
 
 async fn ps(client: &Client, services: &[String], output: OutputArgs) -> Result<(), ClientError> {
     let mut tasks = Vec::new();
-    let mut names = std::collections::BTreeMap::new();
+    // The names of services and nodes, by ID.
+    let mut names = BTreeMap::new();
     for service in services {
         let found = find(client, service).await?;
         let id = text(&found, "/ID");
         names.insert(id.to_owned(), text(&found, "/Spec/Name").to_owned());
-        let answer = client
-            .get(&format!("/tasks?{}", filters(&[("service", id)])))
-            .await?;
+
+        let path = format!("/tasks?{}", filters(&[("service", id)]));
+        let answer = client.get(&path).await?;
         tasks.extend_from_slice(items(&answer, ""));
     }
+
     for node in items(&client.get("/nodes").await?, "") {
         names.insert(
             text(node, "/ID").to_owned(),
             text(node, "/Description/Hostname").to_owned(),
         );
     }
+
     output.print(&Value::Array(tasks), |tasks| {
         let mut tasks = items(tasks, "").to_vec();
         // By slot; within a slot the newest first.
-        tasks.sort_by_key(|task| std::cmp::Reverse(text(task, "/CreatedAt").to_owned()));
+        tasks.sort_by_key(|task| Reverse(text(task, "/CreatedAt").to_owned()));
         tasks.sort_by_key(|task| (text(task, "/ServiceID").to_owned(), number(task, "/Slot")));
         task_table(
             &tasks,
@@ -226,6 +228,7 @@ fn service_table(services: &Value) -> String {
     let mut table = Table::new(["ID", "NAME", "MODE", "REPLICAS", "IMAGE", "PORTS"]);
     let mut services = items(services, "").to_vec();
     services.sort_by_key(|service| text(service, "/Spec/Name").to_owned());
+
     for service in &services {
         let mode = if service.pointer("/Spec/Mode/Global").is_some() {
             "global"
@@ -238,6 +241,7 @@ fn service_table(services: &Value) -> String {
             .collect::<Vec<_>>();
         let running = number(service, "/ServiceStatus/RunningTasks");
         let desired = number(service, "/ServiceStatus/DesiredTasks");
+
         table.row([
             short_id(text(service, "/ID")).to_owned(),
             text(service, "/Spec/Name").to_owned(),
@@ -251,7 +255,8 @@ fn service_table(services: &Value) -> String {
 }
 
 fn format_port(port: &Value) -> String {
-    let (published, target) = (number(port, "/PublishedPort"), number(port, "/TargetPort"));
+    let published = number(port, "/PublishedPort");
+    let target = number(port, "/TargetPort");
     format!("*:{published}->{target}/{}", text(port, "/Protocol"))
 }
 
@@ -266,6 +271,7 @@ fn task_table(tasks: &[Value], name: impl Fn(&str) -> String, now: u64) -> Strin
         "ERROR",
     ];
     let mut table = Table::new(header);
+
     let mut previous = String::new();
     for task in tasks {
         let service = name(text(task, "/ServiceID"));
@@ -273,12 +279,15 @@ fn task_table(tasks: &[Value], name: impl Fn(&str) -> String, now: u64) -> Strin
             0 => format!("{service}.{}", text(task, "/NodeID")),
             slot => format!("{service}.{slot}"),
         };
+
+        // Earlier tasks of the same slot are indented below the newest one.
         let indented = if task_name == previous {
             format!(" \\_ {task_name}")
         } else {
             task_name.clone()
         };
         previous = task_name;
+
         let error = text(task, "/Status/Err");
         table.row([
             short_id(text(task, "/ID")).to_owned(),
@@ -327,7 +336,7 @@ trsijjxxivba   helloworld   replicated   2/2        huyinghuan/helloworld:latest
 ID             NAME        IMAGE   NODE   DESIRED STATE   CURRENT STATE            ERROR
 dedc9rv1fquk   web.1       hello   node   Running         Running 16 seconds ago
 ul545gci85uj    \\_ web.1   hello   node   Shutdown        Failed 16 seconds ago";
-        let names = std::collections::BTreeMap::from([("s", "web"), ("n", "node")]);
+        let names = BTreeMap::from([("s", "web"), ("n", "node")]);
         assert_eq!(task_table(&tasks, |id| names[id].to_owned(), 16), expected);
     }
 

@@ -18,15 +18,17 @@ pub(super) fn labels(pairs: &[String]) -> Value {
 pub(super) fn ipam_config(subnets: &[String], gateways: &[String], ranges: &[String]) -> Value {
     let count = subnets.len().max(gateways.len()).max(ranges.len());
     let entries = (0..count).map(|i| {
-        let fields = [
-            ("Subnet", subnets.get(i)),
-            ("Gateway", gateways.get(i)),
-            ("IPRange", ranges.get(i)),
-        ];
-        let fields = fields
-            .into_iter()
-            .filter_map(|(key, value)| Some((key.to_owned(), json!(value?))));
-        Value::Object(fields.collect())
+        let mut entry = Map::new();
+        for (key, values) in [
+            ("Subnet", subnets),
+            ("Gateway", gateways),
+            ("IPRange", ranges),
+        ] {
+            if let Some(value) = values.get(i) {
+                entry.insert(key.to_owned(), json!(value));
+            }
+        }
+        Value::Object(entry)
     });
     entries.collect()
 }
@@ -45,8 +47,12 @@ pub(super) fn parse_port(text: &str) -> Result<Value, ClientError> {
 
 /// Returns the API object of a published port; `None` if the text is invalid.
 fn port_object(text: &str) -> Option<Value> {
-    let (mut published, mut target) = (0_u16, 0_u16);
-    let (mut protocol, mut mode) = ("tcp", "ingress");
+    // A published port of 0 lets the managers choose one.
+    let mut published = 0_u16;
+    let mut target = 0_u16;
+    let mut protocol = "tcp";
+    let mut mode = "ingress";
+
     if text.contains('=') {
         for part in text.split(',') {
             match part.split_once('=')? {
@@ -61,12 +67,13 @@ fn port_object(text: &str) -> Option<Value> {
         let ports;
         (ports, protocol) = text.split_once('/').unwrap_or((text, "tcp"));
         let (left, right) = ports.split_once(':').unwrap_or(("0", ports));
-        (published, target) = (left.parse().ok()?, right.parse().ok()?);
+        published = left.parse().ok()?;
+        target = right.parse().ok()?;
     }
-    if target == 0
-        || !["tcp", "udp", "sctp"].contains(&protocol)
-        || !["ingress", "host"].contains(&mode)
-    {
+
+    let is_known_protocol = matches!(protocol, "tcp" | "udp" | "sctp");
+    let is_known_mode = matches!(mode, "ingress" | "host");
+    if target == 0 || !is_known_protocol || !is_known_mode {
         return None;
     }
     Some(json!({

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::ClientError;
-use crate::api::{Client, text};
+use crate::api::{Client, number, text};
 use crate::out;
 
 /// Creates, joins and leaves swarms
@@ -30,7 +30,8 @@ Examples:
         /// Prefix length of the subnets
         #[arg(long, value_name = "BITS", default_value_t = 24)]
         default_addr_pool_mask_length: u8,
-        /// Continues the swarm of this manager without the other managers, which are lost for ever
+        /// Continues the swarm of this manager without the others, after the quorum is lost for
+        /// good
         #[arg(long)]
         force_new_cluster: bool,
     },
@@ -135,18 +136,7 @@ impl SwarmCommand {
                     "ListenAddr": listen_addr, "AdvertiseAddr": advertise_addr, "DataPathAddr": data_path_addr,
                     "RemoteAddrs": [remote], "JoinToken": token, "Availability": "",
                 });
-                client.post("/swarm/join", &body).await?;
-                let info = client.get("/info").await?;
-                let is_manager = info
-                    .pointer("/Swarm/ControlAvailable")
-                    .and_then(Value::as_bool);
-                let role = if is_manager == Some(true) {
-                    "manager"
-                } else {
-                    "worker"
-                };
-                out::line(format_args!("This node joined a swarm as a {role}."));
-                Ok(())
+                join(&client, &body).await
             }
             Self::JoinToken {
                 role,
@@ -154,12 +144,8 @@ impl SwarmCommand {
                 rotate,
             } => join_token(&client, role, quiet, rotate).await,
             Self::Leave { force } => {
-                client
-                    .post(
-                        &format!("/swarm/leave?force={}", u8::from(force)),
-                        &Value::Null,
-                    )
-                    .await?;
+                let path = format!("/swarm/leave?force={}", u8::from(force));
+                client.post(&path, &Value::Null).await?;
                 out::line("Node left the swarm.");
                 Ok(())
             }
@@ -176,10 +162,11 @@ pub fn default_spec() -> Value {
 }
 
 async fn init(client: &Client, body: &Value) -> Result<(), ClientError> {
-    let id = client.post("/swarm/init", body).await?;
-    let id = id.as_str().unwrap_or_default();
+    let answer = client.post("/swarm/init", body).await?;
+    let id = answer.as_str().unwrap_or_default();
     let node = client.get(&format!("/nodes/{id}")).await?;
     let swarm = client.get("/swarm").await?;
+
     out::line(format_args!(
         "Swarm initialized: current node ({id}) is now a manager.\n\n\
          To add a worker to this swarm, run the following command:\n\n    \
@@ -187,6 +174,24 @@ async fn init(client: &Client, body: &Value) -> Result<(), ClientError> {
          To add a manager to this swarm, run 'swarm-bin swarm join-token manager' and follow the instructions.",
         text(&swarm, Role::Worker.token_pointer()),
         text(&node, "/ManagerStatus/Addr"),
+    ));
+    Ok(())
+}
+
+async fn join(client: &Client, body: &Value) -> Result<(), ClientError> {
+    client.post("/swarm/join", body).await?;
+
+    // The token decides the role, so only the daemon knows it.
+    let info = client.get("/info").await?;
+    let is_manager = info.pointer("/Swarm/ControlAvailable") == Some(&Value::Bool(true));
+    let role = if is_manager {
+        Role::Manager
+    } else {
+        Role::Worker
+    };
+    out::line(format_args!(
+        "This node joined a swarm as a {}.",
+        role.name()
     ));
     Ok(())
 }
@@ -199,26 +204,25 @@ async fn join_token(
 ) -> Result<(), ClientError> {
     let mut swarm = client.get("/swarm").await?;
     if rotate {
-        let parameter = if role == Role::Worker {
-            "rotateWorkerToken"
-        } else {
-            "rotateManagerToken"
+        let parameter = match role {
+            Role::Worker => "rotateWorkerToken",
+            Role::Manager => "rotateManagerToken",
         };
-        let version = crate::api::number(&swarm, "/Version/Index");
+        let version = number(&swarm, "/Version/Index");
+        let path = format!("/swarm/update?version={version}&{parameter}=true");
+
+        // An update replaces the specification, so the current one is sent back.
         let spec = swarm.get("Spec").cloned().unwrap_or_default();
-        client
-            .post(
-                &format!("/swarm/update?version={version}&{parameter}=true"),
-                &spec,
-            )
-            .await?;
+        client.post(&path, &spec).await?;
         swarm = client.get("/swarm").await?;
     }
+
     let token = text(&swarm, role.token_pointer());
     if quiet {
         out::line(token);
         return Ok(());
     }
+
     let info = client.get("/info").await?;
     let node = client
         .get(&format!("/nodes/{}", text(&info, "/Swarm/NodeID")))

@@ -2,9 +2,8 @@
 
 use serde_json::{Value, json};
 
-use super::{ClientError, OutputArgs};
+use super::{ClientError, OutputArgs, print_warnings};
 use crate::api::{Client, items, number, text};
-use crate::out;
 
 /// Shows the daemon's settings and its role in the swarm
 #[derive(Clone, Copy, Debug, clap::Args)]
@@ -39,25 +38,36 @@ impl VersionArgs {
     ///
     /// The daemon does not answer, or the command failed.
     pub async fn run(self, client: Client) -> Result<(), ClientError> {
-        let client_version = env!("CARGO_PKG_VERSION");
+        // The client's version is printed even if the daemon does not answer.
         let answer = client.get("/version").await;
-        let server = answer.as_ref().unwrap_or(&Value::Null);
-        self.output.print(&json!({"Client": {"Version": client_version}, "Server": server}), |versions| {
-            let mut lines = vec![format!("Client:\n Version:      {client_version}")];
-            if versions.get("Server").is_some_and(|server| !server.is_null()) {
-                lines.push(format!(
-                    "\nServer:\n Version:      {}\n API version:  {} (minimum version {})\n OS/Arch:      {}/{}",
-                    text(server, "/Version"),
-                    text(server, "/ApiVersion"),
-                    text(server, "/MinAPIVersion"),
-                    text(server, "/Os"),
-                    text(server, "/Arch"),
-                ));
-            }
-            lines.join("\n")
+        let versions = json!({
+            "Client": {"Version": env!("CARGO_PKG_VERSION")},
+            "Server": answer.as_ref().ok(),
         });
-        answer.map(drop).map_err(ClientError::from)
+        self.output.print(&versions, format_versions);
+
+        answer?;
+        Ok(())
     }
+}
+
+fn format_versions(versions: &Value) -> String {
+    let client = format!(
+        "Client:\n Version:      {}",
+        text(versions, "/Client/Version")
+    );
+    let Some(server) = versions.get("Server").filter(|server| !server.is_null()) else {
+        return client;
+    };
+
+    format!(
+        "{client}\n\nServer:\n Version:      {}\n API version:  {} (minimum version {})\n OS/Arch:      {}/{}",
+        text(server, "/Version"),
+        text(server, "/ApiVersion"),
+        text(server, "/MinAPIVersion"),
+        text(server, "/Os"),
+        text(server, "/Arch"),
+    )
 }
 
 fn format_info(info: &Value) -> String {
@@ -75,37 +85,30 @@ fn format_info(info: &Value) -> String {
         lines.push(format!(" Error: {}", text(&swarm, "/Error")));
     }
     if !text(&swarm, "/NodeID").is_empty() {
-        let is_manager = swarm
-            .get("ControlAvailable")
-            .and_then(Value::as_bool)
-            .unwrap_or_default();
-        lines.push(format!(
-            " NodeID: {}\n Is Manager: {is_manager}",
-            text(&swarm, "/NodeID")
-        ));
-        if is_manager {
-            lines.push(format!(" ClusterID: {}", text(&swarm, "/Cluster/ID")));
-            lines.push(format!(
-                " Managers: {}\n Nodes: {}",
-                number(&swarm, "/Managers"),
-                number(&swarm, "/Nodes")
-            ));
-        }
-        lines.push(format!(
-            " Node Address: {}\n Manager Addresses:",
-            text(&swarm, "/NodeAddr")
-        ));
-        lines.extend(
-            items(&swarm, "/RemoteManagers")
-                .iter()
-                .map(|peer| format!("  {}", text(peer, "/Addr"))),
-        );
+        lines.extend(membership_lines(&swarm));
     }
-    for warning in items(info, "/Warnings") {
-        out::stderr_line(format_args!(
-            "WARNING: {}",
-            warning.as_str().unwrap_or_default()
-        ));
-    }
+
+    print_warnings(info);
     lines.join("\n")
+}
+
+/// The lines of `info` for a node that is in a swarm.
+fn membership_lines(swarm: &Value) -> Vec<String> {
+    let is_manager = swarm.get("ControlAvailable") == Some(&Value::Bool(true));
+    let mut lines = vec![
+        format!(" NodeID: {}", text(swarm, "/NodeID")),
+        format!(" Is Manager: {is_manager}"),
+    ];
+    if is_manager {
+        lines.push(format!(" ClusterID: {}", text(swarm, "/Cluster/ID")));
+        lines.push(format!(" Managers: {}", number(swarm, "/Managers")));
+        lines.push(format!(" Nodes: {}", number(swarm, "/Nodes")));
+    }
+
+    lines.push(format!(" Node Address: {}", text(swarm, "/NodeAddr")));
+    lines.push(" Manager Addresses:".to_owned());
+    for manager in items(swarm, "/RemoteManagers") {
+        lines.push(format!("  {}", text(manager, "/Addr")));
+    }
+    lines
 }

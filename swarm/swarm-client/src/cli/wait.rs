@@ -25,34 +25,36 @@ pub(super) async fn until_converged(client: &Client, service: &str) -> Result<()
         let tasks = client.get(&format!("/tasks?{up_to_date}")).await?;
         let nodes = client.get("/nodes").await?;
         let progress = Progress::new(&found, items(&tasks, ""), items(&nodes, ""));
+
         let line = progress.to_string();
         if line != last_line {
             out::stderr_line(&line);
             last_line = line;
         }
-        if progress.running >= progress.desired
-            && !text(&found, "/UpdateStatus/State").starts_with("updat")
-        {
+
+        let update_state = text(&found, "/UpdateStatus/State");
+        if progress.running >= progress.desired && update_state != "updating" {
             out::stderr_line(format_args!("Service {id} converged"));
             return Ok(());
         }
-        let paused = ["paused", "rollback_paused"].contains(&text(&found, "/UpdateStatus/State"));
-        if paused || begin.elapsed() > CONVERGENCE_TIMEOUT {
-            let update = text(&found, "/UpdateStatus/Message").to_owned();
-            let reasons = [
-                progress.error,
-                update,
-                "its tasks do not run yet".to_owned(),
-            ];
+
+        let is_paused = matches!(update_state, "paused" | "rollback_paused");
+        if is_paused || begin.elapsed() > CONVERGENCE_TIMEOUT {
+            // A task's error says more than the status of the update.
+            let reason = [
+                progress.error.as_str(),
+                text(&found, "/UpdateStatus/Message"),
+            ]
+            .into_iter()
+            .find(|reason| !reason.is_empty())
+            .unwrap_or("its tasks do not run yet");
             return Err(ClientError::NotConverged {
                 service: text(&found, "/Spec/Name").to_owned(),
                 seconds: begin.elapsed().as_secs(),
-                reason: reasons
-                    .into_iter()
-                    .find(|reason| !reason.is_empty())
-                    .unwrap_or_default(),
+                reason: reason.to_owned(),
             });
         }
+
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
@@ -70,8 +72,10 @@ impl Progress {
         let desired = match service.pointer("/Spec/Mode/Replicated") {
             Some(mode) if mode.get("Replicas").is_none() => 1,
             Some(mode) => usize::try_from(number(mode, "/Replicas")).unwrap_or(usize::MAX),
+            // A global service has a task on each available node.
             None => nodes.iter().filter(|node| is_available(node)).count(),
         };
+
         let running = tasks.iter().filter(|task| {
             text(task, "/Status/State") == "running" && text(task, "/DesiredState") == "running"
         });
@@ -79,6 +83,7 @@ impl Progress {
             .iter()
             .map(|task| text(task, "/Status/Err"))
             .rfind(|error| !error.is_empty());
+
         Self {
             running: running.count().min(desired),
             desired,
@@ -94,11 +99,10 @@ impl fmt::Display for Progress {
             "overall progress: {} out of {} tasks",
             self.running, self.desired
         )?;
-        if self.error.is_empty() {
-            Ok(())
-        } else {
-            write!(f, " (last error: {})", self.error)
+        if !self.error.is_empty() {
+            write!(f, " (last error: {})", self.error)?;
         }
+        Ok(())
     }
 }
 
