@@ -23,7 +23,7 @@ pub struct ClientArgs {
     /// Time between two requests
     #[arg(long, value_name = "MILLISECONDS")]
     every: u64,
-    /// Time limit of a request
+    /// Timeout of a request
     #[arg(long, value_name = "MILLISECONDS")]
     timeout: u64,
 }
@@ -56,6 +56,8 @@ impl ClientArgs {
         let load = client
             .start(self.targets, Duration::from_millis(self.every))
             .context("send requests")?;
+
+        // Blocks until standard input is closed.
         let _ = io::stdin().lock().read(&mut [0]);
         for outcome in load.finish() {
             out::line(serde_json::to_string(&Outcome::from(outcome)).unwrap_or_default());
@@ -76,6 +78,7 @@ impl From<overlay_lab::Outcome> for Outcome {
             ms: request.duration.as_secs_f64() * 1000.0,
             ..Self::default()
         };
+
         match request.body.and_then(|body| parse_answer(&body)) {
             Ok(answer) => Self {
                 task: text(&answer, "/task").to_owned(),
@@ -97,10 +100,10 @@ pub(crate) fn hello_client(timeout: Duration) -> HttpClient {
 
 fn parse_answer(body: &str) -> io::Result<Value> {
     let answer: Value = serde_json::from_str(body)?;
-    if ["/task", "/node", "/address"]
+    let is_incomplete = ["/task", "/node", "/address"]
         .iter()
-        .any(|field| text(&answer, field).is_empty())
-    {
+        .any(|field| text(&answer, field).is_empty());
+    if is_incomplete {
         return Err(io::Error::other(format!(
             "the answer does not name its task: {body}"
         )));

@@ -64,16 +64,19 @@ impl Cluster {
     ///
     /// There is no such node, it has ended already, or the kernel refused.
     pub(crate) fn kill_node(&mut self, name: &str) -> Result<(), DemoError> {
-        let node = self.nodes.iter_mut().find(|node| node.node.name == name);
-        let node = node.ok_or_else(|| DemoError::UnknownNode {
-            node: name.to_owned(),
-        })?;
+        let Some(node) = self.nodes.iter_mut().find(|node| node.node.name == name) else {
+            return Err(DemoError::UnknownNode {
+                node: name.to_owned(),
+            });
+        };
         if !node.is_running() {
             return Err(DemoError::NodeEnded {
                 node: name.to_owned(),
             });
         }
-        // First, because the node's kernel would refuse connections to the killed tasks.
+
+        // Disconnect first. Otherwise the node's kernel would answer for the killed tasks with TCP
+        // resets, which a dead host does not send.
         self.lab.disconnect(name)?;
         node.first_process.kill().context("kill a node")?;
         self.lab.remove_host(name)?;
@@ -88,11 +91,13 @@ impl RunningNode {
     fn start(lab: &mut Lab, node: DemoNode) -> Result<Self, DemoError> {
         fs::create_dir_all(&node.dir).context("create a node's directory")?;
         let host = lab.add_host(&node.name, &[node.interface_address()])?;
-        let first_process = first_process(&node).and_then(|command| host.spawn_isolated(command));
+        let first_process = first_process(&node)
+            .and_then(|command| host.spawn_isolated(command))
+            .context("start a node")?;
         Ok(Self {
             node,
             host,
-            first_process: first_process.context("start a node")?,
+            first_process,
         })
     }
 
@@ -130,14 +135,20 @@ impl RunningNode {
         work: impl FnOnce() -> R + Send + 'static,
     ) -> Result<R, DemoError> {
         let (sender, result) = oneshot::channel();
-        let started = self
-            .host
-            .run(|| thread::Builder::new().spawn(move || drop(sender.send(work()))));
+
+        // A new thread inherits the network namespace of the thread that starts it.
+        let started = self.host.run(|| {
+            thread::Builder::new().spawn(move || {
+                let _ = sender.send(work()); // fails if the demo was interrupted
+            })
+        });
         started.flatten().context("start a thread")?;
-        Ok(result
+
+        let value = result
             .await
             .map_err(io::Error::other)
-            .context("wait for a thread")?)
+            .context("wait for a thread")?;
+        Ok(value)
     }
 }
 
@@ -154,6 +165,7 @@ fn first_process(node: &DemoNode) -> io::Result<Command> {
         .create(true)
         .append(true)
         .open(node.log())?;
+
     let mut command = Command::new("/proc/self/exe");
     command
         .args(NodeArgs::command_line(node))
@@ -165,13 +177,12 @@ fn first_process(node: &DemoNode) -> io::Result<Command> {
 
 /// Returns the last lines of a daemon's log.
 pub(crate) fn log_tail(node: &DemoNode) -> String {
-    let log = fs::read(node.log()).unwrap_or_default();
-    let log = String::from_utf8_lossy(&log);
-    let lines = log.lines().collect::<Vec<_>>();
-    lines
-        .get(lines.len().saturating_sub(LOG_TAIL_LINES)..)
-        .unwrap_or_default()
-        .join("\n")
+    let bytes = fs::read(node.log()).unwrap_or_default();
+    let log = String::from_utf8_lossy(&bytes);
+
+    let lines: Vec<&str> = log.lines().collect();
+    let (_, tail) = lines.split_at(lines.len().saturating_sub(LOG_TAIL_LINES));
+    tail.join("\n")
 }
 
 const LOG_TAIL_LINES: usize = 20;

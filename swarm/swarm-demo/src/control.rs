@@ -56,6 +56,7 @@ impl StopArgs {
         if dirs.is_empty() {
             out::stderr_line("no demo is running");
         }
+
         for dir in dirs {
             stop(&dir)?;
             out::stderr_line(format_args!(
@@ -81,21 +82,24 @@ impl KillArgs {
                 example: dir.display().to_string(),
             });
         }
+
         if !read_process_id(&dir).is_some_and(ProcessId::is_alive) {
             return Err(DemoError::NotRunning {
                 dir: dir.display().to_string(),
             });
         }
-        let node = self.node.map_or_else(|| worker_with_task(&dir), Ok)?;
+
+        let node = match self.node {
+            Some(node) => node,
+            None => worker_with_task(&dir)?,
+        };
         match request_kill(&dir, &node).context("reach the demo")? {
             answer if answer == KILLED => {}
             answer if answer.is_empty() => return Err(DemoError::SupervisorKilled),
             reason => return Err(DemoError::NotKilled { reason }),
         }
-        let consequence = if DemoNode::nodes(&dir, 1)
-            .iter()
-            .any(|first| first.name == node)
-        {
+
+        let consequence = if node == first_node(&dir).name {
             "the other nodes keep their tasks, but unless there are other managers, tasks are not replaced and commands fail"
         } else {
             "`docker node ls` shows it as Down soon"
@@ -123,20 +127,19 @@ impl KillRequests {
                 sleep(Duration::from_millis(100)).await; // too many open files
                 continue;
             };
+
             let mut node = String::new();
-            if let Ok(Ok(_)) = timeout(
-                REQUEST_TIMEOUT,
-                (&mut stream)
-                    .take(MAX_REQUEST_LEN)
-                    .read_to_string(&mut node),
-            )
-            .await
-            {
-                let answer = cluster
-                    .kill_node(&node)
-                    .map_or_else(|error| error.to_string(), |()| KILLED.to_owned());
-                let _ = stream.write_all(answer.as_bytes()).await;
-            }
+            let mut request = (&mut stream).take(MAX_REQUEST_LEN);
+            let Ok(Ok(_)) = timeout(REQUEST_TIMEOUT, request.read_to_string(&mut node)).await
+            else {
+                continue;
+            };
+
+            let answer = match cluster.kill_node(&node) {
+                Ok(()) => KILLED.to_owned(),
+                Err(error) => error.to_string(),
+            };
+            let _ = stream.write_all(answer.as_bytes()).await;
         }
     }
 }
@@ -144,23 +147,31 @@ impl KillRequests {
 fn request_kill(dir: &Path, node: &str) -> io::Result<String> {
     let mut stream = UnixStream::connect(dir.join(KILL_SOCKET))?;
     stream.set_read_timeout(Some(CLEANUP_TIMEOUT))?;
+
+    // The supervisor reads until the end of the stream.
     stream.write_all(node.as_bytes())?;
     stream.shutdown(Shutdown::Write)?;
     io::read_to_string(stream)
 }
 
+/// The node that has created the swarm.
+fn first_node(dir: &Path) -> DemoNode {
+    DemoNode::nodes(dir, 1).remove(0)
+}
+
 fn worker_with_task(dir: &Path) -> Result<String, DemoError> {
-    let manager = Client::new(DemoNode::nodes(dir, 1).remove(0).docker_host());
+    let manager = Client::new(first_node(dir).docker_host());
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
-        .build();
+        .build()
+        .context("start the asynchronous runtime")?;
+
     let worker = runtime
-        .context("start the asynchronous runtime")?
-        .block_on(scenario::worker_with_task(&manager));
-    let worker = worker.map_err(|source| DemoError::Api {
-        step: "find a worker that runs a task",
-        source,
-    })?;
+        .block_on(scenario::worker_with_task(&manager))
+        .map_err(|source| DemoError::Api {
+            step: "find a worker that runs a task",
+            source,
+        })?;
     worker
         .map(|(name, _)| name)
         .ok_or(DemoError::NoWorkerWithTask)
@@ -170,34 +181,39 @@ fn stop(dir: &Path) -> Result<(), DemoError> {
     let process = read_process_id(dir).ok_or_else(|| DemoError::NotRunning {
         dir: dir.display().to_string(),
     })?;
+
     if let Some(process) = process.open().context("find the supervisor")? {
         process.kill(Signal::SIGTERM).context("stop the demo")?;
-        if !process
+        let has_ended = process
             .wait_ended(CLEANUP_TIMEOUT)
-            .context("wait for the supervisor")?
-        {
+            .context("wait for the supervisor")?;
+        if !has_ended {
             process.kill(Signal::SIGKILL).context("stop the demo")?;
             process
                 .wait_ended(CLEANUP_TIMEOUT)
                 .context("wait for the supervisor")?;
         }
     }
+
     sandbox::remove_files(dir);
     Ok(())
 }
 
 /// Directories of this user's demos that run in the background.
 fn running_demos() -> Vec<PathBuf> {
-    let dirs = fs::read_dir(std::env::temp_dir())
-        .into_iter()
+    let Ok(entries) = fs::read_dir(std::env::temp_dir()) else {
+        return Vec::new();
+    };
+
+    entries
         .flatten()
-        .flatten()
-        .map(|entry| entry.path());
-    let named = dirs.filter(|dir| {
-        dir.file_name()
-            .is_some_and(|name| name.to_string_lossy().starts_with(DIRECTORY_PREFIX))
-    });
-    named
+        .filter(|entry| {
+            entry
+                .file_name()
+                .to_string_lossy()
+                .starts_with(DIRECTORY_PREFIX)
+        })
+        .map(|entry| entry.path())
         .filter(|dir| read_process_id(dir).is_some_and(ProcessId::is_alive))
         .collect()
 }
@@ -205,9 +221,10 @@ fn running_demos() -> Vec<PathBuf> {
 /// Writes the identity of the supervisor into the directory of its demo.
 pub(crate) fn write_process_id(dir: &Path, pid: u32) -> Result<(), SystemError> {
     let id = ProcessId::of(pid).context("identify a process of the demo")?;
-    let written: io::Result<()> =
-        fs::write(dir.join(ID_FILE), format!("{} {}\n", id.pid, id.start_time));
-    written.context("write the process ID of the demo")
+
+    // The start time tells the supervisor from a later process with the same PID.
+    let content = format!("{} {}\n", id.pid, id.start_time);
+    fs::write(dir.join(ID_FILE), content).context("write the process ID of the demo")
 }
 
 fn read_process_id(dir: &Path) -> Option<ProcessId> {

@@ -55,11 +55,13 @@ impl DoctorArgs {
         let mut results = vec![check_root()];
         results.extend(run_probe());
         results.extend(daemon.and_then(check_daemon));
+
         if self.json {
             out::line(serde_json::to_string(&results).unwrap_or_default());
         } else {
             out::line(format_results(&results));
         }
+
         if can_run_demo(&results) {
             ExitCode::SUCCESS
         } else {
@@ -78,6 +80,8 @@ impl ProbeArgs {
                 ExitCode::FAILURE
             };
         }
+
+        // Root needs no user namespace.
         let is_required = !geteuid().is_root();
         let entered = userns::enter_as_root().map(|()| "the demo needs no root".to_owned());
         print_result(
@@ -85,6 +89,7 @@ impl ProbeArgs {
             is_required,
             entered.map_err(|error| error.to_string()),
         );
+
         let created = unshare(
             Namespaces::NETWORK | Namespaces::MOUNT | Namespaces::HOSTNAME | Namespaces::IPC,
         );
@@ -97,11 +102,13 @@ impl ProbeArgs {
         if !in_namespaces {
             return ExitCode::SUCCESS;
         }
+
         print_result(
             "links, firewall rules and sockets of a node",
             true,
             check_kernel(),
         );
+
         // Last: a process whose children are in another PID namespace cannot start threads.
         let created = unshare(Namespaces::PID);
         let has_pid_namespace = created.is_ok();
@@ -139,13 +146,15 @@ fn check_root() -> CheckResult {
 
 /// The errors and warnings of a daemon; `None` if none runs there.
 fn check_daemon(address: DaemonAddress) -> Option<CheckResult> {
-    let (name, client) = (format!("daemon at {address}"), Client::new(address));
+    let name = format!("daemon at {address}");
+    let client = Client::new(address);
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
         .ok()?;
-    let note = match runtime.block_on(async { timeout(DAEMON_TIMEOUT, client.get("/info")).await })
-    {
+
+    let answer = runtime.block_on(async { timeout(DAEMON_TIMEOUT, client.get("/info")).await });
+    let note = match answer {
         Ok(info) => {
             let info = info.ok()?;
             let warnings = items(&info, "/Warnings")
@@ -158,6 +167,7 @@ fn check_daemon(address: DaemonAddress) -> Option<CheckResult> {
         }
         Err(_) => format!("no answer within {DAEMON_TIMEOUT:?}; see its log"),
     };
+
     Some(CheckResult {
         name,
         passed: note.is_empty(),
@@ -170,15 +180,17 @@ const DAEMON_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Runs `swarm-bin doctor-probe` and returns its results.
 fn run_probe() -> Vec<CheckResult> {
-    let output = Command::new("/proc/self/exe")
+    let stdout = Command::new("/proc/self/exe")
         .arg("doctor-probe")
         .stdin(Stdio::null())
-        .output();
-    let output = output.map(|output| output.stdout).unwrap_or_default();
-    let lines = output.split(|byte| *byte == b'\n');
+        .output()
+        .map(|output| output.stdout)
+        .unwrap_or_default();
+    let lines = stdout.split(|byte| *byte == b'\n');
     let results: Vec<CheckResult> = lines
         .filter_map(|line| serde_json::from_slice(line).ok())
         .collect();
+
     if results.is_empty() {
         let note = "swarm-bin cannot start itself again: mount /proc".to_owned();
         return vec![CheckResult {
@@ -212,12 +224,15 @@ fn explain_namespaces(created: io::Result<()>) -> Result<String, String> {
 /// Configures the kernel like a node does. After a failure, the note lists everything that the
 /// kernel refused.
 fn check_kernel() -> Result<String, String> {
-    swarm_node::check_kernel()
-        .map(|()| String::new())
-        .map_err(|failures| {
-            let lines = failures.iter().map(|failure| format!("{failure}\n"));
-            lines.collect::<String>() + kernel_remedy(&failures)
-        })
+    let Err(failures) = swarm_node::check_kernel() else {
+        return Ok(String::new());
+    };
+
+    let lines: String = failures
+        .iter()
+        .map(|failure| format!("{failure}\n"))
+        .collect();
+    Err(lines + kernel_remedy(&failures))
 }
 
 /// Mounts `/proc` in the first process of the new PID namespace.
@@ -238,7 +253,10 @@ fn mount_proc() -> io::Result<()> {
     unshare(Namespaces::MOUNT)?;
     mount::make_private()?;
     mount::proc(Path::new("/proc"))?;
-    process::ProcessId::of(1).map(drop)
+
+    // The mount is only useful if processes can be read from it.
+    process::ProcessId::of(1)?;
+    Ok(())
 }
 
 fn can_run_demo(results: &[CheckResult]) -> bool {
@@ -261,6 +279,7 @@ fn format_results(results: &[CheckResult]) -> String {
             result.note.replace('\n', "; "),
         ]);
     }
+
     let conclusion = if can_run_demo(results) {
         "The demo can run on this computer: swarm-bin demo"
     } else {

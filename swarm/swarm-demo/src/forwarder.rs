@@ -55,20 +55,17 @@ impl Forwarder {
         reason = "the socket is opened before the demo enters its own network"
     )]
     pub(crate) fn bind() -> io::Result<Self> {
-        let mut result = Err(io::ErrorKind::AddrInUse.into());
         for port in PORTS {
-            result = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, port));
-            if !result
-                .as_ref()
-                .is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse)
-            {
-                break;
+            match std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, port)) {
+                Ok(listener) => {
+                    listener.set_nonblocking(true)?;
+                    return Ok(Self { listener, port });
+                }
+                Err(error) if error.kind() == io::ErrorKind::AddrInUse => {}
+                Err(error) => return Err(error),
             }
         }
-        let listener = result?;
-        listener.set_nonblocking(true)?;
-        let port = listener.local_addr()?.port();
-        Ok(Self { listener, port })
+        Err(io::ErrorKind::AddrInUse.into())
     }
 
     /// The address to open in a browser.
@@ -89,27 +86,33 @@ impl Forwarder {
             addresses,
             last: AtomicUsize::new(0),
         });
-        let permits = Arc::new(Semaphore::new(MAX_CONNECTIONS));
-        tokio::spawn(async move {
-            while let Ok(permit) = Arc::clone(&permits).acquire_owned().await {
-                let Ok((mut browser, _)) = listener.accept().await else {
-                    tokio::time::sleep(Duration::from_millis(100)).await; // too many open files
-                    continue;
-                };
-                let nodes = Arc::clone(&nodes);
-                tokio::spawn(async move {
-                    let connected = spawn_blocking(move || nodes.connect())
-                        .await
-                        .map_err(io::Error::other);
-                    if let Ok(mut server) = connected.flatten().and_then(TcpStream::from_std) {
-                        let _ = tokio::io::copy_bidirectional(&mut browser, &mut server).await;
-                    }
-                    drop(permit);
-                });
-            }
-        });
+        tokio::spawn(accept_connections(listener, nodes));
         Ok(())
     }
+}
+
+async fn accept_connections(listener: TcpListener, nodes: Arc<Nodes>) {
+    let permits = Arc::new(Semaphore::new(MAX_CONNECTIONS));
+    while let Ok(permit) = Arc::clone(&permits).acquire_owned().await {
+        let Ok((browser, _)) = listener.accept().await else {
+            tokio::time::sleep(Duration::from_millis(100)).await; // too many open files
+            continue;
+        };
+
+        let nodes = Arc::clone(&nodes);
+        tokio::spawn(async move {
+            // After an error, the browser sees a closed connection.
+            let _ = forward(browser, nodes).await;
+            drop(permit);
+        });
+    }
+}
+
+async fn forward(mut browser: TcpStream, nodes: Arc<Nodes>) -> io::Result<()> {
+    let stream = spawn_blocking(move || nodes.connect()).await??;
+    let mut server = TcpStream::from_std(stream)?;
+    tokio::io::copy_bidirectional(&mut browser, &mut server).await?;
+    Ok(())
 }
 
 impl Nodes {
@@ -121,27 +124,24 @@ impl Nodes {
     )]
     fn connect(&self) -> io::Result<std::net::TcpStream> {
         let last = self.last.load(Ordering::Relaxed);
-        let mut result = Err(io::ErrorKind::NotFound.into());
-        for (index, address) in self
-            .addresses
-            .iter()
-            .enumerate()
-            .cycle()
-            .skip(last)
-            .take(CONNECT_ATTEMPTS.max(self.addresses.len()))
-        {
+        let attempts = CONNECT_ATTEMPTS.max(self.addresses.len());
+        let candidates = self.addresses.iter().enumerate().cycle().skip(last);
+
+        let mut last_error = io::ErrorKind::NotFound.into();
+        for (index, address) in candidates.take(attempts) {
             let target = SocketAddr::from((*address, SERVICE_PORT));
-            result = self
+            let connected = self
                 .client
-                .run(|| std::net::TcpStream::connect_timeout(&target, CONNECT_TIMEOUT))
-                .flatten();
-            if result.is_ok() {
-                self.last.store(index, Ordering::Relaxed);
-                break;
+                .run(|| std::net::TcpStream::connect_timeout(&target, CONNECT_TIMEOUT));
+            match connected.flatten() {
+                Ok(stream) => {
+                    self.last.store(index, Ordering::Relaxed);
+                    stream.set_nonblocking(true)?;
+                    return Ok(stream);
+                }
+                Err(error) => last_error = error,
             }
         }
-        let stream = result?;
-        stream.set_nonblocking(true)?;
-        Ok(stream)
+        Err(last_error)
     }
 }

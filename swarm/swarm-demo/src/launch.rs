@@ -1,6 +1,5 @@
 //! `swarm-bin demo`: starts the supervisor, and with it all processes of the demo.
 
-use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 
@@ -44,7 +43,7 @@ pub struct DemoArgs {
     /// Prints one JSON object
     #[arg(long)]
     json: bool,
-    /// Time limit; a longer one also extends those of the steps
+    /// Timeout of the whole demo; a longer one also extends those of the steps
     #[arg(long, default_value_t = DEFAULT_TIMEOUT, value_name = "SECONDS")]
     timeout: u64,
 }
@@ -67,6 +66,8 @@ impl DemoArgs {
         else {
             return Ok(ExitCode::FAILURE);
         };
+
+        // A supervisor that keeps running has printed a description of its nodes.
         if self.keep
             && let Ok(demo) = serde_json::from_str::<Value>(&output)
         {
@@ -74,6 +75,7 @@ impl DemoArgs {
             sandbox.keep();
             return Ok(ExitCode::SUCCESS);
         }
+
         // The supervisor has ended, and printed the reason if the demo failed.
         match process.wait().context("wait for the supervisor")?.code() {
             Some(0) if !self.keep => {
@@ -87,23 +89,19 @@ impl DemoArgs {
         }
     }
 
-    fn supervisor_args(self) -> impl Iterator<Item = OsString> {
-        let Self {
-            nodes,
-            requests,
-            timeout,
-            ..
-        } = self;
-        let values = [
-            format!("--nodes={nodes}"),
-            format!("--requests={requests}"),
-            format!("--timeout={timeout}"),
+    fn supervisor_args(self) -> Vec<String> {
+        let mut args = vec![
+            format!("--nodes={}", self.nodes),
+            format!("--requests={}", self.requests),
+            format!("--timeout={}", self.timeout),
         ];
-        let flags = [self.keep.then_some("--keep"), self.bare.then_some("--bare")];
-        values
-            .into_iter()
-            .map(OsString::from)
-            .chain(flags.into_iter().flatten().map(OsString::from))
+        if self.keep {
+            args.push("--keep".to_owned());
+        }
+        if self.bare {
+            args.push("--bare".to_owned());
+        }
+        args
     }
 
     /// Prints how to use a running demo, with process IDs of this PID namespace.
@@ -114,19 +112,28 @@ impl DemoArgs {
         demo: &Value,
     ) -> Result<(), DemoError> {
         control::write_process_id(sandbox.dir(), supervisor_pid)?;
+
         let program = std::env::current_exe().unwrap_or_else(|_| PathBuf::from("swarm-bin"));
         let program = shell_quoted(&program);
         let stop_command = format!("{program} demo-stop {}", shell_quoted(sandbox.dir()));
+
         let processes = Processes::read();
         let demo = with_outer_pids(demo, &stop_command, |pid| {
             processes.outer_pid(supervisor_pid, pid)
         });
+
+        if self.json {
+            out::line(demo);
+            return Ok(());
+        }
+
+        // Without a swarm there is no service on which to watch a power cut.
         let kill_command = (!self.bare).then(|| format!("{program} demo-kill"));
-        out::line(if self.json {
-            demo.to_string()
-        } else {
-            instructions(&demo, sandbox.in_user_namespace(), kill_command.as_deref())
-        });
+        out::line(instructions(
+            &demo,
+            sandbox.in_user_namespace(),
+            kill_command.as_deref(),
+        ));
         Ok(())
     }
 }
@@ -138,25 +145,24 @@ fn with_outer_pids(
     stop_command: &str,
     outer_pid: impl Fn(u32) -> Option<u32>,
 ) -> Value {
-    let outer_pid = |value: &Value, pointer: &str| {
-        u32::try_from(number(value, pointer))
-            .ok()
-            .and_then(&outer_pid)
-    };
     let nodes = items(demo, "/nodes").iter().map(|node| {
         json!({
             "name": text(node, "/name"),
             "docker_host": text(node, "/docker_host"),
-            "pid": outer_pid(node, "/pid"),
-            "daemon_pid": outer_pid(node, "/daemon_pid"),
+            "pid": pid_at(node, "/pid").and_then(&outer_pid),
+            "daemon_pid": pid_at(node, "/daemon_pid").and_then(&outer_pid),
         })
     });
     json!({
         "nodes": nodes.collect::<Vec<_>>(),
-        "client": {"pid": outer_pid(demo, "/client/pid")},
+        "client": {"pid": pid_at(demo, "/client/pid").and_then(&outer_pid)},
         "url": text(demo, "/url"),
         "stop": stop_command,
     })
+}
+
+fn pid_at(value: &Value, pointer: &str) -> Option<u32> {
+    u32::try_from(number(value, pointer)).ok()
 }
 
 /// Returns the text that explains how to use a running demo.
@@ -166,6 +172,7 @@ fn instructions(demo: &Value, in_user_namespace: bool, kill_command: Option<&str
     } else {
         "nsenter"
     };
+
     let mut lines = vec!["\nThe swarm runs in the background.".to_owned()];
     lines.push(format!(
         "Its port 8080 is at {} on this computer.",
@@ -176,6 +183,7 @@ fn instructions(demo: &Value, in_user_namespace: bool, kill_command: Option<&str
             "Open it in a browser, and cut the power of a node; the page continues:\n  {kill_command}"
         ));
     }
+
     for node in items(demo, "/nodes") {
         lines.push(format!(
             "\n{}\n  export DOCKER_HOST={}\n  {nsenter} -t {} -n -m -u -p    # opens a shell on the node",
@@ -184,6 +192,7 @@ fn instructions(demo: &Value, in_user_namespace: bool, kill_command: Option<&str
             number(node, "/pid"),
         ));
     }
+
     let client = number(demo, "/client/pid");
     lines.push(format!(
         "\nclient\n  {nsenter} -t {client} -n -m -u -p    # opens a shell; try: curl 192.168.99.100:8080\n\n\
@@ -196,10 +205,10 @@ fn instructions(demo: &Value, in_user_namespace: bool, kill_command: Option<&str
 /// Quotes a path for a shell if necessary.
 fn shell_quoted(path: &Path) -> String {
     let text = path.display().to_string();
-    if text
+    let is_safe = text
         .chars()
-        .all(|c| c.is_ascii_alphanumeric() || "/._-+=:@%".contains(c))
-    {
+        .all(|c| c.is_ascii_alphanumeric() || "/._-+=:@%".contains(c));
+    if is_safe {
         text
     } else {
         format!("'{}'", text.replace('\'', "'\\''"))

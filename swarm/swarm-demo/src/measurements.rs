@@ -55,8 +55,10 @@ pub(crate) struct PowerFailure {
 impl Measurements {
     /// The table of measurements.
     pub(crate) fn table(&self) -> String {
-        let (before_failure, during_failure) = (&self.requests, &self.kill.requests);
+        let before_failure = &self.requests;
+        let during_failure = &self.kill.requests;
         let (min_share, max_share) = before_failure.min_max_share().unwrap_or_default();
+
         let mut table = Table::new(["MEASUREMENT", "RESULT"]);
         for (label, measured) in [
             ("all daemons ready", duration(self.ready_s)),

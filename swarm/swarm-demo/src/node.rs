@@ -45,14 +45,14 @@ impl NodeArgs {
     ///
     /// The daemon cannot be started.
     pub fn run(self) -> Result<(), DemoError> {
-        let signals = signals::open_signalfd(&[Signal::SIGTERM, Signal::SIGINT, Signal::SIGCHLD]);
-        let signals = signals.context("handle signals")?;
-        let daemon = self
-            .dir
-            .as_deref()
-            .map(start_daemon)
-            .transpose()
-            .context("start the daemon")?;
+        // Before the daemon starts, so that its SIGCHLD cannot be missed.
+        let signals = signals::open_signalfd(&[Signal::SIGTERM, Signal::SIGINT, Signal::SIGCHLD])
+            .context("handle signals")?;
+
+        let daemon = match &self.dir {
+            Some(dir) => Some(start_daemon(dir).context("start the daemon")?),
+            None => None,
+        };
         Ok(wait_for_termination(&signals, daemon).context("wait for processes")?)
     }
 }
@@ -60,38 +60,44 @@ impl NodeArgs {
 fn start_daemon(dir: &Path) -> io::Result<Pid> {
     let mut host = OsString::from("unix://");
     host.push(dir.join("docker.sock"));
-    let mut daemon = Command::new("/proc/self/exe");
-    let child = daemon
+
+    let child = Command::new("/proc/self/exe")
         .args(["daemon", "--data-dir"])
         .arg(dir.join("data"))
         .arg("--host")
         .arg(host)
         .spawn()?;
-    Ok(Pid::from_raw(
-        i32::try_from(child.id()).map_err(io::Error::other)?,
-    ))
+
+    let pid = i32::try_from(child.id()).map_err(io::Error::other)?;
+    Ok(Pid::from_raw(pid))
 }
 
 /// Reaps ended processes. Forwards SIGTERM to the daemon and returns when the daemon has ended.
 fn wait_for_termination(signals: &SignalFd, daemon: Option<Pid>) -> io::Result<()> {
     let mut running = daemon;
     let mut terminating = false;
+
     loop {
         let mut fds = [PollFd::new(signals.as_fd(), PollFlags::POLLIN)];
         match poll(&mut fds, PollTimeout::NONE) {
+            Ok(_) => {}
             Err(Errno::EINTR) => continue,
-            ready => drop(ready?),
+            Err(errno) => return Err(errno.into()),
         }
+
         while let Some(signal) = signals.read_signal()? {
             let number = i32::try_from(signal.ssi_signo).unwrap_or_default();
             terminating |= number == Signal::SIGTERM as i32 || number == Signal::SIGINT as i32;
         }
+
+        // One SIGCHLD can stand for several children. As PID 1, this process also gets all orphans.
         while let Some((pid, status)) = reap_child()? {
             if Some(pid) == running {
                 running = None;
                 out::stderr_line(format_args!("the daemon ended: {status}"));
             }
         }
+
         match running {
             Some(pid) if terminating => kill(pid, Signal::SIGTERM)?,
             None if terminating => return Ok(()),

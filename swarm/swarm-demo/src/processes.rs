@@ -39,6 +39,8 @@ impl Processes {
             else {
                 continue;
             };
+
+            // The process may have ended since the directory was listed.
             let Ok(status) = fs::read_to_string(entry.path().join("status")) else {
                 continue;
             };
@@ -53,13 +55,15 @@ impl Processes {
     /// Returns a process, followed by all its descendants.
     pub fn tree(&self, root: u32) -> Vec<&Process> {
         let mut tree: Vec<&Process> = self.by_pid.get(&root).into_iter().collect();
+
+        // Breadth first; the list is its own queue.
         let mut next = 0;
         while let Some(parent) = tree.get(next).map(|process| process.pid) {
-            tree.extend(
-                self.by_pid
-                    .values()
-                    .filter(|process| process.parent_pid == parent && process.pid != root),
-            );
+            let children = self
+                .by_pid
+                .values()
+                .filter(|process| process.parent_pid == parent && process.pid != root);
+            tree.extend(children);
             next += 1;
         }
         tree
@@ -72,23 +76,17 @@ impl Processes {
             .iter()
             .map(|process| process.resident_kib.saturating_sub(process.file_kib))
             .sum();
-        private
-            + tree
-                .iter()
-                .map(|process| process.file_kib)
-                .max()
-                .unwrap_or_default()
+        let shared = tree.iter().map(|process| process.file_kib).max();
+        private + shared.unwrap_or_default()
     }
 
     /// Converts `inner_pid`, an ID in the PID namespace of the process `first_pid`, into an ID of
     /// this namespace.
     pub(crate) fn outer_pid(&self, first_pid: u32, inner_pid: u32) -> Option<u32> {
-        let depth = self
-            .by_pid
-            .get(&first_pid)?
-            .nested_pids
-            .len()
-            .checked_sub(1)?;
+        // The last of the first process's IDs belongs to its own namespace.
+        let first = self.by_pid.get(&first_pid)?;
+        let depth = first.nested_pids.len().checked_sub(1)?;
+
         self.tree(first_pid)
             .into_iter()
             .find(|process| process.nested_pids.get(depth) == Some(&inner_pid))

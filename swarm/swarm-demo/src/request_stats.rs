@@ -36,6 +36,7 @@ impl RequestStats {
             sent: outcomes.len(),
             ..Self::default()
         };
+
         let mut durations = Vec::new();
         for outcome in outcomes {
             if let Some(error) = &outcome.error {
@@ -43,26 +44,25 @@ impl RequestStats {
                 *stats.errors.entry(error.clone()).or_default() += 1;
                 continue;
             }
+
             stats.answered += 1;
             stats.client_address_seen += usize::from(outcome.client == client);
             *stats.by_task.entry(outcome.task.clone()).or_default() += 1;
             *stats.by_target.entry(outcome.target.clone()).or_default() += 1;
             durations.push(outcome.ms);
         }
+
         durations.sort_by(f64::total_cmp);
-        stats.median_ms = round(
-            durations
-                .get(durations.len() / 2)
-                .copied()
-                .unwrap_or_default(),
-        );
+        let median = durations.get(durations.len() / 2);
+        stats.median_ms = round(median.copied().unwrap_or_default());
         stats.slowest_ms = round(durations.last().copied().unwrap_or_default());
         stats
     }
 
     /// The smallest and the largest share of a task in all answers, in percent.
     pub(crate) fn min_max_share(&self) -> Option<(usize, usize)> {
-        let (min, max) = (self.by_task.values().min()?, self.by_task.values().max()?);
+        let min = self.by_task.values().min()?;
+        let max = self.by_task.values().max()?;
         Some((self.share(*min), self.share(*max)))
     }
 

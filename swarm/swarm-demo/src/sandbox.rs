@@ -53,13 +53,16 @@ impl Sandbox {
     ///
     /// The kernel refused the namespace, or `TMPDIR` is not writable or too long.
     pub fn create(prefix: &str) -> Result<Self, DemoError> {
-        let signals = signals::open_signalfd(&[Signal::SIGINT, Signal::SIGTERM, Signal::SIGHUP]);
-        let signals = signals.context("handle signals")?;
+        let signals = signals::open_signalfd(&[Signal::SIGINT, Signal::SIGTERM, Signal::SIGHUP])
+            .context("handle signals")?;
         let in_user_namespace = create_pid_namespace()?;
-        let dir = nix::unistd::mkdtemp(&std::env::temp_dir().join(format!("{prefix}.XXXXXX")));
-        let dir = dir
+
+        let template = std::env::temp_dir().join(format!("{prefix}.XXXXXX"));
+        let dir = nix::unistd::mkdtemp(&template)
             .map_err(io::Error::from)
             .context("create a temporary directory (set TMPDIR to a writable one)")?;
+
+        // From here on, an error drops the sandbox and so removes the directory.
         let sandbox = Self {
             dir,
             signals,
@@ -92,20 +95,18 @@ impl Sandbox {
             .stdout(Stdio::piped())
             .spawn()
             .context("start the supervisor")?;
-        match self
+
+        if let Some(output) = self
             .read_output(&mut process)
             .context("watch the supervisor")?
         {
-            Some(output) => Ok(Some(Supervisor { process, output })),
-            None => {
-                out::stderr_line("\ninterrupted, cleaning up");
-                process
-                    .kill()
-                    .and_then(|()| process.wait())
-                    .map(|_| None)
-                    .context("stop the supervisor")
-            }
+            return Ok(Some(Supervisor { process, output }));
         }
+
+        out::stderr_line("\ninterrupted, cleaning up");
+        process.kill().context("stop the supervisor")?;
+        process.wait().context("stop the supervisor")?;
+        Ok(None)
     }
 
     pub(crate) fn dir(&self) -> &Path {
@@ -125,18 +126,23 @@ impl Sandbox {
     /// Reads the complete output of a process, unless a signal arrives first.
     fn read_output(&self, process: &mut Child) -> io::Result<Option<String>> {
         let mut stdout = process.stdout.take().ok_or(io::ErrorKind::BrokenPipe)?;
-        let (mut output, mut chunk) = (Vec::new(), [0; 4096]);
+        let mut output = Vec::new();
+        let mut chunk = [0; 4096];
+
         loop {
             let mut fds =
                 [self.signals.as_fd(), stdout.as_fd()].map(|fd| PollFd::new(fd, PollFlags::POLLIN));
             match poll(&mut fds, PollTimeout::NONE) {
+                Ok(_) => {}
                 Err(Errno::EINTR) => continue,
-                ready => drop(ready?),
+                Err(errno) => return Err(errno.into()),
             }
+
             let [interrupted, _] = fds.map(|fd| fd.any().unwrap_or(true));
             if interrupted {
                 return Ok(None);
             }
+
             match stdout.read(&mut chunk)? {
                 0 => return Ok(Some(String::from_utf8_lossy(&output).trim_end().to_owned())),
                 len => output.extend_from_slice(chunk.get(..len).unwrap_or_default()),
@@ -162,13 +168,18 @@ impl Drop for Sandbox {
 pub fn enter() -> Result<(), SystemError> {
     // Ctrl-C is handled by the launching process. Fails only if this process leads a process group.
     let _ = nix::unistd::setsid();
+
     unshare(Namespaces::NETWORK | Namespaces::MOUNT | Namespaces::HOSTNAME | Namespaces::IPC)
         .context("create namespaces")?;
+    // Otherwise the following mounts would propagate to the host.
     mount::make_private().context("make mounts private")?;
     mount::proc(Path::new("/proc")).context("mount /proc")?;
-    let loopback = LinkName::new("lo").map_err(io::Error::other);
-    let set_up = loopback.and_then(|lo| Netlink::open()?.set_up(&lo).map_err(io::Error::other));
-    set_up.context("set up the loopback interface")
+    set_up_loopback().context("set up the loopback interface")
+}
+
+fn set_up_loopback() -> io::Result<()> {
+    let loopback = LinkName::new("lo").map_err(io::Error::other)?;
+    Netlink::open()?.set_up(&loopback).map_err(io::Error::other)
 }
 
 /// Removes the directory of a sandbox, and the working directories of its nodes' tasks. Tries again
@@ -177,6 +188,7 @@ pub fn remove_files(dir: &Path) {
     for node in DemoNode::nodes(dir, MAX_NODES) {
         swarm_node::runtime::remove_task_files(&node.dir.join("data"));
     }
+
     for _ in 0..20 {
         match fs::remove_dir_all(dir) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
@@ -190,18 +202,18 @@ pub fn remove_files(dir: &Path) {
 /// Makes the next child process the first one of a new PID namespace. Returns whether that needed a
 /// user namespace.
 fn create_pid_namespace() -> Result<bool, DemoError> {
-    let result = unshare(Namespaces::PID);
-    // An ordinary user, or root without capabilities in a container.
-    if result
-        .as_ref()
-        .is_err_and(|error| error.raw_os_error() == Some(Errno::EPERM as i32))
-    {
-        userns::enter_as_root()?;
-        unshare(Namespaces::PID).context("create a PID namespace in a user namespace")?;
-        return Ok(true);
+    match unshare(Namespaces::PID) {
+        // An ordinary user, or root without capabilities in a container.
+        Err(error) if error.raw_os_error() == Some(Errno::EPERM as i32) => {
+            userns::enter_as_root()?;
+            unshare(Namespaces::PID).context("create a PID namespace in a user namespace")?;
+            Ok(true)
+        }
+        result => {
+            result.context("create a PID namespace")?;
+            Ok(false)
+        }
     }
-    result.context("create a PID namespace")?;
-    Ok(false)
 }
 
 /// Longest path of a unix socket, in bytes.

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use serde_json::json;
+use serde_json::{Value, json};
 use swarm_client::api::{ApiError, Client, filters, items, number, text};
 use swarm_client::cli::default_spec;
 use swarm_client::system_error::Context as _;
@@ -24,7 +24,7 @@ use crate::wait::wait_until;
 pub struct Scenario {
     begin: Instant,
     requests_per_node: usize,
-    /// Factor of the steps' time limits.
+    /// Factor of the steps' timeouts.
     slowness: u32,
     measurements: Measurements,
 }
@@ -40,10 +40,10 @@ impl Scenario {
         }
     }
 
-    /// Extends the time limits of the steps if that of the whole demo, in seconds, is longer than
+    /// Extends the timeouts of the steps if that of the whole demo, in seconds, is longer than
     /// usual.
     #[must_use]
-    pub(crate) fn with_time_limit(mut self, seconds: u64) -> Self {
+    pub(crate) fn with_timeout(mut self, seconds: u64) -> Self {
         self.slowness = u32::try_from(seconds.div_ceil(DEFAULT_TIMEOUT))
             .unwrap_or(u32::MAX)
             .max(1);
@@ -92,22 +92,21 @@ impl Scenario {
         for node in &cluster.nodes {
             let client = Client::new(node.node.docker_host());
             wait_until("the daemons answer", self.step_timeout(15), async || {
-                client
-                    .get("/_ping")
-                    .await
-                    .map(drop)
-                    .map_err(|error| error.to_string())
+                poll(&client, "/_ping").await
             })
             .await?;
         }
+
         let duration = self.begin.elapsed();
         self.measurements.nodes = cluster.nodes.len();
         self.measurements.ready_s = seconds(duration);
+
         let nodes = cluster
             .nodes
             .iter()
-            .map(|node| format!("{} {}", node.node.name, node.node.addr));
-        let nodes = nodes.collect::<Vec<_>>().join(", ");
+            .map(|node| format!("{} {}", node.node.name, node.node.addr))
+            .collect::<Vec<_>>()
+            .join(", ");
         self.log(format_args!(
             "{} daemons ready, each in its own namespaces: {nodes}",
             cluster.nodes.len()
@@ -130,73 +129,91 @@ impl Scenario {
                 step,
                 reason: "no worker runs a task of the service".to_owned(),
             })?;
+
+        // Requests through the other nodes continue during the whole failure.
         let survivors =
             published_ports(cluster.nodes.iter().filter(|node| node.node.name != victim));
         let client = hello_client(REQUEST_TIMEOUT);
         let load = cluster
             .client
             .host()
-            .run(|| client.start(survivors.clone(), REQUEST_INTERVAL));
-        let load = load.flatten().context("send requests")?;
+            .run(|| client.start(survivors.clone(), REQUEST_INTERVAL))
+            .flatten()
+            .context("send requests")?;
         tokio::time::sleep(Duration::from_secs(1)).await;
+
         self.log(format_args!(
             "power cut of {victim}: its link is down and all its processes end; requests continue"
         ));
         let killed = clock::now();
         cluster.kill_node(&victim)?;
-        wait_until(
-            "the manager reports the node as down",
-            self.step_timeout(30),
-            async || {
-                let node = manager
-                    .get(&format!("/nodes/{victim_id}"))
-                    .await
-                    .map_err(|error| error.to_string())?;
-                let state = text(&node, "/Status/State");
-                if state == "down" {
-                    Ok(())
-                } else {
-                    Err(format!("its state is {state}"))
-                }
-            },
-        )
-        .await?;
-        let (detected, detected_at) = (killed.elapsed(), clock::unix_millis());
+
+        self.wait_until_down(&manager, &victim_id).await?;
+        let detected = killed.elapsed();
+        let detected_at = clock::unix_millis();
         self.log(format_args!(
             "{victim} is Down after {:.2} s",
             detected.as_secs_f64()
         ));
-        wait_until(
-            "its task runs on another node",
-            self.step_timeout(30),
-            async || {
-                let nodes = nodes_with_tasks(&manager).await?;
-                if nodes.contains(&victim_id) {
-                    Err("the task is not replaced yet".to_owned())
-                } else {
-                    Ok(())
-                }
-            },
-        )
-        .await?;
+
+        self.wait_until_replaced(&manager, &victim_id).await?;
         let replaced = killed.elapsed();
         self.log(format_args!(
             "its task runs on another node after {:.2} s",
             replaced.as_secs_f64()
         ));
+
         tokio::time::sleep(Duration::from_secs(1)).await;
-        let outcomes: Vec<_> = cluster
-            .client
-            .run(|| load.finish())
-            .await?
-            .into_iter()
-            .map(Outcome::from)
-            .collect();
-        let late_failures = outcomes
+        let finished = cluster.client.run(|| load.finish()).await?;
+        let outcomes: Vec<Outcome> = finished.into_iter().map(Outcome::from).collect();
+        let failed_after_detection = outcomes
             .iter()
-            .filter(|one| one.error.is_some() && one.at > detected_at)
+            .filter(|outcome| outcome.error.is_some() && outcome.at > detected_at)
             .count();
-        let stats = RequestStats::new(&outcomes, &cluster.client.node.addr.to_string());
+        let requests = RequestStats::new(&outcomes, &cluster.client.node.addr.to_string());
+        self.log_requests_during_failure(&requests);
+
+        self.measurements.kill = PowerFailure {
+            node: victim,
+            detected_s: seconds(detected),
+            replaced_s: seconds(replaced),
+            failed_after_detection,
+            requests,
+        };
+
+        let targets = survivors.repeat(REQUESTS_AFTER_FAILURE);
+        expect_answers("requests after the power cut", cluster, targets).await?;
+        Ok(())
+    }
+
+    async fn wait_until_down(&self, manager: &Client, node_id: &str) -> Result<(), DemoError> {
+        let step = "the manager reports the node as down";
+        wait_until(step, self.step_timeout(30), async || {
+            let node = poll(manager, &format!("/nodes/{node_id}")).await?;
+            match text(&node, "/Status/State") {
+                "down" => Ok(()),
+                state => Err(format!("its state is {state}")),
+            }
+        })
+        .await?;
+        Ok(())
+    }
+
+    /// Waits until all replicas run, and none of them on this node.
+    async fn wait_until_replaced(&self, manager: &Client, node_id: &str) -> Result<(), DemoError> {
+        let step = "its task runs on another node";
+        wait_until(step, self.step_timeout(30), async || {
+            let nodes = nodes_with_tasks(manager).await?;
+            if nodes.iter().any(|id| id == node_id) {
+                return Err("the task is not replaced yet".to_owned());
+            }
+            Ok(())
+        })
+        .await?;
+        Ok(())
+    }
+
+    fn log_requests_during_failure(&self, stats: &RequestStats) {
         let errors = if stats.failed > 0 {
             format!(" ({})", stats.error_summary())
         } else {
@@ -206,20 +223,6 @@ impl Scenario {
             "meanwhile {} of {} requests were answered, the slowest after {:.0} ms{errors}",
             stats.answered, stats.sent, stats.slowest_ms,
         ));
-        self.measurements.kill = PowerFailure {
-            node: victim,
-            detected_s: seconds(detected),
-            replaced_s: seconds(replaced),
-            failed_after_detection: late_failures,
-            requests: stats,
-        };
-        expect_answers(
-            "requests after the power cut",
-            cluster,
-            survivors.repeat(REQUESTS_AFTER_FAILURE),
-        )
-        .await
-        .map(drop)
     }
 
     /// Measures the memory of the running nodes.
@@ -229,6 +232,7 @@ impl Scenario {
             if !node.is_running() {
                 continue;
             }
+
             let name = node.node.name.clone();
             self.measurements
                 .node_kib
@@ -252,33 +256,33 @@ impl Scenario {
     async fn init_swarm(&mut self, cluster: &Cluster, prefix_len: u8) -> Result<(), DemoError> {
         let step = "swarm init --advertise-addr eth1";
         let manager = manager(cluster);
-        if network_names(&manager)
-            .await
-            .map_err(api_error(step))?
-            .contains("ingress")
-        {
+        let networks = network_names(&manager).await.map_err(api_error(step))?;
+        if networks.contains("ingress") {
             return Err(DemoError::StepFailed {
                 step,
                 reason: "the network ingress exists before".to_owned(),
             });
         }
+
         let begin = clock::now();
         let body = json!({
             "ListenAddr": "0.0.0.0:2377", "AdvertiseAddr": "eth1", "DataPathAddr": "", "DataPathPort": 0,
             "ForceNewCluster": false, "AutoLockManagers": false, "Availability": "", "DefaultAddrPool": [],
             "SubnetSize": prefix_len, "Spec": default_spec(),
         });
-        let id = manager
+        let answer = manager
             .post("/swarm/init", &body)
             .await
             .map_err(api_error(step))?;
-        let id = id.as_str().unwrap_or_default();
+        let id = answer.as_str().unwrap_or_default();
+
         // The docker command sends these two requests, too.
         let node = manager
             .get(&format!("/nodes/{id}"))
             .await
             .map_err(api_error(step))?;
         manager.get("/swarm").await.map_err(api_error(step))?;
+
         let duration = begin.elapsed();
         self.measurements.init_s = seconds(duration);
         self.log(format_args!(
@@ -301,6 +305,7 @@ impl Scenario {
             return Ok(());
         };
         let remote = format!("{}:2377", first.node.addr);
+
         for node in cluster.nodes.iter().skip(1) {
             let client = Client::new(node.node.docker_host());
             let begin = clock::now();
@@ -313,6 +318,7 @@ impl Scenario {
                 .await
                 .map_err(api_error(step))?;
             client.get("/info").await.map_err(api_error(step))?;
+
             let duration = begin.elapsed();
             self.measurements.join_s = self.measurements.join_s.max(seconds(duration));
             let name = &node.node.name;
@@ -321,12 +327,10 @@ impl Scenario {
                 duration.as_secs_f64()
             ));
         }
+
         let count = cluster.nodes.len();
         let (_, duration) = wait_until("all nodes are Ready", self.step_timeout(15), async || {
-            let nodes = manager
-                .get("/nodes")
-                .await
-                .map_err(|error| error.to_string())?;
+            let nodes = poll(&manager, "/nodes").await?;
             let ready = items(&nodes, "")
                 .iter()
                 .filter(|node| text(node, "/Status/State") == "ready")
@@ -338,52 +342,42 @@ impl Scenario {
             }
         })
         .await?;
+
         self.measurements.nodes_ready_s = seconds(duration);
         self.log(format_args!("node ls: {count} nodes are Ready"));
         Ok(())
     }
 
     async fn check_networks(&mut self, cluster: &Cluster) -> Result<(), DemoError> {
+        let timeout = self.step_timeout(10);
         for node in &cluster.nodes {
             let client = Client::new(node.node.docker_host());
-            wait_until(
-                "every node has ingress and docker_gwbridge",
-                self.step_timeout(10),
-                async || {
-                    let names = network_names(&client)
-                        .await
-                        .map_err(|error| error.to_string())?;
-                    let has_both = names.contains("ingress") && names.contains("docker_gwbridge");
-                    if has_both {
-                        Ok(())
-                    } else {
-                        Err(format!("{} has {names:?}", node.node.name))
-                    }
-                },
-            )
+            let step = "every node has ingress and docker_gwbridge";
+            wait_until(step, timeout, async || {
+                let names = network_names(&client)
+                    .await
+                    .map_err(|error| error.to_string())?;
+                if names.contains("ingress") && names.contains("docker_gwbridge") {
+                    return Ok(());
+                }
+                Err(format!("{} has {names:?}", node.node.name))
+            })
             .await?;
         }
         self.log("network ls: every node has ingress and docker_gwbridge");
-        let (manager, count) = (manager(cluster), cluster.nodes.len());
-        let (peers, _) = wait_until(
-            "every node is a peer of ingress",
-            self.step_timeout(10),
-            async || {
-                let ingress = manager
-                    .get("/networks/ingress")
-                    .await
-                    .map_err(|error| error.to_string())?;
-                let peers = items(&ingress, "/Peers").iter();
-                let peers =
-                    peers.map(|peer| format!("{{{} {}}}", text(peer, "/Name"), text(peer, "/IP")));
-                let peers = peers.collect::<Vec<_>>();
-                if peers.len() == count {
-                    Ok(peers)
-                } else {
-                    Err(format!("its peers are {peers:?}"))
-                }
-            },
-        )
+
+        let manager = manager(cluster);
+        let (peers, _) = wait_until("every node is a peer of ingress", timeout, async || {
+            let ingress = poll(&manager, "/networks/ingress").await?;
+            let peers: Vec<String> = items(&ingress, "/Peers")
+                .iter()
+                .map(|peer| format!("{{{} {}}}", text(peer, "/Name"), text(peer, "/IP")))
+                .collect();
+            if peers.len() != cluster.nodes.len() {
+                return Err(format!("its peers are {peers:?}"));
+            }
+            Ok(peers)
+        })
         .await?;
         self.log(format_args!(
             "network inspect ingress -f {{{{.Peers}}}}: [{}]",
@@ -395,6 +389,7 @@ impl Scenario {
     async fn create_service(&mut self, cluster: &Cluster) -> Result<(), DemoError> {
         let step = "service create helloworld";
         let manager = manager(cluster);
+
         let body = json!({
             "Name": SERVICE, "Labels": {},
             "TaskTemplate": {
@@ -406,6 +401,7 @@ impl Scenario {
                 "Protocol": "tcp", "TargetPort": 8080, "PublishedPort": SERVICE_PORT, "PublishMode": "ingress",
             }]},
         });
+
         let begin = clock::now();
         manager
             .post("/services/create", &body)
@@ -415,6 +411,7 @@ impl Scenario {
             nodes_with_tasks(&manager).await
         })
         .await?;
+
         let duration = begin.elapsed();
         self.measurements.create_to_running_s = seconds(duration);
         let nodes = node_names(&manager, &node_ids)
@@ -429,6 +426,8 @@ impl Scenario {
 
     async fn send_requests(&mut self, cluster: &Cluster) -> Result<(), DemoError> {
         let targets = published_ports(cluster.nodes.iter());
+
+        // A node forwards to a task a moment after the manager reports it as running.
         let begin = clock::now();
         wait_until(
             "every node forwards requests",
@@ -446,6 +445,7 @@ impl Scenario {
         )
         .await?;
         self.measurements.running_to_served_s = seconds(begin.elapsed());
+
         let step = "requests from the client through every node";
         let stats = expect_answers(step, cluster, targets.repeat(self.requests_per_node)).await?;
         let (min_share, max_share) = stats.min_max_share().unwrap_or_default();
@@ -454,16 +454,19 @@ impl Scenario {
              task; every task saw the client's own address {}",
             stats.answered, stats.sent, cluster.client.node.addr,
         ));
+
         if stats.by_task.len() != usize::from(REPLICAS) {
             let reason = format!("not every task answered: {:?}", stats.by_task);
             return Err(DemoError::StepFailed { step, reason });
         }
+
         // A share outside of 40 to 60 % is likely with few requests. With 300 its probability is
         // 0.1 %.
         if stats.answered >= 300 && (min_share < 40 || max_share > 60) {
             let reason = format!("{min_share} to {max_share} % by each task");
             return Err(DemoError::StepFailed { step, reason });
         }
+
         self.measurements.requests = stats;
         Ok(())
     }
@@ -483,12 +486,14 @@ impl Scenario {
                 "Ingress": false, "ConfigOnly": false, "ConfigFrom": null, "Options": {}, "Labels": {},
                 "IPAM": {"Driver": "default", "Options": {}, "Config": config},
             });
+
             let created = manager
                 .post("/networks/create", &body)
                 .await
                 .map_err(api_error(step))?;
             let path = format!("/networks/{}", text(&created, "/Id"));
             let network = manager.get(&path).await.map_err(api_error(step))?;
+
             let subnet = text(&network, "/IPAM/Config/0/Subnet");
             if subnet.is_empty() {
                 return Err(DemoError::StepFailed {
@@ -496,6 +501,7 @@ impl Scenario {
                     reason: format!("{name} has no subnet"),
                 });
             }
+
             let gateway = text(&network, "/IPAM/Config/0/Gateway");
             self.log(format_args!("{step} {name}: {subnet}, gateway {gateway}"));
         }
@@ -514,6 +520,11 @@ impl Scenario {
 fn manager(cluster: &Cluster) -> Client {
     let first = cluster.nodes.first().unwrap_or(&cluster.client);
     Client::new(first.node.docker_host())
+}
+
+/// A request of [`wait_until`], which takes the reason of a failure as text.
+async fn poll(client: &Client, path: &str) -> Result<Value, String> {
+    client.get(path).await.map_err(|error| error.to_string())
 }
 
 fn api_error(step: &'static str) -> impl Fn(ApiError) -> DemoError {
@@ -553,6 +564,7 @@ async fn expect_answers(
 ) -> Result<RequestStats, DemoError> {
     let outcomes = request_each(cluster, targets, REQUEST_TIMEOUT).await?;
     let stats = RequestStats::new(&outcomes, &cluster.client.node.addr.to_string());
+
     if stats.is_perfect() {
         return Ok(stats);
     }
@@ -578,11 +590,10 @@ async fn network_names(client: &Client) -> Result<BTreeSet<String>, ApiError> {
 /// Returns the IDs of the nodes that run the service's tasks; an error while fewer than
 /// [`REPLICAS`] tasks run.
 async fn nodes_with_tasks(manager: &Client) -> Result<Vec<String>, String> {
-    let tasks = manager
-        .get(&format!("/tasks?{}", filters(&[("service", SERVICE)])))
-        .await;
-    let tasks = tasks.map_err(|error| error.to_string())?;
-    let tasks = items(&tasks, "");
+    let path = format!("/tasks?{}", filters(&[("service", SERVICE)]));
+    let answer = poll(manager, &path).await?;
+    let tasks = items(&answer, "");
+
     let running = tasks.iter().filter(|task| {
         text(task, "/Status/State") == "running" && text(task, "/DesiredState") == "running"
     });
@@ -592,6 +603,7 @@ async fn nodes_with_tasks(manager: &Client) -> Result<Vec<String>, String> {
     if nodes.len() == usize::from(REPLICAS) {
         return Ok(nodes);
     }
+
     let states = tasks.iter().map(|task| {
         let error = text(task, "/Status/Err");
         format!(
@@ -628,7 +640,7 @@ pub(crate) async fn worker_with_task(
 
 const SERVICE: &str = "helloworld";
 const REPLICAS: u8 = 2;
-/// Time limit of the whole demo, in seconds.
+/// Timeout of the whole demo, in seconds.
 pub(crate) const DEFAULT_TIMEOUT: u64 = 60;
 /// Time between two requests during the power failure.
 const REQUEST_INTERVAL: Duration = Duration::from_millis(20);

@@ -22,11 +22,11 @@ pub fn open_signalfd(signals: &[Signal]) -> io::Result<SignalFd> {
     for signal in signals {
         set.add(*signal);
     }
+
+    // A signal that is not blocked is delivered as usual and never reaches the descriptor.
     set.thread_block()?;
-    Ok(SignalFd::with_flags(
-        &set,
-        SfdFlags::SFD_CLOEXEC | SfdFlags::SFD_NONBLOCK,
-    )?)
+    let flags = SfdFlags::SFD_CLOEXEC | SfdFlags::SFD_NONBLOCK;
+    Ok(SignalFd::with_flags(&set, flags)?)
 }
 
 #[cfg(test)]

@@ -14,6 +14,7 @@ use swarm_client::system_error::Context as _;
 use tokio::io::AsyncReadExt as _;
 use tokio::net::unix::pipe;
 use tokio::signal::unix::{SignalKind, signal};
+use tokio::time::timeout;
 
 use crate::cluster::{Cluster, log_tail};
 use crate::control::KillRequests;
@@ -38,7 +39,7 @@ pub struct SupervisorArgs {
     /// Number of requests through each node
     #[arg(long)]
     requests: usize,
-    /// Time limit in seconds
+    /// Timeout in seconds
     #[arg(long)]
     timeout: u64,
     /// Leaves the swarm running
@@ -54,6 +55,7 @@ impl SupervisorArgs {
     pub fn run(self) -> ExitCode {
         let result = self.run_demo();
         sandbox::remove_files(&self.dir);
+
         match result {
             Ok(()) => ExitCode::SUCCESS,
             Err(DemoError::Interrupted) => ExitCode::FAILURE,
@@ -71,36 +73,45 @@ impl SupervisorArgs {
     }
 
     fn run_demo(&self) -> Result<(), DemoError> {
-        let forwarder = self
-            .keep
-            .then(Forwarder::bind)
-            .transpose()
-            .context("listen at port 8080")?;
+        // The port is opened first, so that it belongs to the user's network namespace.
+        let forwarder = if self.keep {
+            Some(Forwarder::bind().context("listen at port 8080")?)
+        } else {
+            None
+        };
+
         sandbox::enter()?;
         swarm_node::check_kernel().map_err(|failures| DemoError::Kernel { failures })?;
+
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(1)
             .enable_all()
-            .build();
-        runtime
-            .context("start the asynchronous runtime")?
-            .block_on(self.run_until_interrupted(forwarder))
+            .build()
+            .context("start the asynchronous runtime")?;
+        runtime.block_on(self.run_until_interrupted(forwarder))
     }
 
     async fn run_until_interrupted(&self, forwarder: Option<Forwarder>) -> Result<(), DemoError> {
         let mut terminate = signal(SignalKind::terminate()).context("handle SIGTERM")?;
+
+        // Standard input is a pipe from the launching process. It closes when that process ends.
         let stdin = io::stdin()
             .as_fd()
             .try_clone_to_owned()
             .context("watch standard input")?;
         let mut stdin =
             pipe::Receiver::from_file(File::from(stdin)).context("watch standard input")?;
+
         let mut cluster = None;
+        let limit = Duration::from_secs(self.timeout);
         let result = tokio::select! {
-            result = self.run_scenario(&mut cluster, forwarder) => result,
+            result = timeout(limit, self.run_scenario(&mut cluster, forwarder)) => {
+                result.unwrap_or(Err(DemoError::Timeout { seconds: self.timeout }))
+            }
             _ = terminate.recv() => Err(DemoError::Interrupted),
             _ = stdin.read_u8() => Err(DemoError::Interrupted),
         };
+
         match (&result, &mut cluster) {
             (Ok(()), Some(cluster)) if self.keep => {
                 let requests = KillRequests::listen(&self.dir).context("listen for demo-kill")?;
@@ -122,34 +133,31 @@ impl SupervisorArgs {
         cluster: &mut Option<Cluster>,
         forwarder: Option<Forwarder>,
     ) -> Result<(), DemoError> {
-        let steps = async {
-            let mut scenario = Scenario::new(self.requests).with_time_limit(self.timeout);
-            let cluster = cluster.insert(Cluster::start(&self.dir, self.nodes, Vec::new())?);
-            if self.bare {
-                scenario.wait_for_daemons(cluster).await?;
-            } else {
-                scenario.run_service(cluster).await?;
-            }
-            if let Some(forwarder) = forwarder {
-                out::line(describe(cluster, &forwarder.url()));
-                let nodes = cluster.nodes.iter().map(|node| node.node.addr).collect();
-                forwarder
-                    .start(cluster.client.host().clone(), nodes)
-                    .context("forward port 8080")?;
-            } else {
-                scenario.kill_worker(cluster).await?;
-                scenario.measure_memory(cluster);
-                let measurements = scenario.finish();
-                out::stderr_line(format_args!("\n{}", measurements.table()));
-                out::line(serde_json::to_string(&measurements).unwrap_or_default());
-            }
-            Ok(())
-        };
-        tokio::time::timeout(Duration::from_secs(self.timeout), steps)
-            .await
-            .unwrap_or(Err(DemoError::Timeout {
-                seconds: self.timeout,
-            }))
+        let mut scenario = Scenario::new(self.requests).with_timeout(self.timeout);
+        let cluster = cluster.insert(Cluster::start(&self.dir, self.nodes, Vec::new())?);
+        if self.bare {
+            scenario.wait_for_daemons(cluster).await?;
+        } else {
+            scenario.run_service(cluster).await?;
+        }
+
+        // With `--keep`, the user takes over here.
+        if let Some(forwarder) = forwarder {
+            out::line(describe(cluster, &forwarder.url()));
+            let nodes = cluster.nodes.iter().map(|node| node.node.addr).collect();
+            forwarder
+                .start(cluster.client.host().clone(), nodes)
+                .context("forward port 8080")?;
+            return Ok(());
+        }
+
+        scenario.kill_worker(cluster).await?;
+        scenario.measure_memory(cluster);
+
+        let measurements = scenario.finish();
+        out::stderr_line(format_args!("\n{}", measurements.table()));
+        out::line(serde_json::to_string(&measurements).unwrap_or_default());
+        Ok(())
     }
 
     fn print_daemon_logs(&self) {
@@ -189,8 +197,11 @@ fn detach(dir: &Path) -> io::Result<()> {
         .create(true)
         .append(true)
         .open(dir.join("supervisor.log"))?;
+
     nix::unistd::dup2_stdin(File::open("/dev/null")?)?;
     nix::unistd::dup2_stderr(&log)?;
-    nix::unistd::dup2_stdout(&log)?; // last: the launching process waits for the end of this output
+
+    // Last, because the launching process ends as soon as this output is closed.
+    nix::unistd::dup2_stdout(&log)?;
     Ok(())
 }
