@@ -19,7 +19,8 @@ use crate::raft_log::RaftLogArgs;
 
 /// Runs the command line of this process. Call it before there are threads.
 pub fn main() -> ExitCode {
-    // A task's helper processes are this program with an internal command; there it does not return.
+    // A task's helper processes are this program with an internal command; there it does not
+    // return.
     swarm_node::runtime::run_helper_process();
     signals::unblock_all();
 
@@ -115,13 +116,17 @@ impl Cli {
     /// Parses the command line. Ends the process after `--help` and after an error, with advice for
     /// commands of `docker` that this program does not have.
     pub(crate) fn parse_or_exit() -> Self {
-        Self::try_parse().unwrap_or_else(|error| {
-            if let Some(advice) = advice(&error, &std::env::args_os().collect::<Vec<_>>()) {
-                out::stderr_line(advice);
-                std::process::exit(error.exit_code());
-            }
-            error.exit()
-        })
+        let error = match Self::try_parse() {
+            Ok(cli) => return cli,
+            Err(error) => error,
+        };
+
+        let args: Vec<OsString> = std::env::args_os().collect();
+        if let Some(advice) = advice(&error, &args) {
+            out::stderr_line(advice);
+            std::process::exit(error.exit_code());
+        }
+        error.exit()
     }
 
     /// Runs the command and returns the exit code of the process.
@@ -166,10 +171,9 @@ fn advice(error: &clap::Error, args: &[OsString]) -> Option<String> {
     if before.any(|arg| Cli::command().find_subcommand(arg).is_some()) {
         return None;
     }
-    Some(format!(
-        "swarm-bin has no command `{name}`: {}",
-        advice_for_unknown_command(&name)?
-    ))
+
+    let advice = advice_for_unknown_command(&name)?;
+    Some(format!("swarm-bin has no command `{name}`: {advice}"))
 }
 
 /// What to use instead of a command that users of `docker` or `docker compose` may expect.
@@ -203,18 +207,18 @@ where
     let client = Client::new(DaemonAddress::from_argument_or_env(host)?);
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
-        .build();
-    let result = runtime
-        .context("start the asynchronous runtime")?
-        .block_on(async {
-            tokio::select! {
-                result = command(client) => result,
-                _ = tokio::signal::ctrl_c() => {
-                    out::stderr_line("interrupted");
-                    Ok(())
-                }
+        .build()
+        .context("start the asynchronous runtime")?;
+
+    let result = runtime.block_on(async {
+        tokio::select! {
+            result = command(client) => result,
+            _ = tokio::signal::ctrl_c() => {
+                out::stderr_line("interrupted");
+                Ok(())
             }
-        });
+        }
+    });
     Ok(result?)
 }
 

@@ -77,6 +77,7 @@ impl DaemonArgs {
     /// The daemon did not start, or the API server failed.
     pub(crate) fn run(self, host: DaemonAddress) -> Result<(), DaemonError> {
         self.log.clone().init();
+
         let DaemonAddress::Unix(socket) = host else {
             return Err(DaemonError::NotUnix { host });
         };
@@ -86,9 +87,11 @@ impl DaemonArgs {
         if !swarm_node::has_privileges() {
             return Err(DaemonError::NoCapabilities);
         }
+
         if let Err(error) = raise_file_limit() {
             tracing::warn!(%error, "cannot raise the limit of open files");
         }
+
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(WORKER_THREADS)
             .max_blocking_threads(MAX_BLOCKING_THREADS)
@@ -97,12 +100,14 @@ impl DaemonArgs {
             .enable_all()
             .build()
             .context("start the asynchronous runtime")?;
+
         let result = runtime.block_on(self.run_node(&socket));
         runtime.shutdown_timeout(Duration::from_secs(1));
         result
     }
 
     async fn run_node(self, socket: &Path) -> Result<(), DaemonError> {
+        // Before the node starts, so that a signal during the start also leads to a clean shutdown.
         let mut terminate = signal(SignalKind::terminate()).context("handle SIGTERM")?;
         let mut interrupt = signal(SignalKind::interrupt()).context("handle SIGINT")?;
         let shutdown = async move {
@@ -111,6 +116,7 @@ impl DaemonArgs {
                 _ = interrupt.recv() => {}
             }
         };
+
         let mut config = NodeConfig::new(self.data_dir);
         if let Some(hostname) = self.hostname {
             config.hostname = hostname;
@@ -118,24 +124,35 @@ impl DaemonArgs {
         env!("CARGO_PKG_VERSION").clone_into(&mut config.version);
         let name = config.hostname.clone();
         let node = Node::start(config).await?;
+
         // The socket and the pidfile exist only while the node has the lock of its data directory.
-        let result = async {
-            let listener = swarm_docker::listen(socket).map_err(|source| DaemonError::Listen {
-                path: socket.display().to_string(),
-                source,
-            })?;
-            let _socket = RemoveOnDrop(socket);
-            let _pidfile = self.pidfile.as_deref().map(write_pidfile).transpose()?;
-            tracing::info!(node = %name, socket = %socket.display(), "serving the Engine API");
-            Ok(swarm_docker::serve(node.clone(), listener, shutdown)
-                .await
-                .context("serve the Engine API")?)
-        };
-        let result = result.await;
+        let result = serve(&node, socket, self.pidfile.as_deref(), shutdown).await;
         node.shutdown().await;
         tracing::info!(node = %name, "stopped; the tasks keep running");
         result
     }
+}
+
+/// Serves the Engine API until `shutdown` completes, then removes the socket and the pidfile.
+async fn serve(
+    node: &Node,
+    socket: &Path,
+    pidfile: Option<&Path>,
+    shutdown: impl Future<Output = ()> + Send + 'static,
+) -> Result<(), DaemonError> {
+    let listener = swarm_docker::listen(socket).map_err(|source| DaemonError::Listen {
+        path: socket.display().to_string(),
+        source,
+    })?;
+    let _socket = RemoveOnDrop(socket);
+    let _pidfile = pidfile.map(write_pidfile).transpose()?;
+
+    let name = &node.config().hostname;
+    tracing::info!(node = %name, socket = %socket.display(), "serving the Engine API");
+    swarm_docker::serve(node.clone(), listener, shutdown)
+        .await
+        .context("serve the Engine API")?;
+    Ok(())
 }
 
 /// A file that exists while the daemon runs.

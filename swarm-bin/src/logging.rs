@@ -44,11 +44,10 @@ impl LogArgs {
 
 /// Refuses a misspelt level, which [`Targets`] would take for the name of a module.
 fn parse_log_level(text: &str) -> Result<Targets, String> {
-    if let Some(part) = text
-        .split(',')
-        .find(|part| !part.contains('=') && part.parse::<LevelFilter>().is_err())
-    {
-        return Err(format!("{part:?} is neither a level nor MODULE=LEVEL"));
+    for part in text.split(',') {
+        if !part.contains('=') && part.parse::<LevelFilter>().is_err() {
+            return Err(format!("{part:?} is neither a level nor MODULE=LEVEL"));
+        }
     }
     text.parse::<Targets>().map_err(|error| error.to_string())
 }

@@ -31,6 +31,7 @@ impl RaftLogArgs {
             }
             other => other?,
         };
+
         for record in records {
             out::line(record);
         }
