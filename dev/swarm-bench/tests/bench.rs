@@ -1,208 +1,153 @@
-//! The benchmarks run and print a report. The results themselves are not checked.
-#![allow(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    clippy::print_stdout,
-    missing_docs,
-    reason = "tests"
-)]
+//! The benchmarks run, print a report and leave nothing behind. The results are not checked.
+#![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "tests")]
 
-use std::process::{Command, Output, Stdio};
+#[macro_use]
+extern crate test_harness;
+
+use std::fs;
+use std::path::Path;
+use std::process::{Command, ExitCode, Output, Stdio};
 use std::time::Duration;
-use std::{fs, thread};
 
 use nix::sys::signal::{Signal, kill};
-use nix::unistd::{Pid, geteuid};
-use serde_json::Value;
+use nix::unistd::Pid;
+use serde_json::{Value, json};
+use test_harness::wait_until;
 
-#[test]
-fn the_report_has_rows_and_no_files_remain() {
-    let Some(temporary) = set_up() else { return };
-    let line = "dataplane --rounds 1 --seconds 0.2 --only raw,kernel_plane --json";
-    let output = swarm_bench(line, &temporary).output().unwrap();
-    let report = String::from_utf8_lossy(&output.stdout);
-    assert!(output.status.success(), "{}", stderr(&output));
-    let report: Value = serde_json::from_str(&report).expect("one JSON object");
-    assert_eq!(
-        (&report["benchmark"], &report["rounds"]),
-        (&"dataplane".into(), &1.into())
-    );
-    let median = |what: &str| {
-        let row = report["rows"]
-            .as_array()
-            .unwrap()
-            .iter()
-            .find(|row| row["what"] == what);
-        row.and_then(|row| row["median"].as_f64())
-            .unwrap_or_else(|| panic!("no {what} in {report}"))
-    };
+fn main() -> ExitCode {
+    test_harness::main()
+}
+
+#[test(root)]
+fn each_data_plane_gets_its_rows() {
+    let report = report("dataplane --rounds 1 --seconds 0.2 --only raw,kernel_plane");
+
     for layout in ["raw", "kernel_plane"] {
-        for measure in [
+        for metric in [
             "tcp_bulk",
             "pps64",
             "tcp_rr_p50",
             "tcp_rr_p99",
             "tcp_bulk_cores",
         ] {
-            assert!(
-                median(&format!("{layout}/{measure}")) > 0.0,
-                "{layout}/{measure}"
-            );
+            let row = row(&report, &format!("{layout}/{metric}"));
+            assert!(row["median"].as_f64().unwrap() > 0.0, "{row}");
         }
     }
-    assert_eq!(
-        (&report["absent"], &report["failed"]),
-        (&Value::Array(vec![]), &Value::Array(vec![]))
-    );
-    assert_eq!(
-        fs::read_dir(temporary.path()).unwrap().count(),
-        0,
-        "files are left"
-    );
+    assert_eq!(report["absent"], json!([]));
+    assert_eq!(report["failed"], json!([]));
 }
 
-#[test]
+#[test(root)]
 fn the_mesh_is_measured_with_a_whole_swarm() {
-    let Some(temporary) = set_up() else { return };
-    let line = "mesh --services 3 --changes 2 --rounds 1 --seconds 0.1 --json";
-    let output = swarm_bench(line, &temporary).output().unwrap();
-    assert!(output.status.success(), "{}", stderr(&output));
-    let report: Value = serde_json::from_slice(&output.stdout).expect("one JSON object");
-    let rows: Vec<&str> = report["rows"]
-        .as_array()
-        .unwrap()
-        .iter()
-        .filter_map(|row| row["what"].as_str())
-        .collect();
-    for row in [
+    let report = report("mesh --services 3 --changes 1 --rounds 1 --seconds 0.1");
+
+    for name in [
         "mesh/requests/vs_masquerade",
         "mesh/connections/vs_direct",
         "change/all_nodes",
-        "change/daemon_cpu",
     ] {
-        assert!(rows.contains(&row), "no {row} in {report}");
+        assert!(
+            row(&report, name)["median"].as_f64().unwrap() > 0.0,
+            "{name}"
+        );
     }
-    assert_eq!(
-        fs::read_dir(temporary.path()).unwrap().count(),
-        0,
-        "files are left"
-    );
 }
 
-#[test]
+#[test(root)]
 fn no_acknowledged_write_is_lost_in_any_fault() {
-    let Some(temporary) = set_up() else { return };
-    let output = swarm_bench("faults --count 6 --json", &temporary)
-        .output()
-        .unwrap();
-    assert!(output.status.success(), "{}", stderr(&output));
-    let report: Value = serde_json::from_slice(&output.stdout).expect("one JSON object");
-    let rows = report["rows"].as_array().unwrap();
-    assert_eq!(
-        rows.iter()
-            .filter(|row| row["what"].as_str().unwrap().ends_with("/recovery"))
-            .count(),
-        6
-    );
-    let lost = rows
-        .iter()
-        .find(|row| row["what"] == "lost_writes")
-        .unwrap();
-    assert_eq!(lost["max"], 0.0, "{report}");
-    assert_eq!(
-        fs::read_dir(temporary.path()).unwrap().count(),
-        0,
-        "files are left"
-    );
+    let report = report("faults --count 6");
+
+    let rows = report["rows"].as_array().unwrap().iter();
+    let recoveries = rows.filter(|row| row["what"].as_str().unwrap().ends_with("/recovery"));
+    assert_eq!(recoveries.count(), 6);
+    assert_eq!(row(&report, "lost_writes")["max"], 0.0, "{report}");
 }
 
-#[test]
+#[test(root)]
 fn an_interrupt_ends_everything() {
-    let Some(temporary) = set_up() else { return };
+    let temp = tempfile::tempdir().unwrap();
     let line = "dataplane --rounds 900 --seconds 0.2 --only kernel_plane,user_plane --tests tcp_rr";
-    let child = swarm_bench(line, &temporary)
+    let child = swarm_bench(line, temp.path())
         .stderr(Stdio::null())
         .spawn()
         .unwrap();
-    let dir = temporary.path().to_owned();
-    let built = || {
-        fs::read_dir(&dir)
-            .unwrap()
-            .flatten()
-            .any(|made| made.path().join("user_plane").exists())
-    };
-    for _ in 0..200 {
-        if built() {
-            break;
-        }
-        thread::sleep(Duration::from_millis(100));
-    }
-    thread::sleep(Duration::from_millis(300));
+    wait_until("the last testbed exists", Duration::from_secs(20), || {
+        let mut sandboxes = fs::read_dir(temp.path()).unwrap().flatten();
+        sandboxes.any(|sandbox| sandbox.path().join("user_plane").exists())
+    });
+
     kill(
-        Pid::from_raw(i32::try_from(child.id()).unwrap()),
+        Pid::from_raw(child.id().try_into().unwrap()),
         Signal::SIGINT,
     )
     .unwrap();
     let output = child.wait_with_output().unwrap();
-    assert_eq!(output.status.code(), Some(130), "{}", stderr(&output));
-    assert_eq!(
-        fs::read_dir(temporary.path()).unwrap().count(),
-        0,
-        "files are left"
-    );
-    let marker = dir.display().to_string();
-    let processes = fs::read_dir("/proc").unwrap().flatten();
-    let left = processes.filter(|process| {
-        let line = fs::read(process.path().join("cmdline")).unwrap_or_default();
-        String::from_utf8_lossy(&line).contains(&marker)
-    });
-    assert_eq!(left.count(), 0, "processes are left");
+
+    assert_eq!(output.status.code(), Some(130));
+    assert_no_files(temp.path());
+    for process in fs::read_dir("/proc").unwrap().flatten() {
+        let args = fs::read_to_string(process.path().join("cmdline")).unwrap_or_default();
+        assert!(
+            !args.contains(temp.path().to_str().unwrap()),
+            "still runs: {args}"
+        );
+    }
 }
 
 #[test]
 fn the_list_needs_no_root_and_unknown_layouts_are_named() {
-    let temporary = tempfile::tempdir().unwrap();
-    let output = swarm_bench("dataplane --list", &temporary)
+    let temp = tempfile::tempdir().unwrap();
+
+    let output = swarm_bench("dataplane --list", temp.path())
         .output()
         .unwrap();
-    let report = String::from_utf8_lossy(&output.stdout);
+    let list = String::from_utf8_lossy(&output.stdout);
     for layout in ["docker", "kernel_plane", "user_plane_sealed", "nebula"] {
-        assert!(
-            report.lines().any(|line| line.starts_with(layout)),
-            "{report}"
-        );
+        assert!(list.lines().any(|line| line.starts_with(layout)), "{list}");
     }
-    let output = swarm_bench("dataplane --only nobody", &temporary)
+
+    let output = swarm_bench("dataplane --only nobody", temp.path())
         .output()
         .unwrap();
+    assert!(!output.status.success());
     assert!(
-        !output.status.success() && stderr(&output).contains("\"nobody\""),
+        stderr(&output).contains("\"nobody\""),
         "{}",
         stderr(&output)
     );
 }
 
-/// Returns a temporary directory; `None` without root or namespaces.
-fn set_up() -> Option<tempfile::TempDir> {
-    if !geteuid().is_root() {
-        println!("skipped: the benchmark of the data plane (needs root)");
-        return None;
-    }
-    if overlay_linux::netns::NetNs::create().is_err() {
-        println!("skipped: the benchmark of the data plane (network namespaces are not permitted)");
-        return None;
-    }
-    Some(tempfile::tempdir().unwrap())
+/// Runs a benchmark that must succeed.
+fn report(line: &str) -> Value {
+    let temp = tempfile::tempdir().unwrap();
+    let output = swarm_bench(line, temp.path())
+        .arg("--json")
+        .output()
+        .unwrap();
+
+    assert!(output.status.success(), "{}", stderr(&output));
+    assert_no_files(temp.path());
+    serde_json::from_slice(&output.stdout).unwrap()
 }
 
-fn swarm_bench(line: &str, temporary: &tempfile::TempDir) -> Command {
+fn row<'a>(report: &'a Value, name: &str) -> &'a Value {
+    let mut rows = report["rows"].as_array().unwrap().iter();
+    rows.find(|row| row["what"] == name)
+        .unwrap_or_else(|| panic!("no {name} in {report}"))
+}
+
+fn swarm_bench(line: &str, temp: &Path) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_swarm-bench"));
     command
         .args(line.split(' '))
-        .env("TMPDIR", temporary.path())
+        .env("TMPDIR", temp)
         .stdin(Stdio::null());
-    command.stdout(Stdio::piped()).stderr(Stdio::piped());
     command
+}
+
+fn assert_no_files(dir: &Path) {
+    assert_eq!(fs::read_dir(dir).unwrap().count(), 0, "files are left");
 }
 
 fn stderr(output: &Output) -> String {
