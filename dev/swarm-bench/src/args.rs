@@ -231,10 +231,13 @@ impl Plan {
     ///
     /// A name in `--only` is unknown.
     pub(crate) fn summary(&self) -> Result<String, BenchError> {
-        let (layouts, tests, rounds) = (self.layouts()?.len(), self.tests().len(), self.rounds);
+        let layouts = self.layouts()?.len();
+        let tests = self.tests().len();
+        let rounds = self.rounds;
         let runs = u32::try_from(layouts * tests)
             .unwrap_or(u32::MAX)
             .saturating_mul(rounds);
+
         // 0.15 s to start and end processes, 10 s to build the testbeds.
         let seconds = f64::from(runs) * (self.seconds + 0.15) + 10.0;
         let duration = if seconds < 100.0 {

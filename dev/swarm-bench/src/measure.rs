@@ -181,7 +181,8 @@ impl TestRunner {
             .starts_with("Server listening")
         {}
         let mut client = IPERF3.command()?;
-        let (streams, seconds) = (streams.to_string(), self.seconds.to_string());
+        let streams = streams.to_string();
+        let seconds = self.seconds.to_string();
         client.args([
             "-J",
             "-C",
@@ -332,11 +333,10 @@ mod tests {
 
     #[test]
     fn busy_cores_are_counted() {
-        let [begin, end] = ["100 0 100 1000", "250 0 100 1050"].map(|times| {
-            CpuTimes::parse(&format!(
-                "cpu  {times} 50 0 0 0 7 7\ncpu0 1 2 3\ncpu1 1 2 3\nintr 5\n"
-            ))
-        });
+        let begin =
+            CpuTimes::parse("cpu  100 0 100 1000 50 0 0 0 7 7\ncpu0 1 2 3\ncpu1 1 2 3\nintr 5\n");
+        let end =
+            CpuTimes::parse("cpu  250 0 100 1050 50 0 0 0 7 7\ncpu0 1 2 3\ncpu1 1 2 3\nintr 5\n");
         let busy = end.busy_cores_since(begin);
         assert!((busy - 1.5).abs() < 1e-9, "{busy}");
         assert!(

@@ -157,11 +157,10 @@ impl Report {
                 let Some(Summary { median, min, max }) = self.summary(layout.name, metric) else {
                     return "-".to_owned();
                 };
-                let (median, min, max) = (
-                    format_number(median),
-                    format_number(min),
-                    format_number(max),
-                );
+                let median = format_number(median);
+                let min = format_number(min);
+                let max = format_number(max);
+
                 let ratio_name = format!("{}/{}/vs_docker", layout.name, metric.name());
                 match ratios.iter().find(|ratio| ratio.name == ratio_name) {
                     Some(ratio) => {

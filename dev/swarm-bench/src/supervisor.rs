@@ -94,7 +94,8 @@ impl DataplaneRun<'_> {
         for round in 1..=self.plan.rounds {
             layouts.retain_mut(|ready| match self.run_tests(runner, ready, round, report) {
                 Ok(results) => {
-                    let (rounds, name) = (self.plan.rounds, ready.layout.name);
+                    let rounds = self.plan.rounds;
+                    let name = ready.layout.name;
                     out::stderr_line(format_args!(
                         "round {round} of {rounds}  {name:width$}{results}"
                     ));

@@ -100,12 +100,11 @@ impl SwarmReport {
             .parameters
             .iter()
             .map(|(name, value)| format!("{name}: {value}; "));
-        let (parameters, cores, kernel) = (
-            parameters.collect::<String>(),
-            cpu_cores(),
-            kernel_release(),
-        );
-        let (rows, goals) = (table.render(), goal_table(self.rows.iter().cloned()));
+        let parameters: String = parameters.collect();
+        let cores = cpu_cores();
+        let kernel = kernel_release();
+        let rows = table.render();
+        let goals = goal_table(self.rows.iter().cloned());
         format!(
             "\n{parameters}{} build, {cores} cores, Linux {kernel}\n\n{rows}\n\n{goals}",
             build_kind()

@@ -81,14 +81,13 @@ pub(crate) struct Side {
 impl Testbed {
     /// A testbed without other namespaces or processes.
     pub(crate) fn new(client: Arc<NetNs>, server: Arc<NetNs>, server_addr: Ipv4Addr) -> Self {
-        let (namespaces, processes, user_planes) = (Vec::new(), Vec::new(), Vec::new());
         Self {
             client,
             server,
             server_addr,
-            namespaces,
-            processes,
-            user_planes,
+            namespaces: Vec::new(),
+            processes: Vec::new(),
+            user_planes: Vec::new(),
         }
     }
 

@@ -177,7 +177,8 @@ impl UserPlaneArgs {
     }
 
     fn network(&self) -> Network {
-        let (local, remote) = (self.local_container, self.remote_container);
+        let local = self.local_container;
+        let remote = self.remote_container;
         let remote_node = Location::Vtep(self.remote.into());
         let unused = (0..self.forwarding_entries).map(|index| (unused_mac(index), remote_node));
         let used = [(local.mac, Location::Port(PORT)), (remote.mac, remote_node)];
@@ -243,8 +244,10 @@ impl FromStr for Endpoint {
 
 /// Returns the counters as text. Reasons for dropped packets are listed only if they occurred.
 fn format_stats(stats: &UserPlaneStats) -> String {
-    let drops = stats.vtep.drops().filter(|(_, count)| *count > 0);
-    let drops: Vec<_> = drops
+    let drops: Vec<_> = stats
+        .vtep
+        .drops()
+        .filter(|(_, count)| *count > 0)
         .map(|(reason, count)| format!("{count} × {reason}"))
         .collect();
     let UserPlaneStats {

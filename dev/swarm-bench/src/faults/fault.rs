@@ -54,7 +54,11 @@ impl Fault {
                 set_rules(manager, &rules)?;
             }
             Self::FullDisk => fill(manager).context("fill a disk")?,
-            Self::PowerOff => managers.iter_mut().for_each(ManagerHost::kill),
+            Self::PowerOff => {
+                for manager in managers {
+                    manager.kill();
+                }
+            }
         }
         Ok(())
     }

@@ -102,7 +102,9 @@ impl FaultsArgs {
 
     async fn cause_faults(self, dir: &Path) -> Result<(Vec<Row>, BTreeSet<String>), BenchError> {
         let mut swarm = Swarm::start(dir).await?;
-        let (mut outcomes, mut lost) = (BTreeMap::<Fault, Vec<Outcome>>::new(), BTreeSet::new());
+        let mut outcomes = BTreeMap::<Fault, Vec<Outcome>>::new();
+        let mut lost = BTreeSet::new();
+
         let all = Fault::value_variants().iter().copied().cycle();
         for (number, fault) in (1..=self.count).zip(all) {
             let mut outcome = swarm.cause(fault).await?;
@@ -123,24 +125,36 @@ impl FaultsArgs {
             }
             outcomes.entry(fault).or_default().push(outcome);
         }
+
+        let mut rows = Vec::new();
+        for (fault, outcomes) in &outcomes {
+            let no_writes = outcomes
+                .iter()
+                .map(|outcome| outcome.no_writes.as_secs_f64());
+            let recovery = outcomes
+                .iter()
+                .map(|outcome| outcome.recovery.as_secs_f64());
+            let failed = outcomes.iter().map(|outcome| outcome.failed.into());
+            rows.extend(Row::new(
+                format!("{fault}/no_writes"),
+                no_writes.collect(),
+                "s",
+            ));
+            rows.extend(Row::new(
+                format!("{fault}/recovery"),
+                recovery.collect(),
+                "s",
+            ));
+            rows.extend(Row::new(
+                format!("{fault}/failed"),
+                failed.collect(),
+                "requests",
+            ));
+        }
+
         let lost_count = f64::from(u32::try_from(lost.len()).unwrap_or(u32::MAX));
-        let rows = outcomes.iter().flat_map(|(fault, outcomes)| {
-            let seconds = |of: fn(&Outcome) -> Duration| {
-                outcomes.iter().map(|it| of(it).as_secs_f64()).collect()
-            };
-            let failed = outcomes.iter().map(|it| it.failed.into()).collect();
-            [
-                Row::new(
-                    format!("{fault}/no_writes"),
-                    seconds(|it| it.no_writes),
-                    "s",
-                ),
-                Row::new(format!("{fault}/recovery"), seconds(|it| it.recovery), "s"),
-                Row::new(format!("{fault}/failed"), failed, "requests"),
-            ]
-        });
-        let rows = rows.chain([Row::new("lost_writes", vec![lost_count], "writes")]);
-        Ok((rows.flatten().collect(), lost))
+        rows.extend(Row::new("lost_writes", vec![lost_count], "writes"));
+        Ok((rows, lost))
     }
 }
 
@@ -181,8 +195,8 @@ impl Swarm {
         for manager in &self.managers {
             let (missing, _) = wait_until("all managers answer", RECOVERY_TIMEOUT, async || {
                 let expected = writers.acknowledged();
-                let stored = timeout(READ_TIMEOUT, read(&manager.client())).await;
-                let stored = stored
+                let stored = timeout(READ_TIMEOUT, read(&manager.client()))
+                    .await
                     .map_err(|_| "no answer".to_owned())?
                     .map_err(|error| error.to_string())?;
                 Ok(expected
@@ -196,11 +210,12 @@ impl Swarm {
         let recovery = ended.elapsed();
         let written = writers.stop().await;
         for manager in &self.managers {
-            let stored = read(&manager.client()).await;
-            let stored = stored.map_err(|source| DemoError::Api {
-                step: "config ls",
-                source,
-            })?;
+            let stored = read(&manager.client())
+                .await
+                .map_err(|source| DemoError::Api {
+                    step: "config ls",
+                    source,
+                })?;
             lost.extend(
                 written
                     .acknowledged

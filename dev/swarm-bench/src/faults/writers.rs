@@ -7,12 +7,11 @@ use std::time::{Duration, Instant};
 use serde_json::json;
 use swarm_client::api::{ApiError, Client, items, text};
 use swarm_client::clock;
-use swarm_demo::DemoError;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use crate::error::BenchError;
-use crate::managers::host::ManagerHost;
+use crate::managers::host::{ManagerHost, api_error};
 
 /// One writer for each manager.
 pub(super) struct Writers {
@@ -118,15 +117,17 @@ pub(super) async fn remove_all(managers: &[ManagerHost]) -> Result<(), BenchErro
     let Some(manager) = managers.first().map(ManagerHost::client) else {
         return Ok(());
     };
-    let failed = |source| DemoError::Api {
-        step: "config rm",
-        source,
-    };
-    for id in read(&manager).await.map_err(failed)?.values() {
+
+    for id in read(&manager)
+        .await
+        .map_err(api_error("config ls"))?
+        .values()
+    {
+        let path = format!("/configs/{id}");
         manager
-            .delete(&format!("/configs/{id}"))
+            .delete(&path)
             .await
-            .map_err(failed)?;
+            .map_err(api_error("config rm"))?;
     }
     Ok(())
 }

@@ -57,10 +57,9 @@ fn build_side(local: &Side, remote: &Side) -> Result<Arc<NetNs>, BenchError> {
         remote_mac = remote.container.mac,
     );
     run_ip_commands(&overlay_netns, &commands)?;
-    let (mac, dst) = (
-        remote.container.mac.to_string(),
-        remote.node.addr.to_string(),
-    );
+
+    let mac = remote.container.mac.to_string();
+    let dst = remote.node.addr.to_string();
     BRIDGE.run(
         &overlay_netns,
         &[

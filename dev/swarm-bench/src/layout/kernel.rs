@@ -74,8 +74,10 @@ fn build(
         let mut desired = desired_links(local, attachment)?;
         let dev = link_name(TUNNEL)?;
         let vtep = remote.node.addr.into();
-        let (ip, mac) = (remote.container.addr.into(), remote.container.mac);
+        let ip = remote.container.addr.into();
+        let mac = remote.container.mac;
         desired.add_remote(&dev, RemoteEndpoint { ip, mac, vtep });
+
         for mac in (0..unused.forwarding_entries).map(unused_mac) {
             desired.fdb.insert(FdbEntry {
                 dev: dev.clone(),

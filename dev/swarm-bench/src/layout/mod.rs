@@ -192,14 +192,13 @@ impl Layout {
         build: fn(&TestbedConfig) -> Result<Testbed, BenchError>,
         baselines: &'static [Baseline],
     ) -> Self {
-        let (is_optional, tunnel_offload, required_programs) = (false, true, &[]);
         Self {
             name,
             description,
             baselines,
-            is_optional,
-            tunnel_offload,
-            required_programs,
+            is_optional: false,
+            tunnel_offload: true,
+            required_programs: &[],
             build,
         }
     }

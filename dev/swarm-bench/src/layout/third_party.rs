@@ -136,10 +136,9 @@ pub(super) fn wireguard_go(config: &TestbedConfig) -> Result<Testbed, BenchError
                 .with_address(with_prefix(tunnel_addr(node)))
         })?;
         let key = write_config(config, &format!("{dev}.key"), secret)?;
-        let (endpoint, allowed) = (
-            format!("{}:51820", peer.addr),
-            format!("{}/32", tunnel_addr(peer)),
-        );
+
+        let endpoint = format!("{}:51820", peer.addr);
+        let allowed = format!("{}/32", tunnel_addr(peer));
         let mut set = WG.command()?;
         set.args(["set", dev, "listen-port", "51820", "private-key"])
             .arg(key);
@@ -183,9 +182,10 @@ pub(super) fn tinc(config: &TestbedConfig) -> Result<Testbed, BenchError> {
         run_to_end(&node.netns, keys, "\n\n")?;
     }
     for (from, to, name) in [(dir_a, dir_b, "one"), (dir_b, dir_a, "two")] {
-        let (from, to) = (from.join("hosts").join(name), to.join("hosts").join(name));
-        fs::copy(from, to).context("copy a key")?;
+        let key = Path::new("hosts").join(name);
+        fs::copy(from.join(&key), to.join(&key)).context("copy a key")?;
     }
+
     for (node, dir) in [(a, dir_a), (b, dir_b)] {
         let mut command = TINCD.command()?;
         command

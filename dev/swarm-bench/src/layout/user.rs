@@ -55,8 +55,10 @@ pub(super) fn many_networks(config: &TestbedConfig) -> Result<Testbed, BenchErro
 /// There is no `/dev/net/tun`, or the kernel refused.
 pub(super) fn tap(config: &TestbedConfig) -> Result<Testbed, BenchError> {
     if !std::path::Path::new("/dev/net/tun").exists() {
-        let (name, remedy) = ("/dev/net/tun".to_owned(), "modprobe tun".to_owned());
-        return Err(BenchError::Absent { name, remedy });
+        return Err(BenchError::Absent {
+            name: "/dev/net/tun".to_owned(),
+            remedy: "modprobe tun".to_owned(),
+        });
     }
     build(config, true, PLAIN)
 }

@@ -218,5 +218,5 @@ pub(crate) const READY: &str = "ready";
 
 const PORT: u16 = 5201;
 
-/// Time limit for the first connection. Some tunnels complete a handshake first.
+/// Timeout for the first connection. Some tunnels complete a handshake first.
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);

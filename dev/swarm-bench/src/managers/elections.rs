@@ -33,12 +33,16 @@ pub(super) async fn measure(dir: &Path, count: u32) -> Result<Vec<Row>, BenchErr
             other.join_swarm(first).await?;
         }
     }
-    let (mut killed, mut silent) = (Vec::new(), Vec::new());
+
+    let mut killed = Vec::new();
+    let mut silent = Vec::new();
     for number in 1..=count * 2 {
         let Some(any) = managers.first() else { break };
         let leader = wait_for_leader(&any.client()).await?;
         managers.sort_by_key(|manager| manager.name != leader);
-        sleep(PAUSE + HEARTBEAT_INTERVAL * (number * 37 % 101) / 101).await; // at any time between two heartbeats
+
+        // The leader dies at any time between two heartbeats.
+        sleep(PAUSE + HEARTBEAT_INTERVAL * (number * 37 % 101) / 101).await;
         let [leader, other, ..] = managers.as_mut_slice() else {
             break;
         };
@@ -84,11 +88,13 @@ async fn wait_for_leader(client: &Client) -> Result<String, BenchError> {
             .await
             .map_err(|error| error.to_string())?;
         let nodes = items(&nodes, "");
-        let reachable = nodes.iter().filter(|node| {
-            text(node, "/ManagerStatus/Reachability") == "reachable"
-                && text(node, "/Status/State") == "ready"
-        });
-        let reachable = reachable.count();
+        let reachable = nodes
+            .iter()
+            .filter(|node| {
+                text(node, "/ManagerStatus/Reachability") == "reachable"
+                    && text(node, "/Status/State") == "ready"
+            })
+            .count();
         let leader = nodes
             .iter()
             .find(|node| node.pointer("/ManagerStatus/Leader") == Some(&true.into()));
@@ -107,9 +113,11 @@ async fn first_write(manager: &ManagerHost, election: u32) -> Result<(), BenchEr
     let written = timeout(REJOIN_TIMEOUT, async {
         for attempt in 0.. {
             let body = format!(r#"{{"Name":"election{election}.{attempt}","Data":""}}"#);
-            let (socket, request) = (manager.socket(), post("/v1.41/configs/create", &body));
+            let socket = manager.socket();
+            let request = post("/v1.41/configs/create", &body);
             attempts
                 .spawn(async move { Connection::open(&socket).await?.exchange(&request).await });
+
             sleep(ATTEMPT_INTERVAL).await;
             while let Some(finished) = attempts.try_join_next() {
                 if matches!(finished, Ok(Ok(()))) {

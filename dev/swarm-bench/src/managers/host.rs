@@ -42,8 +42,7 @@ impl ManagerHost {
     /// The kernel refused a namespace or a link, or the daemon does not answer.
     pub(crate) async fn start(lab: &mut Lab, dir: &Path, number: u8) -> Result<Self, BenchError> {
         let name = Self::name_of(number);
-        let address = format!("192.168.99.{number}/24");
-        let address = address
+        let address = format!("192.168.99.{number}/24")
             .parse()
             .map_err(|error| BenchError::program(name.clone(), error))?;
         let host = lab.add_host(&name, &[address]).map_err(DemoError::from)?;
@@ -186,7 +185,7 @@ pub(crate) fn spawn(host: &Host, mut command: Command, dir: &Path) -> Result<Pro
 }
 
 /// Adds the step to the error of a request.
-fn api_error(step: &'static str) -> impl Fn(ApiError) -> BenchError {
+pub(crate) fn api_error(step: &'static str) -> impl Fn(ApiError) -> BenchError {
     move |source| DemoError::Api { step, source }.into()
 }
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use overlay_lab::Lab;
 use swarm_client::api::{filters, items};
+use swarm_client::system_error::Context as _;
 use swarm_client::{clock, out};
 use swarm_demo::{DemoError, wait_until};
 
@@ -70,15 +71,17 @@ pub(super) async fn measure(dir: &Path, services: u32) -> Result<Vec<Row>, Bench
 /// Creates the services `from..to` one after another. Returns the time of each request in
 /// milliseconds.
 async fn create(manager: &ManagerHost, from: u32, to: u32) -> Result<Vec<f64>, BenchError> {
-    let failed = |error| BenchError::program("service create", error);
-    let mut connection = Connection::open(&manager.socket()).await.map_err(failed)?;
+    let mut connection = Connection::open(&manager.socket())
+        .await
+        .context("connect to the manager")?;
+
     let mut times = Vec::new();
     for number in from..to {
         let begin = clock::now();
         connection
             .exchange(&create_service(number))
             .await
-            .map_err(failed)?;
+            .context("create a service")?;
         times.push(begin.elapsed().as_secs_f64() * 1e3);
     }
     Ok(times)

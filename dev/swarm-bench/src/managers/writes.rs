@@ -77,8 +77,8 @@ pub(super) async fn measure(dir: &Path, plan: &ManagersArgs) -> Result<Vec<Row>,
         }
         for clients in &plan.clients {
             let name = format!("writes/{objects}/{clients}");
-            let [ours, etcd] =
-                ["swarm", "etcd"].map(|side| samples.remove(&(*clients, side)).unwrap_or_default());
+            let ours = samples.remove(&(*clients, "swarm")).unwrap_or_default();
+            let etcd = samples.remove(&(*clients, "etcd")).unwrap_or_default();
             let ratios = ours
                 .iter()
                 .zip(&etcd)
@@ -101,7 +101,8 @@ impl Side {
 
     /// Returns the number of objects created per second.
     async fn measure(&mut self, connections: u16, seconds: f64) -> Result<f64, BenchError> {
-        let (before, begin) = (self.created, clock::now());
+        let before = self.created;
+        let begin = clock::now();
         self.send(connections, u32::MAX, Duration::from_secs_f64(seconds))
             .await?;
         Ok(f64::from(self.created - before) / begin.elapsed().as_secs_f64())

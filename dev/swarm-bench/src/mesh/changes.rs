@@ -40,10 +40,12 @@ pub(super) fn measure(
         let cpu = ClockId::pid_cpu_clock_id(pid(daemon)).map_err(std::io::Error::from);
         let mut notifications =
             vec![Notifications::open_in(node.netns()).context("watch nf_tables")?];
-        for task in tasks(node.pid()).into_iter().filter(|_| in_tasks) {
-            let netns = NetNs::open(format!("/proc/{task}/ns/net"))
-                .context("open the namespace of a task")?;
-            notifications.push(Notifications::open_in(&netns).context("watch nf_tables")?);
+        if in_tasks {
+            for task in tasks(node.pid()) {
+                let netns = NetNs::open(format!("/proc/{task}/ns/net"))
+                    .context("open the namespace of a task")?;
+                notifications.push(Notifications::open_in(&netns).context("watch nf_tables")?);
+            }
         }
         Ok(Node {
             notifications,
@@ -51,6 +53,7 @@ pub(super) fn measure(
         })
     });
     let nodes = nodes.collect::<Result<Vec<Node>, BenchError>>()?;
+
     wait_until_idle(&nodes)?;
     let mut idle = Vec::new();
     for _ in 0..IDLE_WINDOWS {
@@ -58,7 +61,9 @@ pub(super) fn measure(
     }
     idle.sort_by(f64::total_cmp);
     let idle = idle.get(idle.len() / 2).copied().unwrap_or_default();
-    let (mut times, mut costs) = (Vec::new(), Vec::new());
+
+    let mut times = Vec::new();
+    let mut costs = Vec::new();
     for number in 0..changes {
         let node = usize::from(number) % cluster.nodes.len();
         let Some(task) = cluster
@@ -70,6 +75,7 @@ pub(super) fn measure(
                 report: "a node has no task; use more --services".to_owned(),
             });
         };
+
         let killed = clock::now();
         kill(task, Signal::SIGKILL)
             .map_err(std::io::Error::from)
@@ -83,12 +89,15 @@ pub(super) fn measure(
             .unwrap_or(WINDOW);
         times.push(applied.as_secs_f64() * 1e3);
         costs.push((cpu_ms - idle).max(0.0));
+
         let number = number + 1;
-        let [time, cost] = [applied.as_secs_f64() * 1e3, cpu_ms - idle].map(format_number);
+        let time = format_number(applied.as_secs_f64() * 1e3);
+        let cost = format_number(cpu_ms - idle);
         out::stderr_line(format_args!(
             "change {number} of {changes}   {time} ms   CPU {cost} ms per daemon"
         ));
     }
+
     let rows = [
         Row::new("change/all_nodes", times, "ms"),
         Row::new("change/daemon_cpu", costs, "ms"),
@@ -126,13 +135,15 @@ fn observe(nodes: &[Node], begin: Instant) -> Result<Observation, BenchError> {
     while begin.elapsed() < WINDOW {
         let rest = PollTimeout::try_from(WINDOW.saturating_sub(begin.elapsed()))
             .unwrap_or(PollTimeout::ZERO);
-        let sockets = nodes.iter().enumerate();
-        let sockets =
-            sockets.flat_map(|(index, node)| node.notifications.iter().map(move |it| (index, it)));
+        let sockets = nodes
+            .iter()
+            .enumerate()
+            .flat_map(|(index, node)| node.notifications.iter().map(move |socket| (index, socket)));
         let mut fds: Vec<_> = sockets
             .clone()
-            .map(|(_, it)| PollFd::new(it.as_fd(), PollFlags::POLLIN))
+            .map(|(_, socket)| PollFd::new(socket.as_fd(), PollFlags::POLLIN))
             .collect();
+
         poll(&mut fds, rest)
             .map_err(std::io::Error::from)
             .context("watch nf_tables")?;
@@ -145,6 +156,7 @@ fn observe(nodes: &[Node], begin: Instant) -> Result<Observation, BenchError> {
         }
         sleep(POLL_PAUSE);
     }
+
     #[expect(clippy::cast_precision_loss, reason = "there are few nodes")]
     let cpu_ms = (cpu_time(nodes)? - before).as_secs_f64() * 1e3 / nodes.len() as f64;
     Ok(Observation { applied, cpu_ms })

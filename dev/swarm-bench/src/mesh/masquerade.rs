@@ -1,7 +1,7 @@
-//! Docker's layout for published ports: a host translates the destination to a container on another
-//! host, and replaces the source with its own address on the ingress network, so that the replies
-//! return. Thus the client's address is lost. The ingress network consists of a bridge and a VXLAN
-//! device on each host.
+//! Docker's layout for published ports: a host DNATs to a container on another host, and
+//! masquerades with its own address on the ingress network, so that the replies return. Thus the
+//! client's address is lost. The ingress network consists of a bridge and a VXLAN device on each
+//! host.
 //!
 //! nf_tables selects the container, because many kernels have no IPVS. Docker's packets pass one
 //! more namespace and bridge on the first host.
@@ -86,7 +86,9 @@ fn prepare_host(
     port: u16,
     container: Option<Link>,
 ) -> Result<(), BenchError> {
-    let (netns, bridge, tunnel) = (host.netns(), link_name(BRIDGE)?, link_name("ov1")?);
+    let netns = host.netns();
+    let bridge = link_name(BRIDGE)?;
+    let tunnel = link_name("ov1")?;
     let vxlan = Link::vxlan(Vxlan::new(vni(0)?, host.node.addr.into())).with_mtu(VXLAN_MTU);
     let to_other = FdbEntry {
         dev: tunnel.clone(),
@@ -94,6 +96,7 @@ fn prepare_host(
         dst: other.node.addr.into(),
         vni: None,
     };
+
     let mut desired = Desired::default();
     desired.fdb.insert(to_other);
     desired

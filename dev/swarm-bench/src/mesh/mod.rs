@@ -40,7 +40,7 @@ Rows:
   …/vs_direct            divided by the result of connections to the task's own node
   change/all_nodes       from the end of a task's program until the kernels of all nodes have the new rules; at most 5 s
   change/daemon_cpu      CPU time of one daemon for that, average of the nodes, without its idle load
-  soak/…                 with --soak: the rate, lost first packets, and the size of the ingress node's connection table
+  soak/…                 with --soak: the rate, lost first packets, and the size of the ingress node's conntrack table
 
 Examples:
   swarm-bench mesh                                   1,000 published services; takes about 4 minutes

@@ -43,6 +43,7 @@ pub(super) async fn measure(
             report: "the swarm needs three nodes".to_owned(),
         });
     };
+
     let constraint = format!("node.hostname=={}", backend.node.name);
     create_service(cluster, "web", PORT, &[&constraint], &[]).await?;
     let hosts = MasqueradeHosts::start(cluster, PORT)?;
@@ -60,6 +61,7 @@ pub(super) async fn measure(
             to: (backend.node.addr, PORT).into(),
         },
     ];
+
     let client = cluster.client.netns();
     for path in paths {
         wait_until("requests are answered", CONNECT_TIMEOUT, async || {
@@ -71,6 +73,7 @@ pub(super) async fn measure(
         })
         .await?;
     }
+
     let mut samples = Samples::new();
     for round in 1..=rounds {
         let mut line = format!("round {round} of {rounds}");
@@ -84,6 +87,7 @@ pub(super) async fn measure(
         out::stderr_line(line);
         paths.rotate_left(1); // no path is always measured first
     }
+
     let mut rows = rows(&samples);
     if soak > 0 {
         rows.extend(super::soak::measure(
@@ -122,11 +126,10 @@ fn run_client(
 fn rows(samples: &Samples) -> Vec<Row> {
     let mut rows = Vec::new();
     for (test, _) in TESTS {
-        let of = |path| samples.get(&(path, test)).cloned().unwrap_or_default();
         for baseline in ["masquerade", "direct"] {
-            let ratios = of("mesh")
+            let ratios = rates(samples, "mesh", test)
                 .iter()
-                .zip(of(baseline))
+                .zip(rates(samples, baseline, test))
                 .map(|(mesh, other)| mesh / other)
                 .collect();
             rows.extend(Row::new(
@@ -136,10 +139,18 @@ fn rows(samples: &Samples) -> Vec<Row> {
             ));
         }
         for path in ["mesh", "masquerade", "direct"] {
-            rows.extend(Row::new(format!("{path}/{test}"), of(path), "per second"));
+            rows.extend(Row::new(
+                format!("{path}/{test}"),
+                rates(samples, path, test),
+                "per second",
+            ));
         }
     }
     rows
+}
+
+fn rates(samples: &Samples, path: &'static str, test: &'static str) -> Vec<f64> {
+    samples.get(&(path, test)).cloned().unwrap_or_default()
 }
 
 const PORT: u16 = 8080;

@@ -1,4 +1,4 @@
-//! New connections at a constant rate for a long time: they must not fill the connection table of
+//! New connections at a constant rate for a long time: they must not fill the conntrack table of
 //! the ingress node.
 
 use std::net::{IpAddr, SocketAddr};
