@@ -180,7 +180,12 @@ fn is_allowed(manager: &Manager, peer: Option<NodeId>, hello: &Hello) -> bool {
         Hello::RootCa | Hello::IssueCertificate(_) => !removed,
     };
     if !allowed {
-        tracing::info!(%node, removed, demoted, "rejected a connection: the node has lost this right");
+        tracing::info!(
+            %node,
+            removed,
+            demoted,
+            "rejected a connection: the node has lost this right"
+        );
     }
     allowed
 }

@@ -119,7 +119,11 @@ async fn read_loop(manager: &Manager, mut reader: FrameReader, session: SessionI
             WorkerMessage::Failures(text) => {
                 limit_rate(&mut last_failure_report).await;
                 if let Err(error) = report_failures(manager, node, &text).await {
-                    tracing::warn!(%node, error = %error.message, "cannot store the node's failures");
+                    tracing::warn!(
+                        %node,
+                        error = %error.message,
+                        "cannot store the node's failures"
+                    );
                     return; // the agent reports them again in the next session
                 }
             }

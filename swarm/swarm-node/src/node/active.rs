@@ -179,8 +179,8 @@ impl ActiveNode {
 }
 
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(2);
-const NOT_READY: &str = "the managers sent no assignment or the gossip agent did not start in time; \
-    see the daemon's log for the reason (is the gossip port in use?)";
+const NOT_READY: &str = "the managers sent no assignment or the gossip agent did not start in \
+    time; see the daemon's log for the reason (is the gossip port in use?)";
 
 /// The background work of an active node.
 async fn maintain(config: NodeConfig, worker: Arc<Worker>, manager: Option<Arc<Manager>>) {

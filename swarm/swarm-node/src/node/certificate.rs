@@ -88,7 +88,11 @@ pub(super) async fn maintain(config: &NodeConfig, worker: &Worker, manager: Opti
                 return;
             }
             Err(error) => {
-                tracing::warn!(%error, reason = ?step, "cannot change this node's certificates; trying again");
+                tracing::warn!(
+                    %error,
+                    reason = ?step,
+                    "cannot change this node's certificates; trying again"
+                );
                 sleep(RETRY_INTERVAL).await;
             }
         }

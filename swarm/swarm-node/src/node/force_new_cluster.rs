@@ -75,7 +75,10 @@ impl Node {
                     let leads = timeout(LEADER_TIMEOUT, manager.raft.read_barrier()).await;
                     leads.map_err(internal)?.map_err(internal)?;
                 }
-                tracing::warn!(node = %node.node_id, "this node is now the only manager of the swarm");
+                tracing::warn!(
+                    node = %node.node_id,
+                    "this node is now the only manager of the swarm"
+                );
                 Ok(node.node_id)
             }
             Membership::Failed(reason) => Err(cannot_start(&reason)),

@@ -124,14 +124,14 @@ impl Node {
             path: config.data_dir.clone(),
             source,
         })?;
-        let lock = DataDirLock::acquire(&config.data_dir)?;
+        let data_dir_lock = DataDirLock::acquire(&config.data_dir)?;
 
         let inner = Inner {
             config,
             changes: broadcast::channel(1024).0,
             membership: Mutex::new(Membership::Inactive),
             data_key: Mutex::new(None),
-            transition: sync::Mutex::new(Some(lock)),
+            transition: sync::Mutex::new(Some(data_dir_lock)),
         };
         let node = Self {
             inner: Arc::new(inner),

@@ -25,7 +25,8 @@ pub enum ReadLogError {
     },
     /// The log is encrypted with the unlock key of the swarm.
     #[error(
-        "the log is encrypted with the unlock key, which `docker swarm unlock-key` prints on another manager"
+        "the log is encrypted with the unlock key, which `docker swarm unlock-key` prints on \
+         another manager"
     )]
     Locked,
     /// The unlock key has another format.

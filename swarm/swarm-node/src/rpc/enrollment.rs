@@ -113,7 +113,8 @@ pub enum EnrollmentError {
     Unusable(#[source] IdentityError),
     /// The certificate names another node or cluster than the reply or the present certificate.
     #[error(
-        "the manager issued a certificate for node {node_id} of cluster {cluster_id} to another node"
+        "the manager issued a certificate for node {node_id} of cluster {cluster_id} \
+         to another node"
     )]
     WrongNode {
         /// Node id in the certificate.

@@ -144,7 +144,10 @@ impl PeerIdentity {
 
 /// The peer's certificate does not have the required role.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
-#[error("a {required} certificate is required, the peer has {}", .actual.map_or("none", CertRole::as_str))]
+#[error(
+    "a {required} certificate is required, the peer has {}",
+    .actual.map_or("none", CertRole::as_str)
+)]
 pub struct RoleError {
     /// The required role.
     pub required: CertRole,
