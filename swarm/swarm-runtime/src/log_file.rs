@@ -230,6 +230,8 @@ fn older(path: &Path) -> PathBuf {
 
 #[cfg(test)]
 mod tests {
+    use futures_util::{FutureExt, StreamExt};
+
     use super::*;
 
     #[test]
@@ -252,6 +254,28 @@ mod tests {
         assert_eq!(reader.next_entry().unwrap().unwrap().line, b"x");
     }
 
+    #[tokio::test]
+    async fn tail_and_follow_apply_to_a_log_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("log");
+        let mut writer = LogWriter::open(path.clone()).unwrap();
+        writer.append(1, Stream::Stdout, b"one\n").unwrap();
+        writer.append(2, Stream::Stdout, b"two\n").unwrap();
+
+        let options = LogOptions {
+            follow: true,
+            tail: Some(1),
+            stdout: true,
+            ..LogOptions::default()
+        };
+        let mut reader = read(&path, options).unwrap();
+        assert_eq!(reader.next().await.unwrap().unwrap().at_ns, 2);
+        assert!(reader.next().now_or_never().is_none());
+
+        writer.append(3, Stream::Stdout, b"three\n").unwrap();
+        assert_eq!(reader.next().await.unwrap().unwrap().at_ns, 3);
+    }
+
     #[test]
     fn a_long_log_is_rotated() {
         let dir = tempfile::tempdir().unwrap();
@@ -262,6 +286,7 @@ mod tests {
                 .append(1, Stream::Stdout, &[0; MAX_LINE_LEN])
                 .unwrap();
         }
+
         let mut reader = FrameReader::open(&path).unwrap();
         while reader.next_entry().unwrap().is_some() {}
         for _ in 0..600 {
@@ -274,6 +299,7 @@ mod tests {
             2,
             "the reader continues with the new file"
         );
+
         let sizes = [path.clone(), older(&path)].map(|p| std::fs::metadata(p).unwrap().len());
         assert!(
             sizes

@@ -349,7 +349,8 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         for task in ["running", "ended-first", "ended-last"] {
             fs::create_dir(root.path().join(task)).unwrap();
-            std::thread::sleep(Duration::from_millis(10)); // the order is that of the directories' times
+            // The order is that of the directories' times.
+            std::thread::sleep(Duration::from_millis(10));
         }
 
         let this = std::process::id();
