@@ -20,10 +20,11 @@ use swarm_state::{
     object::{Task, TaskState},
     spec::IpamConfig,
 };
+use test_harness::wait_until;
 
 use crate::{
     client::get,
-    cluster::{Cluster, TIMEOUT, unique, wait_until},
+    cluster::{Cluster, TIMEOUT, unique},
     specs::internal_service,
 };
 
@@ -33,7 +34,8 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A network of 16 addresses is filled, emptied by one service, and grown, while the leader's
 /// daemon crashes.
-pub fn full_network() {
+#[test(namespaces)]
+fn full_network_is_emptied_and_grown_while_leaders_change() {
     let mut cluster = Cluster::with_managers();
     let small = cluster.create_network(json!({"Name": "small", "Driver": "overlay",
         "IPAM": {"Config": [{"Subnet": "10.7.0.0/28"}]}}));
@@ -107,7 +109,8 @@ pub fn full_network() {
     check_connections_in_grown_network(&cluster, small, web);
 }
 
-pub fn host_networks() {
+#[test(namespaces)]
+fn subnets_avoid_networks_of_the_hosts() {
     let cluster = Cluster::new(3);
     set_lan(&cluster.nodes[2].netns, Some("10.0.1.7/24"));
     cluster.init();
@@ -172,7 +175,8 @@ pub fn host_networks() {
 }
 
 /// The default subnet of the ingress network is a network of the first node's host.
-pub fn first_node_networks() {
+#[test(namespaces)]
+fn ingress_network_avoids_networks_of_the_first_node() {
     let cluster = Cluster::new(1);
     set_lan(&cluster.nodes[0].netns, Some("10.0.0.7/24"));
     cluster.init();

@@ -22,17 +22,19 @@ use swarm_state::{
     object::{Node, RootCa as StoredCa},
     spec::{Nanos, NodeRole, NodeState, TlsInfo},
 };
+use test_harness::wait_until;
 
 use crate::{
     client::get,
-    cluster::{Cluster, TIMEOUT, wait_until},
+    cluster::{Cluster, TIMEOUT},
     failures::{all_nodes_are_ready, set_role},
     specs::published_service,
 };
 
 const HOUR: Duration = Duration::from_secs(3600);
 
-pub fn expiry() {
+#[test(namespaces)]
+fn new_certificates_have_the_expiry_of_the_swarm() {
     let cluster = Cluster::new(2);
     cluster.init();
     assert_eq!(
@@ -61,7 +63,8 @@ pub fn expiry() {
 
 /// The Raft log of a manager contains the key of the certificate authority, and a demoted manager
 /// may have copied it.
-pub fn former_manager() {
+#[test(namespaces)]
+fn a_former_manager_has_no_power_after_the_root_was_replaced() {
     let mut cluster = Cluster::with_managers();
     let copied = cluster.read(2, |state| state.cluster().unwrap().root_ca.clone());
     let secret = copied.key.lines().nth(1).unwrap();
@@ -122,7 +125,8 @@ pub fn former_manager() {
 }
 
 /// All nodes were off for 100 days, so that their certificates have expired.
-pub fn expired() {
+#[test(namespaces)]
+fn a_swarm_continues_after_all_certificates_have_expired() {
     let mut cluster = Cluster::new(5);
     cluster.init();
     for (node, is_manager) in [(1, true), (2, true), (3, false), (4, false)] {
@@ -236,7 +240,8 @@ fn renew(cluster: &Cluster, identity: &NodeIdentity) -> Result<NodeIdentity, Str
 
 /// All managers of a locked swarm restart. A worker does not need the key, also if it was a
 /// manager.
-pub fn autolock() {
+#[test(namespaces)]
+fn restarted_managers_of_a_locked_swarm_need_the_unlock_key() {
     let mut cluster = Cluster::with_managers();
     let service = cluster.create_service(published_service(3));
     cluster.wait_for_tasks(0, service, 3);
@@ -325,7 +330,8 @@ fn is_locked(cluster: &Cluster, node: usize) -> bool {
 }
 
 /// A node that is down delays the end of the replacement. Another leader completes it.
-pub fn interrupted_rotation() {
+#[test(namespaces)]
+fn the_root_is_replaced_although_nodes_fail_meanwhile() {
     let mut cluster = Cluster::new(4);
     cluster.init();
     for (node, is_manager) in [(1, true), (2, true), (3, false)] {
@@ -372,7 +378,8 @@ pub fn interrupted_rotation() {
 }
 
 /// After a restart, the node would only have its old certificate, which nobody trusts any more.
-pub fn unsaved() {
+#[test(namespaces)]
+fn a_certificate_that_cannot_be_saved_is_not_used() {
     let cluster = Cluster::new(1);
     cluster.init();
     let old = cluster.read(0, |state| {

@@ -13,8 +13,9 @@ use hickory_proto::{
 };
 use overlay_linux::netns::NetNs;
 use socket2::{Domain, Protocol, Socket, Type};
+use test_harness::wait_until;
 
-use crate::cluster::{TIMEOUT, wait_until};
+use crate::cluster::TIMEOUT;
 
 /// Sends one request from a namespace on a new connection. Returns the object in the answer.
 pub fn get(from: &NetNs, to: SocketAddr) -> io::Result<serde_json::Value> {

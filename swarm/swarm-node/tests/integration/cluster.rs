@@ -2,14 +2,15 @@
 //! network namespace and its own runtime, whose threads are in that namespace.
 
 use std::{
+    io,
     net::IpAddr,
     path::{Path, PathBuf},
-    process::Command,
+    process::{Command, Output},
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
     },
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use nix::{
@@ -31,6 +32,7 @@ use swarm_state::{
     object::{Task, TaskState},
 };
 use tempfile::TempDir;
+use test_harness::wait_until;
 use tokio::runtime::Runtime;
 
 use crate::timeline;
@@ -184,9 +186,11 @@ impl Cluster {
         names
     }
 
-    /// The output of a command in a node's namespace; empty if the program is not installed.
+    /// The output of a command in a node's namespace. Panics if the command fails.
     pub fn output(&self, node: usize, command: &str) -> String {
-        self.nodes[node].output(command)
+        let output = self.nodes[node].run(command).unwrap();
+        assert!(output.status.success(), "{command}: {output:?}");
+        String::from_utf8(output.stdout).unwrap()
     }
 
     /// A value below `/proc/sys/net/ipv6/conf` in a node.
@@ -436,13 +440,10 @@ impl TestNode {
         self.dir.path().join("tasks").join(task)
     }
 
-    fn output(&self, command: &str) -> String {
-        let mut words = command.split(' ');
+    fn run(&self, line: &str) -> io::Result<Output> {
+        let mut words = line.split(' ');
         let mut command = Command::new(words.next().unwrap());
-        let output = self.netns.run(|| command.args(words).output()).unwrap();
-        output
-            .map(|output| String::from_utf8_lossy(&output.stdout).into_owned())
-            .unwrap_or_default()
+        self.netns.run(|| command.args(words).output())?
     }
 
     /// Prints everything that can explain a failure.
@@ -470,7 +471,10 @@ impl TestNode {
             "ip neigh",
             "bridge fdb",
         ] {
-            println!("{}: {command}\n{}", self.name, self.output(command));
+            if let Ok(output) = self.run(command) {
+                let text = String::from_utf8_lossy(&output.stdout);
+                println!("{}: {command}\n{text}", self.name);
+            }
         }
     }
 }
@@ -573,17 +577,4 @@ pub fn unique() -> [u8; 16] {
             .to_be_bytes(),
     );
     bytes
-}
-
-/// Waits until `condition` holds, and returns the elapsed time. Panics after `timeout`, which
-/// `TIMEOUT_FACTOR` extends on slow computers.
-pub fn wait_until(what: &str, timeout: Duration, mut condition: impl FnMut() -> bool) -> Duration {
-    let timeout =
-        timeout * std::env::var("TIMEOUT_FACTOR").map_or(1, |factor| factor.parse().unwrap());
-    let start = Instant::now();
-    while !condition() {
-        assert!(start.elapsed() < timeout, "not within {timeout:?}: {what}");
-        std::thread::sleep(Duration::from_millis(5));
-    }
-    start.elapsed()
 }

@@ -20,17 +20,19 @@ use overlay_linux::netns::NetNs;
 use serde_json::json;
 use socket2::{Domain, Socket, Type};
 use swarm_state::{ServiceId, object::TaskState};
+use test_harness::wait_until;
 use tokio::task::spawn_blocking;
 
 use crate::{
     client::{UdpClient, get, send_request, wait_for_answer},
-    cluster::{CLIENT, CLIENT6, Cluster, wait_until},
+    cluster::{CLIENT, CLIENT6, Cluster},
     specs::{internal_service, published_service, tcp_and_udp_port},
 };
 
 /// A proxy outside of the swarm has the same port for connections to several nodes, at the same
 /// time or one soon after another.
-pub fn one_client_port() {
+#[test(namespaces)]
+fn one_client_port_reaches_a_task_through_several_nodes() {
     let cluster = Cluster::with_workers(2);
     let service = cluster.create_service(published_service(1));
     cluster.wait_for_tasks(0, service, 1);
@@ -66,7 +68,8 @@ pub fn one_client_port() {
 
 /// The hosts have policy rules of the highest priority that cover the addresses of the mesh, as
 /// some VPNs do.
-pub fn short_path() {
+#[test(namespaces, programs("ip"))]
+fn segments_fit_into_the_tunnels_and_only_udp_needs_policy_rules() {
     let cluster = Cluster::with_workers(1);
     for node in 0..2 {
         cluster.output(node, "ip rule add pref 1 to 240.0.0.0/4 blackhole");
@@ -103,7 +106,8 @@ pub fn short_path() {
 
 /// The task runs on the node with the larger MTU. A switch would drop its tunnel packets without a
 /// message.
-pub fn different_mtus() {
+#[test(namespaces, programs("ip"))]
+fn segments_fit_into_the_tunnel_of_the_node_with_the_smallest_mtu() {
     let cluster = Cluster::new(2);
     cluster.output(1, "ip link set eth1 mtu 1400");
     cluster.init();
@@ -166,7 +170,8 @@ fn repeated_syns(netns: &NetNs) -> u64 {
 }
 
 /// The data plane of the ingress node does nothing for two seconds while a service is scaled down.
-pub fn slow_node() {
+#[test(namespaces)]
+fn a_task_runs_until_a_slow_node_sends_it_no_more_connections() {
     let cluster = Cluster::with_workers(1);
     let mut spec = published_service(2);
     spec["TaskTemplate"]["Placement"] = json!({"Constraints": ["node.hostname==master"]});
@@ -192,7 +197,8 @@ pub fn slow_node() {
 }
 
 /// The connections are opened to the first task of each node, which stays while others come and go.
-pub fn established() {
+#[test(namespaces)]
+fn hundreds_of_connections_survive_changes_of_their_service() {
     let cluster = Cluster::with_workers(2);
     let service = cluster.create_service(published_service(3));
     let nodes: Vec<SocketAddr> = cluster
@@ -227,7 +233,8 @@ pub fn established() {
 }
 
 /// Clients would otherwise repeat their packets for a quarter of an hour.
-pub fn dead_backend() {
+#[test(namespaces)]
+fn connections_to_a_node_that_is_down_are_reset() {
     let mut cluster = Cluster::with_workers(1);
     let network = cluster.create_network(json!({"Name": "green", "Driver": "overlay"}));
     let client = cluster.create_service(internal_service("client", "green", 1));
@@ -259,12 +266,15 @@ pub fn dead_backend() {
 }
 
 /// Two updates, as a part of all tests.
-pub fn few_updates() {
+#[test(namespaces, alone)]
+fn rolling_updates_lose_no_connection() {
     update_under_load(2, Duration::ZERO);
 }
 
 /// 20,000 requests.
-pub fn many_updates() {
+#[test(namespaces, alone)]
+#[ignore = "a measurement that takes minutes; run it with `--profile dist`"]
+fn twenty_rolling_updates_lose_none_of_20000_connections() {
     let slowest = update_under_load(20, Duration::from_secs(5));
     assert!(
         slowest < Duration::from_millis(100),
@@ -371,12 +381,15 @@ fn replace_tasks(cluster: &Cluster, id: ServiceId, update: u32, order: &str) {
 }
 
 /// Few tasks, as a part of all tests.
-pub fn few_neighbours() {
+#[test(namespaces)]
+fn streams_flow_while_other_tasks_start_and_stop() {
     streams_beside_other_tasks(1, 5);
 }
 
 /// 200 tasks.
-pub fn many_neighbours() {
+#[test(namespaces, alone)]
+#[ignore = "a measurement that takes minutes; run it with `--profile dist`"]
+fn streams_flow_while_200_tasks_start_and_stop() {
     streams_beside_other_tasks(10, 20);
 }
 
@@ -521,7 +534,8 @@ fn receive_ticks(
 }
 
 /// A worker that knows the keys of the gossip publishes the task of another node as its own.
-pub fn false_records() {
+#[test(namespaces)]
+fn a_compromised_worker_cannot_take_the_address_of_another_task() {
     let cluster = Cluster::with_workers(2);
     let green = cluster.create_network(json!({"Name": "green", "Driver": "overlay"}));
     let web = cluster.create_service(internal_service("web", green.as_str(), 3)); // one task on each node

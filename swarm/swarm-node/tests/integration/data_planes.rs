@@ -18,10 +18,11 @@ use std::{
 use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, socket};
 use serde_json::{Value, json};
 use swarm_state::{NetworkId, Operation, ServiceId};
+use test_harness::wait_until;
 
 use crate::{
     client::{UdpClient, fetch, get, wait_for_answer},
-    cluster::{Cluster, TIMEOUT, wait_until},
+    cluster::{Cluster, TIMEOUT},
     failures::all_nodes_are_ready,
     specs::internal_service,
 };
@@ -89,7 +90,8 @@ impl Setup {
     }
 }
 
-pub fn user_space() {
+#[test(namespaces)]
+fn user_space_data_plane_carries_tcp_and_udp_over_both_ip_versions() {
     let setup = Setup::new(&json!({"plane": "user"}));
     setup.check();
     for node in 0..3 {
@@ -104,7 +106,8 @@ pub fn user_space() {
     }
 }
 
-pub fn bridge_layout() {
+#[test(namespaces)]
+fn bridge_layout_carries_tcp_and_udp_over_both_ip_versions() {
     let setup = Setup::new(&json!({"layout": "bridge", "plane": "kernel"}));
     setup.check();
     for node in 0..3 {
@@ -123,7 +126,8 @@ pub fn bridge_layout() {
 }
 
 /// Compares the frames between the nodes of a network without encryption and one with it.
-pub fn encryption() {
+#[test(namespaces)]
+fn encrypted_network_cannot_be_read_between_the_nodes() {
     let is_plain_text = |frame: &Vec<u8>| frame.windows(9).any(|window| window == b"GET /json");
     let plain = Setup::new(&json!({"plane": "user"}));
     assert!(
@@ -157,7 +161,8 @@ fn capture(setup: &Setup) -> Vec<Vec<u8>> {
     capture.stop()
 }
 
-pub fn key_rotation() {
+#[test(namespaces)]
+fn key_rotation_loses_no_request() {
     let setup = Setup::new(&json!({"encrypted": ""}));
     setup.check();
     let Setup {
@@ -197,7 +202,8 @@ pub fn key_rotation() {
 
 /// After a worker has lost its connection to the leader, it may have been restored from a snapshot
 /// with its memory. It must not use its earlier nonces again.
-pub fn new_session() {
+#[test(namespaces)]
+fn reconnected_worker_begins_a_new_session_in_encrypted_networks() {
     let mut setup = Setup::new(&json!({"encrypted": ""}));
     let before = sessions(&capture(&setup));
     setup.cluster.stop_daemon(0);

@@ -1,27 +1,19 @@
 //! The examples work.
-#![allow(
-    clippy::unwrap_used,
-    clippy::print_stdout,
-    clippy::disallowed_types,
-    clippy::disallowed_methods,
-    missing_docs,
-    reason = "tests"
-)]
 
 use std::fs::{self, File};
 use std::io::read_to_string;
 use std::net::TcpStream;
-use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
 use overlay_lab::Lab;
+use test_harness::{example, wait_for};
 
-#[test]
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+#[test(namespaces)]
 fn each_node_of_the_example_answers_twice() {
-    let Some(program) = example("functions") else {
-        return;
-    };
+    let program = example("swarm-node", "functions");
     let output = Command::new("timeout")
         .arg("60")
         .arg(program)
@@ -41,17 +33,16 @@ fn each_node_of_the_example_answers_twice() {
 }
 
 #[test]
-fn the_example_of_the_readme_makes_a_swarm_of_two_hosts() {
-    let (_, code) = include_str!("../examples/greeter.rs")
+fn the_readme_shows_the_example_greeter() {
+    let (_, code) = include_str!("../../examples/greeter.rs")
         .split_once("\n\n")
         .unwrap();
-    assert!(include_str!("../README.md").contains(code));
-    let Some(program) = example("greeter") else {
-        return;
-    };
-    if !nix::unistd::geteuid().is_root() {
-        return println!("skipped: needs root");
-    }
+    assert!(include_str!("../../README.md").contains(code));
+}
+
+#[test(namespaces)]
+fn the_example_of_the_readme_makes_a_swarm_of_two_hosts() {
+    let program = example("swarm-node", "greeter");
     let (mut lab, mut args, mut nodes) = (Lab::new().unwrap(), Vec::new(), Vec::new());
     let client = lab
         .add_host("client", &["192.0.2.9/24".parse().unwrap()])
@@ -71,7 +62,7 @@ fn the_example_of_the_readme_makes_a_swarm_of_two_hosts() {
             .stdout(File::create(&output).unwrap());
         let (process, addr) = (host.spawn(command).unwrap(), host.addr());
         nodes.push((process, host, dir));
-        let answer = retry(|| {
+        let answer = wait_for("the service answers", TIMEOUT, || {
             client
                 .run(|| read_to_string(TcpStream::connect((addr, 8080))?))
                 .ok()?
@@ -79,7 +70,7 @@ fn the_example_of_the_readme_makes_a_swarm_of_two_hosts() {
         });
         assert!(answer.contains(" greets 192.0.2.9:"), "{answer}");
         if number == 1 {
-            let token = retry(|| {
+            let token = wait_for("the node prints its token", TIMEOUT, || {
                 Some(
                     fs::read_to_string(&output)
                         .ok()?
@@ -91,22 +82,4 @@ fn the_example_of_the_readme_makes_a_swarm_of_two_hosts() {
             args = vec!["192.0.2.1:2377".to_owned(), token];
         }
     }
-}
-
-fn example(name: &str) -> Option<PathBuf> {
-    let program = std::env::current_exe()
-        .ok()?
-        .parent()?
-        .parent()?
-        .join("examples")
-        .join(name);
-    if !program.exists() {
-        println!("skipped: build the example first, with `cargo test -p swarm-node`");
-    }
-    program.exists().then_some(program)
-}
-
-fn retry<T>(attempt: impl Fn() -> Option<T>) -> T {
-    let mut pauses = (0..300).map(|_| std::thread::sleep(Duration::from_millis(100)));
-    pauses.find_map(|()| attempt()).unwrap()
 }

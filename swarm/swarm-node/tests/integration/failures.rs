@@ -17,14 +17,16 @@ use swarm_state::{
     object::TaskState,
     spec::{NodeRole, NodeSpec},
 };
+use test_harness::wait_until;
 
 use crate::{
     client::{get, wait_for_answer},
-    cluster::{Cluster, TIMEOUT, wait_until},
+    cluster::{Cluster, TIMEOUT},
     specs::{published_service, script_service},
 };
 
-pub fn power_loss() {
+#[test(namespaces)]
+fn power_loss_of_a_worker_moves_its_tasks() {
     let mut cluster = Cluster::with_workers(2);
     let service = cluster.create_service(published_service(2));
     cluster.wait_for_tasks(0, service, 2);
@@ -72,7 +74,8 @@ fn has_left(cluster: &Cluster, manager: usize, node: NodeId) -> bool {
     })
 }
 
-pub fn daemon_restart() {
+#[test(namespaces)]
+fn daemon_restart_keeps_tasks_and_connections() {
     let mut cluster = Cluster::with_workers(2);
     let saved = cluster.nodes[1].dir.path().join("assignment.json");
     wait_until("an assignment is saved", TIMEOUT, || saved.exists());
@@ -118,7 +121,8 @@ pub fn all_nodes_are_ready(state: &State) -> bool {
     state.nodes().values().all(|node| !node.evicts_tasks())
 }
 
-pub fn leader_loss() {
+#[test(namespaces)]
+fn three_managers_survive_the_loss_of_the_leader() {
     let mut cluster = Cluster::with_managers();
     let service = cluster.create_service(published_service(3));
     cluster.wait_for_tasks(1, service, 3);
@@ -155,7 +159,8 @@ pub fn leader_loss() {
     cluster.create_network_at(1, "after-the-loss");
 }
 
-pub fn lost_log() {
+#[test(namespaces)]
+fn manager_without_its_log_joins_the_others_again() {
     let mut cluster = Cluster::with_managers();
     let service = cluster.create_service(published_service(3));
     cluster.wait_for_tasks(0, service, 3);
@@ -194,7 +199,8 @@ pub fn lost_log() {
 }
 
 /// The log of one of three managers is empty, incomplete or overwritten, or its key is missing.
-pub fn damaged_log() {
+#[test(namespaces)]
+fn a_manager_with_a_damaged_log_joins_the_others_again() {
     let mut cluster = Cluster::with_managers();
     let damages: [fn(&Path); 4] = [
         |log| fs::write(log, "").unwrap(),
@@ -235,7 +241,8 @@ fn restart_as_manager(cluster: &mut Cluster, network: &str) {
     println!("manager again after {elapsed:?}");
 }
 
-pub fn killed_task() {
+#[test(namespaces)]
+fn killed_task_is_replaced() {
     let cluster = Cluster::with_workers(0);
     let service = cluster.create_service(published_service(1));
     cluster.wait_for_tasks(0, service, 1);
@@ -256,7 +263,8 @@ pub fn killed_task() {
     );
 }
 
-pub fn exit_without_daemon() {
+#[test(namespaces)]
+fn exit_while_the_daemon_was_down_is_reported() {
     let mut cluster = Cluster::with_workers(0);
     let mut spec = script_service("once", json!({"Args": ["-c", "sleep 1; exit 3"]}));
     spec["TaskTemplate"]["RestartPolicy"] = json!({"Condition": "none"});
@@ -276,7 +284,8 @@ pub fn exit_without_daemon() {
 }
 
 /// A follower of a newer version forwards a command with a new field.
-pub fn newer_command() {
+#[test(namespaces)]
+fn the_leader_refuses_a_command_of_a_newer_manager() {
     let cluster = Cluster::with_workers(1);
     let mut control = open_connection(&cluster, 0, 0, Hello::Control);
     let reply = cluster.run(1, async move {
@@ -288,14 +297,16 @@ pub fn newer_command() {
     assert!(reply["rejected"].to_string().contains("colour"), "{reply}");
 }
 
-pub fn stopped_leader() {
+#[test(namespaces)]
+fn the_leader_stays_ready_while_its_daemon_restarts() {
     let mut cluster = Cluster::with_managers();
     cluster.stop_daemon(0);
     sleep(Duration::from_secs(6)); // twice the time after which a node that has crashed is down
     assert!(cluster.read(1, all_nodes_are_ready));
 }
 
-pub fn replaced_managers() {
+#[test(namespaces)]
+fn a_node_finds_managers_that_replaced_all_known_ones() {
     let mut cluster = Cluster::with_workers(2);
     cluster.stop_daemon(2);
     set_role(&cluster, 1, NodeRole::Manager);
@@ -314,7 +325,8 @@ pub fn replaced_managers() {
     });
 }
 
-pub fn role_changes() {
+#[test(namespaces)]
+fn worker_is_promoted_and_leader_is_demoted() {
     let mut cluster = Cluster::with_workers(2);
     let service = cluster.create_service(published_service(3));
     cluster.wait_for_tasks(0, service, 3);
@@ -412,7 +424,8 @@ pub fn set_role(cluster: &Cluster, node: usize, role: NodeRole) {
         .unwrap();
 }
 
-pub fn leave() {
+#[test(namespaces, programs("nft"))]
+fn leave_removes_everything_and_a_new_swarm_can_be_created() {
     let mut cluster = Cluster::with_workers(2);
     let service = cluster.create_service(published_service(3));
     cluster.wait_for_tasks(0, service, 3);

@@ -7,17 +7,19 @@ use overlay_linux::{
     nft::{BaseChain, Chain, Field, Hook, Nft, Policy, Rule, Ruleset, TableKey, Verdict},
 };
 use swarm_state::object::TaskState;
+use test_harness::wait_until;
 
 use crate::{
     client::{get, get_within, wait_for_answer},
-    cluster::{CLIENT, Cluster, TIMEOUT, wait_until},
+    cluster::{CLIENT, Cluster, TIMEOUT},
     hosts::{change, connects},
     specs::published_service,
 };
 
 /// Hosts that forward nothing by default, a rule for one node, a firewall that starts again, and an
 /// address that moves to a node.
-pub fn default_drop() {
+#[test(namespaces, programs("nft"))]
+fn hosts_with_firewalls_serve_published_ports() {
     let cluster = Cluster::with_workers(1);
     let forward = BaseChain {
         policy: Policy::Drop,
@@ -67,7 +69,6 @@ pub fn default_drop() {
 
     for node in 0..2 {
         cluster.output(node, "nft flush ruleset");
-        set_rules(node, &Ruleset::default()); // if `nft` is not installed
     }
     for to in [first, second] {
         wait_for_answer(&cluster.client, to);
@@ -83,25 +84,20 @@ pub fn default_drop() {
 }
 
 /// As netfilter-persistent, and with the rule that limits segments on hosts with PPPoE.
-pub fn iptables() {
+#[test(namespaces, programs("iptables-nft"))]
+fn a_firewall_of_iptables_is_saved_restored_and_left_as_it_was() {
     let cluster = Cluster::with_workers(0);
     let shell = |script: &str| {
         let output = cluster.nodes[0]
             .netns
             .run(|| Command::new("sh").args(["-ec", script]).output());
         let output = output.unwrap().unwrap();
-        output
-            .status
-            .success()
-            .then(|| String::from_utf8(output.stdout).unwrap())
+        assert!(output.status.success(), "{script}: {output:?}");
+        String::from_utf8(output.stdout).unwrap()
     };
-    let firewall = "iptables-nft -P FORWARD DROP; iptables-nft -t mangle -A FORWARD -p tcp";
-    if shell(firewall).is_none() {
-        return println!("skipped: iptables-nft is not installed");
-    }
+    shell("iptables-nft -P FORWARD DROP; iptables-nft -t mangle -A FORWARD -p tcp");
     let our_rules = |table| {
         shell(&format!("iptables-nft -t {table} -S"))
-            .unwrap()
             .matches("overlay networks")
             .count()
     };
@@ -109,19 +105,16 @@ pub fn iptables() {
     let to = (cluster.nodes[0].addr, 8080).into();
     wait_for_answer(&cluster.client, to);
     assert_eq!((our_rules("filter"), our_rules("mangle")), (4, 0));
-    if shell("iptables-nft-save -t filter | iptables-nft-restore").is_none() {
-        println!("skipped: this kernel cannot restore comments of iptables");
-    }
+
+    shell("iptables-nft-save -t filter | iptables-nft-restore");
     wait_for_answer(&cluster.client, to);
     cluster.leave(0);
-    assert_eq!(
-        shell("iptables-nft -S FORWARD").unwrap(),
-        "-P FORWARD DROP\n"
-    );
+    assert_eq!(shell("iptables-nft -S FORWARD"), "-P FORWARD DROP\n");
 }
 
 /// Another program owns a table with the name of one of the node's.
-pub fn refused_rules() {
+#[test(namespaces)]
+fn failures_of_the_data_plane_are_shown_for_nodes_and_tasks() {
     let cluster = Cluster::new(1);
     let mut rules = Ruleset::default();
     rules.table(TableKey::ip("swarm-gateway"));

@@ -19,16 +19,18 @@ use serde_json::json;
 use socket2::{Domain, Protocol, Socket, Type};
 use swarm_node::{InitRequest, JoinRequest, LocalState};
 use swarm_state::Operation;
+use test_harness::wait_until;
 
 use crate::{
     client::{UdpClient, get, get_within, resolve, wait_for_answer},
-    cluster::{CLIENT, Cluster, TIMEOUT, wait_until},
+    cluster::{CLIENT, Cluster, TIMEOUT},
     specs::{internal_service, published_service, script_service, tcp_and_udp_port},
 };
 
 /// The manager's port is in use when the daemon starts again: `init`, `join` and `leave` without
 /// force keep the present state.
-pub fn failed_start() {
+#[test(namespaces)]
+fn swarm_that_cannot_start_is_not_replaced() {
     let mut cluster = Cluster::with_workers(0);
     let network = cluster.create_network(json!({"Name": "kept", "Driver": "overlay"}));
     cluster.stop_daemon(0);
@@ -76,7 +78,8 @@ pub fn failed_start() {
     });
 }
 
-pub fn host_program() {
+#[test(namespaces)]
+fn host_programs_run_as_nobody_in_an_empty_directory() {
     let cluster = Cluster::with_workers(0);
     let create_service = |name: &str, user: &str| {
         let script = "id -u; pwd; ls -A | wc -l; touch file && echo writable; sleep 60";
@@ -113,7 +116,8 @@ pub fn host_program() {
 
 /// Tasks send to the MAC address of the gateway bridge: it must not change when other tasks start
 /// and stop.
-pub fn gateway_mac() {
+#[test(namespaces)]
+fn gateway_bridge_keeps_its_mac_address() {
     let cluster = Cluster::with_workers(0);
     let mut addresses = BTreeSet::new();
     for name in ["a", "b", "c", "d"] {
@@ -131,7 +135,8 @@ pub fn gateway_mac() {
 
 /// Tasks cannot reach the ports that nodes use among each other. Tasks of internal networks cannot
 /// reach any node.
-pub fn isolation() {
+#[test(namespaces)]
+fn tasks_cannot_reach_control_ports_and_internal_networks_reach_no_node() {
     let cluster = Cluster::with_workers(1);
     let internal =
         cluster.create_network(json!({"Name": "internal", "Driver": "overlay", "Internal": true}));
@@ -198,7 +203,8 @@ pub fn isolation() {
 
 /// Clients behind a router have addresses of the ingress network, of the gateway bridge, and of an
 /// overlay network.
-pub fn overlapping_clients() {
+#[test(namespaces)]
+fn clients_with_addresses_in_subnets_of_the_swarm_get_answers() {
     let cluster = Cluster::with_workers(1);
     let ipam = json!({"Config": [{"Subnet": "10.9.0.0/24"}]});
     let green = cluster.create_network(json!({"Name": "green", "Driver": "overlay", "IPAM": ipam}));
@@ -261,7 +267,8 @@ pub fn change(netns: &NetNs, change: Change) {
 
 /// The first server of `--dns` is silent. Queries from internal networks could carry data out
 /// (CVE-2024-29018).
-pub fn name_servers() {
+#[test(namespaces)]
+fn queries_go_to_all_name_servers_of_a_service_but_never_leave_an_internal_network() {
     let cluster = Cluster::with_workers(0);
     let server = cluster
         .client
@@ -300,7 +307,8 @@ pub fn name_servers() {
 }
 
 /// A task on the host network listens on its node, also after a restart of the daemon.
-pub fn host_network() {
+#[test(namespaces)]
+fn host_network_task_listens_on_its_node() {
     let mut cluster = Cluster::with_workers(0);
     let mut spec = internal_service("agent", "host", 1);
     spec["TaskTemplate"]["ContainerSpec"]["Env"] = json!(["PORT=8123"]);
@@ -334,7 +342,8 @@ pub fn host_network() {
 }
 
 /// The label `publish-on` opens published ports at some addresses of the nodes only.
-pub fn publish_on() {
+#[test(namespaces)]
+fn ports_can_be_published_at_some_addresses_only() {
     let cluster = Cluster::with_workers(1);
     let mut spec = published_service(2);
     spec["Labels"] = json!({"publish-on": "192.168.99.100"});
@@ -376,7 +385,8 @@ pub fn publish_on() {
 }
 
 /// A published port connects the task with the gateway bridge, but only for answers.
-pub fn internal_task_with_a_port() {
+#[test(namespaces)]
+fn internal_tasks_with_published_ports_do_not_reach_the_host() {
     let cluster = Cluster::with_workers(0);
     cluster.create_network(json!({"Name": "inside", "Driver": "overlay", "Internal": true}));
     let mut spec = internal_service("web", "inside", 1);
@@ -396,7 +406,8 @@ pub fn internal_task_with_a_port() {
     ));
 }
 
-pub fn host_port_in_use() {
+#[test(namespaces)]
+fn a_task_whose_host_port_is_in_use_is_rejected() {
     let cluster = Cluster::with_workers(0);
     let _server = cluster.nodes[0]
         .netns
@@ -416,7 +427,8 @@ pub fn host_port_in_use() {
 }
 
 /// The database of the task's own stack has no tasks.
-pub fn alias_of_two_stacks() {
+#[test(namespaces)]
+fn an_alias_of_the_own_stack_never_means_another_stack() {
     let cluster = Cluster::with_workers(0);
     cluster.create_network(json!({"Name": "shared", "Driver": "overlay"}));
     let [.., web] =
@@ -437,7 +449,8 @@ pub fn alias_of_two_stacks() {
 }
 
 /// A resolver uses another port for each query. The relay for tasks has room for 1,024.
-pub fn many_source_ports() {
+#[test(namespaces)]
+fn tasks_reach_published_udp_ports_from_many_source_ports() {
     let cluster = Cluster::with_workers(0);
     let mut spec = published_service(1);
     spec["EndpointSpec"] = tcp_and_udp_port();

@@ -14,10 +14,11 @@ use overlay_linux::{
 };
 use serde_json::{Value, json};
 use swarm_state::{NetworkId, ServiceId};
+use test_harness::wait_until;
 
 use crate::{
     client::{UdpClient, fetch, get, get_within, resolve, resolve_reverse, wait_for_answer},
-    cluster::{CLIENT6, Cluster, TIMEOUT, wait_until},
+    cluster::{CLIENT6, Cluster, TIMEOUT},
     data_planes::Capture,
     services::flows_follow_a_replaced_task,
     specs::{internal_service, published_service},
@@ -106,7 +107,8 @@ fn vips(cluster: &Cluster, service: ServiceId, network: NetworkId) -> Vec<IpAddr
 }
 
 /// Networks with `--ipv6` and no other option.
-pub fn data_planes() {
+#[test(namespaces)]
+fn ipv6_without_a_subnet_works_on_every_data_plane_without_flooding() {
     let cluster = Cluster::with_workers(1);
     let capture = Capture::start(&cluster);
     let networks = [
@@ -140,7 +142,8 @@ pub fn data_planes() {
 }
 
 /// Resolves names and addresses in networks with both IP versions and with one.
-pub fn names() {
+#[test(namespaces)]
+fn names_resolve_to_the_ip_versions_of_their_network() {
     let cluster = Cluster::with_workers(1);
     let both = Net::new(&cluster, "both", json!({"EnableIPv6": true}));
     let ipv4 = Net::new(&cluster, "ipv4", json!({}));
@@ -196,7 +199,8 @@ pub fn names() {
     }
 }
 
-pub fn published_ports() {
+#[test(namespaces)]
+fn published_ports_work_over_ipv6_and_keep_the_client_address() {
     let mut cluster = Cluster::with_workers(1);
     let service = cluster.create_service(published_service(2));
     cluster.wait_for_tasks(0, service, 2);
@@ -340,7 +344,8 @@ fn check_node_failure(cluster: &mut Cluster, service: ServiceId) {
 }
 
 /// Tasks are not reachable from outside, and a node that leaves removes its IPv6 rules and routes.
-pub fn leave() {
+#[test(namespaces, programs("ip", "nft"))]
+fn leave_removes_ipv6_rules_and_routes() {
     let cluster = Cluster::with_workers(1);
     let service = cluster.create_service(published_service(2));
     cluster.wait_for_tasks(0, service, 2);
@@ -368,14 +373,14 @@ pub fn leave() {
         assert!(cluster.output(node, "ip -6 rule").contains("147:"));
         let listed = cluster.nodes[node]
             .netns
-            .run(|| Command::new("nft").args(["list", "ruleset"]).output());
-        if let Ok(listed) = listed.unwrap() {
-            let errors = String::from_utf8_lossy(&listed.stderr);
-            assert!(
-                listed.status.success() && errors.is_empty(),
-                "operators can list the rules: {errors}"
-            );
-        }
+            .run(|| Command::new("nft").args(["list", "ruleset"]).output())
+            .unwrap()
+            .unwrap();
+        let errors = String::from_utf8_lossy(&listed.stderr);
+        assert!(
+            listed.status.success() && errors.is_empty(),
+            "operators can list the rules: {errors}"
+        );
     }
     for node in [1, 0] {
         cluster.leave(node);
@@ -394,7 +399,8 @@ pub fn leave() {
 }
 
 /// No host has IPv6.
-pub fn disabled() {
+#[test(namespaces)]
+fn hosts_without_ipv6_have_all_other_functions() {
     let cluster = Cluster::with(2, |_, netns| disable_ipv6(netns));
     cluster.init();
     cluster.join(1, false);
@@ -413,7 +419,8 @@ pub fn disabled() {
 
 /// The path between the nodes has the smallest MTU for IPv6, as with Tailscale. So the tunnels are
 /// too small for it.
-pub fn small_mtu() {
+#[test(namespaces)]
+fn tunnels_that_are_too_small_for_ipv6_carry_ipv4() {
     let cluster = Cluster::new(2);
     for node in &cluster.nodes {
         let change = Change::SetMtu {
@@ -443,7 +450,8 @@ pub fn small_mtu() {
 }
 
 /// One host has IPv6, the other one does not. The tasks of the latter are reached over IPv4.
-pub fn mixed() {
+#[test(namespaces)]
+fn node_without_ipv6_gets_no_ipv6_flows() {
     let cluster = Cluster::with(2, |node, netns| {
         if node == 1 {
             disable_ipv6(netns);
@@ -464,7 +472,8 @@ pub fn mixed() {
     }
 }
 
-pub fn udp_flows() {
+#[test(namespaces)]
+fn udp_flows_follow_a_replaced_task_over_ipv6() {
     let cluster = Cluster::with_workers(1);
     let both =
         cluster.create_network(json!({"Name": "both", "Driver": "overlay", "EnableIPv6": true}));

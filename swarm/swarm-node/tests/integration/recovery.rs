@@ -6,15 +6,17 @@ use ipnet::IpNet;
 use overlay_linux::link::{Change, LinkName, Netlink, Op};
 use swarm_node::{InitRequest, JoinRequest};
 use swarm_state::{State, TaskId, object::Task, spec::NodeRole};
+use test_harness::wait_until;
 
 use crate::{
     client::{get, wait_for_answer},
-    cluster::{Cluster, TIMEOUT, TestNode, wait_until},
+    cluster::{Cluster, TIMEOUT, TestNode},
     specs::published_service,
 };
 
 /// Two of three managers are lost. They return after the third one has continued without them.
-pub fn force_new_cluster() {
+#[test(namespaces)]
+fn one_of_three_managers_continues_the_swarm_alone() {
     let mut cluster = Cluster::new(4);
     cluster.init();
     cluster.join(1, true);
@@ -77,7 +79,8 @@ pub fn force_new_cluster() {
 }
 
 /// The hosts of a worker and of the only manager get other addresses.
-pub fn changed_addresses() {
+#[test(namespaces)]
+fn nodes_continue_with_new_addresses_of_their_hosts() {
     let mut cluster = Cluster::with_workers(2);
     let service = cluster.create_service(published_service(3));
     cluster.wait_for_tasks(0, service, 3);
@@ -147,7 +150,8 @@ pub fn changed_addresses() {
 
 /// One after the other, the hosts of three managers get other addresses. Each time, two of them are
 /// a majority.
-pub fn changed_addresses_of_managers() {
+#[test(namespaces)]
+fn managers_keep_their_votes_with_new_addresses() {
     let mut cluster = Cluster::with_managers();
     for (node, addr) in [(2, "192.168.99.152"), (0, "192.168.99.150")] {
         change_address(&mut cluster, node, addr);

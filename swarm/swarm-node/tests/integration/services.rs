@@ -13,15 +13,17 @@ use overlay_linux::{
 };
 use serde_json::json;
 use swarm_state::{NetworkId, Operation, ServiceId, State, object::TaskState};
+use test_harness::wait_until;
 
 use crate::{
     client::{self, UdpClient, fetch, get, get_within, wait_for_answer},
-    cluster::{CLIENT, Cluster, TIMEOUT, unique, wait_until},
+    cluster::{CLIENT, Cluster, TIMEOUT, unique},
     specs::{internal_service, published_service, script_service, tcp_and_udp_port},
 };
 
 /// Its tasks reach no other network, but clients reach them.
-pub fn published_port_of_an_internal_network() {
+#[test(namespaces)]
+fn published_ports_of_services_in_internal_networks_work() {
     let cluster = Cluster::with_workers(0);
     cluster.create_network(json!({"Name": "inside", "Driver": "overlay", "Internal": true}));
     let mut spec = published_service(1);
@@ -44,7 +46,8 @@ pub fn published_port_of_an_internal_network() {
     });
 }
 
-pub fn published_port() {
+#[test(namespaces)]
+fn published_ports_work_on_every_node_and_keep_the_client_address() {
     let cluster = Cluster::with_workers(2);
     let ingress = cluster.read(0, |state| state.ingress().unwrap().id);
     let peers = || cluster.nodes[0].handle.network_peers(ingress).len();
@@ -91,7 +94,8 @@ pub fn published_port() {
     );
 }
 
-pub fn names_and_isolation() {
+#[test(namespaces)]
+fn services_resolve_names_on_the_same_network_only() {
     let cluster = Cluster::with_workers(2);
     let green = cluster.create_network(json!({"Name": "green", "Driver": "overlay"}));
     let blue = cluster.create_network(json!({"Name": "blue", "Driver": "overlay"}));
@@ -165,7 +169,8 @@ pub fn names_and_isolation() {
 }
 
 /// Pipelines create the same network through different managers at the same time.
-pub fn same_name() {
+#[test(namespaces)]
+fn a_name_is_given_once_by_all_managers() {
     let cluster = Cluster::with_managers();
     let create = |manager: usize| {
         let spec =
@@ -203,7 +208,8 @@ pub fn same_name() {
 }
 
 /// A running service joins a second network under an alias, and leaves it again.
-pub fn changed_networks() {
+#[test(namespaces)]
+fn a_running_service_joins_and_leaves_a_network() {
     let cluster = Cluster::with_workers(1);
     let [green, blue] = ["green", "blue"]
         .map(|name| cluster.create_network(json!({"Name": name, "Driver": "overlay"})));
@@ -247,7 +253,8 @@ pub fn changed_networks() {
     wait_until("the network can be removed", TIMEOUT, is_removed);
 }
 
-pub fn dual_stack() {
+#[test(namespaces)]
+fn dual_stack_networks_have_both_addresses_behind_a_name() {
     let cluster = Cluster::with_workers(2);
     let both = cluster.create_network(
         json!({"Name": "both", "Driver": "overlay", "EnableIPv6": true,
@@ -292,7 +299,8 @@ pub fn dual_stack() {
     }
 }
 
-pub fn large_answers() {
+#[test(namespaces)]
+fn large_answers_pass_the_routing_mesh_and_the_overlay() {
     let cluster = Cluster::with_workers(2);
     let green = cluster.create_network(json!({"Name": "green", "Driver": "overlay"}));
     let mut spec = published_service(1);
@@ -328,7 +336,8 @@ pub fn large_answers() {
 
 /// Clients send datagrams from one socket through a published port and a virtual IP, while the task
 /// is replaced.
-pub fn udp_flows() {
+#[test(namespaces)]
+fn udp_flows_follow_a_replaced_task() {
     let cluster = Cluster::with_workers(2);
     let green = cluster.create_network(json!({"Name": "green", "Driver": "overlay"}));
     let mut spec = published_service(1);
@@ -431,7 +440,8 @@ pub fn flows_follow_a_replaced_task(cluster: &Cluster, server: ServiceId, client
     }
 }
 
-pub fn program_options() {
+#[test(namespaces)]
+fn service_options_reach_the_program_and_output_is_logged() {
     let cluster = Cluster::with_workers(0);
     let script = r#"echo "$GREETING $1 $(hostname) $(pwd)"; cat /etc/resolv.conf; echo problem >&2
         trap 'echo stopped by USR1; exit 0' USR1; while :; do sleep 0.05; done"#;
@@ -464,7 +474,8 @@ pub fn program_options() {
 }
 
 /// The program listens at all addresses, and its own queries still reach the task's name server.
-pub fn port_53() {
+#[test(namespaces)]
+fn a_task_can_serve_port_53() {
     let cluster = Cluster::with_workers(0);
     cluster.create_network(json!({"Name": "green", "Driver": "overlay"}));
     let mut spec = published_service(1);
@@ -493,7 +504,8 @@ pub fn port_53() {
     });
 }
 
-pub fn closed() {
+#[test(namespaces)]
+fn tasks_are_reachable_through_published_ports_only() {
     let cluster = Cluster::with_workers(0);
     let service = cluster.create_service(published_service(1));
     cluster.wait_for_tasks(0, service, 1);
@@ -514,7 +526,8 @@ pub fn closed() {
 }
 
 /// Clients cannot use the address by which one node sends connections to a task of another one.
-pub fn mesh_addresses() {
+#[test(namespaces)]
+fn addresses_of_the_routing_mesh_are_closed_for_others() {
     let cluster = Cluster::with_workers(1);
     let service = cluster.create_service(published_service(2));
     cluster.wait_for_tasks(0, service, 2);
@@ -575,7 +588,8 @@ pub fn mesh_addresses() {
     }
 }
 
-pub fn rejected() {
+#[test(namespaces)]
+fn unknown_image_and_reserved_port_are_rejected() {
     let cluster = Cluster::with_workers(0);
     let mut spec = published_service(1);
     spec["TaskTemplate"]["ContainerSpec"]["Image"] = "nosuch/image:latest".into();

@@ -8,7 +8,7 @@ use swarm_node::security::{
     CaError, CertRole, IdentityError, NodeIdentity, NodeKey, PeerIdentity, RootCa, Validity, store,
 };
 
-use crate::support::{certificate, id, issue, manager, root};
+use super::support::{certificate, id, issue, manager, root};
 
 #[test]
 fn a_root_can_be_stored_and_loaded() {

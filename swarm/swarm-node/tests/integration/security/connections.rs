@@ -8,12 +8,13 @@ use swarm_node::security::{CertRole, NodeIdentity, NodeKey, RoleError, RootCa, V
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use crate::support::{
+use super::support::{
     HOUR, TIMEOUT, accept_one, dial, id, issue, lenient_client, listen, manager, refused_by_server,
     root, wait_for, worker,
 };
 
-#[tokio::test]
+#[test]
+#[tokio::main(flavor = "current_thread")]
 async fn both_ends_know_the_identity_of_the_peer() {
     let (addr, _, server) = accept_one(&manager("m1")).await;
     let config = tls::client_config(&worker("w1")).unwrap();
@@ -46,7 +47,8 @@ async fn both_ends_know_the_identity_of_the_peer() {
     ));
 }
 
-#[tokio::test]
+#[test]
+#[tokio::main(flavor = "current_thread")]
 async fn workers_cannot_use_connections_of_managers() {
     let (addr, handle, _server) = accept_one(&manager("m1")).await;
     for (config, hello) in [
@@ -68,7 +70,8 @@ async fn workers_cannot_use_connections_of_managers() {
     assert_eq!(handle.stats().accepted, 0);
 }
 
-#[tokio::test]
+#[test]
+#[tokio::main(flavor = "current_thread")]
 async fn a_worker_cannot_act_as_a_manager() {
     let (addr, ..) = accept_one(&worker("w1")).await;
     let error = dial(addr, tls::client_config(&worker("w2")).unwrap())
@@ -77,7 +80,8 @@ async fn a_worker_cannot_act_as_a_manager() {
     assert!(matches!(error, DialError::Tls { .. }), "{error}");
 }
 
-#[tokio::test]
+#[test]
+#[tokio::main(flavor = "current_thread")]
 async fn peers_of_another_cluster_are_rejected_on_both_sides() {
     let now = SystemTime::now();
     let other_root = RootCa::generate(now).unwrap();
@@ -122,7 +126,8 @@ async fn peers_of_another_cluster_are_rejected_on_both_sides() {
     );
 }
 
-#[tokio::test]
+#[test]
+#[tokio::main(flavor = "current_thread")]
 async fn expired_and_future_certificates_are_rejected_on_both_sides_except_for_renewal() {
     let now = SystemTime::now();
     let past = Validity {
@@ -165,7 +170,8 @@ async fn expired_and_future_certificates_are_rejected_on_both_sides_except_for_r
     }
 }
 
-#[tokio::test]
+#[test]
+#[tokio::main(flavor = "current_thread")]
 async fn malformed_handshakes_are_counted_and_do_not_disturb_others() {
     let (addr, handle, server) = accept_one(&manager("m1")).await;
     let mut silent = TcpStream::connect(addr).await.unwrap();
@@ -210,7 +216,8 @@ async fn malformed_handshakes_are_counted_and_do_not_disturb_others() {
     );
 }
 
-#[tokio::test]
+#[test]
+#[tokio::main(flavor = "current_thread")]
 async fn an_incomplete_handshake_is_closed_after_five_seconds() {
     let (addr, handle, _server) = accept_one(&manager("m1")).await;
     let before = std::time::Instant::now();
@@ -225,7 +232,8 @@ async fn an_incomplete_handshake_is_closed_after_five_seconds() {
     wait_for(&handle, |stats| stats.timed_out == 1).await;
 }
 
-#[tokio::test]
+#[test]
+#[tokio::main(flavor = "current_thread")]
 async fn idle_connections_do_not_block_the_port() {
     let (addr, handle, _server) = accept_one(&manager("m1")).await;
     let mut idle = Vec::new();
@@ -245,7 +253,8 @@ async fn idle_connections_do_not_block_the_port() {
     assert!(handle.stats().over_limit >= 200 - Listener::MAX_HANDSHAKES_PER_ADDRESS as u64);
 }
 
-#[tokio::test]
+#[test]
+#[tokio::main(flavor = "current_thread")]
 async fn many_clients_without_certificate_do_not_lock_out_peers() {
     let (addr, handle, mut listener) = listen(&manager("m1")).await;
     let accepting = tokio::spawn(async move {
@@ -277,7 +286,8 @@ async fn many_clients_without_certificate_do_not_lock_out_peers() {
     );
 }
 
-#[tokio::test]
+#[test]
+#[tokio::main(flavor = "current_thread")]
 async fn a_renewed_certificate_is_used_immediately() {
     let (addr, handle, _server) = accept_one(&manager("m1")).await;
     let config = tls::client_config(&worker("w1")).unwrap();
@@ -297,7 +307,8 @@ async fn a_renewed_certificate_is_used_immediately() {
     );
 }
 
-#[tokio::test]
+#[test]
+#[tokio::main(flavor = "current_thread")]
 async fn connection_errors_have_the_texts_of_go() {
     let addr = tokio::net::TcpListener::bind("127.0.0.1:0")
         .await

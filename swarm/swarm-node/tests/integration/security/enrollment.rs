@@ -8,9 +8,10 @@ use swarm_node::rpc::messages::{Hello, IssueReply, IssueRequest, Issued, RootCaR
 use swarm_node::rpc::{Accepted, Connection, EnrollmentError, FrameError, Frames, enrollment};
 use swarm_node::security::{CaDigest, CertRole, JoinToken, NodeKey, RootCa, Validity};
 
-use crate::support::{TIMEOUT, accept_one, certificate, id, listen, manager, root};
+use super::support::{TIMEOUT, accept_one, certificate, id, listen, manager, root};
 
-#[tokio::test]
+#[test]
+#[tokio::main(flavor = "current_thread")]
 async fn a_node_gets_and_renews_a_certificate() {
     let root = Arc::new(root());
     let token = JoinToken::generate(root.cert_pem());
@@ -44,7 +45,8 @@ async fn a_node_gets_and_renews_a_certificate() {
     assert_eq!(refused.to_string(), "no");
 }
 
-#[tokio::test]
+#[test]
+#[tokio::main(flavor = "current_thread")]
 async fn an_unverified_manager_has_no_identity_and_short_frames() {
     let (addr, _, server) = accept_one(&manager("m1")).await;
     let mut client = Connection::dial_unverified(addr, TIMEOUT).await.unwrap();
@@ -71,7 +73,8 @@ async fn an_unverified_manager_has_no_identity_and_short_frames() {
     );
 }
 
-#[tokio::test]
+#[test]
+#[tokio::main(flavor = "current_thread")]
 async fn a_token_of_another_cluster_is_rejected() {
     let root = Arc::new(root());
     let addr = serve_certificates(root.clone(), JoinToken::generate(root.cert_pem())).await;

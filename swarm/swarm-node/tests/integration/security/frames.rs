@@ -7,9 +7,10 @@ use swarm_node::rpc::messages::{Hello, IssueReply, IssueRequest};
 use swarm_node::rpc::{FrameError, Frames};
 use tokio::io::AsyncWriteExt;
 
-use crate::support::TIMEOUT;
+use super::support::TIMEOUT;
 
-#[tokio::test]
+#[test]
+#[tokio::main(flavor = "current_thread")]
 async fn long_and_incomplete_frames_are_errors() {
     let (client, mut server) = tokio::io::duplex(1 << 20);
     let mut frames = Frames::new(client);

@@ -2,7 +2,7 @@
 
 use swarm_node::security::{CaDigest, JoinToken, TokenError};
 
-use crate::support::root;
+use super::support::root;
 
 #[test]
 fn docker_tokens_are_parsed_and_formatted() {
