@@ -1,19 +1,13 @@
 //! The API of a node outside of a swarm.
-#![allow(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    missing_docs,
-    reason = "tests"
-)]
-
-mod support;
 
 use axum::body::Body;
 use axum::http::Request;
 use serde_json::{Value, json};
-use support::{Daemon, recorded};
 
-#[tokio::test]
+use crate::support::{Daemon, recorded};
+
+#[test]
+#[tokio::main(flavor = "current_thread")]
 async fn a_ping_has_the_version_and_the_state_of_the_swarm() {
     let daemon = Daemon::start().await;
     for (method, text) in [("GET", "OK"), ("HEAD", "")] {
@@ -41,7 +35,8 @@ async fn a_ping_has_the_version_and_the_state_of_the_swarm() {
     );
 }
 
-#[tokio::test]
+#[test]
+#[tokio::main(flavor = "current_thread")]
 async fn every_answer_has_the_api_version() {
     let daemon = Daemon::start().await;
     for path in [
@@ -59,7 +54,8 @@ async fn every_answer_has_the_api_version() {
     }
 }
 
-#[tokio::test]
+#[test]
+#[tokio::main(flavor = "current_thread")]
 async fn unsupported_versions_are_refused() {
     let daemon = Daemon::start().await;
     assert_eq!(daemon.get("/v1.24/info").await.status, 200);
@@ -80,7 +76,8 @@ async fn unsupported_versions_are_refused() {
     );
 }
 
-#[tokio::test]
+#[test]
+#[tokio::main(flavor = "current_thread")]
 async fn the_version_names_this_program() {
     let daemon = Daemon::start().await;
     let version = daemon.get("/v1.41/version").await.json();
@@ -96,7 +93,8 @@ async fn the_version_names_this_program() {
     }
 }
 
-#[tokio::test]
+#[test]
+#[tokio::main(flavor = "current_thread")]
 async fn info_has_the_fields_of_docker() {
     let daemon = Daemon::start().await;
     let info = daemon.get("/info").await.json();
@@ -117,7 +115,8 @@ async fn info_has_the_fields_of_docker() {
     assert!(!info["KernelVersion"].as_str().unwrap().is_empty());
 }
 
-#[tokio::test]
+#[test]
+#[tokio::main(flavor = "current_thread")]
 async fn predefined_networks_exist_without_a_swarm() {
     let daemon = Daemon::start().await;
     let networks = daemon.get("/v1.41/networks").await.json();
@@ -152,7 +151,8 @@ async fn predefined_networks_exist_without_a_swarm() {
     );
 }
 
-#[tokio::test]
+#[test]
+#[tokio::main(flavor = "current_thread")]
 async fn networks_are_filtered() {
     let daemon = Daemon::start().await;
     for (filters, count) in [
@@ -180,7 +180,8 @@ async fn networks_are_filtered() {
     );
 }
 
-#[tokio::test]
+#[test]
+#[tokio::main(flavor = "current_thread")]
 async fn requests_that_need_a_swarm_are_refused() {
     let daemon = Daemon::start().await;
     for path in [
@@ -225,7 +226,8 @@ async fn requests_that_need_a_swarm_are_refused() {
     );
 }
 
-#[tokio::test]
+#[test]
+#[tokio::main(flavor = "current_thread")]
 async fn errors_of_networks_name_the_reason() {
     let daemon = Daemon::start().await;
     for (body, status, text) in [
@@ -292,7 +294,8 @@ async fn errors_of_networks_name_the_reason() {
     }
 }
 
-#[tokio::test]
+#[test]
+#[tokio::main(flavor = "current_thread")]
 async fn malformed_bodies_are_refused() {
     let daemon = Daemon::start().await;
     for (body, text) in [
@@ -326,7 +329,8 @@ async fn malformed_bodies_are_refused() {
     assert_eq!(answer.message(), "invalid service version 'latest'");
 }
 
-#[tokio::test]
+#[test]
+#[tokio::main(flavor = "current_thread")]
 async fn requests_for_containers_and_images_have_empty_lists_or_errors() {
     let daemon = Daemon::start().await;
     for path in ["/containers/json?all=1", "/images/json", "/plugins"] {
@@ -364,7 +368,8 @@ async fn requests_for_containers_and_images_have_empty_lists_or_errors() {
     );
 }
 
-#[tokio::test]
+#[test]
+#[tokio::main(flavor = "current_thread")]
 async fn events_end_at_the_time_until() {
     let daemon = Daemon::start().await;
     let answer = daemon.get("/events?since=1&until=2").await;

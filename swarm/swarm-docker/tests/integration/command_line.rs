@@ -1,34 +1,19 @@
 //! The `docker` command as a client.
-#![allow(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    clippy::print_stdout,
-    missing_docs,
-    reason = "tests"
-)]
-
-mod support;
 
 use std::path::Path;
 use std::process::Output;
 use std::time::Duration;
 
-use support::Daemon;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::process::Command;
 use tokio::sync::oneshot;
 
-#[tokio::test]
+use crate::support::Daemon;
+
+#[test(programs("docker"))]
+#[tokio::main(flavor = "current_thread")]
 async fn the_docker_command_works_outside_of_a_swarm() {
-    if std::process::Command::new("docker")
-        .arg("--version")
-        .output()
-        .is_err()
-    {
-        println!("skipped: docker not found");
-        return;
-    }
     let daemon = Daemon::start().await;
     let socket = daemon.dir.path().join("docker.sock");
     let listener = UnixListener::bind(&socket).unwrap();

@@ -1,40 +1,26 @@
-//! The `docker` command controls a swarm of three nodes in namespaces. Needs root or user
-//! namespaces.
+//! The Engine API: its answers, and the `docker` command as its client.
 #![allow(
     clippy::unwrap_used,
     clippy::indexing_slicing,
     clippy::print_stdout,
-    clippy::disallowed_methods
+    clippy::disallowed_methods,
+    clippy::disallowed_types,
+    unreachable_pub,
+    clippy::wildcard_enum_match_arm,
+    reason = "tests"
 )]
-#![allow(missing_docs, unreachable_pub, reason = "tests")]
 
+#[macro_use]
+extern crate test_harness;
+
+mod api;
+mod command_line;
 mod nodes;
 mod scenario;
+mod shapes;
+mod support;
 
-use overlay_linux::userns::{self, Namespaces};
-
-fn main() {
+fn main() -> std::process::ExitCode {
     swarm_node::runtime::run_helper_process();
-    if std::env::args().any(|arg| arg == "--list") {
-        return;
-    }
-    if std::process::Command::new("docker")
-        .arg("--version")
-        .output()
-        .is_err()
-    {
-        println!("skipped: docker not found");
-        return;
-    }
-    if !nix::unistd::geteuid().is_root()
-        && let Err(error) = userns::enter_as_root()
-    {
-        println!("skipped: swarm of three nodes: {error}");
-        return;
-    }
-    if let Err(error) = userns::unshare(Namespaces::MOUNT) {
-        println!("skipped: swarm of three nodes: {error}");
-        return;
-    }
-    scenario::run();
+    test_harness::main()
 }

@@ -5,14 +5,18 @@ use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use overlay_lab::{Host, Lab};
 use swarm_node::NodeConfig;
 use tempfile::TempDir;
+use test_harness::wait_until;
 use tokio::runtime::Runtime;
+
+/// Time for anything that should happen soon.
+pub const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A node with its daemon.
 pub struct Node {
@@ -170,18 +174,12 @@ impl Node {
 
     /// Repeats a `docker` command until its output is `expected`.
     pub fn wait_for(&self, line: &str, expected: &str) {
-        let start = Instant::now();
-        loop {
+        let what = format!("`docker {line}` prints {expected:?}");
+        wait_until(&what, TIMEOUT, || {
             let output = self.output_of(line);
-            if output == expected {
-                return;
-            }
-            assert!(
-                start.elapsed() < Duration::from_secs(10),
-                "{line}: {output}"
-            );
-            std::thread::sleep(Duration::from_millis(50));
-        }
+            println!("docker {line}: {output}");
+            output == expected
+        });
     }
 }
 

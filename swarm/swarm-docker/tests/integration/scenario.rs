@@ -1,10 +1,11 @@
 //! Usual commands and their output.
 
-use std::time::{Duration, Instant};
+use test_harness::wait_until;
 
-use crate::nodes::{Node, start_nodes};
+use crate::nodes::{Node, TIMEOUT, start_nodes};
 
-pub fn run() {
+#[test(namespaces, programs("docker"))]
+fn the_docker_command_controls_a_swarm_of_three_nodes() {
     let mut nodes = start_nodes();
     let [master, node01, node02] = nodes.each_ref();
     create_swarm(master, node01);
@@ -20,7 +21,6 @@ pub fn run() {
     autolock(&mut nodes[0]);
     let [master, node01, _] = nodes.each_ref();
     leave(master, node01);
-    println!("commands on a swarm of three nodes: ok");
 }
 
 fn create_swarm(master: &Node, node01: &Node) {
@@ -504,7 +504,7 @@ fn autolock(master: &mut Node) {
             .output_of("swarm update --autolock=true")
             .contains("SWMKEY-1-")
     );
-    wait_until("the keys are locked", || {
+    wait_until("the keys are locked", TIMEOUT, || {
         !master
             .data_file("certificates/swarm-node.key")
             .contains("PRIVATE")
@@ -515,7 +515,7 @@ fn autolock(master: &mut Node) {
     );
     let key = master.output_of("swarm unlock-key -q --rotate");
     assert!(key.starts_with("SWMKEY-1-") && key != old_key, "{key}");
-    wait_until("the new key locks them", || {
+    wait_until("the new key locks them", TIMEOUT, || {
         master.data_file(DATA_KEY) != old_file
     });
 
@@ -553,7 +553,7 @@ fn autolock(master: &mut Node) {
     );
 
     master.output_of("swarm update --autolock=false");
-    wait_until("the keys are not locked", || {
+    wait_until("the keys are not locked", TIMEOUT, || {
         master
             .data_file("certificates/swarm-node.key")
             .contains("PRIVATE")
@@ -571,28 +571,17 @@ fn autolock(master: &mut Node) {
 /// The file with the key of the manager's log.
 const DATA_KEY: &str = "raft/data-key.json";
 
-fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
-    let start = Instant::now();
-    while !condition() {
-        assert!(
-            start.elapsed() < Duration::from_secs(10),
-            "not within 10 s: {what}"
-        );
-        std::thread::sleep(Duration::from_millis(20));
-    }
-}
-
 fn leave(master: &Node, node01: &Node) {
     assert_eq!(node01.output_of("swarm leave"), "Node left the swarm.");
     master.wait_for("node ls --filter name=node01 --format {{.Status}}", "Down");
     let old = master.output_of("swarm ca");
     master.output_of("swarm ca --rotate --detach");
     let warning = "trusted until these nodes have new certificates: node01.";
-    wait_until("docker info names the node", || {
+    wait_until("docker info names the node", TIMEOUT, || {
         master.run("info").stderr.contains(warning)
     });
     master.output_of("node rm node01");
-    wait_until("the authority is replaced", || {
+    wait_until("the authority is replaced", TIMEOUT, || {
         master.output_of("swarm ca") != old
     });
     assert!(!master.run("info").stderr.contains(warning));

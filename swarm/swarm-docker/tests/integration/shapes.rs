@@ -1,26 +1,18 @@
 //! Objects of a simulated swarm have the same JSON as those that were recorded from Docker.
-#![allow(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    clippy::wildcard_enum_match_arm,
-    missing_docs,
-    reason = "tests"
-)]
-
-mod support;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde::Serialize;
 use serde_json::{Value, json};
-use support::{KEY_BYTES, World, recorded, recorded_cluster};
 use swarm_docker::view::{
     ClusterView, ConfigView, NetworkView, NodeView, SecretView, ServiceView, SwarmView, TaskView,
 };
 use swarm_node::ManagerHealth;
 use swarm_state::spec::NetworkTarget;
 use swarm_state::{ConfigId, Operation, SecretId, ServiceId, assignment};
+
+use crate::support::{KEY_BYTES, World, recorded, recorded_cluster};
 
 #[test]
 fn the_swarm_equals_the_recorded_one() {

@@ -1,5 +1,4 @@
 //! A simulated cluster, recorded answers, and requests without a socket.
-#![allow(dead_code, unreachable_pub, reason = "each test uses a part")]
 
 use axum::Router;
 use axum::body::Body;
@@ -11,6 +10,7 @@ use swarm_node::security::tls_info;
 use swarm_node::{Node, NodeConfig};
 use swarm_state::Operation;
 
+#[allow(dead_code, reason = "the tests of swarm-state use the rest")]
 #[path = "../../../swarm-state/tests/support/mod.rs"]
 mod cluster;
 pub use cluster::World;
