@@ -1,37 +1,18 @@
 //! Address allocation from a user's view: usage, errors when a network is full, and the audit.
-#![allow(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    clippy::print_stdout,
-    clippy::disallowed_methods
-)]
-#![allow(
-    clippy::too_many_lines,
-    missing_docs,
-    unreachable_pub,
-    dead_code,
-    reason = "tests"
-)]
-
-mod common;
 
 use std::time::{Duration, Instant};
 
-use common::{Cluster, User, are_installed, cluster_lock, wait_until};
 use serde_json::Value;
+use test_harness::wait_until;
+
+use crate::common::{Cluster, User};
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 const HELLO: &str = "huyinghuan/helloworld:latest";
 
-#[test]
+#[test(programs("docker", "nsenter"))]
 fn a_full_network_refuses_services_until_it_has_free_addresses() {
-    let _lock = cluster_lock();
-    if !are_installed(&["docker", "nsenter"]) {
-        return;
-    }
-    let Some(cluster) = Cluster::start(User::current(), 2) else {
-        return;
-    };
+    let cluster = Cluster::start(User::current(), 2);
     cluster.create_swarm("manager");
     let docker = |line: &str| cluster.docker(0, line);
     let swarm_bin = |line: &str| {
@@ -190,15 +171,9 @@ fn a_full_network_refuses_services_until_it_has_free_addresses() {
     wait_until("the removed task ends", TIMEOUT, || task_count_is(14));
 }
 
-#[test]
+#[test(programs("docker", "nsenter", "ip"))]
 fn new_subnets_do_not_overlap_with_routes_of_the_hosts() {
-    let _lock = cluster_lock();
-    if !are_installed(&["docker", "nsenter", "ip"]) {
-        return;
-    }
-    let Some(cluster) = Cluster::start(User::current(), 2) else {
-        return;
-    };
+    let cluster = Cluster::start(User::current(), 2);
     let ip = |args: &str| {
         let args: Vec<&str> = std::iter::once("ip").chain(args.split(' ')).collect();
         cluster.run_in_network(cluster.nodes[1].pid, &args)
@@ -263,15 +238,9 @@ fn new_subnets_do_not_overlap_with_routes_of_the_hosts() {
     assert!(worker.expect_error().contains("not a swarm manager"));
 }
 
-#[test]
+#[test(programs("docker", "nsenter", "curl"))]
 fn conflicts_with_the_host_can_be_avoided_and_are_reported() {
-    let _lock = cluster_lock();
-    if !are_installed(&["docker", "nsenter", "curl"]) {
-        return;
-    }
-    let Some(cluster) = Cluster::start(User::current(), 2) else {
-        return;
-    };
+    let cluster = Cluster::start(User::current(), 2);
     let create =
         |flags: &str| cluster.docker(1, &format!("network create {flags} docker_gwbridge"));
     for flags in [

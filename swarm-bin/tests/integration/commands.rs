@@ -1,19 +1,4 @@
 //! Services are changed with `docker` and with the client commands of `swarm-bin`.
-#![allow(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    clippy::print_stdout,
-    clippy::disallowed_methods
-)]
-#![allow(
-    clippy::too_many_lines,
-    missing_docs,
-    unreachable_pub,
-    dead_code,
-    reason = "tests"
-)]
-
-mod common;
 
 use std::{
     collections::BTreeSet,
@@ -22,23 +7,16 @@ use std::{
     time::Duration,
 };
 
-use common::{
-    Cluster, CommandOutput, User, UserSession, are_installed, cluster_lock, failed_requests,
-    wait_until,
-};
 use serde_json::Value;
+use test_harness::wait_until;
+
+use crate::common::{Cluster, CommandOutput, User, UserSession, failed_requests};
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-#[test]
+#[test(programs("docker", "nsenter", "curl"))]
 fn services_are_updated_scaled_read_and_removed() {
-    let _lock = cluster_lock();
-    if !are_installed(&["docker", "nsenter", "curl"]) {
-        return;
-    }
-    let Some(cluster) = Cluster::start(User::current(), 3) else {
-        return;
-    };
+    let cluster = Cluster::start(User::current(), 3);
     cluster.create_swarm("worker");
     let docker = |line: &str| cluster.docker(0, line);
     docker("service create -d --name web --replicas 2 -p 8080:8080 --update-delay 100ms huyinghuan/helloworld:latest")
@@ -185,15 +163,9 @@ fn services_are_updated_scaled_read_and_removed() {
     );
 }
 
-#[test]
+#[test(programs("docker", "nsenter", "curl"))]
 fn a_stack_is_deployed_changed_and_removed() {
-    let _lock = cluster_lock();
-    if !are_installed(&["docker", "nsenter", "curl"]) {
-        return;
-    }
-    let Some(cluster) = Cluster::start(User::current(), 2) else {
-        return;
-    };
+    let cluster = Cluster::start(User::current(), 2);
     cluster.create_swarm("worker");
     let docker = |line: &str| cluster.docker(0, line);
     let file = cluster.session().home.join("stack.yml");
@@ -264,15 +236,9 @@ networks:
     });
 }
 
-#[test]
+#[test(programs("docker", "nsenter", "curl"))]
 fn commands_of_swarm_bin_work_and_print_like_docker() {
-    let _lock = cluster_lock();
-    if !are_installed(&["docker", "nsenter", "curl"]) {
-        return;
-    }
-    let Some(cluster) = Cluster::start(User::current(), 2) else {
-        return;
-    };
+    let cluster = Cluster::start(User::current(), 2);
     let swarm_bin = |node: usize, line: &str| -> CommandOutput {
         cluster
             .session()
@@ -464,9 +430,7 @@ fn commands_of_swarm_bin_work_and_print_like_docker() {
 
 #[test]
 fn a_daemon_that_cannot_work_does_not_start() {
-    let Some(session) = UserSession::start(User::Ordinary) else {
-        return;
-    };
+    let session = UserSession::start(User::Ordinary);
     let dir = session.home.join("data");
     for (host, expected) in [
         ("tcp://127.0.0.1:2375", "unix"),
@@ -480,15 +444,9 @@ fn a_daemon_that_cannot_work_does_not_start() {
     assert!(!dir.exists());
 }
 
-#[test]
+#[test(root, programs("nsenter", "setpriv"))]
 fn root_cannot_start_a_daemon_without_capabilities_or_with_the_directory_of_another() {
-    let _lock = cluster_lock();
-    if !are_installed(&["nsenter", "setpriv"]) {
-        return;
-    }
-    let Some(cluster) = Cluster::start(User::Root, 2) else {
-        return;
-    };
+    let cluster = Cluster::start(User::Root, 2);
     let (session, data) = (cluster.session(), cluster.data_dir(0));
     let socket = session.home.join("second.sock");
     for (capabilities, expected) in [

@@ -1,6 +1,6 @@
 //! Nodes without a swarm, and the programs that control them: `docker`, `curl`, `swarm-bin`.
 //!
-//! Every command has a time limit. A separate process stops the nodes and removes their files, even
+//! Every command has a timeout. A separate process stops the nodes and removes their files, even
 //! if the test is killed.
 
 use std::{
@@ -22,6 +22,7 @@ use nix::{
     unistd::Pid,
 };
 use serde_json::Value;
+use test_harness::{cannot_run, require_program, scaled, wait_until};
 
 /// The user who runs the nodes and the commands.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -95,40 +96,11 @@ pub struct CommandOutput {
     command: String,
 }
 
-/// Waits until no other test runs a cluster, because clusters share the CPU cores. Works for tests
-/// in different processes, too.
-pub fn cluster_lock() -> File {
-    let file = File::create(concat!(env!("CARGO_TARGET_TMPDIR"), "/cluster.lock")).unwrap();
-    file.lock().unwrap();
-    file
-}
-
-/// Whether all these programs are installed. Prints the name of a missing one.
-pub fn are_installed(programs: &[&str]) -> bool {
-    let missing = programs.iter().find(|program| {
-        let found = Command::new("sh")
-            .args(["-c", &format!("command -v {program}")])
-            .output();
-        !found.is_ok_and(|output| output.status.success())
-    });
-    if let Some(missing) = missing {
-        println!("skipped: {missing} not found");
-    }
-    missing.is_none()
-}
-
 impl UserSession {
-    /// Returns `None` and prints the reason if the tests cannot run as this user.
-    pub fn start(user: User) -> Option<Self> {
+    pub fn start(user: User) -> Self {
+        require_namespaces(user);
+
         let root = nix::unistd::geteuid().is_root();
-        match user {
-            User::Root if !root => {
-                println!("skipped: not root");
-                return None;
-            }
-            User::Ordinary if root && !are_installed(&["setpriv"]) => return None,
-            User::Root | User::Ordinary => {}
-        }
         let home = tempfile::Builder::new()
             .prefix("swarm-e2e")
             .tempdir_in("/tmp")
@@ -160,12 +132,12 @@ impl UserSession {
             .process_group(0)
             .spawn()
             .unwrap();
-        Some(Self {
+        Self {
             user,
             home,
             program,
             cleanup,
-        })
+        }
     }
 
     pub fn command(&self, program: &str) -> Command {
@@ -224,7 +196,8 @@ impl Drop for UserSession {
     fn drop(&mut self) {
         drop(self.cleanup.stdin.take());
         let begin = Instant::now();
-        while begin.elapsed() < slow(COMMAND_TIMEOUT) && matches!(self.cleanup.try_wait(), Ok(None))
+        while begin.elapsed() < scaled(COMMAND_TIMEOUT)
+            && matches!(self.cleanup.try_wait(), Ok(None))
         {
             sleep(Duration::from_millis(20));
         }
@@ -232,6 +205,25 @@ impl Drop for UserSession {
         if !std::thread::panicking() {
             assert!(clean, "{} still exists", self.home.display());
         }
+    }
+}
+
+/// Ends the test if this user cannot create namespaces. It does not ask `swarm-bin`, because a bug
+/// there must not turn a failed test into an ignored one.
+fn require_namespaces(user: User) {
+    require_program("unshare");
+    require_program("setpriv");
+
+    let mut unshare = command(user, "unshare", Path::new("/"));
+    if user == User::Ordinary {
+        unshare.arg("--map-root-user");
+    }
+    let output = CommandOutput::run(unshare.args(["--net", "--mount", "true"]));
+    if !output.succeeded {
+        cannot_run(format!(
+            "cannot create namespaces: {}",
+            output.stderr.trim()
+        ));
     }
 }
 
@@ -262,19 +254,11 @@ fn command(user: User, program: &str, home: &Path) -> Command {
 }
 
 impl Cluster {
-    /// Starts nodes without a swarm. Returns `None` and prints the reason if that is not possible
-    /// for this user.
-    pub fn start(user: User, nodes: usize) -> Option<Self> {
-        let session = UserSession::start(user)?;
+    /// Starts nodes without a swarm.
+    pub fn start(user: User, nodes: usize) -> Self {
+        let session = UserSession::start(user);
         let output = session.swarm_bin(&format!("demo --bare --keep --json --nodes {nodes}"));
-        if !output.succeeded && user == User::Ordinary && output.stderr.contains("user namespace") {
-            println!(
-                "skipped: user namespaces are not allowed here: {}",
-                output.stderr
-            );
-            return None;
-        }
-        Some(Self::from_description(session, &output.expect_success()))
+        Self::from_description(session, &output.expect_success())
     }
 
     /// Uses the cluster with this description, the output of `demo --keep --json`.
@@ -375,7 +359,7 @@ impl Cluster {
     }
 
     pub fn curl(&self, pid: u32, url: &str) -> CommandOutput {
-        let seconds = slow(Duration::from_secs(8)).as_secs().to_string();
+        let seconds = scaled(Duration::from_secs(8)).as_secs().to_string();
         self.run_in_network(pid, &["curl", "-s", "-S", "-m", &seconds, "-w", "\n", url])
     }
 
@@ -657,7 +641,7 @@ impl BackgroundCommand {
             if let Some(status) = self.child.try_wait().unwrap() {
                 break Some(status);
             }
-            if begin.elapsed() > slow(COMMAND_TIMEOUT) {
+            if begin.elapsed() > scaled(COMMAND_TIMEOUT) {
                 let _ = killpg(
                     Pid::from_raw(i32::try_from(self.child.id()).unwrap()),
                     Signal::SIGKILL,
@@ -688,31 +672,7 @@ fn read_all(file: &mut File) -> String {
     String::from_utf8_lossy(&bytes).into_owned()
 }
 
-/// Waits until `condition` returns true; returns the time that passed. Panics after `timeout`,
-/// extended by [`slow`].
-pub fn wait_until(
-    description: &str,
-    timeout: Duration,
-    mut condition: impl FnMut() -> bool,
-) -> Duration {
-    let timeout = slow(timeout);
-    let start = Instant::now();
-    while !condition() {
-        assert!(
-            start.elapsed() < timeout,
-            "not within {timeout:?}: {description}"
-        );
-        sleep(Duration::from_millis(50));
-    }
-    start.elapsed()
-}
-
-/// The environment variable `TIMEOUT_FACTOR` extends all time limits on slow computers.
-fn slow(timeout: Duration) -> Duration {
-    timeout * std::env::var("TIMEOUT_FACTOR").map_or(1, |factor| factor.parse().unwrap())
-}
-
-/// Time limit of commands.
+/// Timeout of commands.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(45);
 /// User and group ID for [`User::Ordinary`].
 const ORDINARY: u32 = 61234;

@@ -1,59 +1,38 @@
 //! `swarm-bin demo`, as root and as an ordinary user.
-#![allow(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    clippy::print_stdout,
-    clippy::disallowed_methods
-)]
-#![allow(
-    clippy::too_many_lines,
-    missing_docs,
-    unreachable_pub,
-    dead_code,
-    reason = "tests"
-)]
-
-mod common;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use common::{
-    Cluster, CommandOutput, User, UserSession, all_namespaces, are_installed, cluster_lock,
-    is_running, namespaces, wait_until,
-};
 use serde_json::Value;
+use test_harness::wait_until;
 
-#[test]
+use crate::common::{
+    Cluster, CommandOutput, User, UserSession, all_namespaces, is_running, namespaces,
+};
+
+#[test(root, alone)]
 fn every_step_of_the_demo_succeeds_as_root() {
-    let _lock = cluster_lock();
     every_step_succeeds(User::Root);
 }
 
-#[test]
+#[test(alone)]
 fn every_step_of_the_demo_succeeds_as_an_ordinary_user() {
-    let _lock = cluster_lock();
     every_step_succeeds(User::Ordinary);
 }
 
-#[test]
+#[test(root, alone, programs("nsenter", "curl"))]
 fn the_printed_commands_enter_and_stop_a_kept_demo_as_root() {
-    let _lock = cluster_lock();
     printed_commands_work(User::Root);
 }
 
-#[test]
+#[test(alone, programs("nsenter", "curl"))]
 fn the_printed_commands_enter_and_stop_a_kept_demo_as_an_ordinary_user() {
-    let _lock = cluster_lock();
     printed_commands_work(User::Ordinary);
 }
 
-#[test]
+#[test(programs("curl"))]
 fn a_browser_reaches_the_service_while_a_node_is_killed() {
-    let _lock = cluster_lock();
-    let Some(session) = UserSession::start(User::current()) else {
-        return;
-    };
+    let session = UserSession::start(User::current());
     let demo: Value =
         serde_json::from_str(&session.swarm_bin("demo --keep --json").expect_success())
             .expect("one JSON object");
@@ -118,10 +97,7 @@ fn a_browser_reaches_the_service_while_a_node_is_killed() {
 
 #[test]
 fn an_interrupted_demo_leaves_nothing_behind() {
-    let _lock = cluster_lock();
-    let Some(session) = UserSession::start(User::current()) else {
-        return;
-    };
+    let session = UserSession::start(User::current());
     for (after, signal) in [(300, "INT"), (2500, "TERM")] {
         let script = format!(
             "'{}' demo --json & demo=$!; sleep {}; kill -{signal} $demo; wait $demo; echo $?",
@@ -141,13 +117,8 @@ fn an_interrupted_demo_leaves_nothing_behind() {
 }
 
 fn every_step_succeeds(user: User) {
-    let Some(session) = UserSession::start(user) else {
-        return;
-    };
+    let session = UserSession::start(user);
     let output = session.swarm_bin("demo --json --requests 200");
-    if user == User::Ordinary && is_forbidden(&output) {
-        return;
-    }
     let measurements: Value =
         serde_json::from_str(&output.expect_success()).expect("one JSON object");
     println!("{measurements}");
@@ -193,13 +164,9 @@ fn every_step_succeeds(user: User) {
     assert_eq!(remaining_demos(&session), Vec::<String>::new());
 }
 
+/// Must run alone: the kernel gives the number of a deleted namespace to the next new one.
 fn printed_commands_work(user: User) {
-    if !are_installed(&["nsenter", "sh"]) {
-        return;
-    }
-    let Some(session) = UserSession::start(user) else {
-        return;
-    };
+    let session = UserSession::start(user);
     let before = all_namespaces();
     // `$(…)` ends only if no background process keeps the output open.
     let script = format!(
@@ -207,9 +174,6 @@ fn printed_commands_work(user: User) {
         session.program.display()
     );
     let output = CommandOutput::run(session.command("sh").args(["-c", &script]));
-    if user == User::Ordinary && is_forbidden(&output) {
-        return;
-    }
     let cluster = Cluster::from_description(session, &output.expect_success());
     let keys = |value: &Value| {
         value
@@ -308,18 +272,6 @@ fn printed_commands_work(user: User) {
         error.contains("not the directory of a running demo"),
         "{error}"
     );
-}
-
-/// Whether the demo failed because the user may not create user namespaces.
-fn is_forbidden(output: &CommandOutput) -> bool {
-    let forbidden = !output.succeeded && output.stderr.contains("user namespace");
-    if forbidden {
-        println!(
-            "skipped: user namespaces are not allowed here: {}",
-            output.stderr
-        );
-    }
-    forbidden
 }
 
 /// Names of demo directories that still exist.

@@ -1,39 +1,18 @@
 //! Daemons, leaders and tasks are killed; services must stay reachable.
-#![allow(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    clippy::print_stdout,
-    clippy::disallowed_methods
-)]
-#![allow(
-    clippy::too_many_lines,
-    missing_docs,
-    unreachable_pub,
-    dead_code,
-    reason = "tests"
-)]
-
-mod common;
 
 use std::time::{Duration, Instant};
+use test_harness::wait_until;
 
-use common::{
-    Cluster, User, are_installed, cluster_lock, failed_requests, is_running, kill_process,
-    terminate_process, unix_millis, wait_until,
+use crate::common::{
+    Cluster, User, failed_requests, is_running, kill_process, terminate_process, unix_millis,
 };
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 const HELLO: &str = "-p 8080:8080 huyinghuan/helloworld:latest";
 
-#[test]
+#[test(programs("docker"))]
 fn all_managers_show_the_same_manager_status() {
-    let _lock = cluster_lock();
-    if !are_installed(&["docker"]) {
-        return;
-    }
-    let Some(cluster) = Cluster::start(User::current(), 3) else {
-        return;
-    };
+    let cluster = Cluster::start(User::current(), 3);
     cluster.create_swarm("manager");
     let status = |node| {
         cluster
@@ -48,25 +27,18 @@ fn all_managers_show_the_same_manager_status() {
     });
 }
 
-#[test]
+#[test(root, programs("docker", "nsenter"))]
 fn a_restarted_daemon_adopts_running_tasks_as_root() {
-    let _lock = cluster_lock();
     restarted_daemon_adopts_tasks(User::Root);
 }
 
-#[test]
+#[test(programs("docker", "nsenter"))]
 fn a_restarted_daemon_adopts_running_tasks_as_an_ordinary_user() {
-    let _lock = cluster_lock();
     restarted_daemon_adopts_tasks(User::Ordinary);
 }
 
 fn restarted_daemon_adopts_tasks(user: User) {
-    if !are_installed(&["docker", "nsenter"]) {
-        return;
-    }
-    let Some(cluster) = Cluster::start(user, 3) else {
-        return;
-    };
+    let cluster = Cluster::start(user, 3);
     cluster.create_swarm("worker");
     cluster
         .docker(
@@ -194,15 +166,9 @@ fn restarted_daemon_adopts_tasks(user: User) {
     );
 }
 
-#[test]
+#[test(programs("docker", "nsenter", "curl"))]
 fn restarted_daemons_keep_connections_and_tasks() {
-    let _lock = cluster_lock();
-    if !are_installed(&["docker", "nsenter", "curl"]) {
-        return;
-    }
-    let Some(cluster) = Cluster::start(User::current(), 2) else {
-        return;
-    };
+    let cluster = Cluster::start(User::current(), 2);
     cluster.create_swarm("worker");
     cluster
         .docker(
@@ -301,15 +267,9 @@ fn restarted_daemons_keep_connections_and_tasks() {
     wait_until("four run", TIMEOUT, || cluster.task_processes().len() == 4);
 }
 
-#[test]
+#[test(programs("docker", "nsenter"))]
 fn two_of_three_managers_elect_a_new_leader() {
-    let _lock = cluster_lock();
-    if !are_installed(&["docker", "nsenter"]) {
-        return;
-    }
-    let Some(cluster) = Cluster::start(User::current(), 3) else {
-        return;
-    };
+    let cluster = Cluster::start(User::current(), 3);
     cluster.create_swarm("manager");
     wait_until("all managers are reachable", TIMEOUT, || {
         cluster
@@ -410,15 +370,9 @@ fn two_of_three_managers_elect_a_new_leader() {
     cluster.docker(2, "service rm web").expect_success();
 }
 
-#[test]
+#[test(programs("docker", "nsenter"))]
 fn a_killed_task_is_replaced() {
-    let _lock = cluster_lock();
-    if !are_installed(&["docker", "nsenter"]) {
-        return;
-    }
-    let Some(cluster) = Cluster::start(User::current(), 2) else {
-        return;
-    };
+    let cluster = Cluster::start(User::current(), 2);
     cluster.create_swarm("worker");
     cluster
         .docker(

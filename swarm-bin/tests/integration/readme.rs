@@ -3,21 +3,14 @@
 //! Blocks marked `sh` are run by a shell, those marked `console` line by line and with the printed
 //! output, in which `…` stands for any text. Only `cargo` is replaced, because the programs are
 //! already built.
-#![allow(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    clippy::print_stdout,
-    clippy::disallowed_methods
-)]
-#![allow(missing_docs, unreachable_pub, dead_code, reason = "tests")]
 
-mod common;
-
+use std::os::unix::fs::symlink;
 use std::time::Duration;
+use test_harness::{example, wait_until};
 
-use common::{Cluster, CommandOutput, User, UserSession, are_installed, cluster_lock, wait_until};
+use crate::common::{Cluster, CommandOutput, User, UserSession};
 
-const README: &str = include_str!("../../README.md");
+const README: &str = include_str!("../../../README.md");
 
 /// `cargo run` and `cargo install` use the programs of this test. Other arguments than the expected
 /// ones are an error.
@@ -30,7 +23,7 @@ cargo() {
         ln -s "$SWARM_BIN" target/release/swarm-bin
         shift 5
         target/release/swarm-bin "$@" ;;
-    "run -p "*" --example "*) test -f "$REPOSITORY/$3/examples/$5.rs" && "${SWARM_BIN%/*}/examples/$5" ;;
+    "run -p "*" --example "*) "./$3-$5" ;;
     "install --locked --profile dist --path swarm-bin --root /usr/local") PATH=${SWARM_BIN%/*}:$PATH ;;
     *) return 1 ;;
     esac
@@ -38,15 +31,9 @@ cargo() {
 "#;
 const REPOSITORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 
-#[test]
+#[test(programs("docker"))]
 fn the_first_steps_and_the_docker_commands_work_as_printed() {
-    let _lock = cluster_lock();
-    if !are_installed(&["docker"]) {
-        return;
-    }
-    let Some(session) = UserSession::start(User::current()) else {
-        return;
-    };
+    let session = UserSession::start(User::current());
     let output = run_script(&session, &code_blocks("sh", "## Try it").concat());
     run_script(
         &session,
@@ -81,18 +68,18 @@ fn the_first_steps_and_the_docker_commands_work_as_printed() {
 
 #[test]
 fn the_examples_run_as_printed() {
-    let _lock = cluster_lock();
-    let Some(session) = UserSession::start(User::current()) else {
-        return;
-    };
-    let examples = session.program.with_file_name("examples");
-    if !["orchestrator", "functions"]
-        .iter()
-        .all(|name| examples.join(name).exists())
-    {
-        return println!("skipped: `cargo test --workspace` builds the examples");
+    let session = UserSession::start(User::current());
+    let commands = code_blocks("sh", "## Use the crates").concat();
+    for line in commands.lines() {
+        let words: Vec<&str> = line.split(' ').collect();
+        let ["cargo", "run", "-p", package, "--example", name] = words[..] else {
+            panic!("does not run an example: {line}");
+        };
+        let link = session.home.join(format!("{package}-{name}"));
+        symlink(example(package, name), link).unwrap();
     }
-    let output = run_script(&session, &code_blocks("sh", "## Use the crates").concat());
+
+    let output = run_script(&session, &commands);
     assert!(
         output.contains("hello from web.3") && output.contains("greeter."),
         "{output}"
@@ -104,19 +91,22 @@ fn the_readme_is_short_and_has_no_commands_besides_the_tested_ones() {
     assert!(README.chars().count() <= 9000);
     assert_eq!(
         README.matches("\n```sh\n").count() + README.matches("\n```console\n").count(),
-        6
+        7
     );
 }
 
 #[test]
-fn the_commands_for_real_machines_work_as_printed() {
-    let _lock = cluster_lock();
-    if !are_installed(&["docker", "nsenter"]) || !nix::unistd::geteuid().is_root() {
-        return;
-    }
-    let Some(cluster) = Cluster::start(User::Root, 2) else {
-        return;
+fn the_test_command_is_the_one_of_ci() {
+    let [command] = code_blocks("sh", "## Run the tests")[..] else {
+        panic!("one block of commands")
     };
+    let script = include_str!("../../../.ci/run");
+    assert!(script.lines().any(|line| line == command), "{command}");
+}
+
+#[test(root, programs("docker", "nsenter"))]
+fn the_commands_for_real_machines_work_as_printed() {
+    let cluster = Cluster::start(User::Root, 2);
     let [commands] = code_blocks("sh", "## Install it on real machines")[..] else {
         panic!("one block of commands")
     };
@@ -176,9 +166,7 @@ impl DocumentedCommand<'_> {
 fn run_script(session: &UserSession, commands: &str) -> String {
     let script = format!("{PRELUDE}{commands}");
     let mut shell = session.command("sh");
-    shell
-        .env("SWARM_BIN", &session.program)
-        .env("REPOSITORY", REPOSITORY);
+    shell.env("SWARM_BIN", &session.program);
     CommandOutput::run(shell.args(["-c", &script])).expect_success()
 }
 

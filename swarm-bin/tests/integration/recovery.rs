@@ -1,36 +1,19 @@
 //! An operator restores a swarm with the commands of the handbook.
-#![allow(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    clippy::print_stdout,
-    clippy::disallowed_methods
-)]
-#![allow(missing_docs, unreachable_pub, dead_code, reason = "tests")]
-
-mod common;
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::time::{Duration, Instant};
+use test_harness::wait_until;
 
-use common::{
-    Cluster, User, are_installed, cluster_lock, failed_requests, is_running, kill_process,
-    terminate_process, wait_until,
-};
+use crate::common::{Cluster, User, failed_requests, is_running, kill_process, terminate_process};
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 /// Docker's text.
 const NO_LEADER: &str = "rpc error: code = Unknown desc = The swarm does not have a leader. It's possible that too few managers are online. Make sure more than half of the managers are online.";
 
-#[test]
+#[test(programs("docker", "nsenter"))]
 fn one_of_three_managers_continues_the_swarm_alone() {
-    let _lock = cluster_lock();
-    if !are_installed(&["docker", "nsenter"]) {
-        return;
-    }
-    let Some(cluster) = Cluster::start(User::current(), 5) else {
-        return;
-    };
+    let cluster = Cluster::start(User::current(), 5);
     cluster
         .docker(0, "swarm init --advertise-addr eth1")
         .expect_success();
@@ -115,15 +98,9 @@ fn one_of_three_managers_continues_the_swarm_alone() {
     cluster.docker(4, "service rm web after").expect_success();
 }
 
-#[test]
+#[test(programs("docker"))]
 fn a_lost_manager_is_replaced() {
-    let _lock = cluster_lock();
-    if !are_installed(&["docker"]) {
-        return;
-    }
-    let Some(cluster) = Cluster::start(User::current(), 4) else {
-        return;
-    };
+    let cluster = Cluster::start(User::current(), 4);
     cluster
         .docker(0, "swarm init --advertise-addr eth1")
         .expect_success();
@@ -148,15 +125,9 @@ fn a_lost_manager_is_replaced() {
 }
 
 /// While the disk is full, the manager confirms no changes. Then it continues by itself.
-#[test]
+#[test(programs("docker", "nsenter", "mount"))]
 fn a_manager_continues_after_its_disk_was_full() {
-    let _lock = cluster_lock();
-    if !are_installed(&["docker", "nsenter", "mount"]) {
-        return;
-    }
-    let Some(cluster) = Cluster::start(User::current(), 2) else {
-        return;
-    };
+    let cluster = Cluster::start(User::current(), 2);
     let session = cluster.session();
     let node = cluster.nodes[0].pid;
     let (disk, program) = (session.home.join("disk"), session.program.to_str().unwrap());
@@ -214,15 +185,9 @@ fn a_manager_continues_after_its_disk_was_full() {
 
 /// The only manager is lost with its disk. Another node continues with the backup, at another
 /// address.
-#[test]
+#[test(programs("docker", "nsenter"))]
 fn a_new_node_continues_the_swarm_of_a_backup() {
-    let _lock = cluster_lock();
-    if !are_installed(&["docker", "nsenter"]) {
-        return;
-    }
-    let Some(cluster) = Cluster::start(User::current(), 3) else {
-        return;
-    };
+    let cluster = Cluster::start(User::current(), 3);
     cluster
         .docker(0, "swarm init --advertise-addr eth1")
         .expect_success();

@@ -1,48 +1,27 @@
 //! The commands of a Docker tutorial, run with the unmodified `docker` command on three nodes.
-#![allow(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    clippy::print_stdout,
-    clippy::disallowed_methods
-)]
-#![allow(
-    clippy::too_many_lines,
-    missing_docs,
-    unreachable_pub,
-    dead_code,
-    reason = "tests"
-)]
-
-mod common;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,
 };
+use test_harness::wait_until;
 
-use common::{Cluster, User, are_installed, cluster_lock, wait_until};
+use crate::common::{Cluster, User};
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-#[test]
+#[test(root, programs("docker", "curl", "nsenter"))]
 fn the_tutorial_works_as_root() {
-    let _lock = cluster_lock();
     run_tutorial(User::Root);
 }
 
-#[test]
+#[test(programs("docker", "curl", "nsenter"))]
 fn the_tutorial_works_as_an_ordinary_user() {
-    let _lock = cluster_lock();
     run_tutorial(User::Ordinary);
 }
 
 fn run_tutorial(user: User) {
-    if !are_installed(&["docker", "curl", "nsenter"]) {
-        return;
-    }
-    let Some(cluster) = Cluster::start(user, 3) else {
-        return;
-    };
+    let cluster = Cluster::start(user, 3);
     let names = |node| {
         cluster
             .docker(node, "network ls --format {{.Name}}")
@@ -330,15 +309,9 @@ fn lines_after<'a>(log: &'a str, marker: &str) -> Vec<&'a str> {
         .collect()
 }
 
-#[test]
+#[test(programs("docker", "nsenter", "bash", "curl", "nft"))]
 fn errors_have_dockers_wording() {
-    let _lock = cluster_lock();
-    if !are_installed(&["docker", "nsenter", "bash"]) {
-        return;
-    }
-    let Some(cluster) = Cluster::start(User::current(), 2) else {
-        return;
-    };
+    let cluster = Cluster::start(User::current(), 2);
     let docker = |node: usize, line: &str| cluster.docker(node, line);
     let not_a_manager = "This node is not a swarm manager. Use \"docker swarm init\" or \"docker swarm join\" to connect this node to swarm and try again.";
     assert_eq!(docker(0, "node ls").expect_error(), not_a_manager);
@@ -530,14 +503,13 @@ fn random_bytes_are_counted_and_ignored(cluster: &Cluster) {
         counter("gossip_undecryptable") + counter("gossip_malformed") >= 20,
         "{counters}"
     );
-    if are_installed(&["nft"]) {
-        let chain = ["nft", "list", "chain", "ip", "swarm-gateway", "tunnels"];
-        let listed = cluster
-            .run_in_network(cluster.nodes[0].pid, &chain)
-            .expect_success();
-        assert!(
-            listed.contains("counter packets") && !listed.contains("counter packets 0 "),
-            "{listed}"
-        );
-    }
+
+    let chain = ["nft", "list", "chain", "ip", "swarm-gateway", "tunnels"];
+    let listed = cluster
+        .run_in_network(cluster.nodes[0].pid, &chain)
+        .expect_success();
+    assert!(
+        listed.contains("counter packets") && !listed.contains("counter packets 0 "),
+        "{listed}"
+    );
 }

@@ -1,39 +1,20 @@
 //! Nodes with an earlier version are upgraded one after the other. `dev/scripts/upgrade COMMIT`
 //! runs this test.
-#![allow(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    clippy::print_stdout,
-    clippy::disallowed_methods
-)]
-#![allow(missing_docs, unreachable_pub, dead_code, reason = "tests")]
-
-mod common;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+use test_harness::wait_until;
 
-use common::{
-    Cluster, User, UserSession, are_installed, cluster_lock, failed_requests, is_running,
-    terminate_process, wait_until,
-};
+use crate::common::{Cluster, User, UserSession, failed_requests, is_running, terminate_process};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 const UPDATE_STATE: &str = "service inspect --format {{.UpdateStatus.State}} broken";
 
-#[test]
+#[test(root, programs("docker", "nsenter"))]
+#[ignore = "needs an earlier version: run dev/scripts/upgrade"]
 fn managers_and_workers_of_two_versions_work_together() {
-    let Some(before) = std::env::var_os("SWARM_BIN_BEFORE") else {
-        println!("skipped: no earlier version in $SWARM_BIN_BEFORE, see dev/scripts/upgrade");
-        return;
-    };
-    let _lock = cluster_lock();
-    if !are_installed(&["docker", "nsenter"]) {
-        return;
-    }
-    let Some(mut session) = UserSession::start(User::Root) else {
-        return;
-    };
+    let before = std::env::var_os("SWARM_BIN_BEFORE").expect("the path of the earlier version");
+    let mut session = UserSession::start(User::Root);
     session.program = PathBuf::from(before);
     let description = session
         .swarm_bin("demo --bare --keep --json --nodes 4")

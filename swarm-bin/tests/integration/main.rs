@@ -1,0 +1,27 @@
+//! The program as its users run it: demos in namespaces, controlled by `docker` and `swarm-bin`.
+#![allow(
+    clippy::unwrap_used,
+    clippy::indexing_slicing,
+    clippy::print_stdout,
+    clippy::disallowed_methods,
+    clippy::disallowed_types,
+    unreachable_pub,
+    reason = "tests"
+)]
+
+#[macro_use]
+extern crate test_harness;
+
+mod addresses;
+mod commands;
+mod common;
+mod demo;
+mod failures;
+mod readme;
+mod recovery;
+mod tutorial;
+mod upgrade;
+
+fn main() -> std::process::ExitCode {
+    test_harness::main()
+}
