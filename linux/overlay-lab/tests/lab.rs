@@ -1,41 +1,34 @@
-//! Hosts on real links. Requires root or user namespaces.
+//! Hosts on real links.
 #![allow(
     clippy::unwrap_used,
     clippy::print_stdout,
     clippy::disallowed_types,
-    clippy::disallowed_methods
+    clippy::disallowed_methods,
+    reason = "tests"
 )]
-#![allow(missing_docs, reason = "tests")]
+
+#[macro_use]
+extern crate test_harness;
 
 use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
-use std::process::{Command, Stdio};
+use std::process::{Command, ExitCode, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use overlay_lab::{Host, HttpClient, Lab, LabError, LinkQuality};
 
-/// One thread: an ordinary user's process can enter a user namespace only then.
-fn main() {
-    let mut lab = match Lab::new() {
-        Err(LabError::UserNamespace(error)) => return println!("skipped: {error}"),
-        lab => lab.unwrap(),
-    };
+fn main() -> ExitCode {
     if std::env::args().any(|arg| arg == "--to-be-killed") {
-        return run_programs_until_killed(&mut lab);
+        run_programs_until_killed(&mut Lab::new().unwrap());
+        return ExitCode::FAILURE;
     }
-    let [server, client] = [1, 2].map(|number| {
-        let addr = format!("192.0.2.{number}/24").parse().unwrap();
-        lab.add_host(&format!("host{number}"), &[addr]).unwrap()
-    });
-    hosts_reach_each_other(&server, &client);
-    disconnected_hosts_are_silent_until_they_are_connected_again(&mut lab, &server, &client);
-    delay_counts_in_both_directions_and_large_streams_arrive(&mut lab, &server, &client);
-    lost_frames_are_lost(&mut lab, &server, &client);
-    requests_continue_at_their_rate_while_the_server_is_silent(&mut lab, &server, &client);
-    processes_end_with_their_host(&mut lab);
-    an_isolated_program_is_process_1_and_ends_with_its_children(&server);
-    programs_end_when_the_process_of_the_lab_is_killed();
+    test_harness::main()
+}
+
+#[test(namespaces)]
+fn hosts_are_added_and_removed_by_name() {
+    let (mut lab, server, client) = two_hosts();
     assert!(matches!(
         lab.add_host("host1", &[]),
         Err(LabError::Exists { .. })
@@ -44,41 +37,39 @@ fn main() {
         lab.disconnect("host3"),
         Err(LabError::NoHost { .. })
     ));
+
     lab.remove_host("host1").unwrap();
     assert!(are_separated(&server, &client));
-    println!("test hosts_of_a_lab ... ok");
 }
 
-fn hosts_reach_each_other(server: &Host, client: &Host) {
+#[test(namespaces)]
+fn hosts_reach_each_other() {
+    let (_lab, server, client) = two_hosts();
     assert_eq!(
         (server.addr(), server.name()),
         (Ipv4Addr::new(192, 0, 2, 1).into(), "host1")
     );
-    connect(server, client);
-    connect(client, server);
+    connect(&server, &client);
+    connect(&client, &server);
 }
 
-fn disconnected_hosts_are_silent_until_they_are_connected_again(
-    lab: &mut Lab,
-    server: &Host,
-    client: &Host,
-) {
+#[test(namespaces)]
+fn disconnected_hosts_are_silent_until_they_are_connected_again() {
+    let (mut lab, server, client) = two_hosts();
     lab.disconnect("host1").unwrap();
-    assert!(are_separated(server, client));
+    assert!(are_separated(&server, &client));
     lab.reconnect("host1").unwrap();
-    connect(server, client);
+    connect(&server, &client);
 }
 
-fn delay_counts_in_both_directions_and_large_streams_arrive(
-    lab: &mut Lab,
-    server: &Host,
-    client: &Host,
-) {
+#[test(namespaces)]
+fn delay_counts_in_both_directions_and_large_streams_arrive() {
+    let (mut lab, server, client) = two_hosts();
     let one_way = Duration::from_millis(30);
     lab.set_quality("host2", LinkQuality::new(one_way, 0.0))
         .unwrap();
     let start = Instant::now();
-    let (mut from, to) = connect(server, client);
+    let (mut from, to) = connect(&server, &client);
     assert!(
         start.elapsed() >= 2 * one_way,
         "a handshake needs one round trip: {:?}",
@@ -92,24 +83,24 @@ fn delay_counts_in_both_directions_and_large_streams_arrive(
     sender.join().unwrap();
     assert!(received == sent);
     lab.set_quality("host2", LinkQuality::PERFECT).unwrap();
-    connect(server, client);
+    connect(&server, &client);
 }
 
-fn lost_frames_are_lost(lab: &mut Lab, server: &Host, client: &Host) {
+#[test(namespaces)]
+fn lost_frames_are_lost() {
+    let (mut lab, server, client) = two_hosts();
     lab.set_quality("host2", LinkQuality::new(Duration::ZERO, 1.0))
         .unwrap();
-    assert!(are_separated(server, client));
+    assert!(are_separated(&server, &client));
     lab.set_quality("host2", LinkQuality::new(Duration::ZERO, 0.0))
         .unwrap();
-    connect(server, client);
+    connect(&server, &client);
     lab.set_quality("host2", LinkQuality::PERFECT).unwrap();
 }
 
-fn requests_continue_at_their_rate_while_the_server_is_silent(
-    lab: &mut Lab,
-    server: &Host,
-    client: &Host,
-) {
+#[test(namespaces)]
+fn requests_continue_at_their_rate_while_the_server_is_silent() {
+    let (mut lab, server, client) = two_hosts();
     let address = SocketAddr::new(server.addr(), 8080);
     let listener = server.run(|| TcpListener::bind(address)).unwrap().unwrap();
     thread::spawn(move || {
@@ -143,7 +134,9 @@ fn requests_continue_at_their_rate_while_the_server_is_silent(
     lab.reconnect("host1").unwrap();
 }
 
-fn an_isolated_program_is_process_1_and_ends_with_its_children(host: &Host) {
+#[test(namespaces)]
+fn an_isolated_program_is_process_1_and_ends_with_its_children() {
+    let (_lab, host, _) = two_hosts();
     let mut shell = Command::new("sh");
     shell.args([
         "-c",
@@ -158,6 +151,7 @@ fn an_isolated_program_is_process_1_and_ends_with_its_children(host: &Host) {
     );
 }
 
+#[test(namespaces)]
 fn programs_end_when_the_process_of_the_lab_is_killed() {
     let mut test = Command::new("/proc/self/exe")
         .arg("--to-be-killed")
@@ -188,7 +182,9 @@ fn run_programs_until_killed(lab: &mut Lab) {
     thread::sleep(Duration::from_secs(60));
 }
 
-fn processes_end_with_their_host(lab: &mut Lab) {
+#[test(namespaces)]
+fn processes_end_with_their_host() {
+    let mut lab = Lab::new().unwrap();
     let host = lab.add_host("host4", &[]).unwrap();
     let mut command = Command::new("sh");
     command.args(["-c", "read -r line; cat /proc/net/dev"]);
@@ -212,6 +208,19 @@ fn processes_end_with_their_host(lab: &mut Lab) {
     lab.remove_host("host4").unwrap();
     drop(host);
     assert!(!process.wait().unwrap().success());
+}
+
+/// A lab, a server and a client.
+fn two_hosts() -> (Lab, Host, Host) {
+    let mut lab = Lab::new().unwrap();
+    let [server, client] = [1, 2].map(|number| {
+        let addr = format!("192.0.2.{number}/24").parse().unwrap();
+        lab.add_host(&format!("host{number}"), &[addr]).unwrap()
+    });
+
+    // A new veth pair may drop frames until the kernel has noticed its carrier.
+    connect(&server, &client);
+    (lab, server, client)
 }
 
 /// Opens a connection: the server's end and the client's.
