@@ -136,6 +136,24 @@ fn run_tutorial(user: User) {
         .expect_success();
     service_names_resolve_only_in_their_network(&cluster);
     encrypted_networks_work(&cluster);
+    services_are_inspected_and_updated(&cluster);
+}
+
+/// Docker CLI 29 parses the addresses of `network inspect -v`, and sends `rollback=none` with each
+/// update.
+fn services_are_inspected_and_updated(cluster: &Cluster) {
+    let network = cluster
+        .docker(0, "network inspect -v ingress")
+        .expect_success();
+    assert!(network.contains("helloworld.1."), "{network}");
+
+    cluster
+        .docker(0, "service update -d --env-add STEP=2 helloworld")
+        .expect_success();
+    let state = "service inspect --format {{.UpdateStatus.State}} helloworld";
+    wait_until("the update is completed", TIMEOUT, || {
+        cluster.docker(0, state).stdout.trim() == "completed"
+    });
 }
 
 /// Sends 200 requests from the client through each node. All tasks must see the client's own
