@@ -20,6 +20,7 @@ jobs:
             ~/.cargo/registry
             target
           key: cargo-${{ hashFiles('rust-toolchain.toml', 'Cargo.lock') }}
+      - uses: mamba-org/setup-micromamba@v2
       # Ubuntu forbids it by default; tests as an ordinary user need it.
       - run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
       # Root, because most tests create network namespaces. -E and PATH keep the runner's rustup and cargo.
@@ -43,7 +44,7 @@ jobs:
           last=$(git describe --tags --abbrev=0 --match 'v*') || exit 0
           cargo install cargo-semver-checks --locked
           cargo semver-checks --baseline-rev "$last"
-  # ./check omits the advisories, because they need the network, and the rest if cargo-deny is not installed.
+  # ./check omits the advisories, because they need the network.
   dependencies:
     runs-on: ubuntu-latest
     steps:

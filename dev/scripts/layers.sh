@@ -2,39 +2,65 @@
 # Fails if a crate depends on another one that the layers do not permit (ARCHITECTURE.md, "Layers").
 set -euo pipefail
 cd "$(dirname "$0")/../.."
+
+# What each crate of the product may depend on. Crates in dev/ may depend on all others.
 declare -A may=(
   [overlay-core]="" [overlay-gossip]="" [overlay-ipam]="" [overlay-raft]=""
   [overlay-lb]="overlay-gossip" # only for the conversions of its feature `gossip`
+
   [overlay-linux]="overlay-core"
+  [overlay-dataplane]="overlay-core overlay-lb overlay-linux"
   [overlay-lab]="overlay-linux"
+
   [swarm-state]="overlay-core overlay-ipam"
   [swarm-runtime]="overlay-linux"
-  [swarm-node]="overlay-core overlay-gossip overlay-ipam overlay-lb overlay-raft overlay-linux swarm-runtime swarm-state"
-  [swarm-docker]="swarm-node swarm-state overlay-ipam overlay-core"
-  [gossip-tools]="*"
-  [swarm-sim]="*"
+  [swarm-node]="overlay-core overlay-gossip overlay-ipam overlay-lb overlay-raft overlay-linux overlay-dataplane swarm-state swarm-runtime"
+  [swarm-docker]="overlay-core overlay-ipam swarm-state swarm-runtime swarm-node"
   [swarm-client]=""
-  [swarm-demo]="swarm-client swarm-node overlay-lab overlay-linux"
-  [swarm-bench]="swarm-bin swarm-client swarm-demo overlay-core overlay-lab overlay-linux"
-  [swarm-bin]="swarm-client swarm-demo swarm-docker swarm-node"
+  [swarm-demo]="overlay-linux overlay-dataplane overlay-lab swarm-runtime swarm-node swarm-client"
+
+  [swarm-bin]="swarm-runtime swarm-node swarm-docker swarm-client swarm-demo"
 )
+
+crates=$(dev/scripts/crates)
+declare -A folder_of
+while read -r crate folder; do folder_of[$crate]=$folder; done <<<"$crates"
+
 bad=0
-for manifest in {.,linux,swarm,dev}/*/Cargo.toml; do
-  crate=$(basename "$(dirname "$manifest")")
-  [ -n "${may[$crate]+set}" ] || { echo "layers: $crate is not in the table of dev/scripts/layers.sh"; bad=1; continue; }
-  [ "${may[$crate]}" = "*" ] && continue
-  for dep in $(sed -n '/^\[dependencies\]/,/^\[/p' "$manifest" | grep -oE '^(overlay|swarm)-[a-z]+' || true); do
-    case " ${may[$crate]} " in
-      *" $dep "*) ;;
-      *) echo "layers: $crate must not depend on $dep"; bad=1 ;;
-    esac
+complain() { echo "layers: $*"; bad=1; }
+
+# Prints the crates of the workspace that a crate has as dependencies of these kinds.
+dependencies() {
+  cargo tree -p "$1" --edges "$2" --all-features --depth 1 --prefix none | tail -n +2 | while read -r name _; do
+    if [ -n "${folder_of[$name]:-}" ]; then echo "$name"; fi
   done
-done
-# Only overlay-linux may contain unsafe code.
-for lib in "${!may[@]}"; do
-  [ "$lib" != overlay-linux ] || continue
-  root=$lib/src/lib.rs; [ -f "$root" ] || root=$lib/src/main.rs
-  grep -q '^#!\[forbid(unsafe_code)\]' "$root" || { echo "layers: $root lacks #![forbid(unsafe_code)]"; bad=1; }
-done
+}
+
+while read -r crate folder; do
+  if [[ $folder == dev/* ]]; then
+    grep -q '^publish = false' "$folder/Cargo.toml" || complain "$folder/Cargo.toml lacks publish = false"
+    continue
+  fi
+  if [ -z "${may[$crate]+set}" ]; then
+    complain "$crate is not in the table of dev/scripts/layers.sh"
+    continue
+  fi
+
+  used=$(dependencies "$crate" normal,build)
+  for dependency in $used; do
+    [[ " ${may[$crate]} " == *" $dependency "* ]] || complain "$crate must not depend on $dependency"
+  done
+
+  used_by_tests=$(dependencies "$crate" dev)
+  for dependency in $used_by_tests; do
+    [[ $crate != overlay-* || $dependency != swarm-* ]] || complain "tests and examples of $crate must not use $dependency"
+  done
+
+  # Only overlay-linux may contain unsafe code.
+  root=$folder/src/lib.rs
+  [ -f "$root" ] || root=$folder/src/main.rs
+  [ "$crate" = overlay-linux ] || grep -q '^#!\[forbid(unsafe_code)\]' "$root" || complain "$root lacks #![forbid(unsafe_code)]"
+done <<<"$crates"
+
 [ "$bad" = 0 ] && echo "layers: ok"
 exit "$bad"

@@ -1,11 +1,14 @@
 #!/usr/bin/env bash
-# Packages all crates as for crates.io, and compiles the first example of each README, as printed, both orchestrators and
-# swarm-bin against the packages only, with the oldest supported Rust if it is installed. Writes to `target/packages`.
+# Packages all crates as for crates.io, and compiles the first example of each README, as printed, the two examples
+# of the main README and swarm-bin against the packages only, with the oldest supported Rust if it is installed.
+# Writes to `target/packages`.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 dir=$PWD/target/packages
 rm -f target/package/*.crate
-cargo package --quiet --workspace --exclude gossip-tools --exclude swarm-sim --no-verify --allow-dirty 2>&1 | { grep -A4 '^error' || true; }
+product=$(dev/scripts/crates --product | sed 's/ .*//; s/^/--package=/')
+# Its warnings are about missing addresses and excluded tests.
+log=$(cargo package --quiet $product --no-verify --allow-dirty 2>&1) || { echo "$log" >&2; exit 1; }
 rm -rf "$dir/crates" "$dir/examples"
 mkdir -p "$dir/crates" "$dir/examples"
 printf '[workspace]\nmembers = ["examples/*", "crates/swarm-bin-*"]\nresolver = "3"\n\n[patch.crates-io]\n' >"$dir/Cargo.toml"
@@ -26,16 +29,27 @@ for crate in "$dir"/crates/*; do
   code_block toml 1 "$crate/README.md" | new_example "$name"
   code_block rust 1 "$crate/README.md" >"$dir/examples/$name/src/main.rs"
 done
-code_block toml 2 "$dir"/crates/overlay-lab-*/README.md | new_example orchestrator
-cp "$dir"/crates/overlay-lab-*/examples/orchestrator.rs "$dir/examples/orchestrator/src/main.rs"
-{
-  echo '[dependencies]'
-  printf '%s = "*"\n' overlay-lab swarm-{node,state} ipnet serde_json tempfile
-  echo 'tokio = { version = "1", features = ["rt-multi-thread"] }'
-} | new_example functions
-cp "$dir"/crates/swarm-node-*/examples/functions.rs "$dir/examples/functions/src/main.rs"
+# Makes a package of the example of a crate. It may use all dependencies of that crate and of its tests.
+copy_example() {
+  local crate
+  crate=$(echo "$dir/crates/$1"-[0-9]*)
+  {
+    printf '[dependencies]\n%s = "*"\n\n' "$1"
+    # The manifest of a package has a table for each dependency. That of the tests has more features, and wins.
+    awk '/^\[/ { name = "" }
+      /^\[(dev-)?dependencies\./ { name = $0; sub(/dev-/, "", name); table[name] = ""; next }
+      name != "" && !/^optional/ { table[name] = table[name] $0 "\n" }
+      END { for (name in table) printf "%s\n%s", name, table[name] }' "$crate/Cargo.toml"
+  } | new_example "$2"
+  cp "$crate/examples/$2.rs" "$dir/examples/$2/src/main.rs"
+}
+copy_example overlay-dataplane three_hosts
+copy_example swarm-node functions
 cp Cargo.lock "$dir/Cargo.lock" # the tested versions of the dependencies
 cargo=dev/scripts/cargo-msrv
-$cargo --version >/dev/null 2>&1 || cargo=cargo
+if ! $cargo --version >/dev/null; then
+  [ -z "${CI:-}" ] || exit 1
+  cargo=cargo
+fi
 CARGO_TARGET_DIR=$PWD/target $cargo check --quiet --workspace --manifest-path "$dir/Cargo.toml"
 echo "packages: ok with $($cargo --version)"
