@@ -180,9 +180,11 @@ fn code_blocks(language: &str, section: &str) -> Vec<&'static str> {
     let (_, section) = README.split_once(section).unwrap();
     let section = section.split("\n## ").next().unwrap();
     let blocks = section.split("\n```").skip(1).step_by(2);
-    blocks
+    let found: Vec<&str> = blocks
         .filter_map(|block| block.strip_prefix(language)?.strip_prefix('\n'))
-        .collect()
+        .collect();
+    assert!(!found.is_empty(), "no `{language}` block in {section}");
+    found
 }
 
 /// The commands of a `console` block with their outputs.

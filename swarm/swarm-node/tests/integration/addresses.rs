@@ -287,7 +287,7 @@ fn check_connections_in_grown_network(cluster: &Cluster, network: NetworkId, ser
         tasks.collect()
     });
     assert!(
-        tasks.iter().all(|(_, addr)| addr.prefix_len() == 27),
+        !tasks.is_empty() && tasks.iter().all(|(_, addr)| addr.prefix_len() == 27),
         "{tasks:?}"
     );
     let original: IpNet = "10.7.0.0/28".parse().unwrap();

@@ -206,6 +206,8 @@ fn key_rotation_loses_no_request() {
 fn reconnected_worker_begins_a_new_session_in_encrypted_networks() {
     let mut setup = Setup::new(&json!({"encrypted": ""}));
     let before = sessions(&capture(&setup));
+    assert!(!before.is_empty(), "the capture has encrypted datagrams");
+
     setup.cluster.stop_daemon(0);
     setup.cluster.restart_daemon(0);
     wait_until("all nodes are ready", TIMEOUT, || {
