@@ -1,21 +1,7 @@
 //! Support for tests: namespaces, an underlay between two hosts, traffic.
-#![allow(
-    dead_code,
-    unreachable_pub,
-    clippy::print_stdout,
-    reason = "each test uses a part of it"
-)]
-#![allow(
-    clippy::disallowed_types,
-    clippy::unwrap_used,
-    reason = "tests send real traffic"
-)]
 
 use std::io::{Read, Write};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
-use std::os::unix::fs::PermissionsExt;
-use std::os::unix::process::CommandExt;
-use std::process::{Command, ExitCode};
 use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
@@ -26,17 +12,9 @@ use overlay_linux::link::{
     Vxlan,
 };
 use overlay_linux::netns::NetNs;
-use overlay_linux::userns::{UserNsError, enter_as_root};
 
-/// A new namespace. `None`: it cannot be created, and the test is skipped.
-pub fn netns(test: &str) -> Option<Arc<NetNs>> {
-    match NetNs::create() {
-        Ok(netns) => Some(Arc::new(netns)),
-        Err(error) => {
-            println!("skipped: {test} (cannot create a namespace: {error})");
-            None
-        }
-    }
+pub fn netns() -> Arc<NetNs> {
+    Arc::new(NetNs::create().unwrap())
 }
 
 pub fn name(name: &str) -> LinkName {
@@ -199,51 +177,4 @@ pub fn ping(from: &NetNs, to: IpAddr, len: usize) {
     );
 }
 
-/// Runs `test` as the user `nobody` who is root of a user namespace, in a new process with one
-/// thread.
-pub fn run_as_ordinary_user(test: fn()) -> ExitCode {
-    if std::env::var_os(CHILD).is_some() {
-        return run_in_user_namespace(test);
-    }
-    // The user `nobody` must be able to execute the program.
-    let dir = tempfile::tempdir().unwrap();
-    let program = dir.path().join("test");
-    std::fs::copy(std::env::current_exe().unwrap(), &program).unwrap();
-    std::fs::set_permissions(dir.path(), PermissionsExt::from_mode(0o755)).unwrap();
-    let mut command = Command::new(&program);
-    command.env(CHILD, "1").current_dir("/");
-    if nix::unistd::geteuid().is_root() {
-        command.uid(NOBODY).gid(NOBODY);
-    }
-    match command.status() {
-        Ok(status) if status.success() => ExitCode::SUCCESS,
-        Ok(status) => {
-            println!("test as_nobody ... FAILED ({status})");
-            ExitCode::FAILURE
-        }
-        Err(error) => {
-            println!("skipped: as_nobody (cannot become nobody: {error})");
-            ExitCode::SUCCESS
-        }
-    }
-}
-
-fn run_in_user_namespace(test: fn()) -> ExitCode {
-    assert!(!nix::unistd::geteuid().is_root());
-    match enter_as_root() {
-        Ok(()) => {}
-        Err(error @ UserNsError::Map { .. }) => panic!("{error}"),
-        Err(error) => {
-            println!("skipped: as_nobody ({error})");
-            return ExitCode::SUCCESS;
-        }
-    }
-    assert!(nix::unistd::geteuid().is_root());
-    test();
-    println!("test as_nobody ... ok");
-    ExitCode::SUCCESS
-}
-
-const NOBODY: u32 = 65534;
-const CHILD: &str = "OVERLAY_LINUX_TEST_CHILD";
 pub const TIMEOUT: Duration = Duration::from_secs(5);

@@ -1,14 +1,4 @@
 //! Connection tracking of real packets.
-#![allow(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    clippy::disallowed_types,
-    clippy::print_stdout,
-    missing_docs,
-    reason = "tests"
-)]
-
-mod common;
 
 use std::collections::BTreeSet;
 use std::io;
@@ -22,12 +12,13 @@ use overlay_linux::netns::NetNs;
 use overlay_linux::nft::{
     BaseChain, Chain, Field, Hook, NatTarget, Nft, Rule, Ruleset, Statement, TableKey,
 };
+use test_harness::cannot_run;
 
-#[test]
+use crate::common;
+
+#[test(namespaces)]
 fn a_udp_client_follows_new_rules_after_its_entry_is_deleted() {
-    let Some((netns, conntrack)) = set_up("a_udp_client") else {
-        return;
-    };
+    let (netns, conntrack) = set_up();
     let mut nft = Nft::open_in(&netns).unwrap();
     let (one, two) = (
         Receiver::new(&netns, "127.0.0.1:0"),
@@ -99,11 +90,9 @@ fn a_udp_client_follows_new_rules_after_its_entry_is_deleted() {
     );
 }
 
-#[test]
+#[test(namespaces)]
 fn many_entries_are_deleted_while_they_are_listed() {
-    let Some((netns, conntrack)) = set_up("many_entries") else {
-        return;
-    };
+    let (netns, conntrack) = set_up();
     let mut nft = Nft::open_in(&netns).unwrap();
     let one = Receiver::new(&netns, "127.0.0.1:0");
     nft.reconcile(&translate_to(one.at())).unwrap();
@@ -135,11 +124,9 @@ fn many_entries_are_deleted_while_they_are_listed() {
     assert_eq!(ports(&conntrack), BTreeSet::new());
 }
 
-#[test]
+#[test(namespaces)]
 fn expired_entries_do_not_fill_the_table() {
-    let Some((netns, conntrack)) = set_up("expired_entries") else {
-        return;
-    };
+    let (netns, conntrack) = set_up();
     Nft::open_in(&netns).unwrap().reconcile(&track()).unwrap();
     let sysctl = |name| format!("/proc/sys/net/netfilter/nf_conntrack_{name}");
     let count = || {
@@ -166,11 +153,9 @@ fn expired_entries_do_not_fill_the_table() {
     assert_eq!(count(), "0");
 }
 
-#[test]
+#[test(namespaces)]
 fn icmp_and_ipv6_are_tracked() {
-    let Some((netns, conntrack)) = set_up("icmp_and_ipv6") else {
-        return;
-    };
+    let (netns, conntrack) = set_up();
     Nft::open_in(&netns).unwrap().reconcile(&track()).unwrap();
     common::ping(&netns, IpAddr::from([127, 0, 0, 1]), 8);
     let six = Receiver::new(&netns, "[::1]:0");
@@ -206,9 +191,9 @@ fn icmp_and_ipv6_are_tracked() {
     assert!(!conntrack.delete(&six_datagrams).unwrap());
 }
 
-/// A new namespace with the virtual IP, and a handle. `None`: the test is skipped.
-fn set_up(test: &str) -> Option<(Arc<NetNs>, Conntrack)> {
-    let netns = common::netns(test)?;
+/// A new namespace with the virtual IP, and a handle.
+fn set_up() -> (Arc<NetNs>, Conntrack) {
+    let netns = common::netns();
     let mut desired = Desired::default();
     let vip = SocketAddr::ip(&VIP.parse().unwrap());
     let lo = Link::existing().with_address(ipnet::IpNet::from(vip));
@@ -221,10 +206,9 @@ fn set_up(test: &str) -> Option<(Arc<NetNs>, Conntrack)> {
     let conntrack =
         Conntrack::open_in(&netns).and_then(|opened| opened.entries(IpVersion::V4).map(|_| opened));
     match conntrack {
-        Ok(conntrack) => Some((netns, conntrack)),
+        Ok(conntrack) => (netns, conntrack),
         Err(ConntrackError::Unsupported { errno }) => {
-            println!("skipped: {test} (no connection tracking: {errno})");
-            None
+            cannot_run(format!("needs conntrack: {errno}"))
         }
         Err(error) => panic!("{error}"),
     }

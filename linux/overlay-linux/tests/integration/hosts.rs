@@ -1,25 +1,9 @@
 //! Traffic between tasks on two hosts.
-#![allow(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    clippy::print_stdout,
-    reason = "tests"
-)]
-#![allow(
-    clippy::disallowed_types,
-    clippy::disallowed_methods,
-    missing_docs,
-    reason = "tests send real traffic"
-)]
-
-mod common;
 
 use std::net::{IpAddr, TcpListener, TcpStream, UdpSocket};
 use std::sync::Arc;
-use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use common::{Task, name, netns, overlay, ping, reconcile, reconcile_fully, tcp, vni, wire};
 use nix::sys::socket::{getsockopt, sockopt::IpMtu};
 use overlay_core::MacAddr;
 use overlay_linux::link::{
@@ -28,6 +12,11 @@ use overlay_linux::link::{
 };
 use overlay_linux::netns::NetNs;
 use overlay_linux::nft::{BaseChain, Chain, Hook, Nft, Policy, Ruleset, TableKey};
+use test_harness::{cannot_run, wait_until};
+
+use crate::common::{
+    self, Task, name, netns, overlay, ping, reconcile, reconcile_fully, tcp, vni, wire,
+};
 
 struct Host {
     netns: Arc<NetNs>,
@@ -36,15 +25,16 @@ struct Host {
 }
 
 /// Two hosts at 10.77.0.1 and 10.77.0.2.
-fn hosts(test: &str) -> Option<(Host, Host)> {
-    let (a, b) = (netns(test)?, netns(test)?);
+fn hosts() -> (Host, Host) {
+    let a = netns();
+    let b = netns();
     wire(&a, "10.77.0.1/24", &b, "10.77.0.2/24");
     let host = |netns: Arc<NetNs>, ip: &str| Host {
         netlink: Netlink::open_in(&netns).unwrap(),
         netns,
         ip: ip.parse().unwrap(),
     };
-    Some((host(a, "10.77.0.1"), host(b, "10.77.0.2")))
+    (host(a, "10.77.0.1"), host(b, "10.77.0.2"))
 }
 
 /// The wire matches the owned names, so the desired state must contain it.
@@ -53,11 +43,9 @@ fn with_wire(mut desired: Desired) -> Desired {
     desired
 }
 
-#[test]
+#[test(namespaces)]
 fn tasks_on_two_hosts_reach_each_other() {
-    let Some((a, b)) = hosts("tasks_on_two_hosts_reach_each_other") else {
-        return;
-    };
+    let (a, b) = hosts();
     let task = |ip: &str| Task {
         netns: Arc::new(NetNs::create().unwrap()),
         ip: ip.parse().unwrap(),
@@ -125,11 +113,9 @@ fn tasks_on_two_hosts_reach_each_other() {
     assert!(reconcile(&a.netlink, &on_a).is_noop());
 }
 
-#[test]
+#[test(namespaces)]
 fn hosts_reach_each_other_over_a_vxlan_device() {
-    let Some((a, b)) = hosts("hosts_reach_each_other_over_a_vxlan_device") else {
-        return;
-    };
+    let (a, b) = hosts();
     let dev = name("ofabric");
     let overlay = |host: &Host, own: &str, other: &Host, others: &str| {
         let mac = |ip: &str| MacAddr::from_ipv4(ip.parse().unwrap());
@@ -230,12 +216,10 @@ fn hosts_reach_each_other_over_a_vxlan_device() {
     assert!(routes.contains(&on_link), "{routes:?}");
 }
 
-#[test]
+#[test(namespaces)]
 fn ipv6_tasks_reach_each_other_over_an_ipv6_underlay() {
-    let test = "ipv6_tasks_reach_each_other_over_an_ipv6_underlay";
-    let (Some(a), Some(b)) = (netns(test), netns(test)) else {
-        return;
-    };
+    let a = netns();
+    let b = netns();
     wire(&a, "fd77::1/64", &b, "fd77::2/64");
     let net: ipnet::Ipv6Net = "fd01::/64".parse().unwrap();
     let side = |host: &str, task: &Arc<NetNs>, own: u8, other_host: &str, other: u8| {
@@ -285,11 +269,9 @@ fn ipv6_tasks_reach_each_other_over_an_ipv6_underlay() {
     assert_eq!(tcp(&two, &one, ip_one), ip_two);
 }
 
-#[test]
+#[test(namespaces)]
 fn isolated_ports_reach_their_host_but_not_each_other() {
-    let Some(host) = netns("isolated_ports_reach_their_host_but_not_each_other") else {
-        return;
-    };
+    let host = netns();
     let netlink = Netlink::open_in(&host).unwrap();
     let net = |text: &str| text.parse::<ipnet::IpNet>().unwrap();
     let bridge = name("obgw");
@@ -327,18 +309,15 @@ fn isolated_ports_reach_their_host_but_not_each_other() {
     tcp(&one, &two, "172.18.0.3".parse().unwrap());
 }
 
-#[test]
+#[test(namespaces)]
 fn netfilter_processes_bridged_frames_only_if_the_sysctl_is_set() {
-    let Some(host) = netns("netfilter_processes_bridged_frames") else {
-        return;
-    };
+    let host = netns();
     let key = |family: &str| format!("net.bridge.bridge-nf-call-{family}");
     if !host
         .run(|| std::path::Path::new("/proc/sys/net/bridge").exists())
         .unwrap()
     {
-        println!("skipped: netfilter_processes_bridged_frames (no br_netfilter)");
-        return;
+        cannot_run("needs the kernel module br_netfilter");
     }
     let netlink = Netlink::open_in(&host).unwrap();
     let (one, two) = (
@@ -382,21 +361,16 @@ fn netfilter_processes_bridged_frames_only_if_the_sysctl_is_set() {
     assert!(!connect());
 }
 
-#[test]
+#[test(namespaces)]
 fn a_namespace_is_deleted_with_its_last_descriptor() {
-    let Some((a, b)) = hosts("a_namespace_is_deleted_with_its_last_descriptor") else {
-        return;
-    };
+    let (a, b) = hosts();
     assert!(a.netlink.interface("un0").unwrap().is_some());
     drop(b);
-    let deadline = Instant::now() + Duration::from_secs(10);
-    while a.netlink.interface("un0").unwrap().is_some() {
-        assert!(
-            Instant::now() < deadline,
-            "the other end of the wire still exists"
-        );
-        thread::sleep(Duration::from_millis(20));
-    }
+    wait_until(
+        "the other end of the wire is deleted",
+        Duration::from_secs(10),
+        || a.netlink.interface("un0").unwrap().is_none(),
+    );
     let gone = a
         .netlink
         .reconcile(&Ownership::new("test"), &with_wire(Desired::default()))

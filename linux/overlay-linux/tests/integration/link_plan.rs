@@ -1,15 +1,5 @@
 //! The planner against a model of the kernel: from any state a plan leads to the desired one, and
 //! the next plan is empty.
-#![allow(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    missing_docs,
-    reason = "tests"
-)]
-#![allow(
-    clippy::wildcard_enum_match_arm,
-    reason = "the model knows a part of the steps"
-)]
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;

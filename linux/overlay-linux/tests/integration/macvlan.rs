@@ -1,19 +1,9 @@
 //! Tasks on macvlans on top of a VXLAN device.
-#![allow(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    clippy::print_stdout,
-    missing_docs,
-    reason = "tests"
-)]
-
-mod common;
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 
-use common::{name, netns, reconcile, reconcile_fully, tcp, vni, wire};
 use ipnet::IpNet;
 use overlay_core::MacAddr;
 use overlay_linux::link::{
@@ -21,6 +11,8 @@ use overlay_linux::link::{
     Route, Vxlan,
 };
 use overlay_linux::netns::NetNs;
+
+use crate::common::{self, name, netns, reconcile, reconcile_fully, tcp, vni, wire};
 
 /// A task of the overlay network 10.0.1.0/24, fd01::/64.
 #[derive(Clone)]
@@ -107,12 +99,10 @@ fn overlay(host: &str, local: &[&Task], remote_host: &str, remote: &[&Task]) -> 
     desired
 }
 
-#[test]
+#[test(namespaces)]
 fn tasks_reach_each_other_on_one_host_and_on_two() {
-    let test = "tasks_reach_each_other_on_one_host_and_on_two";
-    let (Some(a), Some(b)) = (netns(test), netns(test)) else {
-        return;
-    };
+    let a = netns();
+    let b = netns();
     wire(&a, "10.77.0.1/24", &b, "10.77.0.2/24");
     let (one, two, three) = (Task::new(5), Task::new(6), Task::new(7));
     let on_a = overlay("10.77.0.1", &[&one, &three], "10.77.0.2", &[&two]);
@@ -149,11 +139,9 @@ fn tasks_reach_each_other_on_one_host_and_on_two() {
     assert_eq!(names, ["lo", "un0", "ov001001"], "there is no bridge");
 }
 
-#[test]
+#[test(namespaces)]
 fn changes_inside_a_task_are_undone() {
-    let Some(host) = netns("changes_inside_a_task_are_undone") else {
-        return;
-    };
+    let host = netns();
     let netlink = Netlink::open_in(&host).unwrap();
     let (one, two) = (Task::new(5), Task::new(6));
     let mut desired = overlay("192.0.2.1", &[&one, &two], "192.0.2.2", &[]);
@@ -238,11 +226,9 @@ fn changes_inside_a_task_are_undone() {
     assert_eq!(one.eth0().unwrap().mtu, 1450);
 }
 
-#[test]
+#[test(namespaces)]
 fn macvlans_that_are_not_desired_are_deleted_in_any_namespace() {
-    let Some(host) = netns("macvlans_that_are_not_desired") else {
-        return;
-    };
+    let host = netns();
     let netlink = Netlink::open_in(&host).unwrap();
     let (one, two) = (Task::new(5), Task::new(6));
     let tunnel = name("ov001001");
@@ -303,11 +289,9 @@ fn macvlans_that_are_not_desired_are_deleted_in_any_namespace() {
     assert!(one.eth0().is_none());
 }
 
-#[test]
+#[test(namespaces)]
 fn macvlans_of_other_programs_stay() {
-    let Some(host) = netns("macvlans_of_other_programs_stay") else {
-        return;
-    };
+    let host = netns();
     let netlink = Netlink::open_in(&host).unwrap();
     let (other, eth1) = (Task::new(5), name("eth1"));
     let mut of_others = Desired::default();
@@ -328,11 +312,9 @@ fn macvlans_of_other_programs_stay() {
     assert!(other.eth0().is_some());
 }
 
-#[test]
+#[test(namespaces)]
 fn a_macvlan_without_lower_device_is_skipped() {
-    let Some(host) = netns("a_macvlan_without_lower_device_is_skipped") else {
-        return;
-    };
+    let host = netns();
     let netlink = Netlink::open_in(&host).unwrap();
     let mut foreign = Desired::default();
     foreign.links.insert(

@@ -1,11 +1,4 @@
 //! Packets that rules translate and forward, between network namespaces.
-#![allow(
-    clippy::unwrap_used,
-    clippy::disallowed_types,
-    clippy::print_stdout,
-    missing_docs,
-    reason = "tests"
-)]
 
 use std::collections::BTreeMap;
 use std::io::{ErrorKind, Read, Write};
@@ -15,18 +8,18 @@ use std::thread;
 use std::time::Duration;
 
 use overlay_core::MacAddr;
-use overlay_linux::link::{Desired, Link, LinkName, Netlink, NetnsLink, Ownership, Route};
+use overlay_linux::link::{Desired, Link, Netlink, NetnsLink, Ownership, Route};
 use overlay_linux::netns::NetNs;
 use overlay_linux::nft::{
     BaseChain, Chain, Expression, Field, Hook, NatTarget, Nft, Rule, Ruleset, Selector, Set,
     Statement, TableKey, Type, UpdateOp, Value, Verdict, VerdictMapRef, WritableField,
 };
 
-#[test]
+use crate::common::{name, netns};
+
+#[test(namespaces)]
 fn a_virtual_ip_is_translated_to_its_backends_in_turn() {
-    let Some(netns) = netns("a_virtual_ip") else {
-        return;
-    };
+    let netns = netns();
     let mut desired = Desired::default();
     // All addresses of this network belong to the host.
     desired.links.insert(
@@ -65,11 +58,9 @@ fn a_virtual_ip_is_translated_to_its_backends_in_turn() {
         .unwrap();
 }
 
-#[test]
+#[test(namespaces)]
 fn servers_of_a_virtual_ip_change_as_elements_and_are_used_in_turn() {
-    let Ok(netns) = NetNs::create().map(Arc::new) else {
-        return println!("skipped: needs root");
-    };
+    let netns = netns();
     let mut desired = Desired::default();
     desired.links.insert(name("lo"), Link::existing());
     reconcile(&netns, &desired);
@@ -107,9 +98,9 @@ fn servers_of_a_virtual_ip_change_as_elements_and_are_used_in_turn() {
     checked.unwrap();
 }
 
-#[test]
+#[test(namespaces)]
 fn forwarded_flows_keep_the_client_address_and_their_node() {
-    let Some(world) = World::new() else { return };
+    let world = World::new();
     let mut ingress = Nft::open_in(&world.ingress).unwrap();
     ingress.reconcile(&world.rules(NODE)).unwrap();
     let mut node = Nft::open_in(&world.node).unwrap();
@@ -161,12 +152,11 @@ struct World {
 }
 
 impl World {
-    fn new() -> Option<Self> {
-        let (client, ingress, node) = (
-            netns("forwarded_flows")?,
-            netns("forwarded_flows")?,
-            netns("forwarded_flows")?,
-        );
+    fn new() -> Self {
+        let client = netns();
+        let ingress = netns();
+        let node = netns();
+
         let mut desired = Desired::default();
         let peer = NetnsLink::new(client.clone(), name("eth0")).with_address(net("10.7.0.100/24"));
         desired.links.insert(
@@ -193,12 +183,12 @@ impl World {
         }
         let netlink = reconcile(&ingress, &desired);
         let device_index = netlink.interface("unf").unwrap().unwrap().index;
-        Some(Self {
+        Self {
             client,
             ingress,
             node,
             device_index,
-        })
+        }
     }
 
     /// Flows in the map keep their node, new ones are forwarded to `node`.
@@ -330,20 +320,6 @@ fn reconcile(netns: &NetNs, desired: &Desired) -> Netlink {
     let report = netlink.reconcile(&Ownership::new("test"), desired).unwrap();
     assert!(report.is_ok(), "{report}");
     netlink
-}
-
-fn netns(test: &str) -> Option<Arc<NetNs>> {
-    match NetNs::create() {
-        Ok(netns) => Some(Arc::new(netns)),
-        Err(error) => {
-            println!("skipped: {test}: no network namespace: {error}");
-            None
-        }
-    }
-}
-
-fn name(name: &str) -> LinkName {
-    LinkName::new(name).unwrap()
 }
 
 fn net(net: &str) -> ipnet::IpNet {

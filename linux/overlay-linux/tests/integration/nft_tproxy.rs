@@ -1,19 +1,5 @@
 //! One UDP port for a socket and a VXLAN device: a `tproxy` rule selects the networks of the socket
 //! by VNI.
-#![allow(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    clippy::print_stdout,
-    missing_docs,
-    reason = "tests"
-)]
-#![allow(
-    clippy::disallowed_types,
-    clippy::cast_possible_truncation,
-    reason = "tests send real traffic"
-)]
-
-mod common;
 
 use std::io::{IoSlice, IoSliceMut};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
@@ -21,7 +7,6 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use std::sync::Arc;
 use std::time::Duration;
 
-use common::{name, netns, reconcile_fully, tcp, vni, wire};
 use nix::sys::socket::{
     AddressFamily, ControlMessage, ControlMessageOwned, MsgFlags, SockFlag, SockProtocol, SockType,
     SockaddrStorage, recvmsg, sendmsg, sendto, setsockopt, socket,
@@ -34,33 +19,26 @@ use overlay_linux::nft::{
     BaseChain, Chain, Field, Hook, Nft, Rule, Ruleset, Set, Statement, TableKey, Type, Verdict,
 };
 
+use crate::common::{name, netns, reconcile_fully, tcp, vni, wire};
+
 /// The VNIs of the socket and of the VXLAN device.
 const SOCKET_VNI: u32 = 0x00_ab_cd;
 const DEVICE_VNI: u32 = 0x00_ab_ce;
 const SOCKET_PORT: u16 = 4790;
 
-#[test]
+#[test(namespaces)]
 fn a_socket_and_a_vxlan_device_share_a_port_over_ipv4() {
-    shared_port(
-        "a_socket_and_a_vxlan_device_share_a_port_over_ipv4",
-        "10.77.0.1/24",
-        "10.77.0.2/24",
-    );
+    shared_port("10.77.0.1/24", "10.77.0.2/24");
 }
 
-#[test]
+#[test(namespaces)]
 fn a_socket_and_a_vxlan_device_share_a_port_over_ipv6() {
-    shared_port(
-        "a_socket_and_a_vxlan_device_share_a_port_over_ipv6",
-        "fd77::1/64",
-        "fd77::2/64",
-    );
+    shared_port("fd77::1/64", "fd77::2/64");
 }
 
-fn shared_port(test: &str, one: &str, other: &str) {
-    let (Some(a), Some(b)) = (netns(test), netns(test)) else {
-        return;
-    };
+fn shared_port(one: &str, other: &str) {
+    let a = netns();
+    let b = netns();
     wire(&a, one, &b, other);
     let ip = |net: &str| net.parse::<ipnet::IpNet>().unwrap().addr();
     let (ip_a, ip_b) = (ip(one), ip(other));

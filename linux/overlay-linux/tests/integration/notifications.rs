@@ -1,27 +1,17 @@
 //! Notifications about changes of a network namespace.
-#![allow(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    clippy::print_stdout,
-    missing_docs,
-    reason = "tests"
-)]
-
-mod common;
 
 use std::os::fd::AsFd;
 
-use common::{name, netns, reconcile};
 use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags, EpollTimeout};
 use overlay_linux::link::{Change, Desired, Link, Netlink, Op, Route};
 use overlay_linux::nft::{Chain, Nft, Ruleset, TableKey};
 use overlay_linux::notifications::{Changes, Notifications};
 
-#[test]
+use crate::common::{name, netns, reconcile};
+
+#[test(namespaces)]
 fn each_kind_of_change_is_reported_once() {
-    let Some(host) = netns("each_kind_of_change_is_reported_once") else {
-        return;
-    };
+    let host = netns();
     let netlink = Netlink::open_in(&host).unwrap();
     let notifications = Notifications::open_in(&host).unwrap();
     assert!(notifications.drain().unwrap().is_empty());
@@ -83,11 +73,9 @@ fn each_kind_of_change_is_reported_once() {
     );
 }
 
-#[test]
+#[test(namespaces)]
 fn reconciling_without_differences_causes_no_notification() {
-    let Some(host) = netns("reconciling_without_differences") else {
-        return;
-    };
+    let host = netns();
     let (netlink, mut nft) = (
         Netlink::open_in(&host).unwrap(),
         Nft::open_in(&host).unwrap(),
@@ -111,11 +99,9 @@ fn reconciling_without_differences_causes_no_notification() {
     assert!(!changes.nftables && !changes.routes, "{changes:?}");
 }
 
-#[test]
+#[test(namespaces)]
 fn after_an_overflow_everything_is_reported_as_changed() {
-    let Some(host) = netns("after_an_overflow") else {
-        return;
-    };
+    let host = netns();
     let netlink = Netlink::open_in(&host).unwrap();
     let notifications = Notifications::open_in(&host).unwrap();
     for mtu in 1000..1500 {
@@ -158,11 +144,9 @@ fn after_an_overflow_everything_is_reported_as_changed() {
 
 /// Async runtimes use edge-triggered events: each new notification must cause one, also while older
 /// ones are not read.
-#[test]
+#[test(namespaces)]
 fn the_descriptor_works_with_edge_triggered_events() {
-    let Some(host) = netns("the_descriptor_works_with_edge_triggered_events") else {
-        return;
-    };
+    let host = netns();
     let netlink = Netlink::open_in(&host).unwrap();
     let notifications = Notifications::open_in(&host).unwrap();
     let runtime = Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC).unwrap();

@@ -1,21 +1,11 @@
 //! `overlay_core::offload::segment` against the kernel: the segments of the same super-frames are
 //! equal.
-#![allow(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    clippy::cast_possible_truncation,
-    reason = "tests"
-)]
-#![allow(clippy::disallowed_methods, missing_docs, reason = "tests")]
-
-mod common;
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use common::{netns, wire};
 use nix::errno::Errno;
 use nix::libc;
 use nix::sys::socket::{AddressFamily, MsgFlags, SockFlag, SockType, recv, send, socket};
@@ -29,6 +19,8 @@ use overlay_core::wire::{
 };
 use overlay_linux::link::Netlink;
 use overlay_linux::netns::NetNs;
+
+use crate::common::{netns, wire};
 
 /// A super-frame.
 #[derive(Clone, Copy, Debug)]
@@ -53,12 +45,10 @@ const ACK: u8 = 0x10;
 const PSH: u8 = 0x08;
 const FIN: u8 = 0x01;
 
-#[test]
+#[test(namespaces)]
 fn segments_are_those_of_the_kernel() {
-    let test = "segments_are_those_of_the_kernel";
-    let (Some(a), Some(b)) = (netns(test), netns(test)) else {
-        return;
-    };
+    let a = netns();
+    let b = netns();
     let wire = Wire::new(&a, &b);
     for case in cases() {
         let (frame, offload) = case.frame();

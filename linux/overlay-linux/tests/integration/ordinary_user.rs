@@ -1,34 +1,18 @@
-//! An overlay network of an ordinary user, in a user namespace. This test has its own `main`,
-//! because only a process with one thread can enter a user namespace.
-#![allow(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    clippy::print_stdout,
-    missing_docs,
-    reason = "tests"
-)]
+//! An overlay network of an ordinary user, in a user namespace.
 
-mod common;
-
-use std::process::{Command, ExitCode};
+use std::process::Command;
 use std::sync::Arc;
 
-use common::{Task, overlay, reconcile_fully, run_as_ordinary_user, tcp, wire};
 use overlay_linux::link::{Change, Netlink, Op};
 use overlay_linux::netns::NetNs;
 use overlay_linux::notifications::Notifications;
 use overlay_linux::userns::{Namespaces, unshare};
 use overlay_linux::{mount, process};
 
-fn main() -> ExitCode {
-    run_as_ordinary_user(|| {
-        two_hosts();
-        notifications();
-        task_namespaces();
-    })
-}
+use crate::common::{self, Task, overlay, reconcile_fully, tcp, wire};
 
-fn two_hosts() {
+#[test(ordinary_user)]
+fn tasks_on_two_hosts_reach_each_other() {
     let made = || Arc::new(NetNs::create().unwrap());
     let (a, b) = (made(), made());
     wire(&a, "10.77.0.1/24", &b, "10.77.0.2/24");
@@ -57,7 +41,8 @@ fn two_hosts() {
     );
 }
 
-fn notifications() {
+#[test(ordinary_user)]
+fn changes_of_links_are_reported() {
     let netns = NetNs::create().unwrap();
     let notifications = Notifications::open_in(&netns).unwrap();
     let change = Change::SetMtu {
@@ -73,8 +58,8 @@ fn notifications() {
     assert!(notifications.drain().unwrap().links);
 }
 
-/// Mounts, host name and process numbers of a task.
-fn task_namespaces() {
+#[test(ordinary_user)]
+fn a_task_has_its_own_mounts_host_name_and_process_ids() {
     process::set_child_subreaper(true).unwrap();
     process::set_parent_death_signal(process::Signal::SIGKILL).unwrap();
     unshare(Namespaces::MOUNT | Namespaces::HOSTNAME | Namespaces::IPC | Namespaces::PID).unwrap();

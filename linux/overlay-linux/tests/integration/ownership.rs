@@ -1,16 +1,7 @@
 //! Only links that an owner has created are changed or deleted.
-#![allow(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    missing_docs,
-    reason = "tests"
-)]
-
-mod common;
 
 use std::sync::Arc;
 
-use common::{name, netns, ownership, reconcile, reconcile_fully, vni};
 use ipnet::IpNet;
 use overlay_core::MacAddr;
 use overlay_linux::link::{
@@ -19,11 +10,11 @@ use overlay_linux::link::{
 };
 use overlay_linux::netns::NetNs;
 
-#[test]
+use crate::common::{name, netns, ownership, reconcile, reconcile_fully, vni};
+
+#[test(namespaces)]
 fn foreign_links_survive_whatever_their_names() {
-    let Some(host) = netns("foreign_links_survive") else {
-        return;
-    };
+    let host = netns();
     let netlink = Netlink::open_in(&host).unwrap();
     let container = Arc::new(NetNs::create().unwrap());
     create_foreign(&netlink, "veth1a2b3c4", Link::veth(eth0(&container)));
@@ -38,11 +29,9 @@ fn foreign_links_survive_whatever_their_names() {
     assert_eq!(netlink.interfaces().unwrap(), before);
 }
 
-#[test]
+#[test(namespaces)]
 fn two_owners_share_a_namespace() {
-    let Some(host) = netns("two_owners_share_a_namespace") else {
-        return;
-    };
+    let host = netns();
     let netlink = Netlink::open_in(&host).unwrap();
     let second = Ownership::new("second");
     let of_second = desired([("ob2", Link::bridge())]);
@@ -56,11 +45,9 @@ fn two_owners_share_a_namespace() {
     assert_eq!(owned_links(&netlink, &second), ["ob2"]);
 }
 
-#[test]
+#[test(namespaces)]
 fn a_foreign_link_with_a_desired_name_is_an_error_and_stays_unchanged() {
-    let Some(host) = netns("a_foreign_link_with_a_desired_name") else {
-        return;
-    };
+    let host = netns();
     let netlink = Netlink::open_in(&host).unwrap();
     create_foreign(&netlink, "ob1", Link::bridge());
     create_foreign(&netlink, "ov1", Link::bridge());
@@ -96,11 +83,9 @@ fn a_foreign_link_with_a_desired_name_is_an_error_and_stays_unchanged() {
     assert_eq!(netlink.interfaces().unwrap(), before);
 }
 
-#[test]
+#[test(namespaces)]
 fn an_update_does_not_delete_a_link_that_another_program_has_replaced() {
-    let Some(host) = netns("an_update_does_not_delete") else {
-        return;
-    };
+    let host = netns();
     let netlink = Netlink::open_in(&host).unwrap();
     let applied = desired([("ob1", Link::bridge()), ("ob2", Link::bridge())]);
     reconcile(&netlink, &applied);
@@ -116,11 +101,9 @@ fn an_update_does_not_delete_a_link_that_another_program_has_replaced() {
     assert!(netlink.interface("ob2").unwrap().is_none());
 }
 
-#[test]
+#[test(namespaces)]
 fn an_existing_link_is_configured_and_keeps_what_it_has() {
-    let Some(host) = netns("an_existing_link_is_configured") else {
-        return;
-    };
+    let host = netns();
     let netlink = Netlink::open_in(&host).unwrap();
     let flannel = Ownership::new("flannel");
     let mut of_flannel = desired([("flannel.1", tunnel(1))]);
@@ -140,11 +123,9 @@ fn an_existing_link_is_configured_and_keeps_what_it_has() {
     assert!(netlink.reconcile(&flannel, &of_flannel).unwrap().is_noop());
 }
 
-#[test]
+#[test(namespaces)]
 fn only_owned_macvlans_are_changed_or_deleted() {
-    let Some(host) = netns("only_owned_macvlans") else {
-        return;
-    };
+    let host = netns();
     let netlink = Netlink::open_in(&host).unwrap();
     let ours = Arc::new(NetNs::create().unwrap());
     let theirs = Arc::new(NetNs::create().unwrap());
@@ -175,11 +156,9 @@ fn only_owned_macvlans_are_changed_or_deleted() {
     assert_eq!(interface(&theirs, "eth0"), before);
 }
 
-#[test]
+#[test(namespaces)]
 fn an_owner_can_reconcile_the_namespace_of_its_veth_peer() {
-    let Some(host) = netns("an_owner_can_reconcile_the_namespace") else {
-        return;
-    };
+    let host = netns();
     let task = Arc::new(NetNs::create().unwrap());
     let netlink = Netlink::open_in(&host).unwrap();
     reconcile_fully(&netlink, &desired([("ve1", Link::veth(eth0(&task)))]));

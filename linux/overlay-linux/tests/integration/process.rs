@@ -1,10 +1,4 @@
 //! Processes and their identity.
-#![allow(
-    clippy::unwrap_used,
-    clippy::zombie_processes,
-    missing_docs,
-    reason = "tests reap by descriptor"
-)]
 
 use std::process::{Child, Command};
 use std::time::Duration;

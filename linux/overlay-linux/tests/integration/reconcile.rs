@@ -1,17 +1,7 @@
 //! The reconciliation of one namespace.
-#![allow(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    clippy::print_stdout,
-    missing_docs,
-    reason = "tests"
-)]
-
-mod common;
 
 use std::sync::Arc;
 
-use common::{name, netns, reconcile, reconcile_fully, vni};
 use ipnet::IpNet;
 use overlay_core::MacAddr;
 use overlay_linux::link::{
@@ -20,15 +10,15 @@ use overlay_linux::link::{
 };
 use overlay_linux::netns::NetNs;
 
+use crate::common::{self, name, netns, reconcile, reconcile_fully, vni};
+
 fn tunnel(id: u32) -> Link {
     Link::vxlan(Vxlan::new(vni(id), "192.0.2.1".parse().unwrap())).with_mtu(1450_u32)
 }
 
-#[test]
+#[test(namespaces)]
 fn a_vxlan_device_with_another_vni_is_created_again() {
-    let Some(host) = netns("a_vxlan_device_with_another_vni") else {
-        return;
-    };
+    let host = netns();
     let netlink = Netlink::open_in(&host).unwrap();
     let mut desired = Desired::default();
     let bridge = name("ob1");
@@ -70,11 +60,9 @@ fn a_vxlan_device_with_another_vni_is_created_again() {
     assert_eq!(names[1..], ["ob1", "ov2"]);
 }
 
-#[test]
+#[test(namespaces)]
 fn the_error_about_a_vni_in_use_names_the_device() {
-    let Some(host) = netns("the_error_about_a_vni_in_use") else {
-        return;
-    };
+    let host = netns();
     let netlink = Netlink::open_in(&host).unwrap();
     let mut foreign = Desired::default();
     foreign.links.insert(name("flannel.1"), tunnel(5));
@@ -126,11 +114,9 @@ fn the_error_about_a_vni_in_use_names_the_device() {
     );
 }
 
-#[test]
+#[test(namespaces)]
 fn settings_and_addresses_are_reconciled() {
-    let Some(host) = netns("settings_and_addresses_are_reconciled") else {
-        return;
-    };
+    let host = netns();
     let netlink = Netlink::open_in(&host).unwrap();
     let task = Arc::new(NetNs::create().unwrap());
     let net = |text: &str| text.parse::<IpNet>().unwrap();
@@ -220,11 +206,9 @@ fn settings_and_addresses_are_reconciled() {
     );
 }
 
-#[test]
+#[test(namespaces)]
 fn an_mtu_that_is_too_small_for_ipv6_is_named() {
-    let Some(host) = netns("an_mtu_that_is_too_small_for_ipv6_is_named") else {
-        return;
-    };
+    let host = netns();
     let mut desired = Desired::default();
     let address: IpNet = "fd00::1/64".parse().unwrap();
     desired.links.insert(
@@ -241,17 +225,12 @@ fn an_mtu_that_is_too_small_for_ipv6_is_named() {
     );
 }
 
-#[test]
+#[test(namespaces)]
 fn a_pinned_namespace_can_be_opened_by_name() {
-    let Some(made) = netns("a_pinned_namespace_can_be_opened_by_name") else {
-        return;
-    };
+    let made = netns();
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("blue");
-    if let Err(error) = made.pin(&path) {
-        println!("skipped: a_pinned_namespace_can_be_opened_by_name ({error})");
-        return;
-    }
+    made.pin(&path).unwrap();
     let opened = NetNs::open(&path).unwrap();
     assert!(opened == *made && opened.inode() == made.inode());
     let inside = made.run(NetNs::current).unwrap().unwrap();

@@ -1,19 +1,4 @@
 //! Encrypted networks of the user-space data plane.
-#![allow(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    clippy::cast_possible_truncation,
-    reason = "tests"
-)]
-#![allow(
-    clippy::disallowed_types,
-    clippy::disallowed_methods,
-    missing_docs,
-    reason = "tests"
-)]
-
-mod common;
-mod user_support;
 
 use std::net::UdpSocket;
 use std::sync::Arc;
@@ -21,34 +6,27 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use common::vni;
 use nix::libc;
 use nix::sys::socket::{AddressFamily, SockFlag, SockType, recv, setsockopt, socket, sockopt};
 use overlay_core::seal::{Algorithm, KeyId, OpenError};
 use overlay_core::wire::Ecn;
 use overlay_core::{DropReason, VXLAN_PORT};
-use user_support::{End, Plan, VNI, World, keys, ping, transfer, world};
+
+use crate::common::vni;
+use crate::user_support::{End, Plan, VNI, World, keys, ping, transfer, world};
 
 const MEGABYTES: usize = 1 << 20;
 
-fn encrypted(test: &str, algorithm: Algorithm) -> Option<World> {
-    world(
-        test,
-        Plan {
-            sealed: Some(algorithm),
-            ..Plan::new(End::Packet, End::Packet)
-        },
-    )
+fn encrypted(algorithm: Algorithm) -> World {
+    world(Plan {
+        sealed: Some(algorithm),
+        ..Plan::new(End::Packet, End::Packet)
+    })
 }
 
-#[test]
+#[test(namespaces)]
 fn an_encrypted_network_carries_everything() {
-    let Some(world) = encrypted(
-        "an_encrypted_network_carries_everything",
-        Algorithm::Aes128Gcm,
-    ) else {
-        return;
-    };
+    let world = encrypted(Algorithm::Aes128Gcm);
     world.exercise(20 * MEGABYTES);
     let [a, b] = world.stats();
     assert_eq!(
@@ -71,7 +49,7 @@ fn an_encrypted_network_carries_everything() {
     );
 }
 
-#[test]
+#[test(namespaces)]
 fn an_encrypted_network_over_ipv6_with_tap_devices() {
     let ends = Plan {
         underlay_v6: true,
@@ -81,26 +59,18 @@ fn an_encrypted_network_over_ipv6_with_tap_devices() {
         sealed: Some(Algorithm::ChaCha20Poly1305),
         ..ends
     };
-    let Some(world) = world("an_encrypted_network_over_ipv6_with_tap_devices", plan) else {
-        return;
-    };
+    let world = world(plan);
     world.exercise(2 * MEGABYTES);
 }
 
-#[test]
+#[test(namespaces)]
 fn payloads_and_addresses_are_not_readable_on_the_wire() {
-    let test = "payloads_and_addresses_are_not_readable";
     // Without encryption the payload is readable, so the capture works.
     for (algorithm, visible) in [(None, true), (Some(Algorithm::Aes256Gcm), false)] {
-        let Some(world) = world(
-            test,
-            Plan {
-                sealed: algorithm,
-                ..Plan::new(End::Packet, End::Packet)
-            },
-        ) else {
-            return;
-        };
+        let world = world(Plan {
+            sealed: algorithm,
+            ..Plan::new(End::Packet, End::Packet)
+        });
         ping(&world.a.task, world.b.addrs[0], 56);
         let frames = capture(&world, || {
             let secret = world
@@ -131,12 +101,9 @@ fn payloads_and_addresses_are_not_readable_on_the_wire() {
     }
 }
 
-#[test]
+#[test(namespaces)]
 fn replayed_forged_truncated_and_plain_datagrams_are_dropped_and_counted() {
-    let test = "replayed_forged_truncated_and_plain_datagrams_are_dropped_and_counted";
-    let Some(world) = encrypted(test, Algorithm::Aes128Gcm) else {
-        return;
-    };
+    let world = encrypted(Algorithm::Aes128Gcm);
     ping(&world.a.task, world.b.addrs[0], 56);
     let frames = capture(&world, || ping(&world.a.task, world.b.addrs[0], 999));
     // Without the Ethernet, IPv4 and UDP headers.
@@ -184,12 +151,9 @@ fn replayed_forged_truncated_and_plain_datagrams_are_dropped_and_counted() {
     ping(&world.a.task, world.b.addrs[0], 56);
 }
 
-#[test]
+#[test(namespaces)]
 fn congestion_marks_are_kept_in_the_tunnel() {
-    let test = "congestion_marks_are_kept_in_the_tunnel";
-    let Some(world) = world(test, Plan::new(End::Packet, End::Packet)) else {
-        return;
-    };
+    let world = world(Plan::new(End::Packet, End::Packet));
     ping(&world.a.task, world.b.addrs[0], 56);
     let socket = world
         .a
@@ -234,14 +198,9 @@ fn congestion_marks_are_kept_in_the_tunnel() {
     assert_eq!(after.delivered - before.delivered, 1);
 }
 
-#[test]
+#[test(namespaces)]
 fn keys_rotate_under_load_without_a_loss() {
-    let Some(world) = encrypted(
-        "keys_rotate_under_load_without_a_loss",
-        Algorithm::Aes128Gcm,
-    ) else {
-        return;
-    };
+    let world = encrypted(Algorithm::Aes128Gcm);
     let done = Arc::new(AtomicBool::new(false));
     let load = {
         let (a, b, ip, done) = (

@@ -1,14 +1,4 @@
 //! The user-space data plane with itself and with VXLAN devices.
-#![allow(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    missing_docs,
-    reason = "tests"
-)]
-#![allow(clippy::disallowed_types, reason = "real traffic")]
-
-mod common;
-mod user_support;
 
 use std::net::UdpSocket;
 use std::os::fd::AsRawFd;
@@ -16,18 +6,15 @@ use std::time::Duration;
 
 use nix::libc;
 use overlay_core::VXLAN_PORT;
-use user_support::{End, Plan, ping, world};
+use overlay_core::seal::Algorithm;
+
+use crate::user_support::{self, End, Plan, ping, world};
 
 const MEGABYTES: usize = 1 << 20;
 
-#[test]
+#[test(namespaces)]
 fn packet_sockets_on_both_hosts() {
-    let Some(world) = world(
-        "packet_sockets_on_both_hosts",
-        Plan::new(End::Packet, End::Packet),
-    ) else {
-        return;
-    };
+    let world = world(Plan::new(End::Packet, End::Packet));
     world.exercise(50 * MEGABYTES);
     let [a, b] = world.stats();
     assert!(
@@ -40,83 +27,78 @@ fn packet_sockets_on_both_hosts() {
     );
 }
 
-#[test]
+#[test(namespaces)]
 fn a_packet_socket_and_the_kernel() {
     for underlay_v6 in [false, true] {
         let plan = Plan {
             underlay_v6,
             ..Plan::new(End::Packet, End::Kernel)
         };
-        let Some(world) = world("a_packet_socket_and_the_kernel", plan) else {
-            return;
-        };
+        let world = world(plan);
         world.exercise(50 * MEGABYTES);
     }
 }
 
-#[test]
+#[test(ordinary_user)]
+fn an_ordinary_user_needs_no_tap_device() {
+    for (other, sealed) in [
+        (End::Kernel, None),
+        (End::Packet, Some(Algorithm::Aes128Gcm)),
+    ] {
+        let plan = Plan {
+            sealed,
+            ..Plan::new(End::Packet, other)
+        };
+        world(plan).exercise(2 << 20);
+    }
+}
+
+#[test(namespaces)]
 fn a_tap_device_and_the_kernel() {
-    let Some(world) = world(
-        "a_tap_device_and_the_kernel",
-        Plan::new(End::Tap, End::Kernel),
-    ) else {
-        return;
-    };
+    let world = world(Plan::new(End::Tap, End::Kernel));
     world.exercise(10 * MEGABYTES);
 }
 
-#[test]
+#[test(namespaces)]
 fn a_tap_device_and_a_packet_socket_over_ipv6() {
-    let test = "a_tap_device_and_a_packet_socket_over_ipv6";
     let plan = Plan {
         underlay_v6: true,
         ..Plan::new(End::Tap, End::Packet)
     };
-    let Some(world) = world(test, plan) else {
-        return;
-    };
+    let world = world(plan);
     world.exercise(10 * MEGABYTES);
 }
 
-#[test]
+#[test(namespaces)]
 fn inner_checksums_are_verified_if_configured() {
-    let test = "inner_checksums_are_verified_if_configured";
     for end in [End::Kernel, End::Packet] {
-        let Some(world) = world(test, Plan::new(End::Packet, end).inner()) else {
-            return;
-        };
+        let world = world(Plan::new(End::Packet, end).inner());
         world.exercise(5 * MEGABYTES);
         assert_eq!(world.stats()[0].ports[&user_support::PORT].bad_checksums, 0);
     }
 }
 
-#[test]
+#[test(namespaces)]
 fn datagrams_longer_than_the_mtu_of_the_underlay_are_fragmented() {
-    let test = "datagrams_longer_than_the_mtu_of_the_underlay_are_fragmented";
     for underlay_v6 in [false, true] {
         let plan = Plan {
             underlay_v6,
             mtu: Some(1500),
             ..Plan::new(End::Packet, End::Packet)
         };
-        let Some(world) = world(test, plan) else {
-            return;
-        };
+        let world = world(plan);
         world.exercise(MEGABYTES);
         assert!(world.stats()[0].underlay.segmented_in_userspace > 0);
     }
 }
 
-#[test]
+#[test(namespaces)]
 fn datagrams_without_a_checksum_are_dropped_unless_inner_ones_are_verified() {
-    let test = "datagrams_without_a_checksum_are_dropped";
     for (plan, received) in [
         (Plan::new(End::Packet, End::Packet), 0),
         (Plan::new(End::Packet, End::Packet).inner(), 10),
     ] {
-        let Some(world) = world(test, plan) else {
-            return;
-        };
+        let world = world(plan);
         ping(&world.a.task, world.b.addrs[0], 56);
         let before = world.stats()[1].clone();
         let sender = world

@@ -1,25 +1,10 @@
 //! Ports of the user-space data plane: several on one host, deleted devices, broadcasts.
-#![allow(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    missing_docs,
-    reason = "tests"
-)]
-#![allow(
-    clippy::disallowed_types,
-    clippy::disallowed_methods,
-    reason = "real traffic"
-)]
-
-mod common;
-mod user_support;
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use common::{name, netns, vni};
 use ipnet::IpNet;
 use overlay_core::{Location, MacAddr, Network, PortId};
 use overlay_linux::link::{Desired, Link, Netlink, NetnsLink, Ownership};
@@ -27,7 +12,10 @@ use overlay_linux::netns::NetNs;
 use overlay_linux::userspace::{
     PacketSocket, PortDevice, UserPlane, UserPlaneConfig, UserPlaneError, UserPlaneStats,
 };
-use user_support::{VNI, ping, transfer};
+use test_harness::wait_for;
+
+use crate::common::{self, name, netns, vni};
+use crate::user_support::{self, VNI, ping, transfer};
 
 /// A host with a data plane and tasks, which have the addresses 10.0.1.1, 10.0.1.2, ...
 struct Host {
@@ -36,11 +24,9 @@ struct Host {
     plane: UserPlane,
 }
 
-#[test]
+#[test(namespaces)]
 fn tasks_of_one_host_reach_each_other() {
-    let Some(host) = Host::new("tasks_of_one_host_reach_each_other", 2, false) else {
-        return;
-    };
+    let host = Host::new(2, false);
     for (from, to) in [(0, 1), (1, 0)] {
         ping(&host.tasks[from], ip(to), 56);
         transfer(&host.tasks[from], &host.tasks[to], ip(to), 10 << 20);
@@ -57,11 +43,9 @@ fn tasks_of_one_host_reach_each_other() {
     );
 }
 
-#[test]
+#[test(namespaces)]
 fn broadcasts_reach_all_other_tasks() {
-    let Some(host) = Host::new("broadcasts_reach_all_other_tasks", 3, true) else {
-        return;
-    };
+    let host = Host::new(3, true);
     ping(&host.tasks[0], ip(1), 56);
     let bind = |task: &NetNs| task.run(|| UdpSocket::bind("0.0.0.0:67")).unwrap().unwrap();
     let sockets: Vec<_> = host.tasks.iter().map(|task| bind(task)).collect();
@@ -79,18 +63,15 @@ fn broadcasts_reach_all_other_tasks() {
     }
 }
 
-#[test]
+#[test(namespaces)]
 fn a_port_with_a_deleted_device_is_detached_and_can_be_attached_again() {
-    let test = "a_port_with_a_deleted_device";
-    let Some(mut host) = Host::new(test, 2, false) else {
-        return;
-    };
+    let mut host = Host::new(2, false);
     ping(&host.tasks[0], ip(1), 56);
     let netlink = Netlink::open_in(&host.netns).unwrap();
     netlink.delete_link(&name("ve1")).unwrap();
     let stats = wait(&host.plane, |stats| stats.ports[&port(1)].device_removed);
     assert!(!stats.ports[&port(0)].device_removed);
-    host.tasks[1] = netns(test).unwrap();
+    host.tasks[1] = netns();
     host.attach(1);
     ping(&host.tasks[0], ip(1), 56);
     assert!(!host.plane.stats().ports[&port(1)].device_removed);
@@ -113,12 +94,9 @@ fn a_port_with_a_deleted_device_is_detached_and_can_be_attached_again() {
     assert!(!host.plane.stats().ports.contains_key(&port(1)));
 }
 
-#[test]
+#[test(namespaces)]
 fn invalid_networks_and_used_addresses_are_rejected() {
-    let test = "invalid_networks_and_used_addresses";
-    let Some(host) = Host::new(test, 1, false) else {
-        return;
-    };
+    let host = Host::new(1, false);
     let second = host
         .netns
         .run(|| UserPlane::start(UserPlaneConfig::default()))
@@ -135,13 +113,13 @@ fn invalid_networks_and_used_addresses_are_rejected() {
 }
 
 impl Host {
-    fn new(test: &str, tasks: u8, flood: bool) -> Option<Self> {
-        let netns = netns(test)?;
+    fn new(tasks: u8, flood: bool) -> Self {
+        let netns = netns();
         let plane = netns
             .run(|| UserPlane::start(UserPlaneConfig::default()))
             .unwrap()
             .unwrap();
-        let tasks: Vec<_> = (0..tasks).map(|_| common::netns(test).unwrap()).collect();
+        let tasks: Vec<_> = (0..tasks).map(|_| common::netns()).collect();
         let host = Self {
             netns,
             tasks,
@@ -161,7 +139,7 @@ impl Host {
         for task in &host.tasks {
             allow_ping(task);
         }
-        Some(host)
+        host
     }
 
     fn attach(&self, number: usize) {
@@ -206,15 +184,9 @@ fn allow_ping(task: &NetNs) {
 }
 
 fn wait(plane: &UserPlane, until: impl Fn(&UserPlaneStats) -> bool) -> UserPlaneStats {
-    let deadline = Instant::now() + Duration::from_secs(5);
-    loop {
-        let stats = plane.stats();
-        if until(&stats) {
-            return stats;
-        }
-        assert!(Instant::now() < deadline, "{stats:?}");
-        thread::sleep(Duration::from_millis(10));
-    }
+    wait_for("the counters of the data plane", common::TIMEOUT, || {
+        Some(plane.stats()).filter(&until)
+    })
 }
 
 fn port(number: usize) -> PortId {

@@ -1,18 +1,5 @@
 //! Two hosts with a task each in an overlay network. Each host uses the user-space or the kernel
 //! data plane.
-#![allow(dead_code, unreachable_pub, reason = "each test uses a part of it")]
-#![allow(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    clippy::cast_possible_truncation,
-    reason = "tests"
-)]
-#![allow(
-    clippy::disallowed_types,
-    clippy::disallowed_methods,
-    clippy::print_stdout,
-    reason = "real traffic"
-)]
 
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
@@ -36,6 +23,7 @@ use overlay_linux::netns::NetNs;
 use overlay_linux::userspace::{
     GSO_MAX_SIZE, PacketSocket, PortDevice, Tap, UserPlane, UserPlaneConfig, UserPlaneStats,
 };
+use test_harness::cannot_run;
 
 use crate::common::{TIMEOUT, name, netns, vni, wire};
 
@@ -93,8 +81,9 @@ pub struct World {
     pub plan: Plan,
 }
 
-pub fn world(test: &str, plan: Plan) -> Option<World> {
-    let (a, b) = (netns(test)?, netns(test)?);
+pub fn world(plan: Plan) -> World {
+    let a = netns();
+    let b = netns();
     let tap = || {
         std::fs::File::options()
             .read(true)
@@ -104,8 +93,7 @@ pub fn world(test: &str, plan: Plan) -> Option<World> {
     if plan.ends.contains(&End::Tap)
         && let Err(error) = tap()
     {
-        println!("skipped: {test} (/dev/net/tun: {error})");
-        return None;
+        cannot_run(format!("needs /dev/net/tun: {error}"));
     }
     let (ip_a, ip_b, len) = if plan.underlay_v6 {
         ("fd77::1", "fd77::2", 64)
@@ -117,7 +105,7 @@ pub fn world(test: &str, plan: Plan) -> Option<World> {
         netlink: Netlink::open_in(&host).unwrap(),
         host,
         ip: ip.parse().unwrap(),
-        task: netns(test).unwrap(),
+        task: netns(),
         addrs: [
             format!("10.0.1.{number}").parse().unwrap(),
             format!("fd01::{number}").parse().unwrap(),
@@ -140,7 +128,7 @@ pub fn world(test: &str, plan: Plan) -> Option<World> {
             .insert("net.ipv4.ping_group_range".to_owned(), "0 0".to_owned());
         apply(&Netlink::open_in(task).unwrap(), &inside);
     }
-    Some(world)
+    world
 }
 
 fn set_up(own: &mut Side, other: &Side, plan: &Plan, end: End) {

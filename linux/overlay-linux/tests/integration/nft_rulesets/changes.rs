@@ -7,38 +7,35 @@ use overlay_linux::nft::{
     TableKey, Verdict, WritableField,
 };
 
-use crate::rulesets::{fabric, mesh, vips};
-use crate::support::{in_namespace, list, run_nft};
+use super::rulesets::{fabric, mesh, vips};
+use super::support::{in_namespace, list, run_nft};
 
-#[test]
+#[test(namespaces, programs("nft"))]
 fn a_changed_backend_replaces_only_its_rule() {
-    in_namespace("a_changed_backend", |nft| {
+    in_namespace(|nft| {
         nft.reconcile(&mesh(&["172.18.3.2:80", "172.18.3.3:80"]))
             .unwrap();
         let report = nft.reconcile(&mesh(&["172.18.3.9:80"])).unwrap();
         assert_eq!(report.ops.len(), 2, "{report:?}");
         assert!(report.ops[0].starts_with("delete rule"), "{report:?}");
         assert_eq!(report.ops[1], "add rule 0 of chain ip mesh natpre");
-        if let Some(listed) = list() {
-            assert!(listed.contains("dnat to 172.18.3.9:80"), "{listed}");
-        }
+        let listed = list();
+        assert!(listed.contains("dnat to 172.18.3.9:80"), "{listed}");
     });
 }
 
-#[test]
+#[test(namespaces, programs("nft"))]
 fn elements_of_dynamic_maps_are_kept_when_rules_change() {
-    in_namespace("elements_of_dynamic_maps", |nft| {
+    in_namespace(|nft| {
         nft.reconcile(&fabric(&[1, 2])).unwrap();
         let flow = "10.9.9.9 . 4242 . 8080";
-        if !run_nft(&format!("add element netdev fabric flows {{ {flow} : 2 }}")) {
-            return;
-        }
+        run_nft(&format!("add element netdev fabric flows {{ {flow} : 2 }}"));
         let report = nft.reconcile(&fabric(&[1, 1, 1])).unwrap();
         assert!(
             !report.ops.is_empty() && report.ops.iter().all(|op| !op.contains("flows")),
             "{report:?}"
         );
-        let listed = list().unwrap();
+        let listed = list();
         assert!(listed.contains(flow), "{listed}");
         let mut longer = fabric(&[1, 1, 1]);
         longer
@@ -48,7 +45,7 @@ fn elements_of_dynamic_maps_are_kept_when_rules_change() {
             .unwrap()
             .timeout = Some(Duration::from_secs(90));
         nft.reconcile(&longer).unwrap();
-        let listed = list().unwrap();
+        let listed = list();
         assert!(
             listed.contains("timeout 1m30s") && !listed.contains(flow),
             "{listed}"
@@ -57,9 +54,9 @@ fn elements_of_dynamic_maps_are_kept_when_rules_change() {
     });
 }
 
-#[test]
+#[test(namespaces)]
 fn elements_are_changed_without_reading_the_tables() {
-    in_namespace("update", |nft| {
+    in_namespace(|nft| {
         let part = |elements| {
             let mut ruleset = vips(elements);
             ruleset
@@ -108,9 +105,9 @@ fn elements_are_changed_without_reading_the_tables() {
     });
 }
 
-#[test]
+#[test(namespaces)]
 fn chains_are_added_changed_and_deleted_without_reading_the_tables() {
-    in_namespace("update of chains", |nft| {
+    in_namespace(|nft| {
         let mut from = vips(&[(1, "a")]);
         nft.reconcile(&from).unwrap();
         for chain in [Some((0, 80_u16)), Some((0, 81)), Some((10, 81)), None] {
@@ -139,9 +136,9 @@ fn chains_are_added_changed_and_deleted_without_reading_the_tables() {
     });
 }
 
-#[test]
+#[test(namespaces, programs("nft"))]
 fn elements_of_static_maps_are_added_and_deleted_one_by_one() {
-    in_namespace("static_maps", |nft| {
+    in_namespace(|nft| {
         nft.reconcile(&vips(&[(1, "a"), (2, "b"), (3, "a")]))
             .unwrap();
         let report = nft
@@ -160,13 +157,12 @@ fn elements_of_static_maps_are_added_and_deleted_one_by_one() {
                 .ops,
             Vec::<String>::new()
         );
-        if let Some(listed) = list() {
-            assert!(listed.contains("10.0.1.2 . tcp : goto a"), "{listed}");
-            assert!(
-                listed.contains("ip daddr . meta l4proto vmap @services"),
-                "{listed}"
-            );
-        }
+        let listed = list();
+        assert!(listed.contains("10.0.1.2 . tcp : goto a"), "{listed}");
+        assert!(
+            listed.contains("ip daddr . meta l4proto vmap @services"),
+            "{listed}"
+        );
         // A chain is deleted together with the elements that call it.
         let report = nft.reconcile(&vips(&[(1, "a")])).unwrap();
         assert!(
@@ -177,9 +173,9 @@ fn elements_of_static_maps_are_added_and_deleted_one_by_one() {
     });
 }
 
-#[test]
+#[test(namespaces)]
 fn a_rejected_batch_changes_nothing_and_names_the_operation() {
-    in_namespace("a_rejected_batch", |nft| {
+    in_namespace(|nft| {
         let good = vips(&[(1, "a")]);
         nft.reconcile(&good).unwrap();
         let mut bad = vips(&[(1, "a"), (2, "b")]);
@@ -200,9 +196,9 @@ fn a_rejected_batch_changes_nothing_and_names_the_operation() {
     });
 }
 
-#[test]
+#[test(namespaces)]
 fn thousands_of_elements_are_added_in_one_transaction() {
-    in_namespace("thousands", |nft| {
+    in_namespace(|nft| {
         let elements: Vec<(u16, &str)> = (1..=12_000)
             .map(|at| (at, if at % 2 == 0 { "a" } else { "b" }))
             .collect();

@@ -1,11 +1,11 @@
 //! Rules and statements as `nft` lists them.
 
-use crate::rulesets::{everything, fabric, mesh};
-use crate::support::{in_namespace, list};
+use super::rulesets::{everything, fabric, mesh};
+use super::support::{in_namespace, list};
 
-#[test]
+#[test(namespaces, programs("nft"))]
 fn chains_and_rules_are_listed_by_nft() {
-    in_namespace("chains_and_rules", |nft| {
+    in_namespace(|nft| {
         let ruleset = mesh(&["172.18.3.2:80", "172.18.3.3:80"]);
         let report = nft.reconcile(&ruleset).unwrap();
         assert!(!report.ops.is_empty());
@@ -14,7 +14,7 @@ fn chains_and_rules_are_listed_by_nft() {
             Vec::<String>::new(),
             "nothing is left to do"
         );
-        let Some(listed) = list() else { return };
+        let listed = list();
         for line in [
             "type filter hook prerouting priority raw; policy accept;",
             r#"iifname "eth0" fib daddr type local tcp dport 8080 jump pick"#,
@@ -32,13 +32,13 @@ fn chains_and_rules_are_listed_by_nft() {
     });
 }
 
-#[test]
+#[test(namespaces, programs("nft"))]
 fn a_dynamic_map_selects_chains_at_ingress() {
-    in_namespace("a_dynamic_map", |nft| {
+    in_namespace(|nft| {
         let ruleset = fabric(&[1, 2, 1, 2]);
         nft.reconcile(&ruleset).unwrap();
         assert_eq!(nft.reconcile(&ruleset).unwrap().ops, Vec::<String>::new());
-        let Some(listed) = list() else { return };
+        let listed = list();
         for line in [
             "type ipv4_addr . inet_service . inet_service : mark",
             "flags dynamic,timeout",
@@ -54,13 +54,13 @@ fn a_dynamic_map_selects_chains_at_ingress() {
     });
 }
 
-#[test]
+#[test(namespaces, programs("nft"))]
 fn the_kernel_accepts_every_statement() {
-    in_namespace("every_statement", |nft| {
+    in_namespace(|nft| {
         let ruleset = everything();
         nft.reconcile(&ruleset).unwrap();
         assert_eq!(nft.reconcile(&ruleset).unwrap().ops, Vec::<String>::new());
-        let Some(listed) = list() else { return };
+        let listed = list();
         for line in [
             r#"ip6 saddr fd00::1 tcp dport 80 counter packets 0 bytes 0 reject with tcp reset comment "no""#,
             "udp dport 53 reject",

@@ -1,11 +1,4 @@
 //! Rulesets in the kernel, compared with the output of `nft list ruleset`.
-#![allow(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    clippy::print_stdout,
-    missing_docs,
-    reason = "tests"
-)]
 
 mod changes;
 mod listing;

@@ -1,16 +1,17 @@
 //! Our tables next to other programs and their tables.
 
 use overlay_linux::nft::{BaseChain, Chain, Hook, Nft, Ruleset, TableKey};
+use test_harness::cannot_run;
 
-use crate::rulesets::{mesh, vips};
-use crate::support::{in_namespace, list, run_nft};
+use super::rulesets::{mesh, vips};
+use super::support::{in_namespace, list, run_nft};
 
-#[test]
+#[test(namespaces, programs("nft"))]
 fn changes_by_other_programs_are_undone() {
-    in_namespace("changes_by_other_programs", |nft| {
+    in_namespace(|nft| {
         let ruleset = vips(&[(1, "a"), (2, "b")]);
         nft.reconcile(&ruleset).unwrap();
-        let Some(before) = list() else { return };
+        let before = list();
         for change in [
             "flush chain ip vips pre",
             "delete element ip vips services { 10.0.1.1 . tcp }",
@@ -25,10 +26,12 @@ fn changes_by_other_programs_are_undone() {
             "delete table ip vips",
             "flush ruleset",
         ] {
-            assert!(change.split('|').all(run_nft), "{change}");
-            assert_ne!(list().unwrap(), before, "{change}");
+            for command in change.split('|') {
+                run_nft(command);
+            }
+            assert_ne!(list(), before, "{change}");
             nft.reconcile(&ruleset).unwrap();
-            assert_eq!(sorted(&list().unwrap()), sorted(&before), "after {change}");
+            assert_eq!(sorted(&list()), sorted(&before), "after {change}");
             assert_eq!(
                 nft.reconcile(&ruleset).unwrap().ops,
                 Vec::<String>::new(),
@@ -38,56 +41,54 @@ fn changes_by_other_programs_are_undone() {
     });
 }
 
-#[test]
+#[test(namespaces, programs("nft"))]
 fn protected_tables_survive_a_flush_and_their_socket() {
-    in_namespace("protection", |nft| {
+    in_namespace(|nft| {
         let tables = mesh(&["10.0.1.7:80"]);
         let mut protecting = Nft::open().unwrap().with_protection();
         protecting.reconcile(&tables).unwrap();
-        if !list().is_some_and(|listed| listed.contains("flags owner")) {
-            println!("skipped: protection (needs nft and Linux 6.9)");
-            return;
+        if !list().contains("flags owner") {
+            cannot_run("needs persistent tables of Linux 6.9");
         }
-        assert!(run_nft("flush ruleset"));
+        run_nft("flush ruleset");
         assert_eq!(
             protecting.reconcile(&tables).unwrap().ops,
             Vec::<String>::new(),
             "nothing was flushed"
         );
         assert!(nft.clear().is_err(), "another socket");
-        close(protecting);
+        drop(protecting);
+        assert!(!list().contains("flags owner"));
         let mut next = Nft::open().unwrap().with_protection();
         next.reconcile(&tables).unwrap();
-        assert!(run_nft("flush ruleset"));
+        run_nft("flush ruleset");
         assert_eq!(
             next.reconcile(&tables).unwrap().ops,
             Vec::<String>::new(),
             "protected again"
         );
-        close(next);
+        drop(next);
         nft.clear().unwrap();
-        assert_eq!(list().as_deref(), Some(""));
+        assert_eq!(list(), "");
     });
 }
 
-#[test]
+#[test(namespaces, programs("nft"))]
 fn tables_of_other_owners_are_not_changed() {
-    in_namespace("tables_of_other_owners", |nft| {
-        if !run_nft("add table ip theirs; add chain ip theirs c; add table ip vips") {
-            return;
-        }
+    in_namespace(|nft| {
+        run_nft("add table ip theirs; add chain ip theirs c; add table ip vips");
         let error = nft.reconcile(&vips(&[(1, "a")])).unwrap_err();
         assert_eq!(
             error.to_string(),
             "table ip vips exists and has another owner"
         );
-        assert!(run_nft("delete table ip vips"));
+        run_nft("delete table ip vips");
         nft.reconcile(&vips(&[(1, "a")])).unwrap();
         let mut other = Nft::open().unwrap().with_owner("other");
         assert!(other.observe().unwrap().owned().next().is_none());
         assert_eq!(other.clear().unwrap().ops, Vec::<String>::new());
         nft.clear().unwrap();
-        let listed = list().unwrap();
+        let listed = list();
         assert!(
             listed.contains("theirs") && !listed.contains("vips"),
             "{listed}"
@@ -95,17 +96,15 @@ fn tables_of_other_owners_are_not_changed() {
     });
 }
 
-#[test]
+#[test(namespaces, programs("nft"))]
 fn forward_chains_of_other_owners_accept_packets_of_our_devices() {
-    in_namespace("forward_chains", |nft| {
+    in_namespace(|nft| {
         let firewall = "add table ip filter; \
             add chain ip filter FORWARD { type filter hook forward priority 0; policy drop; }; \
             add rule ip filter FORWARD counter; \
             add table inet fw; add chain inet fw f { type filter hook forward priority 5; }; \
             add chain inet fw i { type filter hook input priority 5; policy drop; }";
-        if !run_nft(firewall) {
-            return;
-        }
+        run_nft(firewall);
         nft.reconcile(&vips(&[(1, "a")])).unwrap();
         let devices = ["docker_gwbridge", "ofabric"];
         assert_eq!(nft.accept_forwarding(&devices).unwrap().ops.len(), 8);
@@ -113,7 +112,7 @@ fn forward_chains_of_other_owners_accept_packets_of_our_devices() {
             nft.accept_forwarding(&devices).unwrap().ops,
             Vec::<String>::new()
         );
-        let listed = list().unwrap();
+        let listed = list();
         let rule = r#"policy drop;
 		iifname "docker_gwbridge" accept comment "overlay networks""#;
         assert!(listed.contains(rule), "{listed}");
@@ -122,15 +121,15 @@ fn forward_chains_of_other_owners_accept_packets_of_our_devices() {
         // Our rules are moved before rules that others have inserted.
         run_nft("insert rule ip filter FORWARD drop");
         assert_eq!(nft.accept_forwarding(&devices).unwrap().ops.len(), 8);
-        assert!(list().unwrap().contains(rule));
+        assert!(list().contains(rule));
         nft.accept_forwarding(&[]).unwrap();
-        assert!(!list().unwrap().contains("overlay networks"));
+        assert!(!list().contains("overlay networks"));
     });
 }
 
-#[test]
+#[test(namespaces)]
 fn a_table_that_cannot_be_changed_does_not_affect_others() {
-    in_namespace("protected_table", |nft| {
+    in_namespace(|nft| {
         let mut firewalld = Nft::open()
             .unwrap()
             .with_owner("firewalld")
@@ -157,8 +156,7 @@ fn a_table_that_cannot_be_changed_does_not_affect_others() {
             .as_ref()
             .is_ok_and(|accepted| accepted.ops.len() == 6)
         {
-            println!("skipped: protected_table: this kernel does not protect tables");
-            return;
+            cannot_run("needs persistent tables of Linux 6.9");
         }
         assert!(accepted.unwrap_err().to_string().contains("firewalld"));
         drop(firewalld);
@@ -168,13 +166,6 @@ fn a_table_that_cannot_be_changed_does_not_affect_others() {
             "the others have the rules"
         );
     });
-}
-
-/// Waits until the tables have no socket. A process that another test starts has a copy of it until
-/// its `exec`.
-fn close(nft: Nft) {
-    drop(nft);
-    assert!((0..1000).any(|_| !list().unwrap().contains("flags owner")));
 }
 
 fn sorted(text: &str) -> Vec<&str> {

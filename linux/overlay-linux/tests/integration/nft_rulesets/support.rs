@@ -5,14 +5,8 @@ use std::process::Command;
 use overlay_linux::netns::NetNs;
 use overlay_linux::nft::Nft;
 
-pub(crate) fn in_namespace(what: &str, test: impl FnOnce(&mut Nft) + Send) {
-    let netns = match NetNs::create() {
-        Ok(netns) => netns,
-        Err(error) => {
-            println!("skipped: {what}: no network namespace: {error}");
-            return;
-        }
-    };
+pub(crate) fn in_namespace(test: impl FnOnce(&mut Nft) + Send) {
+    let netns = NetNs::create().unwrap();
     netns
         .run(|| {
             let mut nft = Nft::open().unwrap();
@@ -21,19 +15,18 @@ pub(crate) fn in_namespace(what: &str, test: impl FnOnce(&mut Nft) + Send) {
         .unwrap();
 }
 
-/// The output of `nft list ruleset` for the current namespace; `None`: the program is not
-/// installed.
-pub(crate) fn list() -> Option<String> {
-    let Ok(output) = Command::new("nft").args(["list", "ruleset"]).output() else {
-        println!("skipped: nft not found");
-        return None;
-    };
+/// The output of `nft list ruleset` for the current namespace.
+pub(crate) fn list() -> String {
+    let output = Command::new("nft")
+        .args(["list", "ruleset"])
+        .output()
+        .unwrap();
     assert!(
         output.status.success(),
         "{}",
         String::from_utf8_lossy(&output.stderr)
     );
-    Some(ordered(&String::from_utf8(output.stdout).unwrap()))
+    ordered(&String::from_utf8(output.stdout).unwrap())
 }
 
 /// Sorts the elements of each set, and joins lists of several lines.
@@ -59,19 +52,8 @@ fn ordered(listed: &str) -> String {
     text
 }
 
-pub(crate) fn run_nft(command: &str) -> bool {
-    match Command::new("nft").arg(command).output() {
-        Ok(output) => {
-            assert!(
-                output.status.success(),
-                "{command}: {}",
-                String::from_utf8_lossy(&output.stderr)
-            );
-            true
-        }
-        Err(_) => {
-            println!("skipped: nft not found");
-            false
-        }
-    }
+pub(crate) fn run_nft(command: &str) {
+    let output = Command::new("nft").arg(command).output().unwrap();
+    let errors = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{command}: {errors}");
 }
