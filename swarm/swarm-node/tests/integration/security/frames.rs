@@ -62,7 +62,7 @@ fn the_first_frame_has_explicit_tags() {
         !format!("{hello:?}").contains('T'),
         "the token is not printed: {hello:?}"
     );
-    let later = r#"{"hello":"issue_certificate","csr_pem":"C","token":"T","of_a_later_version":1}"#;
+    let later = r#"{"hello":"issue_certificate","csr_pem":"C","token":"T","availability":"active","of_a_later_version":1}"#;
     assert!(serde_json::from_str::<Hello>(later).is_ok());
     assert_eq!(
         serde_json::to_string(&IssueReply::Refused { reason: "R".into() }).unwrap(),
