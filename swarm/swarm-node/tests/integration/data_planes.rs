@@ -27,6 +27,9 @@ use crate::{
     specs::internal_service,
 };
 
+/// Dozens of GSO packets, and more than a thousand datagrams in the underlay.
+const LARGE_ANSWER_LEN: usize = 2 << 20;
+
 /// Three nodes with a network of both IP versions, a service with a task on each node, and a client
 /// task.
 struct Setup {
@@ -80,7 +83,10 @@ impl Setup {
                 nodes.len() == 3
             });
             for _ in 0..3 {
-                assert_eq!(fetch(&from, to, 20 << 20).unwrap(), 20 << 20);
+                assert_eq!(
+                    fetch(&from, to, LARGE_ANSWER_LEN).unwrap(),
+                    LARGE_ANSWER_LEN
+                );
             }
         }
         let client = UdpClient::new(&from, SocketAddr::new(self.vips[0], 8080));
