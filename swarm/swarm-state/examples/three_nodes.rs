@@ -1,116 +1,108 @@
-//! A cluster of three nodes on paper: a service is created, planned, and its tasks are printed.
+//! A cluster of three nodes, without I/O: creates a service, plans its tasks, and prints them.
 #![expect(clippy::print_stdout, reason = "this is what an example is for")]
 
 use std::error::Error;
+use std::net::IpAddr;
 
 use swarm_state::object::Cluster;
-use swarm_state::spec::{NodeDescription, NodeRole};
+use swarm_state::spec::{Availability, NodeDescription, NodeRole};
 use swarm_state::{
-    ClusterId, NetworkId, NewNode, NodeId, Operation, ServiceId, State, TaskId, Timestamp,
-    reconcile,
+    ClusterId, NetworkId, NewNode, NodeId, Operation, RequestError, ServiceId, State, TaskId,
+    Timestamp, reconcile,
 };
 
 fn main() -> Result<(), Box<dyn Error>> {
-    let mut swarm = Swarm {
-        state: State::new(),
-        index: 0,
-    };
-    for number in 1..=3_u8 {
-        let (id, addr) = (
-            NodeId::from_random([number; 16]),
-            Some([192, 168, 99, number].into()),
-        );
-        let role = if number == 1 {
-            NodeRole::Manager
-        } else {
-            NodeRole::Worker
-        };
-        let node = NewNode {
-            id,
-            role,
-            availability: Default::default(),
-            hostname: format!("n{number}"),
-            addr,
-        };
-        if number == 1 {
-            let cluster = Box::new(Cluster::new(ClusterId::from_random([1; 16])));
-            let ingress = NetworkId::from_random([9; 16]);
-            swarm.apply(Operation::InitCluster {
-                cluster,
-                node,
-                ingress,
-            })?;
-        } else {
-            swarm.apply(Operation::JoinNode { node })?;
-        }
-        let description = Box::new(NodeDescription {
-            hostname: format!("n{number}"),
-            ..Default::default()
+    let mut state = State::new();
+    for number in 1..=3 {
+        add_node(&mut state, number)?;
+    }
+
+    // The body of `POST /services/create` in Docker's API.
+    let spec = serde_json::from_str(
+        r#"{
+            "Name": "helloworld",
+            "TaskTemplate": {"ContainerSpec": {"Image": "hello"}},
+            "Mode": {"Replicated": {"Replicas": 4}},
+            "EndpointSpec": {"Ports": [{"TargetPort": 8080, "PublishedPort": 8080}]}
+        }"#,
+    )?;
+    let id = ServiceId::from_random([8; 16]);
+    apply(&mut state, Operation::CreateService { id, spec })?;
+
+    // The first plan creates the tasks, the second one assigns them to nodes. A real leader
+    // generates random task ids.
+    let mut last_id = 0;
+    loop {
+        let steps = reconcile::plan(&state, NOW, &mut || {
+            last_id += 1;
+            TaskId::from_random([last_id; 16])
         });
-        let addr = [192, 168, 99, number].into();
-        swarm.apply(Operation::RegisterNode {
-            id,
-            description,
-            addr,
-            data_path_addr: None,
-        })?;
+        if steps.is_empty() {
+            break;
+        }
+        apply(&mut state, Operation::Plan { steps })?;
     }
-    let spec = Box::new(serde_json::from_str(
-        r#"{"Name": "helloworld", "TaskTemplate": {"ContainerSpec": {"Image": "hello"}}, "Mode": {"Replicated": {"Replicas": 4}},
-            "EndpointSpec": {"Ports": [{"TargetPort": 8080, "PublishedPort": 8080}]}}"#,
-    )?);
-    swarm.apply(Operation::CreateService {
-        id: ServiceId::from_random([8; 16]),
-        spec,
-    })?;
-    swarm.plan_until_nothing_is_left()?;
-    for task in swarm.state.tasks().values() {
-        let node = task.node_id.and_then(|id| swarm.state.node(id));
-        let host = node.map_or("", |node| node.description.hostname.as_str());
-        let addresses: Vec<String> = task
-            .networks
-            .iter()
-            .flat_map(|n| &n.addresses)
-            .map(ToString::to_string)
-            .collect();
-        println!(
-            "{:12} {:8} on {host} with {}",
-            task.name,
-            task.status.state,
-            addresses.join(" ")
-        );
+
+    for task in state.tasks_of(id) {
+        let node = &state.nodes()[&task.node_id.ok_or("the task has no node")?];
+        let host = node.display_name();
+        for address in task.networks.iter().flat_map(|network| &network.addresses) {
+            println!(
+                "{} {} on {host} with {address}",
+                task.name, task.status.state
+            );
+        }
     }
+
     Ok(())
 }
 
-struct Swarm {
-    state: State,
-    index: u64,
-}
+/// The first node creates the cluster, the others join it.
+fn add_node(state: &mut State, number: u8) -> Result<(), RequestError> {
+    let id = NodeId::from_random([number; 16]);
+    let addr = IpAddr::from([192, 168, 99, number]);
+    let hostname = format!("n{number}");
+    let mut node = NewNode {
+        id,
+        role: NodeRole::Worker,
+        availability: Availability::Active,
+        hostname: hostname.clone(),
+        addr: Some(addr),
+    };
 
-impl Swarm {
-    fn apply(&mut self, operation: Operation) -> Result<(), Box<dyn Error>> {
-        self.index += 1;
-        self.state.apply(
-            self.index,
-            &operation.at(Timestamp::from_millis(1_790_000_000_000)),
-        )?;
-        Ok(())
+    if number == 1 {
+        node.role = NodeRole::Manager;
+        let cluster = Box::new(Cluster::new(ClusterId::from_random([1; 16])));
+        let ingress = NetworkId::from_random([9; 16]);
+        let init = Operation::InitCluster {
+            cluster,
+            node,
+            ingress,
+        };
+        apply(state, init)?;
+    } else {
+        apply(state, Operation::JoinNode { node })?;
     }
 
-    fn plan_until_nothing_is_left(&mut self) -> Result<(), Box<dyn Error>> {
-        for round in 0..u8::MAX {
-            let mut ids = 0;
-            let mut draw = || {
-                ids += 1;
-                TaskId::from_random([round, ids, 7, 7, 7, 7, 7, 7, 7, 7, 7, 7, 7, 7, 7, 7])
-            };
-            let steps = reconcile::plan(&self.state, self.state.now(), &mut draw);
-            if steps.is_empty() {
-                break;
-            }
-            self.apply(Operation::Plan { steps })?;
-        }
-        Ok(())
-    }
+    // A node gets tasks only after it has registered with the leader.
+    let description = NodeDescription {
+        hostname,
+        ..NodeDescription::default()
+    };
+    let register = Operation::RegisterNode {
+        id,
+        description: Box::new(description),
+        addr,
+        data_path_addr: None,
+    };
+    apply(state, register)
 }
+
+/// In a real cluster, Raft replicates the command first, and then every manager applies it.
+fn apply(state: &mut State, operation: Operation) -> Result<(), RequestError> {
+    state.apply(state.index() + 1, &operation.at(NOW))?;
+    Ok(())
+}
+
+/// The crate reads no clock: each command contains its time.
+const NOW: Timestamp = Timestamp::from_millis(1_790_000_000_000);

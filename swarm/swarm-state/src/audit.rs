@@ -6,8 +6,7 @@ use std::net::IpAddr;
 use overlay_ipam::{NetworkKey, Owner, OwnerKey};
 
 use crate::State;
-use crate::apply::{DYNAMIC_PORTS, network_id, network_key, node_owner, task_owner, vip_owner};
-use crate::object::Network;
+use crate::apply::{DYNAMIC_PORTS, network_key, node_owner, task_owner, vip_owner};
 use crate::spec::PublishMode;
 
 impl State {
@@ -49,13 +48,11 @@ impl State {
     /// with the objects in both directions: each address of a node, task, container or service is a
     /// lease of that owner, and each lease belongs to an object that has the address.
     pub fn audit_addresses(&self) -> Vec<String> {
-        let mut findings: Vec<String> = self
-            .ipam
-            .audit()
-            .err()
-            .map(|error| error.to_string())
-            .into_iter()
-            .collect();
+        let mut findings = Vec::new();
+        if let Err(error) = self.ipam.audit() {
+            findings.push(error.to_string());
+        }
+
         for network in self.networks.values() {
             let key = network_key(network.id);
             if self.ipam.subnets(&key) != network.subnets {
@@ -72,6 +69,8 @@ impl State {
                 ));
             }
         }
+
+        // Each address of an object needs a lease.
         let object_addresses = self.object_addresses();
         for (network, owner, addr) in &object_addresses {
             if self.ipam.holder(network, *addr).as_ref() != Some(owner) {
@@ -80,6 +79,8 @@ impl State {
                 ));
             }
         }
+
+        // Each lease needs an object, except those that belong to the network itself.
         for key in self.ipam.networks() {
             for lease in self
                 .ipam
@@ -87,13 +88,15 @@ impl State {
                 .filter(|lease| !lease.owner.is_fixed())
             {
                 if !object_addresses.contains(&(key.clone(), lease.owner.clone(), lease.addr)) {
-                    let (owner, addr) = (lease.owner, lease.addr);
+                    let owner = lease.owner;
+                    let addr = lease.addr;
                     findings.push(format!(
                         "{owner} does not use its lease of {addr} in network {key}"
                     ));
                 }
             }
         }
+
         findings
     }
 
@@ -110,6 +113,7 @@ impl State {
                     network.subnets.len()
                 ));
             }
+
             for vni in network.vnis.iter().map(|vni| vni.get()) {
                 if let Some(other) = holders.insert(vni, name) {
                     findings.push(format!(
@@ -123,8 +127,10 @@ impl State {
                 }
             }
         }
+
         let allocated = usize::try_from(self.vnis.count()).unwrap_or(usize::MAX);
-        let (used, quarantined) = (holders.len(), self.vnis.quarantined().count());
+        let used = holders.len();
+        let quarantined = self.vnis.quarantined().count();
         if allocated != used + quarantined {
             findings.push(format!(
                 "{allocated} VNIs are allocated: {used} in use, {quarantined} in quarantine"
@@ -137,7 +143,8 @@ impl State {
         for service in self.services.values() {
             let ports = service.endpoint.ports.iter();
             for port in ports.filter(|port| port.mode() == PublishMode::Ingress) {
-                let (protocol, number) = (port.protocol(), port.published_port);
+                let protocol = port.protocol();
+                let number = port.published_port;
                 if let Some(other) = holders.insert((protocol, number), service.spec.name.as_str())
                 {
                     let name = &service.spec.name;
@@ -147,16 +154,17 @@ impl State {
                 }
             }
         }
+
         for (protocol, pool) in &self.ports {
             let ports = holders
                 .keys()
                 .filter(|(of, _)| of == protocol)
                 .map(|(_, port)| u32::from(*port));
             let published: Vec<u32> = ports.filter(|port| DYNAMIC_PORTS.contains(port)).collect();
-            let (allocated, count) = (pool.count(), published.len());
-            if u64::try_from(count) != Ok(allocated)
-                || !published.iter().all(|port| pool.contains(*port))
-            {
+            let allocated = pool.count();
+            let count = published.len();
+            let all_allocated = published.iter().all(|port| pool.contains(*port));
+            if !all_allocated || u64::try_from(count) != Ok(allocated) {
                 findings.push(format!(
                     "{allocated} {protocol} ports are allocated, {count} are published"
                 ));
@@ -172,11 +180,13 @@ impl State {
         {
             findings.push(format!("node {node} has routes, but does not exist"));
         }
+
         for (node, _) in self.ipam.nodes().filter(|(node, _)| !self.has_node(node)) {
             findings.push(format!(
                 "acknowledgements of node {node} are needed, but it does not exist"
             ));
         }
+
         for node in self
             .detached_networks
             .keys()
@@ -193,10 +203,6 @@ impl State {
             .map_or(network.as_str(), |network| network.spec.name.as_str())
     }
 
-    fn network_of(&self, key: &NetworkKey) -> Option<&Network> {
-        network_id(key).and_then(|id| self.networks.get(&id))
-    }
-
     fn has_node(&self, key: &OwnerKey) -> bool {
         key.to_string()
             .parse()
@@ -208,40 +214,35 @@ impl State {
         let mut object_addresses = BTreeSet::new();
         for node in self.nodes.values() {
             for (network, addresses) in &node.attachments {
-                object_addresses.extend(
-                    addresses
-                        .iter()
-                        .map(|net| (network_key(*network), node_owner(node.id), net.addr())),
-                );
+                let key = network_key(*network);
+                for net in addresses {
+                    object_addresses.insert((key.clone(), node_owner(node.id), net.addr()));
+                }
             }
         }
+
         let tasks = self
             .tasks
             .values()
-            .flat_map(|task| task.networks.iter().map(|at| (task.id, at)));
+            .flat_map(|task| task.networks.iter().map(|attachment| (task.id, attachment)));
         let containers = self
             .containers
             .values()
             .map(|container| (container.id, &container.attachment));
         for (id, attachment) in tasks.chain(containers) {
-            let network = network_key(attachment.network_id);
-            object_addresses.extend(
-                attachment
-                    .addresses
-                    .iter()
-                    .map(|net| (network.clone(), task_owner(id), net.addr())),
-            );
+            let key = network_key(attachment.network_id);
+            for net in &attachment.addresses {
+                object_addresses.insert((key.clone(), task_owner(id), net.addr()));
+            }
         }
+
         for service in self.services.values() {
-            let vips = service.endpoint.virtual_ips.iter();
-            object_addresses.extend(vips.map(|vip| {
-                (
-                    network_key(vip.network),
-                    vip_owner(service.id),
-                    vip.addr.addr(),
-                )
-            }));
+            for vip in &service.endpoint.virtual_ips {
+                let key = network_key(vip.network);
+                object_addresses.insert((key, vip_owner(service.id), vip.addr.addr()));
+            }
         }
+
         object_addresses
     }
 }

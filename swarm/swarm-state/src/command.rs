@@ -42,8 +42,7 @@ impl Command {
         self
     }
 
-    /// The entry of the log. It was read back, because a manager that cannot read an entry has to
-    /// stop.
+    /// Encodes the command as an entry of the log.
     ///
     /// # Errors
     ///
@@ -54,6 +53,8 @@ impl Command {
         if nesting(&json) > MAX_NESTING {
             return Err(CommandError::TooNested);
         }
+
+        // Decode the entry before it is committed: a manager that cannot read an entry has to stop.
         Self::from_json(&json)?;
         Ok(json)
     }
@@ -71,16 +72,21 @@ impl Command {
     pub fn from_json(bytes: &[u8]) -> Result<Self, CommandError> {
         let command: Self =
             serde_json::from_slice(bytes).map_err(|error| CommandError::Unknown { error })?;
+
+        // serde ignores unknown fields. To notice them, encode the command again and compare.
         let known = command.to_json();
-        if known != bytes {
-            // Either an older version has written the command, or a part of it is lost.
-            let [written, known] = [bytes, &known].map(serde_json::from_slice::<Value>);
-            if let (Ok(written), Ok(known)) = (written, known)
-                && let Some(part) = lost_part("", &written, &known)
-            {
-                return Err(CommandError::UnknownPart { part });
-            }
+        if known == bytes {
+            return Ok(command);
         }
+
+        // The bytes also differ if an older version has left out a new field. That is harmless.
+        if let Ok(written) = serde_json::from_slice::<Value>(bytes)
+            && let Ok(known) = serde_json::from_slice::<Value>(&known)
+            && let Some(part) = lost_part("", &written, &known)
+        {
+            return Err(CommandError::UnknownPart { part });
+        }
+
         Ok(command)
     }
 }
@@ -98,9 +104,13 @@ pub enum CommandError {
     TooNested,
 }
 
-/// The number of nested values in JSON.
+/// The maximum depth of nested arrays and objects in JSON.
 fn nesting(json: &[u8]) -> usize {
-    let (mut depth, mut deepest, mut in_string, mut is_escaped) = (0_usize, 0, false, false);
+    let mut depth = 0_usize;
+    let mut deepest = 0;
+    let mut in_string = false;
+    let mut is_escaped = false;
+
     for byte in json {
         match byte {
             _ if is_escaped => is_escaped = false,
@@ -114,6 +124,7 @@ fn nesting(json: &[u8]) -> usize {
             _ => {}
         }
     }
+
     deepest
 }
 
@@ -121,8 +132,8 @@ fn nesting(json: &[u8]) -> usize {
 /// levels deeper.
 const MAX_NESTING: usize = 100;
 
-/// The path of the first value in `written` that is missing or different in `known`. The values can
-/// be secret.
+/// The path of the first value in `written` that is missing or different in `known`. It contains no
+/// values, because they can be secret.
 fn lost_part(path: &str, written: &Value, known: &Value) -> Option<String> {
     match (written, known) {
         (Value::Object(written), Value::Object(known)) => {
@@ -130,7 +141,8 @@ fn lost_part(path: &str, written: &Value, known: &Value) -> Option<String> {
                 let path = format!("{path}/{key}");
                 match known.get(key) {
                     Some(known) => lost_part(&path, value, known),
-                    None => (!value.is_null()).then_some(path),
+                    None if value.is_null() => None,
+                    None => Some(path),
                 }
             })
         }
@@ -139,7 +151,8 @@ fn lost_part(path: &str, written: &Value, known: &Value) -> Option<String> {
             values
                 .find_map(|(i, (written, known))| lost_part(&format!("{path}/{i}"), written, known))
         }
-        _ => (written != known).then(|| path.to_owned()),
+        _ if written == known => None,
+        _ => Some(path.to_owned()),
     }
 }
 
@@ -203,7 +216,7 @@ pub enum Operation {
         spec: NodeSpec,
     },
     /// Replaces the networks that a node's host reaches outside of the swarm: those of its
-    /// interfaces and name servers. New subnets avoid them. At most 1,024; default routes,
+    /// interfaces and DNS servers. New subnets avoid them. At most 1,024; default routes,
     /// loopback, link-local and multicast networks are ignored.
     ReportRoutes {
         node: NodeId,
@@ -235,8 +248,8 @@ pub enum Operation {
     UnsetManager {
         node: NodeId,
     },
-    /// The node continues the cluster as its only manager, because a majority of the managers was
-    /// lost. The other managers become workers.
+    /// The node continues the cluster as its only manager, because the quorum was lost. The other
+    /// managers become workers.
     ForceNewCluster {
         node: NodeId,
         raft_id: u64,

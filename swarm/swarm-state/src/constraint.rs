@@ -36,6 +36,7 @@ pub enum ConstraintError {
 ///
 /// The text is not a constraint.
 pub fn parse_constraint(text: &str) -> Result<Constraint, ConstraintError> {
+    // If the text contains both operators, the first one separates key and value.
     let (key, equal, value) = match (text.split_once("=="), text.split_once("!=")) {
         (Some((key, value)), Some((other_key, _))) if key.len() < other_key.len() => {
             (key, true, value)
@@ -48,21 +49,24 @@ pub fn parse_constraint(text: &str) -> Result<Constraint, ConstraintError> {
             });
         }
     };
-    let (key, value) = (key.trim(), value.trim());
-    if key.is_empty()
-        || !key
-            .bytes()
-            .all(|b| b.is_ascii_alphanumeric() || b"-_./".contains(&b))
-    {
+
+    let key = key.trim();
+    let has_valid_characters = key
+        .bytes()
+        .all(|b| b.is_ascii_alphanumeric() || b"-_./".contains(&b));
+    if key.is_empty() || !has_valid_characters {
         return Err(ConstraintError::Key {
             key: key.to_owned(),
         });
     }
+
+    let value = value.trim();
     if value.is_empty() || value.contains("==") || value.contains("!=") {
         return Err(ConstraintError::Value {
             value: value.to_owned(),
         });
     }
+
     Ok(Constraint {
         key: key.to_owned(),
         equal,
@@ -103,12 +107,11 @@ impl Constraint {
 /// The value of `node.labels.x` or `engine.labels.x`: empty if the node does not have it, `None`
 /// for other keys. The name of the label is case-sensitive, the rest of the key is not. As Docker.
 pub(crate) fn label<'a>(node: &'a Node, key: &str) -> Option<&'a str> {
-    let (labels, name) = match strip_prefix_ignore_case(key, "node.labels.") {
-        Some(name) => (&node.spec.labels, name),
-        None => (
-            &node.description.engine.labels,
-            strip_prefix_ignore_case(key, "engine.labels.")?,
-        ),
+    let (labels, name) = if let Some(name) = strip_prefix_ignore_case(key, "node.labels.") {
+        (&node.spec.labels, name)
+    } else {
+        let name = strip_prefix_ignore_case(key, "engine.labels.")?;
+        (&node.description.engine.labels, name)
     };
     Some(labels.get(name).map_or("", String::as_str))
 }

@@ -52,14 +52,11 @@ impl FromStr for Id {
     type Err = IdError;
 
     fn from_str(text: &str) -> Result<Self, IdError> {
+        let is_base_36 = text
+            .bytes()
+            .all(|b| b.is_ascii_digit() || b.is_ascii_lowercase());
         match text.as_bytes().try_into() {
-            Ok(bytes)
-                if text
-                    .bytes()
-                    .all(|b| b.is_ascii_digit() || b.is_ascii_lowercase()) =>
-            {
-                Ok(Self(bytes))
-            }
+            Ok(bytes) if is_base_36 => Ok(Self(bytes)),
             Ok(_) | Err(_) => Err(IdError {
                 text: text.chars().take(64).collect(),
             }),

@@ -5,7 +5,7 @@
 //!   users, nodes ── Command ──▶ log ──▶ State::apply(index, command) ──▶ Reply | RequestError
 //!                                ▲                │
 //!                                │                ├──▶ assignment(state, node): the work of one node
-//!                 Operation::Plan ──┘                ├──▶ queries
+//!              Operation::Plan ──┘                ├──▶ queries
 //!                                ▲                ▼
 //!                                └── Leader ◀── reconcile::plan(state, now, ids)
 //! ```

@@ -44,37 +44,37 @@ impl PendingReleases {
     /// The releases that the node has to acknowledge; none if no acknowledgement of it is needed.
     pub(crate) fn of_node(state: &State, node: NodeId) -> Self {
         let mut pending = Self::default();
-        let Some((acked, known)) = state.ipam.acked_seq(&node_key(node)).zip(state.node(node))
-        else {
+        let Some(acked) = state.ipam.acked_seq(&node_key(node)) else {
             return pending;
         };
-        let now_ms = state.now.as_millis();
-        let detached = state.detached_networks.get(&node).into_iter().flatten();
-        let detached = detached.filter(|(_, detachment)| detachment.is_pending(acked, now_ms));
-        for network in known
-            .attachments
-            .keys()
-            .chain(detached.clone().map(|(network, _)| network))
-        {
-            let released =
-                state
-                    .ipam
-                    .quarantined(&network_key(*network), acked, MAX_ENTRIES_PER_KIND + 1);
-            pending
-                .addresses
-                .extend(released.into_iter().map(|released| QuarantinedAddress {
+        let Some(known) = state.node(node) else {
+            return pending;
+        };
+
+        let mut networks: Vec<NetworkId> = known.attachments.keys().copied().collect();
+        for (network, detachment) in state.detached_networks.get(&node).into_iter().flatten() {
+            if detachment.is_pending(acked, state.now.as_millis()) {
+                networks.push(*network);
+                pending.networks.push(DetachedNetwork {
                     network: *network,
+                    vnis: detachment.vnis.clone(),
+                    release_seq: detachment.release_seq,
+                });
+            }
+        }
+
+        // One entry more than the limit tells `truncate` where to cut.
+        let limit = MAX_ENTRIES_PER_KIND + 1;
+        for network in networks {
+            for released in state.ipam.quarantined(&network_key(network), acked, limit) {
+                pending.addresses.push(QuarantinedAddress {
+                    network,
                     addr: released.addr,
                     release_seq: released.quarantine.release_seq,
-                }));
+                });
+            }
         }
-        pending
-            .networks
-            .extend(detached.map(|(network, detachment)| DetachedNetwork {
-                network: *network,
-                vnis: detachment.vnis.clone(),
-                release_seq: detachment.release_seq,
-            }));
+
         pending
             .addresses
             .sort_by_key(|released| (released.release_seq, released.network, released.addr));
@@ -100,6 +100,8 @@ impl PendingReleases {
             self.addresses.retain(|released| released.release_seq < end);
             self.networks.retain(|detached| detached.release_seq < end);
         }
+
+        // The node may acknowledge only the releases that it is told about.
         let last_address = self.addresses.last().map(|released| released.release_seq);
         let last_network = self.networks.last().map(|detached| detached.release_seq);
         self.release_seq = last_address.max(last_network).unwrap_or(0);

@@ -135,7 +135,7 @@ impl State {
 
     /// The ingress network.
     pub fn ingress(&self) -> Option<&Network> {
-        crate::apply::ingress_network(self)
+        self.networks.find(&Key::Ingress).next()
     }
 
     /// All tasks of a service, by id.
@@ -165,24 +165,28 @@ impl State {
     /// The numbers of a service's tasks, as `docker service ls` shows them.
     pub fn task_counts(&self, service: &Service) -> TaskCounts {
         let mut counts = TaskCounts::default();
-        let mut desired = 0;
-        for task in self
-            .tasks_of(service.id)
-            .filter(|task| task.job_iteration == service.job_iteration())
-        {
-            counts.running +=
-                u64::from(task.status.state == TaskState::Running && task.should_run());
-            counts.completed += u64::from(task.status.state == TaskState::Complete);
-            desired += u64::from(task.should_run());
+        for task in self.tasks_of(service.id) {
+            if task.job_iteration != service.job_iteration() {
+                continue;
+            }
+            if task.should_run() {
+                counts.desired += 1;
+            }
+            if task.should_run() && task.status.state == TaskState::Running {
+                counts.running += 1;
+            }
+            if service.spec.mode.is_job() && task.status.state == TaskState::Complete {
+                counts.completed += 1;
+            }
         }
-        counts.desired = match &service.spec.mode {
-            ServiceMode::Replicated(mode) => mode.replicas.unwrap_or(1),
-            ServiceMode::ReplicatedJob(mode) => mode.max_concurrent.unwrap_or(1),
-            ServiceMode::Global(_) | ServiceMode::GlobalJob(_) => desired,
-        };
-        if !service.spec.mode.is_job() {
-            counts.completed = 0;
+
+        // Only the desired number of a global service follows from its tasks.
+        match &service.spec.mode {
+            ServiceMode::Replicated(mode) => counts.desired = mode.replicas.unwrap_or(1),
+            ServiceMode::ReplicatedJob(mode) => counts.desired = mode.max_concurrent.unwrap_or(1),
+            ServiceMode::Global(_) | ServiceMode::GlobalJob(_) => {}
         }
+
         counts
     }
 
@@ -212,6 +216,23 @@ fn named<'a, I: Copy + Ord, T: Indexed>(table: &'a Table<I, T>, name: &str) -> V
     table.find(&Key::Name(name.to_owned())).collect()
 }
 
+/// The objects whose ids start with `prefix`.
+fn with_id_prefix<'a, I, T>(table: &'a Table<I, T>, prefix: &str) -> Vec<&'a T>
+where
+    I: Display + FromStr + Ord,
+{
+    // The table is sorted by id, and the lowest id with this prefix continues with zeros.
+    let Ok(first) = format!("{prefix:0<width$}", width = Id::LEN).parse::<I>() else {
+        return Vec::new();
+    };
+
+    table
+        .from(first)
+        .take_while(|(id, _)| id.to_string().starts_with(prefix))
+        .map(|(_, object)| object)
+        .collect()
+}
+
 fn find<'a, I, T>(
     kind: ObjectKind,
     term: &str,
@@ -224,16 +245,12 @@ where
     if let Some(found) = term.parse().ok().and_then(|id: I| objects.get(&id)) {
         return Ok(found);
     }
+
     let mut found = with_name(objects);
-    if found.is_empty()
-        && !term.is_empty()
-        && let Ok(first) = format!("{term:0<width$}", width = Id::LEN).parse::<I>()
-    {
-        let with_prefix = objects
-            .from(first)
-            .take_while(|(id, _)| id.to_string().starts_with(term));
-        found = with_prefix.map(|(_, object)| object).collect();
+    if found.is_empty() && !term.is_empty() {
+        found = with_id_prefix(objects, term);
     }
+
     match found.as_slice() {
         [] => Err(RequestError::new(
             RequestErrorKind::NotFound,

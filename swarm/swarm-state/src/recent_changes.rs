@@ -27,16 +27,15 @@ impl RecentChanges {
 
     /// What has changed after the entry `index`; `None` if that is not known any more.
     pub(crate) fn after(&self, index: u64) -> Option<BTreeSet<Affected>> {
-        self.complete_after.filter(|first| *first <= index)?;
+        if index < self.complete_after? {
+            return None;
+        }
+
         let first = self
             .changes
             .partition_point(|(changed, _)| *changed <= index);
-        Some(
-            self.changes
-                .range(first..)
-                .map(|(_, affected)| *affected)
-                .collect(),
-        )
+        let changes = self.changes.range(first..);
+        Some(changes.map(|(_, affected)| *affected).collect())
     }
 }
 
@@ -54,5 +53,5 @@ impl PartialEq for RecentChanges {
 
 impl Eq for RecentChanges {}
 
-/// About 1 MiB.
+/// Maximum number of remembered changes (about 1 MiB).
 const CAPACITY: usize = 1 << 14;

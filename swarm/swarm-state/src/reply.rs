@@ -40,6 +40,46 @@ pub struct Change {
     pub details: Vec<(String, String, String)>,
 }
 
+impl Change {
+    pub(crate) fn created(kind: ObjectKind, id: impl ToString, name: &str) -> Self {
+        Self::new(kind, id, name, ChangeEvent::Created)
+    }
+
+    pub(crate) fn updated(kind: ObjectKind, id: impl ToString, name: &str) -> Self {
+        Self::new(kind, id, name, ChangeEvent::Updated)
+    }
+
+    pub(crate) fn removed(kind: ObjectKind, id: impl ToString, name: &str) -> Self {
+        Self::new(kind, id, name, ChangeEvent::Removed)
+    }
+
+    pub(crate) fn add_detail<T: ToString>(&mut self, name: &str, old: T, new: T) {
+        self.details
+            .push((name.to_owned(), old.to_string(), new.to_string()));
+    }
+
+    pub(crate) fn add_detail_if_changed<T: PartialEq + ToString>(
+        &mut self,
+        name: &str,
+        old: T,
+        new: T,
+    ) {
+        if old != new {
+            self.add_detail(name, old, new);
+        }
+    }
+
+    fn new(kind: ObjectKind, id: impl ToString, name: &str, event: ChangeEvent) -> Self {
+        Self {
+            kind,
+            id: id.to_string(),
+            name: name.to_owned(),
+            event,
+            details: Vec::new(),
+        }
+    }
+}
+
 /// The kind of an object.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "the names say it")]

@@ -12,7 +12,7 @@ use crate::object::Task;
 use crate::spec::{EndpointSpec, TaskSpec};
 use crate::table::Table;
 
-/// Tasks with the same specification. Theirs is empty here.
+/// Tasks with the same specification. The specification in each task is empty.
 #[derive(Serialize, Deserialize)]
 struct Group {
     spec: TaskSpec,
@@ -22,38 +22,44 @@ struct Group {
 
 pub(crate) fn serialize<S: Serializer>(
     table: &Table<TaskId, Task>,
-    to: S,
+    serializer: S,
 ) -> Result<S::Ok, S::Error> {
-    let (spec, endpoint_spec) = (Arc::default(), Arc::default());
     let mut tasks: Vec<&Task> = table.values().collect();
     tasks.sort_by_key(|task| (task.service_id, task.spec_version, task.id));
-    to.collect_seq(
-        tasks
-            .chunk_by(|a, b| has_same_spec(a, b))
-            .filter_map(|tasks| {
-                let first = tasks.first()?;
-                let without_spec = tasks.iter().map(|task| Task {
-                    spec: Arc::clone(&spec),
-                    endpoint_spec: Arc::clone(&endpoint_spec),
-                    ..(*task).clone()
-                });
-                Some(Group {
-                    spec: (*first.spec).clone(),
-                    endpoint_spec: (*first.endpoint_spec).clone(),
-                    tasks: without_spec.collect(),
-                })
-            }),
-    )
+
+    let groups = tasks.chunk_by(|a, b| has_same_spec(a, b));
+    serializer.collect_seq(groups.filter_map(Group::of))
 }
 
 pub(crate) fn deserialize<'de, D: Deserializer<'de>>(
-    from: D,
+    deserializer: D,
 ) -> Result<Table<TaskId, Task>, D::Error> {
-    from.deserialize_seq(TasksVisitor)
+    deserializer.deserialize_seq(TasksVisitor)
 }
 
+impl Group {
+    /// `None` if there are no tasks.
+    fn of(tasks: &[&Task]) -> Option<Self> {
+        let first = tasks.first()?;
+        let empty_spec = Arc::default();
+        let empty_endpoint_spec = Arc::default();
+        let without_spec = tasks.iter().map(|task| Task {
+            spec: Arc::clone(&empty_spec),
+            endpoint_spec: Arc::clone(&empty_endpoint_spec),
+            ..(*task).clone()
+        });
+
+        Some(Self {
+            spec: (*first.spec).clone(),
+            endpoint_spec: (*first.endpoint_spec).clone(),
+            tasks: without_spec.collect(),
+        })
+    }
+}
+
+/// This is fast: `Arc` compares the pointers first, and they are usually equal.
 fn has_same_spec(a: &Task, b: &Task) -> bool {
-    a.spec == b.spec && a.endpoint_spec == b.endpoint_spec // fast, because they usually are the same object
+    a.spec == b.spec && a.endpoint_spec == b.endpoint_spec
 }
 
 struct TasksVisitor;
@@ -66,26 +72,17 @@ impl<'de> Visitor<'de> for TasksVisitor {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut groups: A) -> Result<Self::Value, A::Error> {
-        let mut all = Vec::new();
-        while let Some(Group {
-            spec,
-            endpoint_spec,
-            tasks,
-        }) = groups.next_element()?
-        {
-            let (spec, endpoint_spec) = (Arc::new(spec), Arc::new(endpoint_spec));
-            for task in tasks {
-                let (spec, endpoint_spec) = (Arc::clone(&spec), Arc::clone(&endpoint_spec));
-                all.push((
-                    task.id,
-                    Arc::new(Task {
-                        spec,
-                        endpoint_spec,
-                        ..task
-                    }),
-                ));
+        let mut tasks = Vec::new();
+        while let Some(group) = groups.next_element::<Group>()? {
+            let spec = Arc::new(group.spec);
+            let endpoint_spec = Arc::new(group.endpoint_spec);
+            for mut task in group.tasks {
+                task.spec = Arc::clone(&spec);
+                task.endpoint_spec = Arc::clone(&endpoint_spec);
+                tasks.push((task.id, Arc::new(task)));
             }
         }
-        Ok(Table::with(all))
+
+        Ok(Table::with(tasks))
     }
 }

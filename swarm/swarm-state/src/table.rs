@@ -144,11 +144,14 @@ impl<I: Copy + Ord, T: Indexed> Table<I, T> {
     /// A table with these objects. This is faster than inserting one after the other.
     pub(crate) fn with(objects: Vec<(I, Arc<T>)>) -> Self {
         let objects: BTreeMap<I, Arc<T>> = objects.into_iter().collect();
-        let keys = objects
-            .iter()
-            .flat_map(|(id, object)| object.keys().into_iter().map(|key| (key, *id)));
-        let mut keys: Vec<(Key, I)> = keys.collect();
+
+        // A `BTreeMap` is built fastest from sorted keys.
+        let mut keys: Vec<(Key, I)> = Vec::new();
+        for (id, object) in &objects {
+            keys.extend(object.keys().into_iter().map(|key| (key, *id)));
+        }
         keys.sort_unstable();
+
         let index = keys.chunk_by(|(a, _), (b, _)| a == b).filter_map(|same| {
             let (key, first) = same.first()?;
             let ids = if same.len() == 1 {
@@ -158,6 +161,7 @@ impl<I: Copy + Ord, T: Indexed> Table<I, T> {
             };
             Some((key.clone(), ids))
         });
+
         Self {
             index: index.collect(),
             objects,
@@ -203,15 +207,21 @@ impl<I: Copy + Ord, T: Indexed> Table<I, T> {
     /// Changes an object and updates the index. `None` if the object does not exist.
     pub(crate) fn update<R>(&mut self, id: &I, edit: impl FnOnce(&mut T) -> R) -> Option<R> {
         let object = Arc::make_mut(self.objects.get_mut(id)?);
-        let (before, affected) = (object.keys(), object.affected());
+        let keys_before = object.keys();
+        let affected_before = object.affected();
+
         let result = edit(object);
-        let (after, affected_now) = (object.keys(), object.affected());
-        self.changed(affected);
-        self.changed(affected_now);
-        if before != after {
-            self.remove_keys(*id, &before);
-            self.add_keys(*id, after);
+        let keys_after = object.keys();
+        let affected_after = object.affected();
+
+        // Record both: a task that gets a node affects another one than before.
+        self.changed(affected_before);
+        self.changed(affected_after);
+        if keys_before != keys_after {
+            self.remove_keys(*id, &keys_before);
+            self.add_keys(*id, keys_after);
         }
+
         Some(result)
     }
 
@@ -248,7 +258,11 @@ impl<I: Copy + Ord, T: Indexed> Table<I, T> {
 
     fn remove_keys(&mut self, id: I, keys: &[Key]) {
         for key in keys {
-            if self.index.get_mut(key).is_some_and(|ids| ids.remove(id)) {
+            let Some(ids) = self.index.get_mut(key) else {
+                continue;
+            };
+            let is_empty = ids.remove(id);
+            if is_empty {
                 self.index.remove(key);
             }
         }
@@ -268,7 +282,9 @@ impl<I: Copy + Ord> Ids<I> {
         match self {
             Self::One(first) if *first == id => {}
             Self::One(first) => *self = Self::Several([*first, id].into()),
-            Self::Several(ids) => drop(ids.insert(id)),
+            Self::Several(ids) => {
+                ids.insert(id);
+            }
         }
     }
 
@@ -316,12 +332,10 @@ where
 {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let objects = BTreeMap::<I, T>::deserialize(deserializer)?;
-        Ok(Self::with(
-            objects
-                .into_iter()
-                .map(|(id, object)| (id, Arc::new(object)))
-                .collect(),
-        ))
+        let shared = objects
+            .into_iter()
+            .map(|(id, object)| (id, Arc::new(object)));
+        Ok(Self::with(shared.collect()))
     }
 }
 
@@ -337,7 +351,9 @@ impl Indexed for Node {
 impl Indexed for Network {
     fn keys(&self) -> Vec<Key> {
         let mut keys = vec![Key::Name(self.spec.name.clone())];
-        keys.extend(self.is_ingress().then_some(Key::Ingress));
+        if self.is_ingress() {
+            keys.push(Key::Ingress);
+        }
         keys
     }
 }
@@ -345,21 +361,17 @@ impl Indexed for Network {
 impl Indexed for Service {
     fn keys(&self) -> Vec<Key> {
         let mut keys = vec![Key::Name(self.spec.name.clone())];
-        keys.extend(
-            self.endpoint
-                .ports
-                .iter()
-                .map(|port| Key::Port(port.protocol(), port.published_port)),
-        );
-        keys.extend(
-            self.endpoint
-                .spec
-                .ingress_ports()
-                .next()
-                .map(|_| Key::Published),
-        );
+
+        for port in &self.endpoint.ports {
+            keys.push(Key::Port(port.protocol(), port.published_port));
+        }
+        if self.endpoint.spec.has_ingress_ports() {
+            keys.push(Key::Published);
+        }
+
         let networks = self.spec.task_networks().iter();
         keys.extend(networks.filter_map(|target| target.target.parse().ok().map(Key::Network)));
+
         if let Some(container) = &self.spec.task_template.container_spec {
             let secrets = container
                 .secrets
@@ -371,6 +383,7 @@ impl Indexed for Service {
                 .filter_map(|config| config.config_id.parse().ok());
             keys.extend(secrets.map(Key::Secret).chain(configs.map(Key::Config)));
         }
+
         keys
     }
 
@@ -384,19 +397,19 @@ impl Indexed for Service {
 
 impl Indexed for Task {
     fn keys(&self) -> Vec<Key> {
-        let networks = self
-            .networks
-            .iter()
-            .map(|attachment| Key::Network(attachment.network_id));
-        [
-            Key::Service(self.service_id),
-            Key::Slot(self.service_id, self.slot),
-        ]
-        .into_iter()
-        .chain(self.node_id.map(Key::Node))
-        .chain(self.is_unassigned().then_some(Key::Unassigned))
-        .chain(networks)
-        .collect()
+        let mut keys = Vec::with_capacity(4 + self.networks.len());
+        keys.push(Key::Service(self.service_id));
+        keys.push(Key::Slot(self.service_id, self.slot));
+        if let Some(node) = self.node_id {
+            keys.push(Key::Node(node));
+        }
+        if self.is_unassigned() {
+            keys.push(Key::Unassigned);
+        }
+        for attachment in &self.networks {
+            keys.push(Key::Network(attachment.network_id));
+        }
+        keys
     }
 
     fn affected(&self) -> Affected {

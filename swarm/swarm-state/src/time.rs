@@ -35,6 +35,11 @@ impl Timestamp {
         Self(millis.saturating_mul(1_000_000))
     }
 
+    /// From a time of the allocator, in milliseconds since 1970.
+    pub(crate) fn from_unsigned_millis(millis: u64) -> Option<Self> {
+        i64::try_from(millis).ok().map(Self::from_millis)
+    }
+
     /// Nanoseconds since 1970.
     pub const fn as_nanos(self) -> i64 {
         self.0
@@ -48,10 +53,8 @@ impl Timestamp {
     /// This time plus `duration`; saturates in the year 2262.
     #[must_use]
     pub fn plus(self, duration: Duration) -> Self {
-        Self(
-            self.0
-                .saturating_add(i64::try_from(duration.as_nanos()).unwrap_or(i64::MAX)),
-        )
+        let nanos = i64::try_from(duration.as_nanos()).unwrap_or(i64::MAX);
+        Self(self.0.saturating_add(nanos))
     }
 
     /// The time from `earlier` to this one; zero if `earlier` is later.

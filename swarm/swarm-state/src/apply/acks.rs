@@ -27,24 +27,31 @@ impl State {
     /// The leader commits a result at most once per second, so the log grows slowly, and only while
     /// something is in quarantine.
     pub fn acks_to_commit(&self, sent: &BTreeMap<NodeId, u64>) -> BTreeMap<NodeId, u64> {
-        let Some(first) = self.ipam.first_quarantined_seq_of_all() else {
+        let Some(first_quarantined) = self.ipam.first_quarantined_seq_of_all() else {
             return BTreeMap::new();
         };
+
         let mut useful = BTreeMap::new();
         for node in self.ready_nodes() {
             let acked = self.ipam.acked_seq(&node_key(node)).unwrap_or(0);
+
+            // A node cannot acknowledge a release that has not happened.
             let sent = sent
                 .get(&node)
                 .copied()
                 .unwrap_or(0)
                 .min(self.ipam.release_seq());
-            if self.effective_ack(node, acked.max(sent)) < first {
-                return BTreeMap::new(); // nothing becomes free without this node
+
+            // Nothing becomes free without this node, so the entry would be useless.
+            if self.effective_ack(node, acked.max(sent)) < first_quarantined {
+                return BTreeMap::new();
             }
+
             if sent > acked {
                 useful.insert(node, sent);
             }
         }
+
         useful
     }
 
@@ -62,7 +69,7 @@ impl State {
         reason = "few operations change the set of ready nodes"
     )]
     pub(super) fn update_release_acks(&mut self, operation: &Operation, release_seq_before: u64) {
-        let changed = match operation {
+        let acks_changed = match operation {
             Operation::InitCluster { .. }
             | Operation::RegisterNode { .. }
             | Operation::SetNodeStatus { .. }
@@ -78,34 +85,34 @@ impl State {
             }
             _ => false,
         };
-        if changed || self.ipam.release_seq() != release_seq_before {
+
+        if acks_changed || self.ipam.release_seq() != release_seq_before {
             self.ack_for_unaffected_nodes();
         }
     }
 
+    /// Ends the quarantines whose time is over.
     pub(super) fn tick(&mut self) {
-        let _ = self.ipam.apply(self.now.as_millis(), &IpamCommand::Tick); // cannot fail
+        self.apply_to_ipam(&IpamCommand::Tick);
     }
 
     /// The node is attached to the network again.
     pub(super) fn cancel_detachment(&mut self, node: NodeId, network: NetworkId) {
-        if let Some(detached) = self.detached_networks.get_mut(&node) {
-            detached.remove(&network);
-            if detached.is_empty() {
-                self.detached_networks.remove(&node);
-            }
+        let Some(detached) = self.detached_networks.get_mut(&node) else {
+            return;
+        };
+
+        detached.remove(&network);
+        if detached.is_empty() {
+            self.detached_networks.remove(&node);
         }
     }
 
     /// The network was detached from the node with the last release.
     pub(super) fn record_detachment(&mut self, node: NodeId, network: NetworkId, vnis: &[Vni]) {
-        let free_at_ms = self
-            .quarantine_clock()
-            .now_ms
-            .saturating_add(self.ipam.config().quarantine.subnet_ms);
         let detachment = Detachment {
             release_seq: self.ipam.release_seq(),
-            free_at_ms,
+            free_at_ms: self.subnet_quarantine_end_ms(),
             vnis: vnis.to_vec(),
         };
         self.detached_networks
@@ -117,19 +124,28 @@ impl State {
     /// Records the removal of a network for all nodes that can still use it.
     pub(super) fn detach_network_from_all(&mut self, network: NetworkId, vnis: &[Vni]) {
         let attached = self.nodes.find(&Key::Network(network));
-        let detached = self
-            .detached_networks
-            .iter()
-            .filter(|(_, networks)| networks.contains_key(&network));
-        let nodes: Vec<NodeId> = attached
-            .map(|node| node.id)
-            .chain(detached.map(|(node, _)| *node))
-            .collect();
+        let mut nodes: Vec<NodeId> = attached.map(|node| node.id).collect();
+
+        // A node that has left the network and has not acknowledged it can still use the VNIs.
+        for (node, detached) in &self.detached_networks {
+            if detached.contains_key(&network) {
+                nodes.push(*node);
+            }
+        }
+
         for node in nodes {
             self.record_detachment(node, network, vnis);
         }
     }
 
+    /// The time at which the quarantine of a subnet or VNI ends if it is released now.
+    pub(super) fn subnet_quarantine_end_ms(&self) -> u64 {
+        let duration_ms = self.ipam.config().quarantine.subnet_ms;
+        self.quarantine_clock().now_ms.saturating_add(duration_ms)
+    }
+
+    /// The allocator's clock at the time of the state. Its own time advances only with its
+    /// commands.
     pub(super) fn quarantine_clock(&self) -> QuarantineClock {
         let clock = self.ipam.quarantine_clock();
         QuarantineClock {
@@ -142,24 +158,29 @@ impl State {
     /// the set has changed.
     fn update_ack_nodes(&mut self) -> bool {
         let ready_nodes: Vec<OwnerKey> = self.ready_nodes().map(node_key).collect();
-        let changed = ready_nodes.len() != self.ipam.nodes().count()
-            || ready_nodes
-                .iter()
-                .any(|node| self.ipam.acked_seq(node).is_none());
-        if changed {
-            let command = IpamCommand::SetNodes { nodes: ready_nodes };
-            let _ = self.ipam.apply(self.now.as_millis(), &command); // cannot fail
+        let has_new_node = ready_nodes
+            .iter()
+            .any(|node| self.ipam.acked_seq(node).is_none());
+        if !has_new_node && ready_nodes.len() == self.ipam.nodes().count() {
+            return false;
         }
-        changed
+
+        self.apply_to_ipam(&IpamCommand::SetNodes { nodes: ready_nodes });
+        true
     }
 
     /// Acknowledges releases for nodes that have never used what was released. Has no effect while
     /// one node blocks all releases.
     fn ack_for_unaffected_nodes(&mut self) {
-        if self.ipam.quarantine_clock().acked_seq == self.ipam.release_seq()
-            || self
-                .blocking_node
-                .is_some_and(|node| self.blocks_releases(node))
+        let all_acknowledged = self.ipam.quarantine_clock().acked_seq == self.ipam.release_seq();
+        if all_acknowledged {
+            return;
+        }
+
+        // Check the last blocking node first, so that most releases need no scan of all nodes.
+        if self
+            .blocking_node
+            .is_some_and(|node| self.blocks_releases(node))
         {
             return;
         }
@@ -168,6 +189,7 @@ impl State {
         if self.blocking_node.is_some() {
             return;
         }
+
         let ready_nodes: Vec<NodeId> = self.ready_nodes().collect();
         for node in ready_nodes {
             let key = node_key(node);
@@ -177,23 +199,23 @@ impl State {
                 self.ack(key, effective);
             }
         }
+
         self.drop_finished_detachments();
     }
 
     /// Whether nothing can be freed before this node has acknowledged more.
     fn blocks_releases(&self, node: NodeId) -> bool {
-        let acked = self.ipam.acked_seq(&node_key(node));
-        acked.is_some_and(|acked| {
-            self.effective_ack(node, acked) <= self.ipam.quarantine_clock().acked_seq
-        })
+        let Some(acked) = self.ipam.acked_seq(&node_key(node)) else {
+            return false;
+        };
+        self.effective_ack(node, acked) <= self.ipam.quarantine_clock().acked_seq
     }
 
     /// Deletes detachments that are acknowledged or whose quarantine is over.
     fn drop_finished_detachments(&mut self) {
         let now_ms = self.quarantine_clock().now_ms;
-        let ipam = &self.ipam;
         self.detached_networks.retain(|node, networks| {
-            let acked = ipam.acked_seq(&node_key(*node)).unwrap_or(0);
+            let acked = self.ipam.acked_seq(&node_key(*node)).unwrap_or(0);
             networks.retain(|_, detachment| detachment.is_pending(acked, now_ms));
             !networks.is_empty()
         });
@@ -203,39 +225,41 @@ impl State {
     /// acknowledged `acked`.
     fn effective_ack(&self, node: NodeId, acked: u64) -> u64 {
         let now_ms = self.quarantine_clock().now_ms;
-        let detached = self.detached_networks.get(&node).into_iter().flatten();
-        let detached = detached.filter(|(_, detachment)| detachment.is_pending(acked, now_ms));
+        let detached = self
+            .detached_networks
+            .get(&node)
+            .into_iter()
+            .flatten()
+            .filter(|(_, detachment)| detachment.is_pending(acked, now_ms));
+
+        // The node can know the addresses of its present networks, and of those that it has left
+        // without an acknowledgement. Releases in other networks do not concern it.
         let attached = self
             .nodes
             .get(&node)
             .into_iter()
             .flat_map(|node| node.attachments.keys());
-        let quarantined = attached
-            .chain(detached.clone().map(|(network, _)| network))
-            .filter_map(|network| {
-                self.ipam
-                    .first_quarantined_seq(&network_key(*network), acked)
-            });
-        let first = quarantined
-            .chain(detached.map(|(_, detachment)| detachment.release_seq))
-            .min();
-        first.map_or(self.ipam.release_seq(), |release_seq| {
-            release_seq.saturating_sub(1)
-        })
+        let networks = attached.chain(detached.clone().map(|(network, _)| network));
+        let address_releases = networks.filter_map(|network| {
+            self.ipam
+                .first_quarantined_seq(&network_key(*network), acked)
+        });
+        let network_releases = detached.map(|(_, detachment)| detachment.release_seq);
+
+        match address_releases.chain(network_releases).min() {
+            Some(first_unacknowledged) => first_unacknowledged.saturating_sub(1),
+            None => self.ipam.release_seq(),
+        }
     }
 
     fn ready_nodes(&self) -> impl Iterator<Item = NodeId> {
-        let ready_nodes = self
-            .nodes
+        self.nodes
             .values()
-            .filter(|node| node.status.state == NodeState::Ready);
-        ready_nodes.map(|node| node.id)
+            .filter(|node| node.status.state == NodeState::Ready)
+            .map(|node| node.id)
     }
 
     fn ack(&mut self, node: OwnerKey, release_seq: u64) {
-        let _ = self.ipam.apply(
-            self.now.as_millis(),
-            &IpamCommand::Ack { node, release_seq },
-        ); // cannot fail
+        self.apply_to_ipam(&IpamCommand::Ack { node, release_seq });
     }
 }

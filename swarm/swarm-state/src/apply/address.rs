@@ -1,6 +1,7 @@
 //! Addresses of tasks, nodes and services: requests to the allocator.
 
 use std::collections::BTreeSet;
+use std::fmt::Display;
 use std::net::IpAddr;
 
 use ipnet::IpNet;
@@ -24,19 +25,27 @@ impl State {
         if requests.is_empty() {
             return Ok(Vec::new());
         }
-        match self
-            .ipam
-            .apply(self.now.as_millis(), &IpamCommand::Acquire { requests })?
-        {
+
+        let command = IpamCommand::Acquire { requests };
+        match self.ipam.apply(self.now.as_millis(), &command)? {
             IpamReply::Leases(leases) => Ok(leases),
             IpamReply::Subnets(_) | IpamReply::Done => Ok(Vec::new()),
         }
     }
 
     /// Checks whether all requested addresses are free.
-    pub(super) fn check_available(&self, requests: Vec<AddressRequest>) -> Result<(), IpamError> {
+    pub(crate) fn check_available(
+        &self,
+        now: Timestamp,
+        requests: Vec<AddressRequest>,
+    ) -> Result<(), IpamError> {
         self.ipam
-            .check(self.now.as_millis(), &IpamCommand::Acquire { requests })
+            .check(now.as_millis(), &IpamCommand::Acquire { requests })
+    }
+
+    /// Applies a command that the allocator cannot refuse, or whose refusal leaves nothing to do.
+    pub(super) fn apply_to_ipam(&mut self, command: &IpamCommand) {
+        let _ = self.ipam.apply(self.now.as_millis(), command);
     }
 
     /// The text of an error for users, with the network's name and the time at which an address
@@ -62,55 +71,54 @@ impl State {
             }
             _ => return error.to_string(),
         };
-        let known = network_id(key).and_then(|id| self.networks.get(&id));
-        let text = match (error, free_at_ms) {
-            (
-                IpamError::Quarantined {
-                    addr,
-                    network,
-                    next_free,
-                    ..
-                },
-                _,
-            ) => {
-                let hint = next_free
-                    .map(|free| format!("; {free} is free"))
-                    .unwrap_or_default();
-                format!("{addr} in network {network} was released recently{hint}")
+
+        let mut text = match error {
+            IpamError::Quarantined {
+                addr, next_free, ..
+            } => {
+                let hint = free_hint(*next_free);
+                format!("{addr} in network {key} was released recently{hint}")
             }
             _ => error.to_string(),
         };
-        let text = known.map_or_else(
-            || text.clone(),
-            |known| text.replace(key.as_str(), &known.spec.name),
-        );
-        let free_at = free_at_ms
-            .and_then(|free_at| i64::try_from(free_at).ok())
-            .map(Timestamp::from_millis);
-        let hint = free_at.map(|at| {
-            format!("; it is free again at {at}, or when all nodes have acknowledged its release")
-        });
-        text + &hint.unwrap_or_default()
+
+        // The allocator knows only the network's id.
+        if let Some(network) = self.network_of(key) {
+            text = text.replace(key.as_str(), &network.spec.name);
+        }
+
+        if let Some(at) = free_at_ms.and_then(Timestamp::from_unsigned_millis) {
+            text += &format!(
+                "; it is free again at {at}, or when all nodes have acknowledged its release"
+            );
+        }
+
+        text
+    }
+
+    /// The network that a key of the allocator stands for.
+    pub(crate) fn network_of(&self, key: &NetworkKey) -> Option<&Network> {
+        self.network(network_id(key)?)
     }
 
     /// Releases the owner's addresses in one network.
     pub(super) fn release(&mut self, network: NetworkId, owner: Owner) {
         let network = network_key(network);
-        if let Some(lease) = self.ipam.lease(&network, &owner) {
-            let command = IpamCommand::Release {
-                network,
-                owner,
-                generation: lease.generation,
-            };
-            let _ = self.ipam.apply(self.now.as_millis(), &command); // cannot fail
-        }
+        let Some(lease) = self.ipam.lease(&network, &owner) else {
+            return;
+        };
+
+        let command = IpamCommand::Release {
+            network,
+            owner,
+            generation: lease.generation,
+        };
+        self.apply_to_ipam(&command);
     }
 
     /// Releases the owner's addresses in all networks.
     pub(super) fn release_all(&mut self, owner: Owner) {
-        let _ = self
-            .ipam
-            .apply(self.now.as_millis(), &IpamCommand::ReleaseOwner { owner }); // cannot fail
+        self.apply_to_ipam(&IpamCommand::ReleaseOwner { owner });
     }
 
     /// Requests for the virtual IPs of a service, one per network, the ingress network first.
@@ -118,6 +126,7 @@ impl State {
         if service.spec.endpoint().mode() == EndpointMode::Dnsrr {
             return Vec::new();
         }
+
         let owner = vip_owner(service.id);
         task_networks(self, service)
             .iter()
@@ -144,11 +153,13 @@ impl State {
         let Some(known) = self.nodes.get(&node) else {
             return Vec::new();
         };
-        let missing = networks
-            .iter()
-            .filter(|network| !known.attachments.contains_key(network));
+
         let owner = node_owner(node);
-        missing.map(|network| request(*network, &owner)).collect()
+        networks
+            .iter()
+            .filter(|network| !known.attachments.contains_key(network))
+            .map(|network| request(*network, &owner))
+            .collect()
     }
 
     /// Stores the leases of a node in the node. Returns whether there were any; leases of other
@@ -168,7 +179,7 @@ impl State {
         if own.is_empty() {
             return false;
         }
-        let (index, now) = (self.index, self.now);
+
         self.nodes.update(&node, |known| {
             for network in networks {
                 let addresses = addresses_in(&own, *network);
@@ -176,11 +187,13 @@ impl State {
                     known.attachments.insert(*network, addresses);
                 }
             }
-            known.meta.update(index, now);
+            known.meta.update(self.index, self.now);
         });
+
         for network in networks {
             self.cancel_detachment(node, *network);
         }
+
         true
     }
 
@@ -190,32 +203,33 @@ impl State {
         let Some(known) = self.nodes.get(&node) else {
             return false;
         };
-        let tasks = self.tasks_on(node).filter(|task| !task.has_ended());
-        let containers = self.containers.find(&Key::Node(node));
-        let used: BTreeSet<NetworkId> = tasks
-            .flat_map(|task| &task.networks)
-            .chain(containers.map(|container| &container.attachment))
-            .map(|attachment| attachment.network_id)
-            .chain(ingress_network(self).map(|network| network.id))
-            .collect();
+
+        // Every node is a part of the routing mesh, so it stays in the ingress network.
+        let mut used = BTreeSet::new();
+        if let Some(ingress) = self.ingress() {
+            used.insert(ingress.id);
+        }
+        for task in self.tasks_on(node).filter(|task| !task.has_ended()) {
+            used.extend(task.networks.iter().map(|attachment| attachment.network_id));
+        }
+        for container in self.containers.find(&Key::Node(node)) {
+            used.insert(container.attachment.network_id);
+        }
+
         let attached = known.attachments.keys().copied();
         let unused: Vec<NetworkId> = attached.filter(|network| !used.contains(network)).collect();
         for network in &unused {
+            // Release first: the detachment records the sequence number of this release.
             self.release(*network, node_owner(node));
             self.record_detachment(node, *network, &[]);
-            let (index, now) = (self.index, self.now);
             self.nodes.update(&node, |known| {
                 known.attachments.remove(network);
-                known.meta.update(index, now);
+                known.meta.update(self.index, self.now);
             });
         }
+
         !unused.is_empty()
     }
-}
-
-/// The ingress network, if there is one.
-pub(crate) fn ingress_network(state: &State) -> Option<&Network> {
-    state.networks.find(&Key::Ingress).next()
 }
 
 /// Requests for the addresses of a task.
@@ -227,20 +241,23 @@ pub(crate) fn task_requests(state: &State, service: &Service, task: TaskId) -> V
         .collect()
 }
 
-/// The same, and one address for a node in each network that no node is attached to: the task's
-/// node will need it.
+/// The same, and one address for a node in each network that no node is attached to. Otherwise
+/// tasks could take all addresses of a network, and no node could run them.
 pub(crate) fn task_and_node_requests(
     state: &State,
     service: &Service,
     task: TaskId,
 ) -> Vec<AddressRequest> {
     let mut requests = task_requests(state, service, task);
+
+    // These requests are only checked, so the owner can be a placeholder.
     let owner = Owner::Node(OwnerKey::new("the first node"));
     for network in task_networks(state, service) {
         if state.nodes.find(&Key::Network(network.id)).next().is_none() {
             requests.push(request(network.id, &owner));
         }
     }
+
     requests
 }
 
@@ -255,26 +272,30 @@ pub(super) struct TaskNetwork {
 /// publishes a port.
 pub(super) fn task_networks(state: &State, service: &Service) -> Vec<TaskNetwork> {
     let mut networks = Vec::new();
-    if service.spec.endpoint().ingress_ports().next().is_some() {
-        networks.extend(ingress_network(state).map(|ingress| TaskNetwork {
+    if service.spec.endpoint().has_ingress_ports()
+        && let Some(ingress) = state.ingress()
+    {
+        networks.push(TaskNetwork {
             id: ingress.id,
             aliases: Vec::new(),
-        }));
+        });
     }
+
     for target in service.spec.task_networks() {
-        match target.target.parse::<NetworkId>() {
-            Ok(id)
-                if state.networks.contains_key(&id)
-                    && !networks.iter().any(|network| network.id == id) =>
-            {
-                networks.push(TaskNetwork {
-                    id,
-                    aliases: target.aliases.clone(),
-                });
-            }
-            Ok(_) | Err(_) => {} // removed in the meantime
+        // The target `host` is no overlay network.
+        let Ok(id) = target.target.parse::<NetworkId>() else {
+            continue;
+        };
+
+        let is_duplicate = networks.iter().any(|network| network.id == id);
+        if state.networks.contains_key(&id) && !is_duplicate {
+            networks.push(TaskNetwork {
+                id,
+                aliases: target.aliases.clone(),
+            });
         }
     }
+
     networks
 }
 
@@ -300,16 +321,22 @@ pub(super) fn attachments(networks: Vec<TaskNetwork>, leases: &[Lease]) -> Vec<A
 pub(super) fn virtual_ips(state: &State, leases: &[Lease]) -> Vec<VirtualIp> {
     let mut virtual_ips = Vec::new();
     for lease in leases {
-        if let Some(network) =
-            network_id(&lease.network).filter(|id| state.networks.contains_key(id))
-        {
+        if let Some(network) = state.network_of(&lease.network) {
             virtual_ips.push(VirtualIp {
-                network,
+                network: network.id,
                 addr: net_of(lease),
             });
         }
     }
     virtual_ips
+}
+
+/// The end of an error's text that names a free address or subnet, if there is one.
+pub(super) fn free_hint(next_free: Option<impl Display>) -> String {
+    match next_free {
+        Some(free) => format!("; {free} is free"),
+        None => String::new(),
+    }
 }
 
 fn request(network: NetworkId, owner: &Owner) -> AddressRequest {
@@ -324,8 +351,7 @@ pub(crate) fn network_key(network: NetworkId) -> NetworkKey {
     NetworkKey::new(network.as_str())
 }
 
-/// The network that a key of the allocator stands for.
-pub(crate) fn network_id(key: &NetworkKey) -> Option<NetworkId> {
+fn network_id(key: &NetworkKey) -> Option<NetworkId> {
     key.as_str().parse().ok()
 }
 
@@ -346,10 +372,11 @@ pub(crate) fn task_owner(task: TaskId) -> Owner {
 }
 
 fn addresses_in(leases: &[Lease], network: NetworkId) -> Vec<IpNet> {
-    let here = leases
+    leases
         .iter()
-        .filter(|lease| lease.network.as_str() == network.as_str());
-    here.map(net_of).collect()
+        .filter(|lease| lease.network.as_str() == network.as_str())
+        .map(net_of)
+        .collect()
 }
 
 fn net_of(lease: &Lease) -> IpNet {

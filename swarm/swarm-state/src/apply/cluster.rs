@@ -7,12 +7,12 @@ use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use overlay_ipam::{Command as IpamCommand, Ipam, IpamError, PoolSpec, QuarantineTimes};
 
 use super::keys::no_random_bytes;
-use super::{change, check_version, invalid_argument};
+use super::{check_version, failed_precondition, invalid_argument, no_swarm};
 use crate::object::{Cluster, GossipKey, JoinTokens, KeyBytes, KeyRotation, Meta, RootCa};
 use crate::spec::{IpamSpec, NetworkSpec, NodeRole, SwarmSpec};
 use crate::{
-    Change, ChangeEvent, ClusterId, NetworkId, NewNode, ObjectKind, ReplyValue, RequestError,
-    RequestErrorKind, State,
+    Change, ClusterId, NetworkId, NewNode, ObjectKind, ReplyValue, RequestError, RequestErrorKind,
+    State,
 };
 
 impl State {
@@ -29,39 +29,35 @@ impl State {
                 ALREADY_IN_SWARM,
             ));
         }
-        let pools = pools(cluster)?;
+
+        let ipam_config = overlay_ipam::Config {
+            pools: pools(cluster)?,
+            quarantine: QUARANTINE,
+        };
+
+        // Build a new state and keep it only if all steps succeed.
         let mut next = Self {
             index: self.index,
             now: self.now,
+            cluster: Some(Cluster {
+                meta: Meta::new(self.index, self.now),
+                spec: cluster.spec.clone().with_defaults(),
+                ..cluster.clone()
+            }),
+            gossip_rotation: KeyRotation::idle(self.now),
+            ipam: Ipam::new(ipam_config).map_err(invalid_pool)?,
             ..Self::new()
         };
-        next.ipam = Ipam::new(overlay_ipam::Config {
-            pools,
-            quarantine: QUARANTINE,
-        })
-        .map_err(invalid_pool)?;
-        let mut created = Vec::new();
-        let spec = cluster.spec.clone().with_defaults();
-        next.cluster = Some(Cluster {
-            meta: Meta::new(self.index, self.now),
-            spec,
-            ..cluster.clone()
-        });
-        created.push(change(
-            ObjectKind::Cluster,
-            cluster.id,
-            "default",
-            ChangeEvent::Created,
-        ));
+        let mut created = vec![Change::created(ObjectKind::Cluster, cluster.id, "default")];
+
+        // The ingress network comes first, because a node gets its address there when it joins.
         next.create_network(&mut created, ingress, &ingress_spec(), None)?;
-        next.gossip_rotation = KeyRotation::idle(self.now);
-        next.join_node(
-            &mut created,
-            &NewNode {
-                role: NodeRole::Manager,
-                ..node.clone()
-            },
-        )?;
+        let manager = NewNode {
+            role: NodeRole::Manager,
+            ..node.clone()
+        };
+        next.join_node(&mut created, &manager)?;
+
         *self = next;
         changes.append(&mut created);
         Ok(ReplyValue::Done)
@@ -79,12 +75,15 @@ impl State {
         if is_locked && random.is_none() {
             return Err(no_random_bytes());
         }
+
         self.change_cluster(changes, Some(version), |cluster| {
-            cluster.unlock_key = cluster
-                .unlock_key
-                .take()
-                .or_else(|| random.cloned())
-                .filter(|_| is_locked);
+            // A cluster that stays locked keeps its key: the operator has written it down.
+            if !is_locked {
+                cluster.unlock_key = None;
+            } else if cluster.unlock_key.is_none() {
+                cluster.unlock_key = random.cloned();
+            }
+
             cluster.spec = spec.clone().with_defaults();
             if let Some(tokens) = tokens {
                 cluster.tokens = tokens.clone();
@@ -98,24 +97,18 @@ impl State {
         changes: &mut Vec<Change>,
         random: Option<&KeyBytes>,
     ) -> Result<ReplyValue, RequestError> {
-        let Some(cluster) = self
-            .cluster
-            .as_mut()
-            .filter(|cluster| cluster.unlock_key.is_some())
-        else {
+        let cluster = self.cluster.as_mut().ok_or_else(no_swarm)?;
+        if cluster.unlock_key.is_none() {
             let text = "managers are not locked: there is no unlock key";
-            return Err(RequestError::rpc(
-                RequestErrorKind::FailedPrecondition,
-                text,
-            ));
-        };
+            return Err(failed_precondition(text));
+        }
+
         cluster.unlock_key = Some(random.cloned().ok_or_else(no_random_bytes)?);
         cluster.meta.update(self.index, self.now);
-        changes.push(change(
+        changes.push(Change::updated(
             ObjectKind::Cluster,
             cluster.id,
             &cluster.spec.name,
-            ChangeEvent::Updated,
         ));
         Ok(ReplyValue::Done)
     }
@@ -125,10 +118,9 @@ impl State {
         changes: &mut Vec<Change>,
         keys: &[GossipKey],
     ) -> Result<ReplyValue, RequestError> {
-        let done =
-            self.change_cluster(changes, None, |cluster| cluster.gossip_keys = keys.to_vec())?;
+        self.change_cluster(changes, None, |cluster| cluster.gossip_keys = keys.to_vec())?;
         self.gossip_rotation = KeyRotation::idle(self.now);
-        Ok(done)
+        Ok(ReplyValue::Done)
     }
 
     pub(super) fn start_root_rotation(
@@ -139,11 +131,10 @@ impl State {
         if let Some(cluster) = &mut self.cluster {
             cluster.root_ca.successor = Some(Box::new(successor.clone()));
             cluster.meta.update(self.index, self.now);
-            changes.push(change(
+            changes.push(Change::updated(
                 ObjectKind::Cluster,
                 cluster.id,
                 &cluster.spec.name,
-                ChangeEvent::Updated,
             ));
         }
         ReplyValue::Done
@@ -155,48 +146,45 @@ impl State {
         certificate: &str,
         tokens: &JoinTokens,
     ) -> Result<ReplyValue, RequestError> {
-        let successor = self
-            .cluster
-            .as_ref()
-            .and_then(|cluster| cluster.root_ca.successor.clone());
-        let Some(successor) = successor.filter(|successor| successor.certificate == certificate)
-        else {
-            let text = "the certificate authority is not being replaced by this one";
-            return Err(RequestError::rpc(
-                RequestErrorKind::FailedPrecondition,
-                text,
-            ));
+        let cluster = self.cluster.as_ref().ok_or_else(no_swarm)?;
+        let successor = match &cluster.root_ca.successor {
+            Some(successor) if successor.certificate == certificate => successor.clone(),
+            Some(_) | None => {
+                let text = "the certificate authority is not being replaced by this one";
+                return Err(failed_precondition(text));
+            }
         };
+
         // Changes the version of the specification: updates that contain the present tokens must
         // fail.
         self.change_cluster(changes, None, |cluster| {
             cluster.root_ca = *successor;
             cluster.tokens = tokens.clone();
         })?;
+
+        // Former managers know the keys of the networks and of the gossip, too.
         self.revoke_keys();
         Ok(ReplyValue::Done)
     }
 
+    /// Edits the cluster as a change of its specification. Checks `version` if there is one.
     fn change_cluster(
         &mut self,
         changes: &mut Vec<Change>,
         version: Option<u64>,
         edit: impl FnOnce(&mut Cluster),
     ) -> Result<ReplyValue, RequestError> {
-        let Some(cluster) = &mut self.cluster else {
-            return Err(RequestError::new(
-                RequestErrorKind::Unavailable,
-                super::NO_SWARM,
-            ));
-        };
-        check_version(version.unwrap_or(cluster.meta.version), cluster.meta)?;
+        let cluster = self.cluster.as_mut().ok_or_else(no_swarm)?;
+        if let Some(version) = version {
+            check_version(version, cluster.meta)?;
+        }
+
         edit(cluster);
         cluster.meta.update_spec(self.index, self.now);
-        changes.push(change(
+        changes.push(Change::updated(
             ObjectKind::Cluster,
             cluster.id,
             &cluster.spec.name,
-            ChangeEvent::Updated,
         ));
         Ok(ReplyValue::Done)
     }
@@ -226,6 +214,7 @@ fn pools(cluster: &Cluster) -> Result<Vec<PoolSpec>, RequestError> {
         );
         return Err(invalid_argument(text));
     }
+
     let mut pools: Vec<PoolSpec> = Vec::new();
     for base in &cluster.default_pools {
         let subnet_len = if base.addr().is_ipv4() {
@@ -237,11 +226,14 @@ fn pools(cluster: &Cluster) -> Result<Vec<PoolSpec>, RequestError> {
             let text = format!("invalid default address pool {base}: longer than /{subnet_len}");
             return Err(invalid_argument(text));
         }
+
         pools.push(PoolSpec {
             base: base.trunc(),
             subnet_len,
         });
     }
+
+    // Each IP version needs a pool.
     if !pools.iter().any(|pool| pool.base.addr().is_ipv4()) {
         pools.push(PoolSpec {
             base: IpNet::V4(Ipv4Net::new_assert([10, 0, 0, 0].into(), 8)),
@@ -254,6 +246,8 @@ fn pools(cluster: &Cluster) -> Result<Vec<PoolSpec>, RequestError> {
             subnet_len: 64,
         });
     }
+
+    // Refuse pools from which no network can be created, with an error that names the pools.
     let config = overlay_ipam::Config {
         pools: pools.clone(),
         ..overlay_ipam::Config::default()
@@ -266,6 +260,7 @@ fn pools(cluster: &Cluster) -> Result<Vec<PoolSpec>, RequestError> {
     Ipam::new(config)
         .and_then(|trial| trial.check(0, &command))
         .map_err(invalid_pool)?;
+
     Ok(pools)
 }
 

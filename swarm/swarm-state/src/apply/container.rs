@@ -1,14 +1,14 @@
 //! Containers outside of services, in attachable networks.
 
-use overlay_ipam::{AddressRequest, Lease};
+use overlay_ipam::AddressRequest;
 
 use super::address::{TaskNetwork, attachments, network_key, task_owner};
-use super::{change, not_found};
+use super::not_found;
 use crate::object::{AttachedContainer, Meta};
 use crate::table::Key;
 use crate::{
-    AttachContainer, Change, ChangeEvent, NodeId, ObjectKind, ReplyValue, RequestError,
-    RequestErrorKind, State, TaskId,
+    AttachContainer, Change, NodeId, ObjectKind, ReplyValue, RequestError, RequestErrorKind, State,
+    TaskId,
 };
 
 impl State {
@@ -33,25 +33,26 @@ impl State {
             let text = format!("task {} already exists", attach.id);
             return Err(RequestError::rpc(RequestErrorKind::AlreadyExists, text));
         }
-        let (network, owner) = (network_key(attach.network), task_owner(attach.id));
+
+        // One request for the container and its node, so that both get an address or none does.
+        let owner = task_owner(attach.id);
         let mut requests = vec![AddressRequest {
-            network,
+            network: network_key(attach.network),
             owner: owner.clone(),
             addr: attach.address,
         }];
         requests.extend(self.node_requests(attach.node, &[attach.network]));
-        let leases = self.acquire(requests).map_err(|error| {
-            let (container, reason) = (&attach.name, self.describe(&error));
+        let mut leases = self.acquire(requests).map_err(|error| {
+            let container = &attach.name;
+            let reason = self.describe(&error);
             let text = format!(
                 "failed to allocate network IP for container {container} network {name}: {reason}"
             );
             RequestError::rpc(RequestErrorKind::ResourceExhausted, text)
         })?;
         let node_changed = self.store_attachments(attach.node, &[attach.network], &leases);
-        let leases: Vec<Lease> = leases
-            .into_iter()
-            .filter(|lease| lease.owner == owner)
-            .collect();
+
+        leases.retain(|lease| lease.owner == owner);
         let network = TaskNetwork {
             id: attach.network,
             aliases: attach.aliases.clone(),
@@ -59,6 +60,7 @@ impl State {
         let Some(attachment) = attachments(vec![network], &leases).pop() else {
             return Err(not_found(ObjectKind::Network, attach.network));
         };
+
         let container = AttachedContainer {
             id: attach.id,
             meta: Meta::new(self.index, self.now),
@@ -68,31 +70,26 @@ impl State {
             attachment,
         };
         self.containers.insert(attach.id, container);
-        changes.push(change(
-            ObjectKind::Task,
-            attach.id,
-            &attach.name,
-            ChangeEvent::Created,
-        ));
+
+        changes.push(Change::created(ObjectKind::Task, attach.id, &attach.name));
         if node_changed {
             self.push_node_change(changes, attach.node);
         }
+
         Ok(ReplyValue::Done)
     }
 
     pub(super) fn detach_container(&mut self, changes: &mut Vec<Change>, id: TaskId) -> ReplyValue {
-        if let Some(container) = self.containers.remove(&id) {
-            self.release_all(task_owner(id));
-            changes.push(change(
-                ObjectKind::Task,
-                id,
-                &container.name,
-                ChangeEvent::Removed,
-            ));
-            if self.detach_node(container.node_id) {
-                self.push_node_change(changes, container.node_id);
-            }
+        let Some(container) = self.containers.remove(&id) else {
+            return ReplyValue::Done;
+        };
+
+        self.release_all(task_owner(id));
+        changes.push(Change::removed(ObjectKind::Task, id, &container.name));
+        if self.detach_node(container.node_id) {
+            self.push_node_change(changes, container.node_id);
         }
+
         ReplyValue::Done
     }
 
@@ -114,6 +111,6 @@ impl State {
             .nodes
             .get(&node)
             .map_or("", |node| node.description.hostname.as_str());
-        changes.push(change(ObjectKind::Node, node, name, ChangeEvent::Updated));
+        changes.push(Change::updated(ObjectKind::Node, node, name));
     }
 }

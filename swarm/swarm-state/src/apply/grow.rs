@@ -6,9 +6,10 @@ use overlay_ipam::{Command as IpamCommand, Reply as IpamReply, Subnet};
 
 use super::address::network_key;
 use super::network::{corrections, invalid_config, subnet_request, vnis_exhausted};
-use super::{change, not_found};
+use super::not_found;
+use crate::object::Network;
 use crate::spec::IpamConfig;
-use crate::{Change, ChangeEvent, NetworkId, ObjectKind, ReplyValue, RequestError, State};
+use crate::{Change, NetworkId, ObjectKind, ReplyValue, RequestError, State};
 
 impl State {
     /// A subnet that contains one of the network's subnets replaces it: no address changes, only
@@ -24,27 +25,27 @@ impl State {
             .networks
             .get(&id)
             .ok_or_else(|| not_found(ObjectKind::Network, id))?;
-        let before = network.subnets.clone();
         if config.subnet.is_empty() {
             return Err(invalid_config(
                 "no subnet is given: name a larger or an additional one",
             ));
         }
+        let before = network.subnets.clone();
         let subnet = subnet_request(config)?;
-        let ipv4 = subnet.subnet.filter(|subnet| subnet.addr().is_ipv4());
-        let is_additional = ipv4.is_some_and(|ipv4| {
-            ipv4.addr().is_unspecified() || !before.iter().any(|before| ipv4.contains(&before.net))
-        });
-        if network.spec.ingress && is_additional {
+        if network.is_ingress() && adds_ipv4_subnet(subnet.subnet, &before) {
             return Err(invalid_config(
                 "the ingress network has only one IPv4 subnet: name a larger one that contains it",
             ));
         }
+
+        // An additional subnet needs a VNI. Take it from a copy of the pool before the allocator
+        // changes, so that no step can fail afterwards.
         let mut vnis = self.available_vnis();
         let vni = vnis
             .allocate()
             .and_then(|number| Vni::new(number).ok())
             .ok_or_else(|| vnis_exhausted(&vnis))?;
+
         let command = IpamCommand::GrowNetwork {
             network: network_key(id),
             subnet,
@@ -57,80 +58,90 @@ impl State {
         if subnets == before {
             return Ok(ReplyValue::Done);
         }
-        let more = subnets.len() > before.len();
-        let changed: Vec<Subnet> = subnets
-            .iter()
-            .filter(|subnet| !before.contains(subnet))
-            .cloned()
-            .collect();
-        if more {
+
+        let is_added = subnets.len() > before.len();
+        if is_added {
             self.vnis = vnis;
         }
-        let (index, now) = (self.index, self.now);
         if let Some(network) = self.networks.get_mut(&id) {
-            let configs = network
-                .spec
-                .ipam
-                .iter_mut()
-                .flat_map(|ipam| &mut ipam.config);
-            for (requested, (old, new)) in configs.zip(before.iter().zip(&subnets)) {
-                if old.net != new.net && !requested.subnet.is_empty() {
-                    requested.subnet.clone_from(&config.subnet); // `docker network inspect` shows it
-                }
+            replace_subnets(network, &subnets, config);
+            if is_added {
+                network.vnis.push(vni);
             }
-            network.subnets.clone_from(&subnets);
-            network.vnis.extend(more.then_some(vni));
-            network.meta.update(index, now);
-            changes.push(change(
-                ObjectKind::Network,
-                id,
-                &network.spec.name,
-                ChangeEvent::Updated,
-            ));
+            network.meta.update(self.index, self.now);
+            changes.push(Change::updated(ObjectKind::Network, id, &network.spec.name));
         }
         self.set_prefix_lengths(id, &subnets);
+
+        let changed: Vec<Subnet> = subnets
+            .into_iter()
+            .filter(|subnet| !before.contains(subnet))
+            .collect();
         Ok(ReplyValue::Warning(corrections(&changed).join("; ")))
     }
 
     /// Sets the prefix length of all addresses in the network to that of their subnet.
     fn set_prefix_lengths(&mut self, id: NetworkId, subnets: &[Subnet]) {
-        for address in self
-            .nodes
-            .values_mut()
-            .flat_map(|node| node.attachments.get_mut(&id))
-            .flatten()
-        {
-            set_prefix_length(address, subnets);
+        for node in self.nodes.values_mut() {
+            for address in node.attachments.get_mut(&id).into_iter().flatten() {
+                set_prefix_length(address, subnets);
+            }
         }
+
         let tasks = self.tasks.values_mut().flat_map(|task| &mut task.networks);
         let containers = self
             .containers
             .values_mut()
             .map(|container| &mut container.attachment);
-        for attachment in tasks
-            .chain(containers)
-            .filter(|attachment| attachment.network_id == id)
-        {
-            attachment
-                .addresses
-                .iter_mut()
-                .for_each(|address| set_prefix_length(address, subnets));
+        for attachment in tasks.chain(containers) {
+            if attachment.network_id == id {
+                for address in &mut attachment.addresses {
+                    set_prefix_length(address, subnets);
+                }
+            }
         }
-        let vips = self
-            .services
-            .values_mut()
-            .flat_map(|service| &mut service.endpoint.virtual_ips);
-        vips.filter(|vip| vip.network == id)
-            .for_each(|vip| set_prefix_length(&mut vip.addr, subnets));
+
+        for service in self.services.values_mut() {
+            for vip in &mut service.endpoint.virtual_ips {
+                if vip.network == id {
+                    set_prefix_length(&mut vip.addr, subnets);
+                }
+            }
+        }
     }
 }
 
+/// Whether the request is for an IPv4 subnet that enlarges none of the `present` ones.
+fn adds_ipv4_subnet(requested: Option<IpNet>, present: &[Subnet]) -> bool {
+    let Some(requested @ IpNet::V4(_)) = requested else {
+        return false;
+    };
+
+    let asks_for_next_free = requested.addr().is_unspecified();
+    asks_for_next_free || !present.iter().any(|subnet| requested.contains(&subnet.net))
+}
+
+/// Stores the subnets after the request `grown`. An enlarged subnet that the user has named also
+/// changes in the specification, because `docker network inspect` shows that.
+fn replace_subnets(network: &mut Network, subnets: &[Subnet], grown: &IpamConfig) {
+    let configs = network
+        .spec
+        .ipam
+        .iter_mut()
+        .flat_map(|ipam| &mut ipam.config);
+    for (config, (old, new)) in configs.zip(network.subnets.iter().zip(subnets)) {
+        if old.net != new.net && !config.subnet.is_empty() {
+            config.subnet.clone_from(&grown.subnet);
+        }
+    }
+
+    network.subnets = subnets.to_vec();
+}
+
 fn set_prefix_length(address: &mut IpNet, subnets: &[Subnet]) {
-    let subnet = subnets
-        .iter()
-        .find(|subnet| subnet.net.contains(&address.addr()));
-    if let Some(updated) =
-        subnet.and_then(|subnet| IpNet::new(address.addr(), subnet.net.prefix_len()).ok())
+    let addr = address.addr();
+    if let Some(subnet) = subnets.iter().find(|subnet| subnet.net.contains(&addr))
+        && let Ok(updated) = IpNet::new(addr, subnet.net.prefix_len())
     {
         *address = updated;
     }

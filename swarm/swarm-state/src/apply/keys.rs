@@ -2,14 +2,13 @@
 
 use std::time::Duration;
 
-use super::{change, not_found};
+use super::not_found;
 use crate::object::{
     Cipher, DataPlaneMode, GossipKey, KeyBytes, KeyRotation, KeyRotationStep, NetworkKeys,
 };
 use crate::spec::NetworkSpec;
 use crate::{
-    Change, ChangeEvent, NetworkId, ObjectKind, ReplyValue, RequestError, RequestErrorKind, State,
-    Timestamp,
+    Change, NetworkId, ObjectKind, ReplyValue, RequestError, RequestErrorKind, State, Timestamp,
 };
 
 impl State {
@@ -21,7 +20,6 @@ impl State {
         grace: Option<Duration>,
         random: Option<&KeyBytes>,
     ) -> Result<ReplyValue, RequestError> {
-        let (index, now) = (self.index, self.now);
         let network = self
             .networks
             .get_mut(&id)
@@ -35,6 +33,7 @@ impl State {
                 text,
             ));
         };
+
         let grace = grace.unwrap_or(KeyRotation::DEFAULT_GRACE);
         if grace > KeyRotation::MAX_GRACE {
             let text = format!(
@@ -43,14 +42,15 @@ impl State {
             );
             return Err(RequestError::new(RequestErrorKind::InvalidArgument, text));
         }
+
         if keys.rotation.step != KeyRotationStep::Installed {
-            random
-                .and_then(|random| keys.keyring.install(random))
-                .ok_or_else(no_random_bytes)?;
+            let random = random.ok_or_else(no_random_bytes)?;
+            keys.keyring.install(random).ok_or_else(no_random_bytes)?;
         }
-        keys.rotation.start(now, grace);
-        network.meta.update(index, now);
-        changes.push(change(ObjectKind::Network, id, &name, ChangeEvent::Updated));
+        keys.rotation.start(self.now, grace);
+
+        network.meta.update(self.index, self.now);
+        changes.push(Change::updated(ObjectKind::Network, id, &name));
         Ok(ReplyValue::Done)
     }
 
@@ -62,39 +62,36 @@ impl State {
         since: Timestamp,
         random: Option<&KeyBytes>,
     ) -> bool {
-        let (index, now) = (self.index, self.now);
         let Some(network) = self.networks.get_mut(&id) else {
             return false;
         };
-        let Some(keys) = network
-            .keys
-            .as_mut()
-            .filter(|keys| is_due(keys.rotation, since, now))
-        else {
+        let Some(keys) = &mut network.keys else {
             return false;
         };
+        if !is_due(keys.rotation, since, self.now) {
+            return false;
+        }
+
+        // Work on a copy: without random bytes the step is skipped and must change nothing.
         let mut keyring = keys.keyring.clone();
         match keys.rotation.step {
             KeyRotationStep::Idle => {}
             KeyRotationStep::Installed => keyring.use_newest(),
             KeyRotationStep::Used => keyring.retire_others(),
         }
-        if keys.rotation.installs_next()
-            && random.and_then(|random| keyring.install(random)).is_none()
-        {
-            return false;
+        if keys.rotation.installs_next() {
+            let installed = random.and_then(|random| keyring.install(random));
+            if installed.is_none() {
+                return false;
+            }
         }
+
         *keys = NetworkKeys {
             keyring,
-            rotation: keys.rotation.next(now),
+            rotation: keys.rotation.next(self.now),
         };
-        network.meta.update(index, now);
-        changes.push(change(
-            ObjectKind::Network,
-            id,
-            &network.spec.name,
-            ChangeEvent::Updated,
-        ));
+        network.meta.update(self.index, self.now);
+        changes.push(Change::updated(ObjectKind::Network, id, &network.spec.name));
         true
     }
 
@@ -102,47 +99,46 @@ impl State {
     /// first key of the list is the one that is used. The version of the cluster does not change,
     /// so that updates by users stay in sequence.
     pub(super) fn step_gossip_keys(&mut self, since: Timestamp, random: Option<&KeyBytes>) -> bool {
-        let (now, rotation) = (self.now, self.gossip_rotation);
-        let Some(keys) = self
-            .cluster
-            .as_mut()
-            .map(|cluster| &mut cluster.gossip_keys)
-        else {
+        let Some(cluster) = &mut self.cluster else {
             return false;
         };
-        let new = random
-            .and_then(|random| random.0.first_chunk())
-            .copied()
-            .map(GossipKey);
-        let new = new.filter(|_| rotation.installs_next());
-        if keys.is_empty()
-            || !is_due(rotation, since, now)
-            || new.is_some() != rotation.installs_next()
-        {
+        let keys = &mut cluster.gossip_keys;
+        let rotation = self.gossip_rotation;
+        if keys.is_empty() || !is_due(rotation, since, self.now) {
             return false;
         }
+
+        let mut new_key = None;
+        if rotation.installs_next() {
+            let Some(bytes) = random.and_then(|random| random.0.first_chunk()) else {
+                return false;
+            };
+            new_key = Some(GossipKey(*bytes));
+        }
+
         match rotation.step {
             KeyRotationStep::Idle => {}
             KeyRotationStep::Installed => {
+                // The installed key is the last one. It becomes the first one, and the previous key
+                // stays accepted.
                 keys.rotate_right(1);
                 keys.truncate(2);
             }
             KeyRotationStep::Used => keys.truncate(1),
         }
-        keys.extend(new);
-        self.gossip_rotation = rotation.next(now);
+        keys.extend(new_key);
+
+        self.gossip_rotation = rotation.next(self.now);
         true
     }
 
     /// Replaces all keys, since a removed node knows them.
     pub(super) fn revoke_keys(&mut self) {
         self.gossip_rotation.revoke(self.now);
-        for keys in self
-            .networks
-            .values_mut()
-            .filter_map(|network| network.keys.as_mut())
-        {
-            keys.rotation.revoke(self.now);
+        for network in self.networks.values_mut() {
+            if let Some(keys) = &mut network.keys {
+                keys.rotation.revoke(self.now);
+            }
         }
     }
 }
@@ -157,6 +153,7 @@ pub(super) fn data_plane_and_cipher(
             invalid_option(format!("invalid plane {name:?}: use auto, kernel or user"))
         })?,
     };
+
     match spec.options.get("layout").map(String::as_str) {
         None | Some("macvlan" | "bridge") => {}
         Some(other) => {
@@ -165,11 +162,15 @@ pub(super) fn data_plane_and_cipher(
             )));
         }
     }
+
     // Any value encrypts the network, also `false`. As Docker.
     let cipher = spec
         .options
         .get("encrypted")
         .map(|name| name.parse::<Cipher>().unwrap_or_default());
+
+    // Only the user-space data plane encrypts. The ingress network and the option `layout` need the
+    // kernel's.
     let conflict = match (data_plane, &cipher) {
         (_, Some(_)) if spec.ingress => ENCRYPTED_INGRESS,
         (DataPlaneMode::User, None) if spec.ingress => USER_INGRESS,
@@ -184,14 +185,15 @@ pub(super) fn data_plane_and_cipher(
 
 /// A warning if the option `encrypted` has a value that does not select a cipher.
 pub(super) fn encryption_warning(spec: &NetworkSpec) -> Option<String> {
-    let value = spec
-        .options
-        .get("encrypted")
-        .filter(|value| !matches!(value.as_str(), "true" | "1"))?;
+    let value = spec.options.get("encrypted")?;
+    if matches!(value.as_str(), "true" | "1") || value.parse::<Cipher>().is_ok() {
+        return None;
+    }
+
     let cipher = Cipher::default();
-    value.parse::<Cipher>().is_err().then(|| {
-        format!("option encrypted={value}: any value encrypts the network, this one with {cipher}")
-    })
+    Some(format!(
+        "option encrypted={value}: any value encrypts the network, this one with {cipher}"
+    ))
 }
 
 fn invalid_option(text: impl Into<String>) -> RequestError {

@@ -20,13 +20,12 @@ use std::fmt;
 
 use crate::object::Meta;
 use crate::{
-    Change, ChangeEvent, Command, ObjectKind, Operation, Reply, ReplyValue, RequestError,
-    RequestErrorKind, State,
+    Change, Command, ObjectKind, Operation, Reply, ReplyValue, RequestError, RequestErrorKind,
+    State,
 };
 
 pub(crate) use address::{
-    ingress_network, network_id, network_key, node_key, node_owner, task_and_node_requests,
-    task_owner, task_requests, vip_owner,
+    network_key, node_key, node_owner, task_and_node_requests, task_owner, task_requests, vip_owner,
 };
 pub(crate) use ports::DYNAMIC_PORTS;
 
@@ -37,26 +36,31 @@ impl State {
     ///
     /// The state does not allow the command. Nothing but the time of the state has changed.
     pub fn apply(&mut self, index: u64, command: &Command) -> Result<Reply, RequestError> {
-        let previous = self.index;
-        self.index = previous.max(index);
+        let previous_index = self.index;
+        self.index = previous_index.max(index);
         self.now = self.time_at(command.at);
         self.leader_clock = Some(command.at);
-        if self.cluster.is_none()
-            && !matches!(
-                command.operation,
-                Operation::InitCluster { .. } | Operation::Tick {}
-            )
-        {
-            return Err(RequestError::new(RequestErrorKind::Unavailable, NO_SWARM));
+
+        let needs_cluster = !matches!(
+            command.operation,
+            Operation::InitCluster { .. } | Operation::Tick {}
+        );
+        if needs_cluster && self.cluster.is_none() {
+            return Err(no_swarm());
         }
+
         let mut changes = Vec::new();
         let release_seq_before = self.ipam.release_seq();
         let value = self.dispatch(&mut changes, command)?;
         self.update_release_acks(&command.operation, release_seq_before);
+
+        // The next plan and the next assignments examine only what this command has changed.
         let mut affected = self.services.take_affected();
         affected.append(&mut self.tasks.take_affected());
-        self.recent_changes.record(previous, self.index, &affected);
+        self.recent_changes
+            .record(previous_index, self.index, &affected);
         self.plan_cache.record(affected);
+
         Ok(Reply { value, changes })
     }
 
@@ -66,6 +70,7 @@ impl State {
         command: &Command,
     ) -> Result<ReplyValue, RequestError> {
         let mut random = command.random.iter();
+
         match &command.operation {
             Operation::InitCluster {
                 cluster,
@@ -92,13 +97,7 @@ impl State {
                 description,
                 addr,
                 data_path_addr,
-            } => {
-                let addrs = node::NodeAddrs {
-                    addr: *addr,
-                    data: *data_path_addr,
-                };
-                self.register_node(changes, *id, description, addrs)
-            }
+            } => self.register_node(changes, *id, description, *addr, *data_path_addr),
             Operation::SetNodeStatus { nodes } => self.set_node_status(changes, nodes),
             Operation::UpdateNode { id, version, spec } => {
                 self.update_node(changes, *id, *version, spec)
@@ -167,39 +166,31 @@ impl State {
     }
 }
 
-/// A [`Change`] without details.
-fn change(kind: ObjectKind, id: impl ToString, name: &str, event: ChangeEvent) -> Change {
-    Change {
-        kind,
-        id: id.to_string(),
-        name: name.to_owned(),
-        event,
-        details: Vec::new(),
-    }
-}
-
 /// Checks that the specification has not changed since the caller read the object. Other changes,
 /// such as a new status, do not conflict with an update.
 fn check_version(given: u64, current: Meta) -> Result<(), RequestError> {
     if (current.spec_version..=current.version).contains(&given) {
-        Ok(())
-    } else {
-        Err(RequestError::rpc(
-            RequestErrorKind::OutOfSequence,
-            "update out of sequence",
-        ))
+        return Ok(());
     }
+
+    let text = "update out of sequence";
+    Err(RequestError::rpc(RequestErrorKind::OutOfSequence, text))
 }
 
 fn invalid_argument(text: impl fmt::Display) -> RequestError {
     RequestError::rpc(RequestErrorKind::InvalidArgument, text)
 }
 
-fn not_found(kind: ObjectKind, id: impl ToString) -> RequestError {
-    RequestError::new(
-        RequestErrorKind::NotFound,
-        format!("{kind} {} not found", id.to_string()),
-    )
+fn failed_precondition(text: impl fmt::Display) -> RequestError {
+    RequestError::rpc(RequestErrorKind::FailedPrecondition, text)
 }
 
-const NO_SWARM: &str = "This node is not a swarm manager. Use \"docker swarm init\" or \"docker swarm join\" to connect this node to swarm and try again.";
+fn not_found(kind: ObjectKind, id: impl fmt::Display) -> RequestError {
+    RequestError::new(RequestErrorKind::NotFound, format!("{kind} {id} not found"))
+}
+
+fn no_swarm() -> RequestError {
+    let text = "This node is not a swarm manager. Use \"docker swarm init\" or \"docker swarm join\" \
+                to connect this node to swarm and try again.";
+    RequestError::new(RequestErrorKind::Unavailable, text)
+}

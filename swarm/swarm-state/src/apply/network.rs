@@ -1,5 +1,6 @@
 //! Creates and removes networks, with their subnets, VNIs and keys.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::net::IpAddr;
 
@@ -10,15 +11,15 @@ use overlay_ipam::{
     SubnetRequest,
 };
 
-use super::address::{ingress_network, network_id, network_key};
+use super::address::{free_hint, network_key};
 use super::names::check_dns_name;
-use super::{change, invalid_argument, keys, not_found};
+use super::{failed_precondition, invalid_argument, keys, not_found};
 use crate::object::{KeyBytes, Meta, Network, VXLAN_ID_LIST};
 use crate::spec::{IpamConfig, NetworkSpec};
 use crate::table::Key;
 use crate::{
-    Change, ChangeEvent, NetworkId, NodeId, ObjectKind, ReplyValue, RequestError, RequestErrorKind,
-    State, TaskId, Timestamp,
+    Change, NetworkId, NodeId, ObjectKind, ReplyValue, RequestError, RequestErrorKind, State,
+    TaskId, Timestamp,
 };
 
 impl State {
@@ -34,6 +35,9 @@ impl State {
         let keys = cipher
             .map(|cipher| keys::new_keys(cipher, random, self.now))
             .transpose()?;
+
+        // Check the subnets, and take the VNIs from a copy of the pool. An error up to here leaves
+        // the state unchanged.
         let subnets = subnet_requests(spec)?;
         let subnet_count = subnets.len();
         let command = IpamCommand::CreateNetwork {
@@ -48,7 +52,14 @@ impl State {
         let [vni, ..] = *vnis else {
             return Err(vnis_exhausted(&vni_pool));
         };
-        let before = spec.ingress.then(|| self.clone());
+
+        // A new ingress network needs an address for each node, which can still fail.
+        let backup = if spec.ingress {
+            Some(self.clone())
+        } else {
+            None
+        };
+
         let reply = self
             .ipam
             .apply(at, &command)
@@ -58,25 +69,20 @@ impl State {
             IpamReply::Leases(_) | IpamReply::Done => Vec::new(),
         };
         self.vnis = vni_pool;
-        let warnings = corrections(&subnets)
-            .into_iter()
-            .chain(keys::encryption_warning(spec));
-        let warning = warnings.collect::<Vec<_>>().join("; ");
+
+        let mut warnings = corrections(&subnets);
+        warnings.extend(keys::encryption_warning(spec));
+        let warning = warnings.join("; ");
+
         let spec = NetworkSpec {
             driver: "overlay".to_owned(),
             scope: "swarm".to_owned(),
             ..spec.clone()
         };
-        let meta = Meta::new(self.index, self.now);
-        changes.push(change(
-            ObjectKind::Network,
-            id,
-            &spec.name,
-            ChangeEvent::Created,
-        ));
+        changes.push(Change::created(ObjectKind::Network, id, &spec.name));
         let network = Network {
             id,
-            meta,
+            meta: Meta::new(self.index, self.now),
             spec,
             vni,
             vnis,
@@ -86,13 +92,15 @@ impl State {
             keys,
         };
         self.networks.insert(id, network);
-        if let Some(before) = before
-            && let Err(rejection) = self.attach_all_nodes(id)
+
+        if let Some(backup) = backup
+            && let Err(error) = self.attach_all_nodes(id)
         {
-            *self = before;
+            *self = backup;
             changes.clear();
-            return Err(rejection);
+            return Err(error);
         }
+
         Ok(ReplyValue::Warning(warning))
     }
 
@@ -106,21 +114,23 @@ impl State {
             .get(&id)
             .ok_or_else(|| not_found(ObjectKind::Network, id))?;
         self.check_unused(network)?;
-        let (name, vnis) = (network.spec.name.clone(), network.vnis.clone());
-        let command = IpamCommand::DeleteNetwork {
+        let name = network.spec.name.clone();
+        let vnis = network.vnis.clone();
+
+        // The VNIs get the same quarantine as the subnets. Until a node has deleted its VXLAN
+        // device, it would receive the frames of the next network with this VNI.
+        self.apply_to_ipam(&IpamCommand::DeleteNetwork {
             network: network_key(id),
-        };
-        let _ = self.ipam.apply(self.now.as_millis(), &command); // fails only if the allocator does not have the network
+        });
         let quarantine = Quarantine {
-            free_at_ms: self
-                .quarantine_clock()
-                .now_ms
-                .saturating_add(self.ipam.config().quarantine.subnet_ms),
+            free_at_ms: self.subnet_quarantine_end_ms(),
             release_seq: self.ipam.release_seq(),
         };
         for vni in &vnis {
             self.vnis.quarantine(vni.get(), quarantine);
         }
+
+        // Record the detachments while the nodes still have their attachments.
         self.detach_network_from_all(id, &vnis);
         let nodes: Vec<NodeId> = self
             .nodes
@@ -131,6 +141,8 @@ impl State {
             self.nodes
                 .update(&node, |node| node.attachments.remove(&id));
         }
+
+        // Tasks that are stopping can still be attached.
         let tasks: Vec<TaskId> = self
             .tasks
             .find(&Key::Network(id))
@@ -142,8 +154,9 @@ impl State {
                     .retain(|attachment| attachment.network_id != id)
             });
         }
+
         self.networks.remove(&id);
-        changes.push(change(ObjectKind::Network, id, &name, ChangeEvent::Removed));
+        changes.push(Change::removed(ObjectKind::Network, id, &name));
         Ok(ReplyValue::Done)
     }
 
@@ -160,23 +173,31 @@ impl State {
             )));
         }
         if spec.ingress {
-            let ipv4 = spec
-                .subnets()
-                .iter()
-                .filter(|config| !config.subnet.contains(':'));
-            if ipv4.count() > 1 {
-                return Err(invalid_argument(
-                    "the ingress network has only one IPv4 subnet",
-                ));
-            }
-            if spec.attachable {
-                return Err(invalid_argument("ingress network cannot be attachable"));
-            }
-            if let Some(present) = ingress_network(self) {
-                let text = format!("ingress network ({}) is already present", present.id);
-                return Err(RequestError::rpc(RequestErrorKind::AlreadyExists, text));
-            }
+            self.check_ingress(spec)?;
         }
+
+        Ok(())
+    }
+
+    fn check_ingress(&self, spec: &NetworkSpec) -> Result<(), RequestError> {
+        // The routing mesh numbers nodes and tasks by the host part of their IPv4 address.
+        let ipv4_subnets = spec
+            .subnets()
+            .iter()
+            .filter(|config| !config.subnet.contains(':'));
+        if ipv4_subnets.count() > 1 {
+            return Err(invalid_argument(
+                "the ingress network has only one IPv4 subnet",
+            ));
+        }
+        if spec.attachable {
+            return Err(invalid_argument("ingress network cannot be attachable"));
+        }
+        if let Some(present) = self.ingress() {
+            let text = format!("ingress network ({}) is already present", present.id);
+            return Err(RequestError::rpc(RequestErrorKind::AlreadyExists, text));
+        }
+
         Ok(())
     }
 
@@ -189,27 +210,27 @@ impl State {
                 "ingress network cannot be removed because service {} depends on it",
                 user.id
             );
-            return Err(in_use(text));
+            return Err(failed_precondition(text));
         }
+
         if let Some(service) = self.services.find(&Key::Network(id)).next() {
-            return Err(in_use(format!(
-                "network {id} is in use by service {}",
-                service.id
-            )));
+            let text = format!("network {id} is in use by service {}", service.id);
+            return Err(failed_precondition(text));
         }
+
+        // Tasks that are stopping do not count, so a network can be removed directly after its
+        // services.
         let mut tasks = self.tasks.find(&Key::Network(id));
-        if let Some(task) = tasks.find(|task| task.should_run() && !task.has_ended()) {
-            return Err(in_use(format!(
-                "network {id} is in use by task {}",
-                task.id
-            )));
+        if let Some(task) = tasks.find(|task| task.is_live()) {
+            let text = format!("network {id} is in use by task {}", task.id);
+            return Err(failed_precondition(text));
         }
+
         if let Some(container) = self.containers.find(&Key::Network(id)).next() {
-            return Err(in_use(format!(
-                "network {id} is in use by task {}",
-                container.id
-            )));
+            let text = format!("network {id} is in use by task {}", container.id);
+            return Err(failed_precondition(text));
         }
+
         Ok(())
     }
 
@@ -217,8 +238,8 @@ impl State {
     fn attach_all_nodes(&mut self, ingress: NetworkId) -> Result<(), RequestError> {
         let nodes: Vec<NodeId> = self.nodes.keys().copied().collect();
         for node in nodes {
-            self.attach_node(node, &[ingress]).map_err(|denied| {
-                RequestError::new(RequestErrorKind::ResourceExhausted, denied.to_string())
+            self.attach_node(node, &[ingress]).map_err(|error| {
+                RequestError::new(RequestErrorKind::ResourceExhausted, error.to_string())
             })?;
         }
         Ok(())
@@ -244,11 +265,9 @@ impl State {
                 subnet,
                 next_free,
             } => {
-                let known = network_id(network).and_then(|id| self.networks.get(&id));
+                let known = self.network_of(network);
                 let name = known.map_or("this request", |known| known.spec.name.as_str());
-                let hint = next_free
-                    .map(|free| format!("; {free} is free"))
-                    .unwrap_or_default();
+                let hint = free_hint(*next_free);
                 let text =
                     format!("{OVERLAP}: {requested} overlaps {subnet} of network {name}{hint}");
                 RequestError::new(RequestErrorKind::PermissionDenied, text)
@@ -260,9 +279,7 @@ impl State {
                 next_free,
             } => {
                 let name = self.node_name(node);
-                let hint = next_free
-                    .map(|free| format!("; {free} is free"))
-                    .unwrap_or_default();
+                let hint = free_hint(*next_free);
                 let text = format!(
                     "{OVERLAP}: {requested} overlaps {route}, which node {name} uses{hint}"
                 );
@@ -278,44 +295,28 @@ impl State {
                 );
                 RequestError::new(RequestErrorKind::ResourceExhausted, text)
             }
-            IpamError::GatewayOutside { gateway, subnet } => RequestError::new(
-                RequestErrorKind::InvalidArgument,
-                format!(
-                    "{CONFIG}invalid gateway {gateway}: parent subnet {subnet} doesn't contain this address"
-                ),
-            ),
-            IpamError::RangeOutside { range, subnet } => RequestError::new(
-                RequestErrorKind::InvalidArgument,
-                format!(
-                    "{CONFIG}invalid ip-range {range}: parent subnet {subnet} doesn't contain ip-range"
-                ),
-            ),
-            IpamError::AuxOutside { name, addr, subnet } => RequestError::new(
-                RequestErrorKind::InvalidArgument,
-                format!(
-                    "{CONFIG}invalid auxiliary address {name}={addr}: parent subnet {subnet} doesn't contain this address"
-                ),
-            ),
+            IpamError::GatewayOutside { gateway, subnet } => invalid_config(format!(
+                "invalid gateway {gateway}: parent subnet {subnet} doesn't contain this address"
+            )),
+            IpamError::RangeOutside { range, subnet } => invalid_config(format!(
+                "invalid ip-range {range}: parent subnet {subnet} doesn't contain ip-range"
+            )),
+            IpamError::AuxOutside { name, addr, subnet } => invalid_config(format!(
+                "invalid auxiliary address {name}={addr}: parent subnet {subnet} doesn't contain this address"
+            )),
             IpamError::InUse {
                 addr,
                 holder,
                 next_free,
                 ..
             } => {
-                let hint = next_free
-                    .map(|free| format!("; {free} is free"))
-                    .unwrap_or_default();
-                let text = format!("{CONFIG}{addr} is in use by {holder}{hint}");
-                RequestError::new(RequestErrorKind::InvalidArgument, text)
+                let hint = free_hint(*next_free);
+                invalid_config(format!("{addr} is in use by {holder}{hint}"))
             }
             IpamError::AddressesExhausted { ip_version, .. } => {
-                let text = format!("{CONFIG}no {ip_version} address is left for the gateway");
-                RequestError::new(RequestErrorKind::InvalidArgument, text)
+                invalid_config(format!("no {ip_version} address is left for the gateway"))
             }
-            _ => RequestError::new(
-                RequestErrorKind::InvalidArgument,
-                format!("{CONFIG}{error}"),
-            ),
+            _ => invalid_config(error),
         }
     }
 }
@@ -326,8 +327,11 @@ fn subnet_requests(spec: &NetworkSpec) -> Result<Vec<SubnetRequest>, RequestErro
     for config in spec.subnets() {
         subnet_requests.push(subnet_request(config)?);
     }
+
+    // The prefixes 0.0.0.0/0 and ::/0 ask the allocator for the next free subnet.
+    let has_ipv4 = !subnet_requests.iter().all(is_ipv6);
     let has_ipv6 = subnet_requests.iter().any(is_ipv6);
-    if subnet_requests.iter().all(is_ipv6) && spec.enable_ipv4.unwrap_or(true) {
+    if !has_ipv4 && spec.enable_ipv4.unwrap_or(true) {
         subnet_requests.push(SubnetRequest {
             subnet: Some(IpNet::V4(Ipv4Net::default())),
             ..SubnetRequest::default()
@@ -339,6 +343,7 @@ fn subnet_requests(spec: &NetworkSpec) -> Result<Vec<SubnetRequest>, RequestErro
             ..SubnetRequest::default()
         });
     }
+
     if subnet_requests.is_empty() {
         let text = "IPv4 or IPv6 must be enabled";
         return Err(RequestError::new(RequestErrorKind::InvalidArgument, text));
@@ -351,37 +356,40 @@ fn is_ipv6(request: &SubnetRequest) -> bool {
 }
 
 pub(super) fn subnet_request(config: &IpamConfig) -> Result<SubnetRequest, RequestError> {
-    let subnet = optional::<IpNet>(&config.subnet).map_err(|()| {
+    let subnet = parse_optional::<IpNet>(&config.subnet).map_err(|()| {
         let given = &config.subnet;
         RequestError::new(
             RequestErrorKind::Internal,
             format!("Invalid subnet {given} : invalid CIDR address: {given}"),
         )
     })?;
-    let range = optional::<IpNet>(&config.ip_range).map_err(|()| {
+    let range = parse_optional::<IpNet>(&config.ip_range).map_err(|()| {
         invalid_config(format!(
             "invalid ip-range {}: invalid CIDR address",
             config.ip_range
         ))
     })?;
-    let gateway = optional::<IpAddr>(&config.gateway).map_err(|()| {
+    let gateway = parse_optional::<IpAddr>(&config.gateway).map_err(|()| {
         invalid_config(format!(
             "invalid gateway {}: invalid address",
             config.gateway
         ))
     })?;
+
     if subnet.is_none() && (gateway.is_some() || range.is_some()) {
         return Err(invalid_config(
             "every ip-range or gateway must have a corresponding subnet",
         ));
     }
-    let mut aux = std::collections::BTreeMap::new();
+
+    let mut aux = BTreeMap::new();
     for (name, text) in &config.auxiliary_addresses {
         let addr = text
             .parse()
             .map_err(|_| invalid_config(format!("invalid auxiliary address {name}: {text}")))?;
         aux.insert(name.clone(), addr);
     }
+
     Ok(SubnetRequest {
         subnet: subnet.or(Some(IpNet::V4(Ipv4Net::default()))),
         range,
@@ -390,7 +398,8 @@ pub(super) fn subnet_request(config: &IpamConfig) -> Result<SubnetRequest, Reque
     })
 }
 
-fn optional<T: std::str::FromStr>(text: &str) -> Result<Option<T>, ()> {
+/// Parses a field of the API, in which the empty text means that the value is absent.
+fn parse_optional<T: std::str::FromStr>(text: &str) -> Result<Option<T>, ()> {
     if text.is_empty() {
         Ok(None)
     } else {
@@ -402,39 +411,44 @@ pub(super) fn invalid_config(text: impl fmt::Display) -> RequestError {
     RequestError::new(RequestErrorKind::InvalidArgument, format!("{CONFIG}{text}"))
 }
 
-fn in_use(text: String) -> RequestError {
-    RequestError::rpc(RequestErrorKind::FailedPrecondition, text)
-}
-
 /// Allocates one VNI per subnet: those of the option [`VXLAN_ID_LIST`], then the next free ones.
 fn allocate_vnis(
     mut vni_pool: IdPool,
     spec: &NetworkSpec,
     count: usize,
 ) -> Result<(IdPool, Vec<Vni>), RequestError> {
-    let wanted = spec.options.get(VXLAN_ID_LIST).map_or("", String::as_str);
-    let mut vnis = Vec::new();
-    for text in wanted
+    let list = spec.options.get(VXLAN_ID_LIST).map_or("", String::as_str);
+    let requested = list
         .split(',')
         .map(str::trim)
-        .filter(|text| !text.is_empty())
-        .take(count)
-    {
-        let vni = text.parse().ok().and_then(|number| Vni::new(number).ok());
-        let vni = vni.ok_or_else(|| invalid_config(format!("invalid VXLAN id {text}")))?;
+        .filter(|text| !text.is_empty());
+
+    let mut vnis = Vec::new();
+    for text in requested.take(count) {
+        let vni = text
+            .parse()
+            .ok()
+            .and_then(|number| Vni::new(number).ok())
+            .ok_or_else(|| invalid_config(format!("invalid VXLAN id {text}")))?;
+
+        // The quarantine applies only to automatic selection: the user has named this VNI.
         if vni_pool.is_quarantined(vni.get()) {
-            vni_pool.release(vni.get()); // the user has requested this VNI
+            vni_pool.release(vni.get());
         }
         vni_pool
             .claim(vni.get())
             .map_err(|error| invalid_config(format!("VXLAN id {error}")))?;
         vnis.push(vni);
     }
+
     while vnis.len() < count {
-        let vni = vni_pool.allocate().and_then(|number| Vni::new(number).ok());
-        let vni = vni.ok_or_else(|| vnis_exhausted(&vni_pool))?;
+        let vni = vni_pool
+            .allocate()
+            .and_then(|number| Vni::new(number).ok())
+            .ok_or_else(|| vnis_exhausted(&vni_pool))?;
         vnis.push(vni);
     }
+
     Ok((vni_pool, vnis))
 }
 
@@ -445,11 +459,12 @@ pub(super) fn vnis_exhausted(vni_pool: &IdPool) -> RequestError {
     let used = vni_pool
         .count()
         .saturating_sub(u64::try_from(quarantined).unwrap_or(u64::MAX));
+
     let first = vni_pool.quarantined().next();
-    let free_at = first.and_then(|(_, quarantine)| i64::try_from(quarantine.free_at_ms).ok());
-    let until = free_at
-        .map(|at| format!(" until {}", Timestamp::from_millis(at)))
-        .unwrap_or_default();
+    let free_at =
+        first.and_then(|(_, quarantine)| Timestamp::from_unsigned_millis(quarantine.free_at_ms));
+    let until = free_at.map(|at| format!(" until {at}")).unwrap_or_default();
+
     let text = format!("no VXLAN id is free ({used} in use, {quarantined} in quarantine{until})");
     RequestError::rpc(RequestErrorKind::ResourceExhausted, text)
 }

@@ -3,21 +3,14 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use super::address::{ingress_network, node_owner, task_owner};
-use super::{change, check_version, not_found};
+use super::address::{node_owner, task_owner};
+use super::{check_version, failed_precondition, not_found};
 use crate::object::{ManagerStatus, Meta, Node, NodeStatus, TaskState};
 use crate::spec::{NodeDescription, NodeRole, NodeSpec, NodeState};
 use crate::{
-    Change, ChangeEvent, NewNode, NodeId, NodeStatusUpdate, ObjectKind, ReplyValue, RequestError,
+    Change, NewNode, NodeId, NodeStatusUpdate, ObjectKind, ReplyValue, RequestError,
     RequestErrorKind, State, TaskId, Timestamp,
 };
-
-/// The addresses of a node.
-#[derive(Clone, Copy)]
-pub(super) struct NodeAddrs {
-    pub(super) addr: IpAddr,
-    pub(super) data: Option<IpAddr>,
-}
 
 impl State {
     pub(super) fn join_node(
@@ -32,6 +25,7 @@ impl State {
         if self.nodes.contains_key(&node.id) {
             return Ok(ReplyValue::Done);
         }
+
         let spec = NodeSpec {
             role: node.role,
             availability: node.availability,
@@ -59,24 +53,19 @@ impl State {
             renewed_certificate: Timestamp::default(),
         };
         self.nodes.insert(node.id, joined);
-        let ingress: Vec<_> = ingress_network(self)
-            .map(|network| network.id)
-            .into_iter()
-            .collect();
-        if let Err(denied) = self.attach_node(node.id, &ingress) {
+
+        // Every node is a part of the routing mesh, so it cannot join without an ingress address.
+        let ingress = self.ingress().map(|network| network.id);
+        if let Err(error) = self.attach_node(node.id, ingress.as_slice()) {
             self.nodes.remove(&node.id);
             let text = format!(
                 "the ingress network has no address for the node: {}",
-                self.describe(&denied)
+                self.describe(&error)
             );
             return Err(RequestError::rpc(RequestErrorKind::ResourceExhausted, text));
         }
-        changes.push(change(
-            ObjectKind::Node,
-            node.id,
-            &node.hostname,
-            ChangeEvent::Created,
-        ));
+
+        changes.push(Change::created(ObjectKind::Node, node.id, &node.hostname));
         Ok(ReplyValue::Done)
     }
 
@@ -85,27 +74,20 @@ impl State {
         changes: &mut Vec<Change>,
         id: NodeId,
         description: &NodeDescription,
-        addrs: NodeAddrs,
+        addr: IpAddr,
+        data_path_addr: Option<IpAddr>,
     ) -> Result<ReplyValue, RequestError> {
-        let (index, now) = (self.index, self.now);
         let node = self
             .nodes
             .get_mut(&id)
             .ok_or_else(|| not_found(ObjectKind::Node, id))?;
+
         node.description = description.clone();
-        node.status.addr = Some(addrs.addr);
-        node.data_path_addr = addrs.data.or(Some(addrs.addr));
-        node.meta.update(index, now);
-        let mut update = change(
-            ObjectKind::Node,
-            id,
-            &node.description.hostname,
-            ChangeEvent::Updated,
-        );
-        update
-            .details
-            .extend(set_state(node, NodeState::Ready, "", now));
-        changes.push(update);
+        node.status.addr = Some(addr);
+        node.data_path_addr = data_path_addr.or(Some(addr));
+        node.meta.update(self.index, self.now);
+        changes.push(set_state(node, NodeState::Ready, "", self.now));
+
         Ok(ReplyValue::Done)
     }
 
@@ -114,7 +96,6 @@ impl State {
         changes: &mut Vec<Change>,
         updates: &[NodeStatusUpdate],
     ) -> Result<ReplyValue, RequestError> {
-        let (index, now) = (self.index, self.now);
         for update in updates {
             let Some(node) = self.nodes.get_mut(&update.id) else {
                 continue;
@@ -122,17 +103,11 @@ impl State {
             if node.status.state == update.state && node.status.message == update.message {
                 continue;
             }
-            let details = set_state(node, update.state, &update.message, now);
-            node.meta.update(index, now);
-            let mut updated = change(
-                ObjectKind::Node,
-                node.id,
-                &node.description.hostname,
-                ChangeEvent::Updated,
-            );
-            updated.details.extend(details);
-            changes.push(updated);
+
+            changes.push(set_state(node, update.state, &update.message, self.now));
+            node.meta.update(self.index, self.now);
         }
+
         Ok(ReplyValue::Done)
     }
 
@@ -148,36 +123,23 @@ impl State {
             .get(&id)
             .ok_or_else(|| not_found(ObjectKind::Node, id))?;
         check_version(version, node.meta)?;
-        if node.spec.role == NodeRole::Manager
-            && spec.role == NodeRole::Worker
-            && !self.has_other_manager(id)
-        {
+        let is_demoted = node.spec.role == NodeRole::Manager && spec.role == NodeRole::Worker;
+        if is_demoted && !self.has_other_manager(id) {
             let text = "attempting to demote the last manager of the swarm";
-            return Err(RequestError::rpc(
-                RequestErrorKind::FailedPrecondition,
-                text,
-            ));
+            return Err(failed_precondition(text));
         }
-        let mut updated = change(
-            ObjectKind::Node,
-            id,
-            &node.description.hostname,
-            ChangeEvent::Updated,
-        );
-        updated.details.extend(detail(
-            "availability",
-            node.spec.availability,
-            spec.availability,
-        ));
-        updated
-            .details
-            .extend(detail("role", node.spec.role, spec.role));
-        let (index, now) = (self.index, self.now);
+
+        let mut change = Change::updated(ObjectKind::Node, id, &node.description.hostname);
+        change.add_detail_if_changed("availability", node.spec.availability, spec.availability);
+        change.add_detail_if_changed("role", node.spec.role, spec.role);
+        changes.push(change);
+
+        // Only the desired role changes here. The observed role follows with the Raft membership.
         if let Some(node) = self.nodes.get_mut(&id) {
             node.spec = spec.clone();
-            node.meta.update_spec(index, now);
+            node.meta.update_spec(self.index, self.now);
         }
-        changes.push(updated);
+
         Ok(ReplyValue::Done)
     }
 
@@ -191,41 +153,37 @@ impl State {
             .nodes
             .get(&id)
             .ok_or_else(|| not_found(ObjectKind::Node, id))?;
-        let refusal = if node.manager.is_some() {
-            Some(
-                "is a cluster manager and is a member of the raft cluster. It must be demoted to worker before removal",
-            )
-        } else if !force && node.status.state == NodeState::Ready {
-            Some("is not down and can't be removed")
-        } else {
-            None
-        };
-        if let Some(reason) = refusal {
-            let text = format!("node {id} {reason}");
-            return Err(RequestError::rpc(
-                RequestErrorKind::FailedPrecondition,
-                text,
-            ));
+        if node.manager.is_some() {
+            return Err(failed_precondition(format!(
+                "node {id} is a cluster manager and is a member of the raft cluster. \
+                 It must be demoted to worker before removal"
+            )));
+        }
+        if !force && node.status.state == NodeState::Ready {
+            let text = format!("node {id} is not down and can't be removed");
+            return Err(failed_precondition(text));
         }
         let name = node.description.hostname.clone();
-        let on_node = self.tasks_on(id).filter(|task| !task.has_ended());
-        let tasks: Vec<TaskId> = on_node.map(|task| task.id).collect();
+
+        // The node will never report the end of its tasks.
+        let unfinished = self.tasks_on(id).filter(|task| !task.has_ended());
+        let tasks: Vec<TaskId> = unfinished.map(|task| task.id).collect();
         for task in tasks {
-            self.end_task(
-                changes,
-                task,
-                TaskState::Orphaned,
-                "Task belonged to a node that has been deleted",
-            );
+            let message = "Task belonged to a node that has been deleted";
+            self.end_task(changes, task, TaskState::Orphaned, message);
         }
+
         self.detach_containers_of(changes, id);
         self.release_all(node_owner(id));
         self.set_excluded_routes(id, &[]);
         self.detached_networks.remove(&id);
         self.nodes.remove(&id);
+
+        // Lock the node out: its certificate is still valid, and it knows the present keys.
         self.removed_nodes.insert(id);
         self.revoke_keys();
-        changes.push(change(ObjectKind::Node, id, &name, ChangeEvent::Removed));
+
+        changes.push(Change::removed(ObjectKind::Node, id, &name));
         Ok(ReplyValue::Done)
     }
 
@@ -274,30 +232,33 @@ impl State {
         if !self.nodes.contains_key(&id) {
             return Err(not_found(ObjectKind::Node, id));
         }
-        let (index, now) = (self.index, self.now);
-        for node in self.nodes.keys().copied().collect::<Vec<_>>() {
-            let manager = (node == id).then(|| ManagerStatus {
-                raft_id,
-                addr: addr.to_owned(),
-            });
-            let role = if node == id {
-                NodeRole::Manager
+
+        let manager = ManagerStatus {
+            raft_id,
+            addr: addr.to_owned(),
+        };
+        let nodes: Vec<NodeId> = self.nodes.keys().copied().collect();
+        for node in nodes {
+            let (role, manager) = if node == id {
+                (NodeRole::Manager, Some(manager.clone()))
             } else {
-                NodeRole::Worker
+                (NodeRole::Worker, None)
             };
-            if let Some(node) = self
-                .nodes
-                .get_mut(&node)
-                .filter(|node| node.spec.role != role)
+
+            // Set the desired role, too. Otherwise the lost managers would be promoted again.
+            if let Some(node) = self.nodes.get_mut(&node)
+                && node.spec.role != role
             {
                 node.spec.role = role;
-                node.meta.update_spec(index, now);
+                node.meta.update_spec(self.index, self.now);
             }
             self.change_role(changes, node, role, manager)?;
         }
+
         Ok(ReplyValue::Done)
     }
 
+    /// Sets the observed role and the Raft membership.
     fn change_role(
         &mut self,
         changes: &mut Vec<Change>,
@@ -305,29 +266,28 @@ impl State {
         role: NodeRole,
         manager: Option<ManagerStatus>,
     ) -> Result<ReplyValue, RequestError> {
-        let (index, now) = (self.index, self.now);
         let node = self
             .nodes
             .get_mut(&id)
             .ok_or_else(|| not_found(ObjectKind::Node, id))?;
-        if node.role != role || node.manager != manager {
-            if let Some(cluster) = self
-                .cluster
-                .as_mut()
-                .filter(|_| node.manager.is_some() != manager.is_some())
-            {
-                cluster.root_ca.set_former_manager(id, manager.is_none());
-            }
-            node.role = role;
-            node.manager = manager;
-            node.meta.update(index, now);
-            changes.push(change(
-                ObjectKind::Node,
-                id,
-                &node.description.hostname,
-                ChangeEvent::Updated,
-            ));
+        if node.role == role && node.manager == manager {
+            return Ok(ReplyValue::Done);
         }
+
+        // A node that leaves the Raft group can keep a copy of the certificate authority's key.
+        let joins_or_leaves = node.manager.is_some() != manager.is_some();
+        if joins_or_leaves && let Some(cluster) = &mut self.cluster {
+            cluster.root_ca.set_former_manager(id, manager.is_none());
+        }
+
+        node.role = role;
+        node.manager = manager;
+        node.meta.update(self.index, self.now);
+        changes.push(Change::updated(
+            ObjectKind::Node,
+            id,
+            &node.description.hostname,
+        ));
         Ok(ReplyValue::Done)
     }
 
@@ -339,18 +299,19 @@ impl State {
         state: TaskState,
         message: &str,
     ) {
-        let (index, now) = (self.index, self.now);
-        let name = self.tasks.update(&id, |task| {
+        let Some(task) = self.tasks.get(&id) else {
+            return;
+        };
+        changes.push(Change::updated(ObjectKind::Task, id, &task.name));
+
+        self.tasks.update(&id, |task| {
             task.status.state = task.status.state.max(state);
-            task.status.timestamp = now;
-            task.ended_at = Some(now);
-            message.clone_into(&mut task.status.message);
+            task.status.timestamp = self.now;
+            task.status.message = message.to_owned();
+            task.ended_at = Some(self.now);
             task.networks.clear();
-            task.meta.update(index, now);
-            task.name.clone()
+            task.meta.update(self.index, self.now);
         });
-        let Some(name) = name else { return };
-        changes.push(change(ObjectKind::Task, id, &name, ChangeEvent::Updated));
         self.release_all(task_owner(id));
     }
 
@@ -361,25 +322,16 @@ impl State {
     }
 }
 
-fn set_state(
-    node: &mut Node,
-    state: NodeState,
-    message: &str,
-    now: Timestamp,
-) -> Option<(String, String, String)> {
-    let before = node.status.state;
-    message.clone_into(&mut node.status.message);
-    if before != state {
+/// Sets the observed state of a node, and returns the change for the events.
+fn set_state(node: &mut Node, state: NodeState, message: &str, now: Timestamp) -> Change {
+    let mut change = Change::updated(ObjectKind::Node, node.id, &node.description.hostname);
+    change.add_detail_if_changed("state", node.status.state, state);
+
+    node.status.message = message.to_owned();
+    if node.status.state != state {
         node.status.state = state;
         node.status.since = now;
     }
-    detail("state", before, state)
-}
 
-fn detail<T: PartialEq + ToString>(
-    what: &str,
-    before: T,
-    after: T,
-) -> Option<(String, String, String)> {
-    (before != after).then(|| (what.to_owned(), before.to_string(), after.to_string()))
+    change
 }

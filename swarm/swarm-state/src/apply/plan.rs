@@ -1,8 +1,7 @@
 //! Plans. Each step is checked separately, and skipped if the state does not allow it any more.
 
-use super::change;
 use crate::object::{KeyBytes, UpdateStatus};
-use crate::{Change, ChangeEvent, ObjectKind, PlanStep, ReplyValue, ServiceId, State};
+use crate::{Change, ObjectKind, PlanStep, ReplyValue, ServiceId, State};
 
 impl State {
     pub(super) fn apply_plan<'c>(
@@ -17,10 +16,12 @@ impl State {
                 skipped += 1;
             }
         }
+
         self.last_plan = self.index;
         ReplyValue::SkippedCount(skipped)
     }
 
+    /// Returns false if the step is skipped.
     fn apply_step<'c>(
         &mut self,
         changes: &mut Vec<Change>,
@@ -29,7 +30,9 @@ impl State {
     ) -> bool {
         match step {
             PlanStep::Create(create) => {
-                create.base_index >= self.last_plan && self.create_task(changes, create)
+                // A plan that did not see the last applied plan could create the same tasks again.
+                let is_outdated = create.base_index < self.last_plan;
+                !is_outdated && self.create_task(changes, create)
             }
             PlanStep::Allocate { task } => self.allocate_task(changes, *task),
             PlanStep::Assign { task, node } => self.assign_task(changes, *task, *node),
@@ -56,7 +59,7 @@ impl State {
                 service,
                 spec_version,
                 message,
-            } => self.is_at(*service, *spec_version) && self.roll_back(changes, *service, message),
+            } => self.roll_back(changes, *service, *spec_version, message),
             PlanStep::StepNetworkKeys { network, since } => {
                 self.step_network_keys(changes, *network, *since, random.next())
             }
@@ -71,38 +74,24 @@ impl State {
         spec_version: u64,
         status: Option<&UpdateStatus>,
     ) -> bool {
-        let (index, now) = (self.index, self.now);
         let Some(service) = self.services.get_mut(&id) else {
             return false;
         };
         if service.spec_version != spec_version || service.update_status.as_ref() == status {
             return false;
         }
-        let mut updated = change(
-            ObjectKind::Service,
-            id,
-            &service.spec.name,
-            ChangeEvent::Updated,
-        );
-        let before = service.update_status.as_ref();
-        updated.details.push((
-            "updatestate".to_owned(),
-            state_name(before),
-            state_name(status),
-        ));
-        service.update_status = status.cloned();
-        service.meta.update(index, now);
-        changes.push(updated);
-        true
-    }
 
-    fn is_at(&self, service: ServiceId, spec_version: u64) -> bool {
-        self.services
-            .get(&service)
-            .is_some_and(|service| service.spec_version == spec_version)
+        let before = state_name(service.update_status.as_ref());
+        let mut change = Change::updated(ObjectKind::Service, id, &service.spec.name);
+        change.add_detail("updatestate", before, state_name(status));
+        changes.push(change);
+
+        service.update_status = status.cloned();
+        service.meta.update(self.index, self.now);
+        true
     }
 }
 
-fn state_name(status: Option<&UpdateStatus>) -> String {
-    status.map_or("", |status| status.state.as_str()).to_owned()
+fn state_name(status: Option<&UpdateStatus>) -> &'static str {
+    status.map_or("", |status| status.state.as_str())
 }

@@ -42,6 +42,8 @@ impl State {
                 ));
             }
         }
+
+        // Port 0 asks for a free port, so it cannot conflict.
         for port in spec.ports.iter().filter(|port| port.published_port != 0) {
             if let Some((service, taken)) = self.port_user(id, port) {
                 let how = if taken == PublishMode::Ingress {
@@ -55,6 +57,7 @@ impl State {
                 )));
             }
         }
+
         Ok(())
     }
 
@@ -78,10 +81,12 @@ impl State {
         let key = Key::Port(port.protocol(), port.published_port);
         for service in self.services.find(&key).filter(|service| service.id != id) {
             for other in &service.endpoint.ports {
-                if other.published_port == port.published_port
-                    && other.protocol() == port.protocol()
-                    && (other.mode() == PublishMode::Ingress || port.mode() == PublishMode::Ingress)
-                {
+                let is_same_port = other.published_port == port.published_port
+                    && other.protocol() == port.protocol();
+                // The routing mesh opens a port on every node.
+                let is_exclusive =
+                    other.mode() == PublishMode::Ingress || port.mode() == PublishMode::Ingress;
+                if is_same_port && is_exclusive {
                     return Some((service, other.mode()));
                 }
             }
@@ -98,40 +103,21 @@ impl State {
     ) -> Result<(Vec<PortConfig>, BTreeMap<Protocol, IdPool>), RequestError> {
         let mut pools = self.ports.clone();
         release(&mut pools, before);
+
+        // Claim the ports that the user has named first, so that they are not selected below. An
+        // error means that the port is outside of the pool: `check_ports` has excluded conflicts.
         for port in spec.ingress_ports().filter(|port| port.published_port != 0) {
-            let _ = port_pool(&mut pools, port.protocol()).claim(port.published_port.into()); // checked by `check_ports`
+            let _ = port_pool(&mut pools, port.protocol()).claim(port.published_port.into());
         }
+
         let mut ports = spec.ports.clone();
-        for port in ports
-            .iter_mut()
-            .filter(|port| port.mode() == PublishMode::Ingress && port.published_port == 0)
-        {
-            let port_pool = port_pool(&mut pools, port.protocol());
-            let kept =
-                before
-                    .ports
-                    .iter()
-                    .zip(&before.spec.ports)
-                    .find_map(|(allocated, requested)| {
-                        let same = requested.published_port == 0
-                            && requested.target_port == port.target_port
-                            && requested.protocol() == port.protocol()
-                            && requested.mode() == PublishMode::Ingress;
-                        let number = allocated.published_port;
-                        (same && port_pool.claim(number.into()).is_ok()).then_some(number)
-                    });
-            let selected = kept.or_else(|| {
-                port_pool
-                    .allocate()
-                    .and_then(|number| u16::try_from(number).ok())
-            });
-            port.published_port = selected.ok_or_else(|| {
-                RequestError::rpc(
-                    RequestErrorKind::ResourceExhausted,
-                    "no port between 30000 and 32767 is free: choose a published port",
-                )
-            })?;
+        for port in &mut ports {
+            if needs_dynamic_port(port) {
+                let pool = port_pool(&mut pools, port.protocol());
+                port.published_port = select_port(pool, port, before)?;
+            }
         }
+
         Ok((ports, pools))
     }
 
@@ -141,14 +127,41 @@ impl State {
     }
 }
 
+fn needs_dynamic_port(port: &PortConfig) -> bool {
+    port.mode() == PublishMode::Ingress && port.published_port == 0
+}
+
+/// Takes a number for `port` from the pool.
+fn select_port(
+    pool: &mut IdPool,
+    port: &PortConfig,
+    before: &ServiceEndpoint,
+) -> Result<u16, RequestError> {
+    // An update keeps the number that was selected before, because clients use it.
+    for (allocated, requested) in before.ports.iter().zip(&before.spec.ports) {
+        let is_same_request = needs_dynamic_port(requested)
+            && requested.target_port == port.target_port
+            && requested.protocol() == port.protocol();
+        if is_same_request && pool.claim(allocated.published_port.into()).is_ok() {
+            return Ok(allocated.published_port);
+        }
+    }
+
+    let number = pool
+        .allocate()
+        .and_then(|number| u16::try_from(number).ok());
+    number.ok_or_else(|| {
+        let text = "no port between 30000 and 32767 is free: choose a published port";
+        RequestError::rpc(RequestErrorKind::ResourceExhausted, text)
+    })
+}
+
 fn release(pools: &mut BTreeMap<Protocol, IdPool>, endpoint: &ServiceEndpoint) {
-    for port in endpoint
-        .ports
-        .iter()
-        .filter(|port| port.mode() == PublishMode::Ingress)
-    {
-        if let Some(port_pool) = pools.get_mut(&port.protocol()) {
-            port_pool.release(port.published_port.into());
+    for port in &endpoint.ports {
+        if port.mode() == PublishMode::Ingress
+            && let Some(pool) = pools.get_mut(&port.protocol())
+        {
+            pool.release(port.published_port.into());
         }
     }
 }

@@ -1,6 +1,5 @@
 //! Networks that hosts reach outside of the swarm. New subnets avoid them.
 
-use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
 
 use ipnet::{IpNet, Ipv4Net};
@@ -21,21 +20,26 @@ impl State {
             .get(&node)
             .ok_or_else(|| not_found(ObjectKind::Node, node))?;
         if nets.len() > MAX_ROUTES_PER_NODE {
-            let (name, count) = (known.display_name(), nets.len());
+            let name = known.display_name();
+            let count = nets.len();
             let text = format!(
                 "node {name} reports {count} routes: at most {MAX_ROUTES_PER_NODE} are allowed"
             );
             return Err(RequestError::rpc(RequestErrorKind::InvalidArgument, text));
         }
-        let nets: BTreeSet<IpNet> = nets
+
+        // Sort the routes, so that a report with the same ones in another order changes nothing.
+        let mut nets: Vec<IpNet> = nets
             .iter()
             .map(IpNet::trunc)
             .filter(|net| is_relevant(*net))
             .collect();
-        let nets: Vec<IpNet> = nets.into_iter().collect();
+        nets.sort_unstable();
+        nets.dedup();
         if self.reported_routes(node) != nets {
             self.set_excluded_routes(node, &nets);
         }
+
         Ok(ReplyValue::Done)
     }
 
@@ -53,10 +57,10 @@ impl State {
     pub(super) fn route_over_pool(&self) -> Option<String> {
         let pools = &self.ipam.config().pools;
         for (node, routes) in self.ipam.exclusions() {
-            if let Some(route) = routes
+            let covering = routes
                 .iter()
-                .find(|route| pools.iter().any(|pool| route.contains(&pool.base)))
-            {
+                .find(|route| pools.iter().any(|pool| route.contains(&pool.base)));
+            if let Some(route) = covering {
                 let name = self.node_name(node);
                 return Some(format!(
                     "; node {name} uses {route}: name a subnet that no node uses"
@@ -69,8 +73,10 @@ impl State {
     /// The name of the node that a key of the allocator stands for.
     pub(crate) fn node_name(&self, key: &OwnerKey) -> String {
         let id = key.to_string();
-        let node = id.parse().ok().and_then(|id: NodeId| self.nodes.get(&id));
-        node.map_or_else(|| id.clone(), |node| node.display_name().to_owned())
+        match id.parse().ok().and_then(|id: NodeId| self.node(id)) {
+            Some(node) => node.display_name().to_owned(),
+            None => id,
+        }
     }
 
     pub(super) fn set_excluded_routes(&mut self, node: NodeId, nets: &[IpNet]) {
@@ -78,7 +84,7 @@ impl State {
             node: node_key(node),
             prefixes: nets.to_vec(),
         };
-        let _ = self.ipam.apply(self.now.as_millis(), &command); // cannot fail
+        self.apply_to_ipam(&command);
     }
 }
 
@@ -97,7 +103,8 @@ fn is_special_purpose(addr: IpAddr) -> bool {
 
 /// A default route, or one of the parts into which VPNs split it.
 fn is_default(net: IpNet) -> bool {
-    net.prefix_len() <= if net.addr().is_ipv4() { 1 } else { 3 }
+    let max_prefix_len = if net.addr().is_ipv4() { 1 } else { 3 };
+    net.prefix_len() <= max_prefix_len
 }
 
 /// 240.0.0.0/4. Hosts cannot use it, but the swarm's networks can.

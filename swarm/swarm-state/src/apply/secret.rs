@@ -1,13 +1,12 @@
 //! Secrets and configs.
 
 use super::names::check_file_name;
-use super::{change, check_version, invalid_argument, not_found};
+use super::{check_version, invalid_argument, not_found};
 use crate::object::{Config, Meta, Secret};
 use crate::spec::{ConfigSpec, Labels, SecretSpec};
 use crate::table::Key;
 use crate::{
-    Change, ChangeEvent, ConfigId, ObjectKind, ReplyValue, RequestError, RequestErrorKind,
-    SecretId, State,
+    Change, ConfigId, ObjectKind, ReplyValue, RequestError, RequestErrorKind, SecretId, State,
 };
 
 impl State {
@@ -22,20 +21,14 @@ impl State {
         if self.secrets.contains_key(&id) || self.secrets.has_name(&spec.name) {
             return Err(already_exists("secret", &spec.name));
         }
-        self.secrets.insert(
+
+        let secret = Secret {
             id,
-            Secret {
-                id,
-                meta: Meta::new(self.index, self.now),
-                spec: spec.clone(),
-            },
-        );
-        changes.push(change(
-            ObjectKind::Secret,
-            id,
-            &spec.name,
-            ChangeEvent::Created,
-        ));
+            meta: Meta::new(self.index, self.now),
+            spec: spec.clone(),
+        };
+        self.secrets.insert(id, secret);
+        changes.push(Change::created(ObjectKind::Secret, id, &spec.name));
         Ok(ReplyValue::Done)
     }
 
@@ -46,20 +39,15 @@ impl State {
         version: u64,
         labels: &Labels,
     ) -> Result<ReplyValue, RequestError> {
-        let (index, now) = (self.index, self.now);
         let secret = self
             .secrets
             .get_mut(&id)
             .ok_or_else(|| not_found(ObjectKind::Secret, id))?;
         check_version(version, secret.meta)?;
+
         secret.spec.labels = labels.clone();
-        secret.meta.update_spec(index, now);
-        changes.push(change(
-            ObjectKind::Secret,
-            id,
-            &secret.spec.name,
-            ChangeEvent::Updated,
-        ));
+        secret.meta.update_spec(self.index, self.now);
+        changes.push(Change::updated(ObjectKind::Secret, id, &secret.spec.name));
         Ok(ReplyValue::Done)
     }
 
@@ -75,8 +63,9 @@ impl State {
         let name = secret.spec.name.clone();
         let users = self.services_using(&Key::Secret(id));
         check_unused("secret", &name, &users)?;
+
         self.secrets.remove(&id);
-        changes.push(change(ObjectKind::Secret, id, &name, ChangeEvent::Removed));
+        changes.push(Change::removed(ObjectKind::Secret, id, &name));
         Ok(ReplyValue::Done)
     }
 
@@ -91,20 +80,14 @@ impl State {
         if self.configs.contains_key(&id) || self.configs.has_name(&spec.name) {
             return Err(already_exists("config", &spec.name));
         }
-        self.configs.insert(
+
+        let config = Config {
             id,
-            Config {
-                id,
-                meta: Meta::new(self.index, self.now),
-                spec: spec.clone(),
-            },
-        );
-        changes.push(change(
-            ObjectKind::Config,
-            id,
-            &spec.name,
-            ChangeEvent::Created,
-        ));
+            meta: Meta::new(self.index, self.now),
+            spec: spec.clone(),
+        };
+        self.configs.insert(id, config);
+        changes.push(Change::created(ObjectKind::Config, id, &spec.name));
         Ok(ReplyValue::Done)
     }
 
@@ -115,20 +98,15 @@ impl State {
         version: u64,
         labels: &Labels,
     ) -> Result<ReplyValue, RequestError> {
-        let (index, now) = (self.index, self.now);
         let config = self
             .configs
             .get_mut(&id)
             .ok_or_else(|| not_found(ObjectKind::Config, id))?;
         check_version(version, config.meta)?;
+
         config.spec.labels = labels.clone();
-        config.meta.update_spec(index, now);
-        changes.push(change(
-            ObjectKind::Config,
-            id,
-            &config.spec.name,
-            ChangeEvent::Updated,
-        ));
+        config.meta.update_spec(self.index, self.now);
+        changes.push(Change::updated(ObjectKind::Config, id, &config.spec.name));
         Ok(ReplyValue::Done)
     }
 
@@ -144,8 +122,9 @@ impl State {
         let name = config.spec.name.clone();
         let users = self.services_using(&Key::Config(id));
         check_unused("config", &name, &users)?;
+
         self.configs.remove(&id);
-        changes.push(change(ObjectKind::Config, id, &name, ChangeEvent::Removed));
+        changes.push(Change::removed(ObjectKind::Config, id, &name));
         Ok(ReplyValue::Done)
     }
 
@@ -159,9 +138,11 @@ impl State {
 }
 
 fn check_size(kind: &str, base64: &str, limit: usize) -> Result<(), RequestError> {
+    // Four characters encode three bytes. Up to two of the last three are padding.
     if base64.len() / 4 * 3 <= limit + 2 {
         return Ok(());
     }
+
     Err(invalid_argument(format!(
         "{kind} data must be at most {limit} bytes"
     )))
@@ -178,6 +159,7 @@ fn check_unused(kind: &str, name: &str, users: &[&str]) -> Result<(), RequestErr
     if users.is_empty() {
         return Ok(());
     }
+
     let services = if users.len() == 1 {
         "service"
     } else {

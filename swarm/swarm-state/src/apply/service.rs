@@ -1,8 +1,8 @@
 //! Creates, updates and removes services.
 
-use super::address::{ingress_network, network_key, vip_owner, virtual_ips};
+use super::address::{network_key, vip_owner, virtual_ips};
 use super::names::check_dns_name;
-use super::{change, check_version, invalid_argument, not_found};
+use super::{check_version, failed_precondition, invalid_argument, not_found};
 use crate::constraint::parse_constraint;
 use crate::object::{
     JobStatus, Meta, Service, ServiceEndpoint, TaskState, UpdateState, UpdateStatus,
@@ -10,8 +10,8 @@ use crate::object::{
 use crate::spec::{NetworkTarget, PublishOn, ServiceSpec};
 use crate::table::Key;
 use crate::{
-    Change, ChangeEvent, NetworkId, ObjectKind, ReplyValue, RequestError, RequestErrorKind,
-    ServiceId, State, TaskId,
+    Change, NetworkId, ObjectKind, ReplyValue, RequestError, RequestErrorKind, ServiceId, State,
+    TaskId,
 };
 
 impl State {
@@ -29,6 +29,7 @@ impl State {
             );
             return Err(RequestError::rpc(RequestErrorKind::AlreadyExists, text));
         }
+
         let service = Service {
             id,
             meta: Meta::new(self.index, self.now),
@@ -43,12 +44,8 @@ impl State {
             }),
         };
         self.allocate_and_store(service, spec)?;
-        changes.push(change(
-            ObjectKind::Service,
-            id,
-            &spec.name,
-            ChangeEvent::Created,
-        ));
+
+        changes.push(Change::created(ObjectKind::Service, id, &spec.name));
         Ok(ReplyValue::Done)
     }
 
@@ -65,6 +62,7 @@ impl State {
             .get(&id)
             .ok_or_else(|| not_found(ObjectKind::Service, id))?;
         check_version(version, known.meta)?;
+
         let mut service = known.clone();
         let new_spec = match spec {
             Some(spec) => {
@@ -72,14 +70,21 @@ impl State {
                 spec.clone()
             }
             None => {
-                let status = rollback_started(self, "manually requested rollback");
-                service.update_status = Some(status).filter(|_| !service.spec.mode.is_job());
-                service.previous_spec.clone().ok_or_else(|| {
+                let Some(previous) = &known.previous_spec else {
                     let text = format!("service {id} does not have a previous spec");
-                    RequestError::rpc(RequestErrorKind::FailedPrecondition, text)
-                })?
+                    return Err(failed_precondition(text));
+                };
+
+                // A job has no rolling update: it runs again with the previous specification.
+                service.update_status = if known.spec.mode.is_job() {
+                    None
+                } else {
+                    Some(rollback_started(self, "manually requested rollback"))
+                };
+                previous.clone()
             }
         };
+
         service.previous_spec = Some(service.spec.clone());
         self.change_service(changes, service, &new_spec)?;
         Ok(ReplyValue::Done)
@@ -96,43 +101,47 @@ impl State {
             .ok_or_else(|| not_found(ObjectKind::Service, id))?;
         self.release_all(vip_owner(id));
         self.release_ports(&service.endpoint);
+
+        // The tasks stay in the state until their nodes have stopped them.
         let tasks: Vec<TaskId> = self.tasks_of(id).map(|task| task.id).collect();
         for task in tasks {
             self.set_desired(changes, task, TaskState::Remove);
         }
-        changes.push(change(
-            ObjectKind::Service,
-            id,
-            &service.spec.name,
-            ChangeEvent::Removed,
-        ));
+
+        changes.push(Change::removed(ObjectKind::Service, id, &service.spec.name));
         Ok(ReplyValue::Done)
     }
 
-    /// Returns to the previous specification after a failed update. Pauses the update if that
-    /// specification is not valid any more.
+    /// Returns to the previous specification after a failed update, unless the service has changed
+    /// since `spec_version`. Pauses the update if that specification is not valid any more.
     pub(super) fn roll_back(
         &mut self,
         changes: &mut Vec<Change>,
         id: ServiceId,
+        spec_version: u64,
         message: &str,
     ) -> bool {
         let Some(known) = self.services.get(&id) else {
             return false;
         };
+        if known.spec_version != spec_version {
+            return false;
+        }
         let Some(previous) = known.previous_spec.clone() else {
             return false;
         };
-        let (mut service, spec_version) = (known.clone(), known.spec_version);
-        let started_at = known
-            .update_status
-            .as_ref()
-            .and_then(|status| status.started_at);
+        let started_at = known.update_started_at();
+
+        // Discard the failed specification, so that `docker service rollback` cannot start it
+        // again.
+        let mut service = known.clone();
         service.update_status = Some(rollback_started(self, message));
         service.previous_spec = None;
         let Err(error) = self.change_service(changes, service, &previous) else {
             return true;
         };
+
+        // For example, a network or secret of the previous specification was removed.
         let message = format!("update paused because it cannot be rolled back: {error}");
         let status = UpdateStatus {
             state: UpdateState::Paused,
@@ -158,7 +167,9 @@ impl State {
             let text = "service mode change is not allowed";
             return Err(RequestError::rpc(RequestErrorKind::Unimplemented, text));
         }
+
         service.spec_version = self.index;
+        // Each update of a job starts a new run.
         if let Some(status) = &mut service.job_status {
             *status = JobStatus {
                 iteration: status.iteration.saturating_add(1),
@@ -166,18 +177,13 @@ impl State {
             };
         }
         service.meta.update_spec(self.index, self.now);
-        let (id, name) = (service.id, service.spec.name.clone());
-        let mut updated = change(ObjectKind::Service, id, &name, ChangeEvent::Updated);
-        for (name, old, new) in [
-            ("replicas", replicas(&service.spec), replicas(spec)),
-            ("image", image(&service.spec), image(spec)),
-        ] {
-            if old != new {
-                updated.details.push((name.to_owned(), old, new));
-            }
-        }
+
+        let mut change = Change::updated(ObjectKind::Service, service.id, &service.spec.name);
+        change.add_detail_if_changed("replicas", replicas(&service.spec), replicas(spec));
+        change.add_detail_if_changed("image", image(&service.spec), image(spec));
+
         self.allocate_and_store(service, spec)?;
-        changes.push(updated);
+        changes.push(change);
         Ok(())
     }
 
@@ -191,14 +197,14 @@ impl State {
         let endpoint = spec.endpoint();
         self.check_template(spec)?;
         self.check_ports(service.id, &endpoint)?;
-        if endpoint.ingress_ports().next().is_some() && ingress_network(self).is_none() {
+        if endpoint.has_ingress_ports() && self.ingress().is_none() {
             let text = "service needs ingress network, but no ingress network is present";
-            return Err(RequestError::rpc(
-                RequestErrorKind::FailedPrecondition,
-                text,
-            ));
+            return Err(failed_precondition(text));
         }
         service.spec = self.with_network_ids(spec)?;
+
+        // The ports come from a copy of the pools. `acquire` is the first step that changes the
+        // state and the last one that can fail.
         let (ports, port_pools) = self.resolve_ports(&endpoint, &service.endpoint)?;
         let leases = self.acquire(self.vip_requests(&service)).map_err(|error| {
             let reason = self.describe(&error);
@@ -206,6 +212,8 @@ impl State {
             RequestError::rpc(RequestErrorKind::ResourceExhausted, text)
         })?;
         self.ports = port_pools;
+
+        // The service keeps its VIPs in the networks that it stays in. Release the others.
         let virtual_ips = virtual_ips(self, &leases);
         for old in &service.endpoint.virtual_ips {
             let is_kept = virtual_ips.iter().any(|vip| vip.network == old.network);
@@ -213,6 +221,7 @@ impl State {
                 self.release(old.network, vip_owner(service.id));
             }
         }
+
         service.endpoint = ServiceEndpoint {
             spec: endpoint,
             ports,
@@ -231,16 +240,15 @@ impl State {
                 "ContainerSpec: image reference must be provided",
             ));
         }
+
         PublishOn::of_service(spec).map_err(invalid_argument)?;
         for constraint in spec.task_template.constraints() {
             parse_constraint(constraint).map_err(invalid_argument)?;
         }
+
         for secret in &container.secrets {
-            if !secret
-                .secret_id
-                .parse()
-                .is_ok_and(|id| self.secrets.contains_key(&id))
-            {
+            let id = secret.secret_id.parse();
+            if !id.is_ok_and(|id| self.secrets.contains_key(&id)) {
                 return Err(invalid_argument(format!(
                     "secret not found: {}",
                     secret.secret_name
@@ -248,17 +256,15 @@ impl State {
             }
         }
         for config in &container.configs {
-            if !config
-                .config_id
-                .parse()
-                .is_ok_and(|id| self.configs.contains_key(&id))
-            {
+            let id = config.config_id.parse();
+            if !id.is_ok_and(|id| self.configs.contains_key(&id)) {
                 return Err(invalid_argument(format!(
                     "config not found: {}",
                     config.config_name
                 )));
             }
         }
+
         Ok(())
     }
 
@@ -271,6 +277,7 @@ impl State {
                 "a service on the host network can have no other network and publish no ports: its programs listen on the node itself",
             ));
         }
+
         let targets = spec
             .task_template
             .networks
@@ -279,6 +286,7 @@ impl State {
         for target in targets.filter(|target| !target.is_host()) {
             target.target = self.target_network(target)?.to_string();
         }
+
         Ok(spec)
     }
 
@@ -292,6 +300,7 @@ impl State {
         let Some(network) = found else {
             return Err(not_found(ObjectKind::Network, &target.target));
         };
+
         if network.is_ingress() {
             let name = &network.spec.name;
             let text =
@@ -301,6 +310,7 @@ impl State {
         if self.ipam.subnets(&network_key(network.id)).is_empty() {
             return Err(not_found(ObjectKind::Network, &target.target));
         }
+
         Ok(network.id)
     }
 }

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use super::address::{attachments, task_networks, task_owner};
-use super::{change, task_and_node_requests, task_requests};
+use super::{task_and_node_requests, task_requests};
 use crate::object::{ContainerStatus, Meta, Service, Task, TaskState, TaskStatus};
+use crate::spec::NodeState;
 use crate::table::Key;
 use crate::{
-    Change, ChangeEvent, CreateTask, NodeId, ObjectKind, ReplyValue, State, TaskId,
-    TaskStatusUpdate, Timestamp,
+    Change, CreateTask, NodeId, ObjectKind, ReplyValue, State, TaskId, TaskStatusUpdate, Timestamp,
 };
 
 impl State {
@@ -33,43 +33,46 @@ impl State {
         node: NodeId,
         update: &TaskStatusUpdate,
     ) -> bool {
-        let (index, now) = (self.index, self.now);
         let Some(task) = self.tasks.get(&update.task) else {
             return false;
         };
-        let reportable =
-            update.status.state > TaskState::Assigned && update.status.state != TaskState::Remove;
-        if task.node_id != Some(node)
-            || !reportable
-            || update.status.state < task.status.state
-            || task.has_ended()
-        {
+        if task.node_id != Some(node) {
             return false;
         }
+
+        // The states up to `Assigned` and `Remove` belong to the managers. Reports can be late or
+        // repeated, so the state never decreases and an end is final.
+        let state = update.status.state;
+        let is_reportable = state > TaskState::Assigned && state != TaskState::Remove;
+        if !is_reportable || state < task.status.state || task.has_ended() {
+            return false;
+        }
+
         let reported = truncated(&update.status);
         if task.status == reported {
             return true;
         }
-        let (before, after) = (task.status.state, reported.state);
-        let mut updated = change(ObjectKind::Task, task.id, &task.name, ChangeEvent::Updated);
-        if before != after {
-            updated
-                .details
-                .push(("state".to_owned(), before.to_string(), after.to_string()));
-        }
-        changes.push(updated);
+
+        let mut change = Change::updated(ObjectKind::Task, task.id, &task.name);
+        change.add_detail_if_changed("state", task.status.state, state);
+        changes.push(change);
+
+        // Restarts and updates count with the time of the state, not with the node's clock.
         let has_ended = self.tasks.update(&update.task, |task| {
-            if after == TaskState::Running && task.running_since.is_none() {
-                task.running_since = Some(now);
-            }
             task.status = reported;
-            task.ended_at = task.has_ended().then_some(now);
-            task.meta.update(index, now);
+            if state == TaskState::Running && task.running_since.is_none() {
+                task.running_since = Some(self.now);
+            }
+            if task.has_ended() {
+                task.ended_at = Some(self.now);
+            }
+            task.meta.update(self.index, self.now);
             task.has_ended()
         });
         if has_ended == Some(true) {
             self.release_addresses(changes, update.task);
         }
+
         true
     }
 
@@ -77,34 +80,21 @@ impl State {
         let Some(service) = self.services.share(&create.service) else {
             return false;
         };
-        let mode = &service.spec.mode;
-        let slot_is_valid = if mode.is_global() {
-            create.slot == 0
-                && create
-                    .node
-                    .is_some_and(|node| self.nodes.contains_key(&node))
-        } else {
-            create.node.is_none() && (create.slot > 0 || mode.is_job())
-        };
-        if !slot_is_valid
-            || service.spec_version != create.spec_version
-            || self.tasks.contains_key(&create.task)
-            || self.slot_is_taken(create)
-        {
+        if service.spec_version != create.spec_version || self.tasks.contains_key(&create.task) {
             return false;
         }
+        if !self.slot_is_valid(&service, create) || self.slot_is_taken(create) {
+            return false;
+        }
+
         let mut task = self.new_task(&service, create);
-        changes.push(change(
-            ObjectKind::Task,
-            create.task,
-            &task.name,
-            ChangeEvent::Created,
-        ));
+        changes.push(Change::created(ObjectKind::Task, create.task, &task.name));
         self.allocate_addresses(&service, &mut task);
         self.tasks.insert(task.id, task);
         true
     }
 
+    /// Tries again to allocate the addresses of a new task. Returns whether it got them.
     pub(super) fn allocate_task(&mut self, changes: &mut Vec<Change>, id: TaskId) -> bool {
         let Some(task) = self.tasks.get(&id) else {
             return false;
@@ -115,20 +105,17 @@ impl State {
         if task.status.state != TaskState::New {
             return false;
         }
+
         let mut task = task.clone();
         self.allocate_addresses(&service, &mut task);
-        let given = task.status.state == TaskState::Pending;
-        if given {
-            task.meta.update(self.index, self.now);
-            changes.push(change(
-                ObjectKind::Task,
-                id,
-                &task.name,
-                ChangeEvent::Updated,
-            ));
-            self.tasks.insert(id, task);
+        if task.status.state != TaskState::Pending {
+            return false;
         }
-        given
+
+        task.meta.update(self.index, self.now);
+        changes.push(Change::updated(ObjectKind::Task, id, &task.name));
+        self.tasks.insert(id, task);
+        true
     }
 
     /// If the node gets no address, only the task's error is set. Returns whether the state has
@@ -145,11 +132,17 @@ impl State {
         let Some(target) = self.nodes.get(&node) else {
             return false;
         };
-        let is_allowed =
-            task.node_id.is_none_or(|preset| preset == node) && target.is_schedulable();
-        if task.status.state != TaskState::Pending || !task.should_run() || !is_allowed {
+        if task.status.state != TaskState::Pending || !task.should_run() {
             return false;
         }
+
+        // A task of a global service has its node from the beginning.
+        let is_for_other_node = task.node_id.is_some_and(|preset| preset != node);
+        if is_for_other_node || !target.is_schedulable() {
+            return false;
+        }
+
+        // The node needs an address of its own in each network of the task.
         let networks: Vec<_> = task
             .networks
             .iter()
@@ -163,6 +156,7 @@ impl State {
                 return self.set_status_text(changes, id, "pending task scheduling", &err);
             }
         }
+
         let now = self.now;
         self.change_task(changes, id, |task| {
             task.node_id = Some(node);
@@ -177,16 +171,18 @@ impl State {
         id: TaskId,
         state: TaskState,
     ) -> bool {
-        let allowed = matches!(
+        let Some(task) = self.tasks.get(&id) else {
+            return false;
+        };
+        let can_be_desired = matches!(
             state,
             TaskState::Ready | TaskState::Running | TaskState::Shutdown | TaskState::Remove
         );
-        match self.tasks.get(&id) {
-            Some(task) if allowed && task.desired_state < state => {
-                self.change_task(changes, id, |task| task.desired_state = state)
-            }
-            Some(_) | None => false,
+        if !can_be_desired || state <= task.desired_state {
+            return false;
         }
+
+        self.change_task(changes, id, |task| task.desired_state = state)
     }
 
     /// Sets the reason why a task has no node yet.
@@ -197,10 +193,14 @@ impl State {
         message: &str,
         err: &str,
     ) -> bool {
-        self.tasks
-            .get(&id)
-            .is_some_and(|task| task.status.state <= TaskState::Pending)
-            && self.set_status_text(changes, id, message, err)
+        let Some(task) = self.tasks.get(&id) else {
+            return false;
+        };
+        if task.status.state > TaskState::Pending {
+            return false;
+        }
+
+        self.set_status_text(changes, id, message, err)
     }
 
     /// Ends a task that no node reports, and releases its addresses.
@@ -215,6 +215,9 @@ impl State {
         let Some(task) = self.tasks.get(&id) else {
             return false;
         };
+
+        // The managers end a task only if it never got a node, or if its node is down. Otherwise it
+        // could still run while its addresses are assigned again.
         let can_end = match state {
             TaskState::Shutdown => task.status.state < TaskState::Assigned && !task.should_run(),
             TaskState::Orphaned => {
@@ -236,6 +239,7 @@ impl State {
         if !can_end {
             return false;
         }
+
         self.change_task(changes, id, |task| err.clone_into(&mut task.status.err));
         self.end_task(changes, id, state, message);
         self.release_addresses(changes, id);
@@ -250,14 +254,10 @@ impl State {
         if !was_cancelled && !task.has_ended() {
             return false;
         }
+
         self.release_all(task_owner(id));
         if let Some(task) = self.tasks.remove(&id) {
-            changes.push(change(
-                ObjectKind::Task,
-                id,
-                &task.name,
-                ChangeEvent::Removed,
-            ));
+            changes.push(Change::removed(ObjectKind::Task, id, &task.name));
         }
         true
     }
@@ -270,36 +270,32 @@ impl State {
         message: &str,
         err: &str,
     ) -> bool {
-        if self
-            .tasks
-            .get(&id)
-            .is_none_or(|task| task.status.message == message && task.status.err == err)
-        {
+        let Some(task) = self.tasks.get(&id) else {
+            return false;
+        };
+        if task.status.message == message && task.status.err == err {
             return false;
         }
+
         self.change_task(changes, id, |task| {
             message.clone_into(&mut task.status.message);
             err.clone_into(&mut task.status.err);
         })
     }
 
+    /// Edits a task and reports the change. Returns whether the task exists.
     fn change_task(
         &mut self,
         changes: &mut Vec<Change>,
         id: TaskId,
         edit: impl FnOnce(&mut Task),
     ) -> bool {
-        let (index, now) = (self.index, self.now);
-        let name = self.tasks.update(&id, |task| {
+        let updated = self.tasks.update(&id, |task| {
             edit(task);
-            task.meta.update(index, now);
-            task.name.clone()
+            task.meta.update(self.index, self.now);
+            changes.push(Change::updated(ObjectKind::Task, id, &task.name));
         });
-        changes.extend(
-            name.as_ref()
-                .map(|name| change(ObjectKind::Task, id, name, ChangeEvent::Updated)),
-        );
-        name.is_some()
+        updated.is_some()
     }
 
     /// Allocates an address for a new task in each of its networks. If one has no free address, the
@@ -307,12 +303,15 @@ impl State {
     fn allocate_addresses(&mut self, service: &Service, task: &mut Task) {
         let networks = task_networks(self, service);
         let requests = task_requests(self, service, task.id);
+
+        // Leave an address for the first node of each network, or the task could never run.
         let with_node = task_and_node_requests(self, service, task.id);
         let available = if with_node.len() > requests.len() {
-            self.check_available(with_node)
+            self.check_available(self.now, with_node)
         } else {
             Ok(())
         };
+
         match available.and_then(|()| self.acquire(requests)) {
             Ok(leases) => {
                 task.networks = attachments(networks, &leases);
@@ -327,12 +326,14 @@ impl State {
         }
     }
 
+    /// Releases the addresses of an ended task, and those of its node that only this task needed.
     fn release_addresses(&mut self, changes: &mut Vec<Change>, id: TaskId) {
         self.release_all(task_owner(id));
         let node = self.tasks.update(&id, |task| {
             task.networks.clear();
             task.node_id
         });
+
         if let Some(node) = node.flatten()
             && self.detach_node(node)
         {
@@ -340,17 +341,28 @@ impl State {
         }
     }
 
+    /// A task of a global service has a node and the slot 0. Other tasks have no node yet, and
+    /// their slots start at 1, or at 0 for jobs.
+    fn slot_is_valid(&self, service: &Service, create: &CreateTask) -> bool {
+        let mode = &service.spec.mode;
+        match create.node {
+            Some(node) => mode.is_global() && create.slot == 0 && self.nodes.contains_key(&node),
+            None => !mode.is_global() && (create.slot > 0 || mode.is_job()),
+        }
+    }
+
     /// Whether another task of the slot should run.
     fn slot_is_taken(&self, create: &CreateTask) -> bool {
-        // All tasks of a global service have the slot 0.
-        let key = create
-            .node
-            .map_or(Key::Slot(create.service, create.slot), Key::Node);
-        self.tasks.find(&key).any(|task| {
-            (task.service_id, task.slot) == (create.service, create.slot)
-                && task.should_run()
-                && Some(task.id) != create.runs_alongside
-        })
+        // All tasks of a global service have the slot 0, so their node tells them apart.
+        let key = match create.node {
+            Some(node) => Key::Node(node),
+            None => Key::Slot(create.service, create.slot),
+        };
+
+        self.tasks
+            .find(&key)
+            .filter(|task| task.service_id == create.service && task.slot == create.slot)
+            .any(|task| task.should_run() && Some(task.id) != create.runs_alongside)
     }
 
     /// The task shares its specification with the other tasks of its service.
@@ -364,9 +376,11 @@ impl State {
                     Arc::new(service.endpoint.spec.clone()),
                 ),
             };
-        let suffix = create
-            .node
-            .map_or_else(|| create.slot.to_string(), |node| node.to_string());
+        let suffix = match create.node {
+            Some(node) => node.to_string(),
+            None => create.slot.to_string(),
+        };
+
         Task {
             id: create.task,
             meta: Meta::new(self.index, self.now),
@@ -389,7 +403,7 @@ impl State {
 
     fn node_is_up(&self, task: &Task) -> bool {
         let node = task.node_id.and_then(|node| self.nodes.get(&node));
-        node.is_some_and(|node| node.status.state != crate::spec::NodeState::Down)
+        node.is_some_and(|node| node.status.state != NodeState::Down)
     }
 }
 
@@ -400,9 +414,9 @@ fn truncated(status: &TaskStatus) -> TaskStatus {
     TaskStatus {
         message: truncated_text(&status.message),
         err: truncated_text(&status.err),
-        container: container.map(|c| ContainerStatus {
-            id: truncated_text(&c.id),
-            ..c.clone()
+        container: container.map(|container| ContainerStatus {
+            id: truncated_text(&container.id),
+            ..container.clone()
         }),
         port_status: status.port_status.iter().take(MAX_PORTS).cloned().collect(),
         ..status.clone()
@@ -422,7 +436,7 @@ fn status(timestamp: Timestamp, state: TaskState, message: &str) -> TaskStatus {
     }
 }
 
-/// Characters of a text that a node reports.
+/// Maximum number of characters in a text that a node reports.
 const MAX_TEXT: usize = 1024;
-/// Ports that a node reports for one task.
+/// Maximum number of ports that a node reports for one task.
 const MAX_PORTS: usize = 1024;

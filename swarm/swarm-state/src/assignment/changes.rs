@@ -68,6 +68,7 @@ impl Assignment {
             let mut before = std::mem::replace(self, *settings);
             self.take_lists(&mut before);
         }
+
         changes.tasks.apply(&mut self.tasks);
         changes.containers.apply(&mut self.containers);
         changes.networks.apply(&mut self.networks);
@@ -96,11 +97,17 @@ impl<I: Copy + Ord, T: Item<I> + Clone + PartialEq> ListChanges<I, T> {
         if *list == next {
             return Self::default();
         }
+
+        // Items that are still in the list are taken out of this map. The rest was removed.
         let mut removed: BTreeMap<I, T> = list.drain(..).map(|item| (item.id(), item)).collect();
-        let changed = next
-            .iter()
-            .filter(|item| removed.remove(&item.id()).as_ref() != Some(*item));
-        let changed = changed.cloned().collect();
+        let mut changed = Vec::new();
+        for item in &next {
+            let previous = removed.remove(&item.id());
+            if previous.as_ref() != Some(item) {
+                changed.push(item.clone());
+            }
+        }
+
         *list = next;
         Self {
             removed: removed.into_keys().collect(),
@@ -110,13 +117,14 @@ impl<I: Copy + Ord, T: Item<I> + Clone + PartialEq> ListChanges<I, T> {
 
     /// Adds the difference between one item of a list and its next value.
     pub(super) fn compare_item(&mut self, list: &[T], id: I, next: Option<T>) {
-        let present = list
-            .binary_search_by_key(&id, T::id)
-            .ok()
-            .and_then(|at| list.get(at));
-        if present != next.as_ref() {
-            self.removed.extend(next.is_none().then_some(id));
-            self.changed.extend(next);
+        let present = Self::position(list, id).and_then(|at| list.get(at));
+        if present == next.as_ref() {
+            return;
+        }
+
+        match next {
+            Some(item) => self.changed.push(item),
+            None => self.removed.push(id),
         }
     }
 
@@ -125,21 +133,24 @@ impl<I: Copy + Ord, T: Item<I> + Clone + PartialEq> ListChanges<I, T> {
             let removed: BTreeSet<I> = self.removed.into_iter().collect();
             list.retain(|item| !removed.contains(&item.id()));
         }
+
+        // New items are added at the end, because the binary search needs a sorted list.
         let mut added = BTreeMap::new();
         for item in self.changed {
-            match list
-                .binary_search_by_key(&item.id(), T::id)
-                .ok()
-                .and_then(|at| list.get_mut(at))
-            {
-                Some(present) => *present = item,
-                None => drop(added.insert(item.id(), item)),
+            if let Some(present) = Self::position(list, item.id()).and_then(|at| list.get_mut(at)) {
+                *present = item;
+            } else {
+                added.insert(item.id(), item);
             }
         }
         if !added.is_empty() {
             list.extend(added.into_values());
             list.sort_by_key(T::id);
         }
+    }
+
+    fn position(list: &[T], id: I) -> Option<usize> {
+        list.binary_search_by_key(&id, T::id).ok()
     }
 }
 

@@ -84,11 +84,15 @@ impl Assignment {
     /// A manager that was demoted and promoted while it was off may know no present member that
     /// could tell it.
     pub fn excludes_member(&self, own_state: &State, raft_id: u64) -> bool {
+        // The member's state may already contain the entry at which the node was a worker.
+        if self.worker_at <= own_state.index() {
+            return false;
+        }
+
         let manager = own_state
             .node(self.node)
             .and_then(|node| node.manager.as_ref());
-        self.worker_at > own_state.index()
-            && manager.is_some_and(|manager| manager.raft_id == raft_id)
+        manager.is_some_and(|manager| manager.raft_id == raft_id)
     }
 
     /// The task of that id.
@@ -102,6 +106,7 @@ impl Assignment {
 
     /// Whether both are equal except for their services.
     pub fn eq_ignore_services(&self, other: &Self) -> bool {
+        // Without `..`, so that a new field cannot be forgotten here.
         let Self {
             node,
             desired_role,
@@ -125,21 +130,27 @@ impl Assignment {
             release_seq,
             worker_at,
         } = self;
-        (*node, *desired_role, *role, *availability)
-            == (
-                other.node,
-                other.desired_role,
-                other.role,
-                other.availability,
-            )
-            && (attachments, tasks, containers)
-                == (&other.attachments, &other.tasks, &other.containers)
-            && (networks, secrets, configs) == (&other.networks, &other.secrets, &other.configs)
-            && (managers, nodes, gossip_keys) == (&other.managers, &other.nodes, &other.gossip_keys)
-            && (trust_root, certificate_issuer) == (&other.trust_root, &other.certificate_issuer)
-            && (*data_path_port, *release_seq, *worker_at)
-                == (other.data_path_port, other.release_seq, other.worker_at)
-            && (quarantined, detached_networks) == (&other.quarantined, &other.detached_networks)
+
+        *node == other.node
+            && *desired_role == other.desired_role
+            && *role == other.role
+            && *availability == other.availability
+            && *attachments == other.attachments
+            && *tasks == other.tasks
+            && *containers == other.containers
+            && *networks == other.networks
+            && *secrets == other.secrets
+            && *configs == other.configs
+            && *managers == other.managers
+            && *nodes == other.nodes
+            && *trust_root == other.trust_root
+            && *certificate_issuer == other.certificate_issuer
+            && *gossip_keys == other.gossip_keys
+            && *data_path_port == other.data_path_port
+            && *quarantined == other.quarantined
+            && *detached_networks == other.detached_networks
+            && *release_seq == other.release_seq
+            && *worker_at == other.worker_at
     }
 }
 
@@ -252,11 +263,14 @@ pub fn assignment(state: &State, node: NodeId) -> Option<Assignment> {
     set_releases(&mut assignment, state);
     assignment.tasks = tasks(state, node);
     assignment.containers = state.containers.find(&Key::Node(node)).cloned().collect();
+
+    // A node gets only the networks, keys and secrets that its own tasks and containers need.
     let networks = network_ids(state, &assignment);
     assignment.networks = assigned_networks(state, &networks);
     assignment.services = services(state, &networks);
     assignment.secrets = secrets(state, &assignment.tasks);
     assignment.configs = configs(state, &assignment.tasks);
+
     assignment.managers = managers(state);
     assignment.nodes = nodes(state);
     Some(assignment)
@@ -267,6 +281,7 @@ fn settings(state: &State, node: NodeId) -> Option<Assignment> {
     let cluster = state.cluster()?;
     let target = state.node(node)?;
     let is_promoted = target.spec.role == NodeRole::Manager && target.manager.is_none();
+
     Some(Assignment {
         node,
         desired_role: target.spec.role,
@@ -301,35 +316,38 @@ fn set_releases(assignment: &mut Assignment, state: &State) {
 }
 
 fn tasks(state: &State, node: NodeId) -> Vec<AssignedTask> {
-    let tasks = state.tasks_on(node);
-    let tasks = tasks.filter(|task| task.status.state >= TaskState::Assigned && !task.has_ended());
-    tasks.map(|task| assigned_task(state, task)).collect()
+    state
+        .tasks_on(node)
+        .filter(|task| task.status.state >= TaskState::Assigned && !task.has_ended())
+        .map(|task| assigned_task(state, task))
+        .collect()
 }
 
 /// The networks of the node: the ingress network, and those of its tasks and containers.
 fn network_ids(state: &State, assignment: &Assignment) -> BTreeSet<NetworkId> {
-    let tasks = assignment
-        .tasks
-        .iter()
-        .flat_map(|assigned| &assigned.task.networks);
-    let containers = assignment
-        .containers
-        .iter()
-        .map(|container| &container.attachment);
-    let attached = tasks
-        .chain(containers)
-        .map(|attachment| attachment.network_id);
-    state
-        .ingress()
-        .map(|ingress| ingress.id)
-        .into_iter()
-        .chain(attached)
-        .collect()
+    let mut ids = BTreeSet::new();
+    if let Some(ingress) = state.ingress() {
+        ids.insert(ingress.id);
+    }
+    for assigned in &assignment.tasks {
+        ids.extend(
+            assigned
+                .task
+                .networks
+                .iter()
+                .map(|attachment| attachment.network_id),
+        );
+    }
+    for container in &assignment.containers {
+        ids.insert(container.attachment.network_id);
+    }
+    ids
 }
 
 fn managers(state: &State) -> Vec<(NodeId, String)> {
-    let nodes = state.nodes().values();
-    nodes
+    state
+        .nodes()
+        .values()
         .filter_map(|node| Some((node.id, node.manager.as_ref()?.addr.clone())))
         .collect()
 }
@@ -338,11 +356,13 @@ fn assigned_task(state: &State, task: &Task) -> AssignedTask {
     let service = state.service(task.service_id);
     let name = match service {
         Some(service) => &service.spec.name,
+        // The service was removed. The task's name is `SERVICE.SLOT`.
         None => task
             .name
             .rsplit_once('.')
-            .map_or("", |(service, _)| service), // the service was removed
+            .map_or("", |(service, _)| service),
     };
+
     AssignedTask {
         task: task.clone(),
         service_name: name.to_owned(),
@@ -398,9 +418,10 @@ fn assigned_service(
 ) -> Option<Arc<AssignedService>> {
     let service = state.service(id)?;
     let aliases = aliases(service, networks);
-    if aliases.is_empty() && service.endpoint.spec.ingress_ports().next().is_none() {
+    if aliases.is_empty() && !service.endpoint.spec.has_ingress_ports() {
         return None;
     }
+
     Some(Arc::new(AssignedService {
         id,
         name: service.spec.name.clone(),
@@ -444,11 +465,8 @@ fn tasks_of_service(
 fn aliases(service: &Service, networks: &BTreeSet<NetworkId>) -> BTreeMap<NetworkId, Vec<String>> {
     let mut aliases = BTreeMap::new();
     for target in service.spec.task_networks() {
-        if let Some(id) = target
-            .target
-            .parse()
-            .ok()
-            .filter(|id| networks.contains(id))
+        if let Ok(id) = target.target.parse()
+            && networks.contains(&id)
         {
             aliases.insert(id, target.aliases.clone());
         }
@@ -461,7 +479,8 @@ fn secrets(state: &State, tasks: &[AssignedTask]) -> Vec<Secret> {
         .iter()
         .filter_map(|assigned| assigned.task.spec.container_spec.as_ref());
     let ids: BTreeSet<_> = containers
-        .flat_map(|c| c.secrets.iter().filter_map(|s| s.secret_id.parse().ok()))
+        .flat_map(|container| &container.secrets)
+        .filter_map(|secret| secret.secret_id.parse().ok())
         .collect();
     ids.into_iter()
         .filter_map(|id| state.secret(id).cloned())
@@ -473,7 +492,8 @@ fn configs(state: &State, tasks: &[AssignedTask]) -> Vec<Config> {
         .iter()
         .filter_map(|assigned| assigned.task.spec.container_spec.as_ref());
     let ids: BTreeSet<_> = containers
-        .flat_map(|c| c.configs.iter().filter_map(|s| s.config_id.parse().ok()))
+        .flat_map(|container| &container.configs)
+        .filter_map(|config| config.config_id.parse().ok())
         .collect();
     ids.into_iter()
         .filter_map(|id| state.config(id).cloned())

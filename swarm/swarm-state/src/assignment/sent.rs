@@ -1,15 +1,16 @@
 //! The assignment that a worker has got, and its next changes.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use super::changes::{AssignmentChanges, ListChanges};
 use super::{
     Assignment, assigned_networks, assigned_service, assignment, configs, network_ids, nodes,
     secrets,
 };
-use super::{managers, set_releases, settings, tasks};
+use super::{managers, services, set_releases, settings, tasks};
 use crate::table::{Affected, Key};
-use crate::{NodeId, State};
+use crate::{AssignedService, NetworkId, NodeId, ServiceId, State};
 
 /// The assignment that a worker has got. An update costs only what has changed in the state since
 /// then.
@@ -59,32 +60,21 @@ impl SentAssignment {
         let node = self.assignment.node;
         let versions = Versions::of(state);
         let before = std::mem::replace(&mut self.versions, versions);
+
+        // `None` means that the changes are too old to be known: everything has to be compared.
         let affected = state.recent_changes.after(self.index);
         self.index = state.index;
+
         let mut changes = AssignmentChanges::default();
+        let nodes_changed = before.nodes != versions.nodes;
+        let next_settings = self.next_settings(state, nodes_changed, with_releases)?;
+        changes.settings = self.replace_settings(next_settings);
 
-        let mut next = settings(state, node)?;
         let current = &mut self.assignment;
-        next.managers = if before.nodes == versions.nodes {
-            current.managers.clone()
-        } else {
-            managers(state)
-        };
-        if with_releases {
-            set_releases(&mut next, state);
-        } else {
-            next.quarantined.clone_from(&current.quarantined);
-            next.detached_networks
-                .clone_from(&current.detached_networks);
-            next.release_seq = current.release_seq;
-        }
-        let mut previous = std::mem::replace(current, next.clone());
-        current.take_lists(&mut previous);
-        changes.settings = (previous != next).then(|| Box::new(next));
-
-        if before.nodes != versions.nodes {
+        if nodes_changed {
             changes.nodes = ListChanges::replace(&mut current.nodes, nodes(state));
         }
+
         let networks_before = network_ids(state, current);
         if before.containers != versions.containers {
             let containers = state.containers.find(&Key::Node(node)).cloned().collect();
@@ -96,6 +86,8 @@ impl SentAssignment {
         if own_tasks_changed {
             changes.tasks = ListChanges::replace(&mut current.tasks, tasks(state, node));
         }
+
+        // The remaining lists follow from the node's tasks and containers.
         if own_tasks_changed || before.secrets != versions.secrets {
             changes.secrets =
                 ListChanges::replace(&mut current.secrets, secrets(state, &current.tasks));
@@ -109,24 +101,80 @@ impl SentAssignment {
             changes.networks =
                 ListChanges::replace(&mut current.networks, assigned_networks(state, &networks));
         }
-        match affected {
+
+        // Services are reduced to the node's networks, so all of them can change with those.
+        changes.services = match affected {
             Some(affected) if networks == networks_before => {
-                let services: BTreeSet<_> = affected
-                    .iter()
-                    .filter_map(|affected| affected.service)
-                    .collect();
-                for id in services {
-                    let next = assigned_service(state, id, &networks);
-                    changes.services.compare_item(&current.services, id, next);
-                }
-                changes.services.clone().apply(&mut current.services);
+                self.update_services(state, &affected, &networks)
             }
-            _ => {
-                changes.services =
-                    ListChanges::replace(&mut current.services, super::services(state, &networks));
+            Some(_) | None => {
+                ListChanges::replace(&mut current.services, services(state, &networks))
             }
-        }
+        };
+
         Some(changes)
+    }
+
+    /// The next value of everything except the lists; `None` if the node does not exist any more.
+    fn next_settings(
+        &self,
+        state: &State,
+        nodes_changed: bool,
+        with_releases: bool,
+    ) -> Option<Assignment> {
+        let current = &self.assignment;
+        let mut next = settings(state, current.node)?;
+        next.managers = if nodes_changed {
+            managers(state)
+        } else {
+            current.managers.clone()
+        };
+
+        if with_releases {
+            set_releases(&mut next, state);
+        } else {
+            next.quarantined.clone_from(&current.quarantined);
+            next.detached_networks
+                .clone_from(&current.detached_networks);
+            next.release_seq = current.release_seq;
+        }
+
+        Some(next)
+    }
+
+    /// Replaces everything except the lists. Returns the settings if they have changed.
+    fn replace_settings(&mut self, next: Assignment) -> Option<Box<Assignment>> {
+        let mut previous = std::mem::replace(&mut self.assignment, next.clone());
+        self.assignment.take_lists(&mut previous);
+
+        // Now both are without lists.
+        if previous == next {
+            None
+        } else {
+            Some(Box::new(next))
+        }
+    }
+
+    /// Updates only the affected services, and returns their changes.
+    fn update_services(
+        &mut self,
+        state: &State,
+        affected: &BTreeSet<Affected>,
+        networks: &BTreeSet<NetworkId>,
+    ) -> ListChanges<ServiceId, Arc<AssignedService>> {
+        let ids: BTreeSet<ServiceId> = affected
+            .iter()
+            .filter_map(|affected| affected.service)
+            .collect();
+
+        let mut changes = ListChanges::default();
+        for id in ids {
+            let next = assigned_service(state, id, networks);
+            changes.compare_item(&self.assignment.services, id, next);
+        }
+
+        changes.clone().apply(&mut self.assignment.services);
+        changes
     }
 }
 

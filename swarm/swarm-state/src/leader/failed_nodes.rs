@@ -19,21 +19,22 @@ impl Leader {
             .nodes()
             .values()
             .filter(|node| node.status.state == NodeState::Ready);
+
         let mut failed = Vec::new();
         for node in ready.map(|node| node.id) {
             if node == self.node || self.is_restarting(now, node) {
                 continue;
             }
+
+            // The node's process may have ended, or its host is silent. With this hint the gossip
+            // can confirm it earlier than with its own probes.
             let is_absent = members.dead.contains(&node) || members.left.contains(&node);
-            if !is_absent
-                && self
-                    .sessions
-                    .get(&node)
-                    .is_some_and(|session| !session.is_connected)
-            {
-                // Its process may have ended, or its host is silent; other members may confirm it.
+            let session = self.sessions.get(&node);
+            let has_lost_connection = session.is_some_and(|session| !session.is_connected);
+            if has_lost_connection && !is_absent {
                 self.lost_connections.push_back(node);
             }
+
             if let Some(message) = self.failure(now, state, node, members) {
                 failed.push(NodeStatusUpdate {
                     id: node,
@@ -42,6 +43,7 @@ impl Leader {
                 });
             }
         }
+
         failed
     }
 
@@ -49,8 +51,8 @@ impl Leader {
     /// a restart.
     pub(super) fn forget_closed_sessions(&mut self, now: Instant) {
         self.sessions.retain(|_, session| {
-            session.is_connected
-                || session.is_restarting && now < session.last_message + RESTART_TIMEOUT
+            let may_return = session.is_restarting && now < session.last_message + RESTART_TIMEOUT;
+            session.is_connected || may_return
         });
     }
 
@@ -69,21 +71,21 @@ impl Leader {
         if members.left.contains(&node) && !is_connected {
             return Some("the node has left");
         }
-        let (silence, is_dead) = (self.silence(now, node), members.dead.contains(&node));
-        let period = state
-            .cluster()
-            .map(|cluster| cluster.spec.dispatcher.heartbeat_period);
-        let period = period
-            .filter(|period| !period.duration().is_zero())
-            .unwrap_or(Dispatcher::DEFAULT_PERIOD);
-        // A longer period is the user's request to tolerate longer interruptions.
-        let is_dead = is_dead && period <= Dispatcher::DEFAULT_PERIOD;
-        let max_silence = period
-            .duration()
-            .saturating_mul(MISSED_PERIODS)
-            .max(MIN_SILENCE);
-        let failed = is_dead && silence > CRASH_GRACE || silence > max_silence;
-        failed.then_some("heartbeat failure")
+
+        let silence = self.silence(now, node);
+        let period = heartbeat_period(state);
+
+        // A longer period is the user's request to tolerate longer interruptions, so the verdict
+        // of the gossip does not count then.
+        let trusts_gossip = period <= Dispatcher::DEFAULT_PERIOD.duration();
+        let has_crashed = trusts_gossip && members.dead.contains(&node) && silence > CRASH_GRACE;
+        let has_timed_out = silence > period.saturating_mul(MISSED_PERIODS).max(MIN_SILENCE);
+
+        if has_crashed || has_timed_out {
+            Some("heartbeat failure")
+        } else {
+            None
+        }
     }
 
     /// Whether the node's daemon has announced a restart that can still succeed.
@@ -104,6 +106,14 @@ impl Leader {
     }
 }
 
+fn heartbeat_period(state: &State) -> Duration {
+    state
+        .cluster()
+        .map(|cluster| cluster.spec.dispatcher.heartbeat_period.duration())
+        .filter(|period| !period.is_zero())
+        .unwrap_or(Dispatcher::DEFAULT_PERIOD.duration())
+}
+
 /// A node that the gossip declares dead stays ready while its last message is newer than this: a
 /// supervisor may restart a crashed daemon in this time.
 const CRASH_GRACE: Duration = Duration::from_millis(1500);
@@ -112,6 +122,6 @@ const RESTART_TIMEOUT: Duration = Duration::from_secs(15);
 /// A node without a message for this many heartbeat periods is down, whatever the gossip says. 3,
 /// as SwarmKit.
 const MISSED_PERIODS: u32 = 3;
-/// The limit for short periods. After an election, nodes need this time to notice it and to find
+/// The shortest timeout of a node. After an election, nodes need this time to notice it and to find
 /// the new leader.
 const MIN_SILENCE: Duration = Duration::from_secs(5);

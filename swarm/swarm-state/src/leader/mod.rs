@@ -128,12 +128,11 @@ impl FromIterator<Member> for AbsentMembers {
     fn from_iter<T: IntoIterator<Item = Member>>(members: T) -> Self {
         let mut absent = Self::default();
         for member in members.into_iter().filter(|member| !member.is_up) {
-            let nodes = if member.has_left {
-                &mut absent.left
+            if member.has_left {
+                absent.left.insert(member.node);
             } else {
-                &mut absent.dead
-            };
-            nodes.insert(member.node);
+                absent.dead.insert(member.node);
+            }
         }
         absent
     }
@@ -185,11 +184,13 @@ impl Leader {
             self.forget_closed_sessions(now);
             self.since = now;
         }
+
         self.absent_members = None;
         self.lost_connections.clear();
         self.last_removal = None;
         self.skipped_steps = SkippedSteps::default();
         self.awaits_answer = false;
+
         self.next_check = now + POLL_INTERVAL;
         self.next_ack = now;
         self.next_plan = now;
@@ -199,6 +200,7 @@ impl Leader {
     /// replaced have no effect, except [`Input::Released`], which counts for the node.
     pub fn handle_input(&mut self, now: Instant, input: Input) {
         self.notice_pause(now);
+
         match input {
             Input::AbsentMembers(members) => {
                 self.awaits_answer = false;
@@ -209,9 +211,15 @@ impl Leader {
                 self.skipped_steps.applied(&value);
             }
             Input::RemovalFinished => self.awaits_answer = false,
-            Input::Message(id) => self.update_session(id, |session| session.last_message = now),
+            Input::Message(id) => {
+                if let Some(session) = self.session_mut(id) {
+                    session.last_message = now;
+                }
+            }
             Input::Restarting(id) => {
-                self.update_session(id, |session| session.is_restarting = true)
+                if let Some(session) = self.session_mut(id) {
+                    session.is_restarting = true;
+                }
             }
             Input::Released {
                 session,
@@ -220,7 +228,11 @@ impl Leader {
                 let acked = self.release_acks.entry(session.node()).or_default();
                 *acked = release_seq.max(*acked);
             }
-            Input::Closed(id) => self.update_session(id, Session::close),
+            Input::Closed(id) => {
+                if let Some(session) = self.session_mut(id) {
+                    session.close();
+                }
+            }
         }
     }
 
@@ -239,6 +251,7 @@ impl Leader {
         if self.awaits_answer {
             return None;
         }
+
         let output = self.next_output(now, date, state, ids);
         self.awaits_answer = !matches!(output, None | Some(Output::ReportLostConnection(_)));
         output
@@ -247,11 +260,15 @@ impl Leader {
     /// The time at which [`poll_output`](Self::poll_output) can return something although the state
     /// has not changed. `None`: after the answer to the last output.
     pub fn poll_timeout(&self) -> Option<Instant> {
-        (!self.awaits_answer).then_some(self.next_plan)
+        if self.awaits_answer {
+            None
+        } else {
+            Some(self.next_plan)
+        }
     }
 
-    /// After a pause of this process or its computer, the nodes get time to send messages: the
-    /// silence was not theirs.
+    /// After a pause of this process or its computer, the nodes get time to send messages. The
+    /// leader could not receive any meanwhile, so this time does not count as their silence.
     fn notice_pause(&mut self, now: Instant) {
         if now.saturating_duration_since(self.last_call) > MAX_PAUSE {
             self.since = now;
@@ -266,6 +283,7 @@ impl Leader {
         state: &State,
         ids: &mut impl FnMut() -> TaskId,
     ) -> Option<Output> {
+        // Failed nodes come first, so that no plan assigns tasks to them.
         if now >= self.next_check {
             self.next_check = now + POLL_INTERVAL;
             return Some(Output::ListAbsentMembers);
@@ -279,39 +297,51 @@ impl Leader {
         if let Some(node) = self.lost_connections.pop_front() {
             return Some(Output::ReportLostConnection(node));
         }
+
         if let Some(node) = self.demoted_manager(now, state) {
             self.last_removal = Some((node, now + POLL_INTERVAL));
             return Some(Output::RemoveManager(node));
         }
-        if now >= self.next_ack {
-            let acks = state.acks_to_commit(&self.release_acks);
-            self.next_ack = now
-                + if acks.is_empty() {
-                    POLL_INTERVAL
-                } else {
-                    MIN_ACK_INTERVAL
-                };
-            if !acks.is_empty() {
-                return Some(Output::Propose(Operation::AckAddresses { acks }));
-            }
+
+        if let Some(acks) = self.next_acks(now, state) {
+            return Some(Output::Propose(Operation::AckAddresses { acks }));
         }
-        if state
-            .leader_clock
-            .is_some_and(|last| last.since(date) > MAX_CLOCK_STEP)
-        {
-            // The clock was set back. The time of the state goes on from here.
+
+        // After the clock was set back, the time of the state stands still until an entry contains
+        // the new time. Restarts and updates would wait.
+        let clock_step = state.leader_clock.map(|last| last.since(date));
+        if clock_step.is_some_and(|step| step > MAX_CLOCK_STEP) {
             return Some(Output::Propose(Operation::Tick {}));
         }
+
+        // What does not fit into one entry is part of the next plan.
         let mut plan = reconcile::plan(state, date, ids);
-        plan.truncate(plan_len(&plan)); // the next plan contains the rest
+        plan.truncate(plan_len(&plan));
         let steps = self.skipped_steps.hold_back(now, state, plan);
         if !steps.is_empty() {
             return Some(Output::Propose(Operation::Plan { steps }));
         }
+
         let pause =
             reconcile::next_deadline(state, date).map_or(POLL_INTERVAL, |next| next.since(date));
         self.next_plan = now + pause.clamp(Duration::from_millis(1), POLL_INTERVAL);
         None
+    }
+
+    /// The acknowledgements to commit now, if any.
+    fn next_acks(&mut self, now: Instant, state: &State) -> Option<BTreeMap<NodeId, u64>> {
+        if now < self.next_ack {
+            return None;
+        }
+
+        let acks = state.acks_to_commit(&self.release_acks);
+        if acks.is_empty() {
+            self.next_ack = now + POLL_INTERVAL;
+            return None;
+        }
+
+        self.next_ack = now + MIN_ACK_INTERVAL;
+        Some(acks)
     }
 
     /// Another node that should be a worker and is still in the Raft group. The leader itself first
@@ -320,16 +350,18 @@ impl Leader {
         if self.last_removal.is_some_and(|(_, until)| now < until) {
             return None;
         }
-        let mut demoted = state.nodes().values().filter(|node| {
-            node.spec.role == NodeRole::Worker && node.manager.is_some() && node.id != self.node
-        });
-        // In turn, because one of them may have to stay until another one is removed.
+
+        let mut demoted = state
+            .nodes()
+            .values()
+            .filter(|node| node.spec.role == NodeRole::Worker && node.manager.is_some())
+            .map(|node| node.id)
+            .filter(|id| *id != self.node);
+
+        // Try them in turn, because one of them may have to stay until another one is removed.
         let last = self.last_removal.map(|(last, _)| last);
-        let first = demoted.next()?.id;
-        let after_last = std::iter::once(first)
-            .chain(demoted.map(|node| node.id))
-            .find(|id| Some(*id) > last);
-        Some(after_last.unwrap_or(first))
+        let after_last = demoted.clone().find(|id| Some(*id) > last);
+        after_last.or_else(|| demoted.next())
     }
 }
 
@@ -343,15 +375,15 @@ fn plan_len(plan: &[PlanStep]) -> usize {
     plan.len().min(MAX_STEPS + replacements)
 }
 
-/// About 0.5 MiB.
+/// Maximum number of steps per log entry (about 0.5 MiB).
 const MAX_STEPS: usize = 2000;
-/// Clocks that are corrected in small steps never go back further.
+/// A larger step backwards means that the clock was set. Gradual corrections stay below it.
 const MAX_CLOCK_STEP: Duration = Duration::from_secs(1);
 
 /// Interval in which the leader checks nodes, and the longest pause between two plans.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Without a pause there is a call at least every [`POLL_INTERVAL`], or for the next message of a
-/// session.
+/// A longer time between two calls means that the process was paused: the driver calls at least
+/// every [`POLL_INTERVAL`], or for the next message of a session.
 const MAX_PAUSE: Duration = Duration::from_secs(1);
 /// Minimum interval between two log entries with acknowledged releases.
 const MIN_ACK_INTERVAL: Duration = Duration::from_secs(1);

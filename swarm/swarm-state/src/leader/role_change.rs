@@ -34,8 +34,10 @@ impl RoleChange {
         match (manager, assignment.desired_role, assignment.role) {
             (None, NodeRole::Manager, _) => Some(Self::Promote),
             (Some(ManagerState::Leader), NodeRole::Worker, _) => Some(Self::TransferLeadership),
-            (Some(ManagerState::Excluded), NodeRole::Manager, _)
-            | (Some(_), NodeRole::Worker, NodeRole::Worker) => Some(Self::Demote),
+            // An excluded member has to go before the node can join as a new one.
+            (Some(ManagerState::Excluded), NodeRole::Manager, _) => Some(Self::Demote),
+            // The observed role changes when the leader has removed the member from the group.
+            (Some(_), NodeRole::Worker, NodeRole::Worker) => Some(Self::Demote),
             _ => None,
         }
     }

@@ -81,8 +81,8 @@ impl Session {
 
 impl Leader {
     /// Opens a session, which replaces an earlier one of the node. Propose
-    /// [`Operation::RegisterNode`](crate::Operation::RegisterNode) for it, which makes the node ready,
-    /// before the first [`poll_session`](Self::poll_session).
+    /// [`Operation::RegisterNode`](crate::Operation::RegisterNode) for it, which makes the node
+    /// ready, before the first [`poll_session`](Self::poll_session).
     pub fn open_session(&mut self, now: Instant, node: NodeId) -> SessionId {
         self.last_session += 1;
         let number = self.last_session;
@@ -103,20 +103,20 @@ impl Leader {
         let Some(node) = state.node(id.node) else {
             return SessionOutput::Removed;
         };
-        let session = self
-            .sessions
-            .get_mut(&id.node)
-            .filter(|session| session.number == id.number);
-        let Some(session) = session.filter(|session| session.is_connected) else {
+        let Some(session) = self.session_mut(id).filter(|session| session.is_connected) else {
             return SessionOutput::Close;
         };
+
+        // The node was declared down during this session. Only a new registration makes it ready.
         if node.status.state == NodeState::Down && session.sent.is_some() {
             return SessionOutput::Close;
         }
+
         let heartbeat = now >= session.next_heartbeat;
         if heartbeat {
             session.next_heartbeat = now + HEARTBEAT_INTERVAL;
         }
+
         let assignment = match &mut session.sent {
             // Addresses in quarantine change often and are not urgent: they are sent with the next
             // heartbeat.
@@ -126,13 +126,13 @@ impl Leader {
                 .map(|changes| AssignmentUpdate::Changes(Box::new(changes))),
             None => {
                 session.sent = SentAssignment::new(state, id.node);
-                let sent = session
+                session
                     .sent
                     .as_ref()
-                    .map(|sent| Box::new(sent.assignment().clone()));
-                sent.map(AssignmentUpdate::Complete)
+                    .map(|sent| AssignmentUpdate::Complete(Box::new(sent.assignment().clone())))
             }
         };
+
         SessionOutput::Send {
             assignment,
             heartbeat,
@@ -141,23 +141,18 @@ impl Leader {
 
     /// The time of the next heartbeat of a session; `None` if it is closed.
     pub fn next_heartbeat(&self, id: SessionId) -> Option<Instant> {
-        let session = self
-            .sessions
-            .get(&id.node)
-            .filter(|session| session.number == id.number);
-        session
-            .filter(|session| session.is_connected)
-            .map(|session| session.next_heartbeat)
+        let session = self.sessions.get(&id.node)?;
+        if session.number != id.number || !session.is_connected {
+            return None;
+        }
+        Some(session.next_heartbeat)
     }
 
-    pub(super) fn update_session(&mut self, id: SessionId, update: impl FnOnce(&mut Session)) {
-        if let Some(session) = self
-            .sessions
+    /// `None` if a later session of the node has replaced this one.
+    pub(super) fn session_mut(&mut self, id: SessionId) -> Option<&mut Session> {
+        self.sessions
             .get_mut(&id.node)
             .filter(|session| session.number == id.number)
-        {
-            update(session);
-        }
     }
 }
 

@@ -34,6 +34,7 @@ impl SkippedSteps {
         mut plan: Vec<PlanStep>,
     ) -> Vec<PlanStep> {
         self.delayed.retain(|_, end| *end > now);
+
         // The result does not name the skipped steps, but a step that had an effect is not planned
         // again.
         for step in mem::take(&mut self.partly_skipped) {
@@ -43,15 +44,17 @@ impl SkippedSteps {
                 self.delayed.insert(key(&step), now + RETRY_DELAY);
             }
         }
+
         if !self.delayed.is_empty() {
             plan.retain(|step| !self.delayed.contains_key(&key(step)));
         }
+
         self.proposed.clone_from(&plan);
         plan
     }
 }
 
-/// The same for equal steps of different plans.
+/// Identifies a step across plans: without the values that each plan generates again.
 fn key(step: &PlanStep) -> String {
     let mut step = step.clone();
     if let PlanStep::Create(create) = &mut step {

@@ -119,15 +119,15 @@ impl WorkerSession {
     /// The session of a node that knows these managers, and those of the assignment that it had
     /// before a restart.
     pub fn new(now: Instant, managers: Vec<SocketAddr>, assignment: Option<&Assignment>) -> Self {
-        let managers = managers
-            .into_iter()
-            .map(|addr| Manager { node: None, addr });
-        Self {
-            managers: assignment
+        let mut known: Vec<Manager> = assignment.into_iter().flat_map(assigned_managers).collect();
+        known.extend(
+            managers
                 .into_iter()
-                .flat_map(assigned_managers)
-                .chain(managers)
-                .collect(),
+                .map(|addr| Manager { node: None, addr }),
+        );
+
+        Self {
+            managers: known,
             nodes: assignment.map(node_addresses).unwrap_or_default(),
             members: Vec::new(),
             last_contact: now,
@@ -151,16 +151,15 @@ impl WorkerSession {
     /// moved to another address, which is earlier than the timeout of the connection.
     pub fn set_members(&mut self, now: Instant, members: impl IntoIterator<Item = Member>) {
         self.members = members.into_iter().collect();
-        let Some(connection) = self
-            .connection
-            .as_ref()
-            .filter(|connection| !connection.ignores_gossip)
-        else {
+        let Some(connection) = &self.connection else {
             return;
         };
-        if self.is_dead(connection.manager)
-            || self.present_addr(connection.manager) != connection.manager
-        {
+        if connection.ignores_gossip {
+            return;
+        }
+
+        let has_moved = self.present_addr(connection.manager) != connection.manager;
+        if has_moved || self.is_dead(connection.manager) {
             self.disconnect(now, None);
         }
     }
@@ -178,6 +177,7 @@ impl WorkerSession {
             return;
         };
         let manager = connection.manager;
+
         match input {
             WorkerInput::Connected => {
                 connection.established = Some(Established {
@@ -196,6 +196,7 @@ impl WorkerSession {
                 }
             }
             WorkerInput::Redirected(leader) => {
+                // A redirect to the same manager would make the worker dial again without a pause.
                 self.disconnect(now, leader.filter(|addr| *addr != manager))
             }
             WorkerInput::Closed => self.disconnect(now, None),
@@ -214,6 +215,7 @@ impl WorkerSession {
         if self.is_removed || self.connection.is_some() || now < self.next_attempt {
             return None;
         }
+
         let leader = self.leader.take().map(|leader| self.present_addr(leader));
         let next = leader
             .or_else(|| self.search(now))
@@ -222,6 +224,7 @@ impl WorkerSession {
             self.next_attempt = now + RETRY_INTERVAL;
             return None;
         };
+
         let ignores_gossip = self.is_dead(manager);
         self.connection = Some(Connection {
             manager,
@@ -235,11 +238,14 @@ impl WorkerSession {
     pub fn poll_report(&mut self, now: Instant, reports: &Reports<'_>) -> Option<Report> {
         self.expire(now);
         let session = self.connection.as_mut()?.established.as_mut()?;
+
         if !session.is_registered {
             session.is_registered = true;
             session.routes = reports.routes.map(<[IpNet]>::to_vec);
             return Some(Report::Register(session.routes.clone()));
         }
+
+        // One message per call, the most urgent one first. Task states decide about restarts.
         let changed = reports
             .tasks
             .iter()
@@ -250,54 +256,60 @@ impl WorkerSession {
                 status: status.clone(),
             })
             .collect();
+
+        // Also forget tasks that are no longer reported.
         if !updates.is_empty() || session.tasks.len() != reports.tasks.len() {
             session.tasks.clone_from(reports.tasks);
         }
         if !updates.is_empty() {
             return Some(Report::Statuses(updates));
         }
+
         if reports.release_seq != session.release_seq {
             session.release_seq = reports.release_seq;
             return Some(Report::Released(reports.release_seq));
         }
+
         if let Some(routes) = reports.routes
             && session.routes.as_deref() != Some(routes)
         {
             session.routes = Some(routes.to_vec());
             return Some(Report::Routes(routes.to_vec()));
         }
+
         if now >= session.next_heartbeat {
             session.next_heartbeat = now + HEARTBEAT_INTERVAL;
             return Some(Report::Heartbeat);
         }
+
         None
     }
 
     /// The time at which one of the polls can return something without an input or another report.
     pub fn poll_timeout(&self) -> Option<Instant> {
-        match &self.connection {
-            Some(connection) => {
-                let session = connection.established.as_ref()?;
-                Some(
-                    session
-                        .next_heartbeat
-                        .min(session.last_received + SESSION_READ_TIMEOUT),
-                )
-            }
-            None => (!self.is_removed).then_some(self.next_attempt),
+        if self.is_removed {
+            return None;
         }
+        let Some(connection) = &self.connection else {
+            return Some(self.next_attempt);
+        };
+
+        // While the driver connects, it has its own timeout.
+        let session = connection.established.as_ref()?;
+        Some(session.next_heartbeat.min(session.read_deadline()))
     }
 
+    /// Gives the connection up if the leader has been silent for too long.
     fn expire(&mut self, now: Instant) {
-        let established = self
-            .connection
-            .as_ref()
-            .and_then(|connection| connection.established.as_ref());
-        if established.is_some_and(|session| session.last_received + SESSION_READ_TIMEOUT <= now) {
+        if let Some(connection) = &self.connection
+            && let Some(session) = &connection.established
+            && session.read_deadline() <= now
+        {
             self.disconnect(now, None);
         }
     }
 
+    /// The next attempt goes to `leader` at once, or to another manager after a pause.
     fn disconnect(&mut self, now: Instant, leader: Option<SocketAddr>) {
         self.connection = None;
         self.next_attempt = if leader.is_some() {
@@ -308,6 +320,7 @@ impl WorkerSession {
         self.leader = leader;
     }
 
+    /// The known managers in turn.
     fn next_manager(&mut self) -> Option<SocketAddr> {
         let managers = self.reachable_managers();
         let next = managers.get(self.attempts % managers.len().max(1)).copied();
@@ -325,21 +338,22 @@ impl WorkerSession {
             return None;
         }
         let port = managers.first()?.port();
+
+        // The gossip is newer than the last assignment, so it overrides that list of nodes. A live
+        // member counts more than a dead one with the same address.
         let mut others: BTreeSet<IpAddr> = self.nodes.iter().copied().collect();
         for member in self.members.iter().filter(|member| !member.is_up) {
             others.remove(&member.addr);
         }
-        others.extend(
-            self.members
-                .iter()
-                .filter(|member| member.is_up)
-                .map(|member| member.addr),
-        );
-        others.retain(|addr| !managers.iter().any(|manager| manager.ip() == *addr));
-        let next = *others
-            .iter()
-            .find(|addr| Some(**addr) > self.last_searched)
-            .or(others.first())?;
+        for member in self.members.iter().filter(|member| member.is_up) {
+            others.insert(member.addr);
+        }
+        for manager in &managers {
+            others.remove(&manager.ip());
+        }
+
+        let after_last = others.iter().find(|addr| Some(**addr) > self.last_searched);
+        let next = *after_last.or(others.first())?;
         self.last_searched = Some(next);
         self.attempts_since_search = 0;
         Some(SocketAddr::new(next, port))
@@ -374,20 +388,29 @@ impl WorkerSession {
     /// the next assignment.
     fn present_addr(&self, manager: SocketAddr) -> SocketAddr {
         let known = self.managers.iter().find(|known| known.addr == manager);
-        let node = known.and_then(|known| known.node);
-        let member = self
+        let Some(node) = known.and_then(|known| known.node) else {
+            return manager;
+        };
+
+        match self
             .members
             .iter()
-            .find(|member| member.is_up && Some(member.node) == node);
-        member.map_or(manager, |member| {
-            SocketAddr::new(member.addr, manager.port())
-        })
+            .find(|member| member.is_up && member.node == node)
+        {
+            Some(member) => SocketAddr::new(member.addr, manager.port()),
+            None => manager,
+        }
+    }
+}
+
+impl Established {
+    fn read_deadline(&self) -> Instant {
+        self.last_received + SESSION_READ_TIMEOUT
     }
 }
 
 fn assigned_managers(assignment: &Assignment) -> impl Iterator<Item = Manager> {
-    let managers = assignment.managers.iter();
-    managers.filter_map(|(node, addr)| {
+    assignment.managers.iter().filter_map(|(node, addr)| {
         Some(Manager {
             node: Some(*node),
             addr: addr.parse().ok()?,

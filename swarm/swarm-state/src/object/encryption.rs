@@ -116,26 +116,23 @@ impl KeyRotation {
         }
     }
 
-    /// A user starts a rotation, or changes the grace of the one whose key is installed.
+    /// A user starts a rotation, or changes the grace period of the one whose key is installed.
     pub(crate) fn start(&mut self, now: Timestamp, grace: Duration) {
-        let grace = if self.grace <= Self::REVOCATION_GRACE {
-            grace.min(self.grace)
+        // A user can speed up a rotation that follows the removal of a node, but not slow it down.
+        if self.grace <= Self::REVOCATION_GRACE {
+            self.grace = self.grace.min(grace);
         } else {
-            grace
-        };
-        let since = if self.step == KeyRotationStep::Installed {
-            self.since
-        } else {
-            now
-        };
-        let revoked = self.revoked && self.step == KeyRotationStep::Installed;
-        *self = Self {
-            step: KeyRotationStep::Installed,
-            since,
-            due: since.plus(grace),
-            grace,
-            revoked,
-        };
+            self.grace = grace;
+        }
+
+        // The caller has installed a new key, which no removed node knows.
+        if self.step != KeyRotationStep::Installed {
+            self.step = KeyRotationStep::Installed;
+            self.since = now;
+            self.revoked = false;
+        }
+
+        self.due = self.since.plus(self.grace);
     }
 
     /// A removed node knows all keys. They are replaced at once, or as soon as all nodes have the
@@ -145,9 +142,10 @@ impl KeyRotation {
         self.grace = self.grace.min(Self::REVOCATION_GRACE);
         self.due = match self.step {
             KeyRotationStep::Idle => now,
-            KeyRotationStep::Installed | KeyRotationStep::Used => self
-                .due
-                .min(self.since.plus(Self::REVOCATION_GRACE).max(now)),
+            KeyRotationStep::Installed | KeyRotationStep::Used => {
+                let shortened = self.since.plus(Self::REVOCATION_GRACE).max(now);
+                self.due.min(shortened)
+            }
         };
     }
 
@@ -203,14 +201,16 @@ impl Keyring {
     }
 
     /// Uses the key that was installed last. Keeps the previous one; older ones have been out of
-    /// use for a grace.
+    /// use for a grace period.
     pub(crate) fn use_newest(&mut self) {
         let previous = self.active;
-        let distances = self.keys.keys().map(|id| id.wrapping_sub(previous)); // ids start again after the last one
+        // Ids wrap around. Those up to half of the range ahead of the active one are newer.
+        let distances = self.keys.keys().map(|id| id.wrapping_sub(previous));
         let newest = distances
             .filter(|distance| *distance < u16::MAX / 2)
             .max()
             .unwrap_or(0);
+
         self.active = previous.wrapping_add(newest);
         self.keys
             .retain(|id, _| [self.active, previous].contains(id));
@@ -242,17 +242,19 @@ impl<'de> Deserialize<'de> for KeyBytes {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let text = Cow::<'de, str>::deserialize(deserializer)?;
         let bytes: Option<Vec<u8>> = text.as_bytes().chunks(2).map(parse_hex_byte).collect();
+
+        // The error must not contain the key.
         bytes
             .map(Self)
-            .ok_or_else(|| D::Error::custom("a key is not hexadecimal")) // the error must not contain the key
+            .ok_or_else(|| D::Error::custom("a key is not hexadecimal"))
     }
 }
 
 fn parse_hex_byte(digits: &[u8]) -> Option<u8> {
-    let digits = str::from_utf8(digits)
-        .ok()
-        .filter(|digits| digits.len() == 2)?;
-    u8::from_str_radix(digits, 16).ok()
+    if digits.len() != 2 {
+        return None;
+    }
+    u8::from_str_radix(str::from_utf8(digits).ok()?, 16).ok()
 }
 
 impl fmt::Debug for KeyBytes {

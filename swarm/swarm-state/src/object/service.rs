@@ -40,19 +40,15 @@ impl Service {
 
     /// Whether an update or rollback is paused because of failures, until the next update.
     pub fn is_paused(&self) -> bool {
-        self.update_status.as_ref().is_some_and(|status| {
-            matches!(
-                status.state,
-                UpdateState::Paused | UpdateState::RollbackPaused
-            )
-        })
+        matches!(
+            self.update_state(),
+            Some(UpdateState::Paused | UpdateState::RollbackPaused)
+        )
     }
 
     /// Whether a rollback has started and is neither completed nor paused.
     pub fn is_rollback_in_progress(&self) -> bool {
-        self.update_status
-            .as_ref()
-            .is_some_and(|status| status.state == UpdateState::RollbackStarted)
+        self.update_state() == Some(UpdateState::RollbackStarted)
     }
 
     /// The iteration of its present tasks, if it is a job.
@@ -62,14 +58,31 @@ impl Service {
 
     /// Whether the last update is a rollback.
     pub fn is_rolling_back(&self) -> bool {
-        self.update_status.as_ref().is_some_and(|status| {
-            matches!(
-                status.state,
+        matches!(
+            self.update_state(),
+            Some(
                 UpdateState::RollbackStarted
                     | UpdateState::RollbackPaused
                     | UpdateState::RollbackCompleted
             )
-        })
+        )
+    }
+
+    /// Whether an update or rollback has started and is neither completed nor paused.
+    pub(crate) fn is_updating(&self) -> bool {
+        matches!(
+            self.update_state(),
+            Some(UpdateState::Updating | UpdateState::RollbackStarted)
+        )
+    }
+
+    /// The start of the last update or rollback.
+    pub(crate) fn update_started_at(&self) -> Option<Timestamp> {
+        self.update_status.as_ref()?.started_at
+    }
+
+    fn update_state(&self) -> Option<UpdateState> {
+        self.update_status.as_ref().map(|status| status.state)
     }
 }
 

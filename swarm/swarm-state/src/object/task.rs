@@ -61,6 +61,11 @@ impl Task {
         self.desired_state <= TaskState::Running
     }
 
+    /// Whether it should run and has not ended.
+    pub(crate) fn is_live(&self) -> bool {
+        self.should_run() && !self.has_ended()
+    }
+
     /// Whether it should run and has no node yet. A preset node does not count.
     pub(crate) fn is_unassigned(&self) -> bool {
         self.should_run() && self.status.state <= TaskState::Pending

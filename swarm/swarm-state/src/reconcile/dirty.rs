@@ -5,7 +5,7 @@ use serde_json::Value;
 use crate::State;
 use crate::constraint::meets_constraints;
 use crate::object::{Service, Task};
-use crate::spec::{EndpointSpec, Nanos, PortConfig, TaskSpec};
+use crate::spec::{EndpointSpec, PortConfig, TaskSpec};
 
 /// Whether the task must be replaced, because its specification is outdated. Two changes do not
 /// count: a new placement that the task's node meets, and a default value that was absent.
@@ -13,23 +13,27 @@ pub(crate) fn is_dirty(state: &State, service: &Service, task: &Task) -> bool {
     if task.spec_version == service.spec_version {
         return false;
     }
+
     let template = &service.spec.task_template;
     if !same_endpoint(&task.endpoint_spec, &service.endpoint.spec) {
         return true;
     }
+
+    // The plain comparison is cheap and covers the usual case: the service was only scaled.
     if *task.spec == *template {
         return false;
     }
     if normalized(&task.spec) != normalized(template) {
         return true;
     }
-    if task.spec.placement.clone().unwrap_or_default()
-        == template.placement.clone().unwrap_or_default()
-    {
+
+    // Only the placement can differ now.
+    let placement = task.spec.placement.clone().unwrap_or_default();
+    if placement == template.placement.clone().unwrap_or_default() {
         return false;
     }
     let node = task.node_id.and_then(|node| state.node(node));
-    !node.is_some_and(|node| meets_constraints(node, template.constraints()))
+    node.is_none_or(|node| !meets_constraints(node, template.constraints()))
 }
 
 fn same_endpoint(a: &EndpointSpec, b: &EndpointSpec) -> bool {
@@ -52,16 +56,17 @@ fn normalized(spec: &TaskSpec) -> Value {
         placement: None,
         ..spec.clone()
     };
+
     let mut policy = spec.restart_policy();
     policy.condition = Some(policy.condition());
     policy.delay = Some(policy.delay());
     spec.restart_policy = Some(policy);
+
     if spec.runtime == "container" {
         spec.runtime.clear();
     }
     if let Some(container) = &mut spec.container_spec {
-        container.stop_grace_period =
-            Some(container.stop_grace_period.unwrap_or(Nanos::from_secs(10)));
+        container.stop_grace_period = Some(container.stop_grace_period());
         if container
             .extra
             .get("Isolation")
@@ -70,6 +75,7 @@ fn normalized(spec: &TaskSpec) -> Value {
             container.extra.remove("Isolation");
         }
     }
+
     prune(serde_json::to_value(spec).unwrap_or_default())
 }
 
@@ -77,12 +83,12 @@ fn normalized(spec: &TaskSpec) -> Value {
 fn prune(value: Value) -> Value {
     match value {
         Value::Object(fields) => {
-            let fields = fields.into_iter().map(|(key, value)| (key, prune(value)));
-            Value::Object(
-                fields
-                    .filter(|(key, value)| key == "Init" || !is_zero_value(value))
-                    .collect(),
-            )
+            // `Init: false` is not the same as an absent `Init`, which means the daemon's default.
+            let kept = fields
+                .into_iter()
+                .map(|(key, value)| (key, prune(value)))
+                .filter(|(key, value)| key == "Init" || !is_zero_value(value));
+            Value::Object(kept.collect())
         }
         Value::Array(items) => Value::Array(items.into_iter().map(prune).collect()),
         Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => value,

@@ -1,7 +1,7 @@
 //! Global services and jobs: one task on each node that meets the constraints.
 
 use super::builder::PlanBuilder;
-use super::restart::has_given_up;
+use super::restart::is_filled;
 use super::service_tasks::ServiceWithTasks;
 use crate::constraint::meets_constraints;
 use crate::object::TaskSlot;
@@ -11,15 +11,15 @@ pub(super) fn plan(plan: &mut PlanBuilder<'_>, service_tasks: &ServiceWithTasks<
     if !service.spec.mode.is_global() {
         return;
     }
+
+    let constraints = service.spec.task_template.constraints();
     for node in plan.state.nodes().values() {
-        if !node.is_schedulable()
-            || !meets_constraints(node, service.spec.task_template.constraints())
-        {
+        if !node.is_schedulable() || !meets_constraints(node, constraints) {
             continue;
         }
+
         let task_slot = TaskSlot::Node(node.id);
-        let tasks = service_tasks.tasks_in(task_slot);
-        if !tasks.iter().any(|task| task.should_run()) && !has_given_up(service, tasks, plan.now) {
+        if !is_filled(service, service_tasks.tasks_in(task_slot), plan.now) {
             plan.create_task(service, task_slot, plan.now, None);
         }
     }

@@ -24,10 +24,9 @@ mod update;
 pub use crate::constraint::{Constraint, ConstraintError, parse_constraint};
 pub(crate) use dirty::is_dirty;
 
-use std::collections::BTreeSet;
-
+use crate::object::Service;
 use crate::state::loads;
-use crate::{PlanStep, State, TaskId, Timestamp};
+use crate::{PlanStep, ServiceId, State, TaskId, Timestamp};
 use builder::PlanBuilder;
 use service_tasks::ServiceWithTasks;
 
@@ -41,37 +40,46 @@ pub fn plan(state: &State, now: Timestamp, ids: &mut impl FnMut() -> TaskId) -> 
     let mut cache = state.plan_cache.lock();
     cache.refresh(state, time);
     let mut plan = PlanBuilder::new(state, cache.loads.at(time, state.history_limit()), ids);
-    let (mut unassigned, mut settled, mut waiting) = (Vec::new(), Vec::new(), BTreeSet::new());
-    for id in &cache.pending {
-        let before = plan.len();
-        let service_tasks = ServiceWithTasks::of(state, *id);
-        match &service_tasks {
-            Some(service_tasks) => plan_service(&mut plan, service_tasks),
-            None => reap::plan_without_service(&mut plan, *id),
+
+    let mut unassigned = Vec::new();
+    let mut idle_services = Vec::new();
+    for &id in &cache.pending {
+        let steps_before = plan.len();
+        let unassigned_before = unassigned.len();
+        let service_tasks = ServiceWithTasks::of(state, id);
+        if let Some(service_tasks) = &service_tasks {
+            plan_service(&mut plan, service_tasks);
+            unassigned.extend(service_tasks.tasks().filter(|task| task.is_unassigned()));
+        } else {
+            reap::plan_without_service(&mut plan, id);
         }
-        let tasks = service_tasks.iter().flat_map(ServiceWithTasks::tasks);
-        let before_service = unassigned.len();
-        unassigned.extend(tasks.filter(|task| task.is_unassigned()));
-        if unassigned.len() > before_service {
-            waiting.insert(*id);
-        }
-        if plan.len() == before && !state.service(*id).is_some_and(update::is_in_progress) {
-            let deadline = service_tasks
-                .and_then(|service_tasks| service_deadline(state, &service_tasks, time));
-            settled.push((*id, deadline));
+
+        // An update also depends on the tasks of other services, so it is examined in every plan.
+        let is_updating = state.service(id).is_some_and(Service::is_updating);
+        if plan.len() == steps_before && !is_updating {
+            idle_services.push(IdleService {
+                id,
+                has_unassigned_tasks: unassigned.len() > unassigned_before,
+                deadline: service_tasks.and_then(|tasks| service_deadline(state, &tasks, time)),
+            });
         }
     }
+
+    // The tasks of all services compete for the nodes, so they are scheduled together.
     reap::plan_orphans(&mut plan);
     schedule::plan(&mut plan, unassigned);
     rotate::plan(&mut plan);
-    // If an assignment is skipped, its node still has space for the tasks that wait.
+
+    // A task may wait only because this plan gives the space on a node to another one. If that
+    // assignment is skipped, nothing changes in the state, but the space is still free.
     let has_assignments = plan.has_assignments();
-    settled.retain(|(id, _)| {
-        !(plan.with_scheduler_steps.contains(id) || has_assignments && waiting.contains(id))
-    });
-    for (id, deadline) in settled {
-        cache.settle(id, deadline);
+    for service in idle_services {
+        let may_get_node = has_assignments && service.has_unassigned_tasks;
+        if !may_get_node && !plan.with_scheduler_steps.contains(&service.id) {
+            cache.settle(service.id, service.deadline);
+        }
     }
+
     plan.finish()
 }
 
@@ -81,20 +89,29 @@ pub fn next_deadline(state: &State, now: Timestamp) -> Option<Timestamp> {
     let time = state.time_at(now);
     let mut cache = state.plan_cache.lock();
     cache.refresh(state, time);
+
     let mut deadlines: Vec<Timestamp> = cache.next_due().into_iter().collect();
-    let pending = cache
-        .pending
-        .iter()
-        .filter_map(|id| ServiceWithTasks::of(state, *id));
-    deadlines
-        .extend(pending.filter_map(|service_tasks| service_deadline(state, &service_tasks, time)));
+    for &id in &cache.pending {
+        if let Some(service_tasks) = ServiceWithTasks::of(state, id) {
+            deadlines.extend(service_deadline(state, &service_tasks, time));
+        }
+    }
     reap::deadlines(state, &mut deadlines);
     rotate::deadlines(state, &mut deadlines);
+
+    // Deadlines are in the time of the state, which can be ahead of the leader's clock.
     let next = deadlines
         .into_iter()
         .filter(|deadline| *deadline > time)
         .min()?;
     Some(now.plus(next.since(time)))
+}
+
+/// A service for which a plan has no steps, except perhaps those of the scheduler.
+struct IdleService {
+    id: ServiceId,
+    has_unassigned_tasks: bool,
+    deadline: Option<Timestamp>,
 }
 
 fn plan_service(plan: &mut PlanBuilder<'_>, service_tasks: &ServiceWithTasks<'_>) {
@@ -117,6 +134,7 @@ fn service_deadline(
     start::deadlines(service_tasks, &mut deadlines);
     update::deadlines(state, service_tasks, time, &mut deadlines);
     schedule::deadlines(state, service_tasks, time, &mut deadlines);
+
     deadlines
         .into_iter()
         .filter(|deadline| *deadline > time)

@@ -4,47 +4,67 @@ use std::time::Duration;
 
 use super::builder::PlanBuilder;
 use super::service_tasks::ServiceWithTasks;
-use super::update;
-use crate::object::{Node, Task, TaskSlot, TaskState};
+use crate::object::{Node, Service, Task, TaskSlot, TaskState};
 use crate::spec::NodeState;
-use crate::{PlanStep, ServiceId, State, Timestamp};
+use crate::{PlanStep, ServiceId, State, TaskId, Timestamp};
 
 pub(super) fn plan(plan: &mut PlanBuilder<'_>, service_tasks: &ServiceWithTasks<'_>) {
     plan_earlier_runs(plan, service_tasks);
-    let (state, service) = (plan.state, service_tasks.service);
-    let (is_job, is_updating) = (service.spec.mode.is_job(), update::is_in_progress(service));
-    let attempts = service.spec.task_template.restart_policy().max_attempts();
-    // The first run, its repetitions, and the task that `start-first` keeps.
-    let attempts = attempts.map_or(0, |limit| {
-        usize::try_from(limit)
-            .unwrap_or(usize::MAX)
-            .saturating_add(2)
-    });
-    let limit = state.history_limit().map(|limit| limit.max(attempts));
+
+    let state = plan.state;
+    let service = service_tasks.service;
+    let limit = history_limit(state, service);
     for (task_slot, tasks) in &service_tasks.task_slots {
         let node_is_gone = matches!(task_slot, TaskSlot::Node(node) if state.node(*node).is_none());
-        // It shows how long the update has monitored the slot, and whether it has failed there. The
-        // last task shows that the slot is not to be started again.
-        let first_updated = tasks
-            .iter()
-            .find(|task| is_updating && task.spec_version == service.spec_version);
-        let kept = [first_updated, tasks.last()].map(|task| task.map(|task| task.id));
         let mut surplus = limit.map_or(0, |limit| tasks.len().saturating_sub(limit));
+        let needed = needed_history(service, tasks);
+
+        // The oldest tasks come first.
         for task in tasks.iter().filter(|task| !task.should_run()) {
+            // A job counts its completed tasks.
+            let is_job_result =
+                service.spec.mode.is_job() && task.status.state == TaskState::Complete;
+            let is_needed = is_job_result || needed.contains(&Some(task.id));
+
             if was_never_assigned(task) && task.desired_state == TaskState::Shutdown {
+                // No node will report its end.
                 plan.push(shut_down_unassigned(task));
             } else if task.desired_state == TaskState::Remove || node_is_gone {
                 remove(plan, task);
-            } else if surplus > 0
-                && task.has_ended()
-                && !(is_job && task.status.state == TaskState::Complete)
-                && !kept.contains(&Some(task.id))
-            {
+            } else if surplus > 0 && task.has_ended() && !is_needed {
                 surplus -= 1;
                 remove(plan, task);
             }
         }
     }
+}
+
+/// The number of tasks that are kept per slot; `None`: all.
+fn history_limit(state: &State, service: &Service) -> Option<usize> {
+    let limit = state.history_limit()?;
+    let Some(max_attempts) = service.spec.task_template.restart_policy().max_attempts() else {
+        return Some(limit);
+    };
+
+    // Restarts are counted in the history, so it has to hold all of them, the first run, and the
+    // task that `start-first` keeps.
+    let max_attempts = usize::try_from(max_attempts).unwrap_or(usize::MAX);
+    Some(limit.max(max_attempts.saturating_add(2)))
+}
+
+/// The tasks of a slot that other reconcilers need, whatever the history limit is.
+fn needed_history(service: &Service, tasks: &[&Task]) -> [Option<TaskId>; 2] {
+    // The last task shows that the slot is not to be started again.
+    let last = tasks.last().map(|task| task.id);
+    if !service.is_updating() {
+        return [last, None];
+    }
+
+    // The first task of an update shows how long the slot was monitored, and whether it has failed.
+    let first_updated = tasks
+        .iter()
+        .find(|task| task.spec_version == service.spec_version);
+    [last, first_updated.map(|task| task.id)]
 }
 
 /// Stops tasks of earlier runs of a job, and deletes those beyond the history limit.
@@ -55,6 +75,7 @@ fn plan_earlier_runs(plan: &mut PlanBuilder<'_>, service_tasks: &ServiceWithTask
             .state
             .history_limit()
             .map_or(0, |limit| count.saturating_sub(limit));
+
         for (position, task) in tasks.iter().enumerate() {
             if !task.has_ended() && task.desired_state < TaskState::Remove {
                 plan.set_desired(task, TaskState::Remove);
@@ -77,18 +98,14 @@ pub(super) fn plan_without_service(plan: &mut PlanBuilder<'_>, service: ServiceI
 
 /// Ends tasks on nodes that have been down for a day. Their addresses are released.
 pub(super) fn plan_orphans(plan: &mut PlanBuilder<'_>) {
-    let now = plan.now;
-    for node in plan
-        .state
-        .nodes()
-        .values()
-        .filter(|node| is_down(node) && orphaned_at(node) <= now)
-    {
-        for task in plan
-            .state
-            .tasks_on(node.id)
-            .filter(|task| !task.has_ended() && !task.should_run())
-        {
+    let state = plan.state;
+    for node in state.nodes().values() {
+        if !is_down(node) || plan.now < orphaned_at(node) {
+            continue;
+        }
+
+        let unfinished = state.tasks_on(node.id).filter(|task| !task.has_ended());
+        for task in unfinished.filter(|task| !task.should_run()) {
             plan.push(PlanStep::SetStatus {
                 task: task.id,
                 state: Some(TaskState::Orphaned),
@@ -100,13 +117,8 @@ pub(super) fn plan_orphans(plan: &mut PlanBuilder<'_>) {
 }
 
 pub(super) fn deadlines(state: &State, deadlines: &mut Vec<Timestamp>) {
-    deadlines.extend(
-        state
-            .nodes()
-            .values()
-            .filter(|node| is_down(node))
-            .map(orphaned_at),
-    );
+    let down = state.nodes().values().filter(|node| is_down(node));
+    deadlines.extend(down.map(orphaned_at));
 }
 
 fn is_down(node: &Node) -> bool {
@@ -130,6 +142,8 @@ fn shut_down_unassigned(task: &Task) -> PlanStep {
     }
 }
 
+/// Deletes a task unless it can still run: then it keeps its addresses until its node reports its
+/// end.
 fn remove(plan: &mut PlanBuilder<'_>, task: &Task) {
     if task.has_ended() || was_never_assigned(task) {
         plan.push(PlanStep::Remove { task: task.id });

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::builder::PlanBuilder;
-use super::restart::has_given_up;
+use super::restart::{has_given_up, is_filled};
 use super::service_tasks::ServiceWithTasks;
 use crate::object::{Service, Task, TaskSlot, TaskState};
 use crate::spec::{ReplicatedJobMode, ServiceMode};
@@ -22,21 +22,23 @@ fn scale(plan: &mut PlanBuilder<'_>, service_tasks: &ServiceWithTasks<'_>, repli
     let mut filled_slots = Vec::new();
     for (task_slot, tasks) in &service_tasks.task_slots {
         if let TaskSlot::Replica(slot) = task_slot
-            && (tasks.iter().any(|task| task.should_run())
-                || has_given_up(service, tasks, plan.now))
+            && is_filled(service, tasks, plan.now)
         {
             filled_slots.push(*slot);
         }
     }
+
     let count = u64::try_from(filled_slots.len()).unwrap_or(u64::MAX);
     if count <= replicas {
         let missing = usize::try_from(replicas - count).unwrap_or(usize::MAX);
+        // `filled_slots` is sorted, because it comes from a `BTreeMap`.
         let empty_slots = (1..=replicas).filter(|slot| filled_slots.binary_search(slot).is_err());
         for slot in empty_slots.take(missing.min(MAX_SLOTS_PER_PLAN)) {
             plan.create_task(service, TaskSlot::Replica(slot), plan.now, None);
         }
         return;
     }
+
     for slot in surplus_slots(service_tasks, &filled_slots, replicas) {
         for task in service_tasks.tasks_in(TaskSlot::Replica(slot)) {
             if task.desired_state < TaskState::Remove {
@@ -49,28 +51,44 @@ fn scale(plan: &mut PlanBuilder<'_>, service_tasks: &ServiceWithTasks<'_>, repli
 /// The slots to remove when a service is scaled down. The remaining tasks are balanced among the
 /// nodes; slots with running tasks and low numbers are kept first, those without a node last.
 fn surplus_slots(service_tasks: &ServiceWithTasks<'_>, slots: &[u64], replicas: u64) -> Vec<u64> {
-    let mut candidates = Vec::new();
-    for slot in slots {
-        let tasks = service_tasks.tasks_in(TaskSlot::Replica(*slot));
+    let mut ranks = Vec::new();
+    for &slot in slots {
+        let tasks = service_tasks.tasks_in(TaskSlot::Replica(slot));
         let task = tasks.iter().rev().find(|task| task.should_run());
-        let is_running = task.is_some_and(|task| task.status.state == TaskState::Running);
-        candidates.push((!is_running, *slot, task.and_then(|task| task.node_id)));
+        let node = task.and_then(|task| task.node_id);
+        ranks.push(SlotRank {
+            has_no_node: node.is_none(),
+            position_on_node: 0,
+            is_not_running: task.is_none_or(|task| task.status.state != TaskState::Running),
+            slot,
+            node,
+        });
     }
-    candidates.sort_unstable();
+
+    // Number the slots of each node, the best one first.
+    ranks.sort_unstable();
     let mut count_on_node: BTreeMap<Option<NodeId>, u64> = BTreeMap::new();
-    let mut ranked = Vec::new();
-    for (is_waiting, slot, node) in candidates {
-        let count = count_on_node.entry(node).or_default();
+    for rank in &mut ranks {
+        let count = count_on_node.entry(rank.node).or_default();
         *count += 1;
-        ranked.push((node.is_none(), *count, is_waiting, slot));
+        rank.position_on_node = *count;
     }
-    ranked.sort_unstable();
+
+    // Now every node keeps one slot before any node keeps a second one.
+    ranks.sort_unstable();
     let kept = usize::try_from(replicas).unwrap_or(usize::MAX);
-    ranked
-        .into_iter()
-        .skip(kept)
-        .map(|(.., slot)| slot)
-        .collect()
+    ranks.iter().skip(kept).map(|rank| rank.slot).collect()
+}
+
+/// The order in which slots are kept when a service is scaled down: by these fields, the lowest
+/// first.
+#[derive(Eq, Ord, PartialEq, PartialOrd)]
+struct SlotRank {
+    has_no_node: bool,
+    position_on_node: u64,
+    is_not_running: bool,
+    slot: u64,
+    node: Option<NodeId>,
 }
 
 /// Starts tasks in slots from 0 until enough of them have completed, a limited number at the same
@@ -80,22 +98,22 @@ fn run_job(
     service_tasks: &ServiceWithTasks<'_>,
     mode: &ReplicatedJobMode,
 ) {
-    let (service, now) = (service_tasks.service, plan.now);
+    let service = service_tasks.service;
+    let now = plan.now;
     let max_concurrent = mode.max_concurrent.unwrap_or(1);
     let total_completions = mode.total_completions.unwrap_or(max_concurrent);
-    let running = service_tasks
-        .task_slots
-        .values()
-        .filter(|tasks| tasks.iter().any(|task| is_live(task)));
+
+    let slots = service_tasks.task_slots.values();
+    let running = slots
+        .filter(|tasks| tasks.iter().any(|task| task.is_live()))
+        .count();
     let available = usize::try_from(max_concurrent)
         .unwrap_or(usize::MAX)
-        .saturating_sub(running.count());
+        .saturating_sub(running);
+
     let open_slots = (0..total_completions).filter(|slot| {
-        needs_run(
-            service,
-            service_tasks.tasks_in(TaskSlot::Replica(*slot)),
-            now,
-        )
+        let tasks = service_tasks.tasks_in(TaskSlot::Replica(*slot));
+        needs_run(service, tasks, now)
     });
     for slot in open_slots.take(available.min(MAX_SLOTS_PER_PLAN)) {
         plan.create_task(service, TaskSlot::Replica(slot), plan.now, None);
@@ -105,15 +123,12 @@ fn run_job(
 /// Whether no task of a job's slot has completed or can still complete, and the restart policy
 /// allows another one.
 fn needs_run(service: &Service, tasks: &[&Task], now: Timestamp) -> bool {
-    !tasks
+    let is_done_or_running = tasks
         .iter()
-        .any(|task| task.status.state == TaskState::Complete || is_live(task))
-        && !has_given_up(service, tasks, now)
+        .any(|task| task.status.state == TaskState::Complete || task.is_live());
+    !is_done_or_running && !has_given_up(service, tasks, now)
 }
 
-fn is_live(task: &Task) -> bool {
-    task.should_run() && !task.has_ended()
-}
-
-/// The most empty slots of a service that one plan fills. It limits the size of log entries.
+/// Maximum number of empty slots of a service that one plan fills. It limits the size of log
+/// entries.
 const MAX_SLOTS_PER_PLAN: usize = 500;

@@ -18,15 +18,24 @@ pub(super) fn plan(plan: &mut PlanBuilder<'_>, service_tasks: &ServiceWithTasks<
                 continue;
             }
             plan.set_desired(task, TaskState::Shutdown);
-            if let TaskSlot::Node(node) = task_slot
-                && (must_move || !plan.state.node(*node).is_some_and(Node::is_schedulable))
-            {
-                continue; // `global` creates a task when the node can run it, if the restart policy allows one
+
+            // A task of a global service cannot move. `global` creates the next one when the node
+            // can run it, if the restart policy allows one.
+            if let TaskSlot::Node(node) = task_slot {
+                let is_schedulable = plan.state.node(*node).is_some_and(Node::is_schedulable);
+                if must_move || !is_schedulable {
+                    continue;
+                }
             }
+
+            // During an update with `start-first`, the old task of the slot is still running.
             let mut earlier = tasks.iter().take_while(|earlier| earlier.id != task.id);
-            let runs_alongside = earlier.find(|old| old.should_run() && !old.has_ended()); // update with `start-first`
-            let runs_alongside = runs_alongside.map(|old| old.id);
-            if must_move && (!task.has_ended() || task.status.state == TaskState::Orphaned) {
+            let runs_alongside = earlier.find(|old| old.is_live()).map(|old| old.id);
+
+            // The restart policy applies only to tasks that have ended by themselves. One that its
+            // node has interrupted is always replaced.
+            let is_interrupted = !task.has_ended() || task.status.state == TaskState::Orphaned;
+            if must_move && is_interrupted {
                 plan.create_successor(service, *task_slot, TaskState::Ready, runs_alongside);
             } else if should_restart(service, tasks, task, plan.now) {
                 let delay = if must_move {
@@ -56,24 +65,25 @@ fn is_due_for_restart(task: &Task, now: Timestamp) -> bool {
 
 /// Whether the restart policy of `previous`, the last task of a slot, allows another one. Restarts
 /// count if they are in the policy's window before the end of `previous`.
-pub(super) fn should_restart(
-    service: &Service,
-    tasks: &[&Task],
-    previous: &Task,
-    now: Timestamp,
-) -> bool {
+fn should_restart(service: &Service, tasks: &[&Task], previous: &Task, now: Timestamp) -> bool {
     if service.spec.mode.is_job() && previous.status.state == TaskState::Complete {
         return false;
     }
+
     let policy = previous.spec.restart_policy();
     let is_wanted = match policy.condition() {
         RestartCondition::Any => true,
         RestartCondition::OnFailure => previous.status.state != TaskState::Complete,
         RestartCondition::None => false,
     };
-    let Some(limit) = policy.max_attempts().filter(|_| is_wanted) else {
-        return is_wanted;
+    if !is_wanted {
+        return false;
+    }
+    let Some(limit) = policy.max_attempts() else {
+        return true;
     };
+
+    // An update starts the count again, and the first task of a specification is no restart.
     let restarts = tasks
         .iter()
         .filter(|task| task.spec_version == previous.spec_version)
@@ -87,6 +97,11 @@ pub(super) fn should_restart(
     u64::try_from(counted.count()).unwrap_or(u64::MAX) < limit
 }
 
+/// Whether a slot needs no new task: one should run, or the restart policy allows no other one.
+pub(super) fn is_filled(service: &Service, tasks: &[&Task], now: Timestamp) -> bool {
+    tasks.iter().any(|task| task.should_run()) || has_given_up(service, tasks, now)
+}
+
 /// Whether a slot stays without a running task, because the last one has ended and its restart
 /// policy allows no other one.
 ///
@@ -96,11 +111,14 @@ pub(super) fn has_given_up(service: &Service, tasks: &[&Task], now: Timestamp) -
         .iter()
         .rev()
         .find(|task| task.desired_state < TaskState::Remove);
-    last.is_some_and(|last| {
-        last.has_ended()
-            && (last.spec_version == service.spec_version || !service.is_rollback_in_progress())
-            && !should_restart(service, tasks, last, now)
-    })
+    let Some(last) = last else {
+        return false;
+    };
+    if service.is_rollback_in_progress() && last.spec_version != service.spec_version {
+        return false;
+    }
+
+    last.has_ended() && !should_restart(service, tasks, last, now)
 }
 
 /// Whether the task's node is removed, down or drained, or does not meet the constraints any more.
@@ -111,8 +129,9 @@ fn must_move(state: &State, service: &Service, task: &Task) -> bool {
     let Some(node) = state.node(id) else {
         return true;
     };
-    let constraints = if task.spec_version == service.spec_version || service.spec.mode.is_global()
-    {
+
+    let is_current = task.spec_version == service.spec_version;
+    let constraints = if is_current || service.spec.mode.is_global() {
         service.spec.task_template.constraints()
     } else {
         task.spec.constraints()

@@ -5,14 +5,17 @@ use crate::object::KeyRotation;
 use crate::{NetworkId, PlanStep, State, Timestamp};
 
 pub(super) fn plan(plan: &mut PlanBuilder<'_>) {
-    let (state, now) = (plan.state, plan.now);
-    for (network, rotation) in networks(state).filter(|(_, rotation)| rotation.due <= now) {
+    let now = plan.now;
+    for (network, rotation) in networks(plan.state).filter(|(_, rotation)| rotation.due <= now) {
         plan.push(PlanStep::StepNetworkKeys {
             network,
             since: rotation.since,
         });
     }
-    if let Some(rotation) = gossip(state).filter(|rotation| rotation.due <= now) {
+
+    if let Some(rotation) = gossip(plan.state)
+        && rotation.due <= now
+    {
         plan.push(PlanStep::StepGossipKeys {
             since: rotation.since,
         });
@@ -33,8 +36,8 @@ fn networks(state: &State) -> impl Iterator<Item = (NetworkId, KeyRotation)> {
 
 /// The rotation of the gossip's keys; `None` if it is not encrypted.
 fn gossip(state: &State) -> Option<KeyRotation> {
-    state
-        .cluster()
-        .is_some_and(|cluster| !cluster.gossip_keys.is_empty())
-        .then(|| state.gossip_rotation())
+    if state.cluster()?.gossip_keys.is_empty() {
+        return None;
+    }
+    Some(state.gossip_rotation())
 }

@@ -4,7 +4,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use overlay_ipam::{AddressRequest, Command as IpamCommand, IpamError};
+use overlay_ipam::{AddressRequest, IpamError};
 
 use super::builder::PlanBuilder;
 use super::loads::{Load, Loads, host_ports};
@@ -16,24 +16,29 @@ use crate::{NodeId, PlanStep, State, Timestamp};
 
 /// Plans for these unassigned tasks.
 pub(super) fn plan(plan: &mut PlanBuilder<'_>, mut tasks: Vec<&Task>) {
-    let (state, now) = (plan.state, plan.now);
+    let state = plan.state;
+
+    // The oldest tasks are served first. This order also keeps the tasks of a service together, so
+    // that they can share their candidates.
     tasks.sort_by_key(|task| (task.meta.created_at, task.service_id, task.slot, task.id));
-    let mut candidates: Option<Candidates<'_>> = None;
+
+    let mut last_candidates: Option<Candidates<'_>> = None;
     for task in tasks {
         if task.status.state == TaskState::New {
-            if can_allocate(state, task, now) {
+            if can_allocate(state, task, plan.now) {
                 plan.schedule(task, PlanStep::Allocate { task: task.id });
             }
             continue;
         }
-        let group = match candidates.take() {
+
+        let mut candidates = match last_candidates.take() {
             Some(candidates) if candidates.are_for(task) => candidates,
             Some(_) | None => Candidates::new(state, &plan.loads, task),
         };
-        let step = match candidates
-            .insert(group)
-            .assign(state, &mut plan.loads, task)
-        {
+        let assigned = candidates.assign(state, &mut plan.loads, task);
+        last_candidates = Some(candidates);
+
+        let step = match assigned {
             Ok(node) => PlanStep::Assign {
                 task: task.id,
                 node,
@@ -44,7 +49,8 @@ pub(super) fn plan(plan: &mut PlanBuilder<'_>, mut tasks: Vec<&Task>) {
                 message: "pending task scheduling".to_owned(),
                 err,
             },
-            Err(_) => continue, // the task's status contains the reason already
+            // The task's status contains this reason already.
+            Err(_) => continue,
         };
         plan.schedule(task, step);
     }
@@ -59,40 +65,40 @@ pub(super) fn deadlines(
     deadlines: &mut Vec<Timestamp>,
 ) {
     for task in service_tasks.tasks().filter(|task| task.is_unassigned()) {
+        // A pending task has its addresses, but its node may still need one.
         if task.status.state == TaskState::Pending {
             for attachment in &task.networks {
                 let free_at_ms = state
                     .ipam()
                     .next_free_at_ms(&network_key(attachment.network_id));
-                deadlines.extend(free_at_ms.and_then(timestamp));
+                deadlines.extend(free_at_ms.and_then(Timestamp::from_unsigned_millis));
             }
             continue;
         }
+
         let requests = task_and_node_requests(state, service_tasks.service, task.id);
-        let check = state
-            .ipam()
-            .check(now.as_millis(), &IpamCommand::Acquire { requests });
+        let check = state.check_available(now, requests);
         if let Err(IpamError::AddressesExhausted {
             free_at_ms: Some(free_at_ms),
             ..
         }) = check
         {
-            deadlines.extend(timestamp(free_at_ms));
+            deadlines.extend(Timestamp::from_unsigned_millis(free_at_ms));
         }
     }
-}
-
-fn timestamp(ms: u64) -> Option<Timestamp> {
-    i64::try_from(ms).ok().map(Timestamp::from_millis)
 }
 
 /// The suitable nodes for pending tasks with the same specification, so that not all nodes are
 /// checked for each task.
 ///
-/// The best node has the fewest recent failures of the service, then the fewest tasks of the
-/// service on nodes with the same values for the labels of the placement preferences, then the
-/// fewest tasks of the service, then the fewest tasks. Of equal nodes it is the oldest: IDs are
-/// random, and the same commands should give the same placement.
+/// The best node is the one with, in this order:
+///
+/// 1. the fewest recent failures of the service;
+/// 2. the fewest tasks of the service on nodes with the same values for the labels of the placement
+///    preferences;
+/// 3. the fewest tasks of the service;
+/// 4. the fewest tasks;
+/// 5. the earliest join: ids are random, and the same commands should give the same placement.
 struct Candidates<'a> {
     /// The first task.
     task: &'a Task,
@@ -132,24 +138,27 @@ impl<'a> Candidates<'a> {
             .flat_map(|placement| &placement.preferences);
         let keys = preferences
             .filter_map(|preference| Some(&preference.spread.as_ref()?.spread_descriptor));
+
+        // The preferences form a tree. A branch is identified by its parent and its label's value.
+        let mut branch_indexes = BTreeMap::new();
+        let mut branch_tasks = Vec::new();
         let mut groups: BTreeMap<Vec<usize>, BTreeSet<Rank>> = BTreeMap::new();
-        let (mut indexes, mut branch_tasks) = (BTreeMap::new(), Vec::new());
         for node in permitted_nodes(state, task) {
             let mut branches: Vec<usize> = Vec::new();
             for key in keys.clone() {
-                let index = *indexes
-                    .entry((branches.last().copied(), label(node, key)))
+                let parent = branches.last().copied();
+                let index = *branch_indexes
+                    .entry((parent, label(node, key)))
                     .or_insert_with(|| {
                         branch_tasks.push(0);
                         branch_tasks.len() - 1
                     });
                 branches.push(index);
             }
-            add_tasks(
-                &mut branch_tasks,
-                &branches,
-                loads.on(node.id).of(task.service_id),
-            );
+
+            // Tasks on unsuitable nodes count for their branch, too.
+            let service_tasks = loads.on(node.id).of(task.service_id);
+            add_tasks(&mut branch_tasks, &branches, service_tasks);
             if unfit_reason(state, loads, task, node).is_none() {
                 groups
                     .entry(branches)
@@ -157,6 +166,7 @@ impl<'a> Candidates<'a> {
                     .insert(Rank::new(loads, task, node));
             }
         }
+
         let groups = groups
             .into_iter()
             .map(|(branches, nodes)| NodeGroup { branches, nodes })
@@ -178,19 +188,33 @@ impl<'a> Candidates<'a> {
     /// Selects the best node for a task and adds the task to its load.
     fn assign(&mut self, state: &State, loads: &mut Loads, task: &Task) -> Result<NodeId, String> {
         while let Some(group) = best_group(&mut self.groups, &self.branch_tasks) {
-            let node = group.nodes.pop_first().and_then(|best| state.node(best.id));
-            if let Some(node) = node.filter(|node| unfit_reason(state, loads, task, node).is_none())
-            {
-                loads.add(node.id, task);
-                add_tasks(&mut self.branch_tasks, &group.branches, 1);
-                group.nodes.insert(Rank::new(loads, task, node));
-                return Ok(node.id);
+            // Earlier tasks of this plan can have filled the node. Then it stays out of its group.
+            let Some(node) = group.nodes.pop_first().and_then(|best| state.node(best.id)) else {
+                continue;
+            };
+            if unfit_reason(state, loads, task, node).is_some() {
+                continue;
             }
+
+            loads.add(node.id, task);
+            add_tasks(&mut self.branch_tasks, &group.branches, 1);
+            group.nodes.insert(Rank::new(loads, task, node));
+            return Ok(node.id);
         }
-        Err(self
+
+        let reason = self
             .explanation
-            .get_or_insert_with(|| explanation(state, loads, task))
-            .clone())
+            .get_or_insert_with(|| explanation(state, loads, task));
+        Err(reason.clone())
+    }
+}
+
+impl NodeGroup {
+    /// The number of the service's tasks in each of its branches, the widest branch first.
+    fn tasks_per_branch(&self, branch_tasks: &[u64]) -> impl Iterator<Item = u64> {
+        self.branches
+            .iter()
+            .filter_map(|branch| branch_tasks.get(*branch).copied())
     }
 }
 
@@ -209,10 +233,11 @@ impl Rank {
 
 /// The node of a task of a global service, or all nodes.
 fn permitted_nodes<'s>(state: &'s State, task: &Task) -> impl Iterator<Item = &'s Node> + use<'s> {
-    let all = task.node_id.is_none().then(|| state.nodes().values());
-    all.into_iter()
-        .flatten()
-        .chain(task.node_id.and_then(|preset| state.node(preset)))
+    let (preset, all) = match task.node_id {
+        Some(node) => (state.node(node), None),
+        None => (None, Some(state.nodes().values())),
+    };
+    preset.into_iter().chain(all.into_iter().flatten())
 }
 
 fn add_tasks(branch_tasks: &mut [u64], branches: &[usize], count: u64) {
@@ -228,13 +253,16 @@ fn best_group<'g>(groups: &'g mut [NodeGroup], branch_tasks: &[u64]) -> Option<&
     let candidates = groups
         .iter_mut()
         .filter_map(|group| Some((*group.nodes.first()?, group)));
-    let best = candidates.min_by(|(a, of_a), (b, of_b)| {
-        let [tasks_a, tasks_b] =
-            [of_a, of_b].map(|it| it.branches.iter().map(|at| branch_tasks.get(*at)));
-        a.failures
-            .cmp(&b.failures)
+
+    // Failures count more than the placement preferences, the rest of the rank counts less.
+    let best = candidates.min_by(|(rank_a, group_a), (rank_b, group_b)| {
+        let tasks_a = group_a.tasks_per_branch(branch_tasks);
+        let tasks_b = group_b.tasks_per_branch(branch_tasks);
+        rank_a
+            .failures
+            .cmp(&rank_b.failures)
             .then_with(|| tasks_a.cmp(tasks_b))
-            .then_with(|| a.cmp(b))
+            .then_with(|| rank_a.cmp(rank_b))
     });
     best.map(|(_, group)| group)
 }
@@ -270,23 +298,17 @@ enum UnfitReason {
 
 fn unfit_reason(state: &State, loads: &Loads, task: &Task, node: &Node) -> Option<UnfitReason> {
     let load = loads.on(node.id);
-    let max_replicas = task
-        .spec
-        .placement
-        .as_ref()
-        .map_or(0, |placement| placement.max_replicas);
+    let placement = task.spec.placement.as_ref();
+    let max_replicas = placement.map_or(0, |placement| placement.max_replicas);
+    let platform = &node.description.platform;
+
     if !node.is_schedulable() {
         Some(UnfitReason::Unschedulable)
     } else if !has_resources(load, task, node) {
         Some(UnfitReason::Resources)
     } else if !meets_constraints(node, task.spec.constraints()) {
         Some(UnfitReason::Constraints)
-    } else if !task
-        .spec
-        .placement
-        .as_ref()
-        .is_none_or(|it| it.permits(&node.description.platform))
-    {
+    } else if placement.is_some_and(|placement| !placement.permits(platform)) {
         Some(UnfitReason::Platform)
     } else if host_ports(task).any(|port| load.host_ports.contains(&port)) {
         Some(UnfitReason::HostPort)
@@ -300,22 +322,28 @@ fn unfit_reason(state: &State, loads: &Loads, task: &Task, node: &Node) -> Optio
 }
 
 fn has_resources(load: &Load, task: &Task, node: &Node) -> bool {
-    let (needed, total) = (task.spec.reservations(), &node.description.resources);
-    (needed.nano_cpus <= 0 || load.nano_cpus.saturating_add(needed.nano_cpus) <= total.nano_cpus)
-        && (needed.memory_bytes <= 0
-            || load.memory_bytes.saturating_add(needed.memory_bytes) <= total.memory_bytes)
+    let needed = task.spec.reservations();
+    let total = &node.description.resources;
+    fits(needed.nano_cpus, load.nano_cpus, total.nano_cpus)
+        && fits(needed.memory_bytes, load.memory_bytes, total.memory_bytes)
+}
+
+/// A task without a reservation also fits on a node that is overcommitted.
+fn fits(needed: i64, reserved: i64, total: i64) -> bool {
+    needed <= 0 || reserved.saturating_add(needed) <= total
 }
 
 /// Docker's text for a task without a suitable node. The most frequent reason comes first.
 fn explanation(state: &State, loads: &Loads, task: &Task) -> String {
     let mut unfit_nodes: BTreeMap<UnfitReason, usize> = BTreeMap::new();
-    for reason in
-        permitted_nodes(state, task).filter_map(|node| unfit_reason(state, loads, task, node))
-    {
-        *unfit_nodes.entry(reason).or_default() += 1;
+    for node in permitted_nodes(state, task) {
+        if let Some(reason) = unfit_reason(state, loads, task, node) {
+            *unfit_nodes.entry(reason).or_default() += 1;
+        }
     }
     let mut reasons: Vec<(&UnfitReason, &usize)> = unfit_nodes.iter().collect();
     reasons.sort_by_key(|(reason, count)| (Reverse(*count), *reason));
+
     let mut texts = Vec::new();
     for (reason, count) in reasons {
         let nodes = if *count == 1 {
@@ -333,6 +361,7 @@ fn explanation(state: &State, loads: &Loads, task: &Task) -> String {
             UnfitReason::Addresses => format!("no address left for {nodes}"),
         });
     }
+
     if texts.is_empty() {
         "no suitable node".to_owned()
     } else {
@@ -345,10 +374,7 @@ fn can_allocate(state: &State, task: &Task, now: Timestamp) -> bool {
         return false;
     };
     let requests = task_and_node_requests(state, service, task.id);
-    state
-        .ipam()
-        .check(now.as_millis(), &IpamCommand::Acquire { requests })
-        .is_ok()
+    state.check_available(now, requests).is_ok()
 }
 
 /// Whether the node has, or can get, its own address in each network of the task.
@@ -364,9 +390,6 @@ fn can_attach(state: &State, now: Timestamp, task: &Task, node: &Node) -> bool {
             });
         }
     }
-    requests.is_empty()
-        || state
-            .ipam()
-            .check(now.as_millis(), &IpamCommand::Acquire { requests })
-            .is_ok()
+
+    requests.is_empty() || state.check_available(now, requests).is_ok()
 }

@@ -19,22 +19,22 @@ impl<'a> ServiceWithTasks<'a> {
     /// `None` if the service was removed.
     pub(super) fn of(state: &'a State, service: ServiceId) -> Option<Self> {
         let service = state.service(service)?;
-        let (mut task_slots, mut earlier_runs) = (BTreeMap::new(), BTreeMap::new());
+
+        let mut task_slots: BTreeMap<TaskSlot, Vec<&Task>> = BTreeMap::new();
+        let mut earlier_runs: BTreeMap<TaskSlot, Vec<&Task>> = BTreeMap::new();
         for task in state.tasks_of(service.id) {
-            let is_current = task.job_iteration == service.job_iteration();
-            let slots: &mut BTreeMap<TaskSlot, Vec<&'a Task>> = if is_current {
-                &mut task_slots
+            let slot = task.task_slot(&service.spec.mode);
+            if task.job_iteration == service.job_iteration() {
+                task_slots.entry(slot).or_default().push(task);
             } else {
-                &mut earlier_runs
-            };
-            slots
-                .entry(task.task_slot(&service.spec.mode))
-                .or_default()
-                .push(task);
+                earlier_runs.entry(slot).or_default().push(task);
+            }
         }
+
         for tasks in task_slots.values_mut().chain(earlier_runs.values_mut()) {
             tasks.sort_by_key(|task| (task.meta.created_at, task.spec_version, task.id));
         }
+
         Some(Self {
             service,
             task_slots,

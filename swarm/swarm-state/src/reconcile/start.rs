@@ -12,9 +12,14 @@ use crate::{State, Timestamp};
 pub(super) fn plan(plan: &mut PlanBuilder<'_>, service_tasks: &ServiceWithTasks<'_>) {
     for tasks in service_tasks.task_slots.values() {
         for task in tasks.iter().filter(|task| is_waiting(task)) {
-            let may_start = plan.now >= start_deadline(task)
-                || !tasks.iter().any(|old| is_stopping(plan.state, old));
-            if plan.now >= task.not_before && may_start {
+            if plan.now < task.not_before {
+                continue;
+            }
+
+            // Two tasks of a slot should not run at the same time, but an old task that does not
+            // stop must not block the slot for ever.
+            let waits_for_old_task = tasks.iter().any(|old| is_stopping(plan.state, old));
+            if !waits_for_old_task || plan.now >= start_deadline(task) {
                 plan.set_desired(task, TaskState::Running);
             }
         }
@@ -39,11 +44,10 @@ pub(super) fn is_stopping(state: &State, task: &Task) -> bool {
         && node.is_some_and(|node| node.status.state != NodeState::Down)
 }
 
-/// The time at which a task starts although the old task has not stopped: after one minute, as in
-/// Docker.
+/// The time at which a task starts although the old task has not stopped.
 fn start_deadline(task: &Task) -> Timestamp {
-    task.meta
-        .created_at
-        .max(task.not_before)
-        .plus(Duration::from_secs(60))
+    task.meta.created_at.max(task.not_before).plus(STOP_TIMEOUT)
 }
+
+/// How long a task waits for the old task of its slot. 1 min, as Docker.
+const STOP_TIMEOUT: Duration = Duration::from_secs(60);

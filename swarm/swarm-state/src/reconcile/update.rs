@@ -16,34 +16,40 @@ use crate::{PlanStep, State, Timestamp};
 
 pub(super) fn plan(plan: &mut PlanBuilder<'_>, service_tasks: &ServiceWithTasks<'_>) {
     let service = service_tasks.service;
+
+    // An update of a job starts a new run instead.
     if service.spec.mode.is_job() {
         return;
     }
+
     let config = config(service);
-    let slots = slot_states(plan.state, service_tasks, plan.now);
-    let is_in_progress = is_in_progress(service);
-    if is_in_progress
+    if service.is_updating()
         && let Some(reason) = failure(service_tasks, &config, plan.now)
         && let Some(step) = reaction(service, &config, &reason)
     {
         plan.push(step);
         return;
     }
+
+    // Also in a paused update, an old task stops when its successor runs.
+    let slots = slot_states(plan.state, service_tasks, plan.now);
     for task in slots.iter().flat_map(SlotState::superseded) {
         plan.set_desired(task, TaskState::Shutdown);
     }
-    let is_dirty = slots
-        .iter()
-        .any(|slot| slot.is_outdated() || (is_in_progress && slot.is_replaced()));
-    if service.is_paused() || !(is_dirty || is_in_progress) {
+    if service.is_paused() {
         return;
     }
-    if !is_dirty {
-        if is_complete(plan, service_tasks, &config) {
+
+    let has_outdated_slots = slots.iter().any(SlotState::is_outdated);
+    let is_replacing = service.is_updating() && slots.iter().any(SlotState::is_replaced);
+    if !has_outdated_slots && !is_replacing {
+        if service.is_updating() && is_complete(plan, service_tasks, &config) {
             plan.push(completion(service, plan.now));
         }
         return;
     }
+
+    // Such an update can never continue, so it pauses even if it should continue after failures.
     if let Some(task) = blocked_task(plan, service_tasks, &slots) {
         let reason = format!(
             "because task {} cannot start before the old one has stopped: {}; use the order stop-first",
@@ -53,33 +59,11 @@ pub(super) fn plan(plan: &mut PlanBuilder<'_>, service_tasks: &ServiceWithTasks<
         plan.push(reaction(service, &config, &reason).unwrap_or_else(|| pause(service, &reason)));
         return;
     }
-    if !is_in_progress {
-        let started_at = Some(plan.now);
-        plan.push(set_status(
-            service,
-            UpdateState::Updating,
-            started_at,
-            None,
-            "update in progress",
-        ));
+
+    if !service.is_updating() {
+        plan.push(start(service, plan.now));
     }
-    let busy = slots
-        .iter()
-        .filter(|slot| slot.is_busy(service, &config, plan.now))
-        .count();
-    let parallelism = usize::try_from(config.parallelism).unwrap_or(usize::MAX);
-    let available = if parallelism == 0 {
-        usize::MAX
-    } else {
-        parallelism.saturating_sub(busy)
-    };
-    for slot in slots
-        .iter()
-        .filter(|slot| slot.is_outdated())
-        .take(available)
-    {
-        replace(plan, service, slot, config.order());
-    }
+    replace_next_slots(plan, service, &slots, &config);
 }
 
 pub(super) fn deadlines(
@@ -89,9 +73,10 @@ pub(super) fn deadlines(
     deadlines: &mut Vec<Timestamp>,
 ) {
     let service = service_tasks.service;
-    if !is_in_progress(service) {
+    if !service.is_updating() {
         return;
     }
+
     let config = config(service);
     for slot in slot_states(state, service_tasks, now) {
         for since in slot.updated.iter().filter_map(|task| started_at(task)) {
@@ -124,15 +109,21 @@ impl SlotState<'_> {
         if self.new.iter().any(|task| is_running(task)) {
             return &self.old;
         }
-        let last_running = self.old.iter().rposition(|task| is_running(task));
-        self.old
-            .get(..last_running.unwrap_or(0))
-            .unwrap_or_default()
+
+        let Some(last_running) = self.old.iter().rposition(|task| is_running(task)) else {
+            return &[];
+        };
+        self.old.get(..last_running).unwrap_or_default()
     }
 
     /// Whether the update has to create a new task.
     fn is_outdated(&self) -> bool {
-        !self.old.is_empty() && self.new.is_empty() && !(self.has_failed() && self.has_given_up)
+        // The update has tried this slot, and the restart policy allows no other attempt.
+        if self.has_failed() && self.has_given_up {
+            return false;
+        }
+
+        !self.old.is_empty() && self.new.is_empty()
     }
 
     /// Whether the old task continues until the new one runs (`start-first`).
@@ -146,28 +137,41 @@ impl SlotState<'_> {
         self.updated.iter().any(|task| has_ended_by_itself(task))
     }
 
-    /// Whether the slot counts towards the parallelism: no new task has started before the delay of
-    /// the update. Whether it still runs does not matter: failures that are not tolerated end the
-    /// update.
+    /// Whether the slot counts towards the parallelism: its update has begun, and the delay has not
+    /// passed since a new task started. Whether that task still runs does not matter: failures that
+    /// are not tolerated end the update.
     fn is_busy(&self, service: &Service, config: &UpdateConfig, now: Timestamp) -> bool {
+        if self.is_replaced() {
+            return true;
+        }
+
+        // An additional replica that no node can run must not block the update of the others.
+        if self.updated.is_empty() || self.is_added(service) {
+            return false;
+        }
+
         let delay = config.delay.duration();
-        let waits = !self.updated.is_empty()
-            && !self
-                .updated
-                .iter()
-                .any(|task| has_started(task, delay, now));
-        (waits && !self.is_added(service)) || self.is_replaced()
+        !self
+            .updated
+            .iter()
+            .any(|task| has_started(task, delay, now))
     }
 
     /// Whether the slot waits for a node and did not exist before the update.
     fn is_added(&self, service: &Service) -> bool {
-        let replicas = service
+        let TaskSlot::Replica(slot) = self.task_slot else {
+            return false;
+        };
+        let Some(replicas_before) = service
             .previous_spec
             .as_ref()
-            .and_then(ServiceSpec::replicas);
-        matches!((self.task_slot, replicas), (TaskSlot::Replica(slot), Some(replicas)) if slot > replicas)
-            && self.old.is_empty()
-            && self.updated.iter().all(|task| task.node_id.is_none())
+            .and_then(ServiceSpec::replicas)
+        else {
+            return false;
+        };
+
+        let has_no_node = self.updated.iter().all(|task| task.node_id.is_none());
+        slot > replicas_before && self.old.is_empty() && has_no_node
     }
 }
 
@@ -185,10 +189,16 @@ fn slot_states<'a>(
         let desired = tasks.iter().copied().filter(|task| task.should_run());
         let (mut old, new): (Vec<&Task>, Vec<&Task>) =
             desired.partition(|task| is_dirty(state, service, task));
+
+        // The new specification may repair a slot that has given up, so its last task counts as
+        // old.
         let has_given_up = new.is_empty() && has_given_up(service, tasks, now);
         if old.is_empty() && has_given_up && may_have_task(state, service, *task_slot) {
             old.extend(tasks.last().filter(|task| is_dirty(state, service, task)));
         }
+
+        // A node that is paused or down gets no new task. Its slot is left out unless a new task
+        // runs there already, whose predecessor has to stop.
         let can_change = match task_slot {
             TaskSlot::Replica(_) => true,
             TaskSlot::Node(node) => state.node(*node).is_some_and(Node::is_schedulable),
@@ -217,6 +227,28 @@ fn may_have_task(state: &State, service: &Service, task_slot: TaskSlot) -> bool 
     }
 }
 
+/// Replaces the tasks of as many outdated slots as the parallelism allows.
+fn replace_next_slots(
+    plan: &mut PlanBuilder<'_>,
+    service: &Service,
+    slots: &[SlotState<'_>],
+    config: &UpdateConfig,
+) {
+    let parallelism = match config.parallelism {
+        0 => usize::MAX,
+        limit => usize::try_from(limit).unwrap_or(usize::MAX),
+    };
+    let busy = slots
+        .iter()
+        .filter(|slot| slot.is_busy(service, config, plan.now))
+        .count();
+
+    let outdated = slots.iter().filter(|slot| slot.is_outdated());
+    for slot in outdated.take(parallelism.saturating_sub(busy)) {
+        replace(plan, service, slot, config.order());
+    }
+}
+
 /// Replaces the tasks of a slot. With `start-first`, one of them continues until the new task runs.
 fn replace(
     plan: &mut PlanBuilder<'_>,
@@ -227,17 +259,19 @@ fn replace(
     let (kept, desired) = match order {
         UpdateOrder::StartFirst => {
             let running = slot.old.iter().rev().find(|task| is_running(task));
-            (
-                running.or(slot.old.last()).map(|task| task.id),
-                TaskState::Running,
-            )
+            let kept = running.or(slot.old.last());
+            (kept.map(|task| task.id), TaskState::Running)
         }
+        // The new task is prepared, and `start` lets it run when the old one has stopped.
         UpdateOrder::StopFirst => (None, TaskState::Ready),
     };
+
+    // The plan stops the superseded tasks already.
     let remaining = slot.old.iter().skip(slot.superseded().len());
     for task in remaining.filter(|task| task.should_run() && Some(task.id) != kept) {
         plan.set_desired(task, TaskState::Shutdown);
     }
+
     plan.create_successor(service, slot.task_slot, desired, kept);
 }
 
@@ -248,19 +282,20 @@ fn blocked_task<'a>(
     service_tasks: &ServiceWithTasks<'a>,
     slots: &[SlotState<'a>],
 ) -> Option<&'a Task> {
+    // A task that is stopping can free a node.
     if service_tasks
         .tasks()
         .any(|task| is_stopping(plan.state, task))
     {
-        return None; // this can free a node
+        return None;
     }
-    let waiting = slots
+
+    // The error shows that the scheduler has tried the task and found no node.
+    slots
         .iter()
         .filter(|slot| !slot.old.is_empty())
-        .flat_map(|slot| &slot.new);
-    let mut waiting = waiting
-        .filter(|task| task.status.state == TaskState::Pending && !task.status.err.is_empty());
-    waiting
+        .flat_map(|slot| &slot.new)
+        .filter(|task| task.status.state == TaskState::Pending && !task.status.err.is_empty())
         .find(|task| is_blocked_by_service(plan.state, &plan.loads, task))
         .copied()
 }
@@ -278,9 +313,11 @@ fn failure(
         .filter_map(|tasks| failed_task(service, tasks, config, now))
         .collect();
     let last = failures.iter().max_by_key(|task| task.ended_at)?;
+
     if ratio(failures.len(), service_tasks.task_slots.len()) <= config.max_failure_ratio() {
         return None;
     }
+
     Some(format!(
         "due to failure or early termination of task {}",
         last.id
@@ -297,78 +334,83 @@ fn failed_task<'a>(
     if was_updated_before(service, tasks) {
         return None;
     }
+
     let monitor = config.monitor().duration();
     let mut updated = tasks
         .iter()
         .copied()
         .filter(|task| task.spec_version == service.spec_version);
-    let early = updated.clone().find(|task| has_failed_early(task, monitor));
-    early.or_else(|| {
-        updated.next_back().filter(|task| {
-            matches!(task.status.state, TaskState::Failed | TaskState::Rejected)
-                && has_given_up(service, tasks, now)
-        })
-    })
+    if let Some(task) = updated.clone().find(|task| has_failed_early(task, monitor)) {
+        return Some(task);
+    }
+
+    // A later failure counts only if it leaves the slot without a task.
+    let last = updated.next_back()?;
+    let has_failed = matches!(last.status.state, TaskState::Failed | TaskState::Rejected);
+    if has_failed && has_given_up(service, tasks, now) {
+        Some(last)
+    } else {
+        None
+    }
 }
 
 /// Whether the slot already had the specification when the update started. This happens if a
 /// finished update continues on a node that was paused. Failures in the other slots are not caused
 /// by it.
 fn was_updated_before(service: &Service, tasks: &[&Task]) -> bool {
-    let started_at = service
-        .update_status
-        .as_ref()
-        .and_then(|status| status.started_at);
+    let Some(started_at) = service.update_started_at() else {
+        return false;
+    };
+
     let first = tasks
         .iter()
         .find(|task| task.spec_version == service.spec_version);
-    first.is_some_and(|first| Some(first.meta.created_at) < started_at)
+    first.is_some_and(|first| first.meta.created_at < started_at)
 }
 
 /// The configured reaction to a failure; `None`: the update continues.
 fn reaction(service: &Service, config: &UpdateConfig, reason: &str) -> Option<PlanStep> {
+    // A rollback that fails is not rolled back again.
+    let can_roll_back = !service.is_rolling_back() && service.previous_spec.is_some();
+
     match config.failure_action() {
         FailureAction::Continue => None,
-        FailureAction::Rollback
-            if !service.is_rolling_back() && service.previous_spec.is_some() =>
-        {
-            Some(PlanStep::Rollback {
-                service: service.id,
-                spec_version: service.spec_version,
-                message: format!("update rolled back {reason}"),
-            })
-        }
+        FailureAction::Rollback if can_roll_back => Some(PlanStep::Rollback {
+            service: service.id,
+            spec_version: service.spec_version,
+            message: format!("update rolled back {reason}"),
+        }),
         FailureAction::Pause | FailureAction::Rollback => Some(pause(service, reason)),
     }
 }
 
 fn pause(service: &Service, reason: &str) -> PlanStep {
-    let started_at = service
-        .update_status
-        .as_ref()
-        .and_then(|status| status.started_at);
-    if service.is_rolling_back() {
-        let message = format!("rollback paused {reason}");
-        set_status(
-            service,
-            UpdateState::RollbackPaused,
-            started_at,
-            None,
-            &message,
-        )
+    let (state, what) = if service.is_rolling_back() {
+        (UpdateState::RollbackPaused, "rollback")
     } else {
-        let message = format!("update paused {reason}");
-        set_status(service, UpdateState::Paused, started_at, None, &message)
-    }
+        (UpdateState::Paused, "update")
+    };
+
+    let status = UpdateStatus {
+        state,
+        started_at: service.update_started_at(),
+        completed_at: None,
+        message: format!("{what} paused {reason}"),
+    };
+    set_status(service, status)
 }
 
 /// Whether the task has ended by itself before it ran for the monitor time.
 fn has_failed_early(task: &Task, monitor: Duration) -> bool {
-    has_ended_by_itself(task)
-        && match (task.running_since, task.ended_at) {
-            (Some(since), Some(end)) => end.since(since) < monitor,
-            _ => true,
-        }
+    if !has_ended_by_itself(task) {
+        return false;
+    }
+
+    match (task.running_since, task.ended_at) {
+        (Some(since), Some(end)) => end.since(since) < monitor,
+        // It has never run.
+        _ => true,
+    }
 }
 
 fn has_ended_by_itself(task: &Task) -> bool {
@@ -399,59 +441,68 @@ fn is_complete(
             u64::try_from(complete).unwrap_or(u64::MAX) >= replicas
         }
         None => {
-            let mut nodes = plan.state.nodes().keys().map(|node| TaskSlot::Node(*node));
-            nodes.all(|slot| {
-                !may_have_task(plan.state, service, slot)
-                    || has_result(service, service_tasks.tasks_in(slot), config, plan.now)
-            })
+            // A global service needs a result on each node that can have a task.
+            plan.state
+                .nodes()
+                .keys()
+                .map(|node| TaskSlot::Node(*node))
+                .filter(|slot| may_have_task(plan.state, service, *slot))
+                .all(|slot| has_result(service, service_tasks.tasks_in(slot), config, plan.now))
         }
     }
 }
 
-/// Whether a task of the slot runs, since the monitor time if the update has started it; or the
-/// last one has ended and is not restarted; or the slot was updated before. If a failure is
-/// tolerated, it is enough that a new task had started before the monitor time.
+/// Whether the update has nothing left to wait for in a slot.
 fn has_result(service: &Service, tasks: &[&Task], config: &UpdateConfig, now: Timestamp) -> bool {
+    if was_updated_before(service, tasks) || has_given_up(service, tasks, now) {
+        return true;
+    }
+
+    // A failure that is not tolerated would have ended the update. After a tolerated one, the slot
+    // may crash again and again, so the update cannot wait for a task that keeps running.
     let tolerates_failure = config.failure_action() == FailureAction::Continue
         || failed_task(service, tasks, config, now).is_some();
-    was_updated_before(service, tasks)
-        || has_given_up(service, tasks, now)
-        || tasks.iter().any(|task| {
-            let runs = task.should_run() && is_running(task);
-            if task.spec_version == service.spec_version {
-                (runs || tolerates_failure) && has_started(task, monitor_time(config), now)
-            } else {
-                runs
-            }
-        })
+
+    tasks.iter().any(|task| {
+        let runs = task.should_run() && is_running(task);
+
+        // An older task that did not have to be replaced needs no monitoring.
+        if task.spec_version != service.spec_version {
+            return runs;
+        }
+
+        let was_monitored = has_started(task, monitor_time(config), now);
+        was_monitored && (runs || tolerates_failure)
+    })
+}
+
+fn start(service: &Service, now: Timestamp) -> PlanStep {
+    let status = UpdateStatus {
+        state: UpdateState::Updating,
+        started_at: Some(now),
+        completed_at: None,
+        message: "update in progress".to_owned(),
+    };
+    set_status(service, status)
 }
 
 fn completion(service: &Service, now: Timestamp) -> PlanStep {
-    let started_at = service
-        .update_status
-        .as_ref()
-        .and_then(|status| status.started_at);
     let (state, message) = if service.is_rolling_back() {
         (UpdateState::RollbackCompleted, "rollback completed")
     } else {
         (UpdateState::Completed, "update completed")
     };
-    set_status(service, state, started_at, Some(now), message)
-}
 
-fn set_status(
-    service: &Service,
-    state: UpdateState,
-    started_at: Option<Timestamp>,
-    completed_at: Option<Timestamp>,
-    message: &str,
-) -> PlanStep {
     let status = UpdateStatus {
         state,
-        started_at,
-        completed_at,
+        started_at: service.update_started_at(),
+        completed_at: Some(now),
         message: message.to_owned(),
     };
+    set_status(service, status)
+}
+
+fn set_status(service: &Service, status: UpdateStatus) -> PlanStep {
     PlanStep::SetUpdateStatus {
         service: service.id,
         spec_version: service.spec_version,
@@ -473,24 +524,15 @@ fn config(service: &Service) -> UpdateConfig {
 /// How long the last tasks are monitored: the monitor time, or the delay and a second if that is
 /// longer. As Docker.
 fn monitor_time(config: &UpdateConfig) -> Duration {
+    let monitor = config.monitor().duration();
     let delay = config.delay.duration();
-    let delay = if delay.is_zero() {
-        delay
-    } else {
-        delay + Duration::from_secs(1)
-    };
-    config.monitor().duration().max(delay)
+    if delay.is_zero() {
+        return monitor;
+    }
+    monitor.max(delay + Duration::from_secs(1))
 }
 
-pub(super) fn is_in_progress(service: &Service) -> bool {
-    let state = service.update_status.as_ref().map(|status| status.state);
-    matches!(
-        state,
-        Some(UpdateState::Updating | UpdateState::RollbackStarted)
-    )
-}
-
-/// Whether the task has started, or failed to start, this long ago.
+/// Whether the task has started, or failed to start, at least `duration` ago.
 fn has_started(task: &Task, duration: Duration, now: Timestamp) -> bool {
     started_at(task).is_some_and(|start| start.plus(duration) <= now)
 }

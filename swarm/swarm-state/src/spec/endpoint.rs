@@ -33,6 +33,11 @@ impl EndpointSpec {
             .iter()
             .filter(|port| port.mode() == PublishMode::Ingress)
     }
+
+    /// Whether the routing mesh publishes a port.
+    pub(crate) fn has_ingress_ports(&self) -> bool {
+        self.ingress_ports().next().is_some()
+    }
 }
 
 /// One published port.

@@ -65,10 +65,13 @@ pub fn max_mtu(options: &Labels) -> Result<Option<u16>, String> {
     let Some(text) = options.get(MTU_OPTION).filter(|text| *text != "0") else {
         return Ok(None);
     };
-    let mtu = text.parse().ok().filter(|mtu| *mtu >= 576);
-    mtu.map(Some).ok_or_else(|| {
-        format!("invalid option {MTU_OPTION}={text:?}: use a number from 576 to 65535")
-    })
+
+    match text.parse() {
+        Ok(mtu @ 576..) => Ok(Some(mtu)),
+        Ok(_) | Err(_) => Err(format!(
+            "invalid option {MTU_OPTION}={text:?}: use a number from 576 to 65535"
+        )),
+    }
 }
 
 const MTU_OPTION: &str = "com.docker.network.driver.mtu";

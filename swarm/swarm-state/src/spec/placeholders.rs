@@ -67,8 +67,10 @@ impl Placeholders<'_> {
         error.map_or(Ok(()), Err)
     }
 
+    /// The text with the values of its placeholders. Stores the first error in `error`.
     fn expand_text(&self, text: &str, error: &mut Option<PlaceholderError>) -> String {
-        let (mut expanded, mut rest) = (String::new(), text);
+        let mut expanded = String::new();
+        let mut rest = text;
         while let Some((before, action)) = rest.split_once("{{") {
             let Some((action, after)) = split_action(action) else {
                 error.get_or_insert_with(|| PlaceholderError::Unclosed {
@@ -76,39 +78,31 @@ impl Placeholders<'_> {
                 });
                 break;
             };
-            let without_start = action
-                .strip_prefix('-')
-                .filter(|rest| rest.starts_with(char::is_whitespace));
-            let without_end = action
-                .strip_suffix('-')
-                .filter(|rest| rest.ends_with(char::is_whitespace));
-            let placeholder = without_start.unwrap_or(action);
-            let placeholder = without_end
-                .and(placeholder.strip_suffix('-'))
-                .unwrap_or(placeholder)
-                .trim();
-            if let Some(value) = self.value(placeholder) {
-                expanded.push_str(if without_start.is_some() {
-                    before.trim_end()
-                } else {
-                    before
-                });
-                expanded.push_str(&value);
-                rest = if without_end.is_some() {
-                    after.trim_start()
-                } else {
-                    after
-                };
-            } else {
-                let placeholder = placeholder.to_owned();
+
+            let (placeholder, trim) = strip_trim_markers(action);
+            let Some(value) = self.value(placeholder) else {
                 error.get_or_insert_with(|| PlaceholderError::Unknown {
                     text: text.to_owned(),
-                    placeholder,
+                    placeholder: placeholder.to_owned(),
                 });
                 expanded.extend([before, "{{", action, "}}"]);
                 rest = after;
-            }
+                continue;
+            };
+
+            expanded.push_str(if trim.before {
+                before.trim_end()
+            } else {
+                before
+            });
+            expanded.push_str(&value);
+            rest = if trim.after {
+                after.trim_start()
+            } else {
+                after
+            };
         }
+
         expanded + rest
     }
 
@@ -117,11 +111,14 @@ impl Placeholders<'_> {
             ".Service.ID" => self.service_id,
             ".Service.Name" => self.service_name,
             ".Service.Labels" => {
-                let labels = self.service_labels.into_iter().flatten();
-                let labels: Vec<String> = labels
+                let labels: Vec<String> = self
+                    .service_labels
+                    .into_iter()
+                    .flatten()
                     .map(|(key, value)| format!("{key}:{value}"))
                     .collect();
-                return Some(format!("map[{}]", labels.join(" "))); // as Go
+                // The format in which Go prints a map.
+                return Some(format!("map[{}]", labels.join(" ")));
             }
             ".Node.ID" => self.node_id,
             ".Node.Hostname" => self.node_hostname,
@@ -150,13 +147,40 @@ impl Placeholders<'_> {
     }
 }
 
-/// Splits a text after the end of an action. Braces in quotation marks do not count.
+/// The sides of an action on which the white space of the surrounding text is removed.
+struct Trim {
+    before: bool,
+    after: bool,
+}
+
+/// The placeholder in an action. In Go's templates, `{{- ` and ` -}}` are trim markers.
+fn strip_trim_markers(action: &str) -> (&str, Trim) {
+    let trim = Trim {
+        before: action
+            .strip_prefix('-')
+            .is_some_and(|rest| rest.starts_with(char::is_whitespace)),
+        after: action
+            .strip_suffix('-')
+            .is_some_and(|rest| rest.ends_with(char::is_whitespace)),
+    };
+
+    let mut placeholder = action;
+    if trim.before {
+        placeholder = placeholder.strip_prefix('-').unwrap_or(placeholder);
+    }
+    if trim.after {
+        placeholder = placeholder.strip_suffix('-').unwrap_or(placeholder);
+    }
+    (placeholder.trim(), trim)
+}
+
+/// Splits a text after the end of an action, which is Go's term for `{{…}}`. Braces in quotation
+/// marks do not count.
 fn split_action(text: &str) -> Option<(&str, &str)> {
     let mut position = 0;
     for (index, part) in text.split('"').enumerate() {
-        if index % 2 == 0
-            && let Some(end) = part.find("}}")
-        {
+        let is_quoted = index % 2 == 1;
+        if !is_quoted && let Some(end) = part.find("}}") {
             let (action, rest) = text.split_at(position + end);
             return Some((action, rest.strip_prefix("}}")?));
         }

@@ -28,8 +28,16 @@ pub struct Platform {
 }
 
 impl Platform {
+    /// Whether an image with this platform runs on a node. An empty field matches every node.
+    pub(super) fn runs_on(&self, node: &Self) -> bool {
+        let os_matches = self.os.is_empty() || self.os == node.os;
+        let architecture_matches =
+            self.architecture.is_empty() || self.go_architecture() == node.go_architecture();
+        os_matches && architecture_matches
+    }
+
     /// Images have Go's name of an architecture, nodes report that of the kernel.
-    pub(super) fn go_architecture(&self) -> &str {
+    fn go_architecture(&self) -> &str {
         match self.architecture.as_str() {
             "x86_64" => "amd64",
             "aarch64" => "arm64",

@@ -66,15 +66,11 @@ impl FromStr for PublishOn {
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let mut publish_on = Self::default();
         for entry in text.split(',').map(str::trim) {
-            let is_interface = (1..=15).contains(&entry.len())
-                && entry
-                    .bytes()
-                    .all(|byte| byte.is_ascii_alphanumeric() || b"-_.@".contains(&byte));
             if let Ok(network) = entry.parse::<IpNet>() {
                 publish_on.networks.insert(network.trunc());
             } else if let Ok(addr) = entry.parse::<IpAddr>() {
                 publish_on.networks.insert(addr.into());
-            } else if is_interface {
+            } else if is_interface_name(entry) {
                 publish_on.interfaces.insert(entry.to_owned());
             } else {
                 return Err(PublishOnError {
@@ -84,6 +80,14 @@ impl FromStr for PublishOn {
         }
         Ok(publish_on)
     }
+}
+
+/// Linux allows 15 bytes.
+fn is_interface_name(text: &str) -> bool {
+    let has_valid_characters = text
+        .bytes()
+        .all(|byte| byte.is_ascii_alphanumeric() || b"-_.@".contains(&byte));
+    has_valid_characters && (1..=15).contains(&text.len())
 }
 
 #[cfg(test)]

@@ -51,11 +51,13 @@ impl SwarmSpec {
         self.orchestration
             .task_history_retention_limit
             .get_or_insert(5);
+
         or_default(&mut self.raft.snapshot_interval, 10_000);
         self.raft.keep_old_snapshots.get_or_insert(0);
         or_default(&mut self.raft.log_entries_for_slow_followers, 500);
         or_default(&mut self.raft.election_tick, 10);
         or_default(&mut self.raft.heartbeat_tick, 1);
+
         or_default(
             &mut self.dispatcher.heartbeat_period,
             Dispatcher::DEFAULT_PERIOD,

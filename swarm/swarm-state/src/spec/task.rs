@@ -57,7 +57,7 @@ impl TaskSpec {
     pub fn reservations(&self) -> ResourceLimits {
         self.resources
             .as_ref()
-            .and_then(|r| r.reservations.clone())
+            .and_then(|resources| resources.reservations.clone())
             .unwrap_or_default()
     }
 }
@@ -189,14 +189,9 @@ pub struct Placement {
 }
 
 impl Placement {
-    /// Whether the image runs on a node. An empty field of one of its platforms matches every node.
+    /// Whether the image runs on a node.
     pub(crate) fn permits(&self, node: &Platform) -> bool {
-        self.platforms.is_empty()
-            || self.platforms.iter().any(|image| {
-                (image.os.is_empty() || image.os == node.os)
-                    && (image.architecture.is_empty()
-                        || image.go_architecture() == node.go_architecture())
-            })
+        self.platforms.is_empty() || self.platforms.iter().any(|image| image.runs_on(node))
     }
 }
 

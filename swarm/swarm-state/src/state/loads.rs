@@ -27,8 +27,15 @@ pub(crate) struct Load {
     pub(crate) nano_cpus: i64,
     pub(crate) memory_bytes: i64,
     pub(crate) host_ports: BTreeSet<(Protocol, u16)>,
-    /// Services whose tasks have failed, with the version of the specification and the time.
-    failures: Vec<(ServiceId, u64, Timestamp)>,
+    failures: Vec<Failure>,
+}
+
+/// A task that has failed on a node.
+#[derive(Clone, Debug, Eq, PartialEq)]
+struct Failure {
+    service: ServiceId,
+    spec_version: u64,
+    ended_at: Timestamp,
 }
 
 impl Load {
@@ -42,6 +49,8 @@ impl Load {
             self.tasks += 1;
             *self.services.entry(task.service_id).or_default() += 1;
         }
+
+        // A task that is stopping still uses its resources and ports.
         let needed = task.spec.reservations();
         self.nano_cpus = self.nano_cpus.saturating_add(needed.nano_cpus);
         self.memory_bytes = self.memory_bytes.saturating_add(needed.memory_bytes);
@@ -80,13 +89,17 @@ impl Loads {
             if task.status.state >= TaskState::Assigned && !task.has_ended() {
                 load.add(task);
             }
-            if matches!(task.status.state, TaskState::Failed | TaskState::Rejected) {
-                load.failures.extend(
-                    task.ended_at
-                        .map(|end| (task.service_id, task.spec_version, end)),
-                );
+
+            let has_failed = matches!(task.status.state, TaskState::Failed | TaskState::Rejected);
+            if has_failed && let Some(ended_at) = task.ended_at {
+                load.failures.push(Failure {
+                    service: task.service_id,
+                    spec_version: task.spec_version,
+                    ended_at,
+                });
             }
         }
+
         if *self.on(node) == load {
             return false;
         }
@@ -109,11 +122,11 @@ impl Loads {
             .on(node)
             .failures
             .iter()
-            .filter(|(service, spec_version, end)| {
-                (*service, *spec_version) == (task.service_id, task.spec_version)
-                    && self.now.since(*end) < FAILURE_WINDOW
-            });
-        let recent = recent.count();
+            .filter(|failure| failure.service == task.service_id)
+            .filter(|failure| failure.spec_version == task.spec_version)
+            .filter(|failure| self.now.since(failure.ended_at) < FAILURE_WINDOW)
+            .count();
+
         if recent < self.min_failures {
             0
         } else {
@@ -124,8 +137,9 @@ impl Loads {
 
 /// The ports that a task opens on its node.
 pub(crate) fn host_ports(task: &Task) -> impl Iterator<Item = (Protocol, u16)> {
-    let ports = task.endpoint_spec.ports.iter();
-    ports
+    task.endpoint_spec
+        .ports
+        .iter()
         .filter(|port| port.mode() == PublishMode::Host)
         .map(|port| (port.protocol(), port.port_on_node()))
 }

@@ -1,5 +1,5 @@
-//! What earlier plans have found out. A plan examines only the services that may need steps, so its
-//! costs depend on what has changed, not on the size of the state.
+//! The results of earlier plans. A plan examines only the services that may need steps, so its cost
+//! depends on what has changed, not on the size of the state.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -45,15 +45,20 @@ impl PlanCache {
     /// Objects that belong to these services and nodes have changed.
     pub(crate) fn record(&mut self, affected: BTreeSet<Affected>) {
         let memory = self.0.get_mut().unwrap_or_else(PoisonError::into_inner);
+
+        // Before the first plan there is nothing to remember: it examines everything.
         if memory.conditions.is_none() {
-            return; // the next plan examines everything
+            return;
         }
+
         for Affected { service, node } in affected {
             memory.pending.extend(service);
             memory.affected_nodes.extend(node);
         }
+
+        // Only plans empty the set, so it would grow without bound on a former leader.
         if memory.pending.len() > MAX_PENDING {
-            *memory = Memory::default(); // this manager does not plan
+            *memory = Memory::default();
         }
     }
 
@@ -87,46 +92,55 @@ impl Memory {
     pub(crate) fn refresh(&mut self, state: &State, time: Timestamp) {
         let conditions = Conditions::of(state);
         let Some(before) = self.conditions.replace(conditions) else {
-            self.pending = state.services.keys().copied().collect();
-            self.pending
-                .extend(state.tasks.values().map(|task| task.service_id));
-            self.loads = Loads::of(state);
-            self.nodes = nodes(state);
+            self.reset(state);
             return;
         };
+
         if before.history_limit != conditions.history_limit {
             self.pending.extend(state.services.keys());
         }
         if before.nodes != conditions.nodes {
             self.compare_nodes(state);
         }
+
+        // Any change of a node's load or of the conditions can make room for unassigned tasks.
         let mut can_assign = before != conditions;
         for node in std::mem::take(&mut self.affected_nodes) {
             can_assign |= self.loads.update(state, node);
         }
         if can_assign {
-            self.pending.extend(
-                state
-                    .tasks
-                    .find(&Key::Unassigned)
-                    .map(|task| task.service_id),
-            );
+            for task in state.tasks.find(&Key::Unassigned) {
+                self.pending.insert(task.service_id);
+            }
         }
-        while self.next_due().is_some_and(|at| at <= time) {
-            self.pending
-                .extend(self.due.pop_first().map(|(_, service)| service));
+
+        while let Some(&(due_at, service)) = self.due.first()
+            && due_at <= time
+        {
+            self.due.pop_first();
+            self.pending.insert(service);
         }
     }
 
     /// The plan contains no step for this service. The next one is possible at `deadline`.
     pub(crate) fn settle(&mut self, service: ServiceId, deadline: Option<Timestamp>) {
         self.pending.remove(&service);
-        self.due
-            .extend(deadline.map(|deadline| (deadline, service)));
+        if let Some(deadline) = deadline {
+            self.due.insert((deadline, service));
+        }
     }
 
     pub(crate) fn next_due(&self) -> Option<Timestamp> {
         self.due.first().map(|(at, _)| *at)
+    }
+
+    /// Makes all services pending, also removed ones that still have tasks.
+    fn reset(&mut self, state: &State) {
+        self.pending = state.services.keys().copied().collect();
+        self.pending
+            .extend(state.tasks.values().map(|task| task.service_id));
+        self.loads = Loads::of(state);
+        self.nodes = nodes(state);
     }
 
     /// Adds the services that have tasks on changed nodes, and all global ones if a node has
@@ -134,6 +148,7 @@ impl Memory {
     fn compare_nodes(&mut self, state: &State) {
         let nodes = nodes(state);
         let ids: BTreeSet<&NodeId> = nodes.keys().chain(self.nodes.keys()).collect();
+
         let mut is_changed = false;
         for id in ids {
             if !is_same(nodes.get(id), self.nodes.get(id)) {
@@ -142,6 +157,7 @@ impl Memory {
                     .extend(state.tasks_on(*id).map(|task| task.service_id));
             }
         }
+
         if is_changed {
             let global = state
                 .services
@@ -149,6 +165,7 @@ impl Memory {
                 .filter(|service| service.spec.mode.is_global());
             self.pending.extend(global.map(|service| service.id));
         }
+
         self.nodes = nodes;
     }
 }
@@ -185,5 +202,5 @@ fn is_same(a: Option<&Arc<Node>>, b: Option<&Arc<Node>>) -> bool {
     }
 }
 
-/// More services are not remembered.
+/// With more pending services, the cache is dropped.
 const MAX_PENDING: usize = 100_000;
