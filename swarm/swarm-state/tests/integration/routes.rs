@@ -1,16 +1,9 @@
 //! Subnets avoid the networks that hosts reach outside of the swarm.
-#![allow(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    missing_docs,
-    reason = "tests"
-)]
-
-mod support;
 
 use ipnet::IpNet;
-use support::{World, web};
 use swarm_state::{NodeId, Operation, RequestErrorKind, State};
+
+use crate::support::{World, web};
 
 #[test]
 fn a_subnet_that_overlaps_a_route_of_a_host_is_refused() {

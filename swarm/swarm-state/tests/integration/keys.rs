@@ -1,24 +1,17 @@
 //! Keys of encrypted networks and of the gossip: creation, distribution and rotation.
-#![allow(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    missing_docs,
-    reason = "tests"
-)]
-
-mod support;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use proptest::prelude::*;
 use serde_json::{Value, json};
-use support::{World, web};
 use swarm_state::object::{
     Cipher, DataPlaneMode, GossipKey, KeyBytes, KeyRotation, KeyRotationStep, Keyring, NetworkKeys,
 };
 use swarm_state::spec::NodeState;
 use swarm_state::{Command, NetworkId, Operation, State, Timestamp, assignment};
+
+use crate::support::{World, web};
 
 const MINUTE: Duration = Duration::from_secs(60);
 const DAY: Duration = Duration::from_secs(24 * 3600);

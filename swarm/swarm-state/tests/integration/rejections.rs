@@ -1,22 +1,15 @@
 //! Errors have Docker's texts, and change no object.
-#![allow(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    missing_docs,
-    reason = "tests"
-)]
-
-mod support;
 
 use std::time::Duration;
 
-use support::{World, web};
 use swarm_state::object::Cluster;
 use swarm_state::spec::{NodeRole, NodeState};
 use swarm_state::{
     AttachContainer, ClusterId, ConfigId, NetworkId, NewNode, NodeId, Operation, RequestErrorKind,
     SecretId, ServiceId, State, TaskId, Timestamp,
 };
+
+use crate::support::{World, web};
 
 #[test]
 fn networks() {

@@ -1,28 +1,20 @@
 //! Random commands and failures: addresses are unique, task states never decrease, and the desired
 //! state is reached.
-#![allow(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    clippy::too_many_lines,
-    clippy::disallowed_methods,
-    missing_docs,
-    reason = "tests"
-)]
-
-mod support;
+#![allow(clippy::too_many_lines, reason = "one arm per kind of step")]
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use proptest::prelude::*;
-use support::{World, web};
 use swarm_state::leader::{HEARTBEAT_INTERVAL, Leader, SessionId, SessionOutput};
 use swarm_state::object::TaskState;
 use swarm_state::spec::{Availability, NodeState, ServiceMode};
 use swarm_state::{
     Assignment, NetworkId, NodeId, Operation, PlanStep, ServiceId, State, TaskId, assignment,
 };
+
+use crate::support::{World, web};
 
 #[derive(Clone, Debug)]
 enum Step {

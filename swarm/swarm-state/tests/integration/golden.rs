@@ -1,10 +1,4 @@
 //! Recorded requests and replies of Docker keep all their fields.
-#![allow(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    missing_docs,
-    reason = "tests"
-)]
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;

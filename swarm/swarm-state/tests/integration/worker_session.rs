@@ -1,22 +1,14 @@
 //! The worker's side of a session, without a network.
-#![allow(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    missing_docs,
-    reason = "tests"
-)]
-#![allow(clippy::disallowed_methods, reason = "the origin of virtual time")]
-
-mod support;
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
 
-use support::World;
 use swarm_state::leader::{Member, Report, Reports, WorkerInput, WorkerSession};
 use swarm_state::object::{TaskState, TaskStatus};
 use swarm_state::{Assignment, NodeId, TaskId, assignment};
+
+use crate::support::World;
 
 #[test]
 fn managers_are_tried_in_turn_until_one_names_the_leader() {

@@ -1,21 +1,14 @@
 //! Failures during an update: tolerated ones, pauses and rollbacks.
-#![allow(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    missing_docs,
-    reason = "tests"
-)]
-
-mod support;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use serde_json::json;
-use support::{World, create, image, image_of, images, update_state, web};
 use swarm_state::object::{Task, TaskState, UpdateState};
 use swarm_state::spec::Availability;
 use swarm_state::{Operation, ServiceId};
+
+use crate::support::{World, create, image, image_of, images, update_state, web};
 
 #[test]
 fn a_failing_update_pauses_or_rolls_back() {

@@ -1,20 +1,13 @@
 //! Which nodes the tasks of a service get.
-#![allow(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    missing_docs,
-    reason = "tests"
-)]
-
-mod support;
 
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use support::{World, image};
 use swarm_state::object::TaskState;
 use swarm_state::reconcile::parse_constraint;
 use swarm_state::{NodeId, Operation, ServiceId};
+
+use crate::support::{World, image};
 
 #[test]
 fn of_equal_nodes_the_oldest_gets_the_task() {

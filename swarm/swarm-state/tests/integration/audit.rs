@@ -1,15 +1,8 @@
 //! The audit finds inconsistencies. `World::apply` checks that valid commands cause none.
-#![allow(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    missing_docs,
-    reason = "tests"
-)]
 
-mod support;
-
-use support::{World, web};
 use swarm_state::Operation;
+
+use crate::support::{World, web};
 
 #[test]
 fn the_audit_finds_inconsistencies() {

@@ -1,16 +1,9 @@
 //! The certificate authority, which is replaced in two steps, and the unlock key.
-#![allow(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    missing_docs,
-    reason = "tests"
-)]
 
-mod support;
-
-use support::World;
 use swarm_state::object::{JoinTokens, RootCa};
 use swarm_state::{Assignment, Operation, assignment};
+
+use crate::support::World;
 
 #[test]
 fn the_successor_issues_certificates_before_nodes_trust_it() {

@@ -1,19 +1,12 @@
 //! Addresses, VNIs and published ports are allocated as in Docker.
-#![allow(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    missing_docs,
-    reason = "tests"
-)]
-
-mod support;
 
 use std::time::Duration;
 
-use support::{World, web};
 use swarm_state::object::TaskState;
 use swarm_state::spec::{IpamConfig, ServiceSpec};
 use swarm_state::{NetworkId, Operation, ServiceId, State};
+
+use crate::support::{World, web};
 
 #[test]
 fn ingress_addresses_are_allocated_to_gateway_nodes_services_and_tasks() {

@@ -1,24 +1,17 @@
 //! Plans lead to the desired state, and are empty then.
-#![allow(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    missing_docs,
-    reason = "tests"
-)]
-
-mod support;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use support::{World, web};
 use swarm_state::object::{TaskState, TaskStatus};
 use swarm_state::reconcile::parse_constraint;
 use swarm_state::spec::{Availability, NodeState};
 use swarm_state::{
     NodeId, Operation, ReplyValue, ServiceId, TaskStatusUpdate, assignment, reconcile,
 };
+
+use crate::support::{World, web};
 
 #[test]
 fn tasks_of_a_removed_node_move_whatever_the_restart_policy_is() {
@@ -27,7 +20,7 @@ fn tasks_of_a_removed_node_move_whatever_the_restart_policy_is() {
         json!({"Condition": "none"}),
         json!({"Replicated": {"Replicas": 2}}),
     );
-    let service = support::create(&mut world, "sleep", &policy, &mode);
+    let service = crate::support::create(&mut world, "sleep", &policy, &mode);
     world.settle();
     world.ok(Operation::RemoveNode {
         id: world.nodes[1],

@@ -1,20 +1,13 @@
 //! Jobs: tasks run until they have completed. Each update starts a new run.
-#![allow(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    missing_docs,
-    reason = "tests"
-)]
-
-mod support;
 
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use support::World;
 use swarm_state::object::{Task, TaskState};
 use swarm_state::spec::Availability;
 use swarm_state::{ServiceId, TaskCounts};
+
+use crate::support::World;
 
 #[test]
 fn a_replicated_job_runs_until_enough_tasks_have_completed() {

@@ -1,21 +1,14 @@
 //! Rolling updates and rollbacks.
-#![allow(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    missing_docs,
-    reason = "tests"
-)]
-
-mod support;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use serde_json::json;
-use support::{World, create, image, images, update_state, web};
 use swarm_state::Operation;
 use swarm_state::object::{TaskState, UpdateState};
 use swarm_state::spec::{Availability, UpdateOrder};
+
+use crate::support::{World, create, image, images, update_state, web};
 
 #[test]
 fn an_update_replaces_one_task_at_a_time() {

@@ -1,23 +1,16 @@
 //! Networks with IPv4 and IPv6: each service, task and node has addresses of both versions or none.
-#![allow(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    missing_docs,
-    reason = "tests"
-)]
-
-mod support;
 
 use std::collections::BTreeSet;
 
 use ipnet::IpNet;
-use support::{World, web};
 use swarm_state::object::TaskState;
 use swarm_state::spec::{NodeRole, ServiceSpec};
 use swarm_state::{
     AttachContainer, ClusterId, NetworkId, NewNode, NodeId, Operation, ServiceId, SubnetUsage,
     TaskId,
 };
+
+use crate::support::{World, web};
 
 #[test]
 fn a_cluster_has_a_unique_ipv6_prefix() {

@@ -1,21 +1,14 @@
 //! Released addresses, subnets and VNIs are in quarantine for 30 s or 60 s, or until all nodes have
 //! acknowledged the release.
-#![allow(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    missing_docs,
-    reason = "tests"
-)]
-
-mod support;
 
 use std::net::IpAddr;
 use std::time::Duration;
 
-use support::{World, web};
 use swarm_state::object::TaskState;
 use swarm_state::spec::NodeState;
 use swarm_state::{AttachContainer, NetworkId, NodeId, Operation, State, TaskId, assignment};
+
+use crate::support::{World, web};
 
 #[test]
 fn an_address_is_free_when_all_its_nodes_have_acknowledged_the_release() {

@@ -1,23 +1,15 @@
 //! The decisions of the leader, without a network.
-#![allow(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    missing_docs,
-    reason = "tests"
-)]
-#![allow(clippy::disallowed_methods, reason = "the origin of virtual time")]
-
-mod support;
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use support::{World, web};
 use swarm_state::leader::{AbsentMembers, Input, Leader, Output, SessionId, SessionOutput};
 use swarm_state::spec::{NodeRole, NodeSpec, NodeState};
 use swarm_state::{
     Assignment, AttachContainer, NodeId, Operation, PlanStep, ReplyValue, TaskId, Timestamp,
 };
+
+use crate::support::{World, web};
 
 #[test]
 fn a_dead_node_is_down_after_1500_ms_without_a_message() {

@@ -1,16 +1,9 @@
 //! A snapshot stores each specification of tasks once.
-#![allow(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    missing_docs,
-    reason = "tests"
-)]
-
-mod support;
 
 use serde_json::Value;
-use support::{World, web};
 use swarm_state::State;
+
+use crate::support::{World, web};
 
 #[test]
 fn tasks_with_the_same_specification_are_stored_together_and_restored() {

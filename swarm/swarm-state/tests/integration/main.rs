@@ -1,0 +1,31 @@
+//! The integration tests of swarm-state.
+#![allow(
+    clippy::indexing_slicing,
+    clippy::unwrap_used,
+    missing_docs,
+    reason = "tests"
+)]
+#![allow(clippy::disallowed_methods, reason = "the origin of virtual time")]
+
+// The tests of `swarm-docker` include this file, too.
+#[path = "../support/mod.rs"]
+mod support;
+
+mod addresses;
+mod audit;
+mod cluster_keys;
+mod dual;
+mod failed_updates;
+mod golden;
+mod jobs;
+mod keys;
+mod leader;
+mod model;
+mod placement;
+mod quarantine;
+mod reconcile;
+mod rejections;
+mod routes;
+mod snapshots;
+mod updates;
+mod worker_session;
