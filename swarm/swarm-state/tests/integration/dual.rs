@@ -156,6 +156,7 @@ fn if_one_ip_version_is_exhausted_no_address_of_the_other_is_allocated() {
         let before = used(&world, network);
         world.settle();
         assert_eq!(used(&world, network), before);
+        assert!(!world.state.tasks().is_empty());
         assert!(world.state.tasks().values().all(|task| {
             task.status.state == TaskState::New
                 && task.status.err.contains(&format!("has no free {full}"))

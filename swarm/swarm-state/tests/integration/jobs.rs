@@ -93,7 +93,7 @@ fn an_update_stops_the_present_run() {
     world.update_service(job, |spec| spec.task_template.force_update += 1);
     world.run_for(Duration::from_secs(60));
     let second: Vec<_> = world.running(job).iter().map(|task| task.id).collect();
-    assert_eq!(second.len(), 2);
+    assert_eq!((first.len(), second.len()), (2, 2));
     assert!(
         first
             .iter()

@@ -395,12 +395,13 @@ fn tasks_run_on_suitable_nodes_or_have_the_reason_in_their_status() {
     };
     let nowhere = world.create_service(body("node.labels.zone==moon"));
     world.settle();
-    let errs = world
+    let errs: Vec<_> = world
         .state
         .tasks_of(nowhere)
-        .map(|task| task.status.err.clone());
+        .map(|task| task.status.err.clone())
+        .collect();
     let expected = "no suitable node (scheduling constraints not satisfied on 3 nodes)";
-    assert!(errs.into_iter().all(|err| err == expected));
+    assert_eq!(errs, [expected; 2]);
     world.ok(Operation::RemoveService { id: nowhere });
     let manager = world.create_service(body("node.role == manager"));
     world.settle();

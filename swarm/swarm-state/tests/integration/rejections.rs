@@ -18,13 +18,9 @@ fn networks() {
     let hello = world.create_network(r#"{"Name":"helloNet","Driver":"overlay"}"#);
     let mut refused = |body: &str| {
         let before = world.state.clone();
-        let id = NetworkId::from_random(world.bits());
-        let text = world.refused(Operation::CreateNetwork {
-            id,
-            spec: Box::new(serde_json::from_str(body).unwrap()),
-        });
+        let error = world.create_network_or(body).unwrap_err();
         assert_eq!(world.state.networks(), before.networks());
-        text
+        error.message
     };
     assert_eq!(
         refused(r#"{"Name":"helloNet"}"#),

@@ -29,6 +29,7 @@ fn an_update_replaces_one_task_at_a_time() {
     assert_eq!(update_state(&world, service), Some(UpdateState::Updating));
     world.run_for(Duration::from_secs(10));
     assert_eq!(update_state(&world, service), Some(UpdateState::Completed));
+    assert_eq!(world.running(service).len(), before.len());
     assert!(
         world
             .running(service)
