@@ -92,8 +92,9 @@ impl State {
     }
 
     /// Ends the quarantines whose time is over.
-    pub(super) fn tick(&mut self) {
+    pub(super) fn tick(&mut self) -> ReplyValue {
         self.apply_to_ipam(&IpamCommand::Tick);
+        ReplyValue::Done
     }
 
     /// The node is attached to the network again.

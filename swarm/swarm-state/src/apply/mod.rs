@@ -69,99 +69,93 @@ impl State {
         changes: &mut Vec<Change>,
         command: &Command,
     ) -> Result<ReplyValue, RequestError> {
+        use Operation::*;
+
         let mut random = command.random.iter();
 
         match &command.operation {
-            Operation::InitCluster {
+            InitCluster {
                 cluster,
                 node,
                 ingress,
             } => self.init_cluster(changes, cluster, node, *ingress),
-            Operation::UpdateCluster {
+            UpdateCluster {
                 version,
                 spec,
                 tokens,
             } => self.update_cluster(changes, *version, spec, tokens.as_ref(), random.next()),
-            Operation::RotateUnlockKey {} => self.rotate_unlock_key(changes, random.next()),
-            Operation::SetGossipKeys { keys } => self.set_gossip_keys(changes, keys),
-            Operation::StartRootRotation { successor } => {
-                Ok(self.start_root_rotation(changes, successor))
-            }
-            Operation::FinishRootRotation {
+            RotateUnlockKey {} => self.rotate_unlock_key(changes, random.next()),
+            SetGossipKeys { keys } => self.set_gossip_keys(changes, keys),
+            StartRootRotation { successor } => Ok(self.start_root_rotation(changes, successor)),
+            FinishRootRotation {
                 certificate,
                 tokens,
             } => self.finish_root_rotation(changes, certificate, tokens),
-            Operation::JoinNode { node } => self.join_node(changes, node),
-            Operation::RegisterNode {
+
+            JoinNode { node } => self.join_node(changes, node),
+            RegisterNode {
                 id,
                 description,
                 addr,
                 data_path_addr,
             } => self.register_node(changes, *id, description, *addr, *data_path_addr),
-            Operation::SetNodeStatus { nodes } => self.set_node_status(changes, nodes),
-            Operation::UpdateNode { id, version, spec } => {
-                self.update_node(changes, *id, *version, spec)
-            }
-            Operation::ReportRoutes { node, nets } => self.report_routes(*node, nets),
-            Operation::AckAddresses { acks } => Ok(self.ack_addresses(acks)),
-            Operation::RemoveNode { id, force } => self.remove_node(changes, *id, *force),
-            Operation::RenewCertificate { node, valid_since } => {
-                self.renew_certificate(*node, *valid_since)
-            }
-            Operation::SetManager {
+            SetNodeStatus { nodes } => self.set_node_status(changes, nodes),
+            UpdateNode { id, version, spec } => self.update_node(changes, *id, *version, spec),
+            ReportRoutes { node, nets } => self.report_routes(*node, nets),
+            AckAddresses { acks } => Ok(self.ack_addresses(acks)),
+            RemoveNode { id, force } => self.remove_node(changes, *id, *force),
+            RenewCertificate { node, valid_since } => self.renew_certificate(*node, *valid_since),
+            SetManager {
                 node,
                 raft_id,
                 addr,
             } => self.set_manager(changes, *node, *raft_id, addr),
-            Operation::UnsetManager { node } => self.unset_manager(changes, *node),
-            Operation::ForceNewCluster {
+            UnsetManager { node } => self.unset_manager(changes, *node),
+            ForceNewCluster {
                 node,
                 raft_id,
                 addr,
             } => self.force_new_cluster(changes, *node, *raft_id, addr),
-            Operation::CreateNetwork { id, spec } => {
-                self.create_network(changes, *id, spec, random.next())
-            }
-            Operation::GrowNetwork { id, subnet } => self.grow_network(changes, *id, subnet),
-            Operation::RemoveNetwork { id } => self.remove_network(changes, *id),
-            Operation::RotateNetworkKeys { id, grace } => {
+
+            CreateNetwork { id, spec } => self.create_network(changes, *id, spec, random.next()),
+            GrowNetwork { id, subnet } => self.grow_network(changes, *id, subnet),
+            RemoveNetwork { id } => self.remove_network(changes, *id),
+            RotateNetworkKeys { id, grace } => {
                 self.rotate_keys(changes, *id, *grace, random.next())
             }
-            Operation::CreateService { id, spec } => self.create_service(changes, *id, spec),
-            Operation::UpdateService {
+
+            CreateService { id, spec } => self.create_service(changes, *id, spec),
+            UpdateService {
                 id,
                 version,
                 spec,
                 rollback,
-            } => {
-                let spec = if *rollback { None } else { Some(&**spec) };
-                self.update_service(changes, *id, *version, spec)
-            }
-            Operation::RemoveService { id } => self.remove_service(changes, *id),
-            Operation::UpdateTaskStatuses { node, updates } => {
+            } => self.update_service(changes, *id, *version, spec, *rollback),
+            RemoveService { id } => self.remove_service(changes, *id),
+            UpdateTaskStatuses { node, updates } => {
                 Ok(self.update_task_statuses(changes, *node, updates))
             }
-            Operation::Plan { steps } => Ok(self.apply_plan(changes, steps, random)),
-            Operation::AttachContainer(attach) => self.attach_container(changes, attach),
-            Operation::DetachContainer { id } => Ok(self.detach_container(changes, *id)),
-            Operation::CreateSecret { id, spec } => self.create_secret(changes, *id, spec),
-            Operation::UpdateSecret {
+            Plan { steps } => Ok(self.apply_plan(changes, steps, random)),
+
+            AttachContainer(attach) => self.attach_container(changes, attach),
+            DetachContainer { id } => Ok(self.detach_container(changes, *id)),
+
+            CreateSecret { id, spec } => self.create_secret(changes, *id, spec),
+            UpdateSecret {
                 id,
                 version,
                 labels,
             } => self.update_secret(changes, *id, *version, labels),
-            Operation::RemoveSecret { id } => self.remove_secret(changes, *id),
-            Operation::CreateConfig { id, spec } => self.create_config(changes, *id, spec),
-            Operation::UpdateConfig {
+            RemoveSecret { id } => self.remove_secret(changes, *id),
+            CreateConfig { id, spec } => self.create_config(changes, *id, spec),
+            UpdateConfig {
                 id,
                 version,
                 labels,
             } => self.update_config(changes, *id, *version, labels),
-            Operation::RemoveConfig { id } => self.remove_config(changes, *id),
-            Operation::Tick {} => {
-                self.tick();
-                Ok(ReplyValue::Done)
-            }
+            RemoveConfig { id } => self.remove_config(changes, *id),
+
+            Tick {} => Ok(self.tick()),
         }
     }
 }

@@ -49,13 +49,14 @@ impl State {
         Ok(ReplyValue::Done)
     }
 
-    /// Without `spec`, the service returns to its previous specification.
+    /// With `rollback`, the service returns to its previous specification, and `spec` is ignored.
     pub(super) fn update_service(
         &mut self,
         changes: &mut Vec<Change>,
         id: ServiceId,
         version: u64,
-        spec: Option<&ServiceSpec>,
+        spec: &ServiceSpec,
+        rollback: bool,
     ) -> Result<ReplyValue, RequestError> {
         let known = self
             .services
@@ -63,29 +64,24 @@ impl State {
             .ok_or_else(|| not_found(ObjectKind::Service, id))?;
         check_version(version, known.meta)?;
 
-        let mut service = known.clone();
-        let new_spec = match spec {
-            Some(spec) => {
-                service.update_status = None;
-                spec.clone()
-            }
-            None => {
-                let Some(previous) = &known.previous_spec else {
-                    let text = format!("service {id} does not have a previous spec");
-                    return Err(failed_precondition(text));
-                };
-
-                // A job has no rolling update: it runs again with the previous specification.
-                service.update_status = if known.spec.mode.is_job() {
-                    None
-                } else {
-                    Some(rollback_started(self, "manually requested rollback"))
-                };
-                previous.clone()
+        let new_spec = match (rollback, &known.previous_spec) {
+            (false, _) => spec.clone(),
+            (true, Some(previous)) => previous.clone(),
+            (true, None) => {
+                let text = format!("service {id} does not have a previous spec");
+                return Err(failed_precondition(text));
             }
         };
 
-        service.previous_spec = Some(service.spec.clone());
+        // The next plan starts a rolling update if one is needed. A job has none: it runs again.
+        let mut service = known.clone();
+        service.update_status = if rollback && !known.spec.mode.is_job() {
+            Some(rollback_started(self, "manually requested rollback"))
+        } else {
+            None
+        };
+        service.previous_spec = Some(known.spec.clone());
+
         self.change_service(changes, service, &new_spec)?;
         Ok(ReplyValue::Done)
     }

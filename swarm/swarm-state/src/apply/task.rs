@@ -40,7 +40,7 @@ impl State {
             return false;
         }
 
-        // The states up to `Assigned` and `Remove` belong to the managers. Reports can be late or
+        // Only managers set `Remove` and the states up to `Assigned`. Reports can be late or
         // repeated, so the state never decreases and an end is final.
         let state = update.status.state;
         let is_reportable = state > TaskState::Assigned && state != TaskState::Remove;
