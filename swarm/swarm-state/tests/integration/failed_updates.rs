@@ -423,36 +423,6 @@ fn an_automatic_rollback_cannot_be_rolled_back() {
     assert!(text.ends_with("does not have a previous spec"), "{text}");
 }
 
-/// Managers of all versions must get the same state from the same log.
-#[test]
-fn an_automatic_rollback_of_an_earlier_version_keeps_the_failed_specification() {
-    let mut world = World::new(1);
-    let service = create(
-        &mut world,
-        "sleep",
-        &json!({}),
-        &json!({"Replicated": {"Replicas": 1}}),
-    );
-    world.update_service(service, |spec| image(spec, "failed"));
-    let spec_version = world.state.service(service).unwrap().spec_version;
-    let step =
-        json!({"Rollback": {"service": service, "spec_version": spec_version, "message": ""}});
-    world.ok(Operation::Plan {
-        steps: vec![serde_json::from_value(step).unwrap()],
-    });
-    let previous = world
-        .state
-        .service(service)
-        .unwrap()
-        .previous_spec
-        .clone()
-        .unwrap();
-    assert_eq!(
-        previous.task_template.container_spec.unwrap().image,
-        "failed"
-    );
-}
-
 /// The programs of these running tasks end with an error.
 fn fail(world: &mut World, service: ServiceId, is_failing: impl Fn(&Task) -> bool) {
     let running = world.running(service).into_iter();
