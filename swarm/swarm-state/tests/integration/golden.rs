@@ -54,11 +54,10 @@ fn commands_of_newer_managers_are_refused_if_a_part_is_unknown() {
             "unknown part of a command: /operation/CreateService/colour"
         );
     }
-    let unknown = br#"{"at":0,"operation":{"PaintService":{}}}"#;
-    assert!(matches!(
-        Command::from_json(unknown),
-        Err(CommandError::Unknown { .. })
-    ));
+    let unknown = br#"{"at":"1970-01-01T00:00:00Z","operation":{"PaintService":{}}}"#;
+    let error = Command::from_json(unknown).unwrap_err();
+    assert!(matches!(error, CommandError::Unknown { .. }));
+    assert!(error.to_string().contains("PaintService"), "{error}");
 }
 
 #[test]
