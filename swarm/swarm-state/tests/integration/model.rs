@@ -82,6 +82,8 @@ enum Step {
 }
 
 proptest! {
+    // A case takes about 0.1 s without optimisation. `PROPTEST_CASES` sets another number.
+    #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
     fn a_cluster_reaches_its_desired_state(steps in prop::collection::vec(step(), 1..60)) {
