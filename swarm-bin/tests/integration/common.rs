@@ -79,6 +79,7 @@ pub struct BackgroundRequests {
 
 /// The outcome of a request.
 #[derive(Debug)]
+#[expect(dead_code, reason = "failed tests print all fields")]
 pub struct Request {
     /// Start of the request, in milliseconds since 1970.
     pub at: u64,

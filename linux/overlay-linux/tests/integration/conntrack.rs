@@ -198,10 +198,9 @@ fn set_up() -> (Arc<NetNs>, Conntrack) {
     let vip = SocketAddr::ip(&VIP.parse().unwrap());
     let lo = Link::existing().with_address(ipnet::IpNet::from(vip));
     desired.links.insert(common::name("lo"), lo);
-    desired.sysctls.insert(
-        "net.ipv4.ping_group_range".to_owned(),
-        "0 2147483647".to_owned(),
-    );
+    desired
+        .sysctls
+        .insert("net.ipv4.ping_group_range".to_owned(), "0 0".to_owned());
     common::reconcile(&Netlink::open_in(&netns).unwrap(), &desired);
     let conntrack =
         Conntrack::open_in(&netns).and_then(|opened| opened.entries(IpVersion::V4).map(|_| opened));

@@ -224,11 +224,11 @@ fn apply(state: &mut Observed, op: &Op) -> Result<(), &'static str> {
             state.fdb.insert(entry);
         }
         Change::DeleteFdb { entry } => {
-            drop(state.fdb.remove(&entry).then_some(()).ok_or("ENOENT")?)
+            state.fdb.remove(&entry).then_some(()).ok_or("ENOENT")?;
         }
         Change::SetRoute { route } => set_route(&mut state.routes, route),
         Change::DeleteRoute { route } => {
-            drop(state.routes.remove(&route).then_some(()).ok_or("ESRCH")?)
+            state.routes.remove(&route).then_some(()).ok_or("ESRCH")?;
         }
         Change::AddRule { rule } => {
             state.rules.push(rule);
@@ -406,7 +406,7 @@ fn apply_in_netns(state: &mut Observed, op: &Op) -> Result<(), &'static str> {
         }
         Change::SetRoute { route } => set_route(&mut peer.routes, route),
         Change::DeleteRoute { route } => {
-            drop(peer.routes.remove(&route).then_some(()).ok_or("ESRCH")?)
+            peer.routes.remove(&route).then_some(()).ok_or("ESRCH")?;
         }
         other => panic!("unexpected step in another namespace: {other}"),
     }
