@@ -10,7 +10,7 @@
 
 mod swarm_allocator;
 
-use std::net::IpAddr;
+use std::{collections::BTreeSet, net::IpAddr};
 
 use ipnet::IpNet;
 use overlay_ipam::{
@@ -43,6 +43,8 @@ trait Allocator {
     fn stop_task(&mut self, task: &str);
     /// Removes a task without releasing its addresses, as when its node is lost.
     fn lose_task(&mut self, task: &str);
+    /// Releases the addresses of tasks that no longer exist, if the allocator can find them.
+    fn release_lost_addresses(&mut self);
     /// The number of addresses that are allocated to tasks.
     fn in_use(&self, network: &str) -> usize;
     fn add_pool(&mut self, base: &str) -> Result<(), String>;
@@ -57,9 +59,13 @@ fn compare(rules: Rules, failure: &str, scenario: Scenario) {
         Err(failure.to_owned()),
         "Swarm's rules"
     );
-    let mut ours = OurAllocator(Ipam::new(config()).unwrap());
+
+    let mut ours = OurAllocator {
+        ipam: Ipam::new(config()).unwrap(),
+        tasks: BTreeSet::new(),
+    };
     assert_eq!(scenario(&mut ours), Ok(()));
-    assert_eq!(ours.0.audit(), Ok(()));
+    assert_eq!(ours.ipam.audit(), Ok(()));
 }
 
 /// moby#37338: the release stops at the first network that does not exist, and the ingress address
@@ -84,9 +90,21 @@ fn addresses_leak_if_a_network_is_removed_before_its_tasks() {
 fn addresses_leak_if_a_task_is_lost() {
     compare(Rules::Default, "the address leaks", |allocator| {
         allocator.create_network("a", &[], "")?;
-        allocator.start_task("n1/t", &["a"], None)?;
-        allocator.lose_task("n1/t");
-        ensure(allocator.in_use("a") == 0, "the address leaks")
+        allocator.create_network("b", &[], "")?;
+        allocator.start_task("n1/lost", &["a", "b"], None)?;
+        allocator.start_task("n2/running", &["a"], None)?;
+        let running = allocator.addrs("n2/running");
+
+        allocator.lose_task("n1/lost");
+        ensure(allocator.in_use("a") == 2, "the task was stopped, not lost")?;
+
+        allocator.release_lost_addresses();
+        let in_use = [allocator.in_use("a"), allocator.in_use("b")];
+        ensure(in_use == [1, 0], "the address leaks")?;
+        ensure(
+            allocator.addrs("n2/running") == running,
+            "a running task loses its address",
+        )
     });
 }
 
@@ -280,12 +298,16 @@ fn a_task_cannot_have_a_fixed_address() {
     });
 }
 
-struct OurAllocator(Ipam);
+struct OurAllocator {
+    ipam: Ipam,
+    /// The tasks that exist according to the orchestrator.
+    tasks: BTreeSet<Owner>,
+}
 
 impl OurAllocator {
     fn apply(&mut self, command: &Command) -> Result<Reply, String> {
-        let checked = self.0.check(0, command);
-        let result = self.0.apply(0, command);
+        let checked = self.ipam.check(0, command);
+        let result = self.ipam.apply(0, command);
         assert_eq!(checked.is_err(), result.is_err());
         result.map_err(|error: IpamError| error.to_string())
     }
@@ -312,7 +334,7 @@ impl Allocator for OurAllocator {
     }
 
     fn subnets(&self, network: &str) -> Vec<IpNet> {
-        self.0
+        self.ipam
             .subnets(&network.into())
             .iter()
             .map(|subnet| subnet.net)
@@ -339,12 +361,13 @@ impl Allocator for OurAllocator {
         };
         self.apply(&Command::Acquire {
             requests: networks.iter().map(request).collect(),
-        })
-        .map(drop)
+        })?;
+        self.tasks.insert(Owner::Task(task.into()));
+        Ok(())
     }
 
     fn fail_over(&mut self, pending: &[(&str, &str)]) {
-        self.0 = Ipam::restore(&self.0.snapshot()).unwrap();
+        self.ipam = Ipam::restore(&self.ipam.snapshot()).unwrap();
         for (task, network) in pending {
             self.start_task(task, &[network], None).unwrap();
         }
@@ -352,32 +375,33 @@ impl Allocator for OurAllocator {
 
     fn addrs(&self, task: &str) -> Vec<IpAddr> {
         let owner = Owner::Task(task.into());
-        self.0
+        self.ipam
             .networks()
-            .flat_map(|network| self.0.leases(network, &owner))
+            .flat_map(|network| self.ipam.leases(network, &owner))
             .map(|lease| lease.addr)
             .collect()
     }
 
     fn stop_task(&mut self, task: &str) {
-        self.apply(&Command::ReleaseOwner {
-            owner: Owner::Task(task.into()),
-        })
-        .unwrap();
+        let owner = Owner::Task(task.into());
+        self.tasks.remove(&owner);
+        self.apply(&Command::ReleaseOwner { owner }).unwrap();
     }
 
-    /// A comparison of the owners with the existing tasks finds the lost one.
     fn lose_task(&mut self, task: &str) {
-        assert!(
-            self.0
-                .owners()
-                .any(|owner| owner == Owner::Task(task.into()))
-        );
-        self.stop_task(task);
+        assert!(self.tasks.remove(&Owner::Task(task.into())));
+    }
+
+    fn release_lost_addresses(&mut self) {
+        for owner in self.ipam.owners() {
+            if !self.tasks.contains(&owner) {
+                self.apply(&Command::ReleaseOwner { owner }).unwrap();
+            }
+        }
     }
 
     fn in_use(&self, network: &str) -> usize {
-        self.0
+        self.ipam
             .usage(&network.into())
             .iter()
             .map(|usage| usize::try_from(usage.in_use).unwrap())

@@ -243,6 +243,9 @@ impl Allocator for SwarmAllocator {
         self.tasks.remove(task);
     }
 
+    /// Swarm records which addresses are in use, but not by whom. So it cannot find the lost ones.
+    fn release_lost_addresses(&mut self) {}
+
     /// Without the gateways.
     fn in_use(&self, network: &str) -> usize {
         self.networks
