@@ -14,7 +14,7 @@
 //! | the root | [`Vtep`], which forwards the frames of isolated networks; [`Vni`], [`MacAddr`] |
 //! | [`wire`] | packet headers: Ethernet, ARP, IPv4, IPv6, ICMP, TCP, UDP, VXLAN; checksums |
 //! | [`offload`] | segmentation and coalescing of super-frames (GSO, GRO) |
-//! | [`rewrite`] | address translation and MSS clamping |
+//! | [`rewrite`] | MSS clamping |
 //! | [`mtu`] | the MTU inside the tunnel |
 //! | `seal` (feature) | encryption of datagrams |
 //! | `tokio` (feature) | a driver with one UDP socket |

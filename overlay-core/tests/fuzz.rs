@@ -302,21 +302,17 @@ fn coalesce_seeds() -> Vec<Vec<u8>> {
 }
 
 fn rewrite_seeds() -> Vec<Vec<u8>> {
-    let quote = ipv4(A, C, 17, 64, &udp(b"data"));
-    let unreachable = [&[3, 1, 0, 0, 0, 0, 0, 0][..], &quote].concat();
-    let error = framed(
-        mac(C),
-        mac(A),
-        EtherType::IPV4,
-        &ipv4(C, A, 1, 64, &unreachable),
-    );
-    let ends = [10, 0, 9, 9, 10, 0, 8, 8, 0, 80, 0, 81];
-    let frames: Vec<_> = frames().into_iter().take(8).chain([error]).collect();
-    let kinds = [31u8, 30, 6].into_iter().cycle();
-    kinds
-        .zip(frames)
-        .map(|(kind, frame)| [&[kind][..], &ends, &frame].concat())
-        .collect()
+    let mut seeds = Vec::new();
+    for (source, destination, ethertype) in [
+        (A.into(), C.into(), EtherType::IPV4),
+        (A6.into(), C6.into(), EtherType::IPV6),
+    ] {
+        let frame = framed(mac(A), mac(C), ethertype, &syn(source, destination, 1460));
+        for is_partial in [0, 1] {
+            seeds.push([&[is_partial][..], &1410_u16.to_be_bytes(), &frame].concat());
+        }
+    }
+    seeds
 }
 
 #[cfg(feature = "seal")]

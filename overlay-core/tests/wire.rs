@@ -180,16 +180,6 @@ proptest! {
     }
 
     #[test]
-    fn updates_for_addresses_and_32_bit_numbers_equal_a_new_checksum(
-        old in ips(), new in ips(), old_number: u32, new_number: u32, salt in 1u16..,
-    ) {
-        let sum = |addr: IpAddr, long: u32| Checksum::new().add_addr(addr).add_u32(long).add_u16(salt).finish();
-        let before = sum(old.0, old_number);
-        prop_assert_eq!(Checksum::update_addr(before, old.0, new.0), sum(new.0, old_number));
-        prop_assert_eq!(Checksum::update_u32(before, old_number, new_number), sum(old.0, new_number));
-    }
-
-    #[test]
     fn checksums_of_long_data_equal_a_simple_implementation(bytes in prop::collection::vec(any::<u8>(), 0..5000), ones: bool) {
         let bytes = if ones { vec![0xff; bytes.len()] } else { bytes };
         prop_assert_eq!(Checksum::new().add_bytes(&bytes).finish(), simple_checksum(&bytes));

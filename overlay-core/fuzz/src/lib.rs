@@ -8,7 +8,7 @@ use overlay_core::offload::{
     self, Coalescer, MAX_HEADER_LEN, Offload, PushOutcome, SegmentChecksums, SuperFrame,
     VerifiedChecksum,
 };
-use overlay_core::rewrite::{Translation, clamp_mss, translate, translate_icmp_error};
+use overlay_core::rewrite::clamp_mss;
 use overlay_core::wire::{
     ArpPacket, Ecn, EthernetFrame, EthernetHeader, FragmentationNeeded, Ipv4Header, Ipv4Packet,
     Ipv6Header, Ipv6Packet, Layout, NeighbourSolicitation, PacketTooBig, TcpSegment, UdpDatagram,
@@ -164,12 +164,9 @@ fn check(joined: SuperFrame<'_>, data: &[u8]) {
     }
 }
 
-/// Translates a frame. The input is a byte of options, twelve bytes of new addresses and ports, and
-/// a frame.
+/// Clamps the MSS of a frame. The input is a byte of options, the new MSS, and a frame.
 pub fn rewrite(data: &[u8]) {
-    let Some(([options, a, b, c, d, e, f, g, h, i, j, k, l], frame)) =
-        data.split_first_chunk::<13>()
-    else {
+    let Some(([options, a, b], frame)) = data.split_first_chunk::<3>() else {
         return;
     };
     let offload = if options & 1 == 0 {
@@ -183,21 +180,7 @@ pub fn rewrite(data: &[u8]) {
             ..Offload::NONE
         }
     };
-    let translation = Translation {
-        source_addr: (options & 2 != 0).then(|| Ipv4Addr::new(*a, *b, *c, *d).into()),
-        destination_addr: (options & 4 != 0).then(|| Ipv4Addr::new(*e, *f, *g, *h).into()),
-        source_port: (options & 8 != 0).then(|| u16::from_be_bytes([*i, *j])),
-        destination_port: (options & 16 != 0).then(|| u16::from_be_bytes([*k, *l])),
-    };
-    let mut changed = frame.to_vec();
-    match translate(&mut changed, &translation, offload) {
-        Ok(()) => drop(Layout::parse(&changed).expect("a translated packet is valid")),
-        Err(_) => assert_eq!(changed, frame),
-    }
-    let mut changed = frame.to_vec();
-    if translate_icmp_error(&mut changed, &translation).is_err() {
-        assert_eq!(changed, frame);
-    }
+
     let mut changed = frame.to_vec();
     if !clamp_mss(&mut changed, u16::from_be_bytes([*a, *b]), offload) {
         assert_eq!(changed, frame);

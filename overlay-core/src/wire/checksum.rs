@@ -135,43 +135,10 @@ impl Checksum {
     #[inline]
     #[must_use]
     pub const fn update_u16(checksum: u16, old: u16, new: u16) -> u16 {
-        Self::replace(checksum, Self::new().add_u16(old), Self::new().add_u16(new))
-    }
-
-    /// Updates a checksum after a 32-bit number in the data has changed.
-    #[inline]
-    #[must_use]
-    pub const fn update_u32(checksum: u16, old: u32, new: u32) -> u16 {
-        Self::replace(checksum, Self::new().add_u32(old), Self::new().add_u32(new))
-    }
-
-    /// Updates a checksum after an IP address in the data or in the pseudo header has changed.
-    ///
-    /// ```
-    /// use overlay_core::wire::Checksum;
-    ///
-    /// let sum = Checksum::new().add_addr([10, 0, 0, 2].into()).add_u16(80).finish();
-    /// let changed = Checksum::new().add_addr([10, 0, 0, 9].into()).add_u16(80).finish();
-    /// assert_eq!(Checksum::update_addr(sum, [10, 0, 0, 2].into(), [10, 0, 0, 9].into()), changed);
-    /// ```
-    #[inline]
-    #[must_use]
-    pub fn update_addr(checksum: u16, old: IpAddr, new: IpAddr) -> u16 {
-        Self::replace(
-            checksum,
-            Self::new().add_addr(old),
-            Self::new().add_addr(new),
-        )
-    }
-
-    /// Updates a checksum after data with the sum `old` was replaced by data with the sum `new`.
-    #[inline]
-    #[must_use]
-    pub const fn replace(checksum: u16, old: Self, new: Self) -> u16 {
         Self::new()
             .add_u16(!checksum)
-            .add_u16(!old.sum())
-            .add(new.0)
+            .add_u16(!old)
+            .add_u16(new)
             .finish()
     }
 

@@ -1,4 +1,10 @@
-use super::packet::update_checksum;
+//! MSS clamping: lowers the maximum segment size in a TCP `SYN`, in place.
+//!
+//! The checksum is updated, not computed again ([RFC 1624]): a damaged packet stays recognisable as
+//! damaged, and the cost does not depend on the length of the payload.
+//!
+//! [RFC 1624]: https://www.rfc-editor.org/rfc/rfc1624
+
 use crate::{
     offload::Offload,
     wire::{Checksum, Fragmentation, Layout, TcpFlags, TcpHeader, TcpOption, TcpSegment, protocol},
@@ -44,9 +50,9 @@ pub fn clamp_mss(frame: &mut [u8], max_size: u16, offload: Offload) -> bool {
         } else {
             (size.swap_bytes(), max_size.swap_bytes())
         };
-        update_checksum(segment, 16, |checksum| {
-            Checksum::update_u16(checksum, old, new)
-        });
+        if let Some(field) = segment.get_mut(16..).and_then(<[u8]>::first_chunk_mut) {
+            *field = Checksum::update_u16(u16::from_be_bytes(*field), old, new).to_be_bytes();
+        }
     }
     true
 }
