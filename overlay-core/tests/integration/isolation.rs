@@ -1,20 +1,13 @@
 //! Frames of one network never reach another one, whatever their VNIs and addresses are.
-#![allow(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    clippy::cast_possible_truncation,
-    clippy::disallowed_methods,
-    clippy::too_many_arguments,
-    unreachable_pub,
-    reason = "tests"
-)]
-
-mod support;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::time::{Duration, Instant};
 
+use crate::support::{
+    A, A6, B, C, C6, arp, at, datagram, framed, group_mac, igmp_report, ipv4, mac, multicast, port,
+    udp,
+};
 use overlay_core::offload::Offload;
 use overlay_core::wire::{ArpOperation, Ecn, EtherType, VxlanHeader};
 use overlay_core::{
@@ -22,10 +15,6 @@ use overlay_core::{
 };
 use overlay_core::{Verdict, Vni, Vtep};
 use proptest::prelude::*;
-use support::{
-    A, A6, B, C, C6, arp, at, datagram, framed, group_mac, igmp_report, ipv4, mac, multicast, port,
-    udp,
-};
 
 const GROUP: Ipv4Addr = Ipv4Addr::new(239, 1, 1, 1);
 const GROUP6: Ipv6Addr = Ipv6Addr::new(0xff15, 0, 0, 0, 0, 0, 0, 1);
@@ -276,7 +265,7 @@ fn every_kind(source: MacAddr) -> Vec<Vec<u8>> {
             source,
             Ipv4Addr::new(10, 0, 1, 99),
         ),
-        support::solicitation(source, A6, C6),
+        crate::support::solicitation(source, A6, C6),
     ]);
     kinds
 }
@@ -506,23 +495,23 @@ proptest! {
             match step {
                 Step::Set { vni, flood, learning, encrypted, ports } => {
                     let network = network_of(vni, ports, [flood, learning, encrypted]);
-                    let vni = support::vni(VNIS[vni]);
+                    let vni = crate::support::vni(VNIS[vni]);
                     prop_assert_eq!(vtep.set_network(vni, network.clone()), model.set(vni, network));
                 }
                 Step::Remove { vni } => {
-                    vtep.remove_network(support::vni(VNIS[vni]));
-                    model.remove(support::vni(VNIS[vni]));
+                    vtep.remove_network(crate::support::vni(VNIS[vni]));
+                    model.remove(crate::support::vni(VNIS[vni]));
                 }
                 Step::Frame { port: from, source, destination } => {
                     let (source, destination) = (MACS[source], MACS[destination]);
-                    let mut bytes = support::frame(source, destination, b"no IP");
+                    let mut bytes = crate::support::frame(source, destination, b"no IP");
                     let expected = model.frame(now, port(from), source, destination);
                     let verdict = vtep.handle_frame(now, port(from), Offload::NONE, &mut bytes);
                     prop_assert_eq!(outcome(verdict), expected);
                 }
                 Step::Datagram { vni, from, source, destination } => {
-                    let (vni, from) = (support::vni(VNIS[vni]), vtep_addr(from));
-                    let bytes = support::frame(MACS[source], MACS[destination], b"no IP");
+                    let (vni, from) = (crate::support::vni(VNIS[vni]), vtep_addr(from));
+                    let bytes = crate::support::frame(MACS[source], MACS[destination], b"no IP");
                     let mut bytes = datagram(vni, &bytes);
                     let verdict = vtep.handle_datagram(now, from, Ecn::NotEct, &mut bytes);
                     let expected = model.datagram(now, vni, from, MACS[source], MACS[destination]);

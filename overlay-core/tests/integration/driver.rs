@@ -1,24 +1,12 @@
 //! The tokio driver on loopback.
-#![allow(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    clippy::cast_possible_truncation,
-    clippy::disallowed_methods,
-    clippy::disallowed_types,
-    clippy::too_many_arguments,
-    unreachable_pub,
-    reason = "tests"
-)]
-
-mod support;
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
+use crate::support::{A, B, C, arp, framed, ipv4, mac, port, udp, vni};
 use overlay_core::tokio::{Driver, DriverError};
 use overlay_core::wire::{ArpOperation, EtherType};
 use overlay_core::{DropReason, Location, MacAddr, Network, NetworkError};
-use support::{A, B, C, arp, framed, ipv4, mac, port, udp, vni};
 use tokio::time::{sleep, timeout};
 
 #[tokio::test]
@@ -190,7 +178,7 @@ async fn errors_and_drops_are_reported() {
     assert_eq!(error, Err(DriverError::Network(reason)));
 
     let unknown_vtep = tokio::net::UdpSocket::bind("127.0.0.3:0").await.unwrap();
-    let bytes = support::datagram(vni(1), &framed(mac(C), mac(A), EtherType::IPV4, b""));
+    let bytes = crate::support::datagram(vni(1), &framed(mac(C), mac(A), EtherType::IPV4, b""));
     unknown_vtep
         .send_to(&bytes, a_driver.local_addr())
         .await

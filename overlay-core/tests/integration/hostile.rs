@@ -1,31 +1,19 @@
 //! Random and damaged input: nothing panics, and no table exceeds its limit.
 //!
-//! `HOSTILE_INPUTS=100000000 cargo test -p overlay-core --test
-//! hostile` runs longer, `HOSTILE_SEED=7` with other input.
-#![allow(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    clippy::cast_possible_truncation,
-    clippy::disallowed_methods,
-    clippy::print_stdout,
-    clippy::too_many_arguments,
-    unreachable_pub,
-    reason = "tests"
-)]
-
-mod support;
+//! `HOSTILE_INPUTS=100000000 cargo test -p overlay-core --test integration hostile`
+//! runs longer, `HOSTILE_SEED=7` with other input.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::time::{Duration, Instant};
 
-use overlay_core::offload::Offload;
-use overlay_core::wire::{ArpOperation, Checksum, Ecn, EtherType};
-use overlay_core::{Learning, Location, MacAddr, Network, Verdict, Vtep};
-use support::{
+use crate::support::{
     A, A6, C, C6, OTHER_VTEP, REMOTE_VTEP, Random, arp, at, frame, framed, igmp_report, ipv4, mac,
     mld_report,
 };
-use support::{datagram, multicast, network, port, solicitation, syn, udp, vni};
+use crate::support::{datagram, multicast, network, port, solicitation, syn, udp, vni};
+use overlay_core::offload::Offload;
+use overlay_core::wire::{ArpOperation, Checksum, Ecn, EtherType};
+use overlay_core::{Learning, Location, MacAddr, Network, Verdict, Vtep};
 
 const UNKNOWN_VTEP: IpAddr = IpAddr::V4(Ipv4Addr::new(203, 0, 113, 9));
 const MAX_LEARNED: usize = 500;
@@ -131,13 +119,13 @@ fn seeds() -> Vec<Vec<u8>> {
             mac(A),
             mac(C),
             EtherType::IPV6,
-            &support::ipv6(A6, C6, 17, 64, &[0; 1400]),
+            &crate::support::ipv6(A6, C6, 17, 64, &[0; 1400]),
         ),
         arp(ArpOperation::Request, A, mac(A), C),
         arp(ArpOperation::Reply, A, mac(A), C),
         arp(ArpOperation::Request, A, mac(A), A),
         solicitation(mac(A), A6, C6),
-        support::neighbour_message(136, mac(A), A6, A6),
+        crate::support::neighbour_message(136, mac(A), A6, A6),
         multicast(mac(A), A.into(), group.into(), b"data"),
         multicast(mac(A), A6.into(), group6.into(), b"data"),
         igmp_report(mac(A), A, group),

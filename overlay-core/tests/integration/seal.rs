@@ -1,10 +1,4 @@
 //! Encryption of datagrams: authenticity, replays, sessions and keys.
-#![allow(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    missing_docs,
-    reason = "tests"
-)]
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
@@ -21,7 +15,7 @@ const FRAME: &[u8] = b"\x02\x42\x0a\0\0\x03\x02\x42\x0a\0\0\x02\x08\0an inner pa
 
 #[test]
 fn the_test_vectors_of_the_specification_are_correct() {
-    let specification = include_str!("../sealed-vxlan.md");
+    let specification = include_str!("../../sealed-vxlan.md");
     let mut vectors = 0;
     for line in specification
         .lines()

@@ -1,30 +1,18 @@
-//! Runs the fuzz targets in `fuzz/` on stable Rust, with the committed corpus and mutations of it.
+//! Runs the fuzz targets on stable Rust, with their initial corpus and mutations of it.
 //!
-//! `FUZZ_MUTATIONS=10000000 cargo test -p overlay-core --test fuzz` runs longer.
-#![allow(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    clippy::cast_possible_truncation,
-    clippy::disallowed_methods,
-    clippy::too_many_arguments,
-    clippy::expect_used,
-    unreachable_pub,
-    reason = "tests"
-)]
+//! `FUZZ_MUTATIONS=10000000 cargo test -p overlay-core --test integration fuzz` runs longer.
 
-mod support;
-#[path = "../fuzz/src/lib.rs"]
 mod targets;
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::{Path, PathBuf};
 
-use overlay_core::offload::{Offload, PartialChecksum, SegmentKind, Segmentation};
-use overlay_core::wire::{ArpOperation, EtherType, protocol};
-use support::{
+use crate::support::{
     A, A6, B, C, C6, Random, arp, datagram, framed, igmp_report, ipv4, ipv6, mac, mld_report,
 };
-use support::{multicast, neighbour_message, solicitation, syn, udp, vni};
+use crate::support::{multicast, neighbour_message, solicitation, syn, udp, vni};
+use overlay_core::offload::{Offload, PartialChecksum, SegmentKind, Segmentation};
+use overlay_core::wire::{ArpOperation, EtherType, protocol};
 
 /// Name, function and initial corpus of a fuzz target.
 struct Target(&'static str, fn(&[u8]), fn() -> Vec<Vec<u8>>);
@@ -44,8 +32,8 @@ fn the_corpus_and_its_mutations_cause_no_panic() {
     let mutations = std::env::var("FUZZ_MUTATIONS")
         .ok()
         .map_or(50_000, |text| text.parse().unwrap());
-    for Target(name, body, _) in TARGETS {
-        let corpus = corpus(name);
+    for Target(name, body, seeds) in TARGETS {
+        let corpus = seeds();
         assert!(!corpus.is_empty(), "{name} has no corpus");
         corpus.iter().for_each(|input| body(input));
         let mut random = Random(name.len() as u64);
@@ -74,25 +62,6 @@ fn folder(target: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("fuzz/corpus")
         .join(target)
-}
-
-/// The committed files in a fixed order, without files that a fuzzer has added.
-fn corpus(target: &str) -> Vec<Vec<u8>> {
-    let mut files: Vec<PathBuf> = std::fs::read_dir(folder(target))
-        .unwrap()
-        .map(|entry| entry.unwrap().path())
-        .filter(|path| {
-            path.file_name()
-                .unwrap()
-                .to_string_lossy()
-                .starts_with("seed-")
-        })
-        .collect();
-    files.sort();
-    files
-        .iter()
-        .map(|path| std::fs::read(path).unwrap())
-        .collect()
 }
 
 fn mutated(corpus: &[Vec<u8>], random: &mut Random) -> Vec<u8> {

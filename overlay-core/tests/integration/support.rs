@@ -1,5 +1,4 @@
 //! A network for tests, and functions that build frames.
-#![allow(dead_code, unreachable_pub, reason = "each test uses some of it")]
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::LazyLock;

@@ -1,17 +1,8 @@
 //! Segmentation and coalescing of super-frames.
-#![allow(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    clippy::cast_possible_truncation,
-    missing_docs,
-    reason = "tests"
-)]
-
-mod frames;
 
 use std::net::IpAddr;
 
-use frames::{ChecksumField, Frame, Transport, frame, udp};
+use crate::frames::{ChecksumField, Frame, Transport, frame, udp};
 use overlay_core::offload::{
     Coalescer, MAX_HEADER_LEN, Offload, OffloadError, PartialChecksum, PushOutcome,
     SegmentChecksums, SegmentError, SegmentKind, Segmentation, VerifiedChecksum, segment,

@@ -1,10 +1,4 @@
 //! Parsing and writing of packet headers.
-#![allow(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    clippy::cast_possible_truncation,
-    reason = "tests"
-)]
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 

@@ -1,25 +1,16 @@
 //! The packet path does not allocate.
-#![allow(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    clippy::cast_possible_truncation,
-    clippy::disallowed_methods,
-    clippy::too_many_arguments,
-    unreachable_pub,
-    reason = "tests"
-)]
-
-mod support;
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
 use std::net::{Ipv4Addr, Ipv6Addr};
 
+use crate::support::{
+    A, A6, B, C, C6, REMOTE_VTEP, arp, at, datagram, framed, ipv4, mac, network, port,
+};
+use crate::support::{ipv6, multicast, solicitation, syn, udp, vni, vtep_with};
 use overlay_core::offload::Offload;
 use overlay_core::wire::{ArpOperation, Ecn, EtherType};
 use overlay_core::{Learning, MacAddr, Network, Verdict, Vtep};
-use support::{A, A6, B, C, C6, REMOTE_VTEP, arp, at, datagram, framed, ipv4, mac, network, port};
-use support::{multicast, solicitation, syn, udp, vni, vtep_with};
 
 const GROUP: Ipv4Addr = Ipv4Addr::new(239, 1, 1, 1);
 const LEARNED_MAC: MacAddr = MacAddr::new([2, 0, 0, 0, 0, 0x77]);
@@ -28,51 +19,19 @@ const LEARNED_MAC: MacAddr = MacAddr::new([2, 0, 0, 0, 0, 0x77]);
 fn frames_from_ports_cause_no_allocation() {
     let mut vtep = vtep_with_learned_address(all_options());
     let group6 = Ipv6Addr::new(0xff15, 0, 0, 0, 0, 0, 0, 1);
+    let data = udp(b"data");
+    let too_big = ipv6(A6, C6, 17, 64, &[0; 1400]);
     let frames = [
-        (
-            "to a VTEP",
-            framed(
-                mac(A),
-                mac(C),
-                EtherType::IPV4,
-                &ipv4(A, C, 17, 64, &udp(b"data")),
-            ),
-        ),
-        (
-            "to a port",
-            framed(
-                mac(A),
-                mac(B),
-                EtherType::IPV4,
-                &ipv4(A, B, 17, 64, &udp(b"data")),
-            ),
-        ),
+        ("to a VTEP", from_a(mac(C), &ipv4(A, C, 17, 64, &data))),
+        ("to a port", from_a(mac(B), &ipv4(A, B, 17, 64, &data))),
         (
             "to a learned address",
-            framed(
-                mac(A),
-                LEARNED_MAC,
-                EtherType::IPV4,
-                &ipv4(A, B, 17, 64, &udp(b"data")),
-            ),
+            from_a(LEARNED_MAC, &ipv4(A, B, 17, 64, &data)),
         ),
-        (
-            "a SYN",
-            framed(
-                mac(A),
-                mac(C),
-                EtherType::IPV4,
-                &syn(A.into(), C.into(), 1460),
-            ),
-        ),
+        ("a SYN", from_a(mac(C), &syn(A.into(), C.into(), 1460))),
         (
             "broadcast",
-            framed(
-                mac(A),
-                MacAddr::BROADCAST,
-                EtherType::IPV4,
-                &ipv4(A, C, 17, 64, &udp(b"")),
-            ),
+            from_a(MacAddr::BROADCAST, &ipv4(A, C, 17, 64, &data)),
         ),
         (
             "multicast",
@@ -84,37 +43,19 @@ fn frames_from_ports_cause_no_allocation() {
         ),
         (
             "too big",
-            framed(
-                mac(A),
-                mac(C),
-                EtherType::IPV4,
-                &ipv4(A, C, 17, 64, &udp(&[0; 1400])),
-            ),
+            from_a(mac(C), &ipv4(A, C, 17, 64, &udp(&[0; 1400]))),
         ),
         (
             "too big, IPv6",
-            framed(
-                mac(A),
-                mac(C),
-                EtherType::IPV6,
-                &support::ipv6(A6, C6, 17, 64, &[0; 1400]),
-            ),
+            framed(mac(A), mac(C), EtherType::IPV6, &too_big),
         ),
         ("ARP request", arp(ArpOperation::Request, A, mac(A), C)),
         ("neighbour solicitation", solicitation(mac(A), A6, C6)),
-        (
-            "spoofed",
-            framed(
-                mac(A),
-                mac(C),
-                EtherType::IPV4,
-                &ipv4(B, C, 17, 64, &udp(b"data")),
-            ),
-        ),
+        ("spoofed", from_a(mac(C), &ipv4(B, C, 17, 64, &data))),
         ("noise", vec![0xff; 60]),
     ];
-    for (what, bytes) in frames {
-        let mut bytes = bytes;
+
+    for (what, mut bytes) in frames {
         let count = allocations(|| {
             for _ in 0..10 {
                 touch(&vtep.handle_frame(at(20), port(1), Offload::NONE, &mut bytes));
@@ -192,6 +133,10 @@ fn allocations_are_counted() {
         allocations(|| drop(std::hint::black_box(vec![7u8; 100]))),
         1
     );
+}
+
+fn from_a(destination: MacAddr, packet: &[u8]) -> Vec<u8> {
+    framed(mac(A), destination, EtherType::IPV4, packet)
 }
 
 fn all_options() -> Network {

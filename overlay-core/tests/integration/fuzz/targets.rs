@@ -1,4 +1,4 @@
-//! The functions of the fuzz targets. `tests/fuzz.rs` of overlay-core includes this file.
+//! The functions of the fuzz targets. This file is also the library of the package in `fuzz/`.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::LazyLock;

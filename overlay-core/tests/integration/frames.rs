@@ -1,5 +1,4 @@
 //! Builds TCP and UDP frames from their header fields.
-#![allow(dead_code, unreachable_pub, reason = "each test uses some of it")]
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 

@@ -1,15 +1,6 @@
 //! MSS clamping.
-#![allow(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    clippy::cast_possible_truncation,
-    missing_docs,
-    reason = "tests"
-)]
 
-mod frames;
-
-use frames::{ChecksumField, Frame, Transport, frame, udp};
+use crate::frames::{ChecksumField, Frame, Transport, frame, udp};
 use overlay_core::offload::Offload;
 use overlay_core::rewrite::clamp_mss;
 use overlay_core::wire::{TcpFlags, TcpSegment};

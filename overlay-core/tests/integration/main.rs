@@ -1,0 +1,24 @@
+//! The integration tests, in one binary so that they are linked once.
+#![allow(
+    clippy::cast_possible_truncation,
+    clippy::disallowed_methods,
+    clippy::disallowed_types,
+    clippy::indexing_slicing,
+    clippy::too_many_arguments,
+    clippy::unwrap_used,
+    unreachable_pub,
+    reason = "tests"
+)]
+
+mod allocations;
+mod driver;
+mod frames;
+mod fuzz;
+mod hostile;
+mod isolation;
+mod offload;
+mod rewrite;
+mod seal;
+mod support;
+mod vtep;
+mod wire;

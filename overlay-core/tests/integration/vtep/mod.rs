@@ -1,0 +1,10 @@
+//! Forwarding decisions of `Vtep`.
+
+mod ecn;
+#[cfg(feature = "seal")]
+mod encryption;
+mod forwarding;
+mod icmp;
+mod learning;
+mod path_mtu;
+mod source_guard;
