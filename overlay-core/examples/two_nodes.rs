@@ -6,7 +6,11 @@
     reason = "an example prints, and reads the clock"
 )]
 
-use std::{error::Error, net::IpAddr, time::Instant};
+use std::{
+    error::Error,
+    net::{IpAddr, Ipv4Addr},
+    time::Instant,
+};
 
 use overlay_core::{
     Encapsulation, Location, MacAddr, Network, PortId, Verdict, Vni, Vtep,
@@ -14,76 +18,32 @@ use overlay_core::{
     wire::{ArpOperation, ArpPacket, Ecn, EtherType, EthernetHeader},
 };
 
+const FIRST_NODE: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1));
+const SECOND_NODE: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 2));
+const WEB: Ipv4Addr = Ipv4Addr::new(10, 0, 1, 3);
+const DB: Ipv4Addr = Ipv4Addr::new(10, 0, 1, 4);
+const WEB_MAC: MacAddr = MacAddr::from_ipv4(WEB);
+const DB_MAC: MacAddr = MacAddr::from_ipv4(DB);
+const PORT: PortId = PortId::new(1);
+
 fn main() -> Result<(), Box<dyn Error>> {
-    let [first_addr, second_addr, unknown_addr] =
-        [[192, 0, 2, 1], [192, 0, 2, 2], [203, 0, 113, 9]].map(IpAddr::from);
-    let (web, db) = ([10, 0, 1, 3].into(), [10, 0, 1, 4].into());
-    let (web_mac, db_mac) = (MacAddr::from_ipv4(web), MacAddr::from_ipv4(db));
-    let port = PortId::new(1);
+    // `web` is on the first node, `db` on the second.
+    let mut first = vtep(Location::Port(PORT), Location::Vtep(SECOND_NODE))?;
+    let mut second = vtep(Location::Vtep(FIRST_NODE), Location::Port(PORT))?;
     let now = Instant::now();
-    let vni = Vni::new(4097)?;
 
-    let (mut first, mut second) = (Vtep::new(), Vtep::new());
-    let neighbours = [(web.into(), web_mac), (db.into(), db_mac)];
-    first.set_network(
-        vni,
-        Network {
-            forwarding_table: [
-                (web_mac, Location::Port(port)),
-                (db_mac, Location::Vtep(second_addr)),
-            ]
-            .into(),
-            neighbours: neighbours.into(),
-            ..Network::default()
-        },
-    )?;
-    second.set_network(
-        vni,
-        Network {
-            forwarding_table: [
-                (web_mac, Location::Vtep(first_addr)),
-                (db_mac, Location::Port(port)),
-            ]
-            .into(),
-            neighbours: neighbours.into(),
-            ..Network::default()
-        },
-    )?;
-
-    let mut request = [0; EthernetHeader::LEN + ArpPacket::LEN];
-    let (header, packet) = request
-        .split_first_chunk_mut()
-        .ok_or("no room for a header")?;
-    EthernetHeader {
-        destination: MacAddr::BROADCAST,
-        source: web_mac,
-        ethertype: EtherType::ARP,
-    }
-    .emit(header);
-    let arp = ArpPacket {
-        operation: ArpOperation::Request,
-        sender_mac: web_mac,
-        sender_ip: web,
-        target_mac: MacAddr::ZERO,
-        target_ip: db,
-    };
-    arp.emit(packet.first_chunk_mut().ok_or("no room for a packet")?);
-    if let Verdict::Reply(reply) = first.handle_frame(now, port, Offload::NONE, &mut request) {
+    // The local VTEP answers an ARP request from its neighbour table, so no broadcast is sent.
+    let mut request = arp_request();
+    if let Verdict::Reply(reply) = first.handle_frame(now, PORT, Offload::NONE, &mut request) {
         println!(
-            "ARP request for {db}: reply of {} bytes",
+            "ARP request for {DB}: reply of {} bytes",
             reply.frame().len()
         );
     }
 
-    let mut frame = vec![0; EthernetHeader::LEN];
-    EthernetHeader {
-        destination: db_mac,
-        source: web_mac,
-        ethertype: EtherType::IPV4,
-    }
-    .emit(frame.first_chunk_mut().ok_or("no room for a header")?);
-    frame.extend_from_slice(b"a packet");
-    let verdict = first.handle_frame(now, port, Offload::NONE, &mut frame);
+    // The forwarding table (FDB) decides to which node a frame is sent.
+    let mut frame = frame_from_web(DB_MAC, EtherType::IPV4, b"a packet");
+    let verdict = first.handle_frame(now, PORT, Offload::NONE, &mut frame);
     let Verdict::Send { outer, frame } = verdict else {
         return Err("the frame was not sent".into());
     };
@@ -91,22 +51,67 @@ fn main() -> Result<(), Box<dyn Error>> {
         return Err("unexpected encryption".into());
     };
     println!(
-        "frame for {db_mac}: to {:?}, VNI {}, UDP source port {}",
+        "frame for {DB_MAC}: to {:?}, VNI {}, UDP source port {}",
         outer.vteps, header.vni, outer.source_port
     );
 
+    // A real program sends these bytes over UDP.
     let mut datagram = [&header.to_bytes()[..], frame].concat();
-    let verdict = second.handle_datagram(now, first_addr, Ecn::NotEct, &mut datagram);
+    let verdict = second.handle_datagram(now, FIRST_NODE, Ecn::NotEct, &mut datagram);
     if let Verdict::Deliver { ports, frame } = verdict {
+        let ports: Vec<PortId> = ports.collect();
         println!(
-            "{second_addr} delivers {} bytes to port {:?}",
-            frame.len(),
-            ports.collect::<Vec<_>>()
+            "{SECOND_NODE} delivers {} bytes to port {ports:?}",
+            frame.len()
         );
     }
-    let verdict = second.handle_datagram(now, unknown_addr, Ecn::NotEct, &mut datagram);
+
+    // Only the VTEPs of a network may send into it.
+    let stranger = IpAddr::from([203, 0, 113, 9]);
+    let verdict = second.handle_datagram(now, stranger, Ecn::NotEct, &mut datagram);
     if let Verdict::Drop(reason) = verdict {
-        println!("the same datagram from {unknown_addr} is dropped: {reason}");
+        println!("the same datagram from {stranger} is dropped: {reason}");
     }
+
     Ok(())
+}
+
+/// The VTEP of a node that reaches `web` and `db` at these locations.
+fn vtep(web: Location, db: Location) -> Result<Vtep, Box<dyn Error>> {
+    let network = Network {
+        forwarding_table: [(WEB_MAC, web), (DB_MAC, db)].into(),
+        neighbours: [(WEB.into(), WEB_MAC), (DB.into(), DB_MAC)].into(),
+        ..Network::default()
+    };
+
+    let mut vtep = Vtep::new();
+    vtep.set_network(Vni::new(4097)?, network)?;
+    Ok(vtep)
+}
+
+/// `web` asks for the MAC address of `db`.
+fn arp_request() -> Vec<u8> {
+    let request = ArpPacket {
+        operation: ArpOperation::Request,
+        sender_mac: WEB_MAC,
+        sender_ip: WEB,
+        target_mac: MacAddr::ZERO,
+        target_ip: DB,
+    };
+
+    let mut packet = [0; ArpPacket::LEN];
+    request.emit(&mut packet);
+    frame_from_web(MacAddr::BROADCAST, EtherType::ARP, &packet)
+}
+
+fn frame_from_web(destination: MacAddr, ethertype: EtherType, payload: &[u8]) -> Vec<u8> {
+    let header = EthernetHeader {
+        destination,
+        source: WEB_MAC,
+        ethertype,
+    };
+
+    let mut bytes = [0; EthernetHeader::LEN];
+    header.emit(&mut bytes);
+    [&bytes[..], payload].concat()
 }

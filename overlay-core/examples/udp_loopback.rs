@@ -1,117 +1,95 @@
 //! Two tunnel endpoints on loopback: an ARP request gets a reply, and a frame is sent over UDP.
 #![allow(clippy::print_stdout, reason = "an example prints")]
 
-use std::{error::Error, net::SocketAddr};
+use std::{
+    error::Error,
+    net::{Ipv4Addr, SocketAddr},
+};
 
-use overlay_core::tokio::{Driver, Port};
+use overlay_core::tokio::Driver;
 use overlay_core::wire::{ArpOperation, ArpPacket, EtherType, EthernetFrame, EthernetHeader};
 use overlay_core::{Location, MacAddr, Network, PortId, Vni};
 use tokio::net::UdpSocket;
 
+const WEB: Ipv4Addr = Ipv4Addr::new(10, 0, 1, 3);
+const DB: Ipv4Addr = Ipv4Addr::new(10, 0, 1, 4);
+const WEB_MAC: MacAddr = MacAddr::from_ipv4(WEB);
+const DB_MAC: MacAddr = MacAddr::from_ipv4(DB);
+const PORT: PortId = PortId::new(1);
+
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Box<dyn Error>> {
-    let (web, db) = ([10, 0, 1, 3].into(), [10, 0, 1, 4].into());
-    let (web_mac, db_mac) = (MacAddr::from_ipv4(web), MacAddr::from_ipv4(db));
-
     // A free port; real nodes use 4789.
     let first_addr = UdpSocket::bind("127.0.0.1:0").await?.local_addr()?;
     let second_addr = SocketAddr::new([127, 0, 0, 2].into(), first_addr.port());
     let first = Driver::bind(first_addr, first_addr.port()).await?;
     let second = Driver::bind(second_addr, first_addr.port()).await?;
 
-    let mut web_port = first.attach(PortId::new(1)).await?;
-    let mut db_port = second.attach(PortId::new(1)).await?;
-    let vni = Vni::new(4097)?;
-    let network = Network {
-        neighbours: [(web.into(), web_mac), (db.into(), db_mac)].into(),
-        ..Network::default()
-    };
-    let forwarding_table = [
-        (web_mac, Location::Port(web_port.id())),
-        (db_mac, Location::Vtep(second_addr.ip())),
-    ]
-    .into();
-    first
-        .set_network(
-            vni,
-            Network {
-                forwarding_table,
-                ..network.clone()
-            },
-        )
-        .await?;
-    let forwarding_table = [
-        (web_mac, Location::Vtep(first_addr.ip())),
-        (db_mac, Location::Port(db_port.id())),
-    ]
-    .into();
-    second
-        .set_network(
-            vni,
-            Network {
-                forwarding_table,
-                ..network
-            },
-        )
-        .await?;
+    // `web` is on the first node, `db` on the second.
+    let mut web_port = first.attach(PORT).await?;
+    let mut db_port = second.attach(PORT).await?;
+    let on_first = network(Location::Port(PORT), Location::Vtep(second_addr.ip()));
+    let on_second = network(Location::Vtep(first_addr.ip()), Location::Port(PORT));
 
-    let request = ArpPacket {
-        operation: ArpOperation::Request,
-        sender_mac: web_mac,
-        sender_ip: web,
-        target_mac: MacAddr::ZERO,
-        target_ip: db,
-    };
-    let mut packet = [0; ArpPacket::LEN];
-    request.emit(&mut packet);
-    send(
-        &web_port,
-        MacAddr::BROADCAST,
-        web_mac,
-        EtherType::ARP,
-        &packet,
-    )
-    .await;
-    let reply = web_port.receive().await.ok_or("the driver is closed")?;
+    let vni = Vni::new(4097)?;
+    first.set_network(vni, on_first).await?;
+    second.set_network(vni, on_second).await?;
+
+    // The first node answers the ARP request from its neighbour table.
+    web_port.send(arp_request()).await;
+    let reply = web_port.receive().await.ok_or("the driver has stopped")?;
     let reply = ArpPacket::parse(EthernetFrame::parse(&reply)?.payload)?;
     println!("ARP reply: {} is at {}", reply.sender_ip, reply.sender_mac);
 
-    send(
-        &web_port,
-        reply.sender_mac,
-        web_mac,
-        EtherType::IPV4,
-        b"a payload",
-    )
-    .await;
-    let received = db_port.receive().await.ok_or("the driver is closed")?;
+    // This frame goes through the tunnel.
+    let frame = frame_from_web(reply.sender_mac, EtherType::IPV4, b"a payload");
+    web_port.send(frame).await;
+    let received = db_port.receive().await.ok_or("the driver has stopped")?;
     let received = EthernetFrame::parse(&received)?;
     println!(
         "{} received {:?}",
         received.header.destination,
         String::from_utf8_lossy(received.payload)
     );
-    println!(
-        "sent {}, delivered {}",
-        first.stats().await?.sent,
-        second.stats().await?.delivered
-    );
+
+    let sent = first.stats().await?.sent;
+    let delivered = second.stats().await?.delivered;
+    println!("sent {sent}, delivered {delivered}");
     Ok(())
 }
 
-async fn send(
-    port: &Port,
-    destination: MacAddr,
-    source: MacAddr,
-    ethertype: EtherType,
-    payload: &[u8],
-) {
-    let mut header = [0; EthernetHeader::LEN];
-    EthernetHeader {
-        destination,
-        source,
-        ethertype,
+/// The network on a node that reaches `web` and `db` at these locations.
+fn network(web: Location, db: Location) -> Network {
+    Network {
+        forwarding_table: [(WEB_MAC, web), (DB_MAC, db)].into(),
+        neighbours: [(WEB.into(), WEB_MAC), (DB.into(), DB_MAC)].into(),
+        ..Network::default()
     }
-    .emit(&mut header);
-    port.send([&header[..], payload].concat()).await;
+}
+
+/// `web` asks for the MAC address of `db`.
+fn arp_request() -> Vec<u8> {
+    let request = ArpPacket {
+        operation: ArpOperation::Request,
+        sender_mac: WEB_MAC,
+        sender_ip: WEB,
+        target_mac: MacAddr::ZERO,
+        target_ip: DB,
+    };
+
+    let mut packet = [0; ArpPacket::LEN];
+    request.emit(&mut packet);
+    frame_from_web(MacAddr::BROADCAST, EtherType::ARP, &packet)
+}
+
+fn frame_from_web(destination: MacAddr, ethertype: EtherType, payload: &[u8]) -> Vec<u8> {
+    let header = EthernetHeader {
+        destination,
+        source: WEB_MAC,
+        ethertype,
+    };
+
+    let mut bytes = [0; EthernetHeader::LEN];
+    header.emit(&mut bytes);
+    [&bytes[..], payload].concat()
 }

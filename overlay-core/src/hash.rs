@@ -25,12 +25,15 @@ impl Hasher for FastHasher {
     #[inline]
     fn write(&mut self, bytes: &[u8]) {
         let (words, rest) = bytes.as_chunks::<8>();
-        words
-            .iter()
-            .for_each(|word| self.add(u64::from_ne_bytes(*word)));
+        for word in words {
+            self.add(u64::from_ne_bytes(*word));
+        }
+
         if !rest.is_empty() {
             let mut word = [0; 8];
-            word.iter_mut().zip(rest).for_each(|(to, from)| *to = *from);
+            for (to, from) in word.iter_mut().zip(rest) {
+                *to = *from;
+            }
             self.add(u64::from_ne_bytes(word));
         }
     }

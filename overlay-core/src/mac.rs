@@ -100,11 +100,13 @@ impl FromStr for MacAddr {
         let mut pairs = text.split(':');
         for octet in &mut octets {
             let pair = pairs.next().ok_or(MacAddrError)?;
+            // `from_str_radix` alone would accept a sign.
             if pair.len() != 2 || !pair.bytes().all(|digit| digit.is_ascii_hexdigit()) {
                 return Err(MacAddrError);
             }
             *octet = u8::from_str_radix(pair, 16).map_err(|_| MacAddrError)?;
         }
+
         if pairs.next().is_some() {
             Err(MacAddrError)
         } else {

@@ -30,43 +30,60 @@ pub fn clamp_mss(frame: &mut [u8], max_size: u16, offload: Offload) -> bool {
     if layout.protocol != protocol::TCP || layout.fragmentation == Fragmentation::Later {
         return false;
     }
+
     let segment = frame
         .get_mut(layout.transport..layout.end)
         .unwrap_or_default();
-    let Some((size, at)) = find_mss(segment).filter(|(size, _)| *size > max_size) else {
+    let Some((size, at)) = find_mss(segment) else {
         return false;
     };
+    if size <= max_size {
+        return false;
+    }
+
     let Some(field) = segment.get_mut(at..).and_then(<[u8]>::first_chunk_mut) else {
         return false;
     };
     *field = max_size.to_be_bytes();
-    if offload
+
+    let has_partial_checksum = offload
         .checksum
-        .is_none_or(|partial| usize::from(partial.start) != layout.transport)
-    {
-        // At an odd position the bytes of the field belong to two words of the sum (RFC 1071 §2 B).
-        let (old, new) = if at.is_multiple_of(2) {
-            (size, max_size)
-        } else {
-            (size.swap_bytes(), max_size.swap_bytes())
-        };
-        if let Some(field) = segment.get_mut(16..).and_then(<[u8]>::first_chunk_mut) {
-            *field = Checksum::update_u16(u16::from_be_bytes(*field), old, new).to_be_bytes();
-        }
+        .is_some_and(|partial| usize::from(partial.start) == layout.transport);
+    if has_partial_checksum {
+        return true;
+    }
+
+    // At an odd position the bytes of the field belong to two words of the sum (RFC 1071 §2 B).
+    if at.is_multiple_of(2) {
+        update_checksum(segment, size, max_size);
+    } else {
+        update_checksum(segment, size.swap_bytes(), max_size.swap_bytes());
     }
     true
 }
 
 /// The maximum segment size in a `SYN`, and its position in the segment.
 fn find_mss(bytes: &[u8]) -> Option<(u16, usize)> {
-    let segment = TcpSegment::parse(bytes)
-        .ok()
-        .filter(|segment| segment.header.flags.contains(TcpFlags::SYN))?;
+    let segment = TcpSegment::parse(bytes).ok()?;
+    if !segment.header.flags.contains(TcpFlags::SYN) {
+        return None;
+    }
+
     let mut options = segment.options();
     while let Some(option) = options.next() {
         if let TcpOption::MaximumSegmentSize(size) = option {
+            // The size is the last two bytes of the option.
             return Some((size, TcpHeader::LEN + options.position() - 2));
         }
     }
     None
+}
+
+/// Updates the checksum of a TCP segment in which one word has changed.
+#[inline]
+fn update_checksum(segment: &mut [u8], old: u16, new: u16) {
+    if let Some(field) = segment.get_mut(16..).and_then(<[u8]>::first_chunk_mut) {
+        let checksum = Checksum::update_u16(u16::from_be_bytes(*field), old, new);
+        *field = checksum.to_be_bytes();
+    }
 }

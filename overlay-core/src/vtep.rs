@@ -106,26 +106,29 @@ impl Vtep {
         let State {
             networks, ports, ..
         } = &mut self.state;
+
+        // Check all ports first, so that an error changes nothing.
         for port in tables.ports() {
-            if let Some(other) = ports.get(port).filter(|other| other.vni != vni) {
+            if let Some(other) = ports.get(port)
+                && other.vni != vni
+            {
                 return Err(NetworkError::PortTaken {
                     port: *port,
                     vni: other.vni,
                 });
             }
         }
+
         ports.retain(|_, attachment| attachment.vni != vni);
-        ports.extend(tables.ports().iter().map(|port| {
-            let source_guard = allowed_sources.get(port).map(SourceGuard::new);
-            (
-                *port,
-                Attachment {
-                    vni,
-                    source_guard,
-                    error_limit: ErrorLimit::default(),
-                },
-            )
-        }));
+        for port in tables.ports() {
+            let attachment = Attachment {
+                vni,
+                source_guard: allowed_sources.get(port).map(SourceGuard::new),
+                error_limit: ErrorLimit::default(),
+            };
+            ports.insert(*port, attachment);
+        }
+
         if let Some(previous) = networks.remove(&vni) {
             tables.inherit(previous);
         }
@@ -147,12 +150,13 @@ impl Vtep {
     /// Useful when a node fails: its tasks may start elsewhere before the entries expire.
     pub fn flush_learned(&mut self, vtep: IpAddr) -> usize {
         let vtep = vtep.to_canonical();
-        let learned = self
-            .state
-            .networks
-            .values_mut()
-            .filter_map(|tables| tables.learned.as_mut());
-        learned.map(|table| table.flush(vtep)).sum()
+        let mut flushed = 0;
+        for tables in self.state.networks.values_mut() {
+            if let Some(learned) = &mut tables.learned {
+                flushed += learned.flush(vtep);
+            }
+        }
+        flushed
     }
 
     /// Decides about a frame from a port of this node. `offload` is what the kernel left to do in
@@ -195,6 +199,7 @@ impl Vtep {
             Ok(vni) => self.state.forwarder(now, vni, &mut self.stats),
             Err(reason) => Err(reason),
         };
+
         let frame = payload.get_mut(VxlanHeader::LEN..).unwrap_or_default();
         let verdict = match forwarder {
             Ok(forwarder) if forwarder.tables.encrypted => Err(DropReason::NotEncrypted),
@@ -233,15 +238,14 @@ impl Vtep {
         if deadline.is_none_or(|at| at > now) {
             return;
         }
-        let learned = networks
-            .values_mut()
-            .filter_map(|tables| tables.learned.as_mut());
-        *deadline = learned
-            .filter_map(|table| {
-                table.sweep(now);
-                table.sweep_at()
-            })
-            .min();
+
+        *deadline = None;
+        for tables in networks.values_mut() {
+            if let Some(learned) = &mut tables.learned {
+                learned.sweep(now);
+                *deadline = earliest(*deadline, learned.sweep_at());
+            }
+        }
     }
 
     /// When to call [`handle_timeout`](Self::handle_timeout).
@@ -291,22 +295,21 @@ impl State {
             error_limit,
         } = ports.get_mut(&port).ok_or(DropReason::UnknownPort)?;
         let tables = networks.get_mut(vni).ok_or(DropReason::UnknownNetwork)?;
+
         let sender = Sender {
             port,
             source_guard: source_guard.as_ref(),
             error_limit,
         };
-        Ok((
-            Forwarder {
-                now,
-                vni: *vni,
-                tables,
-                reply,
-                stats,
-                deadline,
-            },
-            sender,
-        ))
+        let forwarder = Forwarder {
+            now,
+            vni: *vni,
+            tables,
+            reply,
+            stats,
+            deadline,
+        };
+        Ok((forwarder, sender))
     }
 
     #[inline]
@@ -346,6 +349,11 @@ fn count<'a>(stats: &mut VtepStats, verdict: Result<Verdict<'a>, DropReason>) ->
         Ok(Verdict::Drop(reason)) | Err(reason) => stats.count_drop(*reason),
     }
     verdict.unwrap_or_else(Verdict::Drop)
+}
+
+/// The earlier of two deadlines; `None` means that there is none.
+fn earliest(a: Option<Instant>, b: Option<Instant>) -> Option<Instant> {
+    a.into_iter().chain(b).min()
 }
 
 /// The network of a datagram that is not encrypted.

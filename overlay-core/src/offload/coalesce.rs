@@ -100,14 +100,13 @@ impl Coalescer {
     /// An empty coalescer.
     #[must_use]
     pub fn new(verified: VerifiedChecksum) -> Self {
-        let payload = Vec::with_capacity(MAX_SEGMENTS);
         Self {
             verified,
             joins_udp: true,
             big_tcp: false,
             state: State::Empty,
             headers: [0; MAX_HEADER_LEN],
-            payload,
+            payload: Vec::with_capacity(MAX_SEGMENTS),
         }
     }
 
@@ -176,19 +175,21 @@ impl Coalescer {
 
     fn start(&mut self, buffer: u32, offset: usize, frame: &[u8]) -> PushOutcome {
         self.payload.clear();
-        let complete_frame = BufferRange {
-            buffer,
-            offset,
-            len: frame.len(),
-        };
+
         let Some(packet) = Packet::parse(frame) else {
-            self.payload.push(complete_frame);
+            self.payload.push(BufferRange {
+                buffer,
+                offset,
+                len: frame.len(),
+            });
             self.state = State::Single;
             return PushOutcome::Started;
         };
         if self.verified == VerifiedChecksum::Inner && !packet.has_valid_checksum(frame) {
             return PushOutcome::BadChecksum;
         }
+
+        // The headers are copied because `take` changes them. The payload stays where it is.
         let Layout {
             payload,
             end,
@@ -205,6 +206,7 @@ impl Coalescer {
             offset: offset + payload,
             len: end - payload,
         });
+
         self.state = State::Joining(Joined {
             layout: packet.layout,
             big_tcp: self.big_tcp && (version, protocol) == (IpVersion::V4, protocol::TCP),
@@ -225,6 +227,7 @@ impl Coalescer {
         let Some(packet) = Packet::parse(frame) else {
             return PushOutcome::FlushFirst;
         };
+
         let headers = self
             .headers
             .get(..joined.layout.payload)
@@ -235,6 +238,7 @@ impl Coalescer {
         if self.verified == VerifiedChecksum::Inner && !packet.has_valid_checksum(frame) {
             return PushOutcome::BadChecksum;
         }
+
         let payload = packet.layout.payload;
         let len = packet.layout.end - payload;
         self.payload.push(BufferRange {
@@ -242,10 +246,13 @@ impl Coalescer {
             offset: offset + payload,
             len,
         });
+
         joined.packet_len += len;
         joined.sequence = packet.next_sequence();
         joined.identification = packet.identification.wrapping_add(1);
         joined.flags = joined.flags | packet.flags;
+
+        // Only the last segment of a super-frame can be shorter than the others.
         let is_last = if joined.big_tcp {
             self.payload.len() == Self::BIG_TCP_MAX_SEGMENTS
         } else {
@@ -287,27 +294,30 @@ impl Joined {
     /// Whether the packet has the expected numbers, and a length that fits.
     #[inline]
     fn is_continued_by(&self, packet: &Packet) -> bool {
-        let Layout {
-            payload,
-            end,
-            transport,
-            version,
-            protocol,
-            ..
-        } = packet.layout;
-        let len = end - payload;
-        (transport, payload) == (self.layout.transport, self.layout.payload)
-            && (version, protocol) == (self.layout.version, self.layout.protocol)
-            && (1..=self.segment_size).contains(&len)
-            && self.packet_len + len
-                <= if self.big_tcp {
-                    Coalescer::BIG_TCP_MAX_LEN
-                } else {
-                    u16::MAX.into()
-                }
-            && packet.sequence == self.sequence
-            && (packet.dont_fragment || packet.identification == self.identification)
-            && !packet.flags.intersects(UNJOINABLE | TcpFlags::CWR)
+        let first = &self.layout;
+        let next = &packet.layout;
+        let has_same_layout = next.transport == first.transport
+            && next.payload == first.payload
+            && next.version == first.version
+            && next.protocol == first.protocol;
+        if !has_same_layout {
+            return false;
+        }
+
+        let len = next.end - next.payload;
+        let max_packet_len = if self.big_tcp {
+            Coalescer::BIG_TCP_MAX_LEN
+        } else {
+            u16::MAX.into()
+        };
+        let fits =
+            (1..=self.segment_size).contains(&len) && self.packet_len + len <= max_packet_len;
+
+        let is_next = packet.sequence == self.sequence
+            && (packet.dont_fragment || packet.identification == self.identification);
+
+        // Segmentation gives `CWR` only to the first segment, so a later one would lose it.
+        fits && is_next && !packet.flags.intersects(UNJOINABLE | TcpFlags::CWR)
     }
 
     /// Changes the headers of the first frame to those of the super-frame.
@@ -319,19 +329,20 @@ impl Joined {
             ..
         } = self.layout;
         let len = self.packet_len - (transport - IP_HEADER);
+
         if count > 1 {
             if version == IpVersion::V4 {
-                let (old, total) = (
-                    read_u16(headers, IP_HEADER + 2),
-                    u16::try_from(self.packet_len).unwrap_or(0),
-                );
-                let sum = Checksum::update_u16(read_u16(headers, IP_HEADER + 10), old, total);
+                // BIG TCP writes 0 if the length does not fit into the field.
+                let total = u16::try_from(self.packet_len).unwrap_or(0);
+                let old_total = read_u16(headers, IP_HEADER + 2);
+                let sum = Checksum::update_u16(read_u16(headers, IP_HEADER + 10), old_total, total);
                 put(headers, IP_HEADER + 2, total.to_be_bytes());
                 put(headers, IP_HEADER + 10, sum.to_be_bytes());
             } else {
                 put(headers, IP_HEADER + 4, to_u16(len).to_be_bytes());
             }
         }
+
         let (offset, kind) = match (protocol, version) {
             (protocol::UDP, _) => {
                 put(headers, transport + 4, to_u16(len).to_be_bytes());
@@ -347,6 +358,8 @@ impl Joined {
                 (TCP_CHECKSUM, kind)
             }
         };
+
+        // The checksum stays partial, so the payload does not have to be summed up.
         let pseudo_sum = self
             .layout
             .pseudo_header(headers)
@@ -357,6 +370,7 @@ impl Joined {
             transport + usize::from(offset),
             pseudo_sum.to_be_bytes(),
         );
+
         let segmentation = (count > 1).then(|| Segmentation {
             kind,
             size: to_u16(self.segment_size),
@@ -392,6 +406,7 @@ impl Packet {
         if !layout.is_plain_in(frame) || layout.payload > MAX_HEADER_LEN {
             return None;
         }
+
         let transport = layout.transport;
         let (identification, dont_fragment) = match layout.version {
             IpVersion::V4 => (
@@ -400,26 +415,27 @@ impl Packet {
             ),
             IpVersion::V6 => (0, true),
         };
-        let (sequence, reserved, flags) = if layout.protocol == protocol::TCP {
-            let [reserved, flags] = read_u16(frame, transport + 12).to_be_bytes();
-            (
-                read_u32(frame, transport + 4),
-                reserved & 0x0f,
-                TcpFlags::new(flags),
-            )
-        } else if read_u16(frame, transport + usize::from(UDP_CHECKSUM)) == 0 {
-            return None;
-        } else {
-            (0, 0, TcpFlags::default())
-        };
-        Some(Self {
+
+        let mut packet = Self {
             layout,
-            sequence,
-            flags,
-            reserved,
+            sequence: 0,
+            flags: TcpFlags::default(),
+            reserved: 0,
             identification,
             dont_fragment,
-        })
+        };
+
+        if layout.protocol == protocol::TCP {
+            let [offset_and_reserved, flags] = read_u16(frame, transport + 12).to_be_bytes();
+            packet.sequence = read_u32(frame, transport + 4);
+            packet.flags = TcpFlags::new(flags);
+            packet.reserved = offset_and_reserved & 0x0f;
+        } else if read_u16(frame, transport + usize::from(UDP_CHECKSUM)) == 0 {
+            // The sender computed no checksum, so there is none to verify or to leave partial.
+            return None;
+        }
+
+        Some(packet)
     }
 
     /// Whether further packets can be joined to this one.
@@ -437,6 +453,7 @@ impl Packet {
         if protocol == protocol::UDP {
             return joins_udp;
         }
+
         self.flags.contains(TcpFlags::ACK)
             && !self.flags.intersects(UNJOINABLE | TcpFlags::PSH)
             && self.reserved == 0
@@ -464,6 +481,7 @@ impl Packet {
             protocol,
             ..
         } = self.layout;
+
         let same_ip_header = match version {
             // All but length, identification and checksum.
             IpVersion::V4 => {
@@ -477,10 +495,15 @@ impl Packet {
                     && are_equal(headers, frame, IP_HEADER + 6..IP_HEADER + 40)
             }
         };
-        let same_ports = same_ip_header && are_equal(headers, frame, transport..transport + 4);
+        if !same_ip_header {
+            return false;
+        }
+
+        let same_ports = are_equal(headers, frame, transport..transport + 4);
         if protocol == protocol::UDP || !same_ports {
             return same_ports;
         }
+
         // All but sequence number, the varying flags and checksum.
         are_equal(headers, frame, transport + 8..transport + 12)
             && fixed_flags(headers, transport) == fixed_flags(frame, transport)
@@ -497,6 +520,7 @@ impl Packet {
             protocol,
             ..
         } = self.layout;
+
         let pseudo_sum = self
             .layout
             .pseudo_header(frame)
@@ -506,6 +530,7 @@ impl Packet {
         } else {
             UDP_CHECKSUM
         };
+
         let segment = frame.get(transport..end).unwrap_or_default();
         pseudo_sum.add_bytes(segment).is_valid()
             || read_u16(frame, transport + usize::from(offset)) == pseudo_sum.sum()

@@ -97,6 +97,7 @@ impl Offload {
                 offset: u16::from_ne_bytes([o0, o1]),
             })
         };
+
         let kind = match gso_type {
             0 => {
                 return Ok(Self {
@@ -109,10 +110,12 @@ impl Offload {
             UDP => SegmentKind::Udp,
             gso_type => return Err(OffloadError::UnknownType { gso_type }),
         };
+
         let size = u16::from_ne_bytes([z0, z1]);
         if size == 0 {
             return Err(OffloadError::ZeroSize { gso_type });
         }
+
         let header_len = u16::from_ne_bytes([h0, h1]);
         let segmentation = Some(Segmentation {
             kind,
@@ -136,6 +139,7 @@ impl Offload {
                 (NEEDS_CHECKSUM, start.to_ne_bytes(), offset.to_ne_bytes())
             }
         };
+
         let (gso_type, [h0, h1], [z0, z1]) = match self.segmentation {
             None => (0, [0, 0], [0, 0]),
             Some(Segmentation {
@@ -154,6 +158,7 @@ impl Offload {
                 (gso_type, header_len.to_ne_bytes(), size.to_ne_bytes())
             }
         };
+
         [flags, gso_type, h0, h1, z0, z1, s0, s1, o0, o1]
     }
 }

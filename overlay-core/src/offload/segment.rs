@@ -137,15 +137,20 @@ impl<'f> Segments<'f> {
         if self.next == self.count {
             return None;
         }
+
         let start = self.header_len + self.next * self.size;
         let is_last = self.next + 1 == self.count;
-        let range = start..if is_last { self.end } else { start + self.size };
+        let end = if is_last { self.end } else { start + self.size };
+        let range = start..end;
+
         let headers = headers.get_mut(..self.header_len)?;
         headers.copy_from_slice(self.frame.get(..self.header_len)?);
         let payload = self.frame.get(range.clone())?;
+
         match &self.headers {
             Headers::Unchanged => {}
             Headers::Checksum { start, field } => {
+                // The field holds the sum of the pseudo header, so this sum includes it.
                 let sum = Checksum::new()
                     .add_bytes(self.frame.get(*start..)?)
                     .finish();
@@ -159,6 +164,7 @@ impl<'f> Segments<'f> {
             }
             Headers::Segment(template) => template.write(headers, payload, self.next, is_last),
         }
+
         self.next += 1;
         Some(range)
     }
@@ -233,20 +239,19 @@ fn complete_checksum(
             len: frame.len(),
         });
     }
+
     if checksums == SegmentChecksums::Partial && is_recognisable(frame, partial) {
         return Ok(Segments::one(frame, 0, Headers::Unchanged));
     }
     if header_len > MAX_HEADER_LEN {
         return Err(SegmentError::HeadersTooLong { len: header_len });
     }
-    Ok(Segments::one(
-        frame,
-        header_len,
-        Headers::Checksum {
-            start: usize::from(start),
-            field,
-        },
-    ))
+
+    let headers = Headers::Checksum {
+        start: usize::from(start),
+        field,
+    };
+    Ok(Segments::one(frame, header_len, headers))
 }
 
 /// Whether a receiver that trusts checksums can recognise this one as partial.
@@ -254,6 +259,7 @@ fn is_recognisable(frame: &[u8], partial: PartialChecksum) -> bool {
     let Ok(layout) = Layout::parse(frame) else {
         return false;
     };
+
     let offset = if layout.protocol == protocol::TCP {
         TCP_CHECKSUM
     } else {
@@ -286,36 +292,42 @@ fn segment_super_frame(
             });
         }
     };
+
     if layout.fragmentation != Fragmentation::None {
         return Err(SegmentError::Fragment);
     }
-    if let Some(PartialChecksum {
-        start,
-        offset: claimed,
-    }) = partial
-        && (usize::from(start) != layout.transport || claimed != offset)
-    {
-        return Err(SegmentError::ChecksumPosition {
-            start,
-            offset: claimed,
-            len: frame.len(),
-        });
+    if let Some(partial) = partial {
+        let is_own_checksum =
+            usize::from(partial.start) == layout.transport && partial.offset == offset;
+        if !is_own_checksum {
+            return Err(SegmentError::ChecksumPosition {
+                start: partial.start,
+                offset: partial.offset,
+                len: frame.len(),
+            });
+        }
     }
     if layout.payload > MAX_HEADER_LEN {
         return Err(SegmentError::HeadersTooLong {
             len: layout.payload,
         });
     }
-    let (len, size) = (layout.end - layout.payload, usize::from(segmentation.size));
+    let size = usize::from(segmentation.size);
     if size == 0 {
         return Err(SegmentError::ZeroSize);
     }
+
+    // A packet without payload is still one segment.
+    let len = layout.end - layout.payload;
     let count = len.div_ceil(size).max(1);
+
+    // A receiver recognises a partial checksum only in a packet without IP options.
     let checksums = if layout.is_plain() {
         checksums
     } else {
         SegmentChecksums::Complete
     };
+
     Ok(Segments {
         frame,
         headers: Headers::Segment(Template::new(frame, layout, checksums, segmentation.size)),
@@ -336,30 +348,29 @@ impl Template {
             data_offset: frame.get(transport + 12).copied().unwrap_or_default(),
             flags: TcpFlags::new(frame.get(transport + 13).copied().unwrap_or_default()),
         });
+
+        // The fields that are the same in all segments are summed up once.
         let header_len = layout.payload - transport;
         let fixed = if tcp.is_some() {
+            // Ports, acknowledgement, window, urgent pointer and options.
             [0..4, 8..12, 14..16, 18..header_len]
         } else {
             [0..4, 0..0, 0..0, 0..0]
         };
-        let transport_sum = sum(
-            frame,
-            fixed.map(|part| transport + part.start..transport + part.end),
-        );
+        let transport_fields = fixed.map(|part| transport + part.start..transport + part.end);
+        let ip_fields = [
+            IP_HEADER..IP_HEADER + 2,
+            IP_HEADER + 6..IP_HEADER + 10,
+            IP_HEADER + 12..transport,
+        ];
+
         Self {
             layout,
             checksums,
-            ip_sum: sum(
-                frame,
-                [
-                    IP_HEADER..IP_HEADER + 2,
-                    IP_HEADER + 6..IP_HEADER + 10,
-                    IP_HEADER + 12..transport,
-                ],
-            ),
+            ip_sum: sum(frame, ip_fields),
             identification: read_u16(frame, IP_HEADER + 4),
             pseudo_sum: layout.pseudo_header(frame),
-            transport_sum,
+            transport_sum: sum(frame, transport_fields),
             tcp,
             size: u32::from(size),
         }
@@ -367,17 +378,20 @@ impl Template {
 
     #[inline]
     fn write(&self, headers: &mut [u8], payload: &[u8], index: usize, is_last: bool) {
-        let Layout { transport, .. } = self.layout;
+        let transport = self.layout.transport;
         let index = u32::try_from(index).unwrap_or(u32::MAX);
         let len = to_u16(headers.len() - transport + payload.len());
+
         match self.layout.version {
             IpVersion::V4 => {
                 let total = to_u16(headers.len() - IP_HEADER + payload.len());
+                // The identification increases by one per segment and wraps around at 16 bits.
                 let [.., a, b] = u32::from(self.identification)
                     .wrapping_add(index)
                     .to_be_bytes();
                 let identification = u16::from_be_bytes([a, b]);
                 let sum = self.ip_sum.add_u16(total).add_u16(identification).finish();
+
                 put(headers, IP_HEADER + 2, total.to_be_bytes());
                 put(headers, IP_HEADER + 4, identification.to_be_bytes());
                 put(headers, IP_HEADER + 10, sum.to_be_bytes());
@@ -387,6 +401,7 @@ impl Template {
                 put(headers, IP_HEADER + 4, payload_len.to_be_bytes());
             }
         }
+
         let pseudo_sum = self.pseudo_sum.add_u16(len);
         let header_sum = match &self.tcp {
             Some(tcp) => {
@@ -403,6 +418,7 @@ impl Template {
                 self.transport_sum.add_u16(len)
             }
         };
+
         let field = if self.tcp.is_some() {
             TCP_CHECKSUM
         } else {
@@ -430,23 +446,21 @@ impl Template {
 impl Tcp {
     #[inline]
     fn flags_of(&self, is_first: bool, is_last: bool) -> TcpFlags {
-        let flags = if is_first {
-            self.flags
-        } else {
-            self.flags.without(TcpFlags::CWR)
-        };
-        if is_last {
-            flags
-        } else {
-            flags.without(TcpFlags::FIN | TcpFlags::PSH)
+        let mut flags = self.flags;
+        if !is_first {
+            flags = flags.without(TcpFlags::CWR);
         }
+        if !is_last {
+            flags = flags.without(TcpFlags::FIN | TcpFlags::PSH);
+        }
+        flags
     }
 }
 
 /// The sum of several parts of a frame.
 fn sum<const N: usize>(frame: &[u8], parts: [Range<usize>; N]) -> Checksum {
-    let parts = parts
+    parts
         .into_iter()
-        .map(|part| frame.get(part).unwrap_or_default());
-    parts.fold(Checksum::new(), Checksum::add_bytes)
+        .map(|part| frame.get(part).unwrap_or_default())
+        .fold(Checksum::new(), Checksum::add_bytes)
 }

@@ -65,6 +65,7 @@ impl PreparedKey {
             &header.session.get().to_be_bytes(),
             &epoch.to_be_bytes(),
         ];
+
         let okm = self
             .prk
             .expand(&info, algorithm.aead())

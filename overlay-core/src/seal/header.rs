@@ -47,6 +47,7 @@ impl Header {
         let [v0, v1, v2] = self.vni.to_be_bytes();
         let [s0, s1, s2, s3, s4, s5, s6, s7] = self.session.get().to_be_bytes();
         let [c0, c1, c2, c3, c4, c5, c6, c7] = self.counter.to_be_bytes();
+
         #[rustfmt::skip]
         let bytes = [Self::FLAGS, Self::VERSION, k0, k1, v0, v1, v2, 0,
             s0, s1, s2, s3, s4, s5, s6, s7, c0, c1, c2, c3, c4, c5, c6, c7];
@@ -61,6 +62,7 @@ impl Header {
         if flags != Self::FLAGS || version != Self::VERSION || reserved != 0 {
             return Err(OpenError::UnknownVersion);
         }
+
         Ok(Self {
             vni: Vni::from_be_bytes([v0, v1, v2]),
             key_id: KeyId::new(u16::from_be_bytes([k0, k1])),

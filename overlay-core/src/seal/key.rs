@@ -198,8 +198,8 @@ impl Session {
     /// bits tell sessions apart that begin at the same time of a wrong clock.
     #[must_use]
     pub fn at(since_1970: Duration, random: u32) -> Self {
-        let ticks = since_1970.as_secs() << TICKS_BITS
-            | u64::from(since_1970.subsec_nanos() / NANOS_PER_TICK);
+        let fraction = u64::from(since_1970.subsec_nanos() / NANOS_PER_TICK);
+        let ticks = since_1970.as_secs() << TICKS_BITS | fraction;
         Self(ticks << RANDOM_BITS | u64::from(random) & RANDOM_MASK)
     }
 
@@ -210,6 +210,7 @@ impl Session {
         if self.0 > previous.0 {
             return self;
         }
+
         let next = (previous.0 >> RANDOM_BITS).saturating_add(1);
         Self(next << RANDOM_BITS | self.0 & RANDOM_MASK)
     }
@@ -255,14 +256,14 @@ impl SealKey {
                 len: bytes.len(),
             });
         }
+
         let mut key = Self {
             algorithm,
             bytes: [0; MAX_KEY_LEN],
         };
-        key.bytes
-            .iter_mut()
-            .zip(bytes)
-            .for_each(|(to, from)| *to = *from);
+        for (to, from) in key.bytes.iter_mut().zip(bytes) {
+            *to = *from;
+        }
         Ok(key)
     }
 

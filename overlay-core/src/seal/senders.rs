@@ -82,6 +82,7 @@ impl Senders {
             key_id,
             addr: datagram.sender,
         };
+
         let Some(sender) = self.active.get_mut(&id) else {
             return self.add(id, key()?, datagram);
         };
@@ -90,6 +91,7 @@ impl Senders {
         } else {
             sender.open_other_session(key()?, datagram)?
         };
+
         self.clock += 1;
         sender.last_used = self.clock;
         Ok(frame)
@@ -105,13 +107,9 @@ impl Senders {
 
     /// Drops the keys and windows of a network, but remembers the last counters.
     pub(super) fn deactivate(&mut self, vni: Vni) {
-        let inactive = &mut self.inactive;
-        self.active.retain(|id, sender| {
-            if id.vni == vni {
-                inactive.insert(*id, sender.current.last_counter());
-            }
-            id.vni != vni
-        });
+        for (id, sender) in self.active.extract_if(|id, _| id.vni == vni) {
+            self.inactive.insert(id, sender.current.last_counter());
+        }
     }
 
     #[cold]
@@ -121,37 +119,43 @@ impl Senders {
         key: &PreparedKey,
         datagram: Datagram<'p>,
     ) -> Result<&'p mut [u8], OpenError> {
+        // A sender that was deactivated must not be able to replay its earlier datagrams.
         let session = datagram.header.session;
         let window = match self.inactive.get(&id) {
             Some(last) if session < last.session => return Err(OpenError::OldSession),
             Some(last) if session == last.session => Window::resume(last.counter),
             Some(_) | None => Window::new(),
         };
+
+        // Authenticate first: a forged datagram must not displace a sender.
         let (current, frame) = ReceivedSession::begin(key, window, datagram)?;
         self.make_room(id)?;
+
         self.clock += 1;
         self.inactive.remove(&id);
-        self.active.insert(
-            id,
-            Box::new(Sender {
-                current,
-                previous: None,
-                last_used: self.clock,
-            }),
-        );
+        let sender = Sender {
+            current,
+            previous: None,
+            last_used: self.clock,
+        };
+        self.active.insert(id, Box::new(sender));
         Ok(frame)
     }
 
     /// Deactivates the sender that was silent for the longest time if the key has too many.
     fn make_room(&mut self, new: SenderId) -> Result<(), OpenError> {
+        // The first condition avoids the scan of all senders in the usual case.
         if self.active.len() < Self::MAX_ACTIVE
             || self.active_with_key_of(new).count() < Self::MAX_ACTIVE
         {
             return Ok(());
         }
+
+        // A sender cannot simply be forgotten: its datagrams could then be replayed.
         if self.inactive.len() >= Self::MAX_INACTIVE && !self.inactive.contains_key(&new) {
             return Err(OpenError::TooManySenders);
         }
+
         let silent = self
             .active_with_key_of(new)
             .min_by_key(|(_, sender)| sender.last_used)
@@ -189,13 +193,11 @@ impl Sender {
             self.previous = Some(std::mem::replace(&mut self.current, next));
             return Ok(frame);
         }
-        let previous = self
-            .previous
-            .as_mut()
-            .filter(|previous| previous.session == session);
-        previous
-            .ok_or(OpenError::OldSession)?
-            .open(|| Ok(key), datagram)
+
+        match &mut self.previous {
+            Some(previous) if previous.session == session => previous.open(|| Ok(key), datagram),
+            Some(_) | None => Err(OpenError::OldSession),
+        }
     }
 }
 
@@ -230,13 +232,15 @@ impl ReceivedSession {
             body,
         } = datagram;
         let counter = header.counter;
+
         self.window.check(counter)?;
+
         let known_key = if self.newest_key.is_for(counter) {
             Some(&self.newest_key)
         } else {
-            self.other_key.as_ref()
+            self.other_key.as_ref().filter(|key| key.is_for(counter))
         };
-        let frame = if let Some(known_key) = known_key.filter(|key| key.is_for(counter)) {
+        let frame = if let Some(known_key) = known_key {
             known_key
                 .open(&header_bytes, counter, body)
                 .ok_or(OpenError::NotAuthentic)?
@@ -248,16 +252,19 @@ impl ReceivedSession {
             self.keep(new_key);
             frame
         };
+
+        // Only now: a forged counter must not move the replay window.
         self.window.mark(counter);
         Ok(frame)
     }
 
     fn keep(&mut self, key: DatagramKey) {
-        self.other_key = Some(if key.is_newer_than(&self.newest_key) {
+        let older = if key.is_newer_than(&self.newest_key) {
             std::mem::replace(&mut self.newest_key, key)
         } else {
             key
-        });
+        };
+        self.other_key = Some(older);
     }
 
     const fn last_counter(&self) -> LastCounter {

@@ -70,16 +70,15 @@ impl Seal {
     /// Begins `session` without encrypted networks.
     ///
     /// `local` is the source address of the datagrams that this node sends. Receivers need it for
-    /// the key derivation, so no router may translate it (NAT).
+    /// the key derivation, so there must be no SNAT between the nodes.
     #[must_use]
     pub fn new(local: IpAddr, session: Session) -> Self {
-        let (networks, senders, stats) = Default::default();
         Self {
             local: SenderAddr::new(local),
             session,
-            networks,
-            senders,
-            stats,
+            networks: BTreeMap::new(),
+            senders: Senders::default(),
+            stats: SealStats::default(),
         }
     }
 
@@ -105,6 +104,8 @@ impl Seal {
         if !keys.contains_key(&active) {
             return Err(KeyError::UnknownKey { vni, id: active });
         }
+
+        // A key with a known id but other bytes counts as removed, and is then added as a new one.
         let network = self.networks.entry(vni).or_default();
         let mut removed = BTreeSet::new();
         network.keys.retain(|id, old| {
@@ -120,9 +121,13 @@ impl Seal {
                 .entry(*id)
                 .or_insert_with(|| PreparedKey::new(key));
         }
+
         if network.active != Some(active) || removed.contains(&active) {
-            (network.active, network.datagram_key) = (Some(active), None);
+            network.active = Some(active);
+            network.datagram_key = None;
         }
+
+        // After `remove_network`, senders can remain under keys that the network no longer has.
         self.senders
             .remove_keys(vni, |id| removed.contains(&id) || !keys.contains_key(&id));
         Ok(())
@@ -155,10 +160,14 @@ impl Seal {
                 current: self.session,
             });
         }
+
+        // The new session derives other keys, so the counters can begin again, and those of removed
+        // networks are no longer needed.
         self.session = session;
         self.networks.retain(|_, network| !network.keys.is_empty());
         for network in self.networks.values_mut() {
-            (network.datagram_key, network.counter) = (None, 0);
+            network.datagram_key = None;
+            network.counter = 0;
         }
         Ok(())
     }
@@ -172,9 +181,11 @@ impl Seal {
     /// [`SealError`]; the buffer must not be sent.
     #[inline]
     pub fn seal(&mut self, vni: Vni, buffer: &mut [u8]) -> Result<(), SealError> {
-        let (local, session) = (self.local, self.session);
-        let network = self.networks.get_mut(&vni).ok_or(SealError::NoKey { vni });
-        let result = network.and_then(|network| network.seal(vni, local, session, buffer));
+        let result = match self.networks.get_mut(&vni) {
+            Some(network) => network.seal(vni, self.local, self.session, buffer),
+            None => Err(SealError::NoKey { vni }),
+        };
+
         match result {
             Ok(()) => self.stats.sealed += 1,
             Err(_) => self.stats.not_sealed += 1,
@@ -226,19 +237,20 @@ impl Seal {
         from: IpAddr,
         payload: &'p mut [u8],
     ) -> Result<OpenedFrame<'p>, OpenError> {
-        if !Self::is_encrypted(payload) {
-            return Err(if payload.is_empty() {
-                OpenError::Truncated
-            } else {
-                OpenError::NotEncrypted
-            });
+        if payload.is_empty() {
+            return Err(OpenError::Truncated);
         }
+        if !Self::is_encrypted(payload) {
+            return Err(OpenError::NotEncrypted);
+        }
+
         let Some((header_bytes, body)) = payload.split_first_chunk_mut() else {
             return Err(OpenError::Truncated);
         };
         if body.len() < Self::TAG_LEN {
             return Err(OpenError::Truncated);
         }
+
         let header = Header::parse(header_bytes)?;
         let datagram = Datagram {
             sender: SenderAddr::new(from),
@@ -291,6 +303,7 @@ impl NetworkKeys {
         let (frame, tag) = rest
             .split_last_chunk_mut()
             .ok_or(SealError::BufferTooShort { len })?;
+
         let key_id = self.active.ok_or(SealError::NoKey { vni })?;
         let counter = self
             .counter
@@ -302,14 +315,17 @@ impl NetworkKeys {
             session,
             counter,
         };
-        if self
+
+        // Each epoch of counters has its own key.
+        let has_key = self
             .datagram_key
             .as_ref()
-            .is_none_or(|key| !key.is_for(counter))
-        {
+            .is_some_and(|key| key.is_for(counter));
+        if !has_key {
             self.datagram_key = self.keys.get(&key_id).map(|key| key.derive(local, &header));
         }
         let key = self.datagram_key.as_ref().ok_or(SealError::NoKey { vni })?;
+
         // Also used up if the encryption fails: a nonce must not be used twice.
         self.counter = counter;
         *header_bytes = header.to_bytes();
@@ -324,11 +340,13 @@ fn find_key<'k>(
     networks: &'k BTreeMap<Vni, NetworkKeys>,
     header: &Header,
 ) -> Result<&'k PreparedKey, OpenError> {
-    let network = networks
-        .get(&header.vni)
-        .filter(|network| !network.keys.is_empty());
+    let network = networks.get(&header.vni).ok_or(OpenError::UnknownNetwork)?;
+
+    // A removed network keeps its entry, without keys.
+    if network.keys.is_empty() {
+        return Err(OpenError::UnknownNetwork);
+    }
     network
-        .ok_or(OpenError::UnknownNetwork)?
         .keys
         .get(&header.key_id)
         .ok_or(OpenError::UnknownKey)
@@ -343,7 +361,8 @@ mod tests {
 
     #[test]
     fn no_datagram_is_lost_when_the_datagram_key_changes() {
-        let (mut a, mut b) = (seal(1, MAX_DATAGRAMS - 50), seal(2, 0));
+        let mut a = seal(1, MAX_DATAGRAMS - 50);
+        let mut b = seal(2, 0);
         let mut datagrams: Vec<Vec<u8>> = (0..100).map(|_| sealed(&mut a)).collect();
         // Out of order across the change, which is at 49.
         for at in [60, 40, 99, 0, 49, 50] {
@@ -358,7 +377,8 @@ mod tests {
 
     #[test]
     fn counters_do_not_begin_again_after_the_last_one() {
-        let (mut a, mut b) = (seal(1, u64::MAX - 1), seal(2, 0));
+        let mut a = seal(1, u64::MAX - 1);
+        let mut b = seal(2, 0);
         assert!(b.open(SENDER, &mut sealed(&mut a)).is_ok());
         let mut buffer = [0; 64];
         assert_eq!(

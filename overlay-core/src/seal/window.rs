@@ -32,6 +32,8 @@ impl Window {
             newest,
             words: [u64::MAX; Self::WORDS],
         };
+
+        // The counters after `newest` in its word are still to come.
         if let Some(word) = window.word_mut(newest / 64) {
             *word = u64::MAX >> (63 - newest % 64);
         }
@@ -51,6 +53,7 @@ impl Window {
         if counter == 0 || self.newest - counter >= Self::LEN {
             return Err(OpenError::TooOld);
         }
+
         let word = self
             .words
             .get(Self::index(counter / 64))
@@ -67,14 +70,16 @@ impl Window {
     #[inline]
     pub(super) fn mark(&mut self, counter: u64) {
         if counter > self.newest {
-            let (from, to) = (self.newest / 64, counter / 64);
-            for number in (from + 1..=to).take(Self::WORDS) {
+            // The words that the window moves over still have the bits of older counters.
+            let first_new_word = self.newest / 64 + 1;
+            for number in (first_new_word..=counter / 64).take(Self::WORDS) {
                 if let Some(word) = self.word_mut(number) {
                     *word = 0;
                 }
             }
             self.newest = counter;
         }
+
         if let Some(word) = self.word_mut(counter / 64) {
             *word |= 1 << (counter % 64);
         }
@@ -116,7 +121,9 @@ mod tests {
     #[test]
     fn a_jump_keeps_only_the_counters_within_the_window() {
         let mut window = Window::new();
-        (1..=20_000).for_each(|counter| window.mark(counter));
+        for counter in 1..=20_000 {
+            window.mark(counter);
+        }
         window.mark(u64::MAX);
         assert_eq!(window.check(u64::MAX - 1), Ok(()));
         assert_eq!(window.check(u64::MAX - Window::LEN + 1), Ok(()));

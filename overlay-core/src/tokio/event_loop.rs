@@ -96,6 +96,7 @@ impl EventLoop {
                 }
                 command = commands.recv() => match command {
                     Some(Command::Shutdown(done)) => {
+                        // Close the socket before the caller continues.
                         drop(self);
                         let _ = done.send(());
                         return;
@@ -122,6 +123,7 @@ impl EventLoop {
             }
             return;
         }
+
         let verdict = self
             .vtep
             .handle_datagram(Instant::now(), from, Ecn::NotEct, payload);
@@ -153,7 +155,8 @@ impl EventLoop {
                 stats.send_failures = self.io.send_failures;
                 let _ = done.send(stats);
             }
-            Command::Shutdown(done) => drop(done),
+            // `run` handles it, because it ends the loop.
+            Command::Shutdown(_) => {}
         }
     }
 }
@@ -207,6 +210,7 @@ impl Io {
             #[cfg(not(feature = "seal"))]
             Encapsulation::Encrypted(_) => return,
         }
+
         for vtep in outer.vteps {
             let to = SocketAddr::new(*vtep, self.remote_port);
             if self.socket.send_to(&self.datagram, to).await.is_err() {

@@ -87,11 +87,12 @@ impl Driver {
     pub async fn bind(bind: SocketAddr, remote_port: u16) -> io::Result<Self> {
         let socket = UdpSocket::bind(bind).await?;
         let addr = socket.local_addr()?;
+
         let (commands, received_commands) = mpsc::unbounded_channel();
         let (frames, received_frames) = mpsc::channel(QUEUE_LEN);
-        ::tokio::spawn(
-            EventLoop::new(socket, remote_port)?.run(received_commands, received_frames),
-        );
+        let event_loop = EventLoop::new(socket, remote_port)?;
+        ::tokio::spawn(event_loop.run(received_commands, received_frames));
+
         Ok(Self {
             commands,
             frames,
@@ -127,9 +128,10 @@ impl Driver {
     /// # Errors
     /// [`DriverError::Network`], [`DriverError::Stopped`].
     pub async fn set_network(&self, vni: Vni, network: Network) -> Result<(), DriverError> {
-        Ok(self
+        let result = self
             .call(|done| Command::SetNetwork(vni, Box::new(network), done))
-            .await??)
+            .await?;
+        result.map_err(DriverError::Network)
     }
 
     /// Calls [`Vtep::remove_network`](crate::Vtep::remove_network), and removes the network's keys.
@@ -151,9 +153,10 @@ impl Driver {
         active: crate::seal::KeyId,
         keys: std::collections::BTreeMap<crate::seal::KeyId, crate::seal::SealKey>,
     ) -> Result<(), DriverError> {
-        Ok(self
+        let result = self
             .call(|done| Command::SetKeys(vni, active, keys, done))
-            .await??)
+            .await?;
+        result.map_err(DriverError::Key)
     }
 
     /// Counters since the start.
@@ -174,12 +177,12 @@ impl Driver {
         &self,
         command: impl FnOnce(oneshot::Sender<R>) -> Command,
     ) -> Result<R, DriverError> {
+        let stopped = DriverError::Stopped { addr: self.addr };
         let (done, result) = oneshot::channel();
-        let closed = DriverError::Stopped { addr: self.addr };
-        self.commands
-            .send(command(done))
-            .map_err(|_| closed.clone())?;
-        result.await.map_err(|_| closed)
+        if self.commands.send(command(done)).is_err() {
+            return Err(stopped);
+        }
+        result.await.map_err(|_| stopped)
     }
 }
 

@@ -23,24 +23,25 @@ pub(super) fn decapsulate(outer: Ecn, frame: &mut [u8]) -> Result<(), DropReason
     let Some((header, packet)) = frame.split_first_chunk_mut::<{ EthernetHeader::LEN }>() else {
         return Ok(());
     };
+
     let [.., t0, t1] = *header;
     match (EtherType::from_be_bytes([t0, t1]), packet) {
         (EtherType::IPV4, [first, traffic_class, _, _, _, _, _, _, _, _, c0, c1, ..]) => {
             let inner = Ecn::from_traffic_class(*traffic_class);
             let new = inner.decapsulated(outer).ok_or(DropReason::Congestion)?;
             if new != inner {
-                let old_class = std::mem::replace(traffic_class, *traffic_class & !3 | new.bits());
-                let (old, new) = ([*first, old_class], [*first, *traffic_class]);
-                let checksum = u16::from_be_bytes([*c0, *c1]);
-                let checksum = Checksum::update_u16(
-                    checksum,
-                    u16::from_be_bytes(old),
-                    u16::from_be_bytes(new),
-                );
+                // The header checksum covers the traffic class as half of the first word.
+                let old_word = u16::from_be_bytes([*first, *traffic_class]);
+                *traffic_class = *traffic_class & !3 | new.bits();
+                let new_word = u16::from_be_bytes([*first, *traffic_class]);
+
+                let checksum =
+                    Checksum::update_u16(u16::from_be_bytes([*c0, *c1]), old_word, new_word);
                 [*c0, *c1] = checksum.to_be_bytes();
             }
         }
         (EtherType::IPV6, [_, second, ..]) => {
+            // The traffic class of IPv6 begins in the middle of the first byte.
             let inner = Ecn::from_traffic_class(*second >> 4);
             let new = inner.decapsulated(outer).ok_or(DropReason::Congestion)?;
             *second = *second & !0x30 | new.bits() << 4;

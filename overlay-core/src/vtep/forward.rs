@@ -1,7 +1,7 @@
 use std::{net::IpAddr, time::Instant};
 
 use super::{
-    ecn,
+    earliest, ecn,
     learned::Learned,
     neighbour,
     network::{Location, PortId},
@@ -53,9 +53,12 @@ impl<'a> Forwarder<'a, '_> {
         if let Some(source_guard) = sender.source_guard {
             source_guard.check(frame, &ethernet)?;
         }
+
+        // ARP requests and neighbour solicitations are answered here, so they need no flooding.
         if neighbour::reply(self.tables, self.reply, offload, &ethernet)? {
             return Ok(Verdict::Reply(self.reply.get()));
         }
+
         let destination = ethernet.header.destination;
         let outer = OuterHeaders {
             encapsulation: Encapsulation::new(self.vni, self.tables.encrypted),
@@ -66,6 +69,7 @@ impl<'a> Forwarder<'a, '_> {
         if destination.is_multicast() {
             return self.forward_multicast(sender.port, outer, offload, frame);
         }
+
         let Self { now, tables, .. } = self;
         let mtu = tables.mtu;
         let tables = &*tables;
@@ -77,32 +81,41 @@ impl<'a> Forwarder<'a, '_> {
             Some(LocationRef::Port(to)) if *to == sender.port => return Err(DropReason::Hairpin),
             None | Some(_) => {}
         }
+
         if let Some(mtu) = mtu {
             if path_mtu::is_exceeded(mtu, offload, frame)? {
+                // An ICMP error would be sent in the name of a destination that may not exist.
                 if location.is_none() {
                     return Err(DropReason::TooBig);
                 }
                 path_mtu::write_error(self.reply, sender.error_limit, now, mtu, frame)?;
                 return Ok(Verdict::Reply(self.reply.get()));
             }
-            self.stats.mss_clamped += u64::from(path_mtu::clamp_mss(mtu, offload, frame));
-        }
-        let vteps = match location {
-            Some(LocationRef::Port(to)) => {
-                return Ok(Verdict::Deliver {
-                    ports: Ports::one(to),
-                    frame,
-                });
+
+            if path_mtu::clamp_mss(mtu, offload, frame) {
+                self.stats.mss_clamped += 1;
             }
-            Some(LocationRef::Vtep(to)) => std::slice::from_ref(to),
-            None => tables.vteps(),
-        };
-        let outer = OuterHeaders { vteps, ..outer };
+        }
+
         Ok(match location {
-            Some(_) => Verdict::Send { outer, frame },
+            Some(LocationRef::Port(to)) => Verdict::Deliver {
+                ports: Ports::one(to),
+                frame,
+            },
+            Some(LocationRef::Vtep(to)) => Verdict::Send {
+                outer: OuterHeaders {
+                    vteps: std::slice::from_ref(to),
+                    ..outer
+                },
+                frame,
+            },
+            // The MAC addresses of all local ports are configured, so an unknown one is remote.
             None => Verdict::Flood {
                 ports: Ports::all(&[], None),
-                outer,
+                outer: OuterHeaders {
+                    vteps: tables.vteps(),
+                    ..outer
+                },
                 frame,
             },
         })
@@ -124,10 +137,14 @@ impl<'a> Forwarder<'a, '_> {
         {
             return Err(DropReason::TooBig);
         }
-        let (ports, vteps) = (Ports::all(tables.ports(), Some(port)), tables.vteps());
-        if vteps.is_empty() && ports.clone().next().is_none() {
+
+        let ports = Ports::all(tables.ports(), Some(port));
+        let vteps = tables.vteps();
+        let has_receiver = !vteps.is_empty() || ports.clone().next().is_some();
+        if !has_receiver {
             return Err(DropReason::Multicast);
         }
+
         Ok(Verdict::Flood {
             ports,
             outer: OuterHeaders { vteps, ..outer },
@@ -143,10 +160,12 @@ impl<'a> Forwarder<'a, '_> {
         ecn: Ecn,
         frame: &'a mut [u8],
     ) -> Result<Verdict<'a>, DropReason> {
+        // A dual-stack socket reports an IPv4 sender as an IPv4-mapped IPv6 address.
         let from = from.to_canonical();
         if !self.tables.has_vtep(from) {
             return Err(DropReason::UnknownVtep);
         }
+
         let EthernetHeader {
             destination,
             source,
@@ -157,11 +176,15 @@ impl<'a> Forwarder<'a, '_> {
             Some(Location::Vtep(_)) => {}
             None => self.learn(source, from),
         }
+
         ecn::decapsulate(ecn, frame)?;
+
         let Self {
             now, tables, stats, ..
         } = self;
         let tables: &'a Tables = tables;
+
+        // The sender has flooded the frame to all VTEPs, so it goes only to local ports.
         if destination.is_multicast() {
             if !tables.flood || tables.ports().is_empty() {
                 return Err(DropReason::Multicast);
@@ -171,13 +194,17 @@ impl<'a> Forwarder<'a, '_> {
                 frame,
             });
         }
-        if let Some(mtu) = tables.mtu {
-            stats.mss_clamped += u64::from(path_mtu::clamp_received_mss(mtu, frame));
-        }
-        match tables
-            .find(now, destination)
-            .ok_or(DropReason::UnknownDestination)?
+
+        if let Some(mtu) = tables.mtu
+            && path_mtu::clamp_received_mss(mtu, frame)
         {
+            stats.mss_clamped += 1;
+        }
+
+        let location = tables
+            .find(now, destination)
+            .ok_or(DropReason::UnknownDestination)?;
+        match location {
             LocationRef::Port(to) => Ok(Verdict::Deliver {
                 ports: Ports::one(to),
                 frame,
@@ -192,14 +219,12 @@ impl<'a> Forwarder<'a, '_> {
         let Some(table) = &mut self.tables.learned else {
             return;
         };
+
         match table.learn(self.now, mac, vtep) {
             Learned::Refreshed => {}
             Learned::New => {
                 self.stats.learned += 1;
-                *self.deadline = [*self.deadline, table.sweep_at()]
-                    .into_iter()
-                    .flatten()
-                    .min();
+                *self.deadline = earliest(*self.deadline, table.sweep_at());
             }
             Learned::Moved => self.stats.moved += 1,
             Learned::TableFull => self.stats.not_learned += 1,

@@ -44,6 +44,7 @@ impl LearnedTable {
     #[inline]
     pub(super) fn learn(&mut self, now: Instant, mac: MacAddr, vtep: IpAddr) -> Learned {
         let expires = now + self.config.ageing_time;
+
         if let Some(entry) = self.entries.get_mut(&mac) {
             let moved = entry.vtep != vtep && entry.expires > now;
             *entry = Entry { vtep, expires };
@@ -53,12 +54,15 @@ impl LearnedTable {
                 Learned::Refreshed
             };
         }
+
+        // Expired entries must not keep a new address out.
         if self.entries.len() >= self.config.max_entries {
             self.sweep(now);
             if self.entries.len() >= self.config.max_entries {
                 return Learned::TableFull;
             }
         }
+
         self.entries.insert(mac, Entry { vtep, expires });
         self.sweep_at.get_or_insert(expires);
         Learned::New
@@ -81,6 +85,8 @@ impl LearnedTable {
         self.entries = other.entries;
         self.sweep_at = other.sweep_at;
         self.entries.retain(|mac, entry| keep(*mac, entry.vtep));
+        // If the limit was lowered, a choice among the entries would depend on the hash order. So
+        // all are learned again.
         if self.entries.len() > self.config.max_entries {
             self.entries.clear();
         }
@@ -98,6 +104,7 @@ impl LearnedTable {
         if self.sweep_at.is_none_or(|at| at > now) {
             return;
         }
+
         let mut next: Option<Instant> = None;
         self.entries.retain(|_, entry| {
             let stays = entry.expires > now;
@@ -106,6 +113,7 @@ impl LearnedTable {
             }
             stays
         });
+
         // Limits the number of sweeps. `find` ignores entries that have expired in the meantime.
         self.sweep_at = next.map(|next| next.max(now + self.config.ageing_time / 16));
     }

@@ -41,11 +41,12 @@ fn reply_to_arp(
     if request.operation == ArpOperation::Reply {
         return Ok(false);
     }
-    let found = find(tables, request.target_ip.into(), sender)?;
-    if let Some(mac) = found {
-        buffer.write_arp(&request.reply(mac));
-    }
-    Ok(found.is_some())
+
+    let Some(mac) = find(tables, request.target_ip.into(), sender)? else {
+        return Ok(false);
+    };
+    buffer.write_arp(&request.reply(mac));
+    Ok(true)
 }
 
 fn reply_to_solicitation(
@@ -57,22 +58,24 @@ fn reply_to_solicitation(
     let Ok(packet) = Ipv6Packet::parse(ethernet.payload) else {
         return Ok(false);
     };
-    let solicitation = if offload.checksum.is_some() {
+
+    let parsed = if offload.checksum.is_some() {
         NeighbourSolicitation::parse_without_checksum(&packet)
     } else {
         NeighbourSolicitation::parse(&packet)
     };
-    let solicitation = match solicitation {
+    let solicitation = match parsed {
         Ok(solicitation) => solicitation,
         Err(NdpError::OtherMessage) => return Ok(false),
         Err(_) => return Err(DropReason::Malformed),
     };
+
     let sender = ethernet.header.source;
-    let found = find(tables, solicitation.target.into(), sender)?;
-    if let Some(mac) = found {
-        buffer.write_advertisement(&solicitation.reply(mac), sender);
-    }
-    Ok(found.is_some())
+    let Some(mac) = find(tables, solicitation.target.into(), sender)? else {
+        return Ok(false);
+    };
+    buffer.write_advertisement(&solicitation.reply(mac), sender);
+    Ok(true)
 }
 
 /// The MAC address of an IP address. `None`: it is unknown, and the request has to be flooded.
@@ -80,7 +83,7 @@ fn find(tables: &Tables, addr: IpAddr, sender: MacAddr) -> Result<Option<MacAddr
     match tables.neighbour(addr) {
         None if tables.floods_unknown() => Ok(None),
         None => Err(DropReason::UnknownNeighbour),
-        // No reply tells the sender that its address is free.
+        // Duplicate address detection: a reply would tell the sender that its address is taken.
         Some(mac) if mac == sender => Err(DropReason::OwnAddress),
         Some(mac) => Ok(Some(mac)),
     }

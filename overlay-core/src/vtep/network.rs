@@ -53,7 +53,8 @@ pub struct Network {
     /// VTEPs of other nodes that take part in the network, including those without a forwarding
     /// entry.
     pub vteps: BTreeSet<IpAddr>,
-    /// The location of each MAC address. A port may have several MAC addresses.
+    /// The forwarding database (FDB): the location of each MAC address. A port may have several MAC
+    /// addresses.
     pub forwarding_table: BTreeMap<MacAddr, Location>,
     /// The MAC address of each IP address. ARP requests and neighbour solicitations are answered
     /// from it.
@@ -92,6 +93,7 @@ impl Network {
         addresses: impl IntoIterator<Item = IpAddr>,
     ) {
         self.forwarding_table.insert(mac, Location::Port(port));
+
         let allowed = self.allowed_sources.entry(port).or_default();
         for address in addresses {
             allowed.insert(address);

@@ -24,10 +24,12 @@ pub(super) struct ErrorLimit {
 impl ErrorLimit {
     /// Whether one more error may be sent now.
     fn allow(&mut self, now: Instant) -> bool {
+        // Each error moves `full_at` one interval into the future, as in a token bucket.
         let full_at = self.full_at.map_or(now, |full_at| full_at.max(now));
         if full_at.duration_since(now) > ERROR_INTERVAL * (ERROR_BURST - 1) {
             return false;
         }
+
         self.full_at = Some(full_at + ERROR_INTERVAL);
         true
     }
@@ -43,9 +45,12 @@ pub(super) fn is_exceeded(mtu: u16, offload: Offload, frame: &[u8]) -> Result<bo
     let Some(segmentation) = offload.segmentation else {
         return Ok(true);
     };
+
+    // A super-frame may be larger than the MTU as long as each of its segments fits.
     let layout = Layout::parse(frame).map_err(|_| DropReason::Malformed)?;
-    let headers = layout.payload - EthernetHeader::LEN;
-    Ok((headers + usize::from(segmentation.size)).min(len) > usize::from(mtu))
+    let headers_len = layout.payload - EthernetHeader::LEN;
+    let segment_len = (headers_len + usize::from(segmentation.size)).min(len);
+    Ok(segment_len > usize::from(mtu))
 }
 
 /// Writes the ICMP error for the sender of a packet that is too big.
@@ -66,34 +71,31 @@ pub(super) fn write_error(
             if !permits_error_v4(&packet) || !limit.allow(now) {
                 return Err(DropReason::TooBig);
             }
-            let (source, destination) = (packet.header.destination, packet.header.source);
-            buffer.write_fragmentation_needed(
-                &FragmentationNeeded {
-                    source,
-                    destination,
-                    mtu,
-                },
-                &ethernet,
-            );
+
+            let message = FragmentationNeeded {
+                source: packet.header.destination,
+                destination: packet.header.source,
+                mtu,
+            };
+            buffer.write_fragmentation_needed(&message, &ethernet);
         }
         EtherType::IPV6 => {
             let packet = Ipv6Packet::parse(ethernet.payload).map_err(|_| DropReason::Malformed)?;
             let layout = Layout::parse(frame).map_err(|_| DropReason::Malformed)?;
-            let icmp_type = frame
-                .get(layout.transport)
-                .filter(|_| layout.protocol == protocol::ICMPV6);
-            if !permits_error_v6(&packet, icmp_type.copied()) || !limit.allow(now) {
+            let icmp_type = match layout.protocol {
+                protocol::ICMPV6 => frame.get(layout.transport).copied(),
+                _ => None,
+            };
+            if !permits_error_v6(&packet, icmp_type) || !limit.allow(now) {
                 return Err(DropReason::TooBig);
             }
-            let (source, destination) = (packet.header.destination, packet.header.source);
-            buffer.write_packet_too_big(
-                &PacketTooBig {
-                    source,
-                    destination,
-                    mtu: mtu.into(),
-                },
-                &ethernet,
-            );
+
+            let message = PacketTooBig {
+                source: packet.header.destination,
+                destination: packet.header.source,
+                mtu: mtu.into(),
+            };
+            buffer.write_packet_too_big(&message, &ethernet);
         }
         _ => return Err(DropReason::TooBig),
     }
@@ -129,16 +131,19 @@ pub(super) fn clamp_received_mss(mtu: u16, frame: &mut [u8]) -> bool {
 fn syn_headers_len(frame: &[u8]) -> Option<u16> {
     let (ethernet, packet) = frame.split_first_chunk::<{ EthernetHeader::LEN }>()?;
     let [.., t0, t1] = *ethernet;
+
+    // The flags are byte 13 of the TCP header.
     let (flags, headers_len) = match EtherType::from_be_bytes([t0, t1]) {
-        EtherType::IPV4 if packet.get(9) == Some(&protocol::TCP) => (
-            packet.get(usize::from(packet.first()? & 0x0f) * 4 + 13)?,
-            MIN_HEADERS_V4,
-        ),
+        EtherType::IPV4 if packet.get(9) == Some(&protocol::TCP) => {
+            let ip_header_len = usize::from(packet.first()? & 0x0f) * 4;
+            (packet.get(ip_header_len + 13)?, MIN_HEADERS_V4)
+        }
         EtherType::IPV6 if packet.get(6) == Some(&protocol::TCP) => {
             (packet.get(Ipv6Header::LEN + 13)?, MIN_HEADERS_V6)
         }
         _ => return None,
     };
+
     TcpFlags::new(*flags)
         .contains(TcpFlags::SYN)
         .then_some(headers_len)
@@ -147,17 +152,22 @@ fn syn_headers_len(frame: &[u8]) -> Option<u16> {
 /// An [`Offload`] with the frame's TCP checksum, if that covers only the pseudo header.
 #[cold]
 fn partial_checksum(frame: &[u8]) -> Option<Offload> {
-    let layout = Layout::parse(frame)
-        .ok()
-        .filter(|layout| layout.protocol == protocol::TCP)?;
+    let layout = Layout::parse(frame).ok()?;
+    if layout.protocol != protocol::TCP {
+        return None;
+    }
+
     let segment = frame.get(layout.transport..layout.end)?;
     let pseudo_header = layout
         .pseudo_header(frame)
         .add_u16(u16::try_from(segment.len()).ok()?);
     let field = u16::from_be_bytes(*segment.get(16..)?.first_chunk()?);
+
+    // A complete checksum can be equal to the sum of the pseudo header by chance.
     if pseudo_header.add_bytes(segment).is_valid() || field != pseudo_header.sum() {
         return None;
     }
+
     let start = u16::try_from(layout.transport).ok()?;
     Some(Offload {
         checksum: Some(PartialChecksum { start, offset: 16 }),
@@ -175,6 +185,7 @@ fn permits_error_v4(packet: &Ipv4Packet<'_>) -> bool {
             .payload
             .first()
             .is_none_or(|icmp_type| ICMP_ERRORS.contains(icmp_type));
+
     header.dont_fragment
         && header.fragment_offset == 0
         && !is_icmp_error

@@ -73,10 +73,9 @@ impl ReplyBuffer {
         frame: &EthernetFrame<'_>,
     ) {
         let payload = self.begin(&reversed(frame), FragmentationNeeded::MAX_LEN);
-        let len = payload
-            .first_chunk_mut()
-            .map_or(0, |buffer| message.emit(frame.payload, buffer));
-        self.len = EthernetHeader::LEN + len;
+        if let Some(buffer) = payload.first_chunk_mut() {
+            self.len = EthernetHeader::LEN + message.emit(frame.payload, buffer);
+        }
     }
 
     /// Writes an ICMPv6 error about `frame` to its sender.
@@ -86,10 +85,9 @@ impl ReplyBuffer {
         frame: &EthernetFrame<'_>,
     ) {
         let payload = self.begin(&reversed(frame), PacketTooBig::MAX_LEN);
-        let len = payload
-            .first_chunk_mut()
-            .map_or(0, |buffer| message.emit(frame.payload, buffer));
-        self.len = EthernetHeader::LEN + len;
+        if let Some(buffer) = payload.first_chunk_mut() {
+            self.len = EthernetHeader::LEN + message.emit(frame.payload, buffer);
+        }
     }
 
     /// Writes the Ethernet header and returns the buffer for the payload.

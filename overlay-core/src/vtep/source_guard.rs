@@ -18,13 +18,16 @@ pub(super) struct SourceGuard {
 
 impl SourceGuard {
     pub(super) fn new(allowed: &BTreeSet<IpAddr>) -> Self {
-        let (mut v4, mut v6) = (BTreeSet::new(), BTreeSet::new());
+        let mut v4 = BTreeSet::new();
+        let mut v6 = BTreeSet::new();
         for addr in allowed {
             match addr.to_canonical() {
                 IpAddr::V4(addr) => v4.insert(addr),
                 IpAddr::V6(addr) => v6.insert(addr),
             };
         }
+
+        // The sets sort the addresses for the binary search.
         Self {
             v4: v4.into_iter().collect(),
             v6: v6.into_iter().collect(),
@@ -48,6 +51,7 @@ impl SourceGuard {
 
     fn check_arp(&self, packet: &[u8]) -> Result<(), DropReason> {
         let arp = ArpPacket::parse(packet).map_err(|_| DropReason::Malformed)?;
+
         // An ARP probe (RFC 5227) has no source address.
         let is_probe = arp.operation == ArpOperation::Request && arp.sender_ip.is_unspecified();
         if is_probe || self.allows_v4(arp.sender_ip) {
@@ -64,7 +68,8 @@ impl SourceGuard {
             .and_then(<[u8]>::first_chunk::<4>)
             .ok_or(DropReason::Malformed)?;
         let source = Ipv4Addr::from(*source);
-        if self.allows_v4(source) || source.is_unspecified() && needs_no_source(packet) {
+
+        if self.allows_v4(source) || (source.is_unspecified() && needs_no_source(packet)) {
             Ok(())
         } else {
             Err(DropReason::SpoofedIp)
@@ -73,36 +78,39 @@ impl SourceGuard {
 
     #[inline]
     fn check_ipv6(&self, frame: &[u8], ethernet: &EthernetFrame<'_>) -> Result<(), DropReason> {
-        let (packet, mac) = (ethernet.payload, ethernet.header.source);
+        let packet = ethernet.payload;
+        let mac = ethernet.header.source;
         let source = packet
             .get(8..)
             .and_then(<[u8]>::first_chunk::<16>)
             .ok_or(DropReason::Malformed)?;
         let source = Ipv6Addr::from(*source);
         let is_allowed = self.allows_v6(source, mac);
-        if is_allowed
-            && packet
-                .get(6)
-                .is_some_and(|next| matches!(*next, protocol::TCP | protocol::UDP))
-        {
+
+        // Most packets are TCP or UDP, and need no further parsing.
+        if is_allowed && matches!(packet.get(6), Some(&(protocol::TCP | protocol::UDP))) {
             return Ok(());
         }
+
+        // Neighbour discovery can be hidden behind extension headers.
         let layout = Layout::parse(frame).map_err(|_| DropReason::Malformed)?;
         let is_icmp =
             layout.protocol == protocol::ICMPV6 && layout.fragmentation != Fragmentation::Later;
-        let message = frame
-            .get(layout.transport..layout.end)
-            .filter(|_| is_icmp)
-            .unwrap_or_default();
+        let message = if is_icmp {
+            frame.get(layout.transport..layout.end).unwrap_or_default()
+        } else {
+            &[]
+        };
         let target = message.get(8..).and_then(<[u8]>::first_chunk::<16>);
         let is_allowed_target =
             target.is_some_and(|target| self.allows_v6(Ipv6Addr::from(*target), mac));
+
         let passes = match message.first().copied().unwrap_or(0) {
             // Ports have no routers behind them (RFC 6105).
             ROUTER_ADVERTISEMENT | REDIRECT => false,
             NEIGHBOUR_ADVERTISEMENT => is_allowed && is_allowed_target,
             // Without a source address: duplicate address detection.
-            NEIGHBOUR_SOLICITATION => is_allowed || source.is_unspecified() && is_allowed_target,
+            NEIGHBOUR_SOLICITATION => is_allowed || (source.is_unspecified() && is_allowed_target),
             ROUTER_SOLICITATION | MLD_REPORT | MLD_DONE | MLD_REPORT_V2 => {
                 is_allowed || source.is_unspecified()
             }
@@ -130,24 +138,8 @@ impl SourceGuard {
 /// [RFC 4291 appendix A]: https://www.rfc-editor.org/rfc/rfc4291#appendix-A
 fn link_local(mac: MacAddr) -> Ipv6Addr {
     let [a, b, c, d, e, f] = mac.octets();
-    Ipv6Addr::from([
-        0xfe,
-        0x80,
-        0,
-        0,
-        0,
-        0,
-        0,
-        0,
-        a ^ 2,
-        b,
-        c,
-        0xff,
-        0xfe,
-        d,
-        e,
-        f,
-    ])
+    let interface_id = u64::from_be_bytes([a ^ 2, b, c, 0xff, 0xfe, d, e, f]);
+    Ipv6Addr::from_bits(0xfe80 << 112 | u128::from(interface_id))
 }
 
 /// Whether an IPv4 packet is valid without a source address: DHCP requests, and IGMP reports (RFC
@@ -160,6 +152,7 @@ fn needs_no_source(packet: &[u8]) -> bool {
         .get(usize::from(first & 0x0f) * 4..)
         .unwrap_or_default();
     let is_fragment = u16::from_be_bytes([*f0, *f1]) & 0x3fff != 0;
+
     match *next {
         protocol::IGMP => true,
         protocol::UDP => !is_fragment && transport.starts_with(&DHCP_PORTS),

@@ -10,9 +10,12 @@ pub(super) fn source_port(frame: &EthernetFrame<'_>) -> u16 {
         EtherType::IPV6 => (packet.get(8..40), ipv6_ports(packet)),
         _ => (None, None),
     };
+
+    // A frame without an IP header is hashed by its MAC addresses.
     let [.., s2, s3, s4, s5] = frame.header.source.octets();
     let [.., d2, d3, d4, d5] = frame.header.destination.octets();
     let mac_addresses = [s2, s3, s4, s5, d2, d3, d4, d5];
+
     let mut hash = 0;
     for word in addresses.unwrap_or(&mac_addresses).as_chunks().0 {
         hash = mix(hash ^ u64::from_be_bytes(*word));
@@ -21,6 +24,8 @@ pub(super) fn source_port(frame: &EthernetFrame<'_>) -> u16 {
         .and_then(|ports| ports.first_chunk())
         .map_or(0, |ports| u32::from_be_bytes(*ports));
     hash = mix(hash ^ u64::from(ports));
+
+    // The upper bits are mixed best.
     let [a, b, ..] = hash.to_be_bytes();
     u16::from_be_bytes([a, b]) | 0xc000
 }
@@ -41,10 +46,11 @@ fn ipv4_ports(packet: &[u8]) -> Option<&[u8]> {
 }
 
 fn ipv6_ports(packet: &[u8]) -> Option<&[u8]> {
-    packet
-        .get(6)
-        .filter(|next| has_ports(**next))
-        .and_then(|_| packet.get(40..44))
+    if has_ports(*packet.get(6)?) {
+        packet.get(40..44)
+    } else {
+        None
+    }
 }
 
 const fn has_ports(next: u8) -> bool {

@@ -48,9 +48,13 @@ impl Tables {
         {
             return Err(NetworkError::NotUnicast { mac: *mac });
         }
-        if let Some(mtu) = network.mtu.filter(|mtu| *mtu < MIN_MTU) {
+        if let Some(mtu) = network.mtu
+            && mtu < MIN_MTU
+        {
             return Err(NetworkError::MtuTooSmall { mtu });
         }
+
+        // The sets remove duplicates, and sort the VTEPs for the binary search in `has_vtep`.
         let mut ports = BTreeSet::new();
         let mut vteps: BTreeSet<IpAddr> = network.vteps.iter().map(IpAddr::to_canonical).collect();
         let mut forwarding_table =
@@ -69,6 +73,7 @@ impl Tables {
             };
             forwarding_table.insert(mac, location);
         }
+
         Ok(Self {
             forwarding_table,
             neighbours: network.neighbours.into_iter().collect(),
@@ -84,6 +89,7 @@ impl Tables {
     /// Takes over the learned entries of the network's previous tables, except those that
     /// contradict the new configuration.
     pub(super) fn inherit(&mut self, previous: Self) {
+        // Taken out for a moment, because the closure borrows the other tables.
         let mut learned = self.learned.take();
         if let (Some(learned), Some(previous)) = (&mut learned, previous.learned) {
             learned.inherit(previous, |mac, vtep| {

@@ -87,7 +87,9 @@ impl ArpPacket {
         let [h0, h1, p0, p1, hardware_len, protocol_len, o0, o1,
             s0, s1, s2, s3, s4, s5, sa, sb, sc, sd,
             t0, t1, t2, t3, t4, t5, ta, tb, tc, td] = *packet;
-        let (hardware, protocol) = (u16::from_be_bytes([h0, h1]), u16::from_be_bytes([p0, p1]));
+
+        let hardware = u16::from_be_bytes([h0, h1]);
+        let protocol = u16::from_be_bytes([p0, p1]);
         if hardware != ETHERNET || protocol != IPV4 {
             return Err(ArpError::OtherNetwork { hardware, protocol });
         }
@@ -102,6 +104,7 @@ impl ArpPacket {
             2 => ArpOperation::Reply,
             operation => return Err(ArpError::Operation { operation }),
         };
+
         Ok(Self {
             operation,
             sender_mac: MacAddr::new([s0, s1, s2, s3, s4, s5]),
@@ -123,6 +126,7 @@ impl ArpPacket {
         let [sa, sb, sc, sd] = self.sender_ip.octets();
         let [t0, t1, t2, t3, t4, t5] = self.target_mac.octets();
         let [ta, tb, tc, td] = self.target_ip.octets();
+
         #[rustfmt::skip]
         let packet = [h0, h1, p0, p1, 6, 4, 0, operation,
             s0, s1, s2, s3, s4, s5, sa, sb, sc, sd,

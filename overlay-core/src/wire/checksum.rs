@@ -30,6 +30,7 @@ impl Checksum {
         let (blocks, rest) = bytes.as_chunks::<64>();
         let (words, rest) = rest.as_chunks::<4>();
         let (pairs, last) = rest.as_chunks::<2>();
+
         let mut sum = if blocks.is_empty() {
             0
         } else {
@@ -47,6 +48,7 @@ impl Checksum {
             .iter()
             .map(|byte| u64::from(u16::from_ne_bytes([*byte, 0])))
             .sum::<u64>();
+
         self.add(sum)
     }
 
@@ -163,7 +165,8 @@ impl Checksum {
 /// compilers turn these loops into vector instructions. `all = lower + upper · 2³²` also holds when
 /// `all` wraps around.
 fn sum_of_blocks(blocks: &[[u8; 64]]) -> u64 {
-    let (mut all, mut upper) = ([0u64; 8], [0u64; 8]);
+    let mut all = [0u64; 8];
+    let mut upper = [0u64; 8];
     for block in blocks {
         let (words, _) = block.as_chunks::<8>();
         for ((all, upper), word) in all.iter_mut().zip(&mut upper).zip(words) {
@@ -172,6 +175,7 @@ fn sum_of_blocks(blocks: &[[u8; 64]]) -> u64 {
             *upper += word >> 32;
         }
     }
+
     let upper = upper.iter().sum::<u64>();
     let all = all.iter().fold(0u64, |sum, lane| sum.wrapping_add(*lane));
     all.wrapping_sub(upper << 32) + upper

@@ -124,10 +124,12 @@ impl<'a> EthernetFrame<'a> {
             return Err(EthernetError::Truncated { len: frame.len() });
         };
         let [d0, d1, d2, d3, d4, d5, s0, s1, s2, s3, s4, s5, t0, t1] = *header;
+
         let source = MacAddr::new([s0, s1, s2, s3, s4, s5]);
         if !source.is_unicast() {
             return Err(EthernetError::Source { source_mac: source });
         }
+
         let destination = MacAddr::new([d0, d1, d2, d3, d4, d5]);
         let ethertype = EtherType::from_be_bytes([t0, t1]);
         Ok(Self {

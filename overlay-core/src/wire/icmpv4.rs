@@ -58,6 +58,7 @@ impl FragmentationNeeded {
         if packet.header.protocol != protocol::ICMP || packet.header.is_fragment() {
             return Err(Icmpv4Error::OtherMessage);
         }
+
         let truncated = Icmpv4Error::Truncated {
             len: packet.payload.len(),
         };
@@ -69,15 +70,13 @@ impl FragmentationNeeded {
         if !Checksum::new().add_bytes(packet.payload).is_valid() {
             return Err(Icmpv4Error::Checksum);
         }
-        let (source, destination) = (packet.header.source, packet.header.destination);
-        Ok((
-            Self {
-                source,
-                destination,
-                mtu: u16::from_be_bytes([*m0, *m1]),
-            },
-            quoted,
-        ))
+
+        let message = Self {
+            source: packet.header.source,
+            destination: packet.header.destination,
+            mtu: u16::from_be_bytes([*m0, *m1]),
+        };
+        Ok((message, quoted))
     }
 
     /// Writes the error about `packet`, and returns its length. Quotes as much of the packet as
@@ -86,6 +85,7 @@ impl FragmentationNeeded {
         let quoted = packet
             .get(..Self::MAX_LEN - Self::HEADER_LEN)
             .unwrap_or(packet);
+
         let header = Ipv4Header {
             // Internetwork control (RFC 1812 §4.3.2.5).
             traffic_class: 0xc0,
@@ -99,6 +99,7 @@ impl FragmentationNeeded {
             source: self.source,
             destination: self.destination,
         };
+
         let [m0, m1] = self.mtu.to_be_bytes();
         let mut message = [3, 4, 0, 0, 0, 0, m0, m1];
         let checksum = Checksum::new()
@@ -106,11 +107,12 @@ impl FragmentationNeeded {
             .add_bytes(quoted)
             .finish();
         [message[2], message[3]] = checksum.to_be_bytes();
+
         if let Some((first, rest)) = buffer.split_first_chunk_mut::<{ Ipv4Header::LEN }>() {
             header.emit(first);
-            rest.iter_mut()
-                .zip(message.iter().chain(quoted))
-                .for_each(|(to, from)| *to = *from);
+            for (to, from) in rest.iter_mut().zip(message.iter().chain(quoted)) {
+                *to = *from;
+            }
         }
         Self::HEADER_LEN + quoted.len()
     }

@@ -58,6 +58,7 @@ impl PacketTooBig {
         if header.next_header != protocol::ICMPV6 {
             return Err(Icmpv6Error::OtherMessage);
         }
+
         let truncated = Icmpv6Error::Truncated {
             len: packet.payload.len(),
         };
@@ -67,11 +68,11 @@ impl PacketTooBig {
         if *kind != 2 {
             return Err(Icmpv6Error::OtherMessage);
         }
-        let (source, destination) = (header.source, header.destination);
+
         let sum = Checksum::new()
             .add_pseudo_header(
-                source.into(),
-                destination.into(),
+                header.source.into(),
+                header.destination.into(),
                 protocol::ICMPV6,
                 header.payload_len,
             )
@@ -79,14 +80,13 @@ impl PacketTooBig {
         if !sum.is_valid() {
             return Err(Icmpv6Error::Checksum);
         }
-        Ok((
-            Self {
-                source,
-                destination,
-                mtu: u32::from_be_bytes([*m0, *m1, *m2, *m3]),
-            },
-            quoted,
-        ))
+
+        let message = Self {
+            source: header.source,
+            destination: header.destination,
+            mtu: u32::from_be_bytes([*m0, *m1, *m2, *m3]),
+        };
+        Ok((message, quoted))
     }
 
     /// Writes the error about `packet`, and returns its length. Quotes as much of the packet as
@@ -95,6 +95,7 @@ impl PacketTooBig {
         let quoted = packet
             .get(..Self::MAX_LEN - Self::HEADER_LEN)
             .unwrap_or(packet);
+
         let payload_len = u16::try_from(quoted.len() + 8).unwrap_or(u16::MAX);
         let header = Ipv6Header {
             traffic_class: 0,
@@ -105,6 +106,7 @@ impl PacketTooBig {
             source: self.source,
             destination: self.destination,
         };
+
         let [m0, m1, m2, m3] = self.mtu.to_be_bytes();
         let mut message = [2, 0, 0, 0, m0, m1, m2, m3];
         let checksum = Checksum::new()
@@ -118,11 +120,12 @@ impl PacketTooBig {
             .add_bytes(quoted)
             .finish();
         [message[2], message[3]] = checksum.to_be_bytes();
+
         if let Some((first, rest)) = buffer.split_first_chunk_mut::<{ Ipv6Header::LEN }>() {
             header.emit(first);
-            rest.iter_mut()
-                .zip(message.iter().chain(quoted))
-                .for_each(|(to, from)| *to = *from);
+            for (to, from) in rest.iter_mut().zip(message.iter().chain(quoted)) {
+                *to = *from;
+            }
         }
         Self::HEADER_LEN + quoted.len()
     }

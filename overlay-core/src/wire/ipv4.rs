@@ -94,6 +94,7 @@ impl Ipv4Header {
         let [f0, f1] = (flags | self.fragment_offset & OFFSET_MASK).to_be_bytes();
         let [sa, sb, sc, sd] = self.source.octets();
         let [da, db, dc, dd] = self.destination.octets();
+
         #[rustfmt::skip]
         let mut header = [0x45, self.traffic_class, l0, l1, i0, i1, f0, f1,
             self.ttl, self.protocol, 0, 0, sa, sb, sc, sd, da, db, dc, dd];
@@ -129,6 +130,7 @@ impl<'a> Ipv4Packet<'a> {
                 version: first >> 4,
             });
         }
+
         let header_len = usize::from(first & 0x0f) * 4;
         let total = u16::from_be_bytes([l0, l1]);
         let total_len = usize::from(total);
@@ -138,6 +140,8 @@ impl<'a> Ipv4Packet<'a> {
                 total_len,
             });
         }
+
+        // Ethernet pads short frames, so there can be bytes after the total length.
         let Some((whole_header, payload)) = bytes
             .get(..total_len)
             .and_then(|packet| packet.split_at_checked(header_len))
@@ -147,17 +151,16 @@ impl<'a> Ipv4Packet<'a> {
                 len: bytes.len(),
             });
         };
+
         let options = whole_header.get(Ipv4Header::LEN..).unwrap_or_default();
-        let sum = Checksum::new().add_bytes(header);
-        if !(if options.is_empty() {
-            sum
-        } else {
-            sum.add_bytes(options)
-        })
-        .is_valid()
-        {
+        let mut sum = Checksum::new().add_bytes(header);
+        if !options.is_empty() {
+            sum = sum.add_bytes(options);
+        }
+        if !sum.is_valid() {
             return Err(Ipv4Error::Checksum);
         }
+
         let fragment = u16::from_be_bytes([f0, f1]);
         let header = Ipv4Header {
             traffic_class,

@@ -68,6 +68,7 @@ impl Ipv6Header {
             6 << 28 | u32::from(self.traffic_class) << 20 | self.flow_label & FLOW_LABEL_MASK;
         let [l0, l1] = self.payload_len.to_be_bytes();
         let [a, b, c, d] = first.to_be_bytes();
+
         let (fixed, addresses) = buffer.split_at_mut(8);
         fixed.copy_from_slice(&[a, b, c, d, l0, l1, self.next_header, self.hop_limit]);
         let (source, destination) = addresses.split_at_mut(16);
@@ -90,10 +91,12 @@ impl<'a> Ipv6Packet<'a> {
         let (fixed, rest) = bytes.split_first_chunk::<8>().ok_or(truncated)?;
         let (source, rest) = rest.split_first_chunk::<16>().ok_or(truncated)?;
         let (destination, rest) = rest.split_first_chunk::<16>().ok_or(truncated)?;
+
         let [a, b, c, d, l0, l1, next_header, hop_limit] = *fixed;
         if a >> 4 != 6 {
             return Err(Ipv6Error::Version { version: a >> 4 });
         }
+
         let payload_len = u16::from_be_bytes([l0, l1]);
         let len = usize::from(payload_len);
         let Some(payload) = rest.get(..len) else {
@@ -102,6 +105,7 @@ impl<'a> Ipv6Packet<'a> {
                 len: bytes.len(),
             });
         };
+
         let header = Ipv6Header {
             traffic_class: a << 4 | b >> 4,
             flow_label: u32::from_be_bytes([a, b, c, d]) & FLOW_LABEL_MASK,

@@ -167,25 +167,30 @@ impl Layout {
     /// As [`is_plain`](Self::is_plain), and a UDP datagram fills its IP packet.
     #[inline]
     pub(crate) fn is_plain_in(&self, frame: &[u8]) -> bool {
-        self.is_plain()
-            && (self.protocol != protocol::UDP || {
-                let len = frame
-                    .get(self.transport + 4..)
-                    .and_then(<[u8]>::first_chunk);
-                len.map(|len| usize::from(u16::from_be_bytes(*len)))
-                    == Some(self.end - self.transport)
-            })
+        if !self.is_plain() {
+            return false;
+        }
+        if self.protocol != protocol::UDP {
+            return true;
+        }
+
+        let Some(len) = frame
+            .get(self.transport + 4..)
+            .and_then(<[u8]>::first_chunk)
+        else {
+            return false;
+        };
+        usize::from(u16::from_be_bytes(*len)) == self.end - self.transport
     }
 
     #[inline]
     fn of_ipv4(bytes: &[u8]) -> Result<Self, LayoutError> {
         let packet = Ipv4Packet::parse(bytes)?;
-        let (protocol, transport) = (
-            packet.header.protocol,
-            EthernetHeader::LEN + Ipv4Header::LEN + packet.options.len(),
-        );
+        let protocol = packet.header.protocol;
+        let transport = EthernetHeader::LEN + Ipv4Header::LEN + packet.options.len();
         let fragmentation =
             fragmentation(packet.header.fragment_offset, packet.header.more_fragments);
+
         Ok(Self {
             transport,
             payload: transport + transport_len(protocol, fragmentation, packet.payload)?,
@@ -203,6 +208,7 @@ impl Layout {
         if let HOP_BY_HOP | ROUTING | FRAGMENT | DESTINATION = protocol {
             return Self::of_extended(protocol, packet.payload);
         }
+
         let transport = EthernetHeader::LEN + Ipv6Header::LEN;
         Ok(Self {
             transport,
@@ -218,12 +224,17 @@ impl Layout {
     /// §4](https://www.rfc-editor.org/rfc/rfc8200#section-4)).
     #[cold]
     fn of_extended(mut protocol: u8, bytes: &[u8]) -> Result<Self, LayoutError> {
-        let (mut rest, mut fragmentation) = (bytes, Fragmentation::None);
+        let mut rest = bytes;
+        let mut fragmentation = Fragmentation::None;
+
         for _ in 0..=MAX_EXTENSIONS {
             let invalid = LayoutError::Extension {
                 next_header: protocol,
                 len: rest.len(),
             };
+
+            // The length of the next extension header; `None` after the last one. A later fragment
+            // continues with payload, whatever protocol its header names.
             let len = match (protocol, rest) {
                 _ if fragmentation == Fragmentation::Later => None,
                 (FRAGMENT, [_, _, a, b, ..]) => {
@@ -237,6 +248,7 @@ impl Layout {
                 (HOP_BY_HOP | ROUTING | FRAGMENT | DESTINATION, _) => return Err(invalid),
                 _ => None,
             };
+
             let Some(len) = len else {
                 let end = EthernetHeader::LEN + Ipv6Header::LEN + bytes.len();
                 let transport = end - rest.len();
@@ -250,12 +262,14 @@ impl Layout {
                     fragmentation,
                 });
             };
+
             let Some((extension, behind)) = rest.split_at_checked(len) else {
                 return Err(invalid);
             };
             protocol = extension.first().copied().unwrap_or_default();
             rest = behind;
         }
+
         Err(LayoutError::Extension {
             next_header: protocol,
             len: rest.len(),
@@ -283,11 +297,13 @@ fn transport_len(
                 }
                 .into());
             };
+
             let len = u16::from_be_bytes([a, b]);
             let want = usize::from(len);
             if want < UdpHeader::LEN {
                 return Err(UdpError::Length { len }.into());
             }
+            // In a first fragment the length is that of the whole datagram.
             if want > bytes.len() && matches!(fragmentation, Fragmentation::None) {
                 return Err(UdpError::Truncated {
                     want,

@@ -88,14 +88,11 @@ impl NeighbourSolicitation {
     /// [`NdpError::OtherMessage`] for other packets, another variant for an invalid message.
     pub fn parse(packet: &Ipv6Packet<'_>) -> Result<Self, NdpError> {
         let message = Self::parse_without_checksum(packet)?;
-        let (source, destination) = (
-            packet.header.source.into(),
-            packet.header.destination.into(),
-        );
+
         let sum = Checksum::new()
             .add_pseudo_header(
-                source,
-                destination,
+                packet.header.source.into(),
+                packet.header.destination.into(),
                 protocol::ICMPV6,
                 packet.header.payload_len,
             )
@@ -116,6 +113,7 @@ impl NeighbourSolicitation {
         if header.next_header != protocol::ICMPV6 || packet.payload.first() != Some(&135) {
             return Err(NdpError::OtherMessage);
         }
+
         let truncated = NdpError::Truncated {
             len: packet.payload.len(),
         };
@@ -125,6 +123,7 @@ impl NeighbourSolicitation {
         if code != 0 {
             return Err(NdpError::OtherMessage);
         }
+
         if header.hop_limit != 255 {
             return Err(NdpError::HopLimit {
                 hop_limit: header.hop_limit,
@@ -134,6 +133,7 @@ impl NeighbourSolicitation {
         if target.is_multicast() {
             return Err(NdpError::Target { target });
         }
+
         Ok(Self {
             source: header.source,
             target,
@@ -172,6 +172,7 @@ impl NeighbourAdvertisement {
             source: self.target,
             destination: self.destination,
         };
+
         // "Override" replaces the address in the receiver's neighbour cache at once.
         let flags = if self.destination.is_multicast() {
             OVERRIDE
@@ -185,6 +186,7 @@ impl NeighbourAdvertisement {
         target.copy_from_slice(&self.target.octets());
         let [m0, m1, m2, m3, m4, m5] = self.mac.octets();
         option.copy_from_slice(&[2, 1, m0, m1, m2, m3, m4, m5]);
+
         let checksum = Checksum::new()
             .add_pseudo_header(
                 self.target.into(),
@@ -195,6 +197,7 @@ impl NeighbourAdvertisement {
             .add_bytes(&message)
             .finish();
         [message[2], message[3]] = checksum.to_be_bytes();
+
         if let Some((first, rest)) = buffer.split_first_chunk_mut::<{ Ipv6Header::LEN }>() {
             header.emit(first);
             rest.copy_from_slice(&message);

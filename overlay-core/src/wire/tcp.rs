@@ -123,10 +123,12 @@ impl TcpHeader {
         } else {
             self.options_len
         };
+        // The data offset counts words of four bytes; the fixed header has five.
         let offset = (5 + options_len / 4) << 4;
         let [w0, w1] = self.window.to_be_bytes();
         let [c0, c1] = self.checksum.to_be_bytes();
         let [u0, u1] = self.urgent.to_be_bytes();
+
         #[rustfmt::skip]
         let header = [s0, s1, d0, d1, n0, n1, n2, n3, a0, a1, a2, a3,
             offset, self.flags.0, w0, w1, c0, c1, u0, u1];
@@ -207,6 +209,8 @@ impl<'a> TcpSegment<'a> {
         #[rustfmt::skip]
         let [s0, s1, d0, d1, n0, n1, n2, n3, a0, a1, a2, a3,
             offset, flags, w0, w1, c0, c1, u0, u1] = *header;
+
+        // The data offset counts words of four bytes; the fixed header has five.
         let header_len = usize::from(offset >> 4) * 4;
         let Some(options_len) = (offset >> 4).checked_sub(5).map(|words| words * 4) else {
             return Err(TcpError::Offset { header_len });
@@ -217,6 +221,7 @@ impl<'a> TcpSegment<'a> {
                 len: bytes.len(),
             });
         };
+
         let header = TcpHeader {
             source_port: u16::from_be_bytes([s0, s1]),
             destination_port: u16::from_be_bytes([d0, d1]),
@@ -274,16 +279,23 @@ impl<'a> Iterator for TcpOptions<'a> {
 
     fn next(&mut self) -> Option<TcpOption<'a>> {
         while let [NO_OPERATION, rest @ ..] = self.rest {
-            (self.rest, self.at) = (rest, self.at + 1);
+            self.rest = rest;
+            self.at += 1;
         }
+
         let [kind, len, rest @ ..] = self.rest else {
             return None;
         };
         if *kind == END {
             return None;
         }
-        let (value, rest) = rest.split_at_checked(usize::from(*len).checked_sub(2)?)?;
-        (self.rest, self.at) = (rest, self.at + usize::from(*len));
+
+        // The length includes the bytes of kind and length.
+        let value_len = usize::from(*len).checked_sub(2)?;
+        let (value, rest) = rest.split_at_checked(value_len)?;
+        self.rest = rest;
+        self.at += usize::from(*len);
+
         Some(match (*kind, value) {
             (MAXIMUM_SEGMENT_SIZE, [a, b]) => {
                 TcpOption::MaximumSegmentSize(u16::from_be_bytes([*a, *b]))

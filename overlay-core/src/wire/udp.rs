@@ -78,12 +78,13 @@ impl UdpHeader {
     #[must_use]
     #[inline]
     pub fn compute_checksum(&self, source: IpAddr, destination: IpAddr, payload: &[u8]) -> u16 {
-        let mut header = [0; Self::LEN];
-        Self {
+        let without_checksum = Self {
             checksum: 0,
             ..*self
-        }
-        .emit(&mut header);
+        };
+        let mut header = [0; Self::LEN];
+        without_checksum.emit(&mut header);
+
         let len = self.payload_len.saturating_add(8);
         let sum = Checksum::new()
             .add_pseudo_header(source, destination, protocol::UDP, len)
@@ -118,6 +119,7 @@ impl<'a> UdpDatagram<'a> {
             });
         };
         let [s0, s1, d0, d1, l0, l1, c0, c1] = *header;
+
         let len = u16::from_be_bytes([l0, l1]);
         let Some(payload_len) = len.checked_sub(8) else {
             return Err(UdpError::Length { len });
@@ -128,6 +130,7 @@ impl<'a> UdpDatagram<'a> {
                 len: bytes.len(),
             });
         };
+
         let header = UdpHeader {
             source_port: u16::from_be_bytes([s0, s1]),
             destination_port: u16::from_be_bytes([d0, d1]),
@@ -141,10 +144,13 @@ impl<'a> UdpDatagram<'a> {
     #[must_use]
     #[inline]
     pub fn has_valid_checksum(&self, source: IpAddr, destination: IpAddr) -> bool {
-        self.header.checksum == UdpHeader::NO_CHECKSUM
-            || self.header.checksum
-                == self
-                    .header
-                    .compute_checksum(source, destination, self.payload)
+        if self.header.checksum == UdpHeader::NO_CHECKSUM {
+            return true;
+        }
+
+        let expected = self
+            .header
+            .compute_checksum(source, destination, self.payload);
+        self.header.checksum == expected
     }
 }

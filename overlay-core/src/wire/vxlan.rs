@@ -108,6 +108,7 @@ impl<'a> VxlanPacket<'a> {
         if flags & !IGNORED != VxlanHeader::FLAG_I {
             return Err(unsupported(flags));
         }
+
         let vni = Vni::from_be_bytes([a, b, c]);
         Ok(Self {
             header: VxlanHeader { vni },
