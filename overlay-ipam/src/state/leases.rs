@@ -1,17 +1,10 @@
 //! All leases of all networks, found by owner.
 
-mod restore;
-
 use std::collections::BTreeMap;
 
-use crate::{
-    AddressKind, Owner, OwnerKey,
-    key::KeyRepr,
-    state::{
-        hash_index::{HashIndex, mix},
-        interner::Interner,
-    },
-};
+use hashbrown::HashTable;
+
+use crate::{AddressKind, Owner, OwnerKey, key::KeyRepr, state::interner::Interner};
 
 /// A slab of leases with two indices:
 ///
@@ -20,9 +13,12 @@ use crate::{
 ///   by_owner          owner ─▶ its leases in all networks, those of one network next to each other
 /// ```
 ///
-/// Leases have ids and are linked by them. A lease costs its own 56 bytes, two index slots of four
+/// Leases have ids and are linked by them. A lease costs its own 56 bytes, two index slots of five
 /// bytes each, and its entry in the [`LeaseMap`](super::lease_map::LeaseMap) of the subnet. Ids are
 /// not visible outside of the state machine.
+///
+/// The order in an index depends on earlier operations and on the CPU. The indices must never be
+/// iterated, or replicas would differ.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Leases {
     /// Chunks of at most [`CHUNK_LEN`] leases, so that growth never copies all of them.
@@ -30,8 +26,8 @@ pub(crate) struct Leases {
     /// The first unused entry. Unused entries are linked by `next`.
     unused: Option<u32>,
     len: usize,
-    by_network_owner: HashIndex,
-    by_owner: HashIndex,
+    by_network_owner: HashTable<u32>,
+    by_owner: HashTable<u32>,
     key_texts: Interner,
 }
 
@@ -113,10 +109,10 @@ impl Leases {
     /// The leases of an owner in all networks; not for gateways and auxiliary addresses.
     pub(crate) fn of_owner(&self, owner: PackedOwner) -> impl Iterator<Item = (u32, &LeaseEntry)> {
         let first = self.by_owner.find(hash_owner(owner), |id| {
-            self.get(id)
+            self.get(*id)
                 .is_some_and(|entry| packed_owner(entry) == owner)
         });
-        self.linked(first)
+        self.linked(first.copied())
     }
 
     /// Each owner once, without gateways and auxiliary addresses.
@@ -147,6 +143,44 @@ impl Leases {
         self.link(id, &entry, last.map(|(id, _)| id));
         self.len += 1;
         id
+    }
+
+    /// Stores a lease of a snapshot. The indices do not contain it before
+    /// [`build_indices`](Self::build_indices).
+    pub(crate) fn append(&mut self, owner: &Owner, lease: NewLease) -> u32 {
+        let owner = self.intern(owner);
+        self.len += 1;
+        self.store(LeaseEntry::new(owner, lease))
+    }
+
+    /// Builds the indices of leases that were all [appended](Self::append). Returns the first lease
+    /// that is in conflict with another one of the same owner and network.
+    pub(crate) fn build_indices(
+        &mut self,
+        conflict: impl Fn(&LeaseEntry, &LeaseEntry) -> bool,
+    ) -> Result<(), LeaseEntry> {
+        // An index that grows reads all its leases again, in random order.
+        self.by_network_owner = HashTable::with_capacity(self.len);
+        self.by_owner = HashTable::with_capacity(self.len);
+
+        for id in 0..to_id(self.len) {
+            let Some(entry) = self.get(id).copied() else {
+                continue;
+            };
+
+            // Two are enough: there are two IP versions, and only gateways and auxiliary addresses
+            // have more leases, which all have the same generation.
+            let first = self.first_of_owner_in(entry.network, packed_owner(&entry));
+            for (_, other) in self.linked(first).take(2) {
+                if other.network == entry.network && conflict(other, &entry) {
+                    return Err(entry);
+                }
+            }
+
+            self.link(id, &entry, first);
+        }
+
+        Ok(())
     }
 
     pub(crate) fn remove(&mut self, id: u32) {
@@ -208,11 +242,13 @@ impl Leases {
     }
 
     fn first_of_owner_in(&self, network: u32, owner: PackedOwner) -> Option<u32> {
-        self.by_network_owner
+        let first = self
+            .by_network_owner
             .find(hash_network_owner(network, owner), |id| {
-                self.get(id)
+                self.get(*id)
                     .is_some_and(|entry| entry.network == network && packed_owner(entry) == owner)
-            })
+            });
+        first.copied()
     }
 
     /// A lease and those that are linked after it.
@@ -261,74 +297,59 @@ impl Leases {
         })
     }
 
-    /// Links a lease after `last`, the last one of its owner in the network, or else before all
-    /// leases of its owner.
-    fn link(&mut self, id: u32, entry: &LeaseEntry, last: Option<u32>) {
-        if let Some((before, &LeaseEntry { next: after, .. })) =
-            last.and_then(|last| self.with_id(last))
-        {
+    /// Links a lease after `sibling`, a lease of its owner in the same network. Without one, it
+    /// becomes the first lease of its owner.
+    fn link(&mut self, id: u32, entry: &LeaseEntry, sibling: Option<u32>) {
+        if let Some(before) = sibling {
+            let after = self.get(before).map_or(NO_LEASE, |before| before.next);
             self.set_next(before, id);
             self.set_prev(id, before);
             self.set_next(id, after);
             self.set_prev(after, id);
             return;
         }
-        let Self {
-            chunks,
-            by_network_owner,
-            by_owner,
-            ..
-        } = self;
-        by_network_owner.insert(hash_in_network(entry), id, |id| {
-            self::entry(chunks, id).map_or(0, hash_in_network)
-        });
+
+        let chunks = &self.chunks;
+        self.by_network_owner
+            .insert_unique(hash_in_network(entry), id, |id| {
+                self::entry(chunks, *id).map_or(0, hash_in_network)
+            });
+
+        // All networks have the same owner `Gateway`, and its leases are never released together.
         if entry.is_fixed() {
             return;
         }
+
         let owner = packed_owner(entry);
-        let head = by_owner.find(hash_owner(owner), |id| {
-            self::entry(chunks, id).is_some_and(|entry| packed_owner(entry) == owner)
+        let hash = hash_owner(owner);
+        let first = self.by_owner.find_mut(hash, |id| {
+            self::entry(chunks, *id).is_some_and(|entry| packed_owner(entry) == owner)
         });
-        match head {
-            Some(head) => {
-                by_owner.replace(hash_owner(owner), head, id);
-                self.set_prev(id, NO_LEASE);
-                self.set_next(id, head);
-                self.set_prev(head, id);
-            }
-            None => by_owner.insert(hash_owner(owner), id, |id| hash_owner_of(chunks, id)),
+        if let Some(first) = first {
+            let second = std::mem::replace(first, id);
+            self.set_next(id, second);
+            self.set_prev(second, id);
+        } else {
+            self.by_owner
+                .insert_unique(hash, id, |id| hash_owner_of(chunks, *id));
         }
     }
 
     fn unlink(&mut self, id: u32, entry: &LeaseEntry, owner: PackedOwner) {
-        let is_first = self.first_of_owner_in(entry.network, owner) == Some(id);
-        let next_in_network = self
-            .get(entry.next)
-            .filter(|next| next.network == entry.network);
-        let next_in_network = next_in_network.map(|_| entry.next);
-        let Self {
-            chunks,
-            by_network_owner,
-            by_owner,
-            ..
-        } = self;
-        if is_first {
-            let hash = hash_in_network(entry);
-            match next_in_network {
-                Some(next) => by_network_owner.replace(hash, id, next),
-                None => by_network_owner.remove(hash, id, |id| {
-                    self::entry(chunks, id).map_or(0, hash_in_network)
-                }),
-            }
-        }
+        let next_in_network = match self.get(entry.next) {
+            Some(next) if next.network == entry.network => entry.next,
+            Some(_) | None => NO_LEASE,
+        };
+        replace_first(
+            &mut self.by_network_owner,
+            hash_in_network(entry),
+            id,
+            next_in_network,
+        );
         if entry.prev == NO_LEASE && !entry.is_fixed() {
-            let hash = hash_owner(owner);
-            if entry.next == NO_LEASE {
-                by_owner.remove(hash, id, |id| hash_owner_of(chunks, id));
-            } else {
-                by_owner.replace(hash, id, entry.next);
-            }
+            replace_first(&mut self.by_owner, hash_owner(owner), id, entry.next);
         }
+
         self.set_next(entry.prev, entry.next);
         self.set_prev(entry.next, entry.prev);
     }
@@ -390,6 +411,19 @@ impl LeaseEntry {
     }
 }
 
+/// If `id` is in the index, replaces it by `next`, or removes it if `next` is [`NO_LEASE`].
+fn replace_first(index: &mut HashTable<u32>, hash: u64, id: u32, next: u32) {
+    let Ok(mut slot) = index.find_entry(hash, |first| *first == id) else {
+        return;
+    };
+
+    if next == NO_LEASE {
+        slot.remove();
+    } else {
+        *slot.get_mut() = next;
+    }
+}
+
 fn entry(chunks: &[Vec<LeaseEntry>], id: u32) -> Option<&LeaseEntry> {
     let (chunk, index) = split(id);
     chunks.get(chunk)?.get(index)
@@ -429,6 +463,16 @@ fn hash_owner(
 
 fn hash_owner_of(chunks: &[Vec<LeaseEntry>], id: u32) -> u64 {
     entry(chunks, id).map_or(0, |entry| hash_owner(packed_owner(entry)))
+}
+
+/// A hash function without a random seed. Keys that an attacker could choose are replaced by
+/// numbers before.
+#[inline]
+fn mix(a: u64, b: u64, c: u64) -> u64 {
+    let mut hash = a.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ b.rotate_left(32);
+    hash = (hash ^ hash >> 29).wrapping_mul(0xbf58_476d_1ce4_e5b9) ^ c;
+    hash = (hash ^ hash >> 32).wrapping_mul(0x94d0_49bb_1331_11eb);
+    hash ^ hash >> 31
 }
 
 /// Chunk and index of a lease.

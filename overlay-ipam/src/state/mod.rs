@@ -20,7 +20,6 @@ mod codec;
 mod create;
 mod explain;
 mod grow;
-mod hash_index;
 mod interner;
 pub(crate) mod ipam;
 mod lease_map;
