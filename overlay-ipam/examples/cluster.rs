@@ -1,88 +1,74 @@
 //! Networks and addresses of a small cluster, with some typical errors.
 #![expect(clippy::print_stdout, reason = "an example prints")]
 
-use overlay_ipam::{AddressRequest, Command, Ipam, IpamError, Owner, Reply, SubnetRequest};
+use std::error::Error;
 
-fn main() -> Result<(), Box<dyn std::error::Error>> {
+use overlay_ipam::{AddressRequest, Command, Ipam, Owner, Reply, SubnetRequest};
+
+fn main() -> Result<(), Box<dyn Error>> {
     let mut ipam = Ipam::default();
-    for network in ["ingress", "web"] {
-        print(ipam.apply(
-            0,
-            &Command::CreateNetwork {
-                network: network.into(),
-                subnets: vec![],
-            },
-        ));
-    }
+
+    // Without a request, a network gets the next free /24 of 10.0.0.0/8.
+    apply(&mut ipam, 0, &create("ingress", vec![]));
+    apply(&mut ipam, 0, &create("web", vec![]));
+
     // The host bits of the subnet are cleared. The second network overlaps the first one.
-    for network in ["small", "other"] {
-        let request = SubnetRequest {
-            subnet: Some("172.19.0.1/29".parse()?),
-            ..SubnetRequest::default()
-        };
-        let subnets = vec![request];
-        print(ipam.apply(
-            0,
-            &Command::CreateNetwork {
-                network: network.into(),
-                subnets,
-            },
-        ));
-    }
+    let small = subnet("172.19.0.1/29")?;
+    apply(&mut ipam, 0, &create("small", vec![small.clone()]));
+    apply(&mut ipam, 0, &create("other", vec![small]));
 
     // A service and its first task get their addresses together, or none.
     let task = Owner::Task("web.1".into());
-    let requests = vec![
-        request("web", Owner::Vip("web".into())),
-        request("web", task.clone()),
-    ];
-    print(ipam.apply(
-        1_000,
-        &Command::Acquire {
-            requests: requests.clone(),
-        },
-    ));
-    print(ipam.apply(1_000, &Command::Acquire { requests })); // the same leases again
+    let vip = Owner::Vip("web".into());
+    let requests = vec![request("web", vip), request("web", task.clone())];
+    let acquire = Command::Acquire { requests };
+    apply(&mut ipam, 1_000, &acquire);
+
+    // A repeated command returns the same leases, so it is safe to retry.
+    apply(&mut ipam, 1_000, &acquire);
 
     // The address of a stopped task is in quarantine for 30 seconds.
-    print(ipam.apply(2_000, &Command::ReleaseOwner { owner: task }));
+    apply(&mut ipam, 2_000, &Command::ReleaseOwner { owner: task });
     let mut same_addr = request("web", Owner::Task("web.2".into()));
     same_addr.addr = Some("10.0.1.3".parse()?);
-    print(ipam.apply(
-        3_000,
-        &Command::Acquire {
-            requests: vec![same_addr.clone()],
-        },
-    ));
-    print(ipam.apply(
-        32_000,
-        &Command::Acquire {
-            requests: vec![same_addr],
-        },
-    ));
-
-    // A full network grows in place. No address changes.
-    for index in 0..6 {
-        let requests = vec![request(
-            "small",
-            Owner::Task(format!("small.{index}").into()),
-        )];
-        print(ipam.apply(40_000, &Command::Acquire { requests }));
-    }
-    let larger = SubnetRequest {
-        subnet: Some("172.19.0.0/28".parse()?),
-        ..SubnetRequest::default()
+    let acquire = Command::Acquire {
+        requests: vec![same_addr],
     };
-    print(ipam.apply(
-        40_000,
-        &Command::GrowNetwork {
-            network: "small".into(),
-            subnet: larger,
-        },
-    ));
+    apply(&mut ipam, 3_000, &acquire);
+    apply(&mut ipam, 32_000, &acquire);
+
+    // A /29 has room for five tasks.
+    for index in 0..6 {
+        let task = Owner::Task(format!("small.{index}").into());
+        let requests = vec![request("small", task)];
+        apply(&mut ipam, 40_000, &Command::Acquire { requests });
+    }
+
+    // The full network grows in place. No address changes.
+    let grow = Command::GrowNetwork {
+        network: "small".into(),
+        subnet: subnet("172.19.0.0/28")?,
+    };
+    apply(&mut ipam, 40_000, &grow);
+
     println!("{}", ipam.explain("172.19.0.6".parse()?));
     println!("{:?}", ipam.usage(&"small".into()));
-    Ok(ipam.audit()?)
+    ipam.audit()?;
+    Ok(())
+}
+
+fn create(network: &str, subnets: Vec<SubnetRequest>) -> Command {
+    Command::CreateNetwork {
+        network: network.into(),
+        subnets,
+    }
+}
+
+fn subnet(prefix: &str) -> Result<SubnetRequest, Box<dyn Error>> {
+    Ok(SubnetRequest {
+        subnet: Some(prefix.parse()?),
+        ..SubnetRequest::default()
+    })
 }
 
 fn request(network: &str, owner: Owner) -> AddressRequest {
@@ -93,15 +79,16 @@ fn request(network: &str, owner: Owner) -> AddressRequest {
     }
 }
 
-fn print(result: Result<Reply, IpamError>) {
-    match result {
+/// Applies a command at a time in milliseconds, and prints the result.
+fn apply(ipam: &mut Ipam, at_ms: u64, command: &Command) {
+    match ipam.apply(at_ms, command) {
         Ok(Reply::Subnets(subnets)) => {
             for subnet in subnets {
-                let from = subnet
-                    .normalised_from
-                    .map(|from| format!(" (from {from})"))
-                    .unwrap_or_default();
-                println!("subnet  {}{from}, gateway {}", subnet.net, subnet.gateway);
+                print!("subnet  {}", subnet.net);
+                if let Some(requested) = subnet.normalised_from {
+                    print!(" (from {requested})");
+                }
+                println!(", gateway {}", subnet.gateway);
             }
         }
         Ok(Reply::Leases(leases)) => {

@@ -78,8 +78,11 @@ impl fmt::Display for OwnerKey {
                     };
                     remaining /= 36;
                 }
-                text.iter()
-                    .try_for_each(|digit| fmt::Write::write_char(f, char::from(*digit)))
+
+                for digit in text {
+                    fmt::Write::write_char(f, char::from(digit))?;
+                }
+                Ok(())
             }
         }
     }
@@ -88,11 +91,13 @@ impl fmt::Display for OwnerKey {
 /// 25 digits of base 36 as a number, if it fits into 128 bits.
 fn parse_id(text: &str) -> Option<[u64; 2]> {
     let bytes: &[u8; ID_DIGITS] = text.as_bytes().try_into().ok()?;
-    // twelve digits fit into 64 bits
+
+    // Twelve digits fit into 64 bits, so most of the work needs no 128-bit arithmetic.
     let (high, remaining) = bytes.split_at(12);
     let (middle, low) = remaining.split_at(12);
     let upper = u128::from(base36(high)?) * 36_u128.pow(12) + u128::from(base36(middle)?);
     let number = upper.checked_mul(36)?.checked_add(base36(low)?.into())?;
+
     Some([
         u64::try_from(number >> 64).unwrap_or(0),
         u64::try_from(number & u128::from(u64::MAX)).unwrap_or(0),

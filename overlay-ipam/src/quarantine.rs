@@ -54,11 +54,11 @@ impl<T: Copy> QuarantineQueue<T> {
     /// Removes the next item whose quarantine is over.
     #[inline]
     pub(crate) fn pop(&mut self, clock: &QuarantineClock) -> Option<T> {
-        let (item, _) = self
-            .queue
-            .front()
-            .filter(|(_, quarantine)| quarantine.is_over(clock))
-            .copied()?;
+        let (item, quarantine) = *self.queue.front()?;
+        if !quarantine.is_over(clock) {
+            return None;
+        }
+
         self.queue.pop_front();
         Some(item)
     }

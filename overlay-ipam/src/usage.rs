@@ -49,13 +49,14 @@ pub struct UsageByOwner {
 
 impl UsageByOwner {
     pub(crate) fn count_lease(&mut self, owner: &Owner) {
-        *match owner {
+        let count = match owner {
             Owner::Gateway => &mut self.gateways,
             Owner::Vip(_) => &mut self.vips,
             Owner::Node(_) => &mut self.nodes,
             Owner::Task(_) => &mut self.tasks,
             Owner::Static(_) => &mut self.statics,
             Owner::Aux(_) => &mut self.aux,
-        } += 1;
+        };
+        *count += 1;
     }
 }

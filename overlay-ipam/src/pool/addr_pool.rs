@@ -65,6 +65,7 @@ impl AddrPool {
     pub fn new(net: IpNet, range: Option<IpNet>) -> Self {
         let net = net.trunc();
         let last = addr_bits::last_offset(net);
+
         // A sparse set needs memory only for used addresses, which matters for large IPv6 prefixes.
         let new_set = if matches!(net, IpNet::V6(_)) && last > 0xffff {
             NumberSet::sparse
@@ -81,14 +82,16 @@ impl AddrPool {
             cursor: 0,
             unassignable: 0,
         };
-        if let Some(range) = range.filter(|range| pool.net.contains(range)) {
+
+        if let Some(range) = range
+            && pool.net.contains(&range)
+        {
             let start = addr_bits::first(pool.net);
-            (pool.low, pool.high) = (
-                addr_bits::first(range) - start,
-                addr_bits::last(range) - start,
-            );
+            pool.low = addr_bits::first(range) - start;
+            pool.high = addr_bits::last(range) - start;
             pool.cursor = pool.low;
         }
+
         for offset in unassignable_offsets(pool.net) {
             pool.unassignable += u8::from(pool.used.insert(offset));
         }
@@ -121,9 +124,13 @@ impl AddrPool {
         kind: AddressKind,
         quarantine: Option<Quarantine>,
     ) -> bool {
-        let Some(offset) = self.offset(addr).filter(|offset| self.is_in_use(*offset)) else {
+        let Some(offset) = self.offset(addr) else {
             return false;
         };
+        if !self.is_in_use(offset) {
+            return false;
+        }
+
         self.release_offset(offset, kind, quarantine);
         true
     }
@@ -147,15 +154,18 @@ impl AddrPool {
 
     /// Counts the addresses by state.
     pub fn usage(&self, clock: &QuarantineClock) -> Usage {
-        let (mut over, mut over_in_range) = (0, 0);
+        // Addresses whose quarantine is over count as free, although they are still in the queues.
+        let mut over = 0;
+        let mut over_in_range = 0;
         for offset in self.queues.iter().flat_map(|queue| queue.over(*clock)) {
             over += 1;
             over_in_range += u128::from((self.low..=self.high).contains(&offset));
         }
+
         let end = self.used.last();
         let capacity = end.saturating_add(1);
         let free = capacity - self.used.count() + over;
-        let available = if (self.low, self.high) == (0, end) {
+        let available = if self.low == 0 && self.high == end {
             free
         } else {
             self.high - self.low + 1 - self.used.count_range(self.low, self.high) + over_in_range
@@ -163,6 +173,7 @@ impl AddrPool {
         let quarantined = self.quarantined.count() - over;
         let reserved = u128::from(self.unassignable);
         let in_use = capacity - free - quarantined - reserved;
+
         Usage {
             subnet: self.net,
             capacity,
@@ -205,16 +216,17 @@ impl AddrPool {
         kind: AddressKind,
         quarantine: Option<Quarantine>,
     ) {
-        match quarantine {
-            None => drop(self.used.remove(offset)),
-            Some(quarantine) => {
-                self.quarantined.insert(offset);
-                let [endpoint, virtual_] = &mut self.queues;
-                match kind {
-                    AddressKind::Endpoint => endpoint.push(offset, quarantine),
-                    AddressKind::Virtual => virtual_.push(offset, quarantine),
-                }
-            }
+        let Some(quarantine) = quarantine else {
+            self.used.remove(offset);
+            return;
+        };
+
+        // The offset stays in `used` until its quarantine ends.
+        self.quarantined.insert(offset);
+        let [endpoints, vips] = &mut self.queues;
+        match kind {
+            AddressKind::Endpoint => endpoints.push(offset, quarantine),
+            AddressKind::Virtual => vips.push(offset, quarantine),
         }
     }
 
@@ -262,6 +274,7 @@ impl AddrPool {
 
     /// The quarantine of an offset, if it has one.
     pub(crate) fn quarantine(&self, offset: u128) -> Option<Quarantine> {
+        // The set avoids the linear search of the queues for most offsets.
         if !self.quarantined.contains(offset) {
             return None;
         }
@@ -271,15 +284,14 @@ impl AddrPool {
     }
 
     pub(crate) fn quarantines(&self) -> impl Iterator<Item = (AddressKind, u128, Quarantine)> {
-        let [endpoint, virtual_] = &self.queues;
-        let endpoint = endpoint
+        let [endpoint_queue, vip_queue] = &self.queues;
+        let endpoints = endpoint_queue
             .iter()
             .map(|(offset, quarantine)| (AddressKind::Endpoint, offset, quarantine));
-        endpoint.chain(
-            virtual_
-                .iter()
-                .map(|(offset, quarantine)| (AddressKind::Virtual, offset, quarantine)),
-        )
+        let vips = vip_queue
+            .iter()
+            .map(|(offset, quarantine)| (AddressKind::Virtual, offset, quarantine));
+        endpoints.chain(vips)
     }
 
     /// Quarantines that are not over: of each kind the oldest ones, at most `limit`.
@@ -316,15 +328,18 @@ impl AddrPool {
     /// ones, without overlap.
     pub(crate) fn is_consistent(&self, leased: impl Iterator<Item = u128>) -> bool {
         let mut rebuilt = Self::new(self.net, None);
-        leased
-            .chain(self.quarantined_offsets())
-            .all(|offset| rebuilt.claim_offset(offset))
-            && rebuilt.used == self.used
+        for offset in leased.chain(self.quarantined_offsets()) {
+            if !rebuilt.claim_offset(offset) {
+                return false;
+            }
+        }
+
+        let queued = self.quarantined_offsets().count();
+        let set_matches_queues = u128::try_from(queued) == Ok(self.quarantined.count())
             && self
                 .quarantined_offsets()
-                .all(|offset| self.quarantined.contains(offset))
-            && u128::try_from(self.quarantined_offsets().count()) == Ok(self.quarantined.count())
-            && self.has_sorted_quarantines()
+                .all(|offset| self.quarantined.contains(offset));
+        rebuilt.used == self.used && set_matches_queues && self.has_sorted_quarantines()
     }
 
     pub(crate) fn has_sorted_quarantines(&self) -> bool {
@@ -349,8 +364,10 @@ impl AddrPool {
 /// [RFC 3021]: https://www.rfc-editor.org/rfc/rfc3021
 /// [RFC 6164]: https://www.rfc-editor.org/rfc/rfc6164
 fn unassignable_offsets(net: IpNet) -> impl Iterator<Item = u128> {
-    let is_long = net.prefix_len() >= net.max_prefix_len() - 1;
-    let first = (!is_long).then_some(0);
-    let last = (!is_long && matches!(net, IpNet::V4(_))).then(|| addr_bits::last_offset(net));
-    first.into_iter().chain(last)
+    let count = match net {
+        _ if net.prefix_len() >= net.max_prefix_len() - 1 => 0,
+        IpNet::V4(_) => 2,
+        IpNet::V6(_) => 1,
+    };
+    [0, addr_bits::last_offset(net)].into_iter().take(count)
 }

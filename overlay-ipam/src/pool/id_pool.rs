@@ -63,10 +63,10 @@ impl IdPool {
 
     /// Allocates the next free identifier, or returns `None` if all are in use.
     pub fn allocate(&mut self) -> Option<u32> {
-        let offset = self
-            .used
-            .next_fit(0, self.used.last(), (self.cursor - self.first).into())?;
+        let start = self.cursor - self.first;
+        let offset = self.used.next_fit(0, self.used.last(), start.into())?;
         let id = self.first + u32::try_from(offset).ok()?;
+
         self.used.insert(offset);
         self.cursor = if id == self.last { self.first } else { id + 1 };
         Some(id)
@@ -78,10 +78,11 @@ impl IdPool {
     ///
     /// If it is in use or outside of the range.
     pub fn claim(&mut self, id: u32) -> Result<(), ClaimError> {
-        let (first, last) = (self.first, self.last);
+        let Self { first, last, .. } = *self;
         if !(first..=last).contains(&id) {
             return Err(ClaimError::OutOfRange { id, first, last });
         }
+
         if self.used.insert((id - first).into()) {
             Ok(())
         } else {

@@ -53,23 +53,27 @@ impl PrefixMap {
     /// All prefixes in order, IPv4 first.
     pub(crate) fn prefixes(&self) -> impl Iterator<Item = IpNet> {
         let v4 = self.v4.range_from(0).map(|(key, _)| v4_net(key));
-        v4.chain(
-            self.v6
-                .range_from(V6Key::default())
-                .map(|(key, _)| v6_net(key)),
-        )
+        let v6 = self
+            .v6
+            .range_from(V6Key::default())
+            .map(|(key, _)| v6_net(key));
+        v4.chain(v6)
     }
 
     /// The entries that overlap `net`, in order.
     pub(crate) fn overlapping(&self, net: IpNet) -> Overlapping<'_> {
+        // The prefixes are disjoint, so only the one right before `net` can contain it. All other
+        // overlapping ones begin inside of `net`.
         match net {
             IpNet::V4(net) => {
-                let (first, last) = (net.network().to_bits(), net.broadcast().to_bits());
+                let first = net.network().to_bits();
+                let last = net.broadcast().to_bits();
                 let key = v4_key(net);
                 let covering = self
                     .v4
                     .before(key)
                     .filter(|(before, _)| v4_last(*before) >= first);
+
                 Overlapping::V4(Entries {
                     first: covering,
                     ..self.v4.range(key..=u64::from(last) << 8 | 0xff)
@@ -77,14 +81,15 @@ impl PrefixMap {
             }
             IpNet::V6(net) => {
                 let key = v6_key(net);
-                let covering = self.v6.before(key).filter(|(before, _)| {
-                    before.first | u128::MAX.checked_shr(before.len.into()).unwrap_or(0)
-                        >= key.first
-                });
+                let covering = self
+                    .v6
+                    .before(key)
+                    .filter(|(before, _)| v6_last(*before) >= key.first);
                 let end = V6Key {
                     first: net.broadcast().to_bits(),
                     len: u8::MAX,
                 };
+
                 Overlapping::V6(Entries {
                     first: covering,
                     ..self.v6.range(key..=end)
@@ -154,6 +159,7 @@ impl<K: Copy + Ord> SortedMap<K> {
             });
             return;
         };
+
         chunk.keys.insert(at.entry, key);
         chunk.values.insert(at.entry, value);
         if at.entry == 0
@@ -161,8 +167,10 @@ impl<K: Copy + Ord> SortedMap<K> {
         {
             *first = key;
         }
+
         if chunk.keys.len() > MAX_CHUNK_LEN {
-            // Ascending insertion leaves full chunks behind.
+            // If keys are inserted in ascending order, a split in the middle would leave all chunks
+            // half empty.
             let is_last = at.entry + 1 == chunk.keys.len();
             let middle = if is_last {
                 at.entry
@@ -173,6 +181,7 @@ impl<K: Copy + Ord> SortedMap<K> {
                 keys: chunk.keys.split_off(middle),
                 values: chunk.values.split_off(middle),
             };
+
             if let Some(first) = upper.keys.first() {
                 self.firsts.insert(at.chunk + 1, *first);
                 self.chunks.insert(at.chunk + 1, upper);
@@ -183,10 +192,14 @@ impl<K: Copy + Ord> SortedMap<K> {
     fn remove(&mut self, key: K) -> Option<u32> {
         let at = self.lower_bound(key);
         let chunk = self.chunks.get_mut(at.chunk)?;
-        chunk.keys.get(at.entry).filter(|found| **found == key)?;
+        if chunk.keys.get(at.entry) != Some(&key) {
+            return None;
+        }
+
         chunk.keys.remove(at.entry);
         let value = chunk.values.remove(at.entry);
         self.len -= 1;
+
         match chunk.keys.first() {
             None => {
                 self.chunks.remove(at.chunk);
@@ -267,10 +280,12 @@ impl<K: Copy + Ord> Iterator for Entries<'_, K> {
         if let Some(first) = self.first.take() {
             return Some(first);
         }
+
         let mut at = self.next;
         let found = match self.map.at(at) {
             Some(found) => found,
             None => {
+                // The end of a chunk: continue in the next one.
                 at = Position {
                     chunk: at.chunk + 1,
                     entry: 0,
@@ -278,6 +293,7 @@ impl<K: Copy + Ord> Iterator for Entries<'_, K> {
                 self.map.at(at)?
             }
         };
+
         self.next = Position {
             entry: at.entry + 1,
             ..at
@@ -317,6 +333,10 @@ fn v6_key(net: Ipv6Net) -> V6Key {
         first: net.network().to_bits(),
         len: net.prefix_len(),
     }
+}
+
+fn v6_last(key: V6Key) -> u128 {
+    key.first | u128::MAX.checked_shr(key.len.into()).unwrap_or(0)
 }
 
 fn v6_net(key: V6Key) -> IpNet {

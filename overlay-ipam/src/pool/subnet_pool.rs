@@ -51,18 +51,23 @@ impl SubnetPool {
             .map(Pool::new)
             .collect();
         sorted.sort_by_key(|pool| pool.base);
+
+        // A pool is sorted right after the pools that contain it.
         self.pools.clear();
         for pool in sorted {
-            if self
+            let is_nested = self
                 .pools
                 .last()
-                .is_none_or(|previous| !previous.base.contains(&pool.base))
-            {
+                .is_some_and(|previous| previous.base.contains(&pool.base));
+            if !is_nested {
                 self.pools.push(pool);
             }
         }
+
         for net in self.used.prefixes() {
-            self.pools.iter_mut().for_each(|pool| pool.block(net));
+            for pool in &mut self.pools {
+                pool.block(net);
+            }
         }
     }
 
@@ -90,20 +95,21 @@ impl SubnetPool {
     /// Frees exactly this subnet; returns whether it was in use.
     pub fn release(&mut self, net: IpNet) -> bool {
         let net = net.trunc();
-        let found = self.used.remove(net).is_some();
-        if found {
-            for pool in &mut self.pools {
-                pool.unblock(net);
-                // A pool's subnet stays blocked as long as another part of it is in use.
-                let sibling = pool
-                    .parent(net)
-                    .and_then(|parent| self.used.overlapping(parent).next());
-                if let Some((sibling, _)) = sibling {
-                    pool.block(sibling);
-                }
+        if self.used.remove(net).is_none() {
+            return false;
+        }
+
+        for pool in &mut self.pools {
+            pool.unblock(net);
+
+            // A pool's subnet stays blocked as long as another part of it is in use.
+            if let Some(parent) = pool.parent(net)
+                && let Some((sibling, _)) = self.used.overlapping(parent).next()
+            {
+                pool.block(sibling);
             }
         }
-        found
+        true
     }
 
     /// Whether exactly this subnet is in use.
@@ -130,11 +136,11 @@ impl SubnetPool {
         len: Option<u8>,
         avoid: &[IpNet],
     ) -> Option<IpNet> {
-        let pools = self
+        let mut pools = self
             .pools
             .iter()
             .filter(|pool| ip_version.is_none_or(|wanted| IpVersion::of(pool.base) == wanted));
-        pools.into_iter().find_map(|pool| match len {
+        pools.find_map(|pool| match len {
             Some(len) if len != pool.subnet_len => self.find_free_of_length(pool.base, len, avoid),
             _ => self.find_free_in_bitmap(pool, avoid),
         })
@@ -150,12 +156,15 @@ impl SubnetPool {
 
     pub(crate) fn claim_for(&mut self, net: IpNet, network: u32) -> bool {
         let net = net.trunc();
-        let free = self.used.overlapping(net).next().is_none();
-        if free {
-            self.used.insert(net, network);
-            self.pools.iter_mut().for_each(|pool| pool.block(net));
+        if self.used.overlapping(net).next().is_some() {
+            return false;
         }
-        free
+
+        self.used.insert(net, network);
+        for pool in &mut self.pools {
+            pool.block(net);
+        }
+        true
     }
 
     /// Assigns a subnet in use to another network.
@@ -174,7 +183,9 @@ impl SubnetPool {
     pub(crate) fn is_consistent(&self) -> bool {
         let mut rebuilt: Vec<Pool> = self.pools.iter().map(Pool::without_blocked).collect();
         for pool in &mut rebuilt {
-            self.used.prefixes().for_each(|net| pool.block(net));
+            for net in self.used.prefixes() {
+                pool.block(net);
+            }
         }
         rebuilt == self.pools
     }
@@ -186,6 +197,8 @@ impl SubnetPool {
             let Some(end) = self.end_of_exclusion(candidate, avoid) else {
                 return Some(candidate);
             };
+
+            // Continue behind the exclusion, which can cover many subnets.
             let end = end.max(addr_bits::last(candidate)) - addr_bits::first(pool.base);
             index = pool.blocked.next_absent((end >> pool.subnet_bits()) + 1)?;
         }
@@ -195,6 +208,7 @@ impl SubnetPool {
         if len < base.prefix_len() || len > base.max_prefix_len() {
             return None;
         }
+
         let mut start = addr_bits::first(base);
         while start <= addr_bits::last(base) {
             let candidate = addr_bits::to_net(IpVersion::of(base), start, len);
@@ -202,6 +216,9 @@ impl SubnetPool {
             let Some(end) = used.or_else(|| self.end_of_exclusion(candidate, avoid)) else {
                 return Some(candidate);
             };
+
+            // Both are prefixes, so the address behind the larger one is aligned for the next
+            // candidate.
             start = end.max(addr_bits::last(candidate)).checked_add(1)?;
         }
         None
@@ -215,14 +232,16 @@ impl SubnetPool {
         } else {
             v6
         };
-        ranges
-            .end_of_overlap(addr_bits::first(candidate), addr_bits::last(candidate))
-            .or_else(|| {
-                avoid
-                    .iter()
-                    .find(|net| addr_bits::overlap(candidate, **net))
-                    .map(|net| addr_bits::last(*net))
-            })
+        let first = addr_bits::first(candidate);
+        let last = addr_bits::last(candidate);
+        if let Some(end) = ranges.end_of_overlap(first, last) {
+            return Some(end);
+        }
+
+        let avoided = avoid
+            .iter()
+            .find(|net| addr_bits::overlap(candidate, **net))?;
+        Some(addr_bits::last(*avoided))
     }
 }
 
@@ -251,14 +270,13 @@ impl Pool {
         let subnet_len = spec
             .subnet_len
             .clamp(base.prefix_len(), base.max_prefix_len());
-        let pool = Self {
+
+        let subnet_bits = base.max_prefix_len() - subnet_len;
+        let last_index = addr_bits::last_offset(base) >> subnet_bits;
+        Self {
             base,
             subnet_len,
-            blocked: NumberSet::new(0),
-        };
-        Self {
-            blocked: NumberSet::new(addr_bits::last_offset(base) >> pool.subnet_bits()),
-            ..pool
+            blocked: NumberSet::new(last_index),
         }
     }
 
@@ -271,7 +289,9 @@ impl Pool {
 
     fn block(&mut self, net: IpNet) {
         match self.indices(net) {
-            Some((first, last)) if first == last => drop(self.blocked.insert(first)),
+            Some((first, last)) if first == last => {
+                self.blocked.insert(first);
+            }
             Some((first, last)) => self.blocked.insert_range(first, last),
             None => {}
         }
@@ -285,9 +305,11 @@ impl Pool {
 
     /// The subnet of the pool that contains `net` and more.
     fn parent(&self, net: IpNet) -> Option<IpNet> {
-        let (first, _) = self
-            .indices(net)
-            .filter(|_| net.prefix_len() > self.subnet_len)?;
+        if net.prefix_len() <= self.subnet_len {
+            return None;
+        }
+
+        let (first, _) = self.indices(net)?;
         Some(self.subnet(first))
     }
 
@@ -296,7 +318,9 @@ impl Pool {
         if !addr_bits::overlap(self.base, net) {
             return None;
         }
-        let (start, end) = (addr_bits::first(self.base), addr_bits::last(self.base));
+
+        let start = addr_bits::first(self.base);
+        let end = addr_bits::last(self.base);
         let first = addr_bits::first(net).max(start) - start;
         let last = addr_bits::last(net).min(end) - start;
         Some((first >> self.subnet_bits(), last >> self.subnet_bits()))

@@ -45,9 +45,13 @@ impl Bitmap {
     /// Returns whether the number was absent.
     #[inline]
     pub(crate) fn insert(&mut self, n: u32) -> bool {
-        let Some(word) = self.word_mut(n >> 6).filter(|word| **word & bit(n) == 0) else {
+        let Some(word) = self.word_mut(n >> 6) else {
             return false;
         };
+        if *word & bit(n) != 0 {
+            return false;
+        }
+
         *word |= bit(n);
         if *word == u64::MAX {
             self.set_full(n >> 6);
@@ -59,13 +63,18 @@ impl Bitmap {
     /// Returns whether the number was a member.
     #[inline]
     pub(crate) fn remove(&mut self, n: u32) -> bool {
+        // Not `word_mut`, which would allocate the leaf.
         let word = self
             .leaves
             .get_mut(index(n >> 12))
             .and_then(|leaf| leaf.get_mut(index(n >> 6 & 63)));
-        let Some(word) = word.filter(|word| **word & bit(n) != 0) else {
+        let Some(word) = word else {
             return false;
         };
+        if *word & bit(n) == 0 {
+            return false;
+        }
+
         let was_full = *word == u64::MAX;
         *word &= !bit(n);
         if was_full {
@@ -80,6 +89,7 @@ impl Bitmap {
             let Some(word) = self.word_mut(number) else {
                 return;
             };
+
             let added = mask & !*word;
             *word |= mask;
             if *word == u64::MAX {
@@ -113,18 +123,22 @@ impl Bitmap {
     /// [`new`](Self::new).
     #[inline]
     pub(crate) fn next_absent(&self, n: u32) -> Option<u32> {
+        // Go up the summaries until one has room behind `n`, then down to its first clear bit.
         let word = n >> 6;
         if let Some(found) = first_clear(self.word(word), n & 63) {
             return Some(word << 6 | found);
         }
+
         let leaf = word >> 6;
         if let Some(found) = first_clear(word_at(&self.full_words, leaf), (word & 63) + 1) {
             return self.next_absent_in_word(leaf << 6 | found);
         }
+
         let group = leaf >> 6;
         if let Some(found) = first_clear(word_at(&self.full_leaves, group), (leaf & 63) + 1) {
             return self.next_absent_in_leaf(group << 6 | found);
         }
+
         let group = first_clear(self.full, group + 1)?;
         let leaf = first_clear(word_at(&self.full_leaves, group), 0)?;
         self.next_absent_in_leaf(group << 6 | leaf)
@@ -138,6 +152,7 @@ impl Bitmap {
             word += 1;
             let leaf = self.leaves.get(index(word >> 6))?;
             if leaf.is_empty() {
+                // Skip the rest of a leaf that was never allocated.
                 word |= 63;
             } else {
                 bits = self.word(word);
@@ -187,7 +202,9 @@ impl Bitmap {
 
     #[cold]
     fn set_full(&mut self, word: u32) {
-        let (leaf, group) = (word >> 6, word >> 12);
+        let leaf = word >> 6;
+        let group = word >> 12;
+
         let Some(words) = self.full_words.get_mut(index(leaf)) else {
             return;
         };
@@ -203,7 +220,9 @@ impl Bitmap {
     }
 
     fn clear_full(&mut self, word: u32) {
-        let (leaf, group) = (word >> 6, word >> 12);
+        let leaf = word >> 6;
+        let group = word >> 12;
+
         if let Some(words) = self.full_words.get_mut(index(leaf)) {
             *words &= !bit(word);
         }
@@ -263,5 +282,6 @@ fn masked_words(first: u32, last: u32) -> impl Iterator<Item = (u32, u64)> {
 #[inline]
 fn first_clear(word: u64, from: u32) -> Option<u32> {
     let below = u64::MAX.checked_shl(from).map_or(u64::MAX, |mask| !mask);
-    Some((word | below).trailing_ones()).filter(|found| *found < 64)
+    let found = (word | below).trailing_ones();
+    (found < 64).then_some(found)
 }

@@ -74,11 +74,13 @@ impl NumberSet {
     /// Whether the number is a member.
     #[inline]
     pub fn contains(&self, n: u128) -> bool {
-        n <= self.last
-            && match &self.members {
-                Members::Dense(bitmap) => bitmap.contains(to_u32(n)),
-                Members::Sparse(ranges) => ranges.contains(n),
-            }
+        if n > self.last {
+            return false;
+        }
+        match &self.members {
+            Members::Dense(bitmap) => bitmap.contains(to_u32(n)),
+            Members::Sparse(ranges) => ranges.contains(n),
+        }
     }
 
     /// Adds the number; returns whether it was absent. Numbers above [`last`](Self::last) are
@@ -140,6 +142,7 @@ impl NumberSet {
         if n > self.last {
             return None;
         }
+
         let found = match &self.members {
             Members::Dense(bitmap) => bitmap.next_absent(to_u32(n)).map(u128::from),
             Members::Sparse(ranges) => ranges.next_absent(n),
@@ -150,9 +153,12 @@ impl NumberSet {
     /// The lowest absent number in `cursor..=last`, or else in `first..=last`.
     #[inline]
     pub fn next_fit(&self, first: u128, last: u128, cursor: u128) -> Option<u128> {
-        self.next_absent(cursor.max(first))
-            .filter(|n| *n <= last)
-            .or_else(|| self.next_absent(first).filter(|n| *n <= last))
+        if let Some(found) = self.next_absent(cursor.max(first))
+            && found <= last
+        {
+            return Some(found);
+        }
+        self.next_absent(first).filter(|found| *found <= last)
     }
 
     /// The members as ranges (first and last number), in order.

@@ -31,16 +31,19 @@ impl Ranges {
     }
 
     pub(crate) fn insert(&mut self, first: u128, last: u128) {
-        let (mut low, mut high) = (first, last);
-        // merge all ranges that overlap or touch the new one
+        // Merge all ranges that overlap or touch the new one.
+        let mut low = first;
+        let mut high = last;
         while let Some((start, end)) = self.before(last.saturating_add(1)) {
             if end.saturating_add(1) < first {
                 break;
             }
-            (low, high) = (low.min(start), high.max(end));
+            low = low.min(start);
+            high = high.max(end);
             self.ranges.remove(&start);
             self.count -= end - start + 1;
         }
+
         self.ranges.insert(low, high);
         self.count += high - low + 1;
     }
@@ -52,6 +55,8 @@ impl Ranges {
             }
             self.ranges.remove(&start);
             self.count -= end - start + 1;
+
+            // The parts of the range outside of `first..=last` stay.
             if end > last {
                 self.ranges.insert(last + 1, end);
                 self.count += end - last;

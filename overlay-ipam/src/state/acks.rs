@@ -50,6 +50,8 @@ impl Acks {
         let Some(acked) = self.nodes.get_mut(node) else {
             return;
         };
+
+        // Acknowledgements can arrive out of order.
         let before = *acked;
         if before < release_seq {
             *acked = release_seq;
@@ -60,9 +62,9 @@ impl Acks {
 
     pub(crate) fn is_consistent(&self) -> bool {
         let mut counts = BTreeMap::new();
-        self.nodes
-            .values()
-            .for_each(|acked| *counts.entry(*acked).or_default() += 1);
+        for acked in self.nodes.values() {
+            *counts.entry(*acked).or_default() += 1;
+        }
         counts == self.counts
     }
 

@@ -6,7 +6,7 @@ use std::{
 };
 
 use crate::{
-    AddrPool, AddressKind, AddressRequest, IpVersion, Ipam, IpamError, Lease, Owner,
+    AddrPool, AddressKind, AddressRequest, IpVersion, Ipam, IpamError, Lease, NetworkKey, Owner,
     QuarantineClock, Reply, addr_bits, state::leases::NewLease,
 };
 
@@ -34,6 +34,7 @@ impl Ipam {
             ipam: self,
             journal: Vec::with_capacity(requests.len()),
         };
+
         let mut leases = Vec::with_capacity(requests.len());
         for request in requests {
             if let Err(error) = transaction.acquire(request, &mut leases) {
@@ -42,6 +43,7 @@ impl Ipam {
                 return Err(error);
             }
         }
+
         Ok(Reply::Leases(leases))
     }
 
@@ -57,19 +59,22 @@ impl Ipam {
             pools: BTreeMap::new(),
             holders: BTreeMap::new(),
         };
+
         let mut checked = BTreeSet::new();
         for request in requests {
             let (id, _) = self.require(&request.network)?;
+            // A repeated request gets the existing leases, also within one batch.
             if self.has_lease(id, &request.owner) || !checked.insert((id, &request.owner)) {
                 continue;
             }
-            for position in allocate(&mut dry_run, id, request)?.into_iter().flatten() {
-                dry_run.holders.insert(
-                    (id, position.subnet, position.offset),
-                    request.owner.clone(),
-                );
+
+            let positions = allocate(&mut dry_run, id, request)?;
+            for position in positions.into_iter().flatten() {
+                let key = (id, position.subnet, position.offset);
+                dry_run.holders.insert(key, request.owner.clone());
             }
         }
+
         Ok(())
     }
 
@@ -109,31 +114,41 @@ impl Transaction<'_> {
         leases: &mut Vec<Lease>,
     ) -> Result<(), IpamError> {
         let (id, _) = self.ipam.require(&request.network)?;
+
+        // A repeated request gets the existing leases, so a command can be retried.
         if self.ipam.has_lease(id, &request.owner) {
             leases.extend(self.ipam.leases(&request.network, &request.owner));
             return Ok(());
         }
+
         self.ipam.end_quarantines(id);
         let first_change = self.journal.len();
         allocate(self, id, request)?;
+
+        // The addresses of both IP versions have the same generation.
         self.ipam.generation = self.ipam.generation.saturating_add(1);
         let generation = self.ipam.generation;
+        let first_lease = leases.len();
         for change in self.journal.iter_mut().skip(first_change) {
             let subnet = u16::try_from(change.position.subnet).unwrap_or(u16::MAX);
-            let lease = NewLease {
+            let new_lease = NewLease {
                 network: id,
                 subnet,
                 offset: change.position.offset,
                 generation,
             };
-            let lease = self.ipam.insert_lease(&request.owner, lease);
+            let lease = self.ipam.insert_lease(&request.owner, new_lease);
             change.lease = Some(lease);
-            let entry = self.ipam.leases.get(lease).zip(self.ipam.network(id));
-            leases
-                .extend(entry.map(|(entry, network)| network.lease(entry, request.owner.clone())));
+
+            if let Some(entry) = self.ipam.leases.get(lease)
+                && let Some(network) = self.ipam.network(id)
+            {
+                leases.push(network.lease(entry, request.owner.clone()));
+            }
         }
+
+        // A requested address was allocated first, whatever its IP version is.
         if let Some(network) = self.ipam.network(id) {
-            let first_lease = leases.len() - (self.journal.len() - first_change);
             network.sort_leases(
                 &request.owner,
                 leases.get_mut(first_lease..).unwrap_or_default(),
@@ -143,6 +158,7 @@ impl Transaction<'_> {
     }
 
     fn roll_back(&mut self) {
+        // Backwards, so that each pool ends with the cursor from before its first change.
         for change in self.journal.drain(..).rev() {
             let Position { subnet, offset } = change.position;
             let subnet = u16::try_from(subnet).unwrap_or(u16::MAX);
@@ -150,11 +166,14 @@ impl Transaction<'_> {
                 if change.lease.is_some() {
                     subnet.remove_lease(offset, false);
                 }
+
+                // No node has seen the address, so it needs no quarantine.
                 subnet
                     .pool
                     .release_offset(offset, AddressKind::Endpoint, None);
                 subnet.pool.set_cursor(change.cursor);
             }
+
             if let Some(lease) = change.lease {
                 self.ipam.leases.remove(lease);
             }
@@ -168,14 +187,12 @@ impl Allocator for Transaction<'_> {
     }
 
     fn pool(&mut self, network: u32, subnet: usize) -> Option<&mut AddrPool> {
-        Some(
-            &mut self
-                .ipam
-                .network_mut(network)?
-                .subnet_states
-                .get_mut(subnet)?
-                .pool,
-        )
+        let state = self
+            .ipam
+            .network_mut(network)?
+            .subnet_states
+            .get_mut(subnet)?;
+        Some(&mut state.pool)
     }
 
     fn holder(&self, network: u32, position: Position) -> Option<Owner> {
@@ -221,11 +238,13 @@ impl Allocator for DryRun<'_> {
     }
 
     fn holder(&self, network: u32, position: Position) -> Option<Owner> {
-        let in_batch = self
+        match self
             .holders
             .get(&(network, position.subnet, position.offset))
-            .cloned();
-        in_batch.or_else(|| self.ipam.holder_at(network, position))
+        {
+            Some(in_batch) => Some(in_batch.clone()),
+            None => self.ipam.holder_at(network, position),
+        }
     }
 
     fn allocated(&mut self, _network: u32, _position: Position, _cursor: u128) {}
@@ -238,16 +257,18 @@ fn allocate(
     request: &AddressRequest,
 ) -> Result<[Option<Position>; 2], IpamError> {
     if request.owner.is_fixed() {
-        let (network, owner) = (request.network.clone(), request.owner.clone());
-        return Err(IpamError::FixedOwner { network, owner });
+        return Err(IpamError::FixedOwner {
+            network: request.network.clone(),
+            owner: request.owner.clone(),
+        });
     }
-    let named = match request.addr {
-        Some(addr) => Some((
-            addr_bits::ip_version(addr),
-            allocate_addr(allocator, id, request, addr)?,
-        )),
-        None => None,
-    };
+
+    let mut requested = None;
+    if let Some(addr) = request.addr {
+        let position = allocate_addr(allocator, id, request, addr)?;
+        requested = Some((addr_bits::ip_version(addr), position));
+    }
+
     let mut positions = [None, None];
     let ip_versions = allocator
         .ipam()
@@ -258,14 +279,15 @@ fn allocate(
         let Some(ip_version) = ip_version else {
             continue;
         };
-        *position = match named {
-            Some((named_version, named)) if named_version == ip_version => Some(named),
-            _ => match allocate_next(allocator, id, ip_version) {
-                Some(next) => Some(next),
-                None => return Err(exhausted(allocator, id, request, ip_version)),
-            },
+        *position = match requested {
+            Some((version, requested)) if version == ip_version => Some(requested),
+            _ => allocate_next(allocator, id, ip_version),
         };
+        if position.is_none() {
+            return Err(exhausted(allocator, id, request, ip_version));
+        }
     }
+
     Ok(positions)
 }
 
@@ -299,6 +321,7 @@ fn allocate_addr(
             subnets,
         });
     };
+
     if let Some(pool) = allocator.pool(id, position.subnet) {
         let cursor = pool.cursor();
         if pool.claim_offset(position.offset) {
@@ -306,12 +329,25 @@ fn allocate_addr(
             return Ok(position);
         }
     }
+
+    Err(unavailable(allocator, id, network, addr, position))
+}
+
+/// Why an address of the network cannot be allocated.
+fn unavailable(
+    allocator: &mut impl Allocator,
+    id: u32,
+    network: NetworkKey,
+    addr: IpAddr,
+    position: Position,
+) -> IpamError {
     let holder = allocator.holder(id, position);
     let quarantine = allocator
         .pool(id, position.subnet)
         .and_then(|pool| pool.quarantine(position.offset));
     let next_free = next_free(allocator, id, addr_bits::ip_version(addr));
-    Err(match (holder, quarantine) {
+
+    match (holder, quarantine) {
         (Some(holder), _) => IpamError::InUse {
             network,
             addr,
@@ -331,7 +367,7 @@ fn allocate_addr(
                 .unwrap_or_default();
             IpamError::Unassignable { addr, subnet }
         }
-    })
+    }
 }
 
 /// Allocates the next free address of the first subnet that has one.
@@ -348,6 +384,7 @@ fn allocate_next(
         let Some(pool) = pool_of_version(allocator, id, subnet, ip_version) else {
             continue;
         };
+
         let cursor = pool.cursor();
         if let Some(offset) = pool.allocate_offset() {
             let position = Position { subnet, offset };
@@ -387,17 +424,24 @@ fn exhausted(
     request: &AddressRequest,
     ip_version: IpVersion,
 ) -> IpamError {
-    let (mut in_use, mut quarantined, mut reserved, mut outside_range) = (0, 0, 0, 0);
-    let mut free_at_ms = None;
     let subnets = allocator
         .ipam()
         .network(id)
         .map_or(&[][..], |network| &network.subnet_states);
     let fixed_counts: Vec<u32> = subnets.iter().map(|subnet| subnet.fixed_count()).collect();
+
+    let mut in_use = 0;
+    let mut quarantined = 0;
+    let mut reserved = 0;
+    let mut outside_range = 0;
+    let mut free_at_ms = None;
     for (subnet, fixed_count) in fixed_counts.into_iter().enumerate() {
         let Some(pool) = pool_of_version(allocator, id, subnet, ip_version) else {
             continue;
         };
+
+        // The pool counts gateways and auxiliary addresses as in use; the user sees them as
+        // reserved.
         let usage = pool.usage(&QuarantineClock::default());
         in_use += usage.in_use - u128::from(fixed_count);
         quarantined += usage.quarantined;
@@ -405,9 +449,9 @@ fn exhausted(
         outside_range += usage.free - usage.available;
         free_at_ms = free_at_ms.into_iter().chain(pool.next_free_at_ms()).min();
     }
-    let network = request.network.clone();
+
     IpamError::AddressesExhausted {
-        network,
+        network: request.network.clone(),
         ip_version,
         in_use,
         quarantined,

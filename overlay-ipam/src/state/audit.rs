@@ -74,18 +74,20 @@ impl Ipam {
                     network: key.clone(),
                 });
             }
+
             for index in 0..network.subnets.len() {
                 lease_count += self.audit_subnet(*id, network, index)?;
             }
         }
+
         let network_count = self.networks.iter().flatten().count();
-        if lease_count != self.leases.len()
-            || network_count != self.network_ids.len()
-            || network_count + self.free_ids.len() != self.networks.len()
-            || !self.leases.is_consistent()
-        {
+        let finds_all_networks = network_count == self.network_ids.len()
+            && network_count + self.free_ids.len() == self.networks.len();
+        let finds_all_leases = lease_count == self.leases.len() && self.leases.is_consistent();
+        if !finds_all_networks || !finds_all_leases {
             return Err(AuditError::Index);
         }
+
         self.audit_subnet_pool()?;
         self.audit_nodes()
     }
@@ -99,20 +101,22 @@ impl Ipam {
                 network: network.key.clone(),
             });
         };
-        let (mut count, mut fixed_count) = (0, 0);
+
+        let mut count = 0;
+        let mut fixed_count = 0;
         for lease in state.leases() {
             let entry = self.leases.get(lease).ok_or(AuditError::Index)?;
-            if (entry.network, usize::from(entry.subnet)) != (id, index) {
+            if entry.network != id || usize::from(entry.subnet) != index {
                 return Err(AuditError::Index);
             }
             self.audit_lease(network, state, lease, entry)?;
             count += 1;
             fixed_count += usize::from(entry.is_fixed());
         }
+
         let gateway = state
             .offset(subnet.gateway)
-            .and_then(|offset| state.lease_at(offset));
-        let gateway = gateway
+            .and_then(|offset| state.lease_at(offset))
             .and_then(|lease| self.leases.get(lease))
             .map(|entry| self.leases.owner(entry));
         if gateway != Some(Owner::Gateway) || subnet.net != state.net() {
@@ -120,17 +124,17 @@ impl Ipam {
                 network: network.key.clone(),
             });
         }
+
         let usage = state.usage(&self.clock);
         let sum = usage.in_use + usage.quarantined + usage.reserved + usage.free;
-        if !state.is_consistent(fixed_count)
-            || sum != usage.capacity
-            || usage.available > usage.free
-        {
+        let adds_up = sum == usage.capacity && usage.available <= usage.free;
+        if !state.is_consistent(fixed_count) || !adds_up {
             return Err(AuditError::Count {
                 network: network.key.clone(),
                 subnet: subnet.net,
             });
         }
+
         Ok(count)
     }
 
@@ -141,8 +145,11 @@ impl Ipam {
         lease: u32,
         entry: &LeaseEntry,
     ) -> Result<(), AuditError> {
-        let (key, owner) = (network.key.clone(), self.leases.owner(entry));
-        let (offset, addr) = (entry.offset(), state.pool.addr(entry.offset()));
+        let key = network.key.clone();
+        let owner = self.leases.owner(entry);
+        let offset = entry.offset();
+        let addr = state.pool.addr(offset);
+
         if state.offset(addr) != Some(offset) {
             return Err(AuditError::Outside { network: key, addr });
         }
@@ -156,6 +163,7 @@ impl Ipam {
                 owner,
             });
         }
+
         let generation = entry.generation;
         if generation > self.generation {
             return Err(AuditError::Generation {
@@ -164,6 +172,7 @@ impl Ipam {
                 generation,
             });
         }
+
         let packed = self.leases.pack(&owner).ok_or(AuditError::Index)?;
         let leases = self.leases.of_owner_in(entry.network, packed);
         let ip_version = self.ip_version(entry);
@@ -184,6 +193,9 @@ impl Ipam {
         for (key, id) in &self.network_ids {
             for subnet in self.subnets(key) {
                 count += 1;
+
+                // The pool must have the subnet itself, for this network, and nothing else that
+                // overlaps it.
                 let mut overlapping = self.subnet_pool.overlapping_networks(subnet.net);
                 if overlapping.next() != Some((subnet.net, *id)) || overlapping.next().is_some() {
                     return Err(AuditError::Overlap {
@@ -193,14 +205,16 @@ impl Ipam {
                 }
             }
         }
-        let quarantined = self.quarantined_subnets.iter().all(|(net, _)| {
+
+        let has_all_quarantined = self.quarantined_subnets.iter().all(|(net, _)| {
             self.subnet_pool
                 .overlapping_networks(net)
                 .eq(std::iter::once((net, NO_NETWORK)))
         });
+
         // The pool is a set, so equal counts mean that it contains no other subnets.
-        if quarantined
-            && count == self.subnet_pool.count()
+        let has_same_subnets = has_all_quarantined && count == self.subnet_pool.count();
+        if has_same_subnets
             && self.subnet_pool.is_consistent()
             && self.quarantined_subnets.is_sorted()
         {
@@ -215,6 +229,7 @@ impl Ipam {
         for net in self.exclusions.values().flatten() {
             *exclusion_counts.entry(*net).or_insert(0) += 1;
         }
+
         if self.has_valid_acks()
             && self.acks.is_consistent()
             && exclusion_counts == self.exclusion_counts
@@ -228,11 +243,8 @@ impl Ipam {
     /// Whether no acknowledgement is later than the last release, and the clock contains those of
     /// all nodes.
     pub(crate) fn has_valid_acks(&self) -> bool {
-        self.acks.iter().all(|(_, acked)| acked <= self.release_seq)
-            && self
-                .acks
-                .acked_by_all()
-                .is_none_or(|acked| acked <= self.clock.acked_seq)
-            && self.clock.acked_seq <= self.release_seq
+        let all_are_released = self.acks.iter().all(|(_, acked)| acked <= self.release_seq);
+        let acked_by_all = self.acks.acked_by_all().unwrap_or(0);
+        all_are_released && (acked_by_all..=self.release_seq).contains(&self.clock.acked_seq)
     }
 }

@@ -40,6 +40,7 @@ impl Writer {
 
     /// The difference to the previous number. Small differences of both signs need few bytes.
     pub(crate) fn difference(&mut self, number: u64, previous: u64) {
+        // Zigzag encoding: the sign becomes the lowest bit.
         let difference = number.wrapping_sub(previous).cast_signed();
         self.number((difference << 1 ^ difference >> 63).cast_unsigned());
     }
@@ -101,6 +102,7 @@ impl<'b> Reader<'b> {
     #[inline]
     pub(crate) fn number(&mut self) -> Result<u64, RestoreError> {
         match self.bytes.first() {
+            // Most numbers have one byte and need no 128-bit arithmetic.
             Some(byte) if byte & 0x80 == 0 => self.byte().map(u64::from),
             _ => u64::try_from(self.wide()?).map_err(|_| RestoreError::Number),
         }
@@ -112,6 +114,7 @@ impl<'b> Reader<'b> {
         for shift in (0..128).step_by(7) {
             let byte = self.byte()?;
             let low = u128::from(byte & 0x7f);
+            // The last byte can have bits that do not fit into 128.
             if low << shift >> shift != low {
                 return Err(RestoreError::Number);
             }
@@ -186,10 +189,9 @@ impl<'b> Reader<'b> {
         if offset > addr_bits::last_offset(net) {
             return Err(RestoreError::Number);
         }
-        Ok(addr_bits::to_addr(
-            IpVersion::of(net),
-            addr_bits::first(net).saturating_add(offset),
-        ))
+
+        let bits = addr_bits::first(net).saturating_add(offset);
+        Ok(addr_bits::to_addr(IpVersion::of(net), bits))
     }
 }
 
@@ -201,11 +203,14 @@ mod tests {
     fn decoding_returns_the_encoded_values() {
         let numbers = [0, 1, 127, 128, u128::from(u64::MAX), u128::MAX];
         let mut writer = Writer::default();
-        numbers.iter().for_each(|number| writer.wide(*number));
+        for number in numbers {
+            writer.wide(number);
+        }
         let differences = [(3, 9), (9, 3), (0, u64::MAX), (u64::MAX, 0)];
-        differences
-            .iter()
-            .for_each(|(number, previous)| writer.difference(*number, *previous));
+        for (number, previous) in differences {
+            writer.difference(number, previous);
+        }
+
         let mut reader = Reader::new(&writer.bytes);
         for number in numbers {
             assert_eq!(reader.wide(), Ok(number));

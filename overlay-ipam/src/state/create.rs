@@ -54,16 +54,11 @@ impl Ipam {
                 network: network.clone(),
             });
         }
-        let default = [SubnetRequest::default()];
-        self.plan_subnets(
-            clock,
-            network,
-            if requests.is_empty() {
-                &default
-            } else {
-                requests
-            },
-        )
+
+        if requests.is_empty() {
+            return self.plan_subnets(clock, network, &[SubnetRequest::default()]);
+        }
+        self.plan_subnets(clock, network, requests)
     }
 
     /// Plans subnets for a new or existing network.
@@ -73,11 +68,13 @@ impl Ipam {
         network: &NetworkKey,
         requests: &[SubnetRequest],
     ) -> Result<SubnetPlan, IpamError> {
+        // A lease stores the index of its subnet in 16 bits.
         if self.subnets(network).len() + requests.len() > usize::from(u16::MAX) {
             return Err(IpamError::TooManySubnets {
                 network: network.clone(),
             });
         }
+
         let pool = self.subnet_pool_at(clock);
         let mut plan = SubnetPlan::default();
         for request in requests {
@@ -93,6 +90,7 @@ impl Ipam {
             self.claim_subnet(id, subnet.net);
         }
         self.generation = self.generation.saturating_add(1);
+
         let Some(network) = self.network_mut(id) else {
             return Vec::new();
         };
@@ -102,28 +100,25 @@ impl Ipam {
             .subnet_states
             .extend(plan.pools.into_iter().map(SubnetState::new));
         let subnets = network.subnets.clone();
-        for FixedAddress {
-            owner,
-            subnet,
-            offset,
-        } in plan.fixed
-        {
-            let subnet = u16::try_from(before + subnet).unwrap_or(u16::MAX); // `plan_subnets` checks the number
-            self.insert_lease(
-                &owner,
-                NewLease {
-                    network: id,
-                    subnet,
-                    offset,
-                    generation: self.generation,
-                },
-            );
+
+        for fixed in plan.fixed {
+            let lease = NewLease {
+                network: id,
+                // `plan_subnets` has checked the number.
+                subnet: u16::try_from(before + fixed.subnet).unwrap_or(u16::MAX),
+                offset: fixed.offset,
+                generation: self.generation,
+            };
+            self.insert_lease(&fixed.owner, lease);
         }
+
         subnets
     }
 
     /// Assigns a subnet to a network. A subnet that was requested by name can be in quarantine.
     pub(crate) fn claim_subnet(&mut self, id: u32, net: IpNet) {
+        // The plan has ruled out an overlap with other networks, so only quarantined subnets
+        // remain.
         let quarantined: Vec<IpNet> = self.subnet_pool.overlapping(net).collect();
         for old in quarantined {
             self.subnet_pool.release(old);
@@ -150,34 +145,46 @@ impl Ipam {
         plan: &SubnetPlan,
     ) -> Result<IpNet, IpamError> {
         let planned: Vec<IpNet> = plan.subnets.iter().map(|subnet| subnet.net).collect();
+
+        if let Some(named) = request.named_subnet() {
+            let net = named.trunc();
+            return match self.check_named_subnet(pool, network, net, &planned) {
+                Ok(()) => Ok(net),
+                Err(error) => Err(error.with_next_free(pool, net, &planned)),
+            };
+        }
+
+        // A prefix like 0.0.0.0/26 asks for any subnet of its IP version and length. With the
+        // length 0, the pool decides.
         let (ip_version, len) = match request.subnet {
             None => (request.ip_version(), None),
-            Some(any) if any.network().is_unspecified() => (
-                Some(IpVersion::of(any)),
-                Some(any.prefix_len()).filter(|len| *len > 0),
-            ),
-            Some(named) => {
-                let net = named.trunc();
-                let overlapping = planned
-                    .iter()
-                    .find(|planned| addr_bits::overlap(**planned, net));
-                let result = match overlapping {
-                    Some(subnet) => Err(IpamError::SubnetOverlap {
-                        requested: net,
-                        network: network.clone(),
-                        subnet: *subnet,
-                        next_free: None,
-                    }),
-                    None => self.check_subnet(pool, net, None),
-                };
-                return match result {
-                    Ok(()) => Ok(net),
-                    Err(error) => Err(error.with_next_free(pool, net, &planned)),
-                };
-            }
+            Some(any) if any.prefix_len() == 0 => (Some(IpVersion::of(any)), None),
+            Some(any) => (Some(IpVersion::of(any)), Some(any.prefix_len())),
         };
         pool.find_free(ip_version, len, &planned)
             .ok_or_else(|| self.pools_exhausted(clock, ip_version, len))
+    }
+
+    /// As [`check_subnet`](Self::check_subnet), and also against the subnets that the same command
+    /// has planned.
+    fn check_named_subnet(
+        &self,
+        pool: &SubnetPool,
+        network: &NetworkKey,
+        requested: IpNet,
+        planned: &[IpNet],
+    ) -> Result<(), IpamError> {
+        for subnet in planned {
+            if addr_bits::overlap(*subnet, requested) {
+                return Err(IpamError::SubnetOverlap {
+                    requested,
+                    network: network.clone(),
+                    subnet: *subnet,
+                    next_free: None,
+                });
+            }
+        }
+        self.check_subnet(pool, requested, None)
     }
 
     /// Checks a subnet that was requested by name. It may contain `grown_from`, the subnet that it
@@ -189,19 +196,22 @@ impl Ipam {
         grown_from: Option<IpNet>,
     ) -> Result<(), IpamError> {
         check_purpose(requested)?;
-        let overlapping = pool.overlapping_networks(requested);
-        for (subnet, id) in overlapping.filter(|(subnet, _)| Some(*subnet) != grown_from) {
+
+        for (subnet, id) in pool.overlapping_networks(requested) {
             // A quarantined subnet can be requested by name.
-            if let Some(holder) = self.network(id).filter(|_| id != NO_NETWORK) {
-                let network = holder.key.clone();
+            if id == NO_NETWORK || Some(subnet) == grown_from {
+                continue;
+            }
+            if let Some(holder) = self.network(id) {
                 return Err(IpamError::SubnetOverlap {
                     requested,
-                    network,
+                    network: holder.key.clone(),
                     subnet,
                     next_free: None,
                 });
             }
         }
+
         match self.overlapping_exclusion(requested, grown_from) {
             Some((node, route)) => Err(IpamError::RouteOverlap {
                 requested,
@@ -220,26 +230,29 @@ impl Ipam {
         prefix_len: Option<u8>,
     ) -> IpamError {
         let ip_version = ip_version.unwrap_or(IpVersion::V4);
-        let subnets = self
+        let in_use = self
             .networks
             .iter()
             .flatten()
-            .flat_map(|network| &network.subnets);
+            .flat_map(|network| &network.subnets)
+            .filter(|subnet| IpVersion::of(subnet.net) == ip_version)
+            .count();
+
         let mut quarantined = self
             .quarantined_subnets
             .pending(&clock)
             .filter(|(net, _)| IpVersion::of(*net) == ip_version)
             .peekable();
+        let free_at_ms = quarantined
+            .peek()
+            .map(|(_, quarantine)| quarantine.free_at_ms);
+
         IpamError::PoolsExhausted {
             ip_version,
             prefix_len,
-            in_use: subnets
-                .filter(|subnet| IpVersion::of(subnet.net) == ip_version)
-                .count(),
-            free_at_ms: quarantined
-                .peek()
-                .map(|(_, quarantine)| quarantine.free_at_ms),
+            in_use,
             quarantined: quarantined.count(),
+            free_at_ms,
         }
     }
 }
@@ -253,6 +266,7 @@ impl SubnetPlan {
     ) -> Result<(), IpamError> {
         let range = range_in(net, request.range)?;
         let mut pool = AddrPool::new(net, range);
+
         if let Some(gateway) = request.gateway {
             let offset = pool.offset(gateway).ok_or(IpamError::GatewayOutside {
                 gateway,
@@ -260,6 +274,7 @@ impl SubnetPlan {
             })?;
             self.claim_fixed(network, &mut pool, Owner::Gateway, offset)?;
         }
+
         for (name, addr) in &request.aux {
             let Some(offset) = pool.offset(*addr) else {
                 return Err(IpamError::AuxOutside {
@@ -268,21 +283,17 @@ impl SubnetPlan {
                     subnet: net,
                 });
             };
-            self.claim_fixed(
-                network,
-                &mut pool,
-                Owner::Aux(OwnerKey::new(name.as_str())),
-                offset,
-            )?;
+            let owner = Owner::Aux(OwnerKey::new(name.as_str()));
+            self.claim_fixed(network, &mut pool, owner, offset)?;
         }
+
+        // The default gateway is chosen last, so that it does not take an auxiliary address.
         let gateway = match request.gateway {
             Some(gateway) => gateway,
             None => self.allocate_gateway(network, &mut pool)?,
         };
-        let named = request
-            .subnet
-            .filter(|named| !named.network().is_unspecified());
-        let normalised_from = named.filter(|named| *named != net);
+
+        let normalised_from = request.named_subnet().filter(|named| *named != net);
         self.subnets.push(Subnet {
             net,
             gateway,
@@ -307,13 +318,14 @@ impl SubnetPlan {
                 subnet: pool.net(),
             });
         }
+
         let subnet = self.pools.len();
         if !pool.claim_offset(offset) {
             let holder = self
                 .fixed
                 .iter()
-                .find(|fixed| (fixed.subnet, fixed.offset) == (subnet, offset));
-            let holder = holder.map_or(Owner::Gateway, |fixed| fixed.owner.clone());
+                .find(|fixed| fixed.subnet == subnet && fixed.offset == offset)
+                .map_or(Owner::Gateway, |fixed| fixed.owner.clone());
             let next_free = pool.next_free().map(|offset| pool.addr(offset));
             return Err(IpamError::InUse {
                 network: network.clone(),
@@ -322,6 +334,7 @@ impl SubnetPlan {
                 next_free,
             });
         }
+
         self.fixed.push(FixedAddress {
             owner,
             subnet,
@@ -343,6 +356,7 @@ impl SubnetPlan {
             });
             return Ok(pool.addr(offset));
         }
+
         let usage = pool.usage(&QuarantineClock::default());
         Err(IpamError::AddressesExhausted {
             network: network.clone(),
@@ -365,6 +379,11 @@ pub(crate) fn range_in(net: IpNet, range: Option<IpNet>) -> Result<Option<IpNet>
 }
 
 impl SubnetRequest {
+    /// The requested subnet, unless the request leaves the choice to the pool.
+    pub(crate) fn named_subnet(&self) -> Option<IpNet> {
+        self.subnet.filter(|net| !net.network().is_unspecified())
+    }
+
     /// The IP version of the range, the gateway or an auxiliary address.
     fn ip_version(&self) -> Option<IpVersion> {
         let addr = self.gateway.or_else(|| self.aux.values().next().copied());

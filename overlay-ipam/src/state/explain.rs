@@ -96,6 +96,7 @@ impl Ipam {
             let free_at_ms = quarantine.map_or(0, |(_, quarantine)| quarantine.free_at_ms);
             return AddressState::SubnetQuarantined { subnet, free_at_ms };
         }
+
         let Some(known) = self.network(id) else {
             return AddressState::Outside;
         };
@@ -109,32 +110,33 @@ impl Ipam {
         let Some(offset) = state.offset(addr) else {
             return AddressState::Outside;
         };
+
         let network = known.key.clone();
         if let Some(entry) = state.lease_at(offset).and_then(|id| self.leases.get(id)) {
-            let (owner, generation) = (self.leases.owner(entry), entry.generation);
             return AddressState::Leased {
                 network,
                 subnet,
-                owner,
-                generation,
+                owner: self.leases.owner(entry),
+                generation: entry.generation,
             };
         }
-        let quarantine = state
-            .pool
-            .quarantine(offset)
-            .filter(|quarantine| !quarantine.is_over(&self.clock));
-        if let Some(quarantine) = quarantine {
-            let (free_at_ms, release_seq) = (quarantine.free_at_ms, quarantine.release_seq);
+
+        // The pool removes ended quarantines only at the next allocation in the network.
+        if let Some(quarantine) = state.pool.quarantine(offset)
+            && !quarantine.is_over(&self.clock)
+        {
             return AddressState::Quarantined {
                 network,
                 subnet,
-                free_at_ms,
-                release_seq,
+                free_at_ms: quarantine.free_at_ms,
+                release_seq: quarantine.release_seq,
             };
         }
+
         if state.pool.is_unassignable(offset) {
             return AddressState::Unassignable { network, subnet };
         }
+
         let range = known
             .subnets
             .iter()
@@ -193,6 +195,7 @@ impl fmt::Display for Explanation {
                 "{addr} is in {subnet} of network {network} and is leased to {owner} (generation {generation})"
             )?,
         }
+
         if let Some((node, prefix)) = &self.excluded {
             write!(f, "; {node} uses {prefix}")?;
         }

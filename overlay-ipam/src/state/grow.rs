@@ -43,9 +43,12 @@ impl Ipam {
     ) -> Result<Reply, IpamError> {
         let (id, _) = self.require(key)?;
         self.end_quarantines(id);
+
         match self.plan_grow(self.clock, key, request)? {
             Growth::Unchanged => {}
-            Growth::NewSubnet(plan) => drop(self.commit_subnets(id, plan)),
+            Growth::NewSubnet(plan) => {
+                self.commit_subnets(id, plan);
+            }
             Growth::InPlace(grown) => self.commit_in_place(id, *grown),
         }
         Ok(Reply::Subnets(self.subnets(key).to_vec()))
@@ -58,31 +61,22 @@ impl Ipam {
         request: &SubnetRequest,
     ) -> Result<Growth, IpamError> {
         let (_, network) = self.require(key)?;
-        let named = request
-            .subnet
-            .filter(|named| !named.network().is_unspecified())
-            .map(|net| net.trunc());
-        let contained = named.and_then(|net| {
-            network
-                .subnets
-                .iter()
-                .position(|subnet| net.contains(&subnet.net))
-        });
-        let Some((net, index)) = named.zip(contained) else {
-            return Ok(Growth::NewSubnet(self.plan_subnets(
-                clock,
-                key,
-                std::slice::from_ref(request),
-            )?));
-        };
-        if network
-            .subnets
-            .get(index)
-            .is_some_and(|subnet| subnet.net == net)
-        {
-            return Ok(Growth::Unchanged);
+
+        // A request that contains a subnet of the network makes that subnet larger.
+        if let Some(named) = request.named_subnet() {
+            let net = named.trunc();
+            for (index, subnet) in network.subnets.iter().enumerate() {
+                if subnet.net == net {
+                    return Ok(Growth::Unchanged);
+                }
+                if net.contains(&subnet.net) {
+                    return self.plan_in_place(clock, key, request, index, net);
+                }
+            }
         }
-        self.plan_in_place(clock, key, request, index, net)
+
+        let plan = self.plan_subnets(clock, key, std::slice::from_ref(request))?;
+        Ok(Growth::NewSubnet(plan))
     }
 
     fn plan_in_place(
@@ -103,10 +97,15 @@ impl Ipam {
                 network: key.clone(),
             });
         };
+
         let subnet_pool = self.subnet_pool_at(clock);
         self.check_subnet(&subnet_pool, net, Some(old.net))
             .map_err(|error| error.with_next_free(&subnet_pool, net, &[]))?;
-        if let Some(gateway) = request.gateway.filter(|gateway| *gateway != old.gateway) {
+
+        // Running tasks have routes through the gateway, so it cannot change.
+        if let Some(gateway) = request.gateway
+            && gateway != old.gateway
+        {
             return Err(if net.contains(&gateway) {
                 IpamError::GatewayChange {
                     subnet: net,
@@ -119,6 +118,7 @@ impl Ipam {
                 }
             });
         }
+
         let range = range_in(net, request.range.or(old.range))?;
         let pool = self.grown_pool(state, &old_pool, AddrPool::new(net, range))?;
         let given = request.subnet.filter(|given| *given != net);
@@ -134,12 +134,15 @@ impl Ipam {
             shift: addr_bits::first(old.net) - addr_bits::first(net),
             aux: Vec::new(),
         };
+
         for (name, addr) in &request.aux {
             let owner = Owner::Aux(OwnerKey::new(name.as_str()));
+            // A request may repeat the auxiliary addresses that the subnet already has.
             if self.holder(key, *addr).as_ref() != Some(&owner) {
                 self.add_aux(&mut grown, key, name, *addr)?;
             }
         }
+
         Ok(Growth::InPlace(Box::new(grown)))
     }
 
@@ -161,8 +164,11 @@ impl Ipam {
                 });
             }
         }
+
         for (kind, offset, quarantine) in old.quarantines() {
-            new.restore_quarantine(offset + shift, kind, quarantine); // false: now it is unassignable
+            // Fails if the address is unassignable in the larger subnet. Then it needs no
+            // quarantine.
+            new.restore_quarantine(offset + shift, kind, quarantine);
         }
         new.set_cursor(old.cursor() + shift);
         Ok(new)
@@ -191,11 +197,13 @@ impl Ipam {
                 subnet: subnet.net,
             });
         }
+
         let quarantine = pool.quarantine(offset);
         if pool.claim_offset(offset) {
             aux.push((Owner::Aux(OwnerKey::new(name)), offset));
             return Ok(());
         }
+
         let network = key.clone();
         let next_free = pool.next_free().map(|offset| pool.addr(offset));
         if let Some(quarantine) = quarantine {
@@ -207,6 +215,7 @@ impl Ipam {
                 next_free,
             });
         }
+
         let in_request = aux
             .iter()
             .find(|(_, other)| *other == offset)
@@ -232,6 +241,7 @@ impl Ipam {
         } = grown;
         let subnet_index = u16::try_from(index).unwrap_or(u16::MAX);
         let net = subnet.net;
+
         let Some(network) = self.network_mut(id) else {
             return;
         };
@@ -243,8 +253,11 @@ impl Ipam {
             return;
         };
         let old_state = std::mem::replace(state, SubnetState::new(pool));
+
         self.subnet_pool.release(old_net);
         self.claim_subnet(id, net);
+
+        // Leases store offsets, which change if the subnet now begins at a lower address.
         for lease in old_state.leases() {
             let Some(entry) = self.leases.get(lease).copied() else {
                 continue;
@@ -255,20 +268,18 @@ impl Ipam {
                 state.insert_lease(offset, lease, entry.is_fixed());
             }
         }
+
         if !aux.is_empty() {
             self.generation = self.generation.saturating_add(1);
         }
         for (owner, offset) in aux {
-            let generation = self.generation;
-            self.insert_lease(
-                &owner,
-                NewLease {
-                    network: id,
-                    subnet: subnet_index,
-                    offset,
-                    generation,
-                },
-            );
+            let lease = NewLease {
+                network: id,
+                subnet: subnet_index,
+                offset,
+                generation: self.generation,
+            };
+            self.insert_lease(&owner, lease);
         }
     }
 }

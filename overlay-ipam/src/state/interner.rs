@@ -23,15 +23,20 @@ impl Interner {
 
     /// Counts one more use of the text.
     pub(crate) fn add(&mut self, text: &Arc<str>) -> u64 {
-        let number = self.numbers.get(text).copied().unwrap_or_else(|| {
-            self.last += 1;
-            self.numbers.insert(text.clone(), self.last);
-            self.last
-        });
-        self.texts
+        let number = match self.numbers.get(text) {
+            Some(number) => *number,
+            None => {
+                self.last += 1;
+                self.numbers.insert(text.clone(), self.last);
+                self.last
+            }
+        };
+
+        let (_, uses) = self
+            .texts
             .entry(number)
-            .or_insert_with(|| (text.clone(), 0))
-            .1 += 1;
+            .or_insert_with(|| (text.clone(), 0));
+        *uses += 1;
         number
     }
 
@@ -40,6 +45,7 @@ impl Interner {
         let Some((text, uses)) = self.texts.get_mut(&number) else {
             return;
         };
+
         *uses -= 1;
         if *uses == 0 {
             self.numbers.remove(text);

@@ -65,10 +65,9 @@ impl Ipam {
     ///
     /// A pool contains [special-purpose](crate::SpecialPurpose) addresses.
     pub fn new(config: Config) -> Result<Self, IpamError> {
-        config
-            .pools
-            .iter()
-            .try_for_each(|pool| check_purpose(pool.base))?;
+        for pool in &config.pools {
+            check_purpose(pool.base)?;
+        }
         Ok(Self::with_valid_config(config))
     }
 
@@ -97,10 +96,13 @@ impl Ipam {
     ///
     /// The reason for the refusal, with the next free address or subnet where there is one.
     pub fn apply(&mut self, at_ms: u64, command: &Command) -> Result<Reply, IpamError> {
+        // The clock of a new leader can be behind. The quarantine queues stay sorted only if time
+        // never goes back.
         self.clock.now_ms = self.clock.now_ms.max(at_ms);
         while let Some(net) = self.quarantined_subnets.pop(&self.clock) {
             self.subnet_pool.release(net);
         }
+
         match command {
             Command::CreateNetwork { network, subnets } => {
                 return self.create_network(network, subnets);
@@ -124,11 +126,13 @@ impl Ipam {
                 self.update_acked_seq();
             }
             Command::Ack { node, release_seq } => {
+                // A node must not acknowledge future releases: their quarantines would end at once.
                 self.acks.ack(node, (*release_seq).min(self.release_seq));
                 self.update_acked_seq();
             }
             Command::Tick => {}
         }
+
         Ok(Reply::Done)
     }
 
@@ -142,6 +146,7 @@ impl Ipam {
             now_ms: self.clock.now_ms.max(at_ms),
             ..self.clock
         };
+
         match command {
             Command::CreateNetwork { network, subnets } => {
                 self.plan_create(clock, network, subnets).map(|_| ())
@@ -213,6 +218,7 @@ impl Ipam {
             self.networks.push(None);
             u32::try_from(self.networks.len() - 1).unwrap_or(NO_NETWORK)
         });
+
         self.network_ids.insert(network.key.clone(), id);
         if let Some(entry) = usize::try_from(id)
             .ok()
@@ -234,11 +240,10 @@ impl Ipam {
 
     pub(crate) fn end_quarantines(&mut self, id: u32) {
         let clock = self.clock;
-        for subnet in self
-            .network_mut(id)
-            .into_iter()
-            .flat_map(|network| &mut network.subnet_states)
-        {
+        let Some(network) = self.network_mut(id) else {
+            return;
+        };
+        for subnet in &mut network.subnet_states {
             subnet.pool.end_quarantines(&clock);
         }
     }
@@ -262,19 +267,21 @@ impl Ipam {
     }
 
     fn quarantine_for(&self, duration_ms: u64) -> Option<Quarantine> {
-        let free_at_ms = self.clock.now_ms.saturating_add(duration_ms);
-        let release_seq = self.release_seq.saturating_add(1);
-        (duration_ms > 0).then_some(Quarantine {
-            free_at_ms,
-            release_seq,
+        if duration_ms == 0 {
+            return None;
+        }
+
+        // The command calls `count_release` at its end, so its number is the next one.
+        Some(Quarantine {
+            free_at_ms: self.clock.now_ms.saturating_add(duration_ms),
+            release_seq: self.release_seq.saturating_add(1),
         })
     }
 
     fn update_acked_seq(&mut self) {
-        self.clock.acked_seq = self
-            .clock
-            .acked_seq
-            .max(self.acks.acked_by_all().unwrap_or(0));
+        // A new node has acknowledged nothing, but must not make ended quarantines begin again.
+        let acked_by_all = self.acks.acked_by_all().unwrap_or(0);
+        self.clock.acked_seq = self.clock.acked_seq.max(acked_by_all);
     }
 }
 

@@ -28,12 +28,8 @@ impl LeaseMap {
             Self::Sparse(map) => map.get(&offset).copied(),
             Self::Dense(pages) => {
                 let (page, index) = split(offset);
-                pages
-                    .get(page)?
-                    .as_ref()?
-                    .get(index)
-                    .copied()
-                    .filter(|lease| *lease != NO_LEASE)
+                let lease = *pages.get(page)?.as_ref()?.get(index)?;
+                (lease != NO_LEASE).then_some(lease)
             }
         }
     }
@@ -41,16 +37,20 @@ impl LeaseMap {
     #[inline]
     pub(crate) fn insert(&mut self, offset: u128, lease: u32) {
         match self {
-            Self::Sparse(map) => drop(map.insert(offset, lease)),
+            Self::Sparse(map) => {
+                map.insert(offset, lease);
+            }
             Self::Dense(pages) => {
                 let (page, index) = split(offset);
                 if pages.len() <= page {
                     pages.resize_with(page + 1, || None);
                 }
-                let page = pages
-                    .get_mut(page)
-                    .map(|page| page.get_or_insert_with(|| Box::new([NO_LEASE; 64])));
-                if let Some(entry) = page.and_then(|page| page.get_mut(index)) {
+
+                let Some(slot) = pages.get_mut(page) else {
+                    return;
+                };
+                let entries = slot.get_or_insert_with(|| Box::new([NO_LEASE; 64]));
+                if let Some(entry) = entries.get_mut(index) {
                     *entry = lease;
                 }
             }
@@ -60,7 +60,9 @@ impl LeaseMap {
     #[inline]
     pub(crate) fn remove(&mut self, offset: u128) {
         match self {
-            Self::Sparse(map) => drop(map.remove(&offset)),
+            Self::Sparse(map) => {
+                map.remove(&offset);
+            }
             Self::Dense(pages) => {
                 let (page, index) = split(offset);
                 let page = pages.get_mut(page).and_then(Option::as_mut);
@@ -73,26 +75,24 @@ impl LeaseMap {
 
     /// Offsets with their leases, in order.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (u128, u32)> {
+        // One of the two is empty. Chaining them gives both variants the same iterator type.
         let (pages, map) = match self {
             Self::Dense(pages) => (pages.as_slice(), None),
             Self::Sparse(map) => (&[][..], Some(map)),
         };
-        let pages = (0_u128..).step_by(64).zip(pages);
-        let dense = pages.flat_map(|(start, page)| {
-            let entries = (start..).zip(
-                page.as_ref()
-                    .map(|page| page.as_slice())
-                    .unwrap_or_default(),
-            );
-            entries
-                .filter(|(_, lease)| **lease != NO_LEASE)
-                .map(|(offset, lease)| (offset, *lease))
-        });
-        dense.chain(
-            map.into_iter()
-                .flatten()
-                .map(|(offset, lease)| (*offset, *lease)),
-        )
+
+        let dense = (0_u128..)
+            .step_by(64)
+            .zip(pages)
+            .filter_map(|(start, page)| Some((start, page.as_deref()?)))
+            .flat_map(|(start, page)| (start..).zip(page))
+            .filter(|(_, lease)| **lease != NO_LEASE)
+            .map(|(offset, lease)| (offset, *lease));
+        let sparse = map
+            .into_iter()
+            .flatten()
+            .map(|(offset, lease)| (*offset, *lease));
+        dense.chain(sparse)
     }
 }
 

@@ -76,6 +76,7 @@ impl Leases {
             _ => KeyRepr::Text(self.key_texts.text(number)),
         };
         let kind = entry.kind & !TEXT_KEY;
+
         // Only the gateway is stored without a key.
         Owner::from_kind(kind, (kind > 0).then_some(OwnerKey(key))).unwrap_or(Owner::Gateway)
     }
@@ -131,14 +132,12 @@ impl Leases {
             .of_owner_in(lease.network, owner)
             .last()
             .map(|(id, entry)| (id, *entry));
-        let generation = last.map_or(lease.generation, |(_, entry)| entry.generation);
-        let entry = LeaseEntry::new(
-            owner,
-            NewLease {
-                generation,
-                ..lease
-            },
-        );
+
+        let mut entry = LeaseEntry::new(owner, lease);
+        if let Some((_, last)) = last {
+            entry.generation = last.generation;
+        }
+
         let id = self.store(entry);
         self.link(id, &entry, last.map(|(id, _)| id));
         self.len += 1;
@@ -189,11 +188,13 @@ impl Leases {
         };
         let owner = packed_owner(&entry);
         self.unlink(id, &entry, owner);
+
         if let Some(removed) = self.get_mut(id) {
             removed.kind = UNUSED;
         }
         self.set_next(id, self.unused.unwrap_or(NO_LEASE));
         self.unused = Some(id);
+
         if owner.kind & TEXT_KEY != 0 {
             let [_, number] = owner.key;
             self.key_texts.remove(number);
@@ -210,34 +211,42 @@ impl Leases {
     /// Whether both indices find every lease, in time linear in the number of leases.
     pub(crate) fn is_consistent(&self) -> bool {
         let mut key_texts: BTreeMap<u64, u32> = BTreeMap::new();
-        let (mut len, mut network_owners, mut owners) = (0, 0, 0);
-        let entries = (0..)
-            .zip(self.chunks.iter().flatten())
-            .filter(|(_, entry)| entry.is_used());
-        for (index, entry) in entries {
-            let id = to_id(index);
+        let mut len = 0;
+        let mut network_owners = 0;
+        let mut owners = 0;
+
+        for (id, entry) in (0..).zip(self.chunks.iter().flatten()) {
+            if !entry.is_used() {
+                continue;
+            }
             len += 1;
+
             let owner = packed_owner(entry);
-            if !self
-                .of_owner_in(entry.network, owner)
-                .any(|(found, _)| found == id)
-            {
+            let mut in_network = self.of_owner_in(entry.network, owner);
+            if !in_network.any(|(found, _)| found == id) {
                 return false;
             }
-            network_owners += usize::from(self.first_of_owner_in(entry.network, owner) == Some(id));
+            if self.first_of_owner_in(entry.network, owner) == Some(id) {
+                network_owners += 1;
+            }
+
             if !entry.is_fixed() && entry.prev == NO_LEASE {
                 owners += 1;
                 if self.of_owner(owner).next().map(|(found, _)| found) != Some(id) {
                     return false;
                 }
             }
+
             if owner.kind & TEXT_KEY != 0 {
                 let [_, number] = owner.key;
                 *key_texts.entry(number).or_default() += 1;
             }
         }
-        (len, network_owners, owners)
-            == (self.len, self.by_network_owner.len(), self.by_owner.len())
+
+        // Equal counts mean that the indices have no other entries.
+        len == self.len
+            && network_owners == self.by_network_owner.len()
+            && owners == self.by_owner.len()
             && self.key_texts.has_counts(&key_texts)
     }
 
@@ -282,19 +291,23 @@ impl Leases {
             self.unused = (next != NO_LEASE).then_some(next);
             return id;
         }
-        if self
+
+        let has_room = self
             .chunks
             .last()
-            .is_none_or(|chunk| chunk.len() == CHUNK_LEN)
-        {
-            let capacity = if self.chunks.is_empty() { 4 } else { CHUNK_LEN }; // a small state stays small
+            .is_some_and(|chunk| chunk.len() < CHUNK_LEN);
+        if !has_room {
+            // The first chunk grows step by step, so that a small state stays small.
+            let capacity = if self.chunks.is_empty() { 4 } else { CHUNK_LEN };
             self.chunks.push(Vec::with_capacity(capacity));
         }
+
         let full_chunks = self.chunks.len() - 1;
-        self.chunks.last_mut().map_or(NO_LEASE, |chunk| {
-            chunk.push(entry);
-            to_id(full_chunks * CHUNK_LEN + chunk.len() - 1)
-        })
+        let Some(chunk) = self.chunks.last_mut() else {
+            return NO_LEASE;
+        };
+        chunk.push(entry);
+        to_id(full_chunks * CHUNK_LEN + chunk.len() - 1)
     }
 
     /// Links a lease after `sibling`, a lease of its owner in the same network. Without one, it
@@ -315,7 +328,7 @@ impl Leases {
                 self::entry(chunks, *id).map_or(0, hash_in_network)
             });
 
-        // All networks have the same owner `Gateway`, and its leases are never released together.
+        // Gateways and auxiliary addresses are never released by owner.
         if entry.is_fixed() {
             return;
         }
@@ -441,24 +454,19 @@ fn hash_in_network(entry: &LeaseEntry) -> u64 {
 }
 
 #[inline]
-fn hash_network_owner(
-    network: u32,
-    PackedOwner {
-        kind,
-        key: [high, low],
-    }: PackedOwner,
-) -> u64 {
-    mix(high ^ u64::from(kind) << 56, low, u64::from(network) + 1)
+fn hash_network_owner(network: u32, owner: PackedOwner) -> u64 {
+    let [high, low] = owner.key;
+    mix(
+        high ^ u64::from(owner.kind) << 56,
+        low,
+        u64::from(network) + 1,
+    )
 }
 
 #[inline]
-fn hash_owner(
-    PackedOwner {
-        kind,
-        key: [high, low],
-    }: PackedOwner,
-) -> u64 {
-    mix(high ^ u64::from(kind) << 56, low, 0)
+fn hash_owner(owner: PackedOwner) -> u64 {
+    let [high, low] = owner.key;
+    mix(high ^ u64::from(owner.kind) << 56, low, 0)
 }
 
 fn hash_owner_of(chunks: &[Vec<LeaseEntry>], id: u32) -> u64 {

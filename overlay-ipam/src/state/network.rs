@@ -59,11 +59,12 @@ impl Network {
                 .position(|subnet| subnet.net.contains(&addr))
                 .unwrap_or(0);
         }
-        let first = self
+
+        let first_is_ipv4 = self
             .subnets
             .first()
             .map(|subnet| subnet.net.addr().is_ipv4());
-        usize::from(first != Some(addr.is_ipv4()))
+        usize::from(first_is_ipv4 != Some(addr.is_ipv4()))
     }
 
     /// The pool of a subnet without the addresses whose quarantine is over.

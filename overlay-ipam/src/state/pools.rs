@@ -23,6 +23,7 @@ impl Ipam {
                 if pools.contains(&pool) {
                     return Ok(pools);
                 }
+
                 check_purpose(pool.base)?;
                 if let Some(other) = pools
                     .iter()
@@ -52,11 +53,14 @@ impl Ipam {
     /// Replaces the exclusions of a node without updating the subnet pool. Returns whether the pool
     /// must be updated: a prefix is excluded by the first node, or by no node any more.
     pub(crate) fn count_exclusions(&mut self, node: &OwnerKey, prefixes: &[IpNet]) -> bool {
+        // A default route would exclude every subnet.
         let prefixes: BTreeSet<IpNet> = prefixes
             .iter()
             .map(IpNet::trunc)
             .filter(|prefix| prefix.prefix_len() > 0)
             .collect();
+
+        // The new prefixes are counted first, so that one that stays never has the count 0.
         let mut changed = false;
         for prefix in &prefixes {
             let count = self.exclusion_counts.entry(*prefix).or_default();
@@ -71,6 +75,7 @@ impl Ipam {
                 self.exclusion_counts.remove(&prefix);
             }
         }
+
         if !prefixes.is_empty() {
             self.exclusions
                 .insert(node.clone(), prefixes.into_iter().collect());
@@ -86,13 +91,14 @@ impl Ipam {
         grown_from: Option<IpNet>,
     ) -> Option<(&OwnerKey, IpNet)> {
         let prefix = self.exclusion_counts.keys().find(|prefix| {
-            addr_bits::overlap(**prefix, net)
-                && !grown_from.is_some_and(|old| addr_bits::overlap(**prefix, old))
+            let is_ignored = grown_from.is_some_and(|old| addr_bits::overlap(**prefix, old));
+            addr_bits::overlap(**prefix, net) && !is_ignored
         })?;
-        let node = self
+
+        let (node, _) = self
             .exclusions
             .iter()
-            .find(|(_, prefixes)| prefixes.contains(prefix));
-        node.map(|(node, _)| (node, *prefix))
+            .find(|(_, prefixes)| prefixes.contains(prefix))?;
+        Some((node, *prefix))
     }
 }

@@ -46,6 +46,7 @@ impl Ipam {
         let Some(packed) = self.leases.pack(owner) else {
             return Vec::new();
         };
+
         let entries = self.leases.of_owner_in(id, packed);
         let mut leases: Vec<Lease> = entries
             .map(|(_, entry)| network.lease(entry, owner.clone()))
@@ -110,23 +111,7 @@ impl Ipam {
         };
         self.subnet_states(network)
             .iter()
-            .map(|subnet| {
-                let usage = subnet.usage(&clock);
-                let mut counts = UsageByOwner {
-                    unassignable: usage.reserved.saturating_sub(subnet.fixed_count().into()),
-                    usage,
-                    gateways: 0,
-                    aux: 0,
-                    vips: 0,
-                    nodes: 0,
-                    tasks: 0,
-                    statics: 0,
-                };
-                for entry in subnet.leases().filter_map(|id| self.leases.get(id)) {
-                    counts.count_lease(&self.leases.owner(entry));
-                }
-                counts
-            })
+            .map(|subnet| self.subnet_usage_by_owner(subnet, &clock))
             .collect()
     }
 
@@ -199,6 +184,7 @@ impl Ipam {
                 quarantine,
             }));
         }
+
         addresses.sort_by_key(|address| (address.quarantine.release_seq, address.addr));
         addresses
     }
@@ -211,23 +197,24 @@ impl Ipam {
     /// The first release whose addresses or subnets are still quarantined in any network.
     /// Acknowledgements of earlier releases have no effect.
     pub fn first_quarantined_seq_of_all(&self) -> Option<u64> {
-        let networks = self.networks.iter().flatten();
-        let addresses = networks
-            .filter_map(|network| self.first_seq(&network.subnet_states, 0))
-            .min();
-        let subnet = self.quarantined_subnets.pending(&self.clock).next();
-        addresses
-            .into_iter()
-            .chain(subnet.map(|(_, quarantine)| quarantine.release_seq))
-            .min()
+        let of_addresses = self
+            .networks
+            .iter()
+            .flatten()
+            .filter_map(|network| self.first_seq(&network.subnet_states, 0));
+        let of_subnets = self
+            .quarantined_subnets
+            .pending(&self.clock)
+            .next()
+            .map(|(_, quarantine)| quarantine.release_seq);
+        of_addresses.chain(of_subnets).min()
     }
 
     /// The time at which the first quarantined address of a network is free.
     pub fn next_free_at_ms(&self, network: &NetworkKey) -> Option<u64> {
-        let subnets = self.subnet_states(network).iter();
-        let quarantines =
-            subnets.flat_map(|subnet| subnet.pool.pending_quarantines(&self.clock, 1));
-        quarantines
+        self.subnet_states(network)
+            .iter()
+            .flat_map(|subnet| subnet.pool.pending_quarantines(&self.clock, 1))
             .map(|(_, quarantine)| quarantine.free_at_ms)
             .min()
     }
@@ -247,6 +234,25 @@ impl Ipam {
             .map_or(&[], |(_, network)| &network.subnet_states)
     }
 
+    fn subnet_usage_by_owner(&self, subnet: &SubnetState, clock: &QuarantineClock) -> UsageByOwner {
+        let usage = subnet.usage(clock);
+        let mut counts = UsageByOwner {
+            unassignable: usage.reserved.saturating_sub(subnet.fixed_count().into()),
+            usage,
+            gateways: 0,
+            aux: 0,
+            vips: 0,
+            nodes: 0,
+            tasks: 0,
+            statics: 0,
+        };
+
+        for entry in subnet.leases().filter_map(|id| self.leases.get(id)) {
+            counts.count_lease(&self.leases.owner(entry));
+        }
+        counts
+    }
+
     /// The clock as if all nodes had acknowledged up to `acked_seq`.
     fn clock_with_ack(&self, acked_seq: u64) -> QuarantineClock {
         QuarantineClock {
@@ -257,10 +263,9 @@ impl Ipam {
 
     fn first_seq(&self, subnets: &[SubnetState], acked_seq: u64) -> Option<u64> {
         let clock = self.clock_with_ack(acked_seq);
-        let quarantines = subnets
+        subnets
             .iter()
-            .flat_map(|subnet| subnet.pool.pending_quarantines(&clock, 1));
-        quarantines
+            .flat_map(|subnet| subnet.pool.pending_quarantines(&clock, 1))
             .map(|(_, quarantine)| quarantine.release_seq)
             .min()
     }

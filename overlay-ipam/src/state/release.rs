@@ -16,9 +16,12 @@ impl Ipam {
             .flat_map(SubnetState::leases)
             .collect();
         let nets: Vec<IpNet> = network.subnets.iter().map(|subnet| subnet.net).collect();
+
+        // The addresses need no quarantine of their own: the whole subnet gets one.
         for lease in leases {
             self.leases.remove(lease);
         }
+
         self.network_ids.remove(key);
         if let Some(entry) = usize::try_from(id)
             .ok()
@@ -27,6 +30,7 @@ impl Ipam {
             *entry = None;
         }
         self.free_ids.push(id);
+
         let quarantine = self.subnet_quarantine();
         for net in nets {
             match quarantine {
@@ -34,7 +38,9 @@ impl Ipam {
                     self.subnet_pool.reassign(net, NO_NETWORK);
                     self.quarantined_subnets.push(net, quarantine);
                 }
-                None => drop(self.subnet_pool.release(net)),
+                None => {
+                    self.subnet_pool.release(net);
+                }
             }
         }
         self.count_release();
@@ -42,12 +48,16 @@ impl Ipam {
     }
 
     pub(crate) fn release(&mut self, network: &NetworkKey, owner: &Owner, generation: u64) {
-        let Some((id, _)) = self.find(network).filter(|_| !owner.is_fixed()) else {
+        if owner.is_fixed() {
+            return;
+        }
+        let Some((id, _)) = self.find(network) else {
             return;
         };
         let Some(owner) = self.leases.pack(owner) else {
             return;
         };
+
         let mut released = false;
         loop {
             let next = self
@@ -55,22 +65,29 @@ impl Ipam {
                 .of_owner_in(id, owner)
                 .next()
                 .map(|(lease, entry)| (lease, *entry));
-            let Some((lease, entry)) = next.filter(|(_, entry)| entry.generation == generation)
-            else {
+            let Some((lease, entry)) = next else { break };
+
+            // A late release must not end a newer lease of the same owner.
+            if entry.generation != generation {
                 break;
-            };
+            }
             self.release_lease(lease, &entry);
             released = true;
         }
+
         if released {
             self.count_release();
         }
     }
 
     pub(crate) fn release_owner(&mut self, owner: &Owner) {
-        let Some(owner) = self.leases.pack(owner).filter(|_| !owner.is_fixed()) else {
+        if owner.is_fixed() {
+            return;
+        }
+        let Some(owner) = self.leases.pack(owner) else {
             return;
         };
+
         let mut released = false;
         loop {
             let next = self
@@ -82,6 +99,7 @@ impl Ipam {
             self.release_lease(lease, &entry);
             released = true;
         }
+
         if released {
             self.count_release();
         }

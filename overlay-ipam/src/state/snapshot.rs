@@ -1,6 +1,8 @@
 //! Snapshots of the state. They contain only what cannot be derived, and the leases in the order of
 //! their addresses.
 
+use ipnet::IpNet;
+
 use crate::{
     AddrPool, AddressKind, Config, Ipam, NetworkKey, Owner, OwnerKey, PoolSpec, Quarantine,
     QuarantineTimes, RestoreError, Subnet,
@@ -28,44 +30,36 @@ impl Ipam {
         let mut writer = Writer::default();
         writer.bytes.reserve(self.leases.len() * 24 + 256);
         writer.bytes.extend(VERSION);
-        writer.count(self.config.pools.len());
-        for pool in &self.config.pools {
-            writer.net(pool.base);
-            writer.byte(pool.subnet_len);
-        }
-        let QuarantineTimes {
-            address_ms,
-            vip_ms,
-            subnet_ms,
-        } = self.config.quarantine;
-        for number in [
-            address_ms,
-            vip_ms,
-            subnet_ms,
-            self.clock.now_ms,
-            self.clock.acked_seq,
-        ] {
-            writer.number(number);
-        }
+
+        write_config(&mut writer, &self.config);
+        writer.number(self.clock.now_ms);
+        writer.number(self.clock.acked_seq);
         writer.number(self.generation);
         writer.number(self.release_seq);
+
         writer.count(self.acks.len());
         for (node, acked) in self.acks.iter() {
             writer.text(&node.to_string());
             writer.number(acked);
         }
+
         writer.count(self.exclusions.len());
         for (node, prefixes) in &self.exclusions {
             writer.text(&node.to_string());
             writer.count(prefixes.len());
-            prefixes.iter().for_each(|prefix| writer.net(*prefix));
+            for prefix in prefixes {
+                writer.net(*prefix);
+            }
         }
+
         writer.count(self.quarantined_subnets.len());
         for (net, quarantine) in self.quarantined_subnets.iter() {
             writer.net(net);
             writer.number(quarantine.free_at_ms);
             writer.number(quarantine.release_seq);
         }
+
+        // By key, not by id: ids differ between a restored state and the original.
         writer.count(self.network_ids.len());
         for network in self.network_ids.values().filter_map(|id| self.network(*id)) {
             writer.text(network.key.as_str());
@@ -74,6 +68,7 @@ impl Ipam {
                 self.write_subnet(&mut writer, subnet, state);
             }
         }
+
         writer.bytes
     }
 
@@ -87,40 +82,23 @@ impl Ipam {
         if reader.array() != Ok(*VERSION) {
             return Err(RestoreError::Version);
         }
-        let mut pools = Vec::new();
+
+        let mut ipam = Self::with_valid_config(read_config(&mut reader)?);
+        ipam.clock.now_ms = reader.number()?;
+        ipam.clock.acked_seq = reader.number()?;
+        ipam.generation = reader.number()?;
+        ipam.release_seq = reader.number()?;
+
         for _ in 0..reader.count()? {
-            pools.push(PoolSpec {
-                base: reader.net()?,
-                subnet_len: reader.byte()?,
-            });
-        }
-        let quarantine = QuarantineTimes {
-            address_ms: reader.number()?,
-            vip_ms: reader.number()?,
-            subnet_ms: reader.number()?,
-        };
-        let mut ipam = Self::with_valid_config(Config { pools, quarantine });
-        (ipam.clock.now_ms, ipam.clock.acked_seq) = (reader.number()?, reader.number()?);
-        (ipam.generation, ipam.release_seq) = (reader.number()?, reader.number()?);
-        for _ in 0..reader.count()? {
-            ipam.acks
-                .insert(OwnerKey::new(reader.text()?), reader.number()?);
+            let node = OwnerKey::new(reader.text()?);
+            ipam.acks.insert(node, reader.number()?);
         }
         ipam.read_exclusions(&mut reader)?;
-        for _ in 0..reader.count()? {
-            let net = reader.net()?;
-            let quarantine = Quarantine {
-                free_at_ms: reader.number()?,
-                release_seq: reader.number()?,
-            };
-            if net.prefix_len() == 0 || !ipam.subnet_pool.claim_for(net, NO_NETWORK) {
-                return Err(RestoreError::Subnet { net });
-            }
-            ipam.quarantined_subnets.push(net.trunc(), quarantine);
-        }
+        ipam.read_quarantined_subnets(&mut reader)?;
         for _ in 0..reader.count()? {
             ipam.read_network(&mut reader)?;
         }
+
         ipam.build_lease_indices()?;
         if !ipam.has_valid_acks() || !ipam.quarantined_subnets.is_sorted() {
             return Err(RestoreError::Order);
@@ -140,8 +118,25 @@ impl Ipam {
             }
             self.count_exclusions(&node, &prefixes);
         }
+
         self.subnet_pool
             .set_exclusions(self.exclusion_counts.keys().copied());
+        Ok(())
+    }
+
+    fn read_quarantined_subnets(&mut self, reader: &mut Reader<'_>) -> Result<(), RestoreError> {
+        for _ in 0..reader.count()? {
+            let net = reader.net()?;
+            let quarantine = Quarantine {
+                free_at_ms: reader.number()?,
+                release_seq: reader.number()?,
+            };
+
+            if net.prefix_len() == 0 || !self.subnet_pool.claim_for(net, NO_NETWORK) {
+                return Err(RestoreError::Subnet { net });
+            }
+            self.quarantined_subnets.push(net.trunc(), quarantine);
+        }
         Ok(())
     }
 
@@ -151,43 +146,19 @@ impl Ipam {
         writer.option(subnet.normalised_from);
         writer.option(subnet.range);
         writer.wide(state.pool.cursor());
-        writer.count(state.pool.quarantines().count());
-        let (mut free_at_ms, mut release_seq) = (0, 0);
-        for (kind, offset, quarantine) in state.pool.quarantines() {
-            writer.byte(if kind == AddressKind::Virtual {
-                VIRTUAL
-            } else {
-                0
-            });
-            writer.wide(offset);
-            writer.wide(0); // reserved
-            writer.difference(quarantine.free_at_ms, free_at_ms);
-            writer.difference(quarantine.release_seq, release_seq);
-            (free_at_ms, release_seq) = (quarantine.free_at_ms, quarantine.release_seq);
-        }
+        write_quarantines(writer, &state.pool);
+
+        // Offsets and generations are written as differences, which mostly need one byte.
         writer.count(state.leases().count());
-        let (mut next_offset, mut generation) = (0, 0);
+        let mut next_offset = 0;
+        let mut generation = 0;
         for entry in state.leases().filter_map(|lease| self.leases.get(lease)) {
-            let owner = self.leases.owner(entry);
-            let key = owner.key().map(|key| &key.0);
-            let text_flag = if matches!(key, Some(KeyRepr::Text(_))) {
-                TEXT_KEY
-            } else {
-                0
-            };
-            writer.byte(owner.kind() | text_flag);
-            match key {
-                None => {}
-                Some(KeyRepr::Text(text)) => writer.text(text),
-                Some(KeyRepr::Id(halves)) => {
-                    halves
-                        .iter()
-                        .for_each(|half| writer.bytes.extend(half.to_be_bytes()));
-                }
-            }
+            write_owner(writer, &self.leases.owner(entry));
             writer.wide(entry.offset() - next_offset);
             writer.difference(entry.generation, generation);
-            (next_offset, generation) = (entry.offset() + 1, entry.generation);
+
+            next_offset = entry.offset() + 1;
+            generation = entry.generation;
         }
     }
 
@@ -197,12 +168,13 @@ impl Ipam {
             return Err(RestoreError::Order);
         }
         let id = self.insert_network(Network::new(key));
-        let count = reader.count()?;
-        if count == 0 || count > usize::from(u16::MAX) {
+
+        let count = u16::try_from(reader.count()?).map_err(|_| RestoreError::Number)?;
+        if count == 0 {
             return Err(RestoreError::Number);
         }
         for index in 0..count {
-            self.read_subnet(reader, id, u16::try_from(index).unwrap_or(u16::MAX))?;
+            self.read_subnet(reader, id, index)?;
         }
         Ok(())
     }
@@ -215,22 +187,25 @@ impl Ipam {
     ) -> Result<(), RestoreError> {
         let net = reader.net()?;
         let gateway = reader.addr_in(net)?;
-        let (normalised_from, range, cursor) = (reader.option()?, reader.option()?, reader.wide()?);
+        let normalised_from = reader.option()?;
+        let range = reader.option()?;
+        let cursor = reader.wide()?;
+
+        let is_valid_net = net == net.trunc() && net.prefix_len() > 0;
         let is_valid_range =
             range.is_none_or(|range| range == range.trunc() && net.contains(&range));
-        if net != net.trunc()
-            || net.prefix_len() == 0
-            || !is_valid_range
-            || !self.subnet_pool.claim_for(net, id)
-        {
+        if !is_valid_net || !is_valid_range || !self.subnet_pool.claim_for(net, id) {
             return Err(RestoreError::Subnet { net });
         }
+
+        // `set_cursor` clamps, so a different result means a cursor outside of the range.
         let mut pool = AddrPool::new(net, range);
         pool.set_cursor(cursor);
         if pool.cursor() != cursor {
             return Err(RestoreError::Number);
         }
         read_quarantines(reader, &mut pool)?;
+
         let network = self.network_mut(id).ok_or(RestoreError::Subnet { net })?;
         network.subnets.push(Subnet {
             net,
@@ -239,16 +214,37 @@ impl Ipam {
             range,
         });
         network.subnet_states.push(SubnetState::new(pool));
-        let (mut next_offset, mut generation) = (0_u128, 0);
+        self.read_leases(reader, id, index, net)?;
+
+        let gateway_lease = self.network(id).and_then(|network| {
+            let state = network.subnet_states.last()?;
+            self.leases.get(state.lease_at(state.offset(gateway)?)?)
+        });
+        match gateway_lease.map(|entry| self.leases.owner(entry)) {
+            Some(Owner::Gateway) => Ok(()),
+            _ => Err(RestoreError::Lease { net }),
+        }
+    }
+
+    fn read_leases(
+        &mut self,
+        reader: &mut Reader<'_>,
+        network: u32,
+        subnet: u16,
+        net: IpNet,
+    ) -> Result<(), RestoreError> {
+        let mut next_offset = 0_u128;
+        let mut generation = 0;
         for _ in 0..reader.count()? {
             let owner = read_owner(reader)?;
             let offset = next_offset
                 .checked_add(reader.wide()?)
                 .ok_or(RestoreError::Number)?;
             generation = reader.difference(generation)?;
+
             let lease = NewLease {
-                network: id,
-                subnet: index,
+                network,
+                subnet,
                 offset,
                 generation,
             };
@@ -257,14 +253,7 @@ impl Ipam {
             }
             next_offset = offset.checked_add(1).ok_or(RestoreError::Number)?;
         }
-        let holder = self.network(id).and_then(|network| {
-            let state = network.subnet_states.last()?;
-            self.leases.get(state.lease_at(state.offset(gateway)?)?)
-        });
-        match holder.map(|entry| self.leases.owner(entry)) {
-            Some(Owner::Gateway) => Ok(()),
-            _ => Err(RestoreError::Lease { net }),
-        }
+        Ok(())
     }
 
     /// Adds a lease without updating the indices. Returns whether the lease is valid.
@@ -272,6 +261,7 @@ impl Ipam {
         if lease.generation > self.generation {
             return false;
         }
+
         let id = self.leases.append(owner, lease);
         let Some(state) = self.subnet_state_mut(lease.network, lease.subnet) else {
             return false;
@@ -284,40 +274,88 @@ impl Ipam {
     }
 
     fn build_lease_indices(&mut self) -> Result<(), RestoreError> {
+        // Taken out for a moment, because the closure borrows the networks.
         let mut leases = std::mem::take(&mut self.leases);
         let result = leases.build_indices(|a, b| {
             a.generation != b.generation
                 || (self.ip_version(a) == self.ip_version(b) && !a.is_fixed())
         });
         self.leases = leases;
+
         result.map_err(|entry| RestoreError::Lease {
             net: self.net_of(&entry).unwrap_or_default(),
         })
     }
 }
 
+fn write_config(writer: &mut Writer, config: &Config) {
+    writer.count(config.pools.len());
+    for pool in &config.pools {
+        writer.net(pool.base);
+        writer.byte(pool.subnet_len);
+    }
+
+    writer.number(config.quarantine.address_ms);
+    writer.number(config.quarantine.vip_ms);
+    writer.number(config.quarantine.subnet_ms);
+}
+
+fn read_config(reader: &mut Reader<'_>) -> Result<Config, RestoreError> {
+    let mut pools = Vec::new();
+    for _ in 0..reader.count()? {
+        pools.push(PoolSpec {
+            base: reader.net()?,
+            subnet_len: reader.byte()?,
+        });
+    }
+
+    let quarantine = QuarantineTimes {
+        address_ms: reader.number()?,
+        vip_ms: reader.number()?,
+        subnet_ms: reader.number()?,
+    };
+    Ok(Config { pools, quarantine })
+}
+
+fn write_quarantines(writer: &mut Writer, pool: &AddrPool) {
+    writer.count(pool.quarantines().count());
+
+    let mut previous = NO_QUARANTINE;
+    for (kind, offset, quarantine) in pool.quarantines() {
+        writer.byte(match kind {
+            AddressKind::Endpoint => ENDPOINT,
+            AddressKind::Virtual => VIRTUAL,
+        });
+        writer.wide(offset);
+        writer.wide(0); // reserved
+        writer.difference(quarantine.free_at_ms, previous.free_at_ms);
+        writer.difference(quarantine.release_seq, previous.release_seq);
+        previous = quarantine;
+    }
+}
+
 fn read_quarantines(reader: &mut Reader<'_>, pool: &mut AddrPool) -> Result<(), RestoreError> {
     let net = pool.net();
-    let (mut free_at_ms, mut release_seq) = (0, 0);
+    let mut previous = NO_QUARANTINE;
     for _ in 0..reader.count()? {
         let kind = match reader.byte()? {
-            0 => AddressKind::Endpoint,
+            ENDPOINT => AddressKind::Endpoint,
             VIRTUAL => AddressKind::Virtual,
             _ => return Err(RestoreError::Number),
         };
-        let (offset, reserved) = (reader.wide()?, reader.wide()?);
-        (free_at_ms, release_seq) = (
-            reader.difference(free_at_ms)?,
-            reader.difference(release_seq)?,
-        );
+        let offset = reader.wide()?;
+        let reserved = reader.wide()?;
         let quarantine = Quarantine {
-            free_at_ms,
-            release_seq,
+            free_at_ms: reader.difference(previous.free_at_ms)?,
+            release_seq: reader.difference(previous.release_seq)?,
         };
+        previous = quarantine;
+
         if reserved != 0 || !pool.restore_quarantine(offset, kind, quarantine) {
             return Err(RestoreError::Lease { net });
         }
     }
+
     if pool.has_sorted_quarantines() {
         Ok(())
     } else {
@@ -325,9 +363,26 @@ fn read_quarantines(reader: &mut Reader<'_>, pool: &mut AddrPool) -> Result<(), 
     }
 }
 
+fn write_owner(writer: &mut Writer, owner: &Owner) {
+    match owner.key().map(|key| &key.0) {
+        None => writer.byte(owner.kind()),
+        Some(KeyRepr::Text(text)) => {
+            writer.byte(owner.kind() | TEXT_KEY);
+            writer.text(text);
+        }
+        Some(KeyRepr::Id([high, low])) => {
+            writer.byte(owner.kind());
+            writer.bytes.extend(high.to_be_bytes());
+            writer.bytes.extend(low.to_be_bytes());
+        }
+    }
+}
+
 fn read_owner(reader: &mut Reader<'_>) -> Result<Owner, RestoreError> {
     let tag = reader.byte()?;
     let kind = tag & !TEXT_KEY;
+
+    // Only the gateway has no key.
     let key = if kind == 0 {
         None
     } else if tag & TEXT_KEY != 0 {
@@ -345,4 +400,10 @@ fn read_owner(reader: &mut Reader<'_>) -> Result<Owner, RestoreError> {
 const VERSION: &[u8; 6] = b"ipam/1";
 /// Flag of an owner's kind: the key is a text.
 const TEXT_KEY: u8 = 0x08;
+const ENDPOINT: u8 = 0;
 const VIRTUAL: u8 = 1;
+/// What the differences of the first quarantine refer to.
+const NO_QUARANTINE: Quarantine = Quarantine {
+    free_at_ms: 0,
+    release_seq: 0,
+};

@@ -21,20 +21,20 @@ impl From<StoredPool> for IdPool {
     fn from(stored: StoredPool) -> Self {
         let mut pool = Self::between(stored.first, stored.last);
         pool.cursor = stored.cursor.clamp(pool.first, pool.last);
+
         for (from, to) in stored.used {
             if from >= pool.first && from <= to {
                 pool.used
                     .insert_range((from - pool.first).into(), (to - pool.first).into());
             }
         }
+
         for (id, free_at_ms, release_seq) in stored.quarantined {
-            pool.quarantine(
-                id,
-                Quarantine {
-                    free_at_ms,
-                    release_seq,
-                },
-            );
+            let quarantine = Quarantine {
+                free_at_ms,
+                release_seq,
+            };
+            pool.quarantine(id, quarantine);
         }
         pool
     }
@@ -42,14 +42,18 @@ impl From<StoredPool> for IdPool {
 
 impl From<IdPool> for StoredPool {
     fn from(pool: IdPool) -> Self {
-        let used = pool.used.ranges().into_iter();
-        let used = used
+        let used = pool
+            .used
+            .ranges()
+            .into_iter()
             .map(|(from, to)| (pool.id_at(from), pool.id_at(to)))
             .collect();
-        let quarantined = pool.quarantined.iter();
-        let quarantined = quarantined
+        let quarantined = pool
+            .quarantined
+            .iter()
             .map(|(id, end)| (id, end.free_at_ms, end.release_seq))
             .collect();
+
         Self {
             first: pool.first,
             last: pool.last,
