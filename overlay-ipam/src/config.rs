@@ -67,15 +67,6 @@ pub struct QuarantineTimes {
     pub subnet_ms: u64,
 }
 
-impl QuarantineTimes {
-    /// No quarantine.
-    pub const OFF: Self = Self {
-        address_ms: 0,
-        vip_ms: 0,
-        subnet_ms: 0,
-    };
-}
-
 impl Default for QuarantineTimes {
     fn default() -> Self {
         Self {

@@ -327,7 +327,6 @@ fn write_quarantines(writer: &mut Writer, pool: &AddrPool) {
             AddressKind::Virtual => VIRTUAL,
         });
         writer.wide(offset);
-        writer.wide(0); // reserved
         writer.difference(quarantine.free_at_ms, previous.free_at_ms);
         writer.difference(quarantine.release_seq, previous.release_seq);
         previous = quarantine;
@@ -344,14 +343,13 @@ fn read_quarantines(reader: &mut Reader<'_>, pool: &mut AddrPool) -> Result<(), 
             _ => return Err(RestoreError::Number),
         };
         let offset = reader.wide()?;
-        let reserved = reader.wide()?;
         let quarantine = Quarantine {
             free_at_ms: reader.difference(previous.free_at_ms)?,
             release_seq: reader.difference(previous.release_seq)?,
         };
         previous = quarantine;
 
-        if reserved != 0 || !pool.restore_quarantine(offset, kind, quarantine) {
+        if !pool.restore_quarantine(offset, kind, quarantine) {
             return Err(RestoreError::Lease { net });
         }
     }
@@ -397,7 +395,7 @@ fn read_owner(reader: &mut Reader<'_>) -> Result<Owner, RestoreError> {
     Owner::from_kind(kind, key).ok_or(RestoreError::Number)
 }
 
-const VERSION: &[u8; 6] = b"ipam/1";
+const VERSION: &[u8; 6] = b"ipam/2";
 /// Flag of an owner's kind: the key is a text.
 const TEXT_KEY: u8 = 0x08;
 const ENDPOINT: u8 = 0;

@@ -13,7 +13,7 @@ pub(super) struct StoredPool {
     /// First and last identifier of each range.
     used: Vec<(u32, u32)>,
     /// Identifier, time, release sequence.
-    #[serde(default, rename = "resting", skip_serializing_if = "Vec::is_empty")]
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     quarantined: Vec<(u32, u64, u64)>,
 }
 
