@@ -1,7 +1,9 @@
-//! Benchmarks, measured in CPU time of the thread.
+//! Benchmarks of `overlay-ipam`, in CPU time of the thread:
+//! `cargo run --profile dist -p ipam-bench`.
 //!
 //! Prints median, minimum and maximum of several rounds. Each round contains all rows. `--json`
 //! prints one object.
+#![forbid(unsafe_code)]
 #![expect(clippy::print_stdout, reason = "a benchmark prints")]
 #![allow(clippy::cast_precision_loss, reason = "a benchmark divides")]
 
@@ -128,9 +130,10 @@ fn main() {
             times.push((row.run)());
         }
     }
-    results
-        .iter_mut()
-        .for_each(|times| times.sort_by(f64::total_cmp));
+    for times in &mut results {
+        times.sort_by(f64::total_cmp);
+    }
+
     let rows = ROWS.iter().zip(&results).map(|(row, times)| {
         let [min, .., max] = times.as_slice() else {
             return (row, [0.0; 3]);
@@ -195,7 +198,9 @@ fn json(
 /// Nanoseconds per call in CPU time of the thread.
 fn nanos_per_call(times: u32, mut call: impl FnMut()) -> f64 {
     let start = cpu_time();
-    (0..times).for_each(|_| call());
+    for _ in 0..times {
+        call();
+    }
     (cpu_time() - start) * 1e9 / f64::from(times)
 }
 
