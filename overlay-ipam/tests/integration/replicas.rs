@@ -1,11 +1,4 @@
 //! Replicas that apply the same log are equal, also after fail-overs.
-#![allow(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    clippy::cast_possible_truncation,
-    missing_docs,
-    reason = "tests"
-)]
 
 use ipnet::IpNet;
 use overlay_ipam::{

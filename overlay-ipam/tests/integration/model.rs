@@ -1,17 +1,7 @@
 //! Random commands, compared with a naive model that predicts every reply and every error.
-#![allow(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    clippy::cast_possible_truncation,
-    clippy::wildcard_enum_match_arm,
-    missing_docs,
-    reason = "tests"
-)]
 
-mod naive;
-
+use crate::naive::{ERROR_NAMES, Model, error_name};
 use ipnet::IpNet;
-use naive::{ERROR_NAMES, Model, error_name};
 use overlay_ipam::{
     AddressRequest, Command, Config, Ipam, NetworkKey, Owner, OwnerKey, PoolSpec, QuarantineTimes,
     Reply, SubnetRequest,
@@ -203,9 +193,9 @@ fn subnet_request(choice: u8) -> SubnetRequest {
     if choice & 0x30 == 0x30 {
         aux.insert(
             "router".to_owned(),
-            naive::addr(
+            crate::naive::addr(
                 subnet,
-                naive::bits(subnet.network()) + u128::from(choice >> 6),
+                crate::naive::bits(subnet.network()) + u128::from(choice >> 6),
             ),
         );
     }
@@ -331,7 +321,7 @@ fn growth_request(model: &Model, network: &NetworkKey, b: u8, c: u16) -> SubnetR
         Some(own) => {
             let subnet = around(own);
             let gateway = (c & 0x600 == 0x200)
-                .then(|| naive::addr(subnet, naive::bits(subnet.network()) + 5));
+                .then(|| crate::naive::addr(subnet, crate::naive::bits(subnet.network()) + 5));
             SubnetRequest {
                 subnet: Some(subnet),
                 gateway,

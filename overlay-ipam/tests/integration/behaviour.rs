@@ -1,12 +1,5 @@
 //! Growth, acknowledgements, pools and explanations, each with the shortest sequence of commands
 //! that shows them.
-#![allow(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    clippy::wildcard_enum_match_arm,
-    missing_docs,
-    reason = "tests"
-)]
 
 use ipnet::IpNet;
 use overlay_ipam::{

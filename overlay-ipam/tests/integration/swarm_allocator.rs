@@ -8,7 +8,7 @@ use std::{
 
 use ipnet::IpNet;
 
-use crate::Allocator;
+use crate::swarm_bugs::Allocator;
 
 /// A rule that was in force in some versions, in addition to the common ones.
 #[derive(Clone, Copy, Eq, PartialEq)]

@@ -1,16 +1,7 @@
 //! A million random steps. After each of them the state is compared with simple maps.
 //!
 //! For a longer run: `IPAM_CHURN_STEPS=1000000000 cargo test --release -p overlay-ipam --test
-//! churn` (45 minutes; a million steps need 1.4 s of CPU time).
-#![allow(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    clippy::cast_possible_truncation,
-    clippy::print_stdout,
-    clippy::disallowed_methods,
-    missing_docs,
-    reason = "tests"
-)]
+//! integration churn` (45 minutes; a million steps need 1.4 s of CPU time).
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::{IpAddr, Ipv4Addr};

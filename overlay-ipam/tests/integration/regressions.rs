@@ -1,12 +1,5 @@
 //! Bugs that users reported for this or similar allocators, each as the shortest sequence of
 //! commands that shows it.
-#![allow(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    clippy::wildcard_enum_match_arm,
-    missing_docs,
-    reason = "tests"
-)]
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,25 +1,16 @@
 //! Known bugs of Docker Swarm's allocator. Each scenario runs against a model of Swarm's rules,
 //! where it must fail, and against this crate, where it must pass.
-#![allow(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    clippy::wildcard_enum_match_arm,
-    missing_docs,
-    reason = "tests"
-)]
-
-mod swarm_allocator;
 
 use std::{collections::BTreeSet, net::IpAddr};
 
+use crate::swarm_allocator::{Rules, SwarmAllocator};
 use ipnet::IpNet;
 use overlay_ipam::{
     AddressRequest, Command, Config, Ipam, IpamError, Owner, PoolSpec, Reply, SubnetRequest,
 };
-use swarm_allocator::{Rules, SwarmAllocator};
 
 /// The operations that the scenarios use.
-trait Allocator {
+pub(crate) trait Allocator {
     /// Creates a network, with an `--ip-range` if it is not empty.
     fn create_network(
         &mut self,

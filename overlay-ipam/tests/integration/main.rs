@@ -1,0 +1,18 @@
+//! The integration tests, in one binary so that they are linked once.
+#![allow(
+    clippy::cast_possible_truncation,
+    clippy::disallowed_methods,
+    clippy::indexing_slicing,
+    clippy::unwrap_used,
+    clippy::wildcard_enum_match_arm,
+    reason = "tests"
+)]
+
+mod behaviour;
+mod churn;
+mod model;
+mod naive;
+mod regressions;
+mod replicas;
+mod swarm_allocator;
+mod swarm_bugs;
