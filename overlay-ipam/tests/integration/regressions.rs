@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use ipnet::IpNet;
 use overlay_ipam::{
     AddressRequest, Command, Config, IdPool, IpVersion, Ipam, IpamError, Lease, NetworkKey,
-    NumberSet, Owner, OwnerKey, PoolSpec, Reply, Subnet, SubnetPool, SubnetRequest,
+    NumberSet, Owner, OwnerKey, PoolSpec, Reply, RestoreError, Subnet, SubnetPool, SubnetRequest,
 };
 
 #[test]
@@ -192,6 +192,24 @@ fn a_restored_state_continues_the_search_of_the_old_one() {
         next,
         acquire(&mut old, 2, &[request("a", "t5", None)]).unwrap()
     );
+}
+
+#[test]
+fn a_snapshot_with_two_leases_of_one_owner_is_refused() {
+    let mut ipam = ipam();
+    create(&mut ipam, "a", &[]);
+    let requests = [request("a", "task1", None), request("a", "task2", None)];
+    acquire(&mut ipam, 0, &requests).unwrap();
+
+    let mut snapshot = ipam.snapshot();
+    let at = snapshot
+        .windows(5)
+        .position(|name| name == b"task2")
+        .unwrap();
+    snapshot[at..at + 5].copy_from_slice(b"task1");
+
+    let net = net("10.0.0.0/24");
+    assert_eq!(Ipam::restore(&snapshot), Err(RestoreError::Lease { net }));
 }
 
 #[test]
@@ -501,8 +519,13 @@ fn identifiers_are_allocated_in_turn_and_survive_serialisation() {
 
 #[test]
 fn dense_and_sparse_sets_agree_with_a_tree() {
-    for last in [0_u128, 62, 63, 64, 4095, 4096, 65_535, 65_536] {
-        let mut set = NumberSet::new(last);
+    let lasts = [0_u128, 62, 63, 64, 4095, 4096, 65_535, 65_536];
+    for empty in lasts
+        .into_iter()
+        .flat_map(|last| [NumberSet::new(last), NumberSet::sparse(last)])
+    {
+        let last = empty.last();
+        let mut set = empty.clone();
         let mut tree = BTreeSet::new();
         let mut seed = 1_u128;
         for _ in 0..600 {
@@ -523,7 +546,7 @@ fn dense_and_sparse_sets_agree_with_a_tree() {
         set.insert_range(last / 3, last + 9);
         assert_eq!(set.next_absent(last / 3), None);
         set.remove_range(0, last);
-        assert_eq!(set, NumberSet::new(last));
+        assert_eq!(set, empty);
     }
 }
 
