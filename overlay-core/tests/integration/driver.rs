@@ -132,7 +132,14 @@ async fn an_encrypted_network_needs_its_key() {
         &ipv4(A, C, 17, 64, &udp(b"secret")),
     );
 
-    assert!(a.send(frame.clone()).await, "not sent without a key");
+    // Frames and commands have separate queues, so wait until the frame has met the missing key.
+    assert!(a.send(frame.clone()).await);
+    let start = std::time::Instant::now();
+    while a_driver.stats().await.unwrap().sent == 0 {
+        assert!(start.elapsed() < TIMEOUT);
+        sleep(Duration::from_millis(1)).await;
+    }
+
     a_driver
         .set_keys(vni(1), KeyId::new(1), keys(7))
         .await
@@ -153,6 +160,13 @@ async fn an_encrypted_network_needs_its_key() {
         .unwrap();
     assert!(a.send(frame.clone()).await);
     assert_eq!(timeout(TIMEOUT, c.receive()).await.unwrap(), Some(frame));
+
+    let stats = c_driver.stats().await.unwrap();
+    assert_eq!(
+        stats.dropped(DropReason::NotEncrypted),
+        0,
+        "a frame was sent as plain text"
+    );
 }
 
 #[tokio::test]
