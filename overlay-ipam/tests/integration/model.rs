@@ -277,21 +277,7 @@ fn command(draw: Draw, model: &Model, now: &mut u64) -> Command {
                 }
             }
         },
-        18 => {
-            let pool = pool(
-                [
-                    "10.64.0.0/23 27",
-                    "10.0.0.0/20 24",
-                    "10.9.0.0/27 29",
-                    "fd00::/58 64",
-                ][usize::from(b % 4)],
-            );
-            if c % 3 == 0 {
-                Command::DisablePool { base: pool.base }
-            } else {
-                Command::AddPool { pool }
-            }
-        }
+        18 => pool_command(b, c),
         19 => {
             *now += u64::from(c % 200);
             Command::Tick
@@ -300,6 +286,21 @@ fn command(draw: Draw, model: &Model, now: &mut u64) -> Command {
             *now += u64::from(c % 400);
             Command::Acquire { requests: vec![] }
         }
+    }
+}
+
+fn pool_command(b: u8, c: u16) -> Command {
+    let pools = [
+        "10.64.0.0/23 27",
+        "10.0.0.0/20 24",
+        "10.9.0.0/27 29",
+        "fd00::/58 64",
+    ];
+    let pool = pool(pools[usize::from(b % 4)]);
+    if c.is_multiple_of(3) {
+        Command::DisablePool { base: pool.base }
+    } else {
+        Command::AddPool { pool }
     }
 }
 

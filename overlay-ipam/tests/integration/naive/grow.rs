@@ -18,30 +18,11 @@ impl Model {
         let Some((net, index)) = net.zip(index) else {
             return self.add_subnets(key, network, std::slice::from_ref(request));
         };
+
         let old = network.subnets[index].subnet.clone();
         if old.net != net {
-            let nets = self
-                .networks
-                .values()
-                .flat_map(|network| &network.subnets)
-                .map(|known| known.subnet.net);
-            if nets
-                .filter(|other| *other != old.net)
-                .any(|other| overlap(other, net))
-            {
-                return Err("SubnetOverlap");
-            }
-            let mut prefixes = self.exclusions.values().flatten();
-            if prefixes.any(|prefix| overlap(*prefix, net) && !overlap(*prefix, old.net)) {
-                return Err("RouteOverlap");
-            }
-            if let Some(gateway) = request.gateway.filter(|gateway| *gateway != old.gateway) {
-                return Err(if net.contains(&gateway) {
-                    "GatewayChange"
-                } else {
-                    "GatewayOutside"
-                });
-            }
+            self.check_growth(&old, net, request)?;
+
             let range = request.range.or(old.range).map(|range| range.trunc());
             if range.is_some_and(|range| !net.contains(&range)) {
                 return Err("RangeOutside");
@@ -50,6 +31,7 @@ impl Model {
             if addrs.any(|addr| is_unassignable(net, *addr)) {
                 return Err("Unassignable");
             }
+
             let subnet = &mut network.subnets[index];
             subnet
                 .quarantined
@@ -65,6 +47,7 @@ impl Model {
                 normalised_from,
                 range,
             };
+
             let generation = self.generation + 1;
             for (name, addr) in &request.aux {
                 let owner = Owner::Aux(name.as_str().into());
@@ -90,6 +73,7 @@ impl Model {
             self.quarantined_subnets
                 .retain(|(other, _)| !overlap(*other, net));
         }
+
         let subnets = network
             .subnets
             .iter()
@@ -97,5 +81,32 @@ impl Model {
             .collect();
         self.networks.insert(key.clone(), network);
         Ok(Reply::Subnets(subnets))
+    }
+
+    fn check_growth(
+        &self,
+        old: &Subnet,
+        net: IpNet,
+        request: &SubnetRequest,
+    ) -> Result<(), &'static str> {
+        let mut nets = self
+            .networks
+            .values()
+            .flat_map(|network| &network.subnets)
+            .map(|known| known.subnet.net);
+        if nets.any(|other| other != old.net && overlap(other, net)) {
+            return Err("SubnetOverlap");
+        }
+
+        let mut prefixes = self.exclusions.values().flatten();
+        if prefixes.any(|prefix| overlap(*prefix, net) && !overlap(*prefix, old.net)) {
+            return Err("RouteOverlap");
+        }
+
+        match request.gateway {
+            Some(gateway) if !net.contains(&gateway) => Err("GatewayOutside"),
+            Some(gateway) if gateway != old.gateway => Err("GatewayChange"),
+            _ => Ok(()),
+        }
     }
 }

@@ -65,18 +65,8 @@ impl Model {
 
     pub(crate) fn apply(&mut self, now: u64, command: &Command) -> Answer {
         self.now = self.now.max(now);
-        let (now, acked_seq) = (self.now, self.acked_seq);
-        self.quarantined_subnets
-            .retain(|(_, quarantine)| !quarantine.is_over(now, acked_seq));
-        for subnet in self
-            .networks
-            .values_mut()
-            .flat_map(|network| &mut network.subnets)
-        {
-            subnet
-                .quarantined
-                .retain(|(_, quarantine)| !quarantine.is_over(now, acked_seq));
-        }
+        self.end_quarantines();
+
         match command {
             Command::CreateNetwork { network, subnets } => {
                 if self.networks.contains_key(network) {
@@ -144,6 +134,19 @@ impl Model {
             _ => {
                 self.apply_setting(command);
                 Ok(Reply::Done)
+            }
+        }
+    }
+
+    fn end_quarantines(&mut self) {
+        let Self { now, acked_seq, .. } = *self;
+        self.quarantined_subnets
+            .retain(|(_, quarantine)| !quarantine.is_over(now, acked_seq));
+        for network in self.networks.values_mut() {
+            for subnet in &mut network.subnets {
+                subnet
+                    .quarantined
+                    .retain(|(_, quarantine)| !quarantine.is_over(now, acked_seq));
             }
         }
     }
