@@ -47,7 +47,8 @@ pub use verdict::{Encapsulation, OuterHeaders, Ports, Verdict};
 /// use overlay_core::wire::{EtherType, EthernetHeader};
 /// use overlay_core::{Location, MacAddr, Network, PortId, Verdict, Vni, Vtep, offload::Offload};
 ///
-/// let (local, remote) = (MacAddr::new([2, 0, 0, 0, 0, 1]), MacAddr::new([2, 0, 0, 0, 0, 2]));
+/// let local = MacAddr::new([2, 0, 0, 0, 0, 1]);
+/// let remote = MacAddr::new([2, 0, 0, 0, 0, 2]);
 /// let mut vtep = Vtep::new();
 /// vtep.set_network(Vni::new(4097)?, Network {
 ///     forwarding_table: [

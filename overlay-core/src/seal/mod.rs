@@ -16,9 +16,13 @@
 //! use overlay_core::Vni;
 //! use overlay_core::seal::{Algorithm, KeyId, Seal, SealKey, Session};
 //!
-//! let (vni, a_addr, b_addr) = (Vni::new(4097)?, IpAddr::from([192, 0, 2, 1]), IpAddr::from([192, 0, 2, 2]));
+//! let vni = Vni::new(4097)?;
+//! let a_addr = IpAddr::from([192, 0, 2, 1]);
+//! let b_addr = IpAddr::from([192, 0, 2, 2]);
 //! let keys = [(KeyId::new(1), SealKey::new(Algorithm::Aes128Gcm, &[7; 16])?)].into();
-//! let (mut a, mut b) = (Seal::new(a_addr, Session::new(1)), Seal::new(b_addr, Session::new(1)));
+//!
+//! let mut a = Seal::new(a_addr, Session::new(1));
+//! let mut b = Seal::new(b_addr, Session::new(1));
 //! a.set_keys(vni, KeyId::new(1), &keys)?;
 //! b.set_keys(vni, KeyId::new(1), &keys)?;
 //!

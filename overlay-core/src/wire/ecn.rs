@@ -6,7 +6,8 @@
 /// ```
 /// use overlay_core::wire::Ecn;
 ///
-/// let (inner, outer) = (Ecn::Ect0, Ecn::Ce);
+/// let inner = Ecn::Ect0;
+/// let outer = Ecn::Ce;
 /// assert_eq!(inner.decapsulated(outer), Some(Ecn::Ce));
 /// assert_eq!(Ecn::NotEct.decapsulated(Ecn::Ce), None, "the sender expects a lost packet");
 /// ```

@@ -24,7 +24,8 @@ use crate::{
 /// use overlay_ipam::{AddrPool, AddressKind, Quarantine, QuarantineClock};
 ///
 /// let mut pool = AddrPool::new("10.0.0.0/30".parse()?, None);
-/// let (first, second) = (pool.allocate().unwrap(), pool.allocate().unwrap());
+/// let first = pool.allocate().unwrap();
+/// let second = pool.allocate().unwrap();
 /// assert_eq!([first.to_string(), second.to_string()], ["10.0.0.1", "10.0.0.2"]);
 /// let quarantine = Quarantine { free_at_ms: 30_000, release_seq: 1 };
 /// assert!(pool.release(first, AddressKind::Endpoint, Some(quarantine)));
