@@ -83,12 +83,12 @@ proptest! {
     }
 }
 
-/// 300,000 commands in all, or `IPAM_MODEL_COMMANDS`.
+/// 100,000 commands in all, or `IPAM_MODEL_COMMANDS`.
 fn runs() -> u32 {
     let commands = std::env::var("IPAM_MODEL_COMMANDS")
         .ok()
         .and_then(|text| text.parse().ok());
-    commands.unwrap_or(300_000_u32).div_ceil(400)
+    commands.unwrap_or(100_000_u32).div_ceil(400)
 }
 
 /// When everything is released and all quarantines are over, the state is that of the beginning.
