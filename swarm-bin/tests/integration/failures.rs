@@ -27,12 +27,12 @@ fn all_managers_show_the_same_manager_status() {
     });
 }
 
-#[test(root, programs("docker", "nsenter"))]
+#[test(root, programs("docker", "nsenter", "curl"))]
 fn a_restarted_daemon_adopts_running_tasks_as_root() {
     restarted_daemon_adopts_tasks(User::Root);
 }
 
-#[test(programs("docker", "nsenter"))]
+#[test(programs("docker", "nsenter", "curl"))]
 fn a_restarted_daemon_adopts_running_tasks_as_an_ordinary_user() {
     restarted_daemon_adopts_tasks(User::Ordinary);
 }
