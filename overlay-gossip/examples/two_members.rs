@@ -5,110 +5,101 @@
     reason = "an example"
 )]
 
+use std::collections::BTreeMap;
 use std::error::Error;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
 use overlay_gossip::{
-    Action, Config, Input, Membership, NetworkId, NodeName, Output, Phase, Profile, RecordKey,
-    StreamId,
+    Action, Config, DialId, Input, InputError, Membership, NetworkId, NodeName, Output, Phase,
+    Profile, RecordKey, StreamId,
 };
 
 fn main() -> Result<(), Box<dyn Error>> {
     let mut now = Instant::now();
-    let addr_a: SocketAddr = "10.0.0.1:7946".parse()?;
-    let addr_b: SocketAddr = "10.0.0.2:7946".parse()?;
-    let mut a = start_node("a", addr_a, now)?;
-    let mut b = start_node("b", addr_b, now)?;
+    let mut a = Node::new("a", "10.0.0.1:7946", now)?;
+    let mut b = Node::new("b", "10.0.0.2:7946", now)?;
+    b.membership.join(now, a.addr);
 
-    b.join(now, addr_a);
-    let network = NetworkId::new("web")?;
-    a.join_network(now, &network);
+    let web = NetworkId::new("web")?;
     let key = RecordKey {
-        network: &network,
+        network: &web,
         table: "endpoints",
         key: "task-1",
     };
-    b.publish(now, key, Phase::Ready, "10.0.9.2".into())?;
+    a.membership.join_network(now, &web);
+    b.membership
+        .publish(now, key, Phase::Ready, "10.0.9.2".into())?;
 
-    // Each step delivers the messages of both nodes and advances the clock by 5 ms.
+    // One second of virtual time. A real driver sleeps until `poll_timeout` instead.
     for _ in 0..200 {
-        let mut to_a = Vec::new();
-        let mut to_b = Vec::new();
-        while let Some(output) = b.poll_output() {
-            match output {
-                Output::Transmit(transmit) => to_a.push(transmit.payload),
-                Output::Event(event) => println!("b: {event:?}"),
-                Output::Action(Action::Dial { id, payload, .. }) => {
-                    let request = Input::Request {
-                        id: StreamId(1),
-                        from: addr_b,
-                        payload: &payload,
-                    };
-                    a.handle_input(now, request)?;
-                    let reply = handle_outputs(&mut a, &mut to_b);
-                    b.handle_input(
-                        now,
-                        Input::Replied {
-                            id,
-                            payload: &reply,
-                        },
-                    )?;
-                }
-                Output::Action(Action::Reply { .. }) => {}
-            }
-        }
-        handle_outputs(&mut a, &mut to_b);
-        for payload in to_a {
-            a.handle_input(
-                now,
-                Input::Datagram {
-                    from: addr_b,
-                    payload: &payload,
-                },
-            )?;
-        }
-        for payload in to_b {
-            b.handle_input(
-                now,
-                Input::Datagram {
-                    from: addr_a,
-                    payload: &payload,
-                },
-            )?;
-        }
+        a.send_outputs(now, &mut b)?;
+        b.send_outputs(now, &mut a)?;
+
         now += Duration::from_millis(5);
-        a.handle_timeout(now);
-        b.handle_timeout(now);
+        a.membership.handle_timeout(now);
+        b.membership.handle_timeout(now);
     }
-    for record in a.records(&network, "endpoints") {
+
+    for record in a.membership.records(&web, "endpoints") {
         println!(
-            "a has {} of {}: {} ({:?})",
-            record.key, record.owner, record.phase, record.value
+            "a has {} of {}: {:?}",
+            record.key, record.owner, record.value
         );
     }
     Ok(())
 }
 
-fn start_node(name: &str, addr: SocketAddr, now: Instant) -> Result<Membership, Box<dyn Error>> {
-    let config = Config {
-        advertise: addr,
-        ..Config::new(NodeName::new(name)?, Profile::Fast)
-    };
-    Ok(Membership::new(config, now, 42))
+struct Node {
+    membership: Membership,
+    addr: SocketAddr,
+    /// TCP connections that this node has accepted, with the peer's id for each.
+    streams: BTreeMap<StreamId, DialId>,
+    last_stream: u64,
 }
 
-/// Collects the datagrams of `a` and returns its reply to a request.
-fn handle_outputs(a: &mut Membership, datagrams: &mut Vec<Bytes>) -> Bytes {
-    let mut reply = Bytes::new();
-    while let Some(output) = a.poll_output() {
-        match output {
-            Output::Transmit(transmit) => datagrams.push(transmit.payload),
-            Output::Event(event) => println!("a: {event:?}"),
-            Output::Action(Action::Reply { payload, .. }) => reply = payload,
-            Output::Action(Action::Dial { .. }) => {}
-        }
+impl Node {
+    fn new(name: &str, addr: &str, now: Instant) -> Result<Self, Box<dyn Error>> {
+        let mut config = Config::new(NodeName::new(name)?, Profile::Fast);
+        config.advertise = addr.parse()?;
+        Ok(Self {
+            addr: config.advertise,
+            membership: Membership::new(config, now, 42),
+            streams: BTreeMap::new(),
+            last_stream: 0,
+        })
     }
-    reply
+
+    /// Does the work of the sockets: each output of this node becomes an input of its peer.
+    fn send_outputs(&mut self, now: Instant, peer: &mut Self) -> Result<(), InputError> {
+        let from = self.addr;
+        while let Some(output) = self.membership.poll_output() {
+            match output {
+                Output::Event(event) => println!("{from}: {event:?}"),
+                Output::Transmit(transmit) => {
+                    let payload = &transmit.payload;
+                    peer.membership
+                        .handle_input(now, Input::Datagram { from, payload })?;
+                }
+                Output::Action(Action::Dial {
+                    id: dial,
+                    ref payload,
+                    ..
+                }) => {
+                    peer.last_stream += 1;
+                    let id = StreamId(peer.last_stream);
+                    peer.streams.insert(id, dial);
+                    peer.membership
+                        .handle_input(now, Input::Request { id, from, payload })?;
+                }
+                Output::Action(Action::Reply { id, ref payload }) => {
+                    if let Some(id) = self.streams.remove(&id) {
+                        peer.membership
+                            .handle_input(now, Input::Replied { id, payload })?;
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
 }

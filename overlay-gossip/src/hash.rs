@@ -10,6 +10,8 @@ pub(crate) fn hash(parts: &[&[u8]]) -> u64 {
         hasher.write(part);
         hasher.write_u8(0xff);
     }
+
+    // MurmurHash3's finalizer. The high bits of FNV depend little on the last bytes.
     let mut h = hasher.finish();
     h = (h ^ (h >> 33)).wrapping_mul(0xff51_afd7_ed55_8ccd);
     h = (h ^ (h >> 33)).wrapping_mul(0xc4ce_b9fe_1a85_ec53);

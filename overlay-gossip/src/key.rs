@@ -62,11 +62,10 @@ impl Key {
     ///
     /// [`KeyError::Base64`], and those of [`new`](Self::new).
     pub fn from_base64(text: &str) -> Result<Self, KeyError> {
-        Self::new(
-            BASE64_STANDARD
-                .decode(text.trim())
-                .map_err(|_| KeyError::Base64)?,
-        )
+        let bytes = BASE64_STANDARD
+            .decode(text.trim())
+            .map_err(|_| KeyError::Base64)?;
+        Self::new(bytes)
     }
 
     /// The secret in base64, as serf expects it.

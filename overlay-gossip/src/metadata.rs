@@ -42,7 +42,8 @@ impl Metadata {
     /// [`MetadataError::TooLong`].
     pub fn new(bytes: impl Into<Bytes>) -> Result<Self, MetadataError> {
         let bytes = bytes.into();
-        check_len(bytes.len()).map(|()| Self(bytes))
+        check_len(bytes.len())?;
+        Ok(Self(bytes))
     }
 }
 
@@ -58,7 +59,8 @@ impl TryFrom<&[u8]> for Metadata {
     type Error = MetadataError;
 
     fn try_from(bytes: &[u8]) -> Result<Self, MetadataError> {
-        check_len(bytes.len()).map(|()| Self(Bytes::copy_from_slice(bytes)))
+        check_len(bytes.len())?;
+        Ok(Self(Bytes::copy_from_slice(bytes)))
     }
 }
 

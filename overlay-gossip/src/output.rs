@@ -77,7 +77,7 @@ pub enum Action {
         payload: Bytes,
         /// Whether the remote side sends a message back.
         reply: bool,
-        /// Limit for the complete exchange.
+        /// Timeout of the complete exchange.
         timeout: Duration,
     },
     /// Write the reply to an [`Input::Request`] and close the connection. Needs no answer.

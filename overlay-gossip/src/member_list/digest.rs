@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
+use super::MemberList;
 use super::index::hash_addr;
-use super::{MemberList, to_usize};
 use crate::hash::hash;
 use crate::{Member, MemberState, NodeName};
 
@@ -11,11 +11,11 @@ impl MemberList {
     /// Digests of `count` parts of the list. A member's name decides which part it belongs to.
     pub(crate) fn digest_buckets(&self, count: usize) -> Vec<u32> {
         let mut buckets = vec![0u32; count];
-        for entry in self
+        let up = self
             .entries
             .iter()
-            .filter(|entry| entry.member.state.is_up())
-        {
+            .filter(|entry| entry.member.state.is_up());
+        for entry in up {
             if let Some(bucket) = buckets.get_mut(bucket_of(&entry.member.name, count)) {
                 let [a, b, c, d, ..] = fingerprint(&entry.member).to_be_bytes();
                 *bucket = bucket.wrapping_add(u32::from_be_bytes([a, b, c, d]));
@@ -29,6 +29,7 @@ impl MemberList {
         if member.state.is_up() {
             self.up += 1;
             self.up_with_extensions += usize::from(member.versions.has_extensions());
+            // A sum does not depend on the order, and a member can be subtracted again.
             self.digest = self.digest.wrapping_add(fingerprint(member));
         } else if member.state == MemberState::Dead {
             self.dead.insert(member.name.clone());
@@ -38,19 +39,17 @@ impl MemberList {
     /// Removes a member from the counters and the digest and, if `addr_changed`, from the index of
     /// addresses.
     pub(super) fn remove_from_totals(&mut self, id: u32, addr_changed: bool) {
-        let Some(old) = self
-            .entries
-            .get(to_usize(id))
-            .map(|entry| Arc::clone(&entry.member))
-        else {
+        let Some(old) = self.entry(id).map(|entry| Arc::clone(&entry.member)) else {
             return;
         };
+
         if addr_changed {
             let hash = hash_addr(self.salt, old.addr);
             if let Ok(entry) = self.by_addr.find_entry(hash, |other| *other == id) {
                 entry.remove();
             }
         }
+
         if old.state.is_up() {
             self.up -= 1;
             self.up_with_extensions -= usize::from(old.versions.has_extensions());

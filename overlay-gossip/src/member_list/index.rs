@@ -12,53 +12,49 @@ use crate::NodeName;
 impl MemberList {
     /// Allocates memory for `additional` members.
     pub(crate) fn reserve(&mut self, additional: usize) {
-        let Self {
-            entries,
-            by_name,
-            by_addr,
-            probe_order,
-            salt,
-            ..
-        } = self;
-        entries.reserve_exact(additional);
-        probe_order.reserve_exact(additional);
-        by_name.reserve(additional, |id| name_hash_of(entries, *salt, *id));
-        by_addr.reserve(additional, |id| addr_hash_of(entries, *salt, *id));
+        self.entries.reserve_exact(additional);
+        self.probe_order.reserve_exact(additional);
+        self.by_name
+            .reserve(additional, |id| name_hash_of(&self.entries, self.salt, *id));
+        self.by_addr
+            .reserve(additional, |id| addr_hash_of(&self.entries, self.salt, *id));
     }
 
     pub(crate) fn remove(&mut self, name: &NodeName) {
         let Some(id) = self.id(name.as_str()) else {
             return;
         };
+
         self.remove_from_totals(id, true);
-        let salt = self.salt;
-        if let Ok(entry) = self
-            .by_name
-            .find_entry(hash_name(salt, name.as_str()), |other| *other == id)
-        {
+        let hash = hash_name(self.salt, name.as_str());
+        if let Ok(entry) = self.by_name.find_entry(hash, |other| *other == id) {
             entry.remove();
         }
         self.probe_order.retain(|other| *other != id);
+
+        // `swap_remove` moves the last entry to this id.
         let last = u32::try_from(self.entries.len() - 1).unwrap_or(u32::MAX);
         if last != id {
-            // `swap_remove` below moves the last entry to this id.
-            let Self {
-                entries,
-                by_name,
-                by_addr,
-                ..
-            } = self;
-            let slots = [
-                by_name.find_mut(name_hash_of(entries, salt, last), |other| *other == last),
-                by_addr.find_mut(addr_hash_of(entries, salt, last), |other| *other == last),
-            ];
-            slots.into_iter().flatten().for_each(|slot| *slot = id);
-            self.probe_order
-                .iter_mut()
-                .filter(|other| **other == last)
-                .for_each(|other| *other = id);
+            self.replace_id(last, id);
         }
         self.entries.swap_remove(to_usize(id));
+    }
+
+    /// Changes an id in all indexes. The entry must still be at its old position.
+    fn replace_id(&mut self, old: u32, new: u32) {
+        let name_hash = name_hash_of(&self.entries, self.salt, old);
+        if let Some(id) = self.by_name.find_mut(name_hash, |id| *id == old) {
+            *id = new;
+        }
+
+        let addr_hash = addr_hash_of(&self.entries, self.salt, old);
+        if let Some(id) = self.by_addr.find_mut(addr_hash, |id| *id == old) {
+            *id = new;
+        }
+
+        if let Some(id) = self.probe_order.iter_mut().find(|id| **id == old) {
+            *id = new;
+        }
     }
 
     pub(super) fn id(&self, name: &str) -> Option<u32> {
@@ -85,17 +81,15 @@ impl MemberList {
     pub(super) fn append(&mut self, id: u32, entry: Entry, rng: &mut StdRng) {
         let hash = hash_name(self.salt, entry.member.name.as_str());
         let is_local = entry.member.name == self.local_name;
+
+        // Grow by an eighth: doubling would waste too much memory in large simulations.
         if self.entries.len() == self.entries.capacity() {
             self.reserve(self.entries.len() / 8 + 4);
         }
         self.entries.push(entry);
-        let Self {
-            entries,
-            by_name,
-            salt,
-            ..
-        } = self;
-        by_name.insert_unique(hash, id, |id| name_hash_of(entries, *salt, *id));
+        self.by_name
+            .insert_unique(hash, id, |id| name_hash_of(&self.entries, self.salt, *id));
+
         if !is_local {
             self.probe_order.push(id);
             let last = self.probe_order.len() - 1;
@@ -109,21 +103,18 @@ impl MemberList {
         let Some(addr) = self.entry(id).map(|entry| entry.member.addr) else {
             return;
         };
+
         let hash = hash_addr(self.salt, addr);
-        let Self {
-            entries,
-            by_addr,
-            salt,
-            ..
-        } = self;
-        let known = by_addr.find_mut(hash, |other| {
-            entries
+        let known = self.by_addr.find_mut(hash, |other| {
+            self.entries
                 .get(to_usize(*other))
                 .is_some_and(|entry| entry.member.addr == addr)
         });
-        match known {
-            Some(slot) => *slot = id,
-            None => drop(by_addr.insert_unique(hash, id, |id| addr_hash_of(entries, *salt, *id))),
+        if let Some(slot) = known {
+            *slot = id;
+        } else {
+            self.by_addr
+                .insert_unique(hash, id, |id| addr_hash_of(&self.entries, self.salt, *id));
         }
     }
 }

@@ -49,11 +49,14 @@ pub(crate) struct Entry {
     pub(crate) udp_blocked: bool,
 }
 
-/// Tenths of a second since the start of this node, plus one; 0 is never. Lasts for 13 years.
-#[derive(Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd)]
+/// Tenths of a second since the start of this node, plus one; 0 is [`NEVER`](Self::NEVER). Lasts
+/// for 13 years.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(crate) struct Tick(u32);
 
 impl Tick {
+    const NEVER: Self = Self(0);
+
     /// The time since `earlier`.
     pub(crate) fn since(self, earlier: Self) -> Duration {
         Duration::from_millis(100) * self.0.saturating_sub(earlier.0)
@@ -63,11 +66,6 @@ impl Tick {
 impl Entry {
     pub(crate) fn state_changed(&self) -> Tick {
         self.state_changed
-    }
-
-    /// Last time that this node received something from the member itself, if ever.
-    pub(crate) fn last_received(&self) -> Option<Tick> {
-        (self.last_received != Tick::default()).then_some(self.last_received)
     }
 
     /// Whether the member receives gossip: dead members do for a while.
@@ -106,6 +104,20 @@ impl MemberList {
         self.entry(self.id(name)?)
     }
 
+    pub(crate) fn member(&self, name: &str) -> Option<&Arc<Member>> {
+        self.get(name).map(|entry| &entry.member)
+    }
+
+    pub(crate) fn addr_of(&self, name: &str) -> Option<SocketAddr> {
+        self.member(name).map(|member| member.addr)
+    }
+
+    /// Whether the member is known and supports this crate's extensions.
+    pub(crate) fn has_extensions(&self, name: &str) -> bool {
+        self.member(name)
+            .is_some_and(|member| member.versions.has_extensions())
+    }
+
     /// This node. It is added first and never removed.
     pub(crate) fn local(&self) -> Option<&Entry> {
         self.entries.first()
@@ -126,8 +138,9 @@ impl MemberList {
     /// Records that a datagram of the cluster arrived from this address.
     pub(crate) fn received_from_addr(&mut self, now: Instant, addr: SocketAddr) {
         let tick = self.tick(now);
-        let id = self.addr_id(addr);
-        if let Some(entry) = id.and_then(|id| self.entries.get_mut(to_usize(id))) {
+        if let Some(id) = self.addr_id(addr)
+            && let Some(entry) = self.entries.get_mut(to_usize(id))
+        {
             entry.last_received = tick;
         }
     }
@@ -138,6 +151,19 @@ impl MemberList {
         if let Some(entry) = self.get_mut(name.as_str()) {
             entry.last_received = tick;
         }
+    }
+
+    /// Whether this node has received something from the member itself, less than `max_age` ago.
+    pub(crate) fn has_received_within(
+        &self,
+        now: Instant,
+        name: &NodeName,
+        max_age: Duration,
+    ) -> bool {
+        let Some(entry) = self.get(name.as_str()) else {
+            return false;
+        };
+        entry.last_received != Tick::NEVER && self.tick(now).since(entry.last_received) < max_age
     }
 
     /// All entries in arbitrary order.
@@ -172,43 +198,43 @@ impl MemberList {
 
     /// Adds or replaces a member.
     pub(crate) fn update(&mut self, now: Instant, member: Arc<Member>, rng: &mut StdRng) {
-        let state_changed = self.tick(now);
-        let id = self.id(member.name.as_str());
-        let addr_changed = id
-            .and_then(|id| self.entry(id))
-            .is_none_or(|old| old.member.addr != member.addr);
-        if let Some(id) = id {
-            self.remove_from_totals(id, addr_changed);
+        let tick = self.tick(now);
+        match self.id(member.name.as_str()) {
+            Some(id) => self.replace(tick, id, member),
+            None => self.add(tick, member, rng),
         }
-        self.add_to_totals(&member);
-        let id = match id {
-            Some(id) => {
-                if let Some(entry) = self.entries.get_mut(to_usize(id)) {
-                    if entry.member.state != member.state {
-                        entry.state_changed = state_changed;
-                    }
-                    entry.member = member;
-                }
-                id
-            }
-            None => {
-                let Ok(id) = u32::try_from(self.entries.len()) else {
-                    return;
-                };
-                let last_received = Tick::default();
-                self.append(
-                    id,
-                    Entry {
-                        member,
-                        state_changed,
-                        last_received,
-                        udp_blocked: false,
-                    },
-                    rng,
-                );
-                id
-            }
+    }
+
+    fn add(&mut self, now: Tick, member: Arc<Member>, rng: &mut StdRng) {
+        let Ok(id) = u32::try_from(self.entries.len()) else {
+            return;
         };
+
+        self.add_to_totals(&member);
+        let entry = Entry {
+            member,
+            state_changed: now,
+            last_received: Tick::NEVER,
+            udp_blocked: false,
+        };
+        self.append(id, entry, rng);
+        self.index_addr(id);
+    }
+
+    fn replace(&mut self, now: Tick, id: u32, member: Arc<Member>) {
+        let addr_changed = self
+            .entry(id)
+            .is_none_or(|old| old.member.addr != member.addr);
+        self.remove_from_totals(id, addr_changed);
+        self.add_to_totals(&member);
+
+        if let Some(entry) = self.entries.get_mut(to_usize(id)) {
+            if entry.member.state != member.state {
+                entry.state_changed = now;
+            }
+            entry.member = member;
+        }
+
         if addr_changed {
             self.index_addr(id);
         }
@@ -262,6 +288,7 @@ mod tests {
         let now = Instant::now();
         let mut members = MemberList::new(NodeName::new("n0").unwrap(), now, &mut rng);
         let mut model: BTreeMap<u32, (u16, MemberState)> = BTreeMap::new();
+
         for _ in 0..3000 {
             let i = rng.random_range(0..40u32);
             let port = u16::try_from(1000 + i + 100 * rng.random_range(0..3u32)).unwrap();
@@ -280,6 +307,7 @@ mod tests {
                     model.insert(i, (port, state));
                 }
             }
+
             assert_eq!(members.len(), model.len());
             assert_eq!(
                 members.probe_order.len(),
@@ -296,6 +324,7 @@ mod tests {
                 let addr = SocketAddr::from(([10, 0, 0, 1], *port));
                 assert_eq!(members.by_addr(addr).unwrap().as_str(), name);
             }
+
             let sum = members.digest_buckets(1)[0];
             let all = members
                 .digest_buckets(7)

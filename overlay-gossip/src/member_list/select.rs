@@ -41,6 +41,7 @@ impl MemberList {
         if len == 0 {
             return selected;
         }
+
         // Searches from a random position, and from a new one after each match, so that neighbours
         // are not selected together.
         let mut position = rng.random_range(0..len);
@@ -56,6 +57,7 @@ impl MemberList {
                 misses = 0;
             }
         }
+
         selected
     }
 }

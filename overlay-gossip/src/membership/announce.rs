@@ -40,12 +40,9 @@ impl Membership {
             .members
             .local()
             .map_or(0, |entry| entry.member.incarnation);
-        let report = FailureReport {
-            incarnation,
-            node: by.as_str(),
-            from: by.as_str(),
-            ..FailureReport::default()
-        };
+
+        // On the wire, a leave is a member's report of its own death.
+        let report = FailureReport::new(incarnation, by.as_str(), by.as_str());
         self.declare_dead(now, &report, Evidence::Reported { by: by.clone() });
         self.next_gossip = now;
     }
@@ -58,6 +55,7 @@ impl Membership {
         if self.config.breaks(ProtocolRule::RefuteSuspicion) {
             return;
         }
+
         let mut incarnation = entry
             .member
             .incarnation
@@ -72,8 +70,11 @@ impl Membership {
             ..Member::clone(&entry.member)
         };
         self.update_member(now, member);
+
         self.health.degrade(1);
         self.stats.refutations += 1;
+
+        // The refutation must reach the others before their suspicion times out.
         match self.members.local() {
             Some(entry) if self.config.anti_entropy => {
                 let update = MemberUpdate::Alive(Arc::clone(&entry.member));
@@ -81,6 +82,7 @@ impl Membership {
             }
             _ => self.announce(),
         }
+
         self.advance_gossip(now);
         self.event(Event::SelfSuspected {
             by: by.clone(),
@@ -102,11 +104,14 @@ impl Membership {
         let Some(member) = self.members.local().map(|entry| Arc::clone(&entry.member)) else {
             return;
         };
-        if report.incarnation < member.incarnation
-            && self.leave_state == LeaveState::Member
-            && self.members.by_addr(from).is_some()
-            && self.may_reply(now)
-        {
+
+        let is_refuted = report.incarnation < member.incarnation;
+        let is_from_member = self.members.by_addr(from).is_some();
+        if !is_refuted || !is_from_member || self.leave_state != LeaveState::Member {
+            return;
+        }
+
+        if self.may_reply(now) {
             let mut message = Vec::with_capacity(128);
             emit_alive(&member, &mut message);
             self.transmit(from, &message, false);
@@ -123,6 +128,7 @@ impl Membership {
         if self.leave_state != LeaveState::Member || alive.incarnation < member.incarnation {
             return;
         }
+
         if addr != member.addr {
             let event = Event::NameConflict {
                 name: member.name.clone(),
@@ -132,6 +138,8 @@ impl Membership {
             self.event(event);
             return;
         }
+
+        // This node's own gossip comes back, too. Anything else is from an earlier run.
         let is_same = *alive.metadata.unwrap_or_default() == *member.metadata
             && alive.versions == Some(member.versions);
         if alive.incarnation > member.incarnation || !is_same {
@@ -145,6 +153,7 @@ impl Membership {
         let Some(entry) = self.members.local() else {
             return;
         };
+
         let mut member = Member::clone(&entry.member);
         member.incarnation = member.incarnation.saturating_add(1);
         change(&mut member);

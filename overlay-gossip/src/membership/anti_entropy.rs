@@ -51,24 +51,29 @@ impl Membership {
     /// A member has sent the digest of its member list.
     pub(super) fn on_digest(&mut self, now: Instant, name: &NodeName, digest: u64) {
         if digest == self.members.digest() {
-            (self.anti_entropy.mismatches, self.anti_entropy.attempts) = (0, 0);
+            self.anti_entropy.mismatches = 0;
+            self.anti_entropy.attempts = 0;
             return;
         }
         self.anti_entropy.mismatches = self.anti_entropy.mismatches.saturating_add(1);
+
         // Gossip will repair the difference, unless so much is waiting that a comparison is faster.
         let gossip_is_sent = self.broadcasts.all_sent(self.max_transmits() / 2);
         let gossip_is_slow = self.gossip_backlog() > self.config.probe_interval / 2;
-        let (required_mismatches, pause) = match gossip_is_slow {
-            true => (1, self.config.probe_interval / 2),
-            false => (2, self.config.probe_interval),
-        };
-        if self.anti_entropy.mismatches < required_mismatches
-            || now < self.anti_entropy.next
-            || !(gossip_is_sent || gossip_is_slow)
-            || !self.config.anti_entropy
-        {
+        let is_gossip_pending = !gossip_is_sent && !gossip_is_slow;
+        if is_gossip_pending || !self.config.anti_entropy {
             return;
         }
+
+        let (required_mismatches, pause) = if gossip_is_slow {
+            (1, self.config.probe_interval / 2)
+        } else {
+            (2, self.config.probe_interval)
+        };
+        if self.anti_entropy.mismatches < required_mismatches || now < self.anti_entropy.next {
+            return;
+        }
+
         self.anti_entropy.mismatches = 0;
         self.anti_entropy.next = now + pause;
         self.anti_entropy.attempts += 1;
@@ -90,12 +95,15 @@ impl Membership {
             self.push_pull_queue.insert((now, name.clone()));
             return;
         }
+
+        // About four members per bucket.
         let to = entry.member.addr;
         let count = (self.members.len() / 4)
             .next_power_of_two()
             .clamp(MIN_BUCKETS, MAX_BUCKETS);
         let buckets = self.digest_buckets(count);
         let digest = Some(self.members.digest());
+
         let source = Source {
             node: self.config.name.as_str(),
             ..Source::default()
@@ -105,6 +113,7 @@ impl Membership {
             buckets: Some(&buckets),
             ..Ping::new(0, name.as_str(), source)
         };
+
         let message = Message::Ping(ping).to_vec();
         self.stats.member_list_syncs += 1;
         self.transmit(to, &message, false);
@@ -119,26 +128,24 @@ impl Membership {
         buckets: &[u8],
         reply_to: Option<u32>,
     ) {
-        let count = buckets.len() / 4;
+        let count = buckets.len() / BUCKET_LEN;
         if !self.config.anti_entropy || !is_valid_count(count) || !self.may_reply(now) {
             return;
         }
-        let Some(to) = self
-            .members
-            .get(name.as_str())
-            .map(|entry| entry.member.addr)
-        else {
+        let Some(to) = self.members.addr_of(name.as_str()) else {
             return;
         };
+
         let own_buckets = self.digest_buckets(count);
         let differs: Vec<bool> = own_buckets
-            .chunks_exact(4)
-            .zip(buckets.chunks_exact(4))
+            .chunks_exact(BUCKET_LEN)
+            .zip(buckets.chunks_exact(BUCKET_LEN))
             .map(|(own, other)| own != other)
             .collect();
         if !differs.contains(&true) {
             return;
         }
+
         if let Some(seq) = reply_to {
             let digest = Some(self.members.digest());
             let ack = Message::Ack(Ack {
@@ -148,32 +155,8 @@ impl Membership {
             });
             self.transmit(to, &ack.to_vec(), false);
         }
-        let room = self.compound_room();
-        let mut datagrams: Vec<Vec<Bytes>> = vec![Vec::new()];
-        let mut used = 0;
-        for entry in self.members.iter() {
-            if !differs
-                .get(bucket_of(&entry.member.name, count))
-                .copied()
-                .unwrap_or(false)
-            {
-                continue;
-            }
-            let message = current_state(&entry.member, &self.config.name);
-            let len = message.len() + COMPOUND_OVERHEAD;
-            if used + len > room
-                || datagrams
-                    .last()
-                    .is_some_and(|messages| messages.len() >= 250)
-            {
-                used = 0;
-                datagrams.push(Vec::new());
-            }
-            used += len;
-            if let Some(last) = datagrams.last_mut() {
-                last.push(message);
-            }
-        }
+
+        let datagrams = self.members_in_buckets(&differs);
         if datagrams.len() > MAX_DATAGRAMS {
             self.push_pull_queue.insert((now, name.clone()));
             return;
@@ -192,7 +175,7 @@ impl Membership {
         buckets: &[u8],
         seq: u32,
     ) {
-        let count = buckets.len() / 4;
+        let count = buckets.len() / BUCKET_LEN;
         if self.config.anti_entropy && is_valid_count(count) && self.may_reply(now) {
             let buckets = self.digest_buckets(count);
             let ack = Message::Ack(Ack {
@@ -215,7 +198,10 @@ impl Membership {
         let Some(entry) = self.members.get(name.as_str()) else {
             return;
         };
-        let (incarnation, state) = (entry.member.incarnation, entry.member.state);
+
+        let Member {
+            incarnation, state, ..
+        } = *entry.member;
         if state != MemberState::Alive && self.may_reply(now) {
             let by = self.config.name.clone();
             let mut message = Vec::with_capacity(96);
@@ -236,10 +222,39 @@ impl Membership {
     pub(super) fn may_reply(&mut self, now: Instant) -> bool {
         let state = &mut self.anti_entropy;
         if now.saturating_duration_since(state.replies_since) >= self.config.probe_interval {
-            (state.replies_since, state.replies) = (now, 0);
+            state.replies_since = now;
+            state.replies = 0;
         }
+
         state.replies += 1;
         state.replies <= MAX_REPLIES_PER_INTERVAL
+    }
+
+    /// The states of the members in the selected buckets, as the messages of each datagram.
+    fn members_in_buckets(&self, is_selected: &[bool]) -> Vec<Vec<Bytes>> {
+        let room = self.compound_room();
+        let mut datagrams = Vec::new();
+        let mut messages = Vec::new();
+        let mut used = 0;
+
+        for entry in self.members.iter() {
+            let bucket = bucket_of(&entry.member.name, is_selected.len());
+            if is_selected.get(bucket) != Some(&true) {
+                continue;
+            }
+
+            let message = current_state(&entry.member, &self.config.name);
+            let len = message.len() + COMPOUND_OVERHEAD;
+            if used + len > room || messages.len() >= MAX_MESSAGES_PER_DATAGRAM {
+                datagrams.push(std::mem::take(&mut messages));
+                used = 0;
+            }
+            used += len;
+            messages.push(message);
+        }
+
+        datagrams.push(messages);
+        datagrams
     }
 
     fn digest_buckets(&self, count: usize) -> Vec<u8> {
@@ -268,6 +283,7 @@ fn current_state(member: &Arc<Member>, local_name: &NodeName) -> Bytes {
             by: member.name.clone(),
         },
     };
+
     let mut message = Vec::with_capacity(128);
     update.emit(&member.name, &mut message);
     message.into()
@@ -277,11 +293,15 @@ fn is_valid_count(buckets: usize) -> bool {
     buckets.is_power_of_two() && buckets <= MAX_BUCKETS
 }
 
+/// Bytes of the digest of one bucket.
+const BUCKET_LEN: usize = 4;
 const MIN_BUCKETS: usize = 16;
 /// 1 KiB of a datagram.
 const MAX_BUCKETS: usize = 256;
 /// If more differs, a push-pull is cheaper.
 const MAX_DATAGRAMS: usize = 6;
+/// A compound message counts its parts in one byte.
+const MAX_MESSAGES_PER_DATAGRAM: usize = 250;
 const MAX_REPLIES_PER_INTERVAL: u32 = 16;
 /// After so many comparisons without success, a push-pull follows.
 const MAX_ATTEMPTS: u32 = 3;

@@ -53,7 +53,7 @@ struct Rank {
 
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 enum Priority {
-    /// Refutations: a delay may lead to a wrong verdict.
+    /// Refutations: after a delay, a live member may be declared dead.
     Urgent,
     Normal,
 }
@@ -92,13 +92,9 @@ impl MemberUpdate {
                 probed: *probed,
             })
             .emit(out),
-            Self::Dead { incarnation, by } => Message::Dead(FailureReport {
-                incarnation: *incarnation,
-                node,
-                from: by.as_str(),
-                ..FailureReport::default()
-            })
-            .emit(out),
+            Self::Dead { incarnation, by } => {
+                Message::Dead(FailureReport::new(*incarnation, node, by.as_str())).emit(out);
+            }
         }
     }
 }
@@ -144,27 +140,13 @@ impl BroadcastQueue {
     /// Queues a message that makes all others about the member obsolete.
     pub(super) fn replace(&mut self, name: &NodeName, update: MemberUpdate) {
         self.remove_all(name);
-        self.push(
-            Topic {
-                member: name.clone(),
-                suspected_by: None,
-            },
-            update,
-            Priority::Normal,
-        );
+        self.push(Topic::state_of(name), update, Priority::Normal);
     }
 
     /// As [`replace`](Self::replace), ahead of all other messages.
     pub(super) fn replace_urgently(&mut self, name: &NodeName, update: MemberUpdate) {
         self.remove_all(name);
-        self.push(
-            Topic {
-                member: name.clone(),
-                suspected_by: None,
-            },
-            update,
-            Priority::Urgent,
-        );
+        self.push(Topic::state_of(name), update, Priority::Urgent);
     }
 
     /// Queues the suspicion of `by` beside those of other members.
@@ -183,31 +165,32 @@ impl BroadcastQueue {
         self.last_seq += 1;
         let unique =
             NodeName::new(format!("{name} {}", self.last_seq)).unwrap_or_else(|_| name.clone());
-        self.push(
-            Topic {
-                member: name.clone(),
-                suspected_by: Some(unique),
-            },
-            update,
-            Priority::Normal,
-        );
+        let topic = Topic {
+            member: name.clone(),
+            suspected_by: Some(unique),
+        };
+        self.push(topic, update, Priority::Normal);
     }
 
     /// Takes messages for one datagram with `room` bytes; each needs `overhead` more. Messages that
     /// have been sent `max_transmits` times leave the queue.
     pub(super) fn take(&mut self, room: usize, overhead: usize, max_transmits: u32) -> Vec<Bytes> {
         let selected = self.select(room, overhead);
-        let mut bytes = Vec::with_capacity(selected.iter().map(|(rank, _)| rank.len.0).sum());
+
+        // All messages share one allocation.
+        let total_len = selected.iter().map(|(rank, _)| rank.len.0).sum();
+        let mut buffer = Vec::with_capacity(total_len);
         for (rank, id) in &selected {
             if let Some(item) = self.item_mut(*id) {
-                item.update.emit(&item.topic.member, &mut bytes);
+                item.update.emit(&item.topic.member, &mut buffer);
             }
             self.requeue(*rank, *id, max_transmits);
         }
-        let mut bytes = Bytes::from(bytes);
+
+        let mut rest = Bytes::from(buffer);
         selected
             .iter()
-            .map(|(rank, _)| bytes.split_to(rank.len.0))
+            .map(|(rank, _)| rest.split_to(rank.len.0))
             .collect()
     }
 
@@ -215,42 +198,33 @@ impl BroadcastQueue {
     fn select(&mut self, mut room: usize, overhead: usize) -> Vec<(Rank, u32)> {
         let mut selected: Vec<(Rank, u32)> = Vec::new();
         let mut next = self.order.keys().next().copied();
-        while let Some(Rank {
-            priority,
-            transmits,
-            ..
-        }) = next
-        {
-            while let Some(free) = room
-                .checked_sub(overhead)
-                .filter(|_| selected.len() < MAX_PER_DATAGRAM)
-            {
-                if free < MIN_MESSAGE_LEN {
+
+        // Each pass takes from one group: the messages with the same priority and transmits.
+        while let Some(group) = next {
+            let group_start = Rank::first(group.priority, group.transmits);
+            let group_end = Rank::first(group.priority, group.transmits + 1);
+
+            loop {
+                let free = room.saturating_sub(overhead);
+                if free < MIN_MESSAGE_LEN || selected.len() >= MAX_PER_DATAGRAM {
                     return selected;
                 }
-                let longest = Rank {
+
+                let longest_fitting = Rank {
                     len: Reverse(free),
-                    ..Rank::first(priority, transmits)
+                    ..group_start
                 };
-                let fitting = longest..Rank::first(priority, transmits + 1);
-                let Some((rank, id)) = self
-                    .order
-                    .range(fitting)
-                    .next()
-                    .map(|(rank, id)| (*rank, *id))
-                else {
+                let Some((&rank, &id)) = self.order.range(longest_fitting..group_end).next() else {
                     break;
                 };
                 self.order.remove(&rank);
                 room = free - rank.len.0;
                 selected.push((rank, id));
             }
-            next = self
-                .order
-                .range(Rank::first(priority, transmits + 1)..)
-                .next()
-                .map(|(rank, _)| *rank);
+
+            next = self.order.range(group_end..).next().map(|(rank, _)| *rank);
         }
+
         selected
     }
 
@@ -272,9 +246,11 @@ impl BroadcastQueue {
 
     fn push(&mut self, topic: Topic, update: MemberUpdate, priority: Priority) {
         self.last_seq += 1;
+        // Encoded only to learn its length.
         let mut bytes = Vec::with_capacity(160);
         update.emit(&topic.member, &mut bytes);
         self.total_len += bytes.len();
+
         let rank = Rank {
             priority,
             transmits: 0,
@@ -286,6 +262,7 @@ impl BroadcastQueue {
             update,
             rank,
         });
+
         let id = match self.free_ids.pop() {
             Some(id) => {
                 if let Some(slot) = self.items.get_mut(to_usize(id)) {
@@ -301,15 +278,13 @@ impl BroadcastQueue {
                 id
             }
         };
+
         self.by_topic.insert(topic, id);
         self.order.insert(rank, id);
     }
 
     fn remove_all(&mut self, name: &NodeName) {
-        let first = Topic {
-            member: name.clone(),
-            suspected_by: None,
-        };
+        let first = Topic::state_of(name);
         while let Some((topic, _)) = self.by_topic.range(&first..).next()
             && topic.member == *name
         {
@@ -336,9 +311,13 @@ impl BroadcastQueue {
         let item = self.items.get_mut(to_usize(id))?.take()?;
         self.total_len -= item.rank.len.0;
         self.free_ids.push(id);
+
+        // Release the memory after a burst.
         if self.free_ids.len() == self.items.len() {
-            (self.items, self.free_ids) = (Vec::new(), Vec::new());
+            self.items = Vec::new();
+            self.free_ids = Vec::new();
         }
+
         Some(item)
     }
 }
@@ -348,26 +327,32 @@ impl BroadcastQueue {
     /// Whether there are several messages about the state of one member.
     pub(super) fn is_contradictory(&self) -> bool {
         let mut names = std::collections::BTreeSet::new();
-        let items = self.items.iter().flatten();
-        let mut states = items.filter(|item| !matches!(item.update, MemberUpdate::Suspect { .. }));
-        states.any(|item| !names.insert(&item.topic.member))
+        self.items
+            .iter()
+            .flatten()
+            .filter(|item| !matches!(item.update, MemberUpdate::Suspect { .. }))
+            .any(|item| !names.insert(&item.topic.member))
     }
 
     /// Uses this allocation for the member if its content is the same, so that simulated nodes
     /// share memory.
     pub(super) fn intern(&mut self, member: &Arc<Member>) {
-        let topic = Topic {
-            member: member.name.clone(),
-            suspected_by: None,
-        };
-        let id = self.by_topic.get(&topic).copied();
-        if let Some(Item {
-            update: MemberUpdate::Alive(queued),
-            ..
-        }) = id.and_then(|id| self.item_mut(id))
+        if let Some(&id) = self.by_topic.get(&Topic::state_of(&member.name))
+            && let Some(item) = self.item_mut(id)
+            && let MemberUpdate::Alive(queued) = &mut item.update
             && queued == member
         {
             *queued = Arc::clone(member);
+        }
+    }
+}
+
+impl Topic {
+    /// The topic of a member's alive and dead messages. It sorts before the suspicions.
+    fn state_of(member: &NodeName) -> Self {
+        Self {
+            member: member.clone(),
+            suspected_by: None,
         }
     }
 }

@@ -32,6 +32,7 @@ impl Membership {
     /// A datagram of the cluster arrived from this address.
     pub(super) fn on_received(&mut self, now: Instant, from: SocketAddr) {
         self.members.received_from_addr(now, from);
+
         let silence = now.saturating_duration_since(self.connectivity.last_received);
         self.connectivity.last_received = now;
         if silence > self.max_gap() {
@@ -42,36 +43,41 @@ impl Membership {
 
     /// Whether messages have arrived without a gap for a while.
     pub(super) fn is_connected(&self, now: Instant) -> bool {
-        let Connectivity {
-            last_received,
-            connected_since,
-        } = self.connectivity;
-        !self.config.detect_isolation
-            || (now.saturating_duration_since(last_received) <= self.max_gap()
-                && now.saturating_duration_since(connected_since) >= self.max_gap())
+        if !self.config.detect_isolation {
+            return true;
+        }
+
+        let silence = now.saturating_duration_since(self.connectivity.last_received);
+        let connected_for = now.saturating_duration_since(self.connectivity.connected_since);
+        silence <= self.max_gap() && connected_for >= self.max_gap()
     }
 
     /// Whether nothing was received since `then`, and for less than the longest suspicion.
     pub(super) fn is_isolated_since(&self, now: Instant, then: Instant) -> bool {
+        // With one other member, its silence and this node's isolation look the same.
+        if !self.config.detect_isolation || self.members.up() <= 2 {
+            return false;
+        }
+
+        let last_received = self.connectivity.last_received;
         let timeouts = SuspicionTimeouts::new(self.members.up(), &self.config);
-        self.config.detect_isolation
-            && self.members.up() > 2
-            && self.connectivity.last_received <= then
-            && now.saturating_duration_since(self.connectivity.last_received) < timeouts.max
+        last_received <= then && now.saturating_duration_since(last_received) < timeouts.max
     }
 
     /// After a gap, suspects get another chance to refute.
     fn probe_suspects(&mut self, now: Instant) {
-        if self.config.detect_isolation {
-            let suspects: Vec<NodeName> = self
-                .suspicions
-                .names()
-                .take(MAX_PROBED_SUSPECTS)
-                .cloned()
-                .collect();
-            for name in &suspects {
-                self.probe_out_of_turn(now, name, self.config.probe_timeout);
-            }
+        if !self.config.detect_isolation {
+            return;
+        }
+
+        let suspects: Vec<NodeName> = self
+            .suspicions
+            .names()
+            .take(MAX_PROBED_SUSPECTS)
+            .cloned()
+            .collect();
+        for name in &suspects {
+            self.probe_out_of_turn(now, name, self.config.probe_timeout);
         }
     }
 

@@ -15,7 +15,7 @@ pub(super) enum DialPurpose {
     Ping { seq: u32 },
     /// A push-pull; with a seed if this node joins.
     PushPull { seed: Option<SocketAddr> },
-    /// Looks whether a dead member is back.
+    /// Checks whether a dead member is back.
     Reconnect { to: SocketAddr },
     /// An idle connection that breaks when the member's process ends.
     Monitor,
@@ -35,6 +35,7 @@ impl Membership {
         let id = DialId(self.last_dial);
         self.stats.dials += 1;
         self.dials.insert(id, purpose);
+
         let payload = self.envelope.wrap_stream(message, true, &mut self.rng);
         let reply = !matches!(purpose, DialPurpose::TableMessage);
         self.outputs.push_back(Output::Action(Action::Dial {
@@ -65,6 +66,7 @@ impl Membership {
         payload: &[u8],
     ) -> Result<(), InputError> {
         let purpose = self.dials.remove(&id).ok_or(InputError::UnknownDial)?;
+
         let result = match purpose {
             DialPurpose::TableMessage => Ok(()),
             DialPurpose::Monitor => {
@@ -76,16 +78,17 @@ impl Membership {
             | DialPurpose::Reconnect { .. } => self.on_reply_message(now, id, purpose, payload),
         };
         self.send_table_messages();
-        result.map_err(|error| {
+
+        if let Err(error) = result {
             self.stats.count(error);
             if let DialPurpose::PushPull { seed: Some(peer) } = purpose {
-                self.event(Event::JoinFailed {
-                    peer,
-                    error: DialError::Broken,
-                });
+                let error = DialError::Broken;
+                self.event(Event::JoinFailed { peer, error });
             }
-            error.into()
-        })
+            return Err(error.into());
+        }
+
+        Ok(())
     }
 
     pub(super) fn on_dial_failed(
@@ -96,6 +99,7 @@ impl Membership {
     ) -> Result<(), InputError> {
         let purpose = self.dials.remove(&id).ok_or(InputError::UnknownDial)?;
         self.stats.dials_failed += 1;
+
         match purpose {
             DialPurpose::Ping { seq } => self.on_tcp_ping_failed(now, seq, error),
             DialPurpose::PushPull { seed: Some(peer) } => {
@@ -109,6 +113,7 @@ impl Membership {
             | DialPurpose::Reconnect { .. }
             | DialPurpose::TableMessage => {}
         }
+
         Ok(())
     }
 
@@ -124,13 +129,13 @@ impl Membership {
         {
             seed.is_dialled = false;
         }
+
         let plain = self
             .envelope
             .unwrap_stream(payload, false, self.config.max_stream_len)?;
-        match (
-            purpose,
-            StreamMessage::parse(&plain, self.config.max_members)?,
-        ) {
+        let reply = StreamMessage::parse(&plain, self.config.max_members)?;
+
+        match (purpose, reply) {
             (DialPurpose::Ping { .. }, StreamMessage::Message(Message::Ack(ack))) => {
                 self.on_ack_over_tcp(now, id, &ack);
                 Ok(())

@@ -19,24 +19,27 @@ impl Membership {
         }
         self.next_gossip = now + self.config.gossip_interval;
         self.last_gossip = now;
-        let (dead_time, count) = (
-            self.config.gossip_to_the_dead_time,
-            self.config.gossip_nodes,
-        );
+
+        let dead_time = self.config.gossip_to_the_dead_time;
+        let count = self.config.gossip_nodes;
         let tick = self.members.tick(now);
         let targets = self.members.random(&mut self.rng, count, |entry| {
             entry.receives_gossip(tick, dead_time)
         });
+
         for name in targets {
             let messages = self.take_gossip(self.compound_room());
-            let Some(entry) = self.members.get(name.as_str()) else {
-                continue;
-            };
-            let (to, checksum) = (entry.member.addr, entry.member.versions.has_checksums());
             if messages.is_empty() {
                 return;
             }
-            self.transmit(to, &packet::compound(&messages), checksum);
+            let Some(member) = self.members.member(name.as_str()) else {
+                continue;
+            };
+            self.transmit(
+                member.addr,
+                &packet::compound(&messages),
+                member.versions.has_checksums(),
+            );
         }
     }
 
@@ -49,6 +52,7 @@ impl Membership {
         {
             return true;
         }
+
         !self.broadcasts.is_empty()
     }
 
@@ -77,10 +81,12 @@ impl Membership {
     /// Sends the waiting messages of the tables.
     pub(super) fn send_table_messages(&mut self) {
         while let Some(message) = self.tables.poll_message() {
-            let Some(entry) = self.members.get(message.to.as_str()) else {
+            let Some(member) = self.members.member(message.to.as_str()) else {
                 continue;
             };
-            let (to, checksum) = (entry.member.addr, entry.member.versions.has_checksums());
+            let to = member.addr;
+            let checksum = member.versions.has_checksums();
+
             self.stats.table_messages_out += 1;
             if message.body.len() < self.datagram_room() {
                 self.transmit(to, &Message::User(&message.body).to_vec(), checksum);
@@ -92,11 +98,11 @@ impl Membership {
 
     /// Sends messages with as much gossip as fits into the same datagram.
     pub(super) fn transmit_with_gossip(&mut self, to: SocketAddr, mut messages: Vec<Bytes>) {
-        let used: usize = messages
-            .iter()
-            .map(|message| message.len() + COMPOUND_OVERHEAD)
-            .sum();
-        messages.append(&mut self.take_gossip(self.compound_room().saturating_sub(used)));
+        let room = self
+            .compound_room()
+            .saturating_sub(packet::parts_len(&messages));
+        messages.append(&mut self.take_gossip(room));
+
         if !messages.is_empty() {
             self.transmit(to, &packet::compound(&messages), false);
         }
@@ -118,6 +124,7 @@ impl Membership {
 
     /// Bytes that a datagram has for the parts of a compound message.
     pub(super) fn compound_room(&self) -> usize {
+        // Its header has the type and the number of parts.
         self.datagram_room().saturating_sub(2)
     }
 
@@ -134,6 +141,7 @@ impl Membership {
         if let Some(messages) = self.take_gossip_with_serf(room, max_transmits) {
             return messages;
         }
+
         self.broadcasts.take(room, COMPOUND_OVERHEAD, max_transmits)
     }
 }

@@ -6,6 +6,7 @@ use std::time::Instant;
 use bytes::Bytes;
 
 use super::{LeaveState, Membership};
+use crate::table::is_table_message;
 use crate::wire::message::Message;
 use crate::wire::stream::StreamMessage;
 use crate::wire::{Decoder, WireError};
@@ -32,11 +33,16 @@ impl Membership {
         }
         self.stats.datagrams_in += 1;
         self.stats.bytes_in += u64::try_from(payload.len()).unwrap_or(u64::MAX);
+
+        // A dual-stack socket reports IPv4 senders as IPv4-mapped IPv6 addresses.
         let from = SocketAddr::new(from.ip().to_canonical(), from.port());
+
+        // The messages borrow from the decoder while their handlers change `self`.
         let mut decoder = std::mem::take(&mut self.decoder);
         let result = self.on_messages(now, from, &mut decoder, payload);
         self.decoder = decoder;
         self.send_table_messages();
+
         result
             .inspect_err(|error| self.stats.count(*error))
             .map_err(InputError::from)
@@ -52,21 +58,27 @@ impl Membership {
         payload: &[u8],
     ) -> Result<(), WireError> {
         let mut is_first = true;
-        for message in decoder.datagram(&self.envelope, payload)? {
-            match message {
-                Ok(message) => {
-                    if std::mem::take(&mut is_first) {
-                        self.on_received(now, from);
-                    }
-                    match Message::parse(message) {
-                        Ok(message) => self.on_message(now, from, message),
-                        Err(error) => self.stats.count(error),
-                    }
-                }
+        for part in decoder.datagram(&self.envelope, payload)? {
+            let bytes = match part {
+                Ok(bytes) => bytes,
                 Err(error) if is_first => return Err(error),
+                Err(error) => {
+                    self.stats.count(error);
+                    continue;
+                }
+            };
+
+            if is_first {
+                is_first = false;
+                self.on_received(now, from);
+            }
+
+            match Message::parse(bytes) {
+                Ok(message) => self.on_message(now, from, message),
                 Err(error) => self.stats.count(error),
             }
         }
+
         Ok(())
     }
 
@@ -93,16 +105,18 @@ impl Membership {
     /// Handles a message of the tables, of serf or of the application.
     pub(super) fn on_user_message(&mut self, now: Instant, body: &[u8]) {
         #[cfg(feature = "serf")]
-        if self.serf.is_some() && !crate::table::is_table_message(body) {
+        if self.serf.is_some() && !is_table_message(body) {
             self.on_serf_message(now, body);
             return;
         }
-        if self.config.user_messages && !crate::table::is_table_message(body) {
+
+        if self.config.user_messages && !is_table_message(body) {
             self.event(Event::Message {
                 payload: Bytes::copy_from_slice(body),
             });
             return;
         }
+
         self.stats.table_messages_in += 1;
         if let Err(error) = self.tables.handle_message(now, body, &self.members) {
             self.stats.count(error);
@@ -116,12 +130,13 @@ impl Membership {
         payload: &[u8],
     ) -> Result<(), InputError> {
         self.stats.streams_in += 1;
-        let has_left = self.leave_state == LeaveState::Left;
-        let result = if has_left {
+        let result = if self.has_left() {
             Ok(StreamReply::Close)
         } else {
             self.reply_to(now, id, payload)
         };
+
+        // An empty reply closes the connection.
         let payload = match &result {
             Ok(StreamReply::Message(message)) => {
                 Some(self.envelope.wrap_stream(message, false, &mut self.rng))
@@ -134,10 +149,13 @@ impl Membership {
                 .push_back(Output::Action(Action::Reply { id, payload }));
         }
         self.send_table_messages();
-        result.map(drop).map_err(|error| {
+
+        if let Err(error) = result {
             self.stats.count(error);
-            error.into()
-        })
+            return Err(error.into());
+        }
+
+        Ok(())
     }
 
     fn reply_to(
@@ -149,23 +167,28 @@ impl Membership {
         let plain = self
             .envelope
             .unwrap_stream(payload, true, self.config.max_stream_len)?;
+
         match StreamMessage::parse(&plain, self.config.max_members)? {
             StreamMessage::PushPull(remote) => {
-                let user = remote.user;
                 #[cfg(feature = "serf")]
-                let user = self.after_serf_state(user);
+                let user = self.after_serf_state(remote.user);
+                #[cfg(not(feature = "serf"))]
+                let user = remote.user;
+
                 // The reply is the state before the merge.
-                let reply = self.push_pull_message(false, crate::table::is_table_message(user));
+                let reply = self.push_pull_message(false, is_table_message(user));
                 self.merge_push_pull(now, &remote, false)?;
                 Ok(StreamReply::Message(reply))
             }
-            StreamMessage::Message(Message::Ping(ping)) => Ok(match self.reply_over_tcp(&ping) {
-                Some(_) if ping.monitor && self.keep_open(now, id, ping.seq) => {
-                    StreamReply::KeepOpen
+            StreamMessage::Message(Message::Ping(ping)) => {
+                let Some(ack) = self.reply_over_tcp(&ping) else {
+                    return Ok(StreamReply::Close);
+                };
+                if ping.monitor && self.keep_open(now, id, ping.seq) {
+                    return Ok(StreamReply::KeepOpen);
                 }
-                Some(ack) => StreamReply::Message(ack),
-                None => StreamReply::Close,
-            }),
+                Ok(StreamReply::Message(ack))
+            }
             StreamMessage::User(body) => {
                 self.on_user_message(now, body);
                 Ok(StreamReply::Close)

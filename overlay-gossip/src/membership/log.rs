@@ -62,6 +62,7 @@ pub(super) fn suspected(node: &NodeName, member: &Member, suspicion: &Suspicion)
         timeouts,
         ..
     } = suspicion;
+
     let reason = if !refused.is_empty() {
         "connection refused"
     } else if !unanswered.is_empty() {
@@ -88,6 +89,7 @@ pub(super) fn refuted(node: &NodeName, now: Instant, member: &Member, suspicion:
         started,
         ..
     } = suspicion;
+
     let after = now.saturating_duration_since(*started);
     info!(
         %node, peer = %name, %addr, incarnation, ?after, %by, ?confirmed_by, ?refused, ?unanswered,
@@ -109,6 +111,7 @@ pub(super) fn dead(
         incarnation,
         ..
     } = member;
+
     let reason = match evidence {
         Evidence::Unresponsive { .. } => "did not refute the suspicion in time",
         Evidence::ConnectionRefused { .. } => {
@@ -121,6 +124,7 @@ pub(super) fn dead(
     } else {
         None
     };
+
     let Some(Suspicion {
         by,
         confirmed_by,
@@ -133,6 +137,7 @@ pub(super) fn dead(
         warn!(%node, peer = %name, %addr, incarnation, reason, reported_by, "member is dead");
         return;
     };
+
     let after = now.saturating_duration_since(*started);
     warn!(
         %node, peer = %name, %addr, incarnation, reason, reported_by, ?after, %by, ?confirmed_by, ?refused, ?unanswered,

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use super::broadcast::MemberUpdate;
-use super::suspicion::{Suspicion, SuspicionTimeouts};
+use super::suspicion::{Quorums, Suspicion, SuspicionTimeouts};
 use super::{LeaveState, Membership};
 use crate::config::ProtocolRule;
 use crate::wire::message::{Alive, FailureReport};
@@ -20,21 +20,19 @@ impl Membership {
             self.stats.ignored += 1;
             return;
         };
-        let entry = self.members.get(alive.node);
+
         // Most messages are known already. The check needs no allocation.
-        if entry.is_some_and(|entry| {
-            let member = &entry.member;
-            let revives = self
-                .config
-                .breaks(ProtocolRule::ReviveOnlyWithNewerIncarnation)
-                && member.state == MemberState::Dead;
-            member.addr == addr && is_outdated(member, alive.incarnation) && !revives
-        }) {
+        let entry = self.members.get(alive.node);
+        if let Some(entry) = entry
+            && entry.member.addr == addr
+            && self.is_outdated(&entry.member, alive.incarnation)
+        {
             if alive.node == self.config.name.as_str() {
                 self.on_alive_self(now, alive, addr);
             }
             return;
         }
+
         let name = match entry {
             Some(entry) => Ok(entry.member.name.clone()),
             None => NodeName::new(alive.node),
@@ -44,10 +42,12 @@ impl Membership {
             self.stats.ignored += 1;
             return;
         };
+
         if name == self.config.name {
             self.on_alive_self(now, alive, addr);
             return;
         }
+
         let new = Member {
             name,
             addr,
@@ -64,14 +64,20 @@ impl Membership {
             }
             return;
         };
+
         let old = Arc::clone(&entry.member);
         if old.addr == addr {
             self.accept_alive(now, new, Some(old));
             return;
         }
+
+        // Another address gets the name only if its holder is gone.
         let time_in_state = self.members.tick(now).since(entry.state_changed());
-        let is_free = old.state == MemberState::Left
-            || (old.state == MemberState::Dead && time_in_state >= self.config.dead_reclaim_time);
+        let is_free = match old.state {
+            MemberState::Left => true,
+            MemberState::Dead => time_in_state >= self.config.dead_reclaim_time,
+            MemberState::Alive | MemberState::Suspect => false,
+        };
         if is_free {
             self.accept_alive(now, new, Some(old));
         } else if new.incarnation >= old.incarnation {
@@ -86,11 +92,13 @@ impl Membership {
         if report.incarnation < entry.member.incarnation || !entry.member.state.is_up() {
             return;
         }
+
         let quorums = self.quorums();
         let suspicion = self.suspicions.get(report.node);
         if suspicion.is_some_and(|suspicion| suspicion.is_known(report, &quorums)) {
             return;
         }
+
         let is_suspect = suspicion.is_some();
         let member = Arc::clone(&entry.member);
         let Some(by) = self.shared_name(report.from) else {
@@ -102,64 +110,79 @@ impl Membership {
             }
             return;
         }
-        let FailureReport {
-            incarnation,
-            refused,
-            probed,
-            ..
-        } = *report;
-        let update = MemberUpdate::Suspect {
-            incarnation,
-            by: by.clone(),
-            refused,
-            probed,
-        };
-        let name = member.name.clone();
-        if is_suspect {
-            if self
-                .suspicions
-                .add_report(now, &name, &by, report, &quorums)
-            {
-                self.broadcasts.add_suspicion(&name, &by, update);
-            }
+
+        if !is_suspect {
+            self.start_suspicion(now, &member, by, report, &quorums);
             return;
         }
+
+        // A report is gossiped only if it adds evidence, so confirmations cannot flood the cluster.
+        let is_new = self
+            .suspicions
+            .add_report(now, &member.name, &by, report, &quorums);
+        if is_new {
+            self.gossip_suspicion(&member.name, &by, report);
+        }
+    }
+
+    /// Handles the first report about a member that was alive.
+    fn start_suspicion(
+        &mut self,
+        now: Instant,
+        member: &Member,
+        by: NodeName,
+        report: &FailureReport<'_>,
+        quorums: &Quorums,
+    ) {
+        let name = &member.name;
         let timeouts = SuspicionTimeouts::new(self.members.up(), &self.config);
         let mut suspicion = Suspicion::new(now, by.clone(), timeouts);
-        suspicion.add_report(now, &by, report, &quorums);
+        suspicion.add_report(now, &by, report, quorums);
         #[cfg(feature = "tracing")]
-        super::log::suspected(&self.config.name, &member, &suspicion);
-        let state = MemberState::Suspect;
-        self.update_member(
-            now,
-            Member {
-                state,
-                incarnation,
-                ..Member::clone(&member)
-            },
-        );
+        super::log::suspected(&self.config.name, member, &suspicion);
+
+        let suspect = Member {
+            state: MemberState::Suspect,
+            incarnation: report.incarnation,
+            ..member.clone()
+        };
+        self.update_member(now, suspect);
         self.suspicions.insert(name.clone(), suspicion);
-        self.broadcasts.add_suspicion(&name, &by, update);
+
+        // The sooner the suspect learns of it, the more time it has to refute.
+        self.gossip_suspicion(name, &by, report);
         self.advance_gossip(now);
+
         let is_own = by == self.config.name;
         self.event(Event::MemberSuspect {
             name: name.clone(),
             by,
         });
         if !is_own {
-            self.verify_suspicion(now, &name, refused);
+            self.verify_suspicion(now, name, report.refused);
         }
+    }
+
+    fn gossip_suspicion(&mut self, name: &NodeName, by: &NodeName, report: &FailureReport<'_>) {
+        let update = MemberUpdate::Suspect {
+            incarnation: report.incarnation,
+            by: by.clone(),
+            refused: report.refused,
+            probed: report.probed,
+        };
+        self.broadcasts.add_suspicion(name, by, update);
     }
 
     /// A report from the member itself means that it leaves.
     pub(super) fn on_dead(&mut self, now: Instant, report: &FailureReport<'_>) {
         // Most reports are known already. The check needs no allocation.
-        let entry = self.members.get(report.node);
-        if entry.is_none_or(|entry| {
-            report.incarnation < entry.member.incarnation || entry.member.state == MemberState::Left
-        }) {
+        let Some(member) = self.members.member(report.node) else {
+            return;
+        };
+        if report.incarnation < member.incarnation || member.state == MemberState::Left {
             return;
         }
+
         if let Some(by) = self.shared_name(report.from) {
             self.declare_dead(now, report, Evidence::Reported { by });
         }
@@ -177,6 +200,7 @@ impl Membership {
         if report.incarnation < entry.member.incarnation {
             return;
         }
+
         let member = Arc::clone(&entry.member);
         let leaves = report.node == report.from;
         #[cfg(feature = "serf")]
@@ -187,9 +211,13 @@ impl Membership {
             MemberState::Dead => leaves,
             MemberState::Left => false,
         };
-        let Some(by) = self.shared_name(report.from).filter(|_| is_new) else {
+        if !is_new {
+            return;
+        }
+        let Some(by) = self.shared_name(report.from) else {
             return;
         };
+
         let name = member.name.clone();
         let is_local = name == self.config.name;
         if is_local
@@ -199,6 +227,7 @@ impl Membership {
             self.refute(now, report.incarnation, &by);
             return;
         }
+
         #[cfg(feature = "tracing")]
         if !leaves {
             super::log::dead(
@@ -209,53 +238,56 @@ impl Membership {
                 self.suspicions.get(report.node),
             );
         }
+
         self.suspicions.remove(&name);
         let incarnation = report.incarnation;
         self.broadcasts
             .replace(&name, MemberUpdate::Dead { incarnation, by });
+
         let state = if leaves {
             MemberState::Left
         } else {
             MemberState::Dead
         };
-        self.update_member(
-            now,
-            Member {
-                state,
-                incarnation,
-                ..Member::clone(&member)
-            },
-        );
+        let down = Member {
+            state,
+            incarnation,
+            ..Member::clone(&member)
+        };
+        self.update_member(now, down);
         if is_local {
             return;
         }
-        self.event(match leaves {
-            true => Event::MemberLeft { name: name.clone() },
-            false => Event::MemberDead {
+
+        if leaves {
+            self.event(Event::MemberLeft { name: name.clone() });
+        } else {
+            self.event(Event::MemberDead {
                 name: name.clone(),
                 evidence,
-            },
-        });
+            });
+        }
         self.transfer_name(now, &name);
     }
 
     /// Stores a member as alive and passes the message on. `old`: what was known about the member.
     pub(super) fn accept_alive(&mut self, now: Instant, new: Member, old: Option<Arc<Member>>) {
-        let (name, addr) = (new.name.clone(), new.addr);
+        let name = new.name.clone();
+        let addr = new.addr;
+
         #[cfg(feature = "tracing")]
         if let Some(suspicion) = self.suspicions.get(name.as_str()) {
             super::log::refuted(&self.config.name, now, &new, suspicion);
         }
         self.suspicions.remove(&name);
-        let old_addr = old
-            .as_ref()
-            .map(|old| old.addr)
-            .filter(|old_addr| *old_addr != addr);
+
+        let old_addr = old.as_ref().map(|old| old.addr);
+        let old_state = old.as_ref().map(|old| old.state);
         let is_updated = old
             .as_ref()
             .is_none_or(|old| old.metadata != new.metadata || old.versions != new.versions);
         self.update_member(now, new);
-        let old_state = old.map(|old| old.state);
+
         if let Some(entry) = self.members.get(name.as_str()) {
             let update = MemberUpdate::Alive(Arc::clone(&entry.member));
             let is_refutation = matches!(old_state, Some(MemberState::Suspect | MemberState::Dead));
@@ -267,7 +299,10 @@ impl Membership {
                 self.broadcasts.replace(&name, update);
             }
         }
-        if let Some(old_addr) = old_addr {
+
+        if let Some(old_addr) = old_addr
+            && old_addr != addr
+        {
             self.event(Event::AddrChanged {
                 name: name.clone(),
                 old_addr,
@@ -292,13 +327,12 @@ impl Membership {
     /// Replaces a member in the list, and informs the tables and the connections that monitor
     /// members.
     pub(super) fn update_member(&mut self, now: Instant, member: Member) {
-        let (name, state) = (member.name.clone(), member.state);
-        let old_state = self
-            .members
-            .get(name.as_str())
-            .map(|entry| entry.member.state);
+        let name = member.name.clone();
+        let state = member.state;
+        let old_state = self.members.member(name.as_str()).map(|old| old.state);
         self.members.update(now, Arc::new(member), &mut self.rng);
         self.members_changed = true;
+
         if old_state.is_none_or(|old| old.is_up() != state.is_up()) {
             if state.is_up() {
                 self.consider_monitoring(now, &name);
@@ -306,6 +340,7 @@ impl Membership {
                 self.stop_monitoring(&name);
             }
         }
+
         if old_state != Some(state) {
             self.tables.on_owner_state(now, &name, state, &self.members);
             #[cfg(feature = "serf")]
@@ -318,6 +353,24 @@ impl Membership {
         }
     }
 
+    /// Whether an alive message from the member's known address says nothing new.
+    fn is_outdated(&self, known: &Member, incarnation: u32) -> bool {
+        if known.state == MemberState::Dead
+            && self
+                .config
+                .breaks(ProtocolRule::ReviveOnlyWithNewerIncarnation)
+        {
+            return false;
+        }
+
+        // The largest incarnation cannot be raised: there, the member's own message wins over
+        // suspicions.
+        let is_refutation = incarnation == u32::MAX
+            && known.incarnation == u32::MAX
+            && matches!(known.state, MemberState::Suspect | MemberState::Dead);
+        incarnation <= known.incarnation && !is_refutation
+    }
+
     /// A name that shares the memory of the member's entry, if there is one.
     fn shared_name(&self, name: &str) -> Option<NodeName> {
         match self.members.get(name) {
@@ -325,14 +378,4 @@ impl Membership {
             None => NodeName::new(name).ok(),
         }
     }
-}
-
-/// Whether an alive message from a known address is older than what is known about the member.
-fn is_outdated(known: &Member, incarnation: u32) -> bool {
-    // The largest incarnation cannot be raised: there, the member's own message wins over
-    // suspicions.
-    let is_refutation = incarnation == u32::MAX
-        && known.incarnation == u32::MAX
-        && matches!(known.state, MemberState::Suspect | MemberState::Dead);
-    incarnation <= known.incarnation && !is_refutation
 }

@@ -140,6 +140,7 @@ impl Membership {
             .advertise
             .set_ip(config.advertise.ip().to_canonical());
         let mut rng = StdRng::seed_from_u64(seed);
+
         let mut members = MemberList::new(config.name.clone(), now, &mut rng);
         let local = Member {
             name: config.name.clone(),
@@ -150,10 +151,12 @@ impl Membership {
             versions: config.versions,
         };
         members.update(now, Arc::new(local), &mut rng);
+
         let mut envelope = Envelope::new(&config.keys, &config.label);
         envelope.verify_incoming = config.verify_incoming;
         envelope.verify_outgoing = config.verify_outgoing;
         envelope.compress = config.compress;
+
         let mut node = Self {
             probes: Probes::new(now + random_part(&mut rng, config.probe_interval)),
             next_gossip: now + random_part(&mut rng, config.gossip_interval),
@@ -185,6 +188,7 @@ impl Membership {
             envelope,
             members,
         };
+
         node.announce();
         node
     }
@@ -209,24 +213,26 @@ impl Membership {
     pub fn handle_timeout(&mut self, now: Instant) {
         #[cfg(feature = "serf")]
         self.run_leave_intent(now);
-        if let LeaveState::Leaving(end) = self.leave_state
-            && (now >= end || self.broadcasts.is_empty() || self.members.up() == 0)
-        {
+
+        if self.is_leave_finished(now) {
             self.leave_state = LeaveState::Left;
             self.close_monitors(now, true);
             self.event(Event::Left);
         }
-        if self.leave_state != LeaveState::Left {
-            self.run_probes(now);
-            self.run_suspicions(now);
-            #[cfg(feature = "serf")]
-            self.run_serf(now);
-            self.run_gossip(now);
-            self.run_push_pulls(now);
-            self.close_monitors(now, false);
-            self.tables.handle_timeout(now, &self.members);
-            self.send_table_messages();
+
+        if self.leave_state == LeaveState::Left {
+            return;
         }
+
+        self.run_probes(now);
+        self.run_suspicions(now);
+        #[cfg(feature = "serf")]
+        self.run_serf(now);
+        self.run_gossip(now);
+        self.run_push_pulls(now);
+        self.close_monitors(now, false);
+        self.tables.handle_timeout(now, &self.members);
+        self.send_table_messages();
     }
 
     /// The next output. Call it until it returns `None`.
@@ -245,6 +251,7 @@ impl Membership {
             LeaveState::Leaving(end) => Some(end),
             LeaveState::Left => return None,
         };
+
         let deadlines = [
             leave,
             self.has_gossip().then_some(self.next_gossip),
@@ -277,10 +284,12 @@ impl Membership {
         if self.leave_state != LeaveState::Member {
             return;
         }
+
         #[cfg(feature = "serf")]
         if self.send_leave_intent(now) {
             return;
         }
+
         self.leave_state = LeaveState::Leaving(now + self.config.leave_timeout);
         self.announce_leave(now);
     }
@@ -318,8 +327,11 @@ impl Membership {
         value: Bytes,
     ) -> Result<(), PublishError> {
         let result = self.tables.publish(now, key, phase, value);
+        if result.is_err() {
+            self.stats.records_refused += 1;
+        }
         self.send_table_messages();
-        result.inspect_err(|_| self.stats.records_refused += 1)
+        result
     }
 
     /// Replaces the keys of the cluster: the first one encrypts, all of them decrypt.
@@ -378,15 +390,14 @@ impl Membership {
             *snapshot = self.records(network, table).into();
             return;
         };
+
         for (owner, key) in records {
-            match self.record(
-                owner,
-                RecordKey {
-                    network,
-                    table,
-                    key,
-                },
-            ) {
+            let record_key = RecordKey {
+                network,
+                table,
+                key,
+            };
+            match self.record(owner, record_key) {
                 Some(record) => snapshot.set(record),
                 None => snapshot.remove(owner, key),
             }
@@ -425,6 +436,14 @@ impl Membership {
             records_refused: self.stats.records_refused + tables.records_refused,
             ..self.stats
         }
+    }
+
+    /// Whether this node is leaving and has nothing left to wait for.
+    fn is_leave_finished(&self, now: Instant) -> bool {
+        let LeaveState::Leaving(end) = self.leave_state else {
+            return false;
+        };
+        now >= end || self.broadcasts.is_empty() || self.members.up() == 0
     }
 }
 

@@ -48,14 +48,12 @@ struct IncomingMonitor {
 impl Membership {
     /// Monitors a member that came up if it is one of the next successors.
     pub(super) fn consider_monitoring(&mut self, now: Instant, name: &NodeName) {
-        let has_extensions = self
-            .members
-            .get(name.as_str())
-            .is_some_and(|entry| entry.member.versions.has_extensions());
+        let has_extensions = self.members.has_extensions(name.as_str());
         let count = self.config.monitored_members;
         if !has_extensions || count == 0 || *name == self.config.name {
             return;
         }
+
         let distance = self.distance_to(name);
         let successors = &mut self.monitors.successors;
         let is_next = successors
@@ -64,6 +62,7 @@ impl Membership {
         if !is_next && successors.len() >= count {
             return;
         }
+
         successors.entry(distance).or_insert_with(|| Monitor {
             name: name.clone(),
             dial: None,
@@ -79,6 +78,7 @@ impl Membership {
         if self.monitors.successors.is_empty() {
             return;
         }
+
         let distance = self.distance_to(name);
         if self.monitors.successors.remove(&distance).is_some() {
             self.monitors.is_incomplete = true;
@@ -87,38 +87,39 @@ impl Membership {
 
     /// Completes the list of monitored members and dials one of them. Runs with each probe.
     pub(super) fn run_monitors(&mut self, now: Instant) {
-        if std::mem::take(&mut self.monitors.is_incomplete) {
-            let up = self
+        if self.monitors.is_incomplete {
+            self.monitors.is_incomplete = false;
+            let up: Vec<NodeName> = self
                 .members
                 .iter()
-                .filter(|entry| entry.member.state.is_up());
-            let up: Vec<NodeName> = up.map(|entry| entry.member.name.clone()).collect();
-            up.iter()
-                .for_each(|name| self.consider_monitoring(now, name));
+                .filter(|entry| entry.member.state.is_up())
+                .map(|entry| entry.member.name.clone())
+                .collect();
+            for name in &up {
+                self.consider_monitoring(now, name);
+            }
         }
-        let mut monitors = self.monitors.successors.values();
-        let due = monitors.find(|monitor| monitor.dial.is_none() && monitor.next_dial <= now);
+
+        let due = self
+            .monitors
+            .successors
+            .values()
+            .find(|monitor| monitor.dial.is_none() && monitor.next_dial <= now);
         let Some(name) = due.map(|monitor| monitor.name.clone()) else {
             return;
         };
-        let Some(to) = self
-            .members
-            .get(name.as_str())
-            .map(|entry| entry.member.addr)
-        else {
+        let Some(to) = self.members.addr_of(name.as_str()) else {
             return;
         };
-        let ping = Ping {
+
+        let ping = Message::Ping(Ping {
             monitor: true,
             ..Ping::new(0, name.as_str(), Source::default())
-        };
+        });
+        // The member closes the connection after `CONNECTION_TIME`.
         let timeout = CONNECTION_TIME * 2;
-        let id = self.dial(
-            to,
-            &Message::Ping(ping).to_vec(),
-            DialPurpose::Monitor,
-            timeout,
-        );
+        let id = self.dial(to, &ping.to_vec(), DialPurpose::Monitor, timeout);
+
         let distance = self.distance_to(&name);
         if let Some(monitor) = self.monitors.successors.get_mut(&distance) {
             monitor.dial = Some(id);
@@ -128,15 +129,16 @@ impl Membership {
     /// Keeps the connection of a member that monitors this node open; `false` if there are too
     /// many.
     pub(super) fn keep_open(&mut self, now: Instant, id: StreamId, seq: u32) -> bool {
-        let has_room = self.monitors.incoming.len() < MAX_INCOMING;
-        if has_room {
-            self.monitors.incoming.insert(IncomingMonitor {
-                since: now,
-                id,
-                seq,
-            });
+        if self.monitors.incoming.len() >= MAX_INCOMING {
+            return false;
         }
-        has_room
+
+        self.monitors.incoming.insert(IncomingMonitor {
+            since: now,
+            id,
+            seq,
+        });
+        true
     }
 
     /// Time at which the next incoming connection is closed.
@@ -155,6 +157,7 @@ impl Membership {
                 return;
             }
             self.monitors.incoming.pop_first();
+
             let ack = Message::Ack(Ack::new(monitor.seq)).to_vec();
             let payload = self.envelope.wrap_stream(&ack, false, &mut self.rng);
             self.outputs.push_back(Output::Action(Action::Reply {
@@ -172,6 +175,7 @@ impl Membership {
         };
         monitor.dial = None;
         monitor.next_dial = now + REDIAL_PAUSE;
+
         let name = monitor.name.clone();
         if is_broken {
             // Until now its host was reachable. This makes a refused connection evidence.

@@ -5,7 +5,6 @@
 //! again.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::Membership;
@@ -36,16 +35,14 @@ impl Membership {
             known: known.addr,
             claimed: claimant.addr,
         };
+
         self.name_claims.remove_expired(now);
-        if self.name_claims.0.len() < MAX_CLAIMS || self.name_claims.0.contains_key(&name) {
-            self.name_claims.0.insert(
-                name.clone(),
-                NameClaim {
-                    expires: now + CLAIM_RETENTION,
-                    claimant,
-                },
-            );
+        let claims = &mut self.name_claims.0;
+        if claims.len() < MAX_CLAIMS || claims.contains_key(&name) {
+            let expires = now + CLAIM_RETENTION;
+            claims.insert(name.clone(), NameClaim { expires, claimant });
         }
+
         self.event(event);
         self.probe_out_of_turn(now, &name, self.config.probe_timeout);
     }
@@ -59,24 +56,20 @@ impl Membership {
         let Some(NameClaim { claimant, .. }) = self.name_claims.0.remove(name) else {
             return;
         };
-        let old = self
-            .members
-            .get(name.as_str())
-            .map(|entry| Arc::clone(&entry.member));
-        match old.as_deref() {
+
+        let old = self.members.member(name.as_str()).cloned();
+        if let Some(left) = old.as_deref()
+            && left.state == MemberState::Left
+            && claimant.incarnation <= left.incarnation
+        {
             // The claimant itself may have left. If it has not, it refutes this.
-            Some(left)
-                if left.state == MemberState::Left && claimant.incarnation <= left.incarnation =>
-            {
-                self.update_member(
-                    now,
-                    Member {
-                        addr: claimant.addr,
-                        ..left.clone()
-                    },
-                );
-            }
-            Some(_) | None => self.accept_alive(now, claimant, old),
+            let moved = Member {
+                addr: claimant.addr,
+                ..left.clone()
+            };
+            self.update_member(now, moved);
+        } else {
+            self.accept_alive(now, claimant, old);
         }
     }
 }

@@ -1,6 +1,7 @@
 //! Push-pulls: two nodes exchange their complete state over TCP, to join, and to repair what gossip
 //! missed.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
@@ -12,7 +13,7 @@ use super::dial::DialPurpose;
 use crate::wire::WireError;
 use crate::wire::message::{Alive, FailureReport, IpBytes, Message, Ping, Source};
 use crate::wire::stream::{NodeState, PushPull};
-use crate::{Event, MemberState, NodeName};
+use crate::{Event, MemberState, NodeName, ProtocolVersions};
 
 /// A node that this node was told to join.
 #[derive(Debug, Default)]
@@ -25,11 +26,11 @@ pub(super) struct Seed {
 impl Membership {
     pub(super) fn add_seed(&mut self, now: Instant, peer: SocketAddr) {
         let peer = SocketAddr::new(peer.ip().to_canonical(), peer.port());
-        if peer == self.config.advertise
-            || (self.seeds.len() >= MAX_SEEDS && !self.seeds.contains_key(&peer))
-        {
+        let has_room = self.seeds.len() < MAX_SEEDS || self.seeds.contains_key(&peer);
+        if peer == self.config.advertise || !has_room {
             return;
         }
+
         self.seeds.entry(peer).or_default().has_replied = false;
         self.dial_seed(peer);
         self.next_reconnect = self
@@ -42,29 +43,18 @@ impl Membership {
         if self.next_push_pull.is_some_and(|at| at <= now) {
             let interval = self.config.push_pull_interval * interval_factor(self.members.up());
             self.next_push_pull = next_time(now, interval);
-            let members = self
-                .members
-                .random(&mut self.rng, 1, |e| e.member.state == MemberState::Alive);
-            members.iter().for_each(|name| self.sync_with(now, name));
+            for name in self.random_alive_members(1) {
+                self.sync_with(now, &name);
+            }
         }
-        while let Some((_, name)) = self
-            .sync_queue
-            .first()
-            .filter(|(at, _)| *at <= now)
-            .cloned()
-        {
-            self.sync_queue.pop_first();
+
+        while let Some(name) = pop_due(&mut self.sync_queue, now) {
             self.sync_with(now, &name);
         }
-        while let Some((_, name)) = self
-            .push_pull_queue
-            .first()
-            .filter(|(at, _)| *at <= now)
-            .cloned()
-        {
-            self.push_pull_queue.pop_first();
+        while let Some(name) = pop_due(&mut self.push_pull_queue, now) {
             self.push_pull_with(&name);
         }
+
         if self.next_reconnect.is_some_and(|at| at <= now) {
             self.next_reconnect = next_time(now, self.config.reconnect_interval);
             self.reconnect();
@@ -79,6 +69,8 @@ impl Membership {
         if with_tables {
             user.append(&mut self.tables.summary());
         }
+
+        // The nodes of the message borrow their addresses.
         let ips: Vec<IpBytes> = self
             .members
             .iter()
@@ -96,6 +88,7 @@ impl Membership {
                 versions: Some(member.versions),
             }
         });
+
         PushPull {
             join,
             nodes: nodes.collect(),
@@ -106,6 +99,10 @@ impl Membership {
 
     /// Merges the state of another node. Members that are dead there become suspects here, so that
     /// they can refute.
+    #[cfg_attr(
+        not(feature = "serf"),
+        expect(unused_variables, reason = "only serf needs `joining`")
+    )]
     pub(super) fn merge_push_pull(
         &mut self,
         now: Instant,
@@ -115,14 +112,12 @@ impl Membership {
         if !self.is_compatible(remote) {
             return Err(WireError::Malformed);
         }
+
         let local_name = self.config.name.clone();
         for node in &remote.nodes {
-            let (incarnation, name) = (node.incarnation, node.name);
-            let report = FailureReport {
-                incarnation,
-                node: name,
-                ..FailureReport::default()
-            };
+            let NodeState {
+                incarnation, name, ..
+            } = *node;
             match node.state {
                 MemberState::Alive => {
                     let alive = Alive {
@@ -135,31 +130,25 @@ impl Membership {
                     };
                     self.on_alive(now, &alive);
                 }
-                MemberState::Left => self.on_dead(
-                    now,
-                    &FailureReport {
-                        from: name,
-                        ..report
-                    },
-                ),
+                MemberState::Left => {
+                    let report = FailureReport::new(incarnation, name, name);
+                    self.on_dead(now, &report);
+                }
                 MemberState::Dead | MemberState::Suspect => {
-                    self.on_suspect(
-                        now,
-                        &FailureReport {
-                            from: local_name.as_str(),
-                            ..report
-                        },
-                    );
+                    let report = FailureReport::new(incarnation, name, local_name.as_str());
+                    self.on_suspect(now, &report);
                 }
             }
         }
+
         #[cfg(feature = "serf")]
         let user = self.merge_serf_state(now, remote.user, joining);
         #[cfg(not(feature = "serf"))]
-        let (user, _) = (remote.user, joining);
+        let user = remote.user;
         if !user.is_empty() {
             self.on_user_message(now, user);
         }
+
         Ok(())
     }
 
@@ -170,16 +159,15 @@ impl Membership {
             seed.has_replied = true;
         }
         self.event(Event::Joined { peer, members });
+
         #[cfg(feature = "serf")]
         self.send_join_intent(now);
         self.announce();
-        let count = self.config.join_sync_peers;
-        for name in self.members.random(&mut self.rng, count, |e| {
-            e.member.state == MemberState::Alive
-        }) {
+
+        for name in self.random_alive_members(self.config.join_sync_peers) {
             let jitter = random_part(&mut self.rng, self.config.probe_interval * 3 / 4);
-            self.sync_queue
-                .insert((now + self.config.gossip_interval * 2 + jitter, name));
+            let at = now + self.config.gossip_interval * 2 + jitter;
+            self.sync_queue.insert((at, name));
         }
     }
 
@@ -187,14 +175,17 @@ impl Membership {
         let Some(entry) = self.members.get(name.as_str()) else {
             return;
         };
-        let (to, with_tables) = (entry.member.addr, entry.member.versions.has_extensions());
-        let message = self.push_pull_message(false, with_tables);
-        self.dial(
-            to,
-            &message,
-            DialPurpose::PushPull { seed: None },
-            self.config.tcp_timeout,
-        );
+
+        let to = entry.member.addr;
+        let message = self.push_pull_message(false, entry.member.versions.has_extensions());
+        let purpose = DialPurpose::PushPull { seed: None };
+        self.dial(to, &message, purpose, self.config.tcp_timeout);
+    }
+
+    fn random_alive_members(&mut self, count: usize) -> Vec<NodeName> {
+        self.members.random(&mut self.rng, count, |entry| {
+            entry.member.state == MemberState::Alive
+        })
     }
 
     fn dial_seed(&mut self, peer: SocketAddr) {
@@ -202,64 +193,67 @@ impl Membership {
             return;
         };
         seed.is_dialled = true;
+
         let message = self.push_pull_message(true, true);
-        self.dial(
-            peer,
-            &message,
-            DialPurpose::PushPull { seed: Some(peer) },
-            self.config.tcp_timeout,
-        );
+        let purpose = DialPurpose::PushPull { seed: Some(peer) };
+        self.dial(peer, &message, purpose, self.config.tcp_timeout);
     }
 
     /// Dials the seeds that have not replied yet, or all of them if this node is alone; and
     /// sometimes a dead member.
     fn reconnect(&mut self) {
         let is_alone = self.members.up() <= 1;
-        let seeds = self
+        let seeds: Vec<SocketAddr> = self
             .seeds
             .iter()
-            .filter(|(_, seed)| is_alone || !seed.has_replied);
-        let seeds: Vec<SocketAddr> = seeds.map(|(peer, _)| *peer).collect();
-        seeds.into_iter().for_each(|peer| self.dial_seed(peer));
+            .filter(|(_, seed)| is_alone || !seed.has_replied)
+            .map(|(peer, _)| *peer)
+            .collect();
+        for peer in seeds {
+            self.dial_seed(peer);
+        }
+
         // All members do this: the probability keeps the number of connections to each dead member
         // constant.
-        let (dead, up) = (self.members.dead(), self.members.up().max(1));
-        if self.rng.random_range(0..up) < dead.saturating_mul(DIALS_PER_DEAD_MEMBER)
-            && let Some(name) = self.members.random_dead(&mut self.rng)
-            && let Some(to) = self
-                .members
-                .get(name.as_str())
-                .map(|entry| entry.member.addr)
-        {
-            let ping = Message::Ping(Ping::new(0, name.as_str(), Source::default())).to_vec();
-            self.dial(
-                to,
-                &ping,
-                DialPurpose::Reconnect { to },
-                self.config.tcp_timeout,
-            );
+        let dials_in_cluster = self.members.dead().saturating_mul(DIALS_PER_DEAD_MEMBER);
+        if self.rng.random_range(0..self.members.up().max(1)) >= dials_in_cluster {
+            return;
         }
+        let Some(name) = self.members.random_dead(&mut self.rng) else {
+            return;
+        };
+        let Some(to) = self.members.addr_of(name.as_str()) else {
+            return;
+        };
+
+        let ping = Message::Ping(Ping::new(0, name.as_str(), Source::default())).to_vec();
+        let purpose = DialPurpose::Reconnect { to };
+        self.dial(to, &ping, purpose, self.config.tcp_timeout);
     }
 
     /// Whether each live member, here and there, speaks versions that all others understand.
     fn is_compatible(&self, remote: &PushPull<'_>) -> bool {
-        let remote = remote
+        let remote_versions = remote
             .nodes
             .iter()
-            .filter(|n| n.state == MemberState::Alive)
-            .filter_map(|n| n.versions);
-        let local = self
+            .filter(|node| node.state == MemberState::Alive)
+            .filter_map(|node| node.versions);
+        let local_versions = self
             .members
             .iter()
-            .filter(|e| e.member.state == MemberState::Alive);
-        let all: Vec<_> = remote
-            .chain(local.map(|e| e.member.versions))
+            .filter(|entry| entry.member.state == MemberState::Alive)
+            .map(|entry| entry.member.versions);
+        let all: Vec<ProtocolVersions> = remote_versions
+            .chain(local_versions)
             .filter(|versions| versions.is_valid())
             .collect();
+
+        // The ranges that all of them understand.
         let protocol_min = all.iter().map(|v| v.protocol_min).max().unwrap_or(0);
         let protocol_max = all.iter().map(|v| v.protocol_max).min().unwrap_or(u8::MAX);
         let delegate_min = all.iter().map(|v| v.delegate_min).max().unwrap_or(0);
         let delegate_max = all.iter().map(|v| v.delegate_max).min().unwrap_or(u8::MAX);
+
         all.iter().all(|v| {
             (protocol_min..=protocol_max).contains(&v.protocol)
                 && (delegate_min..=delegate_max).contains(&v.delegate)
@@ -269,12 +263,25 @@ impl Membership {
 
 /// The end of an interval that starts now; zero means never.
 pub(super) fn next_time(now: Instant, interval: Duration) -> Option<Instant> {
-    (!interval.is_zero()).then(|| now + interval)
+    if interval.is_zero() {
+        None
+    } else {
+        Some(now + interval)
+    }
 }
 
 /// A random part of an interval.
 pub(super) fn random_part(rng: &mut StdRng, interval: Duration) -> Duration {
     interval.mul_f64(rng.random_range(0.0..1.0))
+}
+
+/// Removes the first member from a queue if its time has come.
+fn pop_due(queue: &mut BTreeSet<(Instant, NodeName)>, now: Instant) -> Option<NodeName> {
+    let (at, _) = queue.first()?;
+    if *at > now {
+        return None;
+    }
+    queue.pop_first().map(|(_, name)| name)
 }
 
 /// As memberlist: from 32 members on, the interval between push-pulls grows by one with each

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::{LeaveState, Membership};
 use crate::serf::{self, Effect, EventError, Options, Serf, Tags};
 use crate::wire::message::{FailureReport, Message};
-use crate::wire::packet::COMPOUND_OVERHEAD;
+use crate::wire::packet::{COMPOUND_OVERHEAD, parts_len};
 use crate::{Config, Event, MemberState, NodeName, ProtocolVersions};
 
 impl Membership {
@@ -18,6 +18,7 @@ impl Membership {
         config.versions = ProtocolVersions::SERF;
         config.metadata = options.tags.to_metadata();
         let local_name = config.name.clone();
+
         let mut node = Self::new(config, now, seed);
         node.serf = Some(Box::new(Serf::new(local_name, options)));
         node
@@ -39,6 +40,7 @@ impl Membership {
     ) -> Result<(), EventError> {
         let serf = self.serf.as_mut().ok_or(EventError::Disabled)?;
         let effects = serf.send_event(now, name, payload, coalesce)?;
+
         self.next_gossip = self.next_gossip.min(now);
         self.apply_effects(now, effects, &[]);
         Ok(())
@@ -52,6 +54,7 @@ impl Membership {
     pub(super) fn on_serf_message(&mut self, now: Instant, body: &[u8]) {
         let is_leaving = self.leave_state != LeaveState::Member;
         let Some(serf) = &mut self.serf else { return };
+
         serf.remove_unused_statuses(now, |name| self.members.get(name.as_str()).is_some());
         match serf.handle_message(now, body, is_leaving) {
             Ok(effects) => self.apply_effects(now, effects, body),
@@ -60,12 +63,10 @@ impl Membership {
     }
 
     pub(super) fn run_serf(&mut self, now: Instant) {
-        let effects = self
-            .serf
-            .as_mut()
-            .map(|serf| serf.handle_timeout(now))
-            .unwrap_or_default();
-        self.apply_effects(now, effects, &[]);
+        if let Some(serf) = &mut self.serf {
+            let effects = serf.handle_timeout(now);
+            self.apply_effects(now, effects, &[]);
+        }
     }
 
     /// serf's part of a push-pull.
@@ -94,9 +95,8 @@ impl Membership {
         joining: bool,
     ) -> &'a [u8] {
         let rest = self.after_serf_state(state);
-        if rest.len() < state.len()
-            && let Some(serf) = &mut self.serf
-        {
+        let has_serf_state = rest.len() < state.len();
+        if has_serf_state && let Some(serf) = &mut self.serf {
             match serf.merge(now, state, joining) {
                 Ok(effects) => self.apply_effects(now, effects, &[]),
                 Err(error) => self.stats.count(error),
@@ -118,6 +118,7 @@ impl Membership {
         let Some(serf) = &mut self.serf else {
             return false;
         };
+
         let intent = serf.leave_intent();
         self.queue_serf_message(&intent, false);
         self.next_gossip = now;
@@ -127,10 +128,13 @@ impl Membership {
 
     /// Leaves when the intent has been gossiped.
     pub(super) fn run_leave_intent(&mut self, now: Instant) {
+        let LeaveState::Announced(end) = self.leave_state else {
+            return;
+        };
+
         let is_sent = self.serf.as_ref().is_none_or(|serf| serf.queue.is_empty());
-        if let LeaveState::Announced(end) = self.leave_state
-            && (now >= end || is_sent || self.members.up() <= 1)
-        {
+        let is_alone = self.members.up() <= 1;
+        if now >= end || is_sent || is_alone {
             self.leave_state = LeaveState::Leaving(now + self.config.leave_timeout);
             self.announce_leave(now);
         }
@@ -155,10 +159,8 @@ impl Membership {
         let mut messages = self
             .broadcasts
             .take(room - reserved, COMPOUND_OVERHEAD, max_transmits);
-        let used: usize = messages
-            .iter()
-            .map(|message| message.len() + COMPOUND_OVERHEAD)
-            .sum();
+        let remaining = room - parts_len(&messages);
+
         // Push-pulls repeat lost messages. With anti-entropy there are no regular push-pulls:
         // messages are sent more often instead.
         let additional = if self.config.anti_entropy {
@@ -166,25 +168,27 @@ impl Membership {
         } else {
             0
         };
-        let max_transmits = max_transmits + additional;
-        messages.append(
-            &mut serf
-                .queue
-                .take(room - used, COMPOUND_OVERHEAD, max_transmits),
-        );
+        let mut serf_messages =
+            serf.queue
+                .take(remaining, COMPOUND_OVERHEAD, max_transmits + additional);
+        messages.append(&mut serf_messages);
         Some(messages)
     }
 
     /// Queues a message for all members.
     fn queue_serf_message(&mut self, body: &[u8], is_relayed: bool) {
-        let max_len = self.compound_room().saturating_sub(COMPOUND_OVERHEAD);
-        if let Some(serf) = self.serf.as_mut().filter(|_| body.len() < max_len) {
+        // A message that fits into no datagram would never leave the queue.
+        if body.len() >= self.compound_room().saturating_sub(COMPOUND_OVERHEAD) {
+            return;
+        }
+
+        if let Some(serf) = &mut self.serf {
             serf.queue
                 .push(Message::User(body).to_vec().into(), is_relayed);
         }
     }
 
-    /// `received`: the message that led to the effects.
+    /// `received`: the message that caused the effects.
     fn apply_effects(&mut self, now: Instant, effects: Vec<Effect>, received: &[u8]) {
         for effect in effects {
             match effect {
@@ -202,16 +206,12 @@ impl Membership {
         let Some(entry) = self.members.get(name.as_str()) else {
             return;
         };
+
         if entry.member.state == MemberState::Dead {
-            let (incarnation, name) = (entry.member.incarnation, name.as_str());
-            let report = FailureReport {
-                incarnation,
-                node: name,
-                from: name,
-                ..FailureReport::default()
-            };
+            let report = FailureReport::new(entry.member.incarnation, name.as_str(), name.as_str());
             self.on_dead(now, &report);
         }
+
         if prune && !self.members.is_up(name.as_str()) {
             self.remove_member(name);
         }

@@ -101,13 +101,14 @@ impl Suspicions {
         let Some(suspicion) = self.by_name.get_mut(suspect) else {
             return false;
         };
+
         let old_deadline = suspicion.deadline;
         let is_new = suspicion.add_report(now, by, report, quorums);
         if suspicion.deadline != old_deadline {
-            let deadline = suspicion.deadline;
             self.deadlines.remove(&(old_deadline, suspect.clone()));
-            self.deadlines.insert((deadline, suspect.clone()));
+            self.deadlines.insert((suspicion.deadline, suspect.clone()));
         }
+
         is_new
     }
 }
@@ -138,10 +139,9 @@ impl Suspicion {
                 reports: self.refused.len(),
             }
         } else {
-            let (suspected_by, probed_by) = (self.confirmed_by.len() + 1, self.unanswered.len());
             Evidence::Unresponsive {
-                suspected_by,
-                probed_by,
+                suspected_by: self.confirmed_by.len() + 1,
+                probed_by: self.unanswered.len(),
             }
         }
     }
@@ -175,29 +175,32 @@ impl Suspicion {
                 &self.confirmed_by,
                 self.timeouts.expected_confirmations,
             );
+
         refusal_known && probe_failure_known && confirmation_known
     }
 
     fn add_confirmation(&mut self, by: &NodeName) -> bool {
         if *by == self.by
-            || self.confirmed_by.len() >= self.timeouts.expected_confirmations
-            || !self.confirmed_by.insert(by.clone())
+            || !add_member(
+                by,
+                &mut self.confirmed_by,
+                self.timeouts.expected_confirmations,
+            )
         {
             return false;
         }
-        self.deadline = self
-            .deadline
-            .min(self.started + self.timeouts.after_confirmations(self.confirmed_by.len()));
+
+        let timeout = self.timeouts.after_confirmations(self.confirmed_by.len());
+        self.deadline = self.deadline.min(self.started + timeout);
         true
     }
 
     fn add_refusal(&mut self, now: Instant, by: &NodeName, quorums: &Quorums) -> bool {
-        if quorums.refusal_timeout.is_zero()
-            || self.refused.len() >= quorums.refusals
-            || !self.refused.insert(by.clone())
+        if quorums.refusal_timeout.is_zero() || !add_member(by, &mut self.refused, quorums.refusals)
         {
             return false;
         }
+
         if self.refused.len() >= quorums.refusals {
             self.limit_time(now, quorums.refusal_timeout);
         }
@@ -206,11 +209,11 @@ impl Suspicion {
 
     fn add_probe_failure(&mut self, now: Instant, by: &NodeName, quorums: &Quorums) -> bool {
         if !quorums.counts_probe_failures()
-            || self.unanswered.len() >= quorums.probe_failures
-            || !self.unanswered.insert(by.clone())
+            || !add_member(by, &mut self.unanswered, quorums.probe_failures)
         {
             return false;
         }
+
         if self.unanswered.len() >= quorums.probe_failures {
             self.limit_time(now, quorums.probe_failure_timeout);
         }
@@ -220,21 +223,23 @@ impl Suspicion {
     /// Reduces the time to `timeout` after the start, but leaves at least a quarter of it from now
     /// on.
     fn limit_time(&mut self, now: Instant, timeout: Duration) {
-        self.deadline = self
-            .deadline
-            .min((self.started + timeout).max(now + timeout / 4));
+        let limit = Instant::max(self.started + timeout, now + timeout / 4);
+        self.deadline = self.deadline.min(limit);
     }
 }
 
 impl SuspicionTimeouts {
     /// The limits in a cluster with this number of live members.
     pub(super) fn new(members: usize, config: &Config) -> Self {
+        // The suspect and the member that suspected it first cannot confirm. If too few others
+        // remain, waiting for confirmations is pointless.
         let confirmations = usize::try_from(config.expected_confirmations).unwrap_or(usize::MAX);
         let expected_confirmations = if members.saturating_sub(2) < confirmations {
             0
         } else {
             confirmations
         };
+
         let factor =
             f64::from(config.suspicion_multiplier) * f64::max(1.0, to_f64(members).log10());
         let min = config.probe_interval.mul_f64(factor);
@@ -243,6 +248,7 @@ impl SuspicionTimeouts {
         } else {
             config.suspicion_max_multiplier.max(1)
         };
+
         Self {
             expected_confirmations,
             min,
@@ -272,6 +278,11 @@ impl Quorums {
 /// needed.
 fn is_counted(member: &str, members: &BTreeSet<NodeName>, quorum: usize) -> bool {
     members.len() >= quorum || members.contains(member)
+}
+
+/// Adds a member to those that have reported, up to `quorum`; `false` if that changes nothing.
+fn add_member(member: &NodeName, members: &mut BTreeSet<NodeName>, quorum: usize) -> bool {
+    members.len() < quorum && members.insert(member.clone())
 }
 
 fn to_f64(n: usize) -> f64 {

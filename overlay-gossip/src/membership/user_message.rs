@@ -37,6 +37,7 @@ impl Membership {
         if self.has_left() {
             return Err(SendError::Stopped);
         }
+
         let max = self.datagram_room().saturating_sub(1); // the first byte is the type
         if payload.len() > max {
             return Err(SendError::TooLong {
@@ -47,11 +48,15 @@ impl Membership {
         if is_table_message(payload) {
             return Err(SendError::ReservedPrefix);
         }
+
         let member = self
             .member(to)
             .ok_or_else(|| SendError::UnknownMember { name: to.clone() })?;
-        let (addr, checksum) = (member.addr, member.versions.has_checksums());
-        self.transmit(addr, &Message::User(payload).to_vec(), checksum);
+        self.transmit(
+            member.addr,
+            &Message::User(payload).to_vec(),
+            member.versions.has_checksums(),
+        );
         Ok(())
     }
 }
@@ -67,13 +72,15 @@ mod tests {
     #[test]
     #[expect(clippy::disallowed_methods, reason = "the start of the virtual clock")]
     fn messages_that_fit_into_a_datagram_reach_members_that_want_them() {
-        let (now, name) = (Instant::now(), NodeName::new("a").unwrap());
+        let now = Instant::now();
+        let name = NodeName::new("a").unwrap();
         for user_messages in [false, true] {
             let config = Config {
                 user_messages,
                 ..Config::new(name.clone(), Profile::Fast)
             };
             let mut node = Membership::new(config, now, 1);
+
             let Err(SendError::TooLong { max, .. }) = node.send_message(&name, &[0; 1400]) else {
                 panic!()
             };
@@ -85,11 +92,13 @@ mod tests {
                 node.send_message(&NodeName::new("b").unwrap(), b"")
                     .is_err()
             );
+
             node.send_message(&name, &vec![7; max]).unwrap();
             let Some(Output::Transmit(sent)) = from_fn(|| node.poll_output()).last() else {
                 panic!()
             };
             assert!(sent.payload.len() <= 1400);
+
             node.handle_input(
                 now,
                 Input::Datagram {
@@ -103,7 +112,7 @@ mod tests {
             };
             let mut outputs = from_fn(|| node.poll_output());
             assert_eq!(
-                outputs.any(|it| matches!(it, Output::Event(event) if event == message)),
+                outputs.any(|output| matches!(output, Output::Event(event) if event == message)),
                 user_messages
             );
         }

@@ -3,9 +3,8 @@
 use std::time::{Duration, Instant};
 
 use super::Membership;
-use super::suspicion::Quorums;
+use super::suspicion::{Quorums, Suspicion};
 use crate::NodeName;
-use crate::member_list::Entry;
 use crate::wire::message::{FailureReport, Message};
 
 /// Why this node suspects a member.
@@ -26,6 +25,7 @@ impl Membership {
         if *name == self.config.name {
             return;
         }
+
         let local_name = self.config.name.clone();
         let report = FailureReport {
             incarnation: entry.member.incarnation,
@@ -43,23 +43,29 @@ impl Membership {
             if deadline > now {
                 return;
             }
+
             if self.was_paused(now, deadline) {
                 // A refutation may have arrived meanwhile and not been read yet.
                 self.suspicions
                     .postpone(&name, now + self.config.probe_interval * 2);
                 continue;
             }
+
+            // Without confirmations the time would end at `latest`. No deferral goes beyond that.
             let Some(latest) = self
                 .suspicions
                 .get(name.as_str())
-                .map(|s| s.latest_deadline())
+                .map(Suspicion::latest_deadline)
             else {
                 return;
             };
-            if let Some(delay) = self.defer_verdict(now, &name).filter(|_| now < latest) {
+            if let Some(delay) = self.defer_verdict(now, &name)
+                && now < latest
+            {
                 self.suspicions.postpone(&name, latest.min(now + delay));
                 continue;
             }
+
             let quorums = self.quorums();
             let Some(suspicion) = self.suspicions.get(name.as_str()) else {
                 return;
@@ -67,16 +73,10 @@ impl Membership {
             let evidence = suspicion.evidence(&quorums);
             let incarnation = self
                 .members
-                .get(name.as_str())
-                .map_or(0, |entry| entry.member.incarnation);
+                .member(name.as_str())
+                .map_or(0, |member| member.incarnation);
             let local_name = self.config.name.clone();
-            let (node, from) = (name.as_str(), local_name.as_str());
-            let report = FailureReport {
-                incarnation,
-                node,
-                from,
-                ..FailureReport::default()
-            };
+            let report = FailureReport::new(incarnation, name.as_str(), local_name.as_str());
             self.notify_dead_member(&report);
             self.declare_dead(now, &report, evidence);
         }
@@ -98,18 +98,18 @@ impl Membership {
         if !self.config.detect_isolation {
             return None;
         }
+
+        // A suspect that still sends is not dead, and a node with a gap in what it received may
+        // have missed the refutation.
         let interval = self.config.probe_interval;
-        let last_received = self
-            .members
-            .get(name.as_str())
-            .and_then(Entry::last_received);
-        let is_active = last_received.is_some_and(|at| self.members.tick(now).since(at) < interval);
+        let is_active = self.members.has_received_within(now, name, interval);
         let is_connected = self.is_connected(now);
         let suspicion = self.suspicions.get_mut(name)?;
         if is_active || !is_connected {
             suspicion.final_checks = 0;
             return Some(interval / 2);
         }
+
         // With a bad health score, the fault may be on this side: ping the suspect again.
         if suspicion.final_checks >= MAX_FINAL_CHECKS || self.health.score() == 0 {
             return None;
@@ -122,7 +122,7 @@ impl Membership {
     /// With a bad health score, sends the verdict to the member itself first, so that it can refute
     /// before others learn of it.
     fn notify_dead_member(&mut self, report: &FailureReport<'_>) {
-        let Some(to) = self.members.get(report.node).map(|entry| entry.member.addr) else {
+        let Some(to) = self.members.addr_of(report.node) else {
             return;
         };
         if self.config.detect_isolation && self.health.score() > 0 {

@@ -38,6 +38,7 @@ impl LamportClock {
         if time > max {
             return false;
         }
+
         self.is_synchronized = true;
         self.time = self.time.max(time.saturating_add(1));
         true
@@ -47,7 +48,7 @@ impl LamportClock {
 /// At a million ticks per second, a clock needs 292,000 years for it.
 const MAX_COUNTED: u64 = 1 << 63;
 const MAX_JUMP: u64 = 1 << 32;
-/// The largest time that a clock accepts first. A thousand million jumps lead to it.
+/// The largest time that a clock accepts first. It takes 2³⁰ jumps to reach it.
 const MAX_INITIAL: u64 = MAX_COUNTED + (1 << 62);
 
 #[cfg(test)]
@@ -60,14 +61,17 @@ mod tests {
         assert!(clock.witness(5));
         clock.tick();
         assert_eq!(clock.now(), 7);
+
         assert!(!clock.witness(u64::MAX) && !clock.witness(MAX_COUNTED + MAX_JUMP + 1));
         assert_eq!(clock.now(), 7);
+
         let mut other = clock;
         for time in [MAX_COUNTED, MAX_COUNTED + MAX_JUMP] {
             assert!(clock.witness(time) && other.witness(time));
             clock.tick();
             assert!(clock.now() > time && other.witness(clock.now()), "{time}");
         }
+
         // A node that joins later accepts the current time.
         let mut newcomer = LamportClock::default();
         assert!(newcomer.witness(clock.now()));

@@ -85,21 +85,24 @@ impl Events {
     /// Stores a received event; `false` if it is known or too old.
     pub(super) fn add(&mut self, event: &UserEventMessage<'_>) -> bool {
         let len = event.name.len() + event.payload.len();
-        if !self.clock.witness(event.ltime)
-            || event.ltime < self.min_time
-            || event.ltime.saturating_add(MAX_AGE) < self.clock.now()
-            || len > MAX_RECEIVED_LEN
-        {
+        if !self.clock.witness(event.ltime) {
             return false;
         }
+        let is_too_old =
+            event.ltime < self.min_time || event.ltime.saturating_add(MAX_AGE) < self.clock.now();
+        if is_too_old || len > MAX_RECEIVED_LEN {
+            return false;
+        }
+
+        // Members count independently, so different events can have the same time.
         let events = self.recent.entry(event.ltime).or_default();
-        if events.len() >= MAX_EVENTS_PER_TICK
-            || events
-                .iter()
-                .any(|known| &*known.name == event.name && known.payload == event.payload)
-        {
+        let is_known = events
+            .iter()
+            .any(|known| &*known.name == event.name && known.payload == event.payload);
+        if is_known || events.len() >= MAX_EVENTS_PER_TICK {
             return false;
         }
+
         self.recent_len += len;
         events.push(RecentEvent {
             name: event.name.into(),
@@ -117,14 +120,14 @@ impl Events {
         options: &Options,
     ) -> Option<UserEvent> {
         let len = event.name.len() + event.payload.len();
-        if !event.coalesce
-            || options.quiescent_period.is_zero()
-            || self.waiting_len + len > MAX_TOTAL_LEN
-        {
+        let may_wait = event.coalesce && !options.quiescent_period.is_zero();
+        if !may_wait || self.waiting_len + len > MAX_TOTAL_LEN {
             return Some(event);
         }
+
         self.first_waiting.get_or_insert(now);
         self.last_waiting = Some(now);
+
         match self.waiting.get_mut(&event.name) {
             Some(waiting) if waiting.ltime > event.ltime => {}
             Some(waiting) if waiting.ltime == event.ltime => {
@@ -137,11 +140,13 @@ impl Events {
                     ltime: event.ltime,
                     events: vec![event],
                 };
-                let replaced = self.waiting.insert(name, waiting);
-                self.waiting_len =
-                    self.waiting_len + len - replaced.map_or(0, |replaced| replaced.len());
+                self.waiting_len += len;
+                if let Some(replaced) = self.waiting.insert(name, waiting) {
+                    self.waiting_len -= replaced.len();
+                }
             }
         }
+
         None
     }
 
@@ -157,7 +162,10 @@ impl Events {
         if self.due(options).is_none_or(|due| due > now) {
             return Vec::new();
         }
-        (self.first_waiting, self.last_waiting, self.waiting_len) = (None, None, 0);
+
+        self.first_waiting = None;
+        self.last_waiting = None;
+        self.waiting_len = 0;
         std::mem::take(&mut self.waiting)
             .into_values()
             .flat_map(|waiting| waiting.events)
@@ -168,6 +176,8 @@ impl Events {
     /// most of them empty.
     pub(super) fn emit(&self, w: &mut Writer<'_>) {
         w.array(usize::try_from(MAX_AGE).unwrap_or_default());
+
+        // serf keeps a ring buffer: the slot of a tick is its time modulo `MAX_AGE`.
         let clock = self.clock.now();
         let base = clock / MAX_AGE * MAX_AGE;
         for slot in 0..MAX_AGE {
@@ -180,6 +190,7 @@ impl Events {
                 w.optional(None);
                 continue;
             };
+
             w.map(2);
             w.key("Events").array(events.len());
             for event in events {
@@ -198,6 +209,8 @@ impl Events {
             if is_recent && self.recent_len <= MAX_TOTAL_LEN {
                 return;
             }
+
+            // Without this, a removed event that arrives again would be delivered again.
             self.min_time = self.min_time.max(oldest.key().saturating_add(1));
             self.recent_len -= oldest.remove().iter().map(RecentEvent::len).sum::<usize>();
         }
@@ -262,6 +275,7 @@ mod tests {
         assert!(add(&mut events, 600, "c"));
         assert!(!add(&mut events, 2, "old"));
         assert_eq!(events.clock.now(), 601);
+
         for ltime in 0..100_000 {
             add(&mut events, 600 + ltime, &"x".repeat(4000));
         }
@@ -274,7 +288,8 @@ mod tests {
             quiescent_period: Duration::from_secs(1),
             ..Options::default()
         };
-        let (now, mut events) = (Instant::now(), Events::new());
+        let now = Instant::now();
+        let mut events = Events::new();
         let large = "x".repeat(4000);
         for ltime in 0..1000 {
             assert_eq!(
@@ -285,6 +300,7 @@ mod tests {
         for i in 0..1000 {
             events.coalesce(now, event(1, &i.to_string(), &large), &options);
         }
+
         let len: usize = events.waiting.values().map(WaitingEvents::len).sum();
         assert!(len == events.waiting_len && len <= MAX_TOTAL_LEN, "{len}");
     }
@@ -296,7 +312,9 @@ mod tests {
             coalesce_period: Duration::from_secs(3),
             ..Options::default()
         };
-        let (start, mut events) = (Instant::now(), Events::new());
+        let start = Instant::now();
+        let mut events = Events::new();
+
         for (i, payload) in ["1", "2", "3"].into_iter().enumerate() {
             let at = start + Duration::from_millis(100) * u32::try_from(i).unwrap();
             let event = event(u64::try_from(i).unwrap(), "deploy", payload);
@@ -310,6 +328,7 @@ mod tests {
             events.coalesce(start, event(1, "other", "x"), &options),
             None
         );
+
         assert_eq!(
             events.take_due(start + Duration::from_millis(900), &options),
             []

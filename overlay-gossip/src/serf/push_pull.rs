@@ -16,6 +16,7 @@ impl Serf {
             .iter()
             .filter(|member| member.state == MemberState::Left)
             .collect();
+
         let mut out = vec![PUSH_PULL];
         let mut w = Writer(&mut out);
         w.map(5);
@@ -43,43 +44,17 @@ impl Serf {
         joining: bool,
     ) -> Result<Vec<Effect>, WireError> {
         let remote = RemoteState::parse(state)?;
-        let mut effects = Vec::new();
+
+        // The state has the next time of each clock, not the last one.
         self.clock.witness(remote.clock.saturating_sub(1));
         let is_event_clock_plausible = self
             .events
             .clock
             .witness(remote.event_clock.saturating_sub(1));
-        for name in &remote.left {
-            // The status time may be that of the join before the leave.
-            let ltime = remote
-                .status_times
-                .get(name)
-                .copied()
-                .unwrap_or(0)
-                .saturating_add(1);
-            if !self.is_leaving(name) {
-                self.on_leave_intent(
-                    Intent {
-                        ltime,
-                        node: name,
-                        prune: false,
-                    },
-                    false,
-                    &mut effects,
-                );
-            }
-        }
-        let others = remote
-            .status_times
-            .iter()
-            .filter(|(name, _)| !remote.left.contains(*name));
-        for (name, ltime) in others {
-            self.on_join_intent(Intent {
-                ltime: *ltime,
-                node: name,
-                prune: false,
-            });
-        }
+
+        let mut effects = Vec::new();
+        self.merge_intents(&remote, &mut effects);
+
         if joining && is_event_clock_plausible {
             self.events.min_time = self.events.min_time.max(remote.event_clock);
         }
@@ -88,8 +63,38 @@ impl Serf {
                 effects.extend(self.deliver(now, event).map(Effect::Event));
             }
         }
+
+        // There is no received message to relay.
         effects.retain(|effect| !matches!(effect, Effect::Relay));
         Ok(effects)
+    }
+
+    /// Handles the status of each member like an intent.
+    fn merge_intents(&mut self, remote: &RemoteState<'_>, effects: &mut Vec<Effect>) {
+        for &node in &remote.left {
+            if self.is_leaving(node) {
+                continue;
+            }
+
+            // The status time may be that of the join before the leave.
+            let status_time = remote.status_times.get(node).copied().unwrap_or(0);
+            let intent = Intent {
+                ltime: status_time.saturating_add(1),
+                node,
+                prune: false,
+            };
+            self.on_leave_intent(intent, false, effects);
+        }
+
+        for (&node, &ltime) in &remote.status_times {
+            if !remote.left.contains(node) {
+                self.on_join_intent(Intent {
+                    ltime,
+                    node,
+                    prune: false,
+                });
+            }
+        }
     }
 }
 
@@ -108,6 +113,7 @@ impl<'a> RemoteState<'a> {
         let Some((&PUSH_PULL, rest)) = state.split_first() else {
             return Err(WireError::Malformed);
         };
+
         let mut remote = Self::default();
         Reader(rest).map(|key, r| {
             match key {
@@ -151,6 +157,7 @@ fn parse_event_slot<'a>(
         r.0 = rest;
         return Ok(());
     }
+
     let first = events.len();
     let mut ltime = 0;
     r.map(|key, r| {
@@ -168,8 +175,11 @@ fn parse_event_slot<'a>(
         }
         Ok(true)
     })?;
+
+    // The time belongs to the slot, and may follow its events.
     for event in events.iter_mut().skip(first) {
-        (event.ltime, event.coalesce) = (ltime, false);
+        event.ltime = ltime;
+        event.coalesce = false;
     }
     Ok(())
 }
@@ -179,6 +189,7 @@ pub(crate) fn after_serf_state(state: &[u8]) -> &[u8] {
     let Some((&PUSH_PULL, rest)) = state.split_first() else {
         return state;
     };
+
     let mut r = Reader(rest);
     match r.skip() {
         Ok(()) => r.0,

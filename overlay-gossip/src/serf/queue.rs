@@ -34,14 +34,13 @@ impl BroadcastQueue {
     pub(crate) fn push(&mut self, message: Bytes, relayed: bool) {
         self.last_id += 1;
         self.total_len += message.len();
-        self.messages.insert(
-            Rank {
-                transmits: 0,
-                relayed,
-                id: self.last_id,
-            },
-            message,
-        );
+        let rank = Rank {
+            transmits: 0,
+            relayed,
+            id: self.last_id,
+        };
+        self.messages.insert(rank, message);
+
         while self.messages.len() > MAX_MESSAGES || self.total_len > MAX_TOTAL_LEN {
             let Some((_, dropped)) = self.messages.pop_last() else {
                 return;
@@ -69,6 +68,7 @@ impl BroadcastQueue {
                 break;
             }
         }
+
         for (rank, message) in &taken {
             self.messages.remove(rank);
             let transmits = rank.transmits + 1;
@@ -79,6 +79,7 @@ impl BroadcastQueue {
                 self.total_len -= message.len();
             }
         }
+
         taken.into_iter().map(|(_, message)| message).collect()
     }
 }
@@ -96,12 +97,16 @@ mod tests {
         for byte in 0..3 {
             queue.push(vec![byte; 40].into(), byte == 0);
         }
+
         let mut sent = [0; 3];
         for _ in 0..10 {
             let taken = queue.take(90, 2, 4);
             assert!(taken.iter().map(|m| m.len() + 2).sum::<usize>() <= 90);
-            taken.iter().for_each(|m| sent[usize::from(m[0])] += 1);
+            for message in &taken {
+                sent[usize::from(message[0])] += 1;
+            }
         }
+
         assert_eq!(sent, [4; 3]);
         assert!(queue.is_empty() && queue.total_len == 0);
     }

@@ -99,12 +99,14 @@ impl Serf {
         coalesce: bool,
     ) -> Result<Vec<Effect>, EventError> {
         check_event(name, payload)?;
+
         let event = UserEventMessage {
             ltime: self.events.clock.now(),
             name,
             payload,
             coalesce,
         };
+
         self.events.add(&event);
         let mut effects = vec![Effect::Broadcast(event.to_vec())];
         effects.extend(self.deliver(now, &event).map(Effect::Event));
@@ -174,6 +176,7 @@ impl Serf {
         let Some(status) = self.outdated_status(intent) else {
             return false;
         };
+
         *status = Status {
             ltime: intent.ltime,
             is_leaving: false,
@@ -191,22 +194,20 @@ impl Serf {
         if !self.clock.witness(intent.ltime) {
             return;
         }
+
         let is_own = intent.node == self.local_name.as_str();
-        let ltime = self.clock.now();
         let Some(status) = self.outdated_status(intent) else {
             return;
         };
+
         if is_own {
+            // An operator or an earlier run says that this node leaves. A newer join refutes that.
             if !is_leaving {
-                // This node refutes it.
-                *status = Status {
-                    ltime,
-                    is_leaving: false,
-                };
                 effects.push(Effect::Broadcast(self.join_intent()));
             }
             return;
         }
+
         *status = Status {
             ltime: intent.ltime,
             is_leaving: true,
@@ -238,6 +239,7 @@ impl Serf {
         self.clock.tick();
         self.statuses
             .insert(self.local_name.clone(), Status { ltime, is_leaving });
+
         Intent {
             ltime,
             node: self.local_name.as_str(),
@@ -253,6 +255,7 @@ impl Serf {
         if !is_known && self.statuses.len() >= MAX_STATUSES {
             return None;
         }
+
         let status = self.statuses.entry(name).or_default();
         (!is_known || intent.ltime > status.ltime).then_some(status)
     }
@@ -272,9 +275,11 @@ mod tests {
 
     #[test]
     fn intents_of_unknown_nodes_do_not_displace_those_of_members() {
-        let (now, local_name) = (Instant::now(), NodeName::new("me").unwrap());
+        let now = Instant::now();
+        let local_name = NodeName::new("me").unwrap();
         let mut serf = Serf::new(local_name, Options::default());
         let members = [NodeName::new("a").unwrap(), NodeName::new("b").unwrap()];
+
         serf.on_join_intent(Intent {
             ltime: 1,
             node: "a",
@@ -288,6 +293,7 @@ mod tests {
             });
         }
         assert!(serf.statuses.len() <= MAX_STATUSES);
+
         serf.remove_unused_statuses(now, |name| members.contains(name));
         assert!(serf.on_join_intent(Intent {
             ltime: 3,

@@ -63,6 +63,7 @@ impl Tags {
         if len <= Metadata::MAX_LEN {
             return Ok(());
         }
+
         match old {
             Some(old) => self.0.insert(key, old),
             None => self.0.remove(&key),
@@ -108,8 +109,8 @@ impl Tags {
     }
 
     /// Parses the metadata of a member. Plain text is the tag `role`, as in the first versions of
-    /// serf. Invalid metadata has no tags, nor has metadata whose tags are longer in the encoding
-    /// of [`to_metadata`](Self::to_metadata) than it allows.
+    /// serf. Invalid metadata has no tags. Neither has metadata whose tags would be too long for
+    /// [`to_metadata`](Self::to_metadata).
     #[must_use]
     pub fn parse(metadata: &[u8]) -> Self {
         let tags = match metadata {
@@ -126,11 +127,8 @@ impl Tags {
     fn parse_map(map: &[u8]) -> Result<Self, WireError> {
         let mut tags = BTreeMap::new();
         Reader(map).map(|key, r| {
-            let (key, value) = (
-                String::from_utf8_lossy(key),
-                String::from_utf8_lossy(r.raw()?),
-            );
-            tags.insert(key.into_owned(), value.into_owned());
+            let value = String::from_utf8_lossy(r.raw()?).into_owned();
+            tags.insert(String::from_utf8_lossy(key).into_owned(), value);
             Ok(true)
         })?;
         Ok(Self(tags))
@@ -141,7 +139,8 @@ impl TryFrom<BTreeMap<String, String>> for Tags {
     type Error = TagsError;
 
     fn try_from(tags: BTreeMap<String, String>) -> Result<Self, TagsError> {
-        let (tags, max) = (Self(tags), Metadata::MAX_LEN);
+        let tags = Self(tags);
+        let max = Metadata::MAX_LEN;
         let len = tags.encode().len();
         if len > max {
             Err(TagsError::TooLong { len, max })
@@ -160,10 +159,12 @@ impl From<Tags> for BTreeMap<String, String> {
 impl fmt::Display for Tags {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (i, (key, value)) in self.0.iter().enumerate() {
-            write!(f, "{}{key}={value}", if i == 0 { "" } else { "," })?;
+            let separator = if i == 0 { "" } else { "," };
+            write!(f, "{separator}{key}={value}")?;
         }
         Ok(())
     }
 }
 
+/// The first byte of metadata with tags. It never occurs in UTF-8 text.
 const MAGIC: u8 = 0xff;

@@ -51,6 +51,7 @@ impl<'a> Intent<'a> {
             node: "",
             prune: false,
         };
+
         r.map(|key, r| {
             match key {
                 b"LTime" => intent.ltime = r.uint()?,
@@ -117,9 +118,9 @@ impl Writer<'_> {
         match u8::try_from(len) {
             Ok(len) => self.map(len),
             Err(_) => {
+                let len = u32::try_from(len).unwrap_or(u32::MAX);
                 self.0.push(0xdf);
-                self.0
-                    .extend_from_slice(&u32::try_from(len).unwrap_or(u32::MAX).to_be_bytes());
+                self.0.extend_from_slice(&len.to_be_bytes());
             }
         }
     }
@@ -133,9 +134,9 @@ impl Writer<'_> {
                 self.0.extend_from_slice(&len.to_be_bytes());
             }
             Err(_) => {
+                let len = u32::try_from(len).unwrap_or(u32::MAX);
                 self.0.push(0xdd);
-                self.0
-                    .extend_from_slice(&u32::try_from(len).unwrap_or(u32::MAX).to_be_bytes());
+                self.0.extend_from_slice(&len.to_be_bytes());
             }
         }
     }

@@ -41,11 +41,15 @@ impl Changes {
             self.tables.insert(table.clone());
             self.records.insert(table.clone(), Vec::new());
         }
-        match self.records.get_mut(&table) {
-            Some(records) if records.len() < MAX_RECORDS => {
-                records.push((owner.clone(), key.to_owned()))
-            }
-            Some(_) | None => drop(self.records.remove(&table)),
+
+        // A table without a list of records is read completely.
+        let Some(records) = self.records.get_mut(&table) else {
+            return;
+        };
+        if records.len() < MAX_RECORDS {
+            records.push((owner.clone(), key.to_owned()));
+        } else {
+            self.records.remove(&table);
         }
     }
 

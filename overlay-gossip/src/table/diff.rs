@@ -1,7 +1,6 @@
 //! Changes between two snapshots of a table.
 
-use std::cmp::Ordering;
-
+use super::snapshot::id;
 use crate::{NetworkId, Record, TableSnapshot};
 
 /// Computes the changes between consecutive snapshots of one table. Applied in order, they give the
@@ -35,7 +34,7 @@ pub struct TableDiff {
 pub enum RecordChange {
     /// The record is new.
     Added(Record),
-    /// Its value, phase, version or suspension changed.
+    /// Its value, phase or version changed, or whether it is stale.
     Changed {
         /// In the older snapshot.
         old: Record,
@@ -65,33 +64,39 @@ impl TableDiff {
     /// Takes a new snapshot, as returned by `records`, and returns the changes in order of owner
     /// and key. Records of other tables are ignored.
     pub fn update(&mut self, snapshot: impl Into<TableSnapshot>) -> Vec<RecordChange> {
-        let old = std::mem::replace(&mut self.records, snapshot.into());
-        let is_own =
-            |record: &&Record| record.network == self.network && record.table == self.table;
-        let mut new = self.records.not_shared_with(&old).filter(is_own).peekable();
-        let mut old = old.not_shared_with(&self.records).filter(is_own).peekable();
+        let previous = std::mem::replace(&mut self.records, snapshot.into());
+        let old_records = self.unshared_records(&previous, &self.records);
+        let mut new_records = self.unshared_records(&self.records, &previous).peekable();
+
+        // Both are sorted, so one pass merges them.
         let mut changes = Vec::new();
-        loop {
-            let order = match (old.peek(), new.peek()) {
-                (None, None) => return changes,
-                (Some(_), None) => Ordering::Less,
-                (None, Some(_)) => Ordering::Greater,
-                (Some(old), Some(new)) => (&old.owner, &old.key).cmp(&(&new.owner, &new.key)),
-            };
-            match (
-                old.next_if(|_| order.is_le()),
-                new.next_if(|_| order.is_ge()),
-            ) {
-                (Some(old), Some(new)) if old == new => {}
-                (Some(old), Some(new)) => {
-                    changes.push(RecordChange::Changed {
-                        old: old.clone(),
-                        new: new.clone(),
-                    });
-                }
-                (Some(old), None) => changes.push(RecordChange::Removed(old.clone())),
-                (None, new) => changes.extend(new.cloned().map(RecordChange::Added)),
+        for old in old_records {
+            while let Some(new) = new_records.next_if(|new| id(new) < id(old)) {
+                changes.push(RecordChange::Added(new.clone()));
+            }
+
+            match new_records.next_if(|new| id(new) == id(old)) {
+                None => changes.push(RecordChange::Removed(old.clone())),
+                Some(new) if new == old => {}
+                Some(new) => changes.push(RecordChange::Changed {
+                    old: old.clone(),
+                    new: new.clone(),
+                }),
             }
         }
+
+        changes.extend(new_records.cloned().map(RecordChange::Added));
+        changes
+    }
+
+    /// The records of this table in `snapshot` that `other` may not have.
+    fn unshared_records<'a>(
+        &'a self,
+        snapshot: &'a TableSnapshot,
+        other: &TableSnapshot,
+    ) -> impl Iterator<Item = &'a Record> + use<'a> {
+        snapshot
+            .not_shared_with(other)
+            .filter(|record| record.network == self.network && record.table == self.table)
     }
 }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use rand::seq::SliceRandom;
 
 use super::message::RecordPacker;
-use super::{OutgoingMessage, TableKey, Tables};
+use super::{TableKey, Tables};
 use crate::member_list::{Entry, MemberList, log_scale};
 use crate::{NetworkId, NodeName};
 
@@ -60,6 +60,7 @@ impl Tables {
     /// Sends the least sent records, up to [`MAX_LEN_PER_ROUND`], to nodes of their networks.
     pub(super) fn distribute(&mut self, now: Instant, members: &MemberList) {
         self.distribution.due = None;
+
         let mut by_network: BTreeMap<NetworkId, Vec<(u32, RecordId)>> = BTreeMap::new();
         let mut total_len = 0;
         for (transmits, id) in &self.distribution.order {
@@ -67,15 +68,18 @@ impl Tables {
                 break;
             }
             let record = self.store.get(&id.network, &id.owner, &id.key);
-            total_len += record.map_or(0, |record| record.value.len() + 64);
+            total_len += record.map_or(0, |record| record.value.len() + RECORD_OVERHEAD);
             by_network
                 .entry(id.network.clone())
                 .or_default()
                 .push((*transmits, id.clone()));
         }
+
         for (network, records) in by_network {
             self.distribute_in(&network, records, members);
         }
+
+        // Records that did not fit into this round and were never sent follow soon.
         if let Some((transmits, _)) = self.distribution.order.first() {
             let is_new = *transmits == 0;
             let delay = if is_new {
@@ -96,27 +100,25 @@ impl Tables {
         let size = self.network_size(network, members);
         let has_new = records.iter().any(|(transmits, _)| *transmits == 0);
         let max_transmits = self.settings.retransmit_multiplier * log_scale(size);
+
         let receivers = if has_new && size <= MAX_DIRECT_RECEIVERS {
             self.subscribers(network, members)
         } else {
-            self.random_subscribers(
-                network,
-                members,
-                self.settings.gossip_nodes + usize::from(has_new),
-            )
+            let count = self.settings.gossip_nodes + usize::from(has_new);
+            self.random_subscribers(network, members, count)
         };
+
         let mut messages = self.pack(&records, self.settings.max_message_len);
         if messages.len() > MAX_DATAGRAMS {
             // Many datagrams at once would be lost. Long messages are sent over TCP.
             messages = self.pack(&records, MAX_STREAM_MESSAGE_LEN);
         }
         for to in receivers {
-            let messages = messages.iter().cloned();
-            self.outgoing.extend(messages.map(|body| OutgoingMessage {
-                to: to.clone(),
-                body,
-            }));
+            for body in &messages {
+                self.send(to.clone(), body.clone());
+            }
         }
+
         for (transmits, id) in records {
             self.distribution.remove(&id);
             if transmits + 1 < max_transmits {
@@ -155,15 +157,19 @@ impl Tables {
         let entries: Vec<&Entry> = if network.is_cluster() {
             members.iter().collect()
         } else {
-            let attached = self.attached.get(network).into_iter().flatten();
-            attached
+            self.attached
+                .get(network)
+                .into_iter()
+                .flatten()
                 .filter_map(|name| members.get(name.as_str()))
                 .collect()
         };
-        let subscribers = entries
+
+        entries
             .into_iter()
-            .filter(|entry| entry.member.name != self.local_name && has_tables(entry));
-        subscribers.map(|entry| entry.member.name.clone()).collect()
+            .filter(|entry| entry.member.name != self.local_name && has_tables(entry))
+            .map(|entry| entry.member.name.clone())
+            .collect()
     }
 
     pub(super) fn random_subscribers(
@@ -175,13 +181,15 @@ impl Tables {
         if network.is_cluster() {
             return members.random(&mut self.rng, count, has_tables);
         }
+
         let mut subscribers = self.subscribers(network, members);
         let (selected, _) = subscribers.partial_shuffle(&mut self.rng, count);
         selected.to_vec()
     }
 }
 
-fn has_tables(entry: &Entry) -> bool {
+/// Whether a member is up and understands the messages of the tables.
+pub(super) fn has_tables(entry: &Entry) -> bool {
     entry.member.versions.has_extensions() && entry.member.state.is_up()
 }
 
@@ -190,4 +198,6 @@ const MAX_DIRECT_RECEIVERS: usize = 12;
 /// Datagrams to send to one node at once.
 const MAX_DATAGRAMS: usize = 8;
 const MAX_LEN_PER_ROUND: usize = 1 << 20;
+/// Estimated length of a record without its value.
+const RECORD_OVERHEAD: usize = 64;
 pub(super) const MAX_STREAM_MESSAGE_LEN: usize = 512 << 10;

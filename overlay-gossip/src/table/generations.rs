@@ -52,6 +52,7 @@ impl Tables {
         if *owner == self.local_name {
             return;
         }
+
         match state {
             MemberState::Left => {
                 if let Some(generations) = self.generations.get_mut(owner) {
@@ -63,10 +64,8 @@ impl Tables {
             MemberState::Alive => {
                 // After it had left, the owner may return with any generation: its clock may have
                 // been set back.
-                if let Some(generations) = self
-                    .generations
-                    .get_mut(owner)
-                    .filter(|known| known.ended != 0)
+                if let Some(generations) = self.generations.get_mut(owner)
+                    && generations.ended != 0
                 {
                     *generations = OwnerGenerations::default();
                 }
@@ -84,11 +83,8 @@ impl Tables {
 
     /// Starts a new generation of this node, after it had left.
     pub(crate) fn start_new_generation(&mut self, now: Instant) {
-        self.set_generation(
-            now,
-            self.generation.saturating_add(1).min(MAX_GENERATION),
-            self.version,
-        );
+        let next = self.generation.saturating_add(1).min(MAX_GENERATION);
+        self.set_generation(now, next, self.version);
     }
 
     /// Writes all records of this node again, in a generation and with versions above
@@ -96,14 +92,12 @@ impl Tables {
     pub(super) fn set_generation(&mut self, now: Instant, generation: u64, min_version: u64) {
         self.generation = generation;
         self.version = self.version.max(min_version).max(first_version(generation));
+
         let owner = self.local_name.clone();
         for network in self.store.networks_of(&owner) {
-            let records = self
+            let records: Vec<(TableKey, StoredRecord)> = self
                 .store
-                .owner(&network, &owner)
-                .into_iter()
-                .flat_map(|owner| &owner.records);
-            let records: Vec<(TableKey, StoredRecord)> = records
+                .records(&network, &owner)
                 .map(|(key, record)| (key.clone(), record.clone()))
                 .collect();
             for (key, record) in records {
@@ -120,15 +114,16 @@ impl Tables {
         owner: &NodeName,
         generation: u64,
     ) -> bool {
-        if self.generations.len() >= self.settings.max_records
-            && !self.generations.contains_key(owner)
-        {
+        let is_full = self.generations.len() >= self.settings.max_records;
+        if is_full && !self.generations.contains_key(owner) {
             return false;
         }
+
         let generations = self.generations.entry(owner.clone()).or_default();
         if !generations.accepts(generation) {
             return false;
         }
+
         if generation > generations.current {
             let is_first = generations.current == 0;
             generations.current = generation;
@@ -139,6 +134,7 @@ impl Tables {
                 self.mark_changed(owner);
             }
         }
+
         true
     }
 
@@ -154,32 +150,17 @@ impl Tables {
     /// Removes old tombstones, records of old generations, and records of unknown members.
     pub(super) fn remove_expired_records(&mut self, now: Instant, members: &MemberList) {
         self.next_cleanup = now + CLEANUP_INTERVAL;
-        let retention = self.settings.tombstone_retention;
+
         let networks: Vec<NetworkId> = self.store.networks().cloned().collect();
         for network in networks {
-            let owners: Vec<NodeName> = self
-                .store
-                .owners(&network)
-                .map(|(owner, _)| owner.clone())
-                .collect();
-            for owner in owners {
-                let current = self.generation_of(&owner);
-                let remove_older_at = self
-                    .generations
-                    .get(&owner)
-                    .and_then(|known| known.remove_older_at);
-                let remove_older = remove_older_at.is_some_and(|at| at <= now);
-                let is_unknown = members.get(owner.as_str()).is_none();
-                self.remove_records(&network, &owner, |record| {
-                    let is_old = now.saturating_duration_since(record.changed_at) > retention;
-                    let is_removable = record.phase == Phase::Gone || is_unknown;
-                    (is_removable && is_old) || (remove_older && record.generation < current)
-                });
+            for owner in self.store.owner_names(&network) {
+                self.remove_expired_records_of(now, &network, &owner, members);
             }
         }
-        let store = &self.store;
-        self.generations
-            .retain(|owner, _| members.get(owner.as_str()).is_some() || store.has_owner(owner));
+
+        self.generations.retain(|owner, _| {
+            members.get(owner.as_str()).is_some() || self.store.has_owner(owner)
+        });
         for generations in self.generations.values_mut() {
             match generations.remove_older_at {
                 Some(at) if at <= now => generations.remove_older_at = None,
@@ -187,6 +168,33 @@ impl Tables {
                 None => {}
             }
         }
+    }
+
+    fn remove_expired_records_of(
+        &mut self,
+        now: Instant,
+        network: &NetworkId,
+        owner: &NodeName,
+        members: &MemberList,
+    ) {
+        let retention = self.settings.tombstone_retention;
+        let current = self.generation_of(owner);
+        let remove_older_at = self
+            .generations
+            .get(owner)
+            .and_then(|known| known.remove_older_at);
+        let remove_older = remove_older_at.is_some_and(|at| at <= now);
+        // Records can arrive before the news of their owner, so they stay as long as tombstones.
+        let is_unknown = members.get(owner.as_str()).is_none();
+
+        self.remove_records(network, owner, |record| {
+            if remove_older && record.generation < current {
+                return true;
+            }
+
+            let is_removable = record.phase == Phase::Gone || is_unknown;
+            is_removable && now.saturating_duration_since(record.changed_at) > retention
+        });
     }
 
     fn remove_all_records(&mut self, owner: &NodeName) {
@@ -203,16 +211,15 @@ impl Tables {
                 self.changes.members = true;
                 continue;
             }
-            let records = self
+
+            let tables: BTreeSet<&str> = self
                 .store
-                .owner(&network, owner)
-                .into_iter()
-                .flat_map(|owner| owner.records.keys());
-            let tables: BTreeSet<String> =
-                records.map(|key| key.table.as_ref().to_owned()).collect();
-            tables
-                .into_iter()
-                .for_each(|table| self.changes.add_table(&network, table));
+                .records(&network, owner)
+                .map(|(key, _)| &*key.table)
+                .collect();
+            for table in tables {
+                self.changes.add_table(&network, table.to_owned());
+            }
         }
     }
 }

@@ -24,84 +24,115 @@ impl Tables {
             self.records_refused += records.len() as u64;
             return;
         }
+
         if owner == self.local_name {
             for record in records {
                 self.on_own_record(now, &network, generation, record);
             }
             return;
         }
+
         let has_left = members
-            .get(owner.as_str())
-            .is_some_and(|entry| entry.member.state == MemberState::Left);
-        if has_left
-            || !self.joined.contains(&network)
-            || !self.accept_generation(now, &owner, generation)
-        {
+            .member(owner.as_str())
+            .is_some_and(|member| member.state == MemberState::Left);
+        if has_left || !self.joined.contains(&network) {
             return;
         }
+        if !self.accept_generation(now, &owner, generation) {
+            return;
+        }
+
         // The owner sends new records to all nodes of a small network itself: relaying them is less
         // urgent there.
-        let (transmits, due) = match self.is_sent_directly(&network, members) {
-            true => (1, now + self.settings.gossip_interval),
-            false => (0, now + self.settings.batch_delay),
+        let (transmits, due) = if self.is_sent_directly(&network, members) {
+            (1, now + self.settings.gossip_interval)
+        } else {
+            (0, now + self.settings.batch_delay)
         };
+
         let attached_at = self.attachment_version(&network, &owner);
         for record in records {
+            // The owner has left the network since it wrote this record.
             let is_older_than_attachment =
                 attached_at.is_some_and(|at| (generation, record.version) < at);
             if record.phase != Phase::Gone && is_older_than_attachment {
                 continue;
             }
-            if record.version > max_version(generation)
-                || record.value.len() > self.settings.max_value_len
-            {
-                self.records_refused += 1;
-                continue;
-            }
-            let key = TableKey::new(&record.table, &record.key);
-            let old = self
-                .store
-                .get(&network, &owner, &key)
-                .map(|old| (old.generation, old.version));
-            if old.is_some_and(|old| old >= (generation, record.version))
-                && !self.breaks(ProtocolRule::ReplaceOnlyOlderRecords)
-            {
-                continue;
-            }
-            if old.is_none() && self.store.len() >= self.settings.max_records {
-                self.records_refused += 1;
-                continue;
-            }
-            self.records_in += 1;
-            let RecordUpdate {
-                version,
-                phase,
-                mut value,
-                ..
-            } = record;
-            if self.breaks(ProtocolRule::RelayRecordsUnchanged) {
-                value = Bytes::from_static(b"changed");
-            }
-            if self.on_record_change(&network, &owner, &key, phase) {
-                self.add_new_peer(now, &owner, members);
-            }
-            let record = StoredRecord {
-                generation,
-                version,
-                phase,
-                value,
-                changed_at: now,
-            };
-            self.store.insert(&network, &owner, key.clone(), record);
-            if phase == Phase::Gone && network.is_cluster() && &*key.table == ATTACHMENT_TABLE {
-                self.remove_detached(&key, &owner, version);
-            }
+
             let id = RecordId {
                 network: network.clone(),
                 owner: owner.clone(),
-                key,
+                key: TableKey::new(&record.table, &record.key),
             };
-            self.distribution.add(id, transmits, due);
+            if self.accept_record(&id, generation, &record) {
+                self.store_record(now, &id, generation, record, members);
+                self.distribution.add(id, transmits, due);
+            }
+        }
+    }
+
+    /// Whether a record is newer than the stored one and within the limits. Counts it if it is refused.
+    fn accept_record(&mut self, id: &RecordId, generation: u64, record: &RecordUpdate) -> bool {
+        if record.version > max_version(generation)
+            || record.value.len() > self.settings.max_value_len
+        {
+            self.records_refused += 1;
+            return false;
+        }
+
+        if let Some(old) = self.store.get(&id.network, &id.owner, &id.key) {
+            let is_newer = (generation, record.version) > (old.generation, old.version);
+            return is_newer || self.breaks(ProtocolRule::ReplaceOnlyOlderRecords);
+        }
+
+        if self.store.len() >= self.settings.max_records {
+            self.records_refused += 1;
+            return false;
+        }
+        true
+    }
+
+    fn store_record(
+        &mut self,
+        now: Instant,
+        id: &RecordId,
+        generation: u64,
+        record: RecordUpdate,
+        members: &MemberList,
+    ) {
+        let RecordId {
+            network,
+            owner,
+            key,
+        } = id;
+        let RecordUpdate {
+            version,
+            phase,
+            mut value,
+            ..
+        } = record;
+        if self.breaks(ProtocolRule::RelayRecordsUnchanged) {
+            value = Bytes::from_static(b"changed");
+        }
+
+        self.records_in += 1;
+        let is_new_peer = self.on_record_change(network, owner, key, phase);
+        if is_new_peer {
+            self.add_new_peer(now, owner, members);
+        }
+
+        let stored = StoredRecord {
+            generation,
+            version,
+            phase,
+            value,
+            changed_at: now,
+        };
+        self.store.insert(network, owner, key.clone(), stored);
+
+        let is_attachment = network.is_cluster() && &*key.table == ATTACHMENT_TABLE;
+        if is_attachment && phase == Phase::Gone {
+            self.remove_detached(key, owner, version);
         }
     }
 
@@ -117,20 +148,17 @@ impl Tables {
         if record.version > max_version(generation) || generation > max_next(self.generation) {
             return;
         }
+
         if generation < self.generation {
             // Other nodes learn of the new generation by any of its records.
             let cluster = NetworkId::cluster();
             if self.store.owner(&cluster, &self.local_name).is_none() {
-                self.write(
-                    now,
-                    &cluster,
-                    TableKey::new(PRESENCE_TABLE, ""),
-                    Phase::Ready,
-                    Bytes::new(),
-                );
+                let key = TableKey::new(PRESENCE_TABLE, "");
+                self.write(now, &cluster, key, Phase::Ready, Bytes::new());
             }
             return;
         }
+
         if generation > self.generation || record.version > self.version {
             // Continues above the record, and in the next generation if few versions are left in
             // this one.
@@ -143,6 +171,9 @@ impl Tables {
             self.set_generation(now, next.min(MAX_GENERATION), record.version);
             return;
         }
+
+        // The sender has missed the withdrawal, and the tombstone has expired here: write a new
+        // one.
         let key = TableKey::new(&record.table, &record.key);
         let is_stored = self.store.get(network, &self.local_name, &key).is_some();
         let has_space = self.store.len() < self.settings.max_records;
@@ -200,17 +231,20 @@ mod tests {
             let now = Instant::now();
             let (mut owner, owner_members) = tables("x", generation, now);
             let (mut reader, reader_members) = tables("w", generation, now);
-            let (network, name) = (NetworkId::new("net").unwrap(), NodeName::new("x").unwrap());
+            let network = NetworkId::new("net").unwrap();
+            let name = NodeName::new("x").unwrap();
             let key = RecordKey {
                 network: &network,
                 table: "t",
                 key: "k",
             };
+
             owner
                 .publish(now, key, Phase::Ready, "genuine".into())
                 .unwrap();
             reader.join_network(now, &network, &reader_members);
             reader.merge_batch(now, record_of(&owner), &reader_members);
+
             owner.merge_batch(
                 now,
                 batch(forged_generation, version, "forged".into()),
@@ -222,6 +256,7 @@ mod tests {
                 &reader_members,
             );
             reader.merge_batch(now, record_of(&owner), &reader_members);
+
             let stored = reader
                 .store
                 .get(&network, &name, &TableKey::new("t", "k"))
@@ -240,7 +275,8 @@ mod tests {
 
     /// The record of node x as it sends it.
     fn record_of(owner: &Tables) -> RecordBatch {
-        let (network, name) = (NetworkId::new("net").unwrap(), NodeName::new("x").unwrap());
+        let network = NetworkId::new("net").unwrap();
+        let name = NodeName::new("x").unwrap();
         let record = owner
             .store
             .get(&network, &name, &TableKey::new("t", "k"))
@@ -250,17 +286,15 @@ mod tests {
 
     /// A version of the record of node x.
     fn batch(generation: u64, version: u64, value: Bytes) -> RecordBatch {
-        let (network, owner) = (NetworkId::new("net").unwrap(), NodeName::new("x").unwrap());
-        let (table, key, phase) = ("t".into(), "k".into(), Phase::Ready);
         RecordBatch {
-            network,
-            owner,
+            network: NetworkId::new("net").unwrap(),
+            owner: NodeName::new("x").unwrap(),
             generation,
             records: vec![RecordUpdate {
-                table,
-                key,
+                table: "t".into(),
+                key: "k".into(),
                 version,
-                phase,
+                phase: Phase::Ready,
                 value,
             }],
         }

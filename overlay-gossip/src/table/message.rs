@@ -68,12 +68,14 @@ pub(super) fn parse(body: &[u8]) -> Result<(NodeName, TableMessage), WireError> 
     if body.len() > MAX_BODY_LEN {
         return Err(WireError::Limit);
     }
+
     let rest = body.strip_prefix(MAGIC).ok_or(WireError::UnknownType(0))?;
     let mut r = Reader(rest);
     let version = r.byte()?;
     if version != VERSION {
         return Err(WireError::UnknownType(version));
     }
+
     let kind = r.byte()?;
     let from = r.node_name()?;
     let message = match kind {
@@ -88,6 +90,7 @@ pub(super) fn parse(body: &[u8]) -> Result<(NodeName, TableMessage), WireError> 
         }
         other => return Err(WireError::UnknownType(other)),
     };
+
     Ok((from, message))
 }
 
@@ -178,11 +181,12 @@ impl<'a> RecordPacker<'a> {
         if is_full || !fits_batch {
             self.close_batch();
         }
-        if is_full && self.message.len() > header(RECORDS, self.from).len() {
-            let next = header(RECORDS, self.from);
-            self.finished
-                .push(std::mem::replace(&mut self.message, next).into());
+        // A record that is too long by itself gets a message of its own.
+        if is_full && self.has_closed_batches() {
+            let full = std::mem::replace(&mut self.message, header(RECORDS, self.from));
+            self.finished.push(full.into());
         }
+
         let batch = self.batch.get_or_insert_with(|| OpenBatch {
             network: network.clone(),
             owner: owner.clone(),
@@ -196,10 +200,14 @@ impl<'a> RecordPacker<'a> {
 
     pub(super) fn finish(mut self) -> Vec<Bytes> {
         self.close_batch();
-        if self.message.len() > header(RECORDS, self.from).len() {
+        if self.has_closed_batches() {
             self.finished.push(self.message.into());
         }
         self.finished
+    }
+
+    fn has_closed_batches(&self) -> bool {
+        self.message.len() > header(RECORDS, self.from).len()
     }
 
     fn close_batch(&mut self) {
@@ -307,12 +315,12 @@ impl<'a> Reader<'a> {
     }
 
     fn batch(&mut self) -> Result<RecordBatch, WireError> {
-        let (network, owner, generation, count) = (
-            self.network_id()?,
-            self.node_name()?,
-            self.int()?,
-            self.int()?,
-        );
+        let network = self.network_id()?;
+        let owner = self.node_name()?;
+        let generation = self.int()?;
+        let count = self.int()?;
+
+        // The count is untrusted: no memory is reserved for it.
         let mut records = Vec::new();
         for _ in 0..count {
             records.push(RecordUpdate {
@@ -323,6 +331,7 @@ impl<'a> Reader<'a> {
                 value: Bytes::copy_from_slice(self.bytes()?),
             });
         }
+
         Ok(RecordBatch {
             network,
             owner,
@@ -332,7 +341,9 @@ impl<'a> Reader<'a> {
     }
 
     fn network_digest(&mut self) -> Result<NetworkDigest, WireError> {
-        let (network, count) = (self.network_id()?, self.int()?);
+        let network = self.network_id()?;
+        let count = self.int()?;
+
         let mut owners = Vec::new();
         for _ in 0..count {
             owners.push(OwnerDigest {
@@ -341,6 +352,7 @@ impl<'a> Reader<'a> {
                 hash: self.u64()?,
             });
         }
+
         Ok(NetworkDigest { network, owners })
     }
 }
@@ -369,15 +381,15 @@ mod tests {
 
     #[test]
     fn records_are_packed_into_messages_of_bounded_length() {
-        let (local_name, network) = (NodeName::new("me").unwrap(), NetworkId::new("n1").unwrap());
+        let local_name = NodeName::new("me").unwrap();
+        let network = NetworkId::new("n1").unwrap();
         let mut packer = RecordPacker::new(&local_name, 200);
         for i in 0..40u64 {
-            let (phase, value) = (Phase::Ready, Bytes::from_static(&[7; 10]));
             let record = StoredRecord {
                 generation: 9,
                 version: i << 20,
-                phase,
-                value,
+                phase: Phase::Ready,
+                value: Bytes::from_static(&[7; 10]),
                 changed_at: Instant::now(),
             };
             packer.push(
@@ -387,8 +399,10 @@ mod tests {
                 &record,
             );
         }
+
         let messages = packer.finish();
         assert!(messages.len() > 2 && messages.iter().all(|message| message.len() <= 200));
+
         let mut keys = Vec::new();
         for message in messages {
             let (from, TableMessage::Records(batches)) = parse(&message).unwrap() else {

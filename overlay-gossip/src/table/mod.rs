@@ -173,12 +173,15 @@ impl Tables {
     }
 
     pub(crate) fn poll_timeout(&self) -> Option<Instant> {
-        let optional = [self.distribution.due(), self.new_peers_due];
-        optional
-            .into_iter()
-            .flatten()
-            .chain([self.next_sync, self.next_cleanup])
-            .min()
+        [
+            self.distribution.due(),
+            self.new_peers_due,
+            Some(self.next_sync),
+            Some(self.next_cleanup),
+        ]
+        .into_iter()
+        .flatten()
+        .min()
     }
 
     pub(crate) fn handle_timeout(&mut self, now: Instant, members: &MemberList) {
@@ -188,12 +191,14 @@ impl Tables {
         if self.new_peers_due.is_some_and(|at| at <= now) {
             self.sync_with_new_peers(members);
         }
+
         if now >= self.next_sync {
             self.next_sync = now + self.settings.sync_interval;
             if !self.breaks(ProtocolRule::SyncTables) {
                 self.sync_with_random_peers(members);
             }
         }
+
         if now >= self.next_cleanup {
             self.remove_expired_records(now, members);
         }
@@ -209,13 +214,13 @@ impl Tables {
         if !self.joined.contains(network) {
             return;
         }
+
+        // Withdraw the records before the attachment. Receivers of the withdrawn attachment remove all
+        // older versions, in case these withdrawals are lost.
         let local_name = self.local_name.clone();
-        let records = self
+        let keys: Vec<TableKey> = self
             .store
-            .owner(network, &local_name)
-            .into_iter()
-            .flat_map(|owner| &owner.records);
-        let keys: Vec<TableKey> = records
+            .records(network, &local_name)
             .filter(|(_, record)| record.phase != Phase::Gone)
             .map(|(key, _)| key.clone())
             .collect();
@@ -225,13 +230,12 @@ impl Tables {
         let key = TableKey::new(ATTACHMENT_TABLE, network.as_str());
         self.write(now, &NetworkId::cluster(), key, Phase::Gone, Bytes::new());
         self.joined.remove(network);
-        let owners: Vec<NodeName> = self
-            .store
-            .owners(network)
-            .map(|(owner, _)| owner.clone())
-            .collect();
-        for owner in owners.into_iter().filter(|owner| *owner != local_name) {
-            self.remove_records(network, &owner, |_| true);
+
+        // This node's tombstones stay: they are still to be sent.
+        for owner in self.store.owner_names(network) {
+            if owner != local_name {
+                self.remove_records(network, &owner, |_| true);
+            }
         }
     }
 
@@ -259,6 +263,7 @@ impl Tables {
                 max: self.settings.max_value_len,
             });
         }
+
         let key = TableKey::new(table, key);
         let stored = self.store.get(network, &self.local_name, &key);
         match stored.filter(|stored| stored.phase != Phase::Gone) {
@@ -277,6 +282,7 @@ impl Tables {
             }
             Some(_) | None => {}
         }
+
         self.attach(now, network);
         let value = if phase == Phase::Gone {
             Bytes::new()
@@ -297,10 +303,12 @@ impl Tables {
         if !is_table_message(body) {
             return Err(WireError::UnknownType(body.first().copied().unwrap_or(0)));
         }
+
         let (from, message) = message::parse(body)?;
         if from == self.local_name {
             return Ok(());
         }
+
         match message {
             TableMessage::Records(batches) => {
                 for batch in batches {
@@ -336,30 +344,25 @@ impl Tables {
         value: Bytes,
     ) {
         self.version += 1;
+        let record = StoredRecord {
+            generation: self.generation,
+            version: self.version,
+            phase,
+            value,
+            changed_at: now,
+        };
+
         let owner = self.local_name.clone();
-        let (generation, version) = (self.generation, self.version);
         self.on_record_change(network, &owner, &key, phase);
-        self.store.insert(
-            network,
-            &owner,
-            key.clone(),
-            StoredRecord {
-                generation,
-                version,
-                phase,
-                value,
-                changed_at: now,
-            },
-        );
-        self.distribution.add(
-            RecordId {
-                network: network.clone(),
-                owner,
-                key,
-            },
-            0,
-            now + self.settings.batch_delay,
-        );
+        self.store.insert(network, &owner, key.clone(), record);
+
+        let id = RecordId {
+            network: network.clone(),
+            owner,
+            key,
+        };
+        self.distribution
+            .add(id, 0, now + self.settings.batch_delay);
     }
 
     /// Updates changes and attachments; `true` if another node was attached to a network of this
@@ -376,13 +379,16 @@ impl Tables {
                 .add_record(network, &key.table, owner, &key.key);
             return false;
         }
+
         self.changes.members = true;
         if &*key.table != ATTACHMENT_TABLE {
             return false;
         }
+        // The key of an attachment is the name of its network.
         let Ok(network) = NetworkId::new(&*key.key) else {
             return false;
         };
+
         if phase == Phase::Gone {
             if let Some(nodes) = self.attached.get_mut(&network) {
                 nodes.remove(owner);
@@ -392,12 +398,14 @@ impl Tables {
             }
             return false;
         }
+
         let is_shared = self.joined.contains(&network) && *owner != self.local_name;
-        self.attached
+        let is_new = self
+            .attached
             .entry(network)
             .or_default()
-            .insert(owner.clone())
-            && is_shared
+            .insert(owner.clone());
+        is_new && is_shared
     }
 
     fn remove_records(

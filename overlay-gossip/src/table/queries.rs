@@ -15,11 +15,10 @@ pub(crate) struct TableStats {
 
 impl Tables {
     pub(crate) fn stats(&self) -> TableStats {
-        let (records_in, records_refused) = (self.records_in, self.records_refused);
         TableStats {
             records: self.store.len(),
-            records_in,
-            records_refused,
+            records_in: self.records_in,
+            records_refused: self.records_refused,
         }
     }
 
@@ -30,8 +29,8 @@ impl Tables {
         table: &str,
         members: &MemberList,
     ) -> Vec<Record> {
-        let owners = self.store.owners(network);
-        owners
+        self.store
+            .owners(network)
             .flat_map(|(owner, records)| {
                 self.visible(network, owner, records.table(table), members)
             })
@@ -62,7 +61,9 @@ impl Tables {
         records: impl Iterator<Item = (&'s TableKey, &'s StoredRecord)>,
         members: &MemberList,
     ) -> impl Iterator<Item = Record> {
-        let (is_up, generation) = (self.is_up(owner, members), self.generation_of(owner));
+        let is_up = self.is_up(owner, members);
+        let generation = self.generation_of(owner);
+
         records
             .filter(|(_, record)| record.phase != Phase::Gone)
             .map(move |(key, record)| Record {
@@ -79,8 +80,10 @@ impl Tables {
 
     /// The live nodes that are attached to a network.
     pub(crate) fn peers(&self, network: &NetworkId, members: &MemberList) -> Vec<NodeName> {
-        let attached = self.attached.get(network).into_iter().flatten();
-        attached
+        self.attached
+            .get(network)
+            .into_iter()
+            .flatten()
             .filter(|name| self.is_up(name, members))
             .cloned()
             .collect()

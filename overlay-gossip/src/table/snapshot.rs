@@ -21,7 +21,7 @@ use crate::{NodeName, Record};
 /// ```
 #[derive(Clone, Debug, Default)]
 pub struct TableSnapshot {
-    /// None is empty.
+    /// Sorted runs of records. No chunk is empty.
     chunks: Arc<Vec<Arc<Vec<Record>>>>,
 }
 
@@ -47,7 +47,8 @@ impl TableSnapshot {
     #[must_use]
     pub fn get(&self, owner: &NodeName, key: &str) -> Option<&Record> {
         let chunk = self.chunks.get(self.chunk_of(owner, key))?;
-        chunk.get(chunk.binary_search_by_key(&(owner, key), id).ok()?)
+        let position = chunk.binary_search_by_key(&(owner, key), id).ok()?;
+        chunk.get(position)
     }
 
     /// Adds a record, or replaces the one with its owner and key.
@@ -55,12 +56,19 @@ impl TableSnapshot {
         let index = self.chunk_of(&record.owner, &record.key);
         let chunks = Arc::make_mut(&mut self.chunks);
         let Some(chunk) = chunks.get_mut(index).map(Arc::make_mut) else {
-            return chunks.push(Arc::new(vec![record]));
+            chunks.push(Arc::new(vec![record]));
+            return;
         };
-        let replaced = chunk
-            .binary_search_by_key(&id(&record), id)
-            .map_or_else(|at| at..at, |at| at..at + 1);
-        chunk.splice(replaced, [record]);
+
+        match chunk.binary_search_by_key(&id(&record), id) {
+            Ok(position) => {
+                if let Some(old) = chunk.get_mut(position) {
+                    *old = record;
+                }
+            }
+            Err(position) => chunk.insert(position, record),
+        }
+
         if chunk.len() > MAX_CHUNK_LEN {
             let second_half = chunk.split_off(MAX_CHUNK_LEN / 2);
             chunks.insert(index + 1, Arc::new(second_half));
@@ -74,6 +82,7 @@ impl TableSnapshot {
         let Some(chunk) = chunks.get_mut(index).map(Arc::make_mut) else {
             return;
         };
+
         chunk.retain(|record| id(record) != (owner, key));
         if chunk.is_empty() {
             chunks.remove(index);
@@ -83,11 +92,10 @@ impl TableSnapshot {
     /// The records that are not in memory shared with the other snapshot.
     pub(super) fn not_shared_with(&self, other: &Self) -> impl Iterator<Item = &Record> + use<'_> {
         let shared: BTreeSet<_> = other.chunks.iter().map(Arc::as_ptr).collect();
-        let own = self
-            .chunks
+        self.chunks
             .iter()
-            .filter(move |chunk| !shared.contains(&Arc::as_ptr(chunk)));
-        own.flat_map(|chunk| chunk.iter())
+            .filter(move |chunk| !shared.contains(&Arc::as_ptr(chunk)))
+            .flat_map(|chunk| chunk.iter())
     }
 
     /// The index of the chunk into which this record belongs.
@@ -101,10 +109,13 @@ impl TableSnapshot {
 impl From<Vec<Record>> for TableSnapshot {
     fn from(mut records: Vec<Record>) -> Self {
         records.sort_by(|a, b| id(a).cmp(&id(b)));
-        let (mut records, mut chunks) = (records.into_iter(), Vec::new());
-        while records.len() > 0 {
-            chunks.push(Arc::new(records.by_ref().take(MAX_CHUNK_LEN).collect()));
+
+        let mut remaining = records.into_iter();
+        let mut chunks = Vec::new();
+        while remaining.len() > 0 {
+            chunks.push(Arc::new(remaining.by_ref().take(MAX_CHUNK_LEN).collect()));
         }
+
         Self {
             chunks: Arc::new(chunks),
         }
@@ -119,7 +130,8 @@ impl PartialEq for TableSnapshot {
 
 impl Eq for TableSnapshot {}
 
-fn id(record: &Record) -> (&NodeName, &str) {
+/// What a snapshot is sorted by.
+pub(super) fn id(record: &Record) -> (&NodeName, &str) {
     (&record.owner, &record.key)
 }
 
@@ -135,27 +147,26 @@ mod tests {
     #[test]
     fn a_snapshot_behaves_like_a_map_and_shares_what_has_not_changed() {
         let network = NetworkId::new("web").unwrap();
-        let (mut snapshot, mut model) = (TableSnapshot::default(), BTreeMap::new());
+        let mut snapshot = TableSnapshot::default();
+        let mut model = BTreeMap::new();
         let mut diff = TableDiff::new(&network, "t");
+
         // Three times through all keys: to add them, to replace or remove them, and to remove them.
         for version in 0..3000 {
             let number = version * 7919 % 1000;
-            let (owner, key) = (
-                NodeName::new(format!("node{}", number % 3)).unwrap(),
-                number.to_string(),
-            );
+            let owner = NodeName::new(format!("node{}", number % 3)).unwrap();
+            let key = number.to_string();
+
             let before = snapshot.clone();
             let has_changed = if version >= 2000 || version >= 1000 && number % 2 == 0 {
                 snapshot.remove(&owner, &key);
                 model.remove(&(owner.clone(), key.clone())).is_some()
             } else {
-                let (network, table, owner, key) =
-                    (network.clone(), "t".to_owned(), owner.clone(), key.clone());
                 let record = Record {
-                    network,
-                    table,
-                    key,
-                    owner,
+                    network: network.clone(),
+                    table: "t".to_owned(),
+                    key: key.clone(),
+                    owner: owner.clone(),
                     version,
                     phase: Phase::Ready,
                     value: "".into(),
@@ -165,6 +176,7 @@ mod tests {
                 model.insert((record.owner.clone(), record.key.clone()), record);
                 true
             };
+
             assert!(snapshot.iter().eq(model.values()));
             assert_eq!(
                 snapshot.get(&owner, &key),

@@ -75,6 +75,24 @@ impl Store {
             .flat_map(|network| &network.owners)
     }
 
+    /// A copy of the names, for callers that change the store.
+    pub(super) fn owner_names(&self, network: &NetworkId) -> Vec<NodeName> {
+        self.owners(network)
+            .map(|(owner, _)| owner.clone())
+            .collect()
+    }
+
+    /// The records of one owner in a network, including withdrawn ones.
+    pub(super) fn records(
+        &self,
+        network: &NetworkId,
+        owner: &NodeName,
+    ) -> impl Iterator<Item = (&TableKey, &StoredRecord)> + use<'_> {
+        self.owner(network, owner)
+            .into_iter()
+            .flat_map(|owner| &owner.records)
+    }
+
     pub(super) fn owner(&self, network: &NetworkId, owner: &NodeName) -> Option<&OwnerRecords> {
         self.networks.get(network)?.owners.get(owner)
     }
@@ -98,11 +116,14 @@ impl Store {
         let network = self.networks.entry(network.clone()).or_default();
         let records = network.owners.entry(owner.clone()).or_default();
         let old_share = records.share_of_network_hash(owner);
+
+        // Hashes are sums, so a change does not need the other records.
         records.hash = records.hash.wrapping_add(record_hash(&key, &record));
         match records.records.insert(key.clone(), record) {
             Some(old) => records.hash = records.hash.wrapping_sub(record_hash(&key, &old)),
             None => self.len += 1,
         }
+
         let share = records.share_of_network_hash(owner);
         network.hash = network.hash.wrapping_sub(old_share).wrapping_add(share);
     }
@@ -121,6 +142,7 @@ impl Store {
             return Vec::new();
         };
         let old_share = records.share_of_network_hash(owner);
+
         let mut removed = Vec::new();
         let hash = &mut records.hash;
         records.records.retain(|key, record| {
@@ -132,33 +154,37 @@ impl Store {
             false
         });
         self.len -= removed.len();
+
         let share = records.share_of_network_hash(owner);
         records_of_network.hash = records_of_network
             .hash
             .wrapping_sub(old_share)
             .wrapping_add(share);
+
         if records.records.is_empty() {
             records_of_network.owners.remove(owner);
         }
         if records_of_network.owners.is_empty() {
             self.networks.remove(network);
         }
+
         removed
     }
 
-    /// Networks in which an owner has records.
+    /// Whether an owner has records in any network.
     pub(super) fn has_owner(&self, owner: &NodeName) -> bool {
         self.networks
             .values()
             .any(|network| network.owners.contains_key(owner))
     }
 
+    /// Networks in which an owner has records.
     pub(super) fn networks_of(&self, owner: &NodeName) -> Vec<NetworkId> {
-        let networks = self
-            .networks
+        self.networks
             .iter()
-            .filter(|(_, network)| network.owners.contains_key(owner));
-        networks.map(|(id, _)| id.clone()).collect()
+            .filter(|(_, network)| network.owners.contains_key(owner))
+            .map(|(id, _)| id.clone())
+            .collect()
     }
 
     /// Hash of all records of a network that are not withdrawn.

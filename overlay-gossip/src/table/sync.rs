@@ -4,9 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
+use bytes::Bytes;
 use rand::Rng;
 
-use super::distribution::MAX_STREAM_MESSAGE_LEN;
+use super::distribution::{MAX_STREAM_MESSAGE_LEN, has_tables};
 use super::message::{self, NetworkDigest, OwnerDigest, RecordPacker};
 use super::{OutgoingMessage, Tables};
 use crate::config::ProtocolRule;
@@ -35,6 +36,7 @@ impl Tables {
                     .insert(network.clone());
             }
         }
+
         for (peer, networks) in networks_by_peer {
             let summary = self.summary_of(networks.iter());
             self.send(peer, summary);
@@ -45,30 +47,26 @@ impl Tables {
     /// that.
     pub(super) fn add_new_peer(&mut self, now: Instant, peer: &NodeName, members: &MemberList) {
         let up = u32::try_from(members.up()).unwrap_or(u32::MAX);
-        if self.rng.random_range(0..up.max(1)) < SYNCS_WITH_NEW_PEER {
-            self.new_peers.insert(peer.clone());
-            let due = now + self.settings.batch_delay;
-            self.new_peers_due = Some(self.new_peers_due.map_or(due, |at| at.min(due)));
+        if self.rng.random_range(0..up.max(1)) >= SYNCS_WITH_NEW_PEER {
+            return;
         }
+
+        self.new_peers.insert(peer.clone());
+        let due = now + self.settings.batch_delay;
+        self.new_peers_due = Some(self.new_peers_due.map_or(due, |at| at.min(due)));
     }
 
     pub(super) fn sync_with_new_peers(&mut self, members: &MemberList) {
         self.new_peers_due = None;
         for peer in std::mem::take(&mut self.new_peers) {
-            let entry = members.get(peer.as_str());
-            let is_ready = entry.is_some_and(|entry| {
-                entry.member.versions.has_extensions() && entry.member.state.is_up()
-            });
-            if !is_ready {
+            if !members.get(peer.as_str()).is_some_and(has_tables) {
                 continue;
             }
-            let shared = self.joined.iter().filter(|network| {
-                network.is_cluster()
-                    || self
-                        .attached
-                        .get(*network)
-                        .is_some_and(|nodes| nodes.contains(&peer))
-            });
+
+            let shared = self
+                .joined
+                .iter()
+                .filter(|network| network.is_cluster() || self.is_attached(&peer, network));
             let summary = self.summary_of(shared);
             self.send(peer, summary);
         }
@@ -83,26 +81,27 @@ impl Tables {
     }
 
     pub(super) fn on_summary(&mut self, from: &NodeName, hashes: &[(NetworkId, u64)]) {
-        let hashes: BTreeMap<_, _> = hashes
+        // A message may name a network many times. Each one is answered once.
+        let hashes: BTreeMap<&NetworkId, u64> = hashes
             .iter()
-            .map(|(network, hash)| (network, hash))
-            .collect(); // each network once
-        let different = hashes.iter().filter(|(network, hash)| {
-            self.joined.contains(**network) && self.store.hash(network) != ***hash
-        });
-        let digests: Vec<NetworkDigest> =
-            different.map(|(network, _)| self.digest(network)).collect();
+            .map(|(network, hash)| (network, *hash))
+            .collect();
+
+        let mut digests = Vec::new();
+        for (network, hash) in hashes {
+            if self.joined.contains(network) && self.store.hash(network) != hash {
+                digests.push(self.digest(network));
+            }
+        }
+
         if !digests.is_empty() && !self.breaks(ProtocolRule::SyncTables) {
-            self.send(
-                from.clone(),
-                message::emit_digest(&self.local_name, true, &digests),
-            );
+            let request = message::emit_digest(&self.local_name, true, &digests);
+            self.send(from.clone(), request);
         }
     }
 
     /// Sends the records that the other node does not have and, if it wants a reply, digests of
-    /// this node's. Not those of members that this node has removed: otherwise nodes would give
-    /// them back to each other for ever.
+    /// this node's.
     pub(super) fn on_digest(
         &mut self,
         from: &NodeName,
@@ -110,68 +109,88 @@ impl Tables {
         networks: &[NetworkDigest],
         members: &MemberList,
     ) {
-        let local_name = self.local_name.clone();
-        let mut packer = RecordPacker::new(&local_name, MAX_STREAM_MESSAGE_LEN);
-        let mut replies = Vec::new();
-        let networks: BTreeMap<_, _> = networks
+        // A message may name a network many times. Each one is answered once.
+        let networks: BTreeMap<&NetworkId, &NetworkDigest> = networks
             .iter()
             .map(|digest| (&digest.network, digest))
-            .collect(); // each one once
-        for remote in networks
-            .into_values()
-            .filter(|digest| self.joined.contains(&digest.network))
-        {
-            let network = &remote.network;
-            let remote_owners: BTreeMap<&NodeName, &OwnerDigest> = remote
-                .owners
-                .iter()
-                .map(|owner| (&owner.name, owner))
-                .collect();
-            let mut differs = false;
-            for (owner, records) in self.store.owners(network) {
-                let generation = self.generation_of(owner);
-                let (remote_generation, remote_hash) = remote_owners
-                    .get(owner)
-                    .map_or((0, 0), |remote| (remote.generation, remote.hash));
-                if remote_hash == records.hash {
-                    continue;
-                }
-                differs = true;
-                let is_removed = *owner != local_name && members.get(owner.as_str()).is_none();
-                if remote_generation > generation || is_removed {
-                    continue;
-                }
-                let current = records
-                    .records
-                    .iter()
-                    .filter(|(_, record)| record.generation == generation);
-                current.for_each(|(key, record)| packer.push(network, owner, key, record));
+            .collect();
+
+        let mut packer = RecordPacker::new(&self.local_name, MAX_STREAM_MESSAGE_LEN);
+        let mut replies = Vec::new();
+        for (network, remote) in networks {
+            if !self.joined.contains(network) {
+                continue;
             }
-            differs |= remote_owners.values().any(|remote| {
-                remote.hash != 0 && self.store.owner(network, &remote.name).is_none()
-            });
+            let differs = self.pack_differences(remote, members, &mut packer);
             if differs && wants_reply {
                 replies.push(self.digest(network));
             }
         }
-        let messages = packer.finish().into_iter();
-        self.outgoing.extend(messages.map(|body| OutgoingMessage {
-            to: from.clone(),
-            body,
-        }));
+
+        for body in packer.finish() {
+            self.send(from.clone(), body);
+        }
         if !replies.is_empty() {
-            self.send(
-                from.clone(),
-                message::emit_digest(&local_name, false, &replies),
-            );
+            let reply = message::emit_digest(&self.local_name, false, &replies);
+            self.send(from.clone(), reply);
         }
     }
 
-    fn send(&mut self, to: NodeName, body: Vec<u8>) {
-        self.outgoing.push_back(OutgoingMessage {
-            to,
-            body: body.into(),
-        });
+    /// Packs the records of the owners whose hash is different on the other node. Returns whether the
+    /// two nodes differ in this network.
+    fn pack_differences(
+        &self,
+        remote: &NetworkDigest,
+        members: &MemberList,
+        packer: &mut RecordPacker<'_>,
+    ) -> bool {
+        let network = &remote.network;
+        let remote_owners: BTreeMap<&NodeName, &OwnerDigest> = remote
+            .owners
+            .iter()
+            .map(|owner| (&owner.name, owner))
+            .collect();
+
+        let mut differs = false;
+        for (owner, local) in self.store.owners(network) {
+            let (remote_generation, remote_hash) = remote_owners
+                .get(owner)
+                .map_or((0, 0), |remote| (remote.generation, remote.hash));
+            if remote_hash == local.hash {
+                continue;
+            }
+            differs = true;
+
+            // Records of removed members are not sent: nodes would give them back to each other for
+            // ever.
+            let is_removed = *owner != self.local_name && members.get(owner.as_str()).is_none();
+            let generation = self.generation_of(owner);
+            if remote_generation > generation || is_removed {
+                continue;
+            }
+
+            for (key, record) in &local.records {
+                if record.generation == generation {
+                    packer.push(network, owner, key, record);
+                }
+            }
+        }
+
+        let lacks_owners = remote_owners
+            .values()
+            .any(|remote| remote.hash != 0 && self.store.owner(network, &remote.name).is_none());
+        differs || lacks_owners
+    }
+
+    pub(super) fn send(&mut self, to: NodeName, body: impl Into<Bytes>) {
+        let body = body.into();
+        self.outgoing.push_back(OutgoingMessage { to, body });
+    }
+
+    fn is_attached(&self, node: &NodeName, network: &NetworkId) -> bool {
+        self.attached
+            .get(network)
+            .is_some_and(|nodes| nodes.contains(node))
     }
 
     fn summary_of<'a>(&self, networks: impl Iterator<Item = &'a NetworkId>) -> Vec<u8> {

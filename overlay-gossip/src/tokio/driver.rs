@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::SocketAddr;
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
@@ -16,7 +17,10 @@ use bytes::Bytes;
 use super::Command;
 use super::snapshot::SharedSnapshot;
 use super::stream::{StreamEvent, Streams};
-use crate::{Action, Config, Event, Input, Member, Membership, NetworkId, Output, StreamId};
+use crate::{
+    Action, Changes, Config, Event, Input, Member, Membership, NetworkId, NodeName, Output,
+    StreamId, TableSnapshot,
+};
 
 pub(super) struct Driver {
     membership: Membership,
@@ -61,6 +65,7 @@ impl Driver {
                 .unwrap_or_default();
             config.generation = u64::try_from(since_1970.as_millis()).unwrap_or(u64::MAX);
         }
+
         let (sender, stream_events) = unbounded_channel();
         let streams = Streams::new(sender, config.max_stream_len, config.tcp_timeout);
         let now = now();
@@ -79,6 +84,8 @@ impl Driver {
             outdated_tables: BTreeSet::new(),
             next_snapshot: now,
         };
+
+        // Callers can read the snapshot before the task has run.
         driver.update_snapshot();
         driver
     }
@@ -89,6 +96,7 @@ impl Driver {
         loop {
             self.handle_outputs().await;
             self.update_snapshot();
+
             let deadline = self.deadline();
             ::tokio::select! {
                 received = self.udp.recv_from(&mut buf) => self.on_datagrams(&mut buf, received),
@@ -99,20 +107,12 @@ impl Driver {
                     }
                 }
                 command = self.handles.commands.recv() => {
-                    let mut next = command;
-                    loop {
-                        match next {
-                            None => return,
-                            Some(Command::Shutdown(done)) => {
-                                drop(self);
-                                let _ = done.send(());
-                                return;
-                            }
-                            Some(Command::Leave(done)) => self.leave(done),
-                            Some(Command::Call(operation)) => operation(&mut self.membership, now()),
-                        }
-                        let Ok(command) = self.handles.commands.try_recv() else { break };
-                        next = Some(command);
+                    let Some(command) = command else { return };
+                    if let ControlFlow::Break(done) = self.on_commands(command) {
+                        // The caller may bind the port again as soon as it gets the answer.
+                        drop(self);
+                        let _ = done.send(());
+                        return;
                     }
                 }
                 accepted = self.tcp.accept() => match accepted {
@@ -122,7 +122,7 @@ impl Driver {
                 },
                 Some(_) = self.tasks.join_next() => {}
                 () = sleep_until(deadline) => {
-                    // A reply may have arrived that was due before the timeout.
+                    // An ack that has arrived in time must be read before its timeout fires.
                     let received = self.udp.try_recv_from(&mut buf);
                     self.on_datagrams(&mut buf, received);
                     self.membership.handle_timeout(now());
@@ -135,7 +135,8 @@ impl Driver {
         while let Some(output) = self.membership.poll_output() {
             match output {
                 Output::Transmit(transmit) => {
-                    let _ = self.udp.send_to(&transmit.payload, transmit.to).await; // datagrams may be lost
+                    // Datagrams may be lost, so an error needs no handling.
+                    let _ = self.udp.send_to(&transmit.payload, transmit.to).await;
                 }
                 Output::Event(event) => {
                     if event == Event::Left {
@@ -143,7 +144,9 @@ impl Driver {
                             let _ = waiter.send(());
                         }
                     }
-                    let _ = self.handles.events.send(event); // the caller may have dropped the receiver
+
+                    // The caller may have dropped the receiver.
+                    let _ = self.handles.events.send(event);
                 }
                 Output::Action(Action::Reply { id, payload }) => {
                     if let Some(reply) = self.replies.remove(&id) {
@@ -157,11 +160,25 @@ impl Driver {
                     reply,
                     timeout,
                 }) => {
-                    self.tasks
-                        .spawn(self.streams.clone().dial(id, to, payload, reply, timeout));
+                    let exchange = self.streams.clone().dial(id, to, payload, reply, timeout);
+                    self.tasks.spawn(exchange);
                 }
             }
         }
+    }
+
+    /// Runs a command and those that are already queued. Breaks at [`Command::Shutdown`].
+    fn on_commands(&mut self, first: Command) -> ControlFlow<oneshot::Sender<()>> {
+        let mut next = Some(first);
+        while let Some(command) = next {
+            match command {
+                Command::Shutdown(done) => return ControlFlow::Break(done),
+                Command::Leave(done) => self.leave(done),
+                Command::Call(operation) => operation(&mut self.membership, now()),
+            }
+            next = self.handles.commands.try_recv().ok();
+        }
+        ControlFlow::Continue(())
     }
 
     /// Handles a datagram and those that are already in the socket's buffer, up to a limit.
@@ -170,9 +187,9 @@ impl Driver {
         for remaining in (0..MAX_DATAGRAMS_PER_TURN).rev() {
             let Ok((len, from)) = received else { return };
             let payload = buf.get(..len).unwrap_or_default();
-            let _ = self
-                .membership
-                .handle_input(now(), Input::Datagram { from, payload }); // errors are counted
+            self.input(Input::Datagram { from, payload });
+
+            // A datagram that is read must be handled, so the last turn reads none.
             if remaining == 0 {
                 return;
             }
@@ -181,46 +198,35 @@ impl Driver {
     }
 
     fn on_stream_event(&mut self, event: StreamEvent) {
-        // Errors are counted in the statistics.
-        let _ = match event {
+        match event {
             StreamEvent::Request {
                 from,
-                payload,
+                ref payload,
                 reply,
             } => {
                 self.last_stream += 1;
                 let id = StreamId(self.last_stream);
                 self.replies.insert(id, reply);
-                self.membership.handle_input(
-                    now(),
-                    Input::Request {
-                        id,
-                        from,
-                        payload: &payload,
-                    },
-                )
+                self.input(Input::Request { id, from, payload });
             }
-            StreamEvent::Replied { id, payload } => self.membership.handle_input(
-                now(),
-                Input::Replied {
-                    id,
-                    payload: &payload,
-                },
-            ),
-            StreamEvent::Failed { id, error } => self
-                .membership
-                .handle_input(now(), Input::DialFailed { id, error }),
-        };
+            StreamEvent::Replied { id, ref payload } => self.input(Input::Replied { id, payload }),
+            StreamEvent::Failed { id, error } => self.input(Input::DialFailed { id, error }),
+        }
+    }
+
+    fn input(&mut self, input: Input<'_>) {
+        // The membership counts errors in its statistics.
+        let _ = self.membership.handle_input(now(), input);
     }
 
     fn on_connection(&mut self, stream: TcpStream, from: SocketAddr) {
-        match self.streams.try_open() {
-            Some(permit) => drop(
-                self.tasks
-                    .spawn(self.streams.clone().serve(stream, from, permit)),
-            ),
-            None => self.streams_refused += 1,
-        }
+        let Some(permit) = self.streams.try_open() else {
+            self.streams_refused += 1;
+            return;
+        };
+
+        self.tasks
+            .spawn(self.streams.clone().serve(stream, from, permit));
     }
 
     fn leave(&mut self, done: oneshot::Sender<()>) {
@@ -234,58 +240,90 @@ impl Driver {
 
     /// Publishes what has changed to [`Agent`](super::Agent).
     fn update_snapshot(&mut self) {
+        // Everything is read before the lock is taken, so that readers do not wait for it.
         let changes = self.membership.take_changes();
+        let mut tables = self.update_changed_tables(&changes);
+        tables.append(&mut self.read_outdated_tables());
+        let has_changed = changes.members || !tables.is_empty();
+        let members = if changes.members {
+            Some(self.read_members())
+        } else {
+            None
+        };
+
+        let mut snapshot = self.handles.snapshot.write();
+        snapshot.stats = self.membership.stats();
+        snapshot.stats.streams_refused = self.streams_refused;
+        if let Some((members, peers)) = members {
+            snapshot.members = Arc::new(members);
+            snapshot.peers = peers;
+        }
+        for ((network, table), records) in tables {
+            snapshot.set_table(network, table, records);
+        }
+        drop(snapshot);
+
+        if has_changed {
+            self.handles.change_count.send_modify(|count| *count += 1);
+        }
+    }
+
+    /// New snapshots of the tables in which a few records have changed. Marks other changed tables as
+    /// outdated.
+    fn update_changed_tables(
+        &mut self,
+        changes: &Changes,
+    ) -> Vec<((NetworkId, String), TableSnapshot)> {
         let mut tables = Vec::new();
         for name @ (network, table) in &changes.tables {
             if changes.records(network, table).is_none() || self.outdated_tables.contains(name) {
                 self.outdated_tables.insert(name.clone());
                 continue;
             }
+
             let mut records = self.handles.snapshot.records(network, table);
             self.membership
-                .update_snapshot(&mut records, network, table, &changes);
-            tables.push((network.clone(), table.clone(), records));
+                .update_snapshot(&mut records, network, table, changes);
+            tables.push((name.clone(), records));
         }
+        tables
+    }
+
+    /// New snapshots of the outdated tables, if it is time for them.
+    fn read_outdated_tables(&mut self) -> Vec<((NetworkId, String), TableSnapshot)> {
         let start = now();
-        if start >= self.next_snapshot && !self.outdated_tables.is_empty() {
-            for (network, table) in std::mem::take(&mut self.outdated_tables) {
-                let records = self.membership.records(&network, &table);
-                tables.push((network, table, records.into()));
-            }
-            // At most a fifth of the time is spent on reading whole tables.
-            self.next_snapshot = start + now().saturating_duration_since(start) * 4;
+        let mut tables = Vec::new();
+        if start < self.next_snapshot || self.outdated_tables.is_empty() {
+            return tables;
         }
-        let has_changed = changes.members || !tables.is_empty();
-        let members = changes.members.then(|| {
-            let members: Vec<Member> = self.membership.members().cloned().collect();
-            let networks = self.membership.networks();
-            let peers = networks
-                .map(|network| (network.clone(), self.membership.peers(network)))
-                .collect();
-            (Arc::new(members), peers)
-        });
-        let mut snapshot = self.handles.snapshot.write();
-        snapshot.stats = self.membership.stats();
-        snapshot.stats.streams_refused = self.streams_refused;
-        if let Some((members, peers)) = members {
-            (snapshot.members, snapshot.peers) = (members, peers);
+
+        for (network, table) in std::mem::take(&mut self.outdated_tables) {
+            let records = self.membership.records(&network, &table);
+            tables.push(((network, table), records.into()));
         }
-        for (network, table, records) in tables {
-            snapshot.set_table(network, table, records);
-        }
-        drop(snapshot);
-        if has_changed {
-            self.handles.change_count.send_modify(|count| *count += 1);
-        }
+
+        // At most a fifth of the time is spent on reading whole tables.
+        self.next_snapshot = start + now().saturating_duration_since(start) * 4;
+        tables
+    }
+
+    /// All members, and the peers of each network.
+    fn read_members(&self) -> (Vec<Member>, BTreeMap<NetworkId, Vec<NodeName>>) {
+        let members = self.membership.members().cloned().collect();
+        let peers = self
+            .membership
+            .networks()
+            .map(|network| (network.clone(), self.membership.peers(network)))
+            .collect();
+        (members, peers)
     }
 
     fn deadline(&self) -> Option<Instant> {
-        let next_snapshot = (!self.outdated_tables.is_empty()).then_some(self.next_snapshot);
-        self.membership
-            .poll_timeout()
-            .into_iter()
-            .chain(next_snapshot)
-            .min()
+        let timeout = self.membership.poll_timeout();
+        if self.outdated_tables.is_empty() {
+            return timeout;
+        }
+        Some(timeout.map_or(self.next_snapshot, |at| at.min(self.next_snapshot)))
     }
 }
 

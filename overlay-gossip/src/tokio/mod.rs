@@ -90,21 +90,12 @@ impl Agent {
     ) -> io::Result<(Self, UnboundedReceiver<Event>)> {
         let (udp, tcp) = sockets::bind(bind).await?;
         let addr = tcp.local_addr()?;
-        let ip = if advertise.ip().is_unspecified() {
-            addr.ip()
-        } else {
-            advertise.ip()
-        };
-        if ip.is_unspecified() {
+        config.advertise = advertised_addr(addr, advertise);
+        if config.advertise.ip().is_unspecified() {
             let error = format!("no address to advertise: {bind} and {advertise} are unspecified");
             return Err(io::Error::new(io::ErrorKind::InvalidInput, error));
         }
-        let port = if advertise.port() == 0 {
-            addr.port()
-        } else {
-            advertise.port()
-        };
-        config.advertise = SocketAddr::new(ip, port);
+
         let name = config.name.clone();
         let snapshot = Arc::new(SharedSnapshot::default());
         let (events, received_events) = unbounded_channel();
@@ -116,17 +107,17 @@ impl Agent {
             change_count,
             snapshot: Arc::clone(&snapshot),
         };
-        ::tokio::spawn(Driver::new(config, new_membership, udp, tcp, handles).run());
-        Ok((
-            Self {
-                snapshot,
-                commands,
-                changed,
-                name,
-                addr,
-            },
-            received_events,
-        ))
+        let driver = Driver::new(config, new_membership, udp, tcp, handles);
+        ::tokio::spawn(driver.run());
+
+        let agent = Self {
+            snapshot,
+            commands,
+            changed,
+            name,
+            addr,
+        };
+        Ok((agent, received_events))
     }
 
     /// The member's name.
@@ -144,9 +135,9 @@ impl Agent {
     /// Joins the cluster of these nodes. Tries each one again until it has replied once.
     pub fn join(&self, peers: Vec<SocketAddr>) {
         self.call(move |membership, now| {
-            peers
-                .into_iter()
-                .for_each(|peer| membership.join(now, peer))
+            for peer in peers {
+                membership.join(now, peer);
+            }
         });
     }
 
@@ -188,7 +179,8 @@ impl Agent {
     /// Errors are only counted, in [`Stats::records_refused`]; [`try_publish`](Self::try_publish)
     /// returns them.
     pub fn publish(&self, network: NetworkId, table: &str, key: &str, phase: Phase, value: Bytes) {
-        let (table, key) = (table.to_owned(), key.to_owned());
+        let table = table.to_owned();
+        let key = key.to_owned();
         self.call(move |membership, now| {
             let key = RecordKey {
                 network: &network,
@@ -212,7 +204,8 @@ impl Agent {
         phase: Phase,
         value: Bytes,
     ) -> Result<(), PublishError> {
-        let (table, key) = (table.to_owned(), key.to_owned());
+        let table = table.to_owned();
+        let key = key.to_owned();
         let (done, published) = oneshot::channel();
         self.call(move |membership, now| {
             let key = RecordKey {
@@ -222,6 +215,7 @@ impl Agent {
             };
             let _ = done.send(membership.publish(now, key, phase, value));
         });
+
         published.await.unwrap_or(Err(PublishError::Stopped))
     }
 
@@ -232,7 +226,9 @@ impl Agent {
     /// [`SendError`]; nothing was sent.
     pub async fn send_message(&self, to: NodeName, payload: Bytes) -> Result<(), SendError> {
         let (done, sent) = oneshot::channel();
-        self.call(move |membership, _| drop(done.send(membership.send_message(&to, &payload))));
+        self.call(move |membership, _| {
+            let _ = done.send(membership.send_message(&to, &payload));
+        });
         sent.await.unwrap_or(Err(SendError::Stopped))
     }
 
@@ -283,4 +279,16 @@ impl Agent {
     fn call(&self, operation: impl FnOnce(&mut Membership, Instant) + Send + 'static) {
         let _ = self.commands.send(Command::Call(Box::new(operation)));
     }
+}
+
+/// Takes what `advertise` leaves unspecified from the address of the sockets.
+fn advertised_addr(bound: SocketAddr, advertise: SocketAddr) -> SocketAddr {
+    let mut addr = SocketAddr::new(advertise.ip(), advertise.port());
+    if addr.ip().is_unspecified() {
+        addr.set_ip(bound.ip());
+    }
+    if addr.port() == 0 {
+        addr.set_port(bound.port());
+    }
+    addr
 }

@@ -52,6 +52,7 @@ impl Snapshot {
         } else {
             tables.insert(table, records);
         }
+
         if tables.is_empty() {
             self.tables.remove(&network);
         }

@@ -11,7 +11,8 @@ pub(super) async fn bind(addr: SocketAddr) -> io::Result<(UdpSocket, TcpListener
     let mut attempts = 1;
     loop {
         let tcp = bind_tcp(addr)?;
-        match bind_udp(SocketAddr::new(addr.ip(), tcp.local_addr()?.port())) {
+        let udp_addr = SocketAddr::new(addr.ip(), tcp.local_addr()?.port());
+        match bind_udp(udp_addr) {
             Ok(udp) => return Ok((udp, tcp)),
             Err(error) if addr.port() != 0 || attempts > MAX_ATTEMPTS => return Err(error),
             Err(_) => attempts += 1,
@@ -21,6 +22,7 @@ pub(super) async fn bind(addr: SocketAddr) -> io::Result<(UdpSocket, TcpListener
 
 fn bind_tcp(addr: SocketAddr) -> io::Result<TcpListener> {
     let socket = Socket::new(Domain::for_address(addr), Type::STREAM, Some(Protocol::TCP))?;
+    // A restarted node must not wait for its old connections in TIME_WAIT.
     socket.set_reuse_address(true)?;
     socket.set_nonblocking(true)?;
     socket.bind(&addr.into())?;

@@ -56,12 +56,10 @@ impl Streams {
         max_message_len: usize,
         timeout: Duration,
     ) -> Self {
-        let incoming = Arc::new(Semaphore::new(MAX_INCOMING));
-        let memory = Arc::new(Semaphore::new(MAX_CHUNKS));
         Self {
             events,
-            incoming,
-            memory,
+            incoming: Arc::new(Semaphore::new(MAX_INCOMING)),
+            memory: Arc::new(Semaphore::new(MAX_CHUNKS)),
             max_message_len,
             timeout,
         }
@@ -79,23 +77,21 @@ impl Streams {
         from: SocketAddr,
         _permit: OwnedSemaphorePermit,
     ) {
-        let Ok(Ok(Received { payload, memory })) =
-            timeout(self.timeout, self.read(&mut stream)).await
-        else {
+        let received = timeout(self.timeout, self.read(&mut stream)).await;
+        let Ok(Ok(Received { payload, memory })) = received else {
             return;
         };
+
         let (reply, mut received_reply) = oneshot::channel();
-        if self
-            .events
-            .send(StreamEvent::Request {
-                from,
-                payload,
-                reply,
-            })
-            .is_err()
-        {
+        let request = StreamEvent::Request {
+            from,
+            payload,
+            reply,
+        };
+        if self.events.send(request).is_err() {
             return;
         }
+
         // The reply to a member that monitors this node comes when the connection shall end. The
         // member may close it earlier.
         let mut buf = [0; 16];
@@ -108,11 +104,12 @@ impl Streams {
             },
         };
         drop(memory);
-        let _ = timeout(self.timeout, async {
+
+        let write = async {
             stream.write_all(&reply).await?;
             stream.shutdown().await
-        })
-        .await;
+        };
+        let _ = timeout(self.timeout, write).await;
     }
 
     /// Connects, sends a message and, if `wants_reply` is set, receives one.
@@ -122,24 +119,20 @@ impl Streams {
         to: SocketAddr,
         payload: Bytes,
         wants_reply: bool,
-        max_time: Duration,
+        dial_timeout: Duration,
     ) {
-        let event = match timeout(max_time, self.exchange(to, &payload, wants_reply)).await {
-            Ok(Ok(payload)) => StreamEvent::Replied { id, payload },
+        let result = match timeout(dial_timeout, self.exchange(to, &payload, wants_reply)).await {
+            Ok(Ok(reply)) => Ok(reply),
             Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => {
-                StreamEvent::Failed {
-                    id,
-                    error: DialError::Refused,
-                }
+                Err(DialError::Refused)
             }
-            Ok(Err(_)) => StreamEvent::Failed {
-                id,
-                error: DialError::Broken,
-            },
-            Err(_) => StreamEvent::Failed {
-                id,
-                error: DialError::TimedOut,
-            },
+            Ok(Err(_)) => Err(DialError::Broken),
+            Err(_) => Err(DialError::TimedOut),
+        };
+
+        let event = match result {
+            Ok(payload) => StreamEvent::Replied { id, payload },
+            Err(error) => StreamEvent::Failed { id, error },
         };
         let _ = self.events.send(event);
     }
@@ -153,14 +146,14 @@ impl Streams {
         let mut stream = TcpStream::connect(to).await?;
         let _ = stream.set_nodelay(true);
         stream.write_all(payload).await?;
+
         if wants_reply {
-            return self
-                .read(&mut stream)
-                .await
-                .map(|received| received.payload);
+            let received = self.read(&mut stream).await?;
+            return Ok(received.payload);
         }
+
+        // Wait until the other side closes. If this side closed first, the message could be lost.
         stream.shutdown().await?;
-        // If this side closed first, the other one could lose the message.
         let mut buf = [0; 16];
         while stream.read(&mut buf).await? > 0 {}
         Ok(Vec::new())
@@ -171,19 +164,24 @@ impl Streams {
         let mut payload = Vec::new();
         let mut memory: Option<OwnedSemaphorePermit> = None;
         let mut granted_len = FREE_LEN;
+
         loop {
             if stream.read_buf(&mut payload).await? == 0 {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
+
+            // Senders are not authenticated yet, so all connections share one limit of memory.
             while payload.len() > granted_len {
-                let permit = Arc::clone(&self.memory).try_acquire_owned();
-                let permit = permit.map_err(|_| io::Error::from(io::ErrorKind::OutOfMemory))?;
+                let Ok(permit) = Arc::clone(&self.memory).try_acquire_owned() else {
+                    return Err(io::ErrorKind::OutOfMemory.into());
+                };
                 granted_len += CHUNK_LEN;
                 match &mut memory {
                     Some(memory) => memory.merge(permit),
                     None => memory = Some(permit),
                 }
             }
+
             match scanner.frame_len(&payload) {
                 Ok(Some(len)) => {
                     payload.truncate(len);

@@ -42,26 +42,31 @@ impl Decoder {
             decompressed,
             table,
         } = self;
+
         let body = packet::strip_label(payload, &envelope.label)?;
         let mut plain = if envelope.open_into(body, decrypted)? {
             &**decrypted
         } else {
             body
         };
+
         if let [tag::CRC, a, b, c, d, rest @ ..] = plain {
             if crc32fast::hash(rest) != u32::from_be_bytes([*a, *b, *c, *d]) {
                 return Err(WireError::WrongChecksum);
             }
             plain = rest;
         }
+
+        // The buffer is allocated only in clusters that compress. It cannot grow later, because
+        // messages borrow from it.
         if decompressed.is_empty() && may_contain_compressed(plain) {
             decompressed.resize(MAX_DECOMPRESSED_LEN, 0);
         }
-        let next = Some(plain).filter(|plain| !plain.is_empty());
+
         Ok(Messages {
             compounds: [Compound::default(); MAX_DEPTH],
             depth: 0,
-            next,
+            next: Some(plain),
             free_space: decompressed,
             table,
         })
@@ -93,7 +98,8 @@ impl<'d> Iterator for Messages<'d> {
         match self.advance() {
             Ok(message) => message.map(Ok),
             Err(error) => {
-                (self.depth, self.next) = (0, None);
+                self.depth = 0;
+                self.next = None;
                 Some(Err(error))
             }
         }
@@ -111,6 +117,7 @@ impl<'d> Messages<'d> {
                 Some((&tag::COMPOUND, body)) => self.enter(Compound::parse(body)?)?,
                 Some((&tag::COMPRESS, body)) => {
                     let content = self.decompress(body)?;
+                    // An empty compound, so that compression counts as a level of nesting.
                     self.enter(Compound::default())?;
                     self.next = Some(content);
                 }
@@ -121,10 +128,8 @@ impl<'d> Messages<'d> {
 
     /// The next part of the innermost compound that has one left.
     fn next_part(&mut self) -> Option<&'d [u8]> {
-        while let Some(compound) = self
-            .depth
-            .checked_sub(1)
-            .and_then(|top| self.compounds.get_mut(top))
+        while let Some(top) = self.depth.checked_sub(1)
+            && let Some(compound) = self.compounds.get_mut(top)
         {
             if let Some(part) = compound.next() {
                 return Some(part);
@@ -135,7 +140,8 @@ impl<'d> Messages<'d> {
     }
 
     fn enter(&mut self, compound: Compound<'d>) -> Result<(), WireError> {
-        *self.compounds.get_mut(self.depth).ok_or(WireError::Limit)? = compound;
+        let slot = self.compounds.get_mut(self.depth).ok_or(WireError::Limit)?;
+        *slot = compound;
         self.depth += 1;
         Ok(())
     }
@@ -143,11 +149,13 @@ impl<'d> Messages<'d> {
     fn decompress(&mut self, body: &'d [u8]) -> Result<&'d [u8], WireError> {
         let compressed = compressed_content(body)?;
         let len = lzw::decompressed_len(compressed, self.free_space.len(), self.table)?;
+
         let free_space = std::mem::take(&mut self.free_space);
         let (content, rest) = free_space
             .split_at_mut_checked(len)
             .ok_or(WireError::Limit)?;
         self.free_space = rest;
+
         lzw::decompress_into(compressed, content, self.table)?;
         Ok(content)
     }
@@ -165,17 +173,19 @@ impl<'d> Compound<'d> {
     /// The next part. A truncated last part is ignored.
     fn next(&mut self) -> Option<&'d [u8]> {
         let (len, lens) = self.lens.split_first_chunk::<2>()?;
-        let (part, bodies) = self
-            .bodies
-            .split_at_checked(usize::from(u16::from_be_bytes(*len)))?;
-        (self.lens, self.bodies) = (lens, bodies);
+        let len = usize::from(u16::from_be_bytes(*len));
+        let (part, bodies) = self.bodies.split_at_checked(len)?;
+
+        self.lens = lens;
+        self.bodies = bodies;
         Some(part)
     }
 }
 
 /// Parses a compress message without its type byte; the result is LZW.
 pub(crate) fn compressed_content(body: &[u8]) -> Result<&[u8], WireError> {
-    let (mut algorithm, mut content): (u64, &[u8]) = (0, &[]);
+    let mut algorithm = 0;
+    let mut content: &[u8] = &[];
     Reader(body).map(|key, r| {
         match key {
             b"Algo" => algorithm = r.uint()?,
@@ -184,6 +194,8 @@ pub(crate) fn compressed_content(body: &[u8]) -> Result<&[u8], WireError> {
         }
         Ok(true)
     })?;
+
+    // 0 is LZW, the only algorithm of memberlist.
     if algorithm == 0 {
         Ok(content)
     } else {

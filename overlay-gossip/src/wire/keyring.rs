@@ -50,11 +50,12 @@ impl Keyring {
         nonce: [u8; NONCE_LEN],
     ) -> Option<Vec<u8>> {
         let key = self.keys.first()?;
+        let mut body = plain.to_vec();
+        key.seal(nonce, aad, &mut body)?;
+
         let mut sealed = Vec::with_capacity(plain.len() + OVERHEAD);
         sealed.push(VERSION);
         sealed.extend_from_slice(&nonce);
-        let mut body = plain.to_vec();
-        key.seal(nonce, aad, &mut body)?;
         sealed.append(&mut body);
         Some(sealed)
     }
@@ -82,28 +83,22 @@ impl Keyring {
         if version > VERSION {
             return Err(WireError::Undecryptable);
         }
+
         for key in &self.keys {
+            // A failed attempt may leave the buffer changed.
             plain.clear();
             plain.extend_from_slice(body);
-            let Some(mut len) = key.open(*nonce, aad, plain) else {
+            let Some(len) = key.open(*nonce, aad, plain) else {
                 continue;
             };
-            if version == 0 {
-                let pad = usize::from(
-                    plain
-                        .get(..len)
-                        .and_then(<[u8]>::last)
-                        .copied()
-                        .unwrap_or(0),
-                );
-                if pad == 0 || pad > 16 || pad > len {
-                    return Err(WireError::Undecryptable);
-                }
-                len -= pad;
-            }
+
             plain.truncate(len);
+            if version == 0 {
+                remove_padding(plain)?;
+            }
             return Ok(());
         }
+
         Err(WireError::Undecryptable)
     }
 }
@@ -115,15 +110,14 @@ impl Cipher {
             #[cfg(feature = "aes192")]
             24 => {
                 use aes_gcm::KeyInit;
-                return Aes192Gcm::new_from_slice(key.as_bytes())
-                    .ok()
-                    .map(|key| Self::Aes192(Box::new(key)));
+                let cipher = Aes192Gcm::new_from_slice(key.as_bytes()).ok()?;
+                return Some(Self::Aes192(Box::new(cipher)));
             }
             _ => &AES_256_GCM,
         };
-        UnboundKey::new(algorithm, key.as_bytes())
-            .ok()
-            .map(|key| Self::Ring(Box::new(LessSafeKey::new(key))))
+
+        let unbound = UnboundKey::new(algorithm, key.as_bytes()).ok()?;
+        Some(Self::Ring(Box::new(LessSafeKey::new(unbound))))
     }
 
     /// Encrypts in place and appends the tag.
@@ -173,6 +167,17 @@ impl fmt::Debug for Keyring {
     }
 }
 
+/// Removes PKCS #7 padding: its last byte is its length, at most one AES block.
+fn remove_padding(plain: &mut Vec<u8>) -> Result<(), WireError> {
+    let padding = usize::from(plain.last().copied().unwrap_or(0));
+    if padding == 0 || padding > 16 || padding > plain.len() {
+        return Err(WireError::Undecryptable);
+    }
+
+    plain.truncate(plain.len() - padding);
+    Ok(())
+}
+
 /// Length that encryption adds: version, nonce and tag.
 pub(crate) const OVERHEAD: usize = 1 + NONCE_LEN + 16;
 
@@ -191,9 +196,11 @@ mod tests {
                      b16aedf5aa0de657ba637b391aafd255";
         let sealed = "3980ca0b3c00e841eb06fac4872a2757859e1ceaa6efd984628593b40ca1e19c7d773d00c144c525ac619d18c84a3f47\
                       18e2448b2fe324d9ccda2710acade256";
-        let (zero_key, zero_iv) = ("00".repeat(24), "00".repeat(12));
+        let zero_key = "00".repeat(24);
+        let zero_iv = "00".repeat(12);
         let zeros = "00".repeat(16);
         let aad = "feedfacedeadbeeffeedfacedeadbeefabaddad2";
+
         let cases = [
             (
                 &*zero_key,
@@ -228,11 +235,13 @@ mod tests {
                 "2519498e80f1478f37ba55bd6d27618c",
             ),
         ];
+
         for (key, iv, aad, plain, sealed, tag) in cases {
             let ring = Keyring::new(&[Key::new([9; 16]).unwrap(), Key::new(hex(key)).unwrap()]);
             let only = Keyring::new(&[Key::new(hex(key)).unwrap()]);
             let iv: [u8; NONCE_LEN] = hex(iv).try_into().unwrap();
             let expected = [vec![VERSION], iv.to_vec(), hex(sealed), hex(tag)].concat();
+
             assert_eq!(
                 only.seal_with(&hex(plain), &hex(aad), iv).unwrap(),
                 expected
@@ -242,6 +251,7 @@ mod tests {
                 ring.open(&expected, b"other"),
                 Err(WireError::Undecryptable)
             );
+
             let mut broken = expected;
             *broken.last_mut().unwrap() ^= 1;
             assert_eq!(ring.open(&broken, &hex(aad)), Err(WireError::Undecryptable));

@@ -53,25 +53,36 @@ pub(crate) fn decompress_into(
     let mut decoder = Decoder::new(compressed, table);
     let mut at = 0;
     while let Some(sequence) = decoder.next()? {
-        match sequence {
-            Sequence::Byte(byte) => *out.get_mut(at).ok_or(WireError::Limit)? = byte,
-            Sequence::Copy { start } => {
-                let (written, rest) = out.split_at_mut_checked(at).ok_or(WireError::Limit)?;
-                let target = rest
-                    .get_mut(..decoder.out_len - at)
-                    .ok_or(WireError::Limit)?;
-                let (target, overlap) = target.split_at_mut((at - start).min(target.len()));
-                let source = written
-                    .get(start..start + target.len())
-                    .ok_or(WireError::Malformed)?;
-                target.copy_from_slice(source);
-                // A sequence can overlap itself by one byte, which is equal to its first one.
-                if let (Some(last), Some(first)) = (overlap.first_mut(), target.first()) {
-                    *last = *first;
-                }
-            }
-        }
+        let target = out.get_mut(..decoder.out_len).ok_or(WireError::Limit)?;
+        write_sequence(sequence, target, at)?;
         at = decoder.out_len;
+    }
+    Ok(())
+}
+
+/// Fills `out` from `at` to its end.
+fn write_sequence(sequence: Sequence, out: &mut [u8], at: usize) -> Result<(), WireError> {
+    let (written, target) = out.split_at_mut_checked(at).ok_or(WireError::Limit)?;
+    let start = match sequence {
+        Sequence::Byte(byte) => {
+            let slot = target.first_mut().ok_or(WireError::Limit)?;
+            *slot = byte;
+            return Ok(());
+        }
+        Sequence::Copy { start } => start,
+    };
+
+    let (copy, overlap) = target.split_at_mut((at - start).min(target.len()));
+    let source = written
+        .get(start..start + copy.len())
+        .ok_or(WireError::Malformed)?;
+    copy.copy_from_slice(source);
+
+    // A sequence can overlap itself by one byte, which is equal to its first one.
+    if let Some(last) = overlap.first_mut()
+        && let Some(first) = copy.first()
+    {
+        *last = *first;
     }
     Ok(())
 }
@@ -130,7 +141,9 @@ impl<'a> Decoder<'a> {
             match code {
                 CLEAR => {
                     self.table.0.clear();
-                    (self.code_width, self.next_code, self.last) = (MIN_WIDTH, FIRST_CODE, None);
+                    self.code_width = MIN_WIDTH;
+                    self.next_code = FIRST_CODE;
+                    self.last = None;
                 }
                 END => return Ok(None),
                 _ => return self.sequence(code).map(Some),
@@ -141,26 +154,25 @@ impl<'a> Decoder<'a> {
     fn sequence(&mut self, code: usize) -> Result<Sequence, WireError> {
         // The new code stands for the last sequence and the first byte of this one, which follows
         // it in the output.
-        let new = self.last.map(|last| Span {
-            len: last.len + 1,
-            ..last
-        });
+        if let Some(last) = self.last
+            && self.next_code < MAX_CODES
+        {
+            self.table.0.push(Span {
+                start: last.start,
+                len: last.len + 1,
+            });
+            self.next_code += 1;
+        }
+
+        // The code may be the one that was just added.
         let (sequence, len) = if let Ok(byte) = u8::try_from(code) {
             (Sequence::Byte(byte), 1)
         } else {
-            let known = code
-                .checked_sub(FIRST_CODE)
-                .and_then(|i| self.table.0.get(i).copied());
-            let is_new = code == self.next_code && self.next_code < MAX_CODES;
-            let Span { start, len } = known
-                .or(new.filter(|_| is_new))
-                .ok_or(WireError::Malformed)?;
+            let index = code.checked_sub(FIRST_CODE).ok_or(WireError::Malformed)?;
+            let Span { start, len } = *self.table.0.get(index).ok_or(WireError::Malformed)?;
             (Sequence::Copy { start }, len)
         };
-        if let Some(new) = new.filter(|_| self.next_code < MAX_CODES) {
-            self.table.0.push(new);
-            self.next_code += 1;
-        }
+
         self.last = Some(Span {
             start: self.out_len,
             len,
@@ -179,6 +191,7 @@ impl<'a> Decoder<'a> {
             self.bits |= u32::from(byte) << self.bit_count;
             self.bit_count += 8;
         }
+
         let code = self.bits & ((1 << self.code_width) - 1);
         self.bits >>= self.code_width;
         self.bit_count -= self.code_width;
@@ -200,27 +213,30 @@ mod tests {
     use super::*;
 
     proptest! {
-        #![proptest_config(ProptestConfig::with_cases(64))]
+            #![proptest_config(ProptestConfig::with_cases(64))]
 
-        #[test]
-        fn decompression_inverts_compression(plain in proptest::collection::vec(0u8..4, 0..6_000), wide: Vec<u8>) {
-            for plain in [plain, wide] {
-                let compressed = compress(&plain).unwrap();
-                let mut table = Table::default();
-                prop_assert_eq!(decompress(&compressed, plain.len(), &mut table).unwrap(), &*plain);
-                prop_assert!(plain.is_empty() || decompress(&compressed, plain.len() - 1, &mut table).is_err());
+            #[test]
+            fn decompression_inverts_compression(plain in proptest::collection::vec(0u8..4, 0..6_000), wide: Vec<u8>) {
+                for plain in [plain, wide] {
+                    let compressed = compress(&plain).unwrap();
+                    let mut table = Table::default();
+                    prop_assert_eq!(decompress(&compressed, plain.len(), &mut table).unwrap(), &*plain);
+                    prop_assert!(plain.is_empty() || decompress(&compressed, plain.len() - 1, &mut table).is_err());
+                }
+            }
+
+            #[test]
+    fn changed_input_is_decoded_as_by_weezl(plain in proptest::collection::vec(0u8..4, 0..200), at: prop::sample::Index, bit in 0..8) {
+                // Random bytes are almost never valid, so valid input is changed in one bit.
+                let mut input = compress(&plain).unwrap();
+                *at.get_mut(&mut input) ^= 1 << bit;
+
+                let decompressed = decompress(&input, 1 << 20, &mut Table::default());
+                let expected = weezl::decode::Decoder::new(BitOrder::Lsb, 8).decode(&input);
+                prop_assume!(decompressed.is_ok() && expected.is_ok());
+                prop_assert_eq!(decompressed.unwrap(), expected.unwrap());
             }
         }
-
-        #[test]
-        fn random_input_is_decoded_as_by_weezl(input in proptest::collection::vec(any::<u8>(), 0..200)) {
-            let mut reference = weezl::decode::Decoder::new(BitOrder::Lsb, 8);
-            let decompressed = decompress(&input, 1 << 20, &mut Table::default());
-            if let (Ok(decompressed), Ok(expected)) = (decompressed, reference.decode(&input)) {
-                prop_assert_eq!(decompressed, expected);
-            }
-        }
-    }
 
     #[test]
     fn sequences_that_overlap_themselves_are_decompressed() {

@@ -18,22 +18,18 @@ impl Writer<'_> {
     }
 
     pub(crate) fn raw(&mut self, bytes: &[u8]) {
-        match (
-            u8::try_from(bytes.len()),
-            u16::try_from(bytes.len()),
-            u32::try_from(bytes.len()),
-        ) {
-            (Ok(len @ 0..=31), _, _) => self.0.push(0xa0 | len),
-            (_, Ok(len), _) => {
-                self.0.push(0xda);
-                self.0.extend_from_slice(&len.to_be_bytes());
-            }
-            (_, _, len) => {
-                self.0.push(0xdb);
-                self.0
-                    .extend_from_slice(&len.unwrap_or(u32::MAX).to_be_bytes());
-            }
+        // The old specification has no format with a length of 8 bits.
+        if let Ok(len @ 0..=31) = u8::try_from(bytes.len()) {
+            self.0.push(0xa0 | len);
+        } else if let Ok(len) = u16::try_from(bytes.len()) {
+            self.0.push(0xda);
+            self.0.extend_from_slice(&len.to_be_bytes());
+        } else {
+            let len = u32::try_from(bytes.len()).unwrap_or(u32::MAX);
+            self.0.push(0xdb);
+            self.0.extend_from_slice(&len.to_be_bytes());
         }
+
         self.0.extend_from_slice(bytes);
     }
 
@@ -97,6 +93,8 @@ pub enum Token<'a> {
 
 /// Reads values from the start of a buffer.
 ///
+/// Each method returns [`WireError::Truncated`] if the buffer ends within the value.
+///
 /// ```
 /// use overlay_gossip::wire::{Reader, Token};
 ///
@@ -112,15 +110,13 @@ pub struct Reader<'a>(
     pub &'a [u8],
 );
 
-/// Rejects negative integers.
-#[inline]
-fn unsigned(value: i64) -> Result<u64, WireError> {
-    u64::try_from(value).map_err(|_| WireError::Malformed)
-}
-
 impl<'a> Reader<'a> {
     /// Reads a map. `field` gets each key; it reads the value and returns `true`, or returns
     /// `false` to skip the value.
+    ///
+    /// # Errors
+    ///
+    /// [`WireError::Malformed`] when the value is no map or a key is no text; the errors of `field`.
     #[inline]
     pub fn map(
         &mut self,
@@ -132,6 +128,7 @@ impl<'a> Reader<'a> {
             0xdf => u32::from_be_bytes(self.take_array()?),
             _ => return Err(WireError::Malformed),
         };
+
         for _ in 0..len {
             let key = self.raw()?;
             if !field(key, self)? {
@@ -142,12 +139,20 @@ impl<'a> Reader<'a> {
     }
 
     /// Text or bytes.
+    ///
+    /// # Errors
+    ///
+    /// [`WireError::Malformed`] when the value has another type.
     #[inline]
     pub fn raw(&mut self) -> Result<&'a [u8], WireError> {
         self.optional()?.ok_or(WireError::Malformed)
     }
 
     /// Text or bytes, or nil.
+    ///
+    /// # Errors
+    ///
+    /// [`WireError::Malformed`] when the value has another type.
     #[inline]
     pub fn optional(&mut self) -> Result<Option<&'a [u8]>, WireError> {
         let len = match self.byte()? {
@@ -158,16 +163,25 @@ impl<'a> Reader<'a> {
             0xdb | 0xc6 => u32::from_be_bytes(self.take_array()?),
             _ => return Err(WireError::Malformed),
         };
+
         self.take(len).map(Some)
     }
 
     /// Text.
+    ///
+    /// # Errors
+    ///
+    /// [`WireError::Malformed`] when the value has another type or is not UTF-8.
     #[inline]
     pub fn text(&mut self) -> Result<&'a str, WireError> {
         std::str::from_utf8(self.raw()?).map_err(|_| WireError::Malformed)
     }
 
     /// An integer in any format that is not negative.
+    ///
+    /// # Errors
+    ///
+    /// [`WireError::Malformed`] when the value has another type or is negative.
     #[inline]
     pub fn uint(&mut self) -> Result<u64, WireError> {
         match self.byte()? {
@@ -185,18 +199,30 @@ impl<'a> Reader<'a> {
     }
 
     /// An integer of at most 32 bits.
+    ///
+    /// # Errors
+    ///
+    /// [`WireError::Malformed`] when the value has another type or is out of range.
     #[inline]
     pub fn u32(&mut self) -> Result<u32, WireError> {
         u32::try_from(self.uint()?).map_err(|_| WireError::Malformed)
     }
 
     /// An integer of at most 16 bits.
+    ///
+    /// # Errors
+    ///
+    /// [`WireError::Malformed`] when the value has another type or is out of range.
     #[inline]
     pub fn u16(&mut self) -> Result<u16, WireError> {
         u16::try_from(self.uint()?).map_err(|_| WireError::Malformed)
     }
 
     /// A boolean.
+    ///
+    /// # Errors
+    ///
+    /// [`WireError::Malformed`] when the value has another type.
     #[inline]
     pub fn bool(&mut self) -> Result<bool, WireError> {
         match self.byte()? {
@@ -207,28 +233,45 @@ impl<'a> Reader<'a> {
     }
 
     /// The length of an array whose values follow; 0 for nil.
+    ///
+    /// # Errors
+    ///
+    /// [`WireError::Malformed`] when the value has another type.
     pub fn array(&mut self) -> Result<u64, WireError> {
-        let token = self.token()?;
-        if let Token::Array(len) = token {
-            return Ok(len);
-        }
-        if token == Token::Nil {
-            Ok(0)
-        } else {
-            Err(WireError::Malformed)
+        match self.token()? {
+            Token::Array(len) => Ok(len),
+            Token::Nil => Ok(0),
+            Token::Bool(_)
+            | Token::Uint(_)
+            | Token::Int(_)
+            | Token::Float(_)
+            | Token::Raw(_)
+            | Token::Map(_)
+            | Token::Ext(..) => Err(WireError::Malformed),
         }
     }
 
     /// Skips one value. Needs no recursion, and time in proportion to the length.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`token`](Self::token).
     pub fn skip(&mut self) -> Result<(), WireError> {
         self.skip_values(&mut 1)
     }
 
-    /// Skips this number of values. After an error, `values` are left from the present position on.
+    /// Skips this number of values.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`token`](Self::token). The reader is then before the token that failed, and
+    /// `values` is the number of values that are left, so the caller can continue with more bytes.
     pub fn skip_values(&mut self, values: &mut u64) -> Result<(), WireError> {
         while *values > 0 {
-            let before = self.0;
-            let token = self.token().inspect_err(|_| self.0 = before)?;
+            let mut ahead = self.clone();
+            let token = ahead.token()?;
+            *self = ahead;
+
             let more = match token {
                 Token::Array(len) => len,
                 Token::Map(len) => len.saturating_mul(2),
@@ -246,6 +289,10 @@ impl<'a> Reader<'a> {
     }
 
     /// The next value or header.
+    ///
+    /// # Errors
+    ///
+    /// [`WireError::Malformed`] for the byte `0xc1`, which MessagePack does not use.
     pub fn token(&mut self) -> Result<Token<'a>, WireError> {
         Ok(match self.byte()? {
             tag @ 0..=0x7f => Token::Uint(tag.into()),
@@ -297,11 +344,11 @@ impl<'a> Reader<'a> {
 
     /// Bytes whose length precedes them in `N` bytes.
     fn prefixed<const N: usize>(&mut self) -> Result<&'a [u8], WireError> {
-        let len: [u8; N] = self.take_array()?;
-        self.take(
-            len.iter()
-                .fold(0, |len, byte| (len << 8) | u32::from(*byte)),
-        )
+        let prefix: [u8; N] = self.take_array()?;
+        let len = prefix
+            .iter()
+            .fold(0, |len, byte| (len << 8) | u32::from(*byte));
+        self.take(len)
     }
 
     #[inline]
@@ -328,4 +375,10 @@ impl<'a> Reader<'a> {
         self.0 = rest;
         Ok(*taken)
     }
+}
+
+/// Rejects negative integers.
+#[inline]
+fn unsigned(value: i64) -> Result<u64, WireError> {
+    u64::try_from(value).map_err(|_| WireError::Malformed)
 }

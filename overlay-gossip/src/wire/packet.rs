@@ -28,7 +28,7 @@ impl Default for Envelope {
 
 impl Envelope {
     /// Encrypts with the first key and decrypts with all of them; without keys, everything is plain
-    /// text. An empty label means none; longer ones than 255 bytes are truncated.
+    /// text. An empty label means none; labels of more than 255 bytes are truncated.
     #[must_use]
     pub fn new(keys: &[Key], label: &str) -> Self {
         let mut label = label.as_bytes().to_vec();
@@ -67,29 +67,40 @@ impl Envelope {
 
     /// Wraps a message for a datagram. `checksum`: the receiver supports checksums.
     pub(crate) fn wrap(&self, message: &[u8], checksum: bool, rng: &mut impl RngCore) -> Bytes {
-        let compressed = self.compress.then(|| compress_message(message)).flatten();
-        let message = compressed
-            .as_deref()
-            .filter(|c| c.len() < message.len())
-            .unwrap_or(message);
+        let compressed = self.compressed(message);
+        let message = match &compressed {
+            Some(compressed) if compressed.len() < message.len() => compressed,
+            _ => message,
+        };
+
         let mut body = Vec::with_capacity(message.len() + CHECKSUM_LEN);
         if checksum {
             body.push(tag::CRC);
             body.extend_from_slice(&crc32fast::hash(message).to_be_bytes());
         }
         body.extend_from_slice(message);
-        let sealed = if self.encrypts() {
-            self.keyring.seal(&body, &self.label, rng)
-        } else {
-            None
-        };
-        let body = sealed.unwrap_or(body);
+
+        if self.encrypts()
+            && let Some(sealed) = self.keyring.seal(&body, &self.label, rng)
+        {
+            body = sealed;
+        }
+
         if self.label.is_empty() {
             return body.into();
         }
         let mut labelled = label_header(&self.label);
         labelled.extend_from_slice(&body);
         labelled.into()
+    }
+
+    /// The message in a compress message; `None` if compression is off.
+    pub(super) fn compressed(&self, message: &[u8]) -> Option<Vec<u8>> {
+        if self.compress {
+            compress_message(message)
+        } else {
+            None
+        }
     }
 
     /// Decrypts a body. `header` is the authenticated clear text before it: the label; in streams,
@@ -112,6 +123,7 @@ impl Envelope {
         if self.keyring.is_empty() {
             return Ok(false);
         }
+
         match self.keyring.open_into(body, &self.label, decrypted) {
             Ok(()) => Ok(true),
             Err(_) if !self.verify_incoming => Ok(false),
@@ -126,6 +138,8 @@ pub fn compound(messages: &[Bytes]) -> Bytes {
     if let [message] = messages {
         return message.clone();
     }
+
+    // Type, number of parts, the length of each part, the parts.
     let mut out = vec![tag::COMPOUND, 0];
     let mut bodies = Vec::new();
     let mut count = 0u8;
@@ -140,11 +154,20 @@ pub fn compound(messages: &[Bytes]) -> Bytes {
         out.extend_from_slice(&len.to_be_bytes());
         bodies.extend_from_slice(message);
     }
+
     if let Some(slot) = out.get_mut(1) {
         *slot = count;
     }
     out.append(&mut bodies);
     out.into()
+}
+
+/// The length that messages take as parts of a compound message.
+pub(crate) fn parts_len(messages: &[Bytes]) -> usize {
+    messages
+        .iter()
+        .map(|message| message.len() + COMPOUND_OVERHEAD)
+        .sum()
 }
 
 /// The message in a compress message.
@@ -176,6 +199,7 @@ pub(super) fn strip_label<'a>(payload: &'a [u8], expected: &[u8]) -> Result<&'a 
             .ok_or(WireError::Truncated)?,
         _ => (&[], payload),
     };
+
     if label == expected {
         Ok(body)
     } else {

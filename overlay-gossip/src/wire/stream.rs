@@ -5,7 +5,7 @@ use rand::RngCore;
 
 use super::message::Message;
 use super::packet::{self, Envelope};
-use super::{Reader, WireError, Writer, decoder, keyring, lzw, tag};
+use super::{Reader, WireError, Writer, decoder, decompress, keyring, tag};
 use crate::{MemberState, ProtocolVersions};
 
 /// Finds the end of a message in a TCP stream. Needs no keys. Create one for each stream and
@@ -79,18 +79,22 @@ impl FrameScanner {
                     }
                     self.next = Part::Header;
                 }
-                Part::Header => match self.scan_header(rest) {
-                    Err(WireError::Truncated) if rest.len() > MAX_HEADER_LEN => {
+                Part::Header => {
+                    let result = self.scan_header(rest);
+                    // A header is scanned again with each call, so its length must be limited.
+                    if result == Err(WireError::Truncated) && rest.len() > MAX_HEADER_LEN {
                         return Err(WireError::Limit);
                     }
-                    scanned => scanned?,
-                },
+                    result?;
+                }
                 Part::Values { mut left, user_len } => {
+                    // The progress is stored before an error is returned: the next call continues there.
                     let mut reader = Reader(rest);
                     let skipped = reader.skip_values(&mut left);
                     self.scanned += rest.len() - reader.0.len();
                     self.next = Part::Values { left, user_len };
                     skipped?;
+
                     self.next = Part::End(self.scanned + user_len);
                 }
                 Part::End(end) if end > self.max_len => return Err(WireError::Limit),
@@ -104,11 +108,13 @@ impl FrameScanner {
         let (&tag, body) = rest.split_first().ok_or(WireError::Truncated)?;
         let mut reader = Reader(body);
         let received_len = self.scanned + rest.len();
+
         self.next = match tag {
             tag::ENCRYPT => {
-                let len = body.first_chunk::<4>().ok_or(WireError::Truncated)?;
+                // The type and four bytes of length precede the encrypted message.
+                let prefix = body.first_chunk::<4>().ok_or(WireError::Truncated)?;
                 let len =
-                    usize::try_from(u32::from_be_bytes(*len)).map_err(|_| WireError::Limit)?;
+                    usize::try_from(u32::from_be_bytes(*prefix)).map_err(|_| WireError::Limit)?;
                 Part::End(self.scanned.saturating_add(5).saturating_add(len))
             }
             tag::PUSH_PULL => {
@@ -185,16 +191,14 @@ impl Envelope {
         is_request: bool,
         rng: &mut impl RngCore,
     ) -> Bytes {
-        let compressed = self
-            .compress
-            .then(|| packet::compress_message(message))
-            .flatten();
+        let compressed = self.compressed(message);
         let message = compressed.as_deref().unwrap_or(message);
         let mut out = if is_request {
             packet::label_header(&self.label)
         } else {
             Vec::new()
         };
+
         if self.encrypts() {
             let len = u32::try_from(message.len() + keyring::OVERHEAD).unwrap_or(u32::MAX);
             let mut header = vec![tag::ENCRYPT];
@@ -206,6 +210,7 @@ impl Envelope {
                 return out.into();
             }
         }
+
         out.extend_from_slice(message);
         out.into()
     }
@@ -226,6 +231,7 @@ impl Envelope {
         } else {
             bytes
         };
+
         let mut plain = match body {
             [tag::ENCRYPT, a, b, c, d, sealed @ ..] => {
                 if self.keyring.is_empty() {
@@ -240,13 +246,11 @@ impl Envelope {
             }
             _ => body.to_vec(),
         };
+
         if let Some((&tag::COMPRESS, body)) = plain.split_first() {
-            plain = lzw::decompress(
-                decoder::compressed_content(body)?,
-                max_len,
-                &mut lzw::Table::default(),
-            )?;
+            plain = decompress(decoder::compressed_content(body)?, max_len)?;
         }
+
         Ok(plain)
     }
 }
@@ -264,11 +268,8 @@ impl<'a> StreamMessage<'a> {
             tag::PUSH_PULL => PushPull::parse(&mut reader, max_nodes).map(Self::PushPull),
             tag::USER => {
                 let len = user_header(&mut reader)?;
-                reader
-                    .0
-                    .get(..len)
-                    .map(Self::User)
-                    .ok_or(WireError::Truncated)
+                let body = reader.0.get(..len).ok_or(WireError::Truncated)?;
+                Ok(Self::User(body))
             }
             tag::PING | tag::ACK | tag::ERROR => Message::parse(plain).map(Self::Message),
             other => Err(WireError::UnknownType(other)),
@@ -283,10 +284,13 @@ impl<'a> PushPull<'a> {
         if count > max_nodes {
             return Err(WireError::Limit);
         }
+
+        // The count is untrusted: no memory is reserved for it.
         let mut nodes = Vec::new();
         for _ in 0..count {
             nodes.push(NodeState::parse(r)?);
         }
+
         let user = r.0.get(..header.user_len).ok_or(WireError::Truncated)?;
         Ok(Self {
             join: header.join,
@@ -306,6 +310,7 @@ impl<'a> PushPull<'a> {
             .uint(u64::try_from(self.nodes.len()).unwrap_or(u64::MAX));
         w.key("UserStateLen")
             .uint(u64::try_from(self.user.len()).unwrap_or(u64::MAX));
+
         for node in &self.nodes {
             node.emit(&mut w);
         }
@@ -325,6 +330,7 @@ impl<'a> NodeState<'a> {
             state: MemberState::Dead,
             versions: None,
         };
+
         r.map(|key, r| {
             match key {
                 b"Name" => node.name = r.text()?,
@@ -340,6 +346,7 @@ impl<'a> NodeState<'a> {
             }
             Ok(true)
         })?;
+
         // Limits the memory for short invalid entries.
         if node.name.is_empty() || node.addr.is_empty() {
             return Err(WireError::Malformed);
@@ -384,6 +391,7 @@ impl Header {
             nodes: 0,
             user_len: 0,
         };
+
         r.map(|key, r| {
             match key {
                 b"Join" => header.join = r.bool()?,

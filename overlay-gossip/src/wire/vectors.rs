@@ -23,27 +23,32 @@ fn plain_datagrams_are_encoded_to_the_same_bytes() {
         if !name.starts_with("plain-") || vector.is_stream() {
             continue;
         }
+
         let (crc, body) = match &**payload {
             [tag::CRC, _, _, _, _, rest @ ..] => (true, rest),
             all => (false, all),
         };
+
         let mut decoder = Decoder::default();
         let envelope = Envelope::default();
         let messages = decoder.datagram(&envelope, payload).unwrap();
         let leaves: Vec<Bytes> = messages
             .map(|m| Bytes::copy_from_slice(m.unwrap()))
             .collect();
+
         let written: Vec<Bytes> = leaves
             .iter()
             .map(|leaf| Message::parse(leaf).unwrap().to_vec().into())
             .collect();
         assert_eq!(written, leaves, "{name}");
+
         let message = packet::compound(&written);
         assert_eq!(&*message, body, "{name}");
         let mut rng = rand::rngs::StdRng::seed_from_u64(0);
         assert_eq!(&*envelope.wrap(&message, crc, &mut rng), payload, "{name}");
         seen += 1;
     }
+
     assert_eq!(seen, 16);
 }
 
@@ -54,12 +59,14 @@ fn plain_streams_are_encoded_to_the_same_bytes() {
         if !vector.is_stream() || vector.key().is_some() {
             continue;
         }
+
         let mut envelope = Envelope::new(&[], vector.label());
         let plain = envelope.unwrap_stream(payload, true, 1 << 20).unwrap();
         let StreamMessage::PushPull(state) = StreamMessage::parse(&plain, 100).unwrap() else {
             panic!("{name}")
         };
         assert_eq!(state.to_vec(), plain, "{name}");
+
         envelope.compress = name.starts_with("comp");
         let mut rng = rand::rngs::StdRng::seed_from_u64(0);
         assert_eq!(
@@ -77,6 +84,7 @@ fn encrypted_datagrams_are_encrypted_to_the_same_bytes() {
         if !name.starts_with("enc-") || vector.is_stream() {
             continue;
         }
+
         let ring = Keyring::new(&[Key::new(vector.key().unwrap()).unwrap()]);
         let plain = ring.open(payload, &[]).unwrap();
         let nonce = <[u8; 12]>::try_from(&payload[1..13]).unwrap();
@@ -94,6 +102,7 @@ fn compressed_messages_are_compressed_to_the_same_bytes() {
         if !name.starts_with("comp-0") {
             continue;
         }
+
         let body = payload
             .strip_prefix(&[tag::CRC])
             .map_or(&*payload, |rest| &rest[4..]);

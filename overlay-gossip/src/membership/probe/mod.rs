@@ -77,13 +77,9 @@ impl Probes {
 
     /// `has_members`: there is a member to probe.
     pub(super) fn poll_timeout(&self, has_members: bool) -> Option<Instant> {
-        let next = has_members.then_some(self.next);
-        self.timeouts
-            .first()
-            .map(|(at, _)| *at)
-            .into_iter()
-            .chain(next)
-            .min()
+        let next_probe = has_members.then_some(self.next);
+        let next_timeout = self.timeouts.first().map(|(at, _)| *at);
+        [next_probe, next_timeout].into_iter().flatten().min()
     }
 
     /// Adds a ping and returns its sequence number.
@@ -112,10 +108,9 @@ impl Probes {
 impl Membership {
     /// Handles timeouts of pings and starts the next probe.
     pub(super) fn run_probes(&mut self, now: Instant) {
-        while let Some((at, seq)) = self.probes.timeouts.first().copied() {
-            if at > now {
-                break;
-            }
+        while let Some(&(at, seq)) = self.probes.timeouts.first()
+            && at <= now
+        {
             let Some(ping) = self.probes.remove(seq) else {
                 continue;
             };
@@ -126,6 +121,7 @@ impl Membership {
                 self.on_ping_timeout(now, seq, ping);
             }
         }
+
         if now < self.probes.next {
             return;
         }
@@ -142,7 +138,7 @@ impl Membership {
         now.saturating_duration_since(due) > self.config.probe_interval.max(MIN_PAUSE)
     }
 
-    /// Pings a suspect that another member reported, with a probability that leads to
+    /// Pings a suspect that another member reported, with a probability that results in
     /// [`Config::suspicion_verifiers`] pings in the cluster.
     ///
     /// [`Config::suspicion_verifiers`]: crate::Config::suspicion_verifiers
@@ -152,19 +148,22 @@ impl Membership {
         name: &NodeName,
         connection_refused: bool,
     ) {
-        let verifiers = match self.members.up_with_extensions() {
+        // Only members with extensions verify, so the pings are shared among them.
+        let candidates = match self.members.up_with_extensions() {
             0 => self.members.up(),
             count => count,
         };
-        let verifiers = u32::try_from(verifiers).unwrap_or(u32::MAX).max(1);
-        if self.rng.random_range(0..verifiers) < self.config.suspicion_verifiers {
-            let timeout = if connection_refused {
-                MIN_PROBE_TIMEOUT
-            } else {
-                self.config.probe_timeout / 4
-            };
-            self.probe_out_of_turn(now, name, timeout);
+        let candidates = u32::try_from(candidates).unwrap_or(u32::MAX).max(1);
+        if self.rng.random_range(0..candidates) >= self.config.suspicion_verifiers {
+            return;
         }
+
+        let timeout = if connection_refused {
+            MIN_PROBE_TIMEOUT
+        } else {
+            self.config.probe_timeout / 4
+        };
+        self.probe_out_of_turn(now, name, timeout);
     }
 
     /// Pings a member unless that is under way; `timeout`: time until TCP is tried, too.
@@ -185,6 +184,7 @@ impl Membership {
             return;
         };
         let member = Arc::clone(&entry.member);
+
         let interval = self.config.probe_interval;
         let total = if scheduled {
             interval
@@ -201,17 +201,14 @@ impl Membership {
                 deadline,
             },
         });
+
         let mut messages = vec![self.ping_message(seq, target)];
         if member.state == MemberState::Suspect {
-            let local_name = self.config.name.clone();
-            let (incarnation, node, from) =
-                (member.incarnation, target.as_str(), local_name.as_str());
-            let report = FailureReport {
-                incarnation,
-                node,
-                from,
-                ..FailureReport::default()
-            };
+            let report = FailureReport::new(
+                member.incarnation,
+                target.as_str(),
+                self.config.name.as_str(),
+            );
             messages.push(Message::Suspect(report).to_vec().into());
         }
         self.transmit_with_gossip(member.addr, messages);
@@ -219,10 +216,7 @@ impl Membership {
 
     fn ping_message(&self, seq: u32, target: &NodeName) -> Bytes {
         let ip = IpBytes::new(self.config.advertise.ip());
-        let has_extensions = self
-            .members
-            .get(target.as_str())
-            .is_some_and(|entry| entry.member.versions.has_extensions());
+        let has_extensions = self.members.has_extensions(target.as_str());
         let ping = if has_extensions && self.config.anti_entropy {
             // Members with extensions identify the sender by the source address of the datagram.
             let digest = Some(self.members.digest());
@@ -237,6 +231,7 @@ impl Membership {
                 self.source(&ip, self.config.name.as_str()),
             )
         };
+
         Message::Ping(ping).to_vec().into()
     }
 
@@ -252,7 +247,12 @@ impl Membership {
             } => {
                 self.transmit_with_gossip(to, vec![Message::Nack { seq }.to_vec().into()]);
             }
-            Stage::Direct { .. } => self.ping_indirectly(now, seq, ping),
+            Stage::Direct {
+                scheduled,
+                deadline,
+            } => {
+                self.ping_indirectly(now, seq, ping, scheduled, deadline);
+            }
             Stage::Indirect {
                 scheduled,
                 expected_nacks,
@@ -266,6 +266,7 @@ impl Membership {
                     node = %self.config.name, peer = %ping.target, after = ?(now - ping.started),
                     expected_nacks, nacks, tried_tcp, "no reply to pings"
                 );
+
                 if scheduled {
                     // Missing nacks mean that the fault may be on this side.
                     let missing = if expected_nacks == 0 {
@@ -275,6 +276,7 @@ impl Membership {
                     };
                     self.health.degrade(missing);
                 }
+
                 if !self.is_isolated_since(now, ping.started) {
                     self.suspect(now, &ping.target, SuspicionReason::NoReply { tried_tcp });
                 }
@@ -283,75 +285,77 @@ impl Membership {
     }
 
     /// Asks other members to ping the target, and pings it over TCP.
-    fn ping_indirectly(&mut self, now: Instant, seq: u32, ping: PendingPing) {
-        let PendingPing {
-            target,
-            started,
-            stage:
-                Stage::Direct {
-                    scheduled,
-                    deadline,
-                },
-            ..
-        } = ping
-        else {
+    fn ping_indirectly(
+        &mut self,
+        now: Instant,
+        seq: u32,
+        mut ping: PendingPing,
+        scheduled: bool,
+        deadline: Instant,
+    ) {
+        let Some(member) = self.members.member(ping.target.as_str()).cloned() else {
             return;
         };
-        let Some(entry) = self.members.get(target.as_str()) else {
-            return;
-        };
-        if !entry.member.state.is_up() {
+        if !member.state.is_up() {
             return;
         }
-        let member = Arc::clone(&entry.member);
-        let helpers = if scheduled {
+
+        // Several members verify a suspicion at once, so these pings need no helpers.
+        let helper_count = if scheduled {
             self.config.indirect_checks
         } else {
             0
         };
-        let helpers = self.members.random(&mut self.rng, helpers, |entry| {
-            entry.member.state == MemberState::Alive && entry.member.name != target
-        });
-        let (local_ip, target_ip) = (
-            IpBytes::new(self.config.advertise.ip()),
-            IpBytes::new(member.addr.ip()),
-        );
-        let local_name = self.config.name.clone();
-        let mut expected_nacks = 0;
-        for helper in &helpers {
-            let Some(entry) = self.members.get(helper.as_str()) else {
-                continue;
-            };
-            let (to, nack) = (entry.member.addr, entry.member.versions.protocol_max >= 4);
-            expected_nacks += u32::from(nack);
-            let message = Message::IndirectPing(IndirectPing {
-                seq,
-                target: target_ip.as_slice(),
-                port: member.addr.port(),
-                node: target.as_str(),
-                nack,
-                source: self.source(&local_ip, local_name.as_str()),
-            });
-            self.transmit_with_gossip(to, vec![message.to_vec().into()]);
-        }
+        let expected_nacks = self.ask_helpers(&member, seq, helper_count);
+
+        // memberlist answers pings over TCP from protocol 3 on.
         let timeout = deadline.saturating_duration_since(now);
-        let tcp_dial = (self.config.tcp_ping && member.versions.protocol_max >= 3)
-            .then(|| self.ping_over_tcp(&member, seq, timeout.max(MIN_PROBE_TIMEOUT)));
-        let stage = Stage::Indirect {
+        let mut tcp_dial = None;
+        if self.config.tcp_ping && member.versions.protocol_max >= 3 {
+            tcp_dial = Some(self.ping_over_tcp(&member, seq, timeout.max(MIN_PROBE_TIMEOUT)));
+        }
+
+        ping.timeout_at = now + timeout;
+        ping.stage = Stage::Indirect {
             scheduled,
             expected_nacks,
             nacks: 0,
             tcp_dial,
         };
-        self.probes.insert(
-            seq,
-            PendingPing {
-                target,
-                started,
-                timeout_at: now + timeout,
-                stage,
-            },
-        );
+        self.probes.insert(seq, ping);
+    }
+
+    /// Asks random members to ping the target. Returns how many of them send a nack if that fails.
+    fn ask_helpers(&mut self, target: &Member, seq: u32, count: usize) -> u32 {
+        let helpers = self.members.random(&mut self.rng, count, |entry| {
+            entry.member.state == MemberState::Alive && entry.member.name != target.name
+        });
+        let local_name = self.config.name.clone();
+        let local_ip = IpBytes::new(self.config.advertise.ip());
+        let target_ip = IpBytes::new(target.addr.ip());
+
+        let mut expected_nacks = 0;
+        for name in &helpers {
+            let Some(helper) = self.members.member(name.as_str()) else {
+                continue;
+            };
+
+            // memberlist sends nacks from protocol 4 on.
+            let nack = helper.versions.protocol_max >= 4;
+            expected_nacks += u32::from(nack);
+
+            let message = Message::IndirectPing(IndirectPing {
+                seq,
+                target: target_ip.as_slice(),
+                port: target.addr.port(),
+                node: target.name.as_str(),
+                nack,
+                source: self.source(&local_ip, local_name.as_str()),
+            });
+            self.transmit_with_gossip(helper.addr, vec![message.to_vec().into()]);
+        }
+
+        expected_nacks
     }
 
     fn ping_over_tcp(&mut self, member: &Member, seq: u32, timeout: Duration) -> DialId {

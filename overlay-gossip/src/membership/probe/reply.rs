@@ -4,7 +4,6 @@ use std::net::SocketAddr;
 use std::time::Instant;
 
 use super::{MAX_PENDING, PendingPing, Stage};
-use crate::member_list::Entry;
 use crate::membership::Membership;
 use crate::membership::verdict::SuspicionReason;
 use crate::wire::message::{Ack, IndirectPing, Message, Ping, Source, ip_from_bytes};
@@ -21,6 +20,7 @@ impl Membership {
             self.stats.ignored += 1;
             return;
         }
+
         let sender = match ping.source.node {
             "" => self.members.by_addr(from).cloned(),
             name => self
@@ -28,6 +28,8 @@ impl Membership {
                 .get(name)
                 .map(|entry| entry.member.name.clone()),
         };
+
+        // A ping with buckets is a comparison of member lists, not a probe.
         if let Some(buckets) = ping.buckets {
             match sender {
                 Some(name) if self.members.by_addr(from) == Some(&name) => {
@@ -38,20 +40,18 @@ impl Membership {
             }
             return;
         }
+
         // An ack without a digest means that the digests are equal.
-        let digest = ping
-            .digest
-            .map(|_| self.members.digest())
-            .filter(|digest| ping.digest != Some(*digest));
+        let own_digest = self.members.digest();
+        let digests_differ = ping.digest.is_some_and(|digest| digest != own_digest);
         let ack = Message::Ack(Ack {
-            digest,
+            digest: digests_differ.then_some(own_digest),
             omit_payload: ping.digest.is_some(),
             ..Ack::new(ping.seq)
         });
-        self.transmit_with_gossip(
-            self.reply_addr(from, &ping.source),
-            vec![ack.to_vec().into()],
-        );
+        let to = self.reply_addr(from, &ping.source);
+        self.transmit_with_gossip(to, vec![ack.to_vec().into()]);
+
         if let (Some(digest), Some(name)) = (ping.digest, sender) {
             self.on_digest(now, &name, digest);
         }
@@ -63,16 +63,20 @@ impl Membership {
         from: SocketAddr,
         ping: &IndirectPing<'_>,
     ) {
+        // Only members are pinged, and only at their known address.
         let target = ip_from_bytes(ping.target).map(|ip| SocketAddr::new(ip, ping.port));
-        let entry = self
+        let member = self
             .members
-            .get(ping.node)
-            .filter(|entry| Some(entry.member.addr) == target);
-        let Some(entry) = entry.filter(|_| self.probes.pending.len() < MAX_PENDING) else {
+            .member(ping.node)
+            .filter(|member| Some(member.addr) == target);
+        let has_room = self.probes.pending.len() < MAX_PENDING;
+        let (Some(member), true) = (member, has_room) else {
             self.stats.ignored += 1;
             return;
         };
-        let (name, addr) = (entry.member.name.clone(), entry.member.addr);
+        let name = member.name.clone();
+        let addr = member.addr;
+
         let to = self.reply_addr(from, &ping.source);
         let seq = self.probes.add(PendingPing {
             target: name.clone(),
@@ -84,15 +88,19 @@ impl Membership {
                 wants_nack: ping.nack,
             },
         });
+
         let message = self.ping_message(seq, &name);
         self.transmit_with_gossip(addr, vec![message]);
     }
 
     pub(in crate::membership) fn on_ack(&mut self, now: Instant, from: SocketAddr, ack: &Ack<'_>) {
-        if let (Some(buckets), Some(name)) = (ack.buckets, self.members.by_addr(from).cloned()) {
+        if let Some(buckets) = ack.buckets
+            && let Some(name) = self.members.by_addr(from).cloned()
+        {
             self.on_digest_buckets(now, &name, buckets, None);
             return;
         }
+
         let Some(ping) = self.probes.remove(ack.seq) else {
             return;
         };
@@ -115,6 +123,8 @@ impl Membership {
             // node and the target.
             Stage::Indirect { scheduled, .. } => self.on_reply(now, &ping.target, scheduled),
         }
+
+        // Only the reply to a ping with a digest omits the payload.
         if ack.omit_payload {
             let digest = ack.digest.unwrap_or(self.members.digest());
             self.on_digest(now, &ping.target, digest);
@@ -122,11 +132,8 @@ impl Membership {
     }
 
     pub(in crate::membership) fn on_nack(&mut self, seq: u32) {
-        let ping = self.probes.pending.get_mut(&seq);
-        if let Some(PendingPing {
-            stage: Stage::Indirect { nacks, .. },
-            ..
-        }) = ping
+        if let Some(ping) = self.probes.pending.get_mut(&seq)
+            && let Stage::Indirect { nacks, .. } = &mut ping.stage
         {
             *nacks += 1;
         }
@@ -138,6 +145,7 @@ impl Membership {
             self.stats.ignored += 1;
             return None;
         }
+
         Some(Message::Ack(Ack::new(ping.seq)).to_vec())
     }
 
@@ -147,24 +155,31 @@ impl Membership {
         id: DialId,
         ack: &Ack<'_>,
     ) {
-        let ping = self.probes.pending.get(&ack.seq);
-        let Some(&Stage::Indirect {
+        let Some(pending) = self.probes.pending.get(&ack.seq) else {
+            return;
+        };
+        let Stage::Indirect {
             scheduled,
             tcp_dial,
             ..
-        }) = ping.map(|ping| &ping.stage)
+        } = pending.stage
         else {
             return;
         };
         if tcp_dial != Some(id) {
             return;
         }
+
         let Some(ping) = self.probes.remove(ack.seq) else {
             return;
         };
         self.on_reply(now, &ping.target, scheduled);
-        let entry = self.members.get_mut(ping.target.as_str());
-        if entry.is_some_and(|entry| !std::mem::replace(&mut entry.udp_blocked, true)) {
+
+        // The event is reported once, until UDP works again.
+        if let Some(entry) = self.members.get_mut(ping.target.as_str())
+            && !entry.udp_blocked
+        {
+            entry.udp_blocked = true;
             self.event(Event::UdpBlocked { name: ping.target });
         }
     }
@@ -176,21 +191,20 @@ impl Membership {
         seq: u32,
         error: DialError,
     ) {
+        if error != DialError::Refused || self.config.refusal_timeout.is_zero() {
+            return;
+        }
         let Some(ping) = self.probes.pending.get(&seq) else {
             return;
         };
-        let max_age = self.config.probe_interval
-            * u32::try_from(self.members.up()).unwrap_or(u32::MAX).max(5)
-            * 2;
-        let last_received = self
-            .members
-            .get(ping.target.as_str())
-            .and_then(Entry::last_received);
-        let was_reachable =
-            last_received.is_some_and(|at| self.members.tick(now).since(at) < max_age);
-        if error != DialError::Refused || !was_reachable || self.config.refusal_timeout.is_zero() {
+
+        // Two rounds of probes: each live member has replied in that time.
+        let probes_per_round = u32::try_from(self.members.up()).unwrap_or(u32::MAX).max(5);
+        let max_age = self.config.probe_interval * probes_per_round * 2;
+        if !self.members.has_received_within(now, &ping.target, max_age) {
             return;
         }
+
         if let Some(ping) = self.probes.remove(seq) {
             self.stats.probes_failed += 1;
             self.suspect(now, &ping.target, SuspicionReason::ConnectionRefused);

@@ -9,34 +9,43 @@ impl Membership {
     pub(super) fn next_probe_target(&mut self, now: Instant) -> Option<NodeName> {
         for _ in 0..=self.members.len() {
             let Some(entry) = self.members.in_probe_order(self.probes.position) else {
+                // The round is over. The next one starts, unless there is no other member.
                 self.probes.position = 0;
                 self.remove_expired_members(now);
                 self.members.shuffle_probe_order(&mut self.rng);
                 self.members.in_probe_order(0)?;
                 continue;
             };
+
             self.probes.position += 1;
             if entry.member.state.is_up() {
                 return Some(entry.member.name.clone());
             }
         }
+
         None
     }
 
     fn remove_expired_members(&mut self, now: Instant) {
         let tick = self.members.tick(now);
-        let expired = self.members.iter().filter(|entry| {
+        let left_retention = self
+            .config
+            .tombstone_retention
+            .max(self.config.gossip_to_the_dead_time);
+
+        let mut expired = Vec::new();
+        for entry in self.members.iter() {
             let retention = match entry.member.state {
-                MemberState::Alive | MemberState::Suspect => return false,
+                MemberState::Alive | MemberState::Suspect => continue,
                 MemberState::Dead => self.config.dead_retention,
-                MemberState::Left => self
-                    .config
-                    .tombstone_retention
-                    .max(self.config.gossip_to_the_dead_time),
+                MemberState::Left => left_retention,
             };
-            tick.since(entry.state_changed()) > retention && entry.member.name != self.config.name
-        });
-        let expired: Vec<NodeName> = expired.map(|entry| entry.member.name.clone()).collect();
+            let is_local = entry.member.name == self.config.name;
+            if !is_local && tick.since(entry.state_changed()) > retention {
+                expired.push(entry.member.name.clone());
+            }
+        }
+
         for name in expired {
             self.remove_member(&name);
         }

@@ -7,7 +7,9 @@ pub(crate) fn ip_from_bytes(bytes: &[u8]) -> Option<IpAddr> {
     if let Ok(v4) = <[u8; 4]>::try_from(bytes) {
         return Some(IpAddr::from(v4));
     }
-    Some(IpAddr::from(<[u8; 16]>::try_from(bytes).ok()?).to_canonical())
+
+    let v6 = <[u8; 16]>::try_from(bytes).ok()?;
+    Some(IpAddr::from(v6).to_canonical())
 }
 
 /// An address as 4 or 16 bytes.

@@ -40,6 +40,16 @@ pub struct Alive<'a> {
 }
 
 impl<'a> FailureReport<'a> {
+    /// A report without evidence.
+    pub(crate) fn new(incarnation: u32, node: &'a str, from: &'a str) -> Self {
+        Self {
+            incarnation,
+            node,
+            from,
+            ..Self::default()
+        }
+    }
+
     pub(super) fn parse(r: &mut Reader<'a>) -> Result<Self, WireError> {
         let mut report = Self::default();
         r.map(|key, r| {
@@ -93,6 +103,7 @@ impl<'a> Alive<'a> {
             metadata: None,
             versions: None,
         };
+
         r.map(|key, r| {
             match key {
                 b"Incarnation" => alive.incarnation = r.u32()?,

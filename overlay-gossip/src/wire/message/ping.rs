@@ -99,8 +99,11 @@ impl<'a> Ping<'a> {
     pub(super) fn emit(&self, out: &mut Vec<u8>) {
         out.push(tag::PING);
         let mut w = Writer(out);
-        let extensions = [self.digest.is_some(), self.buckets.is_some(), self.monitor];
-        w.map(2 + self.source.field_count() + extensions.into_iter().map(u8::from).sum::<u8>());
+        let extensions = u8::from(self.digest.is_some())
+            + u8::from(self.buckets.is_some())
+            + u8::from(self.monitor);
+        w.map(2 + self.source.field_count() + extensions);
+
         if let Some(buckets) = self.buckets {
             w.key("Db").raw(buckets);
         }
@@ -126,6 +129,7 @@ impl<'a> IndirectPing<'a> {
             nack: false,
             source: Source::default(),
         };
+
         r.map(|key, r| {
             match key {
                 b"SeqNo" => ping.seq = r.u32()?,
@@ -170,6 +174,7 @@ impl<'a> Ack<'a> {
             omit_payload: true,
             ..Self::new(0)
         };
+
         r.map(|key, r| {
             match key {
                 b"SeqNo" => ack.seq = r.u32()?,
@@ -190,8 +195,9 @@ impl<'a> Ack<'a> {
         out.push(tag::ACK);
         let mut w = Writer(out);
         let has_payload = self.payload.is_some() || !self.omit_payload;
-        let optional = [has_payload, self.digest.is_some(), self.buckets.is_some()];
-        w.map(1 + optional.into_iter().map(u8::from).sum::<u8>());
+        let extensions = u8::from(self.digest.is_some()) + u8::from(self.buckets.is_some());
+        w.map(1 + u8::from(has_payload) + extensions);
+
         if let Some(buckets) = self.buckets {
             w.key("Db").raw(buckets);
         }
@@ -209,8 +215,10 @@ impl<'a> Source<'a> {
     /// The address for replies; `None` if it is absent.
     #[must_use]
     pub fn socket_addr(&self) -> Option<SocketAddr> {
-        let ip = ip_from_bytes(self.addr).filter(|_| self.port != 0)?;
-        Some(SocketAddr::new(ip, self.port))
+        if self.port == 0 {
+            return None;
+        }
+        ip_from_bytes(self.addr).map(|ip| SocketAddr::new(ip, self.port))
     }
 
     fn parse_field(&mut self, key: &[u8], r: &mut Reader<'a>) -> Result<bool, WireError> {
