@@ -22,8 +22,6 @@ use crate::{Key, Metadata, NodeName, ProtocolVersions};
 pub struct Config {
     /// The member's name, unique in the cluster.
     pub name: NodeName,
-    /// The profile that the timers were taken from.
-    pub profile: Profile,
     /// Address at which other members reach this one. The driver sets it.
     pub advertise: SocketAddr,
     /// Application data that all members see.
@@ -206,7 +204,6 @@ impl Config {
         match profile {
             Profile::Lan => lan,
             Profile::Wan => Self {
-                profile,
                 probe_interval: ms(5000),
                 probe_timeout: ms(3000),
                 suspicion_multiplier: 6,
@@ -224,7 +221,6 @@ impl Config {
                 ..lan
             },
             Profile::Local => Self {
-                profile,
                 probe_timeout: ms(200),
                 suspicion_multiplier: 3,
                 expected_confirmations: 1,
@@ -237,7 +233,6 @@ impl Config {
                 ..lan
             },
             Profile::Fast => Self {
-                profile,
                 probe_interval: ms(500),
                 probe_timeout: ms(200),
                 suspicion_multiplier: 2,
@@ -285,7 +280,6 @@ impl Config {
     fn lan(name: NodeName) -> Self {
         Self {
             name,
-            profile: Profile::Lan,
             advertise: SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 7946),
             metadata: Metadata::default(),
             versions: ProtocolVersions::MEMBERLIST,
