@@ -1,7 +1,7 @@
 #![no_main]
 use libfuzzer_sys::fuzz_target;
 
-#[path = "../../tests/fuzz/steps.rs"]
+#[path = "../../tests/integration/fuzz/steps.rs"]
 mod steps;
 
 fuzz_target!(|bytes: &[u8]| {
