@@ -57,6 +57,7 @@ fn main() {
             }
         }));
     }
+
     let ping = Vector::load("plain-04-ping").payload;
     let message = Message::parse(&ping).unwrap();
     let mut out = Vec::with_capacity(256);
@@ -65,6 +66,7 @@ fn main() {
         black_box(&message).emit(&mut out);
         black_box(&out);
     }));
+
     if std::env::args().any(|arg| arg == "--json") {
         let rows: Vec<_> = rates
             .iter()
@@ -78,6 +80,7 @@ fn main() {
         );
         return;
     }
+
     for Rate {
         name,
         min,
@@ -97,13 +100,17 @@ fn main() {
 fn measure(name: &'static str, mut work: impl FnMut()) -> Rate {
     let mut rates = [0.0; 5];
     for rate in &mut rates {
-        let (start, mut count) = (Instant::now(), 0.0);
+        let start = Instant::now();
+        let mut count = 0.0;
         while start.elapsed() < Duration::from_millis(100) {
-            (0..1000).for_each(|_| work());
+            for _ in 0..1000 {
+                work();
+            }
             count += 1000.0;
         }
         *rate = count / start.elapsed().as_secs_f64();
     }
+
     rates.sort_by(f64::total_cmp);
     let [min, _, median, _, max] = rates;
     Rate {

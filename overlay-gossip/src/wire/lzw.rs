@@ -229,7 +229,7 @@ mod tests {
     fn changed_input_is_decoded_as_by_weezl(plain in proptest::collection::vec(0u8..4, 0..200), at: prop::sample::Index, bit in 0..8) {
                 // Random bytes are almost never valid, so valid input is changed in one bit.
                 let mut input = compress(&plain).unwrap();
-                *at.get_mut(&mut input) ^= 1 << bit;
+                *at.get_mut(&mut input) ^= 1u8 << bit;
 
                 let decompressed = decompress(&input, 1 << 20, &mut Table::default());
                 let expected = weezl::decode::Decoder::new(BitOrder::Lsb, 8).decode(&input);

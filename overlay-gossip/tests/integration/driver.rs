@@ -1,13 +1,4 @@
 //! The tokio driver on loopback addresses.
-#![allow(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    clippy::disallowed_methods,
-    clippy::disallowed_types,
-    clippy::print_stdout,
-    missing_docs,
-    reason = "tests"
-)]
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -17,6 +8,7 @@ use overlay_gossip::tokio::Agent;
 use overlay_gossip::{
     Config, Event, Evidence, Key, MemberState, NetworkId, NodeName, Phase, Profile, serf,
 };
+use test_harness::scaled;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::mpsc::UnboundedReceiver;
 
@@ -37,7 +29,7 @@ fn config(name: &str, keys: &[Key]) -> Config {
 async fn wait_until(event: &str, mut has_happened: impl FnMut() -> bool) -> Duration {
     let start = Instant::now();
     while !has_happened() {
-        assert!(start.elapsed() < TIMEOUT, "timeout: {event}");
+        assert!(start.elapsed() < scaled(TIMEOUT), "timeout: {event}");
         tokio::time::sleep(Duration::from_millis(2)).await;
     }
     start.elapsed()
@@ -61,7 +53,8 @@ fn state(agent: &Agent, name: &str) -> Option<MemberState> {
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-#[tokio::test]
+#[test]
+#[tokio::main(flavor = "current_thread")]
 async fn agents_join_share_records_leave_and_fail() {
     let keys = [Key::new([7; 32]).unwrap()];
     let (a, mut events) = start_agent("a", &keys).await;
@@ -73,9 +66,9 @@ async fn agents_join_share_records_leave_and_fail() {
     wait_until("all join", || agents.iter().all(|agent| alive(agent) == 3)).await;
 
     let network = NetworkId::new("net").unwrap();
-    agents
-        .iter()
-        .for_each(|agent| agent.join_network(network.clone()));
+    for agent in &agents {
+        agent.join_network(network.clone());
+    }
     wait_until("all join the network", || {
         agents.iter().all(|agent| agent.peers(&network).len() == 3)
     })
@@ -103,6 +96,9 @@ async fn agents_join_share_records_leave_and_fail() {
     let time = wait_until("all have 2000 records", || has_records("burst", 2000)).await;
     println!("all have 2000 records after {time:?}");
 
+    b.publish(network.clone(), "of_b", "k", Phase::Ready, "v".into());
+    wait_until("all have the record of b", || has_records("of_b", 1)).await;
+
     c.leave().await;
     wait_until("c has left", || state(&a, "c") == Some(MemberState::Left)).await;
     c.shutdown().await;
@@ -120,10 +116,16 @@ async fn agents_join_share_records_leave_and_fail() {
         );
     }
     assert!(was_refused);
-    assert!(a.records(&network, "t").iter().all(|record| !record.stale));
+    wait_until("the record of b is stale", || {
+        a.records(&network, "of_b")
+            .iter()
+            .any(|record| record.stale)
+    })
+    .await;
 }
 
-#[tokio::test]
+#[test]
+#[tokio::main(flavor = "current_thread")]
 async fn an_agent_can_restart_at_the_same_address() {
     let (a, _events) = start_agent("a", &[]).await;
     let (b, _) = start_agent("b", &[]).await;
@@ -151,7 +153,8 @@ async fn an_agent_can_restart_at_the_same_address() {
     wait_until("both are alive", || alive(&a) == 2 && alive(&b) == 2).await;
 }
 
-#[tokio::test]
+#[test]
+#[tokio::main(flavor = "current_thread")]
 async fn invalid_messages_are_counted_and_ignored() {
     let (a, _events) = start_agent("a", &[]).await;
     let udp = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
@@ -174,7 +177,8 @@ async fn invalid_messages_are_counted_and_ignored() {
     wait_until("b joins", || alive(&a) == 2 && alive(&b) == 2).await;
 }
 
-#[tokio::test]
+#[test]
+#[tokio::main(flavor = "current_thread")]
 async fn an_agent_with_another_key_cannot_join_until_the_keys_are_changed() {
     let (old, new) = (Key::new([1; 16]).unwrap(), Key::new([2; 16]).unwrap());
     let (a, _) = start_agent("a", std::slice::from_ref(&old)).await;
@@ -186,23 +190,26 @@ async fn an_agent_with_another_key_cannot_join_until_the_keys_are_changed() {
     wait_until("b joins", || alive(&a) == 2 && alive(&b) == 2).await;
 }
 
-#[tokio::test]
+#[test]
+#[tokio::main(flavor = "current_thread")]
 async fn a_dropped_agent_closes_its_sockets() {
     let (a, _) = start_agent("a", &[]).await;
     let addr = a.local_addr();
     drop(a);
     let start = Instant::now();
     while Agent::bind(config("a", &[]), addr, addr).await.is_err() {
-        assert!(start.elapsed() < TIMEOUT);
+        assert!(start.elapsed() < scaled(TIMEOUT));
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
 
 /// Each new key is installed on all agents, then used by all, then the old one is removed.
-#[tokio::test]
+#[test]
+#[tokio::main(flavor = "current_thread")]
 async fn no_message_is_lost_while_keys_are_rotated() {
     let key = |n: u8| Key::new([n; 32]).unwrap();
-    let (mut agents, mut events) = (Vec::new(), Vec::new());
+    let mut agents = Vec::new();
+    let mut events = Vec::new();
     for name in ["a", "b", "c", "d"] {
         let any_port: SocketAddr = "127.0.0.1:0".parse().unwrap();
         let config = config(name, &[key(0)]);
@@ -213,15 +220,14 @@ async fn no_message_is_lost_while_keys_are_rotated() {
         events.push(received);
     }
     let seed = agents[0].local_addr();
-    agents
-        .iter()
-        .skip(1)
-        .for_each(|agent| agent.join(vec![seed]));
+    for agent in &agents[1..] {
+        agent.join(vec![seed]);
+    }
     wait_until("all join", || agents.iter().all(|agent| alive(agent) == 4)).await;
     let network = NetworkId::new("net").unwrap();
-    agents
-        .iter()
-        .for_each(|agent| agent.join_network(network.clone()));
+    for agent in &agents {
+        agent.join_network(network.clone());
+    }
     let mut sent = 0;
     for round in 0..3 {
         let (old, new) = (key(round), key(round + 1));
@@ -260,7 +266,7 @@ async fn no_message_is_lost_while_keys_are_rotated() {
     for events in &mut events {
         let mut user_events = 0;
         while user_events < sent {
-            let event = tokio::time::timeout(TIMEOUT, events.recv()).await;
+            let event = tokio::time::timeout(scaled(TIMEOUT), events.recv()).await;
             let event = event
                 .unwrap_or_else(|_| panic!("{user_events} of {sent} events"))
                 .unwrap();

@@ -1,5 +1,4 @@
 //! The feature `serde`: values as JSON.
-#![allow(clippy::unwrap_used, missing_docs, reason = "tests")]
 
 use overlay_gossip::serf::Tags;
 use overlay_gossip::{

@@ -1,21 +1,12 @@
 //! Captured messages and invalid bytes as input of a membership.
-#![allow(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    clippy::disallowed_methods,
-    clippy::wildcard_enum_match_arm,
-    missing_docs,
-    reason = "tests"
-)]
-
-mod vectors;
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::{Duration, Instant};
 
 use overlay_gossip::*;
 use proptest::prelude::*;
-use vectors::Vector;
+
+use crate::vectors::Vector;
 
 const PEER: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::new(127, 0, 0, 12)), 7946);
 

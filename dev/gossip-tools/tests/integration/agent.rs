@@ -6,8 +6,9 @@ use std::sync::mpsc::{Receiver, channel};
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
+use test_harness::scaled;
 
-#[test]
+#[test(programs("kill"))]
 fn agents_print_events_run_commands_and_leave() {
     let (addr_a, addr_b) = (addr(81, 1), addr(81, 2));
     let mut a = Agent::start(&["--bind", &addr_a, "--name", "a", "--serf"]);
@@ -45,7 +46,7 @@ fn agents_print_events_run_commands_and_leave() {
 
 #[test]
 fn agents_publish_read_and_withdraw_records() {
-    let (addr_a, addr_b) = (addr(82, 3), addr(82, 4));
+    let (addr_a, addr_b) = (addr(86, 3), addr(86, 4));
     let mut a = Agent::start(&["--bind", &addr_a, "--name", "a"]);
     let mut b = Agent::start(&["--bind", &addr_b, "--name", "b", "--join", &addr_a]);
     a.wait("member-join");
@@ -66,7 +67,7 @@ fn agents_publish_read_and_withdraw_records() {
 
 #[test]
 fn errors_have_the_address_and_the_reason() {
-    let (addr_a, addr_b) = (addr(82, 7), addr(82, 8));
+    let (addr_a, addr_b) = (addr(86, 7), addr(86, 8));
     let keys = ["AAECAwQFBgcICQoLDA0ODw==", "AQECAwQFBgcICQoLDA0ODw=="];
     let a = Agent::start(&["--bind", &addr_a, "--name", "a", "--key", keys[0]]);
     let b = Agent::start(&[
@@ -150,7 +151,7 @@ impl Agent {
 
     /// Waits until a table has this number of records.
     fn wait_for_records(&mut self, table: &str, count: usize) -> Vec<Value> {
-        let end = Instant::now() + TIMEOUT;
+        let end = Instant::now() + scaled(TIMEOUT);
         loop {
             self.send(&format!("records {table}"));
             let records = self.wait("records")["records"].as_array().unwrap().clone();
@@ -164,7 +165,7 @@ impl Agent {
 
     /// Waits for the next event of this kind and skips others.
     fn wait(&self, kind: &str) -> Value {
-        let end = Instant::now() + TIMEOUT;
+        let end = Instant::now() + scaled(TIMEOUT);
         loop {
             let remaining = end.saturating_duration_since(Instant::now());
             let event = self

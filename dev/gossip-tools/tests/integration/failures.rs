@@ -91,7 +91,7 @@ fn lost_datagrams_do_not_cause_false_deaths() {
         let mut world = joined(seed, 10, Profile::Lan);
         world.network.loss = 0.25;
         world.run_for(ms(120_000));
-        assert_eq!(deaths(&world), [], "seed {seed}");
+        assert_eq!(world.deaths(), [], "seed {seed}");
     }
 }
 
@@ -101,7 +101,7 @@ fn false_deaths_are_rare_if_half_of_all_datagrams_are_lost() {
         let mut world = World::connected(seed, 60, Profile::Lan);
         world.network.loss = 0.5;
         world.run_for(ms(40_000));
-        let deaths = deaths(&world);
+        let deaths = world.deaths();
         assert!(deaths.len() < 10, "{deaths:?}, seed {seed}");
     }
 }
@@ -116,7 +116,7 @@ fn a_paused_process_does_not_declare_others_dead_when_it_continues() {
             }
             world.run_for(ms(15_000));
         }
-        for (i, dead) in deaths(&world) {
+        for (i, dead) in world.deaths() {
             assert!(
                 [name(0), name(1)].contains(&dead),
                 "n{i} declares {dead} dead, seed {seed}"
@@ -127,19 +127,6 @@ fn a_paused_process_does_not_declare_others_dead_when_it_continues() {
             "seed {seed}"
         );
     }
-}
-
-/// Pairs of observer and member that it has declared dead.
-fn deaths(world: &World) -> Vec<(usize, NodeName)> {
-    let mut deaths = Vec::new();
-    for i in 0..world.len() {
-        for (_, event) in world.events(i) {
-            if let Event::MemberDead { name, .. } = event {
-                deaths.push((i, name.clone()));
-            }
-        }
-    }
-    deaths
 }
 
 /// The times until all other nodes have a node in this state after `end` was called for it, for

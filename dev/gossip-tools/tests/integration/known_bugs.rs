@@ -17,11 +17,9 @@ fn the_last_state_of_a_node_counts_in_any_order_of_arrival() {
         let mut world = joined(seed, 5, Profile::Lan);
         world.join_network_all("net");
         world.run_for(ms(1000));
-        (
-            world.network.loss,
-            world.network.duplicate,
-            world.network.reorder,
-        ) = (0.2, 0.4, 0.5);
+        world.network.loss = 0.2;
+        world.network.duplicate = 0.4;
+        world.network.reorder = 0.5;
         for round in 0..10 {
             world.leave_network(1, "net");
             world.join_network(1, "net");
@@ -171,9 +169,8 @@ fn a_draining_record_does_not_become_ready_again() {
         world.heal();
         let is_draining = |w: &World| {
             (0..6).all(|i| {
-                w.records(i, "net")
-                    .iter()
-                    .all(|r| r.phase == Phase::Draining)
+                let records = w.records(i, "net");
+                records.len() == 1 && records[0].phase == Phase::Draining
             })
         };
         assert!(
@@ -374,6 +371,7 @@ fn a_one_way_failure_causes_no_deaths() {
     let mut world = joined(1, 8, Profile::Lan);
     world.cut_one_way(0, 1);
     world.run_for(ms(120_000));
+    assert_eq!(world.deaths(), []);
     assert!(world.all_agree());
 }
 

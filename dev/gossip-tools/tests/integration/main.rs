@@ -9,6 +9,9 @@
     reason = "tests"
 )]
 
+#[macro_use]
+extern crate test_harness;
+
 mod agent;
 mod bench;
 mod chaos;
@@ -18,3 +21,7 @@ mod joining;
 mod known_bugs;
 mod tables;
 mod world;
+
+fn main() -> std::process::ExitCode {
+    test_harness::main()
+}

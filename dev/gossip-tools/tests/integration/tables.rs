@@ -96,7 +96,7 @@ fn a_thousand_records_reach_ten_nodes_within_a_second() {
 }
 
 #[test]
-fn records_are_suspended_or_removed_with_their_owner() {
+fn records_become_stale_or_are_removed_with_their_owner() {
     let mut world = joined(2, 4, Profile::Fast);
     for i in 0..4 {
         world.publish(i, "net", "k", Phase::Ready, &i.to_string());
@@ -104,6 +104,7 @@ fn records_are_suspended_or_removed_with_their_owner() {
     }
     world.run_for(ms(1000));
     assert_eq!(world.rows(0, "net").len(), 8);
+
     // The owner fails: its records are stale.
     world.power_off(3);
     world.run_for(ms(5000));
@@ -112,6 +113,7 @@ fn records_are_suspended_or_removed_with_their_owner() {
         2
     );
     assert_eq!(world.membership(0).peers(&network_id("net")).len(), 3);
+
     // The owner restarts: records that it does not publish again are removed after a while.
     world.start_node(3);
     world.join(3, 1);
@@ -135,6 +137,7 @@ fn records_are_suspended_or_removed_with_their_owner() {
             .count(),
         1
     );
+
     // The owner leaves the cluster: its records are removed.
     world.with(3, |m, now| m.leave(now));
     world.run_for(ms(2000));
@@ -146,6 +149,7 @@ fn records_are_suspended_or_removed_with_their_owner() {
             .count(),
         0
     );
+
     // The owner leaves the network: its records are removed there.
     world.leave_network(2, "net");
     world.run_for(ms(1000));

@@ -173,6 +173,19 @@ impl World {
         rows
     }
 
+    /// Pairs of observer and member that it has declared dead.
+    pub fn deaths(&self) -> Vec<(usize, NodeName)> {
+        let mut deaths = Vec::new();
+        for i in 0..self.len() {
+            for (_, event) in self.events(i) {
+                if let Event::MemberDead { name, .. } = event {
+                    deaths.push((i, name.clone()));
+                }
+            }
+        }
+        deaths
+    }
+
     /// Whether each node has exactly the published records.
     pub fn tables_agree(&self, network: &str) -> bool {
         let published = self.published_rows(network);

@@ -1,27 +1,16 @@
 //! Invalid messages in any order, with clock changes: no panic, no endless loop, at most 1 MiB of
 //! additional memory.
-#![allow(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    clippy::disallowed_methods,
-    clippy::cast_possible_truncation,
-    clippy::print_stdout,
-    missing_docs,
-    unreachable_pub,
-    reason = "tests"
-)]
 
 mod steps;
-#[path = "../vectors/mod.rs"]
-mod vectors;
 
-use std::alloc::{GlobalAlloc, Layout, System};
-use std::cell::Cell;
 use std::time::{Duration, Instant};
 
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
-use vectors::Vector;
+use test_harness::scaled;
+
+use crate::allocator::measure_peak;
+use crate::vectors::Vector;
 
 #[test]
 fn invalid_input_causes_no_panic_no_loop_and_no_memory_growth() {
@@ -31,36 +20,29 @@ fn invalid_input_causes_no_panic_no_loop_and_no_memory_growth() {
         .collect();
     let mut rng = StdRng::seed_from_u64(0);
     messages.extend((0..12).map(|_| expanding_message(&mut rng)));
-    let start = Instant::now();
-    let (mut steps, mut outputs, mut max_growth) = (0, 0, 0);
-    for seed in 0..1000 {
+
+    for seed in 0..seeds() {
         let bytes = random_steps(seed, &messages);
-        let before = ALLOCATED.get();
-        PEAK.set(before);
-        let step_start = Instant::now();
-        let summary = steps::run(&bytes);
-        let growth = PEAK.get() - before;
+        let start = Instant::now();
+        let (max_outputs, growth) = measure_peak(|| steps::run(&bytes));
+
         assert!(
             growth <= MAX_GROWTH,
             "seed {seed}: {growth} additional bytes"
         );
         assert!(
-            summary.max_outputs <= 3000,
-            "seed {seed}: {} outputs after one step",
-            summary.max_outputs
+            max_outputs <= 3000,
+            "seed {seed}: {max_outputs} outputs after one step"
         );
         assert!(
-            step_start.elapsed() < Duration::from_secs(5),
+            start.elapsed() < scaled(Duration::from_secs(5)),
             "seed {seed} takes too long"
         );
-        steps += summary.steps;
-        outputs += summary.outputs;
-        max_growth = max_growth.max(growth);
     }
-    let time = start.elapsed();
-    println!(
-        "{steps} steps, {outputs} outputs, at most {max_growth} additional bytes, in {time:?}"
-    );
+}
+
+fn seeds() -> u64 {
+    std::env::var("GOSSIP_FUZZ_SEEDS").map_or(1000, |seeds| seeds.parse().unwrap())
 }
 
 /// Mostly captured messages with some changed bytes, and some random bytes.
@@ -143,34 +125,3 @@ fn push_pull(user_state: &[u8]) -> Vec<u8> {
 }
 
 const MAX_GROWTH: isize = 1 << 20;
-
-/// Counts the allocated bytes of each thread, and their maximum.
-struct CountingAllocator;
-
-thread_local! {
-    static ALLOCATED: Cell<isize> = const { Cell::new(0) };
-    static PEAK: Cell<isize> = const { Cell::new(0) };
-}
-
-fn count(bytes: isize) {
-    ALLOCATED.set(ALLOCATED.get() + bytes);
-    PEAK.set(PEAK.get().max(ALLOCATED.get()));
-}
-
-// SAFETY: all calls are forwarded unchanged to the system's allocator.
-unsafe impl GlobalAlloc for CountingAllocator {
-    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        count(layout.size().cast_signed());
-        // SAFETY: the caller guarantees what the system's allocator requires.
-        unsafe { System.alloc(layout) }
-    }
-
-    unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
-        count(-layout.size().cast_signed());
-        // SAFETY: as above; `pointer` was returned by `alloc`.
-        unsafe { System.dealloc(pointer, layout) }
-    }
-}
-
-#[global_allocator]
-static ALLOCATOR: CountingAllocator = CountingAllocator;

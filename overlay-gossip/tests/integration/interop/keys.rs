@@ -2,23 +2,23 @@
 
 use overlay_gossip::{Key, MemberState};
 
-use crate::serf_agent::SerfAgent;
-use crate::{ip, receive_user_events, skip, start_agent, state, wait_until};
+use super::serf_agent::SerfAgent;
+use super::{ip, receive_user_events, start_agent, state, wait_until};
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(programs("serf"))]
+#[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn a_mixed_cluster_works_with_a_key_of_32_bytes() {
     exchange_encrypted_events(78, Key::new([7; 32]).unwrap()).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(programs("serf"))]
+#[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn a_mixed_cluster_works_with_a_key_of_24_bytes() {
     exchange_encrypted_events(82, Key::new([24; 24]).unwrap()).await;
 }
 
 async fn exchange_encrypted_events(net: u8, key: Key) {
-    let Some(serf) = SerfAgent::start(&ip(net, 1), "real", &["-encrypt", &key.to_base64()]) else {
-        return skip();
-    };
+    let serf = SerfAgent::start(&ip(net, 1), "real", &["-encrypt", &key.to_base64()]);
     let keys = [key];
     let (a, _a_events) = start_agent("a", net, 2, &keys).await;
     let (b, mut events) = start_agent("b", net, 3, &keys).await;

@@ -1,26 +1,18 @@
 //! Members leave, fail and rejoin, at the same or another address.
 
 use std::net::SocketAddr;
-use std::time::Instant;
 
 use overlay_gossip::MemberState;
 use overlay_gossip::tokio::Agent;
 
-use crate::serf_agent::SerfAgent;
-use crate::{addr, ip, run_in_parallel, skip, start_agent, state, wait_until};
+use super::serf_agent::SerfAgent;
+use super::{addr, ip, start_agent, state, wait_until};
 
-#[test]
-fn members_can_rejoin_after_leaving_or_failing() {
-    run_in_parallel(rejoin_after_leaving(), rejoin_after_failing());
-}
-
-async fn rejoin_after_leaving() {
-    let Some(real) = SerfAgent::start(&ip(84, 1), "real", &[]) else {
-        return skip();
-    };
-    let Some(mut moving) = SerfAgent::start(&ip(84, 2), "moving", &["-tag", "run=1"]) else {
-        return skip();
-    };
+#[test(programs("serf"))]
+#[tokio::main(flavor = "multi_thread", worker_threads = 2)]
+async fn members_rejoin_after_leaving() {
+    let real = SerfAgent::start(&ip(84, 1), "real", &[]);
+    let mut moving = SerfAgent::start(&ip(84, 2), "moving", &["-tag", "run=1"]);
     let (a, _a_events) = start_agent("a", 84, 3, &[]).await;
     let (b, _b_events) = start_agent("b", 84, 4, &[]).await;
     let (c, _c_events) = start_agent("c", 84, 5, &[]).await;
@@ -52,22 +44,16 @@ async fn rejoin_after_leaving() {
     })
     .await;
     moving.kill();
+
     // They rejoin at other addresses.
     let (b, _b_events) = start_agent("b", 84, 6, &[]).await;
     b.join(vec![real.addr]);
     let join = format!("-join={}", addr(84, 3));
-    let Some(moving) = SerfAgent::start(&ip(84, 7), "moving", &["-tag", "run=2", &join]) else {
-        return;
-    };
-    let start = Instant::now();
+    let moving = SerfAgent::start(&ip(84, 7), "moving", &["-tag", "run=2", &join]);
     wait_until("serf knows the new address of b", 10, || {
         real.member("b").contains(&addr(84, 6).to_string()) && real.status("b") == "alive"
     })
     .await;
-    println!(
-        "serf knows the new address of b after {:?}",
-        start.elapsed()
-    );
     wait_until("all know the new address of moving", 10, || {
         [&a, &b]
             .iter()
@@ -75,10 +61,7 @@ async fn rejoin_after_leaving() {
             && real.member("moving").contains("run=2")
     })
     .await;
-    println!(
-        "all know the new address of moving after {:?}",
-        start.elapsed()
-    );
+
     // An operator removes a failed member.
     wait_until("c has failed", 20, || {
         real.status("c") == "failed" && state(&a, "c") == Some(MemberState::Dead)
@@ -94,9 +77,11 @@ async fn rejoin_after_leaving() {
         real.status("c") == "absent" && state(&a, "c").is_none()
     })
     .await;
+
     // A running member refutes that it has left.
     real.call(&["force-leave", "a"]);
     let (c, _c_events) = start_agent("c", 84, 5, &[]).await;
+
     // Only a member that remembers its death makes it refute that at once; `moving` may never have
     // known it.
     c.join(vec![moving.addr, real.addr]);
@@ -114,10 +99,10 @@ async fn rejoin_after_leaving() {
     assert_eq!((a.stats().malformed, b.stats().malformed), (0, 0));
 }
 
-async fn rejoin_after_failing() {
-    let Some(mut moving) = SerfAgent::start(&ip(85, 1), "moving", &[]) else {
-        return skip();
-    };
+#[test(programs("serf"))]
+#[tokio::main(flavor = "multi_thread", worker_threads = 2)]
+async fn members_rejoin_after_failing() {
+    let mut moving = SerfAgent::start(&ip(85, 1), "moving", &[]);
     let (a, _a_events) = start_agent("a", 85, 2, &[]).await;
     let (b, _b_events) = start_agent("b", 85, 3, &[]).await;
     a.join(vec![moving.addr]);
@@ -128,6 +113,7 @@ async fn rejoin_after_failing() {
     })
     .await;
     moving.kill();
+
     // A serf agent exits if it finds its name at another address and no member answers its query
     // about the conflict in its favour. So it restarts only after the failure is known.
     wait_until("a and b know that serf has failed", 25, || {
@@ -137,20 +123,13 @@ async fn rejoin_after_failing() {
     })
     .await;
     let join = format!("-join={}", addr(85, 2));
-    let Some(mut moving) = SerfAgent::start(&ip(85, 4), "moving", &[&join]) else {
-        return;
-    };
-    let start = Instant::now();
+    let mut moving = SerfAgent::start(&ip(85, 4), "moving", &[&join]);
     wait_until("a and b know the new address of serf", 60, || {
         [&a, &b]
             .iter()
             .all(|agent| is_alive_at(agent, "moving", addr(85, 4)))
     })
     .await;
-    println!(
-        "a and b know the new address of serf after {:?}",
-        start.elapsed()
-    );
     // `b` keeps its address: serf accepts a new one only 30 s after the failure.
     b.shutdown().await;
     let (b, _b_events) = start_agent("b", 85, 3, &[]).await;

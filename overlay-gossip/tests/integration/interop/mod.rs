@@ -1,16 +1,5 @@
 //! Clusters of real serf agents and agents of this crate, on loopback addresses that no other test
 //! uses.
-#![allow(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    clippy::disallowed_methods,
-    clippy::disallowed_types,
-    clippy::print_stdout,
-    clippy::cast_possible_truncation,
-    clippy::wildcard_enum_match_arm,
-    missing_docs,
-    reason = "tests"
-)]
 
 mod keys;
 mod members;
@@ -18,21 +7,20 @@ mod packet_loss;
 mod serf_agent;
 
 use std::net::SocketAddr;
-use std::pin::Pin;
 use std::time::{Duration, Instant};
 
 use overlay_gossip::serf::{Options, Tags};
 use overlay_gossip::tokio::Agent;
 use overlay_gossip::{Config, Event, Key, MemberState, NetworkId, NodeName, Phase, Profile, serf};
+use test_harness::scaled;
 use tokio::sync::mpsc::UnboundedReceiver;
 
-use crate::serf_agent::SerfAgent;
+use self::serf_agent::SerfAgent;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(programs("serf"))]
+#[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn a_mixed_cluster_exchanges_members_tags_and_events() {
-    let Some(mut serf) = SerfAgent::start(&ip(77, 1), "real", &["-tag", "role=db"]) else {
-        return skip();
-    };
+    let mut serf = SerfAgent::start(&ip(77, 1), "real", &["-tag", "role=db"]);
     let (a, mut events) = start_agent("a", 77, 2, &[]).await;
     let (b, _b_events) = start_agent("b", 77, 3, &[]).await;
     let (c, _c_events) = start_agent("c", 77, 4, &[]).await;
@@ -55,21 +43,9 @@ async fn a_mixed_cluster_exchanges_members_tags_and_events() {
                 .all(|name| serf.status(name) == "alive")
     })
     .await;
-    // Tags.
-    assert!(serf.member("a").contains("kind=a"), "{}", serf.member("a"));
-    assert_eq!(tags(&b, "real").get("role"), Some("db"));
-    let mut new_tags = Tags::new();
-    new_tags.insert("kind", "changed").unwrap();
-    a.set_tags(&new_tags);
-    serf.call(&["tags", "-set", "role=web"]);
-    wait_until("serf has new tags of a", 5, || {
-        serf.member("a").contains("kind=changed")
-    })
-    .await;
-    wait_until("b has new tags of serf", 5, || {
-        tags(&b, "real").get("role") == Some("web")
-    })
-    .await;
+
+    exchange_tags(&serf, &a, &b).await;
+
     // User events. Each is received once.
     serf.call(&["event", "-coalesce=false", "deploy", "from serf"]);
     b.send_event("hello", "from b".into(), false).unwrap();
@@ -83,10 +59,12 @@ async fn a_mixed_cluster_exchanges_members_tags_and_events() {
         serf.log().contains("user-event: hello")
     })
     .await;
+
     // A query gets no ack from this crate, and does no harm.
     let acks = serf.call(&["query", "-timeout=1s", "uptime"]);
     assert!(acks.contains("Total Acks: 1"), "{acks}");
     assert!([&a, &b, &c].iter().any(|agent| agent.stats().ignored > 0));
+
     // Tables of a and b.
     let network = NetworkId::new("net").unwrap();
     a.publish(network.clone(), "t", "k", Phase::Ready, "v".into());
@@ -105,6 +83,7 @@ async fn a_mixed_cluster_exchanges_members_tags_and_events() {
         ]
     );
     assert_eq!((a.stats().malformed, b.stats().malformed), (0, 0));
+
     // Leaving and failures.
     b.leave().await;
     b.shutdown().await;
@@ -113,39 +92,34 @@ async fn a_mixed_cluster_exchanges_members_tags_and_events() {
         serf.status("b") == "left"
     })
     .await;
-    let start = Instant::now();
     wait_until("serf and a know that c has failed", 25, || {
         serf.status("c") == "failed" && state(&a, "c") == Some(MemberState::Dead)
     })
     .await;
-    println!("c is declared dead after {:?}", start.elapsed());
     assert_eq!(serf.errors(), Vec::<String>::new());
     serf.kill();
-    let start = Instant::now();
     wait_until("a knows that serf has failed", 25, || {
         state(&a, "real") == Some(MemberState::Dead)
     })
     .await;
-    println!("serf is declared dead after {:?}", start.elapsed());
 }
 
-/// Runs two tests that wait most of the time. Each has its own runtime because calls of `serf`
-/// block.
-fn run_in_parallel(
-    a: impl Future<Output = ()> + Send + 'static,
-    b: impl Future<Output = ()> + Send + 'static,
-) {
-    let tests: [Pin<Box<dyn Future<Output = ()> + Send>>; 2] = [Box::pin(a), Box::pin(b)];
-    let threads = tests.map(|test| {
-        let mut builder = tokio::runtime::Builder::new_multi_thread();
-        let runtime = builder.worker_threads(2).enable_all().build().unwrap();
-        std::thread::spawn(move || runtime.block_on(test))
-    });
-    for thread in threads {
-        if let Err(panic) = thread.join() {
-            std::panic::resume_unwind(panic);
-        }
-    }
+async fn exchange_tags(serf: &SerfAgent, a: &Agent, b: &Agent) {
+    assert!(serf.member("a").contains("kind=a"), "{}", serf.member("a"));
+    assert_eq!(tags(b, "real").get("role"), Some("db"));
+
+    let mut new_tags = Tags::new();
+    new_tags.insert("kind", "changed").unwrap();
+    a.set_tags(&new_tags);
+    serf.call(&["tags", "-set", "role=web"]);
+    wait_until("serf has new tags of a", 5, || {
+        serf.member("a").contains("kind=changed")
+    })
+    .await;
+    wait_until("b has new tags of serf", 5, || {
+        tags(b, "real").get("role") == Some("web")
+    })
+    .await;
 }
 
 /// Starts an agent of this crate.
@@ -218,13 +192,9 @@ async fn wait_until(event: &str, seconds: u64, mut has_happened: impl FnMut() ->
     let start = Instant::now();
     while !has_happened() {
         assert!(
-            start.elapsed() < Duration::from_secs(seconds),
+            start.elapsed() < scaled(Duration::from_secs(seconds)),
             "timeout: {event}"
         );
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
-}
-
-fn skip() {
-    println!("skipped: serf not found");
 }

@@ -11,14 +11,15 @@ use rand::{Rng, SeedableRng};
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 
-use crate::serf_agent::SerfAgent;
-use crate::{addr, config, ip, skip, wait_until};
+use super::serf_agent::SerfAgent;
+use super::{addr, config, ip, wait_until};
 
 /// Number of agents of each kind.
 const AGENTS: u8 = 10;
 const LOSS_PERCENT: u32 = 10;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test(programs("serf"))]
+#[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn ten_percent_packet_loss_causes_no_false_deaths() {
     let bound: Vec<SocketAddr> = (1..=2 * AGENTS).map(|i| addr(79, i)).collect();
     let advertised: Vec<SocketAddr> = (1..=2 * AGENTS).map(|i| addr(80, i)).collect();
@@ -39,9 +40,7 @@ async fn ten_percent_packet_loss_causes_no_false_deaths() {
         let advertise = format!("-advertise={}", ip(80, i));
         let join = format!("-retry-join={seed}");
         let args = [&*advertise, &*join, "-retry-interval=1s"];
-        let Some(agent) = SerfAgent::start(&ip(79, i), &format!("real{i}"), &args) else {
-            return skip();
-        };
+        let agent = SerfAgent::start(&ip(79, i), &format!("real{i}"), &args);
         serf_agents.push(agent);
     }
     let count = usize::from(2 * AGENTS);

@@ -13,8 +13,7 @@ pub(crate) struct SerfAgent {
 }
 
 impl SerfAgent {
-    /// `None` if serf is not installed.
-    pub(crate) fn start(ip: &str, name: &str, args: &[&str]) -> Option<Self> {
+    pub(crate) fn start(ip: &str, name: &str, args: &[&str]) -> Self {
         let rpc_addr = format!("{ip}:7373");
         let file_name = format!("overlay-gossip-{}-{ip}-{name}.log", std::process::id());
         let log_file = std::env::temp_dir().join(file_name);
@@ -30,17 +29,15 @@ impl SerfAgent {
             .stdin(Stdio::null())
             .stdout(log.try_clone().unwrap())
             .stderr(log)
-            .spawn();
-        let Ok(child) = child else {
-            let _ = std::fs::remove_file(&log_file);
-            return None;
-        };
-        Some(Self {
+            .spawn()
+            .unwrap();
+
+        Self {
             child,
             rpc_addr,
             log_file,
             addr: format!("{ip}:7946").parse().unwrap(),
-        })
+        }
     }
 
     /// Runs a command of the `serf` program for this agent and returns its output, with errors.

@@ -2,7 +2,7 @@
 
 use overlay_gossip::{Event, MemberState, serf};
 
-use crate::cluster::Cluster;
+use super::cluster::Cluster;
 
 /// Lamport times after which there are few or no greater ones.
 const LARGE_TIMES: [u64; 4] = [(1 << 63) - 1, 1 << 63, (1 << 63) + (1 << 32), u64::MAX];
@@ -24,7 +24,10 @@ fn events_and_intents_work_after_messages_with_large_times() {
             cluster.receive(2, &message);
         }
         cluster.run(2000);
-        cluster.events.iter_mut().for_each(Vec::clear);
+        for events in &mut cluster.events {
+            events.clear();
+        }
+
         for i in 0..100 {
             cluster.nodes[0]
                 .send_event(cluster.now, "after", &[i], false)
