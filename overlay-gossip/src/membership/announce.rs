@@ -30,6 +30,7 @@ impl Membership {
     pub(super) fn rejoin(&mut self, now: Instant) {
         self.update_local(now, |member| member.state = MemberState::Alive);
         self.announce();
+        // The other members have removed the records of the generation that left.
         self.tables.start_new_generation(now);
     }
 
@@ -71,6 +72,7 @@ impl Membership {
         };
         self.update_member(now, member);
 
+        // Lifeguard: a suspicion of this node is a sign that it is slow itself.
         self.health.degrade(1);
         self.stats.refutations += 1;
 

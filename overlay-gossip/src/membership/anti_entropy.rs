@@ -65,6 +65,7 @@ impl Membership {
             return;
         }
 
+        // One mismatch may be gossip that is still on its way.
         let (required_mismatches, pause) = if gossip_is_slow {
             (1, self.config.probe_interval / 2)
         } else {

@@ -210,6 +210,8 @@ impl BroadcastQueue {
                     return selected;
                 }
 
+                // Within a group, longer messages sort first: the range starts at the longest that
+                // fits.
                 let longest_fitting = Rank {
                     len: Reverse(free),
                     ..group_start

@@ -58,6 +58,7 @@ impl Membership {
 
     /// Moves the next round of gossip forward, for an urgent message.
     pub(super) fn advance_gossip(&mut self, now: Instant) {
+        // Many urgent messages at most quadruple the rate of gossip.
         let earliest = self.last_gossip + self.config.gossip_interval / 4;
         self.next_gossip = self.next_gossip.min(earliest.max(now));
     }

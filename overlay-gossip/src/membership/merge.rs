@@ -219,6 +219,7 @@ impl Membership {
         };
 
         let name = member.name.clone();
+        // A node that is still a member refutes its own death. A leaving node accepts it.
         let is_local = name == self.config.name;
         if is_local
             && self.leave_state == LeaveState::Member
@@ -267,6 +268,7 @@ impl Membership {
                 evidence,
             });
         }
+        // The member may have restarted at another address.
         self.transfer_name(now, &name);
     }
 

@@ -157,6 +157,8 @@ impl Membership {
         envelope.verify_outgoing = config.verify_outgoing;
         envelope.compress = config.compress;
 
+        // The timers start at random phases, so that nodes that start together do not send in
+        // bursts.
         let mut node = Self {
             probes: Probes::new(now + random_part(&mut rng, config.probe_interval)),
             next_gossip: now + random_part(&mut rng, config.gossip_interval),
@@ -286,6 +288,7 @@ impl Membership {
         }
 
         #[cfg(feature = "serf")]
+        // serf's intent goes first. The leave itself follows when the intent has been gossiped.
         if self.send_leave_intent(now) {
             return;
         }

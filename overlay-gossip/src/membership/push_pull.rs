@@ -202,6 +202,7 @@ impl Membership {
     /// Dials the seeds that have not replied yet, or all of them if this node is alone; and
     /// sometimes a dead member.
     fn reconnect(&mut self) {
+        // After a long partition, the seeds may be the only way back.
         let is_alone = self.members.up() <= 1;
         let seeds: Vec<SocketAddr> = self
             .seeds

@@ -155,6 +155,7 @@ impl Suspicion {
         quorums: &Quorums,
     ) -> bool {
         let refused = report.refused && self.add_refusal(now, by, quorums);
+        // A refused connection also counts as a ping without a reply.
         let unanswered = (report.probed || refused) && self.add_probe_failure(now, by, quorums);
         let confirmed = self.add_confirmation(by);
         refused || unanswered || confirmed
@@ -240,6 +241,7 @@ impl SuspicionTimeouts {
             confirmations
         };
 
+        // As memberlist: gossip needs a time in proportion to the logarithm of the cluster size.
         let factor =
             f64::from(config.suspicion_multiplier) * f64::max(1.0, to_f64(members).log10());
         let min = config.probe_interval.mul_f64(factor);

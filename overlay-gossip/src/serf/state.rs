@@ -148,6 +148,7 @@ impl Serf {
             .is_some_and(|at| now.saturating_duration_since(at) < CLEANUP_INTERVAL);
         if self.statuses.len() >= MAX_STATUSES && !is_recent {
             self.last_cleanup = Some(now);
+            // Intents can name any node. Forged ones must not keep out those of members.
             self.statuses.retain(|name, _| is_member(name));
         }
     }

@@ -101,6 +101,7 @@ impl Tables {
         let has_new = records.iter().any(|(transmits, _)| *transmits == 0);
         let max_transmits = self.settings.retransmit_multiplier * log_scale(size);
 
+        // In a large network, new records go to a few nodes, which relay them.
         let receivers = if has_new && size <= MAX_DIRECT_RECEIVERS {
             self.subscribers(network, members)
         } else {

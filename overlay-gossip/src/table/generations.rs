@@ -56,6 +56,7 @@ impl Tables {
         match state {
             MemberState::Left => {
                 if let Some(generations) = self.generations.get_mut(owner) {
+                    // Records that are still being gossiped must not come back.
                     generations.ended = generations.current;
                     generations.remove_older_at = None;
                 }

@@ -20,6 +20,7 @@ impl Tables {
             generation,
             records,
         } = batch;
+        // Versions are computed from the generation, and must not overflow.
         if generation > MAX_GENERATION {
             self.records_refused += records.len() as u64;
             return;
@@ -71,7 +72,8 @@ impl Tables {
         }
     }
 
-    /// Whether a record is newer than the stored one and within the limits. Counts it if it is refused.
+    /// Whether a record is newer than the stored one and within the limits. Counts it if it is
+    /// refused.
     fn accept_record(&mut self, id: &RecordId, generation: u64, record: &RecordUpdate) -> bool {
         if record.version > max_version(generation)
             || record.value.len() > self.settings.max_value_len

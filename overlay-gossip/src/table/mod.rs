@@ -215,8 +215,8 @@ impl Tables {
             return;
         }
 
-        // Withdraw the records before the attachment. Receivers of the withdrawn attachment remove all
-        // older versions, in case these withdrawals are lost.
+        // Withdraw the records before the attachment. Receivers of the withdrawn attachment remove
+        // all older versions, in case these withdrawals are lost.
         let local_name = self.local_name.clone();
         let keys: Vec<TableKey> = self
             .store
@@ -265,6 +265,7 @@ impl Tables {
         }
 
         let key = TableKey::new(table, key);
+        // A tombstone is no obstacle for any phase, and its place in the store is reused.
         let stored = self.store.get(network, &self.local_name, &key);
         match stored.filter(|stored| stored.phase != Phase::Gone) {
             None if phase == Phase::Gone => return Ok(()),

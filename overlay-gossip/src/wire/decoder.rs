@@ -150,6 +150,7 @@ impl<'d> Messages<'d> {
         let compressed = compressed_content(body)?;
         let len = lzw::decompressed_len(compressed, self.free_space.len(), self.table)?;
 
+        // Earlier messages still borrow their part of the buffer, so each one splits off its own.
         let free_space = std::mem::take(&mut self.free_space);
         let (content, rest) = free_space
             .split_at_mut_checked(len)

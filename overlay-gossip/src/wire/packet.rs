@@ -73,6 +73,7 @@ impl Envelope {
             _ => message,
         };
 
+        // memberlist's order of layers: compression, checksum, encryption, label.
         let mut body = Vec::with_capacity(message.len() + CHECKSUM_LEN);
         if checksum {
             body.push(tag::CRC);

@@ -88,7 +88,8 @@ impl FrameScanner {
                     result?;
                 }
                 Part::Values { mut left, user_len } => {
-                    // The progress is stored before an error is returned: the next call continues there.
+                    // The progress is stored before an error is returned: the next call continues
+                    // there.
                     let mut reader = Reader(rest);
                     let skipped = reader.skip_values(&mut left);
                     self.scanned += rest.len() - reader.0.len();
@@ -200,6 +201,7 @@ impl Envelope {
         };
 
         if self.encrypts() {
+            // The header and the label stay clear text, but are authenticated.
             let len = u32::try_from(message.len() + keyring::OVERHEAD).unwrap_or(u32::MAX);
             let mut header = vec![tag::ENCRYPT];
             header.extend_from_slice(&len.to_be_bytes());

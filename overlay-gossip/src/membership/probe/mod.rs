@@ -125,6 +125,7 @@ impl Membership {
         if now < self.probes.next {
             return;
         }
+        // Lifeguard: a node with a bad health score probes less often and waits longer.
         self.probes.next = now + self.config.probe_interval * self.health.factor();
         self.run_monitors(now);
         if let Some(target) = self.next_probe_target(now) {
@@ -300,7 +301,7 @@ impl Membership {
             return;
         }
 
-        // Several members verify a suspicion at once, so these pings need no helpers.
+        // Only regular probes use helpers: out of turn, several members ping a suspect at once.
         let helper_count = if scheduled {
             self.config.indirect_checks
         } else {

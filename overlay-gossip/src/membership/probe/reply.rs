@@ -16,11 +16,13 @@ impl Membership {
         from: SocketAddr,
         ping: &Ping<'_>,
     ) {
+        // The ping may be for an earlier node at this address.
         if ping.node != self.config.name.as_str() {
             self.stats.ignored += 1;
             return;
         }
 
+        // Members with extensions leave out their name.
         let sender = match ping.source.node {
             "" => self.members.by_addr(from).cloned(),
             name => self

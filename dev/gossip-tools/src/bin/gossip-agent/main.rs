@@ -21,44 +21,41 @@ use crate::report::print_event;
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> ExitCode {
-    match options::parse(std::env::args().skip(1)) {
-        Ok(Some(options)) => match run(options).await {
-            Ok(()) => ExitCode::SUCCESS,
-            Err(error) => {
-                eprintln!("gossip-agent: {error}");
-                ExitCode::FAILURE
-            }
-        },
+    let options = match Options::parse(std::env::args().skip(1)) {
+        Ok(Some(options)) => options,
         Ok(None) => {
             println!("{}", options::HELP);
-            ExitCode::SUCCESS
+            return ExitCode::SUCCESS;
         }
         Err(error) => {
             eprintln!("gossip-agent: {error} (see --help)");
-            ExitCode::from(2)
+            return ExitCode::from(2);
         }
+    };
+
+    if let Err(error) = run(options).await {
+        eprintln!("gossip-agent: {error}");
+        return ExitCode::FAILURE;
     }
+    ExitCode::SUCCESS
 }
 
 async fn run(options: Options) -> Result<(), Box<dyn Error>> {
-    let Options {
-        config,
-        serf,
-        bind,
-        advertise,
-        join,
-    } = options;
-    let agent = match serf {
+    let config = options.config();
+    let bind = options.bind;
+    let advertise = options.advertise.unwrap_or(bind);
+    let started = match options.serf() {
         Some(serf) => Agent::bind_serf(config, serf, bind, advertise).await,
         None => Agent::bind(config, bind, advertise).await,
     };
-    let (agent, mut events) = agent.map_err(|error| format!("{bind}: {error}"))?;
+    let (agent, mut events) = started.map_err(|error| format!("{bind}: {error}"))?;
     eprintln!(
         "gossip-agent: {} listens on {} (UDP and TCP)",
         agent.name(),
         agent.local_addr()
     );
-    agent.join(join);
+    agent.join(options.join);
+
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut lines = BufReader::new(tokio::io::stdin()).lines();
@@ -80,11 +77,13 @@ async fn run(options: Options) -> Result<(), Box<dyn Error>> {
             _ = interrupt.recv() => break,
         }
     }
+
     agent.leave().await;
     while let Ok(event) = events.try_recv() {
         print_event(&event);
     }
     agent.shutdown().await;
+
     // The thread that reads standard input would block the end of `main`.
     std::process::exit(0);
 }

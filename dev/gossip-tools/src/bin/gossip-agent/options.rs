@@ -1,10 +1,11 @@
-//! The arguments.
+//! The arguments. They are parsed without clap, whose code would count as the agent's memory in the
+//! benchmark.
 
-use std::fmt::Display;
+use std::error::Error;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use overlay_gossip::{Config, Key, NodeName, Profile, ProtocolVersions, serf};
+use overlay_gossip::{Config, Key, NodeName, Profile, serf};
 
 pub(crate) const HELP: &str = "\
 gossip-agent: a member of a memberlist or serf cluster; prints each event as a line of JSON
@@ -44,100 +45,123 @@ example:
   serf agent -node=c -bind=127.0.0.3:7946 -rpc-addr=127.0.0.3:7373 -join=127.0.0.1:7946";
 
 pub(crate) struct Options {
-    pub(crate) config: Config,
-    pub(crate) serf: Option<serf::Options>,
     pub(crate) bind: SocketAddr,
-    pub(crate) advertise: SocketAddr,
+    pub(crate) advertise: Option<SocketAddr>,
     pub(crate) join: Vec<SocketAddr>,
+    name: NodeName,
+    keys: Vec<Key>,
+    label: String,
+    compress: bool,
+    profile: Profile,
+    has_extensions: bool,
+    speaks_serf: bool,
+    tags: serf::Tags,
 }
 
-/// Parses the arguments; `None`: print the help.
-pub(crate) fn parse(mut args: impl Iterator<Item = String>) -> Result<Option<Options>, String> {
-    let mut name = format!("agent-{}", std::process::id());
-    let (mut bind, mut advertise) = (SocketAddr::from(([127, 0, 0, 1], 7946)), None);
-    let (mut join, mut keys, mut label, mut compress) =
-        (Vec::new(), Vec::new(), String::new(), false);
-    let (mut speaks_serf, mut tags) = (false, serf::Tags::new());
-    let (mut profile, mut has_extensions) = (Profile::Lan, true);
-    while let Some(option) = args.next() {
-        match option.as_str() {
-            "-h" | "--help" => return Ok(None),
-            "--serf" => speaks_serf = true,
-            "--compress" => compress = true,
-            "--compat" => has_extensions = false,
-            _ => {
-                let value = args
-                    .next()
-                    .ok_or_else(|| format!("{option} needs a value, or is no option"))?;
-                let error = |reason: &dyn Display| format!("{option} {value}: {reason}");
-                match option.as_str() {
-                    "--bind" => bind = value.parse().map_err(|_| error(&"not IP:PORT"))?,
-                    "--advertise" => {
-                        advertise = Some(value.parse().map_err(|_| error(&"not IP:PORT"))?)
-                    }
-                    "--join" => join.push(value.parse().map_err(|_| error(&"not IP:PORT"))?),
-                    "--name" => name.clone_from(&value),
-                    "--key" => {
-                        keys.push(Key::from_base64(&value).map_err(|reason| error(&reason))?)
-                    }
-                    "--label" => label.clone_from(&value),
-                    "--profile" => {
-                        profile = parse_profile(&value)
-                            .ok_or_else(|| error(&"not lan, local, wan or fast"))?
-                    }
-                    "--tag" => {
-                        speaks_serf = true;
-                        let (key, value) = value
-                            .split_once('=')
-                            .ok_or_else(|| error(&"not KEY=VALUE"))?;
-                        tags.insert(key, value).map_err(|reason| error(&reason))?;
-                    }
-                    _ => return Err(format!("no option {option}")),
+impl Options {
+    /// Parses the arguments; `None`: print the help.
+    pub(crate) fn parse(
+        mut args: impl Iterator<Item = String>,
+    ) -> Result<Option<Self>, Box<dyn Error>> {
+        let mut options = Self {
+            bind: SocketAddr::from(([127, 0, 0, 1], 7946)),
+            advertise: None,
+            join: Vec::new(),
+            name: NodeName::new(format!("agent-{}", std::process::id()))?,
+            keys: Vec::new(),
+            label: String::new(),
+            compress: false,
+            profile: Profile::Lan,
+            has_extensions: true,
+            speaks_serf: false,
+            tags: serf::Tags::new(),
+        };
+
+        while let Some(option) = args.next() {
+            match option.as_str() {
+                "-h" | "--help" => return Ok(None),
+                "--serf" => options.speaks_serf = true,
+                "--compress" => options.compress = true,
+                "--compat" => options.has_extensions = false,
+                _ => {
+                    let Some(value) = args.next() else {
+                        return Err(format!("{option} needs a value, or is no option").into());
+                    };
+                    options
+                        .set(&option, &value)
+                        .map_err(|error| format!("{option} {value}: {error}"))?;
                 }
             }
         }
+
+        Ok(Some(options))
     }
-    let name = NodeName::new(&name).map_err(|error| format!("--name {name}: {error}"))?;
-    let config = Config::new(name, profile);
-    let config = if has_extensions {
-        config
-    } else {
-        config.without_extensions()
-    };
-    let versions = if speaks_serf {
-        ProtocolVersions::SERF
-    } else {
-        ProtocolVersions::MEMBERLIST
-    };
-    let config = Config {
-        keys,
-        label,
-        compress,
-        versions,
-        ..config
-    };
-    // The serf agent delays user events to merge equal ones. This one does it only for comparisons.
-    let (quiescent_period, coalesce_period) = if has_extensions { (0, 0) } else { (1, 3) };
-    let serf = speaks_serf.then(|| serf::Options {
-        tags,
-        quiescent_period: Duration::from_secs(quiescent_period),
-        coalesce_period: Duration::from_secs(coalesce_period),
-    });
-    Ok(Some(Options {
-        config,
-        serf,
-        bind,
-        advertise: advertise.unwrap_or(bind),
-        join,
-    }))
+
+    pub(crate) fn config(&self) -> Config {
+        let config = Config {
+            keys: self.keys.clone(),
+            label: self.label.clone(),
+            compress: self.compress,
+            ..Config::new(self.name.clone(), self.profile)
+        };
+        if self.has_extensions {
+            config
+        } else {
+            config.without_extensions()
+        }
+    }
+
+    /// `None`: the agent does not speak serf.
+    pub(crate) fn serf(&self) -> Option<serf::Options> {
+        if !self.speaks_serf {
+            return None;
+        }
+
+        let mut options = serf::Options {
+            tags: self.tags.clone(),
+            ..serf::Options::default()
+        };
+
+        // The serf agent delays user events to merge equal ones. This one does it only for
+        // comparisons.
+        if !self.has_extensions {
+            options.quiescent_period = Duration::from_secs(1);
+            options.coalesce_period = Duration::from_secs(3);
+        }
+
+        Some(options)
+    }
+
+    fn set(&mut self, option: &str, value: &str) -> Result<(), Box<dyn Error>> {
+        match option {
+            "--bind" => self.bind = parse_addr(value)?,
+            "--advertise" => self.advertise = Some(parse_addr(value)?),
+            "--join" => self.join.push(parse_addr(value)?),
+            "--name" => self.name = NodeName::new(value)?,
+            "--key" => self.keys.push(Key::from_base64(value)?),
+            "--label" => self.label = value.to_owned(),
+            "--profile" => self.profile = parse_profile(value)?,
+            "--tag" => {
+                let (key, value) = value.split_once('=').ok_or("not KEY=VALUE")?;
+                self.tags.insert(key, value)?;
+                self.speaks_serf = true;
+            }
+            _ => return Err(format!("no option {option}").into()),
+        }
+        Ok(())
+    }
 }
 
-fn parse_profile(text: &str) -> Option<Profile> {
+fn parse_addr(text: &str) -> Result<SocketAddr, &'static str> {
+    text.parse().map_err(|_| "not IP:PORT")
+}
+
+fn parse_profile(text: &str) -> Result<Profile, &'static str> {
     match text {
-        "lan" => Some(Profile::Lan),
-        "local" => Some(Profile::Local),
-        "wan" => Some(Profile::Wan),
-        "fast" => Some(Profile::Fast),
-        _ => None,
+        "lan" => Ok(Profile::Lan),
+        "local" => Ok(Profile::Local),
+        "wan" => Ok(Profile::Wan),
+        "fast" => Ok(Profile::Fast),
+        _ => Err("not lan, local, wan or fast"),
     }
 }

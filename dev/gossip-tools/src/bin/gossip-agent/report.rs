@@ -15,9 +15,10 @@ pub(crate) fn print_members(members: &[Member]) {
     let members: Vec<Value> = members
         .iter()
         .map(|member| {
-            let tags = Tags::parse(&member.metadata);
-            let tags: Map<String, Value> =
-                tags.iter().map(|(key, value)| (key.to_owned(), value.into())).collect();
+            let tags: Map<String, Value> = Tags::parse(&member.metadata)
+                .iter()
+                .map(|(key, value)| (key.to_owned(), value.into()))
+                .collect();
             json!({
                 "name": member.name.as_str(), "addr": member.addr.to_string(), "state": member.state.to_string(),
                 "incarnation": member.incarnation, "tags": tags })

@@ -54,6 +54,7 @@ impl Cluster {
         for process in starting {
             agents.push(Some(process.await??));
         }
+
         let mut cluster = Self {
             agents,
             events: Events::new(received_reports),
@@ -65,6 +66,7 @@ impl Cluster {
         {
             return Err(format!("not all of {nodes} agents ({}) are ready", kind.name()).into());
         }
+
         sleep(Duration::from_secs(1) + Duration::from_millis(10) * u32::try_from(nodes)?).await;
         Ok(cluster)
     }
@@ -83,6 +85,7 @@ impl Cluster {
         for agent in self.agents.iter_mut().skip(1).flatten() {
             agent.join(0).await?;
         }
+
         let nodes = self.agents.len();
         let events: Vec<Event> = (0..nodes).map(Event::Up).collect();
         Ok(self.wait(&events, nodes - 1, start, JOIN_TIMEOUT).await)
@@ -92,13 +95,18 @@ impl Cluster {
     pub(crate) async fn idle(&mut self, time: Duration) -> IdleUsage {
         self.events.clear();
         let suspicions = self.events.false_suspicions;
-        let (start, before) = (Instant::now(), self.usage());
+        let start = Instant::now();
+        let before = self.usage();
+
         sleep(time).await;
-        let (time, usage) = (start.elapsed().as_secs_f64(), self.usage().since(before));
+
+        let time = start.elapsed().as_secs_f64();
+        let usage = self.usage().since(before);
         let nodes = self.running() as f64;
         let memory: Vec<Memory> = self.process_ids().filter_map(Memory::of).collect();
         let processes = memory.len().max(1) as f64;
         self.events.clear();
+
         IdleUsage {
             processor: 100.0 * usage.processor / time / nodes,
             bytes: usage.bytes / time / nodes,
@@ -114,11 +122,14 @@ impl Cluster {
     /// Kills a random agent, up to two seconds after `pause`, until all others have declared it
     /// dead.
     pub(crate) async fn kill(&mut self, pause: Duration) -> io::Result<Times> {
+        // The random delay makes the kill independent of the agents' timers.
         let phase = rand::rng().random_range(0..2000);
         sleep(pause + Duration::from_millis(phase)).await;
+
         let victim = self.random_agent();
         self.events.clear();
         self.events.set_killed(victim);
+
         let start = Instant::now();
         if let Some(mut process) = self.take(victim) {
             process.kill()?;
@@ -133,6 +144,7 @@ impl Cluster {
     pub(crate) async fn send_event(&mut self) -> io::Result<Times> {
         let sender = self.random_agent();
         self.events.clear();
+
         let start = Instant::now();
         if let Some(agent) = self.agents.get_mut(sender).and_then(Option::as_mut) {
             agent.send_event().await?;
@@ -146,11 +158,13 @@ impl Cluster {
     pub(crate) async fn leave(&mut self) -> io::Result<Times> {
         let leaving = self.random_agent();
         self.events.clear();
+
         let start = Instant::now();
         let mut agent = self.take(leaving);
         if let Some(agent) = &mut agent {
             agent.leave().await?;
         }
+
         let times = self
             .wait(&[Event::Left(leaving)], self.running(), start, TIMEOUT)
             .await;
@@ -199,6 +213,7 @@ impl Cluster {
     ) -> Times {
         let end = start + timeout;
         let is_complete = self.events.wait(events, observers, end).await;
+
         let mut times: Vec<Instant> = events
             .iter()
             .flat_map(|event| self.events.times(*event))
@@ -207,6 +222,7 @@ impl Cluster {
             times.push(end);
         }
         times.sort();
+
         let seconds = times
             .iter()
             .map(|at| at.saturating_duration_since(start).as_secs_f64())

@@ -67,6 +67,7 @@ impl Process {
                     .stdin(Stdio::piped());
             }
         }
+
         let mut child = command
             .stdout(Stdio::piped())
             .stderr(Stdio::null())
@@ -76,6 +77,7 @@ impl Process {
         if let Some(stdout) = child.stdout.take() {
             tokio::spawn(read_events(stdout, kind, number, reports.clone()));
         }
+
         let control = match child.stdin.take() {
             Some(mut stdin) => {
                 // The reply means that the agent is ready.
@@ -92,6 +94,7 @@ impl Process {
                 Control::Rpc(client)
             }
         };
+
         Ok(Self { child, control, id })
     }
 
@@ -175,35 +178,44 @@ fn parse_serf_log(line: &str) -> Option<Event> {
     if message.starts_with("agent: Received event: user-event: ") {
         return Some(Event::User);
     }
-    let name_after = |prefix| parse_name(message.strip_prefix(prefix)?.split_whitespace().next()?);
-    let joined = name_after("serf: EventMemberJoin: ").map(Event::Up);
-    joined
-        .or_else(|| name_after("serf: EventMemberFailed: ").map(Event::Failed))
-        .or_else(|| name_after("serf: EventMemberLeave: ").map(Event::Left))
-        .or_else(|| name_after("memberlist: Suspect ").map(Event::Suspect))
+    if let Some(rest) = message.strip_prefix("serf: EventMemberJoin: ") {
+        parse_name(rest).map(Event::Up)
+    } else if let Some(rest) = message.strip_prefix("serf: EventMemberFailed: ") {
+        parse_name(rest).map(Event::Failed)
+    } else if let Some(rest) = message.strip_prefix("serf: EventMemberLeave: ") {
+        parse_name(rest).map(Event::Left)
+    } else {
+        parse_name(message.strip_prefix("memberlist: Suspect ")?).map(Event::Suspect)
+    }
 }
 
 fn parse_json_event(line: &str) -> Option<Event> {
     let event: Value = serde_json::from_str(line).ok()?;
-    let subject = || parse_name(event.get("name")?.as_str()?);
+    let subject = event
+        .get("name")
+        .and_then(Value::as_str)
+        .and_then(parse_name);
     match event.get("event")?.as_str()? {
         "members" => Some(Event::Ready),
-        "member-join" => subject().map(Event::Up),
-        "member-failed" => subject().map(Event::Failed),
-        "member-leave" => subject().map(Event::Left),
-        "suspect" => subject().map(Event::Suspect),
+        "member-join" => subject.map(Event::Up),
+        "member-failed" => subject.map(Event::Failed),
+        "member-leave" => subject.map(Event::Left),
+        "suspect" => subject.map(Event::Suspect),
         "user" => Some(Event::User),
         _ => None,
     }
 }
 
-fn parse_name(name: &str) -> Option<usize> {
+/// The number of the agent whose name is the first word.
+fn parse_name(text: &str) -> Option<usize> {
+    let name = text.split_whitespace().next()?;
     name.strip_prefix('n')?.parse().ok()
 }
 
 fn address(number: usize) -> Ipv4Addr {
-    let octet = |n: usize| u8::try_from(n).unwrap_or(u8::MAX);
-    Ipv4Addr::new(127, 0, octet(1 + number / 200), octet(1 + number % 200))
+    let subnet = u8::try_from(1 + number / 200).unwrap_or(u8::MAX);
+    let host = u8::try_from(1 + number % 200).unwrap_or(u8::MAX);
+    Ipv4Addr::new(127, 0, subnet, host)
 }
 
 const PORT: u16 = 7946;

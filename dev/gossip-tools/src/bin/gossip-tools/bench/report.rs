@@ -103,49 +103,61 @@ impl Metric {
 
     #[expect(clippy::wildcard_enum_match_arm, reason = "most metrics have no goal")]
     fn goal(self) -> Option<Goal> {
-        let max = |limit| Limits {
-            median: None,
-            max: Some(limit),
-        };
-        let median = |limit| Limits {
-            median: Some(limit),
-            max: None,
-        };
-        let both = |median, max| Limits {
-            median: Some(median),
-            max: Some(max),
-        };
         let (required, desired) = match self {
-            Self::StormLast => (max(3.0), max(1.5)),
-            Self::IdleRss => (median(6.0), median(3.0)),
-            Self::IdleProcessor => (median(0.1), median(0.03)),
-            Self::IdleBytes => (median(250.0), median(120.0)),
-            Self::KillLast => (both(3.0, 5.0), both(1.0, 2.0)),
-            Self::FalseDeaths => (max(0.0), max(0.0)),
+            Self::StormLast => (Limits::max(3.0), Limits::max(1.5)),
+            Self::IdleRss => (Limits::median(6.0), Limits::median(3.0)),
+            Self::IdleProcessor => (Limits::median(0.1), Limits::median(0.03)),
+            Self::IdleBytes => (Limits::median(250.0), Limits::median(120.0)),
+            Self::KillLast => (Limits::both(3.0, 5.0), Limits::both(1.0, 2.0)),
+            Self::FalseDeaths => (Limits::max(0.0), Limits::max(0.0)),
             _ => return None,
         };
         Some(Goal { required, desired })
     }
 
-    /// Whether the goal is reached. In mixed clusters, most results depend on serf, too.
+    /// A mixed cluster has only one goal, because most of its results depend on serf, too.
+    fn goal_for(self, cluster: ClusterKind) -> Option<Goal> {
+        if cluster == ClusterKind::Mixed && self != Self::FalseDeaths {
+            return None;
+        }
+        self.goal()
+    }
+
+    /// Whether the goal is reached.
     fn verdict(self, cluster: ClusterKind, summary: Summary) -> Option<&'static str> {
-        let goal = self
-            .goal()
-            .filter(|_| cluster != ClusterKind::Mixed || self == Self::FalseDeaths)?;
-        Some(
-            match (
-                goal.required.contain(summary),
-                goal.desired.contain(summary),
-            ) {
-                (true, true) => "aim met",
-                (true, false) => "met",
-                (false, _) => "missed",
-            },
-        )
+        let goal = self.goal_for(cluster)?;
+        if !goal.required.contain(summary) {
+            Some("missed")
+        } else if goal.desired.contain(summary) {
+            Some("aim met")
+        } else {
+            Some("met")
+        }
     }
 }
 
 impl Limits {
+    fn max(limit: f64) -> Self {
+        Self {
+            median: None,
+            max: Some(limit),
+        }
+    }
+
+    fn median(limit: f64) -> Self {
+        Self {
+            median: Some(limit),
+            max: None,
+        }
+    }
+
+    fn both(median: f64, max: f64) -> Self {
+        Self {
+            median: Some(median),
+            max: Some(max),
+        }
+    }
+
     fn contain(self, summary: Summary) -> bool {
         self.median.is_none_or(|limit| summary.median <= limit)
             && self.max.is_none_or(|limit| summary.max <= limit)
@@ -155,11 +167,10 @@ impl Limits {
 impl Summary {
     /// `values` are sorted.
     fn new(values: &[f64]) -> Self {
-        let value = |index: usize| values.get(index).copied().unwrap_or(f64::NAN);
         Self {
-            median: value(values.len() / 2),
-            min: value(0),
-            max: value(values.len().saturating_sub(1)),
+            median: values.get(values.len() / 2).copied().unwrap_or(f64::NAN),
+            min: values.first().copied().unwrap_or(f64::NAN),
+            max: values.last().copied().unwrap_or(f64::NAN),
         }
     }
 }
@@ -193,16 +204,14 @@ impl Report {
             for (cluster, values) in clusters {
                 let summary = Summary::new(values);
                 let verdict = metric.verdict(*cluster, summary);
-                let goal = metric
-                    .goal()
-                    .filter(|_| verdict.is_some())
-                    .map(|goal| goal.to_string());
+                let goal = metric.goal_for(*cluster).map(|goal| goal.to_string());
                 rows.push(json!({
                     "what": format!("{}/n{}/{name}", cluster.name(), self.nodes),
                     "median": summary.median, "min": summary.min, "max": summary.max,
                     "samples": values.len(), "unit": unit, "goal": goal, "met": verdict }));
             }
         }
+
         json!({
             "benchmark": "gossip-real", "rounds": self.rounds, "rows": rows, "absent": self.skipped,
             "failures": self.failures })
@@ -213,6 +222,7 @@ impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "{} agents, {} rounds", self.nodes, self.rounds)?;
         writeln!(f, "  {:<10}{:>10}{:>10}{:>10}", "", "median", "min", "max")?;
+
         for (metric, clusters) in &self.values {
             let (_, description, unit) = metric.texts();
             f.write_str(description)?;
@@ -223,6 +233,7 @@ impl fmt::Display for Report {
                 write!(f, "   [{goal}]")?;
             }
             writeln!(f)?;
+
             for (cluster, values) in clusters {
                 let summary = Summary::new(values);
                 let Summary { median, min, max } = summary;
@@ -235,12 +246,14 @@ impl fmt::Display for Report {
                 writeln!(f, "{}", row.trim_end())?;
             }
         }
-        self.skipped
-            .iter()
-            .try_for_each(|name| writeln!(f, "skipped: {name}"))?;
-        self.failures
-            .iter()
-            .try_for_each(|failure| writeln!(f, "failed: {failure}"))
+
+        for name in &self.skipped {
+            writeln!(f, "left out: {name}")?;
+        }
+        for failure in &self.failures {
+            writeln!(f, "failed: {failure}")?;
+        }
+        Ok(())
     }
 }
 

@@ -15,7 +15,9 @@ use super::usage;
 pub(crate) async fn run(args: &Args) -> Result<Report, Box<dyn Error>> {
     let mut report = Report::new(args.nodes(), args.rounds);
     let clusters = available(args, &mut report)?;
+
     for round in 1..=args.rounds {
+        // A drift of the host's speed must not favour one kind.
         let mut order = clusters.clone();
         if round % 2 == 0 {
             order.reverse();
@@ -26,6 +28,7 @@ pub(crate) async fn run(args: &Args) -> Result<Report, Box<dyn Error>> {
             eprintln!("; load {:.1}", usage::load().unwrap_or(f64::NAN));
         }
     }
+
     Ok(report)
 }
 
@@ -37,6 +40,7 @@ fn available(args: &Args, report: &mut Report) -> Result<Vec<ClusterKind>, Box<d
         .stderr(Stdio::null())
         .status();
     let has_serf = serf.is_ok_and(|status| status.success());
+
     let mut clusters = Vec::new();
     for cluster in &args.peers {
         if cluster.needs_serf() && !has_serf {
@@ -46,6 +50,7 @@ fn available(args: &Args, report: &mut Report) -> Result<Vec<ClusterKind>, Box<d
             clusters.push(*cluster);
         }
     }
+
     if clusters.iter().any(|cluster| *cluster != ClusterKind::Serf) {
         process::agent_program()?;
     }
@@ -58,6 +63,7 @@ async fn measure(
     report: &mut Report,
 ) -> Result<(), Box<dyn Error>> {
     let mut cluster = Cluster::start(kind, args.nodes()).await?;
+
     let before = cluster.usage();
     let join = cluster.join_all().await?;
     let usage = cluster.usage().since(before);
@@ -75,6 +81,7 @@ async fn measure(
         1000.0 * usage.processor / args.nodes() as f64,
     );
     eprint!("; storm {:.2} s", join.last());
+
     sleep(Duration::from_secs(args.settle.into())).await;
     if args.idle > 0 {
         let idle = cluster.idle(Duration::from_secs(args.idle.into())).await;
@@ -89,6 +96,7 @@ async fn measure(
             idle.memory.rss, idle.processor, idle.bytes
         );
     }
+
     let pause = Duration::from_secs(args.settle.min(3).into());
     for _ in 0..args.kills {
         if cluster.running() > 2 {
@@ -98,12 +106,15 @@ async fn measure(
             eprint!("; kill {:.2} s", kill.last());
         }
     }
+
     let event = cluster.send_event().await?;
     add_times(report, kind, Metric::EventLast, &event, "a user event");
+
     if cluster.running() > 1 {
         let leave = cluster.leave().await?;
         add_times(report, kind, Metric::LeaveLast, &leave, "a leaving agent");
     }
+
     cluster.events.clear();
     report.add(
         kind,
@@ -125,7 +136,8 @@ fn add_times(
 ) {
     report.add(cluster, metric, times.last());
     if !times.is_complete {
-        let (name, seconds) = (cluster.name(), times.last());
+        let name = cluster.name();
+        let seconds = times.last();
         report.failures.push(format!(
             "{name}: {event} is not known to all after {seconds:.0} s"
         ));

@@ -44,17 +44,9 @@ impl Usage {
 impl Memory {
     pub(crate) fn of(process: u32) -> Option<Self> {
         let text = read_to_string(format!("/proc/{process}/smaps_rollup")).ok()?;
-        let field = |name: &str| {
-            let line = text.lines().find_map(|line| line.strip_prefix(name))?;
-            line.split_whitespace()
-                .next()?
-                .parse::<f64>()
-                .ok()
-                .map(|kib| kib / 1024.0)
-        };
         Some(Self {
-            rss: field("Rss:")?,
-            pss: field("Pss:")?,
+            rss: field_in_mib(&text, "Rss:")?,
+            pss: field_in_mib(&text, "Pss:")?,
         })
     }
 }
@@ -67,6 +59,13 @@ pub(crate) fn load() -> Option<f64> {
         .next()?
         .parse()
         .ok()
+}
+
+/// The value of a line such as `Rss: 4096 kB`.
+fn field_in_mib(text: &str, name: &str) -> Option<f64> {
+    let line = text.lines().find_map(|line| line.strip_prefix(name))?;
+    let kib: f64 = line.split_whitespace().next()?.parse().ok()?;
+    Some(kib / 1024.0)
 }
 
 /// Seconds in user mode and in the kernel. `schedstat` of the threads is more precise than `stat`,
@@ -85,6 +84,7 @@ fn processor_time(process: u32) -> Option<f64> {
 
 fn time_from_stat(process: u32) -> Option<f64> {
     let text = read_to_string(format!("/proc/{process}/stat")).ok()?;
+
     // The name of the program is in parentheses and may contain spaces.
     let (_, rest) = text.rsplit_once(") ")?;
     let mut fields = rest.split_whitespace().skip(11);
@@ -99,9 +99,11 @@ fn received_on_loopback() -> Option<(f64, f64)> {
     let line = text
         .lines()
         .find_map(|line| line.trim_start().strip_prefix("lo:"))?;
+
     let mut fields = line.split_whitespace();
     let bytes = fields.next()?.parse().ok()?;
-    Some((bytes, fields.next()?.parse().ok()?))
+    let packets = fields.next()?.parse().ok()?;
+    Some((bytes, packets))
 }
 
 /// `USER_HZ`, the same on all current architectures.

@@ -20,6 +20,7 @@ impl Decoder<'_> {
         if !label.is_empty() {
             wrap.push(format!("label={}", String::from_utf8_lossy(label)).into());
         }
+
         if !self.has_keys {
             return decode_plain(body, wrap);
         }
@@ -39,16 +40,19 @@ impl Decoder<'_> {
         if !label.is_empty() {
             wrap.push("label".into());
         }
-        let (mut body, mut rest) = (body.to_vec(), 0);
-        if let [10, a, b, c, d, content @ ..] = &*body {
+
+        let mut body = body.to_vec();
+        let mut rest = 0;
+        if let [ENCRYPT, a, b, c, d, content @ ..] = &*body {
             let len = usize::try_from(u32::from_be_bytes([*a, *b, *c, *d]))?;
-            let header = [&[10, *a, *b, *c, *d], label].concat();
+            let header = [&[ENCRYPT, *a, *b, *c, *d], label].concat();
             let (encrypted, after) = content.split_at_checked(len).ok_or("truncated")?;
             rest = after.len();
             body = self.envelope.open(encrypted, &header)?;
             wrap.push(format!("encrypt len={len}").into());
         }
-        if let [9, content @ ..] = &*body {
+
+        if let [COMPRESS, content @ ..] = &*body {
             let mut r = Reader(content);
             let compressed = field(&mut r, "Buf")?;
             let plain = decompress(compressed, MAX_STREAM_LEN)?;
@@ -56,11 +60,12 @@ impl Decoder<'_> {
             wrap.push(format!("compress {}->{}", compressed.len(), plain.len()).into());
             body = plain;
         }
+
         let (&kind, content) = body.split_first().ok_or("empty")?;
         let mut r = Reader(content);
         match kind {
-            6 => Ok(json!({ "wrap": wrap, "pushPull": push_pull(&mut r)?, "rest": rest })),
-            8 => {
+            PUSH_PULL => Ok(json!({ "wrap": wrap, "pushPull": push_pull(&mut r)?, "rest": rest })),
+            USER => {
                 let header = map(&mut r, |_, _| None)?;
                 let len = count(&header, "UserMsgLen")?;
                 Ok(json!({ "userStream": user_message(r.0.get(..len).ok_or("truncated")?)? }))
@@ -78,7 +83,7 @@ impl Decoder<'_> {
 
 /// Decodes a datagram after decryption. The checksum is optional.
 fn decode_plain(mut body: &[u8], mut wrap: Vec<Value>) -> Result<Value> {
-    if let [12, a, b, c, d, rest @ ..] = body {
+    if let [CRC, a, b, c, d, rest @ ..] = body {
         if crc32fast::hash(rest) != u32::from_be_bytes([*a, *b, *c, *d]) {
             return Err("wrong checksum".into());
         }
@@ -92,7 +97,7 @@ fn push_pull(r: &mut Reader<'_>) -> Result<Value> {
     let header = map(r, |_, _| None)?;
     let mut nodes = Vec::new();
     for _ in 0..count(&header, "Nodes")? {
-        nodes.push(message_fields(r, 6)?);
+        nodes.push(message_fields(r, PUSH_PULL)?);
     }
     let state =
         r.0.get(..count(&header, "UserStateLen")?)
@@ -111,9 +116,10 @@ fn message(message: &[u8], depth: usize) -> Result<Value> {
     if depth > 4 {
         return Err("nested too deep".into());
     }
+
     let mut r = Reader(body);
     let content = match kind {
-        7 => {
+        COMPOUND => {
             let (&count, rest) = body.split_first().ok_or("truncated")?;
             let (lens, mut bodies) = rest
                 .split_at_checked(usize::from(count) * 2)
@@ -129,8 +135,8 @@ fn message(message: &[u8], depth: usize) -> Result<Value> {
             }
             parts.into()
         }
-        8 => user_message(body)?,
-        9 => {
+        USER => user_message(body)?,
+        COMPRESS => {
             let compressed = field(&mut r, "Buf")?;
             let plain = decompress(compressed, MAX_DATAGRAM_LEN)?;
             json!({ "in": compressed.len(), "inner": self::message(&plain, depth + 1)? })
@@ -144,13 +150,13 @@ fn message(message: &[u8], depth: usize) -> Result<Value> {
 fn message_fields(r: &mut Reader<'_>, kind: u8) -> Result<Value> {
     let fields = map(r, |key, mut r| {
         let Ok(Token::Raw(raw)) = r.token() else {
-            return (key == "Meta" && kind == 6).then(|| "".into());
+            return (key == "Meta" && kind == PUSH_PULL).then(|| "".into());
         };
         match key {
             "Meta" => Some(metadata(raw)),
             "Addr" | "SourceAddr" if !raw.is_empty() => Some(address(raw)),
             "Vsn" => Some(raw.to_vec().into()),
-            "Payload" if kind == 2 => {
+            "Payload" if kind == ACK => {
                 let (version, coordinate) = raw.split_first()?;
                 Some(
                     json!({ "pingVersion": version, "coordinate": value(&mut Reader(coordinate)).ok()? }),
@@ -185,7 +191,7 @@ fn user_message(body: &[u8]) -> Result<Value> {
 
 fn label(payload: &[u8]) -> Result<(&[u8], &[u8])> {
     match payload {
-        [244, len, rest @ ..] => Ok(rest
+        [LABEL, len, rest @ ..] => Ok(rest
             .split_at_checked(usize::from(*len))
             .ok_or("truncated")?),
         _ => Ok((&[], payload)),
@@ -219,6 +225,15 @@ fn type_name(kind: u8) -> Result<&'static str> {
         .copied()
         .ok_or_else(|| format!("unknown message type {kind}").into())
 }
+
+const ACK: u8 = 2;
+const PUSH_PULL: u8 = 6;
+const COMPOUND: u8 = 7;
+const USER: u8 = 8;
+const COMPRESS: u8 = 9;
+const ENCRYPT: u8 = 10;
+const CRC: u8 = 12;
+const LABEL: u8 = 244;
 
 const MESSAGE_TYPES: [&str; 14] = [
     "ping",

@@ -59,11 +59,10 @@ fn decode(file: &Path, keys: &[Key], is_stream: bool) -> Result<String, Box<dyn 
 }
 
 fn parse_hex(text: &str) -> Result<Vec<u8>, Box<dyn Error>> {
-    let digits = text
+    let digits: Vec<u32> = text
         .lines()
         .filter(|line| !line.starts_with('#'))
-        .flat_map(str::chars);
-    let digits: Vec<u32> = digits
+        .flat_map(str::chars)
         .filter(|c| !c.is_whitespace())
         .map(|c| {
             c.to_digit(16)

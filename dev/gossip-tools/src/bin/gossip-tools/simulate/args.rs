@@ -113,6 +113,7 @@ impl Args {
             Timers::Local => Profile::Local,
             Timers::Fast => Profile::Fast,
         };
+
         let mut plan = Plan::new(self.scenario, self.nodes, profile);
         plan.loss = self.loss;
         plan.slow = self.slow.min(self.nodes);
@@ -125,6 +126,7 @@ impl Args {
         plan.joins = self.joins.unwrap_or(plan.joins);
         plan.deaths = self.deaths.unwrap_or(plan.deaths);
         plan.records = self.records;
+
         let config = &mut plan.config;
         for extension in &self.without {
             match extension {
@@ -139,6 +141,7 @@ impl Args {
                 Extension::All => *config = config.clone().without_extensions(),
             }
         }
+
         plan
     }
 }

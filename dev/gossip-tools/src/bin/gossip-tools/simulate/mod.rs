@@ -59,7 +59,8 @@ fn run_seed(plan: &Plan, seed: u64, title: &str) -> (Outcome, Duration) {
         if Instant::now() >= next_report {
             next_report = Instant::now() + Duration::from_secs(1);
             has_reported = true;
-            let (simulated, real) = (world.elapsed().as_secs(), start.elapsed().as_secs());
+            let simulated = world.elapsed().as_secs();
+            let real = start.elapsed().as_secs();
             let datagrams = world.traffic.datagrams;
             eprint!("\r{title}: {simulated} s simulated in {real} s, {datagrams} datagrams   ");
         }

@@ -24,13 +24,24 @@ struct Axes {
     max_value: f64,
 }
 
+impl Axes {
+    /// 10 to 10,000 nodes on a logarithmic scale.
+    fn x(&self, nodes: f64) -> f64 {
+        self.left + 340.0 * (nodes / 10.0).log10() / 3.0
+    }
+
+    fn y(&self, value: f64) -> f64 {
+        let ratio = value.clamp(self.min_value, self.max_value) / self.min_value;
+        let share = ratio.log10() / (self.max_value / self.min_value).log10();
+        300.0 - 230.0 * share
+    }
+}
+
 /// Simulates clusters of different sizes and writes the picture.
 pub(crate) fn draw(file: &Path, args: &Args) -> Result<(), Box<dyn Error>> {
-    let sizes = [10, 20, 50, 100, 200, 500, 1000, 2000, 5000, 10_000];
-    let sizes: Vec<usize> = sizes
-        .into_iter()
-        .filter(|nodes| *nodes <= args.nodes)
-        .collect();
+    let mut sizes = vec![10, 20, 50, 100, 200, 500, 1000, 2000, 5000, 10_000];
+    sizes.retain(|nodes| *nodes <= args.nodes);
+
     let mut times = Vec::new();
     for (scenario, metric, label, color, max_nodes) in [
         (
@@ -62,8 +73,9 @@ pub(crate) fn draw(file: &Path, args: &Args) -> Result<(), Box<dyn Error>> {
             usize::MAX,
         ),
     ] {
-        let sizes = sizes.iter().filter(|nodes| **nodes <= max_nodes);
         let points = sizes
+            .iter()
+            .filter(|nodes| **nodes <= max_nodes)
             .map(|nodes| (*nodes as f64, median(args, scenario, *nodes, metric)))
             .collect();
         times.push(Curve {
@@ -72,6 +84,7 @@ pub(crate) fn draw(file: &Path, args: &Args) -> Result<(), Box<dyn Error>> {
             points,
         });
     }
+
     let mut traffic = Vec::new();
     for (scenario, label, color) in [
         (Scenario::Idle, "nothing happens (B/s)", "#2f7d32"),
@@ -87,6 +100,7 @@ pub(crate) fn draw(file: &Path, args: &Args) -> Result<(), Box<dyn Error>> {
             points,
         });
     }
+
     let time_axes = Axes {
         title: "time until all agree",
         unit: "s",
@@ -101,6 +115,7 @@ pub(crate) fn draw(file: &Path, args: &Args) -> Result<(), Box<dyn Error>> {
         min_value: 10.0,
         max_value: 10_000.0,
     };
+
     let body = chart(&time_axes, &times) + &chart(&traffic_axes, &traffic);
     std::fs::write(file, page(&body))?;
     println!("wrote {}", file.display());
@@ -125,6 +140,7 @@ fn median(args: &Args, scenario: Scenario, nodes: usize, metric: &str) -> f64 {
                 .map(|found| found.value)
         })
         .collect();
+
     values.sort_by(f64::total_cmp);
     let value = values.get(values.len() / 2).copied().unwrap_or(f64::NAN);
     eprintln!("{scenario} with {nodes} nodes: {value:.2}");
@@ -140,15 +156,9 @@ fn chart(axes: &Axes, curves: &[Curve]) -> String {
         max_value,
     } = *axes;
     let right = left + 340.0;
-    let x = |nodes: f64| left + 340.0 * (nodes / 10.0).log10() / 3.0;
-    let y = |value: f64| {
-        let share = (value.clamp(min_value, max_value) / min_value).log10()
-            / (max_value / min_value).log10();
-        300.0 - 230.0 * share
-    };
     let mut out = format!("<text x='{left}' y='30' class='title'>{title}</text>\n");
     for nodes in [10.0, 100.0, 1000.0, 10_000.0] {
-        let x = x(nodes);
+        let x = axes.x(nodes);
         let _ = writeln!(
             out,
             "<line x1='{x:.1}' x2='{x:.1}' y1='70' y2='300' class='grid'/>"
@@ -158,9 +168,11 @@ fn chart(axes: &Axes, curves: &[Curve]) -> String {
             "<text x='{x:.1}' y='318' text-anchor='middle'>{nodes}</text>"
         );
     }
+
     let mut value = min_value;
     while value <= max_value {
-        let (y, label_x) = (y(value), left - 6.0);
+        let y = axes.y(value);
+        let label_x = left - 6.0;
         let label_y = y + 4.0;
         let _ = writeln!(
             out,
@@ -172,38 +184,36 @@ fn chart(axes: &Axes, curves: &[Curve]) -> String {
         );
         value *= 10.0;
     }
-    for (
-        i,
-        Curve {
+
+    for (i, curve) in curves.iter().enumerate() {
+        let Curve {
             label,
             color,
             points,
-        },
-    ) in curves.iter().enumerate()
-    {
+        } = curve;
         let line: Vec<String> = points
             .iter()
-            .map(|(n, v)| format!("{:.1},{:.1}", x(*n), y(*v)))
+            .map(|(nodes, value)| format!("{:.1},{:.1}", axes.x(*nodes), axes.y(*value)))
             .collect();
         let _ = writeln!(
             out,
             "<polyline points='{}' stroke='{color}'/>",
             line.join(" ")
         );
+
         for (nodes, value) in points {
-            let (x, y, text) = (
-                x(*nodes),
-                y(*value),
-                format!("{nodes} nodes: {value:.2} {unit}"),
-            );
-            let title = format!("<title>{text}</title>");
+            let x = axes.x(*nodes);
+            let y = axes.y(*value);
+            let title = format!("<title>{nodes} nodes: {value:.2} {unit}</title>");
             let _ = writeln!(
                 out,
                 "<circle cx='{x:.1}' cy='{y:.1}' r='3' fill='{color}'>{title}</circle>"
             );
         }
-        let (column, row) = ((i % 2) as f64, (i / 2) as f64);
-        let (x, y) = (left + 180.0 * column, 48.0 + 15.0 * row);
+
+        // The legend has two columns.
+        let x = left + 180.0 * (i % 2) as f64;
+        let y = 48.0 + 15.0 * (i / 2) as f64;
         let _ = writeln!(out, "<text x='{x}' y='{y}' fill='{color}'>{label}</text>");
     }
     out

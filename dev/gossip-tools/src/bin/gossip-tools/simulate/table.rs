@@ -94,7 +94,9 @@ impl fmt::Display for Table {
         writeln!(f, "{} ({} runs)", self.title, self.runs)?;
         writeln!(f, "  {:<28}{:>12}{:>12}{:>12}", "", "median", "min", "max")?;
         for (name, row) in self.rows() {
-            let (median, min, max) = (row.median(), row.min(), row.max());
+            let median = row.median();
+            let min = row.min();
+            let max = row.max();
             writeln!(
                 f,
                 "  {name:<28}{median:>12.3}{min:>12.3}{max:>12.3}  {}",
