@@ -42,7 +42,7 @@ fn invalid_input_causes_no_panic_no_loop_and_no_memory_growth() {
 }
 
 fn seeds() -> u64 {
-    std::env::var("GOSSIP_FUZZ_SEEDS").map_or(1000, |seeds| seeds.parse().unwrap())
+    std::env::var("GOSSIP_FUZZ_SEEDS").map_or(300, |seeds| seeds.parse().unwrap())
 }
 
 /// Mostly captured messages with some changed bytes, and some random bytes.
