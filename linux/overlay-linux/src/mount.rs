@@ -5,7 +5,7 @@ use std::fs::{self, File};
 use std::io;
 use std::path::Path;
 
-use nix::mount::{MntFlags, MsFlags, mount, umount2};
+use nix::mount::{MsFlags, mount};
 
 /// Makes all mounts private, so that later mounts are not propagated between this and the parent
 /// namespace. Call it first in a new mount namespace.
@@ -82,49 +82,6 @@ pub fn bind(source: &Path, target: &Path) -> io::Result<()> {
         MsFlags::MS_BIND | MsFlags::MS_REC,
         None::<&str>,
     )?)
-}
-
-/// Like [`bind`], but read-only.
-///
-/// # Errors
-///
-/// Those of [`bind`].
-pub fn bind_read_only(source: &Path, target: &Path) -> io::Result<()> {
-    bind(source, target)?;
-    // In a user namespace the existing flags must be repeated: the parent namespace has locked
-    // them.
-    let existing = nix::sys::statvfs::statvfs(target)?.flags();
-    let mut flags = MsFlags::MS_BIND | MsFlags::MS_REMOUNT | MsFlags::MS_RDONLY;
-    for (has, set) in [
-        (nix::sys::statvfs::FsFlags::ST_NOSUID, MsFlags::MS_NOSUID),
-        (nix::sys::statvfs::FsFlags::ST_NODEV, MsFlags::MS_NODEV),
-        (nix::sys::statvfs::FsFlags::ST_NOEXEC, MsFlags::MS_NOEXEC),
-        (nix::sys::statvfs::FsFlags::ST_NOATIME, MsFlags::MS_NOATIME),
-        (
-            nix::sys::statvfs::FsFlags::ST_RELATIME,
-            MsFlags::MS_RELATIME,
-        ),
-    ] {
-        if existing.contains(has) {
-            flags |= set;
-        }
-    }
-    Ok(mount(
-        None::<&str>,
-        target,
-        None::<&str>,
-        flags,
-        None::<&str>,
-    )?)
-}
-
-/// Unmounts `path`. Open files on it stay usable.
-///
-/// # Errors
-///
-/// `InvalidInput` if nothing is mounted there.
-pub fn unmount(path: &Path) -> io::Result<()> {
-    Ok(umount2(path, MntFlags::MNT_DETACH)?)
 }
 
 /// Sets the host name of the current UTS namespace (see

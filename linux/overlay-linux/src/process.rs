@@ -12,7 +12,6 @@ use nix::errno::Errno;
 use nix::libc;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::prctl;
-use nix::sys::wait::{Id, WaitPidFlag, WaitStatus, waitid};
 
 pub use nix::sys::signal::Signal;
 
@@ -47,15 +46,6 @@ pub struct ProcessId {
 #[derive(Debug)]
 pub struct PidFd {
     fd: OwnedFd,
-}
-
-/// How a process ended.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum Exit {
-    /// With this exit code.
-    Code(i32),
-    /// By this signal.
-    Signal(Signal),
 }
 
 impl ProcessId {
@@ -173,22 +163,6 @@ impl PidFd {
     pub fn has_ended(&self) -> io::Result<bool> {
         self.wait_ended(Duration::ZERO)
     }
-
-    /// Waits for a child and removes its zombie.
-    ///
-    /// # Errors
-    ///
-    /// `ECHILD` if the process is no child of this one, or was reaped already.
-    pub fn reap(&self) -> io::Result<Exit> {
-        loop {
-            match waitid(Id::PIDFd(self.fd.as_fd()), WaitPidFlag::WEXITED) {
-                Ok(WaitStatus::Exited(_, code)) => return Ok(Exit::Code(code)),
-                Ok(WaitStatus::Signaled(_, signal, _)) => return Ok(Exit::Signal(signal)),
-                Ok(_) | Err(Errno::EINTR) => {}
-                Err(errno) => return Err(errno.into()),
-            }
-        }
-    }
 }
 
 impl AsFd for PidFd {
@@ -197,25 +171,12 @@ impl AsFd for PidFd {
     }
 }
 
-/// Sets the signal that the calling process gets when the thread that created it ends; `None`: no
-/// signal.
-///
-/// The parent may have ended before this call: check [`std::os::unix::process::parent_id`]
-/// afterwards.
-///
-/// # Errors
-///
-/// Those of `prctl(2)`.
-pub fn set_parent_death_signal(signal: impl Into<Option<Signal>>) -> io::Result<()> {
-    Ok(prctl::set_pdeathsig(signal)?)
-}
-
 /// Makes the kernel kill the program of `command` when the thread that starts it ends, also if the
 /// whole process is killed.
 pub fn kill_with_parent_thread(command: &mut Command) {
     // SAFETY: the function only makes a system call, which is allowed between fork and exec.
     unsafe {
-        command.pre_exec(|| set_parent_death_signal(Signal::SIGKILL));
+        command.pre_exec(|| Ok(prctl::set_pdeathsig(Signal::SIGKILL)?));
     }
 }
 
@@ -227,16 +188,6 @@ pub fn mount_proc_before_exec(command: &mut Command) {
     unsafe {
         command.pre_exec(|| mount::proc(Path::new("/proc")));
     }
-}
-
-/// Sets whether orphaned descendants become children of this process, which can reap them, and not
-/// of process 1.
-///
-/// # Errors
-///
-/// Those of `prctl(2)`.
-pub fn set_child_subreaper(on: bool) -> io::Result<()> {
-    Ok(prctl::set_child_subreaper(on)?)
 }
 
 /// The 22nd field. The second one is a name in parentheses, which may contain parentheses and

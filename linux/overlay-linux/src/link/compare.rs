@@ -23,7 +23,6 @@ pub(super) fn can_become(observed: &ObservedLink, desired: &Link) -> bool {
                 && observed.port == desired.port
                 && observed.proxy == desired.proxy
                 && observed.learning == desired.learning
-                && (observed.l2miss, observed.l3miss) == (desired.l2miss, desired.l3miss)
                 && observed.checksums
         }
         (

@@ -136,8 +136,6 @@ fn vxlan(options: &[InfoVxlan]) -> ObservedVxlan {
         port: first!(options, InfoVxlan::Port(port) => Some(*port)).unwrap_or_default(),
         learning: options.contains(&InfoVxlan::Learning(true)),
         proxy: options.contains(&InfoVxlan::Proxy(true)),
-        l2miss: options.contains(&InfoVxlan::L2Miss(true)),
-        l3miss: options.contains(&InfoVxlan::L3Miss(true)),
         checksums: options.contains(&InfoVxlan::UDPCsum(true)),
     }
 }

@@ -85,10 +85,6 @@ pub struct Vxlan {
     pub proxy: bool,
     /// Whether the device learns forwarding entries from received packets.
     pub learning: bool,
-    /// Whether the kernel sends a netlink notification if a forwarding entry is missing.
-    pub l2miss: bool,
-    /// Whether the kernel sends a netlink notification if a neighbour entry is missing.
-    pub l3miss: bool,
 }
 
 /// A macvlan in bridge mode: macvlans on the same device exchange frames directly, all other frames
@@ -234,7 +230,7 @@ impl Link {
 }
 
 impl Vxlan {
-    /// A device for port 4789, without proxy, learning and notifications.
+    /// A device for port 4789, without proxy and learning.
     #[must_use]
     pub const fn new(vni: Vni, local: IpAddr) -> Self {
         Self {
@@ -243,8 +239,6 @@ impl Vxlan {
             port: VXLAN_PORT,
             proxy: false,
             learning: false,
-            l2miss: false,
-            l3miss: false,
         }
     }
 
@@ -262,16 +256,6 @@ impl Vxlan {
     pub const fn with_learning(self) -> Self {
         Self {
             learning: true,
-            ..self
-        }
-    }
-
-    /// Sends netlink notifications about missing entries, as Docker's VXLAN devices do.
-    #[must_use]
-    pub const fn with_miss_notifications(self) -> Self {
-        Self {
-            l2miss: true,
-            l3miss: true,
             ..self
         }
     }

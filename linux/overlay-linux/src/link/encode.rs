@@ -175,8 +175,6 @@ fn vxlan_options(vxlan: &Vxlan) -> Vec<InfoVxlan> {
         InfoVxlan::PortRange(SOURCE_PORTS),
         InfoVxlan::Learning(vxlan.learning),
         InfoVxlan::Proxy(vxlan.proxy),
-        InfoVxlan::L2Miss(vxlan.l2miss),
-        InfoVxlan::L3Miss(vxlan.l3miss),
         InfoVxlan::UDPCsum(true),
         InfoVxlan::Df(VxlanDf::Unset),
     ]

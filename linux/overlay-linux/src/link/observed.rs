@@ -92,8 +92,6 @@ pub struct ObservedVxlan {
     pub port: u16,
     pub learning: bool,
     pub proxy: bool,
-    pub l2miss: bool,
-    pub l3miss: bool,
     /// Whether packets have a UDP checksum.
     pub checksums: bool,
 }

@@ -43,13 +43,6 @@ pub enum Expression {
         /// The map.
         map: MapRef,
     },
-    /// One of several values, selected per flow or per packet.
-    Select {
-        /// How it is selected.
-        selector: Selector,
-        /// The values. One that is listed twice is selected twice as often.
-        values: Vec<Value>,
-    },
 }
 
 impl Expression {
@@ -88,14 +81,6 @@ impl Expression {
             map: MapRef::Anonymous(pairs),
         }
     }
-
-    /// One of these values.
-    pub fn select<V: Into<Value>>(selector: Selector, values: impl IntoIterator<Item = V>) -> Self {
-        Self::Select {
-            selector,
-            values: values.into_iter().map(Into::into).collect(),
-        }
-    }
 }
 
 impl From<Field> for Expression {
@@ -107,32 +92,6 @@ impl From<Field> for Expression {
 impl<V: Into<Value>> From<V> for Expression {
     fn from(value: V) -> Self {
         Self::Value(value.into())
-    }
-}
-
-/// How [`Expression::Select`] selects one of several values.
-#[derive(Clone, Debug, Eq, PartialEq)]
-pub enum Selector {
-    /// By the hash of these fields: the same value for all packets of a flow.
-    Hash {
-        /// The fields.
-        fields: Vec<Field>,
-        /// The seed.
-        seed: u32,
-    },
-    /// One after the other.
-    RoundRobin,
-    /// At random.
-    Random,
-}
-
-impl Selector {
-    /// By the hash of these fields.
-    pub fn hash(fields: impl Into<Vec<Field>>, seed: u32) -> Self {
-        Self::Hash {
-            fields: fields.into(),
-            seed,
-        }
     }
 }
 

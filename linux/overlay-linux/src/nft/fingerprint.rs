@@ -14,15 +14,10 @@ impl Fingerprint {
         let Set {
             key,
             data,
-            dynamic,
-            timeout,
             size,
             elements: _,
         } = set;
-        let text = format!(
-            "{dynamic} {:?} {size:?}",
-            timeout.map(|timeout| timeout.as_millis())
-        );
+        let text = format!("{size:?}");
         let mut hasher = Hasher::default();
         hasher.types(key, data).field(text.as_bytes()).finish()
     }
@@ -82,6 +77,6 @@ fn type_numbers(types: &[Type]) -> Vec<u8> {
 }
 
 /// Increase it when fingerprints cover something else than before.
-const FORMAT: u8 = 1;
+const FORMAT: u8 = 2;
 const OFFSET_BASIS: u128 = 0x6c62_272e_07bb_0142_62b8_2175_6295_c58d;
 const PRIME: u128 = 0x0000_0000_0100_0000_0000_0000_0000_013b;

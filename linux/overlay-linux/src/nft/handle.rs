@@ -127,8 +127,8 @@ impl Nft {
         })
     }
 
-    /// Changes chains and elements of static sets without reading the tables: the cost depends only
-    /// on the arguments.
+    /// Changes chains and elements of sets without reading the tables: the cost depends only on the
+    /// arguments.
     ///
     /// Both rulesets contain only the elements and chains that may differ. Those of `from` are in
     /// the kernel, as an earlier call has left them. No table or set is created or deleted.
@@ -381,7 +381,7 @@ impl Nft {
                 })?;
             }
         }
-        for (table, set) in observed.static_sets() {
+        for (table, set) in observed.named_sets() {
             let mut filter = Attributes::default();
             filter
                 .put_str(NFTA_SET_ELEM_LIST_TABLE, &table.name)

@@ -201,26 +201,6 @@ fn put_lookup_operands(a: &mut Attributes, source: u32, dest: Option<u32>, negat
     }
 }
 
-pub(super) fn update(
-    set: &str,
-    op: u32,
-    key: u32,
-    value: Option<u32>,
-    timeout_millis: Option<u64>,
-) -> Instruction {
-    plain("dynset", |a| {
-        a.put_str(NFTA_DYNSET_SET_NAME, set)
-            .put_u32(NFTA_DYNSET_OP, op)
-            .put_u32(NFTA_DYNSET_SREG_KEY, key);
-        if let Some(value) = value {
-            a.put_u32(NFTA_DYNSET_SREG_DATA, value);
-        }
-        if let Some(timeout) = timeout_millis {
-            a.put_u64(NFTA_DYNSET_TIMEOUT, timeout);
-        }
-    })
-}
-
 /// The registers with the target of an address translation.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct NatRegisters {
@@ -288,17 +268,6 @@ pub(super) fn transparent_proxy(family: u8, addr: u32, port: u32) -> Instruction
         a.put_u32(NFTA_TPROXY_FAMILY, family.into());
         a.put_u32(NFTA_TPROXY_REG_ADDR, addr)
             .put_u32(NFTA_TPROXY_REG_PORT, port);
-    })
-}
-
-pub(super) fn limit(rate: u64, seconds: u64, burst: u32, over: bool) -> Instruction {
-    let flags = if over { NFT_LIMIT_F_INV } else { 0 };
-    plain("limit", |a| {
-        a.put_u64(NFTA_LIMIT_RATE, rate)
-            .put_u64(NFTA_LIMIT_UNIT, seconds)
-            .put_u32(NFTA_LIMIT_BURST, burst);
-        a.put_u32(NFTA_LIMIT_TYPE, NFT_LIMIT_PKTS)
-            .put_u32(NFTA_LIMIT_FLAGS, flags);
     })
 }
 

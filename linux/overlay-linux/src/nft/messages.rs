@@ -199,26 +199,13 @@ impl Op {
     }
 
     fn set_attributes(&self, name: &str, set: &Set, id: u32) -> Attributes {
-        let mut flags = 0;
-        if set.dynamic {
-            flags |= NFT_SET_EVAL;
-        }
-        if set.timeout.is_some() {
-            flags |= NFT_SET_TIMEOUT;
-        }
         let mut a = self.with_table(NFTA_SET_TABLE);
         a.put_str(NFTA_SET_NAME, name).put_u32(NFTA_SET_ID, id);
-        put_types(&mut a, &set.key, &set.data, flags);
-        if let Some(size) = set.size.or(set.dynamic.then_some(DEFAULT_DYNAMIC_SIZE)) {
+        put_types(&mut a, &set.key, &set.data, 0);
+        if let Some(size) = set.size {
             a.nest(
                 NFTA_SET_DESC,
                 Attributes::default().put_u32(NFTA_SET_DESC_SIZE, size),
-            );
-        }
-        if let Some(timeout) = set.timeout {
-            a.put_u64(
-                NFTA_SET_TIMEOUT,
-                u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX),
             );
         }
         let mut tags = set_tags(&set.key, &set.data);
@@ -413,7 +400,6 @@ fn byte_order(types: &[Type]) -> u32 {
     }
 }
 
-const DEFAULT_DYNAMIC_SIZE: u32 = 65_535;
 /// The maximum length of the elements in one message, in bytes; a quarter of what the attribute
 /// could hold.
 const MAX_ELEMENT_LIST_LEN: usize = 16 * 1024;

@@ -15,9 +15,8 @@
 //! |---|---|
 //! | `.when(Field::TcpDestination, 80_u16)` | `tcp dport 80` |
 //! | `.when_any_bit(Field::CtState, Field::NEW)` | `ct state new` |
-//! | `.set(WritableField::Mark, Expression::select(Selector::hash(..), ..))` | `meta mark set jhash … map {…}` |
-//! | `Statement::Update { set, key, value, .. }` | `update @set { key : value }` |
-//! | `Statement::DestinationNat(NatTarget::sockets(..))` | `dnat ip addr . port to numgen inc mod … map {…}` |
+//! | `.set(WritableField::Mark, Expression::from(Field::IpSource).lookup("m"))` | `meta mark set ip saddr map @m` |
+//! | `Statement::DestinationNat(NatTarget::socket(..))` | `dnat to 10.0.1.5:80` |
 //! | `Statement::Forward { device, neighbour }` | `fwd ip to neighbour device …` |
 //! | `.when(Field::VxlanVni, 4097_u32)` | `udp … @th,96,24 4097` |
 //! | `Statement::TransparentProxy(socket)` | `tproxy to socket` |
@@ -50,7 +49,7 @@ mod virtual_ips;
 
 pub use batch::{Batch, Op};
 pub use error::NftError;
-pub use expression::{Expression, MapRef, Selector};
+pub use expression::{Expression, MapRef};
 pub use field::{Field, WritableField};
 pub use handle::{Nft, Report};
 pub use observed::Observed;
@@ -58,9 +57,7 @@ pub use plan::{PlanError, plan};
 pub use port_balancer::PortBalancer;
 pub use program::CompileError;
 pub use published_ports::SourceAddress;
-pub use rule::{
-    CompareOp, NatTarget, Reject, Rule, SetRef, Statement, UpdateOp, Verdict, VerdictMapRef,
-};
+pub use rule::{CompareOp, NatTarget, Reject, Rule, SetRef, Statement, Verdict, VerdictMapRef};
 pub use ruleset::{
     BaseChain, Chain, ChainKind, ElementData, Family, Hook, Policy, Ruleset, Set, SetData, Table,
     TableKey,

@@ -113,22 +113,20 @@ impl Observed {
             return;
         }
         let fingerprint = fingerprint(message, NFTA_SET_USERDATA);
-        let dynamic = flags & NFT_SET_EVAL != 0;
         table.sets.insert(
             name,
             ObservedSet {
                 fingerprint,
-                dynamic,
                 elements: BTreeMap::new(),
             },
         );
     }
 
-    /// The static sets. The elements of each are listed by a request of their own.
-    pub(super) fn static_sets(&self) -> Vec<(TableKey, String)> {
+    /// The named sets. The elements of each are listed by a request of their own.
+    pub(super) fn named_sets(&self) -> Vec<(TableKey, String)> {
         let mut sets = Vec::new();
         for (key, table) in &self.tables {
-            for (name, _) in table.sets.iter().filter(|(_, set)| !set.dynamic) {
+            for name in table.sets.keys() {
                 sets.push((key.clone(), name.clone()));
             }
         }
@@ -198,7 +196,6 @@ pub(super) struct ObservedRule {
 #[derive(Clone, Debug)]
 pub(super) struct ObservedSet {
     pub(super) fingerprint: Option<Fingerprint>,
-    pub(super) dynamic: bool,
     pub(super) elements: BTreeMap<Vec<u8>, EncodedData>,
 }
 

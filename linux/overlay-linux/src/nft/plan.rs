@@ -44,8 +44,8 @@ pub enum PlanError {
 /// The operations from the observed to the desired state; none if they are equal.
 ///
 /// Unchanged rules are not touched and keep their counters. Of a changed chain only the rules
-/// between the first and the last difference are replaced. Elements of static sets are added and
-/// deleted one by one. Dynamic sets keep their elements unless their definition changes.
+/// between the first and the last difference are replaced. Elements of sets are added and deleted
+/// one by one.
 ///
 /// # Errors
 /// [`PlanError`] if the desired state is invalid.
@@ -104,8 +104,8 @@ pub fn plan(observed: &Observed, desired: &Ruleset) -> Result<Batch, PlanError> 
     })
 }
 
-/// The operations that change the elements of existing static sets and the chains of existing
-/// tables, without an observation of the tables.
+/// The operations that change the elements of existing sets and the chains of existing tables,
+/// without an observation of the tables.
 ///
 /// Both rulesets contain only the elements and chains that may differ: those of `from` are in the
 /// kernel, those of `to` shall be.
@@ -323,20 +323,12 @@ impl TablePlan<'_> {
                 self.check_chain(verdict)?;
             }
         }
-        let mut missing = if set.dynamic {
-            Vec::new()
-        } else {
-            encode_elements(set)?
-        };
+        let mut missing = encode_elements(set)?;
         let current = self.current.sets.get(name);
         let unchanged = current
             .is_some_and(|current| current.fingerprint == Some(Fingerprint::of_definition(set)));
         if let Some(current) = current.filter(|_| unchanged) {
-            let keys = if set.dynamic {
-                Vec::new()
-            } else {
-                difference(&current.elements, &mut missing)
-            };
+            let keys = difference(&current.elements, &mut missing);
             if !keys.is_empty() {
                 let op = self.op(Action::DeleteElements {
                     set: name.to_owned(),

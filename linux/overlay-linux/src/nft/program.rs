@@ -37,7 +37,7 @@ pub enum CompileError {
     /// The table has no chain of that name.
     #[error("the table has no chain {chain:?}")]
     NoChain { chain: String },
-    /// A list of values or a set is empty, or a modulus is 0.
+    /// An anonymous set or map is empty, or a modulus is 0.
     #[error("there are no values to select from")]
     Empty,
     /// A statement needs more registers than the kernel has.

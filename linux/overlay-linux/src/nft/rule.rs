@@ -2,11 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
-use std::time::Duration;
 
 use ipnet::IpNet;
 
-use super::expression::{Expression, Selector};
+use super::expression::Expression;
 use super::field::{Field, WritableField};
 use super::value::{Type, Value};
 
@@ -15,14 +14,13 @@ use super::value::{Type, Value};
 /// Checks for the protocol of a field are added: `TcpDestination` matches only TCP packets.
 ///
 /// ```
-/// use overlay_linux::nft::{Expression, Field, Rule, Selector, WritableField};
+/// use overlay_linux::nft::{Field, Rule, WritableField};
 ///
-/// // iifname "eth0" tcp dport 8080 meta mark set jhash ip saddr . tcp sport mod 2 seed 0xfeed map {0: 258, 1: 259}
-/// let flow = [Field::IpSource, Field::TcpSource];
+/// // iifname "eth0" tcp dport 8080 meta mark set 0x102
 /// let rule = Rule::new()
 ///     .when(Field::IifName, "eth0")
 ///     .when(Field::TcpDestination, 8080_u16)
-///     .set(WritableField::Mark, Expression::select(Selector::hash(flow, 0xfeed), [0x102_u32, 0x103]));
+///     .set(WritableField::Mark, 0x102_u32);
 /// assert_eq!(rule.statements.len(), 3);
 /// ```
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
@@ -188,19 +186,6 @@ pub enum Statement {
         /// The value.
         to: Expression,
     },
-    /// Adds, updates or deletes an element of a dynamic set or map.
-    Update {
-        /// The name of the set.
-        set: String,
-        /// What is done.
-        op: UpdateOp,
-        /// The key.
-        key: Expression,
-        /// The value, for a map.
-        value: Option<Expression>,
-        /// The timeout of this element; `None`: that of the set.
-        timeout: Option<Duration>,
-    },
     /// Ends the rule with a verdict.
     Verdict(Verdict),
     /// Ends the rule with the verdict that a map has for the key. Continues if there is none.
@@ -239,17 +224,6 @@ pub enum Statement {
     /// destination (hook prerouting). The socket needs `IP_TRANSPARENT`. If there is no such
     /// socket, the rule ends.
     TransparentProxy(SocketAddr),
-    /// Continues as long as the rate is not exceeded.
-    Limit {
-        /// Packets per `per`.
-        rate: u64,
-        /// The unit of time, in whole seconds.
-        per: Duration,
-        /// The number of packets that may exceed the rate at once.
-        burst: u32,
-        /// Continues only if the rate *is* exceeded.
-        over: bool,
-    },
 }
 
 /// A comparison.
@@ -304,17 +278,6 @@ pub enum Verdict {
     Goto(String),
 }
 
-/// What [`Statement::Update`] does.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum UpdateOp {
-    /// Adds the element. One that exists stays as it is.
-    Add,
-    /// Adds the element, or restarts the timeout of one that exists; its value stays.
-    Update,
-    /// Deletes the element.
-    Delete,
-}
-
 /// The new address of a translated connection.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct NatTarget {
@@ -354,26 +317,6 @@ impl NatTarget {
         Self {
             to: to.into(),
             types: vec![ty, ty, Type::Port],
-        }
-    }
-
-    /// One of several addresses of the same IP version; the port stays.
-    pub fn addresses(selector: Selector, addrs: &[IpAddr]) -> Self {
-        let ty = addrs.first().map_or(Type::Ipv4, |addr| address_type(*addr));
-        Self {
-            to: Expression::select(selector, addrs.iter().copied()),
-            types: vec![ty],
-        }
-    }
-
-    /// One of several addresses and ports of the same IP version.
-    pub fn sockets(selector: Selector, sockets: &[SocketAddr]) -> Self {
-        let ty = sockets
-            .first()
-            .map_or(Type::Ipv4, |socket| address_type(socket.ip()));
-        Self {
-            to: Expression::select(selector, sockets.iter().copied()),
-            types: vec![ty, Type::Port],
         }
     }
 }

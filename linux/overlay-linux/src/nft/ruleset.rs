@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::time::Duration;
 
 use super::rule::{Rule, Verdict};
 use super::value::{Type, Value};
@@ -310,48 +309,32 @@ impl Policy {
 }
 
 /// A named set, map or verdict map.
-///
-/// The elements of a *static* set are part of the desired state. Those of a *dynamic* set are
-/// written by rules; they are kept as long as the definition of the set does not change.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Set {
     /// The components of the key.
     pub key: Vec<Type>,
     /// The type of the data.
     pub data: SetData,
-    /// Whether rules write the elements ([`Statement::Update`](super::Statement::Update)).
-    pub dynamic: bool,
-    /// The time after which an element that was not updated is deleted.
-    pub timeout: Option<Duration>,
-    /// The maximum number of elements; `None`: no limit, or 65535 in a dynamic set.
+    /// The maximum number of elements; `None`: no limit.
     pub size: Option<u32>,
-    /// The desired elements; ignored for a dynamic set.
+    /// The desired elements.
     pub elements: BTreeMap<Value, ElementData>,
 }
 
 impl Set {
-    /// A static set of keys.
+    /// A set of keys.
     pub fn keys(key: impl Into<Vec<Type>>) -> Self {
         Self::new(key.into(), SetData::Nothing)
     }
 
-    /// A static map to values.
+    /// A map to values.
     pub fn map(key: impl Into<Vec<Type>>, value: impl Into<Vec<Type>>) -> Self {
         Self::new(key.into(), SetData::Values(value.into()))
     }
 
-    /// A static map to verdicts.
+    /// A map to verdicts.
     pub fn verdicts(key: impl Into<Vec<Type>>) -> Self {
         Self::new(key.into(), SetData::Verdicts)
-    }
-
-    /// Makes it dynamic: rules write its elements.
-    #[must_use]
-    pub const fn dynamic(mut self, timeout: Duration, size: u32) -> Self {
-        self.dynamic = true;
-        self.timeout = Some(timeout);
-        self.size = Some(size);
-        self
     }
 
     /// Adds a key to a set.
@@ -381,8 +364,6 @@ impl Set {
         Self {
             key,
             data,
-            dynamic: false,
-            timeout: None,
             size: None,
             elements: BTreeMap::new(),
         }
@@ -400,7 +381,7 @@ pub enum SetData {
     Verdicts,
 }
 
-/// The data of one element of a static set.
+/// The data of one element of a set.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum ElementData {
     /// None, in a set.

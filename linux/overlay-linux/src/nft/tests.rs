@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
-use std::time::Duration;
 
 use proptest::prelude::*;
 
@@ -68,18 +67,6 @@ fn a_range_of_marks_is_compared_in_network_byte_order() {
         instructions[2].contains("00000200") && instructions[2].ends_with("000002ff"),
         "{instructions:?}"
     );
-}
-
-#[test]
-fn a_selection_of_equal_values_needs_no_map() {
-    assert!(compile_selection(&[7]).unwrap().anonymous_sets.is_empty());
-    assert!(
-        compile_selection(&[7, 7, 7])
-            .unwrap()
-            .anonymous_sets
-            .is_empty()
-    );
-    assert_eq!(compile_selection(&[]).unwrap_err(), CompileError::Empty);
 }
 
 #[test]
@@ -233,11 +220,9 @@ fn any_ruleset() -> impl Strategy<Value = Ruleset> {
                 map = map.verdict(*port, Verdict::Jump(target));
             }
             table.set("services", map);
-            let seconds = 10 + u64::from(variant);
-            table.set(
-                "flows",
-                Set::map([Type::Ipv4], [Type::Mark]).dynamic(Duration::from_secs(seconds), 9),
-            );
+            let mut flows = Set::map([Type::Ipv4], [Type::Mark]);
+            flows.size = Some(10 + u32::from(variant));
+            table.set("flows", flows);
             for (chain, (base, rules)) in chains {
                 let mut built = Chain::regular();
                 built.base = base.map(|drop| BaseChain {
@@ -387,7 +372,6 @@ impl Kernel {
                 let fingerprint = Some(Fingerprint::of_definition(definition));
                 let new = ObservedSet {
                     fingerprint,
-                    dynamic: definition.dynamic,
                     elements: BTreeMap::new(),
                 };
                 assert!(
@@ -461,15 +445,6 @@ impl Kernel {
 
 fn compile_ip(rule: &Rule, sets: &BTreeMap<String, Set>) -> Result<Program, CompileError> {
     compile(rule, Family::Ip, sets)
-}
-
-/// Compiles a rule that sets the mark to one of these values.
-fn compile_selection(values: &[u32]) -> Result<Program, CompileError> {
-    let value = Expression::select(Selector::hash([Field::IpSource], 1), values.iter().copied());
-    compile_ip(
-        &Rule::new().set(WritableField::Mark, value),
-        &BTreeMap::new(),
-    )
 }
 
 fn encoded(rule: &Rule) -> Vec<String> {

@@ -84,8 +84,6 @@ pub(super) const NFTA_RULE_USERDATA: u16 = 7;
 pub(super) const NFT_SET_ANONYMOUS: u32 = 1;
 pub(super) const NFT_SET_CONSTANT: u32 = 2;
 pub(super) const NFT_SET_MAP: u32 = 8;
-pub(super) const NFT_SET_TIMEOUT: u32 = 16;
-pub(super) const NFT_SET_EVAL: u32 = 32;
 
 pub(super) const NFTA_SET_DESC_SIZE: u16 = 1;
 
@@ -99,7 +97,6 @@ pub(super) const NFTA_SET_DATA_TYPE: u16 = 6;
 pub(super) const NFTA_SET_DATA_LEN: u16 = 7;
 pub(super) const NFTA_SET_DESC: u16 = 9;
 pub(super) const NFTA_SET_ID: u16 = 10;
-pub(super) const NFTA_SET_TIMEOUT: u16 = 11;
 pub(super) const NFTA_SET_USERDATA: u16 = 13;
 
 pub(super) const NFTA_SET_ELEM_KEY: u16 = 1;
@@ -170,16 +167,6 @@ pub(super) const NFTA_LOOKUP_DREG: u16 = 3;
 pub(super) const NFTA_LOOKUP_SET_ID: u16 = 4;
 pub(super) const NFTA_LOOKUP_FLAGS: u16 = 5;
 
-pub(super) const NFT_DYNSET_OP_ADD: u32 = 0;
-pub(super) const NFT_DYNSET_OP_UPDATE: u32 = 1;
-pub(super) const NFT_DYNSET_OP_DELETE: u32 = 2;
-
-pub(super) const NFTA_DYNSET_SET_NAME: u16 = 1;
-pub(super) const NFTA_DYNSET_OP: u16 = 3;
-pub(super) const NFTA_DYNSET_SREG_KEY: u16 = 4;
-pub(super) const NFTA_DYNSET_SREG_DATA: u16 = 5;
-pub(super) const NFTA_DYNSET_TIMEOUT: u16 = 6;
-
 pub(super) const NFT_PAYLOAD_LL_HEADER: u32 = 0;
 pub(super) const NFT_PAYLOAD_NETWORK_HEADER: u32 = 1;
 pub(super) const NFT_PAYLOAD_TRANSPORT_HEADER: u32 = 2;
@@ -232,17 +219,6 @@ pub(super) const NFT_CT_MARK: u32 = 3;
 pub(super) const NFTA_CT_DREG: u16 = 1;
 pub(super) const NFTA_CT_KEY: u16 = 2;
 pub(super) const NFTA_CT_SREG: u16 = 4;
-
-pub(super) const NFT_LIMIT_PKTS: u32 = 0;
-
-pub(super) const NFT_LIMIT_F_INV: u32 = 1;
-
-pub(super) const NFTA_LIMIT_RATE: u16 = 1;
-pub(super) const NFTA_LIMIT_UNIT: u16 = 2;
-pub(super) const NFTA_LIMIT_BURST: u16 = 3;
-pub(super) const NFTA_LIMIT_TYPE: u16 = 4;
-
-pub(super) const NFTA_LIMIT_FLAGS: u16 = 5;
 
 pub(super) const NFT_REJECT_ICMP_UNREACH: u32 = 0;
 pub(super) const NFT_REJECT_TCP_RST: u32 = 1;

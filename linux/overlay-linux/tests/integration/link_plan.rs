@@ -302,8 +302,6 @@ fn create(state: &mut Observed, name: LinkName, link: &Link) -> Result<(), &'sta
                 port: vxlan.port,
                 learning: vxlan.learning,
                 proxy: vxlan.proxy,
-                l2miss: vxlan.l2miss,
-                l3miss: vxlan.l3miss,
                 checksums: true,
             })
         }

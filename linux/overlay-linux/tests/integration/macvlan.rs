@@ -202,7 +202,6 @@ fn changes_inside_a_task_are_undone() {
     reconcile_fully(&netlink, &desired);
     let other = Vxlan::new(vni(4098), "192.0.2.1".parse().unwrap())
         .with_proxy()
-        .with_miss_notifications()
         .with_learning();
     desired
         .links

@@ -11,8 +11,7 @@ use overlay_core::MacAddr;
 use overlay_linux::link::{Desired, Link, Netlink, NetnsLink, Ownership, Route};
 use overlay_linux::netns::NetNs;
 use overlay_linux::nft::{
-    BaseChain, Chain, Expression, Field, Hook, NatTarget, Nft, Rule, Ruleset, Selector, Set,
-    Statement, TableKey, Type, UpdateOp, Value, Verdict, VerdictMapRef, WritableField,
+    BaseChain, Chain, Field, Hook, NatTarget, Nft, Rule, Ruleset, Statement, TableKey,
 };
 
 use crate::common::{name, netns};
@@ -99,7 +98,7 @@ fn servers_of_a_virtual_ip_change_as_elements_and_are_used_in_turn() {
 }
 
 #[test(namespaces)]
-fn forwarded_flows_keep_the_client_address_and_their_node() {
+fn forwarded_flows_keep_the_client_address() {
     let world = World::new();
     let mut ingress = Nft::open_in(&world.ingress).unwrap();
     ingress.reconcile(&world.rules(NODE)).unwrap();
@@ -127,17 +126,14 @@ fn forwarded_flows_keep_the_client_address_and_their_node() {
     );
     exchange(&mut client, &mut task);
 
-    // New flows are forwarded to an unused address; the existing flow keeps its node.
+    // Packets that are forwarded to an unused address are lost.
     let report = ingress.reconcile(&world.rules(UNUSED)).unwrap();
     assert!(
         report.ops.len() <= 2,
         "only one rule is replaced: {report:?}"
     );
-    exchange(&mut client, &mut task);
     assert!(connect().is_err());
 
-    // With an empty flow map new flows reach the node again.
-    ingress.clear().unwrap();
     ingress.reconcile(&world.rules(NODE)).unwrap();
     connect().unwrap();
 }
@@ -191,67 +187,35 @@ impl World {
         }
     }
 
-    /// Flows in the map keep their node, new ones are forwarded to `node`.
+    /// Forwards the packets of the service to `node`.
     fn rules(&self, node: Ipv4Addr) -> Ruleset {
-        let service = || {
-            Rule::new()
-                .when(Field::IpDestination, Ipv4Addr::new(10, 7, 0, 1))
-                .when(Field::TcpDestination, 8080_u16)
-        };
-        let key = || Expression::concat([Field::IpSource, Field::TcpSource, Field::TcpDestination]);
-        let id = |node: Ipv4Addr| Value::from(node.to_bits());
-        let goto = |node: Ipv4Addr| Verdict::Goto(format!("to-{node}"));
-        let known = Statement::VerdictMap {
-            key: Field::Mark.into(),
-            map: VerdictMapRef::Anonymous([NODE, UNUSED].map(|node| (id(node), goto(node))).into()),
-        };
+        let forward = Rule::new()
+            .when(Field::IpDestination, Ipv4Addr::new(10, 7, 0, 1))
+            .when(Field::TcpDestination, 8080_u16)
+            .then(Statement::Forward {
+                device: self.device_index.into(),
+                neighbour: node.into(),
+            });
         let hook = Hook::Ingress {
             device: "unc".into(),
         };
-        let ingress = Chain::base(BaseChain::filter(hook, 0))
-            .rule(
-                service()
-                    .set(WritableField::Mark, key().lookup("flows"))
-                    .then(known),
-            )
-            .rule(service().verdict(goto(node)));
+        let ingress = Chain::base(BaseChain::filter(hook, 0)).rule(forward);
+
         let mut ruleset = Ruleset::default();
-        let table = ruleset.table(TableKey::netdev("fabric"));
-        let flows = Set::map([Type::Ipv4, Type::Port, Type::Port], [Type::Mark]);
-        table
-            .set("flows", flows.dynamic(Duration::from_secs(60), 4096))
+        ruleset
+            .table(TableKey::netdev("fabric"))
             .chain("ingress", ingress);
-        for node in [NODE, UNUSED] {
-            let remember = Statement::Update {
-                set: "flows".into(),
-                op: UpdateOp::Update,
-                key: key(),
-                value: Some(Expression::Value(id(node))),
-                timeout: None,
-            };
-            let forward = Statement::Forward {
-                device: self.device_index.into(),
-                neighbour: node.into(),
-            };
-            table.chain(
-                format!("to-{node}"),
-                Chain::regular().rule(Rule::new().then(remember).then(forward)),
-            );
-        }
         ruleset
     }
 }
 
 fn translate_to_local_task() -> Ruleset {
     let mut ruleset = Ruleset::default();
-    let backends = ["169.254.77.2:80".parse().unwrap()];
+    let backend = "169.254.77.2:80".parse().unwrap();
     let rule = Rule::new()
         .when(Field::IifName, "eth0")
         .when(Field::TcpDestination, 8080_u16)
-        .then(Statement::DestinationNat(NatTarget::sockets(
-            Selector::RoundRobin,
-            &backends,
-        )));
+        .then(Statement::DestinationNat(NatTarget::socket(backend)));
     let base = BaseChain::nat(Hook::Prerouting, -100);
     ruleset
         .table(TableKey::ip("mesh"))

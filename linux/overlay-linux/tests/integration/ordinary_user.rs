@@ -4,10 +4,10 @@ use std::process::Command;
 use std::sync::Arc;
 
 use overlay_linux::link::{Change, Netlink, Op};
+use overlay_linux::mount;
 use overlay_linux::netns::NetNs;
 use overlay_linux::notifications::Notifications;
 use overlay_linux::userns::{Namespaces, unshare};
-use overlay_linux::{mount, process};
 
 use crate::common::{self, Task, overlay, reconcile_fully, tcp, wire};
 
@@ -60,26 +60,22 @@ fn changes_of_links_are_reported() {
 
 #[test(ordinary_user)]
 fn a_task_has_its_own_mounts_host_name_and_process_ids() {
-    process::set_child_subreaper(true).unwrap();
-    process::set_parent_death_signal(process::Signal::SIGKILL).unwrap();
     unshare(Namespaces::MOUNT | Namespaces::HOSTNAME | Namespaces::IPC | Namespaces::PID).unwrap();
     mount::make_private().unwrap();
     mount::set_hostname("web-1").unwrap();
     assert_eq!(nix::unistd::gethostname().unwrap(), "web-1");
     mount::tmpfs("/tmp".as_ref(), 1 << 20).unwrap();
     std::fs::write("/tmp/hosts", "10.0.1.6 two\n").unwrap();
-    mount::bind_read_only("/tmp/hosts".as_ref(), "/tmp/shown".as_ref()).unwrap();
+    mount::bind("/tmp/hosts".as_ref(), "/tmp/shown".as_ref()).unwrap();
     assert_eq!(
         std::fs::read_to_string("/tmp/shown").unwrap(),
         "10.0.1.6 two\n"
     );
-    assert!(std::fs::write("/tmp/shown", "").is_err());
     mount::bind("/tmp/hosts".as_ref(), "/etc/hosts".as_ref()).unwrap();
     assert_eq!(
         std::fs::read_to_string("/etc/hosts").unwrap(),
         "10.0.1.6 two\n"
     );
-    mount::unmount("/etc/hosts".as_ref()).unwrap();
     // The next child has number 1 in the new PID namespace. Its exit code is its number.
     let code = Command::new("/bin/sh")
         .args(["-c", "exit $$"])

@@ -3,7 +3,7 @@
 use std::process::{Child, Command};
 use std::time::Duration;
 
-use overlay_linux::process::{Exit, PidFd, ProcessId, Signal};
+use overlay_linux::process::{PidFd, ProcessId, Signal};
 
 fn sleeper() -> Child {
     Command::new("sleep").arg("60").spawn().unwrap()
@@ -11,14 +11,14 @@ fn sleeper() -> Child {
 
 #[test]
 fn a_process_is_signalled_by_its_identity() {
-    let child = sleeper();
+    let mut child = sleeper();
     let id = ProcessId::of(child.id()).unwrap();
     let fd = id.open().unwrap().unwrap();
     assert!(id.is_alive() && !fd.has_ended().unwrap());
     assert!(id.kill(Signal::SIGTERM).unwrap());
     assert!(fd.wait_ended(Duration::from_secs(5)).unwrap());
     assert!(!id.is_alive(), "a zombie is not alive");
-    assert_eq!(fd.reap().unwrap(), Exit::Signal(Signal::SIGTERM));
+    child.wait().unwrap();
     assert!(!fd.kill(Signal::SIGTERM).unwrap());
     assert!(!id.kill(Signal::SIGTERM).unwrap());
     assert!(id.open().unwrap().is_none());
@@ -39,10 +39,6 @@ fn another_process_with_the_same_number_gets_no_signal() {
 }
 
 #[test]
-fn the_exit_code_of_a_child_is_kept_until_it_is_reaped() {
-    let child = Command::new("sh").args(["-c", "exit 7"]).spawn().unwrap();
-    let fd = PidFd::open(child.id()).unwrap();
-    assert_eq!(fd.reap().unwrap(), Exit::Code(7));
-    assert!(fd.reap().is_err());
+fn a_number_without_a_process_cannot_be_opened() {
     assert!(PidFd::open(u32::MAX).is_err());
 }

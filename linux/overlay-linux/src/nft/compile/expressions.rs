@@ -4,7 +4,7 @@ use std::net::Ipv4Addr;
 
 use super::builder::{ProgramBuilder, register_count};
 use super::protocol::{Protocol, read};
-use crate::nft::expression::{Expression, MapRef, Selector};
+use crate::nft::expression::{Expression, MapRef};
 use crate::nft::instruction::{self, NumberRange};
 use crate::nft::program::{CompileError, EncodedData, EncodedElement};
 use crate::nft::ruleset::SetData;
@@ -83,9 +83,6 @@ impl ProgramBuilder<'_> {
                 self.push(instruction::number_generator(dest, *random, range));
             }
             Expression::Lookup { key, map } => self.load_lookup(key, map, types, dest)?,
-            Expression::Select { selector, values } => {
-                self.load_selection(selector, values, types, dest)?
-            }
         }
         self.next_register = free;
         Ok(())
@@ -157,53 +154,6 @@ impl ProgramBuilder<'_> {
         Ok(())
     }
 
-    /// Looks up a hash or a generated number in an anonymous map. If all values are equal, loads
-    /// the value directly.
-    fn load_selection(
-        &mut self,
-        selector: &Selector,
-        values: &[Value],
-        types: &[Type],
-        dest: u32,
-    ) -> Result<(), CompileError> {
-        let (first, rest) = values.split_first().ok_or(CompileError::Empty)?;
-        if let Selector::Hash { fields, .. } = selector {
-            self.require_protocols(&Expression::concat(fields.iter().copied()))?;
-        }
-        if rest.iter().all(|value| value == first) {
-            return self.load_constant(first, types, dest);
-        }
-        let modulus = u32::try_from(values.len()).map_err(|_| CompileError::TooLong {
-            what: "list of values".to_owned(),
-        })?;
-        let index = match selector {
-            Selector::Hash { fields, seed } => {
-                let input = Box::new(Expression::concat(fields.iter().copied()));
-                Expression::Hash {
-                    input,
-                    modulus,
-                    seed: *seed,
-                    offset: 0,
-                }
-            }
-            Selector::RoundRobin => Expression::NumberGenerator {
-                random: false,
-                modulus,
-                offset: 0,
-            },
-            Selector::Random => Expression::NumberGenerator {
-                random: true,
-                modulus,
-                offset: 0,
-            },
-        };
-        let map = (0..modulus)
-            .map(Value::Number)
-            .zip(values.iter().cloned())
-            .collect();
-        self.load_lookup(&index, &MapRef::Anonymous(map), types, dest)
-    }
-
     /// The types of an expression. Constants and anonymous maps have the `expected` ones.
     pub(super) fn types(
         &self,
@@ -241,7 +191,7 @@ impl ProgramBuilder<'_> {
                         value: value.clone(),
                     })
             }
-            Expression::Lookup { .. } | Expression::Select { .. } => {
+            Expression::Lookup { .. } => {
                 expected.map(<[Type]>::to_vec).ok_or(CompileError::Untyped {
                     value: Value::Number(0),
                 })
@@ -258,15 +208,7 @@ impl ProgramBuilder<'_> {
             Expression::Concat(parts) => parts
                 .iter()
                 .try_for_each(|part| self.require_protocols(part)),
-            Expression::Select {
-                selector: Selector::Hash { fields, .. },
-                ..
-            } => fields
-                .iter()
-                .try_for_each(|field| self.require(Protocol::of(*field))),
-            Expression::Value(_)
-            | Expression::NumberGenerator { .. }
-            | Expression::Select { .. } => Ok(()),
+            Expression::Value(_) | Expression::NumberGenerator { .. } => Ok(()),
         }
     }
 }

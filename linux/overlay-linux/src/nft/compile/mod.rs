@@ -17,7 +17,6 @@ mod protocol;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
-use std::time::Duration;
 
 use builder::{ProgramBuilder, register_count};
 use protocol::{Protocol, write};
@@ -26,7 +25,7 @@ use super::expression::Expression;
 use super::field::Field;
 use super::instruction::{self, NatRegisters};
 use super::program::{CompileError, EncodedData, EncodedElement, Program, rule_fingerprint};
-use super::rule::{CompareOp, NatTarget, Reject, Rule, SetRef, Statement, UpdateOp, VerdictMapRef};
+use super::rule::{CompareOp, NatTarget, Reject, Rule, SetRef, Statement, VerdictMapRef};
 use super::ruleset::{ElementData, Family, Set, SetData};
 use super::uapi::*;
 use super::value::{Type, Value, encoded_len};
@@ -74,7 +73,7 @@ pub(super) fn compile(
     })
 }
 
-/// Encodes the elements of a static set.
+/// Encodes the elements of a set.
 pub(super) fn encode_elements(set: &Set) -> Result<Vec<EncodedElement>, CompileError> {
     let mut elements = Vec::with_capacity(set.elements.len());
     for (key, data) in &set.elements {
@@ -118,15 +117,6 @@ impl ProgramBuilder<'_> {
                 let source = self.evaluate(to, &[target.ty()])?;
                 self.push(write(*target, source));
             }
-            Statement::Update {
-                set,
-                op,
-                key,
-                value,
-                timeout,
-            } => {
-                self.update(set, *op, key, value.as_ref(), *timeout)?;
-            }
             Statement::Verdict(verdict) => self.push(instruction::verdict(verdict)),
             Statement::VerdictMap { key, map } => self.verdict_map(key, map)?,
             Statement::DestinationNat(target) => self.nat(NFT_NAT_DNAT, target)?,
@@ -149,19 +139,6 @@ impl ProgramBuilder<'_> {
                 let (family, address) = self.address(socket.ip())?;
                 let port = self.evaluate(&Expression::from(socket.port()), &[Type::Port])?;
                 self.push(instruction::transparent_proxy(family, address, port));
-            }
-            Statement::Limit {
-                rate,
-                per,
-                burst,
-                over,
-            } => {
-                self.push(instruction::limit(
-                    *rate,
-                    per.as_secs().max(1),
-                    *burst,
-                    *over,
-                ));
             }
         }
         Ok(())
@@ -261,43 +238,6 @@ impl ProgramBuilder<'_> {
                 self.push(instruction::lookup_anonymous(set, register, None, negate));
             }
         }
-        Ok(())
-    }
-
-    fn update(
-        &mut self,
-        set: &str,
-        op: UpdateOp,
-        key: &Expression,
-        value: Option<&Expression>,
-        timeout: Option<Duration>,
-    ) -> Result<(), CompileError> {
-        let definition = self.named_set(set)?;
-        if !definition.dynamic {
-            return Err(CompileError::SetKind {
-                set: set.to_owned(),
-                expected: "dynamic",
-            });
-        }
-        let key = self.evaluate(key, &definition.key)?;
-        let value = match (value, &definition.data) {
-            (Some(value), SetData::Values(types)) => Some(self.evaluate(value, types)?),
-            (None, SetData::Nothing) => None,
-            _ => {
-                let expected = "of the type of the updated element";
-                return Err(CompileError::SetKind {
-                    set: set.to_owned(),
-                    expected,
-                });
-            }
-        };
-        let op = match op {
-            UpdateOp::Add => NFT_DYNSET_OP_ADD,
-            UpdateOp::Update => NFT_DYNSET_OP_UPDATE,
-            UpdateOp::Delete => NFT_DYNSET_OP_DELETE,
-        };
-        let timeout = timeout.map(|timeout| u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX));
-        self.push(instruction::update(set, op, key, value, timeout));
         Ok(())
     }
 

@@ -1,14 +1,12 @@
 //! Changes of rules, chains and elements, and their transactions.
 
-use std::time::Duration;
-
 use overlay_linux::nft::{
-    BaseChain, Chain, Expression, Field, Hook, Nft, NftError, Rule, Ruleset, Selector, Statement,
-    TableKey, Verdict, WritableField,
+    BaseChain, Chain, Expression, Field, Hook, Nft, NftError, Rule, Ruleset, Statement, TableKey,
+    Verdict, WritableField,
 };
 
-use super::rulesets::{fabric, mesh, vips};
-use super::support::{in_namespace, list, run_nft};
+use super::rulesets::{mesh, vips};
+use super::support::{in_namespace, list};
 
 #[test(namespaces, programs("nft"))]
 fn a_changed_backend_replaces_only_its_rule() {
@@ -20,37 +18,7 @@ fn a_changed_backend_replaces_only_its_rule() {
         assert!(report.ops[0].starts_with("delete rule"), "{report:?}");
         assert_eq!(report.ops[1], "add rule 0 of chain ip mesh natpre");
         let listed = list();
-        assert!(listed.contains("dnat to 172.18.3.9:80"), "{listed}");
-    });
-}
-
-#[test(namespaces, programs("nft"))]
-fn elements_of_dynamic_maps_are_kept_when_rules_change() {
-    in_namespace(|nft| {
-        nft.reconcile(&fabric(&[1, 2])).unwrap();
-        let flow = "10.9.9.9 . 4242 . 8080";
-        run_nft(&format!("add element netdev fabric flows {{ {flow} : 2 }}"));
-        let report = nft.reconcile(&fabric(&[1, 1, 1])).unwrap();
-        assert!(
-            !report.ops.is_empty() && report.ops.iter().all(|op| !op.contains("flows")),
-            "{report:?}"
-        );
-        let listed = list();
-        assert!(listed.contains(flow), "{listed}");
-        let mut longer = fabric(&[1, 1, 1]);
-        longer
-            .table(TableKey::netdev("fabric"))
-            .sets
-            .get_mut("flows")
-            .unwrap()
-            .timeout = Some(Duration::from_secs(90));
-        nft.reconcile(&longer).unwrap();
-        let listed = list();
-        assert!(
-            listed.contains("timeout 1m30s") && !listed.contains(flow),
-            "{listed}"
-        );
-        assert_eq!(nft.reconcile(&longer).unwrap().ops, Vec::<String>::new());
+        assert!(listed.contains("172.18.3.9 . 80"), "{listed}");
     });
 }
 
@@ -204,10 +172,7 @@ fn thousands_of_elements_are_added_in_one_transaction() {
             .collect();
         let mut ruleset = vips(&elements);
         let slots = (0..5_000_u32).map(|at| 0x100 + at);
-        let pick = Expression::select(
-            Selector::hash([Field::IpSource, Field::TcpSource], 1),
-            slots,
-        );
+        let pick = Expression::from(Field::CtMark).map((0_u32..).zip(slots));
         let table = ruleset.table(TableKey::ip("vips"));
         table.chain(
             "pick",

@@ -2,24 +2,24 @@
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::time::Duration;
 
 use overlay_core::MacAddr;
 use overlay_linux::nft::{
     BaseChain, Chain, CompareOp, Expression, Field, Hook, NatTarget, Policy, Reject, Rule, Ruleset,
-    Selector, Set, Statement, TableKey, Type, UpdateOp, Value, Verdict, VerdictMapRef,
-    WritableField,
+    Set, Statement, TableKey, Type, Value, Verdict, VerdictMapRef, WritableField,
 };
 
 pub(crate) fn mesh(backends: &[&str]) -> Ruleset {
     let mut ruleset = Ruleset::default();
     let port = 8080_u16;
-    let flow = [Field::IpSource, Field::TcpSource];
     let pick = |slots: [u32; 4]| {
-        Chain::regular().rule(Rule::new().set(
-            WritableField::Mark,
-            Expression::select(Selector::hash(flow, 0xfeed), slots),
-        ))
+        let hash = Expression::Hash {
+            input: Box::new(Expression::concat([Field::IpSource, Field::TcpSource])),
+            modulus: 4,
+            seed: 0xfeed,
+            offset: 0,
+        };
+        Chain::regular().rule(Rule::new().set(WritableField::Mark, hash.map((0_u32..).zip(slots))))
     };
     let mesh = ruleset.table(TableKey::ip("mesh"));
     let raw = Chain::base(BaseChain::filter(Hook::Prerouting, -300))
@@ -47,10 +47,7 @@ pub(crate) fn mesh(backends: &[&str]) -> Ruleset {
             .when(Field::IifName, "vxf")
             .when_in(Field::Mark, [0_u32, 0x103])
             .when(Field::TcpDestination, port)
-            .then(Statement::DestinationNat(NatTarget::sockets(
-                Selector::RoundRobin,
-                &backends,
-            ))),
+            .then(round_robin(&backends, [Type::Ipv4, Type::Port])),
     );
     mesh.chain("natpre", nat);
     ruleset.table(TableKey::ip("guard")).chain(
@@ -152,33 +149,22 @@ pub(crate) fn fabric(slots: &[u8]) -> Ruleset {
         },
         0,
     ));
-    table
-        .set("flows", flows.dynamic(Duration::from_secs(60), 4096))
-        .chain(
-            "ingress",
-            ingress
-                .rule(
-                    to_service()
-                        .set(WritableField::Mark, key().lookup("flows"))
-                        .then(known),
-                )
-                .rule(to_service().then(pick)),
-        );
+    table.set("flows", flows).chain(
+        "ingress",
+        ingress
+            .rule(
+                to_service()
+                    .set(WritableField::Mark, key().lookup("flows"))
+                    .then(known),
+            )
+            .rule(to_service().then(pick)),
+    );
     for node in nodes {
-        let remember = Statement::Update {
-            set: "flows".into(),
-            op: UpdateOp::Update,
-            key: key(),
-            value: Some(Expression::Value(Value::from(node))),
-            timeout: None,
-        };
         let forward = Statement::Forward {
             device: 1_u32.into(),
             neighbour: Ipv4Addr::new(10, 0, 0, node).into(),
         };
-        let send = Chain::regular()
-            .rule(Rule::new().then(remember))
-            .rule(Rule::new().then(forward));
+        let send = Chain::regular().rule(Rule::new().then(forward));
         table.chain(format!("to-{node}"), send);
     }
     ruleset
@@ -192,11 +178,8 @@ pub(crate) fn vips(services: &[(u16, &str)]) -> Ruleset {
         let [high, low] = host.to_be_bytes();
         let key = Value::concat([Ipv4Addr::new(10, 0, high + 1, low).into(), 6_u8.into()]);
         map = map.verdict(key, Verdict::Goto((*chain).into()));
-        let to = NatTarget::addresses(Selector::RoundRobin, &[v4(2), v4(3)]);
-        table.chain(
-            *chain,
-            Chain::regular().rule(Rule::new().then(Statement::DestinationNat(to))),
-        );
+        let dnat = round_robin(&[v4(2), v4(3)], [Type::Ipv4]);
+        table.chain(*chain, Chain::regular().rule(Rule::new().then(dnat)));
     }
     table.set("services", map);
     let lookup = || Statement::VerdictMap {
@@ -211,14 +194,10 @@ pub(crate) fn vips(services: &[(u16, &str)]) -> Ruleset {
         "out",
         Chain::base(BaseChain::nat(Hook::Output, -100))
             .rule(Rule::new().then(lookup()))
-            // A single address needs no map.
             .rule(
                 Rule::new()
                     .when(Field::IpDestination, Ipv4Addr::new(10, 0, 1, 200))
-                    .then(Statement::DestinationNat(NatTarget::addresses(
-                        Selector::RoundRobin,
-                        &[v4(2)],
-                    ))),
+                    .then(Statement::DestinationNat(NatTarget::address(v4(2)))),
             ),
     );
     ruleset
@@ -272,16 +251,6 @@ pub(crate) fn everything() -> Ruleset {
                 .when_between(Field::TransportDestination, 1_u16, 1023_u16)
                 .verdict(Verdict::Drop),
         )
-        .rule(
-            Rule::new()
-                .then(Statement::Limit {
-                    rate: 10,
-                    per: Duration::from_secs(1),
-                    burst: 7,
-                    over: true,
-                })
-                .verdict(Verdict::Drop),
-        )
         .rule(Rule::new().then(Statement::VerdictMap {
             key: Field::TcpDestination.into(),
             map: VerdictMapRef::Anonymous(cases),
@@ -291,10 +260,17 @@ pub(crate) fn everything() -> Ruleset {
                 .when_any_bit(Field::CtStatus, Field::DNAT)
                 .verdict(Verdict::Accept),
         )
-        .rule(Rule::new().set(
-            WritableField::Mark,
-            Expression::select(Selector::Random, [1_u32, 2, 3]),
-        ))
+        .rule(
+            Rule::new().set(
+                WritableField::Mark,
+                Expression::NumberGenerator {
+                    random: true,
+                    modulus: 3,
+                    offset: 0,
+                }
+                .map([(0_u32, 1_u32), (1, 2), (2, 3)]),
+            ),
+        )
         .rule(
             Rule::new()
                 .when_in_set(Field::IpSource, "blocked")
@@ -359,6 +335,19 @@ pub(crate) fn everything() -> Ruleset {
         Chain::regular().rule(Rule::new().set(WritableField::Mark, slot.lookup("slots"))),
     );
     ruleset
+}
+
+/// DNAT to these backends in turn.
+fn round_robin<V: Copy + Into<Value>>(backends: &[V], types: impl Into<Vec<Type>>) -> Statement {
+    let next = Expression::NumberGenerator {
+        random: false,
+        modulus: u32::try_from(backends.len()).unwrap(),
+        offset: 0,
+    };
+    Statement::DestinationNat(NatTarget {
+        to: next.map((0_u32..).zip(backends.iter().copied())),
+        types: types.into(),
+    })
 }
 
 const fn v4(last: u8) -> IpAddr {
