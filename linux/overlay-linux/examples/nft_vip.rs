@@ -1,6 +1,5 @@
-//! A virtual IP with two backends, in a network namespace of this process.
-//!
-//! `cargo run -p overlay-linux --example nft_vip`, as root
+//! A virtual IP (VIP) with two backends, in a network namespace of this process. Runs as root, and
+//! as an ordinary user in a user namespace.
 #![allow(
     clippy::disallowed_types,
     clippy::print_stdout,
@@ -13,59 +12,61 @@ use std::io::{self, Write, read_to_string};
 use std::net::{IpAddr, Ipv4Addr, TcpListener, TcpStream};
 use std::thread;
 
-use overlay_linux::netns::NetNs;
 use overlay_linux::nft::{Nft, NftError, Ruleset};
+use overlay_linux::{netns::NetNs, userns};
 
-const VIP: Ipv4Addr = Ipv4Addr::new(127, 0, 1, 1);
-const BACKENDS: [Ipv4Addr; 2] = [Ipv4Addr::new(127, 0, 0, 2), Ipv4Addr::new(127, 0, 0, 3)];
+const VIP: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 1, 1));
+const BACKEND_A: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 2));
+const BACKEND_B: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 3));
 const PORT: u16 = 8080;
 
 fn main() -> Result<(), Box<dyn Error>> {
-    let netns = match NetNs::create() {
-        Ok(netns) => netns,
-        Err(error) => {
-            println!("skipped: cannot create a network namespace: {error}");
-            return Ok(());
-        }
-    };
-    let mut nft = Nft::open_in(&netns)?;
-    netns.run(|| run(&mut nft).map_err(|error| error.to_string()))??;
-    Ok(())
-}
-
-fn run(nft: &mut Nft) -> Result<(), Box<dyn Error>> {
-    for backend in BACKENDS {
-        let listener = TcpListener::bind((backend, PORT))?;
-        thread::spawn(move || {
-            for mut stream in listener.incoming().flatten() {
-                let _ = stream.write_all(backend.to_string().as_bytes());
-            }
-        });
+    // An ordinary user may create network namespaces only inside of a user namespace.
+    if NetNs::create().is_err() {
+        userns::enter_as_root().map_err(|error| error.to_string())?;
     }
-    set_backends(nft, &BACKENDS)?;
-    println!(
-        "two backends:  {} {} {} {}",
-        connect()?,
-        connect()?,
-        connect()?,
-        connect()?
-    );
-    set_backends(nft, &BACKENDS)?;
-    set_backends(nft, BACKENDS.get(1..).unwrap_or_default())?;
-    println!("one backend:   {} {}", connect()?, connect()?);
-    println!("clear:         {}", nft.clear()?.ops.join(", "));
+
+    // From here on, all sockets and rules are in a new namespace. The host is not changed.
+    NetNs::create()?.enter()?;
+    start_backend(BACKEND_A)?;
+    start_backend(BACKEND_B)?;
+    let mut nft = Nft::open()?;
+
+    set_backends(&mut nft, &[BACKEND_A, BACKEND_B])?;
+    for _ in 0..4 {
+        println!("answer from {}", connect()?);
+    }
+
+    set_backends(&mut nft, &[BACKEND_B])?;
+    for _ in 0..2 {
+        println!("answer from {}", connect()?);
+    }
+
+    println!("cleanup: {}", nft.clear()?.ops.join(", "));
     Ok(())
 }
 
-/// Sends only the differences to the current rules.
-fn set_backends(nft: &mut Nft, backends: &[Ipv4Addr]) -> Result<(), NftError> {
-    let backends: Vec<IpAddr> = backends.iter().copied().map(IpAddr::V4).collect();
-    let rules = Ruleset::virtual_ips("vips", &BTreeMap::from([(VIP.into(), backends)]));
-    println!("operations:    {:?}", nft.reconcile(&rules)?.ops);
+/// Starts a server that answers each connection with its own address.
+fn start_backend(address: IpAddr) -> io::Result<()> {
+    let listener = TcpListener::bind((address, PORT))?;
+    thread::spawn(move || {
+        for mut stream in listener.incoming().flatten() {
+            let _ = stream.write_all(address.to_string().as_bytes());
+        }
+    });
     Ok(())
 }
 
-/// Connects to the virtual IP. Returns the address of the backend.
+/// Describes the complete rules. Only the differences are sent to the kernel.
+fn set_backends(nft: &mut Nft, backends: &[IpAddr]) -> Result<(), NftError> {
+    let services = BTreeMap::from([(VIP, backends.to_vec())]);
+    let report = nft.reconcile(&Ruleset::virtual_ips("vips", &services))?;
+
+    println!("backends {backends:?}: {} operations", report.ops.len());
+    Ok(())
+}
+
+/// Connects to the VIP. Returns the address of the backend.
 fn connect() -> io::Result<String> {
     read_to_string(TcpStream::connect((VIP, PORT))?)
 }

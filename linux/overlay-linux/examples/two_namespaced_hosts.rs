@@ -8,112 +8,105 @@
 
 use std::error::Error;
 use std::io::{Write, read_to_string};
-use std::net::{IpAddr, Ipv4Addr, TcpListener, TcpStream};
+use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::sync::Arc;
 
-use ipnet::{IpNet, Ipv4Net};
+use ipnet::Ipv4Net;
 use overlay_core::{MacAddr, Vni};
-use overlay_linux::link::{
-    Desired, FdbEntry, Link, LinkName, NeighbourKey, Netlink, NetnsLink, Ownership, Vxlan,
-};
+use overlay_linux::link::{Desired, Link, Netlink, NetnsLink, Ownership, RemoteEndpoint, Vxlan};
 use overlay_linux::{netns::NetNs, userns};
 
-struct Task {
+/// The underlay's 1500 bytes, without 50 for the headers of VXLAN over IPv4.
+const OVERLAY_MTU: u32 = 1450;
+
+struct Host {
     netns: Arc<NetNs>,
     ip: Ipv4Addr,
+    task_netns: Arc<NetNs>,
+    task_ip: Ipv4Addr,
 }
 
 fn main() -> Result<(), Box<dyn Error>> {
-    NetNs::create()
-        .map(drop)
-        .or_else(|_| userns::enter_as_root())?;
-    // A wire between the hosts.
-    let (host_a, host_b) = (NetNs::create()?, Arc::new(NetNs::create()?));
-    let (ip_a, ip_b) = (IpAddr::from([192, 0, 2, 1]), IpAddr::from([192, 0, 2, 2]));
-    let other_end =
-        NetnsLink::new(host_b.clone(), LinkName::new("eth0")?).with_address(IpNet::new(ip_b, 24)?);
-    let mut wire = Desired::default();
-    wire.links.insert(
-        LinkName::new("eth0")?,
-        Link::veth(other_end).with_address(IpNet::new(ip_a, 24)?),
-    );
-    print!(
-        "{}",
-        Netlink::open_in(&host_a)?.reconcile(&Ownership::new("underlay"), &wire)?
-    );
-
-    // The overlay network 10.0.1.0/24.
-    let task_a = Task {
-        netns: Arc::new(NetNs::create()?),
-        ip: "10.0.1.5".parse()?,
-    };
-    let task_b = Task {
-        netns: Arc::new(NetNs::create()?),
-        ip: "10.0.1.6".parse()?,
-    };
-    let (desired_a, desired_b) = (
-        overlay(ip_a, &task_a, ip_b, task_b.ip)?,
-        overlay(ip_b, &task_b, ip_a, task_a.ip)?,
-    );
-    for (host, desired) in [(&host_a, desired_a), (&host_b, desired_b)] {
-        let netlink = Netlink::open_in(host)?;
-        print!(
-            "{}",
-            netlink.reconcile(&Ownership::new("overlay"), &desired)?
-        );
-        assert!(
-            netlink
-                .reconcile(&Ownership::new("overlay"), &desired)?
-                .is_noop()
-        );
+    // An ordinary user may create network namespaces only inside of a user namespace.
+    if NetNs::create().is_err() {
+        userns::enter_as_root().map_err(|error| error.to_string())?;
     }
 
-    // A connection between the tasks.
-    let listener = task_b.netns.run(|| TcpListener::bind((task_b.ip, 80)))??;
-    let client = task_a.netns.run(|| TcpStream::connect((task_b.ip, 80)))??;
+    let a = create_host("192.0.2.1", "10.0.1.5")?;
+    let b = create_host("192.0.2.2", "10.0.1.6")?;
+
+    // The underlay and the overlay have different owners, so neither deletes the other's links.
+    reconcile(&a, "underlay", &underlay(&a, &b)?)?;
+    reconcile(&a, "overlay", &overlay(&a, &b)?)?;
+    reconcile(&b, "overlay", &overlay(&b, &a)?)?;
+
+    let listener = b.task_netns.run(|| TcpListener::bind((b.task_ip, 80)))??;
+    let client = a.task_netns.run(|| TcpStream::connect((b.task_ip, 80)))??;
     let (mut server, from) = listener.accept()?;
-    server.write_all(format!("hello, {}", from.ip()).as_bytes())?;
+    write!(server, "hello, {}", from.ip())?;
     drop(server);
-    println!("{} says: {}", task_b.ip, read_to_string(client)?);
+
+    println!("{} says: {}", b.task_ip, read_to_string(client)?);
     Ok(())
 }
 
-/// The desired state of one host: a bridge, a VXLAN device, the local task, and the entries for the
-/// remote task.
-fn overlay(
-    host: IpAddr,
-    task: &Task,
-    remote_host: IpAddr,
-    remote_task: Ipv4Addr,
-) -> Result<Desired, Box<dyn Error>> {
-    let (bridge, tunnel) = (LinkName::new("ob001001")?, LinkName::new("ov001001")?);
-    let vxlan = Link::vxlan(Vxlan::new(Vni::new(4097)?, host).with_proxy()).with_mtu(1450_u32);
-    let eth0 = NetnsLink::new(task.netns.clone(), LinkName::new("eth0")?)
-        .with_mac(MacAddr::from_ipv4(task.ip))
-        .with_mtu(1450_u32)
-        .with_address(Ipv4Net::new(task.ip, 24)?);
-    let remote_mac = MacAddr::from_ipv4(remote_task);
+fn create_host(ip: &str, task_ip: &str) -> Result<Host, Box<dyn Error>> {
+    Ok(Host {
+        netns: Arc::new(NetNs::create()?),
+        ip: ip.parse()?,
+        task_netns: Arc::new(NetNs::create()?),
+        task_ip: task_ip.parse()?,
+    })
+}
+
+/// A veth pair that stands in for the cable between the hosts.
+fn underlay(local: &Host, remote: &Host) -> Result<Desired, Box<dyn Error>> {
+    let remote_end = NetnsLink::new(remote.netns.clone(), "eth0".parse()?)
+        .with_address(Ipv4Net::new(remote.ip, 24)?);
+    let local_end = Link::veth(remote_end).with_address(Ipv4Net::new(local.ip, 24)?);
+
     let mut desired = Desired::default();
-    desired.links.insert(bridge.clone(), Link::bridge());
-    desired.links.insert(
-        LinkName::new("ve1")?,
-        Link::veth(eth0).with_master(bridge.clone()),
-    );
-    desired
-        .links
-        .insert(tunnel.clone(), vxlan.with_master(bridge));
-    desired.neighbours.insert(
-        NeighbourKey {
-            dev: tunnel.clone(),
-            ip: remote_task.into(),
-        },
-        remote_mac,
-    );
-    desired.fdb.insert(FdbEntry {
-        dev: tunnel,
-        mac: remote_mac,
-        dst: remote_host,
-        vni: None,
-    });
+    desired.links.insert("eth0".parse()?, local_end);
     Ok(desired)
+}
+
+/// One host's part of the network 10.0.1.0/24: task ── veth pair ── bridge ── VXLAN device.
+fn overlay(local: &Host, remote: &Host) -> Result<Desired, Box<dyn Error>> {
+    let mut desired = Desired::default();
+    desired.links.insert("br0".parse()?, Link::bridge());
+
+    let task_end = NetnsLink::new(local.task_netns.clone(), "eth0".parse()?)
+        .with_mac(MacAddr::from_ipv4(local.task_ip))
+        .with_mtu(OVERLAY_MTU)
+        .with_address(Ipv4Net::new(local.task_ip, 24)?);
+    let veth = Link::veth(task_end).with_master("br0".parse()?);
+    desired.links.insert("veth0".parse()?, veth);
+
+    let vxlan = Vxlan::new(Vni::new(4097)?, local.ip.into()).with_proxy();
+    let tunnel = Link::vxlan(vxlan)
+        .with_mtu(OVERLAY_MTU)
+        .with_master("br0".parse()?);
+    desired.links.insert("vxlan0".parse()?, tunnel);
+
+    // Nothing is flooded: a neighbour entry answers ARP, and an FDB entry names the remote host.
+    let remote_task = RemoteEndpoint {
+        ip: remote.task_ip.into(),
+        mac: MacAddr::from_ipv4(remote.task_ip),
+        vtep: remote.ip.into(),
+    };
+    desired.add_remote(&"vxlan0".parse()?, remote_task);
+
+    Ok(desired)
+}
+
+/// Makes the links of this owner match `desired`, and prints the steps.
+fn reconcile(host: &Host, owner: &str, desired: &Desired) -> Result<(), Box<dyn Error>> {
+    let netlink = Netlink::open_in(&host.netns)?;
+    let report = netlink.reconcile(&Ownership::new(owner), desired)?;
+    print!("{report}");
+
+    if !report.is_ok() {
+        return Err("the kernel rejected a step; see above".into());
+    }
+    Ok(())
 }

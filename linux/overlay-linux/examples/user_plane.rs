@@ -8,10 +8,10 @@
 
 use std::error::Error;
 use std::io::{Write, read_to_string};
-use std::net::{IpAddr, Ipv4Addr, TcpListener, TcpStream};
+use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::sync::Arc;
 
-use ipnet::IpNet;
+use ipnet::Ipv4Net;
 use overlay_core::seal::{Algorithm, KeyId, SealKey};
 use overlay_core::wire::IpVersion;
 use overlay_core::{MacAddr, Network, PortId, VXLAN_PORT, Vni, mtu};
@@ -19,33 +19,38 @@ use overlay_linux::link::{Desired, Link, LinkName, Netlink, NetnsLink, Ownership
 use overlay_linux::userspace::{GSO_MAX_SIZE, UserPlane, UserPlaneConfig, UserPlaneNetworks};
 use overlay_linux::{netns::NetNs, userns};
 
+struct Host {
+    netns: Arc<NetNs>,
+    ip: Ipv4Addr,
+    task_netns: Arc<NetNs>,
+    task_ip: Ipv4Addr,
+}
+
 fn main() -> Result<(), Box<dyn Error>> {
-    NetNs::create()
-        .map(drop)
-        .or_else(|_| userns::enter_as_root())?;
-    // A wire between the hosts.
-    let (host_a, host_b) = (NetNs::create()?, Arc::new(NetNs::create()?));
-    let (ip_a, ip_b) = (IpAddr::from([192, 0, 2, 1]), IpAddr::from([192, 0, 2, 2]));
-    let other_end =
-        NetnsLink::new(host_b.clone(), LinkName::new("eth0")?).with_address(IpNet::new(ip_b, 24)?);
-    add_link(
-        &host_a,
-        "eth0",
-        Link::veth(other_end).with_address(IpNet::new(ip_a, 24)?),
-    )?;
+    // An ordinary user may create network namespaces only inside of a user namespace.
+    if NetNs::create().is_err() {
+        userns::enter_as_root().map_err(|error| error.to_string())?;
+    }
 
-    // A task and a data plane on each host.
-    let (task_ip_a, task_ip_b) = (Ipv4Addr::new(10, 0, 1, 5), Ipv4Addr::new(10, 0, 1, 6));
-    let (task_a, plane_a) = start_task(&host_a, ip_a, task_ip_a, ip_b, task_ip_b)?;
-    let (task_b, plane_b) = start_task(&host_b, ip_b, task_ip_b, ip_a, task_ip_a)?;
+    let a = create_host("192.0.2.1", "10.0.1.5")?;
+    let b = create_host("192.0.2.2", "10.0.1.6")?;
 
-    // A connection between the tasks.
-    let listener = task_b.run(|| TcpListener::bind((task_ip_b, 80)))??;
-    let client = task_a.run(|| TcpStream::connect((task_ip_b, 80)))??;
+    // A veth pair stands in for the cable between the hosts.
+    let end_b =
+        NetnsLink::new(b.netns.clone(), "eth0".parse()?).with_address(Ipv4Net::new(b.ip, 24)?);
+    let end_a = Link::veth(end_b).with_address(Ipv4Net::new(a.ip, 24)?);
+    create_link(&a, "underlay", "eth0", end_a)?;
+
+    let plane_a = start_data_plane(&a, &b)?;
+    let plane_b = start_data_plane(&b, &a)?;
+
+    let listener = b.task_netns.run(|| TcpListener::bind((b.task_ip, 80)))??;
+    let client = a.task_netns.run(|| TcpStream::connect((b.task_ip, 80)))??;
     let (mut server, from) = listener.accept()?;
-    server.write_all(format!("hello, {}", from.ip()).as_bytes())?;
+    write!(server, "hello, {}", from.ip())?;
     drop(server);
-    println!("{task_ip_b} says: {}", read_to_string(client)?);
+
+    println!("{} says: {}", b.task_ip, read_to_string(client)?);
     println!(
         "encrypted datagrams: {} and {}",
         plane_a.stats().seal.sealed,
@@ -54,60 +59,76 @@ fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// Creates the namespace of a task with the address `ip`, and a data plane that connects it with
-/// the remote task.
-fn start_task(
-    host: &NetNs,
-    host_ip: IpAddr,
-    ip: Ipv4Addr,
-    remote_host: IpAddr,
-    remote_ip: Ipv4Addr,
-) -> Result<(Arc<NetNs>, UserPlane), Box<dyn Error>> {
-    let (task, mtu) = (
-        Arc::new(NetNs::create()?),
-        mtu::inner_encrypted(1500, IpVersion::V4),
-    );
-    let [mac, remote_mac] = [ip, remote_ip].map(MacAddr::from_ipv4);
-    let eth0 = NetnsLink::new(task.clone(), LinkName::new("eth0")?)
-        .with_mac(mac)
+fn create_host(ip: &str, task_ip: &str) -> Result<Host, Box<dyn Error>> {
+    Ok(Host {
+        netns: Arc::new(NetNs::create()?),
+        ip: ip.parse()?,
+        task_netns: Arc::new(NetNs::create()?),
+        task_ip: task_ip.parse()?,
+    })
+}
+
+/// Starts the data plane that connects the local task with the remote one. It runs until it is
+/// dropped.
+fn start_data_plane(local: &Host, remote: &Host) -> Result<UserPlane, Box<dyn Error>> {
+    let local_mac = MacAddr::from_ipv4(local.task_ip);
+    let remote_mac = MacAddr::from_ipv4(remote.task_ip);
+
+    // The data plane reads the task's frames from the host's end of a veth pair.
+    let mtu = mtu::inner_encrypted(1500, IpVersion::V4);
+    let task_end = NetnsLink::new(local.task_netns.clone(), "eth0".parse()?)
+        .with_mac(local_mac)
         .with_mtu(mtu)
         .with_gso_max_size(GSO_MAX_SIZE)
-        .with_address(IpNet::new(ip.into(), 24)?);
-    add_link(host, "ve1", Link::veth(eth0).with_mtu(mtu))?;
-    let index = Netlink::open_in(host)?
-        .interface("ve1")?
-        .ok_or("no ve1")?
-        .index;
+        .with_address(Ipv4Net::new(local.task_ip, 24)?);
+    let index = create_link(
+        local,
+        "overlay",
+        "veth0",
+        Link::veth(task_end).with_mtu(mtu),
+    )?;
 
-    let vni = Vni::new(4097)?;
+    // Encryption needs a specific local address, because it is part of the keys.
     let config = UserPlaneConfig {
-        local: (host_ip, VXLAN_PORT).into(),
+        local: (local.ip, VXLAN_PORT).into(),
         ..UserPlaneConfig::default()
     };
-    let plane = host.run(|| UserPlane::start(config))??;
+    let plane = local.netns.run(|| UserPlane::start(config))??;
+
+    // A real program distributes a random key to its hosts.
+    let vni = Vni::new(4097)?;
     let key = SealKey::new(Algorithm::Aes128Gcm, b"sixteen secrets.")?;
     plane.set_keys(vni, KeyId::new(1), [(KeyId::new(1), key)].into())?;
+
     let mut network = Network {
         encrypted: true,
         ..Network::default()
     };
-    network.add_local(PortId::new(index), mac, [ip.into()]);
-    network.add_remote(remote_host, remote_mac, [remote_ip.into()]);
-    let report =
-        host.run(|| UserPlaneNetworks::default().reconcile(&plane, [(vni, network)].into()))?;
-    report
-        .failed
-        .into_iter()
-        .try_for_each(|(_, error)| Err(error))?;
-    Ok((task, plane))
+    network.add_local(PortId::new(index), local_mac, [local.task_ip.into()]);
+    network.add_remote(remote.ip.into(), remote_mac, [remote.task_ip.into()]);
+
+    let desired = [(vni, network)].into();
+    let mut networks = UserPlaneNetworks::default();
+    let mut report = local.netns.run(|| networks.reconcile(&plane, desired))?;
+    if let Some((_, error)) = report.failed.pop() {
+        return Err(error.into());
+    }
+
+    Ok(plane)
 }
 
-fn add_link(host: &NetNs, name: &str, link: Link) -> Result<(), Box<dyn Error>> {
+/// Creates the only link of this owner. Returns its index.
+fn create_link(host: &Host, owner: &str, name: &str, link: Link) -> Result<u32, Box<dyn Error>> {
     let mut desired = Desired::default();
     desired.links.insert(LinkName::new(name)?, link);
-    print!(
-        "{}",
-        Netlink::open_in(host)?.reconcile(&Ownership::new(name), &desired)?
-    );
-    Ok(())
+
+    let netlink = Netlink::open_in(&host.netns)?;
+    let report = netlink.reconcile(&Ownership::new(owner), &desired)?;
+    print!("{report}");
+    if !report.is_ok() {
+        return Err("the kernel rejected a step; see above".into());
+    }
+
+    let interface = netlink.interface(name)?.ok_or("the link is gone")?;
+    Ok(interface.index)
 }
