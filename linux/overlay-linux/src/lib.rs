@@ -17,7 +17,7 @@
 //! | module | content |
 //! |---|---|
 //! | [`netns`] | network namespaces: create, open, run code in them |
-//! | [`link`] | links, addresses, routes, policy rules, neighbours, forwarding entries, sysctls |
+//! | [`link`] | links, addresses, routes, policy rules, ARP and FDB entries, sysctls |
 //! | [`nft`] | nf_tables |
 //! | [`notifications`] | notifications about changes of links, addresses, routes and nf_tables |
 //! | [`conntrack`] | connection tracking: list and delete entries |

@@ -61,18 +61,19 @@ pub(super) fn without_links(observed: &Observed, deleted: &BTreeSet<LinkName>) -
     if deleted.is_empty() {
         return state;
     }
+
     state.links.retain(|name, link| {
         let on_deleted =
             matches!(&link.kind, ObservedKind::Macvlan { lower, .. } if deleted.contains(lower));
         !on_deleted && !deleted.contains(name)
     });
+
     for link in state.links.values_mut() {
-        link.master = link
-            .master
-            .take()
-            .filter(|master| !deleted.contains(master));
+        // The ports of a deleted bridge stay, without a master.
+        link.master.take_if(|master| deleted.contains(master));
         link.isolated &= link.master.is_some();
     }
+
     state
         .neighbours
         .retain(|key, _| !deleted.contains(&key.dev));
@@ -99,7 +100,7 @@ pub(super) fn as_listed(desired: &Desired, entry: &FdbEntry) -> FdbEntry {
     listed
 }
 
-/// Whether a VXLAN device has at most one forwarding entry for this address.
+/// Whether a VXLAN device has at most one FDB entry for this address.
 pub(super) fn has_one_endpoint(mac: MacAddr) -> bool {
     mac != MacAddr::ZERO && !mac.is_multicast()
 }
@@ -116,11 +117,11 @@ pub(super) fn is_same_route(observed: &Route, desired: &Route) -> bool {
 /// Whether this rule selects the local table and no desired one does. Without such a rule a host
 /// receives no packets.
 pub(super) fn is_only_local_rule(rule: &Rule, desired: &Desired) -> bool {
-    selects_local_table(rule)
-        && !desired
-            .rules
-            .iter()
-            .any(|other| other.ip_version == rule.ip_version && selects_local_table(other))
+    let has_replacement = desired
+        .rules
+        .iter()
+        .any(|other| other.ip_version == rule.ip_version && selects_local_table(other));
+    selects_local_table(rule) && !has_replacement
 }
 
 fn selects_local_table(rule: &Rule) -> bool {

@@ -69,15 +69,12 @@ pub(super) fn link(message: &LinkMessage) -> Option<RawLink> {
     let info: &[LinkInfo] =
         first!(attributes, LinkAttribute::LinkInfo(info) => Some(info.as_slice()))
             .unwrap_or_default();
-    let kind_name =
-        first!(info, LinkInfo::Kind(kind) => Some(kind.to_string())).unwrap_or_else(|| {
-            if message.header.link_layer_type == LinkLayerType::Loopback {
-                "loopback"
-            } else {
-                "device"
-            }
-            .to_owned()
-        });
+
+    let kind_name = match first!(info, LinkInfo::Kind(kind) => Some(kind)) {
+        Some(kind) => kind.to_string(),
+        None if message.header.link_layer_type == LinkLayerType::Loopback => "loopback".to_owned(),
+        None => "device".to_owned(),
+    };
     let data = first!(info, LinkInfo::Data(data) => Some(data));
     let kind = match data {
         Some(InfoData::Bridge(options)) => ObservedKind::Bridge {
@@ -87,6 +84,7 @@ pub(super) fn link(message: &LinkMessage) -> Option<RawLink> {
         _ if kind_name == "veth" => ObservedKind::Veth { other_end: None },
         _ => ObservedKind::Other(kind_name.clone()),
     };
+
     Some(RawLink {
         index: message.header.index,
         name,
@@ -127,12 +125,18 @@ fn is_plain(options: &[InfoBridge]) -> bool {
 }
 
 fn vxlan(options: &[InfoVxlan]) -> ObservedVxlan {
-    let local = first!(options, InfoVxlan::Local(local) => Some(IpAddr::V4(*local)));
+    // A device that takes the VNI from the metadata of each packet has none of its own.
+    let vni = if options.contains(&InfoVxlan::CollectMetadata(true)) {
+        None
+    } else {
+        first!(options, InfoVxlan::Id(id) => Vni::new(*id).ok())
+    };
+    let local_v4 = first!(options, InfoVxlan::Local(local) => Some(IpAddr::V4(*local)));
+    let local_v6 = first!(options, InfoVxlan::Local6(local) => Some(IpAddr::V6(*local)));
+
     ObservedVxlan {
-        vni: first!(options, InfoVxlan::Id(id) => Vni::new(*id).ok())
-            .filter(|_| !options.contains(&InfoVxlan::CollectMetadata(true))),
-        local: local
-            .or_else(|| first!(options, InfoVxlan::Local6(local) => Some(IpAddr::V6(*local)))),
+        vni,
+        local: local_v4.or(local_v6),
         port: first!(options, InfoVxlan::Port(port) => Some(*port)).unwrap_or_default(),
         learning: options.contains(&InfoVxlan::Learning(true)),
         proxy: options.contains(&InfoVxlan::Proxy(true)),
@@ -181,7 +185,7 @@ pub(super) fn neighbour(message: &NeighbourMessage) -> Option<RawNeighbour> {
     })
 }
 
-/// A forwarding entry of a VXLAN device, with the index of the device.
+/// An FDB entry of a VXLAN device, with the index of the device.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RawFdb {
     pub(super) index: u32,
@@ -211,19 +215,24 @@ pub(super) struct RawRoute {
 }
 
 pub(super) fn route(message: &RouteMessage) -> Option<RawRoute> {
-    let (header, attributes) = (&message.header, &message.attributes);
-    let unicast = header.kind == RouteType::Unicast || header.kind == RouteType::Local;
-    if !unicast
-        || header.flags.contains(RouteFlags::Cloned) && header.destination_prefix_length == 0
-    {
+    let header = &message.header;
+    let attributes = &message.attributes;
+
+    let is_unicast = header.kind == RouteType::Unicast || header.kind == RouteType::Local;
+    let is_cloned_default =
+        header.flags.contains(RouteFlags::Cloned) && header.destination_prefix_length == 0;
+    if !is_unicast || is_cloned_default {
         return None;
     }
+
+    // A default route has no destination attribute.
     let ip_version = ip_version(header.address_family)?;
-    let dest = first!(attributes, RouteAttribute::Destination(addr) => route_addr(addr));
-    let dest = dest.unwrap_or_else(|| all_addresses(ip_version).addr());
+    let dest = first!(attributes, RouteAttribute::Destination(addr) => route_addr(addr))
+        .unwrap_or_else(|| all_addresses(ip_version).addr());
     let metrics: &[RouteMetric] =
         first!(attributes, RouteAttribute::Metrics(metrics) => Some(metrics.as_slice()))
             .unwrap_or_default();
+
     Some(RawRoute {
         index: first!(attributes, RouteAttribute::Oif(index) => Some(*index)),
         protocol: header.protocol,
@@ -243,16 +252,19 @@ pub(super) fn route(message: &RouteMessage) -> Option<RawRoute> {
 }
 
 pub(super) fn rule(message: &RuleMessage) -> Option<Rule> {
-    let (header, attributes) = (&message.header, &message.attributes);
+    let header = &message.header;
+    let attributes = &message.attributes;
     if header.action != RuleAction::ToTable {
         return None;
     }
     let ip_version = ip_version(header.family)?;
+
     let mask = first!(attributes, RuleAttribute::FwMask(mask) => Some(*mask));
     let value = first!(attributes, RuleAttribute::FwMark(value) => Some(*value));
     let from =
         first!(attributes, RuleAttribute::Source(addr) => IpNet::new(*addr, header.src_len).ok());
     let to = first!(attributes, RuleAttribute::Destination(addr) => IpNet::new(*addr, header.dst_len).ok());
+
     Some(Rule {
         ip_version,
         pref: first!(attributes, RuleAttribute::Priority(pref) => Some(*pref)).unwrap_or_default(),
@@ -279,14 +291,12 @@ fn ip_version(family: AddressFamily) -> Option<IpVersion> {
 }
 
 fn mac_addr(bytes: &[u8]) -> Option<MacAddr> {
-    bytes
-        .try_into()
-        .ok()
-        .map(|octets: [u8; 6]| MacAddr::new(octets))
+    let octets: [u8; 6] = bytes.try_into().ok()?;
+    Some(MacAddr::new(octets))
 }
 
-/// Forwarding entries do not tell the IP version of the tunnel endpoint. It follows from the length
-/// of the address.
+/// FDB entries do not tell the IP version of the tunnel endpoint. It follows from the length of the
+/// address.
 fn ip_addr(addr: &NeighbourAddress) -> Option<IpAddr> {
     if let NeighbourAddress::Inet(addr) = addr {
         Some(IpAddr::V4(*addr))

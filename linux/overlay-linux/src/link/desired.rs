@@ -18,8 +18,11 @@ use super::route::{Route, Rule};
 ///
 /// let bridge = LinkName::new("ob001001")?;
 /// let vxlan = Vxlan::new(Vni::new(4097)?, "192.0.2.1".parse()?).with_proxy();
+///
+/// let tunnel = Link::vxlan(vxlan).with_mtu(1450_u16).with_master(bridge.clone());
+///
 /// let mut desired = Desired::default();
-/// desired.links.insert(LinkName::new("ov001001")?, Link::vxlan(vxlan).with_mtu(1450_u16).with_master(bridge.clone()));
+/// desired.links.insert(LinkName::new("ov001001")?, tunnel);
 /// desired.links.insert(bridge, Link::bridge().with_mtu(1450_u16));
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
@@ -29,7 +32,7 @@ pub struct Desired {
     pub links: BTreeMap<LinkName, Link>,
     /// Permanent entries of the ARP and ND tables.
     pub neighbours: BTreeMap<NeighbourKey, MacAddr>,
-    /// Permanent forwarding entries of VXLAN devices.
+    /// Permanent FDB entries of VXLAN devices.
     pub fdb: BTreeSet<FdbEntry>,
     /// Routes. At most one per table and destination: the kernel would replace one by the other.
     pub routes: BTreeSet<Route>,
@@ -52,7 +55,7 @@ pub struct NeighbourKey {
     pub ip: IpAddr,
 }
 
-/// A forwarding entry of a VXLAN device: frames to `mac` are sent to the VTEP `dst`.
+/// An FDB entry of a VXLAN device: frames to `mac` are sent to the VTEP `dst`.
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub struct FdbEntry {
     /// The VXLAN device.
@@ -78,15 +81,14 @@ pub struct RemoteEndpoint {
 }
 
 impl Desired {
-    /// Adds the neighbour and the forwarding entry with which a VXLAN device reaches an endpoint.
+    /// Adds the neighbour and the FDB entry with which a VXLAN device reaches an endpoint.
     pub fn add_remote(&mut self, dev: &LinkName, remote: RemoteEndpoint) {
-        self.neighbours.insert(
-            NeighbourKey {
-                dev: dev.clone(),
-                ip: remote.ip,
-            },
-            remote.mac,
-        );
+        let key = NeighbourKey {
+            dev: dev.clone(),
+            ip: remote.ip,
+        };
+        self.neighbours.insert(key, remote.mac);
+
         self.fdb.insert(FdbEntry {
             dev: dev.clone(),
             mac: remote.mac,

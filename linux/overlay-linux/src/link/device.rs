@@ -83,7 +83,7 @@ pub struct Vxlan {
     /// Whether the device answers ARP and ND requests from the neighbour table instead of
     /// forwarding them.
     pub proxy: bool,
-    /// Whether the device learns forwarding entries from received packets.
+    /// Whether the device learns FDB entries from received packets.
     pub learning: bool,
 }
 
@@ -251,7 +251,7 @@ impl Vxlan {
         }
     }
 
-    /// Learns forwarding entries from received packets.
+    /// Learns FDB entries from received packets.
     #[must_use]
     pub const fn with_learning(self) -> Self {
         Self {

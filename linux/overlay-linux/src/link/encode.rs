@@ -67,6 +67,7 @@ pub(super) fn link_up(name: &LinkName, up: bool) -> LinkMessage {
 pub(super) fn new_link(name: &LinkName, link: &Link, group: LinkGroup) -> Option<LinkMessage> {
     let mut message = link_with(name, LinkAttribute::Group(group.into()));
     put_settings(&mut message, link.mac, link.mtu, link.gso_max_size);
+
     let info = match &link.kind {
         LinkKind::Bridge => bridge_options(),
         LinkKind::Vxlan(vxlan) => {
@@ -81,6 +82,7 @@ pub(super) fn new_link(name: &LinkName, link: &Link, group: LinkGroup) -> Option
         }
         LinkKind::Macvlan(_) | LinkKind::Existing => return None,
     };
+
     message.attributes.push(LinkAttribute::LinkInfo(info));
     Some(message)
 }
@@ -89,6 +91,7 @@ pub(super) fn new_link(name: &LinkName, link: &Link, group: LinkGroup) -> Option
 pub(super) fn new_macvlan(lower: u32, macvlan: &Macvlan, group: LinkGroup) -> LinkMessage {
     let mut message = netns_link(&macvlan.link, group);
     message.attributes.push(LinkAttribute::Link(lower));
+
     let data = InfoData::MacVlan(vec![InfoMacVlan::Mode(MacVlanMode::Bridge)]);
     message.attributes.push(LinkAttribute::LinkInfo(vec![
         LinkInfo::Kind(InfoKind::MacVlan),
@@ -196,13 +199,10 @@ fn put_settings(
     mtu: Option<u32>,
     gso_max_size: Option<u32>,
 ) {
-    message
-        .attributes
-        .extend(mac.map(|mac| LinkAttribute::Address(mac.octets().to_vec())));
-    message.attributes.extend(mtu.map(LinkAttribute::Mtu));
-    message
-        .attributes
-        .extend(gso_max_size.map(LinkAttribute::GsoMaxSize));
+    let attributes = &mut message.attributes;
+    attributes.extend(mac.map(|mac| LinkAttribute::Address(mac.octets().to_vec())));
+    attributes.extend(mtu.map(LinkAttribute::Mtu));
+    attributes.extend(gso_max_size.map(LinkAttribute::GsoMaxSize));
 }
 
 pub(super) fn address(index: u32, net: IpNet) -> AddressMessage {
@@ -210,10 +210,13 @@ pub(super) fn address(index: u32, net: IpNet) -> AddressMessage {
     message.header.index = index;
     message.header.family = address_family(IpVersion::of(net.addr()));
     message.header.prefix_len = net.prefix_len();
+
     message
         .attributes
         .push(AddressAttribute::Address(net.addr()));
     message.attributes.push(AddressAttribute::Local(net.addr()));
+
+    // Without duplicate address detection the address is usable at once.
     if net.addr().is_ipv6() {
         message.header.flags = AddressHeaderFlags::Nodad;
         message
@@ -228,6 +231,7 @@ pub(super) fn neighbour(index: u32, ip: IpAddr, mac: Option<MacAddr>) -> Neighbo
     message.header.family = address_family(IpVersion::of(ip));
     message.header.ifindex = index;
     message.header.state = NeighbourState::Permanent;
+
     message
         .attributes
         .push(NeighbourAttribute::Destination(NeighbourAddress::from(ip)));
@@ -242,20 +246,16 @@ pub(super) fn fdb(index: u32, entry: &FdbEntry) -> NeighbourMessage {
     message.header.family = AddressFamily::Bridge;
     message.header.ifindex = index;
     message.header.state = NeighbourState::Permanent;
+    // `NTF_SELF`: the FDB of the VXLAN device itself, not that of its bridge.
     message.header.flags = NeighbourFlags::Own;
-    message
-        .attributes
-        .push(NeighbourAttribute::LinkLayerAddress(
-            entry.mac.octets().to_vec(),
-        ));
-    message
-        .attributes
-        .push(NeighbourAttribute::Destination(NeighbourAddress::from(
-            entry.dst,
-        )));
-    message
-        .attributes
-        .extend(entry.vni.map(|vni| NeighbourAttribute::Vni(vni.get())));
+
+    let mac = entry.mac.octets().to_vec();
+    let attributes = &mut message.attributes;
+    attributes.push(NeighbourAttribute::LinkLayerAddress(mac));
+    attributes.push(NeighbourAttribute::Destination(entry.dst.into()));
+    if let Some(vni) = entry.vni {
+        attributes.push(NeighbourAttribute::Vni(vni.get()));
+    }
     message
 }
 
@@ -265,6 +265,7 @@ pub(super) fn route(index: Option<u32>, route: &Route) -> RouteMessage {
     message.header.destination_prefix_length = route.dest.prefix_len();
     message.header.table = header_table(route.table);
     message.header.protocol = RouteProtocol::from(Ownership::PROTOCOL);
+
     let is_local =
         route.via.is_none() && route.dev.as_ref().is_some_and(|dev| dev.as_str() == "lo");
     (message.header.kind, message.header.scope) = match route.via {
@@ -275,6 +276,7 @@ pub(super) fn route(index: Option<u32>, route: &Route) -> RouteMessage {
     if route.onlink && route.via.is_some() {
         message.header.flags = RouteFlags::Onlink;
     }
+
     let attributes = &mut message.attributes;
     if route.dest.prefix_len() > 0 {
         attributes.push(RouteAttribute::Destination(route.dest.network().into()));
@@ -282,12 +284,11 @@ pub(super) fn route(index: Option<u32>, route: &Route) -> RouteMessage {
     attributes.extend(route.via.map(|via| RouteAttribute::Gateway(via.into())));
     attributes.extend(index.map(RouteAttribute::Oif));
     attributes.extend(route.src.map(|src| RouteAttribute::PrefSource(src.into())));
-    attributes.extend(
-        route
-            .mtu
-            .map(|mtu| RouteAttribute::Metrics(vec![RouteMetric::Mtu(mtu)])),
-    );
+    if let Some(mtu) = route.mtu {
+        attributes.push(RouteAttribute::Metrics(vec![RouteMetric::Mtu(mtu)]));
+    }
     attributes.push(RouteAttribute::Table(route.table));
+
     message
 }
 
@@ -299,6 +300,14 @@ pub(super) fn deleted_route(index: Option<u32>, deleted: &Route) -> RouteMessage
     message
 }
 
+/// A rule to add. Unlike one to delete, it names our protocol number.
+pub(super) fn new_rule(added: &Rule) -> RuleMessage {
+    let mut message = rule(added);
+    let protocol = RouteProtocol::from(Ownership::PROTOCOL);
+    message.attributes.push(RuleAttribute::Protocol(protocol));
+    message
+}
+
 pub(super) fn rule(rule: &Rule) -> RuleMessage {
     let mut message = RuleMessage::default();
     message.header.family = address_family(rule.ip_version);
@@ -306,20 +315,22 @@ pub(super) fn rule(rule: &Rule) -> RuleMessage {
     message.header.action = RuleAction::ToTable;
     message.header.src_len = rule.from.map_or(0, |net| net.prefix_len());
     message.header.dst_len = rule.to.map_or(0, |net| net.prefix_len());
+
     let attributes = &mut message.attributes;
     attributes.push(RuleAttribute::Priority(rule.pref));
     attributes.push(RuleAttribute::Table(rule.table));
-    attributes.extend(
-        rule.iif
-            .as_ref()
-            .map(|iif| RuleAttribute::Iifname(iif.to_string())),
-    );
+    if let Some(iif) = &rule.iif {
+        attributes.push(RuleAttribute::Iifname(iif.to_string()));
+    }
+
     if let Some(mark) = rule.mark {
         attributes.push(RuleAttribute::FwMark(mark.value));
         attributes.push(RuleAttribute::FwMask(mark.mask));
     }
+
     attributes.extend(rule.from.map(|net| RuleAttribute::Source(net.network())));
     attributes.extend(rule.to.map(|net| RuleAttribute::Destination(net.network())));
+
     message
 }
 

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use netlink_packet_core::{NetlinkDeserializable, NetlinkHeader, NetlinkSerializable};
 use netlink_packet_route::RouteNetlinkMessage;
-use netlink_packet_route::link::{LinkAttribute, LinkMessage};
+use netlink_packet_route::link::LinkAttribute;
 use nix::errno::Errno;
 use nix::libc::NETLINK_ROUTE;
 use overlay_core::offload::Coalescer;
@@ -82,12 +82,10 @@ impl Netlink {
     ///
     /// [`LinkError::NoLink`] if there is no link of that name; [`LinkError::Rejected`].
     pub fn set_up(&self, name: &LinkName) -> Result<(), LinkError> {
-        self.request(
-            &RouteNetlinkMessage::SetLink(encode::link_up(name, true)),
-            0,
-        )
-        .map_err(|error| LinkError::new(format!("link {name:?}: set up"), Some(name), error))
-        .map(drop)
+        let request = RouteNetlinkMessage::SetLink(encode::link_up(name, true));
+        self.request(&request, 0)
+            .map_err(|error| LinkError::new(format!("link {name:?}: set up"), Some(name), error))?;
+        Ok(())
     }
 
     /// Deletes a link of any owner, like `ip link delete`. `false`: there is no link of that name.
@@ -133,43 +131,43 @@ impl Netlink {
     /// them. Returns whether it does.
     pub(crate) fn enable_big_tcp(&self, index: u32) -> bool {
         let max_frame_len = u32::try_from(Coalescer::BIG_TCP_MAX_LEN + 64).unwrap_or_default();
-        let mut query = LinkMessage::default();
-        query.header.index = index;
-        let mut change = query.clone();
-        let limit = LinkAttribute::GsoIpv4MaxSize(max_frame_len);
-        change.attributes = vec![LinkAttribute::GsoMaxSize(max_frame_len), limit.clone()];
-        // Older kernels ignore the limit of IPv4 without an error.
+        let ipv4_limit = LinkAttribute::GsoIpv4MaxSize(max_frame_len);
+
+        let mut change = encode::indexed_link(index);
+        change.attributes = vec![LinkAttribute::GsoMaxSize(max_frame_len), ipv4_limit.clone()];
         let _ = self.request(&RouteNetlinkMessage::SetLink(change), 0);
-        let reply = self
-            .request(&RouteNetlinkMessage::GetLink(query), 0)
-            .unwrap_or_default();
-        matches!(reply.first(), Some(RouteNetlinkMessage::NewLink(link)) if link.attributes.contains(&limit))
+
+        // Older kernels ignore the limit of IPv4 without an error, so read it back.
+        let query = RouteNetlinkMessage::GetLink(encode::indexed_link(index));
+        let reply = self.request(&query, 0).unwrap_or_default();
+        let Some(RouteNetlinkMessage::NewLink(link)) = reply.first() else {
+            return false;
+        };
+        link.attributes.contains(&ipv4_limit)
     }
 
     /// Another namespace. Its socket stays open until [`close_others`](Self::close_others).
     pub(super) fn other(&self, netns: &NetNs) -> io::Result<Arc<Self>> {
-        Ok(
-            match self
-                .others
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-                .entry(netns.inode())
-            {
-                Entry::Occupied(entry) => Arc::clone(entry.get()),
-                Entry::Vacant(entry) => Arc::clone(entry.insert(Arc::new(Self::open_in(netns)?))),
-            },
-        )
+        let mut others = self.others.lock().unwrap_or_else(PoisonError::into_inner);
+        let other = match others.entry(netns.inode()) {
+            Entry::Occupied(entry) => entry.into_mut(),
+            Entry::Vacant(entry) => entry.insert(Arc::new(Self::open_in(netns)?)),
+        };
+        Ok(Arc::clone(other))
     }
 
     /// Closes the sockets in other namespaces that are not in use any more. A namespace exists as
     /// long as a socket in it.
     pub(super) fn close_others(&self, desired: &Desired) {
-        let elsewhere = desired.links.values().filter_map(Link::in_other_namespace);
-        let in_use: BTreeSet<u64> = elsewhere.map(|link| link.netns.inode()).collect();
-        self.others
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .retain(|inode, _| in_use.contains(inode));
+        let in_use: BTreeSet<u64> = desired
+            .links
+            .values()
+            .filter_map(Link::in_other_namespace)
+            .map(|link| link.netns.inode())
+            .collect();
+
+        let mut others = self.others.lock().unwrap_or_else(PoisonError::into_inner);
+        others.retain(|inode, _| in_use.contains(inode));
     }
 
     /// Sends a request. Returns the messages of the reply.
@@ -181,7 +179,7 @@ impl Netlink {
         let mut replies = Vec::new();
         let mut socket = self.socket.lock().unwrap_or_else(PoisonError::into_inner);
         socket.request(message.message_type(), flags, &[&body(message)], |reply| {
-            replies.extend(parse(reply))
+            replies.extend(parse(reply));
         })?;
         Ok(replies)
     }
@@ -193,16 +191,19 @@ impl Netlink {
     ) -> Result<Vec<RouteNetlinkMessage>, RequestError> {
         let mut list = Vec::new();
         let mut socket = self.socket.lock().unwrap_or_else(PoisonError::into_inner);
+
         for _ in 0..MAX_LIST_ATTEMPTS {
             list.clear();
             let listed = socket.list(message.message_type(), &[&body(message)], |entry| {
-                list.extend(parse(entry))
+                list.extend(parse(entry));
             });
             match listed {
+                Ok(()) => break,
                 Err(RequestError::Interrupted) => {}
-                listed => return listed.map(|()| list),
+                Err(error) => return Err(error),
             }
         }
+
         Ok(list)
     }
 }

@@ -77,6 +77,7 @@ impl Netlink {
                 table.links.insert(link.index, link);
             }
         }
+
         for message in self.list_of("addresses", &Message::GetAddress(AddressMessage::default()))? {
             if let Message::NewAddress(message) = message
                 && let Some((index, address)) = decode::address(&message)
@@ -84,6 +85,7 @@ impl Netlink {
                 table.addresses.entry(index).or_default().insert(address);
             }
         }
+
         Ok(table)
     }
 
@@ -133,11 +135,11 @@ impl Netlink {
         Ok(neighbours.collect())
     }
 
-    /// The forwarding entries of VXLAN devices.
+    /// The FDB entries of VXLAN devices.
     pub(super) fn forwarding_entries(&self) -> Result<Vec<RawFdb>, LinkError> {
         let mut request = NeighbourMessage::default();
         request.header.family = AddressFamily::Bridge;
-        let list = self.list_of("forwarding entries", &Message::GetNeighbour(request))?;
+        let list = self.list_of("FDB entries", &Message::GetNeighbour(request))?;
         let entries = list.into_iter().filter_map(|message| {
             if let Message::NewNeighbour(message) = message {
                 decode::fdb(&message)

@@ -1,5 +1,5 @@
-//! Links, addresses, routes, policy rules, neighbours, forwarding entries and sysctls of a network
-//! namespace, as desired state.
+//! Links, addresses, routes, policy rules, neighbours (ARP and ND), FDB entries and sysctls of a
+//! network namespace, as desired state.
 //!
 //! ```text
 //!   Desired ───────────────────────┬─ plan ─▶ [Op] ─▶ Netlink::apply ─▶ Report
@@ -27,6 +27,7 @@ mod ownership;
 mod plan;
 mod query;
 mod route;
+mod steps;
 mod sysctl;
 
 pub use apply::Report;

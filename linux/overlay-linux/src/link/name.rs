@@ -28,11 +28,15 @@ impl LinkName {
     /// [`LinkNameError`] if the kernel does not allow it.
     pub fn new(name: impl Into<String>) -> Result<Self, LinkNameError> {
         let name = name.into();
-        let forbidden = name.contains(|c: char| matches!(c, '/' | ':' | '\0') || c.is_whitespace());
-        if name.is_empty() || name.len() > Self::MAX_LEN || name == "." || name == ".." || forbidden
-        {
+
+        let has_valid_len = (1..=Self::MAX_LEN).contains(&name.len());
+        let is_reserved = name == "." || name == "..";
+        let has_forbidden_char =
+            name.contains(|c: char| matches!(c, '/' | ':' | '\0') || c.is_whitespace());
+        if !has_valid_len || is_reserved || has_forbidden_char {
             return Err(LinkNameError { name });
         }
+
         Ok(Self(name))
     }
 

@@ -21,7 +21,7 @@ pub struct Observed {
     pub orphan_macvlans: BTreeSet<OrphanMacvlan>,
     /// Permanent neighbours on these links.
     pub neighbours: BTreeMap<NeighbourKey, MacAddr>,
-    /// Forwarding entries of the VXLAN devices.
+    /// FDB entries of the VXLAN devices.
     pub fdb: BTreeSet<FdbEntry>,
     /// Routes.
     pub routes: BTreeSet<Route>,

@@ -64,9 +64,9 @@ pub enum Change {
     SetNeighbour { key: NeighbourKey, mac: MacAddr },
     /// Deletes a neighbour.
     DeleteNeighbour { key: NeighbourKey },
-    /// Adds a forwarding entry, or replaces the one of the same unicast address.
+    /// Adds an FDB entry, or replaces the one of the same unicast address.
     SetFdb { entry: FdbEntry },
-    /// Deletes a forwarding entry.
+    /// Deletes an FDB entry.
     DeleteFdb { entry: FdbEntry },
     /// Adds a route, or replaces the one to the same destination.
     SetRoute { route: Route },

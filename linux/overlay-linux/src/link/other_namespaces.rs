@@ -49,11 +49,18 @@ impl<'n> OtherNamespaces<'n> {
         desired: &NetnsLink,
     ) -> Result<Option<ObservedNetnsLink>, LinkError> {
         let namespace = self.namespace(&desired.netns)?;
-        let raw = veth
+        let Some(peer) = veth
             .other_end
-            .and_then(|index| namespace.table.links.get(&index));
-        let raw = raw.filter(|raw| raw.name == desired.name && raw.other_end == Some(veth.index));
-        Ok(raw.map(|raw| namespace.observed(raw, &desired.netns)))
+            .and_then(|index| namespace.table.links.get(&index))
+        else {
+            return Ok(None);
+        };
+
+        // Indexes are unique only within a namespace, so the peer must also point back.
+        if peer.name != desired.name || peer.other_end != Some(veth.index) {
+            return Ok(None);
+        }
+        Ok(Some(namespace.observed(peer, &desired.netns)))
     }
 
     /// The owner's macvlan with the desired namespace and name, if it is on top of one of `links`.
@@ -100,11 +107,13 @@ impl OtherNamespace {
             .other(netns)
             .map_err(|error| LinkError::new(format!("open {netns:?}"), None, error))?;
         let table = netlink.link_table()?;
-        let protocol = RouteProtocol::from(Ownership::PROTOCOL);
+
         // Routes in other tables are not those of a `NetnsLink`.
+        let protocol = RouteProtocol::from(Ownership::PROTOCOL);
         let routes = table.owned_routes(netlink.raw_routes()?, |raw, _| {
             raw.protocol == protocol && raw.route.table == Route::MAIN
         });
+
         Ok(Self {
             table,
             routes,
@@ -125,6 +134,7 @@ impl OtherNamespace {
             .routes
             .iter()
             .filter(|route| route.dev.as_ref() == Some(&raw.name));
+
         ObservedNetnsLink {
             netns: netns.clone(),
             name: raw.name.clone(),
@@ -197,9 +207,9 @@ impl Netlink {
 
     /// The number that this namespace has for another one, or for itself.
     fn nsid(&self, netns: &NetNs) -> Result<Option<i32>, LinkError> {
-        let reply = self.request(&Message::GetNsId(encode::nsid_request(netns)), 0);
-        let reply =
-            reply.map_err(|error| LinkError::new("read the number of a namespace", None, error))?;
+        let reply = self
+            .request(&Message::GetNsId(encode::nsid_request(netns)), 0)
+            .map_err(|error| LinkError::new("read the number of a namespace", None, error))?;
         Ok(reply.iter().find_map(nsid))
     }
 
@@ -243,7 +253,6 @@ mod tests {
     /// Otherwise the links in it would be created again, and tasks would lose their connections.
     #[test]
     fn a_namespace_that_cannot_be_read_is_not_an_empty_one() {
-        let name = |name| LinkName::new(name).unwrap();
         let mut desired = Desired::default();
         let inside = NetnsLink::new(Arc::new(NetNs::that_cannot_be_entered()), name("eth0"));
         desired
@@ -254,5 +263,9 @@ mod tests {
 
         assert!(netlink.observe(&ownership, &Desired::default()).is_ok());
         assert!(netlink.observe(&ownership, &desired).is_err());
+    }
+
+    fn name(name: &str) -> LinkName {
+        LinkName::new(name).unwrap()
     }
 }

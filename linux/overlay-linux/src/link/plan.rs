@@ -31,16 +31,17 @@ pub fn plan(ownership: &Ownership, observed: &Observed, desired: &Desired) -> Ve
     let mut plan = Plan::new(ownership);
     let deleted = plan.delete_conflicting_links(observed, desired);
     let observed = without_links(observed, &deleted);
+
     for (name, link) in &desired.links {
         plan.link(observed.links.get(name), name, link);
     }
-    for name in observed
-        .links
-        .keys()
-        .filter(|name| !desired.links.contains_key(*name))
-    {
-        plan.delete_link(Stage::DeleteLink, name);
+
+    for name in observed.links.keys() {
+        if !desired.links.contains_key(name) {
+            plan.delete_link(Stage::DeleteLink, name);
+        }
     }
+
     plan.finish(&observed, desired)
 }
 
@@ -48,6 +49,7 @@ pub fn plan(ownership: &Ownership, observed: &Observed, desired: &Desired) -> Ve
 /// differs.
 pub(super) fn plan_update(ownership: &Ownership, from: &Desired, to: &Desired) -> Option<Vec<Op>> {
     let mut plan = Plan::new(ownership);
+
     for (name, link) in &to.links {
         match from.links.get(name) {
             None => plan.link(None, name, link),
@@ -55,11 +57,11 @@ pub(super) fn plan_update(ownership: &Ownership, from: &Desired, to: &Desired) -
             Some(_) => return None,
         }
     }
-    for (name, link) in from
-        .links
-        .iter()
-        .filter(|(name, _)| !to.links.contains_key(*name))
-    {
+
+    for (name, link) in &from.links {
+        if to.links.contains_key(name) {
+            continue;
+        }
         match &link.kind {
             LinkKind::Existing => return None,
             LinkKind::Macvlan(Macvlan { link, .. }) => plan.delete_macvlan(&link.netns, &link.name),
@@ -68,6 +70,8 @@ pub(super) fn plan_update(ownership: &Ownership, from: &Desired, to: &Desired) -
             }
         }
     }
+
+    // What the kernel would list after `from` was applied.
     let present = Observed {
         neighbours: from.neighbours.clone(),
         fdb: from
@@ -87,6 +91,7 @@ pub(super) fn plan_update(ownership: &Ownership, from: &Desired, to: &Desired) -
         sysctls: from.sysctls.clone(),
         ..Observed::default()
     };
+
     Some(plan.finish(&present, to))
 }
 
@@ -231,13 +236,11 @@ impl Plan {
     }
 
     fn push(&mut self, stage: Stage, netns: Option<&Arc<NetNs>>, change: Change) {
-        self.steps.push((
-            stage,
-            Op {
-                netns: netns.cloned(),
-                change,
-            },
-        ));
+        let op = Op {
+            netns: netns.cloned(),
+            change,
+        };
+        self.steps.push((stage, op));
     }
 
     /// Adds the steps for everything but links, and returns all steps in order.
@@ -247,6 +250,8 @@ impl Plan {
         self.routes(None, &observed.routes, &desired.routes);
         self.rules(observed, desired);
         self.sysctls(observed, desired);
+
+        // The sort is stable, so the steps of one stage keep their order.
         self.steps.sort_by_key(|(stage, _)| *stage);
         self.steps.into_iter().map(|(_, op)| op).collect()
     }
@@ -273,62 +278,30 @@ impl Plan {
         observed: &Observed,
         desired: &Desired,
     ) -> BTreeSet<LinkName> {
-        let mut deleted: BTreeSet<LinkName> = observed
-            .links
-            .iter()
-            .filter(|(name, link)| {
-                desired
-                    .links
-                    .get(*name)
-                    .is_some_and(|desired| !can_become(link, desired))
-            })
-            .map(|(name, _)| name.clone())
-            .collect();
-        let new_tunnels: BTreeSet<_> = desired
-            .links
-            .iter()
-            .filter(|(name, _)| !observed.links.contains_key(*name) || deleted.contains(*name))
-            .filter_map(|(_, link)| {
-                if let LinkKind::Vxlan(vxlan) = &link.kind {
-                    Some((vxlan.vni, vxlan.port))
-                } else {
-                    None
-                }
-            })
-            .collect();
-        for (name, link) in &observed.links {
-            if let ObservedKind::Vxlan(vxlan) = &link.kind
-                && vxlan
-                    .vni
-                    .is_some_and(|vni| new_tunnels.contains(&(vni, vxlan.port)))
-                && !desired.links.contains_key(name)
-            {
-                deleted.insert(name.clone());
-            }
-        }
+        let conflicting = conflicting_links(observed, desired);
+
         for macvlan in &observed.orphan_macvlans {
             let change = Change::DeleteOrphanMacvlan {
                 macvlan: macvlan.clone(),
             };
             self.push(Stage::DeleteConflicting, None, change);
         }
+
         // Macvlans before their lower devices: those would delete them, too.
-        let (macvlans, others): (Vec<_>, Vec<_>) = deleted.iter().partition(|name| {
-            observed
-                .links
-                .get(*name)
-                .is_some_and(|link| matches!(link.kind, ObservedKind::Macvlan { .. }))
-        });
-        for macvlan in macvlans
-            .into_iter()
-            .filter_map(|name| netns_link(observed.links.get(name)))
-        {
-            self.delete_macvlan(&macvlan.netns, &macvlan.name);
+        let mut others = Vec::new();
+        for name in &conflicting {
+            let kind = observed.links.get(name).map(|link| &link.kind);
+            if let Some(ObservedKind::Macvlan { link, .. }) = kind {
+                self.delete_macvlan(&link.netns, &link.name);
+            } else {
+                others.push(name);
+            }
         }
         for name in others {
             self.delete_link(Stage::DeleteConflicting, name);
         }
-        deleted
+
+        conflicting
     }
 
     fn link(&mut self, observed: Option<&ObservedLink>, name: &LinkName, desired: &Link) {
@@ -339,20 +312,20 @@ impl Plan {
                 LinkKind::Macvlan(_) => Stage::CreateMacvlan,
                 LinkKind::Vxlan(_) | LinkKind::Veth(_) | LinkKind::Existing => Stage::CreateLink,
             };
-            self.push(
-                stage,
-                None,
-                Change::CreateLink {
-                    name: name.clone(),
-                    link: desired.clone(),
-                    group: self.group,
-                },
-            );
+            let change = Change::CreateLink {
+                name: name.clone(),
+                link: desired.clone(),
+                group: self.group,
+            };
+            self.push(stage, None, change);
         }
+
+        // A macvlan has no part in this namespace.
         if let LinkKind::Macvlan(Macvlan { link, .. }) = &desired.kind {
             self.netns_link(netns_link(observed), link);
             return;
         }
+
         let after = Settings::desired(desired);
         let before = match observed {
             Some(observed) => Settings::observed(observed),
@@ -363,16 +336,15 @@ impl Plan {
         if !existing {
             self.delete_addresses(None, name, before.addresses, after.addresses);
         }
+
         self.bridge_port(observed, name, desired);
         let options_differ =
             observed.is_some_and(|link| matches!(link.kind, ObservedKind::Bridge { plain: false }));
         if options_differ && desired.kind == LinkKind::Bridge {
-            self.push(
-                Stage::Settings,
-                None,
-                Change::SetBridgeOptions { name: name.clone() },
-            );
+            let change = Change::SetBridgeOptions { name: name.clone() };
+            self.push(Stage::Settings, None, change);
         }
+
         if let LinkKind::Veth(other_end) = &desired.kind {
             self.netns_link(netns_link(observed), other_end);
         }
@@ -381,13 +353,17 @@ impl Plan {
     fn bridge_port(&mut self, observed: Option<&ObservedLink>, name: &LinkName, desired: &Link) {
         let changes_master =
             observed.and_then(|link| link.master.as_ref()) != desired.master.as_ref();
-        if changes_master && !(desired.kind == LinkKind::Existing && desired.master.is_none()) {
+
+        // A link of another owner is never taken out of its bridge.
+        let keeps_master = desired.kind == LinkKind::Existing && desired.master.is_none();
+        if changes_master && !keeps_master {
             let change = Change::SetMaster {
                 name: name.clone(),
                 master: desired.master.clone(),
             };
             self.push(Stage::Settings, None, change);
         }
+
         // A new port is not isolated.
         let isolated = !changes_master && observed.is_some_and(|link| link.isolated);
         if isolated != desired.isolated && desired.master.is_some() {
@@ -400,11 +376,14 @@ impl Plan {
     }
 
     fn netns_link(&mut self, observed: Option<&ObservedNetnsLink>, desired: &NetnsLink) {
-        let (netns, name) = (Some(&desired.netns), &desired.name);
+        let netns = Some(&desired.netns);
+        let name = &desired.name;
+
         let after = Settings::desired_in_netns(desired);
         let before = observed.map_or_else(|| after.created(), Settings::observed_in_netns);
         self.settings(netns, name, &before, &after);
         self.delete_addresses(netns, name, before.addresses, after.addresses);
+
         let routes = desired.routes.iter().map(|route| Route {
             dev: Some(name.clone()),
             ..route.clone()
@@ -429,49 +408,34 @@ impl Plan {
         } else {
             Stage::NetnsSettings
         };
-        if let Some(mac) = after.mac.filter(|_| before.mac != after.mac) {
-            self.push(
-                stage,
-                netns,
-                Change::SetMac {
-                    name: name.clone(),
-                    mac,
-                },
-            );
-        }
-        if let Some(mtu) = after.mtu.filter(|_| before.mtu != after.mtu) {
-            self.push(
-                stage,
-                netns,
-                Change::SetMtu {
-                    name: name.clone(),
-                    mtu,
-                },
-            );
-        }
-        if let Some(size) = after
-            .gso_max_size
-            .filter(|_| before.gso_max_size != after.gso_max_size)
+
+        if let Some(mac) = after.mac
+            && before.mac != after.mac
         {
-            self.push(
-                stage,
-                netns,
-                Change::SetGsoMaxSize {
-                    name: name.clone(),
-                    size,
-                },
-            );
+            let name = name.clone();
+            self.push(stage, netns, Change::SetMac { name, mac });
         }
+        if let Some(mtu) = after.mtu
+            && before.mtu != after.mtu
+        {
+            let name = name.clone();
+            self.push(stage, netns, Change::SetMtu { name, mtu });
+        }
+        if let Some(size) = after.gso_max_size
+            && before.gso_max_size != after.gso_max_size
+        {
+            let name = name.clone();
+            self.push(stage, netns, Change::SetGsoMaxSize { name, size });
+        }
+
         if before.up != after.up {
-            self.push(
-                Stage::Up,
-                netns,
-                Change::SetUp {
-                    name: name.clone(),
-                    up: after.up,
-                },
-            );
+            let change = Change::SetUp {
+                name: name.clone(),
+                up: after.up,
+            };
+            self.push(Stage::Up, netns, change);
         }
+
         for address in after.addresses.difference(before.addresses) {
             let change = Change::AddAddress {
                 dev: name.clone(),
@@ -500,12 +464,11 @@ impl Plan {
             };
             self.push(Stage::DeleteAddress, netns, change);
         }
+
         // With the first address of a network the kernel deletes the others: add them again.
         for address in after {
-            if deleted
-                .iter()
-                .any(|deleted| deleted.trunc() == address.trunc())
-            {
+            let network = address.trunc();
+            if deleted.iter().any(|deleted| deleted.trunc() == network) {
                 let change = Change::AddAddress {
                     dev: name.clone(),
                     address: *address,
@@ -518,24 +481,19 @@ impl Plan {
     fn neighbours(&mut self, observed: &Observed, desired: &Desired) {
         for (key, mac) in &desired.neighbours {
             if observed.neighbours.get(key) != Some(mac) {
-                self.push(
-                    Stage::Neighbour,
-                    None,
-                    Change::SetNeighbour {
-                        key: key.clone(),
-                        mac: *mac,
-                    },
-                );
+                let change = Change::SetNeighbour {
+                    key: key.clone(),
+                    mac: *mac,
+                };
+                self.push(Stage::Neighbour, None, change);
             }
         }
+
         for key in observed.neighbours.keys() {
             // The entries of a deleted link are deleted with it.
             if !desired.neighbours.contains_key(key) && desired.links.contains_key(&key.dev) {
-                self.push(
-                    Stage::DeleteEntry,
-                    None,
-                    Change::DeleteNeighbour { key: key.clone() },
-                );
+                let change = Change::DeleteNeighbour { key: key.clone() };
+                self.push(Stage::DeleteEntry, None, change);
             }
         }
     }
@@ -547,32 +505,27 @@ impl Plan {
             .map(|entry| as_listed(desired, entry))
             .collect();
         let new: Vec<&FdbEntry> = after.difference(&observed.fdb).collect();
+
+        // A new unicast entry replaces the old one of its MAC address, which needs no deletion
+        // then.
         let replaced: BTreeSet<(&LinkName, MacAddr)> = new
             .iter()
             .filter(|entry| has_one_endpoint(entry.mac))
             .map(|entry| (&entry.dev, entry.mac))
             .collect();
+
         for entry in observed.fdb.difference(&after) {
-            if !replaced.contains(&(&entry.dev, entry.mac))
-                && desired.links.contains_key(&entry.dev)
-            {
-                self.push(
-                    Stage::DeleteEntry,
-                    None,
-                    Change::DeleteFdb {
-                        entry: entry.clone(),
-                    },
-                );
+            let is_replaced = replaced.contains(&(&entry.dev, entry.mac));
+            let link_stays = desired.links.contains_key(&entry.dev);
+            if link_stays && !is_replaced {
+                let entry = entry.clone();
+                self.push(Stage::DeleteEntry, None, Change::DeleteFdb { entry });
             }
         }
+
         for entry in new {
-            self.push(
-                Stage::Fdb,
-                None,
-                Change::SetFdb {
-                    entry: entry.clone(),
-                },
-            );
+            let entry = entry.clone();
+            self.push(Stage::Fdb, None, Change::SetFdb { entry });
         }
     }
 
@@ -589,58 +542,49 @@ impl Plan {
                 .or_default()
                 .push(route);
         }
+
         let mut surplus = Vec::new();
         for route in after {
             let same_dest = observed
                 .remove(&(route.table, route.dest.trunc()))
                 .unwrap_or_default();
-            if same_dest
-                .iter()
-                .any(|observed| is_same_route(observed, route))
-            {
-                surplus.extend(
-                    same_dest
-                        .into_iter()
-                        .filter(|observed| !is_same_route(observed, route)),
-                );
-            } else {
-                let stage = if route.via.is_none() {
-                    Stage::RouteOnLink
-                } else {
-                    Stage::RouteVia
-                };
-                self.push(
-                    stage,
-                    netns,
-                    Change::SetRoute {
-                        route: route.clone(),
-                    },
-                );
+
+            let (equal, different): (Vec<&Route>, Vec<&Route>) = same_dest
+                .into_iter()
+                .partition(|observed| is_same_route(observed, route));
+            if !equal.is_empty() {
+                surplus.extend(different);
+                continue;
             }
+
+            // This replaces a route to the same destination. Routes on a link come first, because
+            // the next hops of other routes must be reachable.
+            let stage = if route.via.is_none() {
+                Stage::RouteOnLink
+            } else {
+                Stage::RouteVia
+            };
+            let route = route.clone();
+            self.push(stage, netns, Change::SetRoute { route });
         }
+
         for route in surplus.into_iter().chain(observed.into_values().flatten()) {
-            self.push(
-                Stage::DeleteRoute,
-                netns,
-                Change::DeleteRoute {
-                    route: route.clone(),
-                },
-            );
+            let route = route.clone();
+            self.push(Stage::DeleteRoute, netns, Change::DeleteRoute { route });
         }
     }
 
     fn rules(&mut self, observed: &Observed, desired: &Desired) {
         let mut found = BTreeSet::new();
         for rule in &observed.rules {
-            let duplicate = !found.insert(rule);
-            if duplicate || !desired.rules.contains(rule) && !is_only_local_rule(rule, desired) {
-                self.push(
-                    Stage::DeleteRule,
-                    None,
-                    Change::DeleteRule { rule: rule.clone() },
-                );
+            let is_duplicate = !found.insert(rule);
+            let is_needed = desired.rules.contains(rule) || is_only_local_rule(rule, desired);
+            if is_duplicate || !is_needed {
+                let rule = rule.clone();
+                self.push(Stage::DeleteRule, None, Change::DeleteRule { rule });
             }
         }
+
         for rule in desired.rules.iter().filter(|rule| !found.contains(rule)) {
             self.push(Stage::AddRule, None, Change::AddRule { rule: rule.clone() });
         }
@@ -653,6 +597,7 @@ impl Plan {
             .sysctls
             .iter()
             .partition(|(name, _)| name.split(['/', '.']).any(|part| part == "all"));
+
         for (name, value) in single.into_iter().chain(all) {
             if observed.sysctls.get(name) != Some(value) {
                 let change = Change::SetSysctl {
@@ -663,6 +608,38 @@ impl Plan {
             }
         }
     }
+}
+
+/// The links that must be deleted before the desired ones can be created.
+fn conflicting_links(observed: &Observed, desired: &Desired) -> BTreeSet<LinkName> {
+    let mut conflicting = BTreeSet::new();
+    let mut new_tunnels = BTreeSet::new();
+
+    for (name, link) in &desired.links {
+        match observed.links.get(name) {
+            Some(present) if can_become(present, link) => continue,
+            Some(_) => {
+                conflicting.insert(name.clone());
+            }
+            None => {}
+        }
+        if let LinkKind::Vxlan(vxlan) = &link.kind {
+            new_tunnels.insert((vxlan.vni, vxlan.port));
+        }
+    }
+
+    // The kernel allows only one VXLAN device for each VNI and port.
+    for (name, link) in &observed.links {
+        if let ObservedKind::Vxlan(vxlan) = &link.kind
+            && let Some(vni) = vxlan.vni
+            && new_tunnels.contains(&(vni, vxlan.port))
+            && !desired.links.contains_key(name)
+        {
+            conflicting.insert(name.clone());
+        }
+    }
+
+    conflicting
 }
 
 /// The other end of a veth pair, or the macvlan itself.

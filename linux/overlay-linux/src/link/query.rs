@@ -81,10 +81,8 @@ impl Netlink {
     ///
     /// Those of [`interfaces`](Self::interfaces).
     pub fn interface(&self, name: &str) -> Result<Option<Interface>, LinkError> {
-        Ok(self
-            .interfaces()?
-            .into_iter()
-            .find(|interface| interface.name.as_str() == name))
+        let mut interfaces = self.interfaces()?.into_iter();
+        Ok(interfaces.find(|interface| interface.name.as_str() == name))
     }
 
     /// The route that the kernel selects for packets to `ip`; `None`: there is no route.
@@ -99,6 +97,7 @@ impl Netlink {
         request
             .attributes
             .push(RouteAttribute::Destination(ip.into()));
+
         let reply = match self.request(&RouteNetlinkMessage::GetRoute(request), 0) {
             Err(RequestError::Rejected {
                 errno: Errno::ENETUNREACH | Errno::EHOSTUNREACH,
@@ -110,6 +109,7 @@ impl Netlink {
                 reply.map_err(|error| LinkError::new(format!("route to {ip}"), None, error))?
             }
         };
+
         let route = reply.into_iter().find_map(|message| {
             if let RouteNetlinkMessage::NewRoute(message) = message {
                 decode::route(&message)
@@ -117,11 +117,15 @@ impl Netlink {
                 None
             }
         });
-        let Some(route) = route else { return Ok(None) };
+        let Some(route) = route else {
+            return Ok(None);
+        };
+
         let table = self.link_table()?;
         let Some(link) = route.index.and_then(|index| table.links.get(&index)) else {
             return Ok(None);
         };
+
         Ok(Some(ResolvedRoute {
             dev: link.name.clone(),
             src: route.route.src,

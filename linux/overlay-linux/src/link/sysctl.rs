@@ -11,19 +11,23 @@ pub(super) fn read<'a>(
     names: impl Iterator<Item = &'a String> + Send,
 ) -> io::Result<BTreeMap<String, String>> {
     netns.run(|| {
-        let values = names.filter_map(|name| {
-            let text = fs::read_to_string(path(name).ok()?).ok()?;
-            Some((
-                name.clone(),
-                text.split_whitespace().collect::<Vec<_>>().join(" "),
-            ))
-        });
-        values.collect()
+        let mut values = BTreeMap::new();
+        for name in names {
+            if let Ok(path) = path(name)
+                && let Ok(text) = fs::read_to_string(path)
+            {
+                let words: Vec<&str> = text.split_whitespace().collect();
+                values.insert(name.clone(), words.join(" "));
+            }
+        }
+        values
     })
 }
 
 pub(super) fn write(netns: &NetNs, name: &str, value: &str) -> io::Result<()> {
     let path = path(name)?;
+
+    // The files below `/proc/sys/net` belong to the namespace of the thread that opens them.
     netns.run(|| fs::write(path, value))?
 }
 
@@ -43,17 +47,16 @@ fn path(name: &str) -> io::Result<PathBuf> {
     } else {
         name.replace('.', "/")
     };
-    if Path::new(&relative)
+
+    let stays_inside = Path::new(&relative)
         .components()
-        .all(|part| matches!(part, Component::Normal(_)))
-    {
-        Ok(Path::new("/proc/sys").join(relative))
-    } else {
-        Err(io::Error::new(
-            io::ErrorKind::InvalidInput,
-            format!("{name:?} is not the name of a sysctl"),
-        ))
+        .all(|part| matches!(part, Component::Normal(_)));
+    if !stays_inside {
+        let message = format!("{name:?} is not the name of a sysctl");
+        return Err(io::Error::new(io::ErrorKind::InvalidInput, message));
     }
+
+    Ok(Path::new("/proc/sys").join(relative))
 }
 
 #[cfg(test)]

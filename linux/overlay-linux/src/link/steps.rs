@@ -1,0 +1,343 @@
+//! Applies single steps: builds their netlink requests and explains their errors.
+
+use std::collections::BTreeMap;
+
+use ipnet::IpNet;
+use netlink_packet_core::{NLM_F_APPEND, NLM_F_CREATE, NLM_F_EXCL, NLM_F_REPLACE};
+use netlink_packet_route::RouteNetlinkMessage as Message;
+use netlink_packet_route::link::{LinkAttribute, LinkInfo};
+use nix::errno::Errno;
+use overlay_core::mtu;
+
+use super::compare::has_one_endpoint;
+use super::device::{Link, LinkKind, Vxlan};
+use super::encode;
+use super::error::LinkError;
+use super::handle::Netlink;
+use super::name::LinkName;
+use super::observed::ObservedKind;
+use super::op::{Change, Op};
+use super::ownership::LinkGroup;
+use super::route::Route;
+use super::sysctl;
+use crate::netlink::RequestError;
+
+/// Applies steps in one namespace. Caches the indexes of links.
+pub(super) struct Steps<'a> {
+    netlink: &'a Netlink,
+    indexes: BTreeMap<LinkName, u32>,
+}
+
+impl<'a> Steps<'a> {
+    pub(super) const fn new(netlink: &'a Netlink) -> Self {
+        Self {
+            netlink,
+            indexes: BTreeMap::new(),
+        }
+    }
+
+    pub(super) fn apply(&mut self, op: &Op) -> Result<(), LinkError> {
+        if let Change::SetSysctl { name, value } = &op.change {
+            return sysctl::write(self.netlink.netns(), name, value)
+                .map_err(|error| LinkError::new(op.to_string(), None, error));
+        }
+
+        let message = match self.message(op) {
+            Ok(Some(message)) => message,
+            Ok(None) => return Ok(()),
+            // What is to be deleted was deleted with its link.
+            Err(LinkError::NoLink { .. }) if op.change.is_deletion() => return Ok(()),
+            Err(error) => return Err(error),
+        };
+
+        match self.netlink.request(&message, flags(&op.change)) {
+            Ok(_) => Ok(()),
+            Err(RequestError::Rejected { errno, .. }) if is_applied_already(&op.change, errno) => {
+                Ok(())
+            }
+            Err(error) => Err(self.explain(op, error)),
+        }
+    }
+
+    /// The request for a step; `None` if it needs none.
+    fn message(&mut self, op: &Op) -> Result<Option<Message>, LinkError> {
+        let message = match &op.change {
+            Change::CreateLink { name, link, group } => {
+                return self.creation(op, name, link, *group);
+            }
+            Change::DeleteLink { name, group } => return self.deletion(op, name, *group),
+            Change::DeleteOrphanMacvlan { macvlan } => {
+                Message::DelLink(encode::orphan_macvlan(macvlan))
+            }
+            Change::SetMac { name, mac } => {
+                set_attribute(name, LinkAttribute::Address(mac.octets().to_vec()))
+            }
+            Change::SetMtu { name, mtu } => set_attribute(name, LinkAttribute::Mtu(*mtu)),
+            Change::SetGsoMaxSize { name, size } => {
+                set_attribute(name, LinkAttribute::GsoMaxSize(*size))
+            }
+            Change::SetMaster { name, master } => {
+                let index = match master {
+                    Some(master) => self.index(op, master)?,
+                    None => 0,
+                };
+                set_attribute(name, LinkAttribute::Controller(index))
+            }
+            Change::SetIsolated { name, isolated } => {
+                set_options(name, encode::port_options(*isolated))
+            }
+            Change::SetBridgeOptions { name } => set_options(name, encode::bridge_options()),
+            Change::SetUp { name, up } => Message::SetLink(encode::link_up(name, *up)),
+            Change::AddAddress { dev, address } => {
+                Message::NewAddress(encode::address(self.index(op, dev)?, *address))
+            }
+            Change::DeleteAddress { dev, address } => {
+                Message::DelAddress(encode::address(self.index(op, dev)?, *address))
+            }
+            Change::SetNeighbour { key, mac } => {
+                let index = self.index(op, &key.dev)?;
+                Message::NewNeighbour(encode::neighbour(index, key.ip, Some(*mac)))
+            }
+            Change::DeleteNeighbour { key } => {
+                let index = self.index(op, &key.dev)?;
+                Message::DelNeighbour(encode::neighbour(index, key.ip, None))
+            }
+            Change::SetFdb { entry } => {
+                Message::NewNeighbour(encode::fdb(self.index(op, &entry.dev)?, entry))
+            }
+            Change::DeleteFdb { entry } => {
+                Message::DelNeighbour(encode::fdb(self.index(op, &entry.dev)?, entry))
+            }
+            Change::SetRoute { route } => {
+                Message::NewRoute(encode::route(self.route_index(op, route)?, route))
+            }
+            Change::DeleteRoute { route } => {
+                Message::DelRoute(encode::deleted_route(self.route_index(op, route)?, route))
+            }
+            Change::AddRule { rule } => Message::NewRule(encode::new_rule(rule)),
+            Change::DeleteRule { rule } => Message::DelRule(encode::rule(rule)),
+            Change::SetSysctl { .. } => return Ok(None),
+        };
+        Ok(Some(message))
+    }
+
+    /// The request that creates a link; `None` for an existing link of another owner.
+    fn creation(
+        &mut self,
+        op: &Op,
+        name: &LinkName,
+        link: &Link,
+        group: LinkGroup,
+    ) -> Result<Option<Message>, LinkError> {
+        let LinkKind::Macvlan(macvlan) = &link.kind else {
+            return Ok(encode::new_link(name, link, group).map(Message::NewLink));
+        };
+
+        // With a number for its namespace, the macvlan is found again when it is not desired any
+        // more. Most namespaces have a number already, and then this request fails.
+        let assign_nsid = Message::NewNsId(encode::new_nsid(&macvlan.link.netns));
+        let _ = self.netlink.request(&assign_nsid, 0);
+
+        let lower = self.index(op, &macvlan.lower)?;
+        let message = encode::new_macvlan(lower, macvlan, group);
+        Ok(Some(Message::NewLink(message)))
+    }
+
+    /// The request that deletes a link; `None` if the link is gone.
+    fn deletion(
+        &mut self,
+        op: &Op,
+        name: &LinkName,
+        group: LinkGroup,
+    ) -> Result<Option<Message>, LinkError> {
+        self.indexes.remove(name);
+
+        // Another program may have replaced the link since the step was planned. Check the group,
+        // and delete by index, which the kernel does not reuse as it does names.
+        let link = self
+            .netlink
+            .link_by_name(name)
+            .map_err(|error| LinkError::new(op.to_string(), Some(name), error))?;
+        match link {
+            Some(link) if link.group == group => {
+                Ok(Some(Message::DelLink(encode::indexed_link(link.index))))
+            }
+            Some(_) | None => Ok(None),
+        }
+    }
+
+    fn route_index(&mut self, op: &Op, route: &Route) -> Result<Option<u32>, LinkError> {
+        match &route.dev {
+            Some(dev) => Ok(Some(self.index(op, dev)?)),
+            None => Ok(None),
+        }
+    }
+
+    fn index(&mut self, op: &Op, name: &LinkName) -> Result<u32, LinkError> {
+        if let Some(index) = self.indexes.get(name) {
+            return Ok(*index);
+        }
+
+        let link = self
+            .netlink
+            .link_by_name(name)
+            .map_err(|error| LinkError::new(op.to_string(), Some(name), error))?
+            .ok_or_else(|| LinkError::NoLink {
+                operation: op.to_string(),
+                name: name.clone(),
+            })?;
+
+        self.indexes.insert(name.clone(), link.index);
+        Ok(link.index)
+    }
+
+    /// Adds what the kernel does not say: which foreign link has the name or the VNI of a new
+    /// device, and that an MTU is too small for IPv6.
+    fn explain(&self, op: &Op, mut error: RequestError) -> LinkError {
+        if let RequestError::Rejected { errno, reason } = &mut error {
+            if *errno == Errno::EEXIST
+                && let Some(conflict) = self.conflict(op)
+            {
+                return conflict;
+            }
+
+            let adds_ipv6_address = matches!(
+                op.change,
+                Change::AddAddress {
+                    address: IpNet::V6(_),
+                    ..
+                }
+            );
+            if *errno == Errno::EINVAL && adds_ipv6_address && reason.is_empty() {
+                *reason = format!("IPv6 requires an MTU of at least {} bytes", mtu::MIN_IPV6);
+            }
+        }
+
+        let link = if let Change::CreateLink { .. } = op.change {
+            None
+        } else {
+            op.required_link()
+        };
+        LinkError::new(op.to_string(), link, error)
+    }
+
+    /// The link that is in the way of a step that creates one.
+    fn conflict(&self, op: &Op) -> Option<LinkError> {
+        let Change::CreateLink { name, link, group } = &op.change else {
+            return None;
+        };
+        let operation = op.to_string();
+
+        if let Some(name) = self.taken_name(name, link, *group) {
+            return Some(LinkError::NameTaken { operation, name });
+        }
+
+        let LinkKind::Vxlan(vxlan) = &link.kind else {
+            return None;
+        };
+        Some(LinkError::VniTaken {
+            operation,
+            vni: vxlan.vni,
+            port: vxlan.port,
+            holder: self.vni_holder(name, vxlan)?,
+        })
+    }
+
+    /// The name of a new link or of its veth peer that a link of another owner has.
+    fn taken_name(&self, name: &LinkName, link: &Link, group: LinkGroup) -> Option<LinkName> {
+        let is_macvlan = matches!(link.kind, LinkKind::Macvlan(_));
+        if !is_macvlan
+            && let Ok(Some(holder)) = self.netlink.link_by_name(name)
+            && holder.group != group
+        {
+            return Some(holder.name);
+        }
+
+        let inner = link.in_other_namespace()?;
+        let netlink = self.netlink.other(&inner.netns).ok()?;
+        let holder = netlink.link_by_name(&inner.name).ok()??;
+        if holder.group == group.in_other_namespaces() {
+            return None;
+        }
+        Some(holder.name)
+    }
+
+    /// The device of another name that has this VNI and port.
+    fn vni_holder(&self, name: &LinkName, vxlan: &Vxlan) -> Option<LinkName> {
+        for link in self.netlink.link_table().ok()?.links.into_values() {
+            if let ObservedKind::Vxlan(other) = &link.kind
+                && other.vni == Some(vxlan.vni)
+                && other.port == vxlan.port
+                && link.name != *name
+            {
+                return Some(link.name);
+            }
+        }
+        None
+    }
+}
+
+/// The request that sets one attribute of a link.
+fn set_attribute(name: &LinkName, attribute: LinkAttribute) -> Message {
+    Message::SetLink(encode::link_with(name, attribute))
+}
+
+/// The request that sets options of a bridge or a bridge port. `RTM_SETLINK` would ignore them.
+fn set_options(name: &LinkName, options: Vec<LinkInfo>) -> Message {
+    Message::NewLink(encode::link_with(name, LinkAttribute::LinkInfo(options)))
+}
+
+/// The flags of a request: what the kernel does if the object already exists.
+fn flags(change: &Change) -> u16 {
+    match change {
+        // Without `NLM_F_EXCL` the kernel would change an existing link, whoever owns it.
+        Change::CreateLink { .. } | Change::AddRule { .. } => NLM_F_CREATE | NLM_F_EXCL,
+        Change::SetFdb { entry } if !has_one_endpoint(entry.mac) => NLM_F_CREATE | NLM_F_APPEND,
+        Change::AddAddress { .. }
+        | Change::SetNeighbour { .. }
+        | Change::SetFdb { .. }
+        | Change::SetRoute { .. } => NLM_F_CREATE | NLM_F_REPLACE,
+        Change::DeleteLink { .. }
+        | Change::DeleteOrphanMacvlan { .. }
+        | Change::SetMac { .. }
+        | Change::SetMtu { .. }
+        | Change::SetGsoMaxSize { .. }
+        | Change::SetMaster { .. }
+        | Change::SetIsolated { .. }
+        | Change::SetBridgeOptions { .. }
+        | Change::SetUp { .. }
+        | Change::DeleteAddress { .. }
+        | Change::DeleteNeighbour { .. }
+        | Change::DeleteFdb { .. }
+        | Change::DeleteRoute { .. }
+        | Change::DeleteRule { .. }
+        | Change::SetSysctl { .. } => 0,
+    }
+}
+
+/// Whether this error means that the change is applied already.
+fn is_applied_already(change: &Change, errno: Errno) -> bool {
+    match change {
+        Change::DeleteLink { .. } => errno == Errno::ENODEV,
+        // EINVAL: the namespace was deleted.
+        Change::DeleteOrphanMacvlan { .. } => matches!(errno, Errno::ENODEV | Errno::EINVAL),
+        Change::DeleteAddress { .. } => errno == Errno::EADDRNOTAVAIL,
+        Change::DeleteNeighbour { .. } | Change::DeleteFdb { .. } | Change::DeleteRule { .. } => {
+            errno == Errno::ENOENT
+        }
+        Change::DeleteRoute { .. } => errno == Errno::ESRCH,
+        Change::AddRule { .. } | Change::SetFdb { .. } => errno == Errno::EEXIST,
+        Change::CreateLink { .. }
+        | Change::SetMac { .. }
+        | Change::SetMtu { .. }
+        | Change::SetGsoMaxSize { .. }
+        | Change::SetMaster { .. }
+        | Change::SetIsolated { .. }
+        | Change::SetBridgeOptions { .. }
+        | Change::SetUp { .. }
+        | Change::AddAddress { .. }
+        | Change::SetNeighbour { .. }
+        | Change::SetRoute { .. }
+        | Change::SetSysctl { .. } => false,
+    }
+}
