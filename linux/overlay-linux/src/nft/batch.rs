@@ -5,8 +5,8 @@ use std::fmt;
 use super::program::{EncodedElement, Program};
 use super::ruleset::{BaseChain, Policy, Set, TableKey};
 
-/// The operations that lead from the observed to the desired state. The kernel applies all of them
-/// or none.
+/// The operations that change the observed state into the desired one. The kernel applies all of
+/// them or none.
 #[derive(Clone, Debug, Default)]
 pub struct Batch {
     pub(super) ops: Vec<Op>,
@@ -31,6 +31,15 @@ impl Batch {
 pub struct Op {
     pub(super) table: TableKey,
     pub(super) action: Action,
+}
+
+impl Op {
+    pub(super) fn new(table: &TableKey, action: Action) -> Self {
+        Self {
+            table: table.clone(),
+            action,
+        }
+    }
 }
 
 #[derive(Clone, Debug)]

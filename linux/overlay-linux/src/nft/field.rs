@@ -61,13 +61,13 @@ impl Field {
     pub const RELATED: u32 = 4;
     /// Bit of [`Field::CtState`]: the first packet of a connection.
     pub const NEW: u32 = 8;
-    /// Bit of [`Field::CtState`]: excluded from connection tracking.
+    /// Bit of [`Field::CtState`]: excluded from conntrack.
     pub const UNTRACKED: u32 = 64;
     /// Bit of [`Field::CtStatus`]: packets of both directions were seen.
     pub const SEEN_REPLY: u32 = 1 << 1;
-    /// Bit of [`Field::CtStatus`]: the source is translated.
+    /// Bit of [`Field::CtStatus`]: the connection has SNAT.
     pub const SNAT: u32 = 1 << 4;
-    /// Bit of [`Field::CtStatus`]: the destination is translated.
+    /// Bit of [`Field::CtStatus`]: the connection has DNAT.
     pub const DNAT: u32 = 1 << 5;
     /// Value of [`Field::CtDirection`]: from the client.
     pub const ORIGINAL: u32 = 0;

@@ -18,6 +18,7 @@ impl Fingerprint {
             elements: _,
         } = set;
         let text = format!("{size:?}");
+
         let mut hasher = Hasher::default();
         hasher.types(key, data).field(text.as_bytes()).finish()
     }
@@ -27,10 +28,8 @@ impl Fingerprint {
     }
 
     pub(super) fn from_bytes(bytes: &[u8]) -> Option<Self> {
-        bytes
-            .try_into()
-            .ok()
-            .map(|bytes| Self(u128::from_be_bytes(bytes)))
+        let bytes = bytes.try_into().ok()?;
+        Some(Self(u128::from_be_bytes(bytes)))
     }
 }
 

@@ -33,106 +33,96 @@ impl Nft {
     /// Those of [`Nft::reconcile`], after all other tables were changed. Tables that belong to a
     /// running process (`flags owner`) cannot be changed.
     pub fn accept_forwarding(&mut self, devices: &[&str]) -> Result<Report, NftError> {
-        let (mut report, mut is_unchanged) = (Report::default(), true);
+        let mut report = Report::default();
+        let mut is_unchanged = true;
+
         for _ in 0..MAX_ATTEMPTS {
             let mut generation = Some(self.generation()?);
             is_unchanged &= generation == self.known_generation;
-            let mut tables: BTreeMap<TableKey, Vec<Op>> = BTreeMap::new();
-            for (key, chain) in self.foreign_forward_chains()? {
-                let ops = plan_chain(
-                    &key,
-                    &chain.rules,
-                    if chain.is_firewall { devices } else { &[] },
-                )?;
-                tables.entry(key.table).or_default().extend(ops);
-            }
-            let mut errors = Vec::new();
+
             // One transaction for each table: the kernel discards all of it if the table cannot be
             // changed.
-            for ops in tables.into_values().filter(|ops| !ops.is_empty()) {
+            let mut errors = Vec::new();
+            for ops in self.plan_forwarding(devices)?.into_values() {
                 let batch = Batch { ops, generation };
-                match self.apply(&batch) {
-                    Ok(()) => {
-                        report
-                            .ops
-                            .extend(batch.ops().iter().map(ToString::to_string));
-                        generation = self.known_generation;
-                    }
-                    Err(error) => errors.push(error),
+                if let Err(error) = self.apply(&batch) {
+                    errors.push(error);
+                    continue;
                 }
+
+                report
+                    .ops
+                    .extend(batch.ops().iter().map(ToString::to_string));
+                generation = self.known_generation;
             }
+
             // Our own tables were not read: an earlier change by another program may have affected
             // them.
-            self.known_generation = generation.filter(|_| is_unchanged);
-            if !errors
+            self.known_generation = if is_unchanged { generation } else { None };
+
+            let is_busy = errors
                 .iter()
-                .any(|error| matches!(error, NftError::Busy { .. }))
-            {
-                return errors.into_iter().next().map_or(Ok(report), Err);
+                .any(|error| matches!(error, NftError::Busy { .. }));
+            if !is_busy {
+                return match errors.into_iter().next() {
+                    Some(error) => Err(error),
+                    None => Ok(report),
+                };
             }
         }
+
         Err(NftError::Busy {
             operation: "accept forwarded packets".to_owned(),
         })
     }
 
+    /// The operations for each table that needs any.
+    fn plan_forwarding(
+        &mut self,
+        devices: &[&str],
+    ) -> Result<BTreeMap<TableKey, Vec<Op>>, NftError> {
+        let mut tables: BTreeMap<TableKey, Vec<Op>> = BTreeMap::new();
+        for (key, chain) in self.foreign_forward_chains()? {
+            let accepted = if chain.is_firewall { devices } else { &[] };
+            let ops = plan_chain(&key, &chain.rules, accepted)?;
+            if !ops.is_empty() {
+                tables.entry(key.table).or_default().extend(ops);
+            }
+        }
+        Ok(tables)
+    }
+
     /// The base chains at the forward hook in tables of other owners, with their rules.
     fn foreign_forward_chains(&mut self) -> Result<BTreeMap<ChainKey, ForwardChain>, NftError> {
         let tables = self.table_names()?;
-        let mut chains = BTreeMap::new();
         let all = Attributes::default();
-        self.list(
-            "list chains",
-            NFT_MSG_GETCHAIN,
-            0,
-            &all,
-            |family, attributes| {
-                let hook = find(attributes, NFTA_CHAIN_HOOK).unwrap_or_default();
-                if let Some(key) = ChainKey::parse(family, attributes, NFTA_CHAIN_NAME)
-                    && matches!(key.table.family, Family::Ip | Family::Ip6 | Family::Inet)
-                    && find_u32(hook, NFTA_HOOK_HOOKNUM)
-                        == Some(Hook::Forward.number(key.table.family))
-                    && tables.foreign.contains(&key.table)
-                {
-                    let priority = find_u32(hook, NFTA_HOOK_PRIORITY)
-                        .unwrap_or_default()
-                        .cast_signed();
-                    let drops =
-                        find_u32(attributes, NFTA_CHAIN_POLICY) == Some(NF_DROP.cast_unsigned());
-                    let is_firewall = drops || priority > MANGLE_PRIORITY;
-                    chains.insert(
-                        key,
-                        ForwardChain {
-                            is_firewall,
-                            rules: Vec::new(),
-                        },
-                    );
-                }
-            },
-        )?;
+
+        let mut chains = BTreeMap::new();
+        self.list("list chains", NFT_MSG_GETCHAIN, 0, &all, |family, chain| {
+            if let Some(key) = ChainKey::parse(family, chain, NFTA_CHAIN_NAME)
+                && tables.foreign.contains(&key.table)
+                && let Some(chain) = ForwardChain::parse(key.table.family, chain)
+            {
+                chains.insert(key, chain);
+            }
+        })?;
         if chains.is_empty() {
             return Ok(chains);
         }
-        self.list(
-            "list rules",
-            NFT_MSG_GETRULE,
-            0,
-            &all,
-            |family, attributes| {
-                if let Some(key) = ChainKey::parse(family, attributes, NFTA_RULE_CHAIN)
-                    && let Some(chain) = chains.get_mut(&key)
-                    && let Some(handle) = find_u64(attributes, NFTA_RULE_HANDLE)
-                {
-                    let fingerprint = fingerprint(attributes, NFTA_RULE_USERDATA);
-                    let is_ours = comment(attributes).is_some_and(|comment| comment == COMMENT);
-                    chain.rules.push(ForwardRule {
-                        handle,
-                        fingerprint,
-                        is_ours,
-                    });
-                }
-            },
-        )?;
+
+        self.list("list rules", NFT_MSG_GETRULE, 0, &all, |family, rule| {
+            if let Some(key) = ChainKey::parse(family, rule, NFTA_RULE_CHAIN)
+                && let Some(chain) = chains.get_mut(&key)
+                && let Some(handle) = find_u64(rule, NFTA_RULE_HANDLE)
+            {
+                chain.rules.push(ForwardRule {
+                    handle,
+                    fingerprint: fingerprint(rule, NFTA_RULE_USERDATA),
+                    is_ours: comment(rule).as_deref() == Some(COMMENT),
+                });
+            }
+        })?;
+
         Ok(chains)
     }
 }
@@ -141,6 +131,26 @@ struct ForwardChain {
     /// Whether its purpose is to drop packets.
     is_firewall: bool,
     rules: Vec<ForwardRule>,
+}
+
+impl ForwardChain {
+    /// A chain without its rules; `None`: it does not filter forwarded IP packets.
+    fn parse(family: Family, attributes: &[u8]) -> Option<Self> {
+        if !matches!(family, Family::Ip | Family::Ip6 | Family::Inet) {
+            return None;
+        }
+        let hook = find(attributes, NFTA_CHAIN_HOOK)?;
+        if find_u32(hook, NFTA_HOOK_HOOKNUM)? != Hook::Forward.number(family) {
+            return None;
+        }
+
+        let priority = find_u32(hook, NFTA_HOOK_PRIORITY).map_or(0, u32::cast_signed);
+        let drops = find_u32(attributes, NFTA_CHAIN_POLICY) == Some(NF_DROP.cast_unsigned());
+        Some(Self {
+            is_firewall: drops || priority > MANGLE_PRIORITY,
+            rules: Vec::new(),
+        })
+    }
 }
 
 struct ForwardRule {
@@ -173,16 +183,19 @@ impl ChainKey {
 /// The comment of a rule. `nft` stores it in the user data, `iptables` in a match.
 fn comment(rule: &[u8]) -> Option<String> {
     let tag = find(rule, NFTA_RULE_USERDATA).and_then(|data| find_tag(data, TAG_COMMENT));
-    text(tag.or_else(|| {
-        let mut matches = attributes(find(rule, NFTA_RULE_EXPRESSIONS)?)
-            .filter(|(_, expression)| {
-                find_str(expression, NFTA_EXPR_NAME).is_some_and(|name| name == "match")
-            })
-            .filter_map(|(_, expression)| find(expression, NFTA_EXPR_DATA));
-        let data = matches
-            .find(|data| find_str(data, NFTA_MATCH_NAME).is_some_and(|name| name == "comment"))?;
-        find(data, NFTA_MATCH_INFO)
-    })?)
+    if let Some(tag) = tag {
+        return text(tag);
+    }
+
+    for (_, expression) in attributes(find(rule, NFTA_RULE_EXPRESSIONS)?) {
+        if find_str(expression, NFTA_EXPR_NAME).as_deref() == Some("match")
+            && let Some(data) = find(expression, NFTA_EXPR_DATA)
+            && find_str(data, NFTA_MATCH_NAME).as_deref() == Some("comment")
+        {
+            return text(find(data, NFTA_MATCH_INFO)?);
+        }
+    }
+    None
 }
 
 /// Replaces our rules, unless they are as desired and at the beginning of the chain.
@@ -191,56 +204,64 @@ fn plan_chain(
     rules: &[ForwardRule],
     devices: &[&str],
 ) -> Result<Vec<Op>, NftError> {
-    let ChainKey { table, chain } = key;
-    let mut programs: Vec<Program> = Vec::new();
+    let programs = accepting_rules(key, devices)?;
+    let (ours, others): (Vec<&ForwardRule>, Vec<_>) = rules.iter().partition(|rule| rule.is_ours);
+
+    let desired = programs.iter().map(|program| Some(program.fingerprint));
+    let leading = rules
+        .iter()
+        .take(programs.len())
+        .map(|rule| rule.fingerprint);
+    if ours.len() == programs.len() && leading.eq(desired) {
+        return Ok(Vec::new());
+    }
+
+    let mut actions = Vec::new();
+    for rule in ours {
+        actions.push(Action::DeleteRule {
+            chain: key.chain.clone(),
+            handle: rule.handle,
+        });
+    }
+
+    let before = others.first().map(|rule| rule.handle);
+    for (index, program) in programs.into_iter().enumerate() {
+        actions.push(Action::AddRule {
+            chain: key.chain.clone(),
+            index,
+            before,
+            program: Box::new(program),
+        });
+    }
+
+    let ops = actions
+        .into_iter()
+        .map(|action| Op::new(&key.table, action));
+    Ok(ops.collect())
+}
+
+/// The rules that accept packets from and to these devices.
+fn accepting_rules(key: &ChainKey, devices: &[&str]) -> Result<Vec<Program>, PlanError> {
+    let mut programs = Vec::new();
     for device in devices {
         for direction in [Field::IifName, Field::OifName] {
             let rule = Rule::new()
                 .when(direction, *device)
                 .verdict(Verdict::Accept)
                 .comment(COMMENT);
-            let program = compile(&rule, table.family, &BTreeMap::new());
-            programs.push(program.map_err(|source| PlanError::Rule {
-                table: table.clone(),
-                chain: chain.clone(),
-                index: programs.len(),
-                source,
-            })?);
+
+            let program = compile(&rule, key.table.family, &BTreeMap::new()).map_err(|source| {
+                PlanError::Rule {
+                    table: key.table.clone(),
+                    chain: key.chain.clone(),
+                    index: programs.len(),
+                    source,
+                }
+            })?;
+            programs.push(program);
         }
     }
-    let desired: Vec<Option<Fingerprint>> = programs
-        .iter()
-        .map(|program| Some(program.fingerprint))
-        .collect();
-    let (ours, others): (Vec<&ForwardRule>, Vec<_>) = rules.iter().partition(|rule| rule.is_ours);
-    let first = rules
-        .iter()
-        .take(desired.len())
-        .map(|rule| rule.fingerprint);
-    if ours.len() == desired.len() && first.eq(desired) {
-        return Ok(Vec::new());
-    }
-    let before = others.first().map(|rule| rule.handle);
-    let deleted = ours.iter().map(|rule| Action::DeleteRule {
-        chain: chain.clone(),
-        handle: rule.handle,
-    });
-    let added = programs.into_iter().enumerate().map(|(index, program)| {
-        let program = Box::new(program);
-        Action::AddRule {
-            chain: chain.clone(),
-            index,
-            before,
-            program,
-        }
-    });
-    Ok(deleted
-        .chain(added)
-        .map(|action| Op {
-            table: table.clone(),
-            action,
-        })
-        .collect())
+    Ok(programs)
 }
 
 /// Identifies our rules.

@@ -8,6 +8,7 @@ use nix::libc::{MSG_DONTWAIT, NETLINK_NETFILTER};
 
 use super::batch::{Batch, Op};
 use super::error::NftError;
+use super::messages::Request;
 use super::observed::Observed;
 use super::plan::{plan, plan_update};
 use super::ruleset::{Ruleset, TableKey};
@@ -23,6 +24,14 @@ use crate::netns::NetNs;
 pub struct Report {
     /// Their descriptions in order; empty if the tables were as desired.
     pub ops: Vec<String>,
+}
+
+impl Report {
+    fn of(batch: &Batch) -> Self {
+        Self {
+            ops: batch.ops().iter().map(ToString::to_string).collect(),
+        }
+    }
 }
 
 /// The nf_tables of one network namespace. It belongs to the namespace in which it was opened,
@@ -58,11 +67,11 @@ impl Nft {
     /// # Errors
     /// [`NftError::Io`], such as `EPROTONOSUPPORT` if the kernel has no nf_tables.
     pub fn open() -> Result<Self, NftError> {
-        let socket = Socket::open(NETLINK_NETFILTER).and_then(|socket| {
-            socket.set_receive_buffer(RECEIVE_BUFFER_LEN)?;
-            Ok(socket)
-        });
-        let socket = socket.map_err(|error| NftError::new("open nf_tables", error))?;
+        let socket = Socket::open(NETLINK_NETFILTER).map_err(|error| NftError::new(OPEN, error))?;
+        socket
+            .set_receive_buffer(RECEIVE_BUFFER_LEN)
+            .map_err(|error| NftError::new(OPEN, error))?;
+
         Ok(Self {
             socket,
             owner: DEFAULT_OWNER.to_owned(),
@@ -107,11 +116,7 @@ impl Nft {
         for _ in 0..MAX_ATTEMPTS {
             let batch = plan(&self.observe()?, desired)?;
             match self.apply(&batch) {
-                Ok(()) => {
-                    return Ok(Report {
-                        ops: batch.ops().iter().map(ToString::to_string).collect(),
-                    });
-                }
+                Ok(()) => return Ok(Report::of(&batch)),
                 Err(NftError::Busy { .. }) => {}
                 Err(NftError::Rejected {
                     errno: Errno::EOPNOTSUPP | Errno::EINVAL,
@@ -122,6 +127,7 @@ impl Nft {
                 Err(error) => return Err(error),
             }
         }
+
         Err(NftError::Busy {
             operation: APPLY.to_owned(),
         })
@@ -142,15 +148,15 @@ impl Nft {
             ops: plan_update(from, to)?,
             generation: self.known_generation,
         };
+
         if !self.is_unchanged()? {
             return Err(NftError::Busy {
                 operation: APPLY.to_owned(),
             });
         }
+
         self.apply(&batch)?;
-        Ok(Report {
-            ops: batch.ops().iter().map(ToString::to_string).collect(),
-        })
+        Ok(Report::of(&batch))
     }
 
     /// Whether no other program has changed rules since the last successful call of this value.
@@ -177,6 +183,7 @@ impl Nft {
     pub fn observe(&mut self) -> Result<Observed, NftError> {
         for _ in 0..MAX_ATTEMPTS {
             let generation = self.generation()?;
+            // The lists are consistent only if no transaction happened between them.
             match self.tables() {
                 Ok(mut observed) if self.generation()? == generation => {
                     observed.generation = Some(generation);
@@ -194,6 +201,7 @@ impl Nft {
                 Err(error) => return Err(error),
             }
         }
+
         Err(NftError::Busy {
             operation: "read nf_tables".to_owned(),
         })
@@ -209,134 +217,130 @@ impl Nft {
             self.known_generation = batch.generation;
             return Ok(());
         }
+
+        // After a failure it is unknown what the kernel has.
         self.known_generation = None;
+
         let Transaction { bytes, ops } = self.transaction(batch)?;
-        let sent = self
-            .socket
-            .set_send_buffer(bytes.len() + SEND_BUFFER_OVERHEAD);
-        sent.and_then(|()| self.socket.send(&bytes))
+        self.socket
+            .set_send_buffer(bytes.len() + SEND_BUFFER_OVERHEAD)
             .map_err(|error| NftError::new(APPLY, error))?;
-        // The kernel processes the transaction during `send`: all replies are there now.
-        let mut succeeded = false;
+        self.socket
+            .send(&bytes)
+            .map_err(|error| NftError::new(APPLY, error))?;
+        self.read_result(&ops)?;
+
+        #[cfg(feature = "tracing")]
+        for op in batch.ops() {
+            tracing::debug!(%op, "nf_tables changed");
+        }
+
+        // Each transaction increases the generation by one. The kernel skips 0.
+        self.known_generation = batch
+            .generation
+            .map(|generation| generation.wrapping_add(1).max(1));
+        Ok(())
+    }
+
+    /// Reads all replies to a transaction, and returns its first error. `ops` has the operation of
+    /// each sequence number.
+    fn read_result(&self, ops: &BTreeMap<u32, &Op>) -> Result<(), NftError> {
+        let mut is_acknowledged = false;
         let mut first_error = None;
         let mut datagram = Vec::new();
+
+        // The kernel processes the transaction during `send`: all replies are there now.
         while self
             .socket
             .receive(&mut datagram, MSG_DONTWAIT)
             .map_err(|error| NftError::new(APPLY, error))?
         {
             for message in messages(&datagram).filter(|message| message.kind == NLMSG_ERROR) {
-                let ErrorReply { errno, reason } =
-                    ErrorReply::parse(message).ok_or_else(|| NftError::Malformed {
-                        operation: APPLY.to_owned(),
-                    })?;
-                succeeded |= errno.is_none();
-                if let (Some(errno), None) = (errno, &first_error) {
-                    first_error = Some((message.sequence, errno, reason));
+                let Some(ErrorReply { errno, reason }) = ErrorReply::parse(message) else {
+                    return Err(NftError::new(APPLY, RequestError::Malformed));
+                };
+                match errno {
+                    None => is_acknowledged = true,
+                    Some(errno) if first_error.is_none() => {
+                        first_error = Some(rejection(
+                            ops.get(&message.sequence).copied(),
+                            errno,
+                            reason,
+                        ));
+                    }
+                    Some(_) => {}
                 }
             }
         }
+
         match first_error {
-            Some((_, Errno::ERESTART, _)) => Err(NftError::Busy {
-                operation: APPLY.to_owned(),
-            }),
-            Some((sequence, errno, reason)) => {
-                let operation = ops
-                    .get(&sequence)
-                    .map_or_else(|| APPLY.to_owned(), ToString::to_string);
-                Err(NftError::Rejected {
-                    operation,
-                    errno,
-                    reason,
-                })
-            }
-            None if succeeded => {
-                #[cfg(feature = "tracing")]
-                batch
-                    .ops()
-                    .iter()
-                    .for_each(|op| tracing::debug!(%op, "nf_tables changed"));
-                // The kernel skips 0.
-                self.known_generation = batch
-                    .generation
-                    .map(|generation| generation.wrapping_add(1).max(1));
-                Ok(())
-            }
-            None => Err(NftError::Malformed {
-                operation: APPLY.to_owned(),
-            }),
+            Some(error) => Err(error),
+            None if is_acknowledged => Ok(()),
+            None => Err(NftError::new(APPLY, RequestError::Malformed)),
         }
     }
 
     fn transaction<'b>(&mut self, batch: &'b Batch) -> Result<Transaction<'b>, NftError> {
-        let mut transaction = Transaction {
-            bytes: Vec::new(),
-            ops: BTreeMap::new(),
-        };
+        let mut bytes = Vec::new();
+        let mut ops = BTreeMap::new();
+        let batch_header = netfilter_header(0, SUBSYSTEM);
+
+        // With a generation, the kernel rejects the transaction if the rules have changed since.
         let mut begin = Attributes::default();
         if let Some(generation) = batch.generation {
             begin.put_u32(NFNL_BATCH_GENID, generation);
         }
-        let header = netfilter_header(0, SUBSYSTEM);
-        let begin = begin.finish().unwrap_or_default();
+        let body = [&batch_header, begin.finish().unwrap_or_default()];
         let sequence = self.socket.next_sequence();
-        put_request(
-            &mut transaction.bytes,
-            NFNL_MSG_BATCH_BEGIN,
-            0,
-            sequence,
-            &[&header, begin],
-        );
+        put_request(&mut bytes, NFNL_MSG_BATCH_BEGIN, 0, sequence, &body);
+
         let mut set_id = 0;
         for (index, op) in batch.ops.iter().enumerate() {
             let mut requests = op.requests(&mut set_id);
-            if let Some(last) = requests.last_mut().filter(|_| index + 1 == batch.ops.len()) {
+
+            // The kernel always reports errors. One acknowledgement is enough to show success.
+            let is_last_op = index + 1 == batch.ops.len();
+            if is_last_op && let Some(last) = requests.last_mut() {
                 last.flags |= NLM_F_ACK;
             }
+
             for request in &requests {
                 let sequence = self.socket.next_sequence();
-                transaction.ops.insert(sequence, op);
-                let header = netfilter_header(request.family, 0);
-                let kind = (SUBSYSTEM << 8) | request.kind;
-                let attributes = request.attributes.finish();
-                attributes
-                    .and_then(|attributes| {
-                        let body = [&header, attributes];
-                        put_request(&mut transaction.bytes, kind, request.flags, sequence, &body)
-                    })
-                    .ok_or_else(|| NftError::TooLong {
-                        operation: op.to_string(),
-                    })?;
+                ops.insert(sequence, op);
+                append(&mut bytes, request, sequence).ok_or_else(|| NftError::TooLong {
+                    operation: op.to_string(),
+                })?;
             }
         }
+
         let sequence = self.socket.next_sequence();
         put_request(
-            &mut transaction.bytes,
+            &mut bytes,
             NFNL_MSG_BATCH_END,
             0,
             sequence,
-            &[&header],
+            &[&batch_header],
         );
-        Ok(transaction)
+
+        Ok(Transaction { bytes, ops })
     }
 
     /// The number of the current ruleset; every transaction of any program increases it.
     pub(super) fn generation(&mut self) -> Result<u32, NftError> {
-        let mut generation = None;
+        let operation = "read the generation of nf_tables";
+        let kind = (SUBSYSTEM << 8) | NFT_MSG_GETGEN;
         let header = netfilter_header(0, 0);
-        let reply = self.socket.request(
-            (SUBSYSTEM << 8) | NFT_MSG_GETGEN,
-            0,
-            &[&header],
-            |message| {
-                generation = message
-                    .netfilter()
-                    .and_then(|(_, attributes)| find_u32(attributes, NFTA_GEN_ID));
-            },
-        );
-        reply
-            .and_then(|()| generation.ok_or(RequestError::Malformed))
-            .map_err(|error| NftError::new("read the generation of nf_tables", error))
+
+        let mut generation = None;
+        self.socket
+            .request(kind, 0, &[&header], |message| {
+                if let Some((_, attributes)) = message.netfilter() {
+                    generation = find_u32(attributes, NFTA_GEN_ID);
+                }
+            })
+            .map_err(|error| NftError::new(operation, error))?;
+
+        generation.ok_or_else(|| NftError::new(operation, RequestError::Malformed))
     }
 
     /// The names of all tables.
@@ -345,6 +349,7 @@ impl Nft {
             protect: self.protect,
             ..Observed::empty(self.owner.clone())
         };
+
         self.list(
             "list tables",
             NFT_MSG_GETTABLE,
@@ -359,33 +364,36 @@ impl Nft {
 
     fn tables(&mut self) -> Result<Observed, NftError> {
         let mut observed = self.table_names()?;
+
         let tables: Vec<TableKey> = observed.owned().cloned().collect();
         for table in &tables {
             let family = table.family.number();
+
             // The attribute with the table's name has the same number in chains, rules and sets.
             let mut filter = Attributes::default();
             filter.put_str(NFTA_CHAIN_TABLE, &table.name);
-            for (operation, kind, add) in [
-                (
-                    "list chains",
-                    NFT_MSG_GETCHAIN,
-                    Observed::add_chain as fn(&mut Observed, u8, &[u8]),
-                ),
+
+            let lists: [(_, _, AddObject); 3] = [
+                ("list chains", NFT_MSG_GETCHAIN, Observed::add_chain),
                 ("list rules", NFT_MSG_GETRULE, Observed::add_rule),
                 ("list sets", NFT_MSG_GETSET, Observed::add_set),
-            ] {
+            ];
+            for (operation, kind, add) in lists {
                 self.list(operation, kind, family, &filter, |family, attributes| {
+                    // The kernel does not apply the filter to every type of object.
                     if find_str(attributes, NFTA_CHAIN_TABLE).as_ref() == Some(&table.name) {
                         add(&mut observed, family, attributes);
                     }
                 })?;
             }
         }
+
         for (table, set) in observed.named_sets() {
             let mut filter = Attributes::default();
             filter
                 .put_str(NFTA_SET_ELEM_LIST_TABLE, &table.name)
                 .put_str(NFTA_SET_ELEM_LIST_SET, &set);
+
             let family = table.family.number();
             self.list(
                 "list elements",
@@ -397,6 +405,7 @@ impl Nft {
                 },
             )?;
         }
+
         Ok(observed)
     }
 
@@ -412,6 +421,7 @@ impl Nft {
         let filter = filter.finish().ok_or_else(|| NftError::TooLong {
             operation: operation.to_owned(),
         })?;
+
         let body = [&netfilter_header(family, 0), filter];
         let listed = self.socket.list((SUBSYSTEM << 8) | kind, &body, |message| {
             if let Some((family, attributes)) = message.netfilter() {
@@ -422,12 +432,40 @@ impl Nft {
     }
 }
 
+/// Adds the object of a message to an observation. The second argument is its family.
+type AddObject = fn(&mut Observed, u8, &[u8]);
+
 /// The bytes of a transaction, and the operation of each message by its sequence number.
 struct Transaction<'b> {
     bytes: Vec<u8>,
     ops: BTreeMap<u32, &'b Op>,
 }
 
+/// Appends a message to a transaction. `None`: it is too long.
+fn append(bytes: &mut Vec<u8>, request: &Request, sequence: u32) -> Option<()> {
+    let kind = (SUBSYSTEM << 8) | request.kind;
+    let header = netfilter_header(request.family, 0);
+    let body = [&header, request.attributes.finish()?];
+    put_request(bytes, kind, request.flags, sequence, &body)
+}
+
+/// The error of a transaction; `op` is `None` if the kernel rejected it as a whole.
+fn rejection(op: Option<&Op>, errno: Errno, reason: String) -> NftError {
+    // The generation in the transaction is not the current one.
+    if errno == Errno::ERESTART {
+        return NftError::Busy {
+            operation: APPLY.to_owned(),
+        };
+    }
+
+    NftError::Rejected {
+        operation: op.map_or_else(|| APPLY.to_owned(), ToString::to_string),
+        errno,
+        reason,
+    }
+}
+
+const OPEN: &str = "open nf_tables";
 const DEFAULT_OWNER: &str = "overlay";
 /// The operation in errors of a transaction.
 const APPLY: &str = "change nf_tables";

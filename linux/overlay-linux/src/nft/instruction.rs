@@ -201,7 +201,7 @@ fn put_lookup_operands(a: &mut Attributes, source: u32, dest: Option<u32>, negat
     }
 }
 
-/// The registers with the target of an address translation.
+/// The registers with the target of DNAT or SNAT.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct NatRegisters {
     pub(super) addr: u32,
@@ -284,6 +284,7 @@ pub(super) fn verdict_data(verdict: &Verdict) -> Attributes {
     if let Some(chain) = chain {
         inner.put_str(NFTA_VERDICT_CHAIN, chain);
     }
+
     let mut data = Attributes::default();
     data.nest(NFTA_DATA_VERDICT, &inner);
     data

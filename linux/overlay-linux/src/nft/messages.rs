@@ -118,6 +118,7 @@ impl Op {
             format!("managed by {owner}\0").as_bytes(),
         );
         put_tag(&mut tags, TAG_OWNER, owner.as_bytes());
+
         let mut a = self.with_table(NFTA_TABLE_NAME);
         a.put_u32(NFTA_TABLE_FLAGS, table_flags(protected))
             .put(NFTA_TABLE_USERDATA, &tags);
@@ -127,6 +128,7 @@ impl Op {
     fn chain_attributes(&self, chain: &str, base: Option<&BaseChain>) -> Attributes {
         let mut a = self.with_table(NFTA_CHAIN_TABLE);
         a.put_str(NFTA_CHAIN_NAME, chain);
+
         if let Some(base) = base {
             let mut hook = Attributes::default();
             hook.put_u32(NFTA_HOOK_HOOKNUM, base.hook.number(self.table.family));
@@ -134,6 +136,7 @@ impl Op {
             if let Some(device) = base.hook.device() {
                 hook.put_str(NFTA_HOOK_DEV, device);
             }
+
             a.nest(NFTA_CHAIN_HOOK, &hook)
                 .put_u32(NFTA_CHAIN_POLICY, base.policy.number());
             a.put_str(NFTA_CHAIN_TYPE, base.kind.name());
@@ -148,6 +151,7 @@ impl Op {
         program: &Program,
         set_id: &mut u32,
     ) -> Vec<Request> {
+        // The kernel chooses the names of anonymous sets, so the rule refers to them by their ids.
         let first_set = *set_id + 1;
         let mut requests = Vec::new();
         for set in &program.anonymous_sets {
@@ -160,34 +164,15 @@ impl Op {
                 &set.elements,
             ));
         }
-        let mut list = Attributes::default();
-        for instruction in &program.instructions {
-            let mut entry = Attributes::default();
-            match instruction {
-                Instruction::Plain { name, attributes } => entry
-                    .put_str(NFTA_EXPR_NAME, name)
-                    .nest(NFTA_EXPR_DATA, attributes),
-                Instruction::LookupAnonymous { set, attributes } => {
-                    let id = first_set.saturating_add(u32::try_from(*set).unwrap_or(u32::MAX));
-                    let name = program.anonymous_sets.get(*set).map_or("", anonymous_name);
-                    let mut attributes = attributes.clone();
-                    attributes
-                        .put_str(NFTA_LOOKUP_SET, name)
-                        .put_u32(NFTA_LOOKUP_SET_ID, id);
-                    entry
-                        .put_str(NFTA_EXPR_NAME, "lookup")
-                        .nest(NFTA_EXPR_DATA, &attributes)
-                }
-            };
-            list.nest(NFTA_LIST_ELEM, &entry);
-        }
+
         let mut a = self.with_table(NFTA_RULE_TABLE);
         a.put_str(NFTA_RULE_CHAIN, chain)
-            .nest(NFTA_RULE_EXPRESSIONS, &list);
+            .nest(NFTA_RULE_EXPRESSIONS, &instruction_list(program, first_set));
         if let Some(handle) = before {
             a.put_u64(NFTA_RULE_POSITION, handle);
         }
         a.put(NFTA_RULE_USERDATA, &rule_tags(program));
+
         // Without NLM_F_APPEND the rule is inserted before the given position.
         let flags = if before.is_some() {
             NLM_F_CREATE
@@ -208,6 +193,7 @@ impl Op {
                 Attributes::default().put_u32(NFTA_SET_DESC_SIZE, size),
             );
         }
+
         let mut tags = set_tags(&set.key, &set.data);
         put_tag(
             &mut tags,
@@ -229,6 +215,7 @@ impl Op {
             &set.data,
             NFT_SET_ANONYMOUS | NFT_SET_CONSTANT,
         );
+
         a.nest(
             NFTA_SET_DESC,
             Attributes::default().put_u32(NFTA_SET_DESC_SIZE, size),
@@ -265,30 +252,57 @@ impl Op {
         id: Option<u32>,
         entries: impl Iterator<Item = Attributes>,
     ) -> Vec<Request> {
-        let mut lists = vec![Attributes::default()];
+        let mut lists = Vec::new();
+        let mut list = Attributes::default();
         for entry in entries {
-            if lists
-                .last()
-                .is_none_or(|list| list.len() + entry.len() > MAX_ELEMENT_LIST_LEN)
-            {
-                lists.push(Attributes::default());
+            if list.len() > 0 && list.len() + entry.len() > MAX_ELEMENT_LIST_LEN {
+                lists.push(std::mem::take(&mut list));
             }
-            lists
-                .last_mut()
-                .map(|list| list.nest(NFTA_LIST_ELEM, &entry));
+            list.nest(NFTA_LIST_ELEM, &entry);
         }
-        let lists = lists.iter().filter(|list| list.len() > 0);
-        let requests = lists.map(|list| {
+        if list.len() > 0 {
+            lists.push(list);
+        }
+
+        let mut requests = Vec::new();
+        for list in &lists {
             let mut a = self.with_table(NFTA_SET_ELEM_LIST_TABLE);
             a.put_str(NFTA_SET_ELEM_LIST_SET, set);
             if let Some(id) = id {
                 a.put_u32(NFTA_SET_ELEM_LIST_SET_ID, id);
             }
             a.nest(NFTA_SET_ELEM_LIST_ELEMENTS, list);
-            self.request(kind, flags, a)
-        });
-        requests.collect()
+            requests.push(self.request(kind, flags, a));
+        }
+        requests
     }
+}
+
+/// The instructions of a rule. `first_set` is the id of its first anonymous set.
+fn instruction_list(program: &Program, first_set: u32) -> Attributes {
+    let mut list = Attributes::default();
+    for instruction in &program.instructions {
+        let mut entry = Attributes::default();
+        match instruction {
+            Instruction::Plain { name, attributes } => {
+                entry.put_str(NFTA_EXPR_NAME, name);
+                entry.nest(NFTA_EXPR_DATA, attributes);
+            }
+            Instruction::LookupAnonymous { set, attributes } => {
+                let id = first_set.saturating_add(u32::try_from(*set).unwrap_or(u32::MAX));
+                let name = program.anonymous_sets.get(*set).map_or("", anonymous_name);
+
+                let mut lookup = attributes.clone();
+                lookup.put_str(NFTA_LOOKUP_SET, name);
+                lookup.put_u32(NFTA_LOOKUP_SET_ID, id);
+
+                entry.put_str(NFTA_EXPR_NAME, "lookup");
+                entry.nest(NFTA_EXPR_DATA, &lookup);
+            }
+        }
+        list.nest(NFTA_LIST_ELEM, &entry);
+    }
+    list
 }
 
 fn element_attributes(key: &[u8], data: &EncodedData) -> Attributes {
@@ -342,6 +356,7 @@ fn put_types(a: &mut Attributes, key: &[Type], data: &SetData, flags: u32) {
     a.put_u32(NFTA_SET_KEY_TYPE, type_number(key))
         .put_u32(NFTA_SET_KEY_LEN, encoded_len(key));
     a.put_u32(NFTA_SET_FLAGS, flags | map);
+
     match data {
         SetData::Nothing => {}
         SetData::Values(types) => {
@@ -360,17 +375,20 @@ fn put_types(a: &mut Attributes, key: &[Type], data: &SetData, flags: u32) {
 
 /// The types of a concatenation as `nft` encodes them: six bits each.
 fn type_number(types: &[Type]) -> u32 {
-    // For `nft` an integer has no length, and it crashes if one is a component. A mark has the same
-    // length and byte order.
     let is_concatenation = types.len() > 1;
-    let types = types.iter().map(|ty| {
-        if is_concatenation && *ty == Type::Integer {
+
+    let mut number = 0;
+    for ty in types {
+        // For `nft` an integer has no length, and it crashes if one is a component. A mark has the
+        // same length and byte order.
+        let listed = if is_concatenation && *ty == Type::Integer {
             Type::Mark
         } else {
             *ty
-        }
-    });
-    types.fold(0, |number, ty| (number << 6) | ty.number())
+        };
+        number = (number << 6) | listed.number();
+    }
+    number
 }
 
 fn set_tags(key: &[Type], data: &SetData) -> Vec<u8> {
@@ -385,11 +403,14 @@ fn set_tags(key: &[Type], data: &SetData) -> Vec<u8> {
     tags
 }
 
-/// The types of each end if the data are a range of addresses with a port. `nft` can list a
-/// translation to a range only in this form.
+/// The types of each end if the data are a range of addresses with a port. `nft` can list NAT to a
+/// range only in this form.
 fn interval_of(types: &[Type]) -> Option<&[Type]> {
-    let (first, last) = types.split_at_checked(2)?;
-    (first == last && matches!(first, [Type::Ipv4 | Type::Ipv6, Type::Port])).then_some(first)
+    match types {
+        [Type::Ipv4, Type::Port, Type::Ipv4, Type::Port]
+        | [Type::Ipv6, Type::Port, Type::Ipv6, Type::Port] => types.get(..2),
+        _ => None,
+    }
 }
 
 /// The byte order of a value in the numbers of `nft`: 1 is that of the host, 2 that of the network.

@@ -41,25 +41,28 @@ impl Observed {
     }
 
     pub(super) fn add_table(&mut self, family: u8, message: &[u8]) {
-        let Some((family, name)) =
-            Family::from_number(family).zip(find_str(message, NFTA_TABLE_NAME))
-        else {
+        let Some(family) = Family::from_number(family) else {
+            return;
+        };
+        let Some(name) = find_str(message, NFTA_TABLE_NAME) else {
             return;
         };
         let key = TableKey { family, name };
+
         let owner = find(message, NFTA_TABLE_USERDATA).and_then(|data| find_tag(data, TAG_OWNER));
-        if owner == Some(self.owner.as_bytes()) {
-            let flags = find_u32(message, NFTA_TABLE_FLAGS).unwrap_or(0);
-            let table = ObservedTable {
-                dormant: flags & NFT_TABLE_F_DORMANT != 0,
-                persistent: flags & NFT_TABLE_F_PERSIST != 0,
-                has_socket: flags & NFT_TABLE_F_OWNER != 0,
-                ..ObservedTable::default()
-            };
-            self.tables.insert(key, table);
-        } else {
+        if owner != Some(self.owner.as_bytes()) {
             self.foreign.insert(key);
+            return;
         }
+
+        let flags = find_u32(message, NFTA_TABLE_FLAGS).unwrap_or(0);
+        let table = ObservedTable {
+            dormant: flags & NFT_TABLE_F_DORMANT != 0,
+            persistent: flags & NFT_TABLE_F_PERSIST != 0,
+            has_socket: flags & NFT_TABLE_F_OWNER != 0,
+            ..ObservedTable::default()
+        };
+        self.tables.insert(key, table);
     }
 
     pub(super) fn add_chain(&mut self, family: u8, message: &[u8]) {
@@ -69,6 +72,7 @@ impl Observed {
         let Some(name) = find_str(message, NFTA_CHAIN_NAME) else {
             return;
         };
+
         let base = find(message, NFTA_CHAIN_HOOK).map(|hook| ObservedBaseChain {
             kind: find_str(message, NFTA_CHAIN_TYPE).unwrap_or_default(),
             hook: find_u32(hook, NFTA_HOOK_HOOKNUM).unwrap_or(u32::MAX),
@@ -89,16 +93,12 @@ impl Observed {
         let Some(handle) = find_u64(message, NFTA_RULE_HANDLE) else {
             return;
         };
-        let fingerprint = fingerprint(message, NFTA_RULE_USERDATA);
-        table
-            .chains
-            .entry(chain)
-            .or_default()
-            .rules
-            .push(ObservedRule {
-                handle,
-                fingerprint,
-            });
+
+        let rule = ObservedRule {
+            handle,
+            fingerprint: fingerprint(message, NFTA_RULE_USERDATA),
+        };
+        table.chains.entry(chain).or_default().rules.push(rule);
     }
 
     pub(super) fn add_set(&mut self, family: u8, message: &[u8]) {
@@ -108,10 +108,13 @@ impl Observed {
         let Some(name) = find_str(message, NFTA_SET_NAME) else {
             return;
         };
+
+        // An anonymous set belongs to a rule, whose fingerprint covers it.
         let flags = find_u32(message, NFTA_SET_FLAGS).unwrap_or(0);
         if flags & NFT_SET_ANONYMOUS != 0 {
             return;
         }
+
         let fingerprint = fingerprint(message, NFTA_SET_USERDATA);
         table.sets.insert(
             name,
@@ -141,11 +144,13 @@ impl Observed {
         let Some(set) = name.and_then(|name| table.sets.get_mut(&name)) else {
             return;
         };
-        for (_, entry) in attributes(find(message, NFTA_SET_ELEM_LIST_ELEMENTS).unwrap_or_default())
-        {
+
+        let entries = find(message, NFTA_SET_ELEM_LIST_ELEMENTS).unwrap_or_default();
+        for (_, entry) in attributes(entries) {
             let key = find(entry, NFTA_SET_ELEM_KEY).and_then(|key| find(key, NFTA_DATA_VALUE));
-            let Some(key) = key else { continue };
-            set.elements.insert(key.to_vec(), element_data(entry));
+            if let Some(key) = key {
+                set.elements.insert(key.to_vec(), element_data(entry));
+            }
         }
     }
 
@@ -208,16 +213,19 @@ pub(super) fn fingerprint(message: &[u8], user_data: u16) -> Option<Fingerprint>
 /// The device of a hook. Depending on its version the kernel shows a name, a list with one name, or
 /// both.
 fn hook_device(hook: &[u8]) -> Option<String> {
-    find_str(hook, NFTA_HOOK_DEV).or_else(|| {
-        let (_, name) = attributes(find(hook, NFTA_HOOK_DEVS)?).next()?;
-        text(name)
-    })
+    if let Some(name) = find_str(hook, NFTA_HOOK_DEV) {
+        return Some(name);
+    }
+
+    let (_, name) = attributes(find(hook, NFTA_HOOK_DEVS)?).next()?;
+    text(name)
 }
 
 fn element_data(entry: &[u8]) -> EncodedData {
     let Some(data) = find(entry, NFTA_SET_ELEM_DATA) else {
         return EncodedData::Nothing;
     };
+
     if let Some(value) = find(data, NFTA_DATA_VALUE) {
         return EncodedData::Value(value.to_vec());
     }

@@ -8,7 +8,7 @@ use super::compile::{compile, encode_elements};
 use super::fingerprint::Fingerprint;
 use super::observed::{Observed, ObservedBaseChain, ObservedChain, ObservedRule, ObservedTable};
 use super::program::{CompileError, EncodedData, EncodedElement, Program};
-use super::rule::{Statement, Verdict, VerdictMapRef};
+use super::rule::{Rule, Statement, Verdict, VerdictMapRef};
 use super::ruleset::{
     BaseChain, Chain, ElementData, Family, Ruleset, Set, SetData, Table, TableKey,
 };
@@ -51,53 +51,46 @@ pub enum PlanError {
 /// [`PlanError`] if the desired state is invalid.
 pub fn plan(observed: &Observed, desired: &Ruleset) -> Result<Batch, PlanError> {
     let mut stages = Stages::default();
-    for key in observed
-        .tables
-        .keys()
-        .filter(|key| !desired.tables.contains_key(key))
-    {
-        stages.tables.push(Op {
-            table: key.clone(),
-            action: Action::DeleteTable,
-        });
+
+    for key in observed.tables.keys() {
+        if !desired.tables.contains_key(key) {
+            stages.tables.push(Op::new(key, Action::DeleteTable));
+        }
     }
+
+    let absent = ObservedTable::default();
     for (key, table) in &desired.tables {
         check_name(&key.name)?;
         if observed.foreign.contains(key) {
             return Err(PlanError::Foreign { table: key.clone() });
         }
-        let absent = ObservedTable::default();
-        let current = match observed.tables.get(key) {
-            Some(current) => current,
-            None => {
-                let action = Action::AddTable {
-                    owner: observed.owner.clone(),
-                    protected: observed.protect,
-                };
-                stages.tables.push(Op {
-                    table: key.clone(),
-                    action,
-                });
-                &absent
-            }
-        };
-        if current.dormant || current.persistent && !current.has_socket {
+
+        if !observed.tables.contains_key(key) {
+            let action = Action::AddTable {
+                owner: observed.owner.clone(),
+                protected: observed.protect,
+            };
+            stages.tables.push(Op::new(key, action));
+        }
+
+        let current = observed.tables.get(key).unwrap_or(&absent);
+        let has_lost_protection = current.persistent && !current.has_socket;
+        if current.dormant || has_lost_protection {
             let action = Action::ActivateTable {
                 protected: current.persistent,
             };
-            stages.tables.push(Op {
-                table: key.clone(),
-                action,
-            });
+            stages.tables.push(Op::new(key, action));
         }
-        TablePlan {
+
+        let table_plan = TablePlan {
             key,
             table,
             current,
             stages: &mut stages,
-        }
-        .run()?;
+        };
+        table_plan.run()?;
     }
+
     Ok(Batch {
         ops: stages.in_order(),
         generation: observed.generation,
@@ -110,72 +103,52 @@ pub fn plan(observed: &Observed, desired: &Ruleset) -> Result<Batch, PlanError> 
 /// Both rulesets contain only the elements and chains that may differ: those of `from` are in the
 /// kernel, those of `to` shall be.
 pub(super) fn plan_update(from: &Ruleset, to: &Ruleset) -> Result<Vec<Op>, PlanError> {
-    let (mut deleted, mut added) = (Vec::new(), Vec::new());
-    for (table, set) in &set_names(from) | &set_names(to) {
-        let (current, mut missing) = (
-            elements_of(from, &table, &set)?,
-            elements_of(to, &table, &set)?,
-        );
-        let keys = difference(
-            &current
-                .into_iter()
-                .map(|element| (element.key, element.data))
-                .collect(),
-            &mut missing,
-        );
+    let mut stages = Stages::default();
+
+    for (table, set) in set_names(from).union(&set_names(to)) {
+        let current = elements_of(from, table, set)?
+            .into_iter()
+            .map(|element| (element.key, element.data))
+            .collect();
+        let mut elements = elements_of(to, table, set)?;
+        let keys = difference(&current, &mut elements);
+
         if !keys.is_empty() {
-            let action = Action::DeleteElements {
-                set: set.clone(),
-                keys,
-            };
-            deleted.push(Op {
-                table: table.clone(),
-                action,
-            });
+            let set = set.clone();
+            let action = Action::DeleteElements { set, keys };
+            stages.remove_references.push(Op::new(table, action));
         }
-        if !missing.is_empty() {
-            added.push(Op {
-                table,
-                action: Action::AddElements {
-                    set,
-                    elements: missing,
-                },
-            });
+        if !elements.is_empty() {
+            let set = set.clone();
+            let action = Action::AddElements { set, elements };
+            stages.add_elements.push(Op::new(table, action));
         }
     }
-    let mut stages = Stages {
-        remove_references: deleted,
-        add_elements: added,
-        ..Stages::default()
-    };
+
     let empty = Table::default();
-    for key in from
-        .tables
-        .keys()
-        .chain(to.tables.keys())
-        .collect::<BTreeSet<_>>()
-    {
-        let table = to.tables.get(key).unwrap_or(&empty);
-        let mut plan = TablePlan {
+    let keys: BTreeSet<_> = from.tables.keys().chain(to.tables.keys()).collect();
+    for key in keys {
+        let present = from.tables.get(key).unwrap_or(&empty);
+        let mut table_plan = TablePlan {
             key,
-            table,
+            table: to.tables.get(key).unwrap_or(&empty),
             current: &ObservedTable::default(),
             stages: &mut stages,
         };
-        plan.update_chains(
-            from.tables
-                .get(key)
-                .map_or(&BTreeMap::new(), |table| &table.chains),
-        )?;
+        table_plan.update_chains(&present.chains)?;
     }
+
     Ok(stages.in_order())
 }
 
 fn set_names(ruleset: &Ruleset) -> BTreeSet<(TableKey, String)> {
-    let tables = ruleset.tables.iter();
-    tables
-        .flat_map(|(key, table)| table.sets.keys().map(|set| (key.clone(), set.clone())))
-        .collect()
+    let mut names = BTreeSet::new();
+    for (key, table) in &ruleset.tables {
+        for set in table.sets.keys() {
+            names.insert((key.clone(), set.clone()));
+        }
+    }
+    names
 }
 
 /// The encoded elements of a set; none if the ruleset lacks it.
@@ -188,8 +161,11 @@ fn elements_of(
         .tables
         .get(table)
         .and_then(|table| table.sets.get(set));
-    let elements = definition.map_or_else(|| Ok(Vec::new()), encode_elements);
-    elements.map_err(|source| PlanError::Set {
+    let Some(definition) = definition else {
+        return Ok(Vec::new());
+    };
+
+    encode_elements(definition).map_err(|source| PlanError::Set {
         table: table.clone(),
         set: set.to_owned(),
         source,
@@ -242,66 +218,68 @@ impl TablePlan<'_> {
         let mut replaced = BTreeSet::new();
         for (name, set) in &self.table.sets {
             check_name(name)?;
-            let planned = self.plan_set(name, set).map_err(|source| PlanError::Set {
+            let is_replaced = self.plan_set(name, set).map_err(|source| PlanError::Set {
                 table: self.key.clone(),
                 set: name.clone(),
                 source,
-            });
-            if planned? {
+            })?;
+            if is_replaced {
                 replaced.insert(name.clone());
             }
         }
-        for name in self
-            .current
-            .sets
-            .keys()
-            .filter(|name| !self.table.sets.contains_key(*name))
-        {
-            let op = self.op(Action::DeleteSet { set: name.clone() });
-            self.stages.delete.push(op);
+
+        for name in self.current.sets.keys() {
+            if !self.table.sets.contains_key(name) {
+                let op = self.op(Action::DeleteSet { set: name.clone() });
+                self.stages.delete.push(op);
+            }
         }
+
         for (name, current) in &self.current.chains {
             if !self.table.chains.contains_key(name) {
                 self.delete_chain(name, current);
             }
         }
+
         for (name, chain) in &self.table.chains {
             check_name(name)?;
             let programs = self.compile_chain(name)?;
             self.plan_chain(name, chain.base.as_ref(), programs, &replaced);
         }
+
         Ok(())
     }
 
     /// Replaces the chains that differ from those in the kernel.
     fn update_chains(&mut self, present: &BTreeMap<String, Chain>) -> Result<(), PlanError> {
         let desired = &self.table.chains;
-        for (name, chain) in present
-            .iter()
-            .filter(|(name, chain)| desired.get(*name) != Some(chain))
-        {
+
+        for (name, chain) in present {
+            let wanted = desired.get(name);
+            if wanted == Some(chain) {
+                continue;
+            }
+
             let flush = self.op(Action::FlushChain {
                 chain: name.clone(),
             });
             self.stages.remove_references.push(flush);
-            if desired
-                .get(name)
-                .is_none_or(|desired| desired.base != chain.base)
-            {
+
+            if wanted.is_none_or(|wanted| wanted.base != chain.base) {
                 let delete = self.op(Action::DeleteChain {
                     chain: name.clone(),
                 });
                 self.stages.delete.push(delete);
             }
         }
-        for (name, chain) in desired
-            .iter()
-            .filter(|(name, chain)| present.get(*name) != Some(chain))
-        {
-            if present
-                .get(name)
-                .is_none_or(|present| present.base != chain.base)
-            {
+
+        for (name, chain) in desired {
+            let existing = present.get(name);
+            if existing == Some(chain) {
+                continue;
+            }
+
+            if existing.is_none_or(|existing| existing.base != chain.base) {
                 check_name(name)?;
                 let add = self.op(Action::AddChain {
                     chain: name.clone(),
@@ -311,6 +289,7 @@ impl TablePlan<'_> {
             }
             self.add_rules(name, 0, self.compile_chain(name)?, None);
         }
+
         Ok(())
     }
 
@@ -323,11 +302,16 @@ impl TablePlan<'_> {
                 self.check_chain(verdict)?;
             }
         }
+
         let mut missing = encode_elements(set)?;
         let current = self.current.sets.get(name);
         let unchanged = current
             .is_some_and(|current| current.fingerprint == Some(Fingerprint::of_definition(set)));
-        if let Some(current) = current.filter(|_| unchanged) {
+
+        // The kernel cannot change the definition of a set, so a changed one is created again.
+        if let Some(current) = current
+            && unchanged
+        {
             let keys = difference(&current.elements, &mut missing);
             if !keys.is_empty() {
                 let op = self.op(Action::DeleteElements {
@@ -349,6 +333,7 @@ impl TablePlan<'_> {
             });
             self.stages.create.push(op);
         }
+
         if !missing.is_empty() {
             let op = self.op(Action::AddElements {
                 set: name.to_owned(),
@@ -356,6 +341,7 @@ impl TablePlan<'_> {
             });
             self.stages.add_elements.push(op);
         }
+
         Ok(current.is_some() && !unchanged)
     }
 
@@ -387,34 +373,36 @@ impl TablePlan<'_> {
             ..
         } = statement
         {
-            pairs
-                .values()
-                .try_for_each(|verdict| self.check_chain(verdict))?;
+            for verdict in pairs.values() {
+                self.check_chain(verdict)?;
+            }
         }
         Ok(())
     }
 
     fn compile_chain(&self, name: &str) -> Result<Vec<Program>, PlanError> {
-        let rules = self
-            .table
-            .chains
-            .get(name)
-            .map(|chain| chain.rules.as_slice())
-            .unwrap_or_default();
-        let compiled = rules.iter().enumerate().map(|(index, rule)| {
-            let checked = rule
-                .statements
-                .iter()
-                .try_for_each(|statement| self.check_statement(statement));
-            let program = checked.and_then(|()| compile(rule, self.key.family, &self.table.sets));
-            program.map_err(|source| PlanError::Rule {
+        let Some(chain) = self.table.chains.get(name) else {
+            return Ok(Vec::new());
+        };
+
+        let mut programs = Vec::with_capacity(chain.rules.len());
+        for (index, rule) in chain.rules.iter().enumerate() {
+            let program = self.compile_rule(rule).map_err(|source| PlanError::Rule {
                 table: self.key.clone(),
                 chain: name.to_owned(),
                 index,
                 source,
-            })
-        });
-        compiled.collect()
+            })?;
+            programs.push(program);
+        }
+        Ok(programs)
+    }
+
+    fn compile_rule(&self, rule: &Rule) -> Result<Program, CompileError> {
+        for statement in &rule.statements {
+            self.check_statement(statement)?;
+        }
+        compile(rule, self.key.family, &self.table.sets)
     }
 
     fn plan_chain(
@@ -439,6 +427,7 @@ impl TablePlan<'_> {
             self.add_rules(name, 0, programs, None);
             return;
         };
+
         if let (Some(base), Some(current)) = (base, &current.base)
             && current.policy != base.policy.number()
         {
@@ -448,6 +437,7 @@ impl TablePlan<'_> {
             });
             self.stages.create.push(op);
         }
+
         self.plan_rules(name, current, programs, replaced_sets);
     }
 
@@ -459,23 +449,27 @@ impl TablePlan<'_> {
         mut programs: Vec<Program>,
         replaced_sets: &BTreeSet<String>,
     ) {
+        // The rules that stay at the beginning and at the end. They must not overlap.
         let shorter = programs.len().min(current.rules.len());
-        let from_start = programs.iter().zip(&current.rules);
-        let head = from_start
+        let head = programs
+            .iter()
+            .zip(&current.rules)
             .take_while(|(program, rule)| is_current(program, rule, replaced_sets))
             .count();
-        let from_end = programs
+        let tail = programs
             .iter()
             .rev()
             .zip(current.rules.iter().rev())
-            .take(shorter - head);
-        let tail = from_end
+            .take(shorter - head)
             .take_while(|(program, rule)| is_current(program, rule, replaced_sets))
             .count();
+
         let old = current
             .rules
             .get(head..current.rules.len() - tail)
             .unwrap_or_default();
+
+        // One flush is cheaper than deleting all rules one by one.
         if old.len() == current.rules.len() && old.len() > 1 {
             let op = self.op(Action::FlushChain {
                 chain: name.to_owned(),
@@ -490,6 +484,7 @@ impl TablePlan<'_> {
                 self.stages.remove_references.push(op);
             }
         }
+
         let before = current
             .rules
             .get(current.rules.len() - tail)
@@ -502,12 +497,11 @@ impl TablePlan<'_> {
     /// the chain.
     fn add_rules(&mut self, name: &str, first: usize, programs: Vec<Program>, before: Option<u64>) {
         for (index, program) in programs.into_iter().enumerate() {
-            let (chain, index, program) = (name.to_owned(), first + index, Box::new(program));
             let op = self.op(Action::AddRule {
-                chain,
-                index,
+                chain: name.to_owned(),
+                index: first + index,
                 before,
-                program,
+                program: Box::new(program),
             });
             self.stages.add_rules.push(op);
         }
@@ -520,6 +514,7 @@ impl TablePlan<'_> {
             });
             self.stages.remove_references.push(op);
         }
+
         let op = self.op(Action::DeleteChain {
             chain: name.to_owned(),
         });
@@ -527,10 +522,7 @@ impl TablePlan<'_> {
     }
 
     fn op(&self, action: Action) -> Op {
-        Op {
-            table: self.key.clone(),
-            action,
-        }
+        Op::new(self.key, action)
     }
 }
 
@@ -549,10 +541,12 @@ fn difference(
         .iter()
         .map(|element| (&element.key, &element.data))
         .collect();
-    let stale = current
+    let keys = current
         .iter()
-        .filter(|(key, current)| data.get(key) != Some(current));
-    let keys = stale.map(|(key, _)| key.clone()).collect();
+        .filter(|(key, current)| data.get(key) != Some(current))
+        .map(|(key, _)| key.clone())
+        .collect();
+
     desired.retain(|element| current.get(&element.key) != Some(&element.data));
     keys
 }

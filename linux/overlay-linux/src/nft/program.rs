@@ -1,4 +1,4 @@
-//! A rule in the form that the kernel executes, and the errors of translating a rule into it.
+//! A rule in the form that the kernel executes, and the errors of compiling a rule into it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,7 +8,7 @@ use super::rule::Verdict;
 use super::ruleset::{Family, Set, SetData};
 use super::value::{Type, Value, ValueError};
 
-/// Why a rule or a set cannot be translated for the kernel.
+/// Why a rule or a set cannot be compiled for the kernel.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages name the fields")]
 #[non_exhaustive]
@@ -101,6 +101,7 @@ pub(super) fn rule_fingerprint(
         })?;
         hasher.field(name.as_bytes()).field(attributes);
     }
+
     for set in anonymous_sets {
         hasher.types(&set.key, &set.data);
         for element in &set.elements {
@@ -117,6 +118,7 @@ pub(super) fn rule_fingerprint(
             };
         }
     }
+
     hasher.field(comment.unwrap_or_default().as_bytes());
     for set in named_sets {
         hasher.field(set.as_bytes());
@@ -124,5 +126,6 @@ pub(super) fn rule_fingerprint(
             hasher.field(&Fingerprint::of_definition(definition).to_bytes());
         }
     }
+
     Ok(hasher.finish())
 }

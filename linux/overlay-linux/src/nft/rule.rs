@@ -195,18 +195,18 @@ pub enum Statement {
         /// The map.
         map: VerdictMapRef,
     },
-    /// Translates the destination of the connection.
+    /// DNAT: changes the destination of the connection.
     DestinationNat(NatTarget),
-    /// Translates the source of the connection.
+    /// SNAT: changes the source of the connection.
     SourceNat(NatTarget),
-    /// Translates the source of the connection to the address of the outgoing device.
+    /// SNAT to the address of the outgoing device.
     Masquerade,
-    /// Translates the destination of the connection to this host.
+    /// DNAT to this host.
     Redirect {
         /// The new port; `None`: the port stays.
         port: Option<u16>,
     },
-    /// Excludes the packet from connection tracking.
+    /// Excludes the packet from conntrack.
     NoTrack,
     /// Drops the packet and sends an error to its sender.
     Reject(Reject),
@@ -278,7 +278,7 @@ pub enum Verdict {
     Goto(String),
 }
 
-/// The new address of a translated connection.
+/// The new address of a connection after DNAT or SNAT.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct NatTarget {
     /// An address, an address and a port, or the first and the last address of a network, each

@@ -225,7 +225,7 @@ impl BaseChain {
 pub enum ChainKind {
     /// Filters packets.
     Filter,
-    /// Translates addresses; only the first packet of a connection is evaluated.
+    /// DNAT and SNAT; only the first packet of a connection is evaluated.
     Nat,
     /// Like `Filter` at the hook `Output`; a packet whose header or mark changed is routed again.
     Route,

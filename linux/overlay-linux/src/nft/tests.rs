@@ -267,26 +267,38 @@ struct Kernel {
     handles: u64,
 }
 
+#[expect(
+    clippy::wildcard_enum_match_arm,
+    reason = "`apply` selects the function for each action"
+)]
 impl Kernel {
     fn apply(&mut self, op: &Op) {
-        if let Action::AddTable { .. } = op.action {
-            let before = self
-                .observed
-                .tables
-                .insert(op.table.clone(), ObservedTable::default());
-            assert!(before.is_none(), "{op}: exists");
-        } else if let Action::DeleteTable = op.action {
-            self.observed.tables.remove(&op.table).unwrap();
-        } else {
-            self.apply_to_table(op);
+        let tables = &mut self.observed.tables;
+        match op.action {
+            Action::AddTable { .. } => {
+                let before = tables.insert(op.table.clone(), ObservedTable::default());
+                assert!(before.is_none(), "{op}: exists");
+            }
+            Action::DeleteTable => {
+                tables.remove(&op.table).unwrap();
+            }
+            Action::ActivateTable { .. } => tables.get_mut(&op.table).unwrap().dormant = false,
+            Action::AddChain { .. } | Action::SetPolicy { .. } | Action::DeleteChain { .. } => {
+                self.change_chains(op)
+            }
+            Action::FlushChain { .. } | Action::DeleteRule { .. } | Action::AddRule { .. } => {
+                self.change_rules(op)
+            }
+            Action::AddSet { .. }
+            | Action::DeleteSet { .. }
+            | Action::AddElements { .. }
+            | Action::DeleteElements { .. } => self.change_sets(op),
         }
     }
 
-    fn apply_to_table(&mut self, op: &Op) {
+    fn change_chains(&mut self, op: &Op) {
         let table = self.observed.tables.get_mut(&op.table).unwrap();
         match &op.action {
-            Action::AddTable { .. } | Action::DeleteTable => unreachable!(),
-            Action::ActivateTable { .. } => table.dormant = false,
             Action::AddChain { chain, base } => {
                 let base = base.as_ref().map(|base| ObservedBaseChain {
                     kind: base.kind.name().to_owned(),
@@ -324,6 +336,13 @@ impl Kernel {
                     "{op}: an element calls it"
                 );
             }
+            _ => unreachable!("{op}"),
+        }
+    }
+
+    fn change_rules(&mut self, op: &Op) {
+        let table = self.observed.tables.get_mut(&op.table).unwrap();
+        match &op.action {
             Action::FlushChain { chain } => table.chains.get_mut(chain).unwrap().rules.clear(),
             Action::DeleteRule { chain, handle } => {
                 let rules = &mut table.chains.get_mut(chain).unwrap().rules;
@@ -368,6 +387,13 @@ impl Kernel {
                     },
                 );
             }
+            _ => unreachable!("{op}"),
+        }
+    }
+
+    fn change_sets(&mut self, op: &Op) {
+        let table = self.observed.tables.get_mut(&op.table).unwrap();
+        match &op.action {
             Action::AddSet { set, definition } => {
                 let fingerprint = Some(Fingerprint::of_definition(definition));
                 let new = ObservedSet {
@@ -409,6 +435,7 @@ impl Kernel {
                     assert!(set.elements.remove(key).is_some(), "{op}: not there");
                 }
             }
+            _ => unreachable!("{op}"),
         }
     }
 
@@ -423,16 +450,21 @@ impl Kernel {
             return;
         };
         match kind % 5 {
-            0 => table
-                .chains
-                .values_mut()
-                .for_each(|chain| chain.rules.clear()),
+            0 => {
+                for chain in table.chains.values_mut() {
+                    chain.rules.clear();
+                }
+            }
             1 => {
                 for chain in table.chains.values_mut() {
                     chain.rules.insert(at % (chain.rules.len() + 1), added);
                 }
             }
-            2 => table.sets.values_mut().for_each(|set| set.elements.clear()),
+            2 => {
+                for set in table.sets.values_mut() {
+                    set.elements.clear();
+                }
+            }
             3 => {
                 for chain in table.chains.values_mut() {
                     chain.rules.reverse();

@@ -163,6 +163,7 @@ impl Value {
             }
             _ => None,
         };
+
         bytes.ok_or_else(|| ValueError {
             value: self.clone(),
             types: types.to_vec(),
@@ -201,31 +202,17 @@ fn encode_number(number: u32, ty: Type) -> Option<Vec<u8>> {
     if matches!(ty, Type::Ipv4 | Type::Ipv6 | Type::Ether | Type::DeviceName) {
         return None;
     }
+
     match ty.byte_len() {
         1 => Some(vec![u8::try_from(number).ok()?]),
-        2 => {
-            let half = u16::try_from(number).ok()?;
-            Some(
-                if ty.is_host_order() {
-                    half.to_ne_bytes()
-                } else {
-                    half.to_be_bytes()
-                }
-                .to_vec(),
-            )
-        }
+        2 if ty.is_host_order() => Some(u16::try_from(number).ok()?.to_ne_bytes().to_vec()),
+        2 => Some(u16::try_from(number).ok()?.to_be_bytes().to_vec()),
         3 => match number.to_be_bytes() {
             [0, rest @ ..] => Some(rest.to_vec()),
             _ => None,
         },
-        4 => Some(
-            if ty.is_host_order() {
-                number.to_ne_bytes()
-            } else {
-                number.to_be_bytes()
-            }
-            .to_vec(),
-        ),
+        4 if ty.is_host_order() => Some(number.to_ne_bytes().to_vec()),
+        4 => Some(number.to_be_bytes().to_vec()),
         _ => None,
     }
 }
@@ -259,8 +246,8 @@ impl std::fmt::Display for Value {
             Self::Ether(mac) => write!(f, "{mac}"),
             Self::Name(name) => write!(f, "\"{name}\""),
             Self::Concat(parts) => {
-                for (at, part) in parts.iter().enumerate() {
-                    if at > 0 {
+                for (index, part) in parts.iter().enumerate() {
+                    if index > 0 {
                         f.write_str(" . ")?;
                     }
                     write!(f, "{part}")?;

@@ -1,4 +1,4 @@
-//! Rules that lead connections to virtual IPs to their servers in turn.
+//! DNAT rules that distribute the connections to a virtual IP (VIP) over its servers, round robin.
 //!
 //! ```text
 //!   counters   virtual IP          → jump next-ADDRESS      ct mark set numgen inc mod SLOTS
@@ -23,9 +23,12 @@ impl Ruleset {
     /// Rules for the network namespace of clients: new connections to a virtual IP go to its
     /// servers in turn, or are refused if it has none.
     ///
-    /// The destination is replaced where the client is, so the servers see the client's address.
-    /// `name` is that of the tables. Servers of the other IP version are ignored. The rules
-    /// overwrite the conntrack mark of these connections.
+    /// DNAT happens where the client is, so the servers see the client's address. `name` is that of
+    /// the tables. Servers of the other IP version are ignored. The rules overwrite the conntrack
+    /// mark of these connections.
+    ///
+    /// Existing connections keep their server. A UDP client that goes on sending keeps a removed
+    /// one until its [conntrack entry](crate::conntrack) is deleted.
     ///
     /// The time for a connection does not depend on the number of virtual IPs. To change some of
     /// them, see [`virtual_ip_entries`](Self::virtual_ip_entries).
@@ -44,15 +47,12 @@ impl Ruleset {
     pub fn virtual_ips(name: &str, servers: &BTreeMap<IpAddr, Vec<IpAddr>>) -> Self {
         let mut ruleset = Self::virtual_ip_entries(name, servers);
         for (key, table) in &mut ruleset.tables {
-            let is_ipv4 = *key == TableKey::ip(name);
-            add_base_chains(
-                table,
-                if is_ipv4 {
-                    Field::IpDestination
-                } else {
-                    Field::Ip6Destination
-                },
-            );
+            let destination = if *key == TableKey::ip(name) {
+                Field::IpDestination
+            } else {
+                Field::Ip6Destination
+            };
+            add_base_chains(table, destination);
         }
         ruleset
     }
@@ -69,36 +69,39 @@ impl Ruleset {
     /// use std::{collections::BTreeMap, net::IpAddr};
     /// use overlay_linux::nft::{Nft, Ruleset};
     ///
-    /// let [web, first, second] = [2, 3, 4].map(|host| IpAddr::from([10, 0, 1, host]));
-    /// let [old, new] = [vec![first], vec![first, second]].map(|servers| BTreeMap::from([(web, servers)]));
+    /// let web = IpAddr::from([10, 0, 1, 2]);
+    /// let first = IpAddr::from([10, 0, 1, 3]);
+    /// let second = IpAddr::from([10, 0, 1, 4]);
+    /// let old = BTreeMap::from([(web, vec![first])]);
+    /// let new = BTreeMap::from([(web, vec![first, second])]);
+    ///
     /// let mut nft = Nft::open()?;
     /// nft.reconcile(&Ruleset::virtual_ips("vips", &old))?;
-    /// nft.update(&Ruleset::virtual_ip_entries("vips", &old), &Ruleset::virtual_ip_entries("vips", &new))?;
+    /// nft.update(
+    ///     &Ruleset::virtual_ip_entries("vips", &old),
+    ///     &Ruleset::virtual_ip_entries("vips", &new),
+    /// )?;
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     #[must_use]
     pub fn virtual_ip_entries(name: &str, servers: &BTreeMap<IpAddr, Vec<IpAddr>>) -> Self {
         let mut ruleset = Self::default();
         for (vip, servers) in servers {
-            let table = ruleset.table(if vip.is_ipv4() {
-                TableKey::ip(name)
-            } else {
-                TableKey::ip6(name)
-            });
+            let (key, address_type) = match vip {
+                IpAddr::V4(_) => (TableKey::ip(name), Type::Ipv4),
+                IpAddr::V6(_) => (TableKey::ip6(name), Type::Ipv6),
+            };
+            let table = ruleset.table(key);
             if table.sets.is_empty() {
-                add_sets(
-                    table,
-                    if vip.is_ipv4() {
-                        Type::Ipv4
-                    } else {
-                        Type::Ipv6
-                    },
-                );
+                add_sets(table, address_type);
             }
-            let servers = servers
+
+            let usable: Vec<IpAddr> = servers
                 .iter()
-                .filter(|server| server.is_ipv4() == vip.is_ipv4());
-            add_virtual_ip(table, *vip, &servers.copied().collect::<Vec<_>>());
+                .copied()
+                .filter(|server| server.is_ipv4() == vip.is_ipv4())
+                .collect();
+            add_virtual_ip(table, *vip, &usable);
         }
         ruleset
     }
@@ -113,70 +116,62 @@ fn add_sets(table: &mut Table, address: Type) {
 
 fn add_virtual_ip(table: &mut Table, vip: IpAddr, servers: &[IpAddr]) {
     let slots = servers.len().next_power_of_two().max(MIN_SLOTS);
-    let modulus = u32::try_from(slots).unwrap_or(u32::MAX);
-    let next = Expression::NumberGenerator {
+
+    let next_slot = Expression::NumberGenerator {
         random: false,
-        modulus,
+        modulus: u32::try_from(slots).unwrap_or(u32::MAX),
         offset: 0,
     };
-    let chain = format!("next-{vip}").replace(':', "-");
-    insert(
-        table,
-        "counters",
-        vip.into(),
-        ElementData::Verdict(Verdict::Jump(chain.clone())),
-    );
-    table.chain(
-        chain,
-        Chain::regular().rule(Rule::new().set(WritableField::CtMark, next)),
-    );
+    let counter = Chain::regular().rule(Rule::new().set(WritableField::CtMark, next_slot));
+    let counter_name = format!("next-{vip}").replace(':', "-");
+    let jump = ElementData::Verdict(Verdict::Jump(counter_name.clone()));
+    insert(table, "counters", vip.into(), jump);
+    table.chain(counter_name, counter);
+
     for (index, server) in servers.iter().enumerate() {
         // Evenly distributed, so that fewer than `MIN_SLOTS` empty ones follow each other.
         let slot = u32::try_from(index * slots / servers.len()).unwrap_or(u32::MAX);
-        insert(
-            table,
-            "servers",
-            Value::concat([Value::from(vip), slot.into()]),
-            ElementData::Value((*server).into()),
-        );
+        let key = Value::concat([Value::from(vip), slot.into()]);
+        insert(table, "servers", key, ElementData::Value((*server).into()));
     }
+
     if servers.is_empty() {
         insert(table, "refused", vip.into(), ElementData::Nothing);
     }
 }
 
 fn add_base_chains(table: &mut Table, destination: Field) {
-    let counters = VerdictMapRef::Named("counters".into());
     let next_slot = Rule::new().then(Statement::VerdictMap {
         key: destination.into(),
-        map: counters,
+        map: VerdictMapRef::Named("counters".into()),
     });
-    let to = Expression::concat([destination, Field::CtMark]).lookup("servers");
-    let translate = Rule::new().then(Statement::DestinationNat(NatTarget {
-        to,
-        types: vec![destination.ty()],
-    }));
+    let try_slot = dnat_to_slot(destination, Field::CtMark.into());
+
+    // A lookup of an empty slot ends its rule, so the next pair of rules tries the next slot.
     let mut rewrite = Chain::base(BaseChain::nat(Hook::Output, -100));
     for _ in 0..MIN_SLOTS {
-        rewrite.rules.extend([next_slot.clone(), translate.clone()]);
+        rewrite.rules.extend([next_slot.clone(), try_slot.clone()]);
     }
+
     // Connections on other processors may have taken all slots with servers. If there is a server,
     // the first slot has one.
-    let first = Expression::Concat(vec![destination.into(), 0_u32.into()]).lookup("servers");
-    let first = NatTarget {
-        to: first,
-        types: vec![destination.ty()],
-    };
-    rewrite
-        .rules
-        .push(Rule::new().then(Statement::DestinationNat(first)));
-    let refuse = Rule::new()
+    rewrite.rules.push(dnat_to_slot(destination, 0_u32.into()));
+    table.chain("rewrite", rewrite);
+
+    let reject = Rule::new()
         .when_in_set(destination, "refused")
         .then(Statement::Reject(Reject::PortUnreachable));
-    table.chain("rewrite", rewrite).chain(
-        "refuse",
-        Chain::base(BaseChain::filter(Hook::Output, 0)).rule(refuse),
-    );
+    let refuse = Chain::base(BaseChain::filter(Hook::Output, 0)).rule(reject);
+    table.chain("refuse", refuse);
+}
+
+/// DNAT to the server in this slot of the packet's VIP.
+fn dnat_to_slot(destination: Field, slot: Expression) -> Rule {
+    let target = NatTarget {
+        to: Expression::Concat(vec![destination.into(), slot]).lookup("servers"),
+        types: vec![destination.ty()],
+    };
+    Rule::new().then(Statement::DestinationNat(target))
 }
 
 fn insert(table: &mut Table, set: &str, key: Value, data: ElementData) {

@@ -10,7 +10,7 @@ use crate::nft::ruleset::{Family, Set, SetData};
 use crate::nft::uapi::{NFT_REG32_00, NFT_REG32_15};
 use crate::nft::value::{Type, Value};
 
-/// The program of one rule, while its statements are translated.
+/// The program of one rule, while its statements are compiled.
 pub(super) struct ProgramBuilder<'a> {
     pub(super) family: Family,
     /// The sets of the table.
@@ -47,18 +47,22 @@ impl<'a> ProgramBuilder<'a> {
         for ty in types {
             self.next_register += register_count(*ty);
         }
+
         if self.next_register > NFT_REG32_15 + 1 {
-            Err(CompileError::Registers)
-        } else {
-            Ok(first)
+            return Err(CompileError::Registers);
         }
+        Ok(first)
     }
 
     /// Ends the rule for packets without this protocol, unless that was checked before.
     pub(super) fn require(&mut self, protocol: Option<Protocol>) -> Result<(), CompileError> {
-        let Some(protocol) = protocol.filter(|protocol| self.checked.insert(*protocol)) else {
+        let Some(protocol) = protocol else {
             return Ok(());
         };
+        if !self.checked.insert(protocol) {
+            return Ok(());
+        }
+
         match protocol.check(self.family) {
             ProtocolCheck::Always => Ok(()),
             ProtocolCheck::Never => {
@@ -72,8 +76,10 @@ impl<'a> ProgramBuilder<'a> {
                 let free = self.next_register;
                 let register = self.allocate(&[field.ty()])?;
                 self.push(read(field, register));
-                let value = Value::Number(value).encode(&[field.ty()])?;
-                self.push(instruction::compare(register, CompareOp::Eq, &value));
+                let expected = Value::Number(value).encode(&[field.ty()])?;
+                self.push(instruction::compare(register, CompareOp::Eq, &expected));
+
+                // The register is needed only for this comparison.
                 self.next_register = free;
                 Ok(())
             }
@@ -104,6 +110,7 @@ impl<'a> ProgramBuilder<'a> {
         if elements.is_empty() {
             return Err(CompileError::Empty);
         }
+
         self.anonymous_sets.push(AnonymousSet {
             key,
             data,

@@ -1,4 +1,4 @@
-//! Translates expressions: chooses registers and adds the protocol checks of all fields.
+//! Compiles expressions: chooses registers and adds the protocol checks of all fields.
 
 use std::net::Ipv4Addr;
 
@@ -18,18 +18,13 @@ impl ProgramBuilder<'_> {
         types: &[Type],
     ) -> Result<u32, CompileError> {
         let found = self.types(expression, Some(types))?;
-        let compatible = found.len() == types.len()
-            && found.iter().zip(types).all(|(found, expected)| {
-                let same_order =
-                    found.is_host_order() == expected.is_host_order() || found.byte_len() == 1;
-                found.byte_len() == expected.byte_len() && same_order
-            });
-        if !compatible {
+        if !are_compatible(&found, types) {
             return Err(CompileError::Type {
                 found,
                 expected: types.to_vec(),
             });
         }
+
         self.require_protocols(expression)?;
         let dest = self.allocate(types)?;
         self.load(expression, types, dest)?;
@@ -84,6 +79,8 @@ impl ProgramBuilder<'_> {
             }
             Expression::Lookup { key, map } => self.load_lookup(key, map, types, dest)?,
         }
+
+        // The registers of keys and hash inputs are free again.
         self.next_register = free;
         Ok(())
     }
@@ -102,6 +99,7 @@ impl ProgramBuilder<'_> {
             let len = ty.byte_len();
             let (component, after) = rest.split_at_checked(len).ok_or(CompileError::Registers)?;
             self.push(instruction::immediate(register, component));
+
             rest = after
                 .get(len.next_multiple_of(4) - len..)
                 .unwrap_or_default();
@@ -120,13 +118,14 @@ impl ProgramBuilder<'_> {
         match map {
             MapRef::Named(name) => {
                 let key_types = &self.named_set(name)?.key;
+
                 // The result replaces the key if nothing follows it: both would not fit with a
                 // range of IPv6 addresses.
-                if dest + types.iter().copied().map(register_count).sum::<u32>()
-                    == self.next_register
-                {
+                let result_len: u32 = types.iter().copied().map(register_count).sum();
+                if dest + result_len == self.next_register {
                     self.next_register = dest;
                 }
+
                 let source = self.evaluate(key, key_types)?;
                 self.push(instruction::lookup(name, source, Some(dest), false));
             }
@@ -140,6 +139,7 @@ impl ProgramBuilder<'_> {
                         data,
                     });
                 }
+
                 let source = self.evaluate(key, &key_types)?;
                 let set =
                     self.add_anonymous_set(key_types, SetData::Values(types.to_vec()), elements)?;
@@ -205,18 +205,32 @@ impl ProgramBuilder<'_> {
             Expression::Masked(inner, _)
             | Expression::Hash { input: inner, .. }
             | Expression::Lookup { key: inner, .. } => self.require_protocols(inner),
-            Expression::Concat(parts) => parts
-                .iter()
-                .try_for_each(|part| self.require_protocols(part)),
+            Expression::Concat(parts) => {
+                for part in parts {
+                    self.require_protocols(part)?;
+                }
+                Ok(())
+            }
             Expression::Value(_) | Expression::NumberGenerator { .. } => Ok(()),
         }
     }
 }
 
+/// Whether the components have the same lengths and byte orders.
+fn are_compatible(found: &[Type], expected: &[Type]) -> bool {
+    if found.len() != expected.len() {
+        return false;
+    }
+
+    found.iter().zip(expected).all(|(found, expected)| {
+        let same_order = found.is_host_order() == expected.is_host_order() || found.byte_len() == 1;
+        found.byte_len() == expected.byte_len() && same_order
+    })
+}
+
 fn number_range(modulus: u32, offset: u32) -> Result<NumberRange, CompileError> {
     if modulus == 0 {
-        Err(CompileError::Empty)
-    } else {
-        Ok(NumberRange { modulus, offset })
+        return Err(CompileError::Empty);
     }
+    Ok(NumberRange { modulus, offset })
 }

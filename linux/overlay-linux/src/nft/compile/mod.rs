@@ -1,4 +1,4 @@
-//! Translates rules into programs of the kernel: checks types, chooses registers, adds protocol
+//! Compiles rules into programs of the kernel: checks types, chooses registers, adds protocol
 //! checks.
 //!
 //! ```text
@@ -30,26 +30,27 @@ use super::ruleset::{ElementData, Family, Set, SetData};
 use super::uapi::*;
 use super::value::{Type, Value, encoded_len};
 
-/// Translates a rule. `definitions` are the sets of its table.
+/// Compiles a rule. `definitions` are the sets of its table.
 pub(super) fn compile(
     rule: &Rule,
     family: Family,
     definitions: &BTreeMap<String, Set>,
 ) -> Result<Program, CompileError> {
-    if rule
-        .comment
-        .as_ref()
-        .is_some_and(|comment| comment.len() > MAX_COMMENT_LEN)
+    if let Some(comment) = &rule.comment
+        && comment.len() > MAX_COMMENT_LEN
     {
         return Err(CompileError::TooLong {
             what: "comment".to_owned(),
         });
     }
+
     let mut builder = ProgramBuilder::new(family, definitions);
     for statement in &rule.statements {
+        // No statement reads the registers of an earlier one.
         builder.next_register = NFT_REG32_00;
         builder.statement(statement)?;
     }
+
     let ProgramBuilder {
         instructions,
         anonymous_sets,
@@ -64,6 +65,7 @@ pub(super) fn compile(
         &named_sets,
         definitions,
     )?;
+
     Ok(Program {
         instructions,
         anonymous_sets,
@@ -93,6 +95,7 @@ pub(super) fn encode_elements(set: &Set) -> Result<Vec<EncodedElement>, CompileE
                 });
             }
         };
+
         elements.push(EncodedElement {
             key: key.encode(&set.key)?,
             data,
@@ -123,8 +126,10 @@ impl ProgramBuilder<'_> {
             Statement::SourceNat(target) => self.nat(NFT_NAT_SNAT, target)?,
             Statement::Masquerade => self.push(instruction::masquerade()),
             Statement::Redirect { port } => {
-                let port = port.map(|port| self.evaluate(&Expression::from(port), &[Type::Port]));
-                let port = port.transpose()?;
+                let port = match port {
+                    Some(port) => Some(self.evaluate(&Expression::from(*port), &[Type::Port])?),
+                    None => None,
+                };
                 self.push(instruction::redirect(port));
             }
             Statement::NoTrack => self.push(instruction::notrack()),
@@ -152,25 +157,29 @@ impl ProgramBuilder<'_> {
     ) -> Result<(), CompileError> {
         let types = self.types(left, None)?;
         let mut value = right.encode(&types)?;
-        let equality = matches!(op, CompareOp::Eq | CompareOp::Ne);
-        if value.len() > MAX_COMPARE_LEN && equality {
+        let is_equality = matches!(op, CompareOp::Eq | CompareOp::Ne);
+
+        // The key of a set may be longer than the constant of a comparison.
+        if value.len() > MAX_COMPARE_LEN && is_equality {
             let set = SetRef::Anonymous(BTreeSet::from([right.clone()]));
             return self.set_match(left, &set, op == CompareOp::Ne);
         }
+
         let register = self.evaluate(left, &types)?;
-        if !equality && self.convert_to_network_order(register, &types)? {
+        if !is_equality && self.convert_to_network_order(register, &types)? {
             value.reverse();
         }
         self.push(instruction::compare(register, op, &value));
-        if let (Expression::Field(Field::L4Protocol), CompareOp::Eq, Value::Number(number)) =
-            (left, op, right)
-        {
-            self.checked.extend(match number {
-                6 => Some(Protocol::Tcp),
-                17 => Some(Protocol::Udp),
-                _ => None,
-            });
+
+        // After an explicit match of TCP or UDP, their fields need no protocol check.
+        if *left == Expression::Field(Field::L4Protocol) && op == CompareOp::Eq {
+            if *right == Value::Number(6) {
+                self.checked.insert(Protocol::Tcp);
+            } else if *right == Value::Number(17) {
+                self.checked.insert(Protocol::Udp);
+            }
         }
+
         Ok(())
     }
 
@@ -182,12 +191,15 @@ impl ProgramBuilder<'_> {
         negate: bool,
     ) -> Result<(), CompileError> {
         let types = self.types(left, None)?;
-        let (mut from, mut to) = (from.encode(&types)?, to.encode(&types)?);
+        let mut from = from.encode(&types)?;
+        let mut to = to.encode(&types)?;
+
         let register = self.evaluate(left, &types)?;
         if self.convert_to_network_order(register, &types)? {
             from.reverse();
             to.reverse();
         }
+
         self.push(instruction::range(register, negate, &from, &to));
         Ok(())
     }
@@ -205,6 +217,7 @@ impl ProgramBuilder<'_> {
                 expected: vec![Type::Integer],
             });
         };
+
         let reversed = ty.is_host_order() && ty.byte_len() <= 4 && cfg!(target_endian = "little");
         if reversed {
             self.push(instruction::to_network_order(register, encoded_len(types)));
@@ -233,6 +246,7 @@ impl ProgramBuilder<'_> {
                         data: EncodedData::Nothing,
                     });
                 }
+
                 let register = self.evaluate(left, &types)?;
                 let set = self.add_anonymous_set(types, SetData::Nothing, elements)?;
                 self.push(instruction::lookup_anonymous(set, register, None, negate));
@@ -251,6 +265,7 @@ impl ProgramBuilder<'_> {
                         expected: "a verdict map",
                     });
                 }
+
                 let register = self.evaluate(key, &definition.key)?;
                 self.push(instruction::lookup(
                     name,
@@ -269,6 +284,7 @@ impl ProgramBuilder<'_> {
                         data,
                     });
                 }
+
                 let register = self.evaluate(key, &types)?;
                 let set = self.add_anonymous_set(types, SetData::Verdicts, elements)?;
                 self.push(instruction::lookup_anonymous(
@@ -298,25 +314,27 @@ impl ProgramBuilder<'_> {
                 });
             }
         };
+
         self.require(Some(protocol))?;
         let addr = self.evaluate(&target.to, &target.types)?;
-        let (last_addr, port) = match target.types.as_slice() {
-            [ty, _] => (None, Some(addr + register_count(*ty))),
-            [ty, _, _, _] => (
-                Some(addr + register_count(*ty) + 1),
-                Some(addr + register_count(*ty)),
-            ),
+
+        // A range is laid out as first address, port, last address, port. A port takes one
+        // register.
+        let (port, last_addr) = match target.types.as_slice() {
+            [ty, _] => (Some(addr + register_count(*ty)), None),
+            [ty, _, _, _] => {
+                let port = addr + register_count(*ty);
+                (Some(port), Some(port + 1))
+            }
             _ => (None, None),
         };
-        self.push(instruction::nat(
-            kind,
-            family.number(),
-            NatRegisters {
-                addr,
-                last_addr,
-                port,
-            },
-        ));
+
+        let registers = NatRegisters {
+            addr,
+            last_addr,
+            port,
+        };
+        self.push(instruction::nat(kind, family.number(), registers));
         Ok(())
     }
 
@@ -327,11 +345,10 @@ impl ProgramBuilder<'_> {
             IpAddr::V4(_) => (Protocol::Ipv4, Family::Ip, Type::Ipv4),
             IpAddr::V6(_) => (Protocol::Ipv6, Family::Ip6, Type::Ipv6),
         };
+
         self.require(Some(protocol))?;
-        Ok((
-            family.number(),
-            self.evaluate(&Expression::from(address), &[ty])?,
-        ))
+        let register = self.evaluate(&Expression::from(address), &[ty])?;
+        Ok((family.number(), register))
     }
 
     fn reject(&mut self, error: Reject) -> Result<(), CompileError> {
@@ -352,6 +369,7 @@ impl ProgramBuilder<'_> {
                 (NFT_REJECT_ICMPX_UNREACH, NFT_REJECT_ICMPX_ADMIN_PROHIBITED)
             }
         };
+
         self.push(instruction::reject(kind, code));
         Ok(())
     }
