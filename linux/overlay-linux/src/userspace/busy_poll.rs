@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-/// Decides between polling and sleeping. After each period of polling without result, polling is
-/// skipped for more work.
+/// Decides between polling and sleeping. Polling without result backs off exponentially: the thread
+/// then sleeps at once after the next 2, 4, … 64 pieces of work.
 ///
 /// How soon the next work comes depends on the last one: a local program answers sooner than
 /// another node. So both have their own history.
@@ -52,10 +52,13 @@ impl BusyPoll {
         if self.history().skipped > 0 || self.duration.is_zero() {
             return false;
         }
+
         if now.saturating_duration_since(self.last_work) < self.duration {
             self.polled = true;
             return true;
         }
+
+        // The period of polling has ended without work: back off.
         if self.polled {
             self.polled = false;
             let history = self.history();
@@ -73,6 +76,7 @@ impl BusyPoll {
         } else {
             history.skipped = history.skipped.saturating_sub(1);
         }
+
         self.last_work = now;
         self.last_source = source;
         self.polled = false;
@@ -97,7 +101,8 @@ mod tests {
     #[test]
     #[expect(clippy::disallowed_methods, reason = "a start time")]
     fn polling_without_result_becomes_rare_until_it_succeeds() {
-        let (start, duration) = (Instant::now(), Duration::from_micros(30));
+        let start = Instant::now();
+        let duration = Duration::from_micros(30);
         let mut busy_poll = BusyPoll::new(duration, start);
         let mut polls = 0;
         for second in 1..=1000 {
@@ -123,7 +128,8 @@ mod tests {
     #[test]
     #[expect(clippy::disallowed_methods, reason = "a start time")]
     fn polling_succeeds_where_work_comes_soon() {
-        let (mut now, duration) = (Instant::now(), Duration::from_micros(30));
+        let mut now = Instant::now();
+        let duration = Duration::from_micros(30);
         let mut busy_poll = BusyPoll::new(duration, now);
         let mut polls = [0, 0];
         for _ in 0..1000 {

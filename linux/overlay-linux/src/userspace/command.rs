@@ -63,18 +63,17 @@ pub(super) struct CommandReceiver {
 
 pub(super) fn command_channel(wakeup: EventFd) -> (CommandSender, CommandReceiver) {
     let wakeup = Arc::new(wakeup);
-    let (sender, receiver) = sync_channel(MAX_QUEUED_COMMANDS);
+    let (queue_in, queue_out) = sync_channel(MAX_QUEUED_COMMANDS);
+
     let sender = CommandSender {
-        commands: sender,
+        commands: queue_in,
         wakeup: Arc::clone(&wakeup),
     };
-    (
-        sender,
-        CommandReceiver {
-            commands: receiver,
-            wakeup,
-        },
-    )
+    let receiver = CommandReceiver {
+        commands: queue_out,
+        wakeup,
+    };
+    (sender, receiver)
 }
 
 impl CommandSender {
@@ -82,10 +81,10 @@ impl CommandSender {
         self.commands
             .send(command)
             .map_err(|_| UserPlaneError::Stopped)?;
-        self.wakeup
-            .write(1)
-            .map(drop)
-            .map_err(|_| UserPlaneError::Stopped)
+
+        // The thread waits in epoll, which does not notice the channel.
+        self.wakeup.write(1).map_err(|_| UserPlaneError::Stopped)?;
+        Ok(())
     }
 
     /// Sends a command and waits for its result.

@@ -103,6 +103,7 @@ fn new_session() -> Session {
     let since_1970 = SystemTime::now()
         .duration_since(UNIX_EPOCH)
         .unwrap_or_default();
+
     // Each `RandomState` has random keys.
     let [a, b, c, d, ..] = RandomState::new().build_hasher().finish().to_ne_bytes();
     Session::at(since_1970, u32::from_ne_bytes([a, b, c, d]))

@@ -66,6 +66,7 @@ impl PacketSocket {
         // With protocol 0 the socket receives nothing before it is bound to the interface.
         let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
         let fd = socket(AddressFamily::Packet, SockType::Raw, flags, None)?;
+
         for option in [
             libc::PACKET_VNET_HDR,
             libc::PACKET_AUXDATA,
@@ -73,10 +74,13 @@ impl PacketSocket {
         ] {
             sys::set_int_option(fd.as_fd(), libc::SOL_PACKET, option, 1)?;
         }
+
         sys::set_receive_buffer(fd.as_fd(), SOCKET_BUFFER_LEN)?;
         sys::set_send_buffer(fd.as_fd(), SOCKET_BUFFER_LEN)?;
+
         sys::bind_packet_socket(fd.as_fd(), interface_index)?;
         sys::set_promiscuous(fd.as_fd(), interface_index)?;
+
         Ok(Self {
             fd,
             interface_index,

@@ -102,13 +102,16 @@ impl EventLoop {
     /// Runs until the command `Stop`.
     pub(super) fn run(mut self) {
         self.stats.scheduling_error = self.set_scheduling().err();
+
         let mut events = [EpollEvent::empty(); MAX_EVENTS];
         let mut busy_poll = BusyPoll::new(self.busy_poll_duration(), now());
         let mut expected = None;
+
         loop {
             if let Some(source) = expected {
                 expected = self.poll_for_answers(source, &mut busy_poll);
             }
+
             let polling = busy_poll.should_poll(now());
             let timeout = if polling {
                 EpollTimeout::ZERO
@@ -121,6 +124,7 @@ impl EventLoop {
                 // The epoll instance itself is broken: no event could be received any more.
                 Err(_) => return,
             };
+
             if polling && ready == 0 {
                 self.stats.spins += 1;
                 if expected.is_none() {
@@ -128,34 +132,36 @@ impl EventLoop {
                 }
                 continue;
             }
+
             self.stats.sleeps += u64::from(!polling);
             let now = now();
-            let from_underlay = events
-                .iter()
-                .take(ready)
-                .any(|event| Source::of(event) == Source::Underlay);
-            let source = if from_underlay {
+            let sources = events.iter().take(ready).map(Source::of);
+            let work = if sources.clone().any(|source| source == Source::Underlay) {
                 WorkSource::Messages
             } else {
                 WorkSource::Frames
             };
-            busy_poll.record_work(now, source, polling);
-            if self
-                .vtep
-                .poll_timeout()
-                .is_some_and(|deadline| deadline <= now)
+            busy_poll.record_work(now, work, polling);
+
+            if let Some(deadline) = self.vtep.poll_timeout()
+                && deadline <= now
             {
                 self.vtep.handle_timeout(now);
             }
+
             expected = None;
-            for source in events.iter().take(ready).map(Source::of) {
+            for source in sources {
                 if source == Source::Commands && self.handle_commands() {
                     return;
                 }
-                if self.receive(now, source) == 1 && ready == 1 {
+
+                // A single packet is probably a request, whose answer follows soon.
+                let count = self.receive(now, source);
+                if count == 1 && ready == 1 {
                     expected = self.answer_to(source);
                 }
             }
+
             self.check_ports(now);
         }
     }
@@ -172,6 +178,7 @@ impl EventLoop {
                 return None;
             }
             let _ = sched_yield();
+
             loop {
                 let now = now();
                 let count = self.receive(now, expected);
@@ -179,17 +186,20 @@ impl EventLoop {
                 if count == 0 {
                     break;
                 }
+
                 let is_message = expected == Source::Underlay;
-                busy_poll.record_work(
-                    now,
-                    if is_message {
-                        WorkSource::Messages
-                    } else {
-                        WorkSource::Frames
-                    },
-                    true,
-                );
-                expected = self.answer_to(expected).filter(|_| count == 1)?;
+                let work = if is_message {
+                    WorkSource::Messages
+                } else {
+                    WorkSource::Frames
+                };
+                busy_poll.record_work(now, work, true);
+
+                // Several packets at once are bulk traffic, for which epoll is cheap enough.
+                if count > 1 {
+                    return None;
+                }
+                expected = self.answer_to(expected)?;
                 if !is_message {
                     return Some(expected); // the other node needs longer than epoll
                 }
@@ -232,6 +242,7 @@ impl EventLoop {
             Priority::Nice(value) => sys::set_nice(value),
             Priority::RealTime(priority) => sys::set_realtime(priority),
         };
+
         if let Some(processor) = self.config.processor {
             let mut set = CpuSet::new();
             set.set(processor)?;
@@ -242,15 +253,11 @@ impl EventLoop {
 
     /// The time until the next deadline.
     fn sleep_timeout(&self) -> EpollTimeout {
-        let Some(deadline) = self
-            .vtep
-            .poll_timeout()
-            .into_iter()
-            .chain(self.next_check)
-            .min()
-        else {
+        let deadlines = [self.vtep.poll_timeout(), self.next_check];
+        let Some(deadline) = deadlines.into_iter().flatten().min() else {
             return EpollTimeout::NONE;
         };
+
         let duration = deadline.saturating_duration_since(now());
         // Epoll rounds down to milliseconds, and would return before the deadline.
         EpollTimeout::try_from(duration + Duration::from_millis(1)).unwrap_or(EpollTimeout::MAX)
@@ -258,7 +265,9 @@ impl EventLoop {
 
     /// Executes all queued commands. Returns whether to stop.
     fn handle_commands(&mut self) -> bool {
+        // Reset the eventfd first: a command that is queued after this wakes the thread again.
         let _ = self.commands.wakeup.read();
+
         // `reply.send` fails if the caller does not wait any more.
         while let Ok(command) = self.commands.commands.try_recv() {
             match command {
@@ -305,6 +314,7 @@ impl EventLoop {
         let large_frame_batch = self.config.large_frame_batch.clamp(1, MAX_BATCH);
         let needs_check = Rc::clone(&self.ports_need_check);
         let port = Port::new(device, self.config.verify, large_frame_batch, needs_check);
+
         self.detach(id);
         self.epoll.add(port.fd(), Source::Port(id).event())?;
         self.ports.insert(id, port);
@@ -328,23 +338,25 @@ impl EventLoop {
         if !self.ports_need_check.take() && !due {
             return;
         }
-        self.ports.values_mut().for_each(Port::check);
-        let removed = self
-            .ports
-            .iter()
-            .filter(|(_, port)| port.stats.device_removed);
-        let removed: Vec<_> = removed
-            .map(|(id, port)| (*id, port.stats.clone()))
-            .collect();
+
+        let mut removed = Vec::new();
+        for (id, port) in &mut self.ports {
+            port.check();
+            if port.stats.device_removed {
+                removed.push((*id, port.stats.clone()));
+            }
+        }
+
         for (id, stats) in removed {
             self.detach(id);
             self.removed_ports.insert(id, stats);
         }
-        self.next_check = self
-            .ports
-            .values()
-            .any(Port::is_down)
-            .then(|| now + CHECK_INTERVAL);
+
+        self.next_check = if self.ports.values().any(Port::is_down) {
+            Some(now + CHECK_INTERVAL)
+        } else {
+            None
+        };
     }
 
     fn stats(&self) -> UserPlaneStats {
@@ -352,13 +364,14 @@ impl EventLoop {
         stats.vtep = self.vtep.stats().clone();
         stats.seal = self.seal.stats().clone();
         stats.underlay.kernel_drops = sys::drops(self.underlay.receiver.as_fd()).unwrap_or(0);
+
         stats.ports = self.removed_ports.clone();
         for (id, port) in &self.ports {
-            let port = PortStats {
+            let port_stats = PortStats {
                 kernel_drops: port.kernel_drops(),
                 ..port.stats.clone()
             };
-            stats.ports.insert(*id, port);
+            stats.ports.insert(*id, port_stats);
         }
         stats
     }

@@ -24,7 +24,9 @@ use super::underlay::Underlay;
 /// use overlay_core::{Location, MacAddr, Network, PortId, Vni};
 /// use overlay_linux::userspace::{PacketSocket, PortDevice, UserPlane, UserPlaneConfig};
 ///
-/// let (local_task, remote_task) = (MacAddr::new([2, 0, 0, 0, 0, 1]), MacAddr::new([2, 0, 0, 0, 0, 2]));
+/// let local_task = MacAddr::new([2, 0, 0, 0, 0, 1]);
+/// let remote_task = MacAddr::new([2, 0, 0, 0, 0, 2]);
+///
 /// let plane = UserPlane::start(UserPlaneConfig::default())?;
 /// plane.attach(PortId::new(7), PortDevice::Packet(PacketSocket::open(12)?))?;
 /// plane.set_network(Vni::new(4097)?, Network {
@@ -49,17 +51,20 @@ impl UserPlane {
     /// # Errors
     /// [`UserPlaneError::Listen`], [`UserPlaneError::Send`], [`UserPlaneError::Start`].
     pub fn start(config: UserPlaneConfig) -> Result<Self, UserPlaneError> {
-        let wakeup =
-            EventFd::from_value_and_flags(0, EfdFlags::EFD_CLOEXEC | EfdFlags::EFD_NONBLOCK);
-        let wakeup = wakeup.map_err(|errno| UserPlaneError::start("create an eventfd", errno))?;
+        let flags = EfdFlags::EFD_CLOEXEC | EfdFlags::EFD_NONBLOCK;
+        let wakeup = EventFd::from_value_and_flags(0, flags)
+            .map_err(|errno| UserPlaneError::start("create an eventfd", errno))?;
         let (sender, receiver) = command_channel(wakeup);
+
         let underlay = Underlay::open(&config)?;
         let epoll = EventLoop::epoll(&underlay, &receiver)
             .map_err(|error| UserPlaneError::start("poll sockets", error))?;
+
         let thread = thread::Builder::new()
             .name("overlay-plane".to_owned())
             .spawn(move || EventLoop::new(&config, underlay, receiver, epoll).run())
             .map_err(|error| UserPlaneError::start("start a thread", error))?;
+
         Ok(Self {
             commands: sender,
             thread: Some(thread),
@@ -72,11 +77,12 @@ impl UserPlane {
     /// [`UserPlaneError::Network`] if the network is invalid; [`UserPlaneError::Stopped`].
     pub fn set_network(&self, vni: Vni, network: Network) -> Result<(), UserPlaneError> {
         let network = Box::new(network);
-        Ok(self.commands.request(|reply| Command::SetNetwork {
+        self.commands.request(|reply| Command::SetNetwork {
             vni,
             network,
             reply,
-        })??)
+        })??;
+        Ok(())
     }
 
     /// Removes a network and its keys. Its frames are dropped from now on.
@@ -95,12 +101,13 @@ impl UserPlane {
         active: KeyId,
         keys: BTreeMap<KeyId, SealKey>,
     ) -> Result<(), UserPlaneError> {
-        Ok(self.commands.request(|reply| Command::SetKeys {
+        self.commands.request(|reply| Command::SetKeys {
             vni,
             active,
             keys,
             reply,
-        })??)
+        })??;
+        Ok(())
     }
 
     /// Begins a new session in all encrypted networks; see
@@ -110,9 +117,9 @@ impl UserPlane {
     /// [`UserPlaneError::Session`] if it is not newer than the current one;
     /// [`UserPlaneError::Stopped`].
     pub fn set_session(&self, session: Session) -> Result<(), UserPlaneError> {
-        Ok(self
-            .commands
-            .request(|reply| Command::SetSession { session, reply })??)
+        self.commands
+            .request(|reply| Command::SetSession { session, reply })??;
+        Ok(())
     }
 
     /// Connects a port to a device, and closes its previous one.

@@ -45,15 +45,15 @@ impl Port {
         large_frame_batch: usize,
         needs_check: Rc<Cell<bool>>,
     ) -> Self {
-        let (coalesces_udp, big_tcp, interface_index, fd) = match device {
-            PortDevice::Tap(tap) => (tap.has_udp_segmentation(), false, None, tap.fd),
-            PortDevice::Packet(socket) => (
-                true,
-                socket.big_tcp,
-                Some(socket.interface_index),
-                socket.fd,
-            ),
+        let (coalesces_udp, big_tcp) = match &device {
+            PortDevice::Tap(tap) => (tap.has_udp_segmentation(), false),
+            PortDevice::Packet(socket) => (true, socket.big_tcp),
         };
+        let (fd, interface_index) = match device {
+            PortDevice::Tap(tap) => (tap.fd, None),
+            PortDevice::Packet(socket) => (socket.fd, Some(socket.interface_index)),
+        };
+
         let mut port = Self {
             fd,
             interface_index,
@@ -83,6 +83,8 @@ impl Port {
         } else {
             frames.capacity()
         };
+
+        // A TAP device is not a socket, so it has no recvmmsg(2).
         let received = if self.interface_index.is_some() {
             frames.receive(fd, max_frames)
         } else {
@@ -91,6 +93,7 @@ impl Port {
                 result => Ok(result?),
             })
         };
+
         match received {
             Ok(0) => 0,
             Ok(count) => {
@@ -123,11 +126,13 @@ impl Port {
             self.verify = verify;
             self.reset_coalescer();
         }
+
         let mut outcome = self.coalescer.push(0, offset, frame);
         if matches!(outcome, PushOutcome::FlushFirst) {
             self.flush(storage);
             outcome = self.coalescer.push(0, offset, frame);
         }
+
         if matches!(outcome, PushOutcome::BadChecksum | PushOutcome::FlushFirst) {
             self.stats.bad_checksums += 1;
         }
@@ -138,34 +143,45 @@ impl Port {
         let Some(frame) = self.coalescer.take() else {
             return;
         };
-        let (offload, header) = (frame.offload, frame.offload.to_bytes());
+
+        let header = frame.offload.to_bytes();
         let headers = [header.as_slice(), frame.headers].into_iter();
         let payload = frame.payload.iter().map(|range| {
             storage
                 .get(range.offset..range.offset + range.len)
                 .unwrap_or_default()
         });
+
         let mut slices = [IoSlice::new(&[]); MAX_SLICES];
         let mut count = 0;
         for (slot, slice) in slices.iter_mut().zip(headers.chain(payload)) {
             *slot = IoSlice::new(slice);
             count += 1;
         }
-        let packets = frame.payload.len();
         let written = writev(self.fd.as_fd(), slices.get(..count).unwrap_or_default());
-        let is_udp = offload
+
+        let header_len = frame.headers.len();
+        let len = header_len + frame.payload.iter().map(|range| range.len).sum::<usize>();
+        let is_big_tcp = self.big_tcp_pause == Some(0) && len > u16::MAX.into();
+        if written.is_err() && is_big_tcp {
+            let payload = frame.payload.to_vec();
+            self.send_without_big_tcp(storage, &payload, header_len);
+            return;
+        }
+
+        let packets = frame.payload.len();
+        let is_udp = frame
+            .offload
             .segmentation
             .is_some_and(|segmentation| segmentation.kind == SegmentKind::Udp);
-        let len = frame.headers.len() + frame.payload.iter().map(|range| range.len).sum::<usize>();
-        if written.is_err() && self.big_tcp_pause == Some(0) && len > u16::MAX.into() {
-            let (payload, header_len) = (frame.payload.to_vec(), frame.headers.len());
-            return self.send_without_big_tcp(storage, &payload, header_len);
-        }
         self.record_write(written, packets);
+
+        // Kernels before 6.2 reject super-frames of UDP.
         if written == Err(Errno::EINVAL) && is_udp {
             self.coalesces_udp = false;
             self.reset_coalescer();
         }
+
         if let Some(pause @ 1..) = &mut self.big_tcp_pause {
             *pause -= 1;
             if *pause == 0 {
@@ -179,6 +195,8 @@ impl Port {
     fn send_without_big_tcp(&mut self, storage: &[u8], payload: &[BufferRange], header_len: usize) {
         self.big_tcp_pause = Some(BIG_TCP_PAUSE);
         self.reset_coalescer();
+
+        // In the storage, each payload still follows the headers of its own frame.
         for range in payload {
             self.push(
                 storage,
@@ -192,17 +210,14 @@ impl Port {
 
     /// Replaces the coalescer, which must be empty, after a change of its settings.
     fn reset_coalescer(&mut self) {
-        let coalescer = Coalescer::new(self.verify);
-        let coalescer = if self.coalesces_udp {
-            coalescer
-        } else {
-            coalescer.without_udp()
-        };
-        self.coalescer = if self.big_tcp_pause == Some(0) {
-            coalescer.with_big_tcp()
-        } else {
-            coalescer
-        };
+        let mut coalescer = Coalescer::new(self.verify);
+        if !self.coalesces_udp {
+            coalescer = coalescer.without_udp();
+        }
+        if self.big_tcp_pause == Some(0) {
+            coalescer = coalescer.with_big_tcp();
+        }
+        self.coalescer = coalescer;
     }
 
     /// Sends one frame without coalescing.
@@ -217,9 +232,11 @@ impl Port {
 
     /// The number of frames that the kernel dropped because the receive buffer was full.
     pub(super) fn kernel_drops(&self) -> u64 {
-        self.interface_index
-            .and_then(|_| sys::drops(self.fd.as_fd()).ok())
-            .unwrap_or(0)
+        // Only sockets have this counter.
+        if self.interface_index.is_none() {
+            return 0;
+        }
+        sys::drops(self.fd.as_fd()).unwrap_or(0)
     }
 
     fn record_write(&mut self, written: nix::Result<usize>, packets: usize) {
@@ -238,10 +255,12 @@ impl Port {
     fn record_error(&mut self, errno: Errno) {
         self.stats.errors += 1;
         self.stats.last_error = Some(errno);
+
+        // A packet socket cannot tell whether its interface is down or deleted; `check` finds out.
         match (errno, self.interface_index) {
             (Errno::ENETDOWN | Errno::ENXIO | Errno::ENODEV, Some(_)) => self.is_down = true,
             (Errno::EBADFD | Errno::ENODEV | Errno::ENXIO, None) => {
-                self.stats.device_removed = true
+                self.stats.device_removed = true;
             }
             _ => return,
         }
@@ -254,7 +273,9 @@ impl Port {
 
     /// Checks whether an interface that is down was deleted.
     pub(super) fn check(&mut self) {
-        if let Some(index) = self.interface_index.filter(|_| self.is_down) {
+        if self.is_down
+            && let Some(index) = self.interface_index
+        {
             self.stats.device_removed = !sys::interface_exists(self.fd(), index);
         }
     }
@@ -299,12 +320,15 @@ mod tests {
                 big_tcp: true,
             });
             let mut port = Port::new(device, VerifiedChecksum::Outer, 1, Rc::default());
+
             let storage: Vec<u8> = (0..100).flat_map(segment).collect();
-            (0..100).for_each(|number| {
-                port.push(&storage, number * 1054, 1054, VerifiedChecksum::Outer)
-            });
+            for number in 0..100 {
+                port.push(&storage, number * 1054, 1054, VerifiedChecksum::Outer);
+            }
             port.flush(&storage);
-            let (mut frame, mut payload) = (vec![0; 200_000], Vec::new());
+
+            let mut frame = vec![0; 200_000];
+            let mut payload = Vec::new();
             for len in expected {
                 assert_eq!(read(&task, &mut frame), Ok(Offload::LEN + 54 + len));
                 payload.extend_from_slice(&frame[Offload::LEN + 54..][..*len]);

@@ -1,6 +1,7 @@
 //! Brings the networks and ports of a [`UserPlane`] to a desired state.
 
 use std::collections::BTreeMap;
+use std::io;
 
 use overlay_core::{Location, Network, PortId, Vni};
 
@@ -9,7 +10,7 @@ use crate::link::Netlink;
 
 /// The networks of a [`UserPlane`], as [`reconcile`](Self::reconcile) has set them.
 ///
-/// The number of each port is the index of the interface that leads to its task: one end of a veth
+/// The number of each port is the interface index of the host's end of its task's veth
 /// pair. Virtual IPs need nothing here. As with the kernel's data plane, they are
 /// [rules](crate::nft::Ruleset::virtual_ips) in the client's namespace.
 ///
@@ -17,7 +18,9 @@ use crate::link::Netlink;
 /// use overlay_core::{MacAddr, Network, PortId, Vni};
 /// use overlay_linux::userspace::{UserPlane, UserPlaneConfig, UserPlaneNetworks};
 ///
-/// let (plane, mut networks) = (UserPlane::start(UserPlaneConfig::default())?, UserPlaneNetworks::default());
+/// let plane = UserPlane::start(UserPlaneConfig::default())?;
+/// let mut networks = UserPlaneNetworks::default();
+///
 /// let mut web = Network::default();
 /// web.add_local(PortId::new(12), MacAddr::new([2, 0, 0, 0, 0, 5]), [[10, 0, 1, 5].into()]);
 /// web.add_remote([192, 0, 2, 2].into(), MacAddr::new([2, 0, 0, 0, 0, 6]), [[10, 0, 1, 6].into()]);
@@ -56,26 +59,41 @@ impl UserPlaneNetworks {
         plane: &UserPlane,
         desired: BTreeMap<Vni, Network>,
     ) -> UserPlaneReport {
-        let ports = desired
-            .iter()
-            .flat_map(|(vni, network)| ports(network).map(|port| (port, *vni)));
-        let ports: BTreeMap<PortId, Vni> = ports.collect();
-        self.ports
-            .keys()
-            .filter(|port| !ports.contains_key(port))
-            .for_each(|port| plane.detach(*port));
-        self.ports.retain(|port, _| ports.contains_key(port));
-        self.networks
-            .keys()
-            .filter(|vni| !desired.contains_key(vni))
-            .for_each(|vni| plane.remove_network(*vni));
-        self.networks.retain(|vni, _| desired.contains_key(vni));
-        let mut report = UserPlaneReport::default();
-        for (port, vni) in ports {
-            if self.ports.contains_key(&port) || report.add(vni, attach(plane, port)) {
-                self.ports.insert(port, vni);
+        let mut desired_ports = BTreeMap::new();
+        for (vni, network) in &desired {
+            for port in ports(network) {
+                desired_ports.insert(port, *vni);
             }
         }
+
+        // Remove first, so that the ports of removed networks are free for other networks.
+        for port in self.ports.keys() {
+            if !desired_ports.contains_key(port) {
+                plane.detach(*port);
+            }
+        }
+        self.ports
+            .retain(|port, _| desired_ports.contains_key(port));
+
+        for vni in self.networks.keys() {
+            if !desired.contains_key(vni) {
+                plane.remove_network(*vni);
+            }
+        }
+        self.networks.retain(|vni, _| desired.contains_key(vni));
+
+        let mut report = UserPlaneReport::default();
+        for (port, vni) in desired_ports {
+            if !self.ports.contains_key(&port) {
+                if let Err(error) = attach(plane, port) {
+                    report.failed.push((vni, error));
+                    continue;
+                }
+                report.steps += 1;
+            }
+            self.ports.insert(port, vni);
+        }
+
         self.set_networks(plane, desired, &mut report);
         report
     }
@@ -89,19 +107,32 @@ impl UserPlaneNetworks {
         report: &mut UserPlaneReport,
     ) {
         desired.retain(|vni, network| self.networks.get(vni) != Some(network));
+
         while !desired.is_empty() {
-            let mut round = UserPlaneReport::default();
-            desired.retain(|vni, network| {
-                let is_set = round.add(*vni, plane.set_network(*vni, network.clone()));
-                if is_set {
-                    self.networks.insert(*vni, network.clone());
+            let mut refused = BTreeMap::new();
+            let mut errors = Vec::new();
+            let steps_before = report.steps;
+
+            for (vni, network) in desired {
+                match plane.set_network(vni, network.clone()) {
+                    Ok(()) => {
+                        self.networks.insert(vni, network);
+                        report.steps += 1;
+                    }
+                    Err(error) => {
+                        refused.insert(vni, network);
+                        errors.push((vni, error));
+                    }
                 }
-                !is_set
-            });
-            report.steps += round.steps;
-            if round.steps == 0 && !self.clear_unsafe_networks(plane, &desired) {
-                return report.failed.extend(round.failed);
             }
+
+            // Networks that swap ports refuse each other. Emptying them frees the ports.
+            let is_stuck = report.steps == steps_before;
+            if is_stuck && !self.clear_unsafe_networks(plane, &refused) {
+                report.failed.extend(errors);
+                return;
+            }
+            desired = refused;
         }
     }
 
@@ -113,33 +144,24 @@ impl UserPlaneNetworks {
         refused: &BTreeMap<Vni, Network>,
     ) -> bool {
         let mut has_cleared = false;
-        for (vni, present) in self
-            .networks
-            .iter_mut()
-            .filter(|(_, present)| **present != Network::default())
-        {
+        for (vni, present) in &mut self.networks {
             let Some(desired) = refused.get(vni) else {
                 continue;
             };
+            if *present == Network::default() {
+                continue;
+            }
+
             let has_lost_port =
                 ports(present).any(|port| !ports(desired).any(|other| other == port));
-            if (has_lost_port || desired.encrypted && !present.encrypted)
-                && plane.set_network(*vni, Network::default()).is_ok()
-            {
-                (*present, has_cleared) = (Network::default(), true);
+            let lacks_encryption = desired.encrypted && !present.encrypted;
+            let is_unsafe = has_lost_port || lacks_encryption;
+            if is_unsafe && plane.set_network(*vni, Network::default()).is_ok() {
+                *present = Network::default();
+                has_cleared = true;
             }
         }
         has_cleared
-    }
-}
-
-impl UserPlaneReport {
-    /// Counts a step; returns whether it succeeded.
-    fn add(&mut self, vni: Vni, result: Result<(), UserPlaneError>) -> bool {
-        let succeeded = result.is_ok();
-        self.steps += usize::from(succeeded);
-        self.failed.extend(result.err().map(|error| (vni, error)));
-        succeeded
     }
 }
 
@@ -154,10 +176,13 @@ fn ports(network: &Network) -> impl Iterator<Item = PortId> {
 }
 
 fn attach(plane: &UserPlane, port: PortId) -> Result<(), UserPlaneError> {
-    let socket = PacketSocket::open(port.get())
-        .and_then(|socket| Ok(socket.with_big_tcp(&Netlink::open()?)));
-    let socket = socket.map_err(|source| UserPlaneError::Attach { port, source })?;
+    let socket = open_socket(port).map_err(|source| UserPlaneError::Attach { port, source })?;
     plane.attach(port, PortDevice::Packet(socket))
+}
+
+fn open_socket(port: PortId) -> io::Result<PacketSocket> {
+    let socket = PacketSocket::open(port.get())?;
+    Ok(socket.with_big_tcp(&Netlink::open()?))
 }
 
 #[cfg(test)]
@@ -196,9 +221,9 @@ mod tests {
         let (plane, mut current) = start();
         current.reconcile(&plane, networks([(1, 0, 1450)]));
         let mut invalid = networks([(1, 0, 60)]);
-        invalid
-            .values_mut()
-            .for_each(|network| network.encrypted = true);
+        for network in invalid.values_mut() {
+            network.encrypted = true;
+        }
         assert_eq!(current.reconcile(&plane, invalid).failed.len(), 1);
         assert!(current.networks.values().eq([&Network::default()]));
     }

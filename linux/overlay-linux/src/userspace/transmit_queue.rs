@@ -110,16 +110,19 @@ impl TransmitQueue {
             context.stats.malformed_frames += 1;
             return;
         };
+
         let header_len = segments.header_len();
         let max_datagram_len =
             Seal::HEADER_LEN + header_len + segments.segment_len() + Seal::TAG_LEN;
         let socket = usize::from(frame.source_port) % context.underlay.senders.len().max(1);
+
         let mut headers = [0; MAX_HEADER_LEN];
         while let Some(payload) = segments.next_into(&mut headers) {
             let arena_full = self.arena.len() + max_datagram_len > ARENA_LEN;
             if arena_full || self.queued + vteps.len() > MAX_MESSAGES {
                 self.flush(frame.storage, context);
             }
+
             let headers = headers.get(..header_len).unwrap_or_default();
             let datagram = match frame.encapsulation {
                 Encapsulation::Vxlan(header) => {
@@ -133,6 +136,7 @@ impl TransmitQueue {
                 context.stats.seal_errors += 1;
                 return;
             };
+
             for vtep in vteps {
                 self.queue(&datagram, socket, *vtep, context);
             }
@@ -160,6 +164,8 @@ impl TransmitQueue {
         let start = self.arena.len();
         self.arena.extend_from_slice(&header.to_bytes());
         self.arena.extend_from_slice(headers);
+
+        // A large payload stays where it is, and the kernel gathers the two parts.
         let mut in_storage = Chunk {
             in_arena: false,
             start: frame.start + payload.start,
@@ -170,6 +176,7 @@ impl TransmitQueue {
                 .extend_from_slice(frame.bytes().get(payload).unwrap_or_default());
             in_storage.len = 0;
         }
+
         let in_arena = Chunk {
             in_arena: true,
             start,
@@ -191,16 +198,19 @@ impl TransmitQueue {
         payload: Range<usize>,
         seal: &mut Seal,
     ) -> Option<Datagram> {
+        // Encryption works in place, so the whole datagram is copied into the arena.
         let start = self.arena.len();
         self.arena.extend_from_slice(&[0; Seal::HEADER_LEN]);
         self.arena.extend_from_slice(headers);
         self.arena
             .extend_from_slice(frame.bytes().get(payload).unwrap_or_default());
         self.arena.extend_from_slice(&[0; Seal::TAG_LEN]);
+
         if seal.seal(vni, self.arena.get_mut(start..)?).is_err() {
             self.arena.truncate(start);
             return None;
         }
+
         let all = Chunk {
             in_arena: true,
             start,
@@ -222,21 +232,28 @@ impl TransmitQueue {
         context: &mut TransmitContext<'_>,
     ) {
         let len = datagram.headers.len + datagram.payload.len;
-        let queued = self.messages.iter_mut().take(self.queued).rev();
-        let mut same_flow =
-            queued.filter(|message| (message.vtep, message.socket) == (vtep, socket));
-        if let Some(message) = same_flow
-            .next()
-            .filter(|message| message.ecn == datagram.ecn && message.has_room(len))
+
+        // Only the last message of a flow may grow. Otherwise its datagrams would be reordered.
+        let last = self
+            .messages
+            .iter_mut()
+            .take(self.queued)
+            .rfind(|message| message.vtep == vtep && message.socket == socket);
+        if let Some(message) = last
+            && message.ecn == datagram.ecn
+            && message.has_room(len)
         {
             message.append(datagram, len);
             return;
         }
+
         let Some(to) = context.underlay.remote(vtep) else {
             context.stats.send_errors += 1;
             context.stats.last_error = Some(Errno::EAFNOSUPPORT);
             return;
         };
+
+        // Reuse a message of an earlier batch with the memory of its chunks.
         if self.queued == self.messages.len() {
             self.messages.push(Message::new(to, vtep));
         }
@@ -273,7 +290,9 @@ impl TransmitQueue {
             .iter()
             .take(*queued)
             .filter(|message| message.socket == index);
-        let (mut done, mut waited) = (0, false);
+
+        let mut done = 0;
+        let mut waited = false;
         while messages.clone().nth(done).is_some() {
             let remaining = messages.clone().skip(done).map(|message| OutgoingMessage {
                 to: message.to,
@@ -281,20 +300,18 @@ impl TransmitQueue {
                 ecn: message.ecn,
                 slices: message.slices(arena, storage),
             });
-            match batch
-                .send(socket, remaining)
-                .map_err(|error| errno_of(&error))
-            {
+            let result = batch.send(socket, remaining);
+
+            match result.map_err(|error| errno_of(&error)) {
                 Ok(sent) => {
                     stats.send_calls += 1;
-                    messages
-                        .clone()
-                        .skip(done)
-                        .take(sent)
-                        .for_each(|message| stats.count_sent(message));
+                    for message in messages.clone().skip(done).take(sent) {
+                        stats.count_sent(message);
+                    }
                     done += sent.max(1);
                 }
                 Err(Errno::EINTR) => {}
+                // Wait only once per batch: this thread also serves all other traffic.
                 Err(Errno::EAGAIN | Errno::ENOBUFS) if !waited => {
                     waited = true;
                     let mut fds = [PollFd::new(socket, PollFlags::POLLOUT)];
@@ -310,6 +327,7 @@ impl TransmitQueue {
                     stats.queue_full += dropped as u64;
                     return;
                 }
+                // The error of sendmmsg(2) is that of its first message.
                 Err(errno) => {
                     if let Some(message) = messages.clone().nth(done) {
                         message.handle_error(errno, socket, arena, storage, stats);
@@ -354,25 +372,31 @@ impl Message {
 
     fn append(&mut self, datagram: &Datagram, len: usize) {
         for chunk in [datagram.headers, datagram.payload] {
-            match self.chunks.last_mut() {
-                _ if chunk.len == 0 => {}
-                Some(last)
-                    if last.in_arena == chunk.in_arena && last.start + last.len == chunk.start =>
-                {
-                    last.len += chunk.len;
-                }
-                _ => self.chunks.push(chunk),
+            if chunk.len == 0 {
+                continue;
+            }
+
+            // Adjacent chunks become one slice.
+            if let Some(last) = self.chunks.last_mut()
+                && last.in_arena == chunk.in_arena
+                && last.start + last.len == chunk.start
+            {
+                last.len += chunk.len;
+            } else {
+                self.chunks.push(chunk);
             }
         }
+
         self.total_len += len;
         self.count += 1;
     }
 
     /// The length of the segments, if the kernel has to segment the message.
     fn udp_segment(&self) -> Option<u16> {
-        u16::try_from(self.segment_len)
-            .ok()
-            .filter(|_| self.count > 1)
+        if self.count <= 1 {
+            return None;
+        }
+        u16::try_from(self.segment_len).ok()
     }
 
     fn slices<'b>(&'b self, arena: &'b [u8], storage: &'b [u8]) -> impl Iterator<Item = &'b [u8]> {
@@ -399,6 +423,7 @@ impl Message {
             stats.count_errors(self.count, errno);
             return;
         }
+
         let bytes: Vec<u8> = self.slices(arena, storage).flatten().copied().collect();
         let mut batch = SendBatch::default();
         let mut sent = 0;
@@ -415,6 +440,7 @@ impl Message {
                 Err(error) => stats.count_errors(1, errno_of(&error)),
             }
         }
+
         stats.segmented_in_userspace += 1;
         stats.send_calls += self.count as u64;
         stats.sent_messages += sent;

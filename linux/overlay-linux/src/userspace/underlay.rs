@@ -32,18 +32,23 @@ enum Reachable {
 impl Underlay {
     pub(super) fn open(config: &UserPlaneConfig) -> Result<Self, UserPlaneError> {
         let local = config.local;
-        let senders = (0..config.source_ports.max(1)).map(|_| open_sender(config));
+        let receiver =
+            open_receiver(config).map_err(|source| UserPlaneError::Listen { local, source })?;
+        let senders = (0..config.source_ports.max(1))
+            .map(|_| open_sender(config))
+            .collect::<io::Result<_>>()
+            .map_err(|source| UserPlaneError::Send { local, source })?;
+
+        let reachable = match local.ip() {
+            IpAddr::V4(_) => Reachable::V4,
+            IpAddr::V6(addr) if addr.is_unspecified() => Reachable::Both,
+            IpAddr::V6(_) => Reachable::V6,
+        };
+
         Ok(Self {
-            receiver: open_receiver(config)
-                .map_err(|source| UserPlaneError::Listen { local, source })?,
-            senders: senders
-                .collect::<io::Result<_>>()
-                .map_err(|source| UserPlaneError::Send { local, source })?,
-            reachable: match local.ip() {
-                IpAddr::V4(_) => Reachable::V4,
-                IpAddr::V6(addr) if addr.is_unspecified() => Reachable::Both,
-                IpAddr::V6(_) => Reachable::V6,
-            },
+            receiver,
+            senders,
+            reachable,
             remote_port: config.remote_port,
         })
     }
@@ -65,16 +70,22 @@ fn open_receiver(config: &UserPlaneConfig) -> io::Result<OwnedFd> {
     let fd = open(config.local)?;
     sys::set_receive_buffer(fd.as_fd(), config.socket_buffer)?;
     sys::set_int_option(fd.as_fd(), libc::SOL_UDP, libc::UDP_GRO, 1)?;
+
+    // The ECN field of the outer header is needed for decapsulation (RFC 6040).
     sys::set_int_option(fd.as_fd(), libc::IPPROTO_IP, libc::IP_RECVTOS, 1)?;
     if config.local.is_ipv6() {
         sys::set_int_option(fd.as_fd(), libc::IPPROTO_IPV6, libc::IPV6_RECVTCLASS, 1)?;
     }
+
     if config.transparent {
         sys::set_int_option(fd.as_fd(), libc::IPPROTO_IP, libc::IP_TRANSPARENT, 1)?;
     }
+
+    // The inner checksums are not verified then, so a datagram must have an outer one.
     if config.verify == VerifiedChecksum::Outer {
         sys::attach_filter(fd.as_fd(), &DROP_WITHOUT_CHECKSUM)?;
     }
+
     bind(fd.as_fd(), config.local)?;
     Ok(fd)
 }
@@ -82,6 +93,8 @@ fn open_receiver(config: &UserPlaneConfig) -> io::Result<OwnedFd> {
 fn open_sender(config: &UserPlaneConfig) -> io::Result<OwnedFd> {
     let local = SocketAddr::new(config.local.ip(), 0);
     let fd = open(local)?;
+
+    // Nothing reads from this socket, so datagrams to its port must not fill its buffer.
     sys::attach_filter(fd.as_fd(), &DROP_ALL)?;
     sys::set_send_buffer(fd.as_fd(), config.socket_buffer)?;
     bind(fd.as_fd(), local)?;
@@ -100,9 +113,11 @@ fn open(local: SocketAddr) -> io::Result<OwnedFd> {
         SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK,
         None,
     )?;
+
     if local.is_ipv6() {
         let v6_only = i32::from(!local.ip().is_unspecified());
         sys::set_int_option(fd.as_fd(), libc::IPPROTO_IPV6, libc::IPV6_V6ONLY, v6_only)?;
+
         // Routers do not fragment IPv6 packets. This host does it, by the path MTU that routers
         // report.
         let discovery = libc::IPV6_PMTUDISC_DONT;
@@ -113,6 +128,7 @@ fn open(local: SocketAddr) -> io::Result<OwnedFd> {
             discovery,
         )?;
     }
+
     // Routers may fragment IPv4 packets, as RFC 7348 allows. This host ignores reported MTUs, which
     // can be forged.
     sys::set_int_option(
@@ -125,10 +141,11 @@ fn open(local: SocketAddr) -> io::Result<OwnedFd> {
 }
 
 fn bind(fd: BorrowedFd<'_>, addr: SocketAddr) -> io::Result<()> {
-    Ok(match addr {
-        SocketAddr::V4(addr) => nix::sys::socket::bind(fd.as_raw_fd(), &SockaddrIn::from(addr)),
-        SocketAddr::V6(addr) => nix::sys::socket::bind(fd.as_raw_fd(), &SockaddrIn6::from(addr)),
-    }?)
+    match addr {
+        SocketAddr::V4(addr) => nix::sys::socket::bind(fd.as_raw_fd(), &SockaddrIn::from(addr))?,
+        SocketAddr::V6(addr) => nix::sys::socket::bind(fd.as_raw_fd(), &SockaddrIn6::from(addr))?,
+    }
+    Ok(())
 }
 
 /// Drops datagrams whose UDP checksum is 0. The filter of a UDP socket sees packets from the UDP

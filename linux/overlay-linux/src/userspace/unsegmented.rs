@@ -7,7 +7,7 @@ use overlay_core::wire::{
 
 /// The offload header of the inner frame of a message, if that is an unsegmented super-frame.
 ///
-/// Over a virtual wire such as a veth pair, the kernel neither segments super-frames nor completes
+/// Over a virtual link such as a veth pair, the kernel neither segments super-frames nor completes
 /// their checksums. The message is one datagram then, as long as its inner frame. `segment_len`,
 /// which the kernel sets for UDP only, is the length of the inner datagrams. A message of several
 /// datagrams is longer than its first inner frame, and complete packets have complete checksums.
@@ -16,11 +16,13 @@ pub(super) fn unsegmented(payload: &[u8], segment_len: Option<u16>) -> Option<Of
     if payload.len() <= segment_len.map_or(MAX_SEGMENTED_LEN, usize::from) {
         return None;
     }
+
     let frame = VxlanPacket::parse(payload).ok()?.frame;
     let layout = Layout::parse(frame).ok()?;
     if layout.end != frame.len() || layout.fragmentation != Fragmentation::None {
         return None;
     }
+
     let headers_len = layout.payload - EthernetHeader::LEN;
     let (kind, checksum_offset, size) = match (layout.protocol, layout.version) {
         // The segment size of TCP is unknown. Any size is correct, because TCP has no message
@@ -34,14 +36,19 @@ pub(super) fn unsegmented(payload: &[u8], segment_len: Option<u16>) -> Option<Of
         (protocol::UDP, _) => (SegmentKind::Udp, 6, usize::from(segment_len?)),
         _ => return None,
     };
-    if u16_at(frame, layout.transport + checksum_offset)? != pseudo_header_sum(frame, &layout)? {
+
+    // The checksum field of an unsegmented packet still has only the sum of the pseudo header.
+    let checksum = u16_at(frame, layout.transport + checksum_offset)?;
+    if checksum != pseudo_header_sum(frame, &layout)? {
         return None;
     }
-    let flags = frame
+
+    let tcp_flags = frame
         .get(layout.transport + 13)
         .copied()
         .unwrap_or_default();
-    let ecn = layout.protocol == protocol::TCP && TcpFlags::new(flags).contains(TcpFlags::CWR);
+    let ecn = layout.protocol == protocol::TCP && TcpFlags::new(tcp_flags).contains(TcpFlags::CWR);
+
     Some(Offload {
         checksum: Some(PartialChecksum {
             start: u16::try_from(layout.transport).ok()?,
@@ -63,17 +70,17 @@ fn pseudo_header_sum(frame: &[u8], layout: &Layout) -> Option<u16> {
         IpVersion::V6 => EthernetHeader::LEN + 8..EthernetHeader::LEN + 40,
     };
     let len = u16::try_from(layout.end - layout.transport).ok()?;
-    let sum = Checksum::new()
+
+    let checksum = Checksum::new()
         .add_bytes(frame.get(addresses)?)
-        .add_u16(u16::from(layout.protocol));
-    Some(sum.add_u16(len).sum())
+        .add_u16(u16::from(layout.protocol))
+        .add_u16(len);
+    Some(checksum.sum())
 }
 
 fn u16_at(bytes: &[u8], offset: usize) -> Option<u16> {
-    bytes
-        .get(offset..)?
-        .first_chunk()
-        .map(|bytes| u16::from_be_bytes(*bytes))
+    let pair = bytes.get(offset..)?.first_chunk()?;
+    Some(u16::from_be_bytes(*pair))
 }
 
 /// The MTU inside of a network whose underlay has an MTU of 1500.

@@ -23,30 +23,29 @@ impl EventLoop {
             return 0;
         };
         let count = port.receive(&mut self.frames);
+
         for index in 0..count {
             let Some(received) = self.frames.get(index) else {
                 break;
             };
+
             if let Some(port) = self.ports.get_mut(&id) {
                 port.stats.received_frames += 1;
                 port.stats.received_bytes += received.len.saturating_sub(Offload::LEN) as u64;
                 port.stats.vlan_tagged += u64::from(received.vlan_tagged);
                 port.stats.malformed += u64::from(received.truncated);
             }
+
             if !received.vlan_tagged && !received.truncated {
                 self.forward_frame(now, id, received.range());
             }
         }
-        let Self {
-            underlay,
-            seal,
-            stats,
-            ..
-        } = self;
+
+        // Queued datagrams refer to the buffers of this batch, which the next one overwrites.
         let mut context = TransmitContext {
-            underlay,
-            seal,
-            stats: &mut stats.underlay,
+            underlay: &self.underlay,
+            seal: &mut self.seal,
+            stats: &mut self.stats.underlay,
         };
         self.transmit_queue
             .flush(self.frames.storage(), &mut context);
@@ -60,16 +59,19 @@ impl EventLoop {
         let Some((header, frame)) = bytes.split_first_chunk_mut::<{ Offload::LEN }>() else {
             return;
         };
+
         let Ok(offload) = Offload::parse(header) else {
             if let Some(port) = self.ports.get_mut(&id) {
                 port.stats.malformed += 1;
             }
             return;
         };
+
         let (outer, frame) = match self.vtep.handle_frame(now, id, offload, frame) {
             Verdict::Send { outer, frame } => (outer, frame),
             Verdict::Deliver { ports, frame } => {
-                return deliver(&mut self.ports, ports, offload, frame);
+                deliver(&mut self.ports, ports, offload, frame);
+                return;
             }
             Verdict::Flood {
                 ports,
@@ -87,7 +89,10 @@ impl EventLoop {
             }
             Verdict::Drop(_) => return,
         };
-        let (start, len) = (frame.as_ptr().addr() - base, frame.len());
+
+        // The verdict borrows the storage mutably. From here on the frame is named by its position.
+        let start = frame.as_ptr().addr() - base;
+        let len = frame.len();
         let OuterHeaders {
             encapsulation,
             source_port,
@@ -96,20 +101,9 @@ impl EventLoop {
         } = outer;
         self.receiving_vteps.clear();
         self.receiving_vteps.extend_from_slice(vteps);
-        let Self {
-            underlay,
-            seal,
-            stats,
-            ..
-        } = self;
-        let mut context = TransmitContext {
-            underlay,
-            seal,
-            stats: &mut stats.underlay,
-        };
-        let storage = self.frames.storage();
-        let frame = OutgoingFrame {
-            storage,
+
+        let outgoing = OutgoingFrame {
+            storage: self.frames.storage(),
             start,
             len,
             offload,
@@ -117,8 +111,13 @@ impl EventLoop {
             source_port,
             ecn,
         };
+        let mut context = TransmitContext {
+            underlay: &self.underlay,
+            seal: &mut self.seal,
+            stats: &mut self.stats.underlay,
+        };
         self.transmit_queue
-            .push(&frame, &self.receiving_vteps, &mut context);
+            .push(&outgoing, &self.receiving_vteps, &mut context);
     }
 
     /// Delivers a batch of messages from other nodes. Returns their number.
@@ -133,17 +132,23 @@ impl EventLoop {
             }
         };
         self.stats.underlay.receive_calls += 1;
+
         for index in 0..count {
             let Some(received) = self.messages.get(index) else {
                 break;
             };
+
             let stats = &mut self.stats.underlay;
             stats.received_messages += 1;
             stats.received_bytes += received.len as u64;
-            let (Some(from), false) = (received.from, received.truncated) else {
-                stats.malformed += 1;
-                continue;
+            let from = match received.from {
+                Some(from) if !received.truncated => from,
+                Some(_) | None => {
+                    stats.malformed += 1;
+                    continue;
+                }
             };
+
             let Range { mut start, end } = received.range();
             let message = self.messages.storage().get(start..end).unwrap_or_default();
             if let Some(offload) = unsegmented(message, received.segment_len) {
@@ -152,6 +157,8 @@ impl EventLoop {
                 self.deliver_datagram(now, from, received.ecn, start..end, Some(offload));
                 continue;
             }
+
+            // With UDP GRO, a message holds several datagrams. Only the last one may be shorter.
             let segment_len = received
                 .segment_len
                 .map_or(received.len, usize::from)
@@ -163,6 +170,8 @@ impl EventLoop {
                 start = next;
             }
         }
+
+        // Coalesced frames refer to the buffers of this batch, which the next one overwrites.
         while let Some(id) = self.unflushed_ports.pop() {
             if let Some(port) = self.ports.get_mut(&id) {
                 port.flush(self.messages.storage());
@@ -186,38 +195,43 @@ impl EventLoop {
             .storage_mut()
             .get_mut(range)
             .unwrap_or_default();
+
         let (verdict, verify) = if Seal::is_encrypted(payload) {
             // `Seal` counts the error.
             let Ok(opened) = self.seal.open(from, payload) else {
                 return;
             };
-            (
-                self.vtep.handle_opened(now, from, ecn, opened),
-                VerifiedChecksum::Outer,
-            )
+
+            // The authentication tag has proved that the frame is intact.
+            let verdict = self.vtep.handle_opened(now, from, ecn, opened);
+            (verdict, VerifiedChecksum::Outer)
         } else {
-            (
-                self.vtep.handle_datagram(now, from, ecn, payload),
-                self.config.verify,
-            )
+            let verdict = self.vtep.handle_datagram(now, from, ecn, payload);
+            (verdict, self.config.verify)
         };
+
         // Frames from other nodes are never sent to other nodes.
         let Verdict::Deliver { ports, frame } = verdict else {
             return;
         };
-        let (offset, len) = (frame.as_ptr().addr() - base, frame.len());
+        let offset = frame.as_ptr().addr() - base;
+        let len = frame.len();
         self.receiving_ports.clear();
         self.receiving_ports.extend(ports);
+
         for id in &self.receiving_ports {
             let Some(port) = self.ports.get_mut(id) else {
                 continue;
             };
+
+            // A super-frame is written as it is. Earlier frames go first, to keep the order.
             if let Some(offload) = offload {
                 port.flush(self.messages.storage());
                 let frame = self.messages.storage().get(offset..offset + len);
                 port.write(offload, frame.unwrap_or_default());
                 continue;
             }
+
             port.push(self.messages.storage(), offset, len, verify);
             if self.unflushed_ports.last() != Some(id) {
                 self.unflushed_ports.push(*id);

@@ -22,16 +22,17 @@ pub(in super::super) fn open_tap(name: &LinkName) -> io::Result<OpenTap> {
         .write(true)
         .custom_flags(libc::O_NONBLOCK | libc::O_CLOEXEC)
         .open("/dev/net/tun")?;
+
     let mut request = interface_request();
-    request
-        .ifr_name
-        .iter_mut()
-        .zip(name.as_str().bytes())
-        .for_each(|(to, from)| *to = from.cast_signed());
+    for (to, from) in request.ifr_name.iter_mut().zip(name.as_str().bytes()) {
+        *to = libc::c_char::from_ne_bytes([from]);
+    }
     let flags = libc::IFF_TAP | libc::IFF_NO_PI | libc::IFF_VNET_HDR;
     request.ifr_ifru.ifru_flags = i16::try_from(flags).map_err(|_| Errno::EINVAL)?;
     // SAFETY: TUNSETIFF reads and writes one `ifreq`, the type of `request`.
     Errno::result(unsafe { libc::ioctl(file.as_raw_fd(), libc::TUNSETIFF, &raw mut request) })?;
+
+    // The length of `struct virtio_net_hdr`.
     let header_len: libc::c_int = 10;
     // SAFETY: TUNSETVNETHDRSZ reads one `int`.
     Errno::result(unsafe {
@@ -41,12 +42,15 @@ pub(in super::super) fn open_tap(name: &LinkName) -> io::Result<OpenTap> {
             &raw const header_len,
         )
     })?;
+
+    // Older kernels reject the whole request if it has the flags for UDP.
     let tcp = libc::TUN_F_CSUM | libc::TUN_F_TSO4 | libc::TUN_F_TSO6 | libc::TUN_F_TSO_ECN;
     let udp_segmentation =
         set_offloads(file.as_fd(), tcp | libc::TUN_F_USO4 | libc::TUN_F_USO6).is_ok();
     if !udp_segmentation {
         set_offloads(file.as_fd(), tcp)?;
     }
+
     Ok(OpenTap {
         fd: file.into(),
         udp_segmentation,
@@ -78,6 +82,7 @@ pub(in super::super) fn bind_packet_socket(
         .map_err(|_| Errno::EINVAL)?
         .to_be();
     addr.sll_ifindex = i32::try_from(interface_index).map_err(|_| Errno::ENODEV)?;
+
     let len = libc::socklen_t::try_from(size_of_val(&addr)).map_err(|_| Errno::EINVAL)?;
     let addr = std::ptr::from_ref(&addr).cast();
     // SAFETY: `addr` points to `len` bytes, which the kernel only reads.
@@ -94,6 +99,7 @@ pub(in super::super) fn set_promiscuous(
     let mut request: libc::packet_mreq = unsafe { std::mem::zeroed() };
     request.mr_ifindex = i32::try_from(interface_index).map_err(|_| Errno::ENODEV)?;
     request.mr_type = u16::try_from(libc::PACKET_MR_PROMISC).map_err(|_| Errno::EINVAL)?;
+
     let len = libc::socklen_t::try_from(size_of_val(&request)).map_err(|_| Errno::EINVAL)?;
     let value = std::ptr::from_ref(&request).cast();
     let option = libc::PACKET_ADD_MEMBERSHIP;
@@ -108,6 +114,7 @@ pub(in super::super) fn interface_exists(fd: BorrowedFd<'_>, interface_index: u3
     let Ok(index) = i32::try_from(interface_index) else {
         return false;
     };
+
     let mut request = interface_request();
     request.ifr_ifru.ifru_ifindex = index;
     // SAFETY: SIOCGIFNAME reads and writes one `ifreq`, the type of `request`.

@@ -56,13 +56,13 @@ impl From<SocketAddr> for RawSocketAddr {
                 bytes.extend(addr.scope_id().to_ne_bytes());
             }
         }
-        let mut name = Self::EMPTY;
-        name.len = if addr.is_ipv4() { 16 } else { Self::MAX_LEN };
-        name.bytes
-            .iter_mut()
-            .zip(bytes)
-            .for_each(|(to, from)| *to = from);
-        name
+
+        let mut raw = Self::EMPTY;
+        raw.len = if addr.is_ipv4() { 16 } else { Self::MAX_LEN };
+        for (to, from) in raw.bytes.iter_mut().zip(bytes) {
+            *to = from;
+        }
+        raw
     }
 }
 
@@ -91,17 +91,17 @@ impl Control {
     pub(super) fn find(&self, len: usize, level: i32, kind: i32) -> Option<&[u8]> {
         let mut rest = self.bytes.get(..len)?;
         loop {
+            // `struct cmsghdr`: the length including this header, the level and the type.
             let (total, after) = rest.split_first_chunk::<{ size_of::<usize>() }>()?;
             let ([found_level, found_kind, ..], _) = after.as_chunks::<4>() else {
                 return None;
             };
             let total = usize::from_ne_bytes(*total);
+            let found_level = i32::from_ne_bytes(*found_level);
+            let found_kind = i32::from_ne_bytes(*found_kind);
+
             let data = rest.get(Self::HEADER_LEN..total)?;
-            if (
-                i32::from_ne_bytes(*found_level),
-                i32::from_ne_bytes(*found_kind),
-            ) == (level, kind)
-            {
+            if found_level == level && found_kind == kind {
                 return Some(data);
             }
             rest = rest.get(total.next_multiple_of(size_of::<usize>())..)?;
@@ -115,7 +115,9 @@ impl Control {
         segment_len: Option<u16>,
         ecn: Ecn,
     ) -> (Self, usize) {
-        let (mut control, mut len) = (Self::EMPTY, 0);
+        let mut control = Self::EMPTY;
+        let mut len = 0;
+
         if let Some(segment_len) = segment_len {
             len = control.push(
                 len,
@@ -124,6 +126,7 @@ impl Control {
                 &segment_len.to_ne_bytes(),
             );
         }
+
         if ecn != Ecn::NotEct {
             let (level, kind) = match to.ip() {
                 Some(IpAddr::V6(_)) => (libc::IPPROTO_IPV6, libc::IPV6_TCLASS),
@@ -131,6 +134,7 @@ impl Control {
             };
             len = control.push(len, level, kind, &i32::from(ecn.bits()).to_ne_bytes());
         }
+
         (control, len)
     }
 
@@ -156,11 +160,10 @@ impl Control {
             .chain(level.to_ne_bytes())
             .chain(kind.to_ne_bytes());
         let message = header.chain(data.iter().copied());
-        self.bytes
-            .iter_mut()
-            .skip(start)
-            .zip(message)
-            .for_each(|(to, from)| *to = from);
+
+        for (to, from) in self.bytes.iter_mut().skip(start).zip(message) {
+            *to = from;
+        }
         start + len.next_multiple_of(size_of::<usize>())
     }
 }

@@ -56,11 +56,13 @@ pub(in super::super) fn attach_filter(
         k: instruction.operand,
     });
     let mut program: Vec<libc::sock_filter> = instructions.collect();
+
     let len = u16::try_from(program.len()).map_err(|_| Errno::EINVAL)?;
     let description = libc::sock_fprog {
         len,
         filter: program.as_mut_ptr(),
     };
+
     // `program` outlives the call, in which the kernel copies it.
     set(fd, libc::SOL_SOCKET, libc::SO_ATTACH_FILTER, &description)
 }
@@ -70,11 +72,14 @@ pub(in super::super) fn attach_filter(
 pub(in super::super) fn drops(fd: BorrowedFd<'_>) -> io::Result<u64> {
     let mut values = [0_u32; 9];
     let mut len = libc::socklen_t::try_from(size_of_val(&values)).map_err(|_| Errno::EINVAL)?;
-    let (value, level) = (values.as_mut_ptr().cast(), libc::SOL_SOCKET);
+    let value = values.as_mut_ptr().cast();
+    let level = libc::SOL_SOCKET;
+
     // SAFETY: `value` points to `len` writable bytes.
     let result =
         unsafe { libc::getsockopt(fd.as_raw_fd(), level, SO_MEMINFO, value, &raw mut len) };
     Errno::result(result)?;
+
     // `SK_MEMINFO_DROPS` is the last value.
     let [.., drops] = values;
     Ok(u64::from(drops))
@@ -83,6 +88,7 @@ pub(in super::super) fn drops(fd: BorrowedFd<'_>) -> io::Result<u64> {
 fn set<T>(fd: BorrowedFd<'_>, level: i32, option: i32, value: &T) -> io::Result<()> {
     let len = libc::socklen_t::try_from(size_of::<T>()).map_err(|_| Errno::EINVAL)?;
     let value = std::ptr::from_ref(value).cast();
+
     // SAFETY: `value` points to `len` bytes, which the kernel only reads.
     let result = unsafe { libc::setsockopt(fd.as_raw_fd(), level, option, value, len) };
     Errno::result(result)?;

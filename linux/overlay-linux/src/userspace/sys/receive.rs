@@ -46,8 +46,10 @@ pub(in super::super) struct Received {
 impl ReceiveBatch {
     pub(in super::super) fn new(capacity: usize, buffer_len: usize) -> Self {
         let len = capacity * buffer_len;
+        // One extra huge page leaves room to align the start.
         let mut memory = vec![0_u8; len.max(HUGE_PAGE_LEN) + HUGE_PAGE_LEN];
         let offset = memory.as_ptr().addr().wrapping_neg() % HUGE_PAGE_LEN;
+
         // SAFETY: the range is inside of `memory`, and this advice does not change its content. A
         // kernel without huge pages refuses it.
         unsafe {
@@ -57,6 +59,7 @@ impl ReceiveBatch {
                 libc::MADV_HUGEPAGE,
             )
         };
+
         Self {
             memory,
             offset,
@@ -98,6 +101,7 @@ impl ReceiveBatch {
     ) -> io::Result<usize> {
         self.headers.clear();
         self.iovecs.clear();
+
         let storage = self.storage_mut().as_mut_ptr();
         for index in 0..max_messages.min(self.received.len()) {
             // SAFETY: `storage` has `received.len()` buffers of `buffer_len` bytes, and `index` is
@@ -108,6 +112,7 @@ impl ReceiveBatch {
                 iov_len: self.buffer_len,
             });
         }
+
         for ((iovec, sender), control) in self
             .iovecs
             .iter_mut()
@@ -127,18 +132,21 @@ impl ReceiveBatch {
                 msg_len: 0,
             });
         }
+
         let count = u32::try_from(self.headers.len()).unwrap_or(u32::MAX);
-        let (headers, timeout) = (self.headers.as_mut_ptr(), std::ptr::null_mut());
+        let headers = self.headers.as_mut_ptr();
+        let timeout = std::ptr::null_mut();
         // SAFETY: `headers` points to `count` headers. They point to addresses, control messages
         // and buffers in `self`, each with its own length. Nothing else accesses them during the
         // call.
-        let received =
+        let result =
             unsafe { libc::recvmmsg(fd.as_raw_fd(), headers, count, libc::MSG_DONTWAIT, timeout) };
-        let received = match Errno::result(received) {
+        let received = match Errno::result(result) {
             Ok(received) => usize::try_from(received).unwrap_or(0),
             Err(Errno::EAGAIN | Errno::EINTR) => 0,
             Err(errno) => return Err(errno.into()),
         };
+
         self.parse_headers(received);
         Ok(received)
     }
@@ -157,6 +165,7 @@ impl ReceiveBatch {
         let buffers = storage
             .chunks_exact_mut(self.buffer_len)
             .zip(&mut self.received);
+
         for (index, (buffer, received)) in buffers.take(max_frames).enumerate() {
             match read(buffer) {
                 Ok(0) => break,
@@ -165,7 +174,7 @@ impl ReceiveBatch {
                         start: index * self.buffer_len,
                         len,
                         ..Received::default()
-                    }
+                    };
                 }
                 Err(error) if count == 0 => return Err(error),
                 Err(_) => break,
@@ -186,23 +195,28 @@ impl ReceiveBatch {
         for (index, (((header, sender), control), received)) in messages.take(count).enumerate() {
             sender.len = header.msg_hdr.msg_namelen;
             let control_len = header.msg_hdr.msg_controllen;
-            let gro = control.find(control_len, libc::SOL_UDP, libc::UDP_GRO);
-            let auxdata = control.find(control_len, libc::SOL_PACKET, libc::PACKET_AUXDATA);
+            let len = usize::try_from(header.msg_len).unwrap_or(0);
+
+            // The kernel's type is `int`.
+            let segment_len = control
+                .find(control_len, libc::SOL_UDP, libc::UDP_GRO)
+                .and_then(<[u8]>::first_chunk)
+                .and_then(|len| u16::try_from(i32::from_ne_bytes(*len)).ok());
+
+            // `tp_status` is the first field of `struct tpacket_auxdata`.
+            let status = control
+                .find(control_len, libc::SOL_PACKET, libc::PACKET_AUXDATA)
+                .and_then(<[u8]>::first_chunk)
+                .map_or(0, |status| u32::from_ne_bytes(*status));
+
             *received = Received {
                 start: index * self.buffer_len,
-                len: usize::try_from(header.msg_len)
-                    .unwrap_or(0)
-                    .min(self.buffer_len),
+                len: len.min(self.buffer_len),
                 from: sender.ip(),
-                // The kernel's type is `int`.
-                segment_len: gro
-                    .and_then(<[u8]>::first_chunk)
-                    .and_then(|len| u16::try_from(i32::from_ne_bytes(*len)).ok()),
+                segment_len,
                 ecn: control.ecn(control_len),
                 truncated: header.msg_hdr.msg_flags & libc::MSG_TRUNC != 0,
-                vlan_tagged: auxdata.and_then(<[u8]>::first_chunk).is_some_and(|status| {
-                    u32::from_ne_bytes(*status) & libc::TP_STATUS_VLAN_VALID != 0
-                }),
+                vlan_tagged: status & libc::TP_STATUS_VLAN_VALID != 0,
             };
         }
     }

@@ -13,6 +13,7 @@ pub(in super::super) fn set_realtime(priority: u8) -> nix::Result<()> {
     // SAFETY: all zeros is a valid `sched_param`.
     let mut parameter: libc::sched_param = unsafe { std::mem::zeroed() };
     parameter.sched_priority = i32::from(priority);
+
     let policy = libc::SCHED_RR | libc::SCHED_RESET_ON_FORK;
     // SAFETY: the kernel reads `parameter` during the call only; 0 is the calling thread.
     Errno::result(unsafe { libc::sched_setscheduler(0, policy, &raw const parameter) })?;

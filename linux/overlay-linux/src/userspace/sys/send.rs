@@ -48,27 +48,25 @@ impl SendBatch {
         self.headers.clear();
         self.iovecs.clear();
         self.messages.clear();
-        for OutgoingMessage {
-            to,
-            segment_len,
-            ecn,
-            slices,
-        } in messages
-        {
+
+        for message in messages {
             let before = self.iovecs.len();
-            self.iovecs.extend(slices.map(|slice| libc::iovec {
+            self.iovecs.extend(message.slices.map(|slice| libc::iovec {
                 iov_base: slice.as_ptr().cast_mut().cast(),
                 iov_len: slice.len(),
             }));
-            let slices = self.iovecs.len() - before;
-            let (control, control_len) = Control::outgoing(&to, segment_len, ecn);
+
+            let (control, control_len) =
+                Control::outgoing(&message.to, message.segment_len, message.ecn);
             self.messages.push(PreparedMessage {
-                slices,
-                to,
+                slices: self.iovecs.len() - before,
+                to: message.to,
                 control,
                 control_len,
             });
         }
+
+        // Pointers are taken only now: the vectors above may have moved while they grew.
         let mut iovecs = self.iovecs.as_mut_slice();
         for message in &mut self.messages {
             let Some((own, rest)) =
@@ -77,6 +75,7 @@ impl SendBatch {
                 break;
             };
             iovecs = rest;
+
             // SAFETY: all zeros is a valid `msghdr`: null pointers with lengths of zero.
             let mut header: libc::msghdr = unsafe { std::mem::zeroed() };
             header.msg_name = message.to.bytes.as_mut_ptr().cast();
@@ -92,12 +91,14 @@ impl SendBatch {
                 msg_len: 0,
             });
         }
+
         let count = u32::try_from(self.headers.len()).unwrap_or(u32::MAX);
         let headers = self.headers.as_mut_ptr();
         // SAFETY: `headers` points to `count` headers. They point to addresses and control messages
         // in `self.messages` and to iovecs in `self.iovecs`, and those point to slices that outlive
         // the call ('b). The kernel only reads them.
-        let sent = unsafe { libc::sendmmsg(fd.as_raw_fd(), headers, count, libc::MSG_DONTWAIT) };
-        Ok(Errno::result(sent).map(|sent| usize::try_from(sent).unwrap_or(0))?)
+        let result = unsafe { libc::sendmmsg(fd.as_raw_fd(), headers, count, libc::MSG_DONTWAIT) };
+        let sent = Errno::result(result)?;
+        Ok(usize::try_from(sent).unwrap_or(0))
     }
 }
