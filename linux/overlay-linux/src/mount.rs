@@ -14,13 +14,9 @@ use nix::mount::{MsFlags, mount};
 ///
 /// `EPERM` without `CAP_SYS_ADMIN`.
 pub fn make_private() -> io::Result<()> {
-    Ok(mount(
-        None::<&str>,
-        "/",
-        None::<&str>,
-        MsFlags::MS_REC | MsFlags::MS_PRIVATE,
-        None::<&str>,
-    )?)
+    let flags = MsFlags::MS_REC | MsFlags::MS_PRIVATE;
+    mount(NONE, "/", NONE, flags, NONE)?;
+    Ok(())
 }
 
 /// Mounts the `/proc` of the current PID namespace at `path`.
@@ -31,13 +27,8 @@ pub fn make_private() -> io::Result<()> {
 /// containers.
 pub fn proc(path: &Path) -> io::Result<()> {
     let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
-    Ok(mount(
-        Some("proc"),
-        path,
-        Some("proc"),
-        flags,
-        None::<&str>,
-    )?)
+    mount(Some("proc"), path, Some("proc"), flags, NONE)?;
+    Ok(())
 }
 
 /// Mounts an empty file system in memory at `path`, for at most `max_bytes`.
@@ -47,13 +38,9 @@ pub fn proc(path: &Path) -> io::Result<()> {
 /// Those of `mount(2)`.
 pub fn tmpfs(path: &Path, max_bytes: u64) -> io::Result<()> {
     let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
-    Ok(mount(
-        Some("tmpfs"),
-        path,
-        Some("tmpfs"),
-        flags,
-        Some(format!("size={max_bytes}").as_str()),
-    )?)
+    let options = format!("size={max_bytes}");
+    mount(Some("tmpfs"), path, Some("tmpfs"), flags, Some(&*options))?;
+    Ok(())
 }
 
 /// Bind mounts a file or directory `source` at `target`. A missing `target` is created.
@@ -66,22 +53,12 @@ pub fn tmpfs(path: &Path, max_bytes: u64) -> io::Result<()> {
 /// Those of creating `target` and of `mount(2)`.
 pub fn bind(source: &Path, target: &Path) -> io::Result<()> {
     if !target.exists() {
-        if source.is_dir() {
-            fs::create_dir_all(target)?;
-        } else {
-            if let Some(parent) = target.parent() {
-                fs::create_dir_all(parent)?;
-            }
-            File::options().create(true).append(true).open(target)?;
-        }
+        create_mount_point(source, target)?;
     }
-    Ok(mount(
-        Some(source),
-        target,
-        None::<&str>,
-        MsFlags::MS_BIND | MsFlags::MS_REC,
-        None::<&str>,
-    )?)
+
+    let flags = MsFlags::MS_BIND | MsFlags::MS_REC;
+    mount(Some(source), target, NONE, flags, NONE)?;
+    Ok(())
 }
 
 /// Sets the host name of the current UTS namespace (see
@@ -93,3 +70,19 @@ pub fn bind(source: &Path, target: &Path) -> io::Result<()> {
 pub fn set_hostname(name: &str) -> io::Result<()> {
     Ok(nix::unistd::sethostname(name)?)
 }
+
+/// The kernel mounts a directory only on a directory, and a file only on a file.
+fn create_mount_point(source: &Path, target: &Path) -> io::Result<()> {
+    if source.is_dir() {
+        return fs::create_dir_all(target);
+    }
+
+    if let Some(parent) = target.parent() {
+        fs::create_dir_all(parent)?;
+    }
+    File::options().create(true).append(true).open(target)?;
+    Ok(())
+}
+
+/// An unused argument of `mount(2)`.
+const NONE: Option<&str> = None;

@@ -72,11 +72,13 @@ impl NetNs {
         let path = path.as_ref();
         let file = File::open(path)?;
         let metadata = file.metadata()?;
+
         let netns = Self {
             device: metadata.dev(),
             inode: metadata.ino(),
             fd: file.into(),
         };
+
         if !is_network_namespace(&netns.fd) {
             let message = format!("{} is not a network namespace", path.display());
             return Err(io::Error::new(io::ErrorKind::InvalidInput, message));
@@ -231,7 +233,10 @@ fn set_loopback_up() -> io::Result<()> {
     // flags to change.
     let up = libc::IFF_UP.to_ne_bytes();
     let message = [[0; 4], LOOPBACK_INDEX.to_ne_bytes(), up, up].concat();
-    Ok(Socket::open(NETLINK_ROUTE)?.request(RTM_SETLINK, 0, &[&message], |_| ())?)
+
+    let mut socket = Socket::open(NETLINK_ROUTE)?;
+    socket.request(RTM_SETLINK, 0, &[&message], |_| ())?;
+    Ok(())
 }
 
 fn is_network_namespace(fd: &OwnedFd) -> bool {

@@ -73,10 +73,12 @@ impl Notifications {
     pub fn open() -> io::Result<Self> {
         let route = subscribe(libc::NETLINK_ROUTE, &ROUTE_GROUPS)?;
         let netfilter = subscribe(libc::NETLINK_NETFILTER, &[NFNLGRP_NFTABLES])?;
+
         let epoll = Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC)?;
         for socket in [&route, &netfilter] {
             epoll.add(socket, EpollEvent::new(EpollFlags::EPOLLIN, 0))?;
         }
+
         Ok(Self {
             epoll,
             route,
@@ -103,31 +105,31 @@ impl Notifications {
     /// Those of `recv(2)`.
     pub fn drain(&self) -> io::Result<Changes> {
         let mut changes = Changes::default();
+
         while let Some(notification) = receive(&self.route)? {
             match notification {
                 Notification::Message(libc::RTM_NEWLINK | libc::RTM_DELLINK) => {
-                    changes.links = true
+                    changes.links = true;
                 }
                 Notification::Message(libc::RTM_NEWADDR | libc::RTM_DELADDR) => {
-                    changes.addresses = true
+                    changes.addresses = true;
                 }
                 Notification::Message(
                     libc::RTM_NEWROUTE | libc::RTM_DELROUTE | libc::RTM_NEWRULE | libc::RTM_DELRULE,
                 ) => changes.routes = true,
                 Notification::Message(_) => {}
                 Notification::Dropped => {
-                    changes = Changes {
-                        links: true,
-                        addresses: true,
-                        routes: true,
-                        ..changes
-                    };
+                    changes.links = true;
+                    changes.addresses = true;
+                    changes.routes = true;
                 }
             }
         }
+
         while receive(&self.netfilter)?.is_some() {
             changes.nftables = true;
         }
+
         Ok(changes)
     }
 }
@@ -154,11 +156,13 @@ enum Notification {
 fn subscribe(protocol: i32, groups: &[u32]) -> io::Result<Socket> {
     let mut socket = Socket::new(protocol as isize)?;
     socket.bind_auto()?;
+
     // A small buffer is enough: if it overflows, only the details are lost.
     setsockopt(&socket, RcvBuf, &RECEIVE_BUFFER_LEN)?;
-    groups
-        .iter()
-        .try_for_each(|group| socket.add_membership(*group))?;
+
+    for group in groups {
+        socket.add_membership(*group)?;
+    }
     Ok(socket)
 }
 
@@ -170,9 +174,8 @@ fn receive(socket: &Socket) -> io::Result<Option<Notification>> {
         match recv(socket.as_raw_fd(), &mut header, MsgFlags::MSG_DONTWAIT) {
             Ok(_) => {
                 let [_, _, _, _, kind0, kind1, ..] = header;
-                return Ok(Some(Notification::Message(u16::from_ne_bytes([
-                    kind0, kind1,
-                ]))));
+                let kind = u16::from_ne_bytes([kind0, kind1]);
+                return Ok(Some(Notification::Message(kind)));
             }
             Err(Errno::EAGAIN) => return Ok(None),
             Err(Errno::ENOBUFS) => return Ok(Some(Notification::Dropped)),

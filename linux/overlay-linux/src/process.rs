@@ -71,13 +71,15 @@ impl ProcessId {
     ///
     /// Those of `pidfd_open(2)` and of reading `/proc`.
     pub fn open(self) -> io::Result<Option<PidFd>> {
-        // The start time is checked after opening, so it belongs to the process of the descriptor.
         let fd = match PidFd::open(self.pid) {
             Err(error) if error.raw_os_error() == Some(libc::ESRCH) => return Ok(None),
             fd => fd?,
         };
+
+        // The start time is checked after opening, so it belongs to the process of the descriptor.
         match Self::of(self.pid) {
-            Ok(now) => Ok((now == self).then_some(fd)),
+            Ok(current) if current == self => Ok(Some(fd)),
+            Ok(_) => Ok(None),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) if error.raw_os_error() == Some(libc::ESRCH) => Ok(None),
             Err(error) => Err(error),
@@ -91,16 +93,19 @@ impl ProcessId {
     ///
     /// `EPERM` if it belongs to another user.
     pub fn kill(self, signal: Signal) -> io::Result<bool> {
-        self.open()?.map_or(Ok(false), |fd| fd.kill(signal))
+        match self.open()? {
+            Some(fd) => fd.kill(signal),
+            None => Ok(false),
+        }
     }
 
     /// Whether the process runs. `false` for zombies.
     #[must_use]
     pub fn is_alive(self) -> bool {
-        self.open()
-            .ok()
-            .flatten()
-            .is_some_and(|fd| !fd.has_ended().unwrap_or(true))
+        let Ok(Some(fd)) = self.open() else {
+            return false;
+        };
+        matches!(fd.has_ended(), Ok(false))
     }
 }
 
@@ -113,13 +118,14 @@ impl PidFd {
     /// `ESRCH` if there is none; `EMFILE` at the limit of open files.
     pub fn open(pid: u32) -> io::Result<Self> {
         let pid = libc::pid_t::try_from(pid).map_err(|_| Errno::ESRCH)?;
+
         // SAFETY: the arguments of pidfd_open(2) are integers.
-        let fd = Errno::result(unsafe { libc::syscall(libc::SYS_pidfd_open, pid, 0) })?;
-        let fd = libc::c_int::try_from(fd).map_err(|_| Errno::EBADF)?;
+        let result = Errno::result(unsafe { libc::syscall(libc::SYS_pidfd_open, pid, 0) })?;
+        let raw_fd = libc::c_int::try_from(result).map_err(|_| Errno::EBADF)?;
+
         // SAFETY: the descriptor is new, so nothing else owns it.
-        Ok(Self {
-            fd: unsafe { OwnedFd::from_raw_fd(fd) },
-        })
+        let fd = unsafe { OwnedFd::from_raw_fd(raw_fd) };
+        Ok(Self { fd })
     }
 
     /// Sends a signal. Returns whether the process existed.
@@ -128,8 +134,10 @@ impl PidFd {
     ///
     /// `EPERM` if it belongs to another user.
     pub fn kill(&self, signal: Signal) -> io::Result<bool> {
-        let (fd, signal) = (self.fd.as_raw_fd(), signal as libc::c_int);
+        let fd = self.fd.as_raw_fd();
+        let signal = signal as libc::c_int;
         let info = std::ptr::null::<libc::siginfo_t>();
+
         // SAFETY: with a null `info`, pidfd_send_signal(2) accesses no memory of this process.
         let sent = unsafe { libc::syscall(libc::SYS_pidfd_send_signal, fd, signal, info, 0) };
         match Errno::result(sent) {
@@ -146,9 +154,11 @@ impl PidFd {
     ///
     /// Those of `poll(2)`.
     pub fn wait_ended(&self, timeout: Duration) -> io::Result<bool> {
-        let mut fds = [PollFd::new(self.fd.as_fd(), PollFlags::POLLIN)];
         let millis = i32::try_from(timeout.as_millis()).unwrap_or(i32::MAX);
         let timeout = PollTimeout::try_from(millis).unwrap_or(PollTimeout::MAX);
+
+        // A pidfd becomes readable when its process ends.
+        let mut fds = [PollFd::new(self.fd.as_fd(), PollFlags::POLLIN)];
         match poll(&mut fds, timeout) {
             Err(Errno::EINTR) => Ok(false),
             ready => Ok(ready? > 0),

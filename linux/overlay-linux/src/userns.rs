@@ -65,8 +65,12 @@ pub fn unshare(namespaces: Namespaces) -> io::Result<()> {
 /// [`UserNsError`] names the reason and the remedy. The process is unchanged, except after
 /// [`UserNsError::Map`].
 pub fn enter_as_root() -> Result<(), UserNsError> {
-    let (user, group) = (geteuid(), getegid());
+    // Read them first: in the new namespace they are `nobody` until the maps are written.
+    let user = geteuid();
+    let group = getegid();
     nix::sched::unshare(CloneFlags::CLONE_NEWUSER).map_err(explain)?;
+
+    // Without privilege, `gid_map` can be written only after setgroups(2) is denied.
     write("/proc/self/setgroups", "deny".to_owned())?;
     write("/proc/self/uid_map", format!("0 {user} 1"))?;
     write("/proc/self/gid_map", format!("0 {group} 1"))
@@ -138,9 +142,6 @@ fn apparmor_restricts() -> bool {
 }
 
 fn number(sysctl: &str) -> Option<u64> {
-    fs::read_to_string(format!("/proc/sys/{sysctl}"))
-        .ok()?
-        .trim()
-        .parse()
-        .ok()
+    let text = fs::read_to_string(format!("/proc/sys/{sysctl}")).ok()?;
+    text.trim().parse().ok()
 }

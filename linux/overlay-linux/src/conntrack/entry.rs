@@ -1,4 +1,4 @@
-//! Entries of connection tracking, and their netlink attributes.
+//! Conntrack entries and their netlink attributes.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
@@ -13,10 +13,9 @@ use crate::nft::Field;
 pub struct Entry {
     /// The transport protocol by its IANA number: 6 is TCP, 17 is UDP.
     pub protocol: u8,
-    /// Packets from the client, before translation.
+    /// Packets from the client, before NAT.
     pub original: Tuple,
-    /// Packets from the server, before translation. Its source is the address to which the
-    /// connection really leads.
+    /// Packets from the server, before NAT. Its source is the real address of the server.
     pub reply: Tuple,
     /// Bits as in [`Field::CtStatus`], such as [`Field::DNAT`].
     pub status: u32,
@@ -30,7 +29,7 @@ pub struct Entry {
 }
 
 impl Entry {
-    /// The translated destination; `None`: the destination is not translated.
+    /// The destination after DNAT; `None`: the connection has no DNAT.
     ///
     /// The port is 0 if the protocol has none.
     ///
@@ -40,7 +39,8 @@ impl Entry {
     /// use overlay_linux::conntrack::{Entry, Tuple};
     /// use overlay_linux::nft::Field;
     ///
-    /// let (client, backend): (SocketAddr, SocketAddr) = ("10.0.1.9:5000".parse()?, "10.0.1.7:5353".parse()?);
+    /// let client: SocketAddr = "10.0.1.9:5000".parse()?;
+    /// let backend: SocketAddr = "10.0.1.7:5353".parse()?;
     /// let entry = Entry {
     ///     protocol: 17,
     ///     original: Tuple::new(client, "10.0.1.2:53".parse()?),
@@ -55,20 +55,25 @@ impl Entry {
     /// ```
     #[must_use]
     pub fn translated_destination(&self) -> Option<SocketAddr> {
-        let translated =
+        let has_dnat =
             self.status & Field::DNAT != 0 || self.reply.source != self.original.destination;
-        let port = if icmp_attributes(self.protocol).is_some() {
-            0
-        } else {
-            self.reply.source_port
+        if !has_dnat {
+            return None;
+        }
+
+        // For ICMP, `source_port` is the identifier.
+        let port = match icmp_attributes(self.protocol) {
+            Some(_) => 0,
+            None => self.reply.source_port,
         };
-        translated.then(|| SocketAddr::new(self.reply.source, port))
+        Some(SocketAddr::new(self.reply.source, port))
     }
 
     /// `None`: a required attribute is missing or malformed.
     pub(super) fn parse(attrs: &[u8]) -> Option<Self> {
         let (protocol, original) = Tuple::parse(find(attrs, CTA_TUPLE_ORIG)?)?;
         let (_, reply) = Tuple::parse(find(attrs, CTA_TUPLE_REPLY)?)?;
+
         Some(Self {
             protocol,
             original,
@@ -131,6 +136,7 @@ impl Tuple {
             Some(source) => (v4(source)?, v4(find(ip, CTA_IP_V4_DST)?)?),
             None => (v6(find(ip, CTA_IP_V6_SRC)?)?, v6(find(ip, CTA_IP_V6_DST)?)?),
         };
+
         let proto = find(attrs, CTA_TUPLE_PROTO)?;
         let protocol = byte(proto, CTA_PROTO_NUM)?;
         let (source_port, destination_port) = match icmp_attributes(protocol) {
@@ -143,19 +149,18 @@ impl Tuple {
                 find_u16(proto, CTA_PROTO_DST_PORT).unwrap_or_default(),
             ),
         };
-        Some((
-            protocol,
-            Self {
-                source,
-                destination,
-                source_port,
-                destination_port,
-            },
-        ))
+
+        let tuple = Self {
+            source,
+            destination,
+            source_port,
+            destination_port,
+        };
+        Some((protocol, tuple))
     }
 
     fn emit(&self, protocol: u8) -> Attributes {
-        let (mut ip, mut proto, mut tuple) = <(Attributes, Attributes, Attributes)>::default();
+        let mut ip = Attributes::default();
         for (addr, as_v4, as_v6) in [
             (self.source, CTA_IP_V4_SRC, CTA_IP_V6_SRC),
             (self.destination, CTA_IP_V4_DST, CTA_IP_V6_DST),
@@ -165,6 +170,8 @@ impl Tuple {
                 IpAddr::V6(addr) => ip.put(as_v6, &addr.octets()),
             };
         }
+
+        let mut proto = Attributes::default();
         proto.put_u8(CTA_PROTO_NUM, protocol);
         match icmp_attributes(protocol) {
             Some(IcmpAttributes { id, kind, code }) => {
@@ -179,6 +186,8 @@ impl Tuple {
                 proto.put_u16(CTA_PROTO_DST_PORT, self.destination_port);
             }
         }
+
+        let mut tuple = Attributes::default();
         tuple.nest(CTA_TUPLE_IP, &ip).nest(CTA_TUPLE_PROTO, &proto);
         tuple
     }
@@ -208,15 +217,13 @@ fn icmp_attributes(protocol: u8) -> Option<IcmpAttributes> {
 }
 
 fn v4(value: &[u8]) -> Option<IpAddr> {
-    <[u8; 4]>::try_from(value)
-        .ok()
-        .map(|octets| Ipv4Addr::from(octets).into())
+    let octets: [u8; 4] = value.try_into().ok()?;
+    Some(Ipv4Addr::from(octets).into())
 }
 
 fn v6(value: &[u8]) -> Option<IpAddr> {
-    <[u8; 16]>::try_from(value)
-        .ok()
-        .map(|octets| Ipv6Addr::from(octets).into())
+    let octets: [u8; 16] = value.try_into().ok()?;
+    Some(Ipv6Addr::from(octets).into())
 }
 
 fn byte(bytes: &[u8], kind: u16) -> Option<u8> {
@@ -247,14 +254,11 @@ mod tests {
 
     fn direction(v6: bool) -> impl Strategy<Value = Tuple> {
         any::<([u8; 16], [u8; 16], u16, u16)>().prop_map(
-            move |(from, to, source_port, destination_port)| {
-                let (source, destination) = (address(v6, from), address(v6, to));
-                Tuple {
-                    source,
-                    destination,
-                    source_port,
-                    destination_port,
-                }
+            move |(from, to, source_port, destination_port)| Tuple {
+                source: address(v6, from),
+                destination: address(v6, to),
+                source_port,
+                destination_port,
             },
         )
     }

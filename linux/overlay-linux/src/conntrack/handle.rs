@@ -1,6 +1,5 @@
 //! The handle: two netlink sockets in one network namespace.
 
-use std::net::IpAddr;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use nix::errno::Errno;
@@ -24,11 +23,11 @@ use crate::netns::NetNs;
 ///
 /// use overlay_linux::conntrack::Conntrack;
 ///
-/// // The backend 10.0.1.7 was removed, and no rule leads to it any more.
+/// // The backend 10.0.1.7 was removed, and no DNAT rule has it any more.
 /// let removed = IpAddr::from([10, 0, 1, 7]);
-/// let conntrack = Conntrack::open()?;
-/// let deleted =
-///     conntrack.delete_matching(|entry| entry.translated_destination().is_some_and(|to| to.ip() == removed))?;
+/// let deleted = Conntrack::open()?.delete_matching(|entry| {
+///     entry.translated_destination().is_some_and(|to| to.ip() == removed)
+/// })?;
 /// println!("{deleted} entries deleted");
 /// # Ok::<(), overlay_linux::conntrack::ConntrackError>(())
 /// ```
@@ -62,8 +61,9 @@ impl Conntrack {
     /// # Errors
     /// Those of [`Conntrack::open`] and [`NetNs::run`].
     pub fn open_in(netns: &NetNs) -> Result<Self, ConntrackError> {
-        let opened = netns.run(Self::open);
-        opened.map_err(|error| ConntrackError::new("enter the network namespace", error))?
+        netns
+            .run(Self::open)
+            .map_err(|error| ConntrackError::new("enter the network namespace", error))?
     }
 
     /// The entries of one IP version, in no particular order. If others are deleted meanwhile, one
@@ -87,16 +87,19 @@ impl Conntrack {
     /// Those of [`entries`](Self::entries).
     pub fn count(&self) -> Result<u32, ConntrackError> {
         let operation = "count the tracked connections";
-        let (mut count, header) = (None, netfilter_header(ALL_FAMILIES, 0));
-        let replied =
-            self.sockets()
-                .delete
-                .request((SUBSYSTEM << 8) | GET_STATS, 0, &[&header], |message| {
-                    count = message
-                        .netfilter()
-                        .and_then(|(_, attributes)| find_u32(attributes, STATS_ENTRIES));
-                });
-        replied.map_err(|error| ConntrackError::list(operation, error))?;
+        let kind = (SUBSYSTEM << 8) | GET_STATS;
+        let header = netfilter_header(ALL_FAMILIES, 0);
+
+        let mut count = None;
+        self.sockets()
+            .delete
+            .request(kind, 0, &[&header], |message| {
+                if let Some((_, attributes)) = message.netfilter() {
+                    count = find_u32(attributes, STATS_ENTRIES);
+                }
+            })
+            .map_err(|error| ConntrackError::list(operation, error))?;
+
         count.ok_or(ConntrackError::Malformed { operation })
     }
 
@@ -132,11 +135,13 @@ impl Conntrack {
                 if broken || !is_stale(&entry) {
                     return;
                 }
+
                 match delete(socket, &entry) {
                     Ok(existed) => deleted += usize::from(existed),
                     Err(error) => last_error = Some(error),
                 }
             })?;
+
         last_error.map_or(Ok(deleted), Err)
     }
 
@@ -169,38 +174,39 @@ impl Sockets {
         self.list
             .discard_replies()
             .map_err(|error| ConntrackError::new(operation, error))?;
-        let mut malformed = false;
-        let listed = self.list.list(
-            (SUBSYSTEM << 8) | GET,
-            &[&netfilter_header(family, 0)],
-            |message| match message
-                .netfilter()
-                .and_then(|(_, attributes)| Entry::parse(attributes))
-            {
-                Some(entry) => each(&mut self.delete, entry),
-                None => malformed = true,
-            },
-        );
-        listed.map_err(|error| ConntrackError::list(operation, error))?;
-        if malformed {
-            Err(ConntrackError::Malformed { operation })
-        } else {
-            Ok(())
+
+        let kind = (SUBSYSTEM << 8) | GET;
+        let header = netfilter_header(family, 0);
+        let mut is_malformed = false;
+        self.list
+            .list(kind, &[&header], |message| {
+                let entry = message
+                    .netfilter()
+                    .and_then(|(_, attributes)| Entry::parse(attributes));
+                match entry {
+                    Some(entry) => each(&mut self.delete, entry),
+                    None => is_malformed = true,
+                }
+            })
+            .map_err(|error| ConntrackError::list(operation, error))?;
+
+        if is_malformed {
+            return Err(ConntrackError::Malformed { operation });
         }
+        Ok(())
     }
 }
 
 fn delete(socket: &mut Socket, entry: &Entry) -> Result<bool, ConntrackError> {
     let operation = "delete a tracked connection";
-    let header = match entry.original.source {
-        IpAddr::V4(_) => netfilter_header(family(IpVersion::V4), 0),
-        IpAddr::V6(_) => netfilter_header(family(IpVersion::V6), 0),
-    };
+    let header = netfilter_header(family(IpVersion::of(entry.original.source)), 0);
+
     // A request without these attributes would delete all entries.
-    let id = entry.id_attributes();
-    let Some(id) = id.finish().filter(|id| !id.is_empty()) else {
+    let attributes = entry.id_attributes();
+    let Some(id) = attributes.finish().filter(|id| !id.is_empty()) else {
         return Err(ConntrackError::Malformed { operation });
     };
+
     match socket.request((SUBSYSTEM << 8) | DELETE, 0, &[&header, id], |_| ()) {
         Ok(()) => Ok(true),
         Err(RequestError::Rejected {

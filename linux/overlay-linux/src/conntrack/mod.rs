@@ -1,4 +1,4 @@
-//! The connections that the kernel tracks: list and delete their entries.
+//! Conntrack, the kernel's connection tracking: list and delete its entries.
 //!
 //! The kernel evaluates NAT rules only for the first packet of a connection. Later packets follow
 //! the entry, even if the rules have changed since. So a UDP client that sends continuously keeps

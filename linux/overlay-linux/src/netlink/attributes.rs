@@ -17,6 +17,7 @@ impl Attributes {
             self.too_long = true;
             return self;
         };
+
         self.bytes.extend(len.to_ne_bytes());
         self.bytes.extend(kind.to_ne_bytes());
         self.bytes.extend(value);
@@ -50,7 +51,10 @@ impl Attributes {
     }
 
     pub(crate) fn finish(&self) -> Option<&[u8]> {
-        (!self.too_long).then_some(&self.bytes)
+        if self.too_long {
+            return None;
+        }
+        Some(&self.bytes)
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -64,6 +68,8 @@ pub(crate) fn attributes(mut bytes: &[u8]) -> impl Iterator<Item = (u16, &[u8])>
         let [l0, l1, k0, k1] = *bytes.first_chunk::<HEADER_LEN>()?;
         let len = usize::from(u16::from_ne_bytes([l0, l1]));
         let value = bytes.get(HEADER_LEN..len)?;
+
+        // The length does not include the padding, which the last attribute may lack.
         bytes = bytes.get(len.next_multiple_of(4)..).unwrap_or_default();
         Some((u16::from_ne_bytes([k0, k1]) & KIND_MASK, value))
     })

@@ -32,6 +32,8 @@ pub(crate) fn messages(mut datagram: &[u8]) -> impl Iterator<Item = Message<'_>>
         let [l0, l1, l2, l3, k0, k1, f0, f1, s0, s1, s2, s3, ..] = *header;
         let len = usize::try_from(u32::from_ne_bytes([l0, l1, l2, l3])).ok()?;
         let body = datagram.get(HEADER_LEN..len)?;
+
+        // The length does not include the padding, which the last message may lack.
         datagram = datagram.get(len.next_multiple_of(4)..).unwrap_or_default();
         Some(Message {
             kind: u16::from_ne_bytes([k0, k1]),
@@ -51,12 +53,16 @@ pub(crate) fn put_request(
     body: &[&[u8]],
 ) -> Option<()> {
     let len = HEADER_LEN + body.iter().map(|part| part.len()).sum::<usize>();
+
     out.extend(u32::try_from(len).ok()?.to_ne_bytes());
     out.extend(kind.to_ne_bytes());
     out.extend((flags | NLM_F_REQUEST).to_ne_bytes());
     out.extend(sequence.to_ne_bytes());
-    out.extend([0; 4]);
-    body.iter().for_each(|part| out.extend(*part));
+    out.extend([0; 4]); // the sender's port id, which the kernel knows
+
+    for part in body {
+        out.extend(*part);
+    }
     out.resize(out.len().next_multiple_of(4), 0);
     Some(())
 }
@@ -78,14 +84,19 @@ pub(crate) struct ErrorReply {
 
 impl ErrorReply {
     pub(crate) fn parse(message: Message<'_>) -> Option<Self> {
-        let (errno, rest) = message.body.split_first_chunk::<4>()?;
-        let errno = i32::from_ne_bytes(*errno).saturating_neg();
+        let (code, rest) = message.body.split_first_chunk::<4>()?;
+        let errno = match i32::from_ne_bytes(*code) {
+            0 => None,
+            negative => Some(Errno::from_raw(negative.saturating_neg())),
+        };
+
         // The header of the request follows, then the attributes of the extended acknowledgement.
         let reason = rest
             .get(HEADER_LEN..)
             .and_then(|attributes| find_str(attributes, NLMSGERR_ATTR_MSG));
+
         Some(Self {
-            errno: (errno != 0).then(|| Errno::from_raw(errno)),
+            errno,
             reason: reason.unwrap_or_default(),
         })
     }

@@ -39,14 +39,17 @@ impl Socket {
         let mut socket = netlink_sys::Socket::new(protocol as isize)?;
         socket.bind_auto()?;
         socket.connect(&SocketAddr::new(0, 0))?;
+
         // Without them errors are longer and have no explanation.
         let _ = socket.set_cap_ack(true);
         let _ = socket.set_ext_ack(true);
+
         setsockopt(
             &socket.as_fd(),
             sockopt::ReceiveTimeout,
             &TimeVal::seconds(REPLY_TIMEOUT_SECONDS),
         )?;
+
         Ok(Self {
             socket,
             sequence: 0,
@@ -85,10 +88,13 @@ impl Socket {
         let mut bytes = Vec::new();
         put_request(&mut bytes, kind, flags, sequence, body).ok_or(io::ErrorKind::InvalidInput)?;
         self.send(&bytes)?;
+
         let mut interrupted = false;
         let mut datagram = Vec::new();
         loop {
             self.receive(&mut datagram, 0)?;
+
+            // Other sequence numbers belong to earlier requests that were not read to their end.
             for message in messages(&datagram).filter(|message| message.sequence == sequence) {
                 interrupted |= message.flags & NLM_F_DUMP_INTR != 0;
                 match message.kind {
@@ -97,9 +103,10 @@ impl Socket {
                     NLMSG_ERROR => {
                         let ErrorReply { errno, reason } =
                             ErrorReply::parse(message).ok_or(RequestError::Malformed)?;
-                        return errno.map_or(Ok(()), |errno| {
-                            Err(RequestError::Rejected { errno, reason })
-                        });
+                        return match errno {
+                            None => Ok(()),
+                            Some(errno) => Err(RequestError::Rejected { errno, reason }),
+                        };
                     }
                     _ => each(message),
                 }
@@ -113,13 +120,15 @@ impl Socket {
     }
 
     pub(crate) fn send(&self, bytes: &[u8]) -> io::Result<()> {
-        self.socket.send(bytes, 0).map(drop)
+        self.socket.send(bytes, 0)?;
+        Ok(())
     }
 
     /// Replaces `datagram` by the next one. `false`: there is none, and `flags` has `MSG_DONTWAIT`.
     pub(crate) fn receive(&self, datagram: &mut Vec<u8>, flags: i32) -> io::Result<bool> {
         datagram.clear();
         datagram.reserve(MAX_DATAGRAM_LEN);
+
         loop {
             match self.socket.recv(datagram, flags) {
                 Ok(_) => return Ok(true),
@@ -143,16 +152,20 @@ impl Socket {
     /// Makes room for replies of `len` bytes; without privilege `net.core.rmem_max` is the limit.
     pub(crate) fn set_receive_buffer(&self, len: usize) -> io::Result<()> {
         let fd = self.socket.as_fd();
-        Ok(setsockopt(&fd, sockopt::RcvBufForce, &len)
-            .or_else(|_| setsockopt(&fd, sockopt::RcvBuf, &len))?)
+        if setsockopt(&fd, sockopt::RcvBufForce, &len).is_err() {
+            setsockopt(&fd, sockopt::RcvBuf, &len)?;
+        }
+        Ok(())
     }
 
     /// Makes room for one request of `len` bytes; without privilege `net.core.wmem_max` is the
     /// limit.
     pub(crate) fn set_send_buffer(&self, len: usize) -> io::Result<()> {
         let fd = self.socket.as_fd();
-        Ok(setsockopt(&fd, sockopt::SndBufForce, &len)
-            .or_else(|_| setsockopt(&fd, sockopt::SndBuf, &len))?)
+        if setsockopt(&fd, sockopt::SndBufForce, &len).is_err() {
+            setsockopt(&fd, sockopt::SndBuf, &len)?;
+        }
+        Ok(())
     }
 }
 
