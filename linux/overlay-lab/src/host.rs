@@ -4,10 +4,11 @@ use std::process::Command;
 use std::sync::Arc;
 
 use ipnet::IpNet;
-use overlay_linux::link::{Desired, Link, Netlink, NetnsLink, Ownership};
+use overlay_linux::link::{Desired, Link, Netlink, NetnsLink};
 use overlay_linux::netns::NetNs;
 
 use crate::error::{LabError, interface_name, system_error};
+use crate::lab::reconcile;
 use crate::process::{Process, Spawner};
 
 /// A host of a [`Lab`](crate::Lab). Clones are the same host.
@@ -56,31 +57,26 @@ impl Host {
     ///
     /// The name of the interfaces is invalid, or the kernel refused a namespace or an address.
     pub fn pair(interface: &str, addresses: [IpNet; 2]) -> Result<[Self; 2], LabError> {
-        let [first, second] = addresses.map(|address| {
-            Self::create(&address.addr().to_string(), &[address])
-                .map_err(system_error("create a host"))
-        });
-        let (first, second, [first_address, second_address]) = (first?, second?, addresses);
+        let [first_address, second_address] = addresses;
+        let first = Self::named_by_address(first_address)?;
+        let second = Self::named_by_address(second_address)?;
+
         let name = interface_name(interface)?;
-        let other_end =
+        let second_end =
             NetnsLink::new(Arc::clone(&second.netns), name.clone()).with_address(second_address);
-        let links = [(name, Link::veth(other_end).with_address(first_address))].into();
+        let first_end = Link::veth(second_end).with_address(first_address);
+        let mut desired = Desired::default();
+        desired.links.insert(name, first_end);
+
         let netlink =
             Netlink::open_in(&first.netns).map_err(system_error("open a netlink socket"))?;
-        let report = netlink.reconcile(
-            &Ownership::new("overlay-lab"),
-            &Desired {
-                links,
-                ..Desired::default()
-            },
-        )?;
-        if report.is_ok() {
-            Ok([first, second])
-        } else {
-            Err(LabError::Links {
-                report: report.to_string(),
-            })
-        }
+        reconcile(&netlink, &desired)?;
+
+        Ok([first, second])
+    }
+
+    fn named_by_address(address: IpNet) -> Result<Self, LabError> {
+        Self::create(&address.addr().to_string(), &[address]).map_err(system_error("create a host"))
     }
 
     /// Creates a host without interfaces except `lo`.
@@ -88,6 +84,7 @@ impl Host {
         let netns = Arc::new(NetNs::create()?);
         let to_enter = Arc::clone(&netns);
         let spawner = Arc::new(Spawner::start(move || to_enter.enter())?);
+
         Ok(Self {
             name: name.to_owned(),
             netns,

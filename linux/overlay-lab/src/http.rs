@@ -19,7 +19,8 @@ use std::time::{Duration, Instant, SystemTime};
 ///
 /// let mut lab = Lab::new()?;
 /// let host = lab.add_host("client", &["192.0.2.2/24".parse()?])?;
-/// let (client, server) = (HttpClient::new("/", Duration::from_secs(5)), "192.0.2.1:80".parse()?);
+/// let client = HttpClient::new("/", Duration::from_secs(5));
+/// let server = "192.0.2.1:80".parse()?;
 /// println!("{}", host.run(|| client.get(server))?.body?);
 ///
 /// let load = host.run(|| client.start(vec![server], Duration::from_millis(20)))??;
@@ -44,9 +45,8 @@ pub struct Outcome {
     pub started: SystemTime,
     /// The time until the end of the answer, or until the error.
     pub duration: Duration,
-    /// The body of the answer. The error is `TimedOut` after the time limit, and `InvalidData` if
-    /// the answer is incomplete, is not UTF-8, is longer than 64 KiB, or has a status other than
-    /// 200.
+    /// The body of the answer. The error is `TimedOut` after the timeout, and `InvalidData` if the
+    /// answer is incomplete, is not UTF-8, is longer than 64 KiB, or has a status other than 200.
     pub body: io::Result<String>,
 }
 
@@ -71,22 +71,18 @@ impl HttpClient {
     /// Sends one request and waits for its outcome.
     #[must_use]
     pub fn get(&self, server: SocketAddr) -> Outcome {
-        let (begin, started) = (Instant::now(), SystemTime::now());
-        let body = self
-            .exchange(server, begin)
-            .and_then(parse)
-            .map_err(|error| {
-                if !matches!(
-                    error.kind(),
-                    io::ErrorKind::TimedOut | io::ErrorKind::WouldBlock
-                ) {
-                    return error;
-                }
-                io::Error::new(
-                    io::ErrorKind::TimedOut,
-                    format!("no answer within {} ms", self.timeout.as_millis()),
-                )
-            });
+        let begin = Instant::now();
+        let started = SystemTime::now();
+
+        let body = match self.exchange(server, begin) {
+            Ok(answer) => parse(answer),
+            Err(error) if is_timeout(&error) => {
+                let message = format!("no answer within {} ms", self.timeout.as_millis());
+                Err(io::Error::new(io::ErrorKind::TimedOut, message))
+            }
+            Err(error) => Err(error),
+        };
+
         Outcome {
             server,
             started,
@@ -102,27 +98,36 @@ impl HttpClient {
     ///
     /// Those of starting a thread.
     pub fn start(&self, servers: Vec<SocketAddr>, period: Duration) -> io::Result<Load> {
-        let ((running, is_running), (sender, outcomes)) = (channel(), channel());
-        let (client, period) = (self.clone(), period.max(Duration::from_millis(1)));
+        let (running, is_running) = channel();
+        let (sender, outcomes) = channel();
+        let client = self.clone();
+        let period = period.max(Duration::from_millis(1));
+
         thread::Builder::new()
             .name("lab-load".to_owned())
             .spawn(move || {
-                let (begin, mut due) = (Instant::now(), Duration::ZERO);
+                // Counted from the beginning, so that delays do not add up.
+                let begin = Instant::now();
+                let mut due = Duration::ZERO;
+
                 for server in servers.into_iter().cycle() {
                     client.get_in_background(server, &sender);
+
                     due = due.saturating_add(period);
-                    if is_running.recv_timeout(due.saturating_sub(begin.elapsed()))
-                        != Err(RecvTimeoutError::Timeout)
-                    {
+                    let pause = due.saturating_sub(begin.elapsed());
+                    if is_running.recv_timeout(pause) != Err(RecvTimeoutError::Timeout) {
                         break;
                     }
                 }
             })?;
+
         Ok(Load { running, outcomes })
     }
 
     fn get_in_background(&self, server: SocketAddr, outcomes: &Sender<Outcome>) {
-        let (client, sender) = (self.clone(), outcomes.clone());
+        let client = self.clone();
+        let sender = outcomes.clone();
+
         let thread = thread::Builder::new().stack_size(THREAD_STACK_LEN);
         if let Err(error) = thread.spawn(move || sender.send(client.get(server))) {
             let failed = Outcome {
@@ -139,11 +144,13 @@ impl HttpClient {
     fn exchange(&self, server: SocketAddr, begin: Instant) -> io::Result<Vec<u8>> {
         let mut stream = TcpStream::connect_timeout(&server, self.remaining_time(begin)?)?;
         stream.set_write_timeout(Some(self.remaining_time(begin)?))?;
+
         // With HTTP/1.0 the server does not send the body in chunks.
-        stream.write_all(
-            format!("GET {} HTTP/1.0\r\nHost: {server}\r\n\r\n", self.path).as_bytes(),
-        )?;
-        let (mut answer, mut chunk) = (Vec::new(), [0; 2048]);
+        let request = format!("GET {} HTTP/1.0\r\nHost: {server}\r\n\r\n", self.path);
+        stream.write_all(request.as_bytes())?;
+
+        let mut answer = Vec::new();
+        let mut chunk = [0; 2048];
         while answer.len() <= MAX_ANSWER_LEN {
             stream.set_read_timeout(Some(self.remaining_time(begin)?))?;
             match stream.read(&mut chunk)? {
@@ -151,16 +158,16 @@ impl HttpClient {
                 len => answer.extend_from_slice(chunk.get(..len).unwrap_or_default()),
             }
         }
+
         Err(invalid("the answer is longer than 64 KiB"))
     }
 
     fn remaining_time(&self, begin: Instant) -> io::Result<Duration> {
         let remaining = self.timeout.saturating_sub(begin.elapsed());
         if remaining.is_zero() {
-            Err(io::ErrorKind::TimedOut.into())
-        } else {
-            Ok(remaining)
+            return Err(io::ErrorKind::TimedOut.into());
         }
+        Ok(remaining)
     }
 }
 
@@ -170,6 +177,8 @@ impl Load {
     #[must_use]
     pub fn finish(self) -> Vec<Outcome> {
         drop(self.running);
+
+        // The channel ends when the threads of all pending requests have dropped their senders.
         let mut outcomes: Vec<Outcome> = self.outcomes.into_iter().collect();
         outcomes.sort_by_key(|outcome| outcome.started);
         outcomes
@@ -182,16 +191,29 @@ fn parse(answer: Vec<u8>) -> io::Result<String> {
     let Some((head, body)) = answer.split_once("\r\n\r\n") else {
         return Err(invalid("the connection was closed before an answer"));
     };
+
     let status = head.lines().next().unwrap_or_default();
     if status.split(' ').nth(1) != Some("200") {
         return Err(invalid(format!("the answer is {status:?}")));
     }
+
     let mut headers = head.lines().filter_map(|line| line.split_once(':'));
     let length = headers.find(|(name, _)| name.eq_ignore_ascii_case("content-length"));
-    if length.is_some_and(|(_, length)| length.trim().parse() != Ok(body.len())) {
+    if let Some((_, length)) = length
+        && length.trim().parse() != Ok(body.len())
+    {
         return Err(invalid("the body does not have the announced length"));
     }
+
     Ok(body.to_owned())
+}
+
+/// The read or write timeout of a socket appears as `WouldBlock`.
+fn is_timeout(error: &io::Error) -> bool {
+    matches!(
+        error.kind(),
+        io::ErrorKind::TimedOut | io::ErrorKind::WouldBlock
+    )
 }
 
 fn invalid(reason: impl ToString) -> io::Error {

@@ -63,6 +63,7 @@ impl Lab {
                 NetNs::create().map_err(system_error("create a network namespace"))?
             }
         };
+
         let netlink = Netlink::open_in(&switch).map_err(system_error("open a netlink socket"))?;
         let lab = Self {
             netlink,
@@ -81,6 +82,7 @@ impl Lab {
     /// [`LabError::Exists`]; the kernel refused the namespace or an address.
     pub fn add_host(&mut self, name: &str, addresses: &[IpNet]) -> Result<Host, LabError> {
         let host = Host::create(name, addresses).map_err(system_error("create a host"))?;
+
         let mut interface = NetnsLink::new(Arc::clone(host.netns()), interface_name(INTERFACE)?);
         interface.addresses = addresses.iter().copied().collect();
         self.connect(name, interface)?;
@@ -99,6 +101,7 @@ impl Lab {
                 name: name.to_owned(),
             });
         }
+
         let port = Port {
             number: self.next_port,
             interface,
@@ -107,12 +110,14 @@ impl Lab {
         };
         self.next_port += 1;
         self.ports.insert(name.to_owned(), port);
-        let applied = self.apply();
-        if applied.is_err() {
+
+        if let Err(error) = self.apply() {
+            // A port that stayed in the list would make every later change fail, too.
             self.ports.remove(name);
             let _ = self.apply();
+            return Err(error);
         }
-        applied
+        Ok(())
     }
 
     /// Pulls the cable of a host: its interface has no carrier until
@@ -159,29 +164,27 @@ impl Lab {
             port.relay = None;
             return self.apply();
         }
+
         if let Some(relay) = &port.relay {
             relay.set_quality(quality);
             return Ok(());
         }
-        let (host_end, relay_end) = (port.name("port")?, port.name("relay")?);
+
+        // The relay's links must exist before its sockets can be opened.
+        let host_end = port.name("port")?;
+        let relay_end = port.name("relay")?;
         port.relay = Some(Relay::new(quality));
         self.apply()?;
-        let indexes = [host_end, relay_end].map(|name| self.netlink.interface(name.as_str()));
-        let [Some(host_end), Some(relay_end)] = indexes.map(|found| found.ok().flatten()) else {
-            return Err(LabError::Links {
-                report: format!("no link to the host {name}"),
-            });
-        };
+
+        let host_index = self.index_of(&host_end)?;
+        let relay_index = self.index_of(&relay_end)?;
         let switch = Arc::clone(&self.switch);
-        let started = self
-            .port(name)?
-            .relay
-            .as_mut()
-            .map(|it| it.start(&switch, host_end.index, relay_end.index));
-        started
-            .transpose()
-            .map(drop)
-            .map_err(system_error("start a relay"))
+        if let Some(relay) = &mut self.port(name)?.relay {
+            relay
+                .start(&switch, host_index, relay_index)
+                .map_err(system_error("start a relay"))?;
+        }
+        Ok(())
     }
 
     /// The namespace of the switch, for captures: each host has a port there.
@@ -196,14 +199,27 @@ impl Lab {
         })
     }
 
+    /// The index of a link of the switch.
+    fn index_of(&self, link: &LinkName) -> Result<u32, LabError> {
+        match self.netlink.interface(link.as_str())? {
+            Some(interface) => Ok(interface.index),
+            None => Err(LabError::Links {
+                report: format!("the switch has no link {link}"),
+            }),
+        }
+    }
+
     /// Changes the links of the switch to those that the ports need.
     fn apply(&self) -> Result<(), LabError> {
         let bridge = interface_name("switch")?;
         let mut desired = Desired::default();
         desired.links.insert(bridge.clone(), Link::bridge());
+
         for port in self.ports.values() {
             let mut link = Link::veth(port.interface.clone());
             link.up = port.is_connected;
+
+            // With a relay the path is: host, port, relay thread, relay, uplink, bridge.
             if port.relay.is_some() {
                 let uplink = NetnsLink::new(Arc::clone(&self.switch), port.name("relay")?);
                 desired.links.insert(
@@ -213,18 +229,11 @@ impl Lab {
             } else {
                 link.master = Some(bridge.clone());
             }
+
             desired.links.insert(port.name("port")?, link);
         }
-        let report = self
-            .netlink
-            .reconcile(&Ownership::new("overlay-lab"), &desired)?;
-        if report.is_ok() {
-            Ok(())
-        } else {
-            Err(LabError::Links {
-                report: report.to_string(),
-            })
-        }
+
+        reconcile(&self.netlink, &desired)
     }
 }
 
@@ -233,6 +242,17 @@ impl Port {
     fn name(&self, prefix: &str) -> Result<LinkName, LabError> {
         interface_name(&format!("{prefix}{}", self.number))
     }
+}
+
+/// Makes the lab's links in a namespace match `desired`. A failed step is an error.
+pub(crate) fn reconcile(netlink: &Netlink, desired: &Desired) -> Result<(), LabError> {
+    let report = netlink.reconcile(&Ownership::new("overlay-lab"), desired)?;
+    if !report.is_ok() {
+        return Err(LabError::Links {
+            report: report.to_string(),
+        });
+    }
+    Ok(())
 }
 
 /// The interface of each host.

@@ -44,6 +44,7 @@ impl Process {
             mount::make_private()?;
             mount::set_hostname(&hostname)
         })?;
+
         process::mount_proc_before_exec(&mut command);
         Ok(Self {
             child: spawner.spawn(command)?,
@@ -101,6 +102,7 @@ impl Spawner {
     ) -> io::Result<Self> {
         let (requests, receiver) = channel::<Request>();
         let (entered, has_entered) = channel();
+
         thread::Builder::new()
             .name("lab-host".to_owned())
             .spawn(move || {
@@ -110,6 +112,7 @@ impl Spawner {
                     let _ = reply.send(command.spawn());
                 }
             })?;
+
         has_entered.recv().map_err(io::Error::other)??;
         Ok(Self { requests })
     }

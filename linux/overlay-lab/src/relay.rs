@@ -65,12 +65,10 @@ impl Relay {
         host_end: u32,
         bridge_end: u32,
     ) -> io::Result<()> {
-        let sockets = netns.run(|| {
-            io::Result::Ok([
-                PacketSocket::open(host_end)?,
-                PacketSocket::open(bridge_end)?,
-            ])
-        })??;
+        let host_socket = netns.run(|| PacketSocket::open(host_end))??;
+        let bridge_socket = netns.run(|| PacketSocket::open(bridge_end))??;
+        let sockets = [host_socket, bridge_socket];
+
         let (stopped, running) = pipe()?;
         let quality = Arc::clone(&self.quality);
         thread::Builder::new()
@@ -79,6 +77,7 @@ impl Relay {
                 // An error of poll would repeat without end.
                 let _ = forward(&sockets, &stopped, &quality);
             })?;
+
         self.running = Some(running);
         Ok(())
     }
@@ -101,34 +100,36 @@ fn forward(
     let mut random = StdRng::seed_from_u64(0);
     let mut buffer = vec![0; MAX_FRAME_LEN];
     let mut frames: VecDeque<Frame> = VecDeque::new();
+
     loop {
         let now = Instant::now();
-        while frames.front().is_some_and(|frame| frame.due <= now)
-            && let Some(frame) = frames.pop_front()
-            && let Some(to) = sockets.get(frame.to)
+        while let Some(frame) = frames.front()
+            && frame.due <= now
         {
-            let _ = write(to, &frame.bytes); // a full or missing interface loses frames
+            if let Some(to) = sockets.get(frame.to) {
+                let _ = write(to, &frame.bytes); // a full or missing interface loses frames
+            }
+            frames.pop_front();
         }
-        let timeout = frames.front().map_or(PollTimeout::NONE, |next| {
-            // Rounded up: a poll of 0 ms would return before the frame is due.
-            let milliseconds = next
-                .due
-                .saturating_duration_since(now)
-                .as_micros()
-                .div_ceil(1000);
-            PollTimeout::try_from(milliseconds).unwrap_or(PollTimeout::MAX)
-        });
+
+        let timeout = match frames.front() {
+            Some(next) => poll_timeout(next.due.saturating_duration_since(now)),
+            None => PollTimeout::NONE,
+        };
         let [a, b] = sockets;
         let mut ready =
             [a.as_fd(), b.as_fd(), stopped.as_fd()].map(|fd| PollFd::new(fd, PollFlags::POLLIN));
         match poll(&mut ready, timeout) {
+            Ok(_) => {}
             Err(Errno::EINTR) => continue,
-            count => drop(count?),
+            Err(errno) => return Err(errno.into()),
         }
+
         let [.., stop] = &ready;
         if stop.any() == Some(true) {
             return Ok(());
         }
+
         let LinkQuality { delay, loss } = *quality.lock().unwrap_or_else(PoisonError::into_inner);
         for (from, socket) in sockets.iter().enumerate() {
             while let Ok(len) = read(socket, &mut buffer) {
@@ -145,6 +146,12 @@ fn forward(
             }
         }
     }
+}
+
+/// Rounded up to milliseconds: a poll of 0 ms would return before the frame is due.
+fn poll_timeout(duration: Duration) -> PollTimeout {
+    let milliseconds = duration.as_micros().div_ceil(1000);
+    PollTimeout::try_from(milliseconds).unwrap_or(PollTimeout::MAX)
 }
 
 /// A header of 10 bytes for offloads, an Ethernet header with a VLAN tag, and the longest IP
