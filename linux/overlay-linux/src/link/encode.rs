@@ -45,6 +45,12 @@ pub(super) fn indexed_link(index: u32) -> LinkMessage {
     message
 }
 
+pub(super) fn renamed_link(index: u32, name: &LinkName) -> LinkMessage {
+    let mut message = named_link(name);
+    message.header.index = index;
+    message
+}
+
 pub(super) fn link_with(name: &LinkName, attribute: LinkAttribute) -> LinkMessage {
     let mut message = named_link(name);
     message.attributes.push(attribute);

@@ -1,6 +1,7 @@
 //! Applies single steps: builds their netlink requests and explains their errors.
 
 use std::collections::BTreeMap;
+use std::io;
 
 use ipnet::IpNet;
 use netlink_packet_core::{NLM_F_APPEND, NLM_F_CREATE, NLM_F_EXCL, NLM_F_REPLACE};
@@ -10,7 +11,7 @@ use nix::errno::Errno;
 use overlay_core::mtu;
 
 use super::compare::has_one_endpoint;
-use super::device::{Link, LinkKind, Vxlan};
+use super::device::{Link, LinkKind, Macvlan, Vxlan};
 use super::encode;
 use super::error::LinkError;
 use super::handle::Netlink;
@@ -55,8 +56,52 @@ impl<'a> Steps<'a> {
             Err(RequestError::Rejected { errno, .. }) if is_applied_already(&op.change, errno) => {
                 Ok(())
             }
-            Err(error) => Err(self.explain(op, error)),
+            Err(error) => self.handle_error(op, error),
         }
+    }
+
+    fn handle_error(&mut self, op: &Op, error: RequestError) -> Result<(), LinkError> {
+        // Older kernels, such as 6.1, look for the name of a new macvlan in the namespace of the
+        // request. They refuse `eth0` in a task if the host has an `eth0`.
+        if let RequestError::Rejected {
+            errno: Errno::EEXIST,
+            ..
+        } = error
+            && let Change::CreateLink { link, group, .. } = &op.change
+            && let LinkKind::Macvlan(macvlan) = &link.kind
+            && let Ok(target) = self.netlink.other(&macvlan.link.netns)
+            && let Ok(None) = target.link_by_name(&macvlan.link.name)
+        {
+            let lower = self.index(op, &macvlan.lower)?;
+            return self
+                .create_and_rename(lower, macvlan, *group, &target)
+                .map_err(|error| LinkError::new(op.to_string(), None, error));
+        }
+
+        Err(self.explain(op, error))
+    }
+
+    /// Creates a macvlan with a temporary name, and renames it in its namespace `target`. After a
+    /// crash in between, the next plan deletes it as an orphan.
+    fn create_and_rename(
+        &self,
+        lower: u32,
+        macvlan: &Macvlan,
+        group: LinkGroup,
+        target: &Netlink,
+    ) -> Result<(), RequestError> {
+        let mut temporary = macvlan.clone();
+        temporary.link.name = LinkName::new(format!("new{:08x}", u32::from(group)))
+            .expect("11 letters and digits are a valid name");
+        let create = Message::NewLink(encode::new_macvlan(lower, &temporary, group));
+        self.netlink.request(&create, NLM_F_CREATE | NLM_F_EXCL)?;
+
+        let created = target
+            .link_by_name(&temporary.link.name)?
+            .ok_or(io::ErrorKind::NotFound)?;
+        let rename = Message::SetLink(encode::renamed_link(created.index, &macvlan.link.name));
+        target.request(&rename, 0)?;
+        Ok(())
     }
 
     /// The request for a step; `None` if it needs none.

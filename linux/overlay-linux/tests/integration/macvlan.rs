@@ -288,6 +288,23 @@ fn macvlans_that_are_not_desired_are_deleted_in_any_namespace() {
     assert!(one.eth0().is_none());
 }
 
+/// Older kernels, such as 6.1, look for the name of a new link in the namespace of the request.
+#[test(namespaces)]
+fn a_macvlan_may_have_the_name_of_a_link_of_the_host() {
+    let host = netns();
+    let netlink = Netlink::open_in(&host).unwrap();
+    let task = Task::new(5);
+    let mut desired = Desired::default();
+    desired.links.insert(name("eth0"), Link::bridge());
+    desired
+        .links
+        .insert(task.key(), Link::macvlan(name("eth0"), task.peer()));
+
+    reconcile_fully(&netlink, &desired);
+
+    assert_eq!(task.eth0().unwrap().mac, Some(task.mac()));
+}
+
 #[test(namespaces)]
 fn macvlans_of_other_programs_stay() {
     let host = netns();
