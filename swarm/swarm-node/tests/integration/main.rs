@@ -25,6 +25,7 @@ mod failures;
 mod firewalls;
 mod hosts;
 mod ipv6;
+mod own_runtime;
 mod recovery;
 mod security;
 mod services;

@@ -1,0 +1,124 @@
+//! A node with a task runtime from outside of our crates.
+
+use std::{future::pending, io, sync::Arc, time::Duration};
+
+use futures_util::{FutureExt, future::BoxFuture, stream};
+use overlay_lab::Lab;
+use swarm_node::runtime::{
+    LaunchSpec, LogEntry, LogReader, NetNs, RunningTask, RuntimeError, Stream, TaskExit,
+    TaskRuntime,
+};
+use swarm_node::{InitRequest, LogOptions, Node, NodeConfig};
+use swarm_state::{Operation, ServiceId, State, TaskId, object::TaskState};
+use test_harness::scaled;
+use tokio::{runtime::Runtime, time::timeout};
+
+use crate::cluster::TIMEOUT;
+
+#[test(namespaces)]
+fn the_lines_of_an_own_runtime_arrive_through_the_node() {
+    let mut lab = Lab::new().unwrap();
+    let host = lab
+        .add_host("node", &["192.0.2.1/24".parse().unwrap()])
+        .unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let mut config = NodeConfig::new(dir.path());
+    config.runtime = Some(Arc::new(ScriptedRuntime));
+
+    let scenario = async {
+        let node = Node::start(config).await.unwrap();
+        node.init(InitRequest::default()).await.unwrap();
+        let task = start_task(&node).await;
+
+        let last = LogOptions {
+            stdout: true,
+            tail: Some(1),
+            ..LogOptions::default()
+        };
+        let mut lines = node.logs(vec![task], last).await.unwrap();
+        let line = lines.recv().await.unwrap();
+        assert_eq!((line.task, line.line), (task, b"line 2\n".to_vec()));
+        assert!(lines.recv().await.is_none());
+
+        let followed = LogOptions {
+            follow: true,
+            ..last
+        };
+        let mut lines = node.logs(vec![task], followed).await.unwrap();
+        assert_eq!(lines.recv().await.unwrap().line, b"line 2\n");
+        assert_eq!(lines.recv().await.unwrap().line, b"line 3\n");
+
+        node.leave(true).await.unwrap();
+    };
+
+    let limited = async { timeout(scaled(3 * TIMEOUT), scenario).await };
+    host.run(|| Runtime::new().unwrap().block_on(limited))
+        .unwrap()
+        .unwrap();
+}
+
+async fn start_task(node: &Node) -> TaskId {
+    let id = ServiceId::from_random([7; 16]);
+    let spec = r#"{"Name": "script", "TaskTemplate": {"ContainerSpec": {"Image": "script"}}}"#;
+    let spec = serde_json::from_str(spec).unwrap();
+    node.propose(Operation::CreateService { id, spec })
+        .await
+        .unwrap();
+
+    node.wait_until(|state| running_task(state, id).is_some())
+        .await
+        .unwrap();
+    node.read(|state| running_task(state, id)).unwrap().unwrap()
+}
+
+fn running_task(state: &State, service: ServiceId) -> Option<TaskId> {
+    state
+        .tasks_of(service)
+        .find(|task| task.status.state == TaskState::Running)
+        .map(|task| task.id)
+}
+
+/// Each task has written two lines, and writes a third one when its log is followed.
+#[derive(Debug)]
+struct ScriptedRuntime;
+
+impl TaskRuntime for ScriptedRuntime {
+    fn check(&self, _: &LaunchSpec) -> Result<(), RuntimeError> {
+        Ok(())
+    }
+
+    fn start<'a>(
+        &'a self,
+        _: &'a LaunchSpec,
+        _: &'a NetNs,
+    ) -> BoxFuture<'a, Result<RunningTask, RuntimeError>> {
+        let running = RunningTask {
+            pid: std::process::id(),
+            container_id: "0".repeat(64),
+        };
+        async { Ok(running) }.boxed()
+    }
+
+    fn wait<'a>(&'a self, _: &'a str) -> BoxFuture<'a, TaskExit> {
+        pending().boxed()
+    }
+
+    fn stop<'a>(&'a self, _: &'a str, _: &'a str, _: Duration) -> BoxFuture<'a, TaskExit> {
+        async { TaskExit { code: 0 } }.boxed()
+    }
+
+    fn remove(&self, _: &str) {}
+
+    fn logs(&self, _: &str, options: LogOptions) -> io::Result<LogReader> {
+        let later = stream::iter([line(3)]);
+        Ok(LogReader::select(options, [line(1), line(2)], later))
+    }
+}
+
+fn line(number: u64) -> LogEntry {
+    LogEntry {
+        at_ns: number,
+        stream: Stream::Stdout,
+        line: format!("line {number}\n").into_bytes(),
+    }
+}
