@@ -1,4 +1,4 @@
-//! The name server of a task, with the task's rules: `cargo bench -p swarm-node --bench dns`.
+//! The DNS server of a workload, with its rules: `cargo bench -p overlay-dataplane --bench dns`.
 //!
 //! Median, least and most of several rounds. `-- --json` prints one object. The latency is that of
 //! one client which waits for each answer. The CPU time of the server is that of all threads but
@@ -10,16 +10,8 @@
     clippy::disallowed_types,
     clippy::unwrap_used,
     clippy::indexing_slicing,
-    dead_code,
     reason = "a benchmark"
 )]
-
-#[path = "../src/dns/port_rules.rs"]
-mod port_rules;
-#[path = "../src/dns/server.rs"]
-mod server;
-#[path = "../src/dns/upstream.rs"]
-mod upstream;
 
 use std::{
     net::UdpSocket,
@@ -29,13 +21,11 @@ use std::{
 };
 
 use nix::time::{ClockId, clock_gettime};
-use overlay_lb::swarm::{Endpoint, Phase, View, dns};
-use overlay_linux::{
-    link::{Desired, Link, LinkName, Netlink, Ownership},
-    netns::NetNs,
-    nft::{Nft, Ruleset, TableKey},
-    userns::{self, Namespaces},
+use overlay_dataplane::{
+    Config, DataPlane, Endpoint, Host, Interface, NetNs, Network, Service, State, Vni, Workload,
+    dns,
 };
+use overlay_lab::Lab;
 
 const ROUNDS: usize = 7;
 const QUERIES: usize = 20_000;
@@ -49,45 +39,22 @@ const ROWS: [(&str, &str, f64, f64); 3] = [
     ("dns/answers_per_second_and_core", "", 100_000.0, 200_000.0),
 ];
 
-fn main() {
-    if !nix::unistd::geteuid().is_root() {
-        userns::enter_as_root().unwrap();
-    }
-    userns::unshare(Namespaces::NETWORK).unwrap();
-    let mut desired = Desired::default();
-    desired
-        .links
-        .insert(LinkName::new("lo").unwrap(), Link::existing());
-    assert!(
-        Netlink::open()
-            .unwrap()
-            .reconcile(&Ownership::new("lo"), &desired)
-            .unwrap()
-            .is_ok()
-    );
-    let mut rules = Ruleset::default();
-    port_rules::translate_port(&mut rules, TableKey::ip("dns"));
-    Nft::open().unwrap().reconcile(&rules).unwrap();
-
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(2)
-        .enable_all()
-        .build()
+#[tokio::main(flavor = "current_thread")]
+async fn main() {
+    let mut lab = Lab::new().unwrap();
+    let host = lab
+        .add_host("host", &["192.0.2.1/24".parse().unwrap()])
         .unwrap();
-    let netns = NetNs::current().unwrap();
-    let view = view();
-    let resolver = move |question: dns::Question<'_>| dns::answer(&[&view], question);
-    runtime.spawn(async move { server::run(Arc::new(resolver), &netns, Arc::new([])).await });
+    let dir = tempfile::tempdir().unwrap();
+    let mut config = Config::new("host", host.addr(), dir.path());
+    config.check_interval = Duration::from_secs(3600);
+    let plane = host.run(|| DataPlane::start(config)).unwrap().unwrap();
 
-    let is_served = (0..100).any(|_| {
-        thread::sleep(Duration::from_millis(10));
-        let client = client();
-        client
-            .send(&query(0))
-            .and_then(|_| client.recv(&mut [0; 1500]))
-            .is_ok()
-    });
-    assert!(is_served, "the name server does not answer");
+    let netns = Arc::new(NetNs::create().unwrap());
+    plane.update(|state| describe(state, Arc::clone(&netns)));
+    plane.sync().await.check().unwrap();
+    netns.enter().unwrap();
+
     let mut results: [Vec<f64>; 3] = Default::default();
     for _ in 0..ROUNDS {
         let mut latencies = thread::spawn(latencies).join().unwrap();
@@ -166,7 +133,7 @@ fn client() -> UdpSocket {
     socket
         .set_read_timeout(Some(Duration::from_secs(5)))
         .unwrap();
-    socket.connect((server::ADDR, 53)).unwrap();
+    socket.connect((dns::SERVER_ADDR, 53)).unwrap();
     socket
 }
 
@@ -187,20 +154,30 @@ fn query(number: usize) -> Vec<u8> {
     packet
 }
 
-/// 100 services with 10 tasks each.
-fn view() -> View {
-    let tasks = (0..1000_u16).map(|index| {
-        let (service, slot) = (index / 10, index % 10);
-        let [high, low] = index.to_be_bytes();
-        let mut task = Endpoint::new(index.to_string(), "node-1", Phase::Ready);
-        task.service_id = service.to_string();
-        task.service_name = format!("service-{service}");
-        task.container_name = format!("service-{service}.{slot}.x");
-        task.addresses = vec![[10, 1, high, low].into()];
-        task.vips = vec![[10, 2, 0, service.try_into().unwrap()].into()];
-        task
-    });
-    View::new(tasks)
+/// 100 services with 10 members each, and the client.
+fn describe(state: &mut State, client: Arc<NetNs>) {
+    let network = Network::new(Vni::new(1).unwrap(), "10.0.0.0/8".parse().unwrap());
+    state.set_network("app", network).unwrap();
+    state.set_host("other", Host::new([192, 0, 2, 2].into()));
+
+    for number in 0..100 {
+        let name = format!("service-{number}");
+        let service = Service::new(&name).with_vip("app", [10, 2, 0, number].into());
+        state.set_service(name.as_str(), service);
+
+        for slot in 0..10 {
+            let interface = Interface::new("app", [10, 1, number, slot].into());
+            let endpoint = Endpoint::new("other", interface).member_of(name.as_str());
+            state
+                .set_endpoint(format!("{name}.{slot}.x"), endpoint)
+                .unwrap();
+        }
+    }
+
+    let interface = Interface::new("app", [10, 3, 0, 1].into());
+    state
+        .set_workload("client", Workload::new(client, [interface]))
+        .unwrap();
 }
 
 fn cpu_time(clock: ClockId) -> Duration {

@@ -1,269 +1,192 @@
-//! Checks in scratch namespaces that the kernel accepts everything that a node programs.
+//! Checks in scratch namespaces that the kernel accepts everything that a data plane programs.
 
 use std::{
-    collections::BTreeMap, error::Error, fmt::Debug, net::IpAddr, str::FromStr, sync::Arc,
+    error::Error,
+    net::{IpAddr, Ipv4Addr, Ipv6Addr},
+    sync::Arc,
     time::Duration,
 };
 
-use overlay_core::{MacAddr, Vni, seal::Session};
-use overlay_lb::{Protocol, swarm::PortKey};
+use ipnet::IpNet;
+use overlay_core::seal::Session;
 use overlay_linux::{
-    link::{Desired, Link, LinkName, Netlink, NetnsLink, Ownership},
-    netns::NetNs,
+    link::{Desired, Link, Netlink, NetnsLink, Ownership},
     nft::Nft,
 };
-use swarm_state::{NetworkId, NodeId, TaskId};
 use tokio::sync::watch;
 
-use super::{
-    desired_state::{
-        DataPlaneKind, DesiredState, DesiredTask, GatewayBridge, HostIpv6, HostPort,
-        IngressNetwork, IngressPeer, Layout, OverlayNetwork, RemoteEndpoint, TaskInterface,
-        Underlay,
-    },
-    host::{host_ipv6, supports_vxlan},
-    published_ports::{PortBackends, ServingTask},
+use crate::{
+    DataPlaneFailure, Endpoint, Forwarding, Host, HostProfile, Interface, Layout, NetNs, Network,
+    Protocol, PublishOn, PublishedPort, Service, State, Vni, Workload,
+    gateway::{GatewayAddresses, GatewayBridge},
+    link_names::name,
     reconciler::Reconciler,
-    report::DataPlaneFailure,
+    topology::DesiredState,
+    underlay::{self, Underlay},
     user_plane::UserPlaneHandle,
 };
 
-/// Programs the kernel as for a node with tasks, published ports, virtual IPs and networks of each
-/// kind, in namespaces that are deleted afterwards.
+/// Programs the kernel as for a host with a workload, published ports, VIPs and networks of each
+/// kind. It does so in namespaces that are deleted afterwards.
 ///
 /// Requires `CAP_NET_ADMIN` and `CAP_SYS_ADMIN`, or a user namespace.
 ///
 /// # Errors
+///
 /// The links, sysctls and nf_tables rules that the kernel refuses.
 pub fn check_kernel() -> Result<(), Vec<DataPlaneFailure>> {
-    let (node, task, neighbour) = (create_netns()?, create_netns()?, create_netns()?);
-    create_uplink(&node, &neighbour).map_err(|error| failure("veth", error))?;
-    let checked = node.run(move || {
-        let interfaces = Netlink::open()
-            .ok()
-            .and_then(|netlink| netlink.interfaces().ok());
-        let ipv6 = host_ipv6(&interfaces.unwrap_or_default(), 1450);
-        let state = example_state(&task, ipv6, true);
-        let state = if state.gateway.ipv6 {
-            state
-        } else {
-            state.without_ipv6()
-        };
-        let user_plane = UserPlaneHandle::default();
-        let failures = Reconciler::new(user_plane.clone(), watch::Sender::default())
-            .sync(state)
-            .failures;
-        user_plane.stop();
-        failures
-    });
-    match checked {
+    match program_example() {
         Ok(failures) if failures.is_empty() => Ok(()),
         Ok(failures) => Err(failures),
-        Err(error) => Err(failure("network namespace", error)),
+        Err(failure) => Err(vec![failure]),
     }
 }
 
 /// Whether this process may create network namespaces (`CAP_SYS_ADMIN`) and configure its own
-/// (`CAP_NET_ADMIN`). A node needs both; root in a container often has neither. Nothing is changed.
+/// (`CAP_NET_ADMIN`). Root in a container often may do neither. Nothing is changed.
 #[must_use]
 pub fn has_privileges() -> bool {
-    let created = NetNs::create().map_err(DataPlaneFailure::of_node).err();
-    let read = Nft::open()
-        .and_then(|mut nft| nft.is_unchanged())
-        .map_err(DataPlaneFailure::of_node)
-        .err();
-    !created
-        .into_iter()
-        .chain(read)
-        .any(|failure| failure.permission_denied)
+    let may_create = !is_denied(NetNs::create());
+    let may_configure = !is_denied(Nft::open().and_then(|mut nft| nft.is_unchanged()));
+    may_create && may_configure
 }
 
-const UPLINK: &str = "eth1";
-
-fn failure(object: &str, error: impl Into<Box<dyn Error + Send + Sync>>) -> Vec<DataPlaneFailure> {
-    let failure = DataPlaneFailure::of_node(error);
-    vec![DataPlaneFailure {
-        reason: format!("{object}: {}", failure.reason),
-        ..failure
-    }]
+fn is_denied<T>(result: Result<T, impl Error + Send + Sync + 'static>) -> bool {
+    result.is_err_and(|error| DataPlaneFailure::of_host(error).permission_denied)
 }
 
-fn create_netns() -> Result<Arc<NetNs>, Vec<DataPlaneFailure>> {
-    NetNs::create()
-        .map(Arc::new)
-        .map_err(|error| failure("network namespace", error))
-}
+fn program_example() -> Result<Vec<DataPlaneFailure>, DataPlaneFailure> {
+    let host = create_netns()?;
+    let workload = create_netns()?;
+    let neighbour = create_netns()?;
+    create_uplink(&host, &neighbour).map_err(|error| failure("veth", error))?;
 
-/// Creates the node's uplink. It exists as long as the neighbour's namespace.
-fn create_uplink(node: &NetNs, neighbour: &Arc<NetNs>) -> Result<(), Box<dyn Error + Send + Sync>> {
-    let mut desired = Desired::default();
-    let peer = NetnsLink::new(Arc::clone(neighbour), LinkName::new("eth0")?);
-    let link = Link::veth(peer).with_address("192.0.2.1/24".parse::<ipnet::IpNet>()?);
-    desired.links.insert(LinkName::new(UPLINK)?, link);
-    let report = Netlink::open_in(node)?.reconcile(&Ownership::new("uplink"), &desired)?;
-    report
-        .failed
-        .into_iter()
-        .next()
-        .map_or(Ok(()), |(_, error)| Err(error.into()))
-}
+    let programmed = host.run(|| {
+        let state = example_state(workload).map_err(|error| failure("example", error))?;
+        let underlay = Underlay::read(host_addr(1), underlay::supports_vxlan())
+            .map_err(DataPlaneFailure::of_host)?;
+        let session = Session::at(Duration::from_secs(1), 1);
+        let desired = DesiredState {
+            topology: Arc::new(state.topology(underlay, Some(session))),
+            tables: state.tables(),
+        };
 
-/// A node with one task in three networks that serves port 8080, and another node.
-pub(super) fn example_state(
-    netns: &Arc<NetNs>,
-    ipv6: HostIpv6,
-    peer_has_ipv6: bool,
-) -> DesiredState {
-    let has_ipv6 = ipv6.is_enabled();
-    let [this_node, other_node] = [1, 2].map(|id| NodeId::from_random([id; 16]));
-    let vtep = parse("192.0.2.2");
-    let underlay = Underlay {
-        addr: parse("192.0.2.1"),
-        mtu: 1500,
-        devices: [UPLINK.to_owned()].into(),
-        addresses: ["192.0.2.1", "fd99::1", "fe80::1"].map(parse).into(),
-        port: 4789,
-        tcp_control_ports: [2377, 7946].into(),
-        gossip_port: 7946,
-        kernel_vxlan: supports_vxlan(),
-        ipv6,
-    };
-    let peer = example_peer(vtep, peer_has_ipv6);
-    let ingress = IngressNetwork {
-        vni: vni(0),
-        address: parse("10.0.0.2/24"),
-        max_mtu: None,
-        peers: [(other_node.to_string(), peer)].into(),
-    };
-    let kinds = [
-        DataPlaneKind::Kernel(Layout::Macvlan),
-        DataPlaneKind::Kernel(Layout::Bridge),
-        DataPlaneKind::User(None),
-    ];
-    let (mut overlays, mut interfaces, mut vips) = (BTreeMap::new(), Vec::new(), BTreeMap::new());
-    for (number, data_plane) in (1_u8..).zip(kinds) {
-        let network = NetworkId::from_random([number; 16]);
-        let remote = addresses(number, 9).map(|ip| {
-            (
-                RemoteEndpoint {
-                    ip,
-                    mac: mac(number, 9),
-                    vtep,
-                },
-                (),
-            )
-        });
-        overlays.insert(
-            network,
-            OverlayNetwork {
-                vni: vni(number),
-                remote: remote.into_iter().collect(),
-                data_plane,
-                max_mtu: None,
-            },
-        );
-        interfaces.push(TaskInterface {
-            network,
-            addresses: vec![
-                parse(&format!("10.0.{number}.5/24")),
-                parse(&format!("fd00:{number}::5/64")),
-            ],
-            mac: mac(number, 5),
-        });
-        let backends = addresses(number, 9).map(|backend| [backend].into());
-        vips.insert(
-            network,
-            addresses(number, 2).into_iter().zip(backends).collect(),
-        );
-    }
-    let task = DesiredTask {
-        netns: Arc::clone(netns),
-        bridge_addr: parse("172.18.0.2"),
-        ingress_addr: Some(parse("10.0.0.5")),
-        has_non_tcp_ports: true,
-        interfaces,
-        host_ports: vec![HostPort {
-            protocol: Protocol::Tcp,
-            published: 9001,
-            target: 80,
-        }],
-        has_default_route: true,
-        is_on_gateway_bridge: true,
-    };
-    let task_id = TaskId::from_random([1; 16]);
-    let nodes = [(this_node, 1), (other_node, 1)].into();
-    let other_task = ServingTask {
-        node: other_node,
-        address: parse("10.0.0.6"),
-        port: 80,
-    };
-    let serving = [(TaskId::from_random([2; 16]), other_task)].into();
-    let backends = Arc::new(PortBackends {
-        nodes,
-        local_tasks: [(task_id, 80)].into(),
-        serving,
+        let user_plane = UserPlaneHandle::default();
+        let report = Reconciler::new(user_plane.clone(), watch::Sender::new(None)).sync(desired);
+        user_plane.stop();
+        Ok(report.failures)
     });
-    let ports = [
-        PortKey::new(Protocol::Tcp, 8080),
-        PortKey::new(Protocol::Udp, 53),
-    ];
-    DesiredState {
-        node: this_node.to_string(),
-        underlay: Some(underlay),
-        ingress: Some(ingress),
-        overlays,
-        vips,
-        tasks: [(task_id, task)].into(),
-        published_ports: ports
-            .map(|port| (port, Arc::clone(&backends)))
-            .into_iter()
-            .collect(),
-        publish_on: [(
-            PortKey::new(Protocol::Tcp, 8080),
-            parse("eth1,192.0.2.0/24,fd99::/64"),
-        )]
-        .into(),
-        gateway: GatewayBridge {
-            ipv6: has_ipv6,
-            ..GatewayBridge::default()
-        },
-        seal_session: Some(Session::at(Duration::from_secs(1), 1)),
+    programmed.map_err(|error| failure("network namespace", error))?
+}
+
+fn failure(part: &str, error: impl Into<Box<dyn Error + Send + Sync>>) -> DataPlaneFailure {
+    DataPlaneFailure::of_host(error).in_part(part)
+}
+
+pub(crate) fn create_netns() -> Result<Arc<NetNs>, DataPlaneFailure> {
+    let netns = NetNs::create().map_err(|error| failure("network namespace", error))?;
+    Ok(Arc::new(netns))
+}
+
+/// Creates the host's uplink. It exists as long as the neighbour's namespace.
+pub(crate) fn create_uplink(
+    host: &NetNs,
+    neighbour: &Arc<NetNs>,
+) -> Result<(), Box<dyn Error + Send + Sync>> {
+    let peer = NetnsLink::new(Arc::clone(neighbour), name("eth0"));
+    let link = Link::veth(peer).with_address(IpNet::new(host_addr(1), 24)?);
+    let mut desired = Desired::default();
+    desired.links.insert(name("eth1"), link);
+
+    let report = Netlink::open_in(host)?.reconcile(&Ownership::new("uplink"), &desired)?;
+    match report.failed.into_iter().next() {
+        Some((_, error)) => Err(error.into()),
+        None => Ok(()),
     }
 }
 
-fn example_peer(vtep: IpAddr, ipv6: bool) -> IngressPeer {
-    IngressPeer {
-        is_down: false,
-        address: parse("10.0.0.3"),
-        vtep,
-        control_addr: vtep,
-        ipv6,
-        addresses: [parse("fd99::2")].into(),
-        direct_tasks: true,
-        mtu: None,
+/// Two hosts. Each runs a member of one service, which is in three overlay networks.
+pub(crate) fn example_state(netns: Arc<NetNs>) -> Result<State, Box<dyn Error + Send + Sync>> {
+    let gateway = GatewayAddresses::new(GatewayBridge::DEFAULT_ADDRESS, &[]);
+    let own_netns = NetNs::current()?.inode();
+    let mut state = State::new("1".into(), own_netns, underlay::supports_ipv6(), gateway);
+
+    let mut service = Service::new("web")
+        .with_port(Protocol::Tcp, 8080, 80)
+        .with_port(Protocol::Udp, 53, 53);
+    service.publish_on = Some(PublishOn {
+        interfaces: ["eth1".to_owned()].into(),
+        networks: ["192.0.2.0/24".parse()?, "fd99::/64".parse()?].into(),
+    });
+    for number in 0..=3 {
+        state.set_network(number.to_string(), example_network(number)?)?;
+        service
+            .vips
+            .insert(number.to_string().into(), addresses(number, 100));
     }
+    state.set_service("web", service);
+
+    for number in [1, 2] {
+        let mut host = Host::new(host_addr(number)).with_ingress_addr([10, 0, 0, number].into());
+        host.profile = HostProfile {
+            ipv6: true,
+            addresses: ["fd99::2".parse()?].into(),
+            ..HostProfile::default()
+        };
+        state.set_host(number.to_string(), host);
+
+        for interface in example_interfaces(number) {
+            let endpoint = Endpoint::new(number.to_string(), interface).member_of("web");
+            state.set_endpoint(format!("web-{number}"), endpoint)?;
+        }
+    }
+
+    let mut workload = Workload::new(netns, example_interfaces(1));
+    workload
+        .host_ports
+        .push(PublishedPort::new(Protocol::Tcp, 9001, 80));
+    state.set_workload("web-1", workload)?;
+
+    state.finish_update();
+    Ok(state)
 }
 
-/// The VNI of an example network: 0 is the ingress network.
-fn vni(network: u8) -> Vni {
-    Vni::new(4096 + u32::from(network)).expect("the number has 24 bits")
+/// Network 0 is the ingress network. The others are forwarded in different ways.
+fn example_network(number: u8) -> Result<Network, Box<dyn Error + Send + Sync>> {
+    let vni = Vni::new(4096 + u32::from(number))?;
+    let ipv4 = format!("10.0.{number}.0/24").parse()?;
+
+    let mut network = match number {
+        0 => Network::ingress(vni, ipv4),
+        _ => Network::new(vni, ipv4),
+    };
+    network.subnets.push(format!("fd00:{number}::/64").parse()?);
+    match number {
+        2 => network.layout = Layout::Bridge,
+        3 => network.forwarding = Forwarding::UserSpace,
+        _ => {}
+    }
+    Ok(network)
 }
 
-/// The addresses of a host in an example network.
-fn addresses(network: u8, host: u8) -> [IpAddr; 2] {
-    [
-        parse(&format!("10.0.{network}.{host}")),
-        parse(&format!("fd00:{network}::{host}")),
-    ]
+/// The interfaces of the workload on a host.
+pub(crate) fn example_interfaces(host: u8) -> Vec<Interface> {
+    let mut interfaces = Vec::new();
+    for network in 0..=3 {
+        let ipv4 = Ipv4Addr::new(10, 0, network, 10 + host);
+        let mut interface = Interface::new(network.to_string(), ipv4.into());
+        interface.addresses = addresses(network, 10 + host);
+        interfaces.push(interface);
+    }
+    interfaces
 }
 
-fn mac(network: u8, host: u8) -> MacAddr {
-    MacAddr::from_ipv4([10, 0, network, host].into())
+fn addresses(network: u8, last: u8) -> Vec<IpAddr> {
+    let ipv4 = Ipv4Addr::new(10, 0, network, last);
+    let ipv6 = Ipv6Addr::new(0xfd00, network.into(), 0, 0, 0, 0, 0, last.into());
+    vec![ipv4.into(), ipv6.into()]
 }
 
-fn parse<T: FromStr<Err: Debug>>(text: &str) -> T {
-    text.parse().expect("the texts above are well-formed")
+pub(crate) fn host_addr(host: u8) -> IpAddr {
+    IpAddr::from([192, 0, 2, host])
 }
-
-#[cfg(test)]
-mod tests;

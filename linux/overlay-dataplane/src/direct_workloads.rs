@@ -1,14 +1,14 @@
-//! Connections to published ports that the ingress node addresses to a task, instead of its node.
-//! The packets pass neither connection tracking nor the routing tables of the task's node: it
+//! Connections to published ports that the ingress host addresses to a workload, instead of its host.
+//! The packets pass neither connection tracking nor the routing tables of the workload's host: it
 //! forwards them where they arrive, and does not change their addresses.
 //!
 //! ```text
-//!   ingress node X ── ofabric ─▶ to (Y, T, X) ───▶ vg.… ─ task T         Y is this node
-//!                  ◀─ ofabric ── from (Y, T, X) ◀─ vg.… ─ task T
+//!   ingress host X ── ofabric ─▶ to (Y, T, X) ───▶ vg.… ─ workload T         Y is this host
+//!                  ◀─ ofabric ── from (Y, T, X) ◀─ vg.… ─ workload T
 //! ```
 //!
 //! The addresses are explained in [`mesh_addresses`]. A kernel without this ability
-//! ([`are_supported`]) and IPv6 use the chains of `routing_mesh::backend_node`.
+//! ([`are_supported`]) and IPv6 use the chains of `routing_mesh::backend_host`.
 
 use std::{
     net::{IpAddr, Ipv4Addr},
@@ -26,98 +26,104 @@ use overlay_linux::{
     },
 };
 
-use super::{
-    desired_state::{DesiredState, DesiredTask},
+use crate::{
     link_names::{INGRESS_DEVICE, gateway_link_name},
     mark, mesh_addresses,
+    topology::{LocalWorkload, Topology},
 };
 
-/// All addresses of connections that are addressed to a task of this node; `None` if the task has
+/// All addresses of connections that are addressed to a workload of this host; `None` if the workload has
 /// no published ports, or a number is too large.
-pub(super) fn subnet(state: &DesiredState, task: &DesiredTask) -> Option<Ipv4Net> {
+pub(crate) fn subnet(state: &Topology, workload: &LocalWorkload) -> Option<Ipv4Net> {
     let ingress = state
         .ingress
         .as_ref()
-        .filter(|_| task.is_on_gateway_bridge && are_supported())?;
-    let node = mark::host_part(ingress.address.addr(), ingress.address)?;
-    mesh_addresses::direct_subnet(node, mark::host_part(task.ingress_addr?, ingress.address)?)
+        .filter(|_| workload.is_on_gateway_bridge && are_supported())?;
+    let host = mark::host_part(ingress.address.addr(), ingress.address)?;
+    mesh_addresses::direct_subnet(
+        host,
+        mark::host_part(workload.ingress_addr?, ingress.address)?,
+    )
 }
 
-/// Whether other nodes address all connections of this IP version to tasks of this node, and none
-/// to the node. Then it needs neither marks nor policy rules for replies, which every packet of the
+/// Whether other hosts address all connections of this IP version to workloads of this host, and none
+/// to the host. Then it needs neither marks nor policy rules for replies, which every packet of the
 /// host would pass.
-pub(super) fn serve_all_connections(state: &DesiredState, version: IpVersion) -> bool {
+pub(crate) fn serve_all_connections(state: &Topology, version: IpVersion) -> bool {
     let Some(ingress) = &state.ingress else {
         return true;
     };
     let number = |address| mark::host_part(address, ingress.address).unwrap_or(u32::MAX);
-    // Any address that a task can get: connections through the node would outlast the task that has
+    // Any address that a workload can get: connections through the host would outlast the workload that has
     // made them necessary.
-    let (own, last_task) = (
+    let (own, last_workload) = (
         number(ingress.address.addr()),
         number(ingress.address.broadcast()).saturating_sub(1),
     );
     let mut peers = ingress.peers.values().map(|peer| number(peer.address));
     version == IpVersion::V4
         && are_supported()
-        && !state.tasks.values().any(|task| task.has_non_tcp_ports)
-        && peers.all(|peer| mesh_addresses::direct_address(peer, own, last_task).is_some())
+        && !state
+            .workloads
+            .values()
+            .any(|workload| workload.has_non_tcp_ports)
+        && peers.all(|peer| mesh_addresses::direct_address(peer, own, last_workload).is_some())
 }
 
 /// Adds the table that forwards the packets. The links must exist.
-pub(super) fn add_table(ruleset: &mut Ruleset, state: &DesiredState) {
+pub(crate) fn add_table(ruleset: &mut Ruleset, state: &Topology) {
     let (Some(ingress), Ok(fabric)) = (&state.ingress, if_nametoindex(INGRESS_DEVICE)) else {
         return;
     };
     let mut table = Table::default();
-    let (mut tasks, mut nodes) = (Set::verdicts([Type::Ipv4]), Set::verdicts([Type::Ipv4]));
+    let (mut workloads, mut hosts) = (Set::verdicts([Type::Ipv4]), Set::verdicts([Type::Ipv4]));
     for peer in ingress.peers.values() {
         let number = mark::host_part(peer.address, ingress.address);
-        if let Some(number) = number.filter(|number| number & !INGRESS_NODE_MASK == 0) {
-            nodes = nodes.verdict(
+        if let Some(number) = number.filter(|number| number & !INGRESS_HOST_MASK == 0) {
+            hosts = hosts.verdict(
                 Ipv4Addr::from_bits(number),
                 forward_to(&mut table, fabric, peer.address),
             );
         }
     }
-    for (id, task) in &state.tasks {
-        let device = gateway_link_name(state.interfaces(task).count(), *id).to_string();
-        let (Some(subnet), Ok(index)) = (subnet(state, task), if_nametoindex(device.as_str()))
+    for workload in state.workloads.values() {
+        let device = gateway_link_name(workload).to_string();
+        let (Some(subnet), Ok(index)) = (subnet(state, workload), if_nametoindex(device.as_str()))
         else {
             continue;
         };
-        tasks = tasks.verdict(
+        workloads = workloads.verdict(
             subnet.network(),
-            forward_to(&mut table, index, task.bridge_addr.into()),
+            forward_to(&mut table, index, workload.bridge_addr.into()),
         );
-        // Another source would be that of another task's connections.
+        // Another source would be that of another workload's connections.
         let replies = Rule::new().when(
-            Expression::from(Field::IpSource).masked(!INGRESS_NODE_MASK),
+            Expression::from(Field::IpSource).masked(!INGRESS_HOST_MASK),
             subnet.network(),
         );
         add_chain(
             &mut table,
             device,
-            replies.then(by_address(Field::IpSource, INGRESS_NODE_MASK, "nodes")),
+            replies.then(by_address(Field::IpSource, INGRESS_HOST_MASK, "hosts")),
         );
     }
-    if !tasks.elements.is_empty() {
-        table.set("nodes", nodes).set("tasks", tasks);
-        add_chain(&mut table, INGRESS_DEVICE.to_owned(), to_tasks());
+    if !workloads.elements.is_empty() {
+        table.set("hosts", hosts).set("workloads", workloads);
+        add_chain(&mut table, INGRESS_DEVICE.to_owned(), to_workloads());
         *ruleset.table(TableKey::netdev(TABLE)) = table;
     }
 }
 
 /// Whether the kernel forwards packets where they arrive.
-pub(super) fn are_supported() -> bool {
+pub(crate) fn are_supported() -> bool {
     static SUPPORTED: LazyLock<bool> = LazyLock::new(|| {
         let (mut ruleset, mut table) = (Ruleset::default(), Table::default());
         let forward = forward_to(&mut table, 1, Ipv4Addr::LOCALHOST.into());
         table.set(
-            "tasks",
+            "workloads",
             Set::verdicts([Type::Ipv4]).verdict(Ipv4Addr::LOCALHOST, forward),
         );
-        add_chain(&mut table, "lo".to_owned(), to_tasks());
+        add_chain(&mut table, "lo".to_owned(), to_workloads());
         *ruleset.table(TableKey::netdev(TABLE)) = table;
         let nft = NetNs::create()
             .ok()
@@ -127,11 +133,11 @@ pub(super) fn are_supported() -> bool {
     *SUPPORTED
 }
 
-fn to_tasks() -> Rule {
+fn to_workloads() -> Rule {
     Rule::new().then(by_address(
         Field::IpDestination,
-        !INGRESS_NODE_MASK,
-        "tasks",
+        !INGRESS_HOST_MASK,
+        "workloads",
     ))
 }
 
@@ -168,5 +174,5 @@ fn by_address(field: Field, mask: u32, map: &str) -> Statement {
 }
 
 const TABLE: &str = "swarm-mesh";
-/// The bits of an address that name the ingress node.
-const INGRESS_NODE_MASK: u32 = 0xff;
+/// The bits of an address that name the ingress host.
+const INGRESS_HOST_MASK: u32 = 0xff;

@@ -1,427 +1,401 @@
-//! Runs passes of the data plane: after changes, on request and periodically.
+//! Decides when the kernel is compared with the description, and how thoroughly.
+//!
+//! | cause | the pass reads |
+//! |---|---|
+//! | an update, or [`sync`](crate::DataPlane::sync) | nothing: it applies the differences to the last pass |
+//! | the kernel announces a change by another program | the links, and the rules if they have changed |
+//! | [`check_interval`](crate::Config::check_interval) has passed | everything |
 
 use std::{
-    collections::BTreeSet,
-    future::pending,
-    io,
-    sync::Arc,
-    time::{Duration, Instant},
+    sync::{
+        Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
 };
 
-use overlay_linux::{
-    link::Interface,
-    nft::Nft,
-    notifications::{Changes, Notifications},
-};
+use overlay_core::seal::Session;
 use tokio::{
-    io::{Interest, unix::AsyncFd},
     sync::{Notify, mpsc, oneshot, watch},
-    task::{AbortHandle, spawn_blocking},
-    time::{sleep, sleep_until},
+    task::spawn_blocking,
+    time::{Instant, MissedTickBehavior, interval, sleep, sleep_until},
 };
 
-use crate::clock;
-
-use super::{
-    desired_state::{DesiredState, OverlayEndpoints},
-    published_ports::PortChanges,
-    reconciler::{AppliedState, Reconciler},
-    repair_budget::RepairBudget,
-    report::{DataPlaneFailure, FailedObject, SyncReport},
-    stale_flows::{self, StaleFlows},
-    user_plane::{self, UserPlaneHandle},
+use crate::{
+    Config, DataPlaneFailure, FailedObject, Report, State,
+    dns::DnsServers,
+    kernel_changes::KernelChanges,
+    reconciler::Reconciler,
+    seal_session::SealSession,
+    stale_flows,
+    topology::{DesiredState, Topology},
+    underlay::{self, Underlay},
+    user_plane::UserPlaneHandle,
 };
 
-/// The running data plane of a node.
+/// What the handle and the driver share.
 #[derive(Debug)]
-pub(crate) struct DataPlane {
-    requests: mpsc::UnboundedSender<oneshot::Sender<Arc<SyncReport>>>,
-    changed: Arc<Notify>,
-    endpoints_changed: Arc<Notify>,
-    enabled: watch::Sender<bool>,
-    reports: watch::Receiver<Arc<SyncReport>>,
-    user_plane: UserPlaneHandle,
-    /// Closed when the last pass has ended.
-    applied_states: watch::Receiver<AppliedState>,
-    task: AbortHandle,
+pub(crate) struct Shared {
+    pub(crate) config: Config,
+    state: RwLock<State>,
+    /// Whether there has been an update. Before that, a pass would delete everything.
+    is_described: AtomicBool,
+    pub(crate) changed: Notify,
+    pub(crate) seal_session: Mutex<SealSession>,
+    pub(crate) user_plane: UserPlaneHandle,
 }
 
-/// The input for changes without a pass.
-#[derive(Debug, Default)]
-pub(crate) struct EndpointUpdate {
-    /// The published ports that have changed since the last update or desired state.
-    pub(crate) ports: PortChanges,
-    /// `None` if the worker has stopped.
-    pub(crate) overlays: Option<OverlayEndpoints>,
+/// A request of the handle. The driver stops when the handle is dropped, too.
+#[derive(Debug)]
+pub(crate) enum Request {
+    Sync(oneshot::Sender<Arc<Report>>),
+    Resume,
+    Stop,
 }
 
-/// Changes and requests within this time are served by one pass.
-const CHANGE_DEBOUNCE: Duration = Duration::from_millis(3);
-/// Time after a pass that changed something until the next one: other programs may have changed
-/// something during the first one.
-const CONFIRMATION_DELAY: Duration = Duration::from_millis(200);
-/// Passes that take longer are logged: tasks wait for them, and clients are sent to tasks that have
-/// ended.
-const SLOW_PASS: Duration = Duration::from_secs(2);
-
-impl DataPlane {
-    /// Starts the data plane. The first pass waits for [`enable`](Self::enable); later ones follow
-    /// at the latest after `interval`. `desired_state` gets the host's own interfaces.
-    pub(crate) fn start(
-        desired_state: impl Fn(&[Interface]) -> Result<DesiredState, DataPlaneFailure>
-        + Send
-        + Sync
-        + 'static,
-        endpoint_changes: impl Fn() -> EndpointUpdate + Send + Sync + 'static,
-        interval: Duration,
-    ) -> Self {
-        let (requests, pending_requests) = mpsc::unbounded_channel();
-        let (report_sender, reports) = watch::channel(Arc::default());
-        let (enabled, mut is_enabled) = watch::channel(false);
-        let (changed, user_plane) = (Arc::new(Notify::new()), UserPlaneHandle::default());
-        let (state_sender, applied_states) = watch::channel(AppliedState::default());
-        let endpoints_changed = Arc::new(Notify::new());
-        let passes = Passes {
-            desired_state: Arc::new(desired_state),
-            endpoint_changes: Box::new(endpoint_changes),
-            requests: pending_requests,
-            changed: Arc::clone(&changed),
-            endpoints_changed: Arc::clone(&endpoints_changed),
-            reports: report_sender,
-            user_plane: user_plane.clone(),
-            applied_states: state_sender,
-            interval,
-        };
-        let task = tokio::spawn(async move {
-            if is_enabled.wait_for(|enabled| *enabled).await.is_ok() {
-                passes.run().await;
-            }
-        });
-        let task = task.abort_handle();
+impl Shared {
+    pub(crate) fn new(config: Config, state: State, seal_session: SealSession) -> Self {
         Self {
-            requests,
-            changed,
-            endpoints_changed,
-            enabled,
-            reports,
-            user_plane,
-            applied_states,
-            task,
+            config,
+            state: RwLock::new(state),
+            is_described: AtomicBool::new(false),
+            changed: Notify::new(),
+            seal_session: Mutex::new(seal_session),
+            user_plane: UserPlaneHandle::default(),
         }
     }
 
-    /// Allows passes. Call it when the desired state is complete: a restarted daemon would
-    /// otherwise remove what it does not know yet.
-    pub(crate) fn enable(&self) {
-        self.enabled.send_replace(true);
+    pub(crate) fn read_state(&self) -> RwLockReadGuard<'_, State> {
+        self.state.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Waits until [`enable`](Self::enable) has been called.
-    pub(crate) async fn wait_until_enabled(&self) {
-        let _ = self.enabled.subscribe().wait_for(|enabled| *enabled).await;
+    pub(crate) fn write_state(&self) -> RwLockWriteGuard<'_, State> {
+        self.state.write().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Starts a pass soon, because the desired state may have changed.
-    pub(crate) fn notify_changed(&self) {
+    pub(crate) fn notify_described(&self) {
+        self.is_described.store(true, Ordering::SeqCst);
         self.changed.notify_one();
     }
 
-    /// Applies changed endpoints soon, without a pass if possible.
-    pub(crate) fn notify_endpoints_changed(&self) {
-        self.endpoints_changed.notify_one();
-    }
-
-    /// Waits for a pass that starts after this call; forever if the data plane stops first.
-    pub(crate) async fn sync(&self) -> Arc<SyncReport> {
-        let (sender, receiver) = oneshot::channel();
-        let _ = self.requests.send(sender);
-        match receiver.await {
-            Ok(report) => report,
-            Err(_) => pending().await,
-        }
-    }
-
-    /// The reports of all passes; the receiver holds the last one.
-    pub(crate) fn reports(&self) -> watch::Receiver<Arc<SyncReport>> {
-        self.reports.clone()
-    }
-
-    /// Counters of the user-space data plane by name; empty if it does not run.
-    pub(crate) fn counters(&self) -> Vec<(String, u64)> {
-        self.user_plane
-            .stats()
-            .iter()
-            .flat_map(user_plane::counters)
-            .collect()
-    }
-
-    /// Ends the passes and the user-space data plane. The kernel's state stays. Waits for a pass
-    /// that is running.
-    pub(crate) async fn stop(&self) {
-        self.task.abort();
-        self.user_plane.stop();
-        let mut applied_states = self.applied_states.clone();
-        while applied_states.changed().await.is_ok() {}
+    /// Looks for a jump of the clock, and returns the session that is valid afterwards.
+    fn seal_session(&self) -> Option<Session> {
+        let mut session = self
+            .seal_session
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        session.check_clock();
+        session.current()
     }
 }
 
-struct Passes<F> {
-    desired_state: Arc<F>,
-    endpoint_changes: Box<dyn Fn() -> EndpointUpdate + Send + Sync>,
-    requests: mpsc::UnboundedReceiver<oneshot::Sender<Arc<SyncReport>>>,
-    changed: Arc<Notify>,
-    endpoints_changed: Arc<Notify>,
-    reports: watch::Sender<Arc<SyncReport>>,
-    user_plane: UserPlaneHandle,
-    applied_states: watch::Sender<AppliedState>,
-    interval: Duration,
+/// Runs passes until the handle stops the data plane.
+pub(crate) async fn run(
+    shared: Arc<Shared>,
+    requests: mpsc::UnboundedReceiver<Request>,
+    reports: &watch::Sender<Arc<Report>>,
+) {
+    let applied_states = watch::Sender::new(None);
+    tokio::spawn(stale_flows::run(applied_states.subscribe()));
+
+    let mut driver = Driver {
+        requests,
+        reports,
+        applied_states,
+        waiting: Vec::new(),
+        is_paused: shared.config.is_paused,
+        kernel: KernelChanges::subscribe(),
+        next_check: Instant::now() + shared.config.check_interval,
+        dns_servers: DnsServers::default(),
+        dns_version: 0,
+        passes: None,
+        shared,
+    };
+    driver.run().await;
 }
 
-impl<F: Fn(&[Interface]) -> Result<DesiredState, DataPlaneFailure> + Send + Sync + 'static>
-    Passes<F>
-{
-    async fn run(mut self) {
-        tokio::spawn(stale_flows::run(self.applied_states.subscribe()));
-        let mut reconciler = None;
-        let mut kernel = KernelChanges::subscribe();
-        let mut next_check = clock::instant() + self.interval;
-        loop {
-            let mut waiting = Vec::new();
-            let reason = tokio::select! {
-                () = self.endpoints_changed.notified() => Reason::Endpoints,
-                request = self.requests.recv() => {
-                    waiting.extend(request);
-                    Reason::Change
-                }
-                () = self.changed.notified() => Reason::Change,
-                () = kernel.changed() => Reason::Repair,
-                () = sleep_until(next_check.into()) => Reason::Check,
-            };
-            if reason != Reason::Endpoints {
-                sleep(CHANGE_DEBOUNCE).await;
-            }
-            // Published ports come first: clients are sent to tasks that have ended.
-            let is_updated = self.update_endpoints(&mut reconciler, reason).await;
-            kernel.ignore_own_changes(reconciler.as_mut(), Duration::ZERO);
-            if is_updated && reason == Reason::Endpoints {
-                continue;
+struct Driver<'a> {
+    shared: Arc<Shared>,
+    requests: mpsc::UnboundedReceiver<Request>,
+    reports: &'a watch::Sender<Arc<Report>>,
+    applied_states: watch::Sender<Option<DesiredState>>,
+    /// Callers of `sync` who wait for the next pass.
+    waiting: Vec<oneshot::Sender<Arc<Report>>>,
+    is_paused: bool,
+    kernel: KernelChanges,
+    next_check: Instant,
+    dns_servers: DnsServers,
+    /// The topology version for which `dns_servers` run.
+    dns_version: u64,
+    /// `None` before the first pass, and after a panic in one.
+    passes: Option<Passes>,
+}
+
+/// Why a pass runs.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+enum Cause {
+    /// The description may have changed.
+    Update,
+    /// Another program may have changed the kernel's state.
+    Notification,
+    /// It is time for the regular check.
+    Timer,
+}
+
+impl Driver<'_> {
+    async fn run(&mut self) {
+        while let Some(cause) = self.next_cause().await {
+            // Workloads often start and stop together. Changes of endpoints do not wait, because
+            // clients may be sent to a workload that has ended.
+            if cause == Cause::Notification || self.has_new_topology() {
+                sleep(DEBOUNCE).await;
             }
             while let Ok(request) = self.requests.try_recv() {
-                waiting.push(request);
-            }
-            if matches!(reason, Reason::Repair | Reason::Check) {
-                kernel.confirmation = None; // this pass handles all changes up to now
-            }
-            let start = clock::instant();
-            let report = Arc::new(self.pass(&mut reconciler, reason).await);
-            let elapsed = start.elapsed();
-            if reason == Reason::Check {
-                next_check = clock::instant() + self.interval;
-            }
-            if reason == Reason::Repair {
-                kernel.budget.spend(clock::instant(), elapsed);
-            }
-            if report.steps > 0 {
-                kernel.ignore_own_changes(reconciler.as_mut(), CONFIRMATION_DELAY);
-            }
-            if elapsed > SLOW_PASS {
-                tracing::warn!(
-                    ?elapsed,
-                    steps = report.steps,
-                    "data plane changes are slow"
-                );
-            }
-            log_report(&report, &self.reports.borrow());
-            self.reports.send_replace(Arc::clone(&report));
-            for request in waiting {
-                let _ = request.send(Arc::clone(&report)); // fails if the caller has been cancelled
-            }
-        }
-    }
-
-    /// Changes published ports, and overlay networks unless a pass follows. Returns false if a pass
-    /// is necessary.
-    async fn update_endpoints(&self, reconciler: &mut Option<Reconciler>, reason: Reason) -> bool {
-        let Some(mut present) = reconciler.take() else {
-            return false;
-        };
-        let EndpointUpdate { ports, overlays } = (self.endpoint_changes)();
-        let overlays = overlays.filter(|_| reason == Reason::Endpoints);
-        let update = spawn_blocking(move || {
-            let updated = present.update_ports(ports)
-                && overlays.is_none_or(|overlays| present.update_overlays(overlays));
-            (present, updated)
-        });
-        let Ok((present, updated)) = update.await else {
-            return false;
-        };
-        *reconciler = Some(present);
-        updated
-    }
-
-    async fn pass(&self, reconciler: &mut Option<Reconciler>, reason: Reason) -> SyncReport {
-        let desired_state = Arc::clone(&self.desired_state);
-        let mut present = reconciler.take().unwrap_or_else(|| {
-            Reconciler::new(self.user_plane.clone(), self.applied_states.clone())
-        });
-        let pass = spawn_blocking(move || {
-            match reason {
-                Reason::Endpoints | Reason::Change => {}
-                Reason::Repair => present.forget_links(),
-                Reason::Check => present.forget_all(),
-            }
-            let state = present
-                .host_interfaces()
-                .map_err(DataPlaneFailure::of_node)
-                .and_then(&*desired_state);
-            let report = state.map(|state| present.sync(state));
-            (present, report)
-        });
-        let failure = match pass.await {
-            Ok((present, report)) => {
-                *reconciler = Some(present);
-                match report {
-                    Ok(report) => return report,
-                    Err(failure) => failure,
+                if !self.handle_request(request) {
+                    return;
                 }
             }
-            Err(error) => DataPlaneFailure::of_node(format!("the pass ended early: {error}")),
-        };
-        // Nothing was changed.
-        SyncReport {
-            failures: vec![failure],
-            is_aborted: true,
-            ..SyncReport::default()
-        }
-    }
-}
 
-/// Why the data plane does something.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-enum Reason {
-    /// Only endpoints have changed.
-    Endpoints,
-    /// The desired state may have changed.
-    Change,
-    /// Another program may have changed the kernel's state.
-    Repair,
-    /// It is time for the regular check.
-    Check,
-}
-
-/// Changes of links, addresses, routes and nf_tables by any program.
-struct KernelChanges {
-    /// `None`: the kernel refused the subscription, and only the periodic passes remain.
-    notifications: Option<AsyncFd<Notifications>>,
-    /// When the last own changes have to be confirmed.
-    confirmation: Option<Instant>,
-    budget: RepairBudget,
-}
-
-impl KernelChanges {
-    fn subscribe() -> Self {
-        #[expect(
-            deprecated,
-            reason = "`register` is unsafe; the descriptor stays open as long as the `Notifications`"
-        )]
-        let notifications = Notifications::open().and_then(AsyncFd::new);
-        if let Err(error) = &notifications {
-            tracing::warn!(%error, "changes by other programs are only noticed periodically");
-        }
-        Self {
-            notifications: notifications.ok(),
-            confirmation: None,
-            budget: RepairBudget::default(),
-        }
-    }
-
-    /// Waits until there are changes, and until the budget permits a pass.
-    async fn changed(&self) {
-        let notified = async {
-            match &self.notifications {
-                Some(notifications) => drop(notifications.readable().await),
-                None => pending().await,
+            // DNS does not wait for the end of a pause: running workloads need it.
+            self.update_dns_servers();
+            if self.is_paused {
+                continue;
             }
-        };
-        let confirmation = async {
-            match self.confirmation {
-                Some(time) => sleep_until(time.into()).await,
-                None => pending().await,
+
+            let report = Arc::new(self.pass(cause).await);
+            for reply in self.waiting.drain(..) {
+                let _ = reply.send(Arc::clone(&report)); // fails if the caller was cancelled
             }
-        };
-        tokio::select! {
-            () = notified => {}
-            () = confirmation => {}
         }
-        sleep(self.budget.delay(clock::instant())).await;
     }
 
-    /// Returns what the discarded notifications are about.
-    fn discard_notifications(&self) -> Changes {
-        let Some(notifications) = &self.notifications else {
-            return Changes::default();
-        };
-        let changes = notifications.get_ref().drain().unwrap_or_default();
-        // Waits for the next one.
-        let _ = notifications.try_io(Interest::READABLE, |_| {
-            Err::<(), _>(io::ErrorKind::WouldBlock.into())
+    /// Waits for a reason to run a pass. `None` means that the data plane stops.
+    async fn next_cause(&mut self) -> Option<Cause> {
+        let may_repair = self.passes.is_some();
+        let may_check = !self.is_paused && self.shared.is_described.load(Ordering::SeqCst);
+        let mut clock_checks = interval(CLOCK_CHECK_INTERVAL);
+        clock_checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        clock_checks.reset();
+
+        loop {
+            tokio::select! {
+                () = self.shared.changed.notified() => return Some(Cause::Update),
+                request = self.requests.recv() => {
+                    return self.handle_request(request?).then_some(Cause::Update);
+                }
+                () = self.kernel.changed(), if may_repair => return Some(Cause::Notification),
+                () = sleep_until(self.next_check), if may_check => return Some(Cause::Timer),
+                _ = clock_checks.tick() => {
+                    if self.has_new_seal_session() {
+                        return Some(Cause::Update);
+                    }
+                }
+            }
+        }
+    }
+
+    /// Returns false if the data plane stops.
+    fn handle_request(&mut self, request: Request) -> bool {
+        match request {
+            Request::Sync(reply) => self.waiting.push(reply),
+            Request::Resume => self.is_paused = false,
+            Request::Stop => return false,
+        }
+        true
+    }
+
+    fn has_new_topology(&self) -> bool {
+        self.shared.read_state().topology_version() != self.dns_version
+    }
+
+    fn has_new_seal_session(&self) -> bool {
+        let built = self.passes.as_ref().and_then(|it| it.built.as_ref());
+        built.is_some_and(|built| built.topology.seal_session != self.shared.seal_session())
+    }
+
+    fn update_dns_servers(&mut self) {
+        let state = self.shared.read_state();
+        if state.topology_version() == self.dns_version {
+            return;
+        }
+        self.dns_version = state.topology_version();
+
+        let config = &self.shared.config;
+        self.dns_servers
+            .update(state.dns_clients(), config, |workload| {
+                let shared = Arc::clone(&self.shared);
+                Arc::new(move |question| shared.read_state().resolve(&workload, question))
+            });
+    }
+
+    /// Runs one pass, publishes its report, and plans the next check.
+    async fn pass(&mut self, cause: Cause) -> Report {
+        if !self.shared.is_described.load(Ordering::SeqCst) {
+            let reason = "nothing is described yet; call update first";
+            return Report::aborted(DataPlaneFailure::of_host(reason));
+        }
+
+        // This pass reads the kernel, so it covers all notifications up to now.
+        if cause != Cause::Update {
+            self.kernel.forget();
+        }
+
+        let start = Instant::now();
+        let report = self.run_in_background(cause).await;
+        let elapsed = start.elapsed();
+
+        match cause {
+            Cause::Update => {}
+            Cause::Notification => self.kernel.spend(elapsed),
+            Cause::Timer => self.next_check = Instant::now() + self.shared.config.check_interval,
+        }
+        if report.changes > 0 {
+            tracing::debug!(changes = report.changes, "data plane changed");
+            let reconciler = self.passes.as_mut().map(|passes| &mut passes.reconciler);
+            self.kernel
+                .ignore_own_changes(|| reconciler.is_some_and(Reconciler::rules_are_unchanged));
+        }
+        if elapsed > SLOW_PASS {
+            tracing::warn!(
+                ?elapsed,
+                changes = report.changes,
+                "data plane changes are slow"
+            );
+        }
+
+        self.publish(&report);
+        report
+    }
+
+    /// Runs the pass on another thread, because this one answers DNS queries.
+    async fn run_in_background(&mut self, cause: Cause) -> Report {
+        let shared = Arc::clone(&self.shared);
+        let passes = self.passes.take();
+        let applied_states = self.applied_states.clone();
+
+        let pass = spawn_blocking(move || {
+            let mut passes = passes.unwrap_or_else(|| Passes::new(&shared, applied_states));
+            let report = passes.run(&shared, cause);
+            (passes, report)
         });
-        changes
-    }
 
-    /// Discards the notifications about own changes. If some may be about changes by other
-    /// programs, a pass follows after `delay`.
-    fn ignore_own_changes(&mut self, reconciler: Option<&mut Reconciler>, delay: Duration) {
-        let Changes {
-            links,
-            addresses,
-            routes,
-            nftables,
-        } = self.discard_notifications();
-        if links
-            || addresses
-            || routes
-            || nftables && !reconciler.is_some_and(Reconciler::rules_are_unchanged)
-        {
-            self.confirmation.get_or_insert(clock::instant() + delay);
-        }
-    }
-}
-
-/// Logs changes, and each failure once until it is repaired.
-fn log_report(report: &SyncReport, previous: &SyncReport) {
-    if report.steps > 0 {
-        tracing::debug!(steps = report.steps, "data plane changed");
-    }
-    for failure in report
-        .failures
-        .iter()
-        .filter(|failure| !previous.failures.contains(failure))
-    {
-        let error = &failure.reason;
-        match failure.object {
-            FailedObject::Node | FailedObject::OtherProgram => {
-                tracing::warn!(error, "data plane failure")
+        match pass.await {
+            Ok((passes, report)) => {
+                self.passes = Some(passes);
+                report
             }
-            FailedObject::Network(network) => tracing::warn!(%network, error, "data plane failure"),
-            FailedObject::Task(task) => tracing::warn!(%task, error, "data plane failure"),
+            Err(error) => {
+                let reason = format!("the pass ended early: {error}");
+                Report::aborted(DataPlaneFailure::of_host(reason))
+            }
         }
     }
-    if report.failures.is_empty() && !previous.failures.is_empty() {
-        tracing::info!("data plane failures repaired");
+
+    /// Logs each failure once, and wakes those who watch the reports.
+    fn publish(&self, report: &Report) {
+        let previous = Arc::clone(&self.reports.borrow());
+        if previous.has_same_findings(report) {
+            return;
+        }
+
+        for failure in &report.failures {
+            if !previous.failures.contains(failure) {
+                log_failure(failure);
+            }
+        }
+        if report.failures.is_empty() && !previous.failures.is_empty() {
+            tracing::info!("data plane failures repaired");
+        }
+
+        self.reports.send_replace(Arc::new(report.clone()));
     }
 }
 
-/// Removes everything that belongs to the swarm from the node's namespace, after the node has left
-/// it.
-pub(crate) fn remove_everything() -> Vec<DataPlaneFailure> {
-    let mut reconciler = Reconciler::new(UserPlaneHandle::default(), watch::Sender::default());
-    let mut failures = reconciler.sync(DesiredState::default()).failures;
-    StaleFlows::default().delete(&AppliedState::default(), &BTreeSet::new());
-    if let Ok(mut nft) = Nft::open()
-        && let Err(error) = nft.clear()
-    {
-        failures.push(DataPlaneFailure::of_node(error));
-    }
-    failures
+/// What one pass keeps for the next one.
+struct Passes {
+    reconciler: Reconciler,
+    kernel_vxlan: bool,
+    /// `None` if the host's interfaces have to be read.
+    built: Option<BuiltTopology>,
 }
+
+/// The last topology, with the inputs from which it was built.
+struct BuiltTopology {
+    topology: Arc<Topology>,
+    underlay: Underlay,
+    version: u64,
+}
+
+impl Passes {
+    fn new(shared: &Shared, applied_states: watch::Sender<Option<DesiredState>>) -> Self {
+        Self {
+            reconciler: Reconciler::new(shared.user_plane.clone(), applied_states),
+            kernel_vxlan: underlay::supports_vxlan(),
+            built: None,
+        }
+    }
+
+    fn run(&mut self, shared: &Shared, cause: Cause) -> Report {
+        match cause {
+            Cause::Update => {}
+            Cause::Notification => self.reconciler.forget_links(),
+            Cause::Timer => self.reconciler.forget_all(),
+        }
+        if cause != Cause::Update {
+            self.built = None;
+        }
+
+        match self.desired_state(shared) {
+            Ok(desired) => self.reconciler.sync(desired),
+            Err(failure) => Report::aborted(failure),
+        }
+    }
+
+    /// Takes a snapshot of the description. The topology is built again only if it may differ.
+    fn desired_state(&mut self, shared: &Shared) -> Result<DesiredState, DataPlaneFailure> {
+        let underlay = match &self.built {
+            Some(built) => built.underlay.clone(),
+            None => Underlay::read(shared.config.addr, self.kernel_vxlan)
+                .map_err(DataPlaneFailure::of_host)?,
+        };
+        let session = shared.seal_session();
+
+        let state = shared.read_state();
+        let version = state.topology_version();
+        let topology = match self.built.take() {
+            Some(built) if built.version == version && built.topology.seal_session == session => {
+                built.topology
+            }
+            Some(_) | None => Arc::new(state.topology(underlay.clone(), session)),
+        };
+
+        self.built = Some(BuiltTopology {
+            topology: Arc::clone(&topology),
+            underlay,
+            version,
+        });
+        Ok(DesiredState {
+            topology,
+            tables: state.tables(),
+        })
+    }
+}
+
+fn log_failure(failure: &DataPlaneFailure) {
+    let error = &failure.reason;
+    match &failure.object {
+        FailedObject::Host | FailedObject::OtherProgram => {
+            tracing::warn!(error, "data plane failure");
+        }
+        FailedObject::Network(network) => tracing::warn!(%network, error, "data plane failure"),
+        FailedObject::Workload(workload) => tracing::warn!(%workload, error, "data plane failure"),
+    }
+}
+
+/// Changes of the topology within this time are served by one pass.
+const DEBOUNCE: Duration = Duration::from_millis(3);
+/// Longer passes are logged: workloads wait for them, and clients are sent to workloads that have
+/// ended.
+const SLOW_PASS: Duration = Duration::from_secs(2);
+/// The time between two searches for a jump of the host's clock, while no pass runs.
+const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(1);

@@ -1,201 +1,198 @@
-//! The nf_tables rules of the node's namespace. They are read only if their content is not known.
+//! The nf_tables rules of the host's namespace. They are read only if their content is not known.
 
-use std::sync::Arc;
+use std::collections::BTreeSet;
 
-use overlay_lb::swarm::PortKey;
 use overlay_linux::nft::{Nft, NftError, Ruleset, TableKey};
 
-use super::{
-    desired_state::DesiredState,
-    direct_tasks, host,
+use crate::{
+    DataPlaneFailure, FailedObject, PortKey, Report, direct_workloads,
     link_names::{GATEWAY_BRIDGE, INGRESS_DEVICE},
-    published_ports::{PortBackends, PortChanges, Ports},
-    report::{DataPlaneFailure, SyncReport},
+    namespace,
     routing_mesh::{self, Destinations},
+    tables::Ports,
+    topology::DesiredState,
     user_plane_rules,
 };
 
 /// Applies the rules, and remembers them.
 #[derive(Debug, Default)]
-pub(super) struct NodeRules {
+pub(crate) struct HostRules {
     nft: Option<Nft>,
-    /// `None`: the rules in the kernel are not known.
+    /// `None` if the rules in the kernel have to be read.
     applied: Option<Rules>,
-    /// The published ports in the kernel.
-    ports: Ports,
-    /// Why a firewall has no rules that accept the traffic of tasks.
+    /// Why a firewall has no rules that accept the traffic of workloads.
     firewall_failure: Option<DataPlaneFailure>,
 }
 
-/// Everything but the published ports.
+/// The rules of a desired state. The elements of the published ports are built only when needed,
+/// because there may be thousands.
 #[derive(Debug)]
 struct Rules {
+    /// Everything but the elements of the published ports.
     tables: Ruleset,
-    /// Where connections to published ports are translated to, for each IP version.
+    ports: Ports,
+    /// The DNAT targets for each IP version.
     destinations: Vec<Destinations>,
 }
 
-impl NodeRules {
-    pub(super) const fn ports(&self) -> &Ports {
-        &self.ports
-    }
-
-    /// The next [`sync`](Self::sync) compares all rules with the kernel.
-    pub(super) fn forget(&mut self) {
+impl HostRules {
+    /// Makes the next [`sync`](Self::sync) compare all rules with the kernel.
+    pub(crate) fn forget(&mut self) {
         self.applied = None;
     }
 
     /// Whether no other program has changed rules since the last change.
-    pub(super) fn are_unchanged(&mut self) -> bool {
-        self.nft
-            .as_mut()
-            .is_some_and(|nft| nft.is_unchanged().unwrap_or_default())
+    pub(crate) fn are_unchanged(&mut self) -> bool {
+        let Some(nft) = &mut self.nft else {
+            return false;
+        };
+        nft.is_unchanged().unwrap_or(false)
     }
 
     /// Applies the rules of a state with one transaction. Its links must exist.
-    pub(super) fn sync(&mut self, state: &DesiredState, report: &mut SyncReport) {
-        let mut tables = routing_mesh::ruleset(state);
-        direct_tasks::add_table(&mut tables, state);
-        user_plane_rules::add_tables(&mut tables, state);
+    pub(crate) fn sync(&mut self, state: &DesiredState, report: &mut Report) {
+        let mut tables = routing_mesh::ruleset(&state.topology);
+        direct_workloads::add_table(&mut tables, &state.topology);
+        user_plane_rules::add_tables(&mut tables, &state.topology);
+
         let desired = Rules {
             tables,
-            destinations: routing_mesh::destinations(state),
+            ports: state.tables.ports.clone(),
+            destinations: routing_mesh::destinations(&state.topology),
         };
-        match self
-            .update(&desired, state)
-            .map_or_else(|| self.reconcile(&desired, state), Ok)
-        {
-            Ok(steps) => {
-                report.steps += steps;
+        let outcome = match self.update(&desired) {
+            Some(changes) => Ok(changes),
+            None => self.reconcile(&desired),
+        };
+
+        match outcome {
+            Ok(changes) => {
+                report.changes += changes;
                 report.failures.extend(self.firewall_failure.clone());
                 self.applied = Some(desired);
-                self.ports.clone_from(&state.published_ports);
             }
-            Err(error) => report.failures.push(DataPlaneFailure::of_node(error)),
+            Err(error) => report.add_failure(FailedObject::Host, error),
         }
     }
 
-    /// Changes only these ports. Returns false and changes nothing if the rules in the kernel are
-    /// not known.
-    pub(super) fn update_ports(&mut self, PortChanges(changes): &PortChanges) -> bool {
-        let (Some(applied), Some(nft)) = (&self.applied, &mut self.nft) else {
-            return false;
-        };
-        let (mut from, mut to) = (Ruleset::default(), Ruleset::default());
-        for (port, backends) in changes {
-            add_ports(
-                &mut from,
-                &applied.destinations,
-                Some(port).zip(self.ports.get(port)),
-            );
-            add_ports(
-                &mut to,
-                &applied.destinations,
-                Some(port).zip(backends.as_ref()),
-            );
+    /// Changes only the elements of these ports to those in `ports`. Returns the number of changes;
+    /// `None` if nothing was changed, because the kernel has to be read.
+    pub(crate) fn update_ports(
+        &mut self,
+        changed: &BTreeSet<&PortKey>,
+        ports: &Ports,
+    ) -> Option<usize> {
+        if changed.is_empty() {
+            return Some(0);
         }
-        if try_update(nft, &from, &to).is_none() {
-            return false;
+        let applied = self.applied.as_mut()?;
+
+        let mut from = Ruleset::default();
+        let mut to = Ruleset::default();
+        for port in changed {
+            add_port(&mut from, &applied.destinations, &applied.ports, port);
+            add_port(&mut to, &applied.destinations, ports, port);
         }
-        for (port, backends) in changes {
-            self.ports.set(*port, backends.clone());
+        let changes = try_update(self.nft.as_mut()?, &from, &to)?;
+
+        for &&port in changed {
+            applied.ports.set(port, ports.get(&port).cloned());
         }
-        true
+        Some(changes)
     }
 
-    /// Applies the differences to the known rules. Returns the number of steps; `None` if the
+    /// Applies the differences to the known rules. Returns the number of changes; `None` if the
     /// kernel has to be read.
-    fn update(&mut self, desired: &Rules, state: &DesiredState) -> Option<usize> {
-        let Rules {
-            tables: mut from,
-            destinations,
-        } = self.applied.take()?;
-        let versions = destinations.iter().zip(&desired.destinations);
-        if !set_names(&from).eq(set_names(&desired.tables))
-            || !versions.clone().all(|(old, new)| old.has_same_nodes(new))
-        {
+    fn update(&mut self, desired: &Rules) -> Option<usize> {
+        let applied = self.applied.take()?;
+
+        // An update neither creates nor deletes tables and sets.
+        if !set_names(&applied.tables).eq(set_names(&desired.tables)) {
             return None;
         }
+        let versions: Vec<_> = applied
+            .destinations
+            .iter()
+            .zip(&desired.destinations)
+            .collect();
+        if !versions.iter().all(|(old, new)| old.has_same_hosts(new)) {
+            return None;
+        }
+
+        // The elements of a port also change if one of its local workloads comes or goes.
+        let mut changed = applied.ports.changed_keys(&desired.ports);
+        for (port, backends) in desired.ports.iter() {
+            if !versions
+                .iter()
+                .all(|(old, new)| old.has_same_workloads(new, backends))
+            {
+                changed.insert(port);
+            }
+        }
+
+        let mut from = applied.tables;
         let mut to = desired.tables.clone();
-        for (ruleset, destinations, ports, others) in [
-            (
-                &mut from,
-                &destinations,
-                &self.ports,
-                &state.published_ports,
-            ),
-            (
-                &mut to,
-                &desired.destinations,
-                &state.published_ports,
-                &self.ports,
-            ),
-        ] {
-            let changed = ports.iter().filter(|(port, backends)| {
-                others.get(port) != Some(backends)
-                    || !versions
-                        .clone()
-                        .all(|(old, new)| old.has_same_tasks(new, backends))
-            });
-            add_ports(ruleset, destinations, changed);
+        for port in changed {
+            add_port(&mut from, &applied.destinations, &applied.ports, port);
+            add_port(&mut to, &desired.destinations, &desired.ports, port);
         }
         try_update(self.nft.as_mut()?, &from, &to)
     }
 
     /// Compares all rules with the kernel, also those in the host's firewall. Returns the number of
-    /// steps.
-    fn reconcile(&mut self, desired: &Rules, state: &DesiredState) -> Result<usize, NftError> {
+    /// changes.
+    fn reconcile(&mut self, desired: &Rules) -> Result<usize, NftError> {
         let mut ruleset = desired.tables.clone();
-        add_ports(
-            &mut ruleset,
-            &desired.destinations,
-            state.published_ports.iter(),
-        );
+        for port in desired.ports.keys() {
+            add_port(&mut ruleset, &desired.destinations, &desired.ports, port);
+        }
+
         let mut nft = match self.nft.take() {
             Some(nft) => nft,
             None => Nft::open()?.with_protection(),
         };
-        let steps = nft.reconcile(&ruleset)?.ops.len();
-        host::shorten_time_wait_timeout();
-        let devices = if ruleset.tables.is_empty() {
-            &[][..]
-        } else {
-            &[GATEWAY_BRIDGE, INGRESS_DEVICE]
-        };
-        let accepted = self.nft.insert(nft).accept_forwarding(devices);
-        self.firewall_failure = accepted.as_ref().err().map(|error| {
-            DataPlaneFailure::of_others(format!(
-                "the host's firewall may drop traffic of tasks: {error}"
-            ))
-        });
-        Ok(steps + accepted.map_or(0, |accepted| accepted.ops.len()))
+        let mut changes = nft.reconcile(&ruleset)?.ops.len();
+
+        // The sysctl exists only after the first rule has loaded conntrack.
+        namespace::shorten_time_wait_timeout();
+
+        self.firewall_failure = None;
+        match nft.accept_forwarding(&[GATEWAY_BRIDGE, INGRESS_DEVICE]) {
+            Ok(accepted) => changes += accepted.ops.len(),
+            Err(error) => {
+                let failure = DataPlaneFailure::new(FailedObject::OtherProgram, error);
+                let part = "the host's firewall may drop traffic of workloads";
+                self.firewall_failure = Some(failure.in_part(part));
+            }
+        }
+
+        self.nft = Some(nft);
+        Ok(changes)
     }
 }
 
-fn add_ports<'p>(
-    ruleset: &mut Ruleset,
-    destinations: &[Destinations],
-    ports: impl IntoIterator<Item = (&'p PortKey, &'p Arc<PortBackends>)>,
-) {
-    for (port, backends) in ports {
-        destinations
-            .iter()
-            .for_each(|destinations| destinations.add_port(ruleset, *port, backends));
+/// Adds the elements of a port, if it is one of `ports`.
+fn add_port(ruleset: &mut Ruleset, destinations: &[Destinations], ports: &Ports, port: &PortKey) {
+    let Some(backends) = ports.get(port) else {
+        return;
+    };
+    for version in destinations {
+        version.add_port(ruleset, *port, backends);
     }
 }
 
-/// Returns the number of steps; `None` if nothing was changed because of an error.
+/// Returns the number of changes; `None` if nothing was changed because of an error.
 fn try_update(nft: &mut Nft, from: &Ruleset, to: &Ruleset) -> Option<usize> {
-    let report = nft
-        .update(from, to)
-        .inspect_err(|error| tracing::debug!(%error, "all rules have to be compared"));
-    Some(report.ok()?.ops.len())
+    match nft.update(from, to) {
+        Ok(report) => Some(report.ops.len()),
+        Err(error) => {
+            tracing::debug!(%error, "all rules have to be compared");
+            None
+        }
+    }
 }
 
-/// The tables and their sets, which an update neither creates nor deletes.
 fn set_names(ruleset: &Ruleset) -> impl Iterator<Item = (&TableKey, Vec<&String>)> {
-    ruleset
-        .tables
-        .iter()
-        .map(|(key, table)| (key, table.sets.keys().collect()))
+    let tables = ruleset.tables.iter();
+    tables.map(|(key, table)| (key, table.sets.keys().collect()))
 }

@@ -9,29 +9,29 @@ use overlay_linux::{
 
 /// Header fields and names of one IP version.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct IpFields {
-    pub(super) version: IpVersion,
-    pub(super) source: Field,
-    pub(super) destination: Field,
-    pub(super) address_type: Type,
+pub(crate) struct IpFields {
+    pub(crate) version: IpVersion,
+    pub(crate) source: Field,
+    pub(crate) destination: Field,
+    pub(crate) address_type: Type,
 }
 
 impl IpFields {
-    pub(super) const V4: Self = Self {
+    pub(crate) const V4: Self = Self {
         version: IpVersion::V4,
         source: Field::IpSource,
         destination: Field::IpDestination,
         address_type: Type::Ipv4,
     };
 
-    pub(super) const V6: Self = Self {
+    pub(crate) const V6: Self = Self {
         version: IpVersion::V6,
         source: Field::Ip6Source,
         destination: Field::Ip6Destination,
         address_type: Type::Ipv6,
     };
 
-    pub(super) const fn of(ip: IpAddr) -> Self {
+    pub(crate) const fn of(ip: IpAddr) -> Self {
         match ip {
             IpAddr::V4(_) => Self::V4,
             IpAddr::V6(_) => Self::V6,
@@ -39,14 +39,14 @@ impl IpFields {
     }
 
     /// A table that sees only packets of this version.
-    pub(super) fn table(self, name: &str) -> TableKey {
+    pub(crate) fn table(self, name: &str) -> TableKey {
         match self.version {
             IpVersion::V4 => TableKey::ip(name),
             IpVersion::V6 => TableKey::ip6(name),
         }
     }
 
-    pub(super) fn matches(self, ip: IpAddr) -> bool {
+    pub(crate) fn matches(self, ip: IpAddr) -> bool {
         IpVersion::of(ip) == self.version
     }
 }

@@ -1,50 +1,76 @@
-//! Keeps the networking state of the kernel equal to the desired state.
+//! The overlay network of one host: you describe it, and this crate makes the kernel match.
 //!
 //! ```text
-//!   assignment ──┐
-//!   endpoints ───┼─▶ DesiredState ──▶ links, routing_mesh, virtual IPs ──▶ differences ──▶ netlink
-//!   local tasks ─┘        ▲                                                     │
-//!                         └───────── after changes, and every 5 s ◀─────────────┘
+//!   your control plane ── update ──▶ State ──▶ ┌───────────────────────────────────┐
+//!     hosts, networks, services,               │ VXLAN, encryption, gateway and NAT │
+//!     endpoints, local workloads               │ VIPs, routing mesh, DNS server     │
+//!                      ◀── Report ──────────── └── repairs changes of other programs┘
 //! ```
 //!
-//! After a change of the desired state, a pass applies the differences to the last one and reads
-//! nothing. If only endpoints have changed, there is no pass: transactions change the map elements
-//! of their ports ([`published_ports`], `routing_mesh::port_maps`) and of their virtual IPs
-//! (`virtual_ips`). The large tables are [`shared_map`]s, so neither copying nor comparing them
-//! reads the other services.
+//! | type | describes |
+//! |---|---|
+//! | [`Host`] | a host of the cluster, this one included |
+//! | [`Network`] | subnets, VNI and keys |
+//! | [`Service`] | a name, virtual IPs and published ports |
+//! | [`Endpoint`] | a workload of any host in one network, and whether it is ready |
+//! | [`Workload`] | a network namespace of this host, and the interfaces that it gets |
 //!
-//! Other passes compare the state of the kernel with the complete desired state. So a lost update,
-//! a change by another program and a restart of the daemon are repaired in the same way.
+//! [`DataPlane`] runs on a thread of its own, and its async methods work with any runtime. It logs
+//! with `tracing`. The README has a complete example.
+#![forbid(unsafe_code)]
+
+#[cfg(test)]
+#[macro_use]
+extern crate test_harness;
 
 mod check;
-pub(crate) mod desired_state;
-mod direct_tasks;
+mod config;
+mod data_plane;
+mod description;
+mod direct_workloads;
+pub mod dns;
 mod driver;
-mod host;
+mod gateway;
+pub mod host;
+mod host_rules;
+mod id;
 mod ip_fields;
+mod kernel_changes;
 mod link_names;
 mod links;
 mod mark;
 mod mesh_addresses;
-pub(crate) mod node_records;
-mod node_rules;
-pub(crate) mod published_ports;
+mod namespace;
 mod reconciler;
 mod repair_budget;
 mod report;
 mod reserved_ports;
 mod routing_mesh;
-pub(crate) mod shared_map;
+mod seal_session;
+mod shared_map;
 mod stale_flows;
+mod state;
+mod tables;
+mod topology;
+mod underlay;
 mod user_plane;
 mod user_plane_rules;
-mod virtual_ips;
+mod workload_rules;
 
 pub use check::{check_kernel, has_privileges};
-pub(crate) use driver::{DataPlane, EndpointUpdate, remove_everything};
-pub(crate) use host::{
-    GATEWAY_FILE, configured_gateway_network, external_devices, gateway_network, host_ipv6,
-    is_own_link, shorten_time_wait_timeout, supports_vxlan,
-};
-pub(crate) use report::SyncReport;
-pub use report::{DataPlaneFailure, FailedObject};
+pub use config::Config;
+pub use data_plane::{DataPlane, StartError};
+pub use description::*;
+pub use id::{HostId, NetworkId, ServiceId, WorkloadId};
+pub use reconciler::remove_all;
+pub use report::{DataPlaneFailure, FailedObject, Report};
+pub use state::{State, UpdateError};
+
+#[cfg(test)]
+fn main() -> std::process::ExitCode {
+    test_harness::main()
+}
+
+#[cfg(doctest)]
+#[doc = include_str!("../README.md")]
+struct Readme;

@@ -1,37 +1,49 @@
-//! The names of the links in the node's namespace.
+//! The names of the links in the host's namespace.
 
 use overlay_core::Vni;
 use overlay_linux::link::LinkName;
-use swarm_state::TaskId;
+
+use crate::topology::LocalWorkload;
 
 /// The VXLAN device of the ingress network.
-pub(super) const INGRESS_DEVICE: &str = "ofabric";
-/// The bridge that connects tasks with networks outside of the swarm.
-pub(super) const GATEWAY_BRIDGE: &str = "docker_gwbridge";
+pub(crate) const INGRESS_DEVICE: &str = "ofabric";
+/// The bridge that connects workloads with networks outside of the cluster.
+pub(crate) const GATEWAY_BRIDGE: &str = "docker_gwbridge";
 
-pub(super) fn bridge_name(vni: Vni) -> LinkName {
+pub(crate) fn bridge_name(vni: Vni) -> LinkName {
     name(&format!("ob{:06x}", vni.get()))
 }
 
-pub(super) fn vxlan_name(vni: Vni) -> LinkName {
+pub(crate) fn vxlan_name(vni: Vni) -> LinkName {
     name(&format!("ov{:06x}", vni.get()))
 }
 
-/// The host's side of a task's interface on an overlay network.
-pub(super) fn overlay_link_name(index: usize, task: TaskId) -> LinkName {
-    task_link_name("ve", index, task)
+/// The host's end of a workload's interface in an overlay network.
+pub(crate) fn overlay_link_name(index: usize, workload: &LocalWorkload) -> LinkName {
+    workload_link_name("ve", index, workload)
 }
 
-pub(super) fn gateway_link_name(index: usize, task: TaskId) -> LinkName {
-    task_link_name("vg", index, task)
+/// The host's end of a workload's interface on the gateway bridge.
+pub(crate) fn gateway_link_name(workload: &LocalWorkload) -> LinkName {
+    workload_link_name("vg", workload.interfaces.len(), workload)
 }
 
-/// `ve.<index><10 characters of the task's id>`: 14 of the 15 characters that a name may have.
-fn task_link_name(prefix: &str, index: usize, task: TaskId) -> LinkName {
-    let id: String = task.as_str().chars().take(10).collect();
-    name(&format!("{prefix}.{index:x}{id}"))
+/// The name of the interface with this index inside of a workload.
+pub(crate) fn interface_name(index: usize) -> LinkName {
+    name(&format!("eth{index}"))
 }
 
-pub(super) fn name(text: &str) -> LinkName {
-    LinkName::new(text).expect("all names above have at most 15 letters, digits and dots")
+/// For example `ve.f0000123.0`. The number is the inode of the workload's namespace, which has 32
+/// bits. Unlike a part of the workload's id, it is unique whatever ids the caller chooses.
+fn workload_link_name(prefix: &str, index: usize, workload: &LocalWorkload) -> LinkName {
+    let inode = workload.netns.inode() & 0xffff_ffff;
+    name(&format!("{prefix}.{inode:08x}.{index:x}"))
 }
+
+pub(crate) fn name(text: &str) -> LinkName {
+    LinkName::new(text)
+        .expect("with at most `MAX_INTERFACES`, all names have at most 15 characters")
+}
+
+/// The number of interfaces of a workload whose indexes fit into a name.
+pub(crate) const MAX_INTERFACES: usize = 0xfff;

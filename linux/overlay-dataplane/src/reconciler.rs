@@ -1,382 +1,336 @@
-//! One pass of the data plane: compares the kernel with the desired state and changes what differs.
+//! One pass: changes what differs between the kernel and the desired state.
+//!
+//! Each part (links, the host's rules, each workload's rules) remembers what it has applied, and
+//! sends only the differences. A part that does not know the kernel's state reads it. That is the
+//! case at the start, after a failure, and after a call of a `forget_` method. So a lost update, a
+//! change by another program and a restart are all repaired in the same way.
 
 use std::{
     cell::LazyCell,
     collections::{BTreeMap, BTreeSet},
-    sync::Arc,
 };
 
-use overlay_lb::swarm::PortKey;
-use overlay_linux::link::{Change, Desired, Interface, LinkError, Netlink, Op};
-use swarm_state::TaskId;
+use overlay_linux::{
+    link::{Desired, LinkError},
+    nft::{Nft, NftError},
+};
 use tokio::sync::watch;
 
-use super::{
-    desired_state::{DesiredState, MeshSubnets, OverlayEndpoints},
-    links,
-    node_rules::NodeRules,
-    published_ports::{PortChanges, Ports},
-    report::{DataPlaneFailure, FailedObject, SyncReport},
+use crate::{
+    DataPlaneFailure, FailedObject, PortKey, Report, WorkloadId,
+    host_rules::HostRules,
+    links::{self, HostLinks, LinkSync},
     reserved_ports::ReservedPorts,
+    stale_flows,
+    topology::{DesiredState, LocalWorkload, MeshSubnets, Topology},
     user_plane::{UserNetworks, UserPlaneHandle},
-    virtual_ips::TaskRules,
+    workload_rules::WorkloadRules,
 };
 
-/// Brings the kernel to the desired state, one pass after the other. Keeps what was applied, and
-/// its sockets to the kernel.
+/// Brings the kernel to the desired state, one pass after the other.
 #[derive(Debug)]
-pub(super) struct Reconciler {
-    netlink: Option<Netlink>,
-    /// The host's own interfaces; `None` if they have to be read.
-    host_interfaces: Option<Vec<Interface>>,
-    /// The links and routes of `applied`; `None` if they have to be read.
-    links: Option<Desired>,
-    rules: NodeRules,
-    task_rules: BTreeMap<TaskId, TaskRules>,
-    /// The tasks whose routes for answers are known to be those of `applied`.
-    prepared_tasks: BTreeSet<TaskId>,
+pub(crate) struct Reconciler {
+    links: HostLinks,
+    rules: HostRules,
+    workload_rules: BTreeMap<WorkloadId, WorkloadRules>,
+    /// The workloads that have the routes for replies of the last pass.
+    prepared_workloads: BTreeSet<WorkloadId>,
     user_networks: UserNetworks,
     reserved_ports: ReservedPorts,
-    /// As [`AppliedState::state`].
-    applied: Arc<DesiredState>,
-    /// The desired state of the last pass, if everything succeeded.
-    last: Option<Arc<DesiredState>>,
-    /// The applied state after each change.
-    applied_states: watch::Sender<AppliedState>,
+    last: Option<LastPass>,
+    /// What the kernel contains after each change, for the search for stale conntrack entries.
+    applied_states: watch::Sender<Option<DesiredState>>,
 }
 
-/// What the kernel contains.
-#[derive(Clone, Debug, Default)]
-pub(super) struct AppliedState {
-    /// The desired state of the last pass that ran to its end, even with failures.
-    pub(super) state: Arc<DesiredState>,
-    /// The published ports, which may have changed since that pass.
-    pub(super) ports: Ports,
+/// The last pass that ran to its end.
+#[derive(Debug)]
+struct LastPass {
+    desired: DesiredState,
+    report: Report,
+    /// Whether it was complete, and no other program can have changed anything since.
+    is_trusted: bool,
 }
 
 impl Reconciler {
-    pub(super) fn new(
+    pub(crate) fn new(
         user_plane: UserPlaneHandle,
-        applied_states: watch::Sender<AppliedState>,
+        applied_states: watch::Sender<Option<DesiredState>>,
     ) -> Self {
         Self {
-            netlink: None,
-            host_interfaces: None,
-            links: None,
-            rules: NodeRules::default(),
-            task_rules: BTreeMap::new(),
-            prepared_tasks: BTreeSet::new(),
+            links: HostLinks::default(),
+            rules: HostRules::default(),
+            workload_rules: BTreeMap::new(),
+            prepared_workloads: BTreeSet::new(),
             user_networks: UserNetworks::new(user_plane),
             reserved_ports: ReservedPorts::default(),
-            applied: Arc::default(),
             last: None,
             applied_states,
         }
     }
 
-    /// The next pass compares all links with the kernel, and the node's rules if another program
-    /// has changed any.
-    pub(super) fn forget_links(&mut self) {
-        (self.host_interfaces, self.links) = (None, None);
+    /// Makes the next pass read all links, and the host's rules if another program has changed any.
+    pub(crate) fn forget_links(&mut self) {
+        self.links.forget();
+        if let Some(last) = &mut self.last {
+            last.is_trusted = false;
+        }
     }
 
-    /// The next pass compares everything with the kernel.
-    pub(super) fn forget_all(&mut self) {
+    /// Makes the next pass read everything.
+    pub(crate) fn forget_all(&mut self) {
         self.forget_links();
         self.rules.forget();
-        self.prepared_tasks.clear();
-        self.task_rules.values_mut().for_each(TaskRules::check);
-        self.last = None;
+        self.prepared_workloads.clear();
+
+        for rules in self.workload_rules.values_mut() {
+            rules.forget_if_changed();
+        }
     }
 
-    /// The interfaces that the data plane did not create.
-    pub(super) fn host_interfaces(&mut self) -> Result<&[Interface], LinkError> {
-        if self.host_interfaces.is_none() {
-            let mut interfaces = open_netlink()?.interfaces()?;
-            let scope = links::scope();
-            interfaces.retain(|interface| !scope.owns_link(interface));
-            self.host_interfaces = Some(interfaces);
-        }
-        Ok(self.host_interfaces.as_deref().unwrap_or_default())
-    }
-
-    /// Changes what differs from the desired state. Relies on what it knows from the last pass.
-    pub(super) fn sync(&mut self, state: DesiredState) -> SyncReport {
-        if self.links.is_some()
-            && self
-                .last
-                .as_ref()
-                .is_some_and(|last| last.eq_ignore_backends(&state))
-        {
-            let desired = &state.published_ports;
-            let changed = self.rules.ports().changed_keys(desired).into_iter();
-            let changes = PortChanges(
-                changed
-                    .map(|port| (*port, desired.get(port).cloned()))
-                    .collect(),
-            );
-            let steps = changes.0.len();
-            if self.update_ports(changes) {
-                let report = SyncReport {
-                    steps,
-                    ..SyncReport::default()
-                };
-                if self.last.take_if(|last| last.vips != state.vips).is_none() {
-                    return report;
-                }
-                return self.finish_pass(Arc::new(state), report);
-            }
-        }
-        self.sync_differences(state)
-    }
-
-    fn sync_differences(&mut self, state: DesiredState) -> SyncReport {
-        let mut report = SyncReport::default();
-        let last = self.last.take();
-        // The kernel needs long to delete links, so the rules forget tasks that have ended before.
-        let rules_first = self.links.is_some()
-            && last
-                .as_ref()
-                .is_some_and(|last| state.needs_no_new_links(last));
-        let mut state = Arc::new(state);
-        if rules_first {
-            state = self.sync_rules(state, &mut report);
-        }
-        if let Err(error) = self.sync_links(&state, &mut report) {
-            self.rules.forget();
-            report.failures.push(DataPlaneFailure::of_node(error));
-            report.is_aborted = true;
-            return report; // new rules would need the links
-        }
-        if !rules_first {
-            state = self.sync_rules(state, &mut report);
-        }
-        self.finish_pass(state, report)
-    }
-
-    /// Changes the namespaces of the tasks, and records the state as applied.
-    fn finish_pass(&mut self, state: Arc<DesiredState>, mut report: SyncReport) -> SyncReport {
-        self.prepare_tasks(&state, &mut report);
-        self.sync_virtual_ips(&state, &mut report);
-        if report.failures.is_empty() {
-            self.last = Some(Arc::clone(&state));
-        }
-        let has_changed = report.steps > 0 || self.applied.ingress != state.ingress;
-        self.applied = state;
-        if has_changed {
-            self.send_applied_state();
-        }
-        report
-    }
-
-    /// Reserves the published ports, and applies the rules of the node's namespace. Returns the
-    /// state without the ports that other programs use.
-    fn sync_rules(
-        &mut self,
-        state: Arc<DesiredState>,
-        report: &mut SyncReport,
-    ) -> Arc<DesiredState> {
-        let in_use = self.reserved_ports.reserve(&state);
-        report
-            .failures
-            .extend(in_use.iter().map(|PortKey { protocol, port, .. }| {
-                let reason = "another program of this node uses it and keeps it";
-                DataPlaneFailure::of_others(format!("published port {port}/{protocol}: {reason}"))
-            }));
-        let state = if in_use.is_empty() {
-            state
-        } else {
-            Arc::new(state.without_ports(&in_use))
-        };
-        report.ports_in_use = in_use;
-        self.rules.sync(&state, report);
-        state
-    }
-
-    /// Changes some published ports without reading the rules of the others. Returns false if a
-    /// pass is necessary instead: after a failure, after changes by other programs, and for new
-    /// ports.
-    pub(super) fn update_ports(&mut self, changes: PortChanges) -> bool {
-        if changes.0.is_empty() {
-            return true;
-        }
-        let (served, removed): (Vec<_>, Vec<_>) = changes
-            .0
-            .iter()
-            .partition(|(_, backends)| backends.is_some());
-        if served
-            .iter()
-            .any(|(port, _)| self.reserved_ports.is_missing(**port))
-            || !self.rules.update_ports(&changes)
-        {
-            return false;
-        }
-        removed
-            .iter()
-            .for_each(|(port, _)| self.reserved_ports.release(**port));
-        self.send_applied_state();
-        true
-    }
-
-    /// Changes the forwarding entries and virtual IPs that differ. Returns false if a pass is
-    /// necessary because of a failure.
-    pub(super) fn update_overlays(&mut self, endpoints: OverlayEndpoints) -> bool {
-        let state = DesiredState::clone(&self.applied).with_endpoints(endpoints);
-        if (&state.overlays, &state.vips) == (&self.applied.overlays, &self.applied.vips) {
-            return true;
-        }
-        if self.links.is_none() {
-            return false;
-        }
-        let (was_complete, mut report) = (self.last.take().is_some(), SyncReport::default());
-        if state.overlays != self.applied.overlays && self.sync_links(&state, &mut report).is_err()
-        {
-            return false;
-        }
-        let succeeded = self
-            .finish_pass(Arc::new(state), report)
-            .failures
-            .is_empty();
-        self.last.take_if(|_| !was_complete);
-        succeeded
-    }
-
-    /// Whether no other program has changed rules since the last change.
-    pub(super) fn rules_are_unchanged(&mut self) -> bool {
+    /// Whether no other program has changed the host's rules since the last pass.
+    pub(crate) fn rules_are_unchanged(&mut self) -> bool {
         self.rules.are_unchanged()
     }
 
-    fn send_applied_state(&self) {
-        let (state, ports) = (Arc::clone(&self.applied), self.rules.ports().clone());
-        self.applied_states
-            .send_replace(AppliedState { state, ports });
+    /// Changes what differs from the desired state.
+    pub(crate) fn sync(&mut self, desired: DesiredState) -> Report {
+        let last = self.last.take();
+        let trusted = last.as_ref().filter(|last| last.is_trusted);
+
+        let only_tables = trusted.and_then(|last| self.sync_tables(last, &desired));
+        let outcome = match only_tables {
+            Some(report) => Ok(report),
+            None => self.sync_everything(last.as_ref(), &desired),
+        };
+        let mut report = match outcome {
+            Ok(report) => report,
+            Err(error) => {
+                self.rules.forget();
+                self.prepared_workloads.clear();
+                return Report::aborted(DataPlaneFailure::of_host(error));
+            }
+        };
+
+        report.profile = Some(desired.topology.underlay.profile());
+        report.find_incomplete_workloads(&desired.topology);
+
+        // A host that is declared down changes no rule, but makes conntrack entries stale.
+        let has_other_peers =
+            last.is_none_or(|it| it.desired.topology.peers != desired.topology.peers);
+        if report.changes > 0 || has_other_peers {
+            let applied = desired.without_ports(&report.ports_in_use);
+            self.applied_states.send_replace(Some(applied));
+        }
+
+        self.last = Some(LastPass {
+            desired,
+            is_trusted: report.is_complete(),
+            report: report.clone(),
+        });
+        report
+    }
+
+    /// Applies changed endpoints. This is the frequent case, and it does not build the host's
+    /// chains. Returns `None` if more has changed, or if the kernel has to be read.
+    fn sync_tables(&mut self, last: &LastPass, desired: &DesiredState) -> Option<Report> {
+        if desired.topology != last.desired.topology {
+            return None;
+        }
+        let before = &last.desired.tables;
+
+        // The conflicts with other programs are still the same.
+        let mut report = last.report.clone();
+        report.changes = 0;
+
+        // Published ports come first, because their clients may be sent to a workload that has
+        // ended. A new port needs a reservation, which only the other kind of pass makes.
+        let changed_ports = before.ports.changed_keys(&desired.tables.ports);
+        if changed_ports
+            .iter()
+            .any(|port| self.reserved_ports.is_missing(**port))
+        {
+            return None;
+        }
+        report.changes += self
+            .rules
+            .update_ports(&changed_ports, &desired.tables.ports)?;
+        for port in changed_ports {
+            if desired.tables.ports.get(port).is_none() {
+                self.reserved_ports.release(*port);
+            }
+        }
+
+        if before.remote != desired.tables.remote {
+            let sync = self.sync_links(desired, &mut report).ok()?;
+            if sync == LinkSync::Repaired {
+                return None;
+            }
+        }
+        if before.vips != desired.tables.vips {
+            self.sync_virtual_ips(desired, &mut report);
+        }
+
+        Some(report)
+    }
+
+    fn sync_everything(
+        &mut self,
+        last: Option<&LastPass>,
+        desired: &DesiredState,
+    ) -> Result<Report, LinkError> {
+        let mut report = Report::default();
+
+        // Rules can name only links that exist. But the kernel needs long to delete a link, so if
+        // no link is new, the rules forget ended workloads first.
+        let rules_first = last.is_some_and(|last| {
+            last.is_trusted && desired.topology.needs_no_new_links(&last.desired.topology)
+        });
+        if rules_first {
+            self.sync_rules(desired, &mut report);
+        }
+
+        self.sync_links(desired, &mut report)?;
+        if !rules_first {
+            self.sync_rules(desired, &mut report);
+        }
+
+        let before = last.map(|last| &*last.desired.topology);
+        self.prepare_workloads(before, &desired.topology, &mut report);
+        self.sync_virtual_ips(desired, &mut report);
+
+        Ok(report)
+    }
+
+    /// Reserves the published ports, and applies the rules of the host's namespace.
+    fn sync_rules(&mut self, desired: &DesiredState, report: &mut Report) {
+        report.ports_in_use = self.reserved_ports.reserve(desired);
+        for PortKey { protocol, port, .. } in report.ports_in_use.clone() {
+            let reason = format!(
+                "published port {port}/{protocol}: another program of this node uses it and keeps it"
+            );
+            report.add_failure(FailedObject::OtherProgram, reason);
+        }
+
+        let served = desired.without_ports(&report.ports_in_use);
+        self.rules.sync(&served, report);
     }
 
     fn sync_links(
         &mut self,
-        state: &DesiredState,
-        report: &mut SyncReport,
-    ) -> Result<(), LinkError> {
-        let (present, desired) = (self.links.take(), links::desired(state));
-        let netlink = self.netlink.take().map_or_else(open_netlink, Ok)?;
-        let updated = present.and_then(|present| {
-            let from = links::with_remote(present, &self.applied, state);
-            netlink.update(
-                &links::scope(),
-                &from,
-                &links::with_remote(desired.clone(), state, &self.applied),
-            )
-        });
-        let outcome = match updated {
-            Some(outcome) if outcome.is_ok() => outcome,
-            Some(_) | None => {
-                let complete = links::with_remote(desired.clone(), state, &DesiredState::default());
-                let outcome = netlink.reconcile(&links::scope(), &complete)?;
-                if !outcome.is_noop() {
-                    // The kernel may have deleted chains and routes together with their links.
-                    self.rules.forget();
-                    self.prepared_tasks.clear();
-                }
-                outcome
-            }
-        };
-        self.links = outcome.is_ok().then_some(desired);
-        report.steps += outcome.done.len();
+        desired: &DesiredState,
+        report: &mut Report,
+    ) -> Result<LinkSync, LinkError> {
+        let sync = self.links.sync(desired, report)?;
 
-        // If the gateway bridge is another program's, so is its route.
-        let is_foreign_bridge = outcome.failed.iter().any(|(_, error)| {
-            matches!(error, LinkError::NameTaken { name, .. } if name.as_str() == super::link_names::GATEWAY_BRIDGE)
-        });
-        let deletion = if is_foreign_bridge {
-            netlink.apply(&[])
-        } else {
-            netlink.apply(links::delete_gateway_route(state).as_slice())
-        };
-        for (op, error) in outcome.failed.into_iter().chain(deletion.failed) {
-            report
-                .failures
-                .push(DataPlaneFailure::new(affected_object(state, &op), error));
+        // The kernel deletes chains and routes together with their links.
+        if sync == LinkSync::Repaired {
+            self.rules.forget();
+            self.prepared_workloads.clear();
         }
-        for op in outcome.skipped {
-            let reason = format!("{op}: skipped");
-            report
-                .failures
-                .push(DataPlaneFailure::new(affected_object(state, &op), reason));
-        }
-        self.user_networks.sync(state, report);
-        self.netlink = Some(netlink);
-        Ok(())
+
+        self.user_networks.sync(desired, report);
+        Ok(sync)
     }
 
-    /// Adds the routes for answers to the namespaces of tasks that may lack them.
-    fn prepare_tasks(&mut self, state: &DesiredState, report: &mut SyncReport) {
-        let is_current = (&state.underlay, &state.ingress, state.gateway)
-            == (
-                &self.applied.underlay,
-                &self.applied.ingress,
-                self.applied.gateway,
-            );
-        self.prepared_tasks
-            .retain(|id| is_current && state.tasks.contains_key(id));
-        let subnets = LazyCell::new(|| MeshSubnets::new(state));
-        for (id, task) in &state.tasks {
-            if self.prepared_tasks.contains(id) {
+    /// Adds the routes for replies to the namespaces of workloads that may lack them.
+    fn prepare_workloads(
+        &mut self,
+        before: Option<&Topology>,
+        topology: &Topology,
+        report: &mut Report,
+    ) {
+        // The routes contain the gateway and the MTU of the ingress network.
+        let has_same_routes = before.is_some_and(|before| {
+            before.underlay == topology.underlay
+                && before.ingress == topology.ingress
+                && before.gateway == topology.gateway
+        });
+        if !has_same_routes {
+            self.prepared_workloads.clear();
+        }
+        self.prepared_workloads
+            .retain(|id| before.and_then(|it| it.workloads.get(id)) == topology.workloads.get(id));
+
+        let subnets = LazyCell::new(|| MeshSubnets::new(topology));
+        for (id, workload) in &topology.workloads {
+            if self.prepared_workloads.contains(id) {
                 continue;
             }
-            match links::prepare_task(state, task, &subnets) {
-                Ok(steps) => {
-                    report.steps += steps;
-                    self.prepared_tasks.insert(*id);
+            match links::prepare_workload(topology, workload, &subnets) {
+                Ok(changes) => {
+                    report.changes += changes;
+                    self.prepared_workloads.insert(id.clone());
                 }
-                Err(error) => report
-                    .failures
-                    .push(DataPlaneFailure::new(FailedObject::Task(*id), error)),
+                Err(error) => report.add_failure(FailedObject::Workload(id.clone()), error),
             }
         }
     }
 
-    fn sync_virtual_ips(&mut self, state: &DesiredState, report: &mut SyncReport) {
-        self.task_rules
-            .retain(|id, rules| state.tasks.get(id).is_some_and(|task| rules.is_for(task)));
-        for (id, task) in &state.tasks {
-            let rules = self
-                .task_rules
-                .remove(id)
-                .map_or_else(|| TaskRules::open(task), Ok);
-            match rules.and_then(|mut rules| Ok((rules.sync(state, task)?, rules))) {
-                Ok((steps, rules)) => {
-                    report.steps += steps;
-                    self.task_rules.insert(*id, rules);
+    fn sync_virtual_ips(&mut self, desired: &DesiredState, report: &mut Report) {
+        let workloads = &desired.topology.workloads;
+        self.workload_rules
+            .retain(|id, rules| workloads.get(id).is_some_and(|it| rules.is_for(it)));
+
+        for (id, workload) in workloads {
+            match self.sync_workload_rules(id, workload, desired) {
+                Ok(changes) => report.changes += changes,
+                Err(error) => {
+                    let failure = DataPlaneFailure::new(FailedObject::Workload(id.clone()), error);
+                    report.failures.push(failure.in_part("virtual IPs"));
                 }
-                Err(error) => report.failures.push(DataPlaneFailure {
-                    reason: format!("virtual IPs: {error}"),
-                    ..DataPlaneFailure::new(FailedObject::Task(*id), error)
-                }),
             }
         }
     }
-}
 
-fn open_netlink() -> Result<Netlink, LinkError> {
-    Netlink::open().map_err(|source| LinkError::Io {
-        operation: "open netlink".into(),
-        source,
-    })
-}
+    /// Returns the number of changes. After an error, the next pass reads the workload's rules.
+    fn sync_workload_rules(
+        &mut self,
+        id: &WorkloadId,
+        workload: &LocalWorkload,
+        desired: &DesiredState,
+    ) -> Result<usize, NftError> {
+        let mut rules = match self.workload_rules.remove(id) {
+            Some(rules) => rules,
+            None => WorkloadRules::open(workload)?,
+        };
 
-/// The task or network to which the link of a failed operation belongs.
-fn affected_object(state: &DesiredState, op: &Op) -> FailedObject {
-    if let Some(netns) = &op.netns
-        && let Some((id, _)) = state.tasks.iter().find(|(_, task)| task.netns == *netns)
-    {
-        return FailedObject::Task(*id);
+        let changes = rules.sync(&desired.tables, workload)?;
+        self.workload_rules.insert(id.clone(), rules);
+        Ok(changes)
     }
-    let link = if let Change::CreateLink { name, .. } | Change::DeleteLink { name, .. } = &op.change
-    {
-        Some(name)
-    } else {
-        op.required_link()
-    };
-    link.and_then(|link| links::owner(state, link))
-        .unwrap_or(FailedObject::Node)
 }
+
+/// Deletes all links, routes and rules of a data plane from the calling thread's network namespace.
+/// Sysctls stay. [Stop](crate::DataPlane::stop) the data plane first. Returns what could not be
+/// deleted.
+#[must_use]
+pub fn remove_all() -> Vec<DataPlaneFailure> {
+    let mut failures = Vec::new();
+
+    // The rules go first, so that no new connection is sent to a link that is being deleted.
+    let cleared = Nft::open().and_then(|mut nft| {
+        nft.clear()?;
+        nft.accept_forwarding(&[])
+    });
+    if let Err(error) = cleared {
+        failures.push(DataPlaneFailure::of_host(error));
+    }
+
+    let deleted = links::open_netlink()
+        .and_then(|netlink| netlink.reconcile(&links::ownership(), &Desired::default()));
+    match deleted {
+        Ok(outcome) => {
+            let errors = outcome.failed.into_iter().map(|(_, error)| error);
+            failures.extend(errors.map(DataPlaneFailure::of_host));
+        }
+        Err(error) => failures.push(DataPlaneFailure::of_host(error)),
+    }
+
+    if let Err(error) = stale_flows::delete_all() {
+        failures.push(DataPlaneFailure::of_host(error));
+    }
+    failures
+}
+
+#[cfg(test)]
+mod tests;

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 /// Permits passes at once after single changes, and limits them to 5 % of the time if changes never
 /// end.
 #[derive(Debug, Default)]
-pub(super) struct RepairBudget {
+pub(crate) struct RepairBudget {
     /// When all passes until now make up 5 % of the time.
     balanced: Option<Instant>,
 }
@@ -17,13 +17,13 @@ const BURST_WINDOW: Duration = Duration::from_secs(20);
 
 impl RepairBudget {
     /// Records a pass that has ended.
-    pub(super) fn spend(&mut self, now: Instant, pass: Duration) {
+    pub(crate) fn spend(&mut self, now: Instant, pass: Duration) {
         let balanced = self.balanced.map_or(now, |balanced| balanced.max(now));
         self.balanced = Some(balanced + pass * TIME_SHARE_DIVISOR);
     }
 
     /// Time until the next pass is permitted.
-    pub(super) fn delay(&self, now: Instant) -> Duration {
+    pub(crate) fn delay(&self, now: Instant) -> Duration {
         self.balanced.map_or(Duration::ZERO, |balanced| {
             balanced.saturating_duration_since(now + BURST_WINDOW)
         })
@@ -36,7 +36,8 @@ mod tests {
 
     /// Changes all the time for a minute. Returns the time of all passes.
     fn run_for_a_minute(budget: &mut RepairBudget, begin: Instant, pass: Duration) -> Duration {
-        let (mut now, mut total) = (begin, Duration::ZERO);
+        let mut now = begin;
+        let mut total = Duration::ZERO;
         while now < begin + Duration::from_secs(60) {
             now += budget.delay(now) + pass;
             total += pass;
@@ -48,7 +49,8 @@ mod tests {
     #[test]
     #[expect(clippy::disallowed_methods, reason = "any time is good for the start")]
     fn passes_are_immediate_after_single_changes_and_limited_if_changes_never_end() {
-        let (mut budget, begin) = (RepairBudget::default(), Instant::now());
+        let mut budget = RepairBudget::default();
+        let begin = Instant::now();
         let pass = Duration::from_millis(30);
         for second in 0..100 {
             let now = begin + Duration::from_secs(second);

@@ -1,13 +1,35 @@
-//! The outcome of a pass of the data plane.
+//! The outcome of a pass.
 
-use std::{collections::BTreeSet, error::Error, fmt, io};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    error::Error,
+    fmt, io,
+};
 
 use nix::errno::Errno;
-use overlay_lb::swarm::PortKey;
-use swarm_state::{NetworkId, TaskId, object::Task};
 
-/// A part of the desired networking state that the node could not establish. It tries again every
-/// few seconds.
+use crate::{HostProfile, NetworkId, PortKey, WorkloadId, topology::Topology};
+
+/// How far the kernel matches the description. Whatever has failed is tried again with each update,
+/// and every [`check_interval`](crate::Config::check_interval).
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct Report {
+    /// What differs from the description.
+    pub failures: Vec<DataPlaneFailure>,
+    /// Published ports that another program of this host uses, and keeps. Each is a failure, too.
+    pub ports_in_use: BTreeSet<PortKey>,
+    /// What the other hosts should know about this one. `None` if the host could not be read.
+    pub profile: Option<HostProfile>,
+    /// The number of changes that the pass has made.
+    pub changes: usize,
+    /// Whether the pass has ended before it created the links.
+    is_aborted: bool,
+    /// For each workload that may lack an interface or a VIP, the index of the first reason.
+    incomplete_workloads: BTreeMap<WorkloadId, usize>,
+}
+
+/// A part of the description that the kernel does not have.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct DataPlaneFailure {
     /// What is affected.
@@ -19,16 +41,100 @@ pub struct DataPlaneFailure {
 }
 
 /// What a [`DataPlaneFailure`] affects.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[derive(Clone, Debug, Eq, PartialEq)]
 pub enum FailedObject {
-    /// The whole node: published ports and traffic to other networks.
-    Node,
+    /// The whole host: published ports and traffic to other networks.
+    Host,
     /// Something that another program controls: a port that it uses, or its firewall rules.
     OtherProgram,
-    /// A network, on this node.
+    /// A network, on this host.
     Network(NetworkId),
-    /// A task's interfaces or virtual IPs.
-    Task(TaskId),
+    /// A workload's interfaces or VIPs.
+    Workload(WorkloadId),
+}
+
+impl Report {
+    /// Succeeds if there is no failure.
+    ///
+    /// # Errors
+    ///
+    /// The first failure.
+    pub fn check(&self) -> Result<(), DataPlaneFailure> {
+        match self.failures.first() {
+            Some(failure) => Err(failure.clone()),
+            None => Ok(()),
+        }
+    }
+
+    /// Whether the kernel has everything that does not depend on other programs.
+    #[must_use]
+    pub fn is_complete(&self) -> bool {
+        let mut objects = self.failures.iter().map(|failure| &failure.object);
+        objects.all(|object| *object == FailedObject::OtherProgram)
+    }
+
+    /// The first failure that affects the whole host, not only one workload or network.
+    #[must_use]
+    pub fn host_failure(&self) -> Option<&DataPlaneFailure> {
+        let mut failures = self.failures.iter();
+        failures.find(|failure| failure.object == FailedObject::Host)
+    }
+
+    /// The first failure because of which a workload may lack an interface or a VIP. Do not start
+    /// its program then.
+    #[must_use]
+    pub fn workload_failure(&self, workload: impl Into<WorkloadId>) -> Option<&DataPlaneFailure> {
+        if self.is_aborted {
+            return self.host_failure();
+        }
+
+        let index = self.incomplete_workloads.get(&workload.into())?;
+        self.failures.get(*index)
+    }
+
+    /// The report of a pass that has ended before it created the links.
+    pub(crate) fn aborted(failure: DataPlaneFailure) -> Self {
+        Self {
+            failures: vec![failure],
+            is_aborted: true,
+            ..Self::default()
+        }
+    }
+
+    pub(crate) fn add_failure(
+        &mut self,
+        object: FailedObject,
+        reason: impl Into<Box<dyn Error + Send + Sync>>,
+    ) {
+        self.failures.push(DataPlaneFailure::new(object, reason));
+    }
+
+    /// Finds the workloads that the failures affect.
+    pub(crate) fn find_incomplete_workloads(&mut self, topology: &Topology) {
+        if self.is_complete() {
+            return;
+        }
+
+        for (id, workload) in &topology.workloads {
+            let index = self.failures.iter().position(|it| match &it.object {
+                FailedObject::Workload(failed) => failed == id,
+                FailedObject::Network(failed) => {
+                    workload.interfaces.iter().any(|it| it.network == *failed)
+                }
+                FailedObject::Host | FailedObject::OtherProgram => false,
+            });
+            if let Some(index) = index {
+                self.incomplete_workloads.insert(id.clone(), index);
+            }
+        }
+    }
+
+    /// Whether both say the same, except for the number of changes.
+    pub(crate) fn has_same_findings(&self, other: &Self) -> bool {
+        self.failures == other.failures
+            && self.profile == other.profile
+            && self.incomplete_workloads == other.incomplete_workloads
+    }
 }
 
 impl DataPlaneFailure {
@@ -44,83 +150,39 @@ impl DataPlaneFailure {
         }
     }
 
-    pub(crate) fn of_node(reason: impl Into<Box<dyn Error + Send + Sync>>) -> Self {
-        Self::new(FailedObject::Node, reason)
+    pub(crate) fn of_host(reason: impl Into<Box<dyn Error + Send + Sync>>) -> Self {
+        Self::new(FailedObject::Host, reason)
     }
 
-    pub(crate) fn of_others(reason: impl Into<Box<dyn Error + Send + Sync>>) -> Self {
-        Self::new(FailedObject::OtherProgram, reason)
+    /// Puts the name of the failed part before the reason.
+    pub(crate) fn in_part(mut self, part: &str) -> Self {
+        self.reason = format!("{part}: {}", self.reason);
+        self
     }
 }
 
 impl fmt::Display for DataPlaneFailure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.object {
-            FailedObject::Node | FailedObject::OtherProgram => {}
+        match &self.object {
+            FailedObject::Host | FailedObject::OtherProgram => {}
             FailedObject::Network(id) => write!(f, "network {id}: ")?,
-            FailedObject::Task(id) => write!(f, "task {id}: ")?,
+            FailedObject::Workload(id) => write!(f, "workload {id}: ")?,
         }
         f.write_str(&self.reason)
     }
 }
 
+impl Error for DataPlaneFailure {}
+
 /// Whether the error or one of its sources is `EPERM` or `EACCES`.
 fn is_permission_denied(error: &(dyn Error + 'static)) -> bool {
-    let errno = error
-        .downcast_ref::<Errno>()
-        .map(|errno| io::Error::from(*errno).kind());
-    let kind = errno.or_else(|| error.downcast_ref::<io::Error>().map(io::Error::kind));
+    let kind = match error.downcast_ref::<Errno>() {
+        Some(errno) => Some(io::Error::from(*errno).kind()),
+        None => error.downcast_ref::<io::Error>().map(io::Error::kind),
+    };
+
     kind == Some(io::ErrorKind::PermissionDenied)
         || error.source().is_some_and(is_permission_denied)
-}
-
-/// Outcome of one pass.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct SyncReport {
-    /// Number of changes.
-    pub(crate) steps: usize,
-    /// What differs from the desired state after the pass.
-    pub(crate) failures: Vec<DataPlaneFailure>,
-    /// Whether the pass has ended before it created the links.
-    pub(crate) is_aborted: bool,
-    /// Published ports that other programs use.
-    pub(crate) ports_in_use: BTreeSet<PortKey>,
-}
-
-impl SyncReport {
-    /// Whether the kernel has everything that the node controls.
-    pub(crate) fn is_complete(&self) -> bool {
-        self.failures
-            .iter()
-            .all(|failure| failure.object == FailedObject::OtherProgram)
-    }
-
-    /// Whether a failure affects the whole node, not only one task or network.
-    pub(crate) fn has_node_failure(&self) -> bool {
-        self.failures
-            .iter()
-            .any(|failure| failure.object == FailedObject::Node)
-    }
-
-    /// The first failure that affects this task, if only its published ports or its traffic to
-    /// other networks.
-    pub(crate) fn failure_affecting(&self, task: &Task) -> Option<&DataPlaneFailure> {
-        self.interface_failure(task).or_else(|| {
-            self.failures
-                .iter()
-                .find(|it| it.object == FailedObject::Node)
-        })
-    }
-
-    /// The first failure because of which the task may lack an interface or a virtual IP.
-    pub(crate) fn interface_failure(&self, task: &Task) -> Option<&DataPlaneFailure> {
-        self.failures.iter().find(|failure| match failure.object {
-            FailedObject::Task(id) => id == task.id,
-            FailedObject::Network(network) => task.attachment(network).is_some(),
-            FailedObject::Node => self.is_aborted,
-            FailedObject::OtherProgram => false,
-        })
-    }
 }
 
 #[cfg(test)]
@@ -131,19 +193,22 @@ mod tests {
 
     #[test]
     fn missing_privileges_are_recognised_by_the_type_of_the_error() {
-        let [denied, unsupported] =
-            [Errno::EPERM, Errno::EOPNOTSUPP].map(|errno| LinkError::Rejected {
-                operation: "add".into(),
-                errno,
-                reason: String::new(),
-            });
-        assert!(DataPlaneFailure::of_node(denied).permission_denied);
-        assert!(!DataPlaneFailure::of_node(unsupported).permission_denied);
-        let sysctl = NftError::Io {
+        assert!(DataPlaneFailure::of_host(rejected(Errno::EPERM)).permission_denied);
+        assert!(!DataPlaneFailure::of_host(rejected(Errno::EOPNOTSUPP)).permission_denied);
+
+        let open = NftError::Io {
             operation: "open".into(),
             source: Errno::EACCES.into(),
         };
-        assert!(DataPlaneFailure::of_node(sysctl).permission_denied);
-        assert!(!DataPlaneFailure::of_node("Operation not permitted").permission_denied);
+        assert!(DataPlaneFailure::of_host(open).permission_denied);
+        assert!(!DataPlaneFailure::of_host("Operation not permitted").permission_denied);
+    }
+
+    fn rejected(errno: Errno) -> LinkError {
+        LinkError::Rejected {
+            operation: "add".into(),
+            errno,
+            reason: String::new(),
+        }
     }
 }

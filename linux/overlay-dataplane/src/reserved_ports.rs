@@ -1,11 +1,11 @@
-//! Reserves published ports on the node: a program of the host keeps a port that it uses, and no
+//! Reserves published ports on the host: a program of the host keeps a port that it uses, and no
 //! program can open a published port.
 //!
 //! nf_tables translates most connections to published ports before they reach these sockets. Two
-//! kinds of clients reach them, and are relayed to a task:
+//! kinds of clients reach them, and are relayed to a workload:
 //!
 //! - programs that connect to `[::1]`, because such packets cannot leave the loopback device;
-//! - tasks of this node, because the selected task may be on this node too, and ports of the
+//! - workloads of this host, because the selected workload may be on this host too, and ports of the
 //!   gateway bridge are isolated.
 //!
 //! Packets of other hosts arrive here if `publish-on` excludes them from a port in host mode, or if
@@ -31,11 +31,11 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use super::{desired_state::DesiredState, link_names::GATEWAY_BRIDGE, mesh_addresses::ANY_NODE};
+use crate::{link_names::GATEWAY_BRIDGE, mesh_addresses::ANY_HOST, topology::DesiredState};
 
-/// The sockets that reserve ports in the node's namespace.
+/// The sockets that reserve ports in the host's namespace.
 #[derive(Debug, Default)]
-pub(super) struct ReservedPorts(BTreeMap<PortKey, Reservation>);
+pub(crate) struct ReservedPorts(BTreeMap<PortKey, Reservation>);
 
 #[derive(Debug)]
 struct Reservation {
@@ -49,11 +49,16 @@ struct Reservation {
 impl ReservedPorts {
     /// Reserves the published ports of the state and releases others. Returns those that another
     /// program uses.
-    pub(super) fn reserve(&mut self, state: &DesiredState) -> BTreeSet<PortKey> {
-        let host_ports = state.tasks.values().flat_map(|task| &task.host_ports);
+    pub(crate) fn reserve(&mut self, state: &DesiredState) -> BTreeSet<PortKey> {
+        let host_ports = state
+            .topology
+            .workloads
+            .values()
+            .flat_map(|workload| &workload.host_ports);
         let host_ports = host_ports.map(|port| PortKey::new(port.protocol, port.published));
         let published: BTreeSet<PortKey> = state
-            .published_ports
+            .tables
+            .ports
             .keys()
             .copied()
             .chain(host_ports)
@@ -79,12 +84,12 @@ impl ReservedPorts {
     }
 
     /// Whether the port must be reserved before it is published.
-    pub(super) fn is_missing(&self, port: PortKey) -> bool {
+    pub(crate) fn is_missing(&self, port: PortKey) -> bool {
         port.protocol != Protocol::Sctp && !self.0.contains_key(&port)
     }
 
     /// Releases a port.
-    pub(super) fn release(&mut self, port: PortKey) {
+    pub(crate) fn release(&mut self, port: PortKey) {
         self.0.remove(&port);
     }
 }
@@ -168,27 +173,27 @@ async fn relay_connections(listener: TcpListener, port: u16) {
             continue; // closes it
         }
         clients.spawn(async move {
-            if let Some(mut task) = connect_to_task(port).await {
+            if let Some(mut workload) = connect_to_workload(port).await {
                 let _ = client.set_nodelay(true);
-                let _ = task.set_nodelay(true);
-                let _ = copy_bidirectional(&mut client, &mut task).await;
+                let _ = workload.set_nodelay(true);
+                let _ = copy_bidirectional(&mut client, &mut workload).await;
             }
         });
     }
 }
 
 /// Tries again for a while: the port is open a moment before the rules of a new service exist.
-async fn connect_to_task(port: u16) -> Option<TcpStream> {
+async fn connect_to_workload(port: u16) -> Option<TcpStream> {
     for _ in 0..MAX_CONNECTION_ATTEMPTS {
-        if let Ok(task) = TcpStream::connect((ANY_NODE, port)).await {
-            return Some(task);
+        if let Ok(workload) = TcpStream::connect((ANY_HOST, port)).await {
+            return Some(workload);
         }
         sleep(CONNECTION_INTERVAL).await;
     }
     None
 }
 
-/// Uses one socket for each client, so that its datagrams go to the same task.
+/// Uses one socket for each client, so that its datagrams go to the same workload.
 async fn relay_datagrams(socket: UdpSocket, port: u16) {
     let socket = Arc::new(socket);
     let mut flows: BTreeMap<SocketAddr, DatagramFlow> = BTreeMap::new();
@@ -210,23 +215,23 @@ async fn relay_datagrams(socket: UdpSocket, port: u16) {
                 flow.answers.abort();
                 flows.remove(&oldest);
             }
-            let Ok(task) = UdpSocket::bind(SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0))).await
+            let Ok(workload) = UdpSocket::bind(SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0))).await
             else {
                 continue;
             };
-            if task.connect((ANY_NODE, port)).await.is_err() {
+            if workload.connect((ANY_HOST, port)).await.is_err() {
                 continue;
             }
-            let task = Arc::new(task);
+            let workload = Arc::new(workload);
             let answers = answers.spawn(relay_answers(
-                Arc::clone(&task),
+                Arc::clone(&workload),
                 Arc::clone(&socket),
                 client,
             ));
             flows.insert(
                 client,
                 DatagramFlow {
-                    task,
+                    workload,
                     answers,
                     last_used: number,
                 },
@@ -234,22 +239,22 @@ async fn relay_datagrams(socket: UdpSocket, port: u16) {
         }
         if let (Some(flow), Some(datagram)) = (flows.get_mut(&client), datagram.get(..len)) {
             flow.last_used = number;
-            let _ = flow.task.send(datagram).await; // UDP: loss is normal
+            let _ = flow.workload.send(datagram).await; // UDP: loss is normal
         }
     }
 }
 
-/// The datagrams between one client and a task.
+/// The datagrams between one client and a workload.
 struct DatagramFlow {
-    task: Arc<UdpSocket>,
+    workload: Arc<UdpSocket>,
     answers: AbortHandle,
     /// The number of the client's last datagram.
     last_used: u64,
 }
 
-async fn relay_answers(task: Arc<UdpSocket>, socket: Arc<UdpSocket>, client: SocketAddr) {
+async fn relay_answers(workload: Arc<UdpSocket>, socket: Arc<UdpSocket>, client: SocketAddr) {
     let mut datagram = vec![0; MAX_DATAGRAM_LEN];
-    while let Ok(Ok(len)) = timeout(DATAGRAM_FLOW_TIMEOUT, task.recv(&mut datagram)).await {
+    while let Ok(Ok(len)) = timeout(DATAGRAM_FLOW_TIMEOUT, workload.recv(&mut datagram)).await {
         let _ = socket
             .send_to(datagram.get(..len).unwrap_or_default(), client)
             .await;
@@ -274,97 +279,6 @@ const MAX_CONNECTIONS: usize = 4096;
 /// Maximum number of clients of one port at a time. A new one replaces the one that has been silent
 /// for the longest time.
 const MAX_DATAGRAM_FLOWS: usize = 1024;
-/// After this time without an answer a client can get another task. The default of connection
+/// After this time without an answer a client can get another workload. The default of connection
 /// tracking for UDP.
 const DATAGRAM_FLOW_TIMEOUT: Duration = Duration::from_secs(120);
-
-#[cfg(test)]
-mod tests {
-    use overlay_linux::{
-        link::{Desired, Link, LinkName, Netlink, NetnsLink, Ownership},
-        netns::NetNs,
-    };
-
-    use super::*;
-    use crate::dataplane::{check::example_state, desired_state::HostIpv6};
-
-    #[test]
-    #[expect(clippy::disallowed_types, reason = "programs of the host")]
-    fn a_program_of_the_host_keeps_its_port() {
-        let Ok(netns) = NetNs::create() else {
-            println!("skipped: needs root");
-            return;
-        };
-        let state = example_state(
-            &Arc::new(NetNs::current().unwrap()),
-            HostIpv6::Disabled,
-            false,
-        );
-        let checked = netns.run(|| {
-            let other = std::net::TcpListener::bind("0.0.0.0:8080").unwrap();
-            let mut ports = ReservedPorts::default();
-            assert_eq!(
-                ports.reserve(&state),
-                [PortKey::new(Protocol::Tcp, 8080)].into()
-            );
-            drop(other);
-            if let Ok(only_ipv6) = std::net::TcpListener::bind("[::1]:8080") {
-                assert_eq!(
-                    ports.reserve(&state),
-                    [PortKey::new(Protocol::Tcp, 8080)].into()
-                );
-                drop(only_ipv6);
-            }
-            assert_eq!(ports.reserve(&state), BTreeSet::new());
-            assert!(
-                std::net::TcpListener::bind("0.0.0.0:8080").is_err(),
-                "reserved"
-            );
-            assert!(std::net::UdpSocket::bind("0.0.0.0:53").is_err(), "reserved");
-            ports.reserve(&DesiredState::default());
-            assert!(
-                std::net::TcpListener::bind("0.0.0.0:8080").is_ok(),
-                "released"
-            );
-        });
-        checked.unwrap();
-    }
-
-    /// Without the rules of the routing mesh, a relay would hide the client's address.
-    #[test]
-    fn connections_of_other_hosts_are_neither_accepted_nor_refused() {
-        let (Ok(node), Ok(client)) = (NetNs::create(), NetNs::create()) else {
-            println!("skipped: needs root");
-            return;
-        };
-        let [eth0, eth1] = ["eth0", "eth1"].map(|name| LinkName::new(name).unwrap());
-        let [own, other] =
-            ["192.0.2.1/24", "192.0.2.9/24"].map(|net| net.parse::<ipnet::IpNet>().unwrap());
-        let peer = NetnsLink::new(Arc::new(client.try_clone().unwrap()), eth0).with_address(other);
-        let mut desired = Desired::default();
-        desired
-            .links
-            .insert(eth1, Link::veth(peer).with_address(own));
-        let report = Netlink::open_in(&node)
-            .unwrap()
-            .reconcile(&Ownership::new("eth1"), &desired);
-        assert!(report.unwrap().is_ok());
-
-        let (free, reserved) = (([192, 0, 2, 1], 8081).into(), ([192, 0, 2, 1], 8080).into());
-        let _ports = node
-            .run(|| Reservation::new(Protocol::Tcp, 8080, 0).unwrap())
-            .unwrap();
-        // The new link may need a second before it forwards packets.
-        assert!((0..50).any(|_| connect(&client, free) == Err(io::ErrorKind::ConnectionRefused)));
-        assert_eq!(connect(&client, reserved), Err(io::ErrorKind::TimedOut));
-        assert_eq!(connect(&node, reserved), Ok(()), "programs of the node");
-    }
-
-    #[expect(clippy::disallowed_types, reason = "a program of the host")]
-    fn connect(from: &NetNs, to: SocketAddr) -> Result<(), io::ErrorKind> {
-        let connected = from
-            .run(|| std::net::TcpStream::connect_timeout(&to, Duration::from_millis(300)))
-            .unwrap();
-        connected.map(drop).map_err(|error| error.kind())
-    }
-}

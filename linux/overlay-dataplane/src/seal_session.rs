@@ -1,31 +1,25 @@
-//! The node's session in encrypted networks: a number that must never be used twice.
+//! The host's seal session: a number in the nonces of encrypted networks, which must never be used
+//! twice.
 
 use std::{
-    fs,
+    fs::{self, File},
+    io,
+    os::unix::fs::FileExt,
     path::{Path, PathBuf},
-    sync::{Mutex, MutexGuard, PoisonError},
-    time::{Duration, Instant},
+    time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
 
 use overlay_core::seal::Session;
-use swarm_state::Timestamp;
 
-use crate::{clock, durable_file};
-
-/// The session number, also saved in the data directory for the next run.
+/// The present session. It is also saved for the next run.
 ///
-/// A new session begins with each run, with each connection to a leader, and when the host's clock
-/// jumps. A virtual machine that was restored from a snapshot with its memory notices this by one
-/// of the last two: its connections are closed, and its clock is corrected. Until then it repeats
-/// numbers that it has already used.
+/// A new session begins with each run, whenever the caller sets the cluster's time, and when the
+/// host's clock jumps. A virtual machine that was restored from a snapshot with its memory notices
+/// this by one of the last two: its connections are closed, and its clock is corrected. Until then
+/// it repeats nonces that it has already used.
 #[derive(Debug)]
-pub(super) struct SealSession {
+pub(crate) struct SealSession {
     file: PathBuf,
-    state: Mutex<State>,
-}
-
-#[derive(Debug)]
-struct State {
     session: Option<Session>,
     last_check: ClockReading,
 }
@@ -33,98 +27,106 @@ struct State {
 /// Both clocks of the host at one moment.
 #[derive(Clone, Copy, Debug)]
 struct ClockReading {
-    time_of_day: Timestamp,
+    time_of_day: SystemTime,
     monotonic: Instant,
 }
 
-/// Larger differences between the two clocks of the host are jumps.
-const MAX_CLOCK_DRIFT: Duration = Duration::from_secs(1);
-
 impl SealSession {
-    /// Begins the session of this run, after those of earlier runs.
-    ///
-    /// Without a record of earlier runs, the node's clock is not trusted: there is no session
-    /// before the leader has sent its time.
-    pub(super) fn load(data_dir: &Path) -> Self {
-        let file = data_dir.join("session");
-        let last = fs::read_to_string(&file)
-            .ok()
-            .and_then(|text| text.trim().parse().ok())
-            .map(Session::new);
-        let state = State {
-            session: last,
-            last_check: ClockReading::now(),
-        };
-        let loaded = Self {
+    /// Begins the session of this run, after those of earlier runs. Without a record of earlier
+    /// runs, it does so only if the host's clock is trusted.
+    pub(crate) fn load(state_dir: &Path, trusts_clock: bool) -> Self {
+        let file = state_dir.join("session");
+        let text = fs::read_to_string(&file).unwrap_or_default();
+        let now = ClockReading::now();
+
+        let mut loaded = Self {
             file,
-            state: Mutex::new(state),
+            session: text.trim().parse().ok().map(Session::new),
+            last_check: now,
         };
-        if last.is_some() {
-            loaded.begin(clock::now());
+        if trusts_clock || loaded.session.is_some() {
+            loaded.begin(now.time_of_day);
         }
         loaded
     }
 
-    /// `None` until [`begin`](Self::begin) was called: encrypted datagrams cannot be sent yet.
-    pub(super) fn current(&self) -> Option<Session> {
-        self.state().session
+    /// `None` until the first session begins: nothing can be encrypted yet.
+    pub(crate) const fn current(&self) -> Option<Session> {
+        self.session
     }
 
-    /// Begins a session that is newer than all earlier ones, also if `time` is not.
-    pub(super) fn begin(&self, time: Timestamp) {
-        let mut state = self.state();
-        let since_1970 = Duration::from_nanos(u64::try_from(time.as_nanos()).unwrap_or(0));
-        let next = Session::at(since_1970, u32::from_ne_bytes(clock::random()));
-        let next = state.session.map_or(next, |last| next.or_after(last));
-        if let Err(error) =
-            durable_file::replace(&self.file, next.get().to_string().as_bytes(), 0o600)
-        {
+    /// Begins a session that is newer than all earlier ones, even if `time` is not.
+    pub(crate) fn begin(&mut self, time: SystemTime) {
+        let since_1970 = time.duration_since(UNIX_EPOCH).unwrap_or_default();
+        let mut next = Session::at(since_1970, rand::random());
+        if let Some(last) = self.session {
+            next = next.or_after(last);
+        }
+
+        // The number is on disk before the first packet uses it.
+        if let Err(error) = self.save(next) {
             tracing::warn!(
                 file = %self.file.display(), %error,
                 "cannot save the session number; encrypted networks rely on the clock at the next start"
             );
         }
-        state.session = Some(next);
+        self.session = Some(next);
     }
 
-    /// Begins a new session if the time of day has jumped since the last call. Returns whether it
-    /// did.
-    pub(super) fn check_clock(&self) -> bool {
+    /// Begins a new session if the time of day has jumped since the last call.
+    pub(crate) fn check_clock(&mut self) {
         let now = ClockReading::now();
-        let last = std::mem::replace(&mut self.state().last_check, now);
-        let jumped = now.has_jumped_since(last);
-        if jumped {
+        let has_jumped = now.has_jumped_since(self.last_check);
+        self.last_check = now;
+
+        if has_jumped && self.session.is_some() {
             tracing::info!(
                 "the host's clock jumped: beginning a new session in encrypted networks"
             );
             self.begin(now.time_of_day);
         }
-        jumped
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    /// Overwrites the file in place, which works on a full disk. The text is within one sector, so
+    /// a power cut leaves the old or the new number.
+    fn save(&self, session: Session) -> io::Result<()> {
+        let is_new = !self.file.exists();
+        let file = File::options()
+            .write(true)
+            .create(true)
+            .truncate(false)
+            .open(&self.file)?;
+        file.write_all_at(format!("{:20}\n", session.get()).as_bytes(), 0)?;
+        file.sync_all()?;
+
+        if is_new && let Some(dir) = self.file.parent() {
+            File::open(dir)?.sync_all()?;
+        }
+        Ok(())
     }
 }
 
 impl ClockReading {
+    #[expect(clippy::disallowed_methods, reason = "the clocks are compared here")]
     fn now() -> Self {
         Self {
-            time_of_day: clock::now(),
-            monotonic: clock::instant(),
+            time_of_day: SystemTime::now(),
+            monotonic: Instant::now(),
         }
     }
 
     fn has_jumped_since(self, earlier: Self) -> bool {
-        let expected = earlier
-            .time_of_day
-            .plus(self.monotonic.duration_since(earlier.monotonic));
-        self.time_of_day
-            .since(expected)
-            .max(expected.since(self.time_of_day))
-            > MAX_CLOCK_DRIFT
+        let expected = earlier.time_of_day + self.monotonic.duration_since(earlier.monotonic);
+        let drift = match self.time_of_day.duration_since(expected) {
+            Ok(ahead) => ahead,
+            Err(behind) => behind.duration(),
+        };
+        drift > MAX_CLOCK_DRIFT
     }
 }
+
+/// Larger differences between the two clocks of the host are jumps.
+const MAX_CLOCK_DRIFT: Duration = Duration::from_secs(1);
 
 #[cfg(test)]
 mod tests {
@@ -133,15 +135,18 @@ mod tests {
     #[test]
     fn sessions_are_newer_than_those_of_earlier_runs_whatever_the_clock_says() {
         let dir = tempfile::tempdir().unwrap();
-        let first = SealSession::load(dir.path());
-        assert_eq!(first.current(), None, "the node's own clock may be wrong");
-        first.begin(Timestamp::from_millis(i64::MAX / 2_000_000));
+        let mut first = SealSession::load(dir.path(), false);
+        assert_eq!(first.current(), None, "the host's own clock may be wrong");
+
+        first.begin(UNIX_EPOCH + Duration::from_secs(4_000_000_000));
         let mut last = first.current().unwrap();
+
         for _ in 0..3 {
-            let next_run = SealSession::load(dir.path());
+            let mut next_run = SealSession::load(dir.path(), false);
             assert!(next_run.current().unwrap() > last);
             last = next_run.current().unwrap();
-            next_run.begin(Timestamp::from_millis(1));
+
+            next_run.begin(UNIX_EPOCH);
             assert!(next_run.current().unwrap() > last);
             last = next_run.current().unwrap();
         }
@@ -152,7 +157,7 @@ mod tests {
         let earlier = ClockReading::now();
         for (millis, has_jumped) in [(5_000, false), (5_900, false), (6_100, true), (3_900, true)] {
             let later = ClockReading {
-                time_of_day: earlier.time_of_day.plus(Duration::from_millis(millis)),
+                time_of_day: earlier.time_of_day + Duration::from_millis(millis),
                 monotonic: earlier.monotonic + Duration::from_secs(5),
             };
             assert_eq!(

@@ -30,17 +30,15 @@ impl<K: Clone + Ord, V: Clone + PartialEq> SharedMap<K, V> {
     }
 
     pub(crate) fn get(&self, key: &K) -> Option<&V> {
-        self.first_from(key)
-            .filter(|(found, _)| *found == key)
-            .map(|(_, value)| value)
+        let (found, value) = self.first_from(key)?;
+        (found == key).then_some(value)
     }
 
     /// The entry with this key, or else the next one.
     pub(crate) fn first_from(&self, key: &K) -> Option<(&K, &V)> {
         let chunk = self.0.get(self.chunk_of(key))?;
-        chunk
-            .get(chunk.partition_point(|(other, _)| other < key))
-            .map(|(key, value)| (key, value))
+        let (key, value) = chunk.get(chunk.partition_point(|(other, _)| other < key))?;
+        Some((key, value))
     }
 
     /// Adds, replaces or, with `None`, removes an entry.
@@ -48,14 +46,21 @@ impl<K: Clone + Ord, V: Clone + PartialEq> SharedMap<K, V> {
         if self.get(&key) == value.as_ref() {
             return;
         }
+
         let index = self.chunk_of(&key);
         let chunks = Arc::make_mut(&mut self.0);
         let Some(chunk) = chunks.get_mut(index).map(Arc::make_mut) else {
-            return chunks.extend(value.map(|value| Arc::new(vec![(key, value)])));
+            // The map is empty.
+            if let Some(value) = value {
+                chunks.push(Arc::new(vec![(key, value)]));
+            }
+            return;
         };
-        let present = chunk.partition_point(|(other, _)| *other < key)
-            ..chunk.partition_point(|(other, _)| *other <= key);
-        chunk.splice(present, value.map(|value| (key, value)));
+
+        let start = chunk.partition_point(|(other, _)| *other < key);
+        let end = chunk.partition_point(|(other, _)| *other <= key);
+        chunk.splice(start..end, value.map(|value| (key, value)));
+
         if chunk.is_empty() {
             chunks.remove(index);
         } else if chunk.len() > MAX_CHUNK_LEN {
@@ -64,39 +69,37 @@ impl<K: Clone + Ord, V: Clone + PartialEq> SharedMap<K, V> {
         }
     }
 
-    /// Removes the entries whose keys are not selected.
-    pub(crate) fn retain(&mut self, is_selected: impl Fn(&K) -> bool) {
-        let removed: Vec<K> = self
-            .keys()
-            .filter(|key| !is_selected(key))
-            .cloned()
-            .collect();
-        removed.into_iter().for_each(|key| self.set(key, None));
-    }
-
     /// The keys that only one of the maps has, or whose values differ.
     pub(crate) fn changed_keys<'m>(&'m self, other: &'m Self) -> BTreeSet<&'m K> {
-        if Arc::ptr_eq(&self.0, &other.0) {
-            return BTreeSet::new();
+        let mut keys = BTreeSet::new();
+        if !Arc::ptr_eq(&self.0, &other.0) {
+            self.add_keys_not_in(other, &mut keys);
+            other.add_keys_not_in(self, &mut keys);
         }
-        self.keys_not_in(other)
-            .chain(other.keys_not_in(self))
-            .collect()
+        keys
     }
 
-    fn keys_not_in<'m>(&'m self, other: &'m Self) -> impl Iterator<Item = &'m K> {
+    fn add_keys_not_in<'m>(&'m self, other: &Self, keys: &mut BTreeSet<&'m K>) {
         let mut others = other.0.iter().peekable();
-        let unshared = self.0.iter().filter(move |chunk| {
+
+        for chunk in self.0.iter() {
+            // Both lists are sorted, so a shared chunk cannot come after one that ends later.
             while others
-                .next_if(|next| !Arc::ptr_eq(next, chunk) && last_key(next) < last_key(chunk))
-                .is_some()
-            {}
-            others.next_if(|next| Arc::ptr_eq(next, chunk)).is_none()
-        });
-        let entries = unshared.flat_map(|chunk| chunk.iter());
-        entries
-            .filter(|(key, value)| other.get(key) != Some(value))
-            .map(|(key, _)| key)
+                .peek()
+                .is_some_and(|next| last_key(next) < last_key(chunk))
+            {
+                others.next();
+            }
+            if others.peek().is_some_and(|next| Arc::ptr_eq(next, chunk)) {
+                continue;
+            }
+
+            for (key, value) in chunk.iter() {
+                if other.get(key) != Some(value) {
+                    keys.insert(key);
+                }
+            }
+        }
     }
 
     /// The index of the chunk to which a key belongs.
@@ -124,9 +127,9 @@ impl<K: Clone + Ord, V: Clone + Eq> Eq for SharedMap<K, V> {}
 impl<K: Clone + Ord, V: Clone + PartialEq> FromIterator<(K, V)> for SharedMap<K, V> {
     fn from_iter<I: IntoIterator<Item = (K, V)>>(entries: I) -> Self {
         let mut map = Self::default();
-        entries
-            .into_iter()
-            .for_each(|(key, value)| map.set(key, Some(value)));
+        for (key, value) in entries {
+            map.set(key, Some(value));
+        }
         map
     }
 }

@@ -2,13 +2,13 @@
 //! this process forwards.
 //!
 //! ```text
-//!   task ─ eth0 ═veth═ ve.… ─ AF_PACKET ─▶ UserPlane ─ UDP 4789 ─▶ other nodes
+//!   workload ─ eth0 ═veth═ ve.… ─ AF_PACKET ─▶ UserPlane ─ UDP 4789 ─▶ other hosts
 //!                                             ▲
-//!   other nodes ─ UDP 4789 ─ tproxy, by VNI ─▶ socket at 4790
+//!   other hosts ─ UDP 4789 ─ tproxy, by VNI ─▶ socket at 4790
 //! ```
 //!
 //! The kernel's VXLAN devices occupy port 4789 of the host. Arriving datagrams of these networks
-//! are passed to a second port (`user_plane_rules`); between nodes only 4789 is used.
+//! are passed to a second port (`user_plane_rules`); between hosts only 4789 is used.
 
 use std::{
     collections::BTreeMap,
@@ -16,32 +16,24 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
+use ipnet::IpNet;
 use nix::net::if_::if_nametoindex;
-use overlay_core::{
-    Network, PortId, Vni,
-    offload::VerifiedChecksum,
-    seal::{Algorithm, KeyError, KeyId, SealKey, Session},
-};
+use overlay_core::{Network, PortId, Vni, offload::VerifiedChecksum, seal::Session};
 use overlay_linux::userspace::{
     UserPlane, UserPlaneConfig, UserPlaneError, UserPlaneNetworks, UserPlaneStats,
 };
-use swarm_state::{
-    NetworkId,
-    object::{Cipher, Keyring},
-};
 
-use super::{
-    desired_state::{DataPlaneKind, DesiredState, Underlay},
+use crate::{
+    DataPlaneFailure, FailedObject, Keyring, Report,
     link_names::overlay_link_name,
-    report::{DataPlaneFailure, FailedObject, SyncReport},
+    topology::{DataPlaneKind, DesiredState, Topology},
 };
 
 /// The user-space data plane, which starts when the first network needs it.
 #[derive(Clone, Debug, Default)]
-pub(super) struct UserPlaneHandle(Arc<Mutex<Lifecycle>>);
+pub(crate) struct UserPlaneHandle(Arc<Mutex<Lifecycle>>);
 
-/// It starts only once per run of the daemon: a second one would use the nonces of encrypted
-/// networks again.
+/// It starts only once: a second one would use the nonces of encrypted networks again.
 #[derive(Debug, Default)]
 enum Lifecycle {
     #[default]
@@ -51,25 +43,27 @@ enum Lifecycle {
 }
 
 impl UserPlaneHandle {
-    /// Counters since the start; `None` if it does not run.
-    pub(super) fn stats(&self) -> Option<UserPlaneStats> {
-        let plane = self.lifecycle().plane()?;
-        Some(plane.stats())
+    /// Its counters since the start, by name. Empty if it does not run.
+    pub(crate) fn counters(&self) -> Vec<(String, u64)> {
+        let Some(plane) = self.lifecycle().plane() else {
+            return Vec::new();
+        };
+        counters(&plane.stats())
     }
 
     /// Stops it for good.
-    pub(super) fn stop(&self) {
+    pub(crate) fn stop(&self) {
         *self.lifecycle() = Lifecycle::Stopped;
     }
 
     /// The data plane, started if it is needed; `None` if it is not, or has stopped.
     fn get_or_start(
         &self,
-        needed: bool,
+        is_needed: bool,
         start: impl FnOnce() -> Result<UserPlane, UserPlaneError>,
     ) -> Result<Option<Arc<UserPlane>>, UserPlaneError> {
         let mut lifecycle = self.lifecycle();
-        if needed && matches!(*lifecycle, Lifecycle::NotStarted) {
+        if is_needed && matches!(*lifecycle, Lifecycle::NotStarted) {
             *lifecycle = Lifecycle::Running(Arc::new(start()?));
         }
         Ok(lifecycle.plane())
@@ -89,9 +83,9 @@ impl Lifecycle {
     }
 }
 
-/// The networks of the user-space data plane.
+/// The networks that the user-space data plane has.
 #[derive(Debug)]
-pub(super) struct UserNetworks {
+pub(crate) struct UserNetworks {
     handle: UserPlaneHandle,
     networks: UserPlaneNetworks,
     keys: BTreeMap<Vni, Keyring>,
@@ -99,7 +93,7 @@ pub(super) struct UserNetworks {
 }
 
 impl UserNetworks {
-    pub(super) fn new(handle: UserPlaneHandle) -> Self {
+    pub(crate) fn new(handle: UserPlaneHandle) -> Self {
         Self {
             handle,
             networks: UserPlaneNetworks::default(),
@@ -109,131 +103,110 @@ impl UserNetworks {
     }
 
     /// Applies what has changed since the last call.
-    pub(super) fn sync(&mut self, state: &DesiredState, report: &mut SyncReport) {
-        let (Some(underlay), Some(session)) = (&state.underlay, state.seal_session) else {
-            return;
-        };
-        let needed = state
-            .overlays
-            .values()
-            .any(|network| network.is_in_user_space());
-        let plane = match self
-            .handle
-            .get_or_start(needed, || start(underlay, session))
-        {
+    pub(crate) fn sync(&mut self, state: &DesiredState, report: &mut Report) {
+        let topology = &state.topology;
+        let plane = match self.plane(topology) {
             Ok(Some(plane)) => plane,
             Ok(None) => return,
-            Err(error) => {
-                let reason = format!("cannot start the user-space data plane: {error}");
-                return report.failures.push(DataPlaneFailure::of_node(reason));
+            Err(failure) => {
+                report.failures.push(failure);
+                return;
             }
         };
-        if self.session != Some(session) {
-            if let Err(error) = begin_session(&plane, session) {
-                let reason = format!("cannot begin a new session in encrypted networks: {error}");
-                return report.failures.push(DataPlaneFailure::of_node(reason));
-            }
-            self.session = Some(session);
+
+        // An encrypted network drops its packets while it has no keys, so these come first.
+        self.sync_keys(&plane, topology, report);
+
+        let outcome = self.networks.reconcile(&plane, forwarding_tables(state));
+        report.changes += outcome.steps;
+        for (vni, error) in outcome.failed {
+            let object = match topology.overlays.iter().find(|(_, it)| it.vni == vni) {
+                Some((id, _)) => FailedObject::Network(id.clone()),
+                None => FailedObject::Host,
+            };
+            report.add_failure(object, error);
         }
-        self.sync_keys(&plane, state, report);
-        let changes = self.networks.reconcile(&plane, desired(state, underlay));
-        report.steps += changes.steps;
-        report
-            .failures
-            .extend(changes.failed.into_iter().map(|(vni, error)| {
-                let network = state
-                    .overlays
-                    .iter()
-                    .find(|(_, network)| network.vni == vni);
-                let object =
-                    network.map_or(FailedObject::Node, |(id, _)| FailedObject::Network(*id));
-                DataPlaneFailure::new(object, error)
-            }));
     }
 
-    fn sync_keys(&mut self, plane: &UserPlane, state: &DesiredState, report: &mut SyncReport) {
-        let mut former = std::mem::take(&mut self.keys);
-        for (id, network) in state
-            .overlays
-            .iter()
-            .filter(|(_, network)| network.is_in_user_space())
+    /// The running data plane in the desired session; `None` if none is needed or possible yet.
+    fn plane(&mut self, topology: &Topology) -> Result<Option<Arc<UserPlane>>, DataPlaneFailure> {
+        let Some(session) = topology.seal_session else {
+            return Ok(None);
+        };
+
+        let is_needed = topology.user_space_networks().next().is_some();
+        let plane = self
+            .handle
+            .get_or_start(is_needed, || start(topology, session))
+            .map_err(|error| failure("cannot start the user-space data plane", error))?;
+
+        if let Some(plane) = &plane
+            && self.session != Some(session)
         {
+            begin_session(plane, session).map_err(|error| {
+                failure("cannot begin a new session in encrypted networks", error)
+            })?;
+            self.session = Some(session);
+        }
+        Ok(plane)
+    }
+
+    fn sync_keys(&mut self, plane: &UserPlane, topology: &Topology, report: &mut Report) {
+        let mut former = std::mem::take(&mut self.keys);
+
+        for (id, network) in topology.user_space_networks() {
             let present = former.remove(&network.vni);
             let DataPlaneKind::User(Some(keys)) = &network.data_plane else {
                 continue;
             };
+
             if present.as_ref() != Some(keys) {
                 if let Err(error) = set_keys(plane, network.vni, keys) {
                     let reason = format!("cannot set the keys: {error}");
-                    report
-                        .failures
-                        .push(DataPlaneFailure::new(FailedObject::Network(*id), reason));
+                    report.add_failure(FailedObject::Network(id.clone()), reason);
+
+                    // The data plane still has the former keys.
                     self.keys.extend(present.map(|keys| (network.vni, keys)));
                     continue;
                 }
-                report.steps += 1;
+                report.changes += 1;
             }
             self.keys.insert(network.vni, keys.clone());
         }
-        // Removes the keys of former networks, including those that were never set.
-        former.into_keys().for_each(|vni| plane.remove_network(vni));
+
+        // A network can have keys without ever having had a forwarding table.
+        for vni in former.into_keys() {
+            plane.remove_network(vni);
+        }
     }
 }
 
-/// Counters of the user-space data plane by name: packets by outcome, and dropped ones by reason.
-pub(super) fn counters(stats: &UserPlaneStats) -> impl Iterator<Item = (String, u64)> {
-    let ports = stats.ports.values();
-    let kernel_drops: u64 = ports.clone().map(|port| port.kernel_drops).sum();
-    let queue_full: u64 = ports.map(|port| port.queue_full).sum();
-    let passed = [
-        ("sent", stats.vtep.sent + stats.vtep.flooded),
-        ("delivered", stats.vtep.delivered),
-        ("answered", stats.vtep.replied),
-        ("sealed", stats.seal.sealed),
-        ("opened", stats.seal.opened),
-        ("kernel_drops", stats.underlay.kernel_drops + kernel_drops),
-        ("full", stats.underlay.queue_full + queue_full),
-    ];
-    let passed = passed.map(|(name, count)| (format!("user_plane_{name}"), count));
-    let dropped = stats
-        .vtep
-        .drops()
-        .map(|(reason, count)| (counter_name("dropped", &reason.to_string()), count));
-    let rejected = stats
-        .seal
-        .drops()
-        .map(|(reason, count)| (counter_name("refused_seal", &format!("{reason:?}")), count));
-    passed.into_iter().chain(dropped).chain(rejected)
+/// The address of its socket. The port is the one after that of VXLAN if the kernel's devices occupy
+/// that.
+pub(crate) const fn local_addr(topology: &Topology) -> SocketAddr {
+    let mut port = topology.vxlan_port;
+    if topology.underlay.kernel_vxlan {
+        port = port.wrapping_add(1);
+    }
+    SocketAddr::new(topology.underlay.addr, port)
 }
 
-fn counter_name(kind: &str, reason: &str) -> String {
-    format!(
-        "user_plane_{kind}_{}",
-        reason.to_lowercase().replace(' ', "_")
-    )
+fn failure(part: &str, error: UserPlaneError) -> DataPlaneFailure {
+    DataPlaneFailure::of_host(error).in_part(part)
 }
 
-/// The address of its socket: the port after that of VXLAN if the kernel's devices occupy the
-/// latter.
-pub(super) const fn local_addr(underlay: &Underlay) -> SocketAddr {
-    let port = if underlay.kernel_vxlan {
-        underlay.port.wrapping_add(1)
-    } else {
-        underlay.port
-    };
-    SocketAddr::new(underlay.addr, port)
-}
-
-fn start(underlay: &Underlay, session: Session) -> Result<UserPlane, UserPlaneError> {
-    let verify = if underlay.kernel_vxlan {
+fn start(topology: &Topology, session: Session) -> Result<UserPlane, UserPlaneError> {
+    let kernel_vxlan = topology.underlay.kernel_vxlan;
+    let verify = if kernel_vxlan {
         VerifiedChecksum::Outer
     } else {
         VerifiedChecksum::Inner
     };
+
     UserPlane::start(UserPlaneConfig {
-        local: local_addr(underlay),
-        transparent: underlay.kernel_vxlan,
-        remote_port: underlay.port,
+        local: local_addr(topology),
+        transparent: kernel_vxlan,
+        remote_port: topology.vxlan_port,
         verify,
         session,
         ..UserPlaneConfig::default()
@@ -248,56 +221,72 @@ fn begin_session(plane: &UserPlane, session: Session) -> Result<(), UserPlaneErr
     }
 }
 
-fn desired(state: &DesiredState, underlay: &Underlay) -> BTreeMap<Vni, Network> {
-    let networks = state
-        .overlays
-        .iter()
-        .filter(|(_, network)| network.is_in_user_space());
-    let networks = networks.map(|(id, network)| {
-        let encrypted = matches!(network.data_plane, DataPlaneKind::User(Some(_)));
+fn set_keys(plane: &UserPlane, vni: Vni, keys: &Keyring) -> Result<(), UserPlaneError> {
+    plane.set_keys(vni, keys.active(), keys.seal_keys()?)
+}
+
+fn forwarding_tables(state: &DesiredState) -> BTreeMap<Vni, Network> {
+    let topology = &state.topology;
+
+    let mut tables = BTreeMap::new();
+    for (id, network) in topology.user_space_networks() {
         let mut table = Network {
-            mtu: Some(underlay.mtu_of(network)),
-            encrypted,
+            mtu: Some(topology.mtu_of(network)),
+            encrypted: network.is_encrypted(),
             ..Network::default()
         };
-        network
-            .remote
-            .keys()
-            .for_each(|remote| table.add_remote(remote.vtep, remote.mac, [remote.ip]));
-        add_local_endpoints(&mut table, state, *id);
-        (network.vni, table)
-    });
-    networks.collect()
-}
+        for remote in state.tables.remote_of(id).keys() {
+            table.add_remote(remote.vtep, remote.mac, [remote.ip]);
+        }
+        tables.insert(network.vni, table);
+    }
 
-fn add_local_endpoints(table: &mut Network, state: &DesiredState, network: NetworkId) {
-    for (id, task) in &state.tasks {
-        for link in state
-            .interfaces(task)
-            .filter(|link| link.interface.network == network)
-        {
-            let Ok(index) = if_nametoindex(overlay_link_name(link.index, *id).as_str()) else {
+    for workload in topology.workloads.values() {
+        for link in topology.interfaces(workload) {
+            let Some(table) = tables.get_mut(&link.network.vni) else {
                 continue;
             };
-            let addresses = link.interface.addresses.iter().map(ipnet::IpNet::addr);
-            table.add_local(PortId::new(index), link.interface.mac, addresses);
+
+            // If the link is missing, the report already says why.
+            if let Ok(index) = if_nametoindex(overlay_link_name(link.index, workload).as_str()) {
+                let addresses = link.interface.addresses.iter().map(IpNet::addr);
+                table.add_local(PortId::new(index), link.interface.mac, addresses);
+            }
         }
     }
+
+    tables
 }
 
-fn set_keys(plane: &UserPlane, vni: Vni, keys: &Keyring) -> Result<(), UserPlaneError> {
-    plane.set_keys(vni, KeyId::new(keys.active), seal_keys(keys)?)
+/// Packets by outcome, and dropped ones by reason.
+fn counters(stats: &UserPlaneStats) -> Vec<(String, u64)> {
+    let kernel_drops: u64 = stats.ports.values().map(|port| port.kernel_drops).sum();
+    let queue_full: u64 = stats.ports.values().map(|port| port.queue_full).sum();
+    let outcomes = [
+        ("sent", stats.vtep.sent + stats.vtep.flooded),
+        ("delivered", stats.vtep.delivered),
+        ("answered", stats.vtep.replied),
+        ("sealed", stats.seal.sealed),
+        ("opened", stats.seal.opened),
+        ("kernel_drops", stats.underlay.kernel_drops + kernel_drops),
+        ("full", stats.underlay.queue_full + queue_full),
+    ];
+
+    let mut counters = Vec::new();
+    for (outcome, count) in outcomes {
+        counters.push((counter_name(outcome), count));
+    }
+    for (reason, count) in stats.vtep.drops() {
+        counters.push((counter_name(&format!("dropped_{reason}")), count));
+    }
+    for (reason, count) in stats.seal.drops() {
+        counters.push((counter_name(&format!("refused_seal_{reason:?}")), count));
+    }
+    counters
 }
 
-fn seal_keys(seal: &Keyring) -> Result<BTreeMap<KeyId, SealKey>, KeyError> {
-    let algorithm = match seal.cipher {
-        Cipher::Aes128Gcm => Algorithm::Aes128Gcm,
-        Cipher::Aes256Gcm => Algorithm::Aes256Gcm,
-        Cipher::ChaCha20Poly1305 => Algorithm::ChaCha20Poly1305,
-    };
-    let keys = seal.keys.iter();
-    keys.map(|(id, secret)| Ok((KeyId::new(*id), SealKey::new(algorithm, &secret.0)?)))
-        .collect()
+fn counter_name(text: &str) -> String {
+    format!("user_plane_{}", text.to_lowercase().replace(' ', "_"))
 }
 
 #[cfg(test)]

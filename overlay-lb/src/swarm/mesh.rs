@@ -1,5 +1,5 @@
 use alloc::{borrow::ToOwned, collections::BTreeMap, string::String, vec::Vec};
-use core::net::{IpAddr, SocketAddr};
+use core::net::IpAddr;
 
 use super::{Endpoint, Phase, PortKey, View, endpoint::published_ports};
 
@@ -57,34 +57,6 @@ impl MeshTable {
         Self {
             ports: ports.into_iter().collect(),
         }
-    }
-
-    /// The addresses of the [`serving`](PortTable::serving) tasks, by protocol number and published
-    /// port. `overlay_linux::nft::Ruleset::published_ports` turns them into nf_tables rules.
-    ///
-    /// ```
-    /// use overlay_lb::{Protocol, swarm::{Endpoint, Phase, PublishedPort, View}};
-    ///
-    /// let mut task = Endpoint::new("t1", "node-1", Phase::Ready);
-    /// task.service_id = "web".into();
-    /// task.addresses = vec!["10.0.0.3".parse()?];
-    /// task.ports = vec![PublishedPort::new(Protocol::Tcp, 8080, 80)];
-    /// let servers = View::new([task]).mesh_table("node-2").servers();
-    /// assert_eq!(servers[&(6, 8080)], ["10.0.0.3:80".parse()?]);
-    /// # Ok::<(), std::net::AddrParseError>(())
-    /// ```
-    #[must_use]
-    pub fn servers(&self) -> BTreeMap<(u8, u16), Vec<SocketAddr>> {
-        let ports = self.ports.iter().map(|(key, table)| {
-            let tasks = table.serving.iter();
-            let sockets = tasks.flat_map(|task| {
-                task.addresses
-                    .iter()
-                    .map(|addr| SocketAddr::new(*addr, task.port))
-            });
-            ((key.protocol.number(), key.port), sockets.collect())
-        });
-        ports.collect()
     }
 }
 

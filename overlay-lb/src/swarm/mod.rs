@@ -13,15 +13,11 @@
 
 pub mod dns;
 mod endpoint;
-#[cfg(feature = "gossip")]
-mod gossip;
 mod mesh;
 mod view;
 mod vip;
 
 pub use endpoint::{Endpoint, NamedPort, Phase, PortKey, PublishedPort};
-#[cfg(feature = "gossip")]
-pub use gossip::RecordError;
 pub use mesh::{MeshTable, PortTable, ServingTask};
 pub use view::View;
 pub use vip::VirtualIpTable;

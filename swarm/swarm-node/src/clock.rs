@@ -1,6 +1,6 @@
 //! The only place of this crate that reads clocks and random numbers from the operating system.
 
-use std::time::{Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use ring::rand::{SecureRandom, SystemRandom};
 use swarm_state::Timestamp;
@@ -14,6 +14,11 @@ pub(crate) fn now() -> Timestamp {
 pub(crate) fn timestamp(time: SystemTime) -> Timestamp {
     let since_1970 = time.duration_since(UNIX_EPOCH).unwrap_or_default();
     Timestamp::from_nanos(i64::try_from(since_1970.as_nanos()).unwrap_or(i64::MAX))
+}
+
+/// The same time in the type of the standard library.
+pub(crate) fn system_time(time: Timestamp) -> SystemTime {
+    UNIX_EPOCH + Duration::from_nanos(u64::try_from(time.as_nanos()).unwrap_or(0))
 }
 
 /// The time of day, for certificates.

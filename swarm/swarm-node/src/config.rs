@@ -1,8 +1,8 @@
 //! Settings of a node, and the requests to create or join a swarm.
 
-use std::{net::IpAddr, path::PathBuf, sync::Arc, time::Duration};
+use std::{fs, net::IpAddr, path::PathBuf, sync::Arc, time::Duration};
 
-use ipnet::IpNet;
+use ipnet::{IpNet, Ipv4Net};
 use swarm_state::spec::SwarmSpec;
 
 use crate::runtime::{ProcessRuntime, TaskRuntime};
@@ -48,6 +48,16 @@ impl NodeConfig {
             upstream_dns: None,
             version: env!("CARGO_PKG_VERSION").to_owned(),
         }
+    }
+
+    /// The file with the operator's choice for the gateway bridge, such as `10.11.0.1/16`.
+    pub(crate) fn gateway_file(&self) -> PathBuf {
+        self.data_dir.join("gateway-network")
+    }
+
+    pub(crate) fn configured_gateway(&self) -> Option<Ipv4Net> {
+        let text = fs::read_to_string(self.gateway_file()).ok()?;
+        text.trim().parse().ok()
     }
 
     /// The configured runtime, or a new one of the default type.

@@ -7,7 +7,7 @@
 //!   │ manager            │◀──── session ──────▶│ worker                       │
 //!   │  raft + state      │                     │  assignment → tasks (runtime)│
 //!   │  leader: reconcile │◀──── raft ─────▶ …  │  gossip tables (7946)        │
-//!   │  sessions, control │                     │  data plane, DNS, proxy      │
+//!   │  sessions, control │                     │  overlay-dataplane           │
 //!   └────────────────────┘                     └──────────────────────────────┘
 //! ```
 //!
@@ -22,9 +22,7 @@
 mod clock;
 mod config;
 mod credentials;
-mod dataplane;
 mod description;
-mod dns;
 mod durable_file;
 mod manager;
 mod node;
@@ -34,10 +32,10 @@ mod unsupported_options;
 mod worker;
 
 pub use config::{InitRequest, JoinRequest, NodeConfig};
-pub use dataplane::{DataPlaneFailure, FailedObject, check_kernel, has_privileges};
 pub use node::{
     LocalState, LocalStatus, ManagerHealth, NetworkPeer, Node, ReadLogError, StartError, read_log,
 };
+pub use overlay_dataplane::{DataPlaneFailure, FailedObject, check_kernel, has_privileges};
 pub use rpc::{LogOptions, TaskLine};
 pub use swarm_runtime as runtime;
 pub use unsupported_options::unsupported_option;

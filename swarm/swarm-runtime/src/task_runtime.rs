@@ -1,4 +1,4 @@
-use std::{collections::BTreeMap, fmt, io, sync::Arc, time::Duration};
+use std::{fmt, io, sync::Arc, time::Duration};
 
 use futures_util::future::BoxFuture;
 use overlay_linux::netns::NetNs;
@@ -35,8 +35,6 @@ pub struct LaunchSpec {
     pub host_network: bool,
     /// Contents of the task's `/etc/resolv.conf`.
     pub resolv_conf: String,
-    /// Values that the agent stores with the task and reads again after a restart.
-    pub annotations: BTreeMap<String, String>,
 }
 
 /// A started task.

@@ -1,4 +1,4 @@
-//! The rules that lead queries to the name server.
+//! The DNAT rules that send queries from port 53 to the DNS server's own port.
 
 use std::net::IpAddr;
 
@@ -6,32 +6,33 @@ use overlay_linux::nft::{
     BaseChain, Chain, Field, Hook, NatTarget, Rule, Ruleset, Statement, TableKey,
 };
 
-use super::server;
+use super::{SERVER_ADDR, server};
 
-/// Adds rules for a task's namespace that lead queries from port 53 to the name server's own port.
-/// If `rules` do not have the table yet, only packets of the loopback device need connection
-/// tracking.
-pub(crate) fn translate_port(rules: &mut Ruleset, table: TableKey) {
-    let only_queries = !rules.tables.contains_key(&table);
+/// Adds the rules to a table of a workload's namespace.
+pub(crate) fn add_port_rules(rules: &mut Ruleset, table: TableKey) {
+    let has_other_rules = rules.tables.contains_key(&table);
+    let table = rules.table(table);
+
     let mut chain = Chain::base(BaseChain::nat(Hook::Output, -100));
     for port in [Field::UdpDestination, Field::TcpDestination] {
         let query = Rule::new()
-            .when(Field::IpDestination, IpAddr::from(server::ADDR))
+            .when(Field::IpDestination, IpAddr::from(SERVER_ADDR))
             .when(port, 53_u16);
-        let server = NatTarget::socket((server::ADDR, server::PORT).into());
-        chain = chain.rule(query.then(Statement::DestinationNat(server)));
+        let server = NatTarget::socket((SERVER_ADDR, server::PORT).into());
+        chain
+            .rules
+            .push(query.then(Statement::DestinationNat(server)));
     }
-    let table = rules.table(table).chain("name-server", chain);
-    if only_queries {
-        for (name, hook, device) in [
-            ("in", Hook::Prerouting, Field::IifName),
-            ("out", Hook::Output, Field::OifName),
-        ] {
-            let other = Rule::new().unless(device, "lo").then(Statement::NoTrack);
-            table.chain(
-                format!("untracked-{name}"),
-                Chain::base(BaseChain::filter(hook, -300)).rule(other),
-            );
-        }
+    table.chain("dns", chain);
+
+    // NAT turns conntrack on for the whole namespace, but these rules need it only on `lo`.
+    if !has_other_rules {
+        table.chain("untracked-in", untracked(Hook::Prerouting, Field::IifName));
+        table.chain("untracked-out", untracked(Hook::Output, Field::OifName));
     }
+}
+
+fn untracked(hook: Hook, device: Field) -> Chain {
+    let other_devices = Rule::new().unless(device, "lo").then(Statement::NoTrack);
+    Chain::base(BaseChain::filter(hook, -300)).rule(other_devices)
 }

@@ -1,8 +1,8 @@
-//! The UDP and TCP sockets of a task's name server.
+//! The UDP and TCP sockets of a workload's DNS server.
 
 use std::{
     io::{self, IoSlice},
-    net::{IpAddr, Ipv4Addr, SocketAddr},
+    net::{IpAddr, SocketAddr},
     os::fd::AsRawFd,
     sync::{
         Arc,
@@ -22,10 +22,8 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use super::upstream;
+use super::{SERVER_ADDR, upstream};
 
-/// The server's address in the task's namespace, as Docker's.
-pub(super) const ADDR: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
 /// The port at which the server listens. Reserved by IANA, so that programs do not listen there.
 pub(super) const PORT: u16 = 1011;
 /// Maximum number of forwarded queries at a time; further ones get the response code `REFUSED`.
@@ -39,8 +37,8 @@ const BIND_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// Pause after a failed call of the operating system.
 const ERROR_PAUSE: Duration = Duration::from_millis(10);
 
-/// Answers a question with the names that the task can resolve now.
-type Resolver = dyn Fn(Question<'_>) -> Answer + Send + Sync;
+/// Answers a question with the names that the workload can resolve now.
+pub(crate) type Resolver = dyn Fn(Question<'_>) -> Answer + Send + Sync;
 
 struct Server {
     resolver: Arc<Resolver>,
@@ -60,19 +58,20 @@ enum Verdict {
     Ignore,
 }
 
-/// Serves until dropped. Waits while the server of an earlier daemon still has the port.
+/// Serves until dropped. Waits while the server of an earlier data plane still has the port.
 pub(super) async fn run(resolver: Arc<Resolver>, netns: &NetNs, upstreams: Arc<[IpAddr]>) {
     let mut has_warned = false;
     let (udp, tcp) = loop {
         match bind(netns) {
             Ok(sockets) => break sockets,
             Err(error) if !has_warned => {
-                tracing::warn!(port = PORT, %error, "cannot start the name server of a task; trying again");
+                tracing::warn!(port = PORT, %error, "cannot start the DNS server of a workload; trying again");
                 has_warned = true;
             }
             Err(_) => sleep(BIND_RETRY_INTERVAL).await,
         }
     };
+
     let forwarding = Semaphore::new(MAX_FORWARDED_QUERIES);
     let server = Arc::new(Server {
         resolver,
@@ -80,6 +79,7 @@ pub(super) async fn run(resolver: Arc<Resolver>, netns: &NetNs, upstreams: Arc<[
         rotation: AtomicU64::new(0),
         forwarding,
     });
+
     tokio::join!(
         serve_udp(Arc::clone(&server), Arc::new(udp)),
         serve_tcp(server, tcp)
@@ -87,11 +87,12 @@ pub(super) async fn run(resolver: Arc<Resolver>, netns: &NetNs, upstreams: Arc<[
 }
 
 fn bind(netns: &NetNs) -> io::Result<(UdpSocket, TcpListener)> {
-    let addr = SocketAddr::from((ADDR, PORT));
+    let addr = SocketAddr::from((SERVER_ADDR, PORT));
     let (udp, tcp) = netns.run(|| -> io::Result<(Socket, Socket)> {
         let udp = Socket::new(Domain::IPV4, Type::DGRAM, Some(Protocol::UDP))?;
         udp.set_nonblocking(true)?;
         udp.bind(&addr.into())?;
+
         let tcp = Socket::new(Domain::IPV4, Type::STREAM, Some(Protocol::TCP))?;
         tcp.set_reuse_address(true)?;
         tcp.set_nonblocking(true)?;
@@ -99,6 +100,7 @@ fn bind(netns: &NetNs) -> io::Result<(UdpSocket, TcpListener)> {
         tcp.listen(1024)?;
         Ok((udp, tcp))
     })??;
+
     Ok((
         UdpSocket::from_std(udp.into())?,
         TcpListener::from_std(tcp.into())?,
@@ -113,6 +115,8 @@ async fn serve_udp(server: Arc<Server>, socket: Arc<UdpSocket>) {
         if received.is_err() {
             sleep(ERROR_PAUSE).await;
         }
+
+        // Queries that are already waiting are answered together.
         let mut queries = 0;
         while let Ok((len, client)) = received {
             let packet = buffer.get(..len).unwrap_or_default();
@@ -120,20 +124,23 @@ async fn serve_udp(server: Arc<Server>, socket: Arc<UdpSocket>) {
                 Verdict::Reply(bytes) => replies.push((bytes, client)),
                 Verdict::Ignore => {}
                 Verdict::Forward(query) => {
-                    let (server, socket, packet) =
-                        (Arc::clone(&server), Arc::clone(&socket), packet.to_vec());
+                    let server = Arc::clone(&server);
+                    let socket = Arc::clone(&socket);
+                    let packet = packet.to_vec();
                     tokio::spawn(async move {
                         let bytes = server.forward(&query, &packet, true).await;
                         let _ = socket.send_to(&bytes, client).await;
                     });
                 }
             }
+
             queries += 1;
             if queries == MAX_BATCH {
                 break;
             }
             received = socket.try_recv_from(&mut buffer);
         }
+
         // Clients repeat queries whose answers are lost.
         let _ = send_all(&socket, &replies);
         replies.clear();
@@ -150,6 +157,7 @@ fn send_all(socket: &UdpSocket, replies: &[(Vec<u8>, SocketAddr)]) -> nix::Resul
         .iter()
         .map(|(_, client)| Some(SockaddrStorage::from(*client)))
         .collect();
+
     let mut headers = MultiHeaders::preallocate(replies.len(), None);
     sendmmsg(
         socket.as_raw_fd(),
@@ -172,6 +180,7 @@ async fn serve_tcp(server: Arc<Server>, listener: TcpListener) {
         let Ok(permit) = Arc::clone(&clients).try_acquire_owned() else {
             continue;
         };
+
         let server = Arc::clone(&server);
         tokio::spawn(async move {
             let _ = serve_connection(&server, stream).await;
@@ -184,11 +193,14 @@ async fn serve_connection(server: &Server, mut stream: TcpStream) -> io::Result<
     while let Ok(len) = timeout(TCP_IDLE_TIMEOUT, stream.read_u16()).await? {
         let mut packet = vec![0; usize::from(len)];
         timeout(TCP_IDLE_TIMEOUT, stream.read_exact(&mut packet)).await??;
+
         let bytes = match server.handle_packet(&packet, false) {
             Verdict::Reply(bytes) => bytes,
             Verdict::Forward(query) => server.forward(&query, &packet, false).await,
             Verdict::Ignore => break,
         };
+
+        // Over TCP, each message follows its length (RFC 1035 §4.2.2).
         stream
             .write_u16(u16::try_from(bytes.len()).map_err(io::Error::other)?)
             .await?;
@@ -207,18 +219,22 @@ impl Server {
                     .map_or(Verdict::Ignore, |reply| Verdict::Reply(reply.to_vec()));
             }
         };
+
         let rotation = self.rotation.fetch_add(1, Ordering::Relaxed);
         let answer = (self.resolver)(query.question().with_rotation(rotation));
         if answer == Answer::Forward {
             return Verdict::Forward(query);
         }
-        Verdict::Reply(query.reply(&answer, if udp { query.max_udp_len() } else { u16::MAX }))
+
+        let max_len = if udp { query.max_udp_len() } else { u16::MAX };
+        Verdict::Reply(query.reply(&answer, max_len))
     }
 
     async fn forward(&self, query: &Query, packet: &[u8], udp: bool) -> Vec<u8> {
         let Ok(_permit) = self.forwarding.try_acquire() else {
             return query.empty_reply(ResponseCode::Refused);
         };
+
         let answer = upstream::forward(&self.upstreams, query, packet, udp).await;
         answer.unwrap_or_else(|| query.empty_reply(ResponseCode::ServFail))
     }

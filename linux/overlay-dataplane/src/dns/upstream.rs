@@ -29,31 +29,23 @@ pub(super) async fn forward(
     packet: &[u8],
     udp: bool,
 ) -> Option<Vec<u8>> {
-    let mut exchanges: FuturesUnordered<_> = servers
-        .iter()
-        .zip(0_u32..)
-        .map(|(server, position)| {
-            let server = SocketAddr::new(*server, DNS_PORT);
-            async move {
-                if position > 0 {
-                    sleep(UPSTREAM_STAGGER * position).await; // even a sleep of 0 would take a millisecond
-                }
-                if udp {
-                    exchange_udp(server, packet).await
-                } else {
-                    exchange_tcp(server, packet).await
-                }
-                .ok()
-            }
-        })
-        .collect();
+    let mut exchanges = FuturesUnordered::new();
+    for (server, position) in servers.iter().zip(0_u32..) {
+        let server = SocketAddr::new(*server, DNS_PORT);
+        exchanges.push(exchange(server, UPSTREAM_STAGGER * position, packet, udp));
+    }
+
     let mut last_answer = None;
     let _ = timeout(QUERY_TIMEOUT, async {
-        while let Some(answer) = exchanges.next().await {
-            let Some(answer) = answer else { continue };
+        while let Some(exchanged) = exchanges.next().await {
+            let Ok(answer) = exchanged else {
+                continue;
+            };
             let Some(code) = query.code_in(&answer) else {
                 continue;
             };
+
+            // After these two codes, another server may still know the name.
             last_answer = Some(answer);
             if !matches!(code, ResponseCode::ServFail | ResponseCode::Refused) {
                 return;
@@ -61,7 +53,26 @@ pub(super) async fn forward(
         }
     })
     .await;
+
     last_answer
+}
+
+async fn exchange(
+    server: SocketAddr,
+    delay: Duration,
+    packet: &[u8],
+    udp: bool,
+) -> io::Result<Vec<u8>> {
+    // Even a sleep of 0 would take a millisecond.
+    if !delay.is_zero() {
+        sleep(delay).await;
+    }
+
+    if udp {
+        exchange_udp(server, packet).await
+    } else {
+        exchange_tcp(server, packet).await
+    }
 }
 
 async fn exchange_udp(server: SocketAddr, packet: &[u8]) -> io::Result<Vec<u8>> {
@@ -73,6 +84,7 @@ async fn exchange_udp(server: SocketAddr, packet: &[u8]) -> io::Result<Vec<u8>> 
     let socket = UdpSocket::bind((any, 0)).await?;
     socket.connect(server).await?;
     socket.send(packet).await?;
+
     let mut buffer = vec![0; 4096];
     let len = socket.recv(&mut buffer).await?;
     buffer.truncate(len);
@@ -84,6 +96,7 @@ async fn exchange_tcp(server: SocketAddr, packet: &[u8]) -> io::Result<Vec<u8>> 
     let len = u16::try_from(packet.len()).map_err(io::Error::other)?;
     stream.write_u16(len).await?;
     stream.write_all(packet).await?;
+
     let len = stream.read_u16().await?;
     let mut buffer = vec![0; usize::from(len)];
     stream.read_exact(&mut buffer).await?;

@@ -1,4 +1,4 @@
-//! The VXLAN device of the ingress network, and the routes through it to the other nodes.
+//! The VXLAN device of the ingress network, and the routes through it to the other hosts.
 
 use std::net::{IpAddr, Ipv6Addr};
 
@@ -8,22 +8,22 @@ use overlay_linux::link::{
     Desired, FdbEntry, IpVersion, Link, Mark, NeighbourKey, Route, Rule, Vxlan,
 };
 
-use super::{
-    GATEWAY_BRIDGE, INGRESS_DEVICE, RULE_PREFERENCE, add_mesh_route, name, set_ipv6, set_sysctl,
-    through,
-};
-use crate::dataplane::{
-    desired_state::{HostIpv6, IngressNetwork, IngressPeer, Underlay},
+use super::{RULE_PREFERENCE, add_mesh_route, set_ipv6, set_sysctl, through};
+use crate::{
+    link_names::{GATEWAY_BRIDGE, INGRESS_DEVICE, name},
     mark, mesh_addresses,
+    topology::{IngressNetwork, IngressPeer, Topology},
+    underlay::HostIpv6,
 };
 
-pub(super) fn add_device(desired: &mut Desired, ingress: &IngressNetwork, underlay: &Underlay) {
+pub(super) fn add_device(desired: &mut Desired, ingress: &IngressNetwork, topology: &Topology) {
+    let underlay = &topology.underlay;
     let vxlan = Vxlan {
-        port: underlay.port,
+        port: topology.vxlan_port,
         ..Vxlan::new(ingress.vni, underlay.addr)
     };
     // Without a route to the subnet, which would hide clients with such addresses. All routes to
-    // other nodes are `onlink`.
+    // other hosts are `onlink`.
     let address = IpNet::from(ingress.address.addr());
     let mut link = Link::vxlan(vxlan)
         .with_mtu(underlay.inner_mtu(ingress.max_mtu))
@@ -41,14 +41,14 @@ pub(super) fn add_device(desired: &mut Desired, ingress: &IngressNetwork, underl
     set_sysctl(desired, "net.ipv4.conf.docker_gwbridge.route_localnet", "1");
     // A program can only connect to an address with a route, even if nf_tables replaces the
     // address.
-    let any_node = IpNet::from(IpAddr::V4(mesh_addresses::ANY_NODE));
-    add_mesh_route(desired, Route::on_link(any_node, name(INGRESS_DEVICE)));
+    let any_host = IpNet::from(IpAddr::V4(mesh_addresses::ANY_HOST));
+    add_mesh_route(desired, Route::on_link(any_host, name(INGRESS_DEVICE)));
     if underlay.ipv6 != HostIpv6::Missing {
         set_ipv6(desired, INGRESS_DEVICE, "accept_ra", "0");
     }
 }
 
-/// The tunnel to another node, and the routes to it when it is the backend node. For IPv6 also the
+/// The tunnel to another host, and the routes to it when it is the backend host. For IPv6 also the
 /// route for replies.
 pub(super) fn add_peer(
     desired: &mut Desired,
@@ -78,10 +78,10 @@ pub(super) fn add_peer(
             },
             mac,
         );
-        let to_tasks = mesh_addresses::direct_subnets_of(number).filter(|_| ip.is_ipv4());
-        for network in mesh_addresses::to_node(number, IpVersion::of(ip))
+        let to_workloads = mesh_addresses::direct_subnets_of(number).filter(|_| ip.is_ipv4());
+        for network in mesh_addresses::to_host(number, IpVersion::of(ip))
             .into_iter()
-            .chain(to_tasks)
+            .chain(to_workloads)
         {
             add_mesh_route(desired, through(INGRESS_DEVICE, Route::via(network, ip)));
         }
@@ -91,14 +91,14 @@ pub(super) fn add_peer(
     }
 }
 
-/// The route for replies when the other node is the ingress node. `via` is its address.
+/// The route for replies when the other host is the ingress host. `via` is its address.
 pub(super) fn add_return_route(
     desired: &mut Desired,
     ingress: &IngressNetwork,
     peer: &IngressPeer,
     via: IpAddr,
 ) {
-    let Some(mark) = mark::of_node(peer.address, ingress.address) else {
+    let Some(mark) = mark::of_host(peer.address, ingress.address) else {
         return;
     };
     desired.routes.insert(through(
@@ -125,8 +125,8 @@ fn link_local(mac: MacAddr) -> Ipv6Addr {
     Ipv6Addr::new(0xfe80, 0, 0, 0, one, two, three, four)
 }
 
-/// The MAC address of the node with this address in the ingress network; `None` for IPv6.
-pub(in crate::dataplane) fn ingress_mac(ip: IpAddr) -> Option<MacAddr> {
+/// The MAC address of the host with this address in the ingress network; `None` for IPv6.
+pub(crate) fn ingress_mac(ip: IpAddr) -> Option<MacAddr> {
     match ip {
         IpAddr::V4(ip) => Some(MacAddr::from_ipv4(ip)),
         IpAddr::V6(_) => None,

@@ -1,4 +1,4 @@
-//! Interfaces, routes and rules of the tasks.
+//! Interfaces, routes and rules of the workloads.
 
 use ipnet::IpNet;
 use overlay_core::MacAddr;
@@ -9,111 +9,115 @@ use overlay_linux::{
     },
     userspace::GSO_MAX_SIZE,
 };
-use swarm_state::TaskId;
 
-use super::{
-    GATEWAY_BRIDGE, MESH_ROUTING_TABLE, RULE_PREFERENCE, bridge_name, gateway_link_name, name,
-    overlay_link_name, vxlan_name,
-};
-use crate::dataplane::{
-    desired_state::{
-        DataPlaneKind, DesiredState, DesiredTask, Layout, MeshSubnets, OverlayInterface, Underlay,
+use super::{MESH_ROUTING_TABLE, RULE_PREFERENCE};
+use crate::{
+    Layout, direct_workloads,
+    link_names::{
+        GATEWAY_BRIDGE, bridge_name, gateway_link_name, interface_name, name, overlay_link_name,
+        vxlan_name,
     },
-    direct_tasks, mesh_addresses,
+    mesh_addresses,
+    topology::{DataPlaneKind, LocalWorkload, MeshSubnets, Topology},
 };
 
-/// The task's interfaces: one on each overlay network, and the last one on the gateway bridge.
-pub(super) fn add_links(
+/// Adds the workload's interface in each of its overlay networks.
+pub(super) fn add_overlay_links(
     desired: &mut Desired,
-    state: &DesiredState,
-    underlay: &Underlay,
-    id: TaskId,
-    task: &DesiredTask,
-    answers_by_default_route: bool,
+    topology: &Topology,
+    workload: &LocalWorkload,
 ) {
-    for OverlayInterface {
-        index,
-        network,
-        interface,
-    } in state.interfaces(task)
-    {
-        let mtu = underlay.mtu_of(network);
-        let mut peer = NetnsLink::new(task.netns.clone(), name(&format!("eth{index}")))
-            .with_mac(interface.mac)
+    for link in topology.interfaces(workload) {
+        let mtu = topology.mtu_of(link.network);
+        let mut inner = NetnsLink::new(workload.netns.clone(), interface_name(link.index))
+            .with_mac(link.interface.mac)
             .with_mtu(mtu);
-        for address in &interface.addresses {
-            peer = peer.with_address(*address);
-        }
-        let link = match network.data_plane {
-            DataPlaneKind::Kernel(Layout::Macvlan) => Link::macvlan(vxlan_name(network.vni), peer),
-            DataPlaneKind::Kernel(Layout::Bridge) => Link::veth(peer)
+        inner.addresses.extend(&link.interface.addresses);
+
+        let vni = link.network.vni;
+        let outer = match link.network.data_plane {
+            DataPlaneKind::Kernel(Layout::Macvlan) => Link::macvlan(vxlan_name(vni), inner),
+            DataPlaneKind::Kernel(Layout::Bridge) => Link::veth(inner)
                 .with_mtu(mtu)
-                .with_master(bridge_name(network.vni)),
-            // The user-space data plane reads the task's packets here, and each must fit into one
-            // datagram.
+                .with_master(bridge_name(vni)),
+            // The user-space data plane reads the workload's packets here, and each must fit into
+            // one datagram.
             DataPlaneKind::User(_) => {
-                Link::veth(peer.with_gso_max_size(GSO_MAX_SIZE)).with_mtu(mtu)
+                Link::veth(inner.with_gso_max_size(GSO_MAX_SIZE)).with_mtu(mtu)
             }
         };
-        desired.links.insert(overlay_link_name(index, id), link);
-    }
-    if !task.is_on_gateway_bridge {
-        return;
-    }
-    let index = state.interfaces(task).count();
-    let mut peer = NetnsLink::new(task.netns.clone(), name(&format!("eth{index}")))
-        .with_mac(MacAddr::from_ipv4(task.bridge_addr))
-        .with_mtu(underlay.mtu);
-    for version in [IpVersion::V4, IpVersion::V6] {
-        let gateway = state
-            .gateway
-            .own(version)
-            .filter(|_| task.has_default_route);
-        peer.addresses
-            .extend(state.gateway.interface(task.bridge_addr, version));
-        let mtu = state
-            .ingress_mtu(version)
-            .filter(|_| answers_by_default_route);
-        peer.routes.extend(gateway.map(|gateway| Route {
-            mtu,
-            ..Route::default_via(gateway.addr())
-        }));
-    }
-    let link = Link::veth(peer)
-        .with_mtu(underlay.mtu)
-        .with_master(name(GATEWAY_BRIDGE))
-        .isolated();
-    let device = gateway_link_name(index, id);
-    if direct_tasks::subnet(state, task).is_some() {
-        let neighbour = NeighbourKey {
-            dev: device.clone(),
-            ip: task.bridge_addr.into(),
-        };
         desired
-            .neighbours
-            .insert(neighbour, MacAddr::from_ipv4(task.bridge_addr));
+            .links
+            .insert(overlay_link_name(link.index, workload), outer);
     }
-    desired.links.insert(device, link);
 }
 
-/// Makes the task's mesh subnets local in its namespace. Answers from there leave through the
-/// gateway, also to clients whose address is in one of the task's overlay networks. The route has
+/// Adds the workload's last interface, which is on the gateway bridge.
+pub(super) fn add_gateway_link(
+    desired: &mut Desired,
+    topology: &Topology,
+    workload: &LocalWorkload,
+    replies_by_default_route: bool,
+) {
+    let mac = MacAddr::from_ipv4(workload.bridge_addr);
+    let mtu = topology.underlay.mtu;
+    let inner_name = interface_name(workload.interfaces.len());
+    let mut inner = NetnsLink::new(workload.netns.clone(), inner_name)
+        .with_mac(mac)
+        .with_mtu(mtu);
+
+    for version in [IpVersion::V4, IpVersion::V6] {
+        let Some(gateway) = topology.gateway.own(version) else {
+            continue;
+        };
+        inner
+            .addresses
+            .extend(topology.gateway.interface(workload.bridge_addr, version));
+
+        if workload.has_default_route {
+            let mut route = Route::default_via(gateway.addr());
+            if replies_by_default_route {
+                route.mtu = topology.ingress_mtu(version);
+            }
+            inner.routes.insert(route);
+        }
+    }
+
+    let device = gateway_link_name(workload);
+    if direct_workloads::subnet(topology, workload).is_some() {
+        let neighbour = NeighbourKey {
+            dev: device.clone(),
+            ip: workload.bridge_addr.into(),
+        };
+        desired.neighbours.insert(neighbour, mac);
+    }
+
+    // Workloads reach each other only through their overlay networks.
+    let outer = Link::veth(inner)
+        .with_mtu(mtu)
+        .with_master(name(GATEWAY_BRIDGE))
+        .isolated();
+    desired.links.insert(device, outer);
+}
+
+/// Makes the workload's mesh subnets local in its namespace. Answers from there leave through the
+/// gateway, also to clients whose address is in one of the workload's overlay networks. The route has
 /// the MTU of the ingress network, so that the TCP segments of both sides fit into its tunnels.
 /// Returns the number of changes.
-pub(in crate::dataplane) fn prepare_task(
-    state: &DesiredState,
-    task: &DesiredTask,
+pub(crate) fn prepare_workload(
+    state: &Topology,
+    workload: &LocalWorkload,
     subnets: &MeshSubnets,
 ) -> Result<usize, LinkError> {
-    let uplink = name(&format!("eth{}", state.interfaces(task).count()));
+    let uplink = name(&format!("eth{}", state.interfaces(workload).count()));
     let (mut desired, mut loopback) = (Desired::default(), Link::existing());
     for version in [IpVersion::V4, IpVersion::V6] {
         let Some(gateway) = state.gateway.own(version) else {
             continue;
         };
-        let by_node = subnets.get(task, version);
-        let direct = direct_tasks::subnet(state, task).filter(|_| version == IpVersion::V4);
-        for subnet in by_node.into_iter().chain(direct.map(IpNet::V4)) {
+        let by_host = subnets.get(workload, version);
+        let direct = direct_workloads::subnet(state, workload).filter(|_| version == IpVersion::V4);
+        for subnet in by_host.into_iter().chain(direct.map(IpNet::V4)) {
             let via_gateway = Route::default_via(gateway.addr()).in_table(MESH_ROUTING_TABLE);
             desired.routes.insert(Route {
                 dev: Some(uplink.clone()),
@@ -147,10 +151,7 @@ pub(in crate::dataplane) fn prepare_task(
     let owned = Ownership::new(super::OWNER)
         .with_tables(MESH_ROUTING_TABLE..=MESH_ROUTING_TABLE)
         .with_rules(RULE_PREFERENCE..=RULE_PREFERENCE);
-    let netlink = Netlink::open_in(&task.netns).map_err(|source| LinkError::Io {
-        operation: "open netlink".into(),
-        source,
-    })?;
+    let netlink = Netlink::open_in(&workload.netns).map_err(super::open_error)?;
     let report = netlink.reconcile(&owned, &desired)?;
     report
         .failed

@@ -1,6 +1,6 @@
-//! Rules of the backend node: a local task gets the connection, and its replies return through the
-//! ingress node. Also the rules of ports in host mode, for which the node of the task is both, and
-//! the chain that both nodes need: `drop-untranslated`.
+//! Rules of the backend host: a local workload gets the connection, and its replies return through the
+//! ingress host. Also the rules of ports in host mode, for which the host of the workload is both, and
+//! the chain that both hosts need: `drop-untranslated`.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -11,26 +11,22 @@ use overlay_linux::nft::{
     VerdictMapRef, WritableField,
 };
 
-use crate::dataplane::{
-    desired_state::{DesiredState, DesiredTask, IngressNetwork, Underlay},
-    direct_tasks,
+use crate::{
+    direct_workloads,
     ip_fields::IpFields,
     link_names::{GATEWAY_BRIDGE, INGRESS_DEVICE},
     links::ingress_mac,
     mark, mesh_addresses,
+    topology::{IngressNetwork, LocalWorkload, Topology},
+    underlay::Underlay,
 };
 
-pub(super) fn add_chains(
-    table: &mut Table,
-    state: &DesiredState,
-    underlay: &Underlay,
-    ip: IpFields,
-) {
+pub(super) fn add_chains(table: &mut Table, state: &Topology, underlay: &Underlay, ip: IpFields) {
     let mut backend = Chain::regular();
     let ingress = state
         .ingress
         .as_ref()
-        .filter(|_| !direct_tasks::serve_all_connections(state, ip.version));
+        .filter(|_| !direct_workloads::serve_all_connections(state, ip.version));
     if let Some(mark) = ingress.and_then(mark_connection) {
         let key = Expression::concat([Field::L4Protocol, Field::TransportDestination]);
         let by_port = Statement::VerdictMap {
@@ -45,8 +41,8 @@ pub(super) fn add_chains(
         .chain("drop-untranslated", drop_untranslated(underlay));
 }
 
-/// The port that stands for a published port between nodes if the ingress node does not select the
-/// task. Except for 32768 it differs, so that a host's firewall rule for the published port affects
+/// The port that stands for a published port between hosts if the ingress host does not select the
+/// workload. Except for 32768 it differs, so that a host's firewall rule for the published port affects
 /// only connections that enter at that host.
 pub(super) const fn internal_port(published: u16) -> u16 {
     match published ^ 0x8000 {
@@ -55,7 +51,7 @@ pub(super) const fn internal_port(published: u16) -> u16 {
     }
 }
 
-/// Stores the ingress node of a new connection in its mark; `None` if there is no other node.
+/// Stores the ingress host of a new connection in its mark; `None` if there is no other host.
 fn mark_connection(ingress: &IngressNetwork) -> Option<Rule> {
     let marks: Vec<(MacAddr, u32)> = ingress
         .peers
@@ -63,7 +59,7 @@ fn mark_connection(ingress: &IngressNetwork) -> Option<Rule> {
         .filter_map(|peer| {
             Some((
                 ingress_mac(peer.address)?,
-                mark::of_node(peer.address, ingress.address)?,
+                mark::of_host(peer.address, ingress.address)?,
             ))
         })
         .collect();
@@ -88,19 +84,19 @@ fn mark_replies() -> Chain {
 pub(super) struct HostPortRule {
     protocol: Protocol,
     published: u16,
-    /// The task and its port.
+    /// The workload and its port.
     target: SocketAddr,
 }
 
 impl HostPortRule {
-    /// The ports that are published on this node only. `own` is the number of this node.
-    pub(super) fn list(state: &DesiredState, own: u32, ip: IpFields) -> Vec<Self> {
+    /// The ports that are published on this host only. `own` is the number of this host.
+    pub(super) fn list(state: &Topology, own: u32, ip: IpFields) -> Vec<Self> {
         let ports = state
-            .tasks
+            .workloads
             .values()
-            .flat_map(|task| task.host_ports.iter().map(move |port| (task, port)));
-        let ports = ports.filter_map(|(task, port)| {
-            let address = task_address(state, task, port.protocol, own, ip)?;
+            .flat_map(|workload| workload.host_ports.iter().map(move |port| (workload, port)));
+        let ports = ports.filter_map(|(workload, port)| {
+            let address = workload_address(state, workload, port.protocol, own, ip)?;
             let target = SocketAddr::new(address, port.target);
             Some(Self {
                 protocol: port.protocol,
@@ -117,19 +113,19 @@ impl HostPortRule {
             .when(Field::TransportDestination, self.published)
     }
 
-    /// Leads the packets to this port to the task.
+    /// Leads the packets to this port to the workload.
     pub(super) fn translate(&self, rule: Rule) -> Rule {
         self.select(rule)
             .then(Statement::DestinationNat(NatTarget::socket(self.target)))
     }
 }
 
-/// The task's address for connections that enter at this node, whose number is `own`. Datagrams go
+/// The workload's address for connections that enter at this host, whose number is `own`. Datagrams go
 /// to the address on the gateway bridge, because programs answer them from there, whatever address
 /// they were sent to.
-fn task_address(
-    state: &DesiredState,
-    task: &DesiredTask,
+fn workload_address(
+    state: &Topology,
+    workload: &LocalWorkload,
     protocol: Protocol,
     own: u32,
     ip: IpFields,
@@ -137,17 +133,17 @@ fn task_address(
     if protocol != Protocol::Udp
         && state
             .mesh_subnets(ip.version)
-            .contains_key(&task.bridge_addr)
+            .contains_key(&workload.bridge_addr)
     {
-        return Some(mesh_addresses::task_address(
-            task.bridge_addr,
+        return Some(mesh_addresses::workload_address(
+            workload.bridge_addr,
             own,
             ip.version,
         ));
     }
     state
         .gateway
-        .interface(task.bridge_addr, ip.version)
+        .interface(workload.bridge_addr, ip.version)
         .map(|net| net.addr())
 }
 
@@ -169,12 +165,12 @@ fn drop_untranslated(underlay: &Underlay) -> Chain {
         )
 }
 
-/// Packets of tasks.
+/// Packets of workloads.
 pub(super) fn from_gateway_bridge() -> Rule {
     Rule::new().when(Field::IifName, GATEWAY_BRIDGE)
 }
 
-/// Packets to ports that are published on all nodes.
+/// Packets to ports that are published on all hosts.
 pub(super) fn to_published_port(rule: Rule) -> Rule {
     rule.when_in_set(
         Expression::concat([Field::L4Protocol, Field::TransportDestination]),

@@ -1,4 +1,4 @@
-//! Rules for the gateway bridge: tasks reach other networks with the node's address, and each other
+//! Rules for the gateway bridge: workloads reach other networks with the host's address, and each other
 //! only through their overlay networks.
 
 use std::{collections::BTreeSet, net::Ipv4Addr};
@@ -10,31 +10,27 @@ use overlay_linux::{
     nft::{BaseChain, Chain, Field, Hook, Rule, Statement, Table, Verdict},
 };
 
-use super::backend_node::from_gateway_bridge;
-use crate::dataplane::{
-    desired_state::{DesiredState, DesiredTask, Underlay},
+use super::backend_host::from_gateway_bridge;
+use crate::{
     ip_fields::IpFields,
     link_names::{GATEWAY_BRIDGE, INGRESS_DEVICE},
     mesh_addresses,
+    topology::{LocalWorkload, Topology},
+    underlay::Underlay,
 };
 
 /// The addresses of each host for itself.
 pub(super) const LOOPBACK: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(127, 0, 0, 0), 8);
 
 /// Adds nothing if the gateway bridge has no address of this IP version.
-pub(super) fn add_chains(
-    table: &mut Table,
-    state: &DesiredState,
-    underlay: &Underlay,
-    ip: IpFields,
-) {
+pub(super) fn add_chains(table: &mut Table, state: &Topology, underlay: &Underlay, ip: IpFields) {
     let Some(network) = state.gateway.own(ip.version) else {
         return;
     };
-    let from_task = Rule::new().when_between(ip.source, network.network(), network.broadcast());
+    let from_workload = Rule::new().when_between(ip.source, network.network(), network.broadcast());
     let translated = Rule::new().when_any_bit(Field::CtStatus, Field::DNAT);
     // A client of a published port may have an address of the same network.
-    let from_client = from_task
+    let from_client = from_workload
         .clone()
         .when_in(Field::IifName, underlay.devices.iter().map(String::as_str));
     let mut masquerade = Chain::base(BaseChain::nat(Hook::Postrouting, 100))
@@ -46,7 +42,7 @@ pub(super) fn add_chains(
         )
         .rule(from_client.verdict(Verdict::Accept))
         .rule(
-            from_task
+            from_workload
                 .unless(Field::OifName, GATEWAY_BRIDGE)
                 .then(Statement::Masquerade),
         );
@@ -63,11 +59,18 @@ pub(super) fn add_chains(
             .rules
             .push(from_loopback.then(Statement::Masquerade));
     }
-    // From outside only translated connections reach tasks, not packets that are routed to a task's
+    table.chain("masquerade", masquerade);
+    add_isolation(table, state, network, ip);
+}
+
+fn add_isolation(table: &mut Table, state: &Topology, network: IpNet, ip: IpFields) {
+    let underlay = &state.underlay;
+    let translated = Rule::new().when_any_bit(Field::CtStatus, Field::DNAT);
+    // From outside only translated connections reach workloads, not packets that are routed to a workload's
     // address. Untranslated packets from the ingress network must not leave by the host's default
     // route, and must not create a conntrack entry, which the client's next attempt would use.
-    let mesh = mesh_addresses::task_subnets(ip.version);
-    let isolate_tasks = Chain::base(BaseChain::filter(Hook::Forward, 0))
+    let mesh = mesh_addresses::workload_subnets(ip.version);
+    let isolate_workloads = Chain::base(BaseChain::filter(Hook::Forward, 0))
         .rule(translated.verdict(Verdict::Accept))
         .rule(
             Rule::new()
@@ -79,14 +82,14 @@ pub(super) fn add_chains(
                 .when(Field::OifName, GATEWAY_BRIDGE)
                 .verdict(Verdict::Drop),
         )
-        // Any destination can be another address of a node, which accepts VXLAN packets from this
+        // Any destination can be another address of a host, which accepts VXLAN packets from this
         // one.
         .rule(
             from_gateway_bridge()
-                .when(Field::UdpDestination, underlay.port)
+                .when(Field::UdpDestination, state.vxlan_port)
                 .verdict(Verdict::Drop),
         )
-        // Replies to tasks that have ended would take the host's default route.
+        // Replies to workloads that have ended would take the host's default route.
         .rule(
             Rule::new()
                 .when_any_bit(Field::CtStatus, Field::SNAT)
@@ -95,7 +98,7 @@ pub(super) fn add_chains(
                 .unless(Field::OifName, GATEWAY_BRIDGE)
                 .verdict(Verdict::Drop),
         )
-        // These addresses are for answers only. Tasks without access to other networks have them,
+        // These addresses are for answers only. Workloads without access to other networks have them,
         // too.
         .rule(
             from_gateway_bridge()
@@ -110,11 +113,9 @@ pub(super) fn add_chains(
                 .when_in(Field::IifName, underlay.devices.iter().map(String::as_str))
                 .verdict(Verdict::Drop),
         );
-    table
-        .chain("masquerade", masquerade)
-        .chain("isolate-tasks", isolate_tasks);
-    let internal: Vec<MacAddr> = internal_tasks(state)
-        .map(|task| MacAddr::from_ipv4(task.bridge_addr))
+    table.chain("isolate-workloads", isolate_workloads);
+    let internal: Vec<MacAddr> = internal_workloads(state)
+        .map(|workload| MacAddr::from_ipv4(workload.bridge_addr))
         .collect();
     if !internal.is_empty() {
         // A chain of this type sees only the first packet of a connection, so answers pass.
@@ -122,40 +123,40 @@ pub(super) fn add_chains(
             .when_in(Field::EtherSource, internal)
             .verdict(Verdict::Drop);
         table.chain(
-            "internal-tasks",
+            "internal-workloads",
             Chain::base(BaseChain::nat(Hook::Prerouting, -110)).rule(opened),
         );
     }
 }
 
-/// Tasks that are on the gateway bridge only to answer the clients of their published ports.
-fn internal_tasks(state: &DesiredState) -> impl Iterator<Item = &DesiredTask> {
+/// Workloads that are on the gateway bridge only to answer the clients of their published ports.
+fn internal_workloads(state: &Topology) -> impl Iterator<Item = &LocalWorkload> {
     state
-        .tasks
+        .workloads
         .values()
-        .filter(|task| task.is_on_gateway_bridge && !task.has_default_route)
+        .filter(|workload| workload.is_on_gateway_bridge && !workload.has_default_route)
 }
 
-/// Datagrams to published ports go to the task's address on the gateway bridge, and the task routes
-/// its answers by their destination only. So a client with an address in one of the task's own
-/// networks gets answers only if the node replaces that address. The same is true for all clients
-/// of a task without a default route.
-fn masquerade_hidden_clients(state: &DesiredState, gateway: IpNet, ip: IpFields) -> Chain {
+/// Datagrams to published ports go to the workload's address on the gateway bridge, and the workload routes
+/// its answers by their destination only. So a client with an address in one of the workload's own
+/// networks gets answers only if the host replaces that address. The same is true for all clients
+/// of a workload without a default route.
+fn masquerade_hidden_clients(state: &Topology, gateway: IpNet, ip: IpFields) -> Chain {
     let published = state
-        .tasks
+        .workloads
         .values()
-        .filter(|task| task.ingress_addr.is_some() || !task.host_ports.is_empty());
+        .filter(|workload| workload.ingress_addr.is_some() || !workload.host_ports.is_empty());
     let overlays = published
-        .flat_map(|task| &task.interfaces)
+        .flat_map(|workload| &workload.interfaces)
         .flat_map(|interface| &interface.addresses);
     let subnets: BTreeSet<IpNet> = overlays.chain([&gateway]).map(IpNet::trunc).collect();
     let mut chain = Chain::regular();
-    for task in internal_tasks(state)
-        .filter_map(|task| state.gateway.interface(task.bridge_addr, ip.version))
+    for workload in internal_workloads(state)
+        .filter_map(|workload| state.gateway.interface(workload.bridge_addr, ip.version))
     {
         chain.rules.push(
             Rule::new()
-                .when(ip.destination, task.addr())
+                .when(ip.destination, workload.addr())
                 .then(Statement::Masquerade),
         );
     }

@@ -1,6 +1,6 @@
-//! Rules of the ingress node: select the backend node of a new connection, or its task. Connection
+//! Rules of the ingress host: select the backend host of a new connection, or its workload. Connection
 //! tracking keeps the choice. The chain `incoming` is also the entry for connections from other
-//! ingress nodes.
+//! ingress hosts.
 
 use std::net::{IpAddr, Ipv6Addr};
 
@@ -13,29 +13,29 @@ use overlay_linux::{
     },
 };
 
-use super::backend_node::{HostPortRule, from_gateway_bridge, to_published_port};
-use crate::dataplane::{
-    desired_state::{DesiredState, IngressNetwork},
+use super::backend_host::{HostPortRule, from_gateway_bridge, to_published_port};
+use crate::{
     ip_fields::IpFields,
     link_names::INGRESS_DEVICE,
     mark, mesh_addresses,
+    topology::{IngressNetwork, Topology},
 };
 
 pub(super) fn add_chains(
     table: &mut Table,
-    state: &DesiredState,
+    state: &Topology,
     ingress: &IngressNetwork,
     ip: IpFields,
 ) {
     let own = mark::host_part(ingress.address.addr(), ingress.address);
-    let nodes = ingress.peers.values().flat_map(|peer| {
+    let hosts = ingress.peers.values().flat_map(|peer| {
         let ipv6 = peer.addresses.iter().map(|addr| IpAddr::V6(*addr));
         ipv6.chain([peer.vtep])
     });
-    let nodes = nodes.filter(|addr| ip.matches(*addr));
+    let hosts = hosts.filter(|addr| ip.matches(*addr));
     table.set(
         "peer-addresses",
-        nodes.fold(Set::keys([ip.address_type]), Set::member),
+        hosts.fold(Set::keys([ip.address_type]), Set::member),
     );
     let host_ports = HostPortRule::list(state, own.unwrap_or_default(), ip);
     add_address_limits(table, state, ip);
@@ -43,11 +43,11 @@ pub(super) fn add_chains(
     table.chain("local-output", translate_local_output(&host_ports, ip));
 }
 
-/// Connections of other hosts and of tasks.
+/// Connections of other hosts and of workloads.
 fn translate_incoming(host_ports: &[HostPortRule], ip: IpFields) -> Chain {
     let mut chain = Chain::base(BaseChain::nat(Hook::Prerouting, -100));
     if ip.version == IpVersion::V4 {
-        // Only ingress nodes use these addresses, and `direct_tasks` has forwarded their packets.
+        // Only ingress hosts use these addresses, and `direct_workloads` has forwarded their packets.
         let [first, last] = mesh_addresses::DIRECT_RANGE;
         chain = chain.rule(
             Rule::new()
@@ -61,8 +61,8 @@ fn translate_incoming(host_ports: &[HostPortRule], ip: IpFields) -> Chain {
                 .when(Field::IifName, INGRESS_DEVICE)
                 .goto("backend"),
         )
-        .rule(to_published_port(to_this_node(from_gateway_bridge())).then(relay()))
-        .rule(to_published_port(to_other_node(from_gateway_bridge(), ip)).then(relay()))
+        .rule(to_published_port(to_this_host(from_gateway_bridge())).then(relay()))
+        .rule(to_published_port(to_other_host(from_gateway_bridge(), ip)).then(relay()))
         .rule(
             Rule::new()
                 .unless(Field::RouteOfDestination, Field::LOCAL)
@@ -82,7 +82,7 @@ fn translate_incoming(host_ports: &[HostPortRule], ip: IpFields) -> Chain {
 /// Ports that are open at some addresses only: connections to other addresses are not translated,
 /// and `drop-untranslated` drops them. For ports in host mode, the socket filter of
 /// `reserved_ports` does.
-fn add_address_limits(table: &mut Table, state: &DesiredState, ip: IpFields) {
+fn add_address_limits(table: &mut Table, state: &Topology, ip: IpFields) {
     let mut limited = Set::verdicts([Type::Protocol, Type::Port]);
     for (&PortKey { protocol, port, .. }, publish_on) in &state.publish_on {
         let mut chain = Chain::regular();
@@ -110,13 +110,13 @@ fn add_address_limits(table: &mut Table, state: &DesiredState, ip: IpFields) {
     table.set("limited", limited);
 }
 
-/// Connections of this node's programs. This node selects the backend node, whichever node they
-/// connect to: another one could select this node, where conntrack knows the connection as an
+/// Connections of this host's programs. This host selects the backend host, whichever host they
+/// connect to: another one could select this host, where conntrack knows the connection as an
 /// outgoing one.
 fn translate_local_output(host_ports: &[HostPortRule], ip: IpFields) -> Chain {
     let mut chain = Chain::base(BaseChain::nat(Hook::Output, -100));
     if ip.version == IpVersion::V4 {
-        let from_relay = Rule::new().when(ip.destination, mesh_addresses::ANY_NODE);
+        let from_relay = Rule::new().when(ip.destination, mesh_addresses::ANY_HOST);
         chain
             .rules
             .push(from_relay.clone().then(by_port("published")));
@@ -135,28 +135,28 @@ fn translate_local_output(host_ports: &[HostPortRule], ip: IpFields) -> Chain {
     }
     chain
         .rules
-        .push(to_this_node(Rule::new()).then(by_port("published")));
+        .push(to_this_host(Rule::new()).then(by_port("published")));
     chain
         .rules
-        .push(to_other_node(Rule::new(), ip).then(by_port("published")));
+        .push(to_other_host(Rule::new(), ip).then(by_port("published")));
     chain.rules.extend(
         host_ports
             .iter()
-            .map(|port| port.translate(to_this_node(Rule::new()))),
+            .map(|port| port.translate(to_this_host(Rule::new()))),
     );
     chain
 }
 
-fn to_this_node(rule: Rule) -> Rule {
+fn to_this_host(rule: Rule) -> Rule {
     rule.when(Field::RouteOfDestination, Field::LOCAL)
 }
 
-fn to_other_node(rule: Rule, ip: IpFields) -> Rule {
+fn to_other_host(rule: Rule, ip: IpFields) -> Rule {
     rule.when_in_set(ip.destination, "peer-addresses")
 }
 
-/// Leads a connection of a task to the relay of this node
-/// ([`reserved_ports`](crate::dataplane::reserved_ports)).
+/// Leads a connection of a workload to the relay of this host
+/// ([`reserved_ports`](crate::reserved_ports)).
 const fn relay() -> Statement {
     Statement::Redirect { port: None }
 }

@@ -1,17 +1,17 @@
-//! The maps that lead connections to nodes and tasks. The chains are the same for all ports: when
-//! tasks come and go, only elements of these maps change.
+//! The maps that lead connections to hosts and workloads. The chains are the same for all ports: when
+//! workloads come and go, only elements of these maps change.
 //!
 //! ```text
-//!   ingress node   ports       protocol . port                   (to drop what was not translated)
+//!   ingress host   ports       protocol . port                   (to drop what was not translated)
 //!                  published   protocol . port                   → goto pick-N       N: number of slots of this port
 //!                  slots       protocol . port . slot            → address . port    slot: hash of the client's address and port
-//!   backend node   backends    protocol . internal port          → goto serve-N
-//!                  tasks       protocol . internal port . slot   → first-last address . port    slot: another hash
+//!   backend host   backends    protocol . internal port          → goto serve-N
+//!                  workloads       protocol . internal port . slot   → first-last address . port    slot: another hash
 //! ```
 //!
 //! If the number of slots changes, the port uses another chain. `first-last address` is the network
-//! of one task: the translation replaces the prefix of the destination and keeps the host part,
-//! which names the ingress node.
+//! of one workload: the translation replaces the prefix of the destination and keeps the host part,
+//! which names the ingress host.
 
 use std::{
     collections::BTreeMap,
@@ -19,141 +19,143 @@ use std::{
     net::{IpAddr, SocketAddr},
 };
 
+use crate::WorkloadId;
 use ipnet::IpNet;
-use overlay_lb::{Protocol, swarm::PortKey};
+use overlay_lb::{
+    Protocol,
+    swarm::{PortKey, PortTable, ServingTask},
+};
 use overlay_linux::{
     link::IpVersion,
     nft::{ElementData, PortBalancer, Ruleset, Set, Table, Type, Value},
 };
-use swarm_state::TaskId;
 
-use super::{TABLE, backend_node::internal_port};
-use crate::dataplane::{
-    desired_state::{DesiredState, IngressNetwork},
+use super::{TABLE, backend_host::internal_port};
+use crate::{
+    HostId,
     ip_fields::IpFields,
     mark, mesh_addresses,
-    published_ports::{PortBackends, ServingTask},
+    topology::{IngressNetwork, Topology},
 };
 
-/// Seeds of the flow hashes. They differ, because the flows that reach a backend node have similar
+/// Seeds of the flow hashes. They differ, because the flows that reach a backend host have similar
 /// values of the first hash.
 const INGRESS_HASH_SEED: u32 = 0xfeed;
 const BACKEND_HASH_SEED: u32 = 0x5eed;
 
 /// Where connections to published ports are translated to, for one IP version.
 #[derive(Clone, Debug)]
-pub(in crate::dataplane) struct Destinations {
+pub(crate) struct Destinations {
     ip: IpFields,
-    /// Id of this node.
-    this_node: String,
-    /// The number of this node, and the ingress network with the numbers of tasks.
+    /// Id of this host.
+    this_host: HostId,
+    /// The number of this host, and the ingress network with the numbers of workloads.
     own: (Option<u32>, IpNet),
-    /// The other nodes by their ids.
-    nodes: BTreeMap<String, OtherNode>,
-    tasks: BTreeMap<TaskId, TaskAddresses>,
+    /// The other hosts by their ids.
+    hosts: BTreeMap<HostId, OtherHost>,
+    workloads: BTreeMap<WorkloadId, WorkloadAddresses>,
 }
 
-/// Where connections from this node to another one go.
+/// Where connections from this host to another one go.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-struct OtherNode {
-    /// The destination if the other node selects the task.
+struct OtherHost {
+    /// The destination if the other host selects the workload.
     address: IpAddr,
-    /// Its number if this node can select the task.
+    /// Its number if this host can select the workload.
     direct: Option<u32>,
 }
 
-/// Addresses of a task on this node.
+/// Addresses of a workload on this host.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-struct TaskAddresses {
+struct WorkloadAddresses {
     /// On the gateway bridge.
     bridge: IpAddr,
-    /// Its mesh subnet, and in it the address for connections that enter at this node.
+    /// Its mesh subnet, and in it the address for connections that enter at this host.
     mesh: Option<(IpNet, IpAddr)>,
 }
 
 impl Destinations {
-    pub(super) fn new(state: &DesiredState, ingress: &IngressNetwork, ip: IpFields) -> Self {
+    pub(super) fn new(state: &Topology, ingress: &IngressNetwork, ip: IpFields) -> Self {
         let own = mark::host_part(ingress.address.addr(), ingress.address);
         let peers = ingress
             .peers
             .iter()
             .filter(|(_, peer)| peer.ipv6 || ip.version == IpVersion::V4);
-        let nodes = peers.filter_map(|(id, peer)| {
+        let hosts = peers.filter_map(|(id, peer)| {
             let number = mark::host_part(peer.address, ingress.address)?;
-            let address = mesh_addresses::node_address(own?, number, ip.version)?;
-            let direct = (peer.direct_tasks && ip.version == IpVersion::V4).then_some(number);
-            Some((id.clone(), OtherNode { address, direct }))
+            let address = mesh_addresses::host_address(own?, number, ip.version)?;
+            let direct = (peer.direct_workloads && ip.version == IpVersion::V4).then_some(number);
+            Some((id.clone(), OtherHost { address, direct }))
         });
-        let nodes = nodes.collect();
+        let hosts = hosts.collect();
         let subnets = state.mesh_subnets(ip.version);
-        let tasks = state.tasks.iter().filter_map(|(id, task)| {
+        let workloads = state.workloads.iter().filter_map(|(id, workload)| {
             let bridge = state
                 .gateway
-                .interface(task.bridge_addr, ip.version)?
+                .interface(workload.bridge_addr, ip.version)?
                 .addr();
-            let at_task =
-                mesh_addresses::task_address(task.bridge_addr, own.unwrap_or_default(), ip.version);
+            let at_workload = mesh_addresses::workload_address(
+                workload.bridge_addr,
+                own.unwrap_or_default(),
+                ip.version,
+            );
             let mesh = subnets
-                .get(&task.bridge_addr)
-                .map(|subnet| (*subnet, at_task));
-            Some((*id, TaskAddresses { bridge, mesh }))
+                .get(&workload.bridge_addr)
+                .map(|subnet| (*subnet, at_workload));
+            Some((id.clone(), WorkloadAddresses { bridge, mesh }))
         });
-        let (own, tasks) = ((own, ingress.address), tasks.collect());
+        let (own, workloads) = ((own, ingress.address), workloads.collect());
         Self {
             ip,
-            this_node: state.node.clone(),
+            this_host: state.host.clone(),
             own,
-            nodes,
-            tasks,
+            hosts,
+            workloads,
         }
     }
 
-    /// Whether both differ at most in the local tasks.
-    pub(in crate::dataplane) fn has_same_nodes(&self, other: &Self) -> bool {
+    /// Whether both differ at most in the local workloads.
+    pub(crate) fn has_same_hosts(&self, other: &Self) -> bool {
         let Self {
             ip,
-            this_node,
+            this_host,
             own,
-            nodes,
-            tasks: _,
+            hosts,
+            workloads: _,
         } = self;
-        (ip.version, this_node, own, nodes)
-            == (other.ip.version, &other.this_node, &other.own, &other.nodes)
+        (ip.version, this_host, own, hosts)
+            == (other.ip.version, &other.this_host, &other.own, &other.hosts)
     }
 
-    /// Whether the local tasks of a port have the same addresses in both.
-    pub(in crate::dataplane) fn has_same_tasks(
-        &self,
-        other: &Self,
-        backends: &PortBackends,
-    ) -> bool {
+    /// Whether the local workloads of a port have the same addresses in both.
+    pub(crate) fn has_same_workloads(&self, other: &Self, backends: &PortTable) -> bool {
         backends
-            .local_tasks
-            .keys()
-            .all(|task| self.tasks.get(task) == other.tasks.get(task))
+            .local
+            .iter()
+            .all(|(id, _)| self.workloads.get(id.as_str()) == other.workloads.get(id.as_str()))
     }
 
     /// Adds the elements of one port to the maps in the ruleset.
-    pub(in crate::dataplane) fn add_port(
+    pub(crate) fn add_port(
         &self,
         ruleset: &mut Ruleset,
         PortKey { protocol, port, .. }: PortKey,
-        backends: &PortBackends,
+        backends: &PortTable,
     ) {
         let table = ruleset.table(self.ip.table(TABLE));
         let internal_port = internal_port(port);
         let (mut own, mut from_others) = (Vec::new(), Vec::new());
-        for (id, port) in &backends.local_tasks {
-            let Some(task) = self.tasks.get(id) else {
+        for (id, port) in &backends.local {
+            let Some(workload) = self.workloads.get(id.as_str()) else {
                 continue;
             };
             // Datagrams go to the address on the gateway bridge: programs answer them from there,
             // whatever address they were sent to.
-            let (first, last, address) = match task.mesh {
+            let (first, last, address) = match workload.mesh {
                 Some((subnet, own)) if protocol != Protocol::Udp => {
                     (subnet.network(), subnet.broadcast(), own)
                 }
-                _ => (task.bridge, task.bridge, task.bridge),
+                _ => (workload.bridge, workload.bridge, workload.bridge),
             };
             own.push(Value::from(SocketAddr::new(address, *port)));
             from_others.push(Value::concat([
@@ -164,19 +166,24 @@ impl Destinations {
             ]));
         }
         let mut destinations = Vec::new();
-        for (node, weight) in &backends.nodes {
-            if node.as_str() == self.this_node {
+        for (host, weight) in &backends.nodes {
+            if host.as_str() == self.this_host.as_str() {
                 destinations.extend_from_slice(&own);
-            } else if let Some(other) = self.nodes.get(node.as_str()) {
-                let tasks = backends.serving.values().filter(|task| task.node == *node);
+            } else if let Some(other) = self.hosts.get(host.as_str()) {
+                let workloads = backends
+                    .serving
+                    .iter()
+                    .filter(|workload| workload.node == *host);
                 // Programs answer datagrams from another address than the one that they were sent
                 // to.
                 let direct = other.direct.filter(|_| protocol == Protocol::Tcp);
-                let tasks = tasks
-                    .map(|task| self.direct_address(direct?, task))
+                let workloads = workloads
+                    .map(|workload| self.direct_address(direct?, workload))
                     .collect::<Option<Vec<_>>>();
-                if let Some(tasks) = tasks.filter(|tasks| tasks.len() == usize::from(*weight)) {
-                    destinations.extend(tasks);
+                if let Some(workloads) =
+                    workloads.filter(|workloads| workloads.len() == usize::from(*weight))
+                {
+                    destinations.extend(workloads);
                 } else {
                     let socket = SocketAddr::new(other.address, internal_port);
                     destinations.extend(repeat_n(Value::from(socket), (*weight).into()));
@@ -191,13 +198,16 @@ impl Destinations {
         backend_balancer(self.ip).add_port(table, protocol.number(), internal_port, &from_others);
     }
 
-    /// The address and port of a task of the node with this number; `None` if a number is too
+    /// The address and port of a workload of the host with this number; `None` if a number is too
     /// large.
-    fn direct_address(&self, node: u32, task: &ServingTask) -> Option<Value> {
+    fn direct_address(&self, host: u32, workload: &ServingTask) -> Option<Value> {
         let (own, ingress) = self.own;
-        let address =
-            mesh_addresses::direct_address(own?, node, mark::host_part(task.address, ingress)?)?;
-        Some(SocketAddr::new(address.into(), task.port).into())
+        let address = mesh_addresses::direct_address(
+            own?,
+            host,
+            mark::host_part(*workload.addresses.iter().find(|it| it.is_ipv4())?, ingress)?,
+        )?;
+        Some(SocketAddr::new(address.into(), workload.port).into())
     }
 }
 
@@ -230,7 +240,7 @@ fn ingress_balancer(ip: IpFields) -> PortBalancer<'static> {
 fn backend_balancer(ip: IpFields) -> PortBalancer<'static> {
     PortBalancer {
         ports: "backends",
-        slots: "tasks",
+        slots: "workloads",
         chains: "serve",
         source: ip.source,
         seed: BACKEND_HASH_SEED,

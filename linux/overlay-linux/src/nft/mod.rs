@@ -37,7 +37,6 @@ mod observed;
 mod plan;
 mod port_balancer;
 mod program;
-mod published_ports;
 mod rule;
 mod ruleset;
 #[cfg(test)]
@@ -56,7 +55,6 @@ pub use observed::Observed;
 pub use plan::{PlanError, plan};
 pub use port_balancer::PortBalancer;
 pub use program::CompileError;
-pub use published_ports::SourceAddress;
 pub use rule::{CompareOp, NatTarget, Reject, Rule, SetRef, Statement, Verdict, VerdictMapRef};
 pub use ruleset::{
     BaseChain, Chain, ChainKind, ElementData, Family, Hook, Policy, Ruleset, Set, SetData, Table,

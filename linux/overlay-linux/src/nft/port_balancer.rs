@@ -13,7 +13,6 @@ use super::ruleset::{Chain, ElementData, Set, Table};
 use super::value::{Type, Value};
 
 /// Translates the destination of new connections by their protocol and port, for rules of your own.
-/// [`Ruleset::published_ports`](super::Ruleset::published_ports) builds a complete ruleset.
 ///
 /// A hash of the client's address and port selects the destination. When ports and destinations
 /// come and go, only elements of maps change, and the time for a connection does not depend on

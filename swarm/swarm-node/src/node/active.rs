@@ -52,7 +52,7 @@ impl ActiveNode {
     ) -> Result<Self, RequestError> {
         // The identity is saved before the node starts, because the node may replace it at once.
         let saved = autolock::save_identity(config, manager.as_deref(), &credentials.identity);
-        let node = Self::start(config, credentials, state, manager);
+        let node = Self::start(config, credentials, state, manager).await?;
 
         let stored = async {
             saved.map_err(internal)?;
@@ -67,12 +67,12 @@ impl ActiveNode {
     }
 
     /// Starts the agent. `manager` runs already.
-    pub(super) fn start(
+    pub(super) async fn start(
         config: &NodeConfig,
         credentials: Credentials,
         state: &StateFile,
         manager: Option<Arc<Manager>>,
-    ) -> Self {
+    ) -> Result<Self, RequestError> {
         // The agent tries the node's own manager first.
         let mut managers: Vec<SocketAddr> = Vec::new();
         if manager.is_some() {
@@ -91,21 +91,30 @@ impl ActiveNode {
             addr: state.addr,
             data_path_addr: state.data_path_addr,
         };
-        let worker = worker::start(worker_config, credentials, managers);
+        let worker = match worker::start(worker_config, credentials, managers) {
+            Ok(worker) => worker,
+            Err(error) => {
+                if let Some(manager) = &manager {
+                    manager.stop().await;
+                }
+                return Err(internal(error));
+            }
+        };
+
         let background = tokio::spawn(maintain(
             config.clone(),
             Arc::clone(&worker),
             manager.clone(),
         ));
 
-        Self {
+        Ok(Self {
             node_id: identity.subject().node_id,
             cluster_id: identity.subject().cluster_id,
             addr: state.addr,
             manager,
             worker,
             background: background.abort_handle(),
-        }
+        })
     }
 
     /// Waits for the first assignment and the gossip, and until this node's manager has applied

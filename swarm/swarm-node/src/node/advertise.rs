@@ -9,7 +9,7 @@ use super::{
     errors::{internal, invalid_argument},
     state_file::StateFile,
 };
-use crate::dataplane::external_devices;
+use overlay_dataplane::host::external_interfaces;
 
 /// Resolves `--listen-addr`, `--advertise-addr` and `--data-path-addr`.
 ///
@@ -220,7 +220,7 @@ fn own_address(text: &str, interfaces: &[Interface]) -> Result<IpAddr, RequestEr
 
 /// The host's only IPv4 address that other hosts can reach, except for those of tunnels.
 fn only_address(interfaces: &[Interface]) -> Result<IpAddr, RequestError> {
-    let devices = external_devices(interfaces);
+    let devices = external_interfaces(interfaces);
     let mut candidates: Vec<(&str, IpAddr)> = Vec::new();
     for interface in interfaces {
         let name = interface.name.as_str();

@@ -10,7 +10,7 @@ use super::{
     Membership, Node,
     errors::{internal, invalid_argument},
 };
-use crate::{dataplane, durable_file};
+use crate::durable_file;
 
 /// The shared address space of RFC 6598, which operators use when the private networks are taken.
 const SHARED: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(100, 64, 0, 0), 10);
@@ -21,9 +21,9 @@ impl Node {
     #[must_use]
     pub fn gateway_network(&self) -> Option<Ipv4Net> {
         if let Some(node) = self.active() {
-            return Some(node.worker.gateway_network());
+            return Some(node.worker.network.data_plane.gateway_network());
         }
-        dataplane::configured_gateway_network(&self.inner.config.data_dir)
+        self.inner.config.configured_gateway()
     }
 
     /// Sets the address and network of `docker_gwbridge`, such as `10.11.0.1/16`, for all later
@@ -40,7 +40,7 @@ impl Node {
             return Err(RequestError::new(RequestErrorKind::PermissionDenied, text));
         }
 
-        let path = self.inner.config.data_dir.join(dataplane::GATEWAY_FILE);
+        let path = self.inner.config.gateway_file();
         let Some(address) = address else {
             return durable_file::remove(&path).map_err(internal);
         };

@@ -38,7 +38,6 @@ use tokio::{
 use crate::{
     config::{InitRequest, JoinRequest, NodeConfig},
     credentials::Credentials,
-    dataplane,
     manager::Manager,
     runtime::{LaunchSpec, RuntimeError},
     security::{DataKey, NodeIdentity, store},
@@ -220,7 +219,7 @@ impl Node {
 
         let changes = self.inner.changes.clone();
         let manager = manager::resume(config, &credentials, &mut state, changes, data_key).await?;
-        let node = ActiveNode::start(config, credentials, &state, manager);
+        let node = ActiveNode::start(config, credentials, &state, manager).await?;
         Ok(Some(node))
     }
 
@@ -492,7 +491,7 @@ impl Node {
             runtime.remove(task);
         }
 
-        let _ = spawn_blocking(dataplane::remove_everything).await;
+        let _ = spawn_blocking(overlay_dataplane::remove_all).await;
         let _ = fs::remove_dir_all(config.data_dir.join("tasks"));
     }
 

@@ -13,8 +13,8 @@ use super::{
     status::{LocalState, LocalStatus, ManagerHealth, NetworkPeer},
 };
 use crate::{
+    DataPlaneFailure,
     config::NodeConfig,
-    dataplane::DataPlaneFailure,
     manager::MemberContext,
     rpc::{LogOptions, TaskLine},
 };
@@ -156,7 +156,7 @@ impl Node {
         counters
             .into_iter()
             .map(|(name, count)| (name.to_owned(), count))
-            .chain(node.worker.data_plane.counters())
+            .chain(node.worker.network.data_plane.counters())
             .collect()
     }
 
@@ -167,7 +167,13 @@ impl Node {
         let Some(node) = self.active() else {
             return Vec::new();
         };
-        node.worker.data_plane.reports().borrow().failures.clone()
+        node.worker
+            .network
+            .data_plane
+            .reports()
+            .borrow()
+            .failures
+            .clone()
     }
 
     /// The output of tasks on any node.

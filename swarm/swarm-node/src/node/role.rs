@@ -85,7 +85,7 @@ pub(super) async fn change(
     if !is_promotion {
         let _ = fs::remove_dir_all(raft_dir(data_dir));
     }
-    Ok(ActiveNode::start(config, credentials, &state, manager))
+    ActiveNode::start(config, credentials, &state, manager).await
 }
 
 fn save(data_dir: &Path, credentials: &Credentials, state: &StateFile) -> Result<(), RequestError> {

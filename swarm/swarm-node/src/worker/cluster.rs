@@ -1,24 +1,15 @@
 //! What this node knows about the cluster.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use overlay_gossip::tokio::Agent;
-use overlay_lb::swarm::{
-    View,
-    dns::{Answer, Question, answer},
-};
-use swarm_state::{AssignedTask, Assignment, NetworkId, TaskId};
+use swarm_state::{Assignment, NetworkId};
 use tokio::sync::watch;
 
-use super::endpoints::EndpointTables;
-use crate::dataplane::published_ports::PublishedPorts;
-
-/// The node's assignment from the leader, and the endpoints in the gossip tables of its networks.
+/// The node's assignment from the leader, and its gossip agent.
 pub(crate) struct ClusterView {
-    /// `None` before the first session.
+    /// `None` before the first session. The data plane gets each assignment before it appears here.
     pub(crate) assignment: watch::Sender<Option<Arc<Assignment>>>,
-    pub(super) endpoints: watch::Sender<EndpointTables>,
-    published_ports: Mutex<PublishedPorts>,
     /// `None` before the first assignment.
     pub(crate) gossip: watch::Sender<Option<Agent>>,
     /// Changes whenever a leader has registered this node.
@@ -27,11 +18,9 @@ pub(crate) struct ClusterView {
 
 impl ClusterView {
     /// Starts with the assignment that the node had before its restart, if any.
-    pub(super) fn new(assignment: Option<Assignment>) -> Self {
+    pub(super) fn new(assignment: Option<Arc<Assignment>>) -> Self {
         Self {
-            assignment: watch::Sender::new(assignment.map(Arc::new)),
-            endpoints: watch::Sender::default(),
-            published_ports: Mutex::default(),
+            assignment: watch::Sender::new(assignment),
             gossip: watch::Sender::new(None),
             session_started: watch::Sender::default(),
         }
@@ -47,54 +36,7 @@ impl ClusterView {
 
     pub(super) fn ingress_network(&self) -> Option<NetworkId> {
         let assignment = self.assignment()?;
-        assignment
-            .networks
-            .iter()
-            .find(|network| network.ingress)
-            .map(|network| network.id)
-    }
-
-    /// The backends of each published port. Must not be locked while the endpoints are read:
-    /// changes lock the endpoints first.
-    pub(super) fn published_ports(&self) -> MutexGuard<'_, PublishedPorts> {
-        self.published_ports
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Whether a task reaches addresses outside of the swarm: not if all its overlay networks are
-    /// internal.
-    pub(super) fn has_default_route(&self, assigned: &AssignedTask) -> bool {
-        let assignment = self.assignment();
-        let networks = assignment
-            .iter()
-            .flat_map(|assignment| &assignment.networks);
-        let mut overlays = networks
-            .filter(|network| !network.ingress && assigned.task.attachment(network.id).is_some())
-            .peekable();
-        overlays.peek().is_none() || overlays.any(|network| !network.internal)
-    }
-
-    /// Answers a question of a task with the endpoints of its networks, without the ingress
-    /// network.
-    pub(super) fn resolve(&self, task: TaskId, question: Question<'_>) -> Answer {
-        let Some(assignment) = self.assignment() else {
-            return answer(&[], question);
-        };
-        let Some(assigned) = assignment.task(task) else {
-            return answer(&[], question);
-        };
-        let networks = assignment
-            .networks
-            .iter()
-            .filter(|network| !network.ingress);
-        let networks = networks.filter(|network| assigned.task.attachment(network.id).is_some());
-        let endpoints = self.endpoints.borrow();
-        let views: Vec<&View> = networks
-            .filter_map(|network| endpoints.views.get(&network.id))
-            .collect();
-        let mut question = question;
-        question.stack = assigned.stack().map(String::as_str);
-        answer(&views, question)
+        let network = assignment.networks.iter().find(|network| network.ingress)?;
+        Some(network.id)
     }
 }

@@ -19,8 +19,8 @@ use serde::{Deserialize, Serialize};
 use swarm_state::{NodeId, TaskId, object::Task};
 use tokio::{sync::watch, time::sleep};
 
-use super::cluster::ClusterView;
-use crate::{clock, dataplane::DataPlane};
+use super::network::NodeNetwork;
+use crate::clock;
 
 const QUERY_INTERVAL: Duration = Duration::from_millis(100);
 /// After this time a task is stopped without the missing confirmations.
@@ -84,6 +84,7 @@ impl Drains {
         let peers = networks
             .flat_map(|network| agent.peers(&network))
             .filter(|peer| peer != agent.name());
+
         self.update(|local| {
             local.waiting.insert(task.id);
             local.barrier.drain(
@@ -92,6 +93,7 @@ impl Drains {
                 peers.filter_map(|peer| peer.as_str().parse().ok()),
             );
         });
+
         let _ = self
             .local
             .subscribe()
@@ -104,6 +106,7 @@ impl Drains {
         let Ok(DrainMessage { kind, from, tasks }) = serde_json::from_slice(payload) else {
             return;
         };
+
         match kind {
             MessageKind::Query => self.queries.send_modify(|queries| {
                 let room = MAX_PENDING_QUERIES.saturating_sub(queries.len());
@@ -111,9 +114,9 @@ impl Drains {
             }),
             MessageKind::Confirmation => {
                 self.update(|local| {
-                    tasks
-                        .into_iter()
-                        .for_each(|task| local.barrier.confirm(task, from))
+                    for task in tasks {
+                        local.barrier.confirm(task, from);
+                    }
                 });
             }
         }
@@ -127,29 +130,16 @@ impl Drains {
             .await
             .is_ok()
         {
-            let members = agent.members();
-            let dead = members.iter().filter(|member| !member.state.is_up());
             let mut missing = Vec::new();
-            self.update(|LocalDrains { barrier, waiting }| {
-                dead.filter_map(|member| member.name.as_str().parse().ok()).for_each(|node| barrier.remove_node(node));
-                missing.extend(waiting.iter().flat_map(|task| barrier.missing(*task).map(|node| (node, *task))));
-                barrier.handle_timeout(self.start.elapsed());
-                for (node, task) in missing.extract_if(.., |(_, task)| barrier.missing(*task).next().is_none()) {
-                    tracing::warn!(%task, peer = %node, "stopping a task to which a node may still send connections");
-                }
-            });
+            self.update(|local| missing = local.missing_confirmations(agent, self.start.elapsed()));
+
             send(agent, MessageKind::Query, missing).await;
             sleep(QUERY_INTERVAL).await;
         }
     }
 
     /// Answers the queries of other nodes, until the worker stops.
-    pub(super) async fn answer_queries(
-        &self,
-        agent: &Agent,
-        cluster: &ClusterView,
-        data_plane: &DataPlane,
-    ) {
+    pub(super) async fn answer_queries(&self, agent: &Agent, network: &NodeNetwork) {
         let mut changes = self.queries.subscribe();
         while changes
             .wait_for(|queries| !queries.is_empty())
@@ -157,12 +147,19 @@ impl Drains {
             .is_ok()
         {
             let mut queries = self.queries.send_replace(BTreeSet::new());
-            queries.retain(|(_, task)| !cluster.endpoints.borrow().is_ready(*task));
-            if !queries.is_empty() && !data_plane.sync().await.has_node_failure() {
-                // After a restart, the first endpoints arrive while the pass waits.
-                queries.retain(|(_, task)| !cluster.endpoints.borrow().is_ready(*task));
-                send(agent, MessageKind::Confirmation, queries).await;
+            queries.retain(|(_, task)| !network.is_ready(*task));
+            if queries.is_empty() {
+                continue;
             }
+
+            let report = network.data_plane.sync().await;
+            if report.host_failure().is_some() {
+                continue;
+            }
+
+            // After a restart, the first endpoints arrive while the pass waits.
+            queries.retain(|(_, task)| !network.is_ready(*task));
+            send(agent, MessageKind::Confirmation, queries).await;
         }
     }
 
@@ -179,15 +176,44 @@ impl Drains {
     }
 }
 
+impl LocalDrains {
+    /// Stops waiting for dead nodes and for those that are too late. Returns the others, each with
+    /// the task that it has to confirm.
+    fn missing_confirmations(&mut self, agent: &Agent, now: Duration) -> Vec<(NodeId, TaskId)> {
+        for member in agent.members().iter().filter(|it| !it.state.is_up()) {
+            if let Ok(node) = member.name.as_str().parse() {
+                self.barrier.remove_node(node);
+            }
+        }
+
+        let mut missing = Vec::new();
+        for &task in &self.waiting {
+            missing.extend(self.barrier.missing(task).map(|node| (node, task)));
+        }
+
+        self.barrier.handle_timeout(now);
+        missing.retain(|&(node, task)| {
+            let has_timed_out = self.barrier.missing(task).next().is_none();
+            if has_timed_out {
+                tracing::warn!(%task, peer = %node, "stopping a task to which a node may still send connections");
+            }
+            !has_timed_out
+        });
+        missing
+    }
+}
+
 /// Sends each node its tasks.
 async fn send(agent: &Agent, kind: MessageKind, tasks: impl IntoIterator<Item = (NodeId, TaskId)>) {
     let Ok(from) = agent.name().as_str().parse() else {
         return;
     };
+
     let mut by_node: BTreeMap<NodeId, Vec<TaskId>> = BTreeMap::new();
-    tasks
-        .into_iter()
-        .for_each(|(node, task)| by_node.entry(node).or_default().push(task));
+    for (node, task) in tasks {
+        by_node.entry(node).or_default().push(task);
+    }
+
     for (node, tasks) in by_node {
         for tasks in tasks.chunks(MAX_TASKS_PER_MESSAGE) {
             let message = serde_json::to_vec(&DrainMessage {

@@ -17,7 +17,6 @@ use tokio::{
 };
 
 use super::{
-    endpoints::{EndpointChanges, EndpointReader, EndpointTables},
     saved,
     shared::{Worker, WorkerConfig},
 };
@@ -39,6 +38,7 @@ pub(super) async fn run(worker: Arc<Worker>) {
         .await
         .map(|assignment| assignment.clone());
     let Ok(Some(first)) = first else { return };
+
     let (agent, events) = loop {
         match start(&worker.config, &first).await {
             Ok(started) => break started,
@@ -50,13 +50,12 @@ pub(super) async fn run(worker: Arc<Worker>) {
         }
     };
     worker.cluster.gossip.send_replace(Some(agent.clone()));
+
     tokio::join!(
         follow_assignment(&worker, &agent, assignments),
         handle_events(&worker, &first, events),
         worker.drains.send_queries(&agent),
-        worker
-            .drains
-            .answer_queries(&agent, &worker.cluster, &worker.data_plane),
+        worker.drains.answer_queries(&agent, &worker.network),
     );
 }
 
@@ -70,13 +69,14 @@ async fn start(
     gossip.generation = saved::next_generation(&config.node.data_dir, clock::now());
     gossip.keys = keys(assignment);
     gossip.user_messages = true;
+
     let any: IpAddr = if config.addr.is_ipv4() {
         Ipv4Addr::UNSPECIFIED.into()
     } else {
         Ipv6Addr::UNSPECIFIED.into()
     };
-    let [listen, advertise] =
-        [any, config.addr].map(|ip| SocketAddr::new(ip, config.node.gossip_port));
+    let listen = SocketAddr::new(any, config.node.gossip_port);
+    let advertise = SocketAddr::new(config.addr, config.node.gossip_port);
     Agent::bind(gossip, listen, advertise).await
 }
 
@@ -85,81 +85,30 @@ async fn follow_assignment(
     agent: &Agent,
     mut assignments: watch::Receiver<Option<Arc<Assignment>>>,
 ) {
-    let mut changed = agent.changed();
+    let mut records = agent.changed();
+    let mut reports = worker.network.data_plane.reports();
     let mut joined = BTreeSet::new();
-    let mut reader = None;
+
     loop {
         let Some(assignment) = assignments.borrow_and_update().clone() else {
             return;
         };
-        changed.mark_unchanged();
+        records.mark_unchanged();
+        reports.mark_unchanged();
+
         agent.set_keys(keys(&assignment));
         join_peers(agent, &assignment);
         join_networks(agent, &assignment, &mut joined);
-        update_endpoints(worker, agent, &assignment, &mut reader);
+
+        worker.network.publish_profile(agent, &assignment);
+        worker.network.read_gossip(agent);
+
         tokio::select! {
             changed = assignments.changed() => if changed.is_err() { return },
-            changed = changed.changed() => if changed.is_err() { return },
+            changed = records.changed() => if changed.is_err() { return },
+            changed = reports.changed() => if changed.is_err() { return },
         }
         sleep(CHANGE_DEBOUNCE).await;
-    }
-}
-
-/// Reads the changed records, or all of them if the nodes or networks have changed. Tells the data
-/// plane what has changed.
-fn update_endpoints(
-    worker: &Worker,
-    agent: &Agent,
-    assignment: &Arc<Assignment>,
-    reader: &mut Option<EndpointReader>,
-) {
-    let ingress = assignment
-        .networks
-        .iter()
-        .find(|network| network.ingress)
-        .map(|network| network.id);
-    let node = assignment.node.as_str();
-    let mut needs_pass = false;
-    let mut use_changes = |changes: EndpointChanges, tables: &EndpointTables| {
-        needs_pass |= changes.others;
-        let Some(view) = ingress.and_then(|ingress| tables.views.get(&ingress)) else {
-            return;
-        };
-        let mut ports = worker.cluster.published_ports();
-        changes
-            .ports
-            .iter()
-            .for_each(|port| ports.set(*port, view.port_table(*port, node).as_ref()));
-    };
-    if let Some(reader) = reader.as_mut().filter(|reader| !reader.is_for(assignment)) {
-        worker.cluster.endpoints.send_modify(|tables| {
-            if let Some(changes) = reader.set_assignment(assignment, tables) {
-                use_changes(changes, tables);
-            }
-        });
-    }
-    let Some(reader) = reader.as_mut().filter(|reader| reader.is_for(assignment)) else {
-        let reader = reader.insert(EndpointReader::new(assignment));
-        let mut tables = reader.empty_tables();
-        let records = reader.read(agent).endpoints;
-        reader.apply(records, &mut tables);
-        let view = ingress.and_then(|ingress| tables.views.get(&ingress));
-        worker
-            .cluster
-            .published_ports()
-            .set_all(&view.map(|view| view.mesh_table(node)).unwrap_or_default());
-        worker.cluster.endpoints.send_replace(tables);
-        return worker.data_plane.notify_changed();
-    };
-    let records = reader.read(agent);
-    if !records.endpoints.is_empty() {
-        worker.cluster.endpoints.send_modify(|tables| {
-            use_changes(reader.apply(records.endpoints, tables), tables);
-        });
-    }
-    worker.data_plane.notify_endpoints_changed();
-    if needs_pass || records.nodes {
-        worker.data_plane.notify_changed();
     }
 }
 
@@ -175,23 +124,26 @@ fn keys(assignment: &Assignment) -> Vec<Key> {
 /// Contacts the nodes of the assignment that the agent does not know at their addresses. It
 /// contacts dead members by itself.
 fn join_peers(agent: &Agent, assignment: &Assignment) {
-    let members = agent.members();
-    let members: BTreeMap<_, _> = members
+    let snapshot = agent.members();
+    let members: BTreeMap<_, _> = snapshot
         .iter()
         .map(|member| (member.name.as_str(), member))
         .collect();
     let port = agent.local_addr().port();
-    let peers = assignment
-        .nodes
-        .iter()
-        .filter(|peer| !peer.down && peer.id != assignment.node);
-    let missing = peers.filter(|peer| {
+
+    let mut missing = Vec::new();
+    for peer in &assignment.nodes {
+        let Some(addr) = peer.addr else {
+            continue;
+        };
         let member = members.get(peer.id.as_str());
-        !member.is_some_and(|member| member.state.is_up() || Some(member.addr.ip()) == peer.addr)
-    });
-    let missing: Vec<SocketAddr> = missing
-        .filter_map(|peer| Some(SocketAddr::new(peer.addr?, port)))
-        .collect();
+        let is_known = member.is_some_and(|it| it.state.is_up() || it.addr.ip() == addr);
+
+        if !is_known && !peer.down && peer.id != assignment.node {
+            missing.push(SocketAddr::new(addr, port));
+        }
+    }
+
     if !missing.is_empty() {
         agent.join(missing);
     }
@@ -203,6 +155,7 @@ fn join_networks(agent: &Agent, assignment: &Assignment, joined: &mut BTreeSet<N
     let desired = networks
         .filter_map(|network| NetworkId::new(network.id.as_str()).ok())
         .collect();
+
     for network in joined.difference(&desired) {
         agent.leave_network(network.clone());
     }
@@ -233,8 +186,10 @@ async fn handle_events(
         })
         .await;
     }
+
     sleep(TABLE_SYNC_TIME).await;
-    worker.data_plane.enable();
+    worker.network.enable();
+
     while let Some(event) = events.recv().await {
         if let Event::Message { payload } = event {
             worker.drains.handle_message(&payload);

@@ -1,20 +1,22 @@
 //! What the runtime gets to know about a task.
 
-use std::{collections::BTreeMap, net::IpAddr};
+use std::{fs, net::IpAddr};
 
+use overlay_dataplane::dns;
 use swarm_state::{
     AssignedTask, Assignment,
     spec::{ContainerSpec, NetworkTarget, NodeDescription, Placeholders},
 };
 
 use super::shared::Worker;
-use crate::{dns, runtime::LaunchSpec};
+use crate::runtime::LaunchSpec;
 
-/// The program of a task and its surroundings, without annotations.
+/// The program of a task and its surroundings.
 pub(super) fn launch_spec(worker: &Worker, assigned: &AssignedTask) -> LaunchSpec {
     let task = &assigned.task;
     let mut spec = task.spec.container_spec.clone().unwrap_or_default();
     expand_placeholders(&mut spec, assigned, &worker.config.node.description());
+
     let assignment = worker.cluster.assignment();
     let short_id: String = task.id.as_str().chars().take(12).collect();
     let hostname = if spec.hostname.is_empty() {
@@ -23,7 +25,15 @@ pub(super) fn launch_spec(worker: &Worker, assigned: &AssignedTask) -> LaunchSpe
         spec.hostname
     };
     let addresses = overlay_addresses(assigned, assignment.as_deref());
+
     let host_network = task.spec.networks.iter().any(NetworkTarget::is_host);
+    let resolv_conf = if host_network {
+        fs::read_to_string("/etc/resolv.conf").unwrap_or_default()
+    } else {
+        let config = spec.dns_config.unwrap_or_default();
+        dns::resolv_conf(&config.search, &config.options)
+    };
+
     LaunchSpec {
         task: task.id.to_string(),
         name: task.name.clone(),
@@ -40,13 +50,8 @@ pub(super) fn launch_spec(worker: &Worker, assigned: &AssignedTask) -> LaunchSpe
             .collect(),
         hostname,
         dir: Some(spec.dir).filter(|dir| !dir.is_empty()),
-        resolv_conf: if host_network {
-            dns::host_resolv_conf()
-        } else {
-            dns::resolv_conf(&task.container_name(), &spec.dns_config.unwrap_or_default())
-        },
+        resolv_conf,
         host_network,
-        annotations: BTreeMap::new(),
     }
 }
 
@@ -62,11 +67,14 @@ fn expand_placeholders(
         .node_id
         .map(|node| node.to_string())
         .unwrap_or_default();
+
+    // As in Docker, a task of a global service has the id of its node instead of a slot.
     let slot = if task.slot == 0 {
         node.clone()
     } else {
         task.slot.to_string()
-    }; // as Docker
+    };
+
     let values = Placeholders {
         service_id: task.service_id.as_str(),
         service_name: &assigned.service_name,
@@ -79,6 +87,7 @@ fn expand_placeholders(
         task_name: &task.container_name(),
         task_slot: &slot,
     };
+
     if let Err(error) = values.expand(spec) {
         tracing::warn!(task = %task.id, %error, "a placeholder is not replaced");
     }
@@ -93,6 +102,7 @@ fn overlay_addresses(assigned: &AssignedTask, assignment: Option<&Assignment>) -
         .filter(|network| !network.ingress)
         .map(|network| network.id)
         .collect();
+
     let attachments = assigned
         .task
         .networks

@@ -7,14 +7,14 @@ use std::{
     time::Duration,
 };
 
-use overlay_linux::netns::NetNs;
+use overlay_dataplane::NetNs;
 use tokio::time::{sleep, timeout};
 
 /// Afterwards the task gets connections in any case: it may use other ports than the service says.
 const LISTEN_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Waits until programs in the namespace listen on all these TCP ports, or until a time limit.
+/// Waits until programs in the namespace listen on all these TCP ports, or until a timeout.
 pub(super) async fn wait_until_listening(netns: &NetNs, ports: &BTreeSet<u16>) {
     if ports.is_empty() {
         return;
@@ -22,6 +22,7 @@ pub(super) async fn wait_until_listening(netns: &NetNs, ports: &BTreeSet<u16>) {
     let Ok(Ok(mut sockets)) = netns.run(SocketLists::open) else {
         return;
     };
+
     let _ = timeout(LISTEN_TIMEOUT, async {
         while sockets
             .listening()
@@ -66,9 +67,12 @@ impl SocketLists {
 fn listening_port(line: &str) -> Option<u16> {
     let mut fields = line.split_ascii_whitespace().skip(1);
     let (_, port) = fields.next()?.rsplit_once(':')?;
-    (fields.nth(1)? == "0A")
-        .then(|| u16::from_str_radix(port, 16).ok())
-        .flatten()
+
+    let is_listening = fields.nth(1)? == "0A";
+    if !is_listening {
+        return None;
+    }
+    u16::from_str_radix(port, 16).ok()
 }
 
 #[cfg(test)]

@@ -39,7 +39,9 @@ impl LogStreams {
     pub(super) fn start(&mut self, request: u64, tasks: Vec<TaskId>, options: LogOptions) {
         while self.tasks.try_join_next().is_some() {}
         self.handles.retain(|_, handle| !handle.is_finished());
-        let (worker, messages) = (Arc::clone(&self.worker), self.messages.clone());
+
+        let worker = Arc::clone(&self.worker);
+        let messages = self.messages.clone();
         let handle = self.tasks.spawn(async move {
             let _ = send_output(&worker, &messages, request, tasks, options).await;
             let _ = messages

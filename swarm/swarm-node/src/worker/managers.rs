@@ -84,6 +84,7 @@ impl ManagerAccess {
     pub(crate) async fn renew_certificate(&self) -> Result<(NodeIdentity, SocketAddr), RenewError> {
         let present = self.credentials().identity;
         let mut last_error = RenewError::NoManager;
+
         for addr in self.addresses() {
             let renewed = async {
                 let key = NodeKey::generate()?;
@@ -95,6 +96,7 @@ impl ManagerAccess {
                 Err(source) => last_error = RenewError::Manager { addr, source },
             }
         }
+
         Err(last_error)
     }
 }

@@ -2,27 +2,33 @@
 
 use std::{convert::Infallible, future::pending, sync::Arc, time::Duration};
 
+use overlay_dataplane::Report;
 use swarm_state::{TaskId, object::TaskStatus};
 use tokio::time::sleep;
 
 use super::shared::Worker;
-use crate::dataplane::SyncReport;
 
-/// Reports the status `running` again whenever its error changes. The task keeps running: its
-/// successor could be placed on the same node.
+/// Reports the status `running` again whenever its error changes. The task keeps running, because
+/// its successor could be placed on the same node.
 pub(super) async fn report_network_failures(
     worker: Arc<Worker>,
     id: TaskId,
     mut running: TaskStatus,
 ) -> Infallible {
-    let mut reports = worker.data_plane.reports();
+    // A task in the host's network does not depend on the data plane.
+    if worker.network.netns(id).is_none() {
+        return pending().await;
+    }
+
+    let mut reports = worker.network.data_plane.reports();
     while reports
-        .wait_for(|report| error(&worker, id, report) != running.err)
+        .wait_for(|it| error(id, it) != running.err)
         .await
         .is_ok()
     {
         sleep(MIN_FAILURE_DURATION).await;
-        let err = error(&worker, id, &reports.borrow());
+
+        let err = error(id, &reports.borrow());
         if err != running.err {
             running.err = err;
             worker.reports.set_task_status(id, running.clone());
@@ -31,18 +37,16 @@ pub(super) async fn report_network_failures(
     pending().await
 }
 
-/// Empty if no failure affects the task.
-fn error(worker: &Worker, id: TaskId, report: &SyncReport) -> String {
-    if report.failures.is_empty() || !worker.sandboxes.contains(id) {
-        return String::new();
+/// Empty if no failure affects the task. One of the whole host affects at least its published ports
+/// or its traffic to other networks.
+fn error(id: TaskId, report: &Report) -> String {
+    match report
+        .workload_failure(id.as_str())
+        .or(report.host_failure())
+    {
+        Some(failure) => format!("the network of the task is incomplete: {}", failure.reason),
+        None => String::new(),
     }
-    let assignment = worker.cluster.assignment();
-    let failure = assignment
-        .as_ref()
-        .and_then(|it| report.failure_affecting(&it.task(id)?.task));
-    failure
-        .map(|failure| format!("the network of the task is incomplete: {}", failure.reason))
-        .unwrap_or_default()
 }
 
 /// Shorter failures are not written to the managers' log.

@@ -2,6 +2,7 @@
 
 use std::{
     fs::{self, File},
+    io,
     os::unix::fs::FileExt,
     path::{Path, PathBuf},
     sync::{Arc, Mutex, PoisonError},
@@ -31,13 +32,12 @@ pub(super) async fn run(worker: Arc<Worker>) {
     let mut assignments = worker.cluster.assignment.subscribe();
     let mut saved: Option<Arc<Assignment>> = None;
     while assignments.changed().await.is_ok() {
-        let urgent = assignments.wait_for(|present| {
-            !saved
-                .as_ref()
-                .zip(present.as_ref())
-                .is_some_and(|(saved, present)| saved.eq_ignore_services(present))
+        let urgent = assignments.wait_for(|present| match (&saved, present) {
+            (Some(saved), Some(present)) => !saved.eq_ignore_services(present),
+            _ => true,
         });
         let _ = timeout(SERVICES_DELAY, urgent).await;
+
         saved = assignments.borrow_and_update().clone();
         let worker = Arc::clone(&worker);
         let _ = spawn_blocking(move || save_assignment(&worker)).await;
@@ -51,16 +51,20 @@ pub(super) fn save_assignment(worker: &Worker) {
     let Some(assignment) = worker.cluster.assignment() else {
         return;
     };
+
     let file = assignment_file(&worker.config.node.data_dir);
-    let draft = file.with_extension("draft");
-    let saved = serde_json::to_vec(&*assignment).map_err(std::io::Error::other);
-    let saved = saved.and_then(|bytes| durable_file::create(&draft, &bytes, 0o600));
-    // The new name need not be on disk yet: after a power cut, the former assignment is good
-    // enough.
-    let saved = saved.and_then(|()| fs::rename(&draft, &file));
-    if let Err(error) = saved {
+    if let Err(error) = write_assignment(&file, &assignment) {
         tracing::warn!(file = %file.display(), %error, "cannot save the assignment for the next start");
     }
+}
+
+fn write_assignment(file: &Path, assignment: &Assignment) -> io::Result<()> {
+    let draft = file.with_extension("draft");
+    durable_file::create(&draft, &serde_json::to_vec(assignment)?, 0o600)?;
+
+    // The new name need not be on disk yet: after a power cut, the former assignment is good
+    // enough.
+    fs::rename(&draft, file)
 }
 
 pub(super) fn delete_assignment(data_dir: &Path) {
@@ -75,6 +79,7 @@ pub(super) fn next_generation(data_dir: &Path, now: Timestamp) -> u64 {
         .ok()
         .and_then(|text| text.trim().parse::<u64>().ok());
     let generation = now.as_millis().max(last.unwrap_or(0).saturating_add(1));
+
     // Overwritten in place, which needs no free space.
     let saved = File::options()
         .write(true)

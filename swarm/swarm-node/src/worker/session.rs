@@ -49,12 +49,14 @@ pub(super) async fn run(worker: Arc<Worker>) {
         worker: &worker,
         machine: Mutex::new(machine),
     };
+
     loop {
         if let Some(agent) = worker.cluster.gossip() {
             session
                 .machine()
                 .set_members(clock::instant(), members(&agent));
         }
+
         let manager = session.machine().poll_dial(clock::instant());
         let Some(manager) = manager else {
             let Some(next) = session.machine().poll_timeout() else {
@@ -63,12 +65,14 @@ pub(super) async fn run(worker: Arc<Worker>) {
             sleep_until(next.into()).await;
             continue;
         };
+
         let authority_changed = worker.managers.authority_changed(); // before the certificate is used
         let end = tokio::select! {
             end = session.connect(manager) => end,
             () = session.manager_lost() => WorkerInput::Closed,
             () = authority_changed => WorkerInput::CertificateChanged,
         };
+
         session.machine().handle_input(clock::instant(), end);
         if end == WorkerInput::Removed {
             tracing::info!("this node was removed from the swarm");
@@ -94,25 +98,32 @@ pub(crate) fn members(agent: &Agent) -> Vec<Member> {
 /// Reports the failures of the data plane whenever they change. The leader forgets them at the
 /// start of a session.
 async fn send_failures(worker: Arc<Worker>, messages: mpsc::Sender<WorkerMessage>) {
-    let (reports, mut sent) = (worker.data_plane.reports(), String::new());
+    let reports = worker.network.data_plane.reports();
+    let mut sent = String::new();
+
     loop {
         sleep(FAILURE_REPORT_INTERVAL).await;
-        let failures: Vec<String> = reports
-            .borrow()
-            .failures
-            .iter()
-            .map(ToString::to_string)
-            .collect();
+
+        let report = Arc::clone(&reports.borrow());
+        let failures: Vec<String> = report.failures.iter().map(ToString::to_string).collect();
         let text: String = failures.join("; ").chars().take(MAX_FAILURES_LEN).collect();
-        if text != sent
-            && messages
-                .send(WorkerMessage::Failures(text.clone()))
-                .await
-                .is_ok()
+        if text == sent {
+            continue;
+        }
+
+        if messages
+            .send(WorkerMessage::Failures(text.clone()))
+            .await
+            .is_ok()
         {
             sent = text;
         }
     }
+}
+
+pub(super) fn manager_addresses(assignment: &Assignment) -> Vec<SocketAddr> {
+    let managers = assignment.managers.iter();
+    managers.filter_map(|(_, addr)| addr.parse().ok()).collect()
 }
 
 impl Session<'_> {
@@ -129,7 +140,9 @@ impl Session<'_> {
             .ok()
             .and_then(|agent| agent.clone());
         let Some(agent) = agent else { return };
+
         let mut changed = agent.changed();
+
         loop {
             self.machine()
                 .set_members(clock::instant(), members(&agent));
@@ -162,6 +175,7 @@ impl Session<'_> {
         host_routes::update(self.worker).await; // the leader must know them before it assigns networks
         self.machine()
             .handle_input(clock::instant(), WorkerInput::Connected);
+
         let (reader, writer) = connection.split();
         let (messages, outbox) = mpsc::channel(64);
         tokio::select! {
@@ -179,6 +193,7 @@ impl Session<'_> {
         let mut logs = LogStreams::new(Arc::clone(worker), messages.clone());
         let mut reporters = JoinSet::new(); // ends with the session
         let mut has_assignment = false;
+
         loop {
             let message = match reader.recv::<LeaderMessage>(SESSION_READ_TIMEOUT).await {
                 Ok(message) => message,
@@ -189,10 +204,12 @@ impl Session<'_> {
                     return WorkerInput::Closed;
                 }
             };
+
             if !matches!(message, LeaderMessage::Redirect { .. }) {
                 self.machine()
                     .handle_input(clock::instant(), WorkerInput::Received);
             }
+
             match message {
                 LeaderMessage::Assignment(assignment) => {
                     if !has_assignment {
@@ -202,10 +219,15 @@ impl Session<'_> {
                     self.set_assignment(*assignment);
                 }
                 LeaderMessage::AssignmentChanges(changes) => {
-                    let present = worker.cluster.assignment().filter(|_| has_assignment);
-                    let Some(mut assignment) = present.map(Arc::unwrap_or_clone) else {
+                    // Changes refer to an assignment of this session, not to a saved one.
+                    if !has_assignment {
+                        return WorkerInput::Closed;
+                    }
+                    let Some(present) = worker.cluster.assignment() else {
                         return WorkerInput::Closed;
                     };
+
+                    let mut assignment = Arc::unwrap_or_clone(present);
                     assignment.update(*changes);
                     self.set_assignment(assignment);
                 }
@@ -213,9 +235,11 @@ impl Session<'_> {
                     if reporters.is_empty() {
                         reporters.spawn(send_failures(Arc::clone(worker), messages.clone()));
                     }
-                    worker.seal_session.begin(time);
+                    worker
+                        .network
+                        .data_plane
+                        .set_cluster_time(clock::system_time(time));
                     worker.cluster.session_started.send_replace(());
-                    worker.data_plane.notify_changed();
                 }
                 LeaderMessage::Heartbeat => {}
                 LeaderMessage::Redirect { leader } => {
@@ -234,15 +258,20 @@ impl Session<'_> {
 
     fn set_assignment(&self, assignment: Assignment) {
         let worker = self.worker;
-        let managers = assignment.managers.iter();
+        let assignment = Arc::new(assignment);
         worker
             .managers
-            .set_addresses(managers.filter_map(|(_, addr)| addr.parse().ok()).collect());
+            .set_addresses(manager_addresses(&assignment));
         self.machine().set_assignment(&assignment);
-        worker
-            .cluster
-            .assignment
-            .send_replace(Some(Arc::new(assignment)));
+
+        // The data plane comes first, so that it knows the networks of each task that starts.
+        worker.network.set_assignment(&assignment);
+        let former = worker.cluster.assignment.send_replace(Some(assignment));
+
+        // A new node has no earlier state in the kernel, so it need not wait for the gossip.
+        if former.is_none() {
+            worker.network.enable();
+        }
     }
 
     async fn write_loop(&self, mut writer: FrameWriter, mut outbox: mpsc::Receiver<WorkerMessage>) {
@@ -250,12 +279,14 @@ impl Session<'_> {
         let mut tasks = reports.tasks.subscribe();
         let mut routes = reports.host_routes.subscribe();
         let mut release_seq = reports.release_seq.subscribe();
+
         loop {
             while let Some(report) = self.poll_report() {
                 if writer.send(&self.message(report)).await.is_err() {
                     return;
                 }
             }
+
             let timeout = {
                 let machine = self.machine();
                 machine.manager().and_then(|_| machine.poll_timeout())
@@ -280,8 +311,10 @@ impl Session<'_> {
 
     fn poll_report(&self) -> Option<Report> {
         let reports = &self.worker.reports;
-        let (tasks, routes) = (reports.tasks.borrow(), reports.host_routes.borrow());
+        let tasks = reports.tasks.borrow();
+        let routes = reports.host_routes.borrow();
         let release_seq = *reports.release_seq.borrow();
+
         let reports = Reports {
             tasks: &tasks,
             release_seq,
@@ -309,12 +342,7 @@ impl Session<'_> {
             Report::Routes(routes) => WorkerMessage::Routes(routes),
             Report::Statuses(updates) => WorkerMessage::Statuses(updates),
             Report::Released(release_seq) => WorkerMessage::Released { release_seq },
-            Report::Heartbeat => {
-                if worker.seal_session.check_clock() {
-                    worker.data_plane.notify_changed();
-                }
-                WorkerMessage::Heartbeat
-            }
+            Report::Heartbeat => WorkerMessage::Heartbeat,
         }
     }
 }

@@ -6,16 +6,16 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
-use ipnet::Ipv4Net;
 use tokio::{sync::watch, task::JoinSet};
 
 use super::{
-    cluster::ClusterView, drain::Drains, managers::ManagerAccess, reports::Reports,
-    sandboxes::Sandboxes, seal_session::SealSession,
+    cluster::ClusterView, drain::Drains, managers::ManagerAccess, network::NodeNetwork,
+    reports::Reports,
 };
-use crate::{config::NodeConfig, dataplane::DataPlane, runtime::TaskRuntime};
+use crate::{config::NodeConfig, runtime::TaskRuntime};
 
 /// Settings of a worker.
+#[derive(Clone)]
 pub(crate) struct WorkerConfig {
     pub(crate) node: NodeConfig,
     /// The address that the node advertises.
@@ -31,10 +31,8 @@ pub(crate) struct Worker {
     pub(crate) cluster: ClusterView,
     pub(crate) managers: ManagerAccess,
     pub(super) reports: Reports,
-    pub(super) sandboxes: Sandboxes,
-    pub(crate) data_plane: DataPlane,
+    pub(crate) network: NodeNetwork,
     pub(super) drains: Drains,
-    pub(super) seal_session: SealSession,
     /// Whether the managers have removed the node from the swarm.
     pub(crate) removed: watch::Sender<bool>,
     /// They end with the worker.
@@ -50,10 +48,6 @@ impl fmt::Debug for Worker {
 }
 
 impl Worker {
-    pub(crate) fn gateway_network(&self) -> Ipv4Net {
-        self.sandboxes.gateway
-    }
-
     pub(super) fn background_tasks(&self) -> MutexGuard<'_, JoinSet<()>> {
         self.background_tasks
             .lock()

@@ -5,16 +5,13 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     convert::Infallible,
     future::pending,
-    io,
-    net::{IpAddr, Ipv4Addr},
     pin::Pin,
     sync::Arc,
     time::Instant,
 };
 
+use overlay_dataplane::{NetNs, PortKey};
 use overlay_gossip::Phase;
-use overlay_lb::swarm::PortKey;
-use overlay_linux::netns::NetNs;
 use swarm_state::{
     AssignedTask, NetworkId, TaskId,
     leader::{
@@ -26,47 +23,31 @@ use swarm_state::{
 use tokio::{sync::watch, task::JoinSet, time::sleep_until};
 
 use super::{
-    desired_state::host_ports,
-    endpoints::{self, EndpointTables},
     launch_spec::launch_spec,
     listening::wait_until_listening,
+    network::{host_ports, publish_endpoints},
     network_failures::report_network_failures,
-    sandboxes::Sandbox,
     shared::Worker,
 };
 use crate::{
-    clock, dataplane, dns,
+    clock,
     runtime::{AdoptedTask, LaunchSpec, RunningTask},
     unsupported_option,
 };
-
-/// The annotation of a task that keeps its gateway address over a restart of the daemon.
-const BRIDGE_ADDR: &str = "bridge_addr";
 
 /// Finds the tasks that an earlier daemon left running. Must be called before the first pass of the
 /// data plane, which would otherwise remove their interfaces.
 pub(super) fn adopt(worker: &Worker) -> BTreeMap<TaskId, AdoptedTask> {
     let mut adopted = BTreeMap::new();
     for found in worker.runtime.adopt() {
-        let addr = found
-            .launch
-            .annotations
-            .get(BRIDGE_ADDR)
-            .and_then(|addr| addr.parse::<Ipv4Addr>().ok());
         let Ok(task) = found.launch.task.parse() else {
             continue;
         };
 
-        if let Some(bridge_addr) = addr {
-            worker.sandboxes.insert(
-                task,
-                Sandbox {
-                    netns: Arc::clone(&found.netns),
-                    bridge_addr,
-                },
-            );
-        } else if !found.launch.host_network {
-            continue;
+        if !found.launch.host_network
+            && let Err(error) = worker.network.attach(task, &found.netns)
+        {
+            tracing::warn!(%task, %error, "cannot connect an adopted task");
         }
 
         tracing::info!(%task, pid = found.running.pid, "adopted a running task");
@@ -143,7 +124,7 @@ async fn drive(
     mut assigned: watch::Receiver<Option<AssignedTask>>,
     adopted: Option<AdoptedTask>,
 ) -> TaskId {
-    let mut tables = worker.cluster.endpoints.subscribe();
+    let mut gossip = worker.cluster.gossip.subscribe();
     let mut driver = Driver::new(worker, id, assigned.borrow_and_update().clone(), adopted);
 
     loop {
@@ -153,8 +134,7 @@ async fn drive(
                 TaskOutput::Report(status) => driver.report(status),
                 TaskOutput::Publish { phase, networks } => driver.publish(phase, &networks),
                 TaskOutput::Finish(status) => {
-                    driver.worker.sandboxes.remove(id);
-                    driver.worker.data_plane.notify_changed();
+                    driver.worker.network.detach(id);
                     driver.report(status);
                     return id;
                 }
@@ -168,8 +148,7 @@ async fn drive(
             Ok(()) = assigned.changed() => {
                 Event::Assigned(assigned.borrow_and_update().clone().map(Box::new))
             }
-            // The tables are first read when the gossip agent has started.
-            Ok(()) = tables.changed(), if !driver.has_gossip => Event::NodeNetwork,
+            Ok(()) = gossip.changed(), if !driver.has_gossip => Event::NodeNetwork,
             never = complete(&mut driver.network_failures), if driver.supervisor.is_running() => {
                 match never {}
             }
@@ -186,10 +165,8 @@ struct Driver {
     /// Whether the supervisor knows that the gossip agent runs.
     has_gossip: bool,
     /// Has seen the tables as they were before the task's last record.
-    tables: watch::Receiver<EndpointTables>,
+    tables: watch::Receiver<()>,
     prepared: Option<Prepared>,
-    /// Runs until the driver is dropped.
-    dns_server: Option<JoinSet<()>>,
     action: Option<Pending<Event>>,
     /// The exit code of the running program.
     exit: Option<Pending<i32>>,
@@ -228,24 +205,17 @@ impl Driver {
         };
         let node = node_network(&worker);
 
-        let mut driver = Self {
+        Self {
             id,
             supervisor: TaskSupervisor::new(assigned, clock::instant(), history, node),
             has_gossip: node.has_gossip,
-            tables: worker.cluster.endpoints.subscribe(),
+            tables: worker.network.changes(),
             prepared: None,
-            dns_server: None,
             action: None,
             exit: None,
             network_failures: None,
             worker,
-        };
-        if let Some(adopted) = adopted
-            && !adopted.launch.host_network
-        {
-            driver.start_dns_server(adopted.netns);
         }
-        driver
     }
 
     fn handle(&mut self, event: Event) {
@@ -285,8 +255,8 @@ impl Driver {
             }),
             TaskAction::Start => self.start(),
             TaskAction::AwaitListening(ports) => Box::pin(async move {
-                if let Some(sandbox) = worker.sandboxes.all().remove(&id) {
-                    wait_until_listening(&sandbox.netns, &ports).await;
+                if let Some(netns) = worker.network.netns(id) {
+                    wait_until_listening(&netns, &ports).await;
                 }
                 Event::Input(TaskInput::Listening)
             }),
@@ -306,9 +276,6 @@ impl Driver {
 
     fn start(&mut self) -> Pending<Event> {
         let Prepared { launch, netns } = self.prepared.take().expect("a task is prepared first");
-        if !launch.host_network {
-            self.start_dns_server(Arc::clone(&netns));
-        }
 
         let runtime = Arc::clone(&self.worker.runtime);
         Box::pin(async move {
@@ -350,9 +317,6 @@ impl Driver {
         let Some(agent) = self.worker.cluster.gossip() else {
             return;
         };
-        let Some(assigned) = self.supervisor.assigned() else {
-            return;
-        };
         let phase = match phase {
             EndpointPhase::Starting => Phase::Starting,
             EndpointPhase::Ready => Phase::Ready,
@@ -361,30 +325,16 @@ impl Driver {
         };
 
         self.tables.mark_unchanged();
-        endpoints::publish(&agent, assigned, phase, |network| {
-            networks.contains(&network)
-        });
-    }
-
-    fn start_dns_server(&mut self, netns: Arc<NetNs>) {
-        let worker = Arc::clone(&self.worker);
-        let id = self.id;
-        let upstreams = upstream_servers(&worker, self.supervisor.assigned());
-
-        self.dns_server = Some(dns::serve(
-            move |question| worker.cluster.resolve(id, question),
-            netns,
-            upstreams,
-        ));
+        publish_endpoints(&agent, self.id, networks, phase);
     }
 }
 
-/// Creates the task's sandbox and connects it. An error is the reason why the task is rejected.
+/// Creates the task's namespace and connects it. An error is the reason why the task is rejected.
 async fn prepare(worker: &Worker, assigned: &AssignedTask) -> Result<Prepared, String> {
     if let Some(reason) = unsupported_option(&assigned.task.spec) {
         return Err(reason);
     }
-    let mut launch = launch_spec(worker, assigned);
+    let launch = launch_spec(worker, assigned);
     worker
         .runtime
         .check(&launch)
@@ -393,23 +343,21 @@ async fn prepare(worker: &Worker, assigned: &AssignedTask) -> Result<Prepared, S
     let netns = if launch.host_network {
         NetNs::current()
     } else {
-        create_netns()
+        NetNs::create()
     };
     let netns = Arc::new(netns.map_err(|error| format!("network namespace: {error}"))?);
     if launch.host_network {
         return Ok(Prepared { launch, netns });
     }
 
-    let sandbox = worker
-        .sandboxes
-        .create(assigned.task.id, Arc::clone(&netns))
-        .ok_or("docker_gwbridge has no free address")?;
-    launch
-        .annotations
-        .insert(BRIDGE_ADDR.to_owned(), sandbox.bridge_addr.to_string());
+    let id = assigned.task.id;
+    worker
+        .network
+        .attach(id, &netns)
+        .map_err(|error| format!("network sandbox join failed: {error}"))?;
 
-    let report = worker.data_plane.sync().await;
-    if let Some(failure) = report.interface_failure(&assigned.task) {
+    let report = worker.network.data_plane.sync().await;
+    if let Some(failure) = report.workload_failure(id.as_str()) {
         return Err(format!("network sandbox join failed: {}", failure.reason));
     }
     for host_port in host_ports(assigned) {
@@ -429,7 +377,7 @@ async fn wait_for(
     worker: &Worker,
     id: TaskId,
     assigned: Option<&AssignedTask>,
-    mut tables: watch::Receiver<EndpointTables>,
+    mut tables: watch::Receiver<()>,
     condition: TaskCondition,
 ) {
     match condition {
@@ -437,11 +385,11 @@ async fn wait_for(
             let _ = tables.changed().await;
         }
         TaskCondition::NotReadyInTables => {
-            let _ = tables.wait_for(|tables| !tables.is_ready(id)).await;
+            let _ = tables.wait_for(|()| !worker.network.is_ready(id)).await;
         }
-        TaskCondition::DataPlaneEnabled => worker.data_plane.wait_until_enabled().await,
+        TaskCondition::DataPlaneEnabled => worker.network.wait_until_enabled().await,
         TaskCondition::DataPlaneSynced => {
-            worker.data_plane.sync().await;
+            worker.network.data_plane.sync().await;
         }
         TaskCondition::PeersConfirmed => {
             if let Some(agent) = worker.cluster.gossip()
@@ -450,27 +398,6 @@ async fn wait_for(
                 worker.drains.wait_for_peers(&agent, &assigned.task).await;
             }
         }
-    }
-}
-
-/// The DNS servers that get the task's queries for names outside of the swarm.
-fn upstream_servers(worker: &Worker, assigned: Option<&AssignedTask>) -> Vec<IpAddr> {
-    // Queries must not leave an internal network.
-    if assigned.is_some_and(|assigned| !worker.cluster.has_default_route(assigned)) {
-        return Vec::new();
-    }
-
-    let configured: Vec<IpAddr> = assigned
-        .and_then(|assigned| assigned.task.spec.container_spec.as_ref())
-        .and_then(|spec| spec.dns_config.as_ref())
-        .into_iter()
-        .flat_map(|dns| &dns.nameservers)
-        .filter_map(|server| server.parse().ok())
-        .collect();
-    if configured.is_empty() {
-        dns::upstream_servers(&worker.config.node)
-    } else {
-        configured
     }
 }
 
@@ -506,17 +433,4 @@ async fn until(deadline: Option<Instant>) {
         Some(deadline) => sleep_until(deadline.into()).await,
         None => pending().await,
     }
-}
-
-/// A network namespace for a task. Its interfaces ignore router advertisements: another task could
-/// redirect traffic with them.
-fn create_netns() -> io::Result<NetNs> {
-    let netns = NetNs::create()?;
-    let _ = netns.run(|| {
-        dataplane::shorten_time_wait_timeout();
-        // The default for later interfaces. The file is missing without IPv6, and /proc may be
-        // read-only.
-        std::fs::write("/proc/sys/net/ipv6/conf/default/accept_ra", "0")
-    })?;
-    Ok(netns)
 }

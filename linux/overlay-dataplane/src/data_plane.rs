@@ -1,0 +1,226 @@
+//! The handle of a running data plane.
+
+use std::{
+    fs, io,
+    path::PathBuf,
+    sync::{Arc, PoisonError},
+    thread,
+    time::SystemTime,
+};
+
+use ipnet::Ipv4Net;
+use overlay_linux::netns::NetNs;
+use tokio::sync::{mpsc, oneshot, watch};
+
+use crate::{
+    Config, DataPlaneFailure, Report, State,
+    driver::{self, Request, Shared},
+    gateway::GatewayAddresses,
+    host, links,
+    seal_session::SealSession,
+    underlay,
+};
+
+/// Keeps the network of this host equal to a description.
+///
+/// A network namespace has at most one data plane. When it is dropped, devices and rules stay, so
+/// workloads keep their connections while your program restarts. DNS and encrypted networks pause
+/// until then. [`remove_all`](crate::remove_all) deletes everything.
+///
+/// ```no_run
+/// use overlay_dataplane::{Config, DataPlane, Host, Network, Vni};
+///
+/// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
+/// let addr = "192.0.2.1".parse()?;
+/// let network = Network::new(Vni::new(4097)?, "10.0.1.0/24".parse()?);
+///
+/// let plane = DataPlane::start(Config::new("host-1", addr, "/var/lib/mine"))?;
+/// plane.update(|state| {
+///     state.set_host("host-1", Host::new(addr));
+///     state.set_network("app", network)
+/// })?;
+/// plane.sync().await.check()?;
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Debug)]
+pub struct DataPlane {
+    shared: Arc<Shared>,
+    requests: mpsc::UnboundedSender<Request>,
+    /// Closed when the thread has ended.
+    reports: watch::Receiver<Arc<Report>>,
+    gateway: Ipv4Net,
+}
+
+/// Why a [`DataPlane`] did not start. Nothing in the kernel was changed.
+#[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages name the fields")]
+#[non_exhaustive]
+pub enum StartError {
+    /// [`Config::state_dir`] is not usable.
+    #[error("cannot create the directory {}: {source}", path.display())]
+    StateDir { path: PathBuf, source: io::Error },
+    /// The process lacks `/proc`, or has too many threads or open files.
+    #[error("cannot start the data plane: {source}")]
+    System {
+        #[from]
+        source: io::Error,
+    },
+}
+
+impl DataPlane {
+    /// Starts a data plane in the calling thread's network namespace. It changes nothing before the
+    /// first [`update`](Self::update).
+    ///
+    /// The process needs `CAP_NET_ADMIN` and `CAP_SYS_ADMIN`, which it may have in a user
+    /// namespace. If it lacks them, the [`Report`] says so.
+    ///
+    /// # Errors
+    ///
+    /// The state directory or the thread cannot be created.
+    pub fn start(config: Config) -> Result<Self, StartError> {
+        if let Err(source) = fs::create_dir_all(&config.state_dir) {
+            let path = config.state_dir;
+            return Err(StartError::StateDir { path, source });
+        }
+
+        // If the routes cannot be read, the first pass fails too, and reports the reason.
+        let routes = links::open_netlink().and_then(|netlink| netlink.routes());
+        let gateway = host::gateway_network(config.gateway);
+        let state = State::new(
+            config.host.clone(),
+            NetNs::current()?.inode(),
+            underlay::supports_ipv6(),
+            GatewayAddresses::new(gateway, &routes.unwrap_or_default()),
+        );
+
+        let seal_session = SealSession::load(&config.state_dir, config.trusts_clock);
+        let shared = Arc::new(Shared::new(config, state, seal_session));
+        let (requests, pending_requests) = mpsc::unbounded_channel();
+        let reports = spawn_driver(Arc::clone(&shared), pending_requests)?;
+
+        Ok(Self {
+            shared,
+            requests,
+            reports,
+            gateway,
+        })
+    }
+
+    /// Changes the description, and returns what `change` returns.
+    ///
+    /// DNS and the kernel get all changes of one call together: DNS at once, the kernel within
+    /// milliseconds. [`sync`](Self::sync) waits for that. If `change` returns early with an error,
+    /// its earlier changes stay.
+    ///
+    /// Whatever an earlier data plane has left is removed if it is not described. So after a restart
+    /// the first update must be complete, unless [`Config::is_paused`] is set.
+    ///
+    /// DNS queries wait while `change` runs, and it must not call this data plane.
+    pub fn update<R>(&self, change: impl FnOnce(&mut State) -> R) -> R {
+        let mut state = self.shared.write_state();
+        let result = change(&mut state);
+        state.finish_update();
+        drop(state);
+
+        self.shared.notify_described();
+        result
+    }
+
+    /// Reads the description. `query` must not call this data plane.
+    pub fn read<R>(&self, query: impl FnOnce(&State) -> R) -> R {
+        query(&self.shared.read_state())
+    }
+
+    /// Waits until the kernel has all earlier updates, or has refused a part of them.
+    ///
+    /// A paused data plane answers after [`resume`](Self::resume). One without any update, or a
+    /// stopped one, answers with a failure.
+    pub async fn sync(&self) -> Arc<Report> {
+        let (reply, report) = oneshot::channel();
+        let _ = self.requests.send(Request::Sync(reply));
+
+        report.await.unwrap_or_else(|_| {
+            let failure = DataPlaneFailure::of_host("the data plane has stopped");
+            Arc::new(Report::aborted(failure))
+        })
+    }
+
+    /// The present report. It changes when a failure appears or is repaired, and when the
+    /// [`profile`](Report::profile) changes.
+    #[must_use]
+    pub fn reports(&self) -> watch::Receiver<Arc<Report>> {
+        self.reports.clone()
+    }
+
+    /// Ends the pause of [`Config::is_paused`]: the description is complete.
+    pub fn resume(&self) {
+        let _ = self.requests.send(Request::Resume);
+    }
+
+    /// Begins a new session in encrypted networks, with the time of a clock that you trust.
+    ///
+    /// Call it whenever this host connects to your control plane, if hosts can be restored from
+    /// snapshots with their memory: such a host would otherwise repeat nonces until its clock is
+    /// corrected. It writes a file and waits for the disk.
+    pub fn set_cluster_time(&self, time: SystemTime) {
+        let seal_session = self.shared.seal_session.lock();
+        seal_session
+            .unwrap_or_else(PoisonError::into_inner)
+            .begin(time);
+        self.shared.changed.notify_one();
+    }
+
+    /// The address and subnet of the gateway bridge.
+    #[must_use]
+    pub const fn gateway_network(&self) -> Ipv4Net {
+        self.gateway
+    }
+
+    /// The packet counters of the networks that this process forwards, by name. Empty before the
+    /// first such network.
+    #[must_use]
+    pub fn counters(&self) -> Vec<(String, u64)> {
+        self.shared.user_plane.counters()
+    }
+
+    /// Stops the data plane, and waits until it changes nothing any more and has closed its sockets.
+    /// Dropping it does the same without waiting.
+    pub async fn stop(&self) {
+        let _ = self.requests.send(Request::Stop);
+
+        let mut reports = self.reports();
+        while reports.changed().await.is_ok() {}
+    }
+}
+
+/// Runs the driver on a thread with a runtime of its own. So its work never delays the caller's
+/// timers, and all its threads inherit the caller's network namespace.
+fn spawn_driver(
+    shared: Arc<Shared>,
+    requests: mpsc::UnboundedReceiver<Request>,
+) -> io::Result<watch::Receiver<Arc<Report>>> {
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .thread_name(THREAD_NAME)
+        .build()?;
+    let (report_sender, reports) = watch::channel(Arc::default());
+    let subscriber = tracing::dispatcher::get_default(Clone::clone);
+    let span = tracing::Span::current();
+
+    let thread = thread::Builder::new().name(THREAD_NAME.to_owned());
+    thread.spawn(move || {
+        let _subscriber = tracing::dispatcher::set_default(&subscriber);
+        let _span = span.enter();
+        runtime.block_on(driver::run(Arc::clone(&shared), requests, &report_sender));
+
+        // `stop` returns when the sender is dropped, so everything else must end before.
+        drop(runtime);
+        shared.user_plane.stop();
+        drop(report_sender);
+    })?;
+
+    Ok(reports)
+}
+
+const THREAD_NAME: &str = "dataplane";

@@ -1,0 +1,80 @@
+use std::{
+    collections::BTreeSet,
+    net::{IpAddr, Ipv4Addr, Ipv6Addr},
+};
+
+/// A host of the cluster. VXLAN packets are accepted only from described hosts.
+///
+/// ```
+/// use overlay_dataplane::Host;
+///
+/// let host = Host::new("192.0.2.2".parse()?).with_ingress_addr("10.0.0.2".parse()?);
+/// # Ok::<(), std::net::AddrParseError>(())
+/// ```
+#[derive(Clone, Debug, Eq, PartialEq)]
+#[non_exhaustive]
+pub struct Host {
+    /// The address to which other hosts send its VXLAN packets.
+    pub vtep: IpAddr,
+    /// The address of its control plane, if that is another one. Workloads reach the
+    /// [control ports](crate::State::set_control_ports) at neither address.
+    pub control_addr: Option<IpAddr>,
+    /// Its own address in the [ingress network](crate::NetworkKind::Ingress). A host without one
+    /// is not a part of the routing mesh.
+    pub ingress_addr: Option<Ipv4Addr>,
+    /// Whether it has failed for good. Established connections to its workloads are then reset,
+    /// instead of waiting for their timeout.
+    pub is_down: bool,
+    /// What its data plane says about itself.
+    pub profile: HostProfile,
+}
+
+/// What a data plane has found out about its host: [`Report::profile`](crate::Report::profile).
+///
+/// Send it to the other hosts, and put it into their [`Host::profile`]. With the default value,
+/// published ports work over IPv4 between hosts of the same MTU. A false value affects only
+/// connections to published ports.
+#[derive(Clone, Debug, Eq, PartialEq)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+pub struct HostProfile {
+    /// Whether it accepts IPv6 over the ingress network.
+    pub(crate) ipv6: bool,
+    /// Its IPv6 addresses for clients.
+    pub(crate) addresses: BTreeSet<Ipv6Addr>,
+    /// Whether it forwards connections that are addressed to one of its workloads.
+    pub(crate) direct_workloads: bool,
+    /// The MTU of the interface on which its tunnels end.
+    pub(crate) mtu: Option<u16>,
+}
+
+impl Host {
+    /// A running host with this VTEP.
+    #[must_use]
+    pub fn new(vtep: IpAddr) -> Self {
+        Self {
+            vtep,
+            control_addr: None,
+            ingress_addr: None,
+            is_down: false,
+            profile: HostProfile::default(),
+        }
+    }
+
+    /// Sets its address in the ingress network.
+    #[must_use]
+    pub const fn with_ingress_addr(mut self, addr: Ipv4Addr) -> Self {
+        self.ingress_addr = Some(addr);
+        self
+    }
+}
+
+impl Default for HostProfile {
+    fn default() -> Self {
+        Self {
+            ipv6: false,
+            addresses: BTreeSet::new(),
+            direct_workloads: true,
+            mtu: None,
+        }
+    }
+}

@@ -1,0 +1,73 @@
+use std::{collections::BTreeMap, fmt};
+
+use overlay_core::seal::{Algorithm, KeyError, KeyId, SealKey};
+
+/// The keys of an encrypted network. `Debug` does not show them.
+///
+/// To replace a key without losing packets, take three steps, each on all hosts before the next
+/// one: accept the new key, send with it, forget the old key.
+///
+/// ```
+/// use overlay_dataplane::{Algorithm, Keyring};
+///
+/// let (old, new) = ([1; 16], [2; 16]); // use random bytes
+/// let first = Keyring::new(Algorithm::Aes128Gcm, 1, &old)?.accept(2, &new)?;
+/// let second = Keyring::new(Algorithm::Aes128Gcm, 2, &new)?.accept(1, &old)?;
+/// let third = Keyring::new(Algorithm::Aes128Gcm, 2, &new)?;
+/// # Ok::<(), overlay_dataplane::KeyError>(())
+/// ```
+#[derive(Clone, Eq, PartialEq)]
+pub struct Keyring {
+    algorithm: Algorithm,
+    active: u16,
+    keys: BTreeMap<u16, Vec<u8>>,
+}
+
+impl Keyring {
+    /// A keyring that encrypts and decrypts with this key.
+    ///
+    /// # Errors
+    ///
+    /// The key does not have [`Algorithm::key_len`] bytes.
+    pub fn new(algorithm: Algorithm, id: u16, key: &[u8]) -> Result<Self, KeyError> {
+        let empty = Self {
+            algorithm,
+            active: id,
+            keys: BTreeMap::new(),
+        };
+        empty.accept(id, key)
+    }
+
+    /// Adds a key that decrypts. It replaces a key with the same id.
+    ///
+    /// # Errors
+    ///
+    /// The key does not have [`Algorithm::key_len`] bytes.
+    pub fn accept(mut self, id: u16, key: &[u8]) -> Result<Self, KeyError> {
+        SealKey::new(self.algorithm, key)?;
+        self.keys.insert(id, key.to_vec());
+        Ok(self)
+    }
+
+    /// The id of the key that encrypts.
+    pub(crate) const fn active(&self) -> KeyId {
+        KeyId::new(self.active)
+    }
+
+    pub(crate) fn seal_keys(&self) -> Result<BTreeMap<KeyId, SealKey>, KeyError> {
+        self.keys
+            .iter()
+            .map(|(id, key)| Ok((KeyId::new(*id), SealKey::new(self.algorithm, key)?)))
+            .collect()
+    }
+}
+
+impl fmt::Debug for Keyring {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Keyring")
+            .field("algorithm", &self.algorithm)
+            .field("active", &self.active)
+            .field("ids", &self.keys.keys())
+            .finish()
+    }
+}

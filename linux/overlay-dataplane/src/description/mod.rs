@@ -1,0 +1,24 @@
+//! The values with which a caller describes the cluster. They are plain data.
+
+mod endpoint;
+mod host;
+mod keyring;
+mod network;
+mod service;
+mod workload;
+
+pub use endpoint::{Endpoint, Interface};
+pub use host::{Host, HostProfile};
+pub use keyring::Keyring;
+pub use network::{Forwarding, Layout, Network, NetworkKind};
+pub use overlay_core::{
+    MacAddr, Vni,
+    seal::{Algorithm, KeyError},
+};
+pub use overlay_lb::{
+    Protocol,
+    swarm::{NamedPort, Phase, PortKey, PublishedPort},
+};
+pub use overlay_linux::netns::NetNs;
+pub use service::{PublishOn, Service};
+pub use workload::Workload;

@@ -1,0 +1,90 @@
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::IpAddr,
+};
+
+use ipnet::IpNet;
+
+use super::{NamedPort, Protocol, PublishedPort};
+use crate::NetworkId;
+
+/// A group of workloads with one name. Its members are the [`Endpoint`](super::Endpoint)s that name
+/// it. Its name, VIPs and ports exist while it has a member that is not
+/// [`Gone`](super::Phase::Gone).
+///
+/// ```
+/// use overlay_dataplane::{Protocol, Service};
+///
+/// let web = Service::new("web")
+///     .with_vip("app", "10.0.1.100".parse()?)
+///     .with_port(Protocol::Tcp, 8080, 80);
+/// # Ok::<(), std::net::AddrParseError>(())
+/// ```
+#[derive(Clone, Debug, Eq, PartialEq)]
+#[non_exhaustive]
+pub struct Service {
+    /// Its DNS name. `tasks.NAME` resolves to the addresses of its ready members.
+    pub name: String,
+    /// Its virtual IPs in each network. Connections to one go to the ready members in turn, and are
+    /// refused if there is none. In a network without a VIP, the name resolves to the members.
+    pub vips: BTreeMap<NetworkId, Vec<IpAddr>>,
+    /// Further DNS names in each network.
+    pub aliases: BTreeMap<NetworkId, Vec<String>>,
+    /// The application that it belongs to. If services of several stacks have the same alias, a
+    /// workload finds the one of its own stack.
+    pub stack: Option<String>,
+    /// Ports that are open on every host. They are served by the members in the
+    /// [ingress network](super::NetworkKind::Ingress), which see the client's own address.
+    pub ports: Vec<PublishedPort>,
+    /// Where `ports` are open on each host. `None` means at all addresses.
+    pub publish_on: Option<PublishOn>,
+    /// Ports for DNS SRV records.
+    pub named_ports: Vec<NamedPort>,
+}
+
+/// Limits published ports to some interfaces or addresses of a host. The default allows none.
+///
+/// ```
+/// use overlay_dataplane::PublishOn;
+///
+/// let mut private = PublishOn::default();
+/// private.interfaces.insert("eth1".to_owned());
+/// ```
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub struct PublishOn {
+    /// Connections may arrive on these interfaces.
+    pub interfaces: BTreeSet<String>,
+    /// Connections may be made to the host's addresses in these networks.
+    pub networks: BTreeSet<IpNet>,
+}
+
+impl Service {
+    /// A service with a name only.
+    #[must_use]
+    pub fn new(name: impl Into<String>) -> Self {
+        Self {
+            name: name.into(),
+            vips: BTreeMap::new(),
+            aliases: BTreeMap::new(),
+            stack: None,
+            ports: Vec::new(),
+            publish_on: None,
+            named_ports: Vec::new(),
+        }
+    }
+
+    /// Adds a virtual IP in a network.
+    #[must_use]
+    pub fn with_vip(mut self, network: impl Into<NetworkId>, vip: IpAddr) -> Self {
+        self.vips.entry(network.into()).or_default().push(vip);
+        self
+    }
+
+    /// Opens the port `published` on every host. Its clients reach the port `target` of a member.
+    #[must_use]
+    pub fn with_port(mut self, protocol: Protocol, published: u16, target: u16) -> Self {
+        self.ports
+            .push(PublishedPort::new(protocol, published, target));
+        self
+    }
+}

@@ -1,0 +1,64 @@
+//! Reads the host's `/etc/resolv.conf`, and writes that of a workload.
+
+use std::{fs, net::IpAddr};
+
+use super::SERVER_ADDR;
+
+/// The text for a workload's `/etc/resolv.conf`.
+///
+/// If `search` is empty, the workload gets the host's search domains. The domain `.` means none.
+/// `ndots:0` is added to the options unless they contain `ndots`, so that a name of the cluster is
+/// tried before the search domains.
+///
+/// ```
+/// use overlay_dataplane::dns::resolv_conf;
+///
+/// let text = resolv_conf(&["example".to_owned()], &["timeout:3".to_owned()]);
+/// assert_eq!(text, "nameserver 127.0.0.11\nsearch example\noptions timeout:3 ndots:0\n");
+///
+/// assert!(!resolv_conf(&[".".to_owned()], &[]).contains("search"));
+/// ```
+#[must_use]
+pub fn resolv_conf(search: &[String], options: &[String]) -> String {
+    let mut search = search.to_vec();
+    if search.is_empty() {
+        // Of several such lines, the last one counts.
+        let domains = host_settings("search").pop().unwrap_or_default();
+        search = domains
+            .split_ascii_whitespace()
+            .map(str::to_owned)
+            .collect();
+    }
+    search.retain(|domain| domain != ".");
+
+    let mut options = options.to_vec();
+    if !options.iter().any(|option| option.starts_with("ndots:")) {
+        options.push("ndots:0".to_owned());
+    }
+
+    let mut text = format!("nameserver {SERVER_ADDR}\n");
+    if !search.is_empty() {
+        text += &format!("search {}\n", search.join(" "));
+    }
+    text + &format!("options {}\n", options.join(" "))
+}
+
+/// The DNS servers in the host's `/etc/resolv.conf`. Like the C library, it uses the first three.
+#[must_use]
+pub fn host_servers() -> Vec<IpAddr> {
+    host_settings("nameserver")
+        .iter()
+        .filter_map(|server| server.parse().ok())
+        .take(3)
+        .collect()
+}
+
+/// The values of a keyword in the host's `/etc/resolv.conf`.
+fn host_settings(keyword: &str) -> Vec<String> {
+    let text = fs::read_to_string("/etc/resolv.conf").unwrap_or_default();
+
+    text.lines()
+        .filter_map(|line| line.trim().strip_prefix(keyword)?.strip_prefix([' ', '\t']))
+        .map(|value| value.trim().to_owned())
+        .collect()
+}

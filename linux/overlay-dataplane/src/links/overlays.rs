@@ -1,0 +1,88 @@
+//! The VXLAN devices of the overlay networks that the kernel forwards, and their FDB entries.
+
+use overlay_linux::link::{Desired, Link, Vxlan};
+
+use super::set_ipv6;
+use crate::{
+    Layout,
+    link_names::{bridge_name, vxlan_name},
+    tables::RemoteEndpoints,
+    topology::{DesiredState, OverlayNetwork, Topology},
+    underlay::HostIpv6,
+};
+
+/// Adds the VXLAN device of a network. It answers ARP and neighbour discovery for workloads on other
+/// hosts.
+pub(super) fn add_device(
+    desired: &mut Desired,
+    topology: &Topology,
+    network: &OverlayNetwork,
+    layout: Layout,
+) {
+    let has_ipv6_sysctls = topology.underlay.ipv6 != HostIpv6::Missing;
+    let mtu = topology.mtu_of(network);
+    let vxlan = Vxlan {
+        port: topology.vxlan_port,
+        ..Vxlan::new(network.vni, topology.underlay.addr).with_proxy()
+    };
+    let mut link = Link::vxlan(vxlan).with_mtu(mtu);
+
+    if layout == Layout::Bridge {
+        let bridge = bridge_name(network.vni);
+        desired
+            .links
+            .insert(bridge.clone(), Link::bridge().with_mtu(mtu));
+
+        // Otherwise the bridge has a link-local address, at which workloads can reach the host.
+        if has_ipv6_sysctls {
+            set_ipv6(desired, bridge.as_ref(), "disable_ipv6", "1");
+        }
+        link = link.with_master(bridge);
+    }
+
+    let device = vxlan_name(network.vni);
+    desired.links.insert(device.clone(), link);
+
+    // New devices inherit the value 2 while the host forwards IPv6.
+    if has_ipv6_sysctls {
+        set_ipv6(desired, device.as_ref(), "accept_ra", "0");
+    }
+
+    // The device answers neighbour discovery only if it has IPv6, which the host may have disabled.
+    // It needs no address for that.
+    if network.has_ipv6 {
+        set_ipv6(desired, device.as_ref(), "addr_gen_mode", "1");
+        set_ipv6(desired, device.as_ref(), "disable_ipv6", "0");
+    }
+}
+
+/// Adds the FDB and neighbour entries for the endpoints on other hosts, except for those that the
+/// state `except` has too. The cost depends on the difference between the states.
+pub(super) fn add_remote_endpoints(
+    desired: &mut Desired,
+    state: &DesiredState,
+    except: Option<&DesiredState>,
+) {
+    for (id, network) in &state.topology.overlays {
+        if network.is_in_user_space() {
+            continue;
+        }
+
+        // Entries on another device do not count.
+        let mut known = RemoteEndpoints::default();
+        if let Some(except) = except
+            && let Some(other) = except.topology.overlays.get(id)
+            && other.vni == network.vni
+            && !other.is_in_user_space()
+        {
+            known = except.tables.remote_of(id);
+        }
+
+        let device = vxlan_name(network.vni);
+        for remote in state.tables.remote_of(id).changed_keys(&known) {
+            if known.get(remote).is_none() {
+                desired.add_remote(&device, *remote);
+            }
+        }
+    }
+}

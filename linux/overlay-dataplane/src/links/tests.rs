@@ -1,0 +1,150 @@
+use std::sync::Arc;
+
+use overlay_linux::link::{Link, LinkKind, LinkName};
+
+use super::*;
+use crate::{
+    Layout, NetNs, Vni,
+    gateway::GatewayBridge,
+    link_names::overlay_link_name,
+    topology::{LocalInterface, LocalWorkload, OverlayNetwork},
+    underlay::{HostIpv6, Underlay},
+};
+
+#[test]
+fn a_workload_has_a_macvlan_on_the_vxlan_device() {
+    let topology = example(DataPlaneKind::Kernel(Layout::Macvlan));
+    let links = desired(&topology).links;
+
+    let LinkKind::Macvlan(macvlan) = workload_link(&topology).kind else {
+        panic!("{links:?}")
+    };
+    assert_eq!(macvlan.lower.as_str(), "ov001001");
+    assert_eq!(macvlan.link.name.as_str(), "eth0");
+    assert_eq!(macvlan.link.mtu, Some(1450));
+    assert!(links["ov001001"].master.is_none() && !links.contains_key("ob001001"));
+}
+
+#[test]
+fn the_bridge_layout_has_a_bridge_on_which_the_host_has_no_address() {
+    let topology = example(DataPlaneKind::Kernel(Layout::Bridge));
+    let desired = desired(&topology);
+
+    for port in [&workload_link(&topology), &desired.links["ov001001"]] {
+        assert_eq!(port.master.as_ref().map(LinkName::as_str), Some("ob001001"));
+    }
+    assert_eq!(desired.sysctls["net/ipv6/conf/ob001001/disable_ipv6"], "1");
+}
+
+#[test]
+fn a_network_in_user_space_has_neither_vxlan_device_nor_bridge() {
+    let topology = example(DataPlaneKind::User(None));
+    let link = workload_link(&topology);
+
+    assert!(matches!(link.kind, LinkKind::Veth(_)) && link.master.is_none());
+    assert!(!desired(&topology).links.contains_key("ov001001"));
+}
+
+#[test]
+fn the_user_can_limit_the_mtu_of_a_network() {
+    let mut topology = example(DataPlaneKind::Kernel(Layout::Macvlan));
+    topology.overlays.get_mut("app").unwrap().max_mtu = Some(1400);
+
+    assert_eq!(desired(&topology).links["ov001001"].mtu, Some(1350));
+}
+
+#[test]
+fn small_devices_have_no_ipv6_settings() {
+    let mut topology = example(DataPlaneKind::Kernel(Layout::Bridge));
+    let has_settings = |topology: &Topology, device: &str| {
+        let prefix = format!("net/ipv6/conf/{device}/");
+        desired(topology)
+            .sysctls
+            .keys()
+            .any(|key| key.starts_with(&prefix))
+    };
+
+    topology.underlay.mtu = 1330;
+    assert!(has_settings(&topology, "ov001001"));
+
+    topology.underlay.mtu = 1329; // 1279 bytes inside of the tunnel
+    assert!(!has_settings(&topology, "ov001001") && !has_settings(&topology, "ob001001"));
+    assert!(has_settings(&topology, GATEWAY_BRIDGE));
+
+    topology.underlay.mtu = 1279;
+    assert!(!has_settings(&topology, GATEWAY_BRIDGE));
+}
+
+#[test]
+fn router_advertisements_are_still_accepted_when_forwarding_is_enabled() {
+    let mut topology = example(DataPlaneKind::User(None));
+    let accept_ra = ["eth0.7".to_owned()].into();
+    topology.underlay.ipv6 = HostIpv6::Enabled { accept_ra };
+    assert!(
+        !desired(&topology)
+            .sysctls
+            .contains_key("net.ipv6.conf.all.forwarding")
+    );
+
+    topology.gateway.ipv6 = true;
+    let sysctls = desired(&topology).sysctls;
+    assert_eq!(sysctls["net.ipv6.conf.all.forwarding"], "1");
+    assert_eq!(sysctls["net/ipv6/conf/eth0.7/accept_ra"], "2");
+    assert_eq!(
+        sysctls[&format!("net/ipv6/conf/{GATEWAY_BRIDGE}/accept_ra")],
+        "0"
+    );
+}
+
+fn workload_link(topology: &Topology) -> Link {
+    let name = overlay_link_name(0, &topology.workloads["web"]);
+    desired(topology).links.remove(&name).unwrap()
+}
+
+/// One workload in one network.
+fn example(data_plane: DataPlaneKind) -> Topology {
+    let network = OverlayNetwork {
+        vni: Vni::new(4097).unwrap(),
+        data_plane,
+        max_mtu: None,
+        has_ipv6: false,
+    };
+    let workload = LocalWorkload {
+        netns: Arc::new(NetNs::current().unwrap()),
+        bridge_addr: "172.18.0.2".parse().unwrap(),
+        ingress_addr: None,
+        has_non_tcp_ports: false,
+        interfaces: vec![LocalInterface {
+            network: "app".into(),
+            addresses: vec!["10.0.1.5/24".parse().unwrap()],
+            mac: "02:42:0a:00:01:05".parse().unwrap(),
+        }],
+        host_ports: Vec::new(),
+        has_default_route: true,
+        is_on_gateway_bridge: true,
+    };
+
+    Topology {
+        host: "host".into(),
+        underlay: Underlay {
+            addr: "192.0.2.1".parse().unwrap(),
+            mtu: 1500,
+            devices: Default::default(),
+            addresses: Default::default(),
+            kernel_vxlan: true,
+            ipv6: HostIpv6::Disabled,
+        },
+        vxlan_port: 4789,
+        control_ports: Default::default(),
+        peers: Default::default(),
+        ingress: None,
+        overlays: [("app".into(), network)].into(),
+        workloads: [("web".into(), workload)].into(),
+        publish_on: Default::default(),
+        gateway: GatewayBridge {
+            address: GatewayBridge::DEFAULT_ADDRESS,
+            ipv6: false,
+        },
+        seal_session: None,
+    }
+}

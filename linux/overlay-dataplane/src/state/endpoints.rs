@@ -1,0 +1,297 @@
+//! Adds endpoints to the tables and removes them. Each change touches only the entries of its own
+//! endpoint and service.
+
+use std::{mem, net::IpAddr, sync::Arc};
+
+use overlay_lb::swarm;
+use overlay_linux::link::RemoteEndpoint;
+
+use super::{EndpointKey, State, UpdateError};
+use crate::{Endpoint, HostId, Interface, NetworkId, PortKey, Service, WorkloadId, tables::Tables};
+
+impl State {
+    /// Describes a workload in the network of `endpoint.interface`.
+    ///
+    /// # Errors
+    ///
+    /// The host, the network or the service is not described, or an address is outside of the
+    /// network's subnets.
+    pub fn set_endpoint(
+        &mut self,
+        workload: impl Into<WorkloadId>,
+        endpoint: Endpoint,
+    ) -> Result<(), UpdateError> {
+        let workload = workload.into();
+        if self.endpoint(&workload, &endpoint.interface.network) == Some(&endpoint) {
+            return Ok(());
+        }
+
+        self.check_interface(&endpoint.interface)?;
+        if !self.hosts.contains_key(&endpoint.host) {
+            let host = endpoint.host;
+            return Err(UpdateError::UnknownHost { host });
+        }
+        if let Some(service) = &endpoint.service
+            && !self.services.contains_key(service)
+        {
+            let service = service.clone();
+            return Err(UpdateError::UnknownService { service });
+        }
+
+        self.remove_endpoint(&workload, &endpoint.interface.network);
+        self.insert_endpoint(workload, endpoint);
+        Ok(())
+    }
+
+    /// Removes the endpoint of a workload in a network. UDP flows to it move to other members of
+    /// its service. Established TCP connections stay.
+    pub fn remove_endpoint(
+        &mut self,
+        workload: impl Into<WorkloadId>,
+        network: impl Into<NetworkId>,
+    ) {
+        self.take_endpoint(&EndpointKey {
+            network: network.into(),
+            workload: workload.into(),
+        });
+    }
+
+    /// The endpoint of a workload in a network.
+    #[must_use]
+    pub fn endpoint(
+        &self,
+        workload: impl Into<WorkloadId>,
+        network: impl Into<NetworkId>,
+    ) -> Option<&Endpoint> {
+        let network = self.networks.get(&network.into())?;
+        network.endpoints.get(&workload.into())
+    }
+
+    /// All endpoints, by network and workload.
+    pub fn endpoints(&self) -> impl Iterator<Item = (&WorkloadId, &Endpoint)> {
+        self.networks.values().flat_map(|state| &state.endpoints)
+    }
+
+    /// Whether an FDB entry, a DNS name or a VIP of the network contains the address.
+    ///
+    /// If this is false and a later [`sync`](crate::DataPlane::sync) succeeds, this host sends
+    /// nothing new to the address. When that holds on all hosts, the address can be used again.
+    #[must_use]
+    pub fn uses_address(&self, network: impl Into<NetworkId>, addr: IpAddr) -> bool {
+        let network = self.networks.get(&network.into());
+        network.is_some_and(|network| network.uses_address(addr))
+    }
+
+    pub(super) fn check_interface(&self, interface: &Interface) -> Result<(), UpdateError> {
+        let Some(state) = self.networks.get(&interface.network) else {
+            let network = interface.network.clone();
+            return Err(UpdateError::UnknownNetwork { network });
+        };
+
+        for &addr in &interface.addresses {
+            if state.network.with_prefix_len(addr).is_none() {
+                let network = interface.network.clone();
+                return Err(UpdateError::OutsideOfSubnets { addr, network });
+            }
+        }
+
+        Ok(())
+    }
+
+    /// Reads all endpoints. Hosts rarely move or leave, so there is no index for this.
+    pub(super) fn endpoints_of_host(&self, host: &HostId) -> Vec<EndpointKey> {
+        self.endpoints()
+            .filter(|(_, endpoint)| endpoint.host == *host)
+            .map(|(workload, endpoint)| EndpointKey::new(workload, endpoint))
+            .collect()
+    }
+
+    pub(super) fn endpoints_of_network(&self, network: &NetworkId) -> Vec<EndpointKey> {
+        let Some(state) = self.networks.get(network) else {
+            return Vec::new();
+        };
+
+        state
+            .endpoints
+            .iter()
+            .map(|(workload, endpoint)| EndpointKey::new(workload, endpoint))
+            .collect()
+    }
+
+    /// Removes endpoints and returns them. Call it before their host, network or service changes.
+    pub(super) fn take_endpoints(&mut self, keys: Vec<EndpointKey>) -> Vec<(WorkloadId, Endpoint)> {
+        let mut taken = Vec::new();
+        for key in keys {
+            if let Some(endpoint) = self.take_endpoint(&key) {
+                taken.push((key.workload, endpoint));
+            }
+        }
+        taken
+    }
+
+    /// Adds the endpoints of [`take_endpoints`](Self::take_endpoints) again.
+    pub(super) fn insert_endpoints(&mut self, endpoints: Vec<(WorkloadId, Endpoint)>) {
+        for (workload, endpoint) in endpoints {
+            self.insert_endpoint(workload, endpoint);
+        }
+    }
+
+    fn take_endpoint(&mut self, key: &EndpointKey) -> Option<Endpoint> {
+        let network = self.networks.get_mut(&key.network)?;
+        let endpoint = network.endpoints.remove(&key.workload)?;
+
+        if let Some(backend) = network.view.remove(key.workload.as_str()) {
+            self.changed_ports.extend(port_keys(&backend));
+            network.changed_vips.extend(backend.vips);
+        }
+        self.set_remote_entries(&endpoint, false);
+
+        if let Some(service) = &endpoint.service
+            && let Some(state) = self.services.get_mut(service)
+        {
+            state.members.remove(key);
+        }
+
+        Some(endpoint)
+    }
+
+    fn insert_endpoint(&mut self, workload: WorkloadId, endpoint: Endpoint) {
+        self.set_remote_entries(&endpoint, true);
+        let Some(network) = self.networks.get_mut(&endpoint.interface.network) else {
+            return;
+        };
+
+        let mut backend = backend(&workload, &endpoint);
+        if let Some(id) = &endpoint.service
+            && let Some(state) = self.services.get_mut(id)
+        {
+            state.members.insert(EndpointKey::new(&workload, &endpoint));
+            backend.service_id = id.to_string();
+            add_service(&mut backend, &state.service, &endpoint.interface.network);
+
+            if network.network.is_ingress() {
+                backend.ports.clone_from(&state.service.ports);
+            }
+        }
+
+        self.changed_ports.extend(port_keys(&backend));
+        network.changed_vips.extend(&backend.vips);
+
+        network.view.insert(backend);
+        network.endpoints.insert(workload, endpoint);
+    }
+
+    /// Adds or removes the FDB and neighbour entries of an endpoint on another host.
+    fn set_remote_entries(&mut self, endpoint: &Endpoint, is_present: bool) {
+        if endpoint.host == self.this_host {
+            return;
+        }
+        let Some(host) = self.hosts.get(&endpoint.host) else {
+            return;
+        };
+        let Some(network) = self.networks.get_mut(&endpoint.interface.network) else {
+            return;
+        };
+
+        for &ip in &endpoint.interface.addresses {
+            if ip.is_ipv6() && !self.has_ipv6 {
+                continue;
+            }
+            let entry = RemoteEndpoint {
+                ip,
+                mac: endpoint.interface.mac,
+                vtep: host.vtep,
+            };
+            network.remote.set(entry, is_present.then_some(()));
+        }
+    }
+
+    /// Ends an update: computes each changed entry of the tables once.
+    pub(crate) fn finish_update(&mut self) {
+        for network in self.networks.values_mut() {
+            if !self.has_ipv6 {
+                network.changed_vips.retain(IpAddr::is_ipv4);
+            }
+            network.update_vips();
+        }
+
+        let ingress = self.networks.values().find(|it| it.network.is_ingress());
+        for port in mem::take(&mut self.changed_ports) {
+            let table = ingress.and_then(|it| it.view.port_table(port, self.this_host.as_str()));
+            self.ports.set(port, table.map(Arc::new));
+        }
+
+        if mem::take(&mut self.has_changed_stacks) {
+            self.reserve_aliases_of_stacks();
+        }
+    }
+
+    /// An alias of a stack must not resolve to another stack's service, even while the stack's own
+    /// service has no member.
+    fn reserve_aliases_of_stacks(&mut self) {
+        for (id, network) in &mut self.networks {
+            let mut reserved = Vec::new();
+            for service in self.services.values().map(|state| &state.service) {
+                if let (Some(stack), Some(aliases)) = (&service.stack, service.aliases.get(id)) {
+                    reserved.extend(aliases.iter().map(|alias| (stack.as_str(), alias.as_str())));
+                }
+            }
+            network.view.reserve_aliases(reserved);
+        }
+    }
+
+    /// The present tables. They share their memory with this state, so nothing large is copied.
+    pub(crate) fn tables(&self) -> Tables {
+        let mut tables = Tables {
+            ports: self.ports.clone(),
+            ..Tables::default()
+        };
+
+        for (id, state) in &self.networks {
+            if !state.network.is_ingress() {
+                tables.vips.insert(id.clone(), state.vips.clone());
+                tables.remote.insert(id.clone(), state.remote.clone());
+            }
+        }
+        tables
+    }
+}
+
+impl EndpointKey {
+    fn new(workload: &WorkloadId, endpoint: &Endpoint) -> Self {
+        Self {
+            network: endpoint.interface.network.clone(),
+            workload: workload.clone(),
+        }
+    }
+}
+
+/// The endpoint as the load balancer and DNS need it, without its service.
+fn backend(workload: &WorkloadId, endpoint: &Endpoint) -> swarm::Endpoint {
+    let name = endpoint.name.as_deref().unwrap_or(workload.as_str());
+
+    let mut backend =
+        swarm::Endpoint::new(workload.as_str(), endpoint.host.as_str(), endpoint.phase);
+    backend.container_name = name.to_owned();
+    backend.addresses.clone_from(&endpoint.interface.addresses);
+    backend.aliases.clone_from(&endpoint.aliases);
+    backend
+}
+
+fn add_service(backend: &mut swarm::Endpoint, service: &Service, network: &NetworkId) {
+    backend.service_name.clone_from(&service.name);
+    backend.stack.clone_from(&service.stack);
+    backend.named_ports.clone_from(&service.named_ports);
+
+    if let Some(vips) = service.vips.get(network) {
+        backend.vips.clone_from(vips);
+    }
+    if let Some(aliases) = service.aliases.get(network) {
+        backend.aliases.extend_from_slice(aliases);
+    }
+}
+
+fn port_keys(backend: &swarm::Endpoint) -> impl Iterator<Item = PortKey> {
+    let ports = backend.ports.iter();
+    ports.map(|port| PortKey::new(port.protocol, port.published))
+}

@@ -1,0 +1,52 @@
+use std::{io, net::IpAddr};
+
+use ipnet::Ipv4Net;
+use overlay_core::Vni;
+
+use crate::{HostId, NetworkId, ServiceId, WorkloadId};
+
+/// Why the [`State`](super::State) refused an object. That call has changed nothing.
+#[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages name the fields")]
+#[non_exhaustive]
+pub enum UpdateError {
+    /// Describe hosts before their endpoints.
+    #[error("host {host} is not described; call set_host first")]
+    UnknownHost { host: HostId },
+    /// Describe networks before their endpoints and workloads.
+    #[error("network {network} is not described; call set_network first")]
+    UnknownNetwork { network: NetworkId },
+    /// Describe services before their members.
+    #[error("service {service} is not described; call set_service first")]
+    UnknownService { service: ServiceId },
+    /// An interface has an address of another network.
+    #[error("{addr} is in no subnet of network {network}")]
+    OutsideOfSubnets { addr: IpAddr, network: NetworkId },
+    /// Two networks with one VNI would be one network.
+    #[error("VNI {vni} already belongs to network {network}")]
+    VniInUse { vni: Vni, network: NetworkId },
+    /// There is at most one ingress network.
+    #[error("network {network} is already the ingress network")]
+    SecondIngress { network: NetworkId },
+    /// The ingress network is always forwarded by the kernel.
+    #[error("the ingress network cannot be encrypted")]
+    EncryptedIngress,
+    /// A workload has at most one interface in each network.
+    #[error("the workload has two interfaces in network {network}")]
+    TwoInterfaces { network: NetworkId },
+    /// The names of the devices have room for 4,095 interfaces.
+    #[error("the workload has {count} interfaces; the limit is 4095")]
+    TooManyInterfaces { count: usize },
+    /// A namespace is one workload. Give that workload several interfaces instead.
+    #[error("the network namespace already belongs to workload {workload}")]
+    NamespaceInUse { workload: WorkloadId },
+    /// The host itself cannot be a workload.
+    #[error("the network namespace is that of the host")]
+    HostNamespace,
+    /// The process may not configure the namespace.
+    #[error("cannot configure the network namespace: {source}")]
+    Namespace { source: io::Error },
+    /// Remove workloads, or start with a larger [`Config::gateway`](crate::Config::gateway).
+    #[error("the gateway bridge has no free address in {subnet}")]
+    GatewayExhausted { subnet: Ipv4Net },
+}

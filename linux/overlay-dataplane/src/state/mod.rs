@@ -1,0 +1,296 @@
+//! The description of the cluster, and the tables that follow from it.
+//!
+//! ```text
+//!   hosts, networks, workloads ───────────────────────▶ Topology   built again after a change
+//!   endpoints + their host and service ─▶ View ─▶ VIPs, ports ─▶ Tables   changed entry by entry
+//!                                           └───▶ DNS answers
+//! ```
+
+mod endpoints;
+mod error;
+mod network_state;
+mod topology;
+mod workloads;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+pub use error::UpdateError;
+use network_state::NetworkState;
+use workloads::AttachedWorkload;
+
+use crate::{
+    Host, HostId, Network, NetworkId, PortKey, Service, ServiceId, WorkloadId,
+    gateway::GatewayAddresses, tables::Ports,
+};
+
+/// The description of the cluster, as far as this host needs it.
+///
+/// [`DataPlane::update`](crate::DataPlane::update) changes it. Each `set_` method adds or replaces
+/// one object, and does nothing if the object is equal to the present one. Removing an unknown
+/// object does nothing. The cost of a change of an endpoint or a service depends on the size of
+/// that service, not on the size of the cluster.
+#[derive(Debug)]
+pub struct State {
+    this_host: HostId,
+    /// Whether the kernel supports IPv6. If not, IPv6 addresses are left out of all tables.
+    has_ipv6: bool,
+    vxlan_port: u16,
+    control_ports: BTreeSet<PortKey>,
+    hosts: BTreeMap<HostId, Host>,
+    networks: BTreeMap<NetworkId, NetworkState>,
+    services: BTreeMap<ServiceId, ServiceState>,
+    workloads: BTreeMap<WorkloadId, AttachedWorkload>,
+    gateway: GatewayAddresses,
+    /// The inode of the host's own namespace.
+    host_netns: u64,
+    /// The backends of the published ports.
+    ports: Ports,
+    /// Ports whose entry in `ports` is out of date until the end of the update.
+    changed_ports: BTreeSet<PortKey>,
+    /// Whether the aliases of stacks are out of date until the end of the update.
+    has_changed_stacks: bool,
+    /// Increases with each change that can affect the topology.
+    topology_version: u64,
+}
+
+/// A service with its members.
+#[derive(Debug)]
+struct ServiceState {
+    service: Service,
+    members: BTreeSet<EndpointKey>,
+}
+
+#[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
+struct EndpointKey {
+    network: NetworkId,
+    workload: WorkloadId,
+}
+
+impl State {
+    pub(crate) fn new(
+        this_host: HostId,
+        host_netns: u64,
+        has_ipv6: bool,
+        gateway: GatewayAddresses,
+    ) -> Self {
+        Self {
+            this_host,
+            has_ipv6,
+            vxlan_port: DEFAULT_VXLAN_PORT,
+            control_ports: BTreeSet::new(),
+            hosts: BTreeMap::new(),
+            networks: BTreeMap::new(),
+            services: BTreeMap::new(),
+            workloads: BTreeMap::new(),
+            gateway,
+            host_netns,
+            ports: Ports::default(),
+            changed_ports: BTreeSet::new(),
+            has_changed_stacks: false,
+            topology_version: 0,
+        }
+    }
+
+    /// Sets the UDP port of VXLAN, which is the same on all hosts. The default is 4789. The next
+    /// port is used too, but only inside of this host.
+    pub fn set_vxlan_port(&mut self, port: u16) {
+        if self.vxlan_port != port {
+            self.vxlan_port = port;
+            self.topology_version += 1;
+        }
+    }
+
+    /// Sets the TCP and UDP ports of your control plane. Workloads reach them on no host. The port
+    /// of VXLAN is always closed for them.
+    pub fn set_control_ports(&mut self, ports: impl IntoIterator<Item = PortKey>) {
+        let ports = ports.into_iter().collect();
+        if self.control_ports != ports {
+            self.control_ports = ports;
+            self.topology_version += 1;
+        }
+    }
+
+    /// Describes a host. This host needs a description, too.
+    pub fn set_host(&mut self, id: impl Into<HostId>, host: Host) {
+        let id = id.into();
+        let present = self.hosts.get(&id);
+        if present == Some(&host) {
+            return;
+        }
+
+        // The FDB entries of its endpoints contain the VTEP.
+        let has_moved = present.is_some_and(|present| present.vtep != host.vtep);
+        let mut moved = Vec::new();
+        if has_moved {
+            moved = self.take_endpoints(self.endpoints_of_host(&id));
+        }
+
+        self.hosts.insert(id, host);
+        self.insert_endpoints(moved);
+        self.topology_version += 1;
+    }
+
+    /// Removes a host and its endpoints.
+    pub fn remove_host(&mut self, id: impl Into<HostId>) {
+        let id = id.into();
+        if self.hosts.contains_key(&id) {
+            self.take_endpoints(self.endpoints_of_host(&id));
+            self.hosts.remove(&id);
+            self.topology_version += 1;
+        }
+    }
+
+    /// The described hosts.
+    pub fn hosts(&self) -> impl Iterator<Item = (&HostId, &Host)> {
+        self.hosts.iter()
+    }
+
+    /// Describes a network. Its devices are created even if it has no local workload.
+    ///
+    /// # Errors
+    ///
+    /// Another network has the VNI or is the ingress network; an ingress network has keys.
+    pub fn set_network(
+        &mut self,
+        id: impl Into<NetworkId>,
+        network: Network,
+    ) -> Result<(), UpdateError> {
+        let id = id.into();
+        let present = self.networks.get(&id).map(|state| &state.network);
+        if present == Some(&network) {
+            return Ok(());
+        }
+        self.check_network(&id, &network)?;
+
+        // Only endpoints of the ingress network have published ports, and only others have VIPs.
+        let has_other_kind = present.is_some_and(|present| present.kind != network.kind);
+        let mut changed = Vec::new();
+        if has_other_kind {
+            changed = self.take_endpoints(self.endpoints_of_network(&id));
+        }
+
+        match self.networks.get_mut(&id) {
+            Some(state) => state.set_network(&id, network),
+            None => {
+                let state = NetworkState::new(&id, network);
+                self.networks.insert(id, state);
+                self.has_changed_stacks = true;
+            }
+        }
+
+        self.insert_endpoints(changed);
+        self.topology_version += 1;
+        Ok(())
+    }
+
+    fn check_network(&self, id: &NetworkId, network: &Network) -> Result<(), UpdateError> {
+        if network.is_ingress() && network.keys.is_some() {
+            return Err(UpdateError::EncryptedIngress);
+        }
+
+        for (other_id, other) in self.networks().filter(|(other_id, _)| *other_id != id) {
+            if other.vni == network.vni {
+                return Err(UpdateError::VniInUse {
+                    vni: network.vni,
+                    network: other_id.clone(),
+                });
+            }
+            if other.is_ingress() && network.is_ingress() {
+                let network = other_id.clone();
+                return Err(UpdateError::SecondIngress { network });
+            }
+        }
+
+        Ok(())
+    }
+
+    /// Removes a network and its endpoints. Workloads lose their interfaces in it.
+    pub fn remove_network(&mut self, id: impl Into<NetworkId>) {
+        let id = id.into();
+        if !self.networks.contains_key(&id) {
+            return;
+        }
+
+        self.take_endpoints(self.endpoints_of_network(&id));
+        for attached in self.workloads.values_mut() {
+            let interfaces = &mut attached.workload.interfaces;
+            interfaces.retain(|interface| interface.network != id);
+        }
+
+        self.networks.remove(&id);
+        self.topology_version += 1;
+    }
+
+    /// The described networks.
+    pub fn networks(&self) -> impl Iterator<Item = (&NetworkId, &Network)> {
+        self.networks.iter().map(|(id, state)| (id, &state.network))
+    }
+
+    /// Describes a service. It may name networks that this host does not know.
+    ///
+    /// If several services have the same VIP or published port, one of them gets all of its
+    /// connections: the one with the lowest id among those with a ready member.
+    pub fn set_service(&mut self, id: impl Into<ServiceId>, service: Service) {
+        let id = id.into();
+        let present = self.services.get(&id);
+        if present.is_some_and(|present| present.service == service) {
+            return;
+        }
+
+        // The tables contain a copy of the service's names, VIPs and ports for each member.
+        let members = self.take_service(&id);
+        self.note_service_change(&id, &service);
+
+        let state = ServiceState {
+            service,
+            members: BTreeSet::new(),
+        };
+        self.services.insert(id, state);
+        self.insert_endpoints(members);
+    }
+
+    /// Removes a service and the endpoints that are its members.
+    pub fn remove_service(&mut self, id: impl Into<ServiceId>) {
+        self.take_service(&id.into());
+    }
+
+    /// The described services.
+    pub fn services(&self) -> impl Iterator<Item = (&ServiceId, &Service)> {
+        self.services.iter().map(|(id, state)| (id, &state.service))
+    }
+
+    /// Removes a service. Returns its members.
+    fn take_service(&mut self, id: &ServiceId) -> Vec<(WorkloadId, crate::Endpoint)> {
+        let Some(state) = self.services.get(id) else {
+            return Vec::new();
+        };
+        let members = self.take_endpoints(state.members.iter().cloned().collect());
+
+        if let Some(state) = self.services.remove(id) {
+            self.note_service_change(id, &state.service);
+        }
+        members
+    }
+
+    /// Records what a service affects besides its members, when it is added or removed.
+    fn note_service_change(&mut self, id: &ServiceId, service: &Service) {
+        self.has_changed_stacks |= service.stack.is_some();
+
+        let mut workloads = self.workloads.values();
+        let is_local = workloads.any(|it| it.workload.service.as_ref() == Some(id));
+        if is_local || service.publish_on.is_some() {
+            self.topology_version += 1;
+        }
+    }
+
+    /// Changes whenever [`topology`](Self::topology) may return something else.
+    pub(crate) const fn topology_version(&self) -> u64 {
+        self.topology_version
+    }
+}
+
+/// The port that IANA has assigned to VXLAN (RFC 7348 §5).
+const DEFAULT_VXLAN_PORT: u16 = 4789;
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,72 @@
+//! One network with its endpoints, and the tables that follow from them.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    mem,
+    net::{IpAddr, Ipv4Addr},
+    sync::Arc,
+};
+
+use overlay_lb::swarm::View;
+use overlay_linux::link::RemoteEndpoint;
+
+use crate::{
+    Endpoint, MacAddr, Network, NetworkId, WorkloadId,
+    tables::{RemoteEndpoints, VirtualIps},
+};
+
+#[derive(Debug)]
+pub(super) struct NetworkState {
+    pub(super) network: Network,
+    pub(super) endpoints: BTreeMap<WorkloadId, Endpoint>,
+    /// The endpoints that are not gone, by name, VIP and port.
+    pub(super) view: View,
+    /// The FDB and neighbour entries for the endpoints of other hosts.
+    pub(super) remote: RemoteEndpoints,
+    pub(super) vips: VirtualIps,
+    /// VIPs whose entry in `vips` is out of date until the end of the update.
+    pub(super) changed_vips: BTreeSet<IpAddr>,
+}
+
+impl NetworkState {
+    pub(super) fn new(id: &NetworkId, network: Network) -> Self {
+        Self {
+            view: View::default().named(dns_name(id, &network)),
+            network,
+            endpoints: BTreeMap::new(),
+            remote: RemoteEndpoints::default(),
+            vips: VirtualIps::default(),
+            changed_vips: BTreeSet::new(),
+        }
+    }
+
+    pub(super) fn set_network(&mut self, id: &NetworkId, network: Network) {
+        self.view = mem::take(&mut self.view).named(dns_name(id, &network));
+        self.network = network;
+    }
+
+    /// Computes the backends of the changed VIPs.
+    pub(super) fn update_vips(&mut self) {
+        for vip in mem::take(&mut self.changed_vips) {
+            let backends = self.view.virtual_ip(vip).map(Arc::from);
+            self.vips.set(vip, backends);
+        }
+    }
+
+    /// Whether an FDB entry, a name or a VIP contains the address.
+    pub(super) fn uses_address(&self, ip: IpAddr) -> bool {
+        // The entries are sorted by their address first, and this is the lowest possible one.
+        let lowest = RemoteEndpoint {
+            ip,
+            mac: MacAddr::ZERO,
+            vtep: Ipv4Addr::UNSPECIFIED.into(),
+        };
+        let next = self.remote.first_from(&lowest);
+
+        next.is_some_and(|(remote, ())| remote.ip == ip) || self.view.contains_address(ip)
+    }
+}
+
+fn dns_name<'a>(id: &'a NetworkId, network: &'a Network) -> &'a str {
+    network.name.as_deref().unwrap_or(id.as_str())
+}

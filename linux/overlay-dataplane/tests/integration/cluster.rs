@@ -1,0 +1,147 @@
+//! Hosts with data planes. The test is their control plane.
+
+use std::{net::IpAddr, sync::Arc};
+
+use overlay_dataplane::{
+    Config, DataPlane, Endpoint, Host, Interface, NetNs, Network, Report, State, Vni, Workload,
+};
+use overlay_lab::Lab;
+use tempfile::TempDir;
+
+/// Hosts `0`, `1`, … at 192.0.2.10 and up, an ingress network, and a client at 192.0.2.99.
+pub(crate) struct Cluster {
+    pub(crate) lab: Lab,
+    pub(crate) hosts: Vec<overlay_lab::Host>,
+    pub(crate) planes: Vec<DataPlane>,
+    pub(crate) client: Arc<NetNs>,
+    dir: TempDir,
+}
+
+impl Cluster {
+    pub(crate) fn new(count: u8) -> Self {
+        let mut lab = Lab::new().unwrap();
+        let client = lab.add_host("client", &addresses(99)).unwrap();
+        let mut cluster = Self {
+            lab,
+            hosts: Vec::new(),
+            planes: Vec::new(),
+            client: Arc::clone(client.netns()),
+            dir: tempfile::tempdir().unwrap(),
+        };
+
+        for number in 0..count {
+            let host = cluster
+                .lab
+                .add_host(&number.to_string(), &addresses(10 + number));
+            cluster.hosts.push(host.unwrap());
+            cluster.planes.push(cluster.start_plane(number.into()));
+        }
+
+        cluster.update_all(|state| {
+            let ingress = Network::ingress(Vni::new(4096).unwrap(), "10.0.0.0/24".parse().unwrap());
+            state.set_network("ingress", ingress).unwrap();
+        });
+        for number in 0..count {
+            let mut host = Host::new([192, 0, 2, 10 + number].into());
+            host.ingress_addr = Some([10, 0, 0, 1 + number].into());
+            host.profile = cluster.sync(number.into()).profile.clone().unwrap();
+            cluster.update_all(|state| state.set_host(number.to_string(), host.clone()));
+        }
+        cluster
+    }
+
+    pub(crate) fn start_plane(&self, host: usize) -> DataPlane {
+        self.start_plane_with(host, |_| {})
+    }
+
+    pub(crate) fn start_plane_with(
+        &self,
+        host: usize,
+        configure: impl Fn(&mut Config),
+    ) -> DataPlane {
+        let name = host.to_string();
+        let mut config = Config::new(name.as_str(), self.addr(host), self.dir.path().join(&name));
+        config.dns_servers = Some(vec![[192, 0, 2, 99].into()]);
+        configure(&mut config);
+        self.hosts[host]
+            .run(|| DataPlane::start(config))
+            .unwrap()
+            .unwrap()
+    }
+
+    pub(crate) fn addr(&self, host: usize) -> IpAddr {
+        self.hosts[host].addr()
+    }
+
+    /// Makes a change on all hosts, and waits until their kernels have it.
+    pub(crate) fn update_all(&self, change: impl Fn(&mut State)) {
+        for (host, plane) in self.planes.iter().enumerate() {
+            plane.update(&change);
+            assert!(self.sync(host).is_complete(), "{:?}", self.sync(host));
+        }
+    }
+
+    pub(crate) fn sync(&self, host: usize) -> Arc<Report> {
+        block_on(self.planes[host].sync())
+    }
+
+    /// Adds the network with the subnet 10.0.NUMBER.0/24. Its id is its number.
+    pub(crate) fn add_network(&self, number: u8, configure: impl Fn(&mut Network)) {
+        let vni = Vni::new(4096 + u32::from(number)).unwrap();
+        let mut network = Network::new(vni, format!("10.0.{number}.0/24").parse().unwrap());
+        configure(&mut network);
+        self.update_all(|state| {
+            state
+                .set_network(number.to_string(), network.clone())
+                .unwrap()
+        });
+    }
+
+    /// Adds a workload whose id is `wNUMBER`, with the address 10.0.N.NUMBER in each network N. The
+    /// network 0 is the ingress network.
+    pub(crate) fn add_workload(
+        &self,
+        host: usize,
+        number: u8,
+        networks: &[u8],
+        service: Option<&str>,
+    ) -> Arc<NetNs> {
+        let id = format!("w{number}");
+        let netns = Arc::new(NetNs::create().unwrap());
+
+        let mut workload = Workload::new(Arc::clone(&netns), []);
+        workload.service = service.map(Into::into);
+        for &network in networks {
+            let name = if network == 0 {
+                "ingress".to_owned()
+            } else {
+                network.to_string()
+            };
+            workload
+                .interfaces
+                .push(Interface::new(name, [10, 0, network, number].into()));
+        }
+
+        let interfaces = workload.interfaces.clone();
+        self.planes[host]
+            .update(|state| state.set_workload(id.as_str(), workload))
+            .unwrap();
+        self.update_all(|state| {
+            for interface in &interfaces {
+                let mut endpoint = Endpoint::new(host.to_string(), interface.clone());
+                endpoint.service = service.map(Into::into);
+                state.set_endpoint(id.as_str(), endpoint).unwrap();
+            }
+        });
+        netns
+    }
+}
+
+fn addresses(last: u8) -> [ipnet::IpNet; 2] {
+    [format!("192.0.2.{last}/24"), format!("fd99::{last}/64")].map(|net| net.parse().unwrap())
+}
+
+pub(crate) fn block_on<T>(future: impl Future<Output = T>) -> T {
+    let runtime = tokio::runtime::Builder::new_current_thread().build();
+    runtime.unwrap().block_on(future)
+}

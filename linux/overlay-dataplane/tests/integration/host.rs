@@ -1,0 +1,115 @@
+//! The data plane as a guest on its host.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use overlay_linux::{
+    link::{Desired, Link, LinkName, Netlink, Ownership},
+    nft::Nft,
+};
+use test_harness::wait_until;
+
+use crate::{
+    cluster::{Cluster, block_on},
+    published_ports::publish,
+};
+
+#[test(namespaces)]
+fn a_deleted_link_is_restored_before_the_next_periodic_check() {
+    let mut cluster = Cluster::new(1);
+    block_on(cluster.planes.remove(0).stop());
+    let plane = cluster.start_plane_with(0, |config| {
+        config.check_interval = Duration::from_secs(3600)
+    });
+    cluster.planes.push(plane);
+    cluster.add_network(1, |_| {});
+
+    let netlink = Netlink::open_in(cluster.hosts[0].netns()).unwrap();
+    for _ in 0..3 {
+        assert!(
+            netlink
+                .delete_link(&LinkName::new("ov001001").unwrap())
+                .unwrap()
+        );
+        wait_until("the link is restored", Duration::from_secs(10), || {
+            netlink.interface("ov001001").unwrap().is_some()
+        });
+    }
+}
+
+#[test(namespaces)]
+fn everything_is_removed_at_the_end_except_for_the_links_of_other_programs() {
+    let cluster = Cluster::new(1);
+    let netlink = Netlink::open_in(cluster.hosts[0].netns()).unwrap();
+    let mut foreign = Desired::default();
+    for name in ["ob000007", "ve.f0000123.0", "br-0123456789ab"] {
+        foreign
+            .links
+            .insert(LinkName::new(name).unwrap(), Link::bridge());
+    }
+    assert!(
+        netlink
+            .reconcile(&Ownership::new("other"), &foreign)
+            .unwrap()
+            .is_ok()
+    );
+
+    cluster.add_network(1, |_| {});
+    publish(&cluster);
+    let _workload = cluster.add_workload(0, 11, &[0, 1], Some("web"));
+    block_on(cluster.planes[0].stop());
+    assert_eq!(
+        cluster.hosts[0].run(overlay_dataplane::remove_all).unwrap(),
+        []
+    );
+
+    let interfaces = netlink.interfaces().unwrap();
+    let names: BTreeSet<&str> = interfaces.iter().map(|it| it.name.as_str()).collect();
+    assert_eq!(
+        names,
+        ["lo", "eth1", "ob000007", "ve.f0000123.0", "br-0123456789ab"].into()
+    );
+
+    let mut nft = Nft::open_in(cluster.hosts[0].netns()).unwrap();
+    assert_eq!(nft.clear().unwrap().ops, [""; 0]);
+}
+
+#[test(namespaces)]
+fn a_failure_names_the_workloads_that_it_affects() {
+    let cluster = Cluster::new(1);
+    cluster.add_network(1, |_| {});
+    cluster.add_network(2, |_| {});
+    let _workloads = [11, 12].map(|number| cluster.add_workload(0, number, &[number - 10], None));
+
+    // Another program has a link with the name that network 1 needs after this change.
+    let mut foreign = Desired::default();
+    foreign
+        .links
+        .insert(LinkName::new("ov000007").unwrap(), Link::bridge());
+    let netlink = Netlink::open_in(cluster.hosts[0].netns()).unwrap();
+    assert!(
+        netlink
+            .reconcile(&Ownership::new("other"), &foreign)
+            .unwrap()
+            .is_ok()
+    );
+    cluster.planes[0].update(|state| {
+        let mut network = state.networks().next().unwrap().1.clone();
+        network.vni = overlay_dataplane::Vni::new(7).unwrap();
+        state.set_network("1", network).unwrap();
+    });
+
+    let report = cluster.sync(0);
+    assert!(
+        report
+            .workload_failure("w11")
+            .unwrap()
+            .reason
+            .contains("ov000007")
+    );
+    assert_eq!(report.workload_failure("w12"), None);
+
+    netlink
+        .reconcile(&Ownership::new("other"), &Desired::default())
+        .unwrap();
+    assert_eq!(cluster.sync(0).check(), Ok(()));
+}

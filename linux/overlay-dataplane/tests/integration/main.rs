@@ -1,0 +1,62 @@
+//! The data plane through its public API, on hosts in network namespaces, with real packets.
+#![allow(
+    clippy::disallowed_methods,
+    clippy::disallowed_types,
+    clippy::indexing_slicing,
+    clippy::unwrap_used,
+    reason = "tests"
+)]
+
+#[macro_use]
+extern crate test_harness;
+
+mod bad_input;
+mod cluster;
+mod dns;
+mod host;
+mod networks;
+mod programs;
+mod published_ports;
+
+use std::process::{Command, ExitCode};
+
+fn main() -> ExitCode {
+    test_harness::main()
+}
+
+#[test(ordinary_user)]
+fn this_kernel_accepts_everything_that_a_data_plane_programs() {
+    assert_eq!(overlay_dataplane::check_kernel(), Ok(()));
+}
+
+#[test(ordinary_user)]
+fn the_example_runs_as_an_ordinary_user() {
+    let program = test_harness::example("overlay-dataplane", "three_hosts");
+    let output = Command::new(program).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+
+    let text = String::from_utf8(output.stdout).unwrap();
+    let mut lines: Vec<&str> = text.lines().collect();
+    assert!(
+        lines.pop().unwrap().ends_with(" answers 192.0.2.99"),
+        "{text}"
+    );
+
+    lines.sort_unstable();
+    let expected = [
+        "web is 10.0.1.100",
+        "web-1 answers 10.0.1.11",
+        "web-2 answers 10.0.1.11",
+    ];
+    assert_eq!(lines, expected);
+}
+
+#[test]
+fn the_example_is_short() {
+    assert!(
+        include_str!("../../examples/three_hosts.rs")
+            .lines()
+            .count()
+            <= 120
+    );
+}

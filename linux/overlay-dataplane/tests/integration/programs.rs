@@ -1,0 +1,95 @@
+//! Servers and clients in network namespaces.
+
+use std::{
+    io::{self, BufRead, BufReader, Write},
+    net::{IpAddr, SocketAddr, TcpListener, TcpStream, UdpSocket},
+    thread,
+    time::Duration,
+};
+
+use overlay_dataplane::NetNs;
+
+/// Serves port 80 of `addr` with TCP and UDP. Each line and datagram is answered with the server's
+/// name and the client's address.
+pub(crate) fn serve_at(netns: &NetNs, addr: &str, name: &'static str) {
+    let addr = SocketAddr::new(addr.parse().unwrap(), 80);
+
+    let listener = netns.run(|| TcpListener::bind(addr)).unwrap().unwrap();
+    thread::spawn(move || {
+        while let Ok((stream, client)) = listener.accept() {
+            thread::spawn(move || {
+                for _ in BufReader::new(&stream).lines().map_while(Result::ok) {
+                    let _ = (&stream).write_all(answer(name, client).as_bytes());
+                }
+            });
+        }
+    });
+
+    let socket = netns.run(|| UdpSocket::bind(addr)).unwrap().unwrap();
+    thread::spawn(move || {
+        while let Ok((_, client)) = socket.recv_from(&mut [0; 64]) {
+            let _ = socket.send_to(answer(name, client).as_bytes(), client);
+        }
+    });
+}
+
+/// Serves all addresses.
+pub(crate) fn serve(netns: &NetNs, name: &'static str) {
+    serve_at(netns, "::", name);
+}
+
+fn answer(name: &str, client: SocketAddr) -> String {
+    format!("{name} {}\n", client.ip().to_canonical())
+}
+
+pub(crate) fn connect(from: &NetNs, to: IpAddr, port: u16) -> io::Result<TcpStream> {
+    let stream = from.run(|| TcpStream::connect_timeout(&(to, port).into(), TIMEOUT))??;
+    stream.set_read_timeout(Some(TIMEOUT))?;
+    Ok(stream)
+}
+
+pub(crate) fn ask_again(mut stream: &TcpStream) -> Option<String> {
+    stream.write_all(b"\n").ok()?;
+    BufReader::new(stream).lines().next()?.ok()
+}
+
+/// The answer over a new TCP connection.
+pub(crate) fn ask(from: &NetNs, to: IpAddr, port: u16) -> Option<String> {
+    ask_again(&connect(from, to, port).ok()?)
+}
+
+pub(crate) fn udp_socket(from: &NetNs, to: IpAddr, port: u16) -> UdpSocket {
+    let any = if to.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" };
+    let socket = from.run(|| UdpSocket::bind(any)).unwrap().unwrap();
+    socket.connect((to, port)).unwrap();
+    socket.set_read_timeout(Some(TIMEOUT)).unwrap();
+    socket
+}
+
+pub(crate) fn ask_udp(socket: &UdpSocket) -> Option<String> {
+    socket.send(b"?").ok()?;
+
+    let mut buffer = [0; 128];
+    let len = socket.recv(&mut buffer).ok()?;
+    Some(String::from_utf8_lossy(&buffer[..len]).trim().to_owned())
+}
+
+/// Asks until the answer is the expected one. A new link may drop packets for a second.
+#[track_caller]
+pub(crate) fn expect(expected: &str, mut ask: impl FnMut() -> Option<String>) {
+    let mut last = None;
+    for _ in 0..20 {
+        last = ask();
+        if last.as_deref() == Some(expected) {
+            return;
+        }
+        thread::sleep(Duration::from_millis(100));
+    }
+    panic!("expected {expected:?}, got {last:?}");
+}
+
+pub(crate) fn ip(text: &str) -> IpAddr {
+    text.parse().unwrap()
+}
+
+const TIMEOUT: Duration = Duration::from_millis(500);

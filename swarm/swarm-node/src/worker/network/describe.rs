@@ -1,0 +1,254 @@
+//! Converts the objects of an assignment into those of the data plane.
+
+use std::{
+    collections::BTreeSet,
+    net::{IpAddr, SocketAddr},
+    sync::Arc,
+};
+
+use ipnet::IpNet;
+use overlay_dataplane::{
+    Algorithm, Forwarding, Host, HostId, Interface, KeyError, Keyring, Layout, NamedPort, NetNs,
+    Network, NetworkId, NetworkKind, PortKey, Protocol, PublishOn, PublishedPort, Service, State,
+    Workload,
+};
+use swarm_state::{
+    AssignedNetwork, AssignedService, AssignedTask, Assignment, TaskId,
+    object::{self, Attachment, Cipher, DataPlaneMode},
+    spec::{self, PortConfig, PublishMode, max_mtu},
+};
+
+use super::profiles::Profiles;
+use crate::worker::WorkerConfig;
+
+/// Sets the port of VXLAN, and closes the ports of managers and of the gossip for tasks.
+pub(super) fn set_ports(state: &mut State, assignment: &Assignment, config: &WorkerConfig) {
+    let mut ports = vec![
+        PortKey::new(Protocol::Tcp, config.node.manager_port),
+        PortKey::new(Protocol::Tcp, config.node.gossip_port),
+        PortKey::new(Protocol::Udp, config.node.gossip_port),
+    ];
+    for (_, addr) in &assignment.managers {
+        if let Ok(addr) = addr.parse::<SocketAddr>() {
+            ports.push(PortKey::new(Protocol::Tcp, addr.port()));
+        }
+    }
+
+    state.set_control_ports(ports);
+    state.set_vxlan_port(assignment.data_path_port);
+}
+
+/// Replaces the hosts by the nodes that have an address.
+pub(super) fn set_hosts(
+    state: &mut State,
+    assignment: &Assignment,
+    profiles: &Profiles,
+    config: &WorkerConfig,
+) {
+    let mut removed: BTreeSet<HostId> = state.hosts().map(|(id, _)| id.clone()).collect();
+
+    for node in &assignment.nodes {
+        // This node knows a new address of its own before the managers do.
+        let vtep = if node.id == assignment.node {
+            Some(config.data_path_addr)
+        } else {
+            node.data_path_addr.or(node.addr)
+        };
+        let Some(vtep) = vtep else {
+            continue;
+        };
+
+        let mut host = Host::new(vtep);
+        host.control_addr = node.addr;
+        host.is_down = node.down;
+        host.profile = profiles.of(node.id);
+        if let Some(IpNet::V4(ingress)) = node.ingress {
+            host.ingress_addr = Some(ingress.addr());
+        }
+
+        state.set_host(node.id.as_str(), host);
+        removed.remove(node.id.as_str());
+    }
+
+    for id in removed {
+        state.remove_host(id);
+    }
+}
+
+/// Replaces the networks by those of the assignment.
+pub(super) fn set_networks(state: &mut State, assignment: &Assignment) {
+    // Former networks go first, because a new one may have the VNI of one of them.
+    let mut removed: Vec<NetworkId> = state.networks().map(|(id, _)| id.clone()).collect();
+    removed.retain(|id| {
+        !assignment
+            .networks
+            .iter()
+            .any(|it| it.id.as_str() == id.as_str())
+    });
+    for id in removed {
+        state.remove_network(id);
+    }
+
+    for assigned in &assignment.networks {
+        // A network with unusable keys is left out, so that it never runs without encryption.
+        let result = match network(assigned) {
+            Ok(network) => state
+                .set_network(assigned.id.as_str(), network)
+                .map_err(|error| error.to_string()),
+            Err(error) => Err(error.to_string()),
+        };
+        if let Err(error) = result {
+            tracing::warn!(network = %assigned.id, error, "the data plane refuses a network");
+        }
+    }
+}
+
+fn network(assigned: &AssignedNetwork) -> Result<Network, KeyError> {
+    let mut network = Network::new(assigned.vni, IpNet::default());
+    network.subnets = assigned.subnets.iter().map(|subnet| subnet.net).collect();
+    network.name = Some(assigned.name.clone());
+    network.path_mtu = max_mtu(&assigned.options).ok().flatten();
+    network.keys = assigned.keyring.as_ref().map(keyring).transpose()?;
+
+    if assigned.ingress {
+        network.kind = NetworkKind::Ingress;
+    } else if assigned.internal {
+        network.kind = NetworkKind::Internal;
+    }
+
+    network.forwarding = match assigned.data_plane {
+        DataPlaneMode::Auto => Forwarding::Auto,
+        DataPlaneMode::Kernel => Forwarding::Kernel,
+        DataPlaneMode::User => Forwarding::UserSpace,
+    };
+    if assigned
+        .options
+        .get("layout")
+        .is_some_and(|it| it == "bridge")
+    {
+        network.layout = Layout::Bridge;
+    }
+
+    Ok(network)
+}
+
+fn keyring(assigned: &object::Keyring) -> Result<Keyring, KeyError> {
+    let algorithm = match assigned.cipher {
+        Cipher::Aes128Gcm => Algorithm::Aes128Gcm,
+        Cipher::Aes256Gcm => Algorithm::Aes256Gcm,
+        Cipher::ChaCha20Poly1305 => Algorithm::ChaCha20Poly1305,
+    };
+
+    // A missing active key is refused like one of the wrong length.
+    let active = assigned
+        .keys
+        .get(&assigned.active)
+        .map_or(&[][..], |key| &key.0);
+    let mut keyring = Keyring::new(algorithm, assigned.active, active)?;
+    for (id, key) in &assigned.keys {
+        keyring = keyring.accept(*id, &key.0)?;
+    }
+    Ok(keyring)
+}
+
+pub(super) fn service(assigned: &AssignedService) -> Service {
+    let mut service = Service::new(&assigned.name);
+    service.stack.clone_from(&assigned.stack);
+    service.publish_on = publish_on(&assigned.publish_on);
+
+    for vip in &assigned.virtual_ips {
+        service = service.with_vip(vip.network.as_str(), vip.addr.addr());
+    }
+    for (network, aliases) in &assigned.aliases {
+        service
+            .aliases
+            .insert(network.as_str().into(), aliases.clone());
+    }
+
+    for port in &assigned.ports {
+        if port.mode() == PublishMode::Ingress {
+            service = service.with_port(protocol(port), port.published_port, port.target_port);
+        }
+        if !port.name.is_empty() {
+            let named = NamedPort::new(&port.name, protocol(port), port.target_port);
+            service.named_ports.push(named);
+        }
+    }
+
+    service
+}
+
+/// A task that is not assigned any more gets no interfaces: its addresses may be released.
+pub(super) fn workload(
+    assignment: Option<&Assignment>,
+    task: TaskId,
+    netns: &Arc<NetNs>,
+) -> Workload {
+    let Some(assigned) = assignment.and_then(|assignment| assignment.task(task)) else {
+        return Workload::new(Arc::clone(netns), []);
+    };
+
+    let interfaces = assigned.task.networks.iter().map(interface);
+    let mut workload = Workload::new(Arc::clone(netns), interfaces);
+    workload.service = Some(assigned.task.service_id.as_str().into());
+    workload.host_ports = host_ports(assigned);
+    workload.dns_servers = dns_servers(assigned);
+
+    // The label of a removed service is unknown, so its ports are closed.
+    if assigned.is_service_removed {
+        workload.publish_on = Some(PublishOn::default());
+    } else if let Some(label) = assigned.service_labels.get(spec::PublishOn::LABEL) {
+        workload.publish_on = publish_on(&label.parse().unwrap_or_default());
+    }
+
+    workload
+}
+
+pub(super) fn interface(attachment: &Attachment) -> Interface {
+    Interface {
+        network: attachment.network_id.as_str().into(),
+        addresses: attachment.addresses.iter().map(IpNet::addr).collect(),
+        mac: attachment.mac,
+    }
+}
+
+/// The ports that a task publishes on its own node only.
+pub(in crate::worker) fn host_ports(assigned: &AssignedTask) -> Vec<PublishedPort> {
+    let ports = assigned.task.endpoint_spec.ports.iter();
+    ports
+        .filter(|port| port.mode() == PublishMode::Host)
+        .map(|port| PublishedPort::new(protocol(port), port.port_on_node(), port.target_port))
+        .collect()
+}
+
+/// The servers of `--dns`.
+fn dns_servers(assigned: &AssignedTask) -> Vec<IpAddr> {
+    let spec = assigned.task.spec.container_spec.as_ref();
+    let Some(dns) = spec.and_then(|spec| spec.dns_config.as_ref()) else {
+        return Vec::new();
+    };
+
+    dns.nameservers
+        .iter()
+        .filter_map(|server| server.parse().ok())
+        .collect()
+}
+
+fn publish_on(limit: &spec::PublishOn) -> Option<PublishOn> {
+    if limit.is_everywhere() {
+        return None;
+    }
+
+    Some(PublishOn {
+        interfaces: limit.interfaces.clone(),
+        networks: limit.networks.clone(),
+    })
+}
+
+fn protocol(port: &PortConfig) -> Protocol {
+    match port.protocol() {
+        spec::Protocol::Tcp => Protocol::Tcp,
+        spec::Protocol::Udp => Protocol::Udp,
+        spec::Protocol::Sctp => Protocol::Sctp,
+    }
+}

@@ -1,0 +1,176 @@
+use bytes::Bytes;
+use overlay_gossip::{NodeName, Record};
+use serde_json::json;
+use swarm_state::{NetworkId, ServiceId};
+
+use super::*;
+use crate::NodeConfig;
+
+/// A worker that knows all gossip keys can publish records with any key.
+#[test]
+fn a_record_counts_only_for_the_node_and_the_network_of_the_task() {
+    let swarm = Swarm::new();
+    let compromised = NodeId::from_random([9; 16]);
+
+    swarm.receive(vec![record(swarm.web, compromised, swarm.ingress)]);
+    assert_eq!(swarm.phases(), [], "the task of another node");
+
+    swarm.receive(vec![record(swarm.web, swarm.node, swarm.blue)]);
+    assert_eq!(swarm.phases(), [], "another network");
+
+    swarm.receive(vec![record(swarm.next, swarm.node, swarm.ingress)]);
+    assert_eq!(swarm.phases(), [], "no such task");
+
+    swarm.receive(vec![record(swarm.web, swarm.node, swarm.ingress)]);
+    assert_eq!(swarm.phases(), [(swarm.web, Phase::Ready)]);
+}
+
+#[test]
+fn the_removal_of_a_false_record_does_not_remove_the_endpoint() {
+    let swarm = Swarm::new();
+    let real = record(swarm.web, swarm.node, swarm.ingress);
+    let forged = record(swarm.web, NodeId::from_random([9; 16]), swarm.ingress);
+
+    swarm.receive(vec![real.clone(), forged]);
+    swarm.receive(vec![real]);
+
+    assert_eq!(swarm.phases(), [(swarm.web, Phase::Ready)]);
+}
+
+#[test]
+fn a_record_that_arrives_before_its_assignment_counts_afterwards() {
+    let swarm = Swarm::new();
+    swarm.receive(vec![
+        record(swarm.web, swarm.node, swarm.ingress),
+        record(swarm.next, swarm.node, swarm.ingress),
+    ]);
+
+    let networks = [swarm.ingress, swarm.blue];
+    swarm
+        .network
+        .set_assignment(&assignment(swarm.next, swarm.node, networks));
+
+    assert_eq!(swarm.phases(), [(swarm.next, Phase::Ready)]);
+}
+
+#[test]
+fn a_stale_record_keeps_its_endpoint_without_new_connections() {
+    let swarm = Swarm::new();
+    let ready = record(swarm.web, swarm.node, swarm.ingress);
+
+    swarm.receive(vec![Record {
+        stale: true,
+        ..ready.clone()
+    }]);
+    assert_eq!(swarm.phases(), [(swarm.web, Phase::Gone)]);
+    assert!(!swarm.network.is_ready(swarm.web));
+
+    swarm.receive(vec![ready]);
+    assert!(swarm.network.is_ready(swarm.web));
+
+    swarm.receive(Vec::new());
+    assert_eq!(swarm.phases(), []);
+}
+
+/// One node, whose data plane stays paused, so the kernel is not changed.
+struct Swarm {
+    network: NodeNetwork,
+    node: NodeId,
+    ingress: NetworkId,
+    blue: NetworkId,
+    web: TaskId,
+    next: TaskId,
+    _dir: tempfile::TempDir,
+}
+
+impl Swarm {
+    fn new() -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        let node = NodeId::from_random([1; 16]);
+        let config = WorkerConfig {
+            node: NodeConfig::new(dir.path()),
+            addr: [192, 0, 2, 1].into(),
+            data_path_addr: [192, 0, 2, 1].into(),
+        };
+
+        let swarm = Self {
+            network: NodeNetwork::start(&config, node).unwrap(),
+            node,
+            ingress: NetworkId::from_random([3; 16]),
+            blue: NetworkId::from_random([4; 16]),
+            web: TaskId::from_random([5; 16]),
+            next: TaskId::from_random([6; 16]),
+            _dir: dir,
+        };
+        swarm
+            .network
+            .set_assignment(&assignment(swarm.web, node, [swarm.ingress, swarm.blue]));
+        swarm
+    }
+
+    /// Replaces the content of the gossip tables.
+    fn receive(&self, records: Vec<Record>) {
+        let mut described = self.network.described();
+
+        let mut changes = Vec::new();
+        for (network, table) in &mut described.endpoints.tables {
+            let mut records = records.clone();
+            records.retain(|record| record.network.as_str() == network.as_str());
+            changes.extend(table.update(records));
+        }
+
+        self.network
+            .data_plane
+            .update(|state| described.endpoints.apply(state, changes));
+    }
+
+    fn phases(&self) -> Vec<(TaskId, Phase)> {
+        self.network.data_plane.read(|state| {
+            let endpoints = state.endpoints();
+            endpoints
+                .map(|(id, it)| (id.as_str().parse().unwrap(), it.phase))
+                .collect()
+        })
+    }
+}
+
+/// The task `web` is in the first network, which is the ingress network, but not in the second one.
+fn assignment(web: TaskId, owner: NodeId, networks: [NetworkId; 2]) -> Arc<Assignment> {
+    let [ingress, _] = networks;
+    let attachment = json!({
+        "network_id": ingress, "addresses": ["10.0.0.7/24"], "mac": "02:42:0a:00:00:07", "aliases": [],
+    });
+    let service = json!({
+        "id": ServiceId::from_random([7; 16]), "name": "web", "mode": "vip", "virtual_ips": [], "aliases": {},
+        "ports": [{"Protocol": "tcp", "TargetPort": 80, "PublishedPort": 8080, "PublishMode": "ingress"}],
+        "publish_on": swarm_state::spec::PublishOn::default(),
+        "tasks": [{"id": web, "container_name": "web.1", "node": owner, "networks": [attachment]}],
+    });
+    let networks = networks.map(|id| {
+        json!({
+            "id": id, "name": id, "vni": if id == ingress { "4096" } else { "4097" }, "subnets": [{"net": "10.0.0.0/24", "gateway": "10.0.0.1"}], "options": {}, "ingress": id == ingress,
+            "internal": false, "attachable": false, "data_plane": "auto",
+        })
+    });
+    let assignment = json!({
+        "node": owner, "desired_role": "worker", "role": "worker", "availability": "active", "attachments": {},
+        "tasks": [], "networks": networks, "services": [service], "secrets": [], "configs": [], "managers": [],
+        "nodes": [{"id": owner, "hostname": "a", "down": false}], "gossip_keys": [], "data_path_port": 4789,
+        "containers": [], "trust_root": "", "certificate_issuer": "",
+        "quarantined": [], "detached_networks": [], "release_seq": 0,
+    });
+    Arc::new(serde_json::from_value(assignment).unwrap())
+}
+
+fn record(task: TaskId, publisher: NodeId, network: NetworkId) -> Record {
+    Record {
+        network: overlay_gossip::NetworkId::new(network.as_str()).unwrap(),
+        table: "endpoints".to_owned(),
+        key: task.to_string(),
+        owner: NodeName::new(publisher.as_str()).unwrap(),
+        version: 1,
+        phase: overlay_gossip::Phase::Ready,
+        value: Bytes::new(),
+        stale: false,
+    }
+}
