@@ -70,6 +70,22 @@ async fn each_of_many_concurrent_proposals_gets_its_own_reply() {
     assert!(matches!(too_large, Err(ProposeError::TooLarge { .. })));
 }
 
+/// The driver handles 1,024 requests at a time.
+#[tokio::test]
+async fn no_request_is_lost_between_two_batches() {
+    let store = MemoryLog::default();
+    let (raft, _outgoing) =
+        start_with_store(config(1), store, bootstrap(), Journal::default()).unwrap();
+
+    // The runtime has one thread, so all messages are queued before the driver runs.
+    for _ in 0..3000 {
+        raft.receive("junk".into());
+    }
+    raft.propose(b"a".to_vec()).await.unwrap();
+
+    assert_eq!(raft.stats().malformed, 3000);
+}
+
 #[tokio::test]
 async fn a_restarted_single_member_has_its_state_and_leads_at_once() {
     let dir = tempfile::tempdir().unwrap();

@@ -65,17 +65,11 @@ impl<S: StateMachine> Driver<S> {
             self.handle_outputs()?;
             ::tokio::select! {
                 request = self.requests.recv() => {
-                    let mut next = request;
-                    for _ in 0..MAX_REQUEST_BATCH {
-                        match next {
-                            None => return Ok(None),
-                            Some(Request::Stop { reply }) => return Ok(Some(reply)),
-                            Some(request) => self.handle_request(request),
-                        }
-                        match self.requests.try_recv() {
-                            Ok(request) => next = Some(request),
-                            Err(_) => break,
-                        }
+                    let Some(first) = request else {
+                        return Ok(None);
+                    };
+                    if let Some(reply) = self.handle_requests(first) {
+                        return Ok(Some(reply));
                     }
                 }
                 Some(result) = self.disk.results.recv() => {
@@ -112,6 +106,25 @@ impl<S: StateMachine> Driver<S> {
                 Some(Err(_)) | None => return,
             }
         }
+    }
+
+    /// Handles a request and those that wait behind it. Returns the reply channel of
+    /// [`Request::Stop`].
+    fn handle_requests(&mut self, first: Request) -> Option<oneshot::Sender<()>> {
+        let mut request = first;
+        for handled in 1.. {
+            if let Request::Stop { reply } = request {
+                return Some(reply);
+            }
+            self.handle_request(request);
+
+            // A request that is taken from the queue must be handled, so stop before.
+            if handled == MAX_REQUEST_BATCH {
+                break;
+            }
+            request = self.requests.try_recv().ok()?;
+        }
+        None
     }
 
     fn handle_request(&mut self, request: Request) {
