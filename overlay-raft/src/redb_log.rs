@@ -65,8 +65,7 @@ impl RedbLog {
         std::fs::create_dir_all(dir).map_err(|error| open_error(&path, error))?;
         let database = open_database(&path, true)?;
         match stored_format(&database)? {
-            // Format 2 has no compressed entries. The next save changes the number.
-            Some(2 | FORMAT) => {}
+            Some(FORMAT) => {}
             None => write_format(&database)?,
             Some(found) => {
                 let path = path.display().to_string();
@@ -147,13 +146,14 @@ fn stored_format(database: &Database) -> Result<Option<u8>, StoreError> {
         Err(redb::TableError::TableDoesNotExist(_)) => return Ok(None),
         Err(error) => return Err(io_error(error)),
     };
+
     let stored = meta.get(FORMAT_KEY).map_err(io_error)?;
-    // The first format did not contain its number.
-    Ok(Some(
-        stored
-            .and_then(|stored| stored.value().first().copied())
-            .unwrap_or(1),
-    ))
+    match stored.as_ref().map(|stored| stored.value()) {
+        Some([format]) => Ok(Some(*format)),
+        Some(_) | None => Err(StoreError::DamagedFile {
+            reason: "the format number is missing".to_owned(),
+        }),
+    }
 }
 
 fn write_format(database: &Database) -> Result<(), StoreError> {
@@ -235,7 +235,6 @@ fn save_meta(
     cipher: &mut Option<Box<dyn RecordCipher>>,
 ) -> Result<(), StoreError> {
     let mut meta = write.open_table(META).map_err(io_error)?;
-    meta.insert(FORMAT_KEY, &[FORMAT][..]).map_err(io_error)?;
     if let Some(last) = batch.last() {
         let hard_state = encode_hard_state(&last.hard_state);
         meta.insert(
@@ -360,20 +359,20 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let database = Database::create(dir.path().join("raft.redb")).unwrap();
         let write = database.begin_write().unwrap();
-        // As the first version did it.
         write
             .open_table(META)
             .unwrap()
-            .insert(HARD_STATE, &[0; 24][..])
+            .insert(FORMAT_KEY, &[99][..])
             .unwrap();
         write.commit().unwrap();
         drop(database);
+
         let error = RedbLog::open(dir.path()).unwrap_err();
         assert!(
             matches!(
                 &error,
                 StoreError::Format {
-                    found: 1,
+                    found: 99,
                     expected: FORMAT,
                     ..
                 }
