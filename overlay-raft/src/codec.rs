@@ -16,6 +16,7 @@ pub(crate) fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
 pub(crate) fn put_entry(out: &mut Vec<u8>, entry: &Entry) {
     out.put_u64(entry.index);
     out.put_u64(entry.term);
+
     match &entry.payload {
         Payload::Empty => out.put_u8(0),
         Payload::Command(command) => {
@@ -53,6 +54,7 @@ pub(crate) fn put_membership(out: &mut Vec<u8>, membership: &Members) {
         out.put_u8(u8::from(membership.learners.contains(id)));
         put_bytes(out, context);
     }
+
     out.put_u32(u32::try_from(membership.removed.len()).unwrap_or(u32::MAX));
     for id in &membership.removed {
         out.put_u64(id.get());
@@ -81,7 +83,9 @@ pub(crate) trait Decode {
     }
 
     fn take_entry(&mut self) -> Result<Entry, DecodeError> {
-        let (index, term) = (self.take_index()?, self.take_index()?);
+        let index = self.take_index()?;
+        let term = self.take_index()?;
+
         let payload = match self.take_u8()? {
             0 => Payload::Empty,
             1 => Payload::Command(self.take_bytes(MAX_COMMAND_LEN)?),
@@ -100,6 +104,7 @@ pub(crate) trait Decode {
                 });
             }
         };
+
         Ok(Entry {
             index,
             term,
@@ -112,23 +117,25 @@ pub(crate) trait Decode {
             cluster: self.take_u64()?,
             ..Members::default()
         };
+
         for _ in 0..self.take_u32()? {
             let id = self.take_member()?;
             if self.take_flag()? {
                 membership.learners.insert(id);
             }
-            membership
-                .members
-                .insert(id, self.take_bytes(MAX_CONTEXT_LEN)?.to_vec());
+            let context = self.take_bytes(MAX_CONTEXT_LEN)?;
+            membership.members.insert(id, context.to_vec());
         }
+
         for _ in 0..self.take_u32()? {
             membership.removed.insert(self.take_member()?);
         }
-        if membership
+
+        let has_removed_member = membership
             .members
             .keys()
-            .any(|id| membership.removed.contains(id))
-        {
+            .any(|id| membership.removed.contains(id));
+        if has_removed_member {
             return Err(DecodeError::Invalid {
                 field: "membership",
             });
@@ -137,11 +144,13 @@ pub(crate) trait Decode {
     }
 
     fn take_snapshot_header(&mut self) -> Result<Snapshot, DecodeError> {
-        let (index, term) = (self.take_index()?, self.take_index()?);
+        let index = self.take_index()?;
+        let term = self.take_index()?;
         let membership = self.take_membership()?;
         if index == 0 || term == 0 || membership.voters().next().is_none() {
             return Err(DecodeError::Invalid { field: "snapshot" });
         }
+
         Ok(Snapshot {
             index,
             term,
@@ -174,12 +183,11 @@ impl Decode for Bytes {
     fn take_index(&mut self) -> Result<u64, DecodeError> {
         let value = self.take_u64()?;
         if value > MAX_INDEX {
-            Err(DecodeError::Invalid {
+            return Err(DecodeError::Invalid {
                 field: "index or term",
-            })
-        } else {
-            Ok(value)
+            });
         }
+        Ok(value)
     }
 
     fn take_bytes(&mut self, max: usize) -> Result<Bytes, DecodeError> {
@@ -190,6 +198,7 @@ impl Decode for Bytes {
         if len > self.len() {
             return Err(DecodeError::Truncated);
         }
+
         Ok(self.split_to(len))
     }
 }

@@ -78,6 +78,7 @@ impl Config {
             max_committed_size_per_ready: 16 << 20,
             ..raft::Config::default()
         };
+
         config.validate().map_err(|error| ResumeError::Config {
             reason: error.to_string(),
         })?;
@@ -86,6 +87,7 @@ impl Config {
                 reason: "tick must be greater than 0".to_owned(),
             });
         }
+
         Ok(config)
     }
 }

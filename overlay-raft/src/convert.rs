@@ -81,6 +81,7 @@ pub(crate) fn entry_from_engine(raft: &eraftpb::Entry) -> Result<Entry, DecodeEr
             });
         }
     };
+
     Ok(Entry {
         index: raft.index,
         term: raft.term,
@@ -122,6 +123,7 @@ pub(crate) fn encode_snapshot(snapshot: &Snapshot) -> Bytes {
 /// The engine's form of an encoded snapshot. It contains these bytes as its data.
 pub(crate) fn snapshot_to_engine(encoded: Bytes) -> Result<eraftpb::Snapshot, DecodeError> {
     let snapshot = decode_snapshot(encoded.clone())?;
+
     let mut raft = eraftpb::Snapshot::default();
     let metadata = raft.mut_metadata();
     metadata.index = snapshot.index;
@@ -133,17 +135,18 @@ pub(crate) fn snapshot_to_engine(encoded: Bytes) -> Result<eraftpb::Snapshot, De
 
 pub(crate) fn decode_snapshot(mut encoded: Bytes) -> Result<Snapshot, DecodeError> {
     let snapshot = encoded.take_snapshot()?;
-    if encoded.is_empty() {
-        Ok(snapshot)
-    } else {
-        Err(DecodeError::TrailingBytes)
+    if !encoded.is_empty() {
+        return Err(DecodeError::TrailingBytes);
     }
+    Ok(snapshot)
 }
 
 /// The engine's `ConfChange` in the format of Protocol Buffers. This crate encodes and decodes it
 /// itself, so that the parser of the engine never reads untrusted bytes.
 fn encode_change(kind: u8, id: u64) -> Bytes {
     let mut out = vec![TAG_KIND, kind, TAG_ID];
+
+    // The id is a varint: seven bits in each byte, the lowest first.
     let mut remaining = id;
     while remaining >= 0x80 {
         out.put_u8(low_seven_bits(remaining) | 0x80);
@@ -171,16 +174,19 @@ fn decode_change(data: &[u8]) -> Result<(u8, MemberId), DecodeError> {
     else {
         return Err(invalid);
     };
+
     let mut id: u64 = 0;
     for (position, byte) in varint.iter().enumerate().take(10) {
         id |= u64::from(byte & 0x7f) << (7 * position).min(63);
     }
+
     let member = MemberId::from_engine(id).ok_or(invalid)?;
-    if encode_change(*kind, id) == data {
-        Ok((*kind, member))
-    } else {
-        Err(invalid)
+
+    // Only the canonical encoding is accepted. This also rejects trailing bytes.
+    if encode_change(*kind, id) != data {
+        return Err(invalid);
     }
+    Ok((*kind, member))
 }
 
 const COMMAND: u8 = 1;

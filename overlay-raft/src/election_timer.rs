@@ -48,8 +48,10 @@ impl ElectionTimer {
             self.chosen_for = situation;
             self.choose_timeout();
         }
+
         let timeout = usize::try_from(self.timeout).unwrap_or(usize::MAX);
         node.raft.set_randomized_election_timeout(timeout);
+
         let is_leader = node.raft.state == StateRole::Leader;
         let has_started_election = node.tick() && !is_leader;
         if has_started_election {

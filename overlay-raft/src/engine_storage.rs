@@ -28,6 +28,15 @@ struct Position {
     term: u64,
 }
 
+impl Position {
+    fn of_snapshot(snapshot: &Snapshot) -> Self {
+        Self {
+            index: snapshot.index,
+            term: snapshot.term,
+        }
+    }
+}
+
 impl EngineStorage {
     /// Checks that the parts of the state are consistent, because the engine would panic otherwise.
     pub(crate) fn new(state: PersistentState) -> Result<Self, ResumeError> {
@@ -38,10 +47,8 @@ impl EngineStorage {
         } = state;
         let snapshot_end = snapshot
             .as_ref()
-            .map_or(Position::default(), |snapshot| Position {
-                index: snapshot.index,
-                term: snapshot.term,
-            });
+            .map(Position::of_snapshot)
+            .unwrap_or_default();
         let first = entries
             .first()
             .map_or(snapshot_end.index + 1, |entry| entry.index);
@@ -50,6 +57,7 @@ impl EngineStorage {
                 reason: "entries after the snapshot are missing",
             });
         }
+
         let mut storage = Self {
             initial: RaftState::default(),
             base: snapshot_end,
@@ -57,6 +65,7 @@ impl EngineStorage {
             bytes: 0,
             snapshot: None,
         };
+
         let mut entries = entries.iter();
         // If there are entries before the end of the snapshot, the first one becomes the base,
         // because the term of the entry before it is unknown.
@@ -68,6 +77,7 @@ impl EngineStorage {
                 term: entry.term,
             };
         }
+
         for entry in entries {
             if entry.index != storage.last_index() + 1 || entry.term < storage.last_term() {
                 return Err(ResumeError::Inconsistent {
@@ -76,10 +86,10 @@ impl EngineStorage {
             }
             storage.push(entry_to_engine(entry));
         }
-        let last = storage.last_index();
-        if !(snapshot_end.index..=last).contains(&hard_state.commit)
-            || hard_state.term < storage.last_term()
-        {
+
+        let is_commit_in_log =
+            (snapshot_end.index..=storage.last_index()).contains(&hard_state.commit);
+        if !is_commit_in_log || hard_state.term < storage.last_term() {
             return Err(ResumeError::Inconsistent {
                 reason: "the commit index or the term is out of range",
             });
@@ -90,6 +100,7 @@ impl EngineStorage {
                 reason: "the snapshot contradicts the entries",
             });
         }
+
         let members = snapshot
             .as_ref()
             .map(|snapshot| conf_state(&snapshot.membership))
@@ -111,15 +122,14 @@ impl EngineStorage {
     /// Appends entries. They replace existing ones from the index of the first one on.
     pub(crate) fn append(&mut self, entries: &[eraftpb::Entry]) {
         let Some(first) = entries.first() else { return };
-        while self
-            .entries
-            .back()
-            .is_some_and(|entry| entry.index >= first.index)
+
+        while let Some(last) = self.entries.back()
+            && last.index >= first.index
         {
-            if let Some(entry) = self.entries.pop_back() {
-                self.bytes -= entry.data.len();
-            }
+            self.bytes -= last.data.len();
+            self.entries.pop_back();
         }
+
         for entry in entries {
             self.push(entry.clone());
         }
@@ -127,10 +137,7 @@ impl EngineStorage {
 
     /// Replaces the whole log by a snapshot of the leader.
     pub(crate) fn replace(&mut self, snapshot: Snapshot) {
-        self.base = Position {
-            index: snapshot.index,
-            term: snapshot.term,
-        };
+        self.base = Position::of_snapshot(&snapshot);
         self.entries.clear();
         self.bytes = 0;
         self.snapshot = Some(snapshot);
@@ -141,19 +148,18 @@ impl EngineStorage {
     pub(crate) fn compact(&mut self, snapshot: Snapshot, index: u64) -> u64 {
         let until = index.min(snapshot.index);
         self.snapshot = Some(snapshot);
-        while self
-            .entries
-            .front()
-            .is_some_and(|entry| entry.index <= until)
+
+        while let Some(first) = self.entries.front()
+            && first.index <= until
         {
-            if let Some(entry) = self.entries.pop_front() {
-                self.bytes -= entry.data.len();
-                self.base = Position {
-                    index: entry.index,
-                    term: entry.term,
-                };
-            }
+            self.bytes -= first.data.len();
+            self.base = Position {
+                index: first.index,
+                term: first.term,
+            };
+            self.entries.pop_front();
         }
+
         self.base.index + 1
     }
 
@@ -203,13 +209,17 @@ impl Storage for EngineStorage {
         if low <= self.base.index {
             return Err(StorageError::Compacted.into());
         }
+
         let max = max_size.into().unwrap_or(u64::MAX);
-        let (mut found, mut size) = (Vec::new(), 0u64);
+        let mut found = Vec::new();
+        let mut size = 0_u64;
         for index in low..high {
             let entry = self.entry(index).ok_or(StorageError::Unavailable)?;
             let len =
                 u64::try_from(entry.data.len() + entry.context.len() + 24).unwrap_or(u64::MAX);
             size = size.saturating_add(len);
+
+            // The engine expects at least one entry, however long it is.
             if size > max && !found.is_empty() {
                 break;
             }
@@ -240,8 +250,9 @@ impl Storage for EngineStorage {
         let snapshot = self
             .snapshot
             .as_ref()
-            .filter(|it| it.membership.members.keys().any(|id| id.get() == to));
-        let snapshot = snapshot.ok_or(StorageError::SnapshotTemporarilyUnavailable)?;
+            .filter(|snapshot| snapshot.membership.members.keys().any(|id| id.get() == to))
+            .ok_or(StorageError::SnapshotTemporarilyUnavailable)?;
+
         snapshot_to_engine(encode_snapshot(snapshot))
             .map_err(|_| StorageError::SnapshotTemporarilyUnavailable.into())
     }

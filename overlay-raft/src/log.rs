@@ -135,6 +135,7 @@ impl PersistentState {
             vote: None,
             commit: 1,
         };
+
         Self {
             hard_state,
             snapshot: Some(snapshot),

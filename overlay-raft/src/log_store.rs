@@ -120,6 +120,7 @@ impl LogStore for MemoryLog {
         let Some(hard_state) = self.hard_state else {
             return Ok(None);
         };
+
         let entries = self.entries.values().cloned().collect();
         Ok(Some(PersistentState {
             hard_state,
@@ -134,16 +135,15 @@ impl LogStore for MemoryLog {
             if let Some(snapshot) = &persist.snapshot {
                 self.snapshot = Some(snapshot.clone());
             }
+
+            // Compaction deletes the beginning of the log; new entries replace its end.
             self.entries = self.entries.split_off(&persist.first_index);
             if let Some(first) = persist.entries.first() {
                 self.entries.split_off(&first.index);
             }
-            self.entries.extend(
-                persist
-                    .entries
-                    .iter()
-                    .map(|entry| (entry.index, entry.clone())),
-            );
+            for entry in &persist.entries {
+                self.entries.insert(entry.index, entry.clone());
+            }
         }
         Ok(())
     }

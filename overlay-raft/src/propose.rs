@@ -11,24 +11,33 @@ use crate::{MemberId, ProposeError};
 
 impl Consensus {
     pub(crate) fn queue_command(&mut self, id: ProposalId, command: Bytes) {
-        let (len, max) = (command.len(), MAX_COMMAND_LEN);
-        if len > max {
-            self.fail_proposal(id, ProposeError::TooLarge { len, max });
+        let len = command.len();
+        if len > MAX_COMMAND_LEN {
+            self.fail_proposal(
+                id,
+                ProposeError::TooLarge {
+                    len,
+                    max: MAX_COMMAND_LEN,
+                },
+            );
         } else {
             self.queued_commands.push((id, command));
         }
     }
 
     pub(crate) fn queue_change(&mut self, id: ProposalId, change: MemberChange) {
-        match &change {
-            MemberChange::Add { context, .. } if context.len() > MAX_CONTEXT_LEN => {
-                let (len, max) = (context.len(), MAX_CONTEXT_LEN);
-                self.fail_proposal(id, ProposeError::TooLarge { len, max });
-            }
-            MemberChange::Add { .. } | MemberChange::Remove { .. } => {
-                self.queued_changes.push_back((id, change));
-            }
+        if let MemberChange::Add { context, .. } = &change
+            && context.len() > MAX_CONTEXT_LEN
+        {
+            let error = ProposeError::TooLarge {
+                len: context.len(),
+                max: MAX_CONTEXT_LEN,
+            };
+            self.fail_proposal(id, error);
+            return;
         }
+
+        self.queued_changes.push_back((id, change));
     }
 
     /// Appends the queued commands to the log, in as few messages as possible.
@@ -40,6 +49,7 @@ impl Consensus {
             }
             return;
         }
+
         let mut batch = Vec::new();
         let mut size = 0;
         for (id, command) in commands {
@@ -50,6 +60,7 @@ impl Consensus {
                 size = 0;
             }
         }
+
         if !batch.is_empty() {
             self.append(batch);
         }
@@ -68,6 +79,7 @@ impl Consensus {
             if self.is_leader() && !self.can_change_members() {
                 return;
             }
+
             self.queued_changes.pop_front();
             if !self.is_leader() {
                 self.fail_as_follower(id);
@@ -92,36 +104,43 @@ impl Consensus {
                 Err(ProposeError::MemberRemoved { id })
             }
             MemberChange::Add { .. } => Ok(()),
-            MemberChange::Remove { id } => {
-                if !self.membership.members.contains_key(&id) {
-                    return Err(ProposeError::MemberNotFound { id });
-                }
-                let voters: Vec<MemberId> = self
-                    .membership
-                    .voters()
-                    .filter(|voter| *voter != id)
-                    .collect();
-                let remaining = voters.len();
-                let reachable = voters
-                    .iter()
-                    .filter(|voter| self.is_reachable(**voter))
-                    .count();
-                if reachable < remaining / 2 + 1 {
-                    return Err(ProposeError::QuorumLoss {
-                        id,
-                        reachable,
-                        remaining,
-                    });
-                }
-                Ok(())
-            }
+            MemberChange::Remove { id } => self.check_removal(id),
         }
+    }
+
+    /// The voters that remain must have a quorum.
+    fn check_removal(&self, id: MemberId) -> Result<(), ProposeError> {
+        if !self.membership.members.contains_key(&id) {
+            return Err(ProposeError::MemberNotFound { id });
+        }
+
+        let voters: Vec<MemberId> = self
+            .membership
+            .voters()
+            .filter(|voter| *voter != id)
+            .collect();
+        let remaining = voters.len();
+        let reachable = voters
+            .iter()
+            .filter(|voter| self.is_reachable(**voter))
+            .count();
+
+        let quorum = remaining / 2 + 1;
+        if reachable < quorum {
+            return Err(ProposeError::QuorumLoss {
+                id,
+                reachable,
+                remaining,
+            });
+        }
+        Ok(())
     }
 
     fn append(&mut self, batch: Vec<(ProposalId, Payload)>) {
         let mut index = self.engine.raft.raft_log.last_index();
         let (ids, payloads): (Vec<_>, Vec<_>) = batch.into_iter().unzip();
         let is_accepted = self.append_payloads(&payloads);
+
         for id in ids {
             index += 1;
             if is_accepted {
@@ -136,22 +155,18 @@ impl Consensus {
 
     /// Whether the engine has accepted the entries.
     pub(crate) fn append_payloads(&mut self, payloads: &[Payload]) -> bool {
+        let entries: Vec<_> = payloads.iter().map(payload_to_engine).collect();
         let mut message = Message::default();
         message.set_msg_type(MessageType::MsgPropose);
         message.from = self.config.id.get();
-        message.set_entries(
-            payloads
-                .iter()
-                .map(payload_to_engine)
-                .collect::<Vec<_>>()
-                .into(),
-        );
+        message.set_entries(entries.into());
+
         self.engine.raft.step(message).is_ok()
     }
 
     fn fail_as_follower(&mut self, id: ProposalId) {
-        let leader = MemberId::from_engine(self.engine.raft.leader_id);
-        let leader = leader.filter(|leader| *leader != self.config.id);
+        let leader = MemberId::from_engine(self.engine.raft.leader_id)
+            .filter(|leader| *leader != self.config.id);
         self.fail_proposal(id, ProposeError::NotLeader { leader });
     }
 }

@@ -68,25 +68,21 @@ impl ReadQueue {
             }
         });
         request.sent = now;
-        [self.member, self.run_id, request.number]
-            .map(u64::to_be_bytes)
-            .concat()
+
+        let number = request.number;
+        self.context(number)
     }
 
     /// Removes the request with this context, and returns its reads.
     pub(crate) fn confirm(&mut self, context: &[u8]) -> Vec<ProposalId> {
-        let (member, run_id) = (self.member, self.run_id);
-        let request = self.request.take_if(|request| {
-            context
-                == [member, run_id, request.number]
-                    .map(u64::to_be_bytes)
-                    .concat()
-        });
-        request
-            .into_iter()
-            .flat_map(|request| request.reads)
-            .map(|read| read.id)
-            .collect()
+        let is_answer = self
+            .request
+            .as_ref()
+            .is_some_and(|request| context == self.context(request.number));
+        if is_answer && let Some(request) = self.request.take() {
+            return request.reads.into_iter().map(|read| read.id).collect();
+        }
+        Vec::new()
     }
 
     /// Removes and returns reads that have waited too long. If there has been no leader for that
@@ -97,6 +93,7 @@ impl ReadQueue {
             self.leader_known = now;
         }
         let is_leader_lost = now - self.leader_known >= timeout_ticks;
+
         let mut expired = Vec::new();
         let requested = self.request.as_mut().map(|request| &mut request.reads);
         for reads in requested.into_iter().chain([&mut self.waiting]) {
@@ -105,6 +102,14 @@ impl ReadQueue {
             }));
         }
         self.request.take_if(|request| request.reads.is_empty());
+
         expired.into_iter().map(|read| read.id).collect()
+    }
+
+    /// What identifies a request in the messages of the engine.
+    fn context(&self, number: u64) -> Vec<u8> {
+        [self.member, self.run_id, number]
+            .map(u64::to_be_bytes)
+            .concat()
     }
 }

@@ -16,6 +16,7 @@ impl Consensus {
         if self.final_role.is_some() {
             return;
         }
+
         loop {
             self.update_leadership();
             self.append_queued_commands();
@@ -28,6 +29,7 @@ impl Consensus {
             let ready = self.engine.ready();
             self.handle_ready(ready);
         }
+
         self.update_leadership();
         self.request_snapshot_if_due();
     }
@@ -37,6 +39,7 @@ impl Consensus {
         if self.final_role.is_some() {
             return;
         }
+
         if let Some(number) = write.ready {
             self.engine.on_persist_ready(number);
         }
@@ -47,13 +50,7 @@ impl Consensus {
     }
 
     pub(crate) fn persist_hard_state(&mut self) {
-        let id = self.persist(None, 0, Vec::new());
-        self.pending_writes.push_back(PendingWrite {
-            id,
-            ready: None,
-            messages: Vec::new(),
-            restore: None,
-        });
+        self.persist_outside_engine(None, 0);
     }
 
     /// Stores a local snapshot and deletes the entries that it contains, except some for slow
@@ -64,31 +61,42 @@ impl Consensus {
             .engine
             .mut_store()
             .compact(snapshot.clone(), keep_after);
+
+        // Slow followers get the snapshot instead, if the kept entries need too much memory.
         if self.engine.store().bytes() > MAX_LOG_BYTES {
             first_index = self
                 .engine
                 .mut_store()
                 .compact(snapshot.clone(), snapshot.index);
         }
-        let id = self.persist(Some(snapshot), first_index, Vec::new());
+        self.persist_outside_engine(Some(snapshot), first_index);
+
+        if self.is_leader() {
+            self.engine.raft.bcast_append(); // for members that wait for this snapshot
+        }
+    }
+
+    /// Starts a write that the engine did not request, and for which no message waits.
+    fn persist_outside_engine(&mut self, snapshot: Option<Snapshot>, first_index: u64) {
+        let id = self.persist(snapshot, first_index, Vec::new());
         self.pending_writes.push_back(PendingWrite {
             id,
             ready: None,
             messages: Vec::new(),
             restore: None,
         });
-        if self.is_leader() {
-            self.engine.raft.bcast_append(); // for members that wait for this snapshot
-        }
     }
 
     fn request_reads(&mut self) {
         let engine = &self.engine.raft;
+        // A new leader knows the real commit index only after it has committed an entry of its
+        // term.
         let can_read = if self.is_leader() {
             engine.commit_to_current_term()
         } else {
             engine.leader_id != INVALID_ID
         };
+
         if can_read && self.reads.needs_request(self.ticks, &self.config) {
             let context = self.reads.request(self.ticks);
             self.engine.read_index(context);
@@ -97,8 +105,12 @@ impl Consensus {
 
     fn handle_ready(&mut self, mut ready: Ready) {
         let number = ready.number();
+
+        // A leader may send while it writes. The other messages promise what is on disk, so they
+        // wait for the write.
         self.transmit(ready.take_messages());
         let messages = ready.take_persisted_messages();
+
         for state in ready.take_read_states() {
             for id in self.reads.confirm(&state.request_ctx) {
                 self.report(Event::ReadConfirmed {
@@ -107,13 +119,16 @@ impl Consensus {
                 });
             }
         }
+
+        // A new term or vote must be on disk before anybody learns it. The commit index can wait.
         let mut must_persist = false;
         if let Some(hard_state) = ready.hs() {
             let hard_state = hard_state_from_engine(hard_state);
             must_persist =
-                (hard_state.term, hard_state.vote) != (self.hard_state.term, self.hard_state.vote);
+                hard_state.term != self.hard_state.term || hard_state.vote != self.hard_state.vote;
             self.hard_state = hard_state;
         }
+
         let restore = match ready.snapshot() {
             snapshot if snapshot.is_empty() => None,
             snapshot => decode_snapshot(snapshot.data.clone()).ok(),
@@ -121,11 +136,14 @@ impl Consensus {
         if let Some(snapshot) = &restore {
             self.engine.mut_store().replace(snapshot.clone());
         }
+
         let entries = ready.take_entries();
         self.engine.mut_store().append(&entries);
         let committed = ready.take_committed_entries();
+
         // From now on the engine reads these entries from the storage.
         self.engine.advance_append_async(ready);
+
         if must_persist || restore.is_some() || !entries.is_empty() {
             let entries = entries
                 .iter()
@@ -140,19 +158,14 @@ impl Consensus {
                 restore,
             });
         } else if let Some(last) = self.pending_writes.back_mut() {
+            // There is nothing to write, but the messages can depend on the earlier writes.
             last.ready = Some(number);
-            // The write can take long, for example until the disk has space. One answer to all
-            // equal heartbeats is enough.
-            last.messages.retain(|earlier| {
-                !messages
-                    .iter()
-                    .any(|message| is_same_answer(earlier, message))
-            });
-            last.messages.extend(messages);
+            last.queue_messages(messages);
         } else {
             self.engine.on_persist_ready(number);
             self.transmit(messages);
         }
+
         self.apply(&committed);
     }
 
@@ -165,6 +178,7 @@ impl Consensus {
         let id = PersistId(self.next_persist);
         self.next_persist += 1;
         self.persisted_commit = self.hard_state.commit;
+
         let persist = Persist {
             id,
             hard_state: self.hard_state,
@@ -172,6 +186,7 @@ impl Consensus {
             first_index,
             entries,
         };
+
         self.outputs
             .push_back(Output::Action(Action::Persist(persist)));
         id
@@ -184,6 +199,7 @@ impl Consensus {
         self.membership = snapshot.membership.clone();
         self.pending_snapshot = None;
         self.stats.snapshots_restored += 1;
+
         self.outputs
             .push_back(Output::Action(Action::Restore(snapshot)));
         self.stop_if_removed();
@@ -196,14 +212,8 @@ impl Consensus {
                 continue;
             };
             self.applied = entry.index;
-            let proposal = match self.pending_proposals.remove(&entry.index) {
-                Some(proposal) if proposal.term == entry.term => Some(proposal.id),
-                Some(proposal) => {
-                    self.fail_proposal(proposal.id, ProposeError::LeadershipLost);
-                    None
-                }
-                None => None,
-            };
+            let proposal = self.take_proposal(&entry);
+
             match entry.payload {
                 Payload::Empty => {
                     if let Some(id) = proposal {
@@ -234,9 +244,21 @@ impl Consensus {
                 }
             }
         }
+
         if let Some(last) = committed.last() {
             self.engine.advance_apply_to(last.index);
         }
+    }
+
+    /// The proposal of this member that has become this entry. A proposal at the same index that
+    /// another leader has replaced fails.
+    fn take_proposal(&mut self, entry: &Entry) -> Option<ProposalId> {
+        let proposal = self.pending_proposals.remove(&entry.index)?;
+        if proposal.term != entry.term {
+            self.fail_proposal(proposal.id, ProposeError::LeadershipLost);
+            return None;
+        }
+        Some(proposal.id)
     }
 
     /// The result depends only on the log, so it is the same on every member.
@@ -249,6 +271,7 @@ impl Consensus {
                     self.membership.members.insert(id, context);
                     self.forget_context(id);
                 }
+
                 if !is_known {
                     self.membership.learners.insert(id);
                 }
@@ -278,8 +301,11 @@ impl Consensus {
                 members,
                 proposal,
             }));
+
+        // Write the commit index, so that a restart knows the voters.
         self.membership_write = PersistId(self.next_persist);
-        self.persist_hard_state(); // with the commit index, so that a restart knows the voters
+        self.persist_hard_state();
+
         self.stop_if_removed();
     }
 
@@ -288,6 +314,7 @@ impl Consensus {
             let Some(to) = MemberId::from_engine(message.to) else {
                 continue;
             };
+
             let in_log = self.membership.members.get(&self.config.id);
             let own_context = self
                 .config
@@ -296,6 +323,7 @@ impl Consensus {
                 .or(in_log)
                 .map_or(&[][..], Vec::as_slice);
             let is_snapshot = message.get_msg_type() == MessageType::MsgSnapshot;
+
             if let Some(message) = encode(&message, self.membership.cluster, own_context) {
                 self.stats.transmitted += 1;
                 let context = self.context_of(to);
@@ -311,8 +339,10 @@ impl Consensus {
 
     fn update_leadership(&mut self) {
         let is_leader = self.is_leader();
-        let (leader, term) = (self.engine.raft.leader_id, self.engine.raft.term);
+        let leader = self.engine.raft.leader_id;
+        let term = self.engine.raft.term;
         let (_, reported_term) = self.reported_leader;
+
         if self.was_leader && (!is_leader || term != reported_term) {
             self.fail_pending_proposals();
         }
@@ -320,6 +350,7 @@ impl Consensus {
             self.reset_peers();
         }
         self.was_leader = is_leader;
+
         if (leader, term) != self.reported_leader {
             self.reported_leader = (leader, term);
             let leader = MemberId::from_engine(leader);
@@ -330,16 +361,19 @@ impl Consensus {
     fn request_snapshot_if_due(&mut self) {
         let index = self.applied;
         let new_entries = index.saturating_sub(self.snapshot_index());
+
         // A new member needs a snapshot whose members include it.
         let latest = self.engine.store().snapshot();
         let is_outdated = latest.is_some_and(|latest| latest.membership != self.membership);
+
         // The costs of snapshots stay proportional to those of the commands, however large the
         // state is.
-        let len = latest.map_or(0, |latest| latest.data.len());
-        let is_due = is_outdated
-            || (new_entries >= self.config.snapshot_every.max(1)
-                && self.applied_bytes / EXPANSION_FACTOR >= len)
-            || self.applied_bytes >= len.max(MAX_LOG_BYTES);
+        let snapshot_len = latest.map_or(0, |latest| latest.data.len());
+        let has_many_entries = new_entries >= self.config.snapshot_every.max(1)
+            && self.applied_bytes / EXPANSION_FACTOR >= snapshot_len;
+        let has_many_bytes = self.applied_bytes >= snapshot_len.max(MAX_LOG_BYTES);
+        let is_due = is_outdated || has_many_entries || has_many_bytes;
+
         let is_impossible = new_entries == 0
             || index < self.min_snapshot_index
             || self.pending_snapshot.is_some()
@@ -350,6 +384,7 @@ impl Consensus {
         let Some(term) = self.term_of(index) else {
             return;
         };
+
         let membership = self.membership.clone();
         self.applied_bytes = 0;
         self.pending_snapshot = Some(Snapshot {
@@ -363,16 +398,30 @@ impl Consensus {
     }
 }
 
-/// Total length of the commands in the log after which it is compacted.
-const MAX_LOG_BYTES: usize = 16 << 20;
-/// A short log may grow to this multiple of the last snapshot, as in section 5.1.2 of Ongaro's
-/// dissertation.
-const EXPANSION_FACTOR: usize = 4;
+impl PendingWrite {
+    /// The write can take long, for example until the disk has space. One answer to all equal
+    /// heartbeats is enough.
+    fn queue_messages(&mut self, messages: Vec<Message>) {
+        self.messages.retain(|earlier| {
+            !messages
+                .iter()
+                .any(|message| is_same_answer(earlier, message))
+        });
+        self.messages.extend(messages);
+    }
+}
 
 /// Whether both messages answer heartbeats of the same member for the same reads.
 fn is_same_answer(a: &Message, b: &Message) -> bool {
     let answer = MessageType::MsgHeartbeatResponse;
     a.get_msg_type() == answer
         && b.get_msg_type() == answer
-        && (a.to, &a.context) == (b.to, &b.context)
+        && a.to == b.to
+        && a.context == b.context
 }
+
+/// Total length of the commands in the log after which it is compacted.
+const MAX_LOG_BYTES: usize = 16 << 20;
+/// A short log may grow to this multiple of the last snapshot, as in section 5.1.2 of Ongaro's
+/// dissertation.
+const EXPANSION_FACTOR: usize = 4;

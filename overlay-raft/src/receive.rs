@@ -4,10 +4,10 @@ use bytes::Bytes;
 use raft::StateRole;
 use raft::eraftpb::{Message, MessageType};
 
-use crate::InputError;
 use crate::consensus::Consensus;
 use crate::output::{Output, Transmit};
 use crate::wire::{Content, Frame, decode, encode_removed};
+use crate::{InputError, MemberId};
 
 impl Consensus {
     /// With `is_former_member`, the sender can only learn that it was removed.
@@ -24,6 +24,7 @@ impl Consensus {
                 }
                 self.handle_frame(frame)
             });
+
         #[cfg(feature = "tracing")]
         if let Err(error) = &result {
             crate::trace::message_rejected(self.config.id, error);
@@ -46,11 +47,14 @@ impl Consensus {
         if to != self.config.id {
             return Err(InputError::WrongReceiver { to });
         }
+
+        // A new member learns its cluster from the first snapshot.
         let own_cluster = self.membership.cluster;
-        let is_new_member = cluster == 0 || own_cluster == 0; // it learns its cluster from the first snapshot
+        let is_new_member = cluster == 0 || own_cluster == 0;
         if cluster != own_cluster && !is_new_member {
             return Err(InputError::OtherCluster { from });
         }
+
         let (message, sender_context) = match content {
             Content::Engine {
                 message,
@@ -64,23 +68,9 @@ impl Consensus {
                 return Ok(());
             }
         };
+
         if self.membership.removed.contains(&from) {
-            // After a crash now, this member would need the sender's vote again.
-            if self
-                .pending_writes
-                .front()
-                .is_some_and(|write| write.id <= self.membership_write)
-            {
-                return Err(InputError::RemovedSender { from });
-            }
-            let message = encode_removed(from, self.config.id, own_cluster);
-            let context = sender_context;
-            self.outputs.push_back(Output::Transmit(Transmit {
-                to: from,
-                context,
-                message,
-                is_snapshot: false,
-            }));
+            self.notify_removed(from, sender_context);
             return Err(InputError::RemovedSender { from });
         }
         if from == self.config.id {
@@ -93,15 +83,36 @@ impl Consensus {
         if !self.is_plausible(&message) {
             return Err(InputError::Implausible { from });
         }
+
         self.record_message(from, sender_context);
         self.record_leader_message(&message);
+
+        // A candidate with pending writes could win with entries that a crash would delete.
         if message.get_msg_type() == MessageType::MsgTimeoutNow && !self.pending_writes.is_empty() {
             self.delayed_election = Some(message);
             return Ok(());
         }
+
         self.engine
             .step(message)
             .map_err(|_| InputError::UnknownSender { from })
+    }
+
+    /// Tells a member that it was removed, as soon as the removal is on this member's disk. After a
+    /// crash before that, this member would need the other one's vote again.
+    fn notify_removed(&mut self, to: MemberId, context: Bytes) {
+        if let Some(oldest) = self.pending_writes.front()
+            && oldest.id <= self.membership_write
+        {
+            return;
+        }
+
+        self.outputs.push_back(Output::Transmit(Transmit {
+            to,
+            context,
+            message: encode_removed(to, self.config.id, self.membership.cluster),
+            is_snapshot: false,
+        }));
     }
 
     /// As a removed member, answers a request for a vote with the commit index. The candidate may
@@ -117,16 +128,19 @@ impl Consensus {
         else {
             return;
         };
-        if to != self.config.id
-            || cluster != self.membership.cluster
-            || !self.membership.members.contains_key(&from)
-            || message.get_msg_type() != MessageType::MsgRequestPreVote
-        {
+
+        let is_from_member = to == self.config.id
+            && cluster == self.membership.cluster
+            && self.membership.members.contains_key(&from);
+        if !is_from_member || message.get_msg_type() != MessageType::MsgRequestPreVote {
             return;
         }
+
         let mut reply = Message::default();
         reply.set_msg_type(MessageType::MsgRequestPreVoteResponse);
-        (reply.from, reply.to, reply.reject) = (to.get(), from.get(), true);
+        reply.from = to.get();
+        reply.to = from.get();
+        reply.reject = true;
         reply.term = message.term.saturating_sub(1); // a pre-vote names the candidate's next term
         (reply.commit, reply.commit_term) = self.engine.raft.raft_log.commit_info();
         self.transmit(vec![reply]);
@@ -149,17 +163,21 @@ impl Consensus {
         if message.term < self.engine.raft.term {
             return false;
         }
+
         // The commit index in a heartbeat is at most the last index that this member has
         // acknowledged.
         let is_heartbeat = message.get_msg_type() == MessageType::MsgHeartbeat;
+
+        let has_lost_entries = is_heartbeat && message.commit > last_index;
         // A new member is a learner until it has acknowledged its first snapshot.
         let voters = message
             .get_snapshot()
             .get_metadata()
             .get_conf_state()
             .get_voters();
-        (is_heartbeat && message.commit > last_index)
-            || (last_index == 0 && voters.contains(&self.config.id.get()))
+        let is_empty_voter = last_index == 0 && voters.contains(&self.config.id.get());
+
+        has_lost_entries || is_empty_voter
     }
 
     /// Rejects messages that would make the engine panic or break its guarantees.
@@ -168,6 +186,7 @@ impl Consensus {
         let last_index = engine.raft_log.last_index();
         let is_old = message.term < engine.term;
         let is_current = message.term == engine.term;
+
         match message.get_msg_type() {
             // There is only one leader in a term.
             MessageType::MsgAppend => !is_current || engine.state != StateRole::Leader,

@@ -64,6 +64,7 @@ impl RedbLog {
         let path = dir.join("raft.redb");
         std::fs::create_dir_all(dir).map_err(|error| open_error(&path, error))?;
         let database = open_database(&path, true)?;
+
         match stored_format(&database)? {
             Some(FORMAT) => {}
             None => write_format(&database)?,
@@ -76,6 +77,7 @@ impl RedbLog {
                 });
             }
         }
+
         Ok(Self {
             path,
             database: Some(database),
@@ -181,9 +183,12 @@ impl LogStore for RedbLog {
         write
             .set_durability(Durability::Immediate)
             .map_err(io_error)?;
+
+        // After an error the database is dropped, and the next call opens the file again.
         save_meta(&write, batch, &mut self.cipher)?;
         save_entries(&write, batch, &mut self.cipher)?;
         write.commit().map_err(io_error)?;
+
         self.database = Some(database);
         Ok(())
     }
@@ -195,32 +200,27 @@ fn load(
 ) -> Result<Option<PersistentState>, StoreError> {
     let read = database.begin_read().map_err(io_error)?;
     let meta = read.open_table(META).map_err(io_error)?;
-    let Some(hard_state) = meta.get(HARD_STATE).map_err(io_error)? else {
+
+    let Some(stored) = meta.get(HARD_STATE).map_err(io_error)? else {
         return Ok(None);
     };
-    let hard_state = decode_hard_state(open(cipher, HARD_STATE.as_bytes(), hard_state.value())?)?;
-    let snapshot = match meta.get(SNAPSHOT).map_err(io_error)? {
-        Some(stored) => Some(decode_snapshot(open(
-            cipher,
-            SNAPSHOT.as_bytes(),
-            stored.value(),
-        )?)?),
-        None => None,
-    };
-    let mut entries = Vec::new();
-    for row in read
-        .open_table(ENTRIES)
-        .map_err(io_error)?
-        .iter()
-        .map_err(io_error)?
-    {
-        let (index, stored) = row.map_err(io_error)?;
-        entries.push(stored_entry::decode(open(
-            cipher,
-            &index.value().to_be_bytes(),
-            stored.value(),
-        )?)?);
+    let record = open(cipher, HARD_STATE.as_bytes(), stored.value())?;
+    let hard_state = decode_hard_state(record)?;
+
+    let mut snapshot = None;
+    if let Some(stored) = meta.get(SNAPSHOT).map_err(io_error)? {
+        let record = open(cipher, SNAPSHOT.as_bytes(), stored.value())?;
+        snapshot = Some(decode_snapshot(record)?);
     }
+
+    let mut entries = Vec::new();
+    let table = read.open_table(ENTRIES).map_err(io_error)?;
+    for row in table.iter().map_err(io_error)? {
+        let (index, stored) = row.map_err(io_error)?;
+        let record = open(cipher, &index.value().to_be_bytes(), stored.value())?;
+        entries.push(stored_entry::decode(record)?);
+    }
+
     Ok(Some(PersistentState {
         hard_state,
         snapshot,
@@ -235,22 +235,21 @@ fn save_meta(
     cipher: &mut Option<Box<dyn RecordCipher>>,
 ) -> Result<(), StoreError> {
     let mut meta = write.open_table(META).map_err(io_error)?;
+
     if let Some(last) = batch.last() {
         let hard_state = encode_hard_state(&last.hard_state);
-        meta.insert(
-            HARD_STATE,
-            &*seal(cipher, HARD_STATE.as_bytes(), &hard_state),
-        )
-        .map_err(io_error)?;
+        let record = seal(cipher, HARD_STATE.as_bytes(), &hard_state);
+        meta.insert(HARD_STATE, &*record).map_err(io_error)?;
     }
-    if let Some(snapshot) = batch
+
+    let last_snapshot = batch
         .iter()
         .rev()
-        .find_map(|persist| persist.snapshot.as_ref())
-    {
+        .find_map(|persist| persist.snapshot.as_ref());
+    if let Some(snapshot) = last_snapshot {
         let snapshot = encode_snapshot(snapshot);
-        meta.insert(SNAPSHOT, &*seal(cipher, SNAPSHOT.as_bytes(), &snapshot))
-            .map_err(io_error)?;
+        let record = seal(cipher, SNAPSHOT.as_bytes(), &snapshot);
+        meta.insert(SNAPSHOT, &*record).map_err(io_error)?;
     }
     Ok(())
 }
@@ -262,6 +261,7 @@ fn save_entries(
 ) -> Result<(), StoreError> {
     let mut table = write.open_table(ENTRIES).map_err(io_error)?;
     let mut buffer = Vec::new();
+
     for persist in batch {
         if persist.first_index > 0 {
             table
@@ -271,6 +271,7 @@ fn save_entries(
         let Some(Entry { index: first, .. }) = persist.entries.first() else {
             continue;
         };
+
         let is_overwriting = table
             .last()
             .map_err(io_error)?
@@ -278,6 +279,7 @@ fn save_entries(
         if is_overwriting {
             table.retain_in(*first.., |_, _| false).map_err(io_error)?;
         }
+
         for entry in &persist.entries {
             let stored = stored_entry::encode(entry, &mut buffer);
             let record = seal(cipher, &entry.index.to_be_bytes(), &stored);
@@ -323,6 +325,7 @@ fn io_error(error: impl Into<redb::Error>) -> StoreError {
     } else {
         None
     };
+
     match io_kind {
         Some(ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => StoreError::Full,
         Some(ErrorKind::InvalidData | ErrorKind::UnexpectedEof) => {
@@ -398,6 +401,7 @@ mod tests {
         })
         .take(3000)
         .collect();
+
         for index in 2..40 {
             let entry = Entry {
                 index,
@@ -420,6 +424,7 @@ mod tests {
             .unwrap();
         }
         drop(log);
+
         let intact = std::fs::read(&path).unwrap();
         let load = |bytes: &[u8]| {
             std::fs::write(&path, bytes).unwrap();
@@ -427,13 +432,12 @@ mod tests {
         };
         assert_eq!(load(&intact).unwrap().unwrap().entries.len(), 38);
         assert_eq!(load(&[]).unwrap(), None);
+
         for position in (0..intact.len()).step_by(8192 - 512) {
             let mut changed = intact.clone();
-            changed
-                .iter_mut()
-                .skip(position)
-                .take(100)
-                .for_each(|byte| *byte ^= 0xff);
+            for byte in changed.iter_mut().skip(position).take(100) {
+                *byte ^= 0xff;
+            }
             match load(&changed) {
                 Ok(state) => assert_eq!(
                     state.unwrap().entries.len(),
@@ -446,6 +450,7 @@ mod tests {
                 assert!(load(&intact[..position]).unwrap_err().is_damaged());
             }
         }
+
         let entry = intact
             .windows(command.len())
             .rposition(|window| window == command);

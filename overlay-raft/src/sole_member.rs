@@ -83,6 +83,7 @@ impl SoleMember {
             snapshot: Some(snapshot),
             entries: Vec::new(),
         };
+
         store.save(&[self.first_write(state, state_machine)?])?;
         Ok(())
     }
@@ -116,8 +117,11 @@ impl SoleMember {
     ) -> Result<Persist, SoleMemberError> {
         let former = state.snapshot.ok_or(SoleMemberError::NoState)?;
         check_len("the context", self.context.len(), MAX_CONTEXT_LEN)?;
+
         state_machine.restore(&former.data)?;
-        let (mut index, mut term) = (former.index, former.term);
+        let mut index = former.index;
+        let mut term = former.term;
+        // Every id that the log has ever contained counts as removed, except this member's.
         let mut removed = former.membership.removed;
         removed.extend(former.membership.members.into_keys());
         for entry in state
@@ -125,18 +129,25 @@ impl SoleMember {
             .into_iter()
             .filter(|entry| entry.index > former.index)
         {
-            (index, term) = (entry.index, entry.term);
+            index = entry.index;
+            term = entry.term;
             match entry.payload {
-                Payload::Command(command) => drop(state_machine.apply(index, &command)?),
-                Payload::Change(MemberChange::Add { id, .. }) => drop(removed.insert(id)),
+                Payload::Command(command) => {
+                    state_machine.apply(index, &command)?;
+                }
+                Payload::Change(MemberChange::Add { id, .. }) => {
+                    removed.insert(id);
+                }
                 Payload::Change(MemberChange::Remove { .. })
                 | Payload::Promotion(_)
                 | Payload::Empty => {}
             }
         }
+
         removed.remove(&self.id);
         let data = Bytes::from(state_machine.snapshot());
         check_len("the snapshot", data.len(), MAX_SNAPSHOT_LEN)?;
+
         let members = [(self.id, self.context)].into();
         let membership = Members {
             members,
@@ -144,6 +155,7 @@ impl SoleMember {
             cluster: former.membership.cluster,
             ..Members::default()
         };
+
         Ok(Persist {
             id: PersistId(0),
             hard_state: HardState {

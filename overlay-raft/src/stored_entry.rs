@@ -15,6 +15,7 @@ pub(crate) fn encode<'b>(entry: &Entry, buffer: &'b mut Vec<u8>) -> Cow<'b, [u8]
     if buffer.len() < MIN_LEN {
         return buffer.as_slice().into();
     }
+
     let mut compressed = vec![COMPRESSED];
     compressed.extend(lz4_flex::compress_prepend_size(buffer));
     if compressed.len() < buffer.len() {
@@ -29,11 +30,14 @@ pub(crate) fn decode(mut stored: Bytes) -> Result<Entry, DecodeError> {
     let Some(compressed) = stored.strip_prefix(&[COMPRESSED]) else {
         return stored.take_entry();
     };
+
     let (len, block) = lz4_flex::block::uncompressed_size(compressed).map_err(|_| INVALID)?;
     if len > MAX_LEN {
         return Err(DecodeError::TooLong);
     }
-    Bytes::from(lz4_flex::decompress(block, len).map_err(|_| INVALID)?).take_entry()
+
+    let decompressed = lz4_flex::decompress(block, len).map_err(|_| INVALID)?;
+    Bytes::from(decompressed).take_entry()
 }
 
 const INVALID: DecodeError = DecodeError::Invalid {

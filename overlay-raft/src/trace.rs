@@ -76,7 +76,9 @@ impl slog::Drain for EngineRecords {
         let Self { member } = self;
         let mut fields = Fields(String::new());
         let _ = slog::KV::serialize(&record.kv(), record, &mut fields); // writing to a string does not fail
-        let (message, fields) = (record.msg(), fields.0);
+        let Fields(fields) = fields;
+        let message = record.msg();
+
         match record.level() {
             Level::Critical | Level::Error => error!(target: "raft", %member, %fields, "{message}"),
             Level::Warning => warn!(target: "raft", %member, %fields, "{message}"),

@@ -54,38 +54,34 @@ pub(crate) fn encode(
     sender_context: &[u8],
 ) -> Option<Bytes> {
     let kind = to_kind(message.get_msg_type())?;
+
     let size: usize = message
         .entries
         .iter()
-        .map(|e| e.data.len() + e.context.len() + 32)
+        .map(|entry| entry.data.len() + entry.context.len() + 32)
         .sum();
     let mut out =
         Vec::with_capacity(96 + sender_context.len() + size + message.get_snapshot().data.len());
+
     out.put_u8(VERSION);
     out.put_u8(kind);
-    for number in [
-        message.to,
-        message.from,
-        cluster,
-        message.term,
-        message.log_term,
-    ] {
-        out.put_u64(number);
-    }
-    for number in [message.index, message.commit, message.commit_term] {
-        out.put_u64(number);
-    }
+    out.put_u64(message.to);
+    out.put_u64(message.from);
+    out.put_u64(cluster);
+    out.put_u64(message.term);
+    out.put_u64(message.log_term);
+    out.put_u64(message.index);
+    out.put_u64(message.commit);
+    out.put_u64(message.commit_term);
     out.put_u8(u8::from(message.reject));
     out.put_u64(message.reject_hint);
-    put_bytes(
-        &mut out,
-        if RESPONSES.contains(&kind) {
-            &[]
-        } else {
-            sender_context
-        },
-    );
+
+    let is_response = RESPONSES.contains(&kind);
+    put_bytes(&mut out, if is_response { &[] } else { sender_context });
+
     put_bytes(&mut out, &message.context);
+
+    // In a read, the engine uses the only entry for the context of the request.
     match kind {
         KIND_READ | KIND_READ_RESPONSE => put_bytes(&mut out, &message.entries.first()?.data),
         _ => {
@@ -95,6 +91,7 @@ pub(crate) fn encode(
             }
         }
     }
+
     put_bytes(&mut out, &message.get_snapshot().data);
     Some(out.into())
 }
@@ -106,23 +103,22 @@ pub(crate) fn decode(mut input: Bytes) -> Result<Frame, DecodeError> {
         other => return Err(DecodeError::Version(other)),
     }
     let kind = input.take_u8()?;
-    let (to, from, cluster) = (
-        input.take_member()?,
-        input.take_member()?,
-        input.take_u64()?,
-    );
+    let to = input.take_member()?;
+    let from = input.take_member()?;
+    let cluster = input.take_u64()?;
+
     if kind == KIND_REMOVED {
-        return if input.is_empty() {
-            Ok(Frame {
-                to,
-                from,
-                cluster,
-                content: Content::Removed,
-            })
-        } else {
-            Err(DecodeError::TrailingBytes)
-        };
+        if !input.is_empty() {
+            return Err(DecodeError::TrailingBytes);
+        }
+        return Ok(Frame {
+            to,
+            from,
+            cluster,
+            content: Content::Removed,
+        });
     }
+
     let mut message = eraftpb::Message::default();
     message.set_msg_type(from_kind(kind).ok_or(DecodeError::Invalid {
         field: "message type",
@@ -138,6 +134,7 @@ pub(crate) fn decode(mut input: Bytes) -> Result<Frame, DecodeError> {
     message.reject_hint = input.take_index()?;
     let sender_context = input.take_bytes(MAX_CONTEXT_LEN)?;
     message.context = input.take_bytes(MAX_REQUEST_CONTEXT_LEN)?;
+
     message.set_entries(take_entries(&mut input, kind)?.into());
     let snapshot = input.take_bytes(MAX_SNAPSHOT_LEN + MAX_SNAPSHOT_LEN / 16)?;
     if !input.is_empty() {
@@ -146,6 +143,7 @@ pub(crate) fn decode(mut input: Bytes) -> Result<Frame, DecodeError> {
     if !snapshot.is_empty() {
         message.set_snapshot(snapshot_to_engine(snapshot)?);
     }
+
     check(&message, kind)?;
     let content = Content::Engine {
         message: Box::new(message),
@@ -167,6 +165,7 @@ fn take_entries(input: &mut Bytes, kind: u8) -> Result<Vec<eraftpb::Entry>, Deco
             ..eraftpb::Entry::default()
         }]);
     }
+
     let mut entries = Vec::new(); // without a capacity, because the count is untrusted
     for _ in 0..input.take_u32()? {
         entries.push(entry_to_engine(&input.take_entry()?));
@@ -176,29 +175,36 @@ fn take_entries(input: &mut Bytes, kind: u8) -> Result<Vec<eraftpb::Entry>, Deco
 
 /// Checks the conditions that the engine assumes. It could panic otherwise.
 fn check(message: &eraftpb::Message, kind: u8) -> Result<(), DecodeError> {
+    // The engine sends a forwarded read without a term, and everything else with one.
     if (kind == KIND_READ) != (message.term == 0) {
         return Err(DecodeError::Invalid { field: "term" });
     }
+
     let snapshot = message.get_snapshot();
-    if (kind == KIND_SNAPSHOT) == snapshot.is_empty() || snapshot.get_metadata().term > message.term
-    {
+    let has_snapshot = !snapshot.is_empty();
+    if has_snapshot != (kind == KIND_SNAPSHOT) || snapshot.get_metadata().term > message.term {
         return Err(DecodeError::Invalid { field: "snapshot" });
     }
+
     if matches!(kind, KIND_READ | KIND_READ_RESPONSE) {
         return Ok(());
     }
     if kind != KIND_APPEND && !message.entries.is_empty() {
         return Err(DecodeError::Invalid { field: "entries" });
     }
-    let (mut index, mut term) = (message.index, message.log_term);
+
+    // Entries have consecutive indices, and terms that do not decrease.
+    let mut index = message.index;
+    let mut term = message.log_term;
     for entry in message.entries.iter() {
         index += 1;
-        if entry.index != index || entry.term < term || entry.term == 0 || entry.term > message.term
-        {
+        let is_term_valid = entry.term != 0 && (term..=message.term).contains(&entry.term);
+        if entry.index != index || !is_term_valid {
             return Err(DecodeError::Invalid { field: "entries" });
         }
         term = entry.term;
     }
+
     if term > message.term && kind == KIND_APPEND {
         return Err(DecodeError::Invalid { field: "term" });
     }

@@ -59,6 +59,7 @@ impl Consensus {
         if !kinds.contains(&message.get_msg_type()) {
             return;
         }
+
         // Longer gaps are failures, not delays.
         let max_delay = u64::from(self.config.election_ticks) * 2;
         let contact = &mut self.leader_contact;
@@ -68,8 +69,10 @@ impl Consensus {
             .find(|last| last.term == message.term);
         let gap = last.map_or(0, |last| self.ticks - last.at);
         if gap <= max_delay && gap >= contact.recent_gap(self.ticks) {
-            (contact.longest_gap, contact.longest_gap_at) = (gap, self.ticks);
+            contact.longest_gap = gap;
+            contact.longest_gap_at = self.ticks;
         }
+
         let heard = Some(Heard {
             term: message.term,
             at: self.ticks,
@@ -77,7 +80,8 @@ impl Consensus {
         match contact.last {
             Some(last) if last.term > message.term => contact.replaced = None,
             Some(last) if last.term < message.term => {
-                (contact.replaced, contact.last) = (Some(last), heard)
+                contact.replaced = Some(last);
+                contact.last = heard;
             }
             Some(_) | None => contact.last = heard,
         }
@@ -86,21 +90,25 @@ impl Consensus {
     /// Forgets a leader that has been silent for too long, if the other voters can elect another
     /// one.
     pub(crate) fn suspect_silent_leader(&mut self) {
-        let (engine, contact) = (&self.engine.raft, &self.leader_contact);
+        let engine = &self.engine.raft;
+        let contact = &self.leader_contact;
         let Some(leader) = MemberId::from_engine(engine.leader_id) else {
             return;
         };
         let Some(last) = contact.last.filter(|last| last.term == engine.term) else {
             return;
         };
+
+        // A leader that was slow recently gets more time.
         let gap = contact
             .recent_gap(self.ticks)
             .max(self.config.heartbeat_ticks.into());
         let timeout = u64::from(self.config.suspicion_ticks).max(gap * 2);
-        if self.ticks - last.at >= timeout
-            && timeout < u64::from(self.config.election_ticks)
-            && self.membership.voters().count() > 2
-        {
+
+        let is_silent = self.ticks - last.at >= timeout;
+        let is_before_election_timeout = timeout < u64::from(self.config.election_ticks);
+        let others_have_quorum = self.membership.voters().count() > 2;
+        if is_silent && is_before_election_timeout && others_have_quorum {
             self.replace_leader(leader, self.ticks);
         }
     }
@@ -112,8 +120,11 @@ impl Consensus {
         if engine.state != StateRole::Follower || engine.leader_id != ended.get() {
             return;
         }
+
         engine.become_follower(engine.term, INVALID_ID);
         let term = engine.term;
+
+        // The voters take turns in the order of their ids, so that they do not split the votes.
         let voters: Vec<MemberId> = self
             .membership
             .voters()
@@ -139,6 +150,7 @@ impl Consensus {
             self.early_election = None;
             return false;
         }
+
         if self.engine.raft.term > election.term {
             // A candidate has won the pre-vote. Its votes need two writes to disk, which can take
             // longer than the interval.
@@ -149,6 +161,7 @@ impl Consensus {
                 .max(self.ticks)
                 .saturating_add(election.interval);
         }
+
         if self.ticks < election.next {
             return false;
         }

@@ -134,40 +134,31 @@ impl Consensus {
         now: Instant,
         seed: u64,
     ) -> Result<Self, ResumeError> {
-        let (hard_state, snapshot) = (state.hard_state, state.snapshot.clone());
+        let hard_state = state.hard_state;
+        let snapshot = state.snapshot.clone();
         let applied = snapshot.as_ref().map_or(0, |snapshot| snapshot.index);
+
         let engine_config = config.to_engine(applied)?;
-        #[cfg(feature = "tracing")]
-        let logger = slog::Logger::root(
-            crate::trace::EngineRecords { member: config.id },
-            slog::o!(),
-        );
-        #[cfg(not(feature = "tracing"))]
-        let logger = slog::Logger::root(slog::Discard, slog::o!());
+        let storage = EngineStorage::new(state)?;
         let engine =
-            RawNode::new(&engine_config, EngineStorage::new(state)?, &logger).map_err(|error| {
+            RawNode::new(&engine_config, storage, &engine_logger(config.id)).map_err(|error| {
                 ResumeError::Config {
                     reason: error.to_string(),
                 }
             })?;
+
         let mut consensus = Self {
             timer: ElectionTimer::new(seed, config.election_ticks),
             next_tick: now + config.tick,
             reads: ReadQueue::new(config.id.get(), seed),
             config,
             engine,
-            membership: snapshot
-                .as_ref()
-                .map(|snapshot| snapshot.membership.clone())
-                .unwrap_or_default(),
+            membership: Members::default(),
             applied,
             applied_bytes: 0,
             hard_state,
             persisted_commit: hard_state.commit,
-            outputs: snapshot
-                .map(|snapshot| Output::Action(Action::Restore(snapshot)))
-                .into_iter()
-                .collect(),
+            outputs: VecDeque::new(),
             pending_writes: VecDeque::new(),
             next_persist: 1,
             membership_write: PersistId(0),
@@ -187,14 +178,22 @@ impl Consensus {
             final_role: None,
             stats: Stats::default(),
         };
+        if let Some(snapshot) = snapshot {
+            consensus.membership = snapshot.membership.clone();
+            consensus
+                .outputs
+                .push_back(Output::Action(Action::Restore(snapshot)));
+        }
         consensus.stop_if_removed();
+
         // First apply the committed entries: they can contain changes of the members.
         consensus.process_ready();
-        if consensus.final_role.is_none() && consensus.membership.voters().eq([consensus.config.id])
-        {
+        let is_only_voter = consensus.membership.voters().eq([consensus.config.id]);
+        if is_only_voter && consensus.final_role.is_none() {
             consensus.stats.elections += 1;
             let _ = consensus.engine.campaign();
         }
+
         Ok(consensus)
     }
 
@@ -207,6 +206,7 @@ impl Consensus {
         if let Some(role) = self.final_role {
             return self.handle_input_after_stop(role, input);
         }
+
         match input {
             Input::Message(bytes) => return self.handle_message(bytes, false),
             Input::FormerMemberMessage(bytes) => return self.handle_message(bytes, true),
@@ -230,8 +230,8 @@ impl Consensus {
                 snapshot_every,
                 keep_entries,
             } => {
-                (self.config.snapshot_every, self.config.keep_entries) =
-                    (snapshot_every, keep_entries);
+                self.config.snapshot_every = snapshot_every;
+                self.config.keep_entries = keep_entries;
             }
             Input::Persisted { id } => self.handle_persisted(id),
             Input::SnapshotTaken { index, data } => self.handle_snapshot_taken(index, data),
@@ -246,13 +246,15 @@ impl Consensus {
         if now < self.next_tick || self.final_role.is_some() {
             return;
         }
+
         self.next_tick += self.config.tick;
         if self.next_tick <= now {
             self.next_tick = now + self.config.tick;
         }
         self.ticks += 1;
+
         self.suspect_silent_leader();
-        // As in `delayed_election`.
+        // A candidate with pending writes could win with entries that a crash would delete.
         if self.is_leader() || self.pending_writes.is_empty() {
             let has_started_election =
                 self.start_early_election() || self.timer.tick(&mut self.engine);
@@ -262,12 +264,15 @@ impl Consensus {
                 crate::trace::election_started(self.config.id, self.engine.raft.term);
             }
         }
+
         self.resend_snapshots();
         self.report_stalled_members();
+
         let has_leader = self.engine.raft.leader_id != raft::INVALID_ID;
         for id in self.reads.tick(self.ticks, has_leader, &self.config) {
             self.fail_proposal(id, ProposeError::Timeout);
         }
+
         if self.ticks.is_multiple_of(PERSIST_COMMIT_TICKS) && self.pending_writes.is_empty() {
             self.persist_commit();
         }
@@ -311,13 +316,16 @@ impl Consensus {
     /// The cluster from the point of view of this member.
     #[must_use]
     pub fn status(&self) -> Status {
-        let leader =
-            MemberId::from_engine(self.engine.raft.leader_id).filter(|_| self.final_role.is_none());
+        let leader = match self.final_role {
+            Some(_) => None,
+            None => MemberId::from_engine(self.engine.raft.leader_id),
+        };
         let members = &self.membership.members;
         let stalled = self
             .peers
             .iter()
             .filter(|(_, peer)| self.is_leader() && peer.is_stalled);
+
         Status {
             id: self.config.id,
             term: self.engine.raft.term,
@@ -353,11 +361,10 @@ impl Consensus {
     /// The snapshot of all applied entries, with the state `data` after them.
     #[must_use]
     pub fn snapshot(&self, data: Bytes) -> Snapshot {
-        let (index, membership) = (self.applied, self.membership.clone());
         Snapshot {
-            index,
-            term: self.term_of(index).unwrap_or_default(),
-            membership,
+            index: self.applied,
+            term: self.term_of(self.applied).unwrap_or_default(),
+            membership: self.membership.clone(),
             data,
         }
     }
@@ -417,6 +424,7 @@ impl Consensus {
         if let Some(role) = self.final_role {
             return role;
         }
+
         match self.engine.raft.state {
             StateRole::Leader => Role::Leader,
             StateRole::Candidate | StateRole::PreCandidate => Role::Candidate,
@@ -449,14 +457,13 @@ impl Consensus {
     }
 
     fn handle_persisted(&mut self, id: PersistId) {
-        while self
-            .pending_writes
-            .front()
-            .is_some_and(|write| write.id <= id)
+        while let Some(oldest) = self.pending_writes.front()
+            && oldest.id <= id
             && let Some(write) = self.pending_writes.pop_front()
         {
             self.finish_write(write);
         }
+
         self.start_delayed_election();
     }
 
@@ -467,6 +474,7 @@ impl Consensus {
         else {
             return;
         };
+
         if data.len() > MAX_SNAPSHOT_LEN {
             self.min_snapshot_index = index.saturating_add(self.config.snapshot_every.max(1));
             self.stats.snapshots_too_large += 1;
@@ -476,6 +484,7 @@ impl Consensus {
         if index <= self.snapshot_index() {
             return; // a newer snapshot of the leader has replaced the state
         }
+
         snapshot.data = data;
         self.stats.snapshots_taken += 1;
         self.compact(snapshot);
@@ -484,12 +493,16 @@ impl Consensus {
     /// The engine waits for a report on each snapshot that it has sent. If a receiver does not
     /// acknowledge it in time, it is reported as failed, and the engine sends it again.
     fn resend_snapshots(&mut self) {
-        let progress = self.engine.raft.prs().iter();
-        let receivers: BTreeSet<MemberId> = progress
+        let receivers: BTreeSet<MemberId> = self
+            .engine
+            .raft
+            .prs()
+            .iter()
             .filter(|(_, progress)| progress.state == raft::ProgressState::Snapshot)
             .filter_map(|(id, _)| MemberId::from_engine(*id))
             .collect();
         self.snapshots_sent.retain(|id, _| receivers.contains(id));
+
         for id in receivers {
             let sent = *self.snapshots_sent.entry(id).or_insert(self.ticks);
             if self.ticks - sent >= u64::from(self.config.snapshot_resend_ticks) {
@@ -501,4 +514,15 @@ impl Consensus {
     }
 }
 
+#[cfg(feature = "tracing")]
+fn engine_logger(member: MemberId) -> slog::Logger {
+    slog::Logger::root(crate::trace::EngineRecords { member }, slog::o!())
+}
+
+#[cfg(not(feature = "tracing"))]
+fn engine_logger(_member: MemberId) -> slog::Logger {
+    slog::Logger::root(slog::Discard, slog::o!())
+}
+
+/// Interval at which a changed commit index is written, if nothing else is.
 const PERSIST_COMMIT_TICKS: u64 = 10;

@@ -41,6 +41,7 @@ impl Consensus {
         if !context.is_empty() {
             peer.context = Some(context);
         }
+
         // A sender can be a member that is not in the log yet.
         self.peers
             .retain(|id, _| *id == from || self.membership.members.contains_key(id));
@@ -50,29 +51,29 @@ impl Consensus {
     pub(crate) fn reset_peers(&mut self) {
         for id in self.membership.members.keys() {
             let context = self.peers.remove(id).and_then(|peer| peer.context);
-            let now = self.ticks;
-            self.peers.insert(
-                *id,
-                Peer {
-                    heard: now,
-                    progressed: now,
-                    context,
-                    ..Peer::default()
-                },
-            );
+            let peer = Peer {
+                heard: self.ticks,
+                progressed: self.ticks,
+                context,
+                ..Peer::default()
+            };
+            self.peers.insert(*id, peer);
         }
     }
 
     /// Whether a message of a member arrived recently. Followers know this only for the leader.
     pub(crate) fn is_reachable(&self, id: MemberId) -> bool {
+        if id == self.config.id {
+            return true;
+        }
+        if !self.is_leader() {
+            return self.final_role.is_none() && self.engine.raft.leader_id == id.get();
+        }
+
         let election_ticks = u64::from(self.config.election_ticks);
-        let is_recent = self
-            .peers
+        self.peers
             .get(&id)
-            .is_some_and(|peer| self.ticks - peer.heard <= election_ticks);
-        id == self.config.id
-            || (self.is_leader() && is_recent)
-            || (self.final_role.is_none() && self.engine.raft.leader_id == id.get())
+            .is_some_and(|peer| self.ticks - peer.heard <= election_ticks)
     }
 
     /// The context of a member. A sender can be newer than this member's log; its own messages
@@ -98,6 +99,7 @@ impl Consensus {
         if !self.can_change_members() {
             return;
         }
+
         let learners: Vec<MemberId> = self.membership.learners.iter().copied().collect();
         if let Some(id) = learners.into_iter().find(|id| self.has_caught_up(*id)) {
             self.append_payloads(&[Payload::Promotion(id)]);
@@ -113,6 +115,7 @@ impl Consensus {
             since: self.ticks,
         };
         let is_reachable = self.is_reachable(id);
+
         let Some(peer) = self.peers.get_mut(&id) else {
             return false;
         };
@@ -120,6 +123,7 @@ impl Consensus {
         if acknowledged < target.index {
             return false;
         }
+
         peer.target = Some(end);
         is_reachable && self.ticks - target.since <= u64::from(self.config.election_ticks)
     }
@@ -129,14 +133,16 @@ impl Consensus {
         if !self.is_leader() {
             return;
         }
+
         let commit = self.engine.raft.raft_log.committed;
-        let others = self
+        let others: Vec<MemberId> = self
             .membership
             .members
             .keys()
             .copied()
-            .filter(|id| *id != self.config.id);
-        for id in others.collect::<Vec<_>>() {
+            .filter(|id| *id != self.config.id)
+            .collect();
+        for id in others {
             let acknowledged = self.acknowledged_by(id);
             let is_reachable = self.is_reachable(id);
             let new = Peer {
@@ -144,11 +150,13 @@ impl Consensus {
                 ..Peer::default()
             };
             let peer = self.peers.entry(id).or_insert(new);
+
             let has_progress = acknowledged > peer.acknowledged || acknowledged >= commit;
             peer.acknowledged = acknowledged;
             if has_progress {
                 peer.progressed = self.ticks;
             }
+
             let is_stalled =
                 self.ticks - peer.progressed >= u64::from(self.config.snapshot_resend_ticks) * 2;
             if is_stalled && !peer.is_stalled {

@@ -77,6 +77,7 @@ impl Applier {
                 let _ = worker.results.send(Err(error));
             }
         });
+
         Self {
             queue: Some(queue),
             results,
@@ -108,7 +109,10 @@ impl<S: StateMachine> Worker<S> {
                 done.extend(self.handle(&mut state_machine, job)?);
             }
             drop(state_machine);
-            done.into_iter().for_each(|done| self.report(done));
+
+            for result in done {
+                self.report(result);
+            }
         }
         Ok(())
     }
@@ -125,21 +129,21 @@ impl<S: StateMachine> Worker<S> {
                 command,
                 reply,
             } => {
-                let result = state_machine
-                    .apply(index, &command)
-                    .map_err(FatalError::from)
-                    .inspect_err(|error| {
-                        let _ = self.shared.fatal_error.set(error.clone()); // before the caller gets its error
-                    })?;
-                Ok(reply.map(|reply| {
-                    Done::Applied(
-                        reply,
-                        Applied {
-                            index,
-                            reply: result,
-                        },
-                    )
-                }))
+                let output = match state_machine.apply(index, &command) {
+                    Ok(output) => output,
+                    Err(error) => {
+                        // The caller wakes up when `reply` is dropped, and must find the error
+                        // then.
+                        let _ = self.shared.fatal_error.set(error.clone().into());
+                        return Err(error.into());
+                    }
+                };
+
+                let applied = Applied {
+                    index,
+                    reply: output,
+                };
+                Ok(reply.map(|reply| Done::Applied(reply, applied)))
             }
             Job::UpdateMembers {
                 index,
@@ -147,15 +151,12 @@ impl<S: StateMachine> Worker<S> {
                 reply,
             } => {
                 state_machine.members_changed(index, &members);
-                Ok(reply.map(|reply| {
-                    Done::Applied(
-                        reply,
-                        Applied {
-                            index,
-                            reply: Vec::new(),
-                        },
-                    )
-                }))
+
+                let applied = Applied {
+                    index,
+                    reply: Vec::new(),
+                };
+                Ok(reply.map(|reply| Done::Applied(reply, applied)))
             }
             Job::Restore(snapshot) => {
                 state_machine.restore(&snapshot.data)?;
@@ -163,20 +164,21 @@ impl<S: StateMachine> Worker<S> {
                 Ok(None)
             }
             Job::TakeSnapshot { index } => {
-                let (serialise, results) = (state_machine.start_snapshot(), self.results.clone());
+                let serialise = state_machine.start_snapshot();
+                let results = self.results.clone();
                 std::thread::spawn(move || {
                     let data = serialise().into();
-                    let _ = results.send(Ok(Input::SnapshotTaken { index, data })); // fails if the member has stopped
+                    // Fails if the member has stopped.
+                    let _ = results.send(Ok(Input::SnapshotTaken { index, data }));
                 });
                 Ok(None)
             }
             Job::CompleteSnapshot { snapshot, reply } => {
                 let serialise = state_machine.start_snapshot();
                 std::thread::spawn(move || {
-                    let _ = reply.send(Ok(Snapshot {
-                        data: serialise().into(),
-                        ..snapshot
-                    })); // fails if nobody waits
+                    let data = serialise().into();
+                    // Fails if the caller does not wait any more.
+                    let _ = reply.send(Ok(Snapshot { data, ..snapshot }));
                 });
                 Ok(None)
             }
@@ -187,8 +189,12 @@ impl<S: StateMachine> Worker<S> {
 
     fn report(&self, done: Done) {
         match done {
-            Done::Applied(reply, applied) => drop(reply.send(Ok(applied))),
-            Done::Read(reply, index) => drop(reply.send(Ok(index))),
+            Done::Applied(reply, applied) => {
+                let _ = reply.send(Ok(applied));
+            }
+            Done::Read(reply, index) => {
+                let _ = reply.send(Ok(index));
+            }
             Done::Status(status) => {
                 self.publisher.applied.send_replace(status.applied);
                 self.publisher.status.send_replace(status);

@@ -18,28 +18,11 @@ pub(super) struct DiskWriter {
 
 impl DiskWriter {
     /// All requests that arrive during a write are written together by the next one.
-    pub(super) fn spawn(mut store: impl LogStore) -> Self {
+    pub(super) fn spawn(store: impl LogStore) -> Self {
         let (queue, requests) = mpsc::channel::<Persist>();
         let (result_sender, results) = async_mpsc::unbounded_channel();
-        let thread = std::thread::spawn(move || {
-            while let Ok(first) = requests.recv() {
-                let mut batch = vec![first];
-                batch.extend(requests.try_iter());
-                let mut result = store.save(&batch);
-                while matches!(result, Err(StoreError::Full)) {
-                    let _ = result_sender.send(Err(StoreError::Full));
-                    if !wait_for_space(&requests, &mut batch) {
-                        return;
-                    }
-                    result = store.save(&batch);
-                }
-                let result = result.map(|()| batch.last().map_or(PersistId(0), |last| last.id));
-                let has_failed = result.is_err();
-                if result_sender.send(result).is_err() || has_failed {
-                    return;
-                }
-            }
-        });
+        let thread = std::thread::spawn(move || write_batches(store, &requests, &result_sender));
+
         Self {
             queue: Some(queue),
             results,
@@ -57,8 +40,37 @@ impl DiskWriter {
     pub(super) async fn close(&mut self) {
         self.queue = None;
         while self.results.recv().await.is_some() {}
+
+        // This does not block: the end of `results` means that the thread returns.
         if let Some(thread) = self.thread.take() {
-            let _ = thread.join(); // does not block: the end of `results` means that the thread returns
+            let _ = thread.join();
+        }
+    }
+}
+
+/// Runs until the member stops or the store fails.
+fn write_batches(
+    mut store: impl LogStore,
+    requests: &mpsc::Receiver<Persist>,
+    results: &async_mpsc::UnboundedSender<Result<PersistId, StoreError>>,
+) {
+    while let Ok(first) = requests.recv() {
+        let mut batch = vec![first];
+        batch.extend(requests.try_iter());
+
+        let mut saved = store.save(&batch);
+        while matches!(saved, Err(StoreError::Full)) {
+            let _ = results.send(Err(StoreError::Full));
+            if !wait_for_space(requests, &mut batch) {
+                return;
+            }
+            saved = store.save(&batch);
+        }
+
+        let has_failed = saved.is_err();
+        let last_id = batch.last().map_or(PersistId(0), |last| last.id);
+        if results.send(saved.map(|()| last_id)).is_err() || has_failed {
+            return;
         }
     }
 }
@@ -67,6 +79,7 @@ impl DiskWriter {
 /// if the member stops.
 fn wait_for_space(requests: &mpsc::Receiver<Persist>, batch: &mut Vec<Persist>) -> bool {
     std::thread::sleep(RETRY_INTERVAL);
+
     loop {
         match requests.try_recv() {
             Ok(persist) => batch.push(persist),

@@ -50,10 +50,14 @@ impl<S: StateMachine> Driver<S> {
                 None
             }
         };
+
         self.publish_status();
         self.applier.close().await;
         self.disk.close().await;
-        drop((self.waiting, self.requests)); // waiting callers get `ProposeError::Stopped`
+
+        // Waiting callers get `ProposeError::Stopped`.
+        drop(self.waiting);
+        drop(self.requests);
         if let Some(reply) = stop_reply {
             let _ = reply.send(());
         }
@@ -63,6 +67,7 @@ impl<S: StateMachine> Driver<S> {
     async fn run_until_stopped(&mut self) -> Result<Option<oneshot::Sender<()>>, FatalError> {
         loop {
             self.handle_outputs()?;
+
             ::tokio::select! {
                 request = self.requests.recv() => {
                     let Some(first) = request else {
@@ -83,19 +88,21 @@ impl<S: StateMachine> Driver<S> {
                     Some(result) => self.input(result?),
                     None => return Ok(None), // the state machine has panicked
                 },
-                () = sleep_until(self.consensus.poll_timeout()) => self.consensus.handle_timeout(Instant::now()),
+                () = sleep_until(self.consensus.poll_timeout()) => {
+                    self.consensus.handle_timeout(Instant::now());
+                }
             }
         }
     }
 
     fn set_disk_full(&mut self, is_full: bool) {
-        let was_full = std::mem::replace(&mut self.is_disk_full, is_full);
-        #[cfg(feature = "tracing")]
-        if was_full != is_full {
-            crate::trace::disk_full(self.consensus.status().id, is_full);
+        if self.is_disk_full == is_full {
+            return;
         }
-        #[cfg(not(feature = "tracing"))]
-        let _ = was_full;
+
+        self.is_disk_full = is_full;
+        #[cfg(feature = "tracing")]
+        crate::trace::disk_full(self.consensus.status().id, is_full);
     }
 
     async fn finish_writes(&mut self) {
@@ -156,12 +163,11 @@ impl<S: StateMachine> Driver<S> {
                 self.shared
                     .queued_bytes
                     .fetch_sub(message.len(), Ordering::Relaxed);
-                let input = if is_from_former_member {
-                    Input::FormerMemberMessage
+                if is_from_former_member {
+                    self.input(Input::FormerMemberMessage(message));
                 } else {
-                    Input::Message
-                };
-                self.input(input(message));
+                    self.input(Input::Message(message));
+                }
             }
             Request::Input(input) => self.input(input),
             Request::Stop { .. } => {} // handled by the caller
@@ -171,16 +177,20 @@ impl<S: StateMachine> Driver<S> {
     fn handle_outputs(&mut self) -> Result<(), FatalError> {
         while let Some(output) = self.consensus.poll_output() {
             match output {
-                Output::Transmit(transmit) => drop(self.outgoing.send(transmit)),
+                Output::Transmit(transmit) => {
+                    let _ = self.outgoing.send(transmit);
+                }
                 Output::Event(Event::LogLost) => return Err(FatalError::LogLost),
                 Output::Event(event) => self.handle_event(event),
                 Output::Action(action) => self.handle_action(action),
             }
         }
+
         for reply in std::mem::take(&mut self.waiting.snapshots) {
             let snapshot = self.consensus.snapshot(Bytes::new());
             self.applier.push(Job::CompleteSnapshot { snapshot, reply });
         }
+
         self.publish_status();
         Ok(())
     }
@@ -244,15 +254,18 @@ impl<S: StateMachine> Driver<S> {
         for (index, reply) in self.waiting.take_reads(status.applied) {
             self.applier.push(Job::ConfirmRead { index, reply });
         }
+
         if status != self.status {
             self.status = status.clone();
             self.applier.push(Job::Publish(status));
         }
-        *self
+
+        let mut stats = self
             .shared
             .stats
             .lock()
-            .unwrap_or_else(PoisonError::into_inner) = self.consensus.stats();
+            .unwrap_or_else(PoisonError::into_inner);
+        *stats = self.consensus.stats();
     }
 }
 

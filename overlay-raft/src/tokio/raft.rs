@@ -66,26 +66,22 @@ impl<S: StateMachine> Raft<S> {
     /// Reports that a message could not be delivered. The leader then sends less to this member
     /// until it replies.
     pub fn report_unreachable(&self, member: MemberId) {
-        let _ = self
-            .requests
-            .send(Request::Input(Input::Unreachable { member }));
+        self.send_input(Input::Unreachable { member });
     }
 
     /// Reports that the process of a member has ended, for instance because its port refuses
     /// connections. If it was the leader, this member need not wait for the election timeout.
     pub fn report_ended(&self, member: MemberId) {
-        let _ = self.requests.send(Request::Input(Input::Ended { member }));
+        self.send_input(Input::Ended { member });
     }
 
     /// Replaces [`Config::snapshot_every`](crate::Config::snapshot_every) and
     /// [`Config::keep_entries`](crate::Config::keep_entries) of this member.
     pub fn set_snapshot_interval(&self, snapshot_every: u64, keep_entries: u64) {
-        let _ = self
-            .requests
-            .send(Request::Input(Input::SetSnapshotInterval {
-                snapshot_every,
-                keep_entries,
-            }));
+        self.send_input(Input::SetSnapshotInterval {
+            snapshot_every,
+            keep_entries,
+        });
     }
 
     /// Adds a member, or replaces its context. Returns the log index of the change.
@@ -120,18 +116,15 @@ impl<S: StateMachine> Raft<S> {
     /// twice the election timeout.
     pub async fn transfer_leadership(&self, to: MemberId) {
         let (reply, timeout) = oneshot::channel();
-        if self
-            .requests
-            .send(Request::TransferLeadership { to, reply })
-            .is_err()
-        {
+        let request = Request::TransferLeadership { to, reply };
+        if self.requests.send(request).is_err() {
             return;
         }
         let timeout = timeout.await.unwrap_or_default();
+
         let mut status = self.status.clone();
-        let _ =
-            ::tokio::time::timeout(timeout, status.wait_for(|status| status.leader == Some(to)))
-                .await;
+        let leads = status.wait_for(|status| status.leader == Some(to));
+        let _ = ::tokio::time::timeout(timeout, leads).await;
     }
 
     /// Waits until this member has applied all commands that were confirmed before the call. Works
@@ -167,11 +160,8 @@ impl<S: StateMachine> Raft<S> {
 
     /// Waits until this member has applied this index, or has stopped.
     pub async fn wait_applied(&self, index: u64) {
-        let _ = self
-            .applied
-            .clone()
-            .wait_for(|applied| *applied >= index)
-            .await;
+        let mut applied = self.applied.clone();
+        let _ = applied.wait_for(|applied| *applied >= index).await;
     }
 
     /// Stops the member. Pending writes are completed and the log is closed when this returns.
@@ -205,9 +195,15 @@ impl<S: StateMachine> Raft<S> {
         self.shared.dropped_messages.load(Ordering::Relaxed)
     }
 
+    /// A member that has stopped needs no input.
+    fn send_input(&self, input: Input) {
+        let _ = self.requests.send(Request::Input(input));
+    }
+
     fn queue_message(&self, message: Bytes, is_from_former_member: bool) {
         let len = message.len();
-        if self.shared.queued_bytes.fetch_add(len, Ordering::Relaxed) > MAX_QUEUED_BYTES {
+        let queued_before = self.shared.queued_bytes.fetch_add(len, Ordering::Relaxed);
+        if queued_before > MAX_QUEUED_BYTES {
             self.shared.queued_bytes.fetch_sub(len, Ordering::Relaxed);
             self.shared.dropped_messages.fetch_add(1, Ordering::Relaxed);
         } else {
@@ -219,9 +215,10 @@ impl<S: StateMachine> Raft<S> {
     }
 
     async fn change_members(&self, change: MemberChange) -> Result<u64, ProposeError> {
-        self.request(|reply| Request::ChangeMembers { change, reply })
-            .await
-            .map(|applied: Applied| applied.index)
+        let applied = self
+            .request(|reply| Request::ChangeMembers { change, reply })
+            .await?;
+        Ok(applied.index)
     }
 
     async fn request<T>(
@@ -232,6 +229,7 @@ impl<S: StateMachine> Raft<S> {
         self.requests
             .send(request(reply))
             .map_err(|_| ProposeError::Stopped)?;
+
         match ::tokio::time::timeout(self.proposal_timeout, result).await {
             Ok(Ok(result)) => result,
             Ok(Err(_)) => Err(ProposeError::Stopped),

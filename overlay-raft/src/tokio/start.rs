@@ -105,21 +105,26 @@ pub fn start_with_store<S: StateMachine>(
     mut state_machine: S,
 ) -> Result<(Raft<S>, mpsc::UnboundedReceiver<Transmit>), StartError> {
     let runtime = ::tokio::runtime::Handle::try_current().map_err(|_| StartError::NoRuntime)?;
+
     let state = initial_state(&config, &mut store, start, &state_machine)?;
     let is_restored = state.snapshot.is_some();
     if let Some(snapshot) = &state.snapshot {
         state_machine.restore(&snapshot.data)?;
         state_machine.members_changed(snapshot.index, &snapshot.membership.members);
     }
+
     let proposal_timeout = config.proposal_timeout;
     let seed = random(&config);
     let mut consensus = Consensus::new(config, state, Instant::now(), seed)?;
     if is_restored {
-        let _ = consensus.poll_output(); // the first one is to restore this snapshot
+        // The first output is to restore the snapshot, which is done already.
+        let _ = consensus.poll_output();
     }
+
     let shared = Arc::new(Shared::new(state_machine));
     let (request_sender, requests) = mpsc::unbounded_channel();
     let (outgoing_sender, outgoing) = mpsc::unbounded_channel();
+
     // The entries that `consensus` has applied are still in its outputs.
     let first_status = Status {
         applied: 0,
@@ -131,6 +136,7 @@ pub fn start_with_store<S: StateMachine>(
         status: status_sender,
         applied: applied_sender,
     };
+
     let driver = Driver {
         consensus,
         shared: Arc::clone(&shared),
@@ -143,16 +149,15 @@ pub fn start_with_store<S: StateMachine>(
         is_disk_full: false,
     };
     runtime.spawn(driver.run());
-    Ok((
-        Raft {
-            requests: request_sender,
-            shared,
-            status,
-            applied,
-            proposal_timeout,
-        },
-        outgoing,
-    ))
+
+    let raft = Raft {
+        requests: request_sender,
+        shared,
+        status,
+        applied,
+        proposal_timeout,
+    };
+    Ok((raft, outgoing))
 }
 
 /// The state to start with. It is on disk when this returns.
@@ -174,6 +179,7 @@ fn initial_state<S: StateMachine>(
             PersistentState::bootstrap(config.id, context, data, random(config))
         }
     };
+
     // Also for a new member: without a log, it could not resume.
     store.save(&[Persist {
         id: PersistId(0),

@@ -114,6 +114,7 @@ impl TcpTransport {
         let mut connections = BTreeMap::new();
         let mut senders = JoinSet::new();
         let mut receivers = JoinSet::new();
+
         loop {
             ::tokio::select! {
                 transmit = outgoing.recv() => {
@@ -153,30 +154,28 @@ fn queue_message(
         to: *to,
         is_for_snapshots: *is_snapshot,
     };
-    // Raft repeats what does not fit into the queue.
-    if let Some(connection) = connections
-        .get(&route)
-        .filter(|connection| connection.addr == *context)
-        && !matches!(
-            connection.queue.try_send(message.clone()),
-            Err(TrySendError::Closed(_))
-        )
+
+    if let Some(connection) = connections.get(&route)
+        && connection.addr == *context
     {
-        return None;
+        match connection.queue.try_send(message.clone()) {
+            // Raft repeats what does not fit into the queue.
+            Ok(()) | Err(TrySendError::Full(_)) => return None,
+            Err(TrySendError::Closed(_)) => {}
+        }
     }
+
     connections.retain(|_, connection| !connection.queue.is_closed());
     if context.is_empty() || connections.len() >= MAX_CONNECTIONS {
         return None;
     }
-    let (queue, messages) = mpsc::channel(if *is_snapshot { 1 } else { MAX_QUEUED_MESSAGES });
+
+    let capacity = if *is_snapshot { 1 } else { MAX_QUEUED_MESSAGES };
+    let (queue, messages) = mpsc::channel(capacity);
     let _ = queue.try_send(message.clone()); // the queue is empty
-    connections.insert(
-        route,
-        Connection {
-            addr: context.clone(),
-            queue,
-        },
-    );
+
+    let addr = context.clone();
+    connections.insert(route, Connection { addr, queue });
     Some(messages)
 }
 
@@ -196,13 +195,16 @@ impl Connector {
                 Err(error) => Err(error),
             };
             let Err(_error) = result else { return };
+
             #[cfg(feature = "tracing")]
             {
                 let addr = String::from_utf8_lossy(&self.addr);
                 tracing::debug!(peer = %self.to, %addr, error = %_error, "the connection to a member failed");
             }
             raft.report_unreachable(self.to);
-            while queue.try_recv().is_ok() {} // outdated
+
+            // The queued messages will be outdated after the pause.
+            while queue.try_recv().is_ok() {}
             sleep(RETRY_INTERVAL).await;
         }
     }
@@ -232,16 +234,20 @@ async fn write_messages(
 ) -> io::Result<()> {
     let (mut reader, writer) = split(stream);
     let mut writer = BufWriter::new(writer);
+
     let mut message = first;
     loop {
         let len = u32::try_from(message.len()).map_err(io::Error::other)?;
         writer.write_u32(len).await?;
         writer.write_all(&message).await?;
+
+        // Messages that are queued together share packets.
         if let Ok(next) = queue.try_recv() {
             message = next;
             continue;
         }
         writer.flush().await?;
+
         message = ::tokio::select! {
             next = timeout(IDLE_TIMEOUT, queue.recv()) => match next {
                 Ok(Some(next)) => next,
@@ -264,12 +270,14 @@ async fn receive_messages<S: StateMachine>(
         #[cfg(feature = "tls")]
         Encryption::Tls(tls) => Box::new(timeout(CONNECT_TIMEOUT, tls.accept(stream)).await??),
     };
+
     let mut reader = BufReader::new(stream);
     loop {
         let len = reader.read_u32().await?;
         if usize::try_from(len).is_ok_and(|len| len > MAX_MESSAGE_LEN) {
             return Err(io::ErrorKind::InvalidData.into());
         }
+
         // Memory is allocated as the bytes arrive, because the length is untrusted.
         let mut message = Vec::new();
         (&mut reader)

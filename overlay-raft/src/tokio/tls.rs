@@ -52,9 +52,11 @@ impl Tls {
     ) -> Result<Self, TlsError> {
         let name = ServerName::try_from(name.to_owned())?;
         let provider = Arc::new(ring::default_provider());
+
         let mut roots = RootCertStore::empty();
         roots.add(authority)?;
         let roots = Arc::new(roots);
+
         let verifier =
             WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider))
                 .build()?;
@@ -62,10 +64,12 @@ impl Tls {
             .with_safe_default_protocol_versions()?
             .with_client_cert_verifier(verifier)
             .with_single_cert(chain.clone(), key.clone_key())?;
+
         let client = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()?
             .with_root_certificates(roots)
             .with_client_auth_cert(chain, key)?;
+
         Ok(Self {
             connector: TlsConnector::from(Arc::new(client)),
             acceptor: TlsAcceptor::from(Arc::new(server)),
@@ -85,12 +89,14 @@ impl Tls {
         stream: TcpStream,
     ) -> io::Result<server::TlsStream<TcpStream>> {
         let stream = self.acceptor.accept(stream).await?;
-        let certificates = stream.get_ref().1.peer_certificates().unwrap_or_default();
-        let certificate = certificates
-            .first()
-            .ok_or(io::ErrorKind::PermissionDenied)?;
-        let certificate = ParsedCertificate::try_from(certificate).map_err(io::Error::other)?;
+
+        // The handshake has checked only the issuer of the client's certificate, not its name.
+        let (_, connection) = stream.get_ref();
+        let chain = connection.peer_certificates().unwrap_or_default();
+        let leaf = chain.first().ok_or(io::ErrorKind::PermissionDenied)?;
+        let certificate = ParsedCertificate::try_from(leaf).map_err(io::Error::other)?;
         verify_server_name(&certificate, &self.name).map_err(io::Error::other)?;
+
         Ok(stream)
     }
 }
@@ -115,7 +121,8 @@ mod tests {
 
     #[::tokio::test]
     async fn both_ends_need_a_certificate_for_the_name_of_the_cluster() {
-        let (ours, others) = (Authority::new(), Authority::new());
+        let ours = Authority::new();
+        let others = Authority::new();
         let member = ours.issue("raft.example");
         assert!(are_connected(&member, &ours.issue("raft.example")).await);
         assert!(!are_connected(&member, &ours.issue("web.example")).await);
@@ -149,6 +156,7 @@ mod tests {
             ::tokio::spawn(transport.run(raft.clone(), outgoing));
             members.push((raft, addr));
         }
+
         let [(first, _), (second, addr)] = &members[..] else {
             unreachable!()
         };
