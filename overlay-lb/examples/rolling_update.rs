@@ -13,23 +13,23 @@ use overlay_lb::{
 };
 
 fn main() {
-    let old = [task(1, "node-1"), task(2, "node-2")];
-    show("before", &View::new(old.clone()));
+    let mut first = task(1, "node-1");
+    let second = task(2, "node-2");
+    show("before", &[&first, &second]);
 
-    let [first, second] = old;
-    let leaving = in_phase(Phase::Draining, first);
-    let coming = in_phase(Phase::Starting, task(3, "node-3"));
-    show(
-        "task 1 drains, task 3 starts",
-        &View::new([leaving.clone(), second.clone(), coming.clone()]),
-    );
+    let mut third = task(3, "node-3");
+    third.phase = Phase::Starting;
+    first.phase = Phase::Draining;
+    show("task 1 drains, task 3 starts", &[&first, &second, &third]);
 
-    let ready = in_phase(Phase::Ready, coming);
-    show("task 3 is ready", &View::new([leaving, second, ready]));
+    third.phase = Phase::Ready;
+    show("task 3 is ready", &[&first, &second, &third]);
 }
 
-fn show(step: &str, view: &View) {
+fn show(step: &str, tasks: &[&Endpoint]) {
+    let view = View::new(tasks.iter().copied().cloned());
     println!("{step}");
+
     for (vip, tasks) in view.virtual_ip_table().vips {
         println!("  virtual IP {vip} -> {tasks:?}");
     }
@@ -39,10 +39,9 @@ fn show(step: &str, view: &View) {
             table.nodes, table.local
         );
     }
-    println!(
-        "  tasks.web is {:?}",
-        answer(&[view], Question::new("tasks.web", Kind::A))
-    );
+
+    let reply = answer(&[&view], Question::new("tasks.web", Kind::A));
+    println!("  tasks.web is {reply:?}");
 }
 
 fn task(index: u8, node: &str) -> Endpoint {
@@ -52,10 +51,5 @@ fn task(index: u8, node: &str) -> Endpoint {
     task.addresses = vec![IpAddr::from([10, 0, 1, 2 + index])];
     task.vips = vec![IpAddr::from([10, 0, 1, 2])];
     task.ports = vec![PublishedPort::new(Protocol::Tcp, 8080, 80)];
-    task
-}
-
-fn in_phase(phase: Phase, mut task: Endpoint) -> Endpoint {
-    task.phase = phase;
     task
 }

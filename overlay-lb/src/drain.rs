@@ -21,9 +21,15 @@ use core::time::Duration;
 #[derive(Clone, Debug)]
 pub struct DrainBarrier<B, N> {
     timeout: Duration,
-    /// Deadline and missing nodes of each draining backend.
-    draining: BTreeMap<B, (Duration, BTreeSet<N>)>,
+    draining: BTreeMap<B, Drain<N>>,
     drained: VecDeque<B>,
+}
+
+#[derive(Clone, Debug)]
+struct Drain<N> {
+    deadline: Duration,
+    /// The nodes that have not confirmed.
+    missing: BTreeSet<N>,
 }
 
 impl<B: Copy + Ord, N: Copy + Ord> DrainBarrier<B, N> {
@@ -39,28 +45,26 @@ impl<B: Copy + Ord, N: Copy + Ord> DrainBarrier<B, N> {
 
     /// Waits for confirmations of these nodes. Replaces an earlier call for the same backend.
     pub fn drain(&mut self, now: Duration, backend: B, nodes: impl IntoIterator<Item = N>) {
-        self.draining.insert(
-            backend,
-            (
-                now.saturating_add(self.timeout),
-                nodes.into_iter().collect(),
-            ),
-        );
+        let drain = Drain {
+            deadline: now.saturating_add(self.timeout),
+            missing: nodes.into_iter().collect(),
+        };
+        self.draining.insert(backend, drain);
         self.release_confirmed();
     }
 
     /// A node sends no new flows to the backend.
     pub fn confirm(&mut self, backend: B, node: N) {
-        if let Some((_, missing)) = self.draining.get_mut(&backend) {
-            missing.remove(&node);
+        if let Some(drain) = self.draining.get_mut(&backend) {
+            drain.missing.remove(&node);
             self.release_confirmed();
         }
     }
 
     /// A node is down or has left: it sends nothing any more.
     pub fn remove_node(&mut self, node: N) {
-        for (_, missing) in self.draining.values_mut() {
-            missing.remove(&node);
+        for drain in self.draining.values_mut() {
+            drain.missing.remove(&node);
         }
         self.release_confirmed();
     }
@@ -81,14 +85,14 @@ impl<B: Copy + Ord, N: Copy + Ord> DrainBarrier<B, N> {
         self.draining
             .get(&backend)
             .into_iter()
-            .flat_map(|(_, missing)| missing.iter().copied())
+            .flat_map(|drain| drain.missing.iter().copied())
     }
 
     /// Gives up waiting. May be called late, and has no effect before the deadline.
     pub fn handle_timeout(&mut self, now: Duration) {
-        for (deadline, missing) in self.draining.values_mut() {
-            if *deadline <= now {
-                missing.clear();
+        for drain in self.draining.values_mut() {
+            if drain.deadline <= now {
+                drain.missing.clear();
             }
         }
         self.release_confirmed();
@@ -97,15 +101,16 @@ impl<B: Copy + Ord, N: Copy + Ord> DrainBarrier<B, N> {
     /// When to call [`DrainBarrier::handle_timeout`]; `None`: no backend waits.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Duration> {
-        self.draining.values().map(|(deadline, _)| *deadline).min()
+        self.draining.values().map(|drain| drain.deadline).min()
     }
 
     fn release_confirmed(&mut self) {
-        self.draining.retain(|backend, (_, missing)| {
-            if missing.is_empty() {
+        self.draining.retain(|backend, drain| {
+            let is_confirmed = drain.missing.is_empty();
+            if is_confirmed {
                 self.drained.push_back(*backend);
             }
-            !missing.is_empty()
+            !is_confirmed
         });
     }
 }

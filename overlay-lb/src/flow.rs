@@ -62,8 +62,9 @@ impl FlowHasher {
     #[inline]
     pub(crate) fn flow(self, flow: &Flow) -> u64 {
         let [first, second, third] = self.keys;
+
         let ports = u64::from(flow.source.port()) << 16 | u64::from(flow.destination.port());
-        let ports = u64::from(flow.protocol.number()) << 32 | ports;
+        let protocol_and_ports = u64::from(flow.protocol.number()) << 32 | ports;
         let addresses = match (flow.source.ip(), flow.destination.ip()) {
             (IpAddr::V4(source), IpAddr::V4(destination)) => {
                 u64::from(source.to_bits()) << 32 | u64::from(destination.to_bits())
@@ -72,7 +73,9 @@ impl FlowHasher {
                 multiply(self.address(source), self.address(destination) ^ third)
             }
         };
-        multiply(multiply(addresses ^ first, ports ^ second) ^ first, third)
+
+        let mixed = multiply(addresses ^ first, protocol_and_ports ^ second);
+        multiply(mixed ^ first, third)
     }
 
     pub(crate) fn socket(self, socket: SocketAddr) -> u64 {
@@ -91,11 +94,13 @@ impl FlowHasher {
                 ]
             }
         };
-        multiply(multiply(high ^ first, low ^ second) ^ first, third)
+
+        let mixed = multiply(high ^ first, low ^ second);
+        multiply(mixed ^ first, third)
     }
 }
 
-/// The finish of SplitMix64.
+/// The output function of SplitMix64.
 pub(crate) const fn mix(number: u64) -> u64 {
     let number = number.wrapping_add(0x9e37_79b9_7f4a_7c15);
     let number = (number ^ number >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -103,7 +108,7 @@ pub(crate) const fn mix(number: u64) -> u64 {
     number ^ number >> 31
 }
 
-/// Both halves of the 128-bit product.
+/// The exclusive or of both halves of the 128-bit product.
 #[expect(
     clippy::cast_possible_truncation,
     reason = "the halves are taken apart"

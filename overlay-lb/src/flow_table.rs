@@ -135,6 +135,7 @@ impl FlowTable {
         let slot = line.slot_of(fingerprint(hash));
         let known = line.expires.get_mut(slot).filter(|known| **known > now)?;
         let backend = line.backends[slot];
+
         // Most packets of a flow change nothing, and unchanged cache lines need not be written
         // back.
         if *known != expires && backend & CLOSING == 0 {
@@ -156,6 +157,7 @@ impl FlowTable {
                 self.remove(position);
                 return None;
             }
+
             if !self.lines[line].is_full() {
                 return None;
             }
@@ -184,11 +186,15 @@ impl FlowTable {
         if now > self.sweep_time {
             let seconds = ((now.0 - self.sweep_time.0) as usize).min(SWEEP_SECONDS);
             let due = self.due_lines + seconds * self.lines.len().div_ceil(SWEEP_SECONDS);
-            (self.due_lines, self.sweep_time) = (due.min(self.lines.len()), now);
+            self.due_lines = due.min(self.lines.len());
+            self.sweep_time = now;
         }
+
         let lines = self.due_lines.min(max_lines);
         self.due_lines -= lines;
-        (0..lines.max(1)).for_each(|_| self.remove_expired(now));
+        for _ in 0..lines.max(1) {
+            self.remove_expired(now);
+        }
     }
 
     /// Adds a flow that is not in the table. A full table forgets another flow, which has been idle
@@ -198,22 +204,23 @@ impl FlowTable {
         if self.len >= self.max_len {
             self.evict(hash);
         }
+
         let (line, distance) = loop {
             match self.line_with_room(hash) {
                 Some(found) => break found,
                 None => self.evict(hash),
             }
         };
+
         let slot = self.lines[line].slot_of(0);
-        self.lines[line].set(
-            slot,
-            Entry {
-                fingerprint: fingerprint(hash),
-                backend,
-                expires,
-                distance,
-            },
-        );
+        let entry = Entry {
+            fingerprint: fingerprint(hash),
+            backend,
+            expires,
+            distance,
+        };
+        self.lines[line].set(slot, entry);
+
         self.len += 1;
         let index = backend as usize;
         if self.counts.len() <= index {
@@ -229,26 +236,30 @@ impl FlowTable {
         } = position;
         self.len -= 1;
         self.counts[(self.lines[hole].backends[slot] & !CLOSING) as usize] -= 1;
+
         // Flows from behind a full line move up, so that a search can end at the first line that is
         // not full.
         let mut was_full = self.lines[hole].is_full();
         self.lines[hole].set(slot, Entry::FREE);
-        let (mut line, mut steps) = (self.next(hole), 1);
+
+        let mut line = self.next(hole);
+        let mut steps = 1; // from the hole to `line`
         while was_full && steps <= MAX_DISTANCE {
             was_full = self.lines[line].is_full();
+
+            // A flow may fill the hole if its search begins there or earlier.
             let moved = (0..SLOTS).find(|slot| self.lines[line].entry(*slot).distance >= steps);
             if let Some(from) = moved {
-                let entry = self.lines[line].entry(from);
-                self.lines[hole].set(
-                    slot,
-                    Entry {
-                        distance: entry.distance - steps,
-                        ..entry
-                    },
-                );
+                let mut entry = self.lines[line].entry(from);
+                entry.distance -= steps;
+                self.lines[hole].set(slot, entry);
                 self.lines[line].set(from, Entry::FREE);
-                (hole, slot, steps) = (line, from, 0);
+
+                hole = line;
+                slot = from;
+                steps = 0;
             }
+
             line = self.next(line);
             steps += 1;
         }
@@ -283,7 +294,9 @@ impl FlowTable {
     /// for `hash` looks.
     fn evict(&mut self, hash: u64) {
         let mut line = self.home(hash);
-        let (mut candidates, mut oldest) = (0, None);
+        let mut candidates = 0;
+        let mut oldest = None;
+
         while candidates < EVICTION_CANDIDATES.min(self.len) {
             for (slot, expires) in self.lines[line].expires.iter().enumerate() {
                 if self.lines[line].fingerprints[slot] != 0 {
@@ -295,6 +308,7 @@ impl FlowTable {
             }
             line = self.next(line);
         }
+
         if let Some((_, position)) = oldest {
             self.remove(position);
             self.evicted += 1;
@@ -353,8 +367,10 @@ impl Line {
         self.fingerprints[slot] = entry.fingerprint;
         self.backends[slot] = entry.backend;
         self.expires[slot] = entry.expires;
-        self.distances =
-            self.distances & !(MAX_DISTANCE << (slot * 6)) | entry.distance << (slot * 6);
+
+        let shift = slot * 6;
+        self.distances &= !(MAX_DISTANCE << shift);
+        self.distances |= entry.distance << shift;
     }
 }
 
@@ -394,7 +410,8 @@ mod tests {
     /// Many flows share few lines, so that most operations reach several of them.
     #[test]
     fn flows_are_found_until_they_are_removed_or_evicted() {
-        let (now, expires) = (Seconds(1), Seconds(2));
+        let now = Seconds(1);
+        let expires = Seconds(2);
         for max_len in [1, 2, 10, 100, 1_000] {
             let mut table = FlowTable::new(max_len);
             let mut model: BTreeMap<u64, u32> = BTreeMap::new();
@@ -427,12 +444,15 @@ mod tests {
                 }
                 assert_eq!(table.len(), model.len());
             }
+
             for backend in 0..5 {
                 let flows = model.values().filter(|known| **known == backend).count();
                 assert_eq!(table.flows_of(backend) as usize, flows);
             }
-            let lines = table.lines.len();
-            (0..lines).for_each(|_| table.remove_expired(expires));
+
+            for _ in 0..table.lines.len() {
+                table.remove_expired(expires);
+            }
             assert_eq!(table.len(), 0);
         }
     }

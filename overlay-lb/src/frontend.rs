@@ -1,4 +1,4 @@
-use alloc::{collections::BTreeMap, vec::Vec};
+use alloc::collections::BTreeMap;
 use core::{
     fmt,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
@@ -58,9 +58,15 @@ impl Frontend {
         }
     }
 
+    /// Its key in a [`FrontendMap`].
+    const fn key(&self) -> (Protocol, IpAddr, u16) {
+        (self.protocol, self.address, self.first_port)
+    }
+
     /// Whether both have the same protocol and address, and a port in common.
     fn overlaps(&self, other: &Self) -> bool {
-        (self.protocol, self.address) == (other.protocol, other.address)
+        self.protocol == other.protocol
+            && self.address == other.address
             && self.first_port <= other.last_port
             && other.first_port <= self.last_port
     }
@@ -79,7 +85,13 @@ impl fmt::Display for Frontend {
 /// Finds the service of a socket.
 #[derive(Clone, Debug)]
 pub(crate) struct FrontendMap<S> {
-    by_first_port: BTreeMap<(Protocol, IpAddr, u16), (u16, S)>,
+    by_first_port: BTreeMap<(Protocol, IpAddr, u16), PortRange<S>>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct PortRange<S> {
+    last_port: u16,
+    service: S,
 }
 
 impl<S: Copy + Eq> FrontendMap<S> {
@@ -92,50 +104,36 @@ impl<S: Copy + Eq> FrontendMap<S> {
     /// The first of these frontends that overlaps with one of another service, or with one before
     /// it.
     pub(crate) fn conflict(&self, service: S, frontends: &[Frontend]) -> Option<Frontend> {
-        let mut earlier: Vec<&Frontend> = Vec::new();
-        for frontend in frontends {
-            let (protocol, address) = (frontend.protocol, frontend.address);
-            let below = self
-                .by_first_port
-                .range((protocol, address, 0)..=(protocol, address, frontend.last_port));
-            // The ranges of other services do not overlap with each other, but those of this
-            // service may be between them.
-            let mut of_others = below.rev().filter(|(_, (_, owner))| *owner != service);
-            if of_others
-                .next()
-                .is_some_and(|(_, (last, _))| *last >= frontend.first_port)
-                || earlier.iter().any(|other| other.overlaps(frontend))
-            {
+        for (position, frontend) in frontends.iter().enumerate() {
+            // The ranges of other services do not overlap with each other, so only the nearest one
+            // can reach the frontend. Those of this service may be between them.
+            let nearest = self
+                .ranges_down_from(frontend.protocol, frontend.address, frontend.last_port)
+                .find(|range| range.service != service);
+            let overlaps_other =
+                nearest.is_some_and(|range| range.last_port >= frontend.first_port);
+
+            let mut earlier = frontends.iter().take(position);
+            if overlaps_other || earlier.any(|other| other.overlaps(frontend)) {
                 return Some(*frontend);
             }
-            earlier.push(frontend);
         }
         None
     }
 
     pub(crate) fn insert(&mut self, service: S, frontends: &[Frontend]) {
-        for Frontend {
-            protocol,
-            address,
-            first_port,
-            last_port,
-        } in frontends
-        {
-            self.by_first_port
-                .insert((*protocol, *address, *first_port), (*last_port, service));
+        for frontend in frontends {
+            let range = PortRange {
+                last_port: frontend.last_port,
+                service,
+            };
+            self.by_first_port.insert(frontend.key(), range);
         }
     }
 
     pub(crate) fn remove(&mut self, frontends: &[Frontend]) {
-        for Frontend {
-            protocol,
-            address,
-            first_port,
-            ..
-        } in frontends
-        {
-            self.by_first_port
-                .remove(&(*protocol, *address, *first_port));
+        for frontend in frontends {
+            self.by_first_port.remove(&frontend.key());
         }
     }
 
@@ -144,12 +142,29 @@ impl<S: Copy + Eq> FrontendMap<S> {
             IpAddr::V4(_) => IpAddr::V4(Ipv4Addr::UNSPECIFIED),
             IpAddr::V6(_) => IpAddr::V6(Ipv6Addr::UNSPECIFIED),
         };
-        [socket.ip(), any].into_iter().find_map(|address| {
-            let mut below = self
-                .by_first_port
-                .range((protocol, address, 0)..=(protocol, address, socket.port()));
-            let (_, (last_port, service)) = below.next_back()?;
-            (socket.port() <= *last_port).then_some(*service)
-        })
+
+        for address in [socket.ip(), any] {
+            if let Some(range) = self
+                .ranges_down_from(protocol, address, socket.port())
+                .next()
+                && socket.port() <= range.last_port
+            {
+                return Some(range.service);
+            }
+        }
+        None
+    }
+
+    /// The ranges that begin at `port` or below, the highest first.
+    fn ranges_down_from(
+        &self,
+        protocol: Protocol,
+        address: IpAddr,
+        port: u16,
+    ) -> impl Iterator<Item = &PortRange<S>> {
+        self.by_first_port
+            .range((protocol, address, 0)..=(protocol, address, port))
+            .rev()
+            .map(|(_, range)| range)
     }
 }

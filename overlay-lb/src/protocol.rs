@@ -58,8 +58,9 @@ impl TryFrom<u8> for Protocol {
     type Error = UnknownProtocol;
 
     fn try_from(number: u8) -> Result<Self, UnknownProtocol> {
-        let mut all = [Self::Tcp, Self::Udp, Self::Sctp].into_iter();
-        all.find(|protocol| protocol.number() == number)
+        [Self::Tcp, Self::Udp, Self::Sctp]
+            .into_iter()
+            .find(|protocol| protocol.number() == number)
             .ok_or_else(|| UnknownProtocol(number.to_string()))
     }
 }

@@ -5,55 +5,59 @@ use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::thread;
 
 /// Calls the functions for each connection and each datagram at a new address.
-pub(crate) fn serve<T, U>(
-    on_connection: impl Fn(TcpStream) -> T + Clone + Send + 'static,
-    on_datagram: impl Fn(&UdpSocket, SocketAddr, &[u8]) -> U + Send + 'static,
+pub(crate) fn serve(
+    on_connection: impl Fn(TcpStream) -> io::Result<()> + Clone + Send + 'static,
+    on_datagram: impl Fn(&UdpSocket, SocketAddr, &[u8]) -> io::Result<()> + Send + 'static,
 ) -> io::Result<SocketAddr> {
     let listener = TcpListener::bind("127.0.0.1:0")?;
     let address = listener.local_addr()?;
     let socket = UdpSocket::bind(address)?;
+
     thread::spawn(move || {
         for client in listener.incoming().flatten() {
             let on_connection = on_connection.clone();
-            thread::spawn(move || drop(on_connection(client)));
+            thread::spawn(move || on_connection(client));
         }
     });
     thread::spawn(move || {
         let mut buffer = [0; 1500];
         while let Ok((len, client)) = socket.recv_from(&mut buffer) {
-            on_datagram(&socket, client, buffer.split_at(len).0);
+            let _ = on_datagram(&socket, client, buffer.split_at(len).0);
         }
     });
+
     Ok(address)
 }
 
 /// Starts a server that answers each byte with its number.
 pub(crate) fn start_server(number: u8) -> io::Result<SocketAddr> {
     serve(
-        move |mut client| {
-            while client
-                .read_exact(&mut [0])
-                .and_then(|()| client.write_all(&[number]))
-                .is_ok()
-            {}
+        move |mut client| loop {
+            client.read_exact(&mut [0])?;
+            client.write_all(&[number])?;
         },
-        move |socket, client, _| socket.send_to(&[number], client),
+        move |socket, client, _| {
+            socket.send_to(&[number], client)?;
+            Ok(())
+        },
     )
 }
 
 /// The number of the server that has a connection.
 pub(crate) fn ask(connection: &mut TcpStream) -> io::Result<u8> {
+    connection.write_all(&[0])?;
+
     let mut answer = [0];
-    connection
-        .write_all(&[0])
-        .and_then(|()| connection.read_exact(&mut answer))?;
+    connection.read_exact(&mut answer)?;
     Ok(answer[0])
 }
 
 /// The number of the server that answers a datagram.
 pub(crate) fn ask_once(server: SocketAddr) -> io::Result<u8> {
-    let (client, mut answer) = (UdpSocket::bind("127.0.0.1:0")?, [0]);
+    let client = UdpSocket::bind("127.0.0.1:0")?;
     client.send_to(&[0], server)?;
+
+    let mut answer = [0];
     client.recv(&mut answer)?;
     Ok(answer[0])
 }

@@ -78,6 +78,7 @@ impl<'a, S, B: Copy> SlotChanges<'a, S, B> {
             members,
             ..
         } = *self;
+
         slots
             .iter()
             .enumerate()
@@ -86,8 +87,9 @@ impl<'a, S, B: Copy> SlotChanges<'a, S, B> {
                     .get(position / 64)
                     .is_some_and(|bits| bits >> (position % 64) & 1 == 1)
             })
-            .map(move |(position, index)| {
-                (position, (*index != NO_OWNER).then(|| members[*index].id))
+            .map(move |(position, index)| match *index {
+                NO_OWNER => (position, None),
+                index => (position, Some(members[index].id)),
             })
     }
 }
@@ -112,6 +114,7 @@ impl<S: Copy + Ord, B: Copy + Eq> Balancer<S, B> {
     /// ```
     pub fn poll_change(&mut self) -> Option<Change<'_, S, B>> {
         self.is_polled = true;
+
         loop {
             let id = match *self.pending.front()? {
                 Pending::Service(id) => id,
@@ -124,6 +127,8 @@ impl<S: Copy + Ord, B: Copy + Eq> Balancer<S, B> {
                 self.pending.pop_front();
                 continue;
             };
+
+            // A service stays at the front of the queue until all its changes are reported.
             if mem::take(&mut service.is_changed) {
                 let policy = service.policy;
                 return Some(Change::Service {
@@ -132,16 +137,20 @@ impl<S: Copy + Ord, B: Copy + Eq> Balancer<S, B> {
                     policy,
                 });
             }
+
             if let Some(backend) = service.removed.pop() {
                 return Some(Change::BackendRemoved {
                     service: id,
                     backend,
                 });
             }
+
             for index in &service.members {
                 let member = &mut self.members[*index];
-                let (address, weight) = (member.backend.address, member.share);
-                if member.reported.replace((address, weight)) != Some((address, weight)) {
+                let address = member.backend.address;
+                let weight = member.share;
+                if member.reported != Some((address, weight)) {
+                    member.reported = Some((address, weight));
                     return Some(Change::Backend {
                         service: id,
                         backend: member.id,
@@ -150,9 +159,13 @@ impl<S: Copy + Ord, B: Copy + Eq> Balancer<S, B> {
                     });
                 }
             }
+
+            // The slots come last, so that the data plane already knows their backends.
             service.refresh_slots(&mut self.members, &mut self.builder);
             service.is_queued = false;
             self.pending.pop_front();
+
+            // The swap clears the service's bits without an allocation.
             if service.changed_slots.iter().any(|bits| *bits != 0) {
                 self.reported_slots.clear();
                 self.reported_slots.resize(service.changed_slots.len(), 0);

@@ -26,29 +26,38 @@ impl<S: Copy + Ord, B: Copy + Eq> Balancer<S, B> {
         };
         let member = &mut self.members[index];
         let has_failed = member.failed_until.is_some();
+
+        // Only consecutive reports that contradict the present state count.
+        let contradicts = has_failed == (outcome == Outcome::Succeeded);
+        if contradicts {
+            member.reports = member.reports.saturating_add(1);
+        } else {
+            member.reports = 0;
+        }
+
         let threshold = if has_failed {
             self.config.rise
         } else {
             self.config.fall
         };
-        let is_against = has_failed == (outcome == Outcome::Succeeded);
-        member.reports = if is_against {
-            member.reports.saturating_add(1)
+        let state_changes = contradicts && member.reports >= threshold;
+        let is_failed = if state_changes {
+            !has_failed
         } else {
-            0
+            has_failed
         };
-        let changes = is_against && member.reports >= threshold;
-        if changes {
-            member.reports = 0;
-        }
-        if has_failed != changes {
+
+        // Each report about a failed backend postpones its trial.
+        if is_failed {
             let deadline = now.saturating_add(self.config.retry_interval);
             member.failed_until = Some(deadline);
             self.retries.push_back((deadline, index));
         } else {
             member.failed_until = None;
         }
-        if changes {
+
+        if state_changes {
+            member.reports = 0;
             self.update_shares(service);
         }
     }
@@ -56,13 +65,17 @@ impl<S: Copy + Ord, B: Copy + Eq> Balancer<S, B> {
     /// Tries failed backends again, and removes expired flows. May be called at any time.
     pub fn handle_timeout(&mut self, now: Duration) {
         self.flows.sweep(Seconds::new(now), usize::MAX);
+
         while let Some(&(deadline, index)) = self.retries.front()
             && deadline <= now
         {
             self.retries.pop_front();
+
+            // The entry is outdated if there was a later report.
             let member = &mut self.members[index];
             if member.failed_until == Some(deadline) {
                 member.failed_until = None;
+                // On trial, one more failure is enough.
                 member.reports = self.config.fall.saturating_sub(1);
                 let service = member.service;
                 self.update_shares(service);

@@ -118,6 +118,7 @@ impl<S: Copy + Ord, B: Copy + Eq> Balancer<S, B> {
             connection: Seconds::timeout(config.connection_timeout),
             datagram: Seconds::timeout(config.datagram_timeout),
         };
+
         Self {
             timeouts,
             hasher: FlowHasher::new(seed),
@@ -150,13 +151,16 @@ impl<S: Copy + Ord, B: Copy + Eq> Balancer<S, B> {
         if let Some(frontend) = self.frontends.conflict(id, frontends) {
             return Err(ConfigureError::FrontendInUse { frontend });
         }
+
         let service = self.services.entry(id).or_insert_with(|| {
             self.last_serial += 1;
             Service::new(self.last_serial)
         });
+
         self.frontends.remove(&service.frontends);
         self.frontends.insert(id, frontends);
         service.set(frontends, policy);
+
         self.queue_changes(id);
         Ok(())
     }
@@ -170,6 +174,7 @@ impl<S: Copy + Ord, B: Copy + Eq> Balancer<S, B> {
         for index in service.members {
             self.members.remove(index);
         }
+
         self.pending
             .retain(|pending| *pending != Pending::Service(id));
         if self.is_polled {
@@ -192,6 +197,7 @@ impl<S: Copy + Ord, B: Copy + Eq> Balancer<S, B> {
             .get_mut(&service)
             .ok_or(ConfigureError::UnknownService)?;
         let key = self.hasher.socket(backend.address);
+
         let index = known
             .members
             .iter()
@@ -209,18 +215,19 @@ impl<S: Copy + Ord, B: Copy + Eq> Balancer<S, B> {
             }
             None => {
                 let member = Member::new(service, id, backend, key);
-                known.members.push(self.members.insert(member, |index| {
-                    self.clients
-                        .iter()
-                        .chain([&self.flows])
-                        .any(|table| table.flows_of(index) > 0)
-                }));
+                let index = self.members.insert(member, |index| {
+                    let mut tables = self.clients.iter().chain([&self.flows]);
+                    tables.any(|table| table.flows_of(index) > 0)
+                });
+                known.members.push(index);
             }
         }
+
         // The order of backends decides between equals, and must be the same on all nodes.
         known
             .members
             .sort_unstable_by_key(|index| self.members[*index].key);
+
         self.update_shares(service);
         Ok(())
     }
@@ -234,10 +241,12 @@ impl<S: Copy + Ord, B: Copy + Eq> Balancer<S, B> {
         let Some(known) = self.services.get_mut(&service) else {
             return;
         };
+
         known.members.retain(|member| *member != index);
         if self.members[index].reported.is_some() {
             known.removed.push(id);
         }
+
         self.members.remove(index);
         known.is_stale = true;
         self.update_shares(service);

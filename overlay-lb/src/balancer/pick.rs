@@ -42,15 +42,18 @@ impl<S: Copy + Ord, B: Copy + Eq> Balancer<S, B> {
     ) {
         let now = Seconds::new(now);
         verdicts.clear();
+
         for packets in packets.chunks(BATCH) {
             let mut hashes = [0; BATCH];
             for (hash, (_, flow)) in hashes.iter_mut().zip(packets) {
                 *hash = self.hasher.flow(flow);
             }
+
             // The processor loads the entries at the same time, before they are needed.
             for hash in hashes {
                 black_box(self.flows.touch(hash));
             }
+
             for ((service, flow), hash) in packets.iter().zip(hashes) {
                 verdicts.push(self.pick_hashed(now, *service, flow, hash));
             }
@@ -60,10 +63,12 @@ impl<S: Copy + Ord, B: Copy + Eq> Balancer<S, B> {
     /// Chooses the backend of a new connection, even if an earlier one had the same addresses and
     /// ports.
     pub fn open(&mut self, now: Duration, service: S, flow: Flow) -> Verdict<B> {
-        let (now, hash) = (Seconds::new(now), self.hasher.flow(&flow));
+        let now = Seconds::new(now);
+        let hash = self.hasher.flow(&flow);
         if let Some((position, _)) = self.flows.find(now, hash) {
             self.flows.remove(position);
         }
+
         self.pick_new(now, service, &flow, hash)
     }
 
@@ -74,13 +79,15 @@ impl<S: Copy + Ord, B: Copy + Eq> Balancer<S, B> {
     /// minute or so for a forwarder that has seen a FIN.
     pub fn close(&mut self, now: Duration, flow: Flow, linger: Duration) {
         let now = Seconds::new(now);
-        if let Some((position, _)) = self.flows.find(now, self.hasher.flow(&flow)) {
-            if linger.is_zero() {
-                self.flows.remove(position);
-            } else {
-                self.flows
-                    .close(position, now.after(Seconds::timeout(linger)));
-            }
+        let Some((position, _)) = self.flows.find(now, self.hasher.flow(&flow)) else {
+            return;
+        };
+
+        if linger.is_zero() {
+            self.flows.remove(position);
+        } else {
+            self.flows
+                .close(position, now.after(Seconds::timeout(linger)));
         }
     }
 
@@ -92,6 +99,7 @@ impl<S: Copy + Ord, B: Copy + Eq> Balancer<S, B> {
                 return Verdict::Forward(member.id);
             }
         }
+
         self.search(now, service, *flow, hash)
     }
 
@@ -105,6 +113,8 @@ impl<S: Copy + Ord, B: Copy + Eq> Balancer<S, B> {
                     .set_expiry(position, now.after(self.timeout(&flow)));
                 return Verdict::Forward(member.id);
             }
+
+            // The backend is gone. A UDP flow can continue on another one; a connection cannot.
             let is_reset = member.service == service && flow.protocol.has_connections();
             self.flows.remove(position);
             if is_reset {
@@ -112,6 +122,7 @@ impl<S: Copy + Ord, B: Copy + Eq> Balancer<S, B> {
                 return Verdict::Reset;
             }
         }
+
         self.pick_new(now, service, &flow, hash)
     }
 
@@ -120,6 +131,7 @@ impl<S: Copy + Ord, B: Copy + Eq> Balancer<S, B> {
             self.stats.without_backend += 1;
             return Verdict::NoBackend;
         };
+
         self.flows
             .insert(now, hash, index, now.after(self.timeout(flow)));
         Verdict::Forward(self.members[index].id)
@@ -128,25 +140,29 @@ impl<S: Copy + Ord, B: Copy + Eq> Balancer<S, B> {
     fn choose(&mut self, now: Seconds, id: S, flow: &Flow, hash: u64) -> Option<u32> {
         let service = self.services.get_mut(&id)?;
         service.refresh_slots(&mut self.members, &mut self.builder);
+
         match service.policy {
             Policy::Maglev => service.at_slot(hash),
             Policy::RoundRobin => service.next_in_turn(&mut self.members),
             Policy::LeastConnections => service.least_loaded(&self.members, &self.flows, hash),
             Policy::ClientAffinity { timeout } => {
                 let client = self.hasher.address(flow.source.ip());
-                let known = mix(client ^ service.serial);
+                let key = mix(client ^ service.serial);
                 let clients = self
                     .clients
                     .get_or_insert_with(|| FlowTable::new(self.config.max_flows));
-                let found = clients.find(now, known);
-                if let Some((position, _)) = found {
+
+                // The client keeps its backend for as long as that gets new flows.
+                let mut kept = None;
+                if let Some((position, index)) = clients.find(now, key) {
                     clients.remove(position);
+                    if self.members[index].share > 0 {
+                        kept = Some(index);
+                    }
                 }
-                let kept = found
-                    .map(|(_, index)| index)
-                    .filter(|index| self.members[*index].share > 0);
+
                 let index = kept.or_else(|| service.at_slot(client))?;
-                clients.insert(now, known, index, now.after(Seconds::timeout(timeout)));
+                clients.insert(now, key, index, now.after(Seconds::timeout(timeout)));
                 Some(index)
             }
         }

@@ -1,6 +1,5 @@
 use alloc::{collections::VecDeque, vec::Vec};
 use core::{
-    mem,
     net::SocketAddr,
     ops::{Index, IndexMut},
     time::Duration,
@@ -82,6 +81,7 @@ impl<B> Service<B> {
     pub(super) fn set(&mut self, frontends: &[Frontend], policy: Policy) {
         self.is_changed |= self.frontends != frontends || self.policy != policy;
         self.is_stale |= self.policy != policy;
+
         self.frontends.clear();
         self.frontends.extend_from_slice(frontends);
         self.policy = policy;
@@ -89,11 +89,14 @@ impl<B> Service<B> {
 
     /// Decides which backends get new flows and which keep theirs.
     pub(super) fn update_shares<S>(&mut self, members: &mut Members<S, B>) {
-        let mut backends = self.members.iter().map(|index| &members[*index]);
         // If all backends have failed, the checks are more likely to be wrong than all backends are
         // to be down.
-        let ignores_health =
-            !backends.any(|member| member.is_active() && member.failed_until.is_none());
+        let ignores_health = !self
+            .members
+            .iter()
+            .map(|index| &members[*index])
+            .any(|member| member.is_active() && member.failed_until.is_none());
+
         for index in &self.members {
             let member = &mut members[*index];
             let is_healthy = member.failed_until.is_none() || ignores_health;
@@ -102,6 +105,7 @@ impl<B> Service<B> {
             } else {
                 0
             };
+
             member.keeps_flows = is_healthy || member.backend.state == BackendState::Draining;
             if member.share != share {
                 member.share = share;
@@ -121,18 +125,27 @@ impl<B> Service<B> {
             return;
         }
         self.is_stale = false;
+
         if matches!(self.policy, Policy::RoundRobin | Policy::LeastConnections) {
             self.slots.clear();
             self.changed_slots.clear();
             return;
         }
+
+        // The index of a new backend may have belonged to one that was removed. Its slots must be
+        // reported, although they have the same index again.
         for index in &self.members {
-            if !mem::replace(&mut members[*index].has_slots, true) {
-                // The index may have belonged to a backend that was removed.
-                let earlier = self.slots.iter_mut().filter(|slot| **slot == *index);
-                earlier.for_each(|slot| *slot = NO_OWNER);
+            let member = &mut members[*index];
+            if member.has_slots {
+                continue;
+            }
+
+            member.has_slots = true;
+            for slot in self.slots.iter_mut().filter(|slot| **slot == *index) {
+                *slot = NO_OWNER;
             }
         }
+
         let owners = self.members.iter().map(|index| {
             let member = &members[*index];
             Owner {
@@ -142,6 +155,7 @@ impl<B> Service<B> {
             }
         });
         let table = builder.build(owners);
+
         self.slots.resize(table.len(), NO_OWNER);
         self.changed_slots.resize(table.len().div_ceil(64), 0);
         let chunks = self.slots.chunks_mut(64).zip(table.chunks(64));
@@ -176,6 +190,7 @@ impl<B> Service<B> {
                 next = Some((member.turn, *index));
             }
         }
+
         let (_, index) = next?;
         members[index].turn -= total;
         Some(index)
@@ -190,18 +205,20 @@ impl<B> Service<B> {
         hash: u64,
     ) -> Option<u32> {
         let start = hash % (self.members.len() as u64).max(1);
-        let (end, begin) = self
+        let (before, from_start) = self
             .members
             .split_at_checked(usize::try_from(start).ok()?)?;
-        let available = begin
+        let available = from_start
             .iter()
-            .chain(end)
+            .chain(before)
             .copied()
             .filter(|index| members[*index].share > 0);
+
+        // Compares flows / share without a division.
         available.min_by(|one, other| {
-            // Compares flows / share without a division.
             let load = u64::from(flows.flows_of(*one)) * u64::from(members[*other].share);
-            load.cmp(&(u64::from(flows.flows_of(*other)) * u64::from(members[*one].share)))
+            let other_load = u64::from(flows.flows_of(*other)) * u64::from(members[*one].share);
+            load.cmp(&other_load)
         })
     }
 }
@@ -246,6 +263,7 @@ impl<S, B> Members<S, B> {
             }
             self.removed.push_back(index);
         }
+
         self.members.push(member);
         u32::try_from(self.members.len() - 1)
             .expect("each of them takes more than one byte of memory")

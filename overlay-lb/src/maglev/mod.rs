@@ -80,6 +80,7 @@ impl TableBuilder {
             *time += len as f32 / untried as f32;
             Some(now)
         });
+
         Self {
             table: vec![NO_OWNER; len],
             schedule: schedule.collect(),
@@ -97,12 +98,14 @@ impl TableBuilder {
             .clone()
             .map(|owner| u64::from(owner.weight))
             .sum::<u64>();
+
         self.claims.clear();
-        self.claims
-            .extend(owners.filter(|owner| owner.weight > 0).map(|owner| {
-                let fair_share = len as u64 * u64::from(owner.weight) * 256 / total;
-                Claim::new(owner, len, heaviest, fair_share + fair_share / OVERLOAD)
-            }));
+        for owner in owners.filter(|owner| owner.weight > 0) {
+            let fair_share = len as u64 * u64::from(owner.weight) * 256 / total;
+            let limit = fair_share + fair_share / OVERLOAD;
+            self.claims.push(Claim::new(owner, len, heaviest, limit));
+        }
+
         match *self.claims {
             [] => self.table.fill(NO_OWNER),
             [Claim { id, .. }] => self.table.fill(id),
@@ -112,6 +115,7 @@ impl TableBuilder {
                 self.finish();
             }
         }
+
         &self.table
     }
 
@@ -123,12 +127,18 @@ impl TableBuilder {
             claims,
             ..
         } = self;
+
+        // The result must not depend on the order in which the caller has listed the owners.
         claims.sort_unstable_by_key(|claim| (claim.permutation.slot(0), claim.id));
+
+        // First, each owner gets one slot.
         let mut free = table.len();
         for claim in claims.iter_mut() {
             while free > 0 && !claim.attempt(table, schedule) {}
             free = free.saturating_sub(1);
         }
+
+        // Then, in each round, the owners that are due make one attempt.
         let mut now = 0.0;
         while free * (claims.len() + 8) > table.len() {
             let mut next = f32::INFINITY;
@@ -138,6 +148,7 @@ impl TableBuilder {
                 }
                 next = if claim.due < next { claim.due } else { next };
             }
+
             if next == f32::INFINITY {
                 return; // all owners have reached their limits
             }
@@ -154,6 +165,7 @@ impl TableBuilder {
             claims,
             contests,
         } = self;
+
         let free = (0..).zip(&*table).filter(|(_, id)| **id == NO_OWNER);
         contests.clear();
         contests.extend(free.map(|(slot, _)| Contest::new(slot, claims, schedule)));
@@ -162,6 +174,7 @@ impl TableBuilder {
                 .total_cmp(&other.time)
                 .then(one.slot.cmp(&other.slot))
         });
+
         for contest in &*contests {
             let has_room = claims
                 .get(contest.winner)
@@ -171,6 +184,7 @@ impl TableBuilder {
             } else {
                 Contest::new(contest.slot, claims, schedule).winner
             };
+
             if let (Some(claim), Some(id)) =
                 (claims.get_mut(winner), table.get_mut(contest.slot as usize))
             {
@@ -189,6 +203,7 @@ impl Contest {
             winner: 0,
             time: f32::INFINITY,
         };
+
         for (index, claim) in claims.iter().enumerate() {
             let time = claim.time_of(claim.permutation.position(slot), schedule);
             if claim.room > 0 && time < first.time {
@@ -210,6 +225,7 @@ impl Claim {
         // Limits are rounded by chance: otherwise one more owner could change the limits of all
         // others at once.
         let room = (limit + (key >> 56)) / 256;
+
         Self {
             id: owner.id,
             permutation: Permutation::new(key, len),
@@ -226,9 +242,11 @@ impl Claim {
         let Some(slot) = table.get_mut(self.permutation.slot(self.attempts) as usize) else {
             return false;
         };
+
         let is_free = *slot == NO_OWNER;
         *slot = select_unpredictable(is_free, self.id, *slot);
         self.room -= u32::from(is_free);
+
         self.attempts += 1;
         self.due = self.time_of(self.attempts, schedule);
         is_free

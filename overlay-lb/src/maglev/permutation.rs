@@ -18,6 +18,7 @@ impl Permutation {
     pub(super) const fn new(key: u64, len: usize) -> Self {
         let factors = [key as u32 | 1, (key >> 32) as u32 | 1];
         let [first, second] = factors;
+
         Self {
             offset: (key >> 16) as u32,
             factors,
