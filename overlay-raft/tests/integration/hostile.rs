@@ -1,15 +1,4 @@
 //! Invalid and manipulated messages. No member panics.
-#![allow(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    clippy::cast_possible_truncation,
-    missing_docs,
-    reason = "tests"
-)]
-#![allow(
-    clippy::disallowed_methods,
-    reason = "virtual time begins at the current time"
-)]
 
 use std::time::{Duration, Instant};
 

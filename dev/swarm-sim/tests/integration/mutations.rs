@@ -1,5 +1,4 @@
 //! The checks detect deliberate bugs.
-#![allow(clippy::unwrap_used, missing_docs, reason = "tests")]
 
 use std::time::Duration;
 

@@ -1,5 +1,4 @@
 //! Daemons restart while their tasks continue, and nodes acknowledge released addresses.
-#![allow(clippy::unwrap_used, missing_docs, reason = "tests")]
 
 use std::time::Duration;
 

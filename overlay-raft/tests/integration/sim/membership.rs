@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use overlay_raft::{Event, MemberChange, ProposeError, Role};
 
-use crate::world::{World, id};
+use super::world::{World, id};
 
 #[test]
 fn a_removed_member_cannot_be_added_again() {

@@ -1,5 +1,4 @@
 //! The same seed gives the same run.
-#![allow(missing_docs, reason = "tests")]
 
 use std::time::Duration;
 

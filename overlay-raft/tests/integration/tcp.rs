@@ -1,14 +1,7 @@
 //! Members that are connected over TCP, in one process and in several.
-#![allow(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    clippy::print_stdout,
-    missing_docs,
-    reason = "tests"
-)]
 
 use std::io::{BufRead, BufReader, Write};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Child, ChildStdin, Command, Stdio};
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
@@ -98,7 +91,7 @@ async fn a_connection_with_an_invalid_length_is_closed() {
 
 #[test]
 fn the_processes_of_the_example_survive_the_loss_of_their_leader() {
-    let Some(program) = example() else { return };
+    let program = test_harness::example("overlay-raft", "key_value");
     let dir = tempfile::tempdir().unwrap();
     let mut members = [(1, "init"), (2, "join"), (3, "join")]
         .map(|(n, how)| Process::start(&program, dir.path(), n, Some(how)));
@@ -271,23 +264,6 @@ impl Drop for Process {
 /// A loopback address that other runs of this test do not use.
 fn process_addr(n: u64) -> String {
     format!("127.70.{}.{n}:7000", std::process::id() % 250 + 1)
-}
-
-/// The example, next to the directory of the tests. `cargo test` builds it if it builds all
-/// targets.
-fn example() -> Option<PathBuf> {
-    let test = std::env::current_exe().unwrap();
-    let program = test
-        .parent()
-        .unwrap()
-        .parent()
-        .unwrap()
-        .join("examples/key_value");
-    if program.exists() {
-        return Some(program);
-    }
-    println!("skipped: {} not found", program.display());
-    None
 }
 
 fn id(n: u64) -> MemberId {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use overlay_raft::{Consensus, Input, Role};
 
-use crate::world::{World, id};
+use super::world::{World, id};
 
 #[test]
 fn three_members_lose_no_confirmed_command() {

@@ -1,12 +1,4 @@
 //! The tokio driver with real disks and in real time.
-#![allow(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    clippy::cast_possible_truncation,
-    missing_docs,
-    reason = "tests"
-)]
-#![allow(clippy::disallowed_methods, reason = "the tests measure times")]
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -1,11 +1,4 @@
 //! A bug that random faults have found, in the fewest steps.
-#![allow(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    missing_docs,
-    reason = "tests"
-)]
-#![allow(clippy::disallowed_methods, reason = "the origin of virtual time")]
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};

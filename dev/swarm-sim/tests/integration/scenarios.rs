@@ -1,5 +1,4 @@
 //! Clusters recover from faults.
-#![allow(clippy::unwrap_used, missing_docs, reason = "tests")]
 
 use std::time::Duration;
 

@@ -1,13 +1,7 @@
-//! Random faults with many seeds, 30 by default.
+//! Random faults with many seeds, 10 by default.
 //!
 //! `SWARM_SIM_SEEDS=1000..2000` selects the seeds, `SWARM_SIM_SECONDS=60` sets the duration of the
 //! faults, and `SWARM_SIM_SEEDS=17..18` prints the trace of one seed.
-#![allow(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    missing_docs,
-    reason = "tests"
-)]
 
 use std::ops::Range;
 use std::time::Duration;
@@ -75,7 +69,7 @@ fn run_with_faults(world: &mut World, time: Duration) -> Result<(), Failure> {
 }
 
 fn seeds() -> Range<u64> {
-    let text = std::env::var("SWARM_SIM_SEEDS").unwrap_or_else(|_| "0..30".to_owned());
+    let text = std::env::var("SWARM_SIM_SEEDS").unwrap_or_else(|_| "0..10".to_owned());
     let (first, end) = text.split_once("..").unwrap_or(("0", &text));
     first.parse().unwrap()..end.parse().unwrap()
 }

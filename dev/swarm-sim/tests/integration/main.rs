@@ -1,0 +1,10 @@
+//! The integration tests of swarm-sim.
+#![allow(clippy::indexing_slicing, clippy::unwrap_used, reason = "tests")]
+#![allow(clippy::disallowed_methods, reason = "the origin of virtual time")]
+
+mod daemons;
+mod mutations;
+mod random_faults;
+mod replay;
+mod scenarios;
+mod withdrawn_records;

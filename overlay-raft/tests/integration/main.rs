@@ -1,0 +1,14 @@
+//! The integration tests of overlay-raft.
+#![allow(
+    clippy::cast_possible_truncation,
+    clippy::indexing_slicing,
+    clippy::unwrap_used,
+    unreachable_pub,
+    reason = "tests"
+)]
+#![allow(clippy::disallowed_methods, reason = "the tests read the clock")]
+
+mod driver;
+mod hostile;
+mod sim;
+mod tcp;

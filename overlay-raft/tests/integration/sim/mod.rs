@@ -1,0 +1,6 @@
+//! Simulations of whole clusters with virtual time, message loss, reordering, partitions and
+//! crashes. Each one depends only on its seed.
+
+mod faults;
+mod membership;
+mod world;
