@@ -554,3 +554,6 @@ const DRAIN_TIME: Duration = Duration::from_millis(300);
 const DATA_PLANE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time for a record of this node to appear in its own tables.
 const OWN_RECORD_TIMEOUT: Duration = Duration::from_millis(200);
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,212 @@
+use std::sync::Arc;
+
+use overlay_core::MacAddr;
+
+use super::*;
+use crate::object::{Attachment, Meta};
+use crate::spec::{EndpointSpec, Labels, PortConfig};
+use crate::{ServiceId, TaskId, Timestamp};
+
+#[test]
+fn published_ports_open_when_the_program_listens_and_the_rules_are_in_place() {
+    let mut run = Run::new(TaskHistory::Unknown, true);
+    assert_eq!(run.outputs(), ["Preparing", "Prepare"]);
+
+    run.input(TaskInput::Prepared(Ok(())));
+    let starts = ["Ready", "Starting", "Starting in front", "Start"];
+    assert_eq!(run.outputs(), starts);
+
+    run.input(TaskInput::Started(Ok(ContainerStatus::default())));
+    let runs = ["Running", "AwaitListening({80})", "Ready in front"];
+    assert_eq!(run.outputs(), runs);
+
+    run.input(TaskInput::Listening);
+    let listens = ["Starting in ingress", "Await(TablesChanged)"];
+    assert_eq!(run.outputs(), listens);
+
+    assert_eq!(run.time_out(), OWN_RECORD_TIMEOUT);
+    assert_eq!(run.outputs(), ["Await(DataPlaneSynced)"]);
+
+    run.reach(TaskCondition::DataPlaneSynced);
+    assert_eq!(run.outputs(), ["Ready in front ingress"]);
+}
+
+#[test]
+fn a_task_drains_on_all_nodes_before_it_gets_its_signal() {
+    let mut run = Run::draining();
+
+    run.reach(TaskCondition::DataPlaneSynced); // nobody waits for this yet
+    run.reach(TaskCondition::PeersConfirmed);
+    assert_eq!(run.outputs(), ["Await(NotReadyInTables)"]);
+
+    run.reach(TaskCondition::NotReadyInTables);
+    run.reach(TaskCondition::DataPlaneSynced);
+    assert_eq!(run.outputs(), ["Await(DataPlaneSynced)"]);
+
+    assert_eq!(run.time_out(), DRAIN_TIME);
+    assert_eq!(run.outputs(), [STOP]);
+
+    run.input(TaskInput::Stopped(143));
+    assert_eq!(run.outputs(), ["Gone in front ingress", "Finish Shutdown"]);
+}
+
+#[test]
+fn a_program_that_ends_while_it_drains_has_not_failed() {
+    let mut run = Run::draining();
+
+    run.input(TaskInput::Exited(1));
+    run.input(TaskInput::Stopped(1));
+
+    let ends = [STOP, "Gone in front ingress", "Finish Shutdown"];
+    assert_eq!(run.outputs(), ends);
+}
+
+#[test]
+fn a_task_that_is_removed_during_its_start_withdraws_its_endpoints() {
+    let mut run = Run::new(TaskHistory::Unknown, true);
+    run.input(TaskInput::Prepared(Ok(())));
+    run.supervisor.set_assigned(run.now, None);
+    run.input(TaskInput::Started(Ok(ContainerStatus::default())));
+    run.reach(TaskCondition::DataPlaneEnabled);
+    run.input(TaskInput::Exited(0));
+    run.outputs();
+
+    run.input(TaskInput::Stopped(0));
+    assert_eq!(run.outputs(), ["Gone in front ingress", "Finish Shutdown"]);
+}
+
+#[test]
+fn an_adopted_task_is_published_when_the_gossip_has_started() {
+    let mut run = Run::new(TaskHistory::Adopted(ContainerStatus::default()), false);
+    assert_eq!(run.outputs(), ["Running"]);
+
+    run.supervisor.set_node_network(node_network(true));
+    assert_eq!(run.outputs(), ["Ready in front ingress"]);
+}
+
+#[test]
+fn a_task_that_has_ended_under_an_earlier_daemon_does_not_run_again() {
+    let mut run = Run::new(TaskHistory::Exited(0), true);
+    assert_eq!(run.outputs(), ["Finish Complete"]);
+}
+
+const STOP: &str = r#"Stop { signal: "SIGTERM", grace: 10s }"#;
+
+/// A task in the network `front` that publishes its port 80.
+struct Run {
+    supervisor: TaskSupervisor,
+    now: Instant,
+}
+
+impl Run {
+    #[expect(clippy::disallowed_methods, reason = "the origin of virtual time")]
+    fn new(history: TaskHistory, has_gossip: bool) -> Self {
+        let now = Instant::now();
+        let node = node_network(has_gossip);
+        let supervisor = TaskSupervisor::new(Some(assigned_task()), now, history, node);
+        Self { supervisor, now }
+    }
+
+    /// A running task that was removed, and waits for the other nodes.
+    fn draining() -> Self {
+        let mut run = Self::new(TaskHistory::Adopted(ContainerStatus::default()), true);
+        run.outputs();
+
+        run.supervisor.set_assigned(run.now, None);
+        assert_eq!(run.outputs(), ["Await(DataPlaneEnabled)"]);
+
+        run.reach(TaskCondition::DataPlaneEnabled);
+        let drains = ["Draining in front ingress", "Await(PeersConfirmed)"];
+        assert_eq!(run.outputs(), drains);
+        run
+    }
+
+    fn input(&mut self, input: TaskInput) {
+        self.supervisor.handle_input(self.now, input);
+    }
+
+    fn reach(&mut self, condition: TaskCondition) {
+        self.input(TaskInput::Reached(condition));
+    }
+
+    /// Waits for the timeout, and returns its length.
+    fn time_out(&mut self) -> Duration {
+        let timeout = self.supervisor.poll_timeout().unwrap() - self.now;
+        self.now += timeout;
+        self.supervisor.handle_timeout(self.now);
+        timeout
+    }
+
+    fn outputs(&mut self) -> Vec<String> {
+        std::iter::from_fn(|| self.supervisor.poll_output())
+            .map(describe)
+            .collect()
+    }
+}
+
+fn describe(output: TaskOutput) -> String {
+    match output {
+        TaskOutput::Action(action) => format!("{action:?}"),
+        TaskOutput::Report(status) => format!("{:?}", status.state),
+        TaskOutput::Finish(status) => format!("Finish {:?}", status.state),
+        TaskOutput::Publish { phase, networks } => {
+            let names: Vec<&str> = networks
+                .iter()
+                .map(|id| if *id == ingress() { "ingress" } else { "front" })
+                .collect();
+            format!("{phase:?} in {}", names.join(" "))
+        }
+    }
+}
+
+fn assigned_task() -> AssignedTask {
+    let port = PortConfig {
+        target_port: 80,
+        ..PortConfig::default()
+    };
+    let networks = [NetworkId::from_random([1; 16]), ingress()].map(|network_id| Attachment {
+        network_id,
+        addresses: Vec::new(),
+        mac: "02:42:0a:00:00:02".parse::<MacAddr>().unwrap(),
+        aliases: Vec::new(),
+    });
+
+    let task = Task {
+        id: TaskId::from_random([3; 16]),
+        meta: Meta::default(),
+        service_id: ServiceId::from_random([4; 16]),
+        name: "web.1".to_owned(),
+        slot: 1,
+        node_id: None,
+        spec: Arc::default(),
+        endpoint_spec: Arc::new(EndpointSpec {
+            ports: vec![port],
+            ..EndpointSpec::default()
+        }),
+        spec_version: 1,
+        job_iteration: None,
+        status: status(TaskState::Assigned, "assigned"),
+        desired_state: TaskState::Running,
+        not_before: Timestamp::default(),
+        running_since: None,
+        ended_at: None,
+        networks: networks.into(),
+    };
+    AssignedTask {
+        task,
+        service_name: "web".to_owned(),
+        service_labels: Labels::default(),
+        is_service_removed: false,
+    }
+}
+
+fn node_network(has_gossip: bool) -> NodeNetwork {
+    NodeNetwork {
+        has_gossip,
+        ingress: Some(ingress()),
+    }
+}
+
+fn ingress() -> NetworkId {
+    NetworkId::from_random([2; 16])
+}
