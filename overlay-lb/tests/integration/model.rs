@@ -142,22 +142,7 @@ impl Model {
                     backend.report(now, outcome);
                 }
             }
-            Command::Wait(time) => {
-                self.now += time;
-                for backend in self
-                    .services
-                    .values_mut()
-                    .flat_map(|(_, backends)| backends.values_mut())
-                {
-                    if backend
-                        .failed_until
-                        .is_some_and(|deadline| deadline <= self.now)
-                    {
-                        backend.failed_until = None;
-                        backend.reports = 2;
-                    }
-                }
-            }
+            Command::Wait(time) => self.wait(time),
             Command::Pick(service, client, protocol) => {
                 let flow = flow(service, client, protocol);
                 let expected = self.known(flow);
@@ -180,6 +165,23 @@ impl Model {
             Command::Poll => while balancer.poll_change().is_some() {},
         }
         Ok(())
+    }
+
+    /// Failed backends whose time has come are on trial.
+    fn wait(&mut self, time: Duration) {
+        self.now += time;
+
+        for (_, backends) in self.services.values_mut() {
+            for backend in backends.values_mut() {
+                if backend
+                    .failed_until
+                    .is_some_and(|deadline| deadline <= self.now)
+                {
+                    backend.failed_until = None;
+                    backend.reports = 2;
+                }
+            }
+        }
     }
 
     /// The verdict for a known flow; `None` if the flow is new.

@@ -26,7 +26,8 @@ use crate::{Config, InputError, MemberId, ProposeError, ResumeError};
 /// use bytes::Bytes;
 /// use overlay_raft::{Action, Config, Consensus, Input, MemberId, Output, PersistentState, ProposalId};
 ///
-/// let (now, id) = (Instant::now(), MemberId::new(1)?);
+/// let now = Instant::now();
+/// let id = MemberId::new(1)?;
 /// let state = PersistentState::bootstrap(id, b"10.0.0.1:2377".to_vec(), Bytes::new(), 7);
 /// let mut member = Consensus::new(Config::new(id), state, now, 42)?;
 /// let mut applied = Vec::new();
