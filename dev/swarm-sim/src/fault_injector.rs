@@ -56,10 +56,12 @@ impl FaultInjector {
                 11..14 => self.change_nodes(world, &nodes)?,
                 _ => self.request(world),
             }
+
             world.write();
             world.read(self.any(&nodes));
             world.run_for(Duration::from_millis(self.rng.random_range(20..900)))?;
         }
+
         for node in std::mem::take(&mut self.drained) {
             world.set_availability(node, Availability::Active);
         }
@@ -70,6 +72,7 @@ impl FaultInjector {
     fn inject_fault(&mut self, world: &mut World, nodes: &[NodeIndex]) {
         let one = self.any(nodes);
         let other = self.any(nodes);
+
         match self.rng.random_range(0..28) {
             0..=2 => world.power_off(one),
             3 => {
@@ -80,11 +83,8 @@ impl FaultInjector {
             8 => world.cut(one, other),
             9 => world.cut_one_way(one, other),
             10 => {
-                let island: Vec<NodeIndex> = nodes
-                    .iter()
-                    .copied()
-                    .filter(|_| self.rng.random_bool(0.4))
-                    .collect();
+                let mut island = nodes.to_vec();
+                island.retain(|_| self.rng.random_bool(0.4));
                 if !island.is_empty() && island.len() < nodes.len() {
                     world.partition(&island);
                 }
@@ -110,9 +110,15 @@ impl FaultInjector {
     fn change_nodes(&mut self, world: &mut World, nodes: &[NodeIndex]) -> Result<(), Failure> {
         let one = self.any(nodes);
         match self.rng.random_range(0..9) {
-            0 | 1 if !self.left.contains(&one) => drop(world.promote(one)),
-            2 | 3 => drop(world.demote(one)),
-            4 => drop(world.remove_node(one)),
+            0 | 1 if !self.left.contains(&one) => {
+                world.promote(one);
+            }
+            2 | 3 => {
+                world.demote(one);
+            }
+            4 => {
+                world.remove_node(one);
+            }
             5 | 6 if world.can_leave(one) => {
                 self.left.insert(one);
                 world.leave(one)?;
@@ -121,7 +127,11 @@ impl FaultInjector {
                 self.drained.insert(one);
                 world.set_availability(one, Availability::Drain);
             }
-            _ => nodes.iter().for_each(|node| world.join(*node)),
+            _ => {
+                for node in nodes {
+                    world.join(*node);
+                }
+            }
         }
         Ok(())
     }

@@ -8,6 +8,7 @@ use overlay_gossip::{MemberState, Membership, NetworkId, Profile};
 use overlay_raft::MemberId;
 use rand::Rng;
 use rand::rngs::StdRng;
+use swarm_state::QuarantinedAddress;
 use swarm_state::leader::Member;
 
 use crate::manager::{Manager, ManagerDisk, Time};
@@ -91,13 +92,16 @@ impl Node {
             return;
         }
         self.incarnation += 1;
-        let (worker_seed, manager_seed, seed) =
-            (u64::from(rng.random::<u32>()), rng.random(), rng.random());
+
+        let worker_seed = u64::from(rng.random::<u32>());
+        let manager_seed = rng.random();
+        let seed = rng.random();
         let worker_disk = std::mem::take(&mut self.worker_disk);
         let worker = Worker::new(self.index, worker_disk, config, time, worker_seed);
         let manager_disk = self.manager_disk.take();
         let manager =
             manager_disk.map(|disk| Manager::new(self.index, disk, config, time.now, manager_seed));
+
         self.generation = time.at.as_millis().max(self.generation + 1);
         self.running = Some(RunningNode {
             worker,
@@ -226,7 +230,11 @@ impl Node {
     }
 
     pub(crate) fn poll_timeout(&self) -> Option<Instant> {
-        let running = self.running.as_ref().filter(|_| !self.is_suspended())?;
+        if self.is_suspended() {
+            return None;
+        }
+
+        let running = self.running.as_ref()?;
         let gossip = running.gossip.as_ref().and_then(Membership::poll_timeout);
         let manager = running.manager.as_ref().and_then(Manager::poll_timeout);
         [gossip, manager, running.worker.poll_timeout()]
@@ -253,16 +261,20 @@ impl RunningNode {
     /// Applies the peers and networks of the assignment to the gossip. Returns the networks that
     /// the node has left.
     pub(crate) fn apply_assignment(&mut self, me: NodeIndex, now: Instant) -> Vec<NetworkId> {
-        let assignment = self.worker.assignment().filter(|_| !self.worker.has_left);
-        let Some(assignment) = assignment else {
+        let Some(assignment) = self.worker.assignment() else {
             return Vec::new();
         };
+        if self.worker.has_left {
+            return Vec::new();
+        }
+
         let gossip = self.gossip.get_or_insert_with(|| {
             let mut config = overlay_gossip::Config::new(me.name(), Profile::Fast);
             config.advertise = SocketAddr::new(self.worker.ip, GOSSIP_PORT);
             config.generation = self.generation;
             Membership::new(config, now, self.seed)
         });
+
         let up: BTreeSet<&str> = gossip
             .members()
             .filter(|member| member.state.is_up())
@@ -279,6 +291,7 @@ impl RunningNode {
         for addr in addrs {
             gossip.join(now, addr);
         }
+
         let ids = assignment.networks.iter();
         let expected: BTreeSet<NetworkId> = ids
             .filter_map(|network| NetworkId::new(network.id.as_str()).ok())
@@ -296,16 +309,18 @@ impl RunningNode {
 
     /// The members of the gossip.
     pub(crate) fn members(&self) -> Vec<Member> {
-        let members = self.gossip.iter().flat_map(Membership::members);
-        let members = members.filter_map(|member| {
-            Some(Member {
-                node: member.name.as_str().parse().ok()?,
-                addr: member.addr.ip(),
-                is_up: member.state.is_up(),
-                has_left: member.state == MemberState::Left,
+        self.gossip
+            .iter()
+            .flat_map(Membership::members)
+            .filter_map(|member| {
+                Some(Member {
+                    node: member.name.as_str().parse().ok()?,
+                    addr: member.addr.ip(),
+                    is_up: member.state.is_up(),
+                    has_left: member.state == MemberState::Left,
+                })
             })
-        });
-        members.collect()
+            .collect()
     }
 
     /// Acknowledges releases when the node's tables and tasks do not contain the released
@@ -318,23 +333,30 @@ impl RunningNode {
         ) else {
             return false;
         };
+
         let is_used = assignment.quarantined.iter().any(|released| {
-            let addr = released.addr.to_string();
-            let is_addr = |net: &str| net.split('/').next() == Some(addr.as_str());
-            let records =
-                NetworkId::new(released.network.as_str()).map(|id| gossip.records(&id, ENDPOINTS));
-            let mut records = records.into_iter().flatten();
-            records.any(|record| {
-                String::from_utf8_lossy(&record.value)
-                    .split(' ')
-                    .any(is_addr)
-            }) || self.worker.uses(released.network, released.addr)
+            is_in_table(gossip, released) || self.worker.uses(released.network, released.addr)
         });
+
         if !is_used {
             self.worker.acknowledge_releases(now, release_seq);
         }
         !is_used
     }
+}
+
+/// Whether an endpoint in the tables of this node has the released address.
+fn is_in_table(gossip: &Membership, released: &QuarantinedAddress) -> bool {
+    let Ok(network) = NetworkId::new(released.network.as_str()) else {
+        return false;
+    };
+
+    let prefix = format!("{}/", released.addr);
+    gossip.records(&network, ENDPOINTS).iter().any(|record| {
+        String::from_utf8_lossy(&record.value)
+            .split(' ')
+            .any(|net| net.starts_with(&prefix))
+    })
 }
 
 /// Datagrams that the buffers of a suspended node hold.

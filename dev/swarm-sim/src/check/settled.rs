@@ -73,6 +73,7 @@ pub(crate) fn find_unsettled(nodes: &[Node], newest: u64) -> Option<Unsettled> {
         .and_then(|state| {
             node_states(nodes, state)?;
             services(nodes, state)?;
+            processes(nodes, state)?;
             tables(nodes, state)
         })
         .err()
@@ -83,10 +84,11 @@ fn managers(nodes: &[Node], newest: u64) -> Result<&State, Unsettled> {
         .iter()
         .filter_map(|node| Some((node.index, node.manager()?)))
         .collect();
-    let leader = managers
+    let (leader, leading) = managers
         .iter()
         .find(|(_, manager)| manager.leads())
         .ok_or(Unsettled::NoLeader)?;
+
     for (node, manager) in &managers {
         let node = *node;
         let applied = manager.state().index();
@@ -97,14 +99,15 @@ fn managers(nodes: &[Node], newest: u64) -> Result<&State, Unsettled> {
                 newest,
             });
         }
-        if manager.state() != leader.1.state() {
+        if manager.state() != leading.state() {
             return Err(Unsettled::StatesDiffer {
-                first: leader.0,
+                first: *leader,
                 second: node,
             });
         }
     }
-    Ok(leader.1.state())
+
+    Ok(leading.state())
 }
 
 fn node_states(nodes: &[Node], state: &State) -> Result<(), Unsettled> {
@@ -112,13 +115,13 @@ fn node_states(nodes: &[Node], state: &State) -> Result<(), Unsettled> {
         .iter()
         .filter_map(Node::manager)
         .find(|manager| manager.leads());
-    let members = leader
+    let members: BTreeSet<NodeIndex> = leader
         .map(|leader| leader.raft().status().members)
-        .unwrap_or_default();
-    let members: BTreeSet<NodeIndex> = members
+        .unwrap_or_default()
         .into_keys()
         .filter_map(NodeIndex::of_member)
         .collect();
+
     for node in nodes {
         if node.is_up() && state.was_removed(node.index.node_id()) {
             return Err(Unsettled::Removed { node: node.index });
@@ -126,6 +129,7 @@ fn node_states(nodes: &[Node], state: &State) -> Result<(), Unsettled> {
         let Some(known) = state.node(node.index.node_id()) else {
             continue;
         };
+
         let role = known.spec.role;
         let is_member = members.contains(&node.index);
         let runs_manager = if node.is_up() {
@@ -139,6 +143,7 @@ fn node_states(nodes: &[Node], state: &State) -> Result<(), Unsettled> {
                 role,
             });
         }
+
         let expected = if node.is_up() {
             NodeState::Ready
         } else {
@@ -150,6 +155,7 @@ fn node_states(nodes: &[Node], state: &State) -> Result<(), Unsettled> {
                 state: known.status.state,
             });
         }
+
         let addr = node.gossip_addr().map(|addr| addr.ip());
         if addr.is_some() && known.status.addr != addr {
             return Err(Unsettled::Address {
@@ -157,24 +163,29 @@ fn node_states(nodes: &[Node], state: &State) -> Result<(), Unsettled> {
                 addr: known.status.addr,
             });
         }
-        let Some(gossip) = node.gossip() else {
-            continue;
-        };
-        for other in nodes.iter().filter(|other| other.has_joined()) {
-            let state = gossip
-                .member(&other.index.name())
-                .map(|member| member.state);
-            let is_correct = match state {
-                Some(state) => (state == MemberState::Alive) == other.is_up(),
-                None => !other.is_up(),
-            };
-            if !is_correct {
-                return Err(Unsettled::Membership {
-                    node: node.index,
-                    other: other.index,
-                    state,
-                });
-            }
+
+        membership(node, nodes)?;
+    }
+    Ok(())
+}
+
+/// Checks that the gossip of a node considers exactly the running nodes alive.
+fn membership(node: &Node, nodes: &[Node]) -> Result<(), Unsettled> {
+    let Some(gossip) = node.gossip() else {
+        return Ok(());
+    };
+
+    for other in nodes.iter().filter(|other| other.has_joined()) {
+        let state = gossip
+            .member(&other.index.name())
+            .map(|member| member.state);
+        let is_alive = state == Some(MemberState::Alive);
+        if is_alive != other.is_up() {
+            return Err(Unsettled::Membership {
+                node: node.index,
+                other: other.index,
+                state,
+            });
         }
     }
     Ok(())
@@ -189,17 +200,20 @@ fn services(nodes: &[Node], state: &State) -> Result<(), Unsettled> {
             .count();
         let global = u64::try_from(schedulable).unwrap_or(u64::MAX);
         let expected = service.spec.replicas().unwrap_or(global);
+
         let update = service.update_status.as_ref().map(|status| status.state);
         if update == Some(UpdateState::Updating) {
             return Err(Unsettled::Updating {
                 service: service.spec.name.clone(),
             });
         }
+
         let mut running = 0;
         for task in state.tasks_of(service.id).filter(|task| task.should_run()) {
             if task.status.state != TaskState::Running {
                 continue;
             }
+
             let node = nodes
                 .iter()
                 .find(|node| Some(node.index.node_id()) == task.node_id);
@@ -213,12 +227,14 @@ fn services(nodes: &[Node], state: &State) -> Result<(), Unsettled> {
                     node,
                 });
             }
+
             let is_outdated = task.spec.force_update != service.spec.task_template.force_update;
             if is_outdated && update != Some(UpdateState::Paused) {
                 return Err(Unsettled::Outdated { task: task.id });
             }
             running += 1;
         }
+
         if running != expected {
             let service = service.spec.name.clone();
             return Err(Unsettled::Replicas {
@@ -228,6 +244,11 @@ fn services(nodes: &[Node], state: &State) -> Result<(), Unsettled> {
             });
         }
     }
+    Ok(())
+}
+
+/// Checks that no process runs that should not.
+fn processes(nodes: &[Node], state: &State) -> Result<(), Unsettled> {
     for node in nodes {
         for id in node
             .worker()
@@ -264,6 +285,7 @@ fn tables(nodes: &[Node], state: &State) -> Result<(), Unsettled> {
         {
             continue;
         }
+
         for attachment in &task.networks {
             let value = crate::worker::endpoint_value(attachment);
             let row = row(
@@ -278,6 +300,7 @@ fn tables(nodes: &[Node], state: &State) -> Result<(), Unsettled> {
                 .insert(row);
         }
     }
+
     for node in nodes {
         let (Some(gossip), Some(worker)) = (node.gossip(), node.worker()) else {
             continue;
@@ -290,11 +313,13 @@ fn tables(nodes: &[Node], state: &State) -> Result<(), Unsettled> {
             let Ok(id) = NetworkId::new(network.id.as_str()) else {
                 continue;
             };
+
             let records = gossip.records(&id, crate::node::ENDPOINTS);
             let present = records.into_iter().filter(|record| !record.stale);
             let rows: BTreeSet<String> = present
                 .map(|r| row(r.owner.as_str(), &r.key, r.phase, &r.value))
                 .collect();
+
             let expected = expected
                 .get(network.id.as_str())
                 .cloned()

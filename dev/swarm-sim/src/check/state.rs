@@ -48,6 +48,7 @@ impl StateCheck {
         if last >= index {
             return Err(Violation::Order { index, last, node });
         }
+
         let digests = (digest(entry.command), digest(entry.reply));
         if let Some(known) = self.entries.get(&index) {
             return match *known {
@@ -58,6 +59,7 @@ impl StateCheck {
                 _ => Ok(()),
             };
         }
+
         self.entries.insert(index, digests);
         if index > self.newest.0 {
             self.newest = (index, entry.term);
@@ -94,6 +96,7 @@ impl StateCheck {
                 term,
             });
         }
+
         let (index, committed_in) = self.newest;
         if term > committed_in && index > 0 && !has_entry(index) {
             return Err(Violation::EntryLost { index, term, node });
@@ -166,6 +169,7 @@ impl StateCheck {
                 Some(Some(_)) | None => {}
             }
         }
+
         for (id, known) in &mut self.tasks {
             if !state.tasks().contains_key(id) {
                 *known = None;
@@ -200,6 +204,7 @@ fn check_leases(state: &State) -> Result<(), Violation> {
         let vips = service.endpoint.virtual_ips.iter();
         vips.map(move |vip| (vip.network, vip.addr.addr(), service.id.to_string()))
     });
+
     let mut holders = BTreeMap::new();
     for (network, address, holder) in tasks.chain(nodes).chain(services) {
         if let Some(first) = holders.insert((network, address), holder.clone()) {
@@ -211,6 +216,7 @@ fn check_leases(state: &State) -> Result<(), Violation> {
             });
         }
     }
+
     state.ipam().audit().map_err(|error| Violation::Allocator {
         reason: error.to_string(),
     })

@@ -43,7 +43,9 @@ impl TableCheck {
             let Some(last) = seen.insert(record.key.clone(), next) else {
                 continue;
             };
-            let (network, task) = (network.to_string(), record.key.clone());
+
+            let network = network.to_string();
+            let task = record.key.clone();
             let is_published_again = last.is_stale && record.version > last.version;
             if last.has_vanished && !is_published_again {
                 return Err(Violation::EndpointReappeared {
@@ -53,27 +55,26 @@ impl TableCheck {
                     phase: record.phase,
                 });
             }
-            let (from, to) = (last.phase, record.phase);
-            if from > to {
+            if last.phase > record.phase {
                 return Err(Violation::PhaseDecreased {
                     node,
                     network,
                     task,
-                    from,
-                    to,
+                    from: last.phase,
+                    to: record.phase,
                 });
             }
-            let (from, to) = (last.version, record.version);
-            if from > to {
+            if last.version > record.version {
                 return Err(Violation::VersionDecreased {
                     node,
                     network,
                     task,
-                    from,
-                    to,
+                    from: last.version,
+                    to: record.version,
                 });
             }
         }
+
         for (key, last) in seen.iter_mut() {
             last.has_vanished |= !records.iter().any(|record| record.key == *key);
         }

@@ -23,7 +23,8 @@ pub(crate) struct ManagerDisk {
 
 impl ManagerDisk {
     pub(crate) fn first_manager(me: NodeIndex) -> Self {
-        let (member, context) = (me.member_id(0), me.manager_addr().into_bytes());
+        let member = me.member_id(0);
+        let context = me.manager_addr().into_bytes();
         let data = Bytes::from(State::new().to_json());
         Self::new(member, PersistentState::bootstrap(member, context, data, 1))
     }
@@ -58,11 +59,10 @@ impl Manager {
 
     /// The time at which the next write is finished.
     pub(super) fn write_timeout(&self) -> Option<Instant> {
-        let is_waiting = self.is_disk_full && self.mutation != Some(Mutation::FullDiskIgnored);
-        self.writes
-            .front()
-            .filter(|_| !is_waiting)
-            .map(|(at, _)| *at)
+        if self.is_disk_full && self.mutation != Some(Mutation::FullDiskIgnored) {
+            return None;
+        }
+        self.writes.front().map(|(at, _)| *at)
     }
 
     pub(super) fn begin_write(&mut self, now: Instant, persist: Persist) {
@@ -84,6 +84,7 @@ impl Manager {
         let Some(last) = batch.last().map(|persist| persist.id) else {
             return;
         };
+
         if !self.is_disk_full {
             self.disk
                 .log

@@ -34,7 +34,11 @@ impl Manager {
         if !self.is_ready() {
             return leadership.due;
         }
-        let next = self.leader.poll_timeout().filter(|_| leadership.acts);
+
+        let mut next = None;
+        if leadership.acts {
+            next = self.leader.poll_timeout();
+        }
         [
             leadership.due,
             leadership.sessions_due,
@@ -57,6 +61,7 @@ impl Manager {
         if !is_ready {
             return;
         }
+
         let poll_sessions = leadership
             .sessions_due
             .take_if(|due| *due <= time.now)
@@ -66,14 +71,8 @@ impl Manager {
             self.leader.lead(time.now, self.raft.status().term);
         }
         self.expire_sessions(time.now);
-        loop {
-            let mut ids = || TaskId::from_random(self.rng.random());
-            let Some(output) = self
-                .leader
-                .poll_output(time.now, time.at, &self.state, &mut ids)
-            else {
-                break;
-            };
+
+        while let Some(output) = self.poll_leader(time) {
             match output {
                 Output::ListAbsentMembers => {
                     self.leader
@@ -92,6 +91,7 @@ impl Manager {
                 }
             }
         }
+
         self.serve_sessions(time.now, poll_sessions);
     }
 
@@ -138,6 +138,13 @@ impl Manager {
             let id = self.proposal(Purpose::Barrier);
             let _ = self.raft.handle_input(time.now, RaftInput::Read { id });
         }
+    }
+
+    fn poll_leader(&mut self, time: Time) -> Option<Output> {
+        self.leader
+            .poll_output(time.now, time.at, &self.state, &mut || {
+                TaskId::from_random(self.rng.random())
+            })
     }
 
     fn propose_for_leader(&mut self, time: Time, operation: Operation) {

@@ -128,6 +128,7 @@ impl Manager {
             Consensus::new(raft_config, saved, now, seed).expect("a log in memory is not damaged");
         let join_deadline =
             (!raft.status().voters.contains(&disk.member)).then(|| now + JOIN_RAFT_TIMEOUT);
+
         Self {
             me,
             join_deadline,
@@ -291,9 +292,10 @@ impl Manager {
         if let Some(mutation) = self.mutation {
             mutations::apply_mutation(&mut self.state, mutation);
         }
-        let changes = result.iter().flat_map(|reply| &reply.changes);
-        let tasks_changed = changes
-            .into_iter()
+
+        let tasks_changed = result
+            .iter()
+            .flat_map(|reply| &reply.changes)
             .any(|change| change.kind == ObjectKind::Task);
         let reply = Bytes::from(serde_json::to_vec(&result).unwrap_or_default());
         self.out.push_back(ManagerOutput::Applied {
@@ -302,12 +304,14 @@ impl Manager {
             reply,
             tasks_changed,
         });
+
         if let Some(leadership) = &mut self.leadership {
             leadership.due = Some(time.now);
             leadership
                 .sessions_due
                 .get_or_insert(time.now + CHANGE_DEBOUNCE);
         }
+
         if let Some(purpose) = proposal.and_then(|id| self.proposals.remove(&id)) {
             self.proposal_finished(time, purpose, result);
         }

@@ -61,6 +61,7 @@ impl Manager {
                 .out
                 .push_back(ManagerOutput::Reply(id, Ok(Reply::default())));
         };
+
         let is_write = matches!(operation, Operation::CreateConfig { .. });
         self.propose(time, operation, Purpose::User(id));
         if is_write && self.mutation == Some(Mutation::ConfirmsBeforeCommit) {
@@ -82,11 +83,8 @@ impl Manager {
     /// Completes the reads whose entries are applied.
     pub(super) fn complete_reads(&mut self) {
         let applied = self.raft.applied();
-        while let Some((_, id)) = self
-            .reads
-            .first()
-            .copied()
-            .filter(|(index, _)| *index <= applied)
+        while let Some(&(index, id)) = self.reads.first()
+            && index <= applied
         {
             self.reads.pop_first();
             self.out.push_back(ManagerOutput::Read(id));
@@ -131,10 +129,14 @@ impl Manager {
 
     /// Removes a node from the Raft group, then its manager from the state.
     pub(super) fn remove_member(&mut self, time: Time, node: NodeId) {
-        let members = self.raft.status().members.into_keys();
-        let mut members =
-            members.filter(|id| NodeIndex::of_member(*id).is_some_and(|it| it.node_id() == node));
-        match members.next() {
+        let member = self
+            .raft
+            .status()
+            .members
+            .into_keys()
+            .find(|id| NodeIndex::of_member(*id).is_some_and(|index| index.node_id() == node));
+
+        match member {
             Some(member) => self.change_members(
                 time.now,
                 MemberChange::Remove { id: member },
@@ -166,6 +168,7 @@ impl Manager {
                 .out
                 .push_back(ManagerOutput::Reply(id, Ok(Reply::default())));
         }
+
         let change = match members.first() {
             Some(former) => MemberChange::Remove { id: *former },
             None => MemberChange::Add {
@@ -198,6 +201,7 @@ fn resolve(state: &State, request: Request) -> Option<Operation> {
             let mut spec = serde_json::to_value(&service.spec).ok()?;
             *spec.pointer_mut("/Mode/Replicated/Replicas")? = json!(replicas);
             let spec = Box::new(serde_json::from_value(spec).ok()?);
+
             Some(Operation::UpdateService {
                 id: service.id,
                 version: service.meta.version,
@@ -209,13 +213,13 @@ fn resolve(state: &State, request: Request) -> Option<Operation> {
             let service = state.find_service(&service).ok()?;
             let mut spec = Box::new(service.spec.clone());
             spec.task_template.force_update += 1;
-            let (order, monitor) = (Some(order), Some(Nanos::from_secs(1)));
             spec.update_config = Some(UpdateConfig {
                 parallelism: 2,
-                order,
-                monitor,
+                order: Some(order),
+                monitor: Some(Nanos::from_secs(1)),
                 ..UpdateConfig::docker_default()
             });
+
             Some(Operation::UpdateService {
                 id: service.id,
                 version: service.meta.version,
@@ -229,6 +233,7 @@ fn resolve(state: &State, request: Request) -> Option<Operation> {
                 availability,
                 ..node.spec.clone()
             };
+
             Some(Operation::UpdateNode {
                 id: node.id,
                 version: node.meta.version,
@@ -246,6 +251,7 @@ fn resolve(state: &State, request: Request) -> Option<Operation> {
                 role,
                 ..node.spec.clone()
             };
+
             Some(Operation::UpdateNode {
                 id: node.id,
                 version: node.meta.version,

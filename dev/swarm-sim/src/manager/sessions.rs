@@ -30,10 +30,16 @@ impl Manager {
         from: NodeIndex,
         frame: Frame<WorkerMessage>,
     ) {
-        let (node, number) = (from.node_id(), frame.session);
+        let node = from.node_id();
+        let number = frame.session;
+
         if !self.is_ready() {
-            let leader = self.raft.status().leader.and_then(NodeIndex::of_member);
-            let leader = leader.filter(|leader| *leader != self.me);
+            let leader = self
+                .raft
+                .status()
+                .leader
+                .and_then(NodeIndex::of_member)
+                .filter(|leader| *leader != self.me);
             return self.send_control(from, number, LeaderMessage::Redirect(leader));
         }
         if let WorkerMessage::Register(addr) = frame.body {
@@ -43,6 +49,7 @@ impl Manager {
             }
             return self.open(time, from, number, addr);
         }
+
         let connection = self
             .connections
             .get_mut(&node)
@@ -53,10 +60,12 @@ impl Manager {
         if connection.next_received != frame.sequence {
             return self.close(time.now, node, number);
         }
+
         connection.next_received += 1;
         connection.last_received = time.now;
         let session = connection.session;
         self.leader.handle_input(time.now, Input::Message(session));
+
         match frame.body {
             WorkerMessage::Register(_) | WorkerMessage::Heartbeat => {}
             WorkerMessage::Released(_) if self.mutation == Some(Mutation::AcksIgnored) => {}
@@ -146,7 +155,9 @@ impl Manager {
     /// Sends assignments and heartbeats: in all sessions after a change of the state, otherwise in
     /// those with a timeout.
     pub(super) fn serve_sessions(&mut self, now: Instant, all: bool) {
-        let (mut closed, mut removed) = (Vec::new(), Vec::new());
+        let mut closed = Vec::new();
+        let mut removed = Vec::new();
+
         for (node, connection) in self
             .connections
             .iter_mut()
@@ -161,6 +172,7 @@ impl Manager {
             {
                 continue;
             }
+
             let (assignment, heartbeat) = match self.leader.poll_session(now, session, &self.state)
             {
                 SessionOutput::Send {
@@ -176,15 +188,18 @@ impl Manager {
                     continue;
                 }
             };
+
             let is_lost =
                 self.mutation == Some(Mutation::AssignmentsNotUpdated) && connection.next_sent > 0;
-            let assignment = assignment
-                .filter(|_| !is_lost)
-                .map(LeaderMessage::Assignment);
-            for body in assignment
-                .into_iter()
-                .chain(heartbeat.then_some(LeaderMessage::Heartbeat))
-            {
+            let mut messages = Vec::new();
+            if !is_lost {
+                messages.extend(assignment.map(LeaderMessage::Assignment));
+            }
+            if heartbeat {
+                messages.push(LeaderMessage::Heartbeat);
+            }
+
+            for body in messages {
                 let frame = Frame {
                     session: connection.number,
                     sequence: connection.next_sent,
@@ -195,6 +210,7 @@ impl Manager {
                     .push_back(ManagerOutput::Send(connection.worker, frame));
             }
         }
+
         for (worker, number) in removed {
             self.connections.remove(&worker.node_id());
             self.send_control(worker, number, LeaderMessage::Removed);
@@ -216,6 +232,7 @@ impl Manager {
             next_sent: 0,
         };
         self.connections.insert(node, connection);
+
         let description = Box::new(NodeDescription {
             hostname: from.to_string(),
             ..NodeDescription::default()

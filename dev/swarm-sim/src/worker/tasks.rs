@@ -276,10 +276,12 @@ impl Worker {
                 .flat_map(|attachment| &attachment.addresses)
                 .map(|net| net.addr().to_string())
                 .collect();
-            let addresses = addresses.join(" ");
             self.note(format!(
-                "{}: {} is {} {addresses}",
-                self.me, task.name, status.state
+                "{}: {} is {} {}",
+                self.me,
+                task.name,
+                status.state,
+                addresses.join(" ")
             ));
         }
 
