@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use sim_network::Link;
+
 /// The configuration of a simulation. Start from [`Config::new`] and change fields.
 ///
 /// ```
@@ -32,21 +34,6 @@ pub struct Config {
     /// Whether the trace has a line for each delivery. The digest contains all deliveries in any
     /// case.
     pub trace_deliveries: bool,
-}
-
-/// Delays and losses between two nodes.
-#[derive(Clone, Copy, Debug)]
-pub struct Link {
-    /// The shortest delay. 300 µs.
-    pub latency: Duration,
-    /// The largest additional delay. 700 µs.
-    pub jitter: Duration,
-    /// The ratio of lost datagrams. Messages of streams are delayed by 200 ms instead. 0.
-    pub loss: f64,
-    /// The ratio of datagrams that arrive twice. 0.
-    pub duplication: f64,
-    /// The ratio of datagrams that are delayed by up to 30 ms, so that later ones arrive first. 0.
-    pub reordering: f64,
 }
 
 /// The behaviour of tasks.
@@ -122,30 +109,6 @@ impl Config {
             snapshot_every: 60,
             mutation: None,
             trace_deliveries: false,
-        }
-    }
-}
-
-impl Link {
-    /// A reliable local network.
-    pub const fn calm() -> Self {
-        Self {
-            latency: Duration::from_micros(300),
-            jitter: Duration::from_micros(700),
-            loss: 0.0,
-            duplication: 0.0,
-            reordering: 0.0,
-        }
-    }
-
-    /// A local network that loses, duplicates and reorders datagrams.
-    pub const fn rough() -> Self {
-        Self {
-            jitter: Duration::from_millis(5),
-            loss: 0.1,
-            duplication: 0.05,
-            reordering: 0.1,
-            ..Self::calm()
         }
     }
 }

@@ -5,8 +5,8 @@
 //!   users ──▶│ Manager: Consensus ▶ State       │◀── Raft ──┐
 //!            │     │ Leader: decisions          │           │
 //!            │     ▼ Assignment   ▲ task states │        ┌──┴───────────────────────────┐
-//!            │ Worker: simulated processes      │◀──────▶│ Net: delays, losses, copies, │◀──▶ n2, n3, …
-//!            │     │ endpoints of tasks         │        │ reordering, partitions       │
+//!            │ Worker: simulated processes      │◀──────▶│ sim-network: delays, losses, │◀──▶ n2, n3, …
+//!            │     │ endpoints of tasks         │        │ copies, reordering, cuts     │
 //!            │     ▼                            │        │                              │
 //!            │ Membership: members and tables   │◀──────▶└──────────────────────────────┘
 //!            └──────────────┬───────────────────┘
@@ -23,7 +23,6 @@
 //! |---|---|
 //! | `world` | [`World`]: the clock, faults, requests of users |
 //! | `manager`, `worker` | the two parts of a node |
-//! | `net` | the network between nodes |
 //! | `check` | [`Violation`] of an invariant; [`Unsettled`]: a difference from the desired state |
 //! | `fault_injector` | [`FaultInjector`]: random faults |
 #![forbid(unsafe_code)]
@@ -33,7 +32,6 @@ mod config;
 mod fault_injector;
 mod manager;
 mod message;
-mod net;
 mod node;
 mod node_index;
 mod request_id;
@@ -42,10 +40,11 @@ mod worker;
 mod world;
 
 pub use check::{Unsettled, Violation};
-pub use config::{Config, Link, Mutation, Processes};
+pub use config::{Config, Mutation, Processes};
 pub use fault_injector::FaultInjector;
 pub use node_index::NodeIndex;
 pub use request_id::RequestId;
+pub use sim_network::Link;
 pub use trace::Trace;
 pub use world::{Failure, World};
 

@@ -9,9 +9,8 @@ use overlay_gossip::{
     Action, DialError, DialId, Event, FrameScanner, Input, Membership, NodeName, Output, StreamId,
     Transmit,
 };
-use rand::Rng;
 
-use super::queue::Delivery;
+use super::delivery::Delivery;
 use super::{Stream, World};
 
 impl World {
@@ -221,23 +220,15 @@ impl World {
         self.traffic.datagram_bytes += HEADER_LEN + payload.len() as u64;
         self.check_datagram(node, payload.len());
         let to = self.by_addr.get(&to).copied();
-        let Some(to) = to.filter(|to| self.is_reachable_by_udp(node, *to)) else {
+        let Some(to) = to.filter(|to| self.is_reachable(node, *to)) else {
             return;
         };
-        let (from, send_delay) = (self.nodes[node].addr, self.send_delay(node));
-        let duplicate = self.network.duplicate;
-        let is_duplicated = duplicate > 0.0 && self.rng.random_bool(duplicate);
-        for _ in 0..1 + u8::from(is_duplicated) {
-            if let Some(delay) = self.datagram_delay() {
-                self.schedule(
-                    send_delay + delay,
-                    Delivery::Datagram {
-                        from,
-                        to,
-                        payload: payload.clone(),
-                    },
-                );
-            }
+
+        let from = self.nodes[node].addr;
+        let send_delay = self.send_delay(node);
+        for delay in self.network.datagram_delays(node, to) {
+            let payload = payload.clone();
+            self.schedule(send_delay + delay, Delivery::Datagram { from, to, payload });
         }
     }
 
@@ -278,7 +269,7 @@ impl World {
         }
         let Some(to) = target else { return };
         if self.is_reachable(dialler, to) && self.is_reachable(to, dialler) {
-            let delay = self.send_delay(dialler) + self.stream_delay(true);
+            let delay = self.send_delay(dialler) + self.network.connect_delay();
             let from = self.nodes[dialler].addr;
             self.schedule(
                 delay,
@@ -312,7 +303,7 @@ impl World {
         }
         self.streams.remove(&id.0);
         self.traffic.stream_bytes += payload.len() as u64;
-        let delay = self.send_delay(target) + self.stream_delay(false);
+        let delay = self.send_delay(target) + self.network.stream_delay();
         self.schedule(
             delay,
             match wants_reply && payload.is_empty() {
@@ -349,7 +340,7 @@ impl World {
         };
         if self.is_reachable(target, to) {
             self.streams.remove(&stream);
-            let delay = self.stream_delay(false);
+            let delay = self.network.stream_delay();
             self.schedule(delay, Delivery::DialFailed { to, run, id, error });
         }
     }

@@ -15,8 +15,8 @@
 
 mod check;
 mod deliver;
+mod delivery;
 mod faults;
-mod queue;
 pub mod scenario;
 mod view;
 
@@ -30,13 +30,15 @@ use overlay_gossip::{
 };
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
+use sim_network::{EventQueue, Network};
+
+pub use sim_network::Link;
 
 pub use self::check::Violation;
-pub use self::faults::{NetworkQuality, Stall};
+pub use self::faults::Stall;
 
 use self::check::Checks;
-use self::faults::Faults;
-use self::queue::{Delivery, DeliveryQueue};
+use self::delivery::Delivery;
 use self::view::Views;
 
 /// A simulated cluster and its network. Nodes have numbers from 0 on.
@@ -46,8 +48,8 @@ pub struct World {
     rng: StdRng,
     start: Instant,
     now: Instant,
-    /// Quality of the network.
-    pub network: NetworkQuality,
+    /// Delays, losses and cuts.
+    pub network: Network<usize>,
     /// What all nodes have sent.
     pub traffic: Traffic,
     /// Whether events are stored. By default in clusters of up to 1,000 nodes.
@@ -56,8 +58,9 @@ pub struct World {
     pub has_forged_messages: bool,
     config: Config,
     nodes: Vec<Node>,
-    queue: DeliveryQueue,
-    faults: Faults,
+    queue: EventQueue<Delivery>,
+    /// The nodes that are stalled, and until when.
+    stalled: BTreeMap<usize, (Instant, Stall)>,
     by_addr: BTreeMap<SocketAddr, usize>,
     streams: BTreeMap<u64, Stream>,
     last_stream: u64,
@@ -130,14 +133,14 @@ impl World {
             rng: StdRng::seed_from_u64(seed),
             start: now,
             now,
-            network: NetworkQuality::default(),
+            network: Network::new(Link::calm(), !seed),
             traffic: Traffic::default(),
             keep_events: count <= 1000,
             has_forged_messages: false,
             config: config.clone(),
             nodes: Vec::with_capacity(count),
-            queue: DeliveryQueue::default(),
-            faults: Faults::default(),
+            queue: EventQueue::default(),
+            stalled: BTreeMap::new(),
             by_addr: BTreeMap::new(),
             streams: BTreeMap::new(),
             last_stream: 0,

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use gossip_tools::sim::{NetworkQuality, Stall, World, name};
+use gossip_tools::sim::{Link, Stall, World, name};
 use overlay_gossip::*;
 use rand::Rng;
 
@@ -70,17 +70,17 @@ fn add_random_fault(world: &mut World, step: usize, network: &NetworkId) {
         world.rng().random_range(0..NODES),
         world.rng().random_range(0..NODES),
     );
-    world.network.loss = if world.rng().random_bool(0.3) {
+    world.network.link.loss = if world.rng().random_bool(0.3) {
         0.3
     } else {
         0.0
     };
-    world.network.duplicate = if world.rng().random_bool(0.3) {
+    world.network.link.duplication = if world.rng().random_bool(0.3) {
         0.3
     } else {
         0.0
     };
-    world.network.reorder = if world.rng().random_bool(0.3) {
+    world.network.link.reordering = if world.rng().random_bool(0.3) {
         0.3
     } else {
         0.0
@@ -134,7 +134,7 @@ fn add_random_fault(world: &mut World, step: usize, network: &NetworkId) {
 
 /// Repairs the network and starts all nodes.
 fn end_faults(world: &mut World, network: &NetworkId) {
-    world.network = NetworkQuality::default();
+    world.network.link = Link::calm();
     world.heal();
     for i in 0..NODES {
         if world.membership(i).is_none() {

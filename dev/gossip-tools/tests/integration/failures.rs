@@ -70,7 +70,7 @@ fn a_leaving_node_is_not_declared_dead() {
 fn nodes_that_leave_together_are_not_declared_dead_when_datagrams_are_lost() {
     for seed in 0..10 {
         let mut world = joined(seed, 20, Profile::Fast);
-        world.network.loss = 0.05;
+        world.network.link.loss = 0.05;
         (0..4).for_each(|i| world.with(i, |m, now| m.leave(now)));
         assert!(
             world
@@ -89,7 +89,7 @@ fn nodes_that_leave_together_are_not_declared_dead_when_datagrams_are_lost() {
 fn lost_datagrams_do_not_cause_false_deaths() {
     for seed in 0..3 {
         let mut world = joined(seed, 10, Profile::Lan);
-        world.network.loss = 0.25;
+        world.network.link.loss = 0.25;
         world.run_for(ms(120_000));
         assert_eq!(world.deaths(), [], "seed {seed}");
     }
@@ -99,7 +99,7 @@ fn lost_datagrams_do_not_cause_false_deaths() {
 fn false_deaths_are_rare_if_half_of_all_datagrams_are_lost() {
     for seed in 1..4 {
         let mut world = World::connected(seed, 60, Profile::Lan);
-        world.network.loss = 0.5;
+        world.network.link.loss = 0.5;
         world.run_for(ms(40_000));
         let deaths = world.deaths();
         assert!(deaths.len() < 10, "{deaths:?}, seed {seed}");

@@ -140,7 +140,7 @@ fn a_node_refutes_a_suspicion_with_the_largest_incarnation() {
 fn the_seed_determines_a_simulation() {
     let run = |seed| {
         let mut world = World::new(seed, 8, Profile::Fast);
-        world.network.loss = 0.2;
+        world.network.link.loss = 0.2;
         world.join_all(0);
         world.run_for(ms(10_000));
         world.power_off(3);

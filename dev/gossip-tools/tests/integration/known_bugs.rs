@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use gossip_tools::sim::scenario::{Outcome, Plan, Scenario};
-use gossip_tools::sim::{NetworkQuality, Stall};
+use gossip_tools::sim::{Link, Stall};
 use overlay_gossip::*;
 
 use crate::world::{World, joined, ms, name, network_id};
@@ -17,16 +17,19 @@ fn the_last_state_of_a_node_counts_in_any_order_of_arrival() {
         let mut world = joined(seed, 5, Profile::Lan);
         world.join_network_all("net");
         world.run_for(ms(1000));
-        world.network.loss = 0.2;
-        world.network.duplicate = 0.4;
-        world.network.reorder = 0.5;
+        world.network.link = Link {
+            loss: 0.2,
+            duplication: 0.4,
+            reordering: 0.5,
+            ..Link::calm()
+        };
         for round in 0..10 {
             world.leave_network(1, "net");
             world.join_network(1, "net");
             world.publish(1, "net", "k", Phase::Ready, &round.to_string());
             world.run_for(ms(37));
         }
-        world.network = NetworkQuality::default();
+        world.network.link = Link::calm();
         assert!(
             world
                 .run_until(ms(15_000), |w| w.tables_agree("net"))
@@ -44,11 +47,11 @@ fn a_lost_message_about_a_network_is_repaired_by_the_next_sync() {
     let mut world = joined(3, 15, Profile::Lan);
     (1..15).for_each(|i| world.join_network(i, "net"));
     world.run_for(ms(1000));
-    world.network.loss = 1.0;
+    world.network.link.loss = 1.0;
     world.join_network(0, "net");
     world.publish(0, "net", "k", Phase::Ready, "v");
     world.run_for(ms(1200));
-    world.network.loss = 0.0;
+    world.network.link.loss = 0.0;
     let all_know = |w: &World| {
         (0..15).all(|i| w.membership(i).peers(&network_id("net")).len() == 15)
             && w.tables_agree("net")
@@ -113,7 +116,7 @@ fn the_changes_of_a_table_lead_to_its_content() {
     let mut replayed: BTreeMap<(NodeName, String), Record> = BTreeMap::new();
     let id = |record: &Record| (record.owner.clone(), record.key.clone());
     let (mut added, mut changed, mut removed) = (0, 0, 0);
-    world.network.loss = 0.2;
+    world.network.link.loss = 0.2;
     let phases = [Phase::Starting, Phase::Ready, Phase::Draining, Phase::Gone];
     for round in 0..120 {
         let i = round % 4;

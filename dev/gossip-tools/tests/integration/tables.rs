@@ -12,10 +12,10 @@ fn members_notice_that_a_node_left_a_network_even_if_its_messages_are_lost() {
     }
     world.run_for(ms(500));
     assert_eq!(world.rows(0, "net").len(), 2);
-    world.network.loss = 1.0;
+    world.network.link.loss = 1.0;
     world.leave_network(1, "net");
     world.run_for(ms(700));
-    world.network.loss = 0.0;
+    world.network.link.loss = 0.0;
     world.run_for(ms(4000));
     assert_eq!(world.rows(0, "net").len(), 1);
 }
@@ -44,7 +44,7 @@ fn a_record_is_distributed_within_50_ms() {
 fn tables_agree_although_datagrams_are_lost() {
     for seed in 0..4 {
         let mut world = joined(seed, 5, Profile::Lan);
-        world.network.loss = 0.3;
+        world.network.link.loss = 0.3;
         world.join_network_all("net");
         for round in 0..20 {
             for i in 0..5 {

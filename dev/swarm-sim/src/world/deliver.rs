@@ -10,126 +10,102 @@ use super::World;
 use crate::NodeIndex;
 use crate::message::{Incarnation, Message};
 
+/// A message on its way.
+#[derive(Debug)]
+pub(super) struct Delivery {
+    pub(super) from: NodeIndex,
+    pub(super) to: NodeIndex,
+    pub(super) message: Message,
+}
+
 impl World {
     /// Sends a message over a stream.
     pub(super) fn send(&mut self, from: NodeIndex, to: NodeIndex, message: Message) {
-        if let Some(at) = self.net.stream(self.now, from, to) {
+        if let Some(at) = self.net.ordered_arrival(self.now, from, to) {
             self.enqueue(at, from, to, message);
         }
     }
 
     pub(super) fn send_datagram(&mut self, from: NodeIndex, to: NodeIndex, message: &Message) {
-        for at in self.net.datagram(self.now, from, to) {
-            self.enqueue(at, from, to, message.clone());
+        for delay in self.net.datagram_delays(from, to) {
+            self.enqueue(self.now + delay, from, to, message.clone());
         }
     }
 
     /// Opens a gossip connection. It needs both directions.
     pub(super) fn dial(&mut self, from: NodeIndex, to: NodeIndex, request: DialRequest) {
-        let DialRequest {
-            id,
-            addr,
-            timeout,
-            payload,
-            reply,
-        } = request;
         let Some(dialer_addr) = self.node(from).gossip_addr() else {
             return;
         };
         let dialer = self.node(from).incarnation();
+
         let is_up = self
             .nodes
             .get(to.index())
-            .is_some_and(|node| node.gossip_addr() == Some(addr));
-        let is_connected = is_up && !self.net.is_cut(from, to) && !self.net.is_cut(to, from);
-        match self.net.stream(self.now, from, to).filter(|_| is_connected) {
-            Some(at) => {
-                self.last_sequence += 1;
-                let stream = self.last_sequence;
-                self.streams.insert(stream, (dialer, id));
-                self.enqueue(
-                    at,
-                    from,
-                    to,
-                    Message::Dial {
-                        stream,
-                        from: dialer_addr,
-                        payload,
-                        reply,
-                    },
-                );
-            }
-            None => {
-                let failure = DialError::TimedOut;
-                self.enqueue(
-                    self.now + timeout,
-                    from,
-                    from,
-                    Message::DialFailed {
-                        dialer,
-                        id,
-                        failure,
-                    },
-                );
-            }
+            .is_some_and(|node| node.gossip_addr() == Some(request.addr));
+        if !is_up || self.net.is_cut(from, to) || self.net.is_cut(to, from) {
+            return self.time_out(dialer, request.id, request.timeout);
         }
+
+        self.last_stream += 1;
+        self.streams.insert(self.last_stream, (dialer, request.id));
+        let message = Message::Dial {
+            stream: self.last_stream,
+            from: dialer_addr,
+            payload: request.payload,
+            reply: request.reply,
+        };
+        let at = self.now + self.net.connect_delay();
+        self.enqueue(at, from, to, message);
     }
 
-    pub(super) fn reply(&mut self, from: NodeIndex, id: StreamId, payload: Bytes) {
-        let Some((dialer, id)) = self.streams.remove(&id.0) else {
-            return;
-        };
-        let to = dialer.node;
-        match self
-            .net
-            .stream(self.now, from, to)
-            .filter(|_| !payload.is_empty())
-        {
-            Some(at) => self.enqueue(
-                at,
-                from,
-                to,
-                Message::DialReply {
-                    dialer,
-                    id,
-                    payload,
-                },
-            ),
-            None => self.fail(dialer, id),
+    /// Answers the request of a gossip connection. An empty reply breaks the connection.
+    pub(super) fn reply(&mut self, from: NodeIndex, stream: StreamId, payload: Bytes) {
+        if payload.is_empty() {
+            self.break_stream(stream.0);
+        } else {
+            self.finish_stream(from, stream.0, payload);
         }
     }
 
     pub(super) fn deliver(&mut self, from: NodeIndex, to: NodeIndex, message: Message) {
-        let local = matches!(message, Message::DialFailed { .. });
-        let lost = self.net.is_cut(from, to) || !self.node(to).is_up();
-        self.trace_delivery(from, to, &message, lost);
-        if lost && !local {
-            match message {
-                Message::Dial { stream, .. } => {
-                    if let Some((dialer, id)) = self.streams.remove(&stream) {
-                        self.fail(dialer, id);
-                    }
-                }
-                Message::DialReply { dialer, id, .. } => self.fail(dialer, id),
-                Message::Datagram { .. }
-                | Message::Raft { .. }
-                | Message::RaftClosed
-                | Message::DialFailed { .. }
-                | Message::FromWorker(_)
-                | Message::FromLeader(_) => {}
-            }
-            return;
+        let is_local = matches!(message, Message::DialFailed { .. });
+        let is_lost = self.net.is_cut(from, to) || !self.node(to).is_up();
+        self.trace_delivery(from, to, &message, is_lost);
+        if is_lost && !is_local {
+            return self.lose(&message);
         }
+
         if self.node(to).is_suspended() {
             if let Message::Dial { stream, .. } = message {
-                if let Some((dialer, id)) = self.streams.remove(&stream) {
-                    self.fail(dialer, id);
-                }
+                self.break_stream(stream);
             } else {
                 self.node_mut(to).receive_later(from, message);
             }
             return;
         }
+
+        self.receive(from, to, message);
+        self.drain_outputs(to);
+    }
+
+    /// The dialer of a gossip connection notices a lost message.
+    fn lose(&mut self, message: &Message) {
+        match *message {
+            Message::Dial { stream, .. } => self.break_stream(stream),
+            Message::DialReply { dialer, id, .. } => self.time_out(dialer, id, DIAL_TIMEOUT),
+            Message::Datagram { .. }
+            | Message::Raft { .. }
+            | Message::RaftClosed
+            | Message::DialFailed { .. }
+            | Message::FromWorker(_)
+            | Message::FromLeader(_) => {}
+        }
+    }
+
+    fn receive(&mut self, from: NodeIndex, to: NodeIndex, message: Message) {
+        let receiver = self.node(to).incarnation();
+
         match message {
             Message::Raft { .. }
             | Message::RaftClosed
@@ -137,66 +113,36 @@ impl World {
             | Message::FromLeader(_) => self.deliver_to_swarm(from, to, message),
             Message::Dial {
                 stream,
-                from: addr,
-                payload,
+                from,
+                ref payload,
                 reply,
             } => {
-                self.gossip_input(
-                    to,
-                    Input::Request {
-                        id: StreamId(stream),
-                        from: addr,
-                        payload: &payload,
-                    },
-                );
-                if let Some((dialer, id)) = self.streams.get(&stream).copied().filter(|_| !reply) {
-                    self.streams.remove(&stream);
-                    if let Some(at) = self.net.stream(self.now, to, from) {
-                        self.enqueue(
-                            at,
-                            to,
-                            from,
-                            Message::DialReply {
-                                dialer,
-                                id,
-                                payload: Bytes::new(),
-                            },
-                        );
-                    }
+                let id = StreamId(stream);
+                self.gossip_input(to, Input::Request { id, from, payload });
+                if !reply {
+                    self.finish_stream(to, stream, Bytes::new());
                 }
             }
-            Message::Datagram { from, payload } => {
-                self.gossip_input(
-                    to,
-                    Input::Datagram {
-                        from,
-                        payload: &payload,
-                    },
-                );
+            Message::Datagram { from, ref payload } => {
+                self.gossip_input(to, Input::Datagram { from, payload });
             }
             Message::DialReply {
                 dialer,
                 id,
-                payload,
-            } if dialer == self.node(to).incarnation() => {
-                self.gossip_input(
-                    to,
-                    Input::Replied {
-                        id,
-                        payload: &payload,
-                    },
-                );
+                ref payload,
+            } if dialer == receiver => {
+                self.gossip_input(to, Input::Replied { id, payload });
             }
             Message::DialFailed {
                 dialer,
                 id,
                 failure,
-            } if dialer == self.node(to).incarnation() => {
+            } if dialer == receiver => {
                 self.gossip_input(to, Input::DialFailed { id, error: failure });
             }
-            Message::DialReply { .. } | Message::DialFailed { .. } => {} // the dialer has restarted
+            // The dialer has restarted.
+            Message::DialReply { .. } | Message::DialFailed { .. } => {}
         }
-        self.drain_outputs(to);
     }
 
     fn deliver_to_swarm(&mut self, from: NodeIndex, to: NodeIndex, message: Message) {
@@ -219,32 +165,50 @@ impl World {
 
     fn gossip_input(&mut self, to: NodeIndex, input: Input<'_>) {
         let now = self.now;
-        if let Some(gossip) = self
-            .node_mut(to)
-            .running
-            .as_mut()
-            .and_then(|running| running.gossip.as_mut())
-        {
+        if let Some(gossip) = self.gossip_mut(to) {
             let _ = gossip.handle_input(now, input); // counted inside
         } else if let Input::Request { id, .. } = input {
             self.reply(to, id, Bytes::new()); // the gossip does not run yet
         }
     }
 
-    /// Reports a timeout to the dialer: the other node does not answer.
-    fn fail(&mut self, dialer: Incarnation, id: DialId) {
-        let failure = DialError::TimedOut;
-        let at = self.now + DIAL_TIMEOUT;
+    /// Sends the last message of a gossip connection to its dialer.
+    fn finish_stream(&mut self, from: NodeIndex, stream: u64, payload: Bytes) {
+        let Some((dialer, id)) = self.streams.remove(&stream) else {
+            return;
+        };
+        if self.net.is_cut(from, dialer.node) {
+            return self.time_out(dialer, id, DIAL_TIMEOUT);
+        }
+
+        let at = self.now + self.net.stream_delay();
         self.enqueue(
             at,
+            from,
             dialer.node,
-            dialer.node,
-            Message::DialFailed {
+            Message::DialReply {
                 dialer,
                 id,
-                failure,
+                payload,
             },
         );
+    }
+
+    fn break_stream(&mut self, stream: u64) {
+        if let Some((dialer, id)) = self.streams.remove(&stream) {
+            self.time_out(dialer, id, DIAL_TIMEOUT);
+        }
+    }
+
+    /// Reports a timeout to the dialer after this time: the other node does not answer.
+    fn time_out(&mut self, dialer: Incarnation, id: DialId, after: Duration) {
+        let failure = DialError::TimedOut;
+        let message = Message::DialFailed {
+            dialer,
+            id,
+            failure,
+        };
+        self.enqueue(self.now + after, dialer.node, dialer.node, message);
     }
 
     fn trace_delivery(&mut self, from: NodeIndex, to: NodeIndex, message: &Message, lost: bool) {
@@ -262,9 +226,7 @@ impl World {
 
     fn enqueue(&mut self, at: Instant, from: NodeIndex, to: NodeIndex, message: Message) {
         if to.index() < self.nodes.len() {
-            self.last_sequence += 1;
-            self.queue
-                .insert((at, self.last_sequence), (from, to, message));
+            self.queue.push(at, Delivery { from, to, message });
         }
     }
 }

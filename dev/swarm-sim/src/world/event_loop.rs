@@ -3,8 +3,10 @@
 use std::net::SocketAddr;
 use std::time::Instant;
 
-use overlay_gossip::{Action, Membership, Output, RecordKey, Transmit};
+use bytes::Bytes;
+use overlay_gossip::{Action, Membership, Output, Phase, RecordKey, Transmit};
 use overlay_raft::Consensus;
+use swarm_state::{NetworkId, TaskId};
 
 use super::deliver::DialRequest;
 use super::{Failure, World};
@@ -12,20 +14,18 @@ use crate::NodeIndex;
 use crate::check::{Applied, Violation};
 use crate::manager::ManagerOutput;
 use crate::message::Message;
-use crate::node::{ENDPOINTS, RunningNode};
+use crate::node::{ENDPOINTS, Node};
 use crate::worker::WorkerOutput;
 
 impl World {
     /// Advances the clock to the next event. Returns whether there is one before `end`.
     pub(super) fn advance(&mut self, end: Instant) -> Result<bool, Failure> {
         self.failed()?;
-        let message = self.queue.keys().next().map(|(at, _)| *at);
-        let wakes = self
-            .nodes
-            .iter()
-            .filter_map(crate::node::Node::poll_timeout);
+
+        let message = self.queue.next_time();
+        let timeouts = self.nodes.iter().filter_map(Node::poll_timeout);
         let request = self.poll_request_timeout();
-        let next = wakes
+        let next = timeouts
             .chain(message)
             .chain(request)
             .min()
@@ -34,15 +34,12 @@ impl World {
         if next.is_none() {
             return Ok(false);
         }
-        while let Some(entry) = self
-            .queue
-            .first_entry()
-            .filter(|entry| entry.key().0 <= self.now)
-        {
-            let (from, to, message) = entry.remove();
-            self.deliver(from, to, message);
+
+        while let Some(delivery) = self.queue.pop_due(self.now) {
+            self.deliver(delivery.from, delivery.to, delivery.message);
         }
         self.send_next_request();
+
         let now = self.now;
         for node in self.nodes() {
             if self.node(node).poll_timeout().is_some_and(|at| at <= now) {
@@ -81,6 +78,7 @@ impl World {
         let Some(running) = &mut self.node_mut(node).running else {
             return false;
         };
+
         if running
             .manager
             .as_ref()
@@ -92,9 +90,11 @@ impl World {
             }
             return true;
         }
+
         if running.acknowledge_releases(time.now) {
             return true;
         }
+
         let Some(gossip) = &mut running.gossip else {
             return false;
         };
@@ -102,6 +102,7 @@ impl World {
         if !changes.members && changes.tables.is_empty() {
             return false;
         }
+
         let members = running.members();
         running.worker.set_members(time.now, members);
         if changes.members {
@@ -120,8 +121,8 @@ impl World {
             return;
         };
         let records = gossip.records(network, ENDPOINTS);
-        let looked = self.tables.check(node, network, &records);
-        self.check(looked);
+        let result = self.tables.check(node, network, &records);
+        self.check(result);
     }
 
     fn apply_assignment(&mut self, node: NodeIndex) {
@@ -144,32 +145,7 @@ impl World {
                 task,
                 phase,
                 value,
-            } => {
-                let now = self.now;
-                let gossip = self
-                    .node_mut(node)
-                    .running
-                    .as_mut()
-                    .and_then(|running: &mut RunningNode| running.gossip.as_mut());
-                let (Some(gossip), Ok(network)) =
-                    (gossip, overlay_gossip::NetworkId::new(network.as_str()))
-                else {
-                    return;
-                };
-                let key = RecordKey {
-                    network: &network,
-                    table: ENDPOINTS,
-                    key: task.as_str(),
-                };
-                let published = gossip.publish(now, key, phase, value);
-                // `take_changes` does not report the node's own changes.
-                self.check_table(node, &network);
-                self.check(published.map_err(|error| Violation::PublishFailed {
-                    node,
-                    task,
-                    reason: error.to_string(),
-                }));
-            }
+            } => self.publish(node, network, task, phase, value),
             WorkerOutput::TaskStarted { task, networks } => {
                 let result = self.states.task_started(node, task, &networks);
                 self.check(result);
@@ -183,17 +159,44 @@ impl World {
         }
     }
 
+    fn publish(
+        &mut self,
+        node: NodeIndex,
+        network: NetworkId,
+        task: TaskId,
+        phase: Phase,
+        value: Bytes,
+    ) {
+        let now = self.now;
+        let Ok(network) = overlay_gossip::NetworkId::new(network.as_str()) else {
+            return;
+        };
+        let Some(gossip) = self.gossip_mut(node) else {
+            return;
+        };
+
+        let key = RecordKey {
+            network: &network,
+            table: ENDPOINTS,
+            key: task.as_str(),
+        };
+        let published = gossip.publish(now, key, phase, value);
+
+        // `take_changes` does not report the node's own changes.
+        self.check_table(node, &network);
+        self.check(published.map_err(|error| Violation::PublishFailed {
+            node,
+            task,
+            reason: error.to_string(),
+        }));
+    }
+
     fn handle_manager_output(&mut self, node: NodeIndex, output: ManagerOutput) {
         match output {
             ManagerOutput::Raft(transmit) => {
                 if let Some(to) = NodeIndex::of_member(transmit.to) {
-                    self.send_datagram(
-                        node,
-                        to,
-                        &Message::Raft {
-                            message: transmit.message,
-                        },
-                    );
+                    let message = transmit.message;
+                    self.send_datagram(node, to, &Message::Raft { message });
                 }
             }
             ManagerOutput::Send(to, frame) => self.send(node, to, Message::FromLeader(frame)),
@@ -205,9 +208,10 @@ impl World {
                 reply,
                 tasks_changed,
             } => {
-                let at = node.index();
-                let manager = self.nodes.get(at).and_then(crate::node::Node::manager);
-                let Some(manager) = manager else { return };
+                let Some(manager) = self.nodes.get(node.index()).and_then(Node::manager) else {
+                    return;
+                };
+
                 let term = manager.raft().term_of(index).unwrap_or(0);
                 let entry = Applied {
                     index,
@@ -221,13 +225,10 @@ impl World {
             }
             ManagerOutput::Leads { term } => {
                 self.note(format!("{node} leads in term {term}"));
-                let Some(manager) = self
-                    .nodes
-                    .get(node.index())
-                    .and_then(crate::node::Node::manager)
-                else {
+                let Some(manager) = self.nodes.get(node.index()).and_then(Node::manager) else {
                     return;
                 };
+
                 let raft: &Consensus = manager.raft();
                 let result = self.states.leader_elected(node, term, |index| {
                     raft.term_of(index).is_some() || raft.snapshot_index() >= index
@@ -240,12 +241,9 @@ impl World {
             }
             ManagerOutput::LostConnection(to) => {
                 let now = self.now;
-                let gossip = self
-                    .node_mut(node)
-                    .running
-                    .as_mut()
-                    .and_then(|running| running.gossip.as_mut());
-                if let (Some(gossip), Ok(name)) = (gossip, to.as_str().parse()) {
+                if let Some(gossip) = self.gossip_mut(node)
+                    && let Ok(name) = to.as_str().parse()
+                {
                     gossip.report_lost_connection(now, &name);
                 }
             }
@@ -264,7 +262,9 @@ impl World {
         match output {
             Output::Event(_) => {}
             Output::Transmit(Transmit { to, payload }) => {
-                if let (Some(to), Some(from)) = (self.node_at(to), self.node(node).gossip_addr()) {
+                if let Some(to) = self.node_at(to)
+                    && let Some(from) = self.node(node).gossip_addr()
+                {
                     self.send_datagram(node, to, &Message::Datagram { from, payload });
                 }
             }
@@ -276,17 +276,14 @@ impl World {
                 timeout,
             }) => {
                 if let Some(to) = NodeIndex::of_ip(addr.ip()) {
-                    self.dial(
-                        node,
-                        to,
-                        DialRequest {
-                            id,
-                            addr,
-                            timeout,
-                            payload,
-                            reply,
-                        },
-                    );
+                    let request = DialRequest {
+                        id,
+                        addr,
+                        timeout,
+                        payload,
+                        reply,
+                    };
+                    self.dial(node, to, request);
                 }
             }
             Output::Action(Action::Reply { id, payload }) => self.reply(node, id, payload),

@@ -123,11 +123,13 @@ impl World {
             running.worker.end_session();
         }
         self.drain_outputs(node);
+
         if self.node(node).manager().is_some() {
             for other in self.managers().into_iter().filter(|other| *other != node) {
                 self.send(node, other, Message::RaftClosed);
             }
         }
+
         self.node_mut(node).end_daemon();
         self.states.daemon_ended(node);
         self.tables.stopped(node);
@@ -136,14 +138,13 @@ impl World {
     /// Drops everything from one node to another one, not in the other direction.
     pub fn cut_one_way(&mut self, from: NodeIndex, to: NodeIndex) {
         self.note(format!("messages from {from} to {to} are dropped"));
-        self.net.cut(from, to);
+        self.net.cut_one_way(from, to);
     }
 
     /// Drops everything between two nodes.
     pub fn cut(&mut self, one: NodeIndex, other: NodeIndex) {
         self.note(format!("messages between {one} and {other} are dropped"));
         self.net.cut(one, other);
-        self.net.cut(other, one);
     }
 
     /// Separates these nodes from all others.
@@ -153,19 +154,13 @@ impl World {
             "{} separated from the other nodes",
             names.join(" ")
         ));
-        let mainland: Vec<NodeIndex> = self.nodes().filter(|node| !island.contains(node)).collect();
-        for one in island {
-            for other in &mainland {
-                self.net.cut(*one, *other);
-                self.net.cut(*other, *one);
-            }
-        }
+        self.net.partition(island, self.nodes());
     }
 
     /// Removes all partitions.
     pub fn heal_network(&mut self) {
         self.note("all partitions are removed".to_owned());
-        self.net.heal_network();
+        self.net.heal();
     }
 
     /// Changes delays and losses of the network.

@@ -10,20 +10,21 @@ mod roles;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
 
-use overlay_gossip::DialId;
+use overlay_gossip::{DialId, Membership};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
+use sim_network::{EventQueue, Network};
 use swarm_state::{Reply, RequestError, State, Timestamp};
 
 use crate::check::{StateCheck, TableCheck, Unsettled, Violation, find_unsettled};
 use crate::manager::{Manager, Request, Time};
-use crate::message::{Incarnation, Message};
-use crate::net::Net;
+use crate::message::Incarnation;
 use crate::node::{Node, RunningNode};
 use crate::request_id::{ReadId, RequestId};
 use crate::trace::Trace;
 use crate::{Config, NodeIndex};
 use clients::Clients;
+use deliver::Delivery;
 
 /// A cluster on a virtual clock. The seed determines all events.
 ///
@@ -48,11 +49,11 @@ pub struct World {
     origin: Instant,
     now: Instant,
     rng: StdRng,
-    net: Net,
+    net: Network<NodeIndex>,
     nodes: Vec<Node>,
-    /// Messages on their way, by time of arrival and sequence number.
-    queue: BTreeMap<(Instant, u64), (NodeIndex, NodeIndex, Message)>,
-    last_sequence: u64,
+    /// Messages on their way.
+    queue: EventQueue<Delivery>,
+    last_stream: u64,
     /// The dialer of each open stream.
     streams: BTreeMap<u64, (Incarnation, DialId)>,
     requests: VecDeque<(RequestId, Request)>,
@@ -99,16 +100,17 @@ impl World {
     pub fn new(config: Config) -> Self {
         let origin = origin();
         let mut rng = StdRng::seed_from_u64(config.seed);
-        let net = Net::new(config.link, rng.random());
+        let net = Network::new(config.link, rng.random());
         let nodes = 0..config.nodes.clamp(1, 100);
+
         Self {
             origin,
             now: origin,
             rng,
             net,
             nodes: nodes.map(|number| Node::new(NodeIndex(number))).collect(),
-            queue: BTreeMap::new(),
-            last_sequence: 0,
+            queue: EventQueue::default(),
+            last_stream: 0,
             streams: BTreeMap::new(),
             requests: VecDeque::new(),
             pending: None,
@@ -173,6 +175,7 @@ impl World {
             if joins_fail_at.take_if(|at| *at <= self.now).is_some() {
                 self.repeat_joins();
             }
+
             match self.unsettled() {
                 Some(what) if self.now >= start + limit => {
                     return Err(Failure::Unsettled {
@@ -190,6 +193,7 @@ impl World {
                 }
                 None => {}
             }
+
             self.run_for(STATE_INTERVAL)?;
         }
     }
@@ -214,13 +218,11 @@ impl World {
 
     /// The leader; of several, the one with the latest term.
     pub fn leader(&self) -> Option<NodeIndex> {
-        let leaders = self
-            .nodes
+        self.nodes
             .iter()
-            .filter_map(|node| Some((node.index, node.manager()?)));
-        let leaders =
-            leaders.filter(|(node, manager)| manager.leads() && !self.node(*node).is_suspended());
-        leaders
+            .filter(|node| !node.is_suspended())
+            .filter_map(|node| Some((node.index, node.manager()?)))
+            .filter(|(_, manager)| manager.leads())
             .max_by_key(|(_, manager)| manager.raft().status().term)
             .map(|(node, _)| node)
     }
@@ -283,8 +285,8 @@ impl World {
 
     /// The time by the clocks of a node.
     fn time_of(&self, node: NodeIndex) -> Time {
-        let millis = i64::try_from(self.elapsed().as_millis()).unwrap_or(i64::MAX);
-        let millis = millis.saturating_add(self.node(node).clock_millis);
+        let elapsed = i64::try_from(self.elapsed().as_millis()).unwrap_or(i64::MAX);
+        let millis = elapsed.saturating_add(self.node(node).clock_millis);
         Time {
             now: self.now,
             at: Timestamp::from_millis(START_MILLIS.saturating_add(millis)),
@@ -305,6 +307,14 @@ impl World {
 
     fn running_mut(&mut self, node: NodeIndex) -> Option<&mut RunningNode> {
         self.node_mut(node).running.as_mut()
+    }
+
+    fn manager_mut(&mut self, node: NodeIndex) -> Option<&mut Manager> {
+        self.running_mut(node)?.manager.as_mut()
+    }
+
+    fn gossip_mut(&mut self, node: NodeIndex) -> Option<&mut Membership> {
+        self.running_mut(node)?.gossip.as_mut()
     }
 
     fn check(&mut self, result: Result<(), Violation>) {

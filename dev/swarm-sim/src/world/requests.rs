@@ -62,6 +62,7 @@ impl World {
             "Mode": {"Replicated": {"Replicas": replicas}},
         });
         let spec = serde_json::from_value(spec).unwrap_or_default();
+
         self.note(format!(
             "a user creates service {name} with {replicas} replicas"
         ));
@@ -102,12 +103,7 @@ impl World {
     pub fn transfer_leadership(&mut self, to: NodeIndex) {
         let now = self.now;
         let Some(leader) = self.leader() else { return };
-        if let Some(manager) = self
-            .node_mut(leader)
-            .running
-            .as_mut()
-            .and_then(|running| running.manager.as_mut())
-        {
+        if let Some(manager) = self.manager_mut(leader) {
             manager.transfer(now, to);
         }
         self.drain_outputs(leader);
@@ -157,20 +153,17 @@ impl World {
         if self.poll_request_timeout().is_none_or(|at| at > self.now) {
             return;
         }
+
         self.pending = None;
         self.next_request_at = self.now + RETRY_INTERVAL;
         let (Some(leader), Some((id, request))) = (self.leader(), self.requests.front().cloned())
         else {
             return;
         };
+
         self.pending = Some((self.node(leader).incarnation(), self.now));
         let time = self.time_of(leader);
-        if let Some(manager) = self
-            .node_mut(leader)
-            .running
-            .as_mut()
-            .and_then(|running| running.manager.as_mut())
-        {
+        if let Some(manager) = self.manager_mut(leader) {
             manager.handle_request(time, id, request);
         }
         self.drain_outputs(leader);
@@ -189,6 +182,7 @@ impl World {
         {
             return; // the result of an earlier attempt
         }
+
         self.pending = None;
         let result = match result {
             Ok(reply) => {
@@ -205,6 +199,7 @@ impl World {
                 return;
             }
         };
+
         self.next_request_at = self.now;
         self.requests.pop_front();
         self.results.insert(id, result);

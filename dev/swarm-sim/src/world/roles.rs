@@ -19,6 +19,7 @@ impl World {
             .set_up(vec![first], Some(ManagerDisk::first_manager(first)));
         self.power_on(first);
         self.request_cluster(first);
+
         let at_start = self
             .nodes
             .len()
@@ -33,6 +34,7 @@ impl World {
         if self.node(node).has_joined() {
             return;
         }
+
         let is_manager = node.0 < self.config.managers;
         let managers = self.managers();
         let disk = is_manager.then(|| ManagerDisk::new_manager(node.member_id(0)));
@@ -153,6 +155,7 @@ impl World {
         let Some(assignment) = running.worker.assignment() else {
             return false;
         };
+
         let manager = running.manager.as_ref();
         match RoleChange::next(
             assignment,
@@ -162,18 +165,16 @@ impl World {
             Some(RoleChange::Promote) => {
                 let member = self.node_mut(node).next_member();
                 self.note(format!("{node} becomes a manager"));
-                let (disk, seed) = (ManagerDisk::new_manager(member), self.rng.random());
+                let disk = ManagerDisk::new_manager(member);
+                let seed = self.rng.random();
                 let config = self.config.clone();
                 self.node_mut(node).start_manager(disk, &config, time, seed);
                 self.request_manager(node, member);
             }
             Some(RoleChange::TransferLeadership) => {
                 let successor = manager.and_then(Manager::successor);
-                let manager = self
-                    .running_mut(node)
-                    .and_then(|running| running.manager.as_mut());
                 return successor
-                    .zip(manager)
+                    .zip(self.manager_mut(node))
                     .is_some_and(|(to, manager)| manager.hand_over(time.now, to));
             }
             Some(RoleChange::Demote) => {

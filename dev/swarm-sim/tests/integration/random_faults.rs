@@ -32,6 +32,8 @@ fn clusters_recover_from_random_faults() {
 /// 2461: an update interrupts a `start-first` update. 17327: a node leaves soon after a change of
 /// its address. 59982: a manager is demoted and promoted while it is off, and the other managers
 /// are replaced.
+///
+/// The seeds still select the same faults, but the timing of messages and tasks has changed since.
 #[test]
 fn seeds_that_have_found_bugs_pass() {
     for seed in [2461, 17_327, 59_982] {

@@ -9,6 +9,9 @@ use overlay_raft::{
     Action, Config, Consensus, Event, Input, LogStore, MemberChange, MemberId, MemoryLog, Output,
     Persist, PersistentState, ProposalId, Role, Status,
 };
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
+use sim_network::{EventQueue, Link, Network};
 
 /// The replicated state: all applied values, and a digest of them in their order.
 #[derive(Clone, Default)]
@@ -26,7 +29,8 @@ impl Replica {
         );
         let mut hasher = DefaultHasher::new();
         (self.digest, index, value).hash(&mut hasher);
-        (self.index, self.digest) = (index, hasher.finish());
+        self.index = index;
+        self.digest = hasher.finish();
         self.values.insert(value);
     }
 
@@ -60,19 +64,28 @@ pub struct Node {
     pub replica: Replica,
 }
 
+/// A message on its way.
+struct Message {
+    from: usize,
+    to: usize,
+    bytes: Bytes,
+}
+
 pub struct World {
     seed: u64,
-    random: u64,
+    rng: StdRng,
     origin: Instant,
     pub millis: u64,
     pub nodes: Vec<Node>,
     size: usize,
-    /// Messages by time of arrival and number.
-    messages: BTreeMap<(u64, u64), (usize, usize, Bytes)>,
-    sent: u64,
+    network: Network<usize>,
+    messages: EventQueue<Message>,
+    /// The members that are cut off from all others.
     disconnected: BTreeSet<usize>,
-    /// Lost messages in percent.
-    loss: u64,
+    /// A member whose messages do not arrive before this time.
+    delayed: Option<(usize, Instant)>,
+    /// The network is lossy, and the disks are slow.
+    has_faults: bool,
     /// Longer messages are lost.
     pub max_message_len: usize,
     tick: Duration,
@@ -101,15 +114,16 @@ impl World {
     pub fn with_tick(seed: u64, size: usize, tick: Duration) -> Self {
         let mut world = Self {
             seed,
-            random: seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ 0x1234_5678,
+            rng: StdRng::seed_from_u64(seed),
             origin: Instant::now(),
             millis: 0,
             nodes: Vec::new(),
             size,
-            messages: BTreeMap::new(),
-            sent: 0,
+            network: Network::new(CALM_LINK, !seed),
+            messages: EventQueue::default(),
             disconnected: BTreeSet::new(),
-            loss: 0,
+            delayed: None,
+            has_faults: false,
             max_message_len: usize::MAX,
             tick,
             next_value: 1,
@@ -171,72 +185,51 @@ impl World {
     /// Runs with faults for some time and then without, and checks all guarantees.
     pub fn run_with_faults(&mut self, millis: u64) {
         self.add_all();
-        self.loss = 5;
+
+        self.has_faults = true;
+        self.network.link = LOSSY_LINK;
         let end = self.millis + millis;
         while self.millis < end {
             self.step();
-            match self.random_below(1_000) {
-                0..=2 => {
-                    let victim = self.victim();
-                    self.crash(victim);
-                }
-                3..=10 => {
-                    let victim = self.random_below(self.size as u64) as usize;
-                    self.start(victim);
-                }
-                11..=13 => {
-                    let victim = self.victim();
-                    self.disconnect(victim);
-                }
-                14..=18 => self.reconnect_all(),
-                19 => {
-                    let (from, to) = (
-                        self.random_below(self.size as u64) as usize,
-                        self.random_below(self.size as u64) as usize,
-                    );
-                    self.input(from, Input::TransferLeadership { to: id(to) });
-                }
-                20..=22 => {
-                    // Reports that are usually wrong.
-                    let (member, ended) = (
-                        self.random_below(self.size as u64),
-                        self.random_below(self.size as u64),
-                    );
-                    self.input(
-                        member as usize,
-                        Input::Ended {
-                            member: id(ended as usize),
-                        },
-                    );
-                }
-                23..=150 => {
-                    let member = self.random_below(self.size as u64) as usize;
-                    self.propose(member);
-                }
-                _ => {}
-            }
+            self.inject_fault();
         }
-        self.loss = 0;
+
+        self.has_faults = false;
+        self.network.link = CALM_LINK;
         self.reconnect_all();
         for member in 0..self.size {
             self.start(member);
         }
         self.run(3_000);
+
         let leader = self
             .leader()
             .unwrap_or_else(|| panic!("no leader after the faults, seed {}", self.seed));
         self.propose(leader);
         self.run(1_000);
+
         self.check_final_state();
     }
 
-    /// A random member, more often the leader.
-    fn victim(&mut self) -> usize {
-        let member = self.random_below(self.size as u64) as usize;
-        if self.random_below(2) == 0 {
-            self.leader().unwrap_or(member)
-        } else {
-            member
+    /// Called every millisecond; mostly it does nothing.
+    fn inject_fault(&mut self) {
+        let member = self.rng.random_range(0..self.size);
+        let other = id(self.rng.random_range(0..self.size));
+        let victim = match self.leader() {
+            Some(leader) if self.rng.random() => leader,
+            _ => member,
+        };
+
+        match self.rng.random_range(0..1_000) {
+            0..=2 => self.crash(victim),
+            3..=10 => self.start(member),
+            11..=13 => self.disconnect(victim),
+            14..=18 => self.reconnect_all(),
+            19 => self.input(member, Input::TransferLeadership { to: other }),
+            // These reports are usually wrong.
+            20..=22 => self.input(member, Input::Ended { member: other }),
+            23..=150 => self.propose(member),
+            _ => {}
         }
     }
 
@@ -304,18 +297,20 @@ impl World {
         let up = (0..self.size)
             .filter(|m| self.nodes[*m].consensus.is_some() && !self.disconnected.contains(m))
             .count();
-        self.millis_with_majority += u64::from(up > self.size / 2 && self.loss > 0);
+        self.millis_with_majority += u64::from(up > self.size / 2 && self.has_faults);
+
         let now = self.now();
-        while let Some(entry) = self
-            .messages
-            .first_entry()
-            .filter(|entry| entry.key().0 <= self.millis)
-        {
-            let (from, to, message) = entry.remove();
-            if !self.disconnected.contains(&from) && !self.disconnected.contains(&to) {
-                self.input(to, Input::Message(message));
+        while let Some(message) = self.messages.pop_due(now) {
+            if let Some((member, until)) = self.delayed
+                && message.from == member
+                && now < until
+            {
+                self.messages.push(until, message);
+            } else if !self.network.is_cut(message.from, message.to) {
+                self.input(message.to, Input::Message(message.bytes));
             }
         }
+
         for member in 0..self.size {
             self.complete_writes(member);
             if let Some(consensus) = &mut self.nodes[member].consensus
@@ -381,7 +376,8 @@ impl World {
     fn handle_action(&mut self, member: usize, action: Action) {
         match action {
             Action::Persist(persist) => {
-                let delay = 1 + self.random_below(if self.loss > 0 { 25 } else { 5 });
+                let longest = if self.has_faults { 25 } else { 5 };
+                let delay = self.rng.random_range(1..=longest);
                 let node = &mut self.nodes[member];
                 let at = node
                     .writes
@@ -422,21 +418,15 @@ impl World {
         }
     }
 
-    fn send(&mut self, from: usize, to: usize, message: Bytes) {
-        if to >= self.size
-            || message.len() > self.max_message_len
-            || self.random_below(100) < self.loss
-        {
+    fn send(&mut self, from: usize, to: usize, bytes: Bytes) {
+        if to >= self.size || bytes.len() > self.max_message_len {
             return;
         }
-        let delay = 1 + self.random_below(if self.loss > 0 { 40 } else { 5 });
-        self.sent += 1;
-        let copies = 1 + u64::from(self.loss > 0 && self.random_below(50) == 0);
-        for copy in 0..copies {
-            self.messages.insert(
-                (self.millis + delay + copy, self.sent),
-                (from, to, message.clone()),
-            );
+
+        for delay in self.network.datagram_delays(from, to) {
+            let bytes = bytes.clone();
+            self.messages
+                .push(self.now() + delay, Message { from, to, bytes });
         }
     }
 
@@ -454,7 +444,7 @@ impl World {
 
     pub fn start(&mut self, member: usize) {
         let now = self.now();
-        let seed = self.random_below(u64::MAX);
+        let seed = self.rng.random();
         let node = &mut self.nodes[member];
         if node.consensus.is_some() {
             return;
@@ -473,26 +463,18 @@ impl World {
 
     pub fn disconnect(&mut self, member: usize) {
         self.disconnected.insert(member);
+        self.network.partition(&[member], 0..self.size);
     }
 
     /// The messages that a member sends in this time arrive at its end.
     pub fn delay_messages(&mut self, member: usize, millis: u64) {
-        let mut delayed = Vec::new();
-        for _ in 0..millis {
-            self.step();
-            delayed.extend(
-                self.messages
-                    .clone()
-                    .into_iter()
-                    .filter(|(_, (from, ..))| *from == member),
-            );
-            self.messages.retain(|_, (from, ..)| *from != member);
-        }
-        self.messages.extend(delayed);
+        self.delayed = Some((member, self.now() + Duration::from_millis(millis)));
+        self.run(millis);
     }
 
     pub fn reconnect_all(&mut self) {
         self.disconnected.clear();
+        self.network.heal();
     }
 
     pub fn status(&self, member: usize) -> Status {
@@ -525,16 +507,21 @@ impl World {
         self.trace = hasher.finish();
         self.output_count += 1;
     }
-
-    fn random_below(&mut self, end: u64) -> u64 {
-        self.random = self.random.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.random;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        (z ^ (z >> 31)) % end
-    }
 }
 
 pub fn id(member: usize) -> MemberId {
     MemberId::new(member as u64 + 1).unwrap()
 }
+
+const CALM_LINK: Link = Link {
+    latency: Duration::from_millis(1),
+    jitter: Duration::from_millis(4),
+    ..Link::calm()
+};
+
+const LOSSY_LINK: Link = Link {
+    jitter: Duration::from_millis(40),
+    loss: 0.05,
+    duplication: 0.02,
+    ..CALM_LINK
+};

@@ -13,7 +13,7 @@ use crate::sim::World;
 
 pub(super) fn join_storm(plan: &Plan, seed: u64, progress: &mut dyn FnMut(&World)) -> Outcome {
     let mut world = World::new(seed, plan.nodes, &plan.config);
-    world.network.loss = plan.loss;
+    world.network.link.loss = plan.loss;
     world.join_all(0);
     let before = world.traffic;
     let one_percent = plan.nodes * plan.nodes / 100;

@@ -171,7 +171,7 @@ impl Plan {
 
     fn connected_world(&self, seed: u64, nodes: usize) -> World {
         let mut world = World::connected(seed, nodes, &self.config);
-        world.network.loss = self.loss;
+        world.network.link.loss = self.loss;
         world
     }
 }
