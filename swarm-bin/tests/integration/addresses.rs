@@ -14,68 +14,41 @@ const HELLO: &str = "huyinghuan/helloworld:latest";
 fn a_full_network_refuses_services_until_it_has_free_addresses() {
     let cluster = Cluster::start(User::current(), 2);
     cluster.create_swarm("manager");
-    let docker = |line: &str| cluster.docker(0, line);
-    let swarm_bin = |line: &str| {
-        cluster
-            .session()
-            .swarm_bin(&format!("-H {} {line}", cluster.nodes[1].docker_host))
-            .expect_success()
-    };
-    docker("network create -d overlay --subnet 10.7.0.0/28 small").expect_success();
-    // Subnet, used addresses, free addresses.
-    let usage = |node: usize| {
-        let all: Value = serde_json::from_str(
-            &cluster
-                .docker(node, "network inspect small")
-                .expect_success(),
-        )
-        .unwrap();
-        let subnets = all[0]["Status"]["IPAM"]["Subnets"]
-            .as_object()
-            .unwrap()
-            .clone();
-        let number = |subnet: &Value, field: &str| subnet[field].as_u64().unwrap();
-        let rows = subnets.iter().map(|(net, subnet)| {
-            (
-                net.clone(),
-                number(subnet, "IPsInUse"),
-                number(subnet, "DynamicIPsAvailable"),
-            )
-        });
-        rows.collect::<Vec<_>>()
-    };
-    let expected = |net: &str, used, free| vec![(net.to_owned(), used, free)];
+
+    fill_the_network(&cluster);
+    a_full_network_refuses_services_and_tasks(&cluster);
+    addresses_are_freed_and_the_network_grows(&cluster);
+    addresses_are_audited_and_explained(&cluster);
+
+    cluster.docker(0, "service rm more").expect_success();
+    wait_for_tasks(&cluster, 14);
+}
+
+fn fill_the_network(cluster: &Cluster) {
+    cluster
+        .docker(0, "network create -d overlay --subnet 10.7.0.0/28 small")
+        .expect_success();
     assert_eq!(
-        usage(0),
-        expected("10.7.0.0/28", 3, 13),
+        usage(cluster, 0),
+        ["10.7.0.0/28: 3 used, 13 free"],
         "network address, broadcast address, gateway"
     );
-    // A virtual IP, four tasks, two nodes; then a virtual IP and five tasks.
-    docker(&format!(
-        "service create -d --name web --replicas 4 --network small {HELLO}"
-    ))
-    .expect_success();
-    docker(&format!(
-        "service create -d --name db --replicas 5 --network small {HELLO}"
-    ))
-    .expect_success();
-    let task_count_is = |count: usize| cluster.task_processes().len() == count;
-    wait_until("all tasks run", TIMEOUT, || task_count_is(9));
-    wait_until("the follower shows the usage", TIMEOUT, || {
-        usage(1) == expected("10.7.0.0/28", 16, 0)
-    });
-    let template = [
-        "network",
-        "inspect",
-        "small",
-        "--format",
-        "{{json .Status}}",
-    ];
-    println!(
-        "docker network inspect --format '{{{{json .Status}}}}': {}",
-        cluster.docker_args(0, &template).stdout
-    );
 
+    // A virtual IP, four tasks, two nodes; then a virtual IP and five tasks.
+    for (name, replicas) in [("web", 4), ("db", 5)] {
+        let create = format!(
+            "service create -d --name {name} --replicas {replicas} --network small {HELLO}"
+        );
+        cluster.docker(0, &create).expect_success();
+    }
+    wait_for_tasks(cluster, 9);
+    wait_until("the follower shows the usage", TIMEOUT, || {
+        usage(cluster, 1) == ["10.7.0.0/28: 16 used, 0 free"]
+    });
+}
+
+fn a_full_network_refuses_services_and_tasks(cluster: &Cluster) {
+    let docker = |line: &str| cluster.docker(0, line);
     let began = Instant::now();
     let error = docker(&format!(
         "service create -d --name more --network small {HELLO}"
@@ -92,6 +65,7 @@ fn a_full_network_refuses_services_until_it_has_free_addresses() {
         error.contains("network small has no free IPv4 address (13 in use"),
         "{error}"
     );
+
     docker("service scale -d web=5").expect_success();
     let errors = || {
         docker("service ps web --no-trunc --format {{.Error}}")
@@ -107,7 +81,10 @@ fn a_full_network_refuses_services_until_it_has_free_addresses() {
     wait_until("the task without address is removed", TIMEOUT, || {
         errors().is_empty()
     });
+}
 
+fn addresses_are_freed_and_the_network_grows(cluster: &Cluster) {
+    let docker = |line: &str| cluster.docker(0, line);
     docker("service rm db").expect_success();
     let began = Instant::now();
     wait_until("addresses are free again", Duration::from_secs(10), || {
@@ -120,26 +97,28 @@ fn a_full_network_refuses_services_until_it_has_free_addresses() {
         "addresses are free {:.1?} after the removal",
         began.elapsed()
     );
-    wait_until("the new service runs", TIMEOUT, || task_count_is(5));
+    wait_for_tasks(cluster, 5);
     docker("service scale -d web=8").expect_success();
-    wait_until("all tasks run", TIMEOUT, || task_count_is(9));
+    wait_for_tasks(cluster, 9);
+
     docker("network create -d overlay --subnet 10.7.0.32/28 neighbour").expect_success();
-    swarm_bin("network grow small 10.7.0.0/27");
+    cluster
+        .swarm_bin(1, "network grow small 10.7.0.0/27")
+        .expect_success();
     docker("service scale -d web=14").expect_success();
-    wait_until("more tasks run than fit before", TIMEOUT, || {
-        task_count_is(15)
-    });
+    wait_for_tasks(cluster, 15);
     // Two virtual IPs, 15 tasks, two nodes, gateway, network address, broadcast address.
-    assert_eq!(usage(0), expected("10.7.0.0/27", 22, 10));
-    let overlap = cluster.session().swarm_bin(&format!(
-        "-H {} network grow small 10.7.0.0/26",
-        cluster.nodes[0].docker_host
-    ));
+    assert_eq!(usage(cluster, 0), ["10.7.0.0/27: 22 used, 10 free"]);
+
+    let overlap = cluster.swarm_bin(0, "network grow small 10.7.0.0/26");
     assert!(
         overlap.expect_error().contains("neighbour"),
         "the error names the owner"
     );
+}
 
+fn addresses_are_audited_and_explained(cluster: &Cluster) {
+    let swarm_bin = |line: &str| cluster.swarm_bin(1, line).expect_success();
     let audit = swarm_bin("ipam audit");
     println!("{audit}");
     assert!(
@@ -154,6 +133,7 @@ fn a_full_network_refuses_services_until_it_has_free_addresses() {
         ),
         (0, Some(3))
     );
+
     let vip = "{{range .Endpoint.VirtualIPs}}{{.Addr}}{{end}}";
     let vip = cluster
         .docker_args(0, &["service", "inspect", "web", "--format", vip])
@@ -167,8 +147,32 @@ fn a_full_network_refuses_services_until_it_has_free_addresses() {
         text.contains("network small") && text.contains("service web"),
         "{text}"
     );
-    docker("service rm more").expect_success();
-    wait_until("the removed task ends", TIMEOUT, || task_count_is(14));
+}
+
+/// The subnets of the network `small` and their addresses, as a node shows them.
+fn usage(cluster: &Cluster, node: usize) -> Vec<String> {
+    let output = cluster
+        .docker(node, "network inspect small")
+        .expect_success();
+    let networks: Value = serde_json::from_str(&output).unwrap();
+
+    let subnets = networks[0]["Status"]["IPAM"]["Subnets"]
+        .as_object()
+        .unwrap();
+    subnets
+        .iter()
+        .map(|(net, subnet)| {
+            let used = &subnet["IPsInUse"];
+            let free = &subnet["DynamicIPsAvailable"];
+            format!("{net}: {used} used, {free} free")
+        })
+        .collect()
+}
+
+fn wait_for_tasks(cluster: &Cluster, count: usize) {
+    wait_until(&format!("{count} tasks run"), TIMEOUT, || {
+        cluster.task_processes().len() == count
+    });
 }
 
 #[test(programs("docker", "nsenter", "ip"))]

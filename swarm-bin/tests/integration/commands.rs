@@ -18,17 +18,21 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 fn services_are_updated_scaled_read_and_removed() {
     let cluster = Cluster::start(User::current(), 3);
     cluster.create_swarm("worker");
-    let docker = |line: &str| cluster.docker(0, line);
-    docker("service create -d --name web --replicas 2 -p 8080:8080 --update-delay 100ms huyinghuan/helloworld:latest")
-        .expect_success();
-    let url = format!("{}:8080", cluster.nodes[2].addr);
-    let request = || cluster.curl(cluster.client_pid, &url);
+    let create = "service create -d --name web --replicas 2 -p 8080:8080 --update-delay 100ms huyinghuan/helloworld:latest";
+    cluster.docker(0, create).expect_success();
     wait_until("it is served", TIMEOUT, || {
-        replicas(&cluster) == "2/2" && request().succeeded
+        replicas(&cluster) == "2/2" && request_web(&cluster).succeeded
     });
 
-    // A rolling update to another image must not fail requests.
-    let before: BTreeSet<String> = task_ids(&cluster);
+    a_rolling_update_fails_no_request(&cluster);
+    an_update_to_an_unknown_image_is_paused_and_rolled_back(&cluster);
+    new_tasks_answer_and_their_logs_follow(&cluster);
+    the_service_is_scaled_down_and_removed(&cluster);
+}
+
+fn a_rolling_update_fails_no_request(cluster: &Cluster) {
+    let docker = |line: &str| cluster.docker(0, line);
+    let before: BTreeSet<String> = task_ids(cluster);
     let background = cluster.start_requests(&[0, 1, 2]);
     let updated = docker("service update --image swarm/hello:2 web").expect_success();
     assert!(updated.contains("converged"), "{updated}");
@@ -40,6 +44,7 @@ fn services_are_updated_scaled_read_and_removed() {
         requests.len()
     );
     assert!(failed.is_empty(), "{failed:?}");
+
     assert_eq!(
         docker("service inspect web --format {{.UpdateStatus.State}}")
             .expect_success()
@@ -52,9 +57,11 @@ fn services_are_updated_scaled_read_and_removed() {
         images.lines().collect::<Vec<_>>(),
         ["swarm/hello:2", "swarm/hello:2"]
     );
-    assert!(task_ids(&cluster).is_disjoint(&before), "other tasks");
+    assert!(task_ids(cluster).is_disjoint(&before), "other tasks");
+}
 
-    // An update to an unknown image is paused and can be rolled back.
+fn an_update_to_an_unknown_image_is_paused_and_rolled_back(cluster: &Cluster) {
+    let docker = |line: &str| cluster.docker(0, line);
     docker("service update -d --image nosuch/image:1 web").expect_success();
     wait_until("the update is paused", TIMEOUT, || {
         docker("service inspect web --format {{.UpdateStatus.State}}")
@@ -68,20 +75,24 @@ fn services_are_updated_scaled_read_and_removed() {
             .contains("No such image: nosuch/image:1")
     );
     assert!(
-        request().expect_success().contains("web."),
+        request_web(cluster).expect_success().contains("web."),
         "a task of the old image still serves"
     );
+
     docker("service rollback -d web").expect_success();
     wait_until("the rollback is complete", TIMEOUT, || {
-        replicas(&cluster) == "2/2"
+        replicas(cluster) == "2/2"
             && docker("service inspect web --format {{.Spec.TaskTemplate.ContainerSpec.Image}}")
                 .stdout
                 .trim()
                 == "swarm/hello:2"
     });
+}
 
+fn new_tasks_answer_and_their_logs_follow(cluster: &Cluster) {
+    let docker = |line: &str| cluster.docker(0, line);
     docker("service update -d --replicas 3 web").expect_success();
-    wait_until("three run", TIMEOUT, || replicas(&cluster) == "3/3");
+    wait_until("three run", TIMEOUT, || replicas(cluster) == "3/3");
     let log = cluster.session().home.join("web.log");
     let mut follow = cluster.session().command("docker");
     follow
@@ -92,17 +103,18 @@ fn services_are_updated_scaled_read_and_removed() {
         .stderr(File::create(&log).unwrap())
         .spawn()
         .unwrap();
+
     let scaled = docker("service scale web=5").expect_success();
     assert!(
         scaled.contains("web scaled to 5") && scaled.contains("converged"),
         "{scaled}"
     );
     assert_eq!(
-        (replicas(&cluster).as_str(), cluster.task_processes().len()),
+        (replicas(cluster).as_str(), cluster.task_processes().len()),
         ("5/5", 5)
     );
     let answered: BTreeSet<String> = (0..60)
-        .map(|_| task_in(&request().expect_success()))
+        .map(|_| task_in(&request_web(cluster).expect_success()))
         .collect();
     assert_eq!(
         answered,
@@ -128,6 +140,7 @@ fn services_are_updated_scaled_read_and_removed() {
     });
     follow.kill().unwrap();
     follow.wait().unwrap();
+
     let last = docker("service logs --raw --tail 1 web");
     assert!(last.succeeded && last.stdout.is_empty(), "{last:?}");
     assert!(
@@ -135,20 +148,26 @@ fn services_are_updated_scaled_read_and_removed() {
             && last.stderr.lines().all(|line| line.starts_with("web.")),
         "{last:?}"
     );
+}
 
+fn the_service_is_scaled_down_and_removed(cluster: &Cluster) {
+    let docker = |line: &str| cluster.docker(0, line);
     docker("service scale -d web=1").expect_success();
     wait_until("one is left", TIMEOUT, || {
-        replicas(&cluster) == "1/1" && cluster.task_processes().len() == 1
+        replicas(cluster) == "1/1" && cluster.task_processes().len() == 1
     });
     let answered: BTreeSet<String> = (0..20)
-        .map(|_| task_in(&request().expect_success()))
+        .map(|_| task_in(&request_web(cluster).expect_success()))
         .collect();
     assert_eq!(answered.len(), 1, "{answered:?}");
+
     assert_eq!(docker("service rm web").expect_success().trim(), "web");
     wait_until("nothing is left", TIMEOUT, || {
         cluster.task_processes().is_empty()
     });
-    wait_until("the port is closed", TIMEOUT, || !request().succeeded);
+    wait_until("the port is closed", TIMEOUT, || {
+        !request_web(cluster).succeeded
+    });
     assert_eq!(
         docker("service rm web").expect_error(),
         "service web not found"
@@ -161,6 +180,12 @@ fn services_are_updated_scaled_read_and_removed() {
         docker("service logs web").expect_error(),
         "no such task or service: web"
     );
+}
+
+/// Sends a request from the client to the published port of the last node.
+fn request_web(cluster: &Cluster) -> CommandOutput {
+    let url = format!("{}:8080", cluster.nodes[2].addr);
+    cluster.curl(cluster.client_pid, &url)
 }
 
 #[test(programs("docker", "nsenter", "curl"))]
@@ -239,11 +264,15 @@ networks:
 #[test(programs("docker", "nsenter", "curl"))]
 fn commands_of_swarm_bin_work_and_print_like_docker() {
     let cluster = Cluster::start(User::current(), 2);
-    let swarm_bin = |node: usize, line: &str| -> CommandOutput {
-        cluster
-            .session()
-            .swarm_bin(&format!("-H {} {line}", cluster.nodes[node].docker_host))
-    };
+
+    swarm_bin_creates_a_swarm(&cluster);
+    swarm_bin_creates_networks_and_a_service(&cluster);
+    swarm_bin_prints_like_docker(&cluster);
+    swarm_bin_changes_and_removes_everything(&cluster);
+}
+
+fn swarm_bin_creates_a_swarm(cluster: &Cluster) {
+    let swarm_bin = |node, line: &str| cluster.swarm_bin(node, line);
     let docker = |line: &str| cluster.docker(0, line);
     let not_a_manager = docker("node ls").expect_error();
     assert!(
@@ -264,6 +293,7 @@ fn commands_of_swarm_bin_work_and_print_like_docker() {
             docker(&format!("swarm join-token -q {role}")).expect_success()
         );
     }
+
     let hint = swarm_bin(0, "swarm join-token worker").expect_success();
     let line = hint
         .lines()
@@ -275,7 +305,11 @@ fn commands_of_swarm_bin_work_and_print_like_docker() {
     );
     let twice = cluster.docker(1, line).expect_error();
     assert!(swarm_bin(1, line).expect_error().contains(&twice));
+}
 
+fn swarm_bin_creates_networks_and_a_service(cluster: &Cluster) {
+    let swarm_bin = |node, line: &str| cluster.swarm_bin(node, line);
+    let docker = |line: &str| cluster.docker(0, line);
     swarm_bin(
         0,
         "network create -d overlay --subnet 172.19.0.1/24 --gateway 172.19.0.1 helloNew",
@@ -295,6 +329,7 @@ fn commands_of_swarm_bin_work_and_print_like_docker() {
     );
     let grown = docker("network inspect helloNew --format {{.IPAM.Config}}").expect_success();
     assert!(grown.contains("172.19.0.0/23"), "{grown}");
+
     swarm_bin(0, "network create --opt encrypted enc").expect_success();
     assert_eq!(
         swarm_bin(0, "network rotate-keys --grace 5 enc")
@@ -313,6 +348,7 @@ fn commands_of_swarm_bin_work_and_print_like_docker() {
         "{options}"
     );
     swarm_bin(0, "network rm enc").expect_success();
+
     swarm_bin(
         0,
         "service create --name web --replicas 2 --network helloNew -p 8080:8080 huyinghuan/helloworld:latest",
@@ -331,7 +367,11 @@ fn commands_of_swarm_bin_work_and_print_like_docker() {
             .count()
             == 2
     });
+}
 
+fn swarm_bin_prints_like_docker(cluster: &Cluster) {
+    let swarm_bin = |node, line: &str| cluster.swarm_bin(node, line);
+    let docker = |line: &str| cluster.docker(0, line);
     for list in ["node ls", "network ls", "service ls"] {
         assert_eq!(
             cells(&swarm_bin(0, list).expect_success()),
@@ -349,6 +389,7 @@ fn commands_of_swarm_bin_work_and_print_like_docker() {
         ps(swarm_bin(0, "service ps web").expect_success()),
         ps(docker("service ps web").expect_success())
     );
+
     for object in [
         "node inspect self",
         "network inspect helloNew",
@@ -365,6 +406,7 @@ fn commands_of_swarm_bin_work_and_print_like_docker() {
     let nodes: Value =
         serde_json::from_str(&swarm_bin(0, "node ls --json").expect_success()).unwrap();
     assert_eq!(nodes.as_array().unwrap().len(), 2);
+
     let lines = |output: CommandOutput| {
         output
             .stderr
@@ -387,17 +429,22 @@ fn commands_of_swarm_bin_work_and_print_like_docker() {
     }
     let missing = swarm_bin(0, "service inspect nope").expect_error();
     assert!(missing.contains("no such service: nope"), "{missing}");
+}
 
+fn swarm_bin_changes_and_removes_everything(cluster: &Cluster) {
+    let swarm_bin = |node, line: &str| cluster.swarm_bin(node, line);
+    let docker = |line: &str| cluster.docker(0, line);
     swarm_bin(0, "service scale web=3").expect_success();
-    assert_eq!(replicas(&cluster), "3/3");
+    assert_eq!(replicas(cluster), "3/3");
     swarm_bin(0, "service update --replicas 1 --image swarm/hello:2 web").expect_success();
-    assert_eq!(replicas(&cluster), "1/1");
+    assert_eq!(replicas(cluster), "1/1");
     assert_eq!(
         docker("service inspect web --format {{.Spec.TaskTemplate.ContainerSpec.Image}}")
             .expect_success()
             .trim(),
         "swarm/hello:2"
     );
+
     let used = docker("network rm helloNew").expect_error();
     let used = used.lines().next().unwrap();
     assert!(
@@ -413,6 +460,7 @@ fn commands_of_swarm_bin_work_and_print_like_docker() {
         swarm_bin(0, "network rm helloNew").succeeded
     });
     assert!(!docker("network ls").expect_success().contains("helloNew"));
+
     assert!(
         swarm_bin(0, "swarm leave")
             .expect_error()

@@ -310,17 +310,25 @@ impl Cluster {
     pub fn create_swarm(&self, role: &str) {
         self.docker(0, "swarm init --advertise-addr eth1")
             .expect_success();
-        let token = self
-            .docker(0, &format!("swarm join-token -q {role}"))
-            .expect_success();
         for node in 1..self.nodes.len() {
-            let join = format!(
-                "swarm join --token {} {}:2377",
-                token.trim(),
-                self.nodes[0].addr
-            );
-            self.docker(node, &join).expect_success();
+            self.join(0, node, role);
         }
+    }
+
+    /// Lets a node join the swarm of a manager.
+    pub fn join(&self, manager: usize, node: usize, role: &str) {
+        let token = self
+            .docker(manager, &format!("swarm join-token -q {role}"))
+            .expect_success();
+        let address = &self.nodes[manager].addr;
+        let join = format!("swarm join --token {} {address}:2377", token.trim());
+        self.docker(node, &join).expect_success();
+    }
+
+    /// Runs a client command of `swarm-bin` for a node.
+    pub fn swarm_bin(&self, node: usize, line: &str) -> CommandOutput {
+        let host = &self.nodes[node].docker_host;
+        self.session.swarm_bin(&format!("-H {host} {line}"))
     }
 
     /// Starts the daemon of a node again, with the same arguments as before.

@@ -175,6 +175,41 @@ fn printed_commands_work(user: User) {
     );
     let output = CommandOutput::run(session.command("sh").args(["-c", &script]));
     let cluster = Cluster::from_description(session, &output.expect_success());
+    the_description_has_the_documented_keys(&cluster);
+    commands_run_on_each_node(&cluster);
+
+    let processes = cluster.processes();
+    assert!(
+        processes.len() >= 10,
+        "a supervisor, three nodes, a client, three daemons, two tasks: {processes:?}"
+    );
+    let created: BTreeSet<_> = namespaces(&processes)
+        .difference(&before)
+        .cloned()
+        .collect();
+    assert!(
+        created.len() > 16,
+        "four namespaces of each node and the client, and those of the tasks: {created:?}"
+    );
+
+    let session = cluster.session();
+    let stop = cluster.description["stop"].as_str().unwrap().to_owned();
+    CommandOutput::run(session.command("sh").args(["-c", &stop])).expect_success();
+    wait_until("no process is left", Duration::from_secs(2), || {
+        !processes.iter().copied().any(is_running)
+    });
+    wait_until("no namespace is left", Duration::from_secs(2), || {
+        created.is_disjoint(&all_namespaces())
+    });
+    assert_eq!(remaining_demos(session), Vec::<String>::new());
+    let error = CommandOutput::run(session.command("sh").args(["-c", &stop])).expect_error();
+    assert!(
+        error.contains("not the directory of a running demo"),
+        "{error}"
+    );
+}
+
+fn the_description_has_the_documented_keys(cluster: &Cluster) {
     let keys = |value: &Value| {
         value
             .as_object()
@@ -199,13 +234,16 @@ fn printed_commands_work(user: User) {
             "{node}"
         );
     }
+
     let names: Vec<&str> = cluster
         .nodes
         .iter()
         .map(|node| node.name.as_str())
         .collect();
     assert_eq!(names, ["master", "node01", "node02"]);
+}
 
+fn commands_run_on_each_node(cluster: &Cluster) {
     let session = cluster.session();
     for node in &cluster.nodes {
         assert_eq!(
@@ -244,34 +282,6 @@ fn printed_commands_work(user: User) {
             "{answer}"
         );
     }
-
-    let processes = cluster.processes();
-    assert!(
-        processes.len() >= 10,
-        "a supervisor, three nodes, a client, three daemons, two tasks: {processes:?}"
-    );
-    let created: BTreeSet<_> = namespaces(&processes)
-        .difference(&before)
-        .cloned()
-        .collect();
-    assert!(
-        created.len() > 16,
-        "four namespaces of each node and the client, and those of the tasks: {created:?}"
-    );
-    let stop = cluster.description["stop"].as_str().unwrap().to_owned();
-    CommandOutput::run(session.command("sh").args(["-c", &stop])).expect_success();
-    wait_until("no process is left", Duration::from_secs(2), || {
-        !processes.iter().copied().any(is_running)
-    });
-    wait_until("no namespace is left", Duration::from_secs(2), || {
-        created.is_disjoint(&all_namespaces())
-    });
-    assert_eq!(remaining_demos(session), Vec::<String>::new());
-    let error = CommandOutput::run(session.command("sh").args(["-c", &stop])).expect_error();
-    assert!(
-        error.contains("not the directory of a running demo"),
-        "{error}"
-    );
 }
 
 /// Names of demo directories that still exist.

@@ -1,5 +1,6 @@
 //! Daemons, leaders and tasks are killed; services must stay reachable.
 
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 use test_harness::wait_until;
 
@@ -49,8 +50,6 @@ fn restarted_daemon_adopts_tasks(user: User) {
     wait_until("every node runs a task", TIMEOUT, || {
         tasks_in_state(&cluster, "web", "Running").len() == 3
     });
-    let victim = 1;
-    let node = &cluster.nodes[victim];
     wait_until("every node serves", TIMEOUT, || {
         cluster.nodes.iter().all(|node| {
             cluster
@@ -58,8 +57,16 @@ fn restarted_daemon_adopts_tasks(user: User) {
                 .succeeded
         })
     });
-    let containers = container_pids(&cluster, "web");
-    let tasks = tasks_in_state(&cluster, "web", "Running");
+
+    let victim = 1;
+    a_daemon_that_returns_at_once_keeps_its_tasks(&cluster, victim);
+    a_daemon_that_returns_late_ends_its_replaced_tasks(&cluster, victim);
+}
+
+fn a_daemon_that_returns_at_once_keeps_its_tasks(cluster: &Cluster, victim: usize) {
+    let node = &cluster.nodes[victim];
+    let containers = container_pids(cluster, "web");
+    let tasks = tasks_in_state(cluster, "web", "Running");
     let programs = cluster.task_processes();
     assert_eq!((containers.len(), programs.len()), (3, 3));
 
@@ -83,28 +90,30 @@ fn restarted_daemon_adopts_tasks(user: User) {
             == "active"
     });
     std::thread::sleep(Duration::from_millis(4000)); // a leader that wrongly replaces the tasks would do so by then
-    assert_eq!(node_status(&cluster, victim), "Ready");
+    assert_eq!(node_status(cluster, victim), "Ready");
+
     let requests = background.finish();
     let in_first_second = failed_requests(&requests, killed, killed + 1000);
     assert!(in_first_second.is_empty(), "{in_first_second:?}");
     let all = failed_requests(&requests, 0, u64::MAX);
     println!(
-        "{user:?}: daemon killed: the next one answers after {answers:.2?}; 0 requests failed in the first second, {} of {} in all",
+        "daemon killed: the next one answers after {answers:.2?}; 0 requests failed in the first second, {} of {} in all",
         all.len(),
         requests.len(),
     );
     assert!(all.is_empty(), "{all:?}");
     assert_eq!(
-        tasks_in_state(&cluster, "web", "Running"),
+        tasks_in_state(cluster, "web", "Running"),
         tasks,
         "the same tasks on the same nodes"
     );
-    assert_eq!(container_pids(&cluster, "web"), containers);
+    assert_eq!(container_pids(cluster, "web"), containers);
     assert_eq!(cluster.task_processes(), programs);
+
     // The daemon starts further tasks.
     cluster.docker(0, "service scale -d web=6").expect_success();
     let two_each = || {
-        tasks_in_state(&cluster, "web", "Running")
+        tasks_in_state(cluster, "web", "Running")
             .iter()
             .filter(|(_, at)| *at == node.name)
             .count()
@@ -112,20 +121,22 @@ fn restarted_daemon_adopts_tasks(user: User) {
     };
     wait_until("two tasks on each node", TIMEOUT, two_each);
     assert!(programs.is_subset(&cluster.task_processes()));
+}
 
-    // The daemon stays away until its tasks have been replaced.
-    let second_daemon = daemon_pid(&cluster, victim);
+fn a_daemon_that_returns_late_ends_its_replaced_tasks(cluster: &Cluster, victim: usize) {
+    let node = &cluster.nodes[victim];
+    let second_daemon = daemon_pid(cluster, victim);
     let before = cluster.task_processes();
     let background = cluster.start_requests(&[0, 1, 2]);
     std::thread::sleep(Duration::from_millis(300));
     let killed = unix_millis();
     kill_process(second_daemon);
     let down = wait_until("it is Down", TIMEOUT, || {
-        node_status(&cluster, victim) == "Down"
+        node_status(cluster, victim) == "Down"
     });
     let replaced = down
         + wait_until("six tasks on two nodes", TIMEOUT, || {
-            let running = tasks_in_state(&cluster, "web", "Running");
+            let running = tasks_in_state(cluster, "web", "Running");
             running.len() == 6 && running.iter().all(|(_, at)| *at != node.name)
         });
     std::thread::sleep(Duration::from_millis(500));
@@ -133,30 +144,33 @@ fn restarted_daemon_adopts_tasks(user: User) {
         before.is_subset(&cluster.task_processes()),
         "tasks run on without a daemon"
     );
+
     let requests = background.finish();
     let (first, all) = (
         failed_requests(&requests, killed, killed + 1000),
         failed_requests(&requests, 0, u64::MAX),
     );
     println!(
-        "{user:?}: daemon away: {} of {} requests failed",
+        "daemon away: {} of {} requests failed",
         all.len(),
         requests.len()
     );
     assert!(first.is_empty(), "{first:?}");
     assert!(all.is_empty(), "{all:?}");
+
     let started = Instant::now();
     cluster.start_daemon(victim);
     wait_until("it is Ready again", TIMEOUT, || {
-        node_status(&cluster, victim) == "Ready"
+        node_status(cluster, victim) == "Ready"
     });
     let ready = started.elapsed();
     wait_until("the replaced tasks have ended", TIMEOUT, || {
         cluster.task_processes().len() == 6
     });
     println!(
-        "{user:?}: daemon away: Down after {down:.2?}, replaced after {replaced:.2?}; back: Ready after {ready:.2?}"
+        "daemon away: Down after {down:.2?}, replaced after {replaced:.2?}; back: Ready after {ready:.2?}"
     );
+
     let background = cluster.start_requests(&[0, 1, 2]);
     std::thread::sleep(Duration::from_millis(600));
     let requests = background.finish();
@@ -214,24 +228,10 @@ fn restarted_daemons_keep_connections_and_tasks() {
     let background = cluster.start_requests(&[0, 1]);
     std::thread::sleep(Duration::from_millis(500));
     for node in [0, 1] {
-        terminate_process(cluster.nodes[node].daemon_pid);
-        wait_until("it ended", TIMEOUT, || {
-            !is_running(cluster.nodes[node].daemon_pid)
-        });
-        std::thread::sleep(Duration::from_millis(300));
-        assert_eq!(cluster.task_processes(), programs);
-        cluster.start_daemon(node);
-        let took = wait_until("it is a node again", TIMEOUT, || {
-            let nodes = cluster.docker(0, "node ls --format {{.Status}}");
-            let info = cluster.docker(node, "info --format {{.Swarm.LocalNodeState}}");
-            nodes.stdout.matches("Ready").count() == 2 && info.stdout.trim() == "active"
-        });
-        println!(
-            "{} is back {took:.2?} after its start",
-            cluster.nodes[node].name
-        );
+        restart_with_sigterm(&cluster, node, &programs);
     }
     std::thread::sleep(Duration::from_millis(4000));
+
     let requests = background.finish();
     let answers = long.finish().expect_success();
     let connections: Vec<&str> = answers
@@ -252,6 +252,7 @@ fn restarted_daemons_keep_connections_and_tasks() {
         failed.len(),
         requests.len()
     );
+
     assert_eq!(
         cluster
             .docker(0, "info --format {{.Swarm.Cluster.ID}}")
@@ -267,7 +268,28 @@ fn restarted_daemons_keep_connections_and_tasks() {
     wait_until("four run", TIMEOUT, || cluster.task_processes().len() == 4);
 }
 
-#[test(programs("docker", "nsenter"))]
+/// The processes of the tasks, `programs`, must run while the daemon does not.
+fn restart_with_sigterm(cluster: &Cluster, node: usize, programs: &BTreeSet<u32>) {
+    terminate_process(cluster.nodes[node].daemon_pid);
+    wait_until("it ended", TIMEOUT, || {
+        !is_running(cluster.nodes[node].daemon_pid)
+    });
+    std::thread::sleep(Duration::from_millis(300));
+    assert_eq!(&cluster.task_processes(), programs);
+
+    cluster.start_daemon(node);
+    let took = wait_until("it is a node again", TIMEOUT, || {
+        let nodes = cluster.docker(0, "node ls --format {{.Status}}");
+        let info = cluster.docker(node, "info --format {{.Swarm.LocalNodeState}}");
+        nodes.stdout.matches("Ready").count() == 2 && info.stdout.trim() == "active"
+    });
+    println!(
+        "{} is back {took:.2?} after its start",
+        cluster.nodes[node].name
+    );
+}
+
+#[test(alone, programs("docker", "nsenter"))]
 fn two_of_three_managers_elect_a_new_leader() {
     let cluster = Cluster::start(User::current(), 3);
     cluster.create_swarm("manager");
@@ -294,18 +316,8 @@ fn two_of_three_managers_elect_a_new_leader() {
 
     let killed = Instant::now();
     kill_process(cluster.nodes[0].pid);
-    let has_new_leader = |node: usize| {
-        cluster
-            .docker(node, "node ls --format {{.Hostname}}={{.ManagerStatus}}")
-            .stdout
-            .contains("=Leader")
-            && !cluster
-                .docker(node, "node ls --format {{.Hostname}}={{.ManagerStatus}}")
-                .stdout
-                .contains("master=Leader")
-    };
     wait_until("the others have a leader", TIMEOUT, || {
-        has_new_leader(1) && has_new_leader(2)
+        has_new_leader(&cluster, 1) && has_new_leader(&cluster, 2)
     });
     let led = killed.elapsed();
     cluster
@@ -353,6 +365,11 @@ fn two_of_three_managers_elect_a_new_leader() {
     assert!(down < Duration::from_secs(5) && replaced < Duration::from_secs(8));
     assert!(late.is_empty(), "{late:?}");
     assert!(all.len() <= 3, "{all:?}");
+
+    the_remaining_managers_accept_changes(&cluster);
+}
+
+fn the_remaining_managers_accept_changes(cluster: &Cluster) {
     let status = cluster
         .docker(1, "node ls --format {{.Hostname}}={{.ManagerStatus}}")
         .expect_success();
@@ -360,6 +377,7 @@ fn two_of_three_managers_elect_a_new_leader() {
         status.contains("master=Unreachable") || status.contains("master=Unknown"),
         "{status}"
     );
+
     cluster.docker(1, "service scale -d web=4").expect_success();
     wait_until("four tasks", TIMEOUT, || {
         cluster
@@ -368,6 +386,14 @@ fn two_of_three_managers_elect_a_new_leader() {
             .contains("4/4")
     });
     cluster.docker(2, "service rm web").expect_success();
+}
+
+/// Whether a manager knows a leader other than the first node.
+fn has_new_leader(cluster: &Cluster, node: usize) -> bool {
+    let managers = cluster
+        .docker(node, "node ls --format {{.Hostname}}={{.ManagerStatus}}")
+        .stdout;
+    managers.contains("=Leader") && !managers.contains("master=Leader")
 }
 
 #[test(programs("docker", "nsenter"))]

@@ -18,7 +18,7 @@ fn one_of_three_managers_continues_the_swarm_alone() {
         .docker(0, "swarm init --advertise-addr eth1")
         .expect_success();
     for (node, role) in [(1, "manager"), (2, "manager"), (3, "worker")] {
-        join(&cluster, 0, node, role);
+        cluster.join(0, node, role);
     }
     let remaining = 2;
     cluster
@@ -79,13 +79,18 @@ fn one_of_three_managers_continues_the_swarm_alone() {
     assert!(failed.is_empty(), "{failed:?}");
     assert_eq!(managers(&cluster, remaining), ["node02=Leader"]);
 
-    join(&cluster, remaining, 4, "manager");
+    the_lost_managers_are_replaced(&cluster, remaining);
+}
+
+fn the_lost_managers_are_replaced(cluster: &Cluster, remaining: usize) {
+    cluster.join(remaining, 4, "manager");
     cluster
         .docker(remaining, "node promote node03")
         .expect_success();
     wait_until("there are three managers", TIMEOUT, || {
-        managers(&cluster, 4) == ["node02=Leader", "node03=Reachable", "node04=Reachable"]
+        managers(cluster, 4) == ["node02=Leader", "node03=Reachable", "node04=Reachable"]
     });
+
     wait_until("the lost managers are down", TIMEOUT, || {
         cluster
             .docker(4, "node ls --format {{.Status}}")
@@ -105,7 +110,7 @@ fn a_lost_manager_is_replaced() {
         .docker(0, "swarm init --advertise-addr eth1")
         .expect_success();
     for (node, role) in [(1, "manager"), (2, "manager"), (3, "worker")] {
-        join(&cluster, 0, node, role);
+        cluster.join(0, node, role);
     }
     kill_process(cluster.nodes[0].pid);
     wait_until("the lost manager can be demoted", TIMEOUT, || {
@@ -191,7 +196,7 @@ fn a_new_node_continues_the_swarm_of_a_backup() {
     cluster
         .docker(0, "swarm init --advertise-addr eth1")
         .expect_success();
-    join(&cluster, 0, 1, "worker");
+    cluster.join(0, 1, "worker");
     cluster
         .docker(0, "config create settings /etc/passwd")
         .expect_success();
@@ -259,18 +264,6 @@ fn a_new_node_continues_the_swarm_of_a_backup() {
         failed.len(),
         requests.len()
     );
-}
-
-fn join(cluster: &Cluster, manager: usize, node: usize, role: &str) {
-    let token = cluster
-        .docker(manager, &format!("swarm join-token -q {role}"))
-        .expect_success();
-    let join = format!(
-        "swarm join --token {} {}:2377",
-        token.trim(),
-        cluster.nodes[manager].addr
-    );
-    cluster.docker(node, &join).expect_success();
 }
 
 /// Creates a service with one task on each node. Returns the time until `tasks` run.

@@ -22,15 +22,30 @@ fn the_tutorial_works_as_an_ordinary_user() {
 
 fn run_tutorial(user: User) {
     let cluster = Cluster::start(user, 3);
-    let names = |node| {
-        cluster
-            .docker(node, "network ls --format {{.Name}}")
-            .expect_success()
-    };
+    create_the_swarm(&cluster);
+    join_two_workers(&cluster);
+    publish_a_service(&cluster);
+    tasks_see_the_clients_address(&cluster);
+
+    cluster
+        .docker(0, "network create -d overlay helloNet")
+        .expect_success();
+    cluster
+        .docker(
+            0,
+            "network create -d overlay --subnet 172.19.0.1/24 --gateway 172.19.0.1 helloNew",
+        )
+        .expect_success();
+    service_names_resolve_only_in_their_network(&cluster);
+    encrypted_networks_work(&cluster);
+    services_are_inspected_and_updated(&cluster);
+}
+
+fn create_the_swarm(cluster: &Cluster) {
+    let names = network_names(cluster, 0);
     assert!(
-        !names(0).contains("ingress") && !names(0).contains("docker_gwbridge"),
-        "{}",
-        names(0)
+        !names.contains("ingress") && !names.contains("docker_gwbridge"),
+        "{names}"
     );
     cluster.docker(0, "network ls").expect_success();
 
@@ -41,6 +56,7 @@ fn run_tutorial(user: User) {
         init.starts_with("Swarm initialized: current node ("),
         "{init}"
     );
+
     let networks = cluster.docker(0, "network ls").expect_success();
     let row = |name: &str| {
         let line = networks
@@ -62,12 +78,15 @@ fn run_tutorial(user: User) {
         ["docker_gwbridge", "bridge", "local"],
         "{networks}"
     );
+
     let nodes = cluster.docker(0, "node ls").expect_success();
     assert!(
         nodes.contains("master") && nodes.contains("Ready") && nodes.contains("Leader"),
         "{nodes}"
     );
+}
 
+fn join_two_workers(cluster: &Cluster) {
     let hint = cluster
         .docker(0, "swarm join-token worker")
         .expect_success();
@@ -77,12 +96,18 @@ fn run_tutorial(user: User) {
         .find(|line| line.starts_with("docker swarm join --token"))
         .unwrap();
     assert!(line.ends_with(" 192.168.99.100:2377"), "{line}");
+
     let joined = line.strip_prefix("docker ").unwrap();
     for node in [1, 2] {
         let output = cluster.docker(node, joined).expect_success();
         assert_eq!(output.trim(), "This node joined a swarm as a worker.");
-        assert!(names(node).contains("ingress") && names(node).contains("docker_gwbridge"));
+        let names = network_names(cluster, node);
+        assert!(
+            names.contains("ingress") && names.contains("docker_gwbridge"),
+            "{names}"
+        );
     }
+
     let nodes = cluster.docker(0, "node ls").expect_success();
     assert_eq!(nodes.matches(" Ready ").count(), 3, "{nodes}");
     let peers = || {
@@ -93,7 +118,9 @@ fn run_tutorial(user: User) {
     wait_until("three peers", TIMEOUT, || {
         peers().matches("192.168.99.").count() == 3
     });
+}
 
+fn publish_a_service(cluster: &Cluster) {
     let create = "service create --mode replicated --replicas 2 --name helloworld -p 8080:8080 --endpoint-mode vip huyinghuan/helloworld:latest";
     let created = cluster.docker(0, create).expect_success();
     assert!(created.contains("converged"), "{created}");
@@ -123,20 +150,12 @@ fn run_tutorial(user: User) {
             node.name
         );
     }
-    tasks_see_the_clients_address(&cluster);
+}
 
+fn network_names(cluster: &Cluster, node: usize) -> String {
     cluster
-        .docker(0, "network create -d overlay helloNet")
-        .expect_success();
-    cluster
-        .docker(
-            0,
-            "network create -d overlay --subnet 172.19.0.1/24 --gateway 172.19.0.1 helloNew",
-        )
-        .expect_success();
-    service_names_resolve_only_in_their_network(&cluster);
-    encrypted_networks_work(&cluster);
-    services_are_inspected_and_updated(&cluster);
+        .docker(node, "network ls --format {{.Name}}")
+        .expect_success()
 }
 
 /// Docker CLI 29 parses the addresses of `network inspect -v`, and sends `rollback=none` with each

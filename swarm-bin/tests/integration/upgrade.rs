@@ -24,15 +24,7 @@ fn managers_and_workers_of_two_versions_work_together() {
         .docker(0, "swarm init --advertise-addr eth1")
         .expect_success();
     for (node, role) in [(1, "manager"), (2, "manager"), (3, "worker")] {
-        let token = cluster
-            .docker(0, &format!("swarm join-token -q {role}"))
-            .expect_success();
-        let join = format!(
-            "swarm join --token {} {}:2377",
-            token.trim(),
-            cluster.nodes[0].addr
-        );
-        cluster.docker(node, &join).expect_success();
+        cluster.join(0, node, role);
     }
     cluster
         .docker(0, "network create -d overlay backend")

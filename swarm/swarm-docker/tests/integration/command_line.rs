@@ -80,18 +80,7 @@ async fn the_docker_command_works_outside_of_a_swarm() {
         assert!(listed.status.success(), "{listed:?}");
     }
 
-    // A client that is still sending its request gets the error, not a broken connection.
-    let mut create = UnixStream::connect(&socket).await.unwrap();
-    let request_head =
-        "POST /containers/create HTTP/1.1\r\nHost: docker\r\nContent-Length: 300000\r\n\r\n";
-    create.write_all(request_head.as_bytes()).await.unwrap();
-    for _ in 0..3 {
-        tokio::time::sleep(Duration::from_millis(20)).await;
-        create.write_all(&[b' '; 100_000]).await.unwrap();
-    }
-    let mut head = [0; 12];
-    create.read_exact(&mut head).await.unwrap();
-    assert_eq!(&head, b"HTTP/1.1 501");
+    a_client_that_is_still_sending_gets_the_error(&socket).await;
 
     let mut events = UnixStream::connect(&socket).await.unwrap();
     events
@@ -107,6 +96,22 @@ async fn the_docker_command_works_outside_of_a_swarm() {
 
     stop.send(()).unwrap(); // the server ends although the stream of events does not
     server.await.unwrap().unwrap();
+}
+
+/// The alternative would be a broken connection, which does not name the reason.
+async fn a_client_that_is_still_sending_gets_the_error(socket: &Path) {
+    let mut create = UnixStream::connect(socket).await.unwrap();
+    let request_head =
+        "POST /containers/create HTTP/1.1\r\nHost: docker\r\nContent-Length: 300000\r\n\r\n";
+    create.write_all(request_head.as_bytes()).await.unwrap();
+    for _ in 0..3 {
+        tokio::time::sleep(Duration::from_millis(20)).await;
+        create.write_all(&[b' '; 100_000]).await.unwrap();
+    }
+
+    let mut head = [0; 12];
+    create.read_exact(&mut head).await.unwrap();
+    assert_eq!(&head, b"HTTP/1.1 501");
 }
 
 async fn docker(socket: &Path, arguments: &[&str]) -> Output {

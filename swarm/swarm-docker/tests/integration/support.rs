@@ -10,7 +10,6 @@ use swarm_node::security::tls_info;
 use swarm_node::{Node, NodeConfig};
 use swarm_state::Operation;
 
-#[allow(dead_code, reason = "the tests of swarm-state use the rest")]
 #[path = "../../../swarm-state/tests/support/mod.rs"]
 mod cluster;
 pub use cluster::World;

@@ -411,15 +411,9 @@ fn streams_beside_other_tasks(rounds: u32, tasks: usize) {
     for service in [server, client] {
         cluster.wait_for_tasks(0, service, 1);
     }
-    let listener = cluster
-        .task_namespace(0, server)
-        .run(|| TcpListener::bind(("0.0.0.0", STREAM_PORT)));
-    let listener = listener.unwrap().unwrap();
-    thread::spawn(move || {
-        listener
-            .incoming()
-            .for_each(|client| drop(thread::spawn(|| send_ticks(client.unwrap()))))
-    });
+
+    serve_ticks(&cluster.task_namespace(0, server));
+
     let overlay = cluster.read(0, |state| {
         let task = state.tasks_of(server).next().unwrap();
         task.attachment(network).unwrap().addresses[0].addr()
@@ -493,6 +487,18 @@ fn prefer_this_thread() {
     let _ = Command::new("chrt")
         .args(["--fifo", "--pid", "1", &gettid().to_string()])
         .output();
+}
+
+fn serve_ticks(netns: &NetNs) {
+    let listener = netns
+        .run(|| TcpListener::bind(("0.0.0.0", STREAM_PORT)))
+        .unwrap()
+        .unwrap();
+    thread::spawn(move || {
+        for client in listener.incoming() {
+            thread::spawn(|| send_ticks(client.unwrap()));
+        }
+    });
 }
 
 fn send_ticks(mut to: TcpStream) {
