@@ -116,57 +116,8 @@ fn tasks_on_two_hosts_reach_each_other() {
 #[test(namespaces)]
 fn hosts_reach_each_other_over_a_vxlan_device() {
     let (a, b) = hosts();
-    let dev = name("ofabric");
-    let overlay = |host: &Host, own: &str, other: &Host, others: &str| {
-        let mac = |ip: &str| MacAddr::from_ipv4(ip.parse().unwrap());
-        let mut desired = Desired::default();
-        let address: ipnet::IpNet = format!("{own}/24").parse().unwrap();
-        let link = Link::vxlan(Vxlan::new(vni(4096), host.ip)).with_mtu(1450_u32);
-        desired
-            .links
-            .insert(dev.clone(), link.with_mac(mac(own)).with_address(address));
-        let key = NeighbourKey {
-            dev: dev.clone(),
-            ip: others.parse().unwrap(),
-        };
-        desired.neighbours.insert(key, mac(others));
-        let entry = FdbEntry {
-            dev: dev.clone(),
-            mac: mac(others),
-            dst: other.ip,
-            vni: None,
-        };
-        desired.fdb.insert(entry);
-        let via = Route::default_via(others.parse().unwrap())
-            .onlink(dev.clone())
-            .in_table(1001);
-        desired.routes.insert(via);
-        desired.rules.insert(
-            Rule::new(IpVersion::V4, 10, 1001)
-                .with_iif(dev.clone())
-                .with_mark(0x102, 0xfff),
-        );
-        // Our rules are evaluated before the local table: the rule with preference 0 is replaced by
-        // one with 100.
-        desired
-            .rules
-            .insert(Rule::new(IpVersion::V4, 100, Route::LOCAL));
-        desired
-            .rules
-            .insert(Rule::new(IpVersion::V6, 100, Route::LOCAL));
-        for value in ["rp_filter 0", "accept_local 1"] {
-            let (key, value) = value.split_once(' ').unwrap();
-            desired
-                .sysctls
-                .insert(format!("net.ipv4.conf.ofabric.{key}"), value.to_owned());
-        }
-        desired
-            .sysctls
-            .insert("net.ipv4.ip_forward".to_owned(), "1".to_owned());
-        with_wire(desired)
-    };
-    let on_a = overlay(&a, "10.0.0.2", &b, "10.0.0.3");
-    let mut on_b = overlay(&b, "10.0.0.3", &a, "10.0.0.2");
+    let on_a = vxlan_to_peer(&a, "10.0.0.2", &b, "10.0.0.3");
+    let mut on_b = vxlan_to_peer(&b, "10.0.0.3", &a, "10.0.0.2");
     on_b.links.remove(&name("un0"));
     reconcile_fully(&a.netlink, &on_a);
     reconcile_fully(&b.netlink, &on_b);
@@ -214,6 +165,60 @@ fn hosts_reach_each_other_over_a_vxlan_device() {
         ..Route::on_link("10.77.0.0/24".parse().unwrap(), name("un0"))
     };
     assert!(routes.contains(&on_link), "{routes:?}");
+}
+
+/// A VXLAN device with the address `own`, and the entries, routes and rules for the other host.
+fn vxlan_to_peer(host: &Host, own: &str, other: &Host, others: &str) -> Desired {
+    let dev = name("ofabric");
+    let mac = |ip: &str| MacAddr::from_ipv4(ip.parse().unwrap());
+    let mut desired = Desired::default();
+    let address: ipnet::IpNet = format!("{own}/24").parse().unwrap();
+    let link = Link::vxlan(Vxlan::new(vni(4096), host.ip)).with_mtu(1450_u32);
+    desired
+        .links
+        .insert(dev.clone(), link.with_mac(mac(own)).with_address(address));
+
+    let key = NeighbourKey {
+        dev: dev.clone(),
+        ip: others.parse().unwrap(),
+    };
+    desired.neighbours.insert(key, mac(others));
+    let entry = FdbEntry {
+        dev: dev.clone(),
+        mac: mac(others),
+        dst: other.ip,
+        vni: None,
+    };
+    desired.fdb.insert(entry);
+
+    let via = Route::default_via(others.parse().unwrap())
+        .onlink(dev.clone())
+        .in_table(1001);
+    desired.routes.insert(via);
+    desired.rules.insert(
+        Rule::new(IpVersion::V4, 10, 1001)
+            .with_iif(dev.clone())
+            .with_mark(0x102, 0xfff),
+    );
+    // Our rules are evaluated before the local table: the rule with preference 0 is replaced by
+    // one with 100.
+    desired
+        .rules
+        .insert(Rule::new(IpVersion::V4, 100, Route::LOCAL));
+    desired
+        .rules
+        .insert(Rule::new(IpVersion::V6, 100, Route::LOCAL));
+
+    for value in ["rp_filter 0", "accept_local 1"] {
+        let (key, value) = value.split_once(' ').unwrap();
+        desired
+            .sysctls
+            .insert(format!("net.ipv4.conf.ofabric.{key}"), value.to_owned());
+    }
+    desired
+        .sysctls
+        .insert("net.ipv4.ip_forward".to_owned(), "1".to_owned());
+    with_wire(desired)
 }
 
 #[test(namespaces)]

@@ -163,24 +163,7 @@ fn apply(state: &mut Observed, op: &Op) -> Result<(), &'static str> {
     }
     match op.change.clone() {
         Change::CreateLink { name, link, .. } => create(state, name, &link)?,
-        Change::DeleteLink { name, .. } => {
-            state.links.remove(&name).ok_or("ENODEV")?;
-            state
-                .links
-                .retain(|_, link| lower_device(link) != Some(&name));
-            state
-                .orphan_macvlans
-                .retain(|macvlan| macvlan.lower != name);
-            state.neighbours.retain(|key, _| key.dev != name);
-            state.fdb.retain(|entry| entry.dev != name);
-            state
-                .routes
-                .retain(|route| route.dev.as_ref() != Some(&name));
-            for link in state.links.values_mut() {
-                link.master = link.master.take().filter(|master| *master != name);
-                link.isolated &= link.master.is_some();
-            }
-        }
+        Change::DeleteLink { name, .. } => delete(state, &name)?,
         Change::DeleteOrphanMacvlan { macvlan } => {
             state
                 .orphan_macvlans
@@ -244,6 +227,29 @@ fn apply(state: &mut Observed, op: &Op) -> Result<(), &'static str> {
         }
         Change::SetSysctl { name, value } => drop(state.sysctls.insert(name, value)),
         other => panic!("unknown step {other}"),
+    }
+    Ok(())
+}
+
+/// Deletes a link, and everything that the kernel deletes with it.
+fn delete(state: &mut Observed, name: &LinkName) -> Result<(), &'static str> {
+    state.links.remove(name).ok_or("ENODEV")?;
+
+    state
+        .links
+        .retain(|_, link| lower_device(link) != Some(name));
+    state
+        .orphan_macvlans
+        .retain(|macvlan| macvlan.lower != *name);
+    state.neighbours.retain(|key, _| key.dev != *name);
+    state.fdb.retain(|entry| entry.dev != *name);
+    state
+        .routes
+        .retain(|route| route.dev.as_ref() != Some(name));
+
+    for link in state.links.values_mut() {
+        link.master.take_if(|master| master == name);
+        link.isolated &= link.master.is_some();
     }
     Ok(())
 }
@@ -458,31 +464,8 @@ fn desired() -> impl Strategy<Value = Desired> {
                 rules,
                 ..Desired::default()
             };
-            let mut tunnels = BTreeSet::new();
-            for (n, mut link) in links {
-                if let LinkKind::Vxlan(vxlan) = &link.kind
-                    && !tunnels.insert(vxlan.vni)
-                {
-                    continue; // a namespace has each VNI only once
-                }
-                if let LinkKind::Veth(peer) | LinkKind::Macvlan(Macvlan { link: peer, .. }) =
-                    &mut link.kind
-                {
-                    peer.name = LinkName::new(format!("eth{n}")).unwrap();
-                }
-                link.master = link.master.filter(|_| link.kind != LinkKind::Bridge);
-                desired.links.insert(dev(n), link);
-            }
-            choose_lower_devices(&mut desired);
-            let bridges: BTreeSet<LinkName> = desired
-                .links
-                .iter()
-                .filter(|(_, link)| link.kind == LinkKind::Bridge)
-                .map(|(name, _)| name.clone())
-                .collect();
-            for link in desired.links.values_mut() {
-                link.master = link.master.take().filter(|master| bridges.contains(master));
-            }
+            insert_links(&mut desired, links);
+
             let has = |desired: &Desired, n| {
                 let link = desired.links.get(&dev(n));
                 link.is_some_and(|link| !matches!(link.kind, LinkKind::Macvlan(_)))
@@ -526,6 +509,35 @@ fn desired() -> impl Strategy<Value = Desired> {
                 .insert("net.ipv4.ip_forward".to_owned(), sysctl.to_string());
             desired
         })
+}
+
+/// Inserts the links, changed so that the kernel would accept them together.
+fn insert_links(desired: &mut Desired, links: impl IntoIterator<Item = (u8, Link)>) {
+    let mut tunnels = BTreeSet::new();
+    for (n, mut link) in links {
+        if let LinkKind::Vxlan(vxlan) = &link.kind
+            && !tunnels.insert(vxlan.vni)
+        {
+            continue; // a namespace has each VNI only once
+        }
+        if let LinkKind::Veth(peer) | LinkKind::Macvlan(Macvlan { link: peer, .. }) = &mut link.kind
+        {
+            peer.name = LinkName::new(format!("eth{n}")).unwrap();
+        }
+        link.master = link.master.filter(|_| link.kind != LinkKind::Bridge);
+        desired.links.insert(dev(n), link);
+    }
+    choose_lower_devices(desired);
+
+    let bridges: BTreeSet<LinkName> = desired
+        .links
+        .iter()
+        .filter(|(_, link)| link.kind == LinkKind::Bridge)
+        .map(|(name, _)| name.clone())
+        .collect();
+    for link in desired.links.values_mut() {
+        link.master = link.master.take().filter(|master| bridges.contains(master));
+    }
 }
 
 /// Chooses lower devices for macvlans, and limits their MTUs.

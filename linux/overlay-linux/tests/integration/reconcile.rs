@@ -154,20 +154,10 @@ fn settings_and_addresses_are_reconciled() {
     reconcile_fully(&netlink, &desired);
     let inside = Netlink::open_in(&task).unwrap();
     let eth0 = inside.interface("eth0").unwrap().unwrap();
-    let shown: Vec<String> = eth0
-        .addresses
-        .iter()
-        .map(ToString::to_string)
-        .filter(|text| !text.starts_with("fe80"))
-        .collect();
+    assert_eq!(eth0.mtu, 1406);
     assert_eq!(
-        (eth0.mtu, shown),
-        (
-            1406,
-            ["10.0.1.6/24", "10.0.1.200/24", "fd00::5/64"]
-                .map(String::from)
-                .into()
-        )
+        without_link_local(&eth0.addresses),
+        ["10.0.1.6/24", "10.0.1.200/24", "fd00::5/64"]
     );
     let via = inside
         .route_to("192.0.2.1".parse().unwrap())
@@ -247,4 +237,12 @@ fn a_pinned_namespace_can_be_opened_by_name() {
         NetNs::open(&path).unwrap_err().kind(),
         std::io::ErrorKind::InvalidInput
     );
+}
+
+fn without_link_local<'a>(addresses: impl IntoIterator<Item = &'a IpNet>) -> Vec<String> {
+    addresses
+        .into_iter()
+        .map(ToString::to_string)
+        .filter(|text| !text.starts_with("fe80"))
+        .collect()
 }

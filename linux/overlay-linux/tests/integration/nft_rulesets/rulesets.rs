@@ -214,6 +214,57 @@ pub(crate) fn everything() -> Ruleset {
         "blocked",
         Set::keys([Type::Ipv4]).member(Ipv4Addr::new(192, 0, 2, 1)),
     );
+    table.chain("input", input_chain());
+
+    let output = Chain::base(BaseChain::nat(Hook::Output, -100))
+        .rule(
+            Rule::new()
+                .when(Field::TcpDestination, 81_u16)
+                .then(Statement::DestinationNat(NatTarget::socket(
+                    "[fd00::2]:80".parse().unwrap(),
+                ))),
+        )
+        .rule(
+            Rule::new()
+                .when(Field::UdpDestination, 53_u16)
+                .then(Statement::Redirect { port: Some(8053) }),
+        );
+    table.chain("output", output);
+
+    let post = Chain::base(BaseChain::nat(Hook::Postrouting, 100))
+        .rule(
+            Rule::new()
+                .when(Field::OifName, "eth0")
+                .then(Statement::Masquerade),
+        )
+        .rule(
+            Rule::new()
+                .when(Field::L4Protocol, 6_u8)
+                .then(Statement::SourceNat(NatTarget::address(v4(9)))),
+        );
+    table.chain("post", post);
+
+    // A map from hash values to marks.
+    table.set(
+        "slots",
+        Set::map([Type::Integer], [Type::Mark])
+            .entry(0_u32, 0x10_u32)
+            .entry(1_u32, 0x20_u32),
+    );
+    let slot = Expression::Hash {
+        input: Box::new(Field::IpSource.into()),
+        modulus: 2,
+        seed: 7,
+        offset: 0,
+    };
+    table.chain(
+        "leaf2",
+        Chain::regular().rule(Rule::new().set(WritableField::Mark, slot.lookup("slots"))),
+    );
+    ruleset
+}
+
+fn input_chain() -> Chain {
     let cases = [
         (22_u16, Verdict::Accept),
         (23, Verdict::Drop),
@@ -223,11 +274,12 @@ pub(crate) fn everything() -> Ruleset {
         .into_iter()
         .map(|(port, verdict)| (port.into(), verdict))
         .collect();
+
     let input = BaseChain {
         policy: Policy::Drop,
         ..BaseChain::filter(Hook::Input, 5)
     };
-    let input = Chain::base(input)
+    Chain::base(input)
         .rule(
             Rule::new()
                 .when(Field::Ip6Source, "fd00::1".parse::<IpAddr>().unwrap())
@@ -289,52 +341,7 @@ pub(crate) fn everything() -> Ruleset {
                     right: 5_u32.into(),
                 })
                 .verdict(Verdict::Accept),
-        );
-    table.chain("input", input);
-    let output = Chain::base(BaseChain::nat(Hook::Output, -100))
-        .rule(
-            Rule::new()
-                .when(Field::TcpDestination, 81_u16)
-                .then(Statement::DestinationNat(NatTarget::socket(
-                    "[fd00::2]:80".parse().unwrap(),
-                ))),
         )
-        .rule(
-            Rule::new()
-                .when(Field::UdpDestination, 53_u16)
-                .then(Statement::Redirect { port: Some(8053) }),
-        );
-    table.chain("output", output);
-    let post = Chain::base(BaseChain::nat(Hook::Postrouting, 100))
-        .rule(
-            Rule::new()
-                .when(Field::OifName, "eth0")
-                .then(Statement::Masquerade),
-        )
-        .rule(
-            Rule::new()
-                .when(Field::L4Protocol, 6_u8)
-                .then(Statement::SourceNat(NatTarget::address(v4(9)))),
-        );
-    table.chain("post", post);
-    // A map from hash values to marks.
-    table.set(
-        "slots",
-        Set::map([Type::Integer], [Type::Mark])
-            .entry(0_u32, 0x10_u32)
-            .entry(1_u32, 0x20_u32),
-    );
-    let slot = Expression::Hash {
-        input: Box::new(Field::IpSource.into()),
-        modulus: 2,
-        seed: 7,
-        offset: 0,
-    };
-    table.chain(
-        "leaf2",
-        Chain::regular().rule(Rule::new().set(WritableField::Mark, slot.lookup("slots"))),
-    );
-    ruleset
 }
 
 /// DNAT to these backends in turn.
