@@ -1,4 +1,4 @@
-use alloc::{collections::BTreeMap, string::String, vec::Vec};
+use alloc::{string::String, vec::Vec};
 use core::net::IpAddr;
 
 use crate::Protocol;
@@ -37,8 +37,7 @@ pub struct Endpoint {
     pub node: String,
     /// The task's addresses on this network.
     pub addresses: Vec<IpAddr>,
-    /// The service's virtual IPs on this network; none if names lead to the tasks themselves
-    /// (`dnsrr`).
+    /// The service's virtual IPs on this network; none if its name resolves to the tasks (`dnsrr`).
     pub vips: Vec<IpAddr>,
     /// Further names of the service on this network.
     pub aliases: Vec<String>,
@@ -139,6 +138,12 @@ impl PublishedPort {
             target,
         }
     }
+
+    /// Its protocol and its port on the nodes.
+    #[must_use]
+    pub const fn key(&self) -> PortKey {
+        PortKey::new(self.protocol, self.published)
+    }
 }
 
 impl PortKey {
@@ -159,16 +164,4 @@ impl NamedPort {
             port,
         }
     }
-}
-
-/// The target of each published port. Of two targets for one port the lower one counts.
-pub(super) fn published_ports(endpoint: &Endpoint) -> BTreeMap<PortKey, u16> {
-    let mut ports = BTreeMap::new();
-    for port in &endpoint.ports {
-        let target = ports
-            .entry(PortKey::new(port.protocol, port.published))
-            .or_insert(port.target);
-        *target = port.target.min(*target);
-    }
-    ports
 }

@@ -1,7 +1,7 @@
 use alloc::{borrow::ToOwned, collections::BTreeMap, string::String, vec::Vec};
 use core::net::IpAddr;
 
-use super::{Endpoint, Phase, PortKey, View, endpoint::published_ports};
+use super::{Endpoint, Phase, PortKey, View};
 
 /// The published ports of a swarm, as one node handles them.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
@@ -61,7 +61,7 @@ impl MeshTable {
 }
 
 impl PortTable {
-    /// See the fields.
+    /// Creates a table without serving tasks.
     #[must_use]
     pub fn new(
         service: impl Into<String>,
@@ -78,7 +78,7 @@ impl PortTable {
 }
 
 impl ServingTask {
-    /// See the fields.
+    /// Creates a task that listens on `port` at these addresses.
     #[must_use]
     pub fn new(
         id: impl Into<String>,
@@ -113,48 +113,57 @@ impl View {
     pub fn port_table(&self, port: PortKey, this_node: &str) -> Option<PortTable> {
         let tasks = self.with_port(port);
         let service = tasks.first()?.service_id.clone();
-        let mut serving_per_node = BTreeMap::<&str, u64>::new();
+
         let mut serving = Vec::new();
         for task in in_first_phase(&tasks, &[Phase::Ready, Phase::Draining]) {
-            *serving_per_node.entry(&task.node).or_default() += 1;
-            serving.extend(published_ports(task).get(&port).map(|port| ServingTask {
-                id: task.id.clone(),
-                node: task.node.clone(),
-                addresses: task.addresses.clone(),
-                port: *port,
-            }));
+            if let Some(target) = target_port(task, port) {
+                let addresses = task.addresses.clone();
+                serving.push(ServingTask::new(&task.id, &task.node, addresses, target));
+            }
         }
-        let total = serving_per_node.values().sum::<u64>();
-        let nodes = serving_per_node.into_iter().map(|(node, tasks)| {
-            let weight = if total > MAX_TOTAL_WEIGHT {
-                tasks * MAX_TOTAL_WEIGHT / total
-            } else {
-                tasks
-            };
-            (
-                node.to_owned(),
-                u16::try_from(weight.max(1)).unwrap_or(u16::MAX),
-            )
-        });
-        let nodes = nodes.collect();
-        let own: Vec<&Endpoint> = tasks
-            .into_iter()
-            .filter(|task| task.node == this_node)
-            .collect();
+
         // Other nodes may not know yet that a task is draining, and may learn earlier than this one
         // that a task is ready.
-        let local = in_first_phase(&own, &[Phase::Ready, Phase::Draining, Phase::Starting]);
-        let local = local
-            .filter_map(|task| Some((task.id.clone(), *published_ports(task).get(&port)?)))
+        let mut local_tasks = tasks;
+        local_tasks.retain(|task| task.node == this_node);
+        let phases = [Phase::Ready, Phase::Draining, Phase::Starting];
+        let local = in_first_phase(&local_tasks, &phases)
+            .filter_map(|task| Some((task.id.clone(), target_port(task, port)?)))
             .collect();
+
         Some(PortTable {
+            service,
+            nodes: node_weights(&serving),
+            local,
             serving,
-            ..PortTable::new(service, nodes, local)
         })
     }
 }
 
-/// The tasks in the first of these phases that a task is in.
+fn node_weights(serving: &[ServingTask]) -> BTreeMap<String, u16> {
+    let mut tasks_per_node = BTreeMap::<&str, u64>::new();
+    for task in serving {
+        *tasks_per_node.entry(&task.node).or_default() += 1;
+    }
+
+    let total = (serving.len() as u64).max(MAX_TOTAL_WEIGHT);
+    let mut weights = BTreeMap::new();
+    for (node, tasks) in tasks_per_node {
+        let weight = (tasks * MAX_TOTAL_WEIGHT / total).max(1);
+        weights.insert(node.to_owned(), u16::try_from(weight).unwrap_or(u16::MAX));
+    }
+    weights
+}
+
+/// The port on which a task of a view serves a published port. Of two targets the lower one counts.
+fn target_port(task: &Endpoint, key: PortKey) -> Option<u16> {
+    // A view keeps the ports sorted. A scan would be quadratic for a range of ports.
+    let first = task.ports.partition_point(|port| port.key() < key);
+    let port = task.ports.get(first)?;
+    (port.key() == key).then_some(port.target)
+}
+
+/// The tasks in the first of these phases that has any.
 fn in_first_phase<'t>(
     tasks: &[&'t Endpoint],
     phases: &[Phase],
@@ -163,6 +172,7 @@ fn in_first_phase<'t>(
         .iter()
         .copied()
         .find(|phase| tasks.iter().any(|task| task.phase == *phase));
+
     tasks
         .iter()
         .copied()

@@ -7,7 +7,7 @@ use alloc::{
 };
 use core::net::IpAddr;
 
-use super::{Endpoint, Phase, PortKey, endpoint::published_ports};
+use super::{Endpoint, Phase, PortKey};
 
 /// All tasks of one network at one moment.
 ///
@@ -36,7 +36,7 @@ pub struct View {
     reserved_aliases: BTreeMap<String, BTreeSet<String>>,
 }
 
-/// Ids of endpoints by something that they have.
+/// The ids of the endpoints that have a key, such as a name or an address.
 #[derive(Clone, Debug, Eq, PartialEq)]
 struct Index<K>(BTreeMap<K, BTreeSet<Arc<str>>>);
 
@@ -46,24 +46,31 @@ impl View {
         let mut view = Self::default();
         for endpoint in endpoints {
             let endpoint = sorted(endpoint);
-            let known = view.endpoints.get(endpoint.id.as_str());
-            if known.is_none_or(|known| (known.phase, known) < (endpoint.phase, &endpoint)) {
+            let replaces_known = match view.endpoint(&endpoint.id) {
+                // Within one phase, any fixed order makes the result independent of the input's.
+                Some(known) => (known.phase, known) < (endpoint.phase, &endpoint),
+                None => true,
+            };
+            if replaces_known {
                 view.replace(endpoint);
             }
         }
-        let ended = view
-            .endpoints
-            .values()
-            .filter(|endpoint| endpoint.phase == Phase::Gone);
-        let ended: Vec<String> = ended.map(|endpoint| endpoint.id.clone()).collect();
+
+        // Ended tasks are removed last. Otherwise an older record could add them again.
+        let ended: Vec<String> = view
+            .endpoints()
+            .filter(|endpoint| endpoint.phase == Phase::Gone)
+            .map(|endpoint| endpoint.id.clone())
+            .collect();
         for id in ended {
             view.remove(&id);
         }
+
         view
     }
 
-    /// Adds an endpoint, or replaces the one with its id, and returns that. An endpoint of an ended
-    /// task is removed.
+    /// Adds an endpoint, or replaces the one with its id and returns the old one. An endpoint of an
+    /// ended task is removed.
     pub fn insert(&mut self, endpoint: Endpoint) -> Option<Endpoint> {
         if endpoint.phase == Phase::Gone {
             self.remove(&endpoint.id)
@@ -86,8 +93,12 @@ impl View {
     }
 
     pub(super) fn is_reserved(&self, stack: Option<&str>, alias: &str) -> bool {
-        stack
-            .and_then(|stack| self.reserved_aliases.get(stack))
+        let Some(stack) = stack else {
+            return false;
+        };
+
+        self.reserved_aliases
+            .get(stack)
             .is_some_and(|aliases| aliases.contains(alias))
     }
 
@@ -100,7 +111,7 @@ impl View {
     /// Removes the endpoint with this id.
     pub fn remove(&mut self, id: &str) -> Option<Endpoint> {
         let endpoint = self.endpoints.remove(id)?;
-        self.index(&endpoint, |ids| {
+        self.update_indexes(&endpoint, |ids| {
             ids.remove(id);
         });
         Some(endpoint)
@@ -132,17 +143,17 @@ impl View {
 
     /// Tasks whose service has this name or alias, in lower case.
     pub(super) fn with_service_name(&self, name: &str) -> impl Iterator<Item = &Endpoint> {
-        self.at(self.by_name.0.get(name))
+        self.resolve(self.by_name.0.get(name))
     }
 
     /// Tasks with this name, in lower case.
     pub(super) fn with_container_name(&self, name: &str) -> impl Iterator<Item = &Endpoint> {
-        self.at(self.by_container_name.0.get(name))
+        self.resolve(self.by_container_name.0.get(name))
     }
 
     /// Tasks with this address.
     pub(super) fn with_address(&self, addr: IpAddr) -> impl Iterator<Item = &Endpoint> {
-        self.at(self.by_address.0.get(&addr))
+        self.resolve(self.by_address.0.get(&addr))
     }
 
     /// The tasks behind a virtual IP.
@@ -168,16 +179,20 @@ impl View {
         self.of_one_service(self.by_port.0.get(&port))
     }
 
-    fn at<'v>(&'v self, ids: Option<&'v BTreeSet<Arc<str>>>) -> impl Iterator<Item = &'v Endpoint> {
+    fn resolve<'v>(
+        &'v self,
+        ids: Option<&'v BTreeSet<Arc<str>>>,
+    ) -> impl Iterator<Item = &'v Endpoint> {
         ids.into_iter()
             .flatten()
             .filter_map(|id| self.endpoints.get(id))
     }
 
-    /// If several services claim a virtual IP or port, one of them has it: of those with a ready
-    /// task, else of all, the one with the lowest id. Traffic of two services is never mixed.
+    /// If several services claim a VIP or port, the one with the lowest id gets it; services with a
+    /// ready task come first. Traffic of two services is never mixed.
     fn of_one_service<'v>(&'v self, ids: Option<&'v BTreeSet<Arc<str>>>) -> Vec<&'v Endpoint> {
-        let mut tasks: Vec<&Endpoint> = self.at(ids).collect();
+        let mut tasks: Vec<&Endpoint> = self.resolve(ids).collect();
+
         let owner = tasks
             .iter()
             .map(|task| (!task.takes_new_flows(), &task.service_id))
@@ -185,49 +200,54 @@ impl View {
         if let Some((_, owner)) = owner {
             tasks.retain(|task| task.service_id == *owner);
         }
+
         tasks
     }
 
     fn replace(&mut self, endpoint: Endpoint) -> Option<Endpoint> {
         let old = self.remove(&endpoint.id);
+
         let id = Arc::<str>::from(endpoint.id.as_str());
-        self.index(&endpoint, |ids| {
+        self.update_indexes(&endpoint, |ids| {
             ids.insert(Arc::clone(&id));
         });
         self.endpoints.insert(id, endpoint);
+
         old
     }
 
-    /// Changes the ids at everything that the endpoint has.
-    fn index(&mut self, endpoint: &Endpoint, change: impl Fn(&mut BTreeSet<Arc<str>>)) {
-        let names = endpoint
+    /// Applies `change` to the index entry of each name, address, VIP and port of the endpoint.
+    fn update_indexes(&mut self, endpoint: &Endpoint, change: impl Fn(&mut BTreeSet<Arc<str>>)) {
+        let service_names = endpoint
             .aliases
             .iter()
             .chain([&endpoint.service_name])
             .filter(|name| !name.is_empty());
-        for name in names {
+        for name in service_names {
             self.by_name.change(name.to_ascii_lowercase(), &change);
             if let Some(slot) = slot_of(endpoint) {
-                self.by_container_name
-                    .change(format!("{slot}.{name}").to_ascii_lowercase(), &change);
+                let slot_name = format!("{slot}.{name}").to_ascii_lowercase();
+                self.by_container_name.change(slot_name, &change);
             }
         }
+
         if !endpoint.container_name.is_empty() {
-            self.by_container_name
-                .change(endpoint.container_name.to_ascii_lowercase(), &change);
+            let name = endpoint.container_name.to_ascii_lowercase();
+            self.by_container_name.change(name, &change);
         }
-        endpoint
-            .addresses
-            .iter()
-            .for_each(|addr| self.by_address.change(*addr, &change));
-        if !endpoint.service_id.is_empty() {
-            endpoint
-                .vips
-                .iter()
-                .for_each(|vip| self.by_vip.change(*vip, &change));
-            published_ports(endpoint)
-                .into_keys()
-                .for_each(|port| self.by_port.change(port, &change));
+        for addr in &endpoint.addresses {
+            self.by_address.change(*addr, &change);
+        }
+
+        // Only services have VIPs and published ports.
+        if endpoint.service_id.is_empty() {
+            return;
+        }
+        for vip in &endpoint.vips {
+            self.by_vip.change(*vip, &change);
+        }
+        for port in &endpoint.ports {
+            self.by_port.change(port.key(), &change);
         }
     }
 }
@@ -236,6 +256,7 @@ impl<K: Ord + Clone> Index<K> {
     fn change(&mut self, key: K, change: impl Fn(&mut BTreeSet<Arc<str>>)) {
         let ids = self.0.entry(key.clone()).or_default();
         change(ids);
+
         if ids.is_empty() {
             self.0.remove(&key);
         }
@@ -257,7 +278,7 @@ fn slot_of(endpoint: &Endpoint) -> Option<&str> {
     rest.split_once('.').map(|(slot, _)| slot)
 }
 
-/// The endpoint with sorted lists.
+/// The endpoint with sorted lists, so that equal sets are equal and ports can be searched.
 fn sorted(mut endpoint: Endpoint) -> Endpoint {
     sort(&mut endpoint.addresses);
     sort(&mut endpoint.vips);

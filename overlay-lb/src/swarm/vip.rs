@@ -16,7 +16,9 @@ use super::{Endpoint, View};
 ///
 /// let (vip, task): (IpAddr, IpAddr) = ([10, 0, 1, 2].into(), [10, 0, 1, 3].into());
 /// let mut web = Endpoint::new("t1", "node-1", Phase::Ready);
-/// (web.service_id, web.vips, web.addresses) = ("web".into(), vec![vip], vec![task]);
+/// web.service_id = "web".into();
+/// web.vips = vec![vip];
+/// web.addresses = vec![task];
 /// assert_eq!(View::new([web]).virtual_ip_table().vips[&vip], [task]);
 /// ```
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
@@ -33,12 +35,11 @@ impl View {
     /// If several services claim a virtual IP, one of them has it.
     #[must_use]
     pub fn virtual_ip_table(&self) -> VirtualIpTable {
-        VirtualIpTable {
-            vips: self
-                .vips()
-                .map(|(vip, tasks)| (vip, ready_addresses(vip, tasks)))
-                .collect(),
-        }
+        let vips = self
+            .vips()
+            .map(|(vip, tasks)| (vip, ready_addresses(vip, tasks)))
+            .collect();
+        VirtualIpTable { vips }
     }
 
     /// One virtual IP of [`virtual_ip_table`](Self::virtual_ip_table), at a cost that does not
@@ -46,7 +47,11 @@ impl View {
     #[must_use]
     pub fn virtual_ip(&self, vip: IpAddr) -> Option<Vec<IpAddr>> {
         let tasks = self.with_vip(vip);
-        (!tasks.is_empty()).then(|| ready_addresses(vip, tasks))
+        if tasks.is_empty() {
+            return None;
+        }
+
+        Some(ready_addresses(vip, tasks))
     }
 }
 
@@ -54,16 +59,18 @@ impl VirtualIpTable {
     /// Takes one virtual IP from the view again, at a cost that does not depend on the others. Call
     /// it for those of a changed endpoint.
     pub fn update(&mut self, view: &View, vip: IpAddr) {
-        self.vips.remove(&vip);
-        self.vips
-            .extend(view.virtual_ip(vip).map(|addresses| (vip, addresses)));
+        match view.virtual_ip(vip) {
+            Some(addresses) => self.vips.insert(vip, addresses),
+            None => self.vips.remove(&vip),
+        };
     }
 }
 
 fn ready_addresses(vip: IpAddr, tasks: Vec<&Endpoint>) -> Vec<IpAddr> {
-    let ready = tasks.into_iter().filter(|task| task.takes_new_flows());
-    let addrs = ready.flat_map(|task| task.addresses.iter().copied());
-    let addrs: BTreeSet<IpAddr> = addrs
+    let addrs: BTreeSet<IpAddr> = tasks
+        .into_iter()
+        .filter(|task| task.takes_new_flows())
+        .flat_map(|task| task.addresses.iter().copied())
         .filter(|addr| addr.is_ipv4() == vip.is_ipv4())
         .collect();
     addrs.into_iter().collect()

@@ -1,4 +1,4 @@
-//! Answers the questions of tasks about names, from the views of their own networks.
+//! Answers the DNS queries of tasks from the views of their own networks.
 //!
 //! | question | answer |
 //! |---|---|
@@ -148,54 +148,70 @@ pub fn answer(views: &[&View], question: Question<'_>) -> Answer {
         .strip_suffix('.')
         .unwrap_or(question.name)
         .to_ascii_lowercase();
-    if let Some(addr) = reversed(&name) {
+
+    if let Some(addr) = parse_reverse_name(&name) {
         return answer_reverse(views, addr, question.kind);
     }
-    if let Some(name) = port_of_service(&name) {
-        return answer_port(views, name, question);
+    if let Some(srv_name) = parse_srv_name(&name) {
+        return answer_srv(views, srv_name, question);
     }
+    answer_addresses(views, &name, question)
+}
+
+fn answer_addresses(views: &[&View], name: &str, question: Question<'_>) -> Answer {
     let found = search(views, question.stack, |view, stack| {
-        found_in(view, &name, stack)
+        lookup_in_network(view, name, stack)
     });
     if found.is_empty() {
-        return if is_local(views, &name) {
+        return if is_local(views, name) {
             Answer::NxDomain
         } else {
             Answer::Forward
         };
     }
-    let Some(Found { addrs, ttl_s }) = found.into_iter().find(|found| !found.addrs.is_empty())
-    else {
+
+    let Some(first) = found.into_iter().find(|found| !found.addrs.is_empty()) else {
         return Answer::NoData;
     };
-    let mut addrs: Vec<IpAddr> = addrs
+    let mut addrs: Vec<IpAddr> = first
+        .addrs
         .into_iter()
         .filter(|addr| is_kind(*addr, question.kind))
         .collect();
-    let Some(steps) = question.rotation.checked_rem(addrs.len() as u64) else {
+    if addrs.is_empty() {
         return Answer::NoData;
-    };
-    addrs.rotate_left(usize::try_from(steps).unwrap_or(0));
-    Answer::Addresses { addrs, ttl_s }
-}
+    }
 
-/// Whether an unknown name cannot be one of the internet.
-fn is_local(views: &[&View], name: &str) -> bool {
-    match name.split_once('.') {
-        None => !name.is_empty(),
-        Some(("tasks", service)) => service
-            .split_once('.')
-            .is_none_or(|(_, network)| views.iter().any(|view| view.network() == Some(network))),
-        Some((slot, service)) => {
-            slot.bytes().all(|byte| byte.is_ascii_digit())
-                && views
-                    .iter()
-                    .any(|view| view.with_service_name(service).next().is_some())
-        }
+    let steps = question.rotation % addrs.len() as u64;
+    addrs.rotate_left(usize::try_from(steps).unwrap_or(0));
+    Answer::Addresses {
+        addrs,
+        ttl_s: first.ttl_s,
     }
 }
 
-/// What the views know; only of the asking task's stack if that has anything.
+/// Whether an unknown name belongs to the swarm, so that no upstream server is asked.
+fn is_local(views: &[&View], name: &str) -> bool {
+    let Some((first_label, service)) = name.split_once('.') else {
+        return !name.is_empty();
+    };
+
+    // `tasks.web` and `tasks.web.NETWORK` are local; `tasks.example.com` is not.
+    if first_label == "tasks" {
+        return match service.split_once('.') {
+            Some((_, network)) => views.iter().any(|view| view.network() == Some(network)),
+            None => true,
+        };
+    }
+
+    let is_slot = first_label.bytes().all(|byte| byte.is_ascii_digit());
+    is_slot
+        && views
+            .iter()
+            .any(|view| view.with_service_name(service).next().is_some())
+}
+
+/// The results of `find` in the client's own stack; if there are none, those in all stacks.
 fn search<'v, T>(
     views: &[&'v View],
     stack: Option<&str>,
@@ -225,15 +241,17 @@ fn answer_reverse(views: &[&View], addr: IpAddr, kind: Kind) -> Answer {
 /// Port name, protocol and service of `_http._tcp.web` ([RFC 2782]).
 ///
 /// [RFC 2782]: https://www.rfc-editor.org/rfc/rfc2782
+#[derive(Clone, Copy)]
 struct SrvName<'a> {
     port: &'a str,
     protocol: &'a str,
     service: &'a str,
 }
 
-fn port_of_service(name: &str) -> Option<SrvName<'_>> {
+fn parse_srv_name(name: &str) -> Option<SrvName<'_>> {
     let (port, rest) = name.strip_prefix('_')?.split_once("._")?;
     let (protocol, service) = rest.split_once('.')?;
+
     Some(SrvName {
         port,
         protocol,
@@ -241,38 +259,32 @@ fn port_of_service(name: &str) -> Option<SrvName<'_>> {
     })
 }
 
-fn answer_port(
-    views: &[&View],
-    SrvName {
-        port,
-        protocol,
-        service,
-    }: SrvName<'_>,
-    question: Question<'_>,
-) -> Answer {
+fn answer_srv(views: &[&View], name: SrvName<'_>, question: Question<'_>) -> Answer {
     let services = search(views, question.stack, |view, stack| {
-        tasks_of_service(view, service, stack)
+        tasks_of_service(view, name.service, stack)
     });
     if services.is_empty() {
         return Answer::Forward;
     }
+
+    let tasks = services.into_iter().flatten();
     let mut targets = BTreeSet::new();
-    for task in services
-        .into_iter()
-        .flatten()
-        .filter(|task| task.takes_new_flows())
-    {
-        let name = if task.vips.is_empty() {
+    for task in tasks.filter(|task| task.takes_new_flows()) {
+        // Without a VIP, each task is a target of its own.
+        let target = if task.vips.is_empty() {
             &task.container_name
         } else {
             &task.service_name
         };
-        let ports = task.named_ports.iter();
-        let asked = ports.filter(|known| {
-            known.name.eq_ignore_ascii_case(port) && known.protocol.to_string() == protocol
-        });
-        targets.extend(asked.map(|known| (name.clone(), known.port)));
+
+        for port in &task.named_ports {
+            let has_name = port.name.eq_ignore_ascii_case(name.port);
+            if has_name && port.protocol.to_string() == name.protocol {
+                targets.insert((target.clone(), port.port));
+            }
+        }
     }
+
     if targets.is_empty() || question.kind != Kind::Srv {
         return Answer::NoData;
     }
@@ -282,17 +294,20 @@ fn answer_port(
     }
 }
 
+/// The addresses of a name that exists. There may be none.
 struct Found {
     addrs: BTreeSet<IpAddr>,
     ttl_s: u32,
 }
 
-/// The addresses of a name in one network; `None` if the name does not exist there.
-fn found_in(view: &View, name: &str, stack: Option<&str>) -> Option<Found> {
-    lookup(view, name, stack).or_else(|| {
-        let inner = name.strip_suffix(view.network()?)?.strip_suffix('.')?;
-        lookup(view, inner, stack)
-    })
+/// Looks up `NAME` or `NAME.NETWORK`; `None` if the name does not exist in this network.
+fn lookup_in_network(view: &View, name: &str, stack: Option<&str>) -> Option<Found> {
+    if let Some(found) = lookup(view, name, stack) {
+        return Some(found);
+    }
+
+    let without_network = name.strip_suffix(view.network()?)?.strip_suffix('.')?;
+    lookup(view, without_network, stack)
 }
 
 fn lookup(view: &View, name: &str, stack: Option<&str>) -> Option<Found> {
@@ -302,81 +317,93 @@ fn lookup(view: &View, name: &str, stack: Option<&str>) -> Option<Found> {
     if let Some(tasks) = tasks_of_service(view, name, stack) {
         return Some(virtual_ips_or_tasks(&tasks));
     }
-    let tasks = in_stack(view.with_container_name(name), stack).or_else(|| {
-        let (slot, service) = name.split_once('.')?;
-        (slot.parse::<u64>().is_ok() && view.is_reserved(stack, service)).then(Vec::new)
-    });
-    Some(ready_tasks(&tasks?))
+
+    let tasks = in_stack(view.with_container_name(name), stack);
+    if tasks.is_empty() && !is_slot_of_reserved_alias(view, name, stack) {
+        return None;
+    }
+    Some(ready_tasks(&tasks))
 }
 
+/// Whether the name is `SLOT.ALIAS`, with an alias of the client's own stack.
+fn is_slot_of_reserved_alias(view: &View, name: &str, stack: Option<&str>) -> bool {
+    let Some((slot, alias)) = name.split_once('.') else {
+        return false;
+    };
+    slot.parse::<u64>().is_ok() && view.is_reserved(stack, alias)
+}
+
+/// `None` if the name does not exist. A reserved alias exists also without tasks.
 fn tasks_of_service<'v>(
     view: &'v View,
     name: &str,
     stack: Option<&str>,
 ) -> Option<Vec<&'v Endpoint>> {
-    in_stack(view.with_service_name(name), stack)
-        .or_else(|| view.is_reserved(stack, name).then(Vec::new))
+    let tasks = in_stack(view.with_service_name(name), stack);
+    if tasks.is_empty() && !view.is_reserved(stack, name) {
+        return None;
+    }
+    Some(tasks)
 }
 
-/// The tasks of a stack, or of all if none is given; `None` instead of an empty list.
+/// The tasks of a stack, or all of them if no stack is given.
 fn in_stack<'v>(
     tasks: impl Iterator<Item = &'v Endpoint>,
     stack: Option<&str>,
-) -> Option<Vec<&'v Endpoint>> {
-    let tasks: Vec<_> = tasks
+) -> Vec<&'v Endpoint> {
+    tasks
         .filter(|task| stack.is_none() || task.stack.as_deref() == stack)
-        .collect();
-    (!tasks.is_empty()).then_some(tasks)
+        .collect()
 }
 
 fn ready_tasks(tasks: &[&Endpoint]) -> Found {
-    let ready = tasks.iter().filter(|task| task.takes_new_flows());
+    let addrs = tasks
+        .iter()
+        .filter(|task| task.takes_new_flows())
+        .flat_map(|task| task.addresses.iter().copied())
+        .collect();
+
     Found {
-        addrs: ready
-            .flat_map(|task| task.addresses.iter().copied())
-            .collect(),
+        addrs,
         ttl_s: TASK_TTL_S,
     }
 }
 
-/// Of several services with one name those with a ready task count. If none has one, their virtual
-/// IPs are still answered.
+/// The addresses of all services with one name that have a ready task: their VIPs, or the ready
+/// tasks of those without a VIP.
 fn virtual_ips_or_tasks(tasks: &[&Endpoint]) -> Found {
-    let ready = tasks.iter().filter(|task| task.takes_new_flows());
-    let mut addrs: BTreeSet<IpAddr> = ready.flat_map(|task| task.vips.iter().copied()).collect();
-    let without_vip: Vec<&Endpoint> = tasks
-        .iter()
-        .copied()
-        .filter(|task| task.vips.is_empty())
-        .collect();
-    let direct = ready_tasks(&without_vip);
-    if addrs.is_empty() && direct.addrs.is_empty() {
-        addrs = tasks
-            .iter()
-            .flat_map(|task| task.vips.iter().copied())
-            .collect();
+    let mut addrs = BTreeSet::new();
+    let mut ttl_s = VIP_TTL_S;
+    for task in tasks.iter().filter(|task| task.takes_new_flows()) {
+        if !task.vips.is_empty() {
+            addrs.extend(&task.vips);
+        } else if !task.addresses.is_empty() {
+            addrs.extend(&task.addresses);
+            ttl_s = TASK_TTL_S;
+        }
     }
-    let ttl_s = if direct.addrs.is_empty() {
-        VIP_TTL_S
-    } else {
-        direct.ttl_s
-    };
-    addrs.extend(direct.addrs);
+
+    // A VIP lives as long as its service, so it is answered also while no task is ready.
+    if addrs.is_empty() {
+        addrs.extend(tasks.iter().flat_map(|task| &task.vips));
+    }
+
     Found { addrs, ttl_s }
 }
 
-/// The name of the task with an address, or of the service with that virtual IP. A ready task
-/// counts before others.
+/// The name of the task with an address, or of the service with that VIP. A ready task is
+/// preferred.
 fn name_of(view: &View, addr: IpAddr) -> Option<&str> {
-    let tasks = view
+    let task = view
         .with_address(addr)
-        .filter(|task| !task.container_name.is_empty());
-    let task = tasks.min_by_key(|task| !task.takes_new_flows());
-    task.map(|task| task.container_name.as_str()).or_else(|| {
-        view.with_vip(addr)
-            .first()
-            .map(|task| task.service_name.as_str())
-    })
+        .filter(|task| !task.container_name.is_empty())
+        .min_by_key(|task| !task.takes_new_flows());
+    if let Some(task) = task {
+        return Some(&task.container_name);
+    }
+
+    let behind_vip = *view.with_vip(addr).first()?;
+    Some(&behind_vip.service_name)
 }
 
 const fn is_kind(addr: IpAddr, kind: Kind) -> bool {
@@ -392,29 +419,33 @@ const fn is_kind(addr: IpAddr, kind: Kind) -> bool {
 ///
 /// [RFC 1035 §3.5]: https://www.rfc-editor.org/rfc/rfc1035#section-3.5
 /// [RFC 3596 §2.5]: https://www.rfc-editor.org/rfc/rfc3596#section-2.5
-fn reversed(name: &str) -> Option<IpAddr> {
+fn parse_reverse_name(name: &str) -> Option<IpAddr> {
     if let Some(labels) = name.strip_suffix(".in-addr.arpa") {
-        let [d, c, b, a] = parts::<4>(labels)?.map(|label| label.parse::<u8>().ok());
+        let [d, c, b, a] = split_labels(labels)?.map(|label| label.parse::<u8>().ok());
         return Some(Ipv4Addr::new(a?, b?, c?, d?).into());
     }
-    let labels = parts::<32>(name.strip_suffix(".ip6.arpa")?)?;
+
+    // Each label is one hexadecimal digit, the least significant one first.
+    let labels = split_labels::<32>(name.strip_suffix(".ip6.arpa")?)?;
     let mut bits: u128 = 0;
     for label in labels.iter().rev() {
-        let mut digits = label.chars();
-        let nibble = digits.next()?.to_digit(16)?;
-        if digits.next().is_some() {
+        let [digit] = *label.as_bytes() else {
             return None;
-        }
+        };
+        let nibble = char::from(digit).to_digit(16)?;
         bits = bits << 4 | u128::from(nibble);
     }
+
     Some(Ipv6Addr::from_bits(bits).into())
 }
 
-fn parts<const N: usize>(labels: &str) -> Option<[&str; N]> {
-    let mut parts = [""; N];
-    let mut labels = labels.split('.');
-    for part in &mut parts {
-        *part = labels.next()?;
+/// `None` unless the name has exactly `N` labels.
+fn split_labels<const N: usize>(name: &str) -> Option<[&str; N]> {
+    let mut labels = [""; N];
+    let mut rest = name.split('.');
+    for label in &mut labels {
+        *label = rest.next()?;
     }
-    labels.next().is_none().then_some(parts)
+
+    rest.next().is_none().then_some(labels)
 }

@@ -12,7 +12,7 @@ use super::{Answer, Kind, Question};
 /// let query = Query::parse(packet)?;
 /// assert_eq!(query.question().name, "web");
 /// match answer(&[&View::new([])], query.question()) {
-///     Answer::Forward => println!("send the packet to another name server"),
+///     Answer::Forward => println!("send the packet to an upstream DNS server"),
 ///     answer => println!("send this to the client: {:?}", query.reply(&answer, query.max_udp_len())),
 /// }
 /// # Ok::<(), overlay_lb::swarm::dns::QueryError>(())
@@ -45,7 +45,7 @@ pub enum QueryError {
         /// What to send to the client.
         reply: [u8; 12],
     },
-    /// It asks for something else than records, for example for a change of a zone.
+    /// Its opcode is not QUERY; for example, it is an update of a zone.
     #[error("the DNS query has an operation that is not supported")]
     Unsupported {
         /// What to send to the client.
@@ -53,7 +53,7 @@ pub enum QueryError {
     },
 }
 
-/// The result in the header of an answer.
+/// The RCODE in the header of an answer.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 #[non_exhaustive]
 pub enum ResponseCode {
@@ -61,7 +61,7 @@ pub enum ResponseCode {
     NoError,
     /// The query is malformed.
     FormErr,
-    /// The server has failed, or has got no answer from others.
+    /// The server has failed, or no upstream server has answered.
     ServFail,
     /// The name does not exist.
     NxDomain,
@@ -78,8 +78,10 @@ pub enum ResponseCode {
 struct Header {
     id: [u8; 2],
     flags: [u8; 2],
-    /// Questions, answers, authorities, additional records.
-    counts: [u16; 4],
+    questions: u16,
+    answers: u16,
+    authorities: u16,
+    additional: u16,
 }
 
 /// An answer that is being written.
@@ -97,8 +99,7 @@ struct Reader<'p>(&'p [u8]);
 const MIN_UDP_LEN: u16 = 512;
 const MAX_LABEL_LEN: usize = 63;
 const MAX_NAME_LEN: usize = 255;
-/// The record with which client and server announce their capabilities: no name, type 41, the
-/// longest packet over UDP.
+/// Our EDNS record: the root name, type 41, UDP payloads of up to 4,096 bytes, no options.
 const OPT_RECORD: [u8; 11] = [0, 0, 41, 0x10, 0, 0, 0, 0, 0, 0, 0];
 const OPT: u16 = 41;
 /// Length of a record without its data.
@@ -107,7 +108,8 @@ const RECORD_HEADER_LEN: usize = 12;
 const NAME_IN_QUESTION: [u8; 2] = [0xc0, 12];
 const CLASS_IN: [u8; 2] = [0, 1];
 const IS_RESPONSE: u8 = 0x80;
-const OPERATION: u8 = 0x78;
+const OPCODE: u8 = 0x78;
+const RCODE: u8 = 0x0f;
 const IS_TRUNCATED: u8 = 0x02;
 const RECURSION_DESIRED: u8 = 0x01;
 const RECURSION_AVAILABLE: u8 = 0x80;
@@ -120,38 +122,49 @@ impl Query {
     pub fn parse(packet: &[u8]) -> Result<Self, QueryError> {
         let (header, rest) = Header::parse(packet).ok_or(QueryError::NotAQuery)?;
         let [flags, _] = header.flags;
+
         if flags & IS_RESPONSE != 0 {
             return Err(QueryError::NotAQuery);
         }
-        if flags & OPERATION != 0 {
+        if flags & OPCODE != 0 {
             return Err(QueryError::Unsupported {
                 reply: header.reply(ResponseCode::NotImp).to_bytes(),
             });
         }
+
         let reply = header.reply(ResponseCode::FormErr).to_bytes();
         Self::read(header, rest).ok_or(QueryError::Malformed { reply })
     }
 
     fn read(header: Header, body: &[u8]) -> Option<Self> {
-        let [1, records @ ..] = header.counts else {
+        if header.questions != 1 {
             return None;
-        };
+        }
+
         let mut reader = Reader(body);
         let name = reader.name()?;
         let kind = Kind::from_number(reader.number()?);
-        reader.number()?;
+        let _class = reader.number()?;
         let section = body.get(..body.len() - reader.0.len())?.to_vec();
+
+        let records = u32::from(header.answers)
+            + u32::from(header.authorities)
+            + u32::from(header.additional);
         let mut edns_len = None;
-        for _ in 0..records.into_iter().map(u32::from).sum() {
+        for _ in 0..records {
             reader.skip_name()?;
-            let (record_type, class) = (reader.number()?, reader.number()?);
-            reader.take(4)?;
-            let len = reader.number()?;
-            reader.take(len.into())?;
+            let record_type = reader.number()?;
+            let class = reader.number()?;
+            let _ttl = reader.take(4)?;
+            let data_len = reader.number()?;
+            reader.take(data_len.into())?;
+
+            // The class of an OPT record is the client's UDP payload size (RFC 6891 §6.1.2).
             if record_type == OPT {
                 edns_len = Some(class);
             }
         }
+
         Some(Self {
             header,
             name,
@@ -177,7 +190,7 @@ impl Query {
     /// The packet that answers this one. If it would exceed `max_len`, it has fewer records and
     /// tells the client to ask again over TCP.
     ///
-    /// [`Answer::Forward`] makes a refusal.
+    /// [`Answer::Forward`] becomes [`ResponseCode::Refused`].
     #[must_use]
     pub fn reply(&self, answer: &Answer, max_len: u16) -> Vec<u8> {
         let code = match answer {
@@ -188,16 +201,21 @@ impl Query {
             | Answer::Ports { .. }
             | Answer::NoData => ResponseCode::NoError,
         };
+
         let mut reply = Reply::new(self, code, max_len);
         match answer {
-            Answer::Addresses { addrs, ttl_s } => addrs.iter().for_each(|addr| match addr {
-                IpAddr::V4(addr) => reply.push(Kind::A, *ttl_s, &[&addr.octets()]),
-                IpAddr::V6(addr) => reply.push(Kind::Aaaa, *ttl_s, &[&addr.octets()]),
-            }),
+            Answer::Addresses { addrs, ttl_s } => {
+                for addr in addrs {
+                    match addr {
+                        IpAddr::V4(addr) => reply.push(Kind::A, *ttl_s, &[&addr.octets()]),
+                        IpAddr::V6(addr) => reply.push(Kind::Aaaa, *ttl_s, &[&addr.octets()]),
+                    }
+                }
+            }
             Answer::Name { name, ttl_s } => {
-                encode(name)
-                    .iter()
-                    .for_each(|name| reply.push(Kind::Ptr, *ttl_s, &[name]));
+                if let Some(name) = encode(name) {
+                    reply.push(Kind::Ptr, *ttl_s, &[&name]);
+                }
             }
             Answer::Ports { targets, ttl_s } => {
                 for (name, port) in targets {
@@ -208,6 +226,7 @@ impl Query {
             }
             Answer::NoData | Answer::NxDomain | Answer::Forward => {}
         }
+
         reply.into_packet()
     }
 
@@ -217,19 +236,25 @@ impl Query {
         Reply::new(self, code, u16::MAX).into_packet()
     }
 
-    /// The result in a packet from another name server; `None` if the packet does not answer this
+    /// The RCODE of a packet from an upstream DNS server; `None` if the packet does not answer this
     /// query.
     #[must_use]
     pub fn code_in(&self, packet: &[u8]) -> Option<ResponseCode> {
         let (header, body) = Header::parse(packet)?;
         let [flags, code] = header.flags;
-        let is_answer = header.id == self.header.id
-            && flags & IS_RESPONSE != 0
-            && matches!(header.counts, [1, ..]);
-        // The lengths of labels are below the codes of letters.
+        let is_response = flags & IS_RESPONSE != 0;
+        if !is_response || header.id != self.header.id || header.questions != 1 {
+            return None;
+        }
+
+        // Servers may change the case of the name. A label's length is at most 63, so it is never
+        // taken for a letter.
         let section = body.get(..self.section.len())?;
-        (is_answer && section.eq_ignore_ascii_case(&self.section))
-            .then(|| ResponseCode::from_number(code & 15))
+        if !section.eq_ignore_ascii_case(&self.section) {
+            return None;
+        }
+
+        Some(ResponseCode::from_number(code & RCODE))
     }
 }
 
@@ -253,7 +278,7 @@ impl ResponseCode {
             Self::NxDomain => 3,
             Self::NotImp => 4,
             Self::Refused => 5,
-            Self::Other(number) => number & 15,
+            Self::Other(number) => number & RCODE,
         }
     }
 
@@ -296,52 +321,70 @@ impl Header {
     const LEN: usize = 12;
 
     fn parse(packet: &[u8]) -> Option<(Self, &[u8])> {
-        let (header, body) = packet.split_first_chunk::<{ Self::LEN }>()?;
-        let [a, b, c, d, e, f, g, h, i, j, k, l] = *header;
-        let counts = [[e, f], [g, h], [i, j], [k, l]].map(u16::from_be_bytes);
-        Some((
-            Self {
-                id: [a, b],
-                flags: [c, d],
-                counts,
-            },
-            body,
-        ))
+        let (fields, body) = packet.split_first_chunk::<{ Self::LEN }>()?;
+        let [id, flags, questions, answers, authorities, additional] = *fields.as_chunks().0 else {
+            return None;
+        };
+
+        let header = Self {
+            id,
+            flags,
+            questions: u16::from_be_bytes(questions),
+            answers: u16::from_be_bytes(answers),
+            authorities: u16::from_be_bytes(authorities),
+            additional: u16::from_be_bytes(additional),
+        };
+        Some((header, body))
     }
 
-    const fn to_bytes(self) -> [u8; Self::LEN] {
-        let Self {
-            id: [a, b],
-            flags: [c, d],
-            counts: [questions, answers, authorities, additional],
-        } = self;
-        let ([e, f], [g, h]) = (questions.to_be_bytes(), answers.to_be_bytes());
-        let ([i, j], [k, l]) = (authorities.to_be_bytes(), additional.to_be_bytes());
-        [a, b, c, d, e, f, g, h, i, j, k, l]
+    fn to_bytes(self) -> [u8; Self::LEN] {
+        let fields = [
+            self.id,
+            self.flags,
+            self.questions.to_be_bytes(),
+            self.answers.to_be_bytes(),
+            self.authorities.to_be_bytes(),
+            self.additional.to_be_bytes(),
+        ];
+
+        let mut bytes = [0; Self::LEN];
+        bytes.copy_from_slice(fields.as_flattened());
+        bytes
     }
 
     /// The header of an answer without records.
     const fn reply(self, code: ResponseCode) -> Self {
-        let [flags, _] = self.flags;
-        let flags = IS_RESPONSE | flags & (OPERATION | RECURSION_DESIRED);
+        let [query_flags, _] = self.flags;
+        let copied_flags = query_flags & (OPCODE | RECURSION_DESIRED);
+
         Self {
             id: self.id,
-            flags: [flags, RECURSION_AVAILABLE | code.number()],
-            counts: [0; 4],
+            flags: [
+                IS_RESPONSE | copied_flags,
+                RECURSION_AVAILABLE | code.number(),
+            ],
+            questions: 0,
+            answers: 0,
+            authorities: 0,
+            additional: 0,
         }
     }
 }
 
 impl Reply {
     fn new(query: &Query, code: ResponseCode, max_len: u16) -> Self {
-        let has_edns = query.edns_len.is_some();
         let mut packet = Vec::with_capacity(MIN_UDP_LEN.into());
         packet.extend_from_slice(&[0; Header::LEN]);
         packet.extend_from_slice(&query.section);
+
+        let has_edns = query.edns_len.is_some();
         let header = Header {
-            counts: [1, 0, 0, has_edns.into()],
+            questions: 1,
+            additional: has_edns.into(),
             ..query.header.reply(code)
         };
+
+        // The OPT record comes last, and must fit also if the answer is truncated.
         let reserved = if has_edns { OPT_RECORD.len() } else { 0 };
         Self {
             header,
@@ -354,28 +397,31 @@ impl Reply {
     /// Adds a record of the name in the question, unless it or an earlier one is too long.
     fn push(&mut self, kind: Kind, ttl_s: u32, data: &[&[u8]]) {
         let len: usize = data.iter().map(|part| part.len()).sum();
+        let fits = self.packet.len() + RECORD_HEADER_LEN + len <= self.max_len;
         let [flags, _] = &mut self.header.flags;
-        let [_, records, ..] = &mut self.header.counts;
-        if *flags & IS_TRUNCATED != 0 || self.packet.len() + RECORD_HEADER_LEN + len > self.max_len
-        {
+        if !fits || *flags & IS_TRUNCATED != 0 {
             *flags |= IS_TRUNCATED;
             return;
         }
-        *records += 1;
+
+        self.header.answers += 1;
         self.packet.extend_from_slice(&NAME_IN_QUESTION);
         self.packet.extend_from_slice(&kind.number().to_be_bytes());
         self.packet.extend_from_slice(&CLASS_IN);
         self.packet.extend_from_slice(&ttl_s.to_be_bytes());
-        self.packet
-            .extend_from_slice(&u16::try_from(len).unwrap_or(u16::MAX).to_be_bytes());
-        data.iter()
-            .for_each(|part| self.packet.extend_from_slice(part));
+
+        let data_len = u16::try_from(len).unwrap_or(u16::MAX);
+        self.packet.extend_from_slice(&data_len.to_be_bytes());
+        for part in data {
+            self.packet.extend_from_slice(part);
+        }
     }
 
     fn into_packet(mut self) -> Vec<u8> {
         if self.has_edns {
             self.packet.extend_from_slice(&OPT_RECORD);
         }
+
         if let Some(header) = self.packet.first_chunk_mut() {
             *header = self.header.to_bytes();
         }
@@ -390,28 +436,40 @@ impl<'p> Reader<'p> {
         Some(taken)
     }
 
+    fn byte(&mut self) -> Option<u8> {
+        self.take(1)?.first().copied()
+    }
+
     fn number(&mut self) -> Option<u16> {
-        self.take(2)?
-            .first_chunk()
-            .map(|bytes| u16::from_be_bytes(*bytes))
+        let bytes = self.take(2)?.first_chunk()?;
+        Some(u16::from_be_bytes(*bytes))
     }
 
     /// The text of an uncompressed name, without a trailing dot.
     fn name(&mut self) -> Option<String> {
         let mut name = String::new();
         loop {
-            let [len] = *self.take(1)? else { return None };
+            let len = usize::from(self.byte()?);
             if len == 0 {
                 return Some(name);
             }
-            let label = self.take(Some(len.into()).filter(|len| *len <= MAX_LABEL_LEN)?)?;
+            if len > MAX_LABEL_LEN {
+                return None;
+            }
+
             if !name.is_empty() {
                 name.push('.');
             }
-            name.extend(label.iter().map(|byte| match *byte {
-                byte if byte.is_ascii_graphic() && byte != b'.' => char::from(byte),
-                _ => char::REPLACEMENT_CHARACTER,
-            }));
+            for &byte in self.take(len)? {
+                // A dot within a label would turn it into two labels.
+                if byte.is_ascii_graphic() && byte != b'.' {
+                    name.push(char::from(byte));
+                } else {
+                    name.push(char::REPLACEMENT_CHARACTER);
+                }
+            }
+
+            // A character takes up to 4 bytes in UTF-8.
             if name.len() > 4 * MAX_NAME_LEN {
                 return None;
             }
@@ -420,26 +478,30 @@ impl<'p> Reader<'p> {
 
     fn skip_name(&mut self) -> Option<()> {
         loop {
-            let [len] = *self.take(1)? else { return None };
-            match len {
+            match self.byte()? {
                 0 => return Some(()),
-                0xc0.. => return self.take(1).map(drop),
-                _ => self.take(len.into())?,
+                // A compression pointer has two bytes and ends the name (RFC 1035 §4.1.4).
+                0xc0.. => {
+                    self.byte()?;
+                    return Some(());
+                }
+                len => self.take(len.into())?,
             };
         }
     }
 }
 
-/// A name in a record, uncompressed; `None` if it is too long.
+/// A name in a record, uncompressed; `None` if it is too long or has an empty label.
 fn encode(name: &str) -> Option<Vec<u8>> {
     let mut encoded = Vec::with_capacity(name.len() + 2);
     for label in name.split('.') {
-        let len = u8::try_from(label.len())
-            .ok()
-            .filter(|len| (1..=MAX_LABEL_LEN).contains(&usize::from(*len)))?;
-        encoded.push(len);
+        if label.is_empty() || label.len() > MAX_LABEL_LEN {
+            return None;
+        }
+        encoded.push(u8::try_from(label.len()).ok()?);
         encoded.extend_from_slice(label.as_bytes());
     }
     encoded.push(0);
+
     (encoded.len() <= MAX_NAME_LEN).then_some(encoded)
 }
