@@ -1,4 +1,8 @@
-use core::{fmt, net::Ipv4Addr, str::FromStr};
+use core::{
+    fmt,
+    net::{Ipv4Addr, Ipv6Addr},
+    str::FromStr,
+};
 
 /// An Ethernet address ([IEEE 802]).
 ///
@@ -56,6 +60,16 @@ impl MacAddr {
     #[must_use]
     pub const fn from_be_bytes(octets: [u8; 6]) -> Self {
         Self(octets)
+    }
+
+    /// The link-local IPv6 address of an interface with this address ([RFC 4291 appendix A]).
+    ///
+    /// [RFC 4291 appendix A]: https://www.rfc-editor.org/rfc/rfc4291#appendix-A
+    #[must_use]
+    pub const fn link_local(self) -> Ipv6Addr {
+        let [a, b, c, d, e, f] = self.0;
+        let interface_id = u64::from_be_bytes([a ^ 2, b, c, 0xff, 0xfe, d, e, f]);
+        Ipv6Addr::from_bits(0xfe80 << 112 | interface_id as u128)
     }
 
     /// Whether this is a multicast address. The broadcast address is one.

@@ -129,17 +129,8 @@ impl SourceGuard {
 
     /// Also allows the link-local address of the MAC address, which was checked before.
     fn allows_v6(&self, addr: Ipv6Addr, mac: MacAddr) -> bool {
-        self.v6.binary_search(&addr).is_ok() || addr == link_local(mac)
+        self.v6.binary_search(&addr).is_ok() || addr == mac.link_local()
     }
-}
-
-/// The link-local address of a MAC address ([RFC 4291 appendix A]).
-///
-/// [RFC 4291 appendix A]: https://www.rfc-editor.org/rfc/rfc4291#appendix-A
-fn link_local(mac: MacAddr) -> Ipv6Addr {
-    let [a, b, c, d, e, f] = mac.octets();
-    let interface_id = u64::from_be_bytes([a ^ 2, b, c, 0xff, 0xfe, d, e, f]);
-    Ipv6Addr::from_bits(0xfe80 << 112 | u128::from(interface_id))
 }
 
 /// Whether an IPv4 packet is valid without a source address: DHCP requests, and IGMP reports (RFC
