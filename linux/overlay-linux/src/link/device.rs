@@ -116,7 +116,8 @@ pub struct NetnsLink {
     pub gso_max_size: Option<u32>,
     /// The addresses with their prefix lengths; others are deleted.
     pub addresses: BTreeSet<IpNet>,
-    /// The routes through this link; [`Route::dev`] is ignored.
+    /// The routes through this link; [`Route::dev`] is ignored. They are in the main table. Those
+    /// to multicast addresses may be in the local table, where the kernel has its own for IPv6.
     pub routes: BTreeSet<Route>,
 }
 

@@ -222,6 +222,14 @@ pub(super) fn address(index: u32, net: IpNet) -> AddressMessage {
         .push(AddressAttribute::Address(net.addr()));
     message.attributes.push(AddressAttribute::Local(net.addr()));
 
+    // Programs ask the interface for it. Networks of one or two addresses have none (RFC 3021).
+    if let IpNet::V4(net) = net
+        && net.prefix_len() < 31
+    {
+        let broadcast = AddressAttribute::Broadcast(net.broadcast());
+        message.attributes.push(broadcast);
+    }
+
     // Without duplicate address detection the address is usable at once.
     if net.addr().is_ipv6() {
         message.header.flags = AddressHeaderFlags::Nodad;

@@ -108,10 +108,9 @@ impl OtherNamespace {
             .map_err(|error| LinkError::new(format!("open {netns:?}"), None, error))?;
         let table = netlink.link_table()?;
 
-        // Routes in other tables are not those of a `NetnsLink`.
         let protocol = RouteProtocol::from(Ownership::PROTOCOL);
         let routes = table.owned_routes(netlink.raw_routes()?, |raw, _| {
-            raw.protocol == protocol && raw.route.table == Route::MAIN
+            raw.protocol == protocol && is_route_of_link(&raw.route)
         });
 
         Ok(Self {
@@ -226,6 +225,12 @@ fn nsid(message: &Message) -> Option<i32> {
     } else {
         None
     }
+}
+
+/// Whether a route can be one of [`NetnsLink::routes`].
+fn is_route_of_link(route: &Route) -> bool {
+    let is_multicast = route.table == Route::LOCAL && route.dest.addr().is_multicast();
+    route.table == Route::MAIN || is_multicast
 }
 
 fn is_macvlan_of(owner: LinkGroup, link: &RawLink) -> bool {
