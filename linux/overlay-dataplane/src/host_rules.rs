@@ -7,7 +7,7 @@ use overlay_linux::nft::{Nft, NftError, Ruleset, TableKey};
 use crate::{
     DataPlaneFailure, FailedObject, PortKey, Report, direct_workloads,
     link_names::{GATEWAY_BRIDGE, INGRESS_DEVICE},
-    namespace,
+    multicast, namespace,
     routing_mesh::{self, Destinations},
     tables::Ports,
     topology::DesiredState,
@@ -53,6 +53,7 @@ impl HostRules {
     pub(crate) fn sync(&mut self, state: &DesiredState, report: &mut Report) {
         let mut tables = routing_mesh::ruleset(&state.topology);
         direct_workloads::add_table(&mut tables, &state.topology);
+        multicast::add_tables(&mut tables, &state.topology);
         user_plane_rules::add_tables(&mut tables, &state.topology);
 
         let desired = Rules {

@@ -40,6 +40,7 @@ mod link_names;
 mod links;
 mod mark;
 mod mesh_addresses;
+mod multicast;
 mod namespace;
 mod reconciler;
 mod repair_budget;

@@ -11,6 +11,9 @@ use crate::{NetworkId, PortKey, shared_map::SharedMap, topology::LocalWorkload};
 pub(crate) type VirtualIps = SharedMap<IpAddr, Arc<[IpAddr]>>;
 /// The endpoints of a network on other hosts.
 pub(crate) type RemoteEndpoints = SharedMap<RemoteEndpoint, ()>;
+/// The VTEPs that get a copy of each multicast and broadcast frame of a network: those of the other
+/// hosts with an endpoint in it.
+pub(crate) type FloodList = SharedMap<IpAddr, ()>;
 /// The backends of each published port.
 pub(crate) type Ports = SharedMap<PortKey, Arc<PortTable>>;
 
@@ -23,6 +26,8 @@ pub(crate) struct Tables {
     pub(crate) vips: BTreeMap<NetworkId, VirtualIps>,
     /// Without the ingress network.
     pub(crate) remote: BTreeMap<NetworkId, RemoteEndpoints>,
+    /// Without the ingress network. They change only together with `remote`.
+    pub(crate) flood_lists: BTreeMap<NetworkId, FloodList>,
 }
 
 impl Tables {
@@ -30,6 +35,10 @@ impl Tables {
     pub(crate) fn vips_of(&self, workload: &LocalWorkload) -> impl Iterator<Item = &VirtualIps> {
         let interfaces = workload.interfaces.iter();
         interfaces.filter_map(|interface| self.vips.get(&interface.network))
+    }
+
+    pub(crate) fn flood_list_of(&self, network: &NetworkId) -> FloodList {
+        self.flood_lists.get(network).cloned().unwrap_or_default()
     }
 
     /// The endpoints of a network on other hosts.

@@ -26,6 +26,7 @@ use overlay_linux::userspace::{
 use crate::{
     DataPlaneFailure, FailedObject, Keyring, Report,
     link_names::overlay_link_name,
+    multicast,
     topology::{DataPlaneKind, DesiredState, Topology},
 };
 
@@ -232,6 +233,7 @@ fn forwarding_tables(state: &DesiredState) -> BTreeMap<Vni, Network> {
     for (id, network) in topology.user_space_networks() {
         let mut table = Network {
             mtu: Some(topology.mtu_of(network)),
+            flood: true,
             encrypted: network.is_encrypted(),
             ..Network::default()
         };
@@ -250,7 +252,12 @@ fn forwarding_tables(state: &DesiredState) -> BTreeMap<Vni, Network> {
             // If the link is missing, the report already says why.
             if let Ok(index) = if_nametoindex(overlay_link_name(link.index, workload).as_str()) {
                 let addresses = link.interface.addresses.iter().map(IpNet::addr);
-                table.add_local(PortId::new(index), link.interface.mac, addresses);
+                let mac = link.interface.mac;
+                table.add_local(
+                    PortId::new(index),
+                    mac,
+                    multicast::with_link_local(addresses, mac),
+                );
             }
         }
     }

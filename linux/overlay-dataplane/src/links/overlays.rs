@@ -1,12 +1,12 @@
 //! The VXLAN devices of the overlay networks that the kernel forwards, and their FDB entries.
 
-use overlay_linux::link::{Desired, Link, Vxlan};
+use overlay_linux::link::{Desired, FdbEntry, Link, Vxlan};
 
 use super::set_ipv6;
 use crate::{
-    Layout,
+    Layout, MacAddr,
     link_names::{bridge_name, vxlan_name},
-    tables::RemoteEndpoints,
+    tables::{FloodList, RemoteEndpoints},
     topology::{DesiredState, OverlayNetwork, Topology},
     underlay::HostIpv6,
 };
@@ -43,21 +43,23 @@ pub(super) fn add_device(
     let device = vxlan_name(network.vni);
     desired.links.insert(device.clone(), link);
 
-    // New devices inherit the value 2 while the host forwards IPv6.
     if has_ipv6_sysctls {
+        // With a link-local address, programs of the host would send multicast into the network.
+        set_ipv6(desired, device.as_ref(), "addr_gen_mode", "1");
+
+        // New devices inherit the value 2 while the host forwards IPv6.
         set_ipv6(desired, device.as_ref(), "accept_ra", "0");
     }
 
     // The device answers neighbour discovery only if it has IPv6, which the host may have disabled.
     // It needs no address for that.
     if network.has_ipv6 {
-        set_ipv6(desired, device.as_ref(), "addr_gen_mode", "1");
         set_ipv6(desired, device.as_ref(), "disable_ipv6", "0");
     }
 }
 
-/// Adds the FDB and neighbour entries for the endpoints on other hosts, except for those that the
-/// state `except` has too. The cost depends on the difference between the states.
+/// Adds the FDB and neighbour entries for the endpoints on other hosts and the flood lists, except
+/// for those that the state `except` has too. The cost depends on the difference between the states.
 pub(super) fn add_remote_endpoints(
     desired: &mut Desired,
     state: &DesiredState,
@@ -70,18 +72,31 @@ pub(super) fn add_remote_endpoints(
 
         // Entries on another device do not count.
         let mut known = RemoteEndpoints::default();
+        let mut known_vteps = FloodList::default();
         if let Some(except) = except
             && let Some(other) = except.topology.overlays.get(id)
             && other.vni == network.vni
             && !other.is_in_user_space()
         {
             known = except.tables.remote_of(id);
+            known_vteps = except.tables.flood_list_of(id);
         }
 
         let device = vxlan_name(network.vni);
         for remote in state.tables.remote_of(id).changed_keys(&known) {
             if known.get(remote).is_none() {
                 desired.add_remote(&device, *remote);
+            }
+        }
+
+        for vtep in state.tables.flood_list_of(id).changed_keys(&known_vteps) {
+            if known_vteps.get(vtep).is_none() {
+                desired.fdb.insert(FdbEntry {
+                    dev: device.clone(),
+                    mac: MacAddr::ZERO,
+                    dst: *vtep,
+                    vni: None,
+                });
             }
         }
     }

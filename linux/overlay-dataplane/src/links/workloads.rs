@@ -17,7 +17,7 @@ use crate::{
         GATEWAY_BRIDGE, bridge_name, gateway_link_name, interface_name, name, overlay_link_name,
         vxlan_name,
     },
-    mesh_addresses,
+    mesh_addresses, multicast,
     topology::{DataPlaneKind, LocalWorkload, MeshSubnets, Topology},
 };
 
@@ -33,6 +33,9 @@ pub(super) fn add_overlay_links(
             .with_mac(link.interface.mac)
             .with_mtu(mtu);
         inner.addresses.extend(&link.interface.addresses);
+        inner
+            .routes
+            .extend(multicast::routes(topology, workload, link.index));
 
         let vni = link.network.vni;
         let outer = match link.network.data_plane {

@@ -7,7 +7,9 @@ use overlay_lb::swarm;
 use overlay_linux::link::RemoteEndpoint;
 
 use super::{EndpointKey, State, UpdateError};
-use crate::{Endpoint, HostId, Interface, NetworkId, PortKey, Service, WorkloadId, tables::Tables};
+use crate::{
+    Endpoint, HostId, Interface, NetworkId, PortKey, Service, WorkloadId, multicast, tables::Tables,
+};
 
 impl State {
     /// Describes a workload in the network of `endpoint.interface`.
@@ -193,16 +195,17 @@ impl State {
             return;
         };
 
-        for &ip in &endpoint.interface.addresses {
+        let Interface { addresses, mac, .. } = &endpoint.interface;
+        for ip in multicast::with_link_local(addresses.iter().copied(), *mac) {
             if ip.is_ipv6() && !self.has_ipv6 {
                 continue;
             }
             let entry = RemoteEndpoint {
                 ip,
-                mac: endpoint.interface.mac,
+                mac: *mac,
                 vtep: host.vtep,
             };
-            network.remote.set(entry, is_present.then_some(()));
+            network.set_remote(entry, is_present);
         }
     }
 
@@ -251,6 +254,9 @@ impl State {
             if !state.network.is_ingress() {
                 tables.vips.insert(id.clone(), state.vips.clone());
                 tables.remote.insert(id.clone(), state.remote.clone());
+                tables
+                    .flood_lists
+                    .insert(id.clone(), state.flood_list.clone());
             }
         }
         tables

@@ -12,7 +12,7 @@ use overlay_linux::link::RemoteEndpoint;
 
 use crate::{
     Endpoint, MacAddr, Network, NetworkId, WorkloadId,
-    tables::{RemoteEndpoints, VirtualIps},
+    tables::{FloodList, RemoteEndpoints, VirtualIps},
 };
 
 #[derive(Debug)]
@@ -23,6 +23,9 @@ pub(super) struct NetworkState {
     pub(super) view: View,
     /// The FDB and neighbour entries for the endpoints of other hosts.
     pub(super) remote: RemoteEndpoints,
+    pub(super) flood_list: FloodList,
+    /// The number of entries in `remote` for each VTEP of the flood list.
+    entries_per_vtep: BTreeMap<IpAddr, usize>,
     pub(super) vips: VirtualIps,
     /// VIPs whose entry in `vips` is out of date until the end of the update.
     pub(super) changed_vips: BTreeSet<IpAddr>,
@@ -35,6 +38,8 @@ impl NetworkState {
             network,
             endpoints: BTreeMap::new(),
             remote: RemoteEndpoints::default(),
+            flood_list: FloodList::default(),
+            entries_per_vtep: BTreeMap::new(),
             vips: VirtualIps::default(),
             changed_vips: BTreeSet::new(),
         }
@@ -43,6 +48,27 @@ impl NetworkState {
     pub(super) fn set_network(&mut self, id: &NetworkId, network: Network) {
         self.view = mem::take(&mut self.view).named(dns_name(id, &network));
         self.network = network;
+    }
+
+    /// Adds or removes an address of another host. A VTEP is in the flood list while it has any.
+    pub(super) fn set_remote(&mut self, entry: RemoteEndpoint, is_present: bool) {
+        if self.remote.get(&entry).is_some() == is_present {
+            return;
+        }
+        self.remote.set(entry, is_present.then_some(()));
+
+        let count = self.entries_per_vtep.entry(entry.vtep).or_default();
+        if is_present {
+            *count += 1;
+            self.flood_list.set(entry.vtep, Some(()));
+            return;
+        }
+
+        *count -= 1;
+        if *count == 0 {
+            self.entries_per_vtep.remove(&entry.vtep);
+            self.flood_list.set(entry.vtep, None);
+        }
     }
 
     /// Computes the backends of the changed VIPs.

@@ -3,7 +3,8 @@
 use std::{net::IpAddr, sync::Arc};
 
 use overlay_dataplane::{
-    Config, DataPlane, Endpoint, Host, Interface, NetNs, Network, Report, State, Vni, Workload,
+    Algorithm, Config, DataPlane, Endpoint, Forwarding, Host, Interface, Keyring, Layout, NetNs,
+    Network, Report, State, Vni, Workload,
 };
 use overlay_lab::Lab;
 use tempfile::TempDir;
@@ -97,6 +98,47 @@ impl Cluster {
         });
     }
 
+    /// Adds a network that also has the subnet fd00:NUMBER::/64.
+    pub(crate) fn add_dual_stack_network(&self, number: u8, kind: Kind) {
+        self.add_network(number, |network| {
+            let subnet = format!("fd00:{number}::/64").parse().unwrap();
+            network.subnets.push(subnet);
+            kind.configure(network);
+        });
+    }
+
+    /// Adds a workload with the addresses 10.0.N.NUMBER and fd00:N::NUMBER in each network N.
+    pub(crate) fn add_dual_stack_workload(
+        &self,
+        host: usize,
+        number: u8,
+        networks: &[u8],
+    ) -> Arc<NetNs> {
+        let id = format!("w{number}");
+        let netns = Arc::new(NetNs::create().unwrap());
+
+        let mut interfaces = Vec::new();
+        for &network in networks {
+            let mut interface =
+                Interface::new(network.to_string(), [10, 0, network, number].into());
+            let ipv6 = format!("fd00:{network}::{number}").parse().unwrap();
+            interface.addresses.push(ipv6);
+            interfaces.push(interface);
+        }
+
+        let workload = Workload::new(Arc::clone(&netns), interfaces.clone());
+        self.planes[host]
+            .update(|state| state.set_workload(id.as_str(), workload))
+            .unwrap();
+        self.update_all(|state| {
+            for interface in &interfaces {
+                let endpoint = Endpoint::new(host.to_string(), interface.clone());
+                state.set_endpoint(id.as_str(), endpoint).unwrap();
+            }
+        });
+        netns
+    }
+
     /// Adds a workload whose id is `wNUMBER`, with the address 10.0.N.NUMBER in each network N. The
     /// network 0 is the ingress network.
     pub(crate) fn add_workload(
@@ -134,6 +176,35 @@ impl Cluster {
             }
         });
         netns
+    }
+}
+
+/// The ways in which a network can be forwarded.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Kind {
+    Macvlan,
+    Bridge,
+    UserSpace,
+    Encrypted,
+}
+
+impl Kind {
+    pub(crate) const ALL: [Self; 4] = [
+        Self::Macvlan,
+        Self::Bridge,
+        Self::UserSpace,
+        Self::Encrypted,
+    ];
+
+    fn configure(self, network: &mut Network) {
+        match self {
+            Self::Macvlan => {}
+            Self::Bridge => network.layout = Layout::Bridge,
+            Self::UserSpace => network.forwarding = Forwarding::UserSpace,
+            Self::Encrypted => {
+                network.keys = Some(Keyring::new(Algorithm::Aes128Gcm, 1, &[7; 16]).unwrap());
+            }
+        }
     }
 }
 

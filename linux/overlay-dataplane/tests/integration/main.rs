@@ -14,6 +14,7 @@ mod bad_input;
 mod cluster;
 mod dns;
 mod host;
+mod multicast;
 mod networks;
 mod programs;
 mod published_ports;

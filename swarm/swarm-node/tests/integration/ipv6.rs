@@ -136,9 +136,9 @@ fn ipv6_without_a_subnet_works_on_every_data_plane_without_flooding() {
     let flooded = capture
         .stop()
         .into_iter()
-        .filter(|frame| has_ipv6_multicast_inside(frame))
+        .filter(|frame| has_neighbour_solicitation_inside(frame))
         .count();
-    assert_eq!(flooded, 0, "no multicast frame passes the tunnels");
+    assert_eq!(flooded, 0, "neighbour discovery is answered locally");
 }
 
 /// Resolves names and addresses in networks with both IP versions and with one.
@@ -546,7 +546,9 @@ fn is_unique_local(ip: IpAddr) -> bool {
 }
 
 /// Whether the frame is a VXLAN datagram with a frame to an IPv6 multicast address.
-fn has_ipv6_multicast_inside(frame: &[u8]) -> bool {
+fn has_neighbour_solicitation_inside(frame: &[u8]) -> bool {
     let is_vxlan = frame.get(36..38) == Some(&4789_u16.to_be_bytes());
-    is_vxlan && frame.get(50..52) == Some(&[0x33, 0x33])
+
+    // The MAC addresses of solicited-node groups (RFC 4291 §2.7.1, RFC 2464 §7).
+    is_vxlan && frame.get(50..53) == Some(&[0x33, 0x33, 0xff])
 }

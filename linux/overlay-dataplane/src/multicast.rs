@@ -1,0 +1,111 @@
+//! Multicast and broadcast in overlay networks, by head-end replication.
+//!
+//! ```text
+//!   workload ─▶ its host ─┬─▶ the other local workloads of the network
+//!                         └─▶ one VXLAN datagram for each VTEP of the flood list ─▶ its workloads
+//! ```
+//!
+//! The [flood list](crate::tables::FloodList) of a network has the other hosts with an endpoint in
+//! it. A VXLAN device gets it as FDB entries for the all-zero MAC address, and the user-space data
+//! plane finds it in its forwarding table. Group memberships are not tracked: the kernel of each
+//! workload drops what it has not joined. ARP and neighbour discovery are answered locally, and are
+//! never flooded.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+use ipnet::IpNet;
+use overlay_linux::{
+    link::{IpVersion, Route},
+    nft::{BaseChain, Chain, Field, Hook, Rule, Ruleset, TableKey, Verdict},
+};
+
+use crate::{
+    Layout, MacAddr,
+    link_names::{bridge_name, interface_name, vxlan_name},
+    topology::{DataPlaneKind, LocalWorkload, Topology},
+};
+
+/// The addresses of an interface for which ARP and neighbour discovery are answered. With IPv6 they
+/// include the link-local one: it is the source of multicast to `ff02::/16`, so replies go there.
+pub(crate) fn with_link_local(
+    addresses: impl Iterator<Item = IpAddr> + Clone,
+    mac: MacAddr,
+) -> impl Iterator<Item = IpAddr> {
+    let has_ipv6 = addresses.clone().any(|addr| addr.is_ipv6());
+    addresses.chain(has_ipv6.then(|| mac.link_local().into()))
+}
+
+/// The routes through the workload's overlay interface with this index. Programs that do not select
+/// an interface use the first one with an address of their IP version, and not the gateway.
+pub(crate) fn routes(topology: &Topology, workload: &LocalWorkload, index: usize) -> Vec<Route> {
+    let device = interface_name(index);
+    let mut routes = Vec::new();
+
+    if first_interface(topology, workload, IpVersion::V4) == Some(index) {
+        routes.push(Route::on_link(IPV4_GROUPS, device.clone()));
+        routes.push(Route::on_link(LIMITED_BROADCAST, device.clone()));
+    }
+
+    // The kernel's routes to `ff00::/8` are in the local table, which comes before the main one.
+    if first_interface(topology, workload, IpVersion::V6) == Some(index) {
+        routes.push(Route::on_link(IPV6_GROUPS, device).in_table(Route::LOCAL));
+    }
+
+    routes
+}
+
+/// Keeps the frames of the kernel's networks away from the host's own stack. A broadcast would
+/// otherwise reach every UDP socket of the host, also that of VXLAN, and through it other networks.
+pub(crate) fn add_tables(ruleset: &mut Ruleset, topology: &Topology) {
+    let mut lower_devices = Vec::new();
+
+    for network in topology.overlays.values() {
+        match network.data_plane {
+            // The ingress hook of the VXLAN device would also drop the frames of its macvlans.
+            DataPlaneKind::Kernel(Layout::Macvlan) => {
+                lower_devices.push(vxlan_name(network.vni).to_string());
+            }
+            // With `br_netfilter`, the prerouting hook would also drop the bridged frames.
+            DataPlaneKind::Kernel(Layout::Bridge) => {
+                let device = bridge_name(network.vni).to_string();
+                let name = format!("silent-{device}");
+                let chain = Chain::base(BaseChain::filter(Hook::Ingress { device }, 0))
+                    .rule(Rule::new().verdict(Verdict::Drop));
+                ruleset.table(TableKey::netdev(TABLE)).chain(name, chain);
+            }
+            // See `user_plane_rules`.
+            DataPlaneKind::User(_) => {}
+        }
+    }
+
+    if lower_devices.is_empty() {
+        return;
+    }
+    let from_overlay = Rule::new().when_in(Field::IifName, lower_devices);
+    let chain = Chain::base(BaseChain::filter(Hook::Prerouting, BEFORE_DEFRAGMENTATION))
+        .rule(from_overlay.verdict(Verdict::Drop));
+    ruleset.table(TableKey::inet(TABLE)).chain("silent", chain);
+}
+
+/// The index of the workload's first overlay interface with an address of this IP version.
+fn first_interface(
+    topology: &Topology,
+    workload: &LocalWorkload,
+    version: IpVersion,
+) -> Option<usize> {
+    let first = topology.interfaces(workload).find(|link| {
+        let mut addresses = link.interface.addresses.iter();
+        addresses.any(|net| IpVersion::of(net.addr()) == version)
+    })?;
+    Some(first.index)
+}
+
+const IPV4_GROUPS: IpNet = IpNet::new_assert(IpAddr::V4(Ipv4Addr::new(224, 0, 0, 0)), 4);
+const LIMITED_BROADCAST: IpNet = IpNet::new_assert(IpAddr::V4(Ipv4Addr::BROADCAST), 32);
+/// More specific than the kernel's routes. It still has all groups, because the ninth bit is a
+/// reserved flag (RFC 4291 §2.7).
+const IPV6_GROUPS: IpNet = IpNet::new_assert(IpAddr::V6(Ipv6Addr::from_bits(0xff << 120)), 9);
+
+const TABLE: &str = "swarm-overlays";
+/// Conntrack reassembles fragments at -400.
+const BEFORE_DEFRAGMENTATION: i32 = -450;
