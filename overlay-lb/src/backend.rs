@@ -32,6 +32,10 @@ pub enum BackendState {
     Active,
     /// It gets no new flows; existing ones continue. Its health does not matter: a server that
     /// shuts down fails its checks.
+    ///
+    /// UDP has no end of a flow, so draining ends it: the flow moves to another backend when
+    /// [`Config::datagram_timeout`](crate::Config::datagram_timeout) has passed since its first
+    /// datagram in this state.
     Draining,
 }
 

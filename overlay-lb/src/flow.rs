@@ -22,6 +22,24 @@ pub struct Flow {
     pub destination: SocketAddr,
 }
 
+/// The flows of one backend.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+#[non_exhaustive]
+pub struct FlowCounts {
+    /// TCP and SCTP connections. They break if the backend is removed.
+    pub connections: u32,
+    /// UDP flows. They move to other backends if the backend is removed.
+    pub udp_flows: u32,
+}
+
+impl FlowCounts {
+    /// The flows of all protocols.
+    #[must_use]
+    pub const fn total(self) -> u32 {
+        self.connections + self.udp_flows
+    }
+}
+
 impl Flow {
     /// A flow of any protocol.
     #[must_use]

@@ -5,13 +5,18 @@
 //! average three flows share a line, so 19 of 20 flows are in their own one. A flow is identified
 //! by its line and 32 further bits of its keyed hash: one of about 10⁹ new flows is taken for a
 //! known one and gets the same backend.
+//!
+//! A flow is *unconfirmed* until its second packet. A full table evicts such flows first, like the
+//! entries of conntrack that are not "assured".
 #![expect(
     clippy::indexing_slicing,
     reason = "positions come from the table itself, and its length does not change"
 )]
 
-use alloc::{vec, vec::Vec};
+use alloc::{collections::BTreeMap, vec, vec::Vec};
 use core::{fmt, hint::select_unpredictable, time::Duration};
+
+use crate::{Flow, FlowCounts};
 
 /// A moment or a timeout in whole seconds.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
@@ -28,8 +33,30 @@ pub(crate) struct FlowTable {
     due_lines: usize,
     sweep_time: Seconds,
     /// Flows of each backend.
-    counts: Vec<u32>,
+    counts: Vec<FlowCounts>,
+    udp_len: usize,
+    unconfirmed_len: usize,
     evicted: u64,
+    /// The addresses of the flows that are [watched](FlowTable::watch).
+    watched: BTreeMap<FlowId, Flow>,
+    /// Watched flows that were forgotten, and have not come back.
+    expired: BTreeMap<FlowId, Flow>,
+}
+
+/// What the table knows of a hash.
+#[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
+struct FlowId {
+    home: usize,
+    fingerprint: u32,
+}
+
+/// A flow for [`FlowTable::insert`].
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct NewFlow {
+    pub(crate) hash: u64,
+    pub(crate) backend: u32,
+    pub(crate) expires: Seconds,
+    pub(crate) is_udp: bool,
 }
 
 /// A cache line.
@@ -38,7 +65,7 @@ pub(crate) struct FlowTable {
 struct Line {
     /// 0: no flow.
     fingerprints: [u32; SLOTS],
-    /// With the bit [`CLOSING`].
+    /// With the bits of [`FLAGS`].
     backends: [u32; SLOTS],
     expires: [Seconds; SLOTS],
     /// Six bits for each flow: how many lines before this one its search begins.
@@ -66,6 +93,13 @@ const FLOWS_PER_LINE: usize = 3;
 const MAX_DISTANCE: u32 = 63;
 /// The flow has ended: its packets do not extend its time.
 const CLOSING: u32 = 1 << 31;
+/// Only the first packet of the flow was seen, perhaps several times.
+const UNCONFIRMED: u32 = 1 << 30;
+const UDP: u32 = 1 << 29;
+const FLAGS: u32 = CLOSING | UNCONFIRMED | UDP;
+/// Unconfirmed flows may take 1/16 of the table from idle confirmed ones. Without that, a table
+/// full of dead connections would have no room for a handshake.
+const UNCONFIRMED_RESERVE: usize = 16;
 /// All lines are searched for expired flows in this time.
 const SWEEP_SECONDS: usize = 10;
 /// Limits the delay of a new flow.
@@ -102,7 +136,11 @@ impl FlowTable {
             due_lines: 0,
             sweep_time: Seconds(0),
             counts: Vec::new(),
+            udp_len: 0,
+            unconfirmed_len: 0,
             evicted: 0,
+            watched: BTreeMap::new(),
+            expired: BTreeMap::new(),
         }
     }
 
@@ -115,8 +153,31 @@ impl FlowTable {
         self.evicted
     }
 
-    pub(crate) fn flows_of(&self, backend: u32) -> u32 {
-        self.counts.get(backend as usize).copied().unwrap_or(0)
+    pub(crate) fn flows_of(&self, backend: u32) -> FlowCounts {
+        self.counts
+            .get(backend as usize)
+            .copied()
+            .unwrap_or_default()
+    }
+
+    /// When [`FlowTable::sweep`] has more lines to search; `None` without UDP flows.
+    pub(crate) fn next_udp_sweep(&self) -> Option<Duration> {
+        let next = Duration::from_secs(u64::from(self.sweep_time.0) + 1);
+        (self.udp_len > 0).then_some(next)
+    }
+
+    /// Makes [`FlowTable::pop_expired`] return a flow of the table when it is forgotten.
+    pub(crate) fn watch(&mut self, hash: u64, flow: Flow) {
+        let id = FlowId {
+            home: self.home(hash),
+            fingerprint: fingerprint(hash),
+        };
+        self.expired.remove(&id);
+        self.watched.insert(id, flow);
+    }
+
+    pub(crate) fn pop_expired(&mut self) -> Option<Flow> {
+        self.expired.pop_first().map(|(_, flow)| flow)
     }
 
     /// Something from the line where the search for a flow begins. Calling this for several flows
@@ -126,7 +187,7 @@ impl FlowTable {
         self.lines[self.home(hash)].distances
     }
 
-    /// Sets the expiry of a flow that is in its own line, and returns its backend.
+    /// Sets the expiry of a confirmed flow that is in its own line, and returns its backend.
     /// [`FlowTable::find`] finds the others.
     #[inline]
     pub(crate) fn refresh(&mut self, now: Seconds, hash: u64, expires: Seconds) -> Option<u32> {
@@ -135,13 +196,16 @@ impl FlowTable {
         let slot = line.slot_of(fingerprint(hash));
         let known = line.expires.get_mut(slot).filter(|known| **known > now)?;
         let backend = line.backends[slot];
+        if backend & UNCONFIRMED != 0 {
+            return None;
+        }
 
         // Most packets of a flow change nothing, and unchanged cache lines need not be written
         // back.
         if *known != expires && backend & CLOSING == 0 {
             *known = expires;
         }
-        Some(backend & !CLOSING)
+        Some(backend & !FLAGS)
     }
 
     /// The position and the backend of a flow.
@@ -152,7 +216,7 @@ impl FlowTable {
             if slot < SLOTS {
                 let position = Position { line, slot };
                 if self.lines[line].expires[slot] > now {
-                    return Some((position, self.lines[line].backends[slot] & !CLOSING));
+                    return Some((position, self.lines[line].backends[slot] & !FLAGS));
                 }
                 self.remove(position);
                 return None;
@@ -164,6 +228,23 @@ impl FlowTable {
             line = self.next(line);
         }
         None
+    }
+
+    pub(crate) fn is_confirmed(&self, position: Position) -> bool {
+        self.lines[position.line].backends[position.slot] & UNCONFIRMED == 0
+    }
+
+    /// The expiry of a flow that is neither confirmed nor closed.
+    pub(crate) fn handshake_expiry(&self, position: Position) -> Option<Seconds> {
+        let entry = self.lines[position.line].entry(position.slot);
+        (entry.backend & (UNCONFIRMED | CLOSING) == UNCONFIRMED).then_some(entry.expires)
+    }
+
+    pub(crate) fn confirm(&mut self, position: Position) {
+        if !self.is_confirmed(position) {
+            self.lines[position.line].backends[position.slot] &= !UNCONFIRMED;
+            self.unconfirmed_len -= 1;
+        }
     }
 
     /// Has no effect after [`FlowTable::close`].
@@ -197,9 +278,9 @@ impl FlowTable {
         }
     }
 
-    /// Adds a flow that is not in the table. A full table forgets another flow, which has been idle
-    /// for long.
-    pub(crate) fn insert(&mut self, now: Seconds, hash: u64, backend: u32, expires: Seconds) {
+    /// Adds a flow that is not in the table, as unconfirmed. A full table evicts another flow.
+    pub(crate) fn insert(&mut self, now: Seconds, flow: NewFlow) -> Position {
+        let hash = flow.hash;
         self.sweep(now, MAX_LINES_PER_INSERT);
         if self.len >= self.max_len {
             self.evict(hash);
@@ -213,29 +294,26 @@ impl FlowTable {
         };
 
         let slot = self.lines[line].slot_of(0);
+        let protocol = if flow.is_udp { UDP } else { 0 };
         let entry = Entry {
             fingerprint: fingerprint(hash),
-            backend,
-            expires,
+            backend: flow.backend | UNCONFIRMED | protocol,
+            expires: flow.expires,
             distance,
         };
         self.lines[line].set(slot, entry);
+        self.count_added(flow);
 
-        self.len += 1;
-        let index = backend as usize;
-        if self.counts.len() <= index {
-            self.counts.resize(index + 1, 0);
-        }
-        self.counts[index] += 1;
+        Position { line, slot }
     }
 
+    /// Removes a flow. If it is watched, it counts as expired.
     pub(crate) fn remove(&mut self, position: Position) {
         let Position {
             line: mut hole,
             mut slot,
         } = position;
-        self.len -= 1;
-        self.counts[(self.lines[hole].backends[slot] & !CLOSING) as usize] -= 1;
+        self.count_removed(position);
 
         // Flows from behind a full line move up, so that a search can end at the first line that is
         // not full.
@@ -265,6 +343,47 @@ impl FlowTable {
         }
     }
 
+    fn count_added(&mut self, flow: NewFlow) {
+        self.len += 1;
+        self.unconfirmed_len += 1;
+
+        let index = flow.backend as usize;
+        if self.counts.len() <= index {
+            self.counts.resize(index + 1, FlowCounts::default());
+        }
+        if flow.is_udp {
+            self.udp_len += 1;
+            self.counts[index].udp_flows += 1;
+        } else {
+            self.counts[index].connections += 1;
+        }
+    }
+
+    fn count_removed(&mut self, position: Position) {
+        let entry = self.lines[position.line].entry(position.slot);
+        self.len -= 1;
+        if entry.backend & UNCONFIRMED != 0 {
+            self.unconfirmed_len -= 1;
+        }
+
+        let counts = &mut self.counts[(entry.backend & !FLAGS) as usize];
+        if entry.backend & UDP == 0 {
+            counts.connections -= 1;
+            return;
+        }
+        counts.udp_flows -= 1;
+        self.udp_len -= 1;
+
+        let lines = self.lines.len();
+        let id = FlowId {
+            home: (position.line + lines - entry.distance as usize) % lines,
+            fingerprint: entry.fingerprint,
+        };
+        if let Some(flow) = self.watched.remove(&id) {
+            self.expired.insert(id, flow);
+        }
+    }
+
     /// The first line with a free slot, and its distance from the one where the search begins.
     fn line_with_room(&self, hash: u64) -> Option<(usize, u32)> {
         let mut line = self.home(hash);
@@ -290,20 +409,31 @@ impl FlowTable {
         self.sweep = self.next(line);
     }
 
-    /// Removes the flow with the earliest expiry from the first lines with flows in which a search
-    /// for `hash` looks.
+    /// Removes the flow with the earliest expiry among the first candidates from the line of `hash`
+    /// on. Once the unconfirmed flows have their reserve, only they are candidates.
     fn evict(&mut self, hash: u64) {
+        let spares_confirmed = self.unconfirmed_len > self.max_len / UNCONFIRMED_RESERVE;
+        let available = if spares_confirmed {
+            self.unconfirmed_len
+        } else {
+            self.len
+        };
+
         let mut line = self.home(hash);
         let mut candidates = 0;
         let mut oldest = None;
+        while candidates < EVICTION_CANDIDATES.min(available) {
+            for slot in 0..SLOTS {
+                let position = Position { line, slot };
+                let is_free = self.lines[line].fingerprints[slot] == 0;
+                if is_free || (spares_confirmed && self.is_confirmed(position)) {
+                    continue;
+                }
 
-        while candidates < EVICTION_CANDIDATES.min(self.len) {
-            for (slot, expires) in self.lines[line].expires.iter().enumerate() {
-                if self.lines[line].fingerprints[slot] != 0 {
-                    candidates += 1;
-                    if oldest.is_none_or(|(earliest, _)| *expires < earliest) {
-                        oldest = Some((*expires, Position { line, slot }));
-                    }
+                candidates += 1;
+                let expires = self.lines[line].expires[slot];
+                if oldest.is_none_or(|(earliest, _)| expires < earliest) {
+                    oldest = Some((expires, position));
                 }
             }
             line = self.next(line);
@@ -434,7 +564,16 @@ mod tests {
                     (None, None) => {
                         let backend = u32::try_from(step % 5).unwrap();
                         let evicted = table.evicted();
-                        table.insert(now, hash, backend, expires);
+                        let new = NewFlow {
+                            hash,
+                            backend,
+                            expires,
+                            is_udp: step % 2 == 0,
+                        };
+                        let position = table.insert(now, new);
+                        if step % 3 > 0 {
+                            table.confirm(position);
+                        }
                         model.insert(hash, backend);
                         if table.evicted() > evicted {
                             model.retain(|hash, _| table.find(now, *hash).is_some());
@@ -447,13 +586,13 @@ mod tests {
 
             for backend in 0..5 {
                 let flows = model.values().filter(|known| **known == backend).count();
-                assert_eq!(table.flows_of(backend) as usize, flows);
+                assert_eq!(table.flows_of(backend).total() as usize, flows);
             }
 
             for _ in 0..table.lines.len() {
                 table.remove_expired(expires);
             }
-            assert_eq!(table.len(), 0);
+            assert_eq!([table.len, table.udp_len, table.unconfirmed_len], [0; 3]);
         }
     }
 }

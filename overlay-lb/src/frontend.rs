@@ -94,7 +94,7 @@ struct PortRange<S> {
     service: S,
 }
 
-impl<S: Copy + Eq> FrontendMap<S> {
+impl<S: Clone + Eq> FrontendMap<S> {
     pub(crate) const fn new() -> Self {
         Self {
             by_first_port: BTreeMap::new(),
@@ -103,13 +103,13 @@ impl<S: Copy + Eq> FrontendMap<S> {
 
     /// The first of these frontends that overlaps with one of another service, or with one before
     /// it.
-    pub(crate) fn conflict(&self, service: S, frontends: &[Frontend]) -> Option<Frontend> {
+    pub(crate) fn conflict(&self, service: &S, frontends: &[Frontend]) -> Option<Frontend> {
         for (position, frontend) in frontends.iter().enumerate() {
             // The ranges of other services do not overlap with each other, so only the nearest one
             // can reach the frontend. Those of this service may be between them.
             let nearest = self
                 .ranges_down_from(frontend.protocol, frontend.address, frontend.last_port)
-                .find(|range| range.service != service);
+                .find(|range| range.service != *service);
             let overlaps_other =
                 nearest.is_some_and(|range| range.last_port >= frontend.first_port);
 
@@ -121,11 +121,11 @@ impl<S: Copy + Eq> FrontendMap<S> {
         None
     }
 
-    pub(crate) fn insert(&mut self, service: S, frontends: &[Frontend]) {
+    pub(crate) fn insert(&mut self, service: &S, frontends: &[Frontend]) {
         for frontend in frontends {
             let range = PortRange {
                 last_port: frontend.last_port,
-                service,
+                service: service.clone(),
             };
             self.by_first_port.insert(frontend.key(), range);
         }
@@ -137,7 +137,7 @@ impl<S: Copy + Eq> FrontendMap<S> {
         }
     }
 
-    pub(crate) fn service_at(&self, protocol: Protocol, socket: SocketAddr) -> Option<S> {
+    pub(crate) fn service_at(&self, protocol: Protocol, socket: SocketAddr) -> Option<&S> {
         let any = match socket.ip() {
             IpAddr::V4(_) => IpAddr::V4(Ipv4Addr::UNSPECIFIED),
             IpAddr::V6(_) => IpAddr::V6(Ipv6Addr::UNSPECIFIED),
@@ -149,7 +149,7 @@ impl<S: Copy + Eq> FrontendMap<S> {
                 .next()
                 && socket.port() <= range.last_port
             {
-                return Some(range.service);
+                return Some(&range.service);
             }
         }
         None

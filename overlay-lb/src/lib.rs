@@ -33,10 +33,12 @@ mod protocol;
 pub mod swarm;
 
 pub use backend::{Backend, BackendState};
-pub use balancer::{Balancer, Change, ConfigureError, Outcome, SlotChanges, Stats, Verdict};
+pub use balancer::{
+    Balancer, Change, ConfigureError, Health, Outcome, SlotChanges, Stats, Verdict,
+};
 pub use config::{Config, Policy};
 pub use drain::DrainBarrier;
-pub use flow::Flow;
+pub use flow::{Flow, FlowCounts};
 pub use frontend::Frontend;
 pub use maglev::slots;
 pub use protocol::{Protocol, UnknownProtocol};

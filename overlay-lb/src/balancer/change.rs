@@ -63,7 +63,7 @@ pub(super) enum Pending<S> {
     Removed(S),
 }
 
-impl<'a, S, B: Copy> SlotChanges<'a, S, B> {
+impl<'a, S, B: Clone> SlotChanges<'a, S, B> {
     /// How many slots the service has. A flow with hash `h` belongs to slot `h % len`.
     #[must_use]
     pub const fn table_len(&self) -> usize {
@@ -89,12 +89,12 @@ impl<'a, S, B: Copy> SlotChanges<'a, S, B> {
             })
             .map(move |(position, index)| match *index {
                 NO_OWNER => (position, None),
-                index => (position, Some(members[index].id)),
+                index => (position, Some(members[index].id.clone())),
             })
     }
 }
 
-impl<S: Copy + Ord, B: Copy + Eq> Balancer<S, B> {
+impl<S: Clone + Ord, B: Clone + Eq> Balancer<S, B> {
     /// The next change that a data plane has to make; call it until it returns `None`.
     ///
     /// Programs that use only [`Balancer::pick`] need not call it.
@@ -116,7 +116,7 @@ impl<S: Copy + Ord, B: Copy + Eq> Balancer<S, B> {
         self.is_polled = true;
 
         loop {
-            let id = match *self.pending.front()? {
+            let id = match self.pending.front()?.clone() {
                 Pending::Service(id) => id,
                 Pending::Removed(service) => {
                     self.pending.pop_front();
@@ -132,8 +132,8 @@ impl<S: Copy + Ord, B: Copy + Eq> Balancer<S, B> {
             if mem::take(&mut service.is_changed) {
                 let policy = service.policy;
                 return Some(Change::Service {
-                    service: id,
                     frontends: &self.services.get(&id)?.frontends,
+                    service: id,
                     policy,
                 });
             }
@@ -153,7 +153,7 @@ impl<S: Copy + Ord, B: Copy + Eq> Balancer<S, B> {
                     member.reported = Some((address, weight));
                     return Some(Change::Backend {
                         service: id,
-                        backend: member.id,
+                        backend: member.id.clone(),
                         address,
                         weight,
                     });
@@ -171,8 +171,8 @@ impl<S: Copy + Ord, B: Copy + Eq> Balancer<S, B> {
                 self.reported_slots.resize(service.changed_slots.len(), 0);
                 mem::swap(&mut self.reported_slots, &mut service.changed_slots);
                 return Some(Change::Slots(SlotChanges {
-                    service: id,
                     slots: &self.services.get(&id)?.slots,
+                    service: id,
                     changed: &self.reported_slots,
                     members: &self.members,
                 }));

@@ -1,7 +1,7 @@
-use core::time::Duration;
+use core::{borrow::Borrow, time::Duration};
 
 use super::Balancer;
-use crate::flow_table::Seconds;
+use crate::{Config, flow_table::Seconds};
 
 /// The result of a probe or of a client's connection to a backend.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
@@ -12,52 +12,75 @@ pub enum Outcome {
     Failed,
 }
 
-impl<S: Copy + Ord, B: Copy + Eq> Balancer<S, B> {
+/// What the reports say about a backend.
+#[derive(Clone, Copy, Debug, Default, Eq, Hash, PartialEq)]
+#[non_exhaustive]
+pub enum Health {
+    /// There was no report yet. It gets flows unless [`Config::requires_check`] is set.
+    #[default]
+    Unchecked,
+    /// It has succeeded, and has not failed [`Config::fall`] times in a row since then.
+    Healthy,
+    /// It gets no new flows, unless all backends of its service have failed.
+    Failed,
+    /// It has failed, and there was no report for [`Config::retry_interval`]. It gets flows until
+    /// its next failure.
+    OnTrial,
+}
+
+/// The health of one backend, and the reports that will change it.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct HealthRecord {
+    pub(super) state: Health,
+    requires_check: bool,
+    has_succeeded: bool,
+    /// It has failed so often that its existing flows end, too.
+    is_down: bool,
+    /// Consecutive reports of each kind.
+    successes: u8,
+    failures: u8,
+    /// When a failed backend goes on trial.
+    trial: Option<Duration>,
+}
+
+impl<S: Clone + Ord, B: Clone + Eq> Balancer<S, B> {
     /// Reports the result of a probe or of a real connection.
     ///
-    /// After [`Config::fall`](crate::Config::fall) consecutive failures a backend gets no flows;
-    /// its clients get [`Verdict::Reset`](crate::Verdict::Reset). After
-    /// [`Config::rise`](crate::Config::rise) consecutive successes it is back, or on trial after
-    /// [`Config::retry_interval`](crate::Config::retry_interval) without reports. If all backends
-    /// of a service have failed, they are used as if none had.
-    pub fn report(&mut self, now: Duration, service: S, backend: B, outcome: Outcome) {
-        let Some(index) = self.index_of(service, backend) else {
+    /// After [`Config::fall`] consecutive failures a backend gets no flows; its clients get
+    /// [`Verdict::Reset`](crate::Verdict::Reset). After [`Config::rise`] consecutive successes it is
+    /// back, or on trial after [`Config::retry_interval`] without reports. If all backends of a
+    /// service have failed, they are used as if none had.
+    ///
+    /// A backend that has never succeeded gets no new flows after its first failure, so report
+    /// successes, too.
+    pub fn report(
+        &mut self,
+        now: Duration,
+        service: impl Borrow<S>,
+        backend: impl Borrow<B>,
+        outcome: Outcome,
+    ) {
+        let service = service.borrow();
+        let Some(index) = self.index_of(service, backend.borrow()) else {
             return;
         };
-        let member = &mut self.members[index];
-        let has_failed = member.failed_until.is_some();
 
-        // Only consecutive reports that contradict the present state count.
-        let contradicts = has_failed == (outcome == Outcome::Succeeded);
-        if contradicts {
-            member.reports = member.reports.saturating_add(1);
-        } else {
-            member.reports = 0;
+        let health = &mut self.members[index].health;
+        let before = *health;
+        match outcome {
+            Outcome::Succeeded => health.count_success(&self.config),
+            Outcome::Failed => health.count_failure(&self.config),
         }
-
-        let threshold = if has_failed {
-            self.config.rise
-        } else {
-            self.config.fall
-        };
-        let state_changes = contradicts && member.reports >= threshold;
-        let is_failed = if state_changes {
-            !has_failed
-        } else {
-            has_failed
-        };
 
         // Each report about a failed backend postpones its trial.
-        if is_failed {
+        health.trial = None;
+        if health.state == Health::Failed {
             let deadline = now.saturating_add(self.config.retry_interval);
-            member.failed_until = Some(deadline);
+            health.trial = Some(deadline);
             self.retries.push_back((deadline, index));
-        } else {
-            member.failed_until = None;
         }
 
-        if state_changes {
-            member.reports = 0;
+        if !health.has_same_effect(&before) {
             self.update_shares(service);
         }
     }
@@ -73,20 +96,74 @@ impl<S: Copy + Ord, B: Copy + Eq> Balancer<S, B> {
 
             // The entry is outdated if there was a later report.
             let member = &mut self.members[index];
-            if member.failed_until == Some(deadline) {
-                member.failed_until = None;
-                // On trial, one more failure is enough.
-                member.reports = self.config.fall.saturating_sub(1);
-                let service = member.service;
-                self.update_shares(service);
+            if member.health.trial == Some(deadline) {
+                member.health.start_trial();
+                let service = member.service.clone();
+                self.update_shares(&service);
             }
         }
     }
 
-    /// When to call [`Balancer::handle_timeout`]; `None`: no backend has failed. Expired flows set
-    /// no deadline.
+    /// When to call [`Balancer::handle_timeout`]: at the next trial of a failed backend, and every
+    /// second while there are UDP flows. `None` if there are neither.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Duration> {
-        self.retries.front().map(|(deadline, _)| *deadline)
+        let trial = self.retries.front().map(|(deadline, _)| *deadline);
+        trial.into_iter().chain(self.flows.next_udp_sweep()).min()
+    }
+}
+
+impl HealthRecord {
+    pub(super) fn new(config: &Config) -> Self {
+        Self {
+            requires_check: config.requires_check,
+            ..Self::default()
+        }
+    }
+
+    /// Such a backend gets no flows, not even if all others have failed.
+    pub(super) const fn awaits_first_success(&self) -> bool {
+        self.requires_check && !self.has_succeeded
+    }
+
+    pub(super) fn takes_new_flows(&self) -> bool {
+        self.state != Health::Failed
+    }
+
+    pub(super) const fn keeps_flows(&self) -> bool {
+        !self.is_down
+    }
+
+    fn count_success(&mut self, config: &Config) {
+        self.has_succeeded = true;
+        self.successes = self.successes.saturating_add(1);
+        self.failures = 0;
+
+        if !self.is_down || self.successes >= config.rise {
+            self.state = Health::Healthy;
+            self.is_down = false;
+        }
+    }
+
+    fn count_failure(&mut self, config: &Config) {
+        self.failures = self.failures.saturating_add(1);
+        self.successes = 0;
+
+        self.is_down |= self.failures >= config.fall || self.state == Health::OnTrial;
+        if self.is_down || !self.has_succeeded {
+            self.state = Health::Failed;
+        }
+    }
+
+    fn start_trial(&mut self) {
+        self.state = Health::OnTrial;
+        self.is_down = false;
+        self.trial = None;
+    }
+
+    fn has_same_effect(&self, other: &Self) -> bool {
+        self.takes_new_flows() == other.takes_new_flows()
+            && self.keeps_flows() == other.keeps_flows()
+            && self.awaits_first_success() == other.awaits_first_success()
     }
 }

@@ -1,32 +1,35 @@
 mod change;
 mod health;
 mod pick;
+mod query;
 mod service;
 
 pub use change::{Change, SlotChanges};
-pub use health::Outcome;
+pub use health::{Health, Outcome};
 pub use pick::Verdict;
 
 use alloc::{
     collections::{BTreeMap, VecDeque},
     vec::Vec,
 };
-use core::{net::SocketAddr, time::Duration};
+use core::{borrow::Borrow, time::Duration};
 
 use crate::{
-    Backend, Config, Frontend, Policy, Protocol,
+    Backend, Config, Frontend, Policy,
     flow::FlowHasher,
     flow_table::{FlowTable, Seconds},
     frontend::FrontendMap,
     maglev::TableBuilder,
 };
 use change::Pending;
+use health::HealthRecord;
 use service::{Member, Members, Service};
 
 /// Services with their backends and flows.
 ///
-/// `S` and `B` are ids that the caller chooses, for example integers. The id of a backend is unique
-/// within its service.
+/// `S` and `B` are ids that the caller chooses, for example integers or strings. The id of a backend
+/// is unique within its service. Methods that only look an id up take it by value or by reference.
+/// Each [`Verdict`] has a clone of a backend's id, so prefer `Arc<str>` to `String` for packets.
 ///
 /// ```
 /// use std::time::Duration;
@@ -106,16 +109,22 @@ pub enum ConfigureError {
 #[derive(Clone, Copy, Debug)]
 struct Timeouts {
     connection: Seconds,
+    handshake: Seconds,
     datagram: Seconds,
 }
 
-impl<S: Copy + Ord, B: Copy + Eq> Balancer<S, B> {
+impl<S: Clone + Ord, B: Clone + Eq> Balancer<S, B> {
     /// A balancer without services. Balancers with the same `seed` choose alike. Attackers who know
     /// it can slow down lookups.
     #[must_use]
     pub fn new(config: Config, seed: u64) -> Self {
         let timeouts = Timeouts {
             connection: Seconds::timeout(config.connection_timeout),
+            handshake: Seconds::timeout(
+                config
+                    .handshake_timeout
+                    .unwrap_or(config.connection_timeout),
+            ),
             datagram: Seconds::timeout(config.datagram_timeout),
         };
 
@@ -148,26 +157,26 @@ impl<S: Copy + Ord, B: Copy + Eq> Balancer<S, B> {
         frontends: &[Frontend],
         policy: Policy,
     ) -> Result<(), ConfigureError> {
-        if let Some(frontend) = self.frontends.conflict(id, frontends) {
+        if let Some(frontend) = self.frontends.conflict(&id, frontends) {
             return Err(ConfigureError::FrontendInUse { frontend });
         }
 
-        let service = self.services.entry(id).or_insert_with(|| {
+        let service = self.services.entry(id.clone()).or_insert_with(|| {
             self.last_serial += 1;
             Service::new(self.last_serial)
         });
 
         self.frontends.remove(&service.frontends);
-        self.frontends.insert(id, frontends);
+        self.frontends.insert(&id, frontends);
         service.set(frontends, policy);
 
-        self.queue_changes(id);
+        self.queue_changes(&id);
         Ok(())
     }
 
     /// Removes a service with its backends.
-    pub fn remove_service(&mut self, id: S) {
-        let Some(service) = self.services.remove(&id) else {
+    pub fn remove_service(&mut self, id: impl Borrow<S>) {
+        let Some((id, service)) = self.services.remove_entry(id.borrow()) else {
             return;
         };
         self.frontends.remove(&service.frontends);
@@ -175,8 +184,8 @@ impl<S: Copy + Ord, B: Copy + Eq> Balancer<S, B> {
             self.members.remove(index);
         }
 
-        self.pending
-            .retain(|pending| *pending != Pending::Service(id));
+        let queued = Pending::Service(id.clone());
+        self.pending.retain(|pending| *pending != queued);
         if self.is_polled {
             self.pending.push_back(Pending::Removed(id));
         }
@@ -188,13 +197,14 @@ impl<S: Copy + Ord, B: Copy + Eq> Balancer<S, B> {
     /// The service is unknown.
     pub fn set_backend(
         &mut self,
-        service: S,
+        service: impl Borrow<S>,
         id: B,
         backend: Backend,
     ) -> Result<(), ConfigureError> {
+        let service = service.borrow();
         let known = self
             .services
-            .get_mut(&service)
+            .get_mut(service)
             .ok_or(ConfigureError::UnknownService)?;
         let key = self.hasher.socket(backend.address);
 
@@ -214,10 +224,11 @@ impl<S: Copy + Ord, B: Copy + Eq> Balancer<S, B> {
                 member.key = key;
             }
             None => {
-                let member = Member::new(service, id, backend, key);
+                let health = HealthRecord::new(&self.config);
+                let member = Member::new(service.clone(), id, backend, key, health);
                 let index = self.members.insert(member, |index| {
                     let mut tables = self.clients.iter().chain([&self.flows]);
-                    tables.any(|table| table.flows_of(index) > 0)
+                    tables.any(|table| table.flows_of(index).total() > 0)
                 });
                 known.members.push(index);
             }
@@ -234,17 +245,18 @@ impl<S: Copy + Ord, B: Copy + Eq> Balancer<S, B> {
 
     /// Removes a backend. Clients with connections to it get [`Verdict::Reset`]; UDP flows move to
     /// other backends.
-    pub fn remove_backend(&mut self, service: S, id: B) {
-        let Some(index) = self.index_of(service, id) else {
+    pub fn remove_backend(&mut self, service: impl Borrow<S>, id: impl Borrow<B>) {
+        let service = service.borrow();
+        let Some(index) = self.index_of(service, id.borrow()) else {
             return;
         };
-        let Some(known) = self.services.get_mut(&service) else {
+        let Some(known) = self.services.get_mut(service) else {
             return;
         };
 
         known.members.retain(|member| *member != index);
         if self.members[index].reported.is_some() {
-            known.removed.push(id);
+            known.removed.push(self.members[index].id.clone());
         }
 
         self.members.remove(index);
@@ -252,56 +264,25 @@ impl<S: Copy + Ord, B: Copy + Eq> Balancer<S, B> {
         self.update_shares(service);
     }
 
-    /// The service with a frontend at this socket.
-    #[must_use]
-    pub fn service_at(&self, protocol: Protocol, socket: SocketAddr) -> Option<S> {
-        self.frontends.service_at(protocol, socket)
-    }
-
-    /// A backend as it was set.
-    #[must_use]
-    pub fn backend(&self, service: S, id: B) -> Option<&Backend> {
-        self.index_of(service, id)
-            .map(|index| &self.members[index].backend)
-    }
-
-    /// How many flows a backend has. Expired ones count for up to 10 s more if
-    /// [`Balancer::handle_timeout`] is called before, or if new flows arrive often.
-    #[must_use]
-    pub fn flows_of(&self, service: S, id: B) -> u32 {
-        self.index_of(service, id)
-            .map_or(0, |index| self.flows.flows_of(index))
-    }
-
-    /// Counters.
-    #[must_use]
-    pub fn stats(&self) -> Stats {
-        Stats {
-            flows: self.flows.len(),
-            evicted: self.flows.evicted(),
-            ..self.stats
-        }
-    }
-
-    fn index_of(&self, service: S, id: B) -> Option<u32> {
-        let mut members = self.services.get(&service)?.members.iter().copied();
-        members.find(|index| self.members[*index].id == id)
+    fn index_of(&self, service: &S, id: &B) -> Option<u32> {
+        let mut members = self.services.get(service)?.members.iter().copied();
+        members.find(|index| self.members[*index].id == *id)
     }
 
     /// Decides again which backends of a service get new flows.
-    fn update_shares(&mut self, id: S) {
-        if let Some(service) = self.services.get_mut(&id) {
+    fn update_shares(&mut self, id: &S) {
+        if let Some(service) = self.services.get_mut(id) {
             service.update_shares(&mut self.members);
             self.queue_changes(id);
         }
     }
 
-    fn queue_changes(&mut self, id: S) {
-        if let Some(service) = self.services.get_mut(&id)
+    fn queue_changes(&mut self, id: &S) {
+        if let Some(service) = self.services.get_mut(id)
             && !service.is_queued
         {
             service.is_queued = true;
-            self.pending.push_back(Pending::Service(id));
+            self.pending.push_back(Pending::Service(id.clone()));
         }
     }
 }

@@ -2,9 +2,9 @@ use alloc::{collections::VecDeque, vec::Vec};
 use core::{
     net::SocketAddr,
     ops::{Index, IndexMut},
-    time::Duration,
 };
 
+use super::health::HealthRecord;
 use crate::{
     Backend, BackendState, Frontend, Policy,
     flow_table::FlowTable,
@@ -47,10 +47,7 @@ pub(super) struct Member<S, B> {
     pub(super) has_slots: bool,
     /// Position in the rotation of [`Policy::RoundRobin`].
     pub(super) turn: i64,
-    /// Consecutive reports against the current state.
-    pub(super) reports: u8,
-    /// When the backend is tried again; `None` if it is healthy.
-    pub(super) failed_until: Option<Duration>,
+    pub(super) health: HealthRecord,
     /// Address and share as the data plane knows them.
     pub(super) reported: Option<(SocketAddr, u16)>,
 }
@@ -95,18 +92,19 @@ impl<B> Service<B> {
             .members
             .iter()
             .map(|index| &members[*index])
-            .any(|member| member.is_active() && member.failed_until.is_none());
+            .any(|member| member.is_active() && member.health.takes_new_flows());
 
         for index in &self.members {
             let member = &mut members[*index];
-            let is_healthy = member.failed_until.is_none() || ignores_health;
+            let is_healthy = member.health.takes_new_flows() || ignores_health;
             let share = if member.is_active() && is_healthy {
                 member.backend.weight
             } else {
                 0
             };
 
-            member.keeps_flows = is_healthy || member.backend.state == BackendState::Draining;
+            member.keeps_flows =
+                member.health.keeps_flows() || ignores_health || member.is_draining();
             if member.share != share {
                 member.share = share;
                 member.turn = 0;
@@ -167,21 +165,35 @@ impl<B> Service<B> {
         }
     }
 
-    /// The backend for a hash.
-    pub(super) fn at_slot(&self, hash: u64) -> Option<u32> {
+    /// The backend of the hash's slot. If it is excluded, that of the next slot, and so on.
+    pub(super) fn at_slot(&self, hash: u64, excluded: &[u32]) -> Option<u32> {
         let position = hash % (self.slots.len() as u64).max(1);
-        self.slots
-            .get(usize::try_from(position).ok()?)
+        let (before, from_position) = self
+            .slots
+            .split_at_checked(usize::try_from(position).ok()?)?;
+
+        from_position
+            .iter()
+            .chain(before)
             .copied()
+            .find(|index| !excluded.contains(index))
             .filter(|index| *index != NO_OWNER)
     }
 
     /// The next backend in smooth weighted round robin: each backend adds its share to its counter;
     /// the largest counter wins and is reduced by the sum of all shares.
-    pub(super) fn next_in_turn<S>(&self, members: &mut Members<S, B>) -> Option<u32> {
+    pub(super) fn next_in_turn<S>(
+        &self,
+        members: &mut Members<S, B>,
+        excluded: &[u32],
+    ) -> Option<u32> {
         let mut total = 0;
         let mut next = None;
-        for index in &self.members {
+        for index in self
+            .members
+            .iter()
+            .filter(|index| !excluded.contains(index))
+        {
             let member = &mut members[*index];
             let share = i64::from(member.share);
             member.turn += share;
@@ -203,6 +215,7 @@ impl<B> Service<B> {
         members: &Members<S, B>,
         flows: &FlowTable,
         hash: u64,
+        excluded: &[u32],
     ) -> Option<u32> {
         let start = hash % (self.members.len() as u64).max(1);
         let (before, from_start) = self
@@ -212,19 +225,26 @@ impl<B> Service<B> {
             .iter()
             .chain(before)
             .copied()
-            .filter(|index| members[*index].share > 0);
+            .filter(|index| members[*index].share > 0 && !excluded.contains(index));
 
         // Compares flows / share without a division.
         available.min_by(|one, other| {
-            let load = u64::from(flows.flows_of(*one)) * u64::from(members[*other].share);
-            let other_load = u64::from(flows.flows_of(*other)) * u64::from(members[*one].share);
+            let load = u64::from(flows.flows_of(*one).total()) * u64::from(members[*other].share);
+            let other_load =
+                u64::from(flows.flows_of(*other).total()) * u64::from(members[*one].share);
             load.cmp(&other_load)
         })
     }
 }
 
 impl<S, B> Member<S, B> {
-    pub(super) const fn new(service: S, id: B, backend: Backend, key: u64) -> Self {
+    pub(super) const fn new(
+        service: S,
+        id: B,
+        backend: Backend,
+        key: u64,
+        health: HealthRecord,
+    ) -> Self {
         Self {
             service,
             id,
@@ -234,15 +254,19 @@ impl<S, B> Member<S, B> {
             keeps_flows: true,
             has_slots: false,
             turn: 0,
-            reports: 0,
-            failed_until: None,
+            health,
             reported: None,
         }
     }
 
     /// Whether it should get new flows, if it is healthy.
     pub(super) const fn is_active(&self) -> bool {
-        matches!(self.backend.state, BackendState::Active) && self.backend.weight > 0
+        !self.is_draining() && self.backend.weight > 0 && !self.health.awaits_first_success()
+    }
+
+    #[inline]
+    pub(super) const fn is_draining(&self) -> bool {
+        matches!(self.backend.state, BackendState::Draining)
     }
 }
 
@@ -272,7 +296,7 @@ impl<S, B> Members<S, B> {
     pub(super) fn remove(&mut self, index: u32) {
         self[index].keeps_flows = false;
         self[index].share = 0;
-        self[index].failed_until = None;
+        self[index].health = HealthRecord::default();
         self.removed.push_back(index);
     }
 }

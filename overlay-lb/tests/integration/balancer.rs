@@ -79,8 +79,8 @@ fn a_closed_flow_expires_despite_late_packets_and_without_new_flows() {
 #[test]
 fn a_failed_backend_is_avoided_until_it_succeeds() {
     let mut balancer = with_backends(Policy::RoundRobin, 0..2);
-    let verdicts =
-        |balancer: &mut Balancer<u32, u32>| [0, 1].map(|_| balancer.open(NOW, 0, client(0)));
+    balancer.report(NOW, 0, 0, Outcome::Succeeded);
+    let verdicts = next_two;
     let report = |balancer: &mut Balancer<u32, u32>, outcome, times| {
         (0..times).for_each(|_| balancer.report(NOW, 0, 0, outcome));
     };
@@ -137,21 +137,11 @@ fn a_failed_backend_without_reports_is_tried_again() {
     (0..3).for_each(|_| balancer.report(NOW, 0, 0, Outcome::Failed));
     let deadline = balancer.poll_timeout().unwrap();
     balancer.handle_timeout(deadline - Duration::from_millis(1));
-    assert_eq!(
-        [0, 1].map(|_| balancer.open(NOW, 0, client(0))),
-        [Verdict::Forward(1); 2]
-    );
+    assert_eq!(next_two(&mut balancer), [Verdict::Forward(1); 2]);
     balancer.handle_timeout(deadline);
-    assert!(
-        [0, 1]
-            .map(|_| balancer.open(NOW, 0, client(0)))
-            .contains(&Verdict::Forward(0))
-    );
+    assert!(next_two(&mut balancer).contains(&Verdict::Forward(0)));
     balancer.report(deadline, 0, 0, Outcome::Failed);
-    assert_eq!(
-        [0, 1].map(|_| balancer.open(NOW, 0, client(0))),
-        [Verdict::Forward(1); 2]
-    );
+    assert_eq!(next_two(&mut balancer), [Verdict::Forward(1); 2]);
 }
 
 #[test]
@@ -374,6 +364,11 @@ fn a_batch_gives_the_verdicts_of_single_calls() {
     let mut verdicts = Vec::new();
     balancer.pick_batch(NOW, &packets, &mut verdicts);
     assert_eq!(single, verdicts);
+}
+
+/// The verdicts for two new connections.
+fn next_two(balancer: &mut Balancer<u32, u32>) -> [Verdict<u32>; 2] {
+    [0, 1].map(|_| balancer.retry(NOW, 0, client(0), &[]))
 }
 
 fn with_backends(policy: Policy, ids: std::ops::Range<u32>) -> Balancer<u32, u32> {

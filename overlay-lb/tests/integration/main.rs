@@ -9,6 +9,7 @@
 )]
 
 mod balancer;
+mod bug_reports;
 mod dns;
 mod example;
 mod fuzz;

@@ -42,8 +42,11 @@ struct Model {
 struct ModelBackend {
     instance: u32,
     backend: Backend,
-    /// Consecutive reports against the state.
+    has_succeeded: bool,
+    /// Consecutive reports against `is_down`.
     reports: u8,
+    is_down: bool,
+    /// It gets no new flows until then.
     failed_until: Option<Duration>,
 }
 
@@ -53,6 +56,10 @@ struct Known {
     instance: u32,
     /// The first second in which the flow is forgotten.
     expires: u64,
+    /// The second of its first packet, if there was no other one.
+    opened: Option<u64>,
+    /// It is a UDP flow whose backend has drained.
+    is_ending: bool,
 }
 
 proptest! {
@@ -119,7 +126,9 @@ impl Model {
                     let new = ModelBackend {
                         instance,
                         backend,
+                        has_succeeded: false,
                         reports: 0,
+                        is_down: false,
                         failed_until: None,
                     };
                     backends.entry(id).or_insert(new).backend = backend;
@@ -154,9 +163,14 @@ impl Model {
             }
             Command::Open(service, client, protocol) => {
                 let flow = flow(service, client, protocol);
-                self.flows.remove(&flow);
+                let first = self.backend_in_handshake(flow);
                 let verdict = balancer.open(self.now, service, flow);
-                self.check_new(service, flow, verdict)?;
+                if let Some(first) = first {
+                    prop_assert_eq!(verdict, Verdict::Forward(first));
+                } else {
+                    self.flows.remove(&flow);
+                    self.check_new(service, flow, verdict)?;
+                }
             }
             Command::Close(service, client, protocol) => {
                 balancer.close(self.now, flow(service, client, protocol), Duration::ZERO);
@@ -178,6 +192,7 @@ impl Model {
                     .is_some_and(|deadline| deadline <= self.now)
                 {
                     backend.failed_until = None;
+                    backend.is_down = false;
                     backend.reports = 2;
                 }
             }
@@ -186,28 +201,44 @@ impl Model {
 
     /// The verdict for a known flow; `None` if the flow is new.
     fn known(&mut self, flow: Flow) -> Option<Verdict<u8>> {
-        let known = self
-            .flows
-            .get(&flow)
-            .filter(|known| known.expires > self.now.as_secs())?;
-        let (service, id, instance) = (known.service, known.id, known.instance);
-        let backends = self.services.get(&service).map(|(_, backends)| backends);
-        let stays = backends.is_some_and(|backends| {
-            let ignores_health = backends
-                .values()
-                .all(|other| !other.is_active() || other.failed_until.is_some());
-            backends.get(&id).is_some_and(|backend| {
-                let is_draining = backend.backend.state == BackendState::Draining;
-                backend.instance == instance
-                    && (is_draining || ignores_health || backend.failed_until.is_none())
-            })
-        });
-        if stays {
-            self.remember(flow, service, id);
-            return Some(Verdict::Forward(id));
+        let mut known = self.flows.remove(&flow)?;
+        if known.expires <= self.now.as_secs() {
+            return None;
         }
-        self.flows.remove(&flow);
-        flow.protocol.has_connections().then_some(Verdict::Reset)
+        let Some(backend) = self.backend_that_keeps(&known) else {
+            return flow.protocol.has_connections().then_some(Verdict::Reset);
+        };
+
+        if !known.is_ending {
+            known.expires = self.expiry(flow);
+        }
+        let is_draining = backend.backend.state == BackendState::Draining;
+        known.is_ending |= is_draining && flow.protocol == Protocol::Udp;
+        known.opened = None;
+
+        let verdict = Verdict::Forward(known.id);
+        self.flows.insert(flow, known);
+        Some(verdict)
+    }
+
+    /// The backend that a repeated SYN must reach.
+    fn backend_in_handshake(&self, flow: Flow) -> Option<u8> {
+        let now = self.now.as_secs();
+        let known = self.flows.get(&flow)?;
+        self.backend_that_keeps(known)?;
+        (now < known.expires && now <= known.opened? + 130).then_some(known.id)
+    }
+
+    fn backend_that_keeps(&self, known: &Known) -> Option<&ModelBackend> {
+        let (_, backends) = self.services.get(&known.service)?;
+        let backend = backends.get(&known.id)?;
+
+        let ignores_health = backends
+            .values()
+            .all(|other| !other.is_active() || other.failed_until.is_some());
+        let is_draining = backend.backend.state == BackendState::Draining;
+        let keeps_flows = is_draining || ignores_health || !backend.is_down;
+        (backend.instance == known.instance && keeps_flows).then_some(backend)
     }
 
     fn check_new(
@@ -261,12 +292,16 @@ impl Model {
         balancer.pick(self.now, service, flow)
     }
 
-    fn remember(&mut self, flow: Flow, service: u8, id: u8) {
+    fn expiry(&self, flow: Flow) -> u64 {
         let timeout = if flow.protocol.has_connections() {
             7_440
         } else {
             120
         };
+        self.now.as_secs() + timeout + 1
+    }
+
+    fn remember(&mut self, flow: Flow, service: u8, id: u8) {
         let instance = self.services[&service].1[&id].instance;
         self.flows.insert(
             flow,
@@ -274,7 +309,9 @@ impl Model {
                 service,
                 id,
                 instance,
-                expires: self.now.as_secs() + timeout + 1,
+                expires: self.expiry(flow),
+                opened: Some(self.now.as_secs()),
+                is_ending: false,
             },
         );
     }
@@ -286,17 +323,22 @@ impl ModelBackend {
     }
 
     fn report(&mut self, now: Duration, outcome: Outcome) {
-        let retry = Some(now + Duration::from_secs(30));
-        match (self.failed_until, outcome) {
-            (None, Outcome::Succeeded) => self.reports = 0,
-            (None, Outcome::Failed) if self.reports < 2 => self.reports += 1,
-            (None, Outcome::Failed) => (self.reports, self.failed_until) = (0, retry),
-            (Some(_), Outcome::Failed) => (self.reports, self.failed_until) = (0, retry),
-            (Some(_), Outcome::Succeeded) if self.reports < 1 => {
-                (self.reports, self.failed_until) = (1, retry)
-            }
-            (Some(_), Outcome::Succeeded) => (self.reports, self.failed_until) = (0, None),
+        let threshold = if self.is_down { 2 } else { 3 };
+        let has_succeeded = outcome == Outcome::Succeeded;
+        self.has_succeeded |= has_succeeded;
+
+        if has_succeeded == self.is_down {
+            self.reports += 1;
+        } else {
+            self.reports = 0;
         }
+        if self.reports == threshold {
+            self.is_down = !self.is_down;
+            self.reports = 0;
+        }
+
+        let has_failed = self.is_down || !self.has_succeeded;
+        self.failed_until = has_failed.then_some(now + Duration::from_secs(30));
     }
 }
 
