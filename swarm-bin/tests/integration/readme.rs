@@ -81,7 +81,7 @@ fn the_examples_run_as_printed() {
 
     let output = run_script(&session, &commands);
     assert!(
-        output.contains("hello from web.3") && output.contains("greeter."),
+        output.contains("web-2 answers") && output.contains("greeter."),
         "{output}"
     );
 }
