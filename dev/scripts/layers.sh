@@ -5,8 +5,7 @@ cd "$(dirname "$0")/../.."
 
 # What each crate of the product may depend on. Crates in dev/ may depend on all others.
 declare -A may=(
-  [overlay-core]="" [overlay-gossip]="" [overlay-ipam]="" [overlay-raft]=""
-  [overlay-lb]="overlay-gossip" # only for the conversions of its feature `gossip`
+  [overlay-core]="" [overlay-gossip]="" [overlay-ipam]="" [overlay-lb]="" [overlay-raft]=""
 
   [overlay-linux]="overlay-core"
   [overlay-dataplane]="overlay-core overlay-lb overlay-linux"
