@@ -19,6 +19,10 @@
 //! need attention.
 #![forbid(unsafe_code)]
 
+#[cfg(test)]
+#[macro_use]
+extern crate test_harness;
+
 mod clock;
 mod config;
 mod credentials;
@@ -39,3 +43,8 @@ pub use overlay_dataplane::{DataPlaneFailure, FailedObject, check_kernel, has_pr
 pub use rpc::{LogOptions, TaskLine};
 pub use swarm_runtime as runtime;
 pub use unsupported_options::unsupported_option;
+
+#[cfg(test)]
+fn main() -> std::process::ExitCode {
+    test_harness::main()
+}

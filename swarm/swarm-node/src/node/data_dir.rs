@@ -57,7 +57,8 @@ mod tests {
     use super::*;
     use crate::{Node, NodeConfig};
 
-    #[tokio::test]
+    #[test]
+    #[tokio::main(flavor = "current_thread")]
     async fn a_data_directory_has_one_node_until_its_shutdown() {
         let dir = tempfile::tempdir().unwrap();
         let first = Node::start(NodeConfig::new(dir.path())).await.unwrap();

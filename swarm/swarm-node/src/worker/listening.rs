@@ -79,13 +79,11 @@ fn listening_port(line: &str) -> Option<u16> {
 mod tests {
     use super::*;
 
-    #[tokio::test]
+    #[test(namespaces)]
+    #[tokio::main(flavor = "current_thread")]
     #[expect(clippy::disallowed_types, reason = "a program of the task")]
     async fn a_task_without_a_listener_is_waited_for() {
-        let Ok(netns) = NetNs::create() else {
-            println!("skipped: needs root");
-            return;
-        };
+        let netns = NetNs::create().unwrap();
         let ports = BTreeSet::from([8080]);
         let waiting = wait_until_listening(&netns, &ports);
         tokio::pin!(waiting);

@@ -94,7 +94,8 @@ mod tests {
 
     use super::*;
 
-    #[tokio::test]
+    #[test]
+    #[tokio::main(flavor = "current_thread")]
     async fn endpoints_that_arrive_during_the_pass_count() {
         let is_used = Cell::new(false);
         assert_eq!(check(|| is_used.get(), async { true }).await, Usage::Unused);
