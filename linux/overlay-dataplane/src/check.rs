@@ -108,7 +108,7 @@ pub(crate) fn create_uplink(
 /// Two hosts. Each runs a member of one service, which is in three overlay networks.
 pub(crate) fn example_state(netns: Arc<NetNs>) -> Result<State, Box<dyn Error + Send + Sync>> {
     let gateway = GatewayAddresses::new(GatewayBridge::DEFAULT_ADDRESS, &[]);
-    let own_netns = NetNs::current()?.inode();
+    let own_netns = NetNs::current()?;
     let mut state = State::new("1".into(), own_netns, underlay::supports_ipv6(), gateway);
 
     let mut service = Service::new("web")
@@ -130,7 +130,7 @@ pub(crate) fn example_state(netns: Arc<NetNs>) -> Result<State, Box<dyn Error + 
         let mut host = Host::new(host_addr(number)).with_ingress_addr([10, 0, 0, number].into());
         host.profile = HostProfile {
             ipv6: true,
-            addresses: ["fd99::2".parse()?].into(),
+            has_ipv6_address: true,
             ..HostProfile::default()
         };
         state.set_host(number.to_string(), host);

@@ -89,7 +89,7 @@ impl DataPlane {
         let gateway = host::gateway_network(config.gateway);
         let state = State::new(
             config.host.clone(),
-            NetNs::current()?.inode(),
+            NetNs::current()?,
             underlay::supports_ipv6(),
             GatewayAddresses::new(gateway, &routes.unwrap_or_default()),
         );

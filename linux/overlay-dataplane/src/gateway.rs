@@ -9,7 +9,7 @@ use std::{
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use overlay_linux::link::{IpVersion, Route};
 
-use crate::mesh_addresses;
+use crate::ip_fields::IpFields;
 
 /// The subnets of the gateway bridge.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -33,21 +33,29 @@ impl GatewayBridge {
         Ipv6Net::new_assert(Ipv6Addr::new(0xfd73, 0xaeaa, 0xb819, 0, 0, 0, 0, 0), 64);
 
     /// The bridge's own address of an IP version.
-    pub(crate) fn own(&self, version: IpVersion) -> Option<IpNet> {
+    pub(crate) fn own(&self, version: IpVersion) -> IpNet {
         self.interface(self.address.addr(), version)
+    }
+
+    /// The IP versions in which the bridge has an address.
+    pub(crate) fn ip_versions(&self) -> &'static [IpFields] {
+        if self.ipv6 {
+            &[IpFields::V4, IpFields::V6]
+        } else {
+            &[IpFields::V4]
+        }
     }
 
     /// The address of an IP version on the interface with the IPv4 address `ip`. The IPv6 address
     /// ends with the IPv4 one.
-    pub(crate) fn interface(&self, ip: Ipv4Addr, version: IpVersion) -> Option<IpNet> {
+    pub(crate) fn interface(&self, ip: Ipv4Addr, version: IpVersion) -> IpNet {
         match version {
-            IpVersion::V4 => Some(Ipv4Net::new_assert(ip, self.address.prefix_len()).into()),
-            IpVersion::V6 if self.ipv6 => {
+            IpVersion::V4 => Ipv4Net::new_assert(ip, self.address.prefix_len()).into(),
+            IpVersion::V6 => {
                 let bits = Self::IPV6_SUBNET.addr().to_bits() | u128::from(ip.to_bits());
                 let prefix_len = Self::IPV6_SUBNET.prefix_len();
-                Some(Ipv6Net::new_assert(Ipv6Addr::from_bits(bits), prefix_len).into())
+                Ipv6Net::new_assert(Ipv6Addr::from_bits(bits), prefix_len).into()
             }
-            IpVersion::V6 => None,
         }
     }
 }
@@ -115,12 +123,7 @@ impl GatewayAddresses {
             .address
             .hosts()
             .filter(|addr| *addr != own && !used.contains(addr));
-
-        let mesh_subnets: BTreeSet<IpNet> = used.iter().map(mesh_subnet).collect();
-        let mut preferred = free
-            .clone()
-            .filter(|addr| !self.inherited.contains(addr))
-            .filter(|addr| !mesh_subnets.contains(&mesh_subnet(addr)));
+        let mut preferred = free.clone().filter(|addr| !self.inherited.contains(addr));
 
         let after_last = preferred.clone().find(|addr| *addr > self.last);
         let addr = after_last
@@ -130,11 +133,6 @@ impl GatewayAddresses {
         self.last = addr;
         Some(addr)
     }
-}
-
-/// The IPv4 mesh subnet of the workload with this address on the gateway bridge.
-fn mesh_subnet(bridge_addr: &Ipv4Addr) -> IpNet {
-    mesh_addresses::workload_subnet(*bridge_addr, IpVersion::V4)
 }
 
 #[cfg(test)]
@@ -167,16 +165,13 @@ mod tests {
     }
 
     #[test]
-    fn ipv6_addresses_follow_from_ipv4_addresses_if_enabled() {
-        let mut bridge = GatewayBridge {
+    fn ipv6_addresses_follow_from_ipv4_addresses() {
+        let bridge = GatewayBridge {
             address: GatewayBridge::DEFAULT_ADDRESS,
-            ipv6: false,
+            ipv6: true,
         };
-        let workload = Ipv4Addr::new(172, 18, 3, 2);
-        assert_eq!(bridge.interface(workload, IpVersion::V6), None);
 
-        bridge.ipv6 = true;
-        let ipv6 = bridge.interface(workload, IpVersion::V6).unwrap();
+        let ipv6 = bridge.interface(Ipv4Addr::new(172, 18, 3, 2), IpVersion::V6);
         assert_eq!(ipv6.to_string(), "fd73:aeaa:b819::ac12:302/64");
     }
 

@@ -69,7 +69,8 @@ pub(crate) fn is_external(interface: &Interface) -> bool {
 }
 
 fn is_own_link(interface: &Interface) -> bool {
-    links::ownership().owns_link(interface)
+    let group = links::ownership().group();
+    interface.group == group || interface.group == group.in_other_namespaces()
 }
 
 fn existing_gateway_network() -> Option<Ipv4Net> {

@@ -5,12 +5,12 @@ use std::collections::BTreeSet;
 use overlay_linux::nft::{Nft, NftError, Ruleset, TableKey};
 
 use crate::{
-    DataPlaneFailure, FailedObject, PortKey, Report, direct_workloads,
-    link_names::{GATEWAY_BRIDGE, INGRESS_DEVICE},
+    DataPlaneFailure, FailedObject, Layout, PortKey, Report, control_ports, gateway_rules,
+    link_names::{GATEWAY_BRIDGE, GATEWAY_LINKS, INGRESS_DEVICE, bridge_name},
     multicast, namespace,
     routing_mesh::{self, Destinations},
     tables::Ports,
-    topology::DesiredState,
+    topology::{DataPlaneKind, DesiredState, Topology},
     user_plane_rules,
 };
 
@@ -30,6 +30,8 @@ pub(crate) struct HostRules {
 struct Rules {
     /// Everything but the elements of the published ports.
     tables: Ruleset,
+    /// The devices whose packets the host's firewall must forward.
+    forwarded_devices: Vec<String>,
     ports: Ports,
     /// The DNAT targets for each IP version.
     destinations: Vec<Destinations>,
@@ -51,13 +53,9 @@ impl HostRules {
 
     /// Applies the rules of a state with one transaction. Its links must exist.
     pub(crate) fn sync(&mut self, state: &DesiredState, report: &mut Report) {
-        let mut tables = routing_mesh::ruleset(&state.topology);
-        direct_workloads::add_table(&mut tables, &state.topology);
-        multicast::add_tables(&mut tables, &state.topology);
-        user_plane_rules::add_tables(&mut tables, &state.topology);
-
         let desired = Rules {
-            tables,
+            tables: tables(&state.topology),
+            forwarded_devices: forwarded_devices(&state.topology),
             ports: state.tables.ports.clone(),
             destinations: routing_mesh::destinations(&state.topology),
         };
@@ -111,22 +109,15 @@ impl HostRules {
         if !set_names(&applied.tables).eq(set_names(&desired.tables)) {
             return None;
         }
-        let versions: Vec<_> = applied
-            .destinations
-            .iter()
-            .zip(&desired.destinations)
-            .collect();
-        if !versions.iter().all(|(old, new)| old.has_same_hosts(new)) {
+        if applied.forwarded_devices != desired.forwarded_devices {
             return None;
         }
 
-        // The elements of a port also change if one of its local workloads comes or goes.
+        // The elements of a port also change if one of its hosts or local workloads comes or goes.
         let mut changed = applied.ports.changed_keys(&desired.ports);
         for (port, backends) in desired.ports.iter() {
-            if !versions
-                .iter()
-                .all(|(old, new)| old.has_same_workloads(new, backends))
-            {
+            let mut versions = applied.destinations.iter().zip(&desired.destinations);
+            if !versions.all(|(old, new)| old.has_same_targets(new, backends)) {
                 changed.insert(port);
             }
         }
@@ -158,7 +149,12 @@ impl HostRules {
         namespace::shorten_time_wait_timeout();
 
         self.firewall_failure = None;
-        match nft.accept_forwarding(&[GATEWAY_BRIDGE, INGRESS_DEVICE]) {
+        let devices: Vec<&str> = desired
+            .forwarded_devices
+            .iter()
+            .map(String::as_str)
+            .collect();
+        match nft.accept_forwarding(&devices) {
             Ok(accepted) => changes += accepted.ops.len(),
             Err(error) => {
                 let failure = DataPlaneFailure::new(FailedObject::OtherProgram, error);
@@ -170,6 +166,34 @@ impl HostRules {
         self.nft = Some(nft);
         Ok(changes)
     }
+}
+
+fn tables(topology: &Topology) -> Ruleset {
+    let mut ruleset = Ruleset::default();
+    routing_mesh::add_tables(&mut ruleset, topology);
+    multicast::add_tables(&mut ruleset, topology);
+    user_plane_rules::add_tables(&mut ruleset, topology);
+
+    for &ip in topology.gateway.ip_versions() {
+        let table = ruleset.table(ip.table(gateway_rules::TABLE));
+        gateway_rules::add_chains(table, topology, ip);
+        control_ports::add_chains(table, topology, ip);
+    }
+    ruleset
+}
+
+fn forwarded_devices(topology: &Topology) -> Vec<String> {
+    let mut devices = [GATEWAY_BRIDGE, GATEWAY_LINKS, INGRESS_DEVICE]
+        .map(str::to_owned)
+        .to_vec();
+
+    // With `br_netfilter`, which Docker loads, the firewall also sees the frames within a bridge.
+    for network in topology.overlays.values() {
+        if network.data_plane == DataPlaneKind::Kernel(Layout::Bridge) {
+            devices.push(bridge_name(network.vni).to_string());
+        }
+    }
+    devices
 }
 
 /// Adds the elements of a port, if it is one of `ports`.

@@ -1,7 +1,8 @@
 //! What differs between IPv4 and IPv6 in nf_tables rules, so that each chain is written once.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
+use ipnet::IpNet;
 use overlay_linux::{
     link::IpVersion,
     nft::{Field, TableKey, Type},
@@ -35,6 +36,14 @@ impl IpFields {
         match ip {
             IpAddr::V4(_) => Self::V4,
             IpAddr::V6(_) => Self::V6,
+        }
+    }
+
+    /// The addresses that each host has for itself.
+    pub(crate) const fn loopback(self) -> IpNet {
+        match self.version {
+            IpVersion::V4 => IpNet::new_assert(IpAddr::V4(Ipv4Addr::new(127, 0, 0, 0)), 8),
+            IpVersion::V6 => IpNet::new_assert(IpAddr::V6(Ipv6Addr::LOCALHOST), 128),
         }
     }
 

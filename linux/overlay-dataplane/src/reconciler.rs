@@ -5,10 +5,7 @@
 //! case at the start, after a failure, and after a call of a `forget_` method. So a lost update, a
 //! change by another program and a restart are all repaired in the same way.
 
-use std::{
-    cell::LazyCell,
-    collections::{BTreeMap, BTreeSet},
-};
+use std::collections::{BTreeMap, BTreeSet};
 
 use overlay_linux::{
     link::{Desired, LinkError},
@@ -17,13 +14,14 @@ use overlay_linux::{
 use tokio::sync::watch;
 
 use crate::{
-    DataPlaneFailure, FailedObject, PortKey, Report, WorkloadId,
+    DataPlaneFailure, FailedObject, Report, WorkloadId,
     host_rules::HostRules,
     links::{self, HostLinks, LinkSync},
     reserved_ports::ReservedPorts,
     stale_flows,
-    topology::{DesiredState, LocalWorkload, MeshSubnets, Topology},
+    topology::{DesiredState, LocalWorkload, Topology},
     user_plane::{UserNetworks, UserPlaneHandle},
+    workload_routes,
     workload_rules::WorkloadRules,
 };
 
@@ -33,7 +31,7 @@ pub(crate) struct Reconciler {
     links: HostLinks,
     rules: HostRules,
     workload_rules: BTreeMap<WorkloadId, WorkloadRules>,
-    /// The workloads that have the routes for replies of the last pass.
+    /// The workloads that have the routes of the last pass.
     prepared_workloads: BTreeSet<WorkloadId>,
     user_networks: UserNetworks,
     reserved_ports: ReservedPorts,
@@ -118,7 +116,7 @@ impl Reconciler {
         let has_other_peers =
             last.is_none_or(|it| it.desired.topology.peers != desired.topology.peers);
         if report.changes > 0 || has_other_peers {
-            let applied = desired.without_ports(&report.ports_in_use);
+            let applied = self.reserved_ports.conflicts().apply(&desired);
             self.applied_states.send_replace(Some(applied));
         }
 
@@ -142,15 +140,23 @@ impl Reconciler {
         let mut report = last.report.clone();
         report.changes = 0;
 
-        // Published ports come first, because their clients may be sent to a workload that has
-        // ended. A new port needs a reservation, which only the other kind of pass makes.
+        // A new port needs a reservation, which only the other kind of pass makes.
         let changed_ports = before.ports.changed_keys(&desired.tables.ports);
-        if changed_ports
+        if !changed_ports
             .iter()
-            .any(|port| self.reserved_ports.is_missing(**port))
+            .all(|port| self.reserved_ports.is_settled(**port))
         {
             return None;
         }
+
+        // The neighbour entry of a workload must exist before connections are sent to it.
+        if before.remote != desired.tables.remote {
+            let sync = self.sync_links(desired, &mut report).ok()?;
+            if sync == LinkSync::Repaired {
+                return None;
+            }
+        }
+
         report.changes += self
             .rules
             .update_ports(&changed_ports, &desired.tables.ports)?;
@@ -160,14 +166,8 @@ impl Reconciler {
             }
         }
 
-        if before.remote != desired.tables.remote {
-            let sync = self.sync_links(desired, &mut report).ok()?;
-            if sync == LinkSync::Repaired {
-                return None;
-            }
-        }
         if before.vips != desired.tables.vips {
-            self.sync_virtual_ips(desired, &mut report);
+            self.sync_rules_of_workloads(desired, &mut report);
         }
 
         Some(report)
@@ -196,23 +196,16 @@ impl Reconciler {
 
         let before = last.map(|last| &*last.desired.topology);
         self.prepare_workloads(before, &desired.topology, &mut report);
-        self.sync_virtual_ips(desired, &mut report);
+        self.sync_rules_of_workloads(desired, &mut report);
 
         Ok(report)
     }
 
     /// Reserves the published ports, and applies the rules of the host's namespace.
     fn sync_rules(&mut self, desired: &DesiredState, report: &mut Report) {
-        report.ports_in_use = self.reserved_ports.reserve(desired);
-        for PortKey { protocol, port, .. } in report.ports_in_use.clone() {
-            let reason = format!(
-                "published port {port}/{protocol}: another program of this node uses it and keeps it"
-            );
-            report.add_failure(FailedObject::OtherProgram, reason);
-        }
-
-        let served = desired.without_ports(&report.ports_in_use);
-        self.rules.sync(&served, report);
+        let conflicts = self.reserved_ports.reserve(desired);
+        conflicts.add_to(report);
+        self.rules.sync(&conflicts.apply(desired), report);
     }
 
     fn sync_links(
@@ -232,31 +225,36 @@ impl Reconciler {
         Ok(sync)
     }
 
-    /// Adds the routes for replies to the namespaces of workloads that may lack them.
+    /// Adds the routes to the namespaces of workloads that may lack them.
     fn prepare_workloads(
         &mut self,
         before: Option<&Topology>,
         topology: &Topology,
         report: &mut Report,
     ) {
-        // The routes contain the gateway and the MTU of the ingress network.
-        let has_same_routes = before.is_some_and(|before| {
-            before.underlay == topology.underlay
-                && before.ingress == topology.ingress
-                && before.gateway == topology.gateway
+        // Routes and rules contain the gateway's addresses and the MTU of the routing mesh.
+        let has_same_host = before.is_some_and(|before| {
+            let mut versions = topology.gateway.ip_versions().iter();
+            before.gateway == topology.gateway
+                && versions
+                    .all(|ip| before.ingress_mtu(ip.version) == topology.ingress_mtu(ip.version))
         });
-        if !has_same_routes {
-            self.prepared_workloads.clear();
-        }
         self.prepared_workloads
-            .retain(|id| before.and_then(|it| it.workloads.get(id)) == topology.workloads.get(id));
+            .retain(|id| topology.workloads.contains_key(id));
 
-        let subnets = LazyCell::new(|| MeshSubnets::new(topology));
         for (id, workload) in &topology.workloads {
+            let former = before.and_then(|before| before.workloads.get(id));
+            if !has_same_host || former != Some(workload) {
+                self.prepared_workloads.remove(id);
+                if let Some(rules) = self.workload_rules.get_mut(id) {
+                    rules.forget();
+                }
+            }
             if self.prepared_workloads.contains(id) {
                 continue;
             }
-            match links::prepare_workload(topology, workload, &subnets) {
+
+            match workload_routes::sync(topology, workload) {
                 Ok(changes) => {
                     report.changes += changes;
                     self.prepared_workloads.insert(id.clone());
@@ -266,7 +264,7 @@ impl Reconciler {
         }
     }
 
-    fn sync_virtual_ips(&mut self, desired: &DesiredState, report: &mut Report) {
+    fn sync_rules_of_workloads(&mut self, desired: &DesiredState, report: &mut Report) {
         let workloads = &desired.topology.workloads;
         self.workload_rules
             .retain(|id, rules| workloads.get(id).is_some_and(|it| rules.is_for(it)));
@@ -276,7 +274,7 @@ impl Reconciler {
                 Ok(changes) => report.changes += changes,
                 Err(error) => {
                     let failure = DataPlaneFailure::new(FailedObject::Workload(id.clone()), error);
-                    report.failures.push(failure.in_part("virtual IPs"));
+                    report.failures.push(failure.in_part("virtual IPs and NAT"));
                 }
             }
         }
@@ -294,7 +292,7 @@ impl Reconciler {
             None => WorkloadRules::open(workload)?,
         };
 
-        let changes = rules.sync(&desired.tables, workload)?;
+        let changes = rules.sync(desired, workload)?;
         self.workload_rules.insert(id.clone(), rules);
         Ok(changes)
     }

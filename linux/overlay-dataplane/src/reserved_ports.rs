@@ -1,284 +1,249 @@
-//! Reserves published ports on the host: a program of the host keeps a port that it uses, and no
-//! program can open a published port.
+//! Shares the host's ports with its other programs. A program keeps an address and port at which it
+//! already listens. It cannot open a published port later, because we hold a socket for it.
 //!
-//! nf_tables translates most connections to published ports before they reach these sockets. Two
-//! kinds of clients reach them, and are relayed to a workload:
-//!
-//! - programs that connect to `[::1]`, because such packets cannot leave the loopback device;
-//! - workloads of this host, because the selected workload may be on this host too, and ports of the
-//!   gateway bridge are isolated.
-//!
-//! Packets of other hosts arrive here if `publish-on` excludes them from a port in host mode, or if
-//! another program has deleted our rules. They are dropped, so that the client sends them again
-//! when the rules are restored.
+//! These sockets get no traffic while the DNAT rules exist. Otherwise they drop it, so that clients
+//! repeat their packets instead of being refused.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    io,
-    net::{Ipv4Addr, Ipv6Addr, SocketAddr},
+    fs, io,
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     sync::Arc,
-    time::Duration,
 };
 
-use nix::net::if_::if_nametoindex;
-use overlay_lb::{Protocol, swarm::PortKey};
+use nix::sys::resource::{Resource, getrlimit};
 use socket2::{Domain, SockFilter, Socket, Type};
-use tokio::{
-    io::copy_bidirectional,
-    net::{TcpListener, TcpStream, UdpSocket},
-    runtime::Handle,
-    task::{AbortHandle, JoinSet},
-    time::{sleep, timeout},
-};
 
-use crate::{link_names::GATEWAY_BRIDGE, mesh_addresses::ANY_HOST, topology::DesiredState};
+use crate::{FailedObject, PortKey, Protocol, Report, topology::DesiredState};
 
-/// The sockets that reserve ports in the host's namespace.
+/// The published ports of this host.
 #[derive(Debug, Default)]
-pub(crate) struct ReservedPorts(BTreeMap<PortKey, Reservation>);
+pub(crate) struct ReservedPorts {
+    /// The ports that no other program uses. Those beyond [`max_sockets`] have no socket: they work
+    /// all the same, but a program that opens one later gets no error and no traffic.
+    free: BTreeMap<PortKey, Option<Socket>>,
+    /// Whether the sockets cover IPv6 too.
+    is_dual_stack: bool,
+    conflicts: PortConflicts,
+}
 
-#[derive(Debug)]
-struct Reservation {
-    /// Reserves the port until it is dropped.
-    _socket: Socket,
-    relays: Vec<AbortHandle>,
-    /// The interface of the gateway bridge, from which the sockets accept packets.
-    gateway: u32,
+/// The published ports that other programs use.
+#[derive(Debug, Default)]
+pub(crate) struct PortConflicts {
+    /// Ports that they have at all addresses.
+    everywhere: BTreeSet<PortKey>,
+    /// Ports that they have at single addresses. The other addresses are ours.
+    at_addresses: BTreeSet<(PortKey, IpAddr)>,
 }
 
 impl ReservedPorts {
-    /// Reserves the published ports of the state and releases others. Returns those that another
-    /// program uses.
-    pub(crate) fn reserve(&mut self, state: &DesiredState) -> BTreeSet<PortKey> {
-        let host_ports = state
-            .topology
-            .workloads
-            .values()
-            .flat_map(|workload| &workload.host_ports);
-        let host_ports = host_ports.map(|port| PortKey::new(port.protocol, port.published));
-        let published: BTreeSet<PortKey> = state
-            .tables
-            .ports
-            .keys()
-            .copied()
-            .chain(host_ports)
-            .collect();
-        let gateway = if_nametoindex(GATEWAY_BRIDGE).unwrap_or_default();
-        self.0
-            .retain(|port, reservation| published.contains(port) && reservation.gateway == gateway);
+    /// Reserves the published ports of the state and releases others.
+    pub(crate) fn reserve(&mut self, state: &DesiredState) -> &PortConflicts {
+        let mut published: BTreeSet<PortKey> = state.tables.ports.keys().copied().collect();
+        for workload in state.topology.workloads.values() {
+            let host_ports = workload.host_ports.iter();
+            published.extend(host_ports.map(|port| PortKey::new(port.protocol, port.published)));
+        }
+
+        // If IPv6 is not served, a client of `localhost` must be refused there, to try IPv4 next.
+        if self.is_dual_stack != state.topology.gateway.ipv6 {
+            self.is_dual_stack = state.topology.gateway.ipv6;
+            self.free.clear();
+        }
+        self.free.retain(|port, _| published.contains(port));
+        published.retain(|port| !self.free.contains_key(port));
+
+        let mut room = max_sockets().saturating_sub(self.free.values().flatten().count());
         let mut in_use = BTreeSet::new();
-        for port in published
-            .into_iter()
-            .filter(|port| port.protocol != Protocol::Sctp)
-        {
-            if self.0.contains_key(&port) {
-                continue;
-            }
-            match Reservation::new(port.protocol, port.port, gateway) {
-                Ok(reservation) => drop(self.0.insert(port, reservation)),
-                Err(error) if error.kind() == io::ErrorKind::AddrInUse => drop(in_use.insert(port)),
-                Err(_) => {} // the port works without a reservation
-            }
-        }
-        in_use
-    }
-
-    /// Whether the port must be reserved before it is published.
-    pub(crate) fn is_missing(&self, port: PortKey) -> bool {
-        port.protocol != Protocol::Sctp && !self.0.contains_key(&port)
-    }
-
-    /// Releases a port.
-    pub(crate) fn release(&mut self, port: PortKey) {
-        self.0.remove(&port);
-    }
-}
-
-impl Reservation {
-    fn new(protocol: Protocol, port: u16, gateway: u32) -> io::Result<Self> {
-        let socket = bind(protocol, (Ipv4Addr::UNSPECIFIED, port).into(), gateway)?;
-        let ipv6 = match bind(protocol, (Ipv6Addr::UNSPECIFIED, port).into(), gateway) {
-            Err(error) if error.kind() == io::ErrorKind::AddrInUse => return Err(error),
-            bound => bound.ok(), // fails without IPv6
-        };
-        let Ok(runtime) = Handle::try_current() else {
-            return Ok(Self {
-                _socket: socket,
-                relays: Vec::new(),
-                gateway,
-            });
-        };
-        let _entered = runtime.enter();
-        let mut relays = Vec::new();
-        for socket in [Some(socket.try_clone()?), ipv6].into_iter().flatten() {
-            let relay = match protocol {
-                Protocol::Udp => {
-                    runtime.spawn(relay_datagrams(UdpSocket::from_std(socket.into())?, port))
+        for port in published {
+            match bind(port, self.is_dual_stack) {
+                Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
+                    in_use.insert(port);
                 }
-                Protocol::Tcp | Protocol::Sctp => runtime.spawn(relay_connections(
-                    TcpListener::from_std(socket.into())?,
-                    port,
-                )),
-            };
-            relays.push(relay.abort_handle());
+                Ok(socket) if room > 0 => {
+                    room -= 1;
+                    self.free.insert(port, Some(socket));
+                }
+                // The port works without a reservation.
+                Ok(_) | Err(_) => {
+                    self.free.insert(port, None);
+                }
+            }
         }
-        Ok(Self {
-            _socket: socket,
-            relays,
-            gateway,
-        })
+
+        self.conflicts = PortConflicts::find(&in_use);
+        &self.conflicts
+    }
+
+    pub(crate) const fn conflicts(&self) -> &PortConflicts {
+        &self.conflicts
+    }
+
+    /// Whether the port is known, and no other program uses it.
+    pub(crate) fn is_settled(&self, port: PortKey) -> bool {
+        self.free.contains_key(&port)
+    }
+
+    pub(crate) fn release(&mut self, port: PortKey) {
+        self.free.remove(&port);
     }
 }
 
-impl Drop for Reservation {
-    fn drop(&mut self) {
-        self.relays.iter().for_each(AbortHandle::abort);
+impl PortConflicts {
+    /// Finds the addresses at which other programs have these ports.
+    fn find(ports: &BTreeSet<PortKey>) -> Self {
+        let mut conflicts = Self::default();
+        if ports.is_empty() {
+            return conflicts;
+        }
+
+        let listeners = listeners();
+        for &port in ports {
+            let addresses = listeners.get(&port).map_or(&[][..], Vec::as_slice);
+
+            // A TCP socket that is bound but does not listen is in no list.
+            if addresses.is_empty() || addresses.iter().any(IpAddr::is_unspecified) {
+                conflicts.everywhere.insert(port);
+            } else {
+                conflicts
+                    .at_addresses
+                    .extend(addresses.iter().map(|addr| (port, *addr)));
+            }
+        }
+        conflicts
+    }
+
+    /// The part of a state that this host can serve.
+    pub(crate) fn apply(&self, state: &DesiredState) -> DesiredState {
+        let mut state = state.clone();
+        if self.everywhere.is_empty() && self.at_addresses.is_empty() {
+            return state;
+        }
+
+        for port in &self.everywhere {
+            state.tables.ports.set(*port, None);
+        }
+
+        let topology = Arc::make_mut(&mut state.topology);
+        topology.kept_ports.clone_from(&self.at_addresses);
+        for workload in topology.workloads.values_mut() {
+            workload.host_ports.retain(|port| {
+                !self
+                    .everywhere
+                    .contains(&PortKey::new(port.protocol, port.published))
+            });
+        }
+        state
+    }
+
+    pub(crate) fn add_to(&self, report: &mut Report) {
+        report.ports_in_use.clone_from(&self.everywhere);
+        for PortKey { protocol, port, .. } in &self.everywhere {
+            let reason = format!(
+                "published port {port}/{protocol}: another program of this node uses it and keeps it"
+            );
+            report.add_failure(FailedObject::OtherProgram, reason);
+        }
+
+        // A local resolver at 127.0.0.53:53 is normal, and no client from outside misses the port.
+        for (PortKey { protocol, port, .. }, addr) in &self.at_addresses {
+            if !addr.is_loopback() {
+                let reason = format!(
+                    "published port {port}/{protocol}: another program of this node keeps it at {addr}"
+                );
+                report.add_failure(FailedObject::OtherProgram, reason);
+            }
+        }
     }
 }
 
-/// Opens a socket that accepts packets only from the loopback interface and the one with the index
-/// `gateway`.
-fn bind(protocol: Protocol, address: SocketAddr, gateway: u32) -> io::Result<Socket> {
-    let is_stream = protocol != Protocol::Udp;
-    let kind = if is_stream { Type::STREAM } else { Type::DGRAM };
+/// Opens a socket at all addresses that accepts nothing.
+fn bind(port: PortKey, is_dual_stack: bool) -> io::Result<Socket> {
+    let kind = match port.protocol {
+        Protocol::Tcp => Type::STREAM,
+        Protocol::Udp => Type::DGRAM,
+        Protocol::Sctp => return Err(io::ErrorKind::Unsupported.into()),
+    };
+    let any: IpAddr = if is_dual_stack {
+        Ipv6Addr::UNSPECIFIED.into()
+    } else {
+        Ipv4Addr::UNSPECIFIED.into()
+    };
+    let address = SocketAddr::new(any, port.port);
+
     let socket = Socket::new(Domain::for_address(address), kind, None)?;
-    if address.is_ipv6() {
-        socket.set_only_v6(true)?;
+    if is_dual_stack {
+        socket.set_only_v6(false)?;
     }
-    socket.set_reuse_address(is_stream)?; // ignores closed connections, but not listeners
-    socket.set_nonblocking(true)?;
-    socket.attach_filter(&[
-        SockFilter::new(LOAD_WORD, 0, 0, INTERFACE_INDEX),
-        SockFilter::new(JUMP_IF_EQUAL, 2, 0, LOOPBACK_INDEX),
-        SockFilter::new(JUMP_IF_EQUAL, 1, 0, gateway),
-        SockFilter::new(RETURN, 0, 0, 0),
-        SockFilter::new(RETURN, 0, 0, u32::MAX),
-    ])?;
+
+    // Nobody reads it, so it drops datagrams when this buffer is full. A filter would cost more:
+    // the kernel compiles each one, and a service may have thousands of UDP ports.
+    if port.protocol == Protocol::Udp {
+        socket.set_recv_buffer_size(0)?;
+        socket.bind(&address.into())?;
+        return Ok(socket);
+    }
+
+    socket.set_reuse_address(true)?; // ignores closed connections, but not listeners
+    socket.attach_filter(&[SockFilter::new(BPF_RETURN, 0, 0, 0)])?;
     socket.bind(&address.into())?;
-    if is_stream {
-        socket.listen(128)?;
-    }
+    socket.listen(1)?;
     Ok(socket)
 }
 
-async fn relay_connections(listener: TcpListener, port: u16) {
-    let mut clients = JoinSet::new();
-    loop {
-        let Ok((mut client, _)) = listener.accept().await else {
-            sleep(Duration::from_millis(10)).await; // out of file descriptors
-            continue;
-        };
-        while clients.try_join_next().is_some() {}
-        if clients.len() >= MAX_CONNECTIONS {
-            continue; // closes it
-        }
-        clients.spawn(async move {
-            if let Some(mut workload) = connect_to_workload(port).await {
-                let _ = client.set_nodelay(true);
-                let _ = workload.set_nodelay(true);
-                let _ = copy_bidirectional(&mut client, &mut workload).await;
-            }
-        });
-    }
+/// Reservations use at most a quarter of the files that the process may open.
+fn max_sockets() -> usize {
+    let (limit, _) = getrlimit(Resource::RLIMIT_NOFILE).unwrap_or((1024, 1024));
+    usize::try_from(limit / 4).unwrap_or(usize::MAX)
 }
 
-/// Tries again for a while: the port is open a moment before the rules of a new service exist.
-async fn connect_to_workload(port: u16) -> Option<TcpStream> {
-    for _ in 0..MAX_CONNECTION_ATTEMPTS {
-        if let Ok(workload) = TcpStream::connect((ANY_HOST, port)).await {
-            return Some(workload);
-        }
-        sleep(CONNECTION_INTERVAL).await;
-    }
-    None
-}
+/// The addresses of the listening TCP sockets and of the UDP sockets in this thread's namespace.
+fn listeners() -> BTreeMap<PortKey, Vec<IpAddr>> {
+    let lists = [
+        (Protocol::Tcp, "tcp"),
+        (Protocol::Tcp, "tcp6"),
+        (Protocol::Udp, "udp"),
+        (Protocol::Udp, "udp6"),
+    ];
 
-/// Uses one socket for each client, so that its datagrams go to the same workload.
-async fn relay_datagrams(socket: UdpSocket, port: u16) {
-    let socket = Arc::new(socket);
-    let mut flows: BTreeMap<SocketAddr, DatagramFlow> = BTreeMap::new();
-    let mut answers = JoinSet::new();
-    let mut datagram = vec![0; MAX_DATAGRAM_LEN];
-    for number in 0_u64.. {
-        let Ok((len, client)) = socket.recv_from(&mut datagram).await else {
-            continue;
-        };
-        if flows
-            .get(&client)
-            .is_none_or(|flow| flow.answers.is_finished())
+    let mut listeners: BTreeMap<PortKey, Vec<IpAddr>> = BTreeMap::new();
+    for (protocol, file) in lists {
+        let text = fs::read_to_string(format!("/proc/thread-self/net/{file}")).unwrap_or_default();
+        for socket in text
+            .lines()
+            .filter_map(|line| parse_listener(line, protocol))
         {
-            while answers.try_join_next().is_some() {}
-            flows.retain(|_, flow| !flow.answers.is_finished());
-            if flows.len() >= MAX_DATAGRAM_FLOWS
-                && let Some((&oldest, flow)) = flows.iter().min_by_key(|(_, flow)| flow.last_used)
-            {
-                flow.answers.abort();
-                flows.remove(&oldest);
-            }
-            let Ok(workload) = UdpSocket::bind(SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0))).await
-            else {
-                continue;
-            };
-            if workload.connect((ANY_HOST, port)).await.is_err() {
-                continue;
-            }
-            let workload = Arc::new(workload);
-            let answers = answers.spawn(relay_answers(
-                Arc::clone(&workload),
-                Arc::clone(&socket),
-                client,
-            ));
-            flows.insert(
-                client,
-                DatagramFlow {
-                    workload,
-                    answers,
-                    last_used: number,
-                },
-            );
-        }
-        if let (Some(flow), Some(datagram)) = (flows.get_mut(&client), datagram.get(..len)) {
-            flow.last_used = number;
-            let _ = flow.workload.send(datagram).await; // UDP: loss is normal
+            let port = PortKey::new(protocol, socket.port());
+            listeners
+                .entry(port)
+                .or_default()
+                .push(socket.ip().to_canonical());
         }
     }
+    listeners
 }
 
-/// The datagrams between one client and a workload.
-struct DatagramFlow {
-    workload: Arc<UdpSocket>,
-    answers: AbortHandle,
-    /// The number of the client's last datagram.
-    last_used: u64,
-}
-
-async fn relay_answers(workload: Arc<UdpSocket>, socket: Arc<UdpSocket>, client: SocketAddr) {
-    let mut datagram = vec![0; MAX_DATAGRAM_LEN];
-    while let Ok(Ok(len)) = timeout(DATAGRAM_FLOW_TIMEOUT, workload.recv(&mut datagram)).await {
-        let _ = socket
-            .send_to(datagram.get(..len).unwrap_or_default(), client)
-            .await;
+/// Parses `0: 3500007F:0035 00000000:0000 0A …`. Addresses are words of 32 bits in the processor's
+/// byte order. The state 0A means that a TCP socket listens.
+fn parse_listener(line: &str, protocol: Protocol) -> Option<SocketAddr> {
+    let mut fields = line.split_ascii_whitespace().skip(1);
+    let (addr, port) = fields.next()?.split_once(':')?;
+    if protocol == Protocol::Tcp && fields.nth(1)? != "0A" {
+        return None;
     }
+
+    let mut bytes = Vec::new();
+    for start in (0..addr.len()).step_by(8) {
+        let word = u32::from_str_radix(addr.get(start..start + 8)?, 16).ok()?;
+        bytes.extend(word.to_ne_bytes());
+    }
+    let ip = match <[u8; 4]>::try_from(bytes.as_slice()) {
+        Ok(ipv4) => IpAddr::from(ipv4),
+        Err(_) => IpAddr::from(<[u8; 16]>::try_from(bytes).ok()?),
+    };
+
+    Some(SocketAddr::new(ip, u16::from_str_radix(port, 16).ok()?))
 }
 
-/// `BPF_LD | BPF_W | BPF_ABS`, an instruction of classic BPF.
-const LOAD_WORD: u16 = 0x20;
-/// `BPF_JMP | BPF_JEQ | BPF_K`.
-const JUMP_IF_EQUAL: u16 = 0x15;
-/// `BPF_RET | BPF_K`: the number of bytes to accept.
-const RETURN: u16 = 0x06;
-/// `SKF_AD_OFF + SKF_AD_IFINDEX`: the interface on which the packet arrived.
-const INTERFACE_INDEX: u32 = 0xffff_f008;
-/// The same in every namespace.
-const LOOPBACK_INDEX: u32 = 1;
-const MAX_CONNECTION_ATTEMPTS: u32 = 20;
-const CONNECTION_INTERVAL: Duration = Duration::from_millis(100);
-const MAX_DATAGRAM_LEN: usize = 65_535;
-/// Maximum number of connections to one port at a time.
-const MAX_CONNECTIONS: usize = 4096;
-/// Maximum number of clients of one port at a time. A new one replaces the one that has been silent
-/// for the longest time.
-const MAX_DATAGRAM_FLOWS: usize = 1024;
-/// After this time without an answer a client can get another workload. The default of connection
-/// tracking for UDP.
-const DATAGRAM_FLOW_TIMEOUT: Duration = Duration::from_secs(120);
+/// `BPF_RET | BPF_K`, an instruction of classic BPF. Its argument is the number of bytes to accept.
+const BPF_RETURN: u16 = 0x06;

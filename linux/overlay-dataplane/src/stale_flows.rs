@@ -6,13 +6,12 @@
 //! workload, which resets the connection.
 
 use std::{
-    collections::{BTreeSet, HashSet},
+    collections::{BTreeMap, BTreeSet, HashSet},
     mem,
-    net::IpAddr,
+    net::{IpAddr, SocketAddr},
     time::Duration,
 };
 
-use ipnet::IpNet;
 use overlay_linux::{
     conntrack::{Conntrack, ConntrackError, Entry},
     link::IpVersion,
@@ -25,8 +24,9 @@ use tokio::{
 };
 
 use crate::{
-    Protocol, WorkloadId, mark, mesh_addresses, routing_mesh,
-    tables::VirtualIps,
+    PortKey, Protocol, WorkloadId,
+    routing_mesh::{self, mesh_addr, mesh_network},
+    tables::{RemoteEndpoints, VirtualIps},
     topology::{DesiredState, LocalWorkload, Topology},
 };
 
@@ -76,12 +76,8 @@ pub(crate) async fn run(mut states: watch::Receiver<Option<DesiredState>>) {
 pub(crate) fn delete_all() -> Result<(), ConntrackError> {
     let deleted = Conntrack::open().and_then(|table| {
         table.delete_matching(|entry| {
-            let Some(to) = entry.translated_destination().map(|to| to.ip()) else {
-                return false;
-            };
-            let version = IpVersion::of(to);
-            mesh_addresses::workload_subnets(version).contains(&to)
-                || mesh_addresses::between_hosts(version).contains(&to)
+            let target = entry.translated_destination().map(|to| to.ip());
+            target.is_some_and(|to| mesh_network(IpVersion::of(to)).contains(&to))
         })
     });
     ignore_unsupported(deleted.map(drop))
@@ -120,7 +116,7 @@ impl Search {
             errors.push(error.to_string());
         }
 
-        let lost = endpoints_on_down_hosts(&state);
+        let lost = endpoints_on_down_hosts(&state, state.tables.remote.values());
         for id in &self.workloads {
             if let Some(workload) = state.topology.workloads.get(id)
                 && let Err(error) = delete_in_workload(&state, workload, &lost, &mut unanswered)
@@ -160,52 +156,60 @@ impl Search {
     }
 }
 
-/// Deletes entries of published ports: those with DNAT to a workload that no longer exists or to a
-/// host that does not serve the port, and those without DNAT although a host serves it.
+/// Deletes entries of published ports: those whose DNAT target does not serve the port, and those
+/// without DNAT although the port is served.
 fn delete_in_host(state: &DesiredState, unanswered: &mut Unanswered) -> Result<(), ConntrackError> {
     let topology = &state.topology;
+    let destinations = routing_mesh::destinations(topology);
+    let host_ports = host_port_targets(topology);
+    let lost = targets_on_down_hosts(state);
 
-    let mut gateways = Vec::new();
-    let mut on_bridge = BTreeSet::new();
-    let mut mesh_subnets = Vec::new();
-    for version in [IpVersion::V4, IpVersion::V6] {
-        gateways.extend(topology.gateway.own(version));
-        mesh_subnets.extend(topology.mesh_subnets(version).into_values());
+    delete_matching(Conntrack::open(), &lost, unanswered, |entry| {
+        let Ok(protocol) = Protocol::try_from(entry.protocol) else {
+            return false;
+        };
+        let port = PortKey::new(protocol, entry.original.destination_port);
+        let addr = entry.original.destination;
+        let version = IpVersion::of(addr);
 
-        // The bridge's own address is that of the relay.
-        let workloads = topology.workloads.values().map(|it| it.bridge_addr);
-        for addr in workloads.chain([topology.gateway.address.addr()]) {
-            on_bridge.extend(
-                topology
-                    .gateway
-                    .interface(addr, version)
-                    .map(|net| net.addr()),
+        let mut targets = Vec::new();
+        targets.extend(host_ports.get(&(port, addr.is_ipv4())));
+        if let Some(backends) = state.tables.ports.get(&port)
+            && let Some(destinations) = destinations.iter().find(|it| it.version() == version)
+        {
+            targets.extend(
+                backends
+                    .serving
+                    .iter()
+                    .filter_map(|it| destinations.target(it)),
             );
         }
-    }
 
-    let serving = routing_mesh::serving_host_subnets(topology, &state.tables.ports);
-    let lost = destinations_on_down_hosts(topology);
-    delete_matching(Conntrack::open(), &lost, unanswered, |entry| {
-        let port = (entry.protocol, entry.original.destination_port);
-        let Some(to) = entry.translated_destination().map(|to| to.ip()) else {
-            let is_local = topology
-                .underlay
-                .addresses
-                .contains(&entry.original.destination);
-            return is_local && serving.contains_key(&port);
+        let Some(to) = entry.translated_destination() else {
+            let is_local = addr.is_loopback() || topology.underlay.addresses.contains(&addr);
+            return is_local && !targets.is_empty() && !topology.kept_ports.contains(&(port, addr));
         };
 
-        if mesh_addresses::workload_subnets(IpVersion::of(to)).contains(&to) {
-            !contain(&mesh_subnets, to)
-        } else if mesh_addresses::between_hosts(IpVersion::of(to)).contains(&to) {
-            !serving
-                .get(&port)
-                .is_some_and(|networks| contain(networks, to))
-        } else {
-            contain(&gateways, to) && !on_bridge.contains(&to)
-        }
+        // Other programs use DNAT, too.
+        let is_ours = mesh_network(version).contains(&to.ip())
+            || topology.gateway.own(version).contains(&to.ip());
+        is_ours && !targets.contains(&to)
     })
+}
+
+/// The DNAT target of each host port, for IPv4 (true) and IPv6.
+fn host_port_targets(topology: &Topology) -> BTreeMap<(PortKey, bool), SocketAddr> {
+    let mut targets = BTreeMap::new();
+    for workload in topology.workloads.values() {
+        for ip in topology.gateway.ip_versions() {
+            let addr = topology.gateway_addr(workload, ip.version);
+            for port in &workload.host_ports {
+                let key = PortKey::new(port.protocol, port.published);
+                targets.insert((key, addr.is_ipv4()), SocketAddr::new(addr, port.target));
+            }
+        }
+    }
+    targets
 }
 
 /// Deletes entries of VIPs: those with DNAT to an address that is not a backend, and those without
@@ -213,7 +217,7 @@ fn delete_in_host(state: &DesiredState, unanswered: &mut Unanswered) -> Result<(
 fn delete_in_workload(
     state: &DesiredState,
     workload: &LocalWorkload,
-    lost: &[IpNet],
+    lost: &BTreeSet<IpAddr>,
     unanswered: &mut Unanswered,
 ) -> Result<(), ConntrackError> {
     if state.tables.vips_of(workload).all(VirtualIps::is_empty) {
@@ -245,14 +249,14 @@ fn delete_in_workload(
 /// that are down.
 fn delete_matching(
     conntrack: Result<Conntrack, ConntrackError>,
-    lost: &[IpNet],
+    lost: &BTreeSet<IpAddr>,
     unanswered: &mut Unanswered,
     is_stale: impl Fn(&Entry) -> bool,
 ) -> Result<(), ConntrackError> {
     let deleted = conntrack.and_then(|table| {
         table.delete_matching(|entry| {
             let target = entry.translated_destination();
-            let is_lost = target.is_some_and(|to| contain(lost, to.ip()));
+            let is_lost = target.is_some_and(|to| lost.contains(&to.ip()));
             let is_tcp = entry.protocol == Protocol::Tcp.number();
             if !is_tcp || is_lost || unanswered.before.contains(entry) {
                 return is_stale(entry);
@@ -275,23 +279,27 @@ fn ignore_unsupported(result: Result<(), ConntrackError>) -> Result<(), Conntrac
     }
 }
 
-fn destinations_on_down_hosts(topology: &Topology) -> Vec<IpNet> {
-    let Some(ingress) = &topology.ingress else {
-        return Vec::new();
+/// The mesh addresses of the workloads on hosts that are down.
+fn targets_on_down_hosts(state: &DesiredState) -> BTreeSet<IpAddr> {
+    let Some(ingress) = &state.topology.ingress else {
+        return BTreeSet::new();
     };
 
-    let mut subnets = Vec::new();
-    for peer in ingress.peers.values().filter(|peer| peer.is_down) {
-        if let Some(number) = mark::host_part(peer.address, ingress.address) {
-            subnets.extend(mesh_addresses::to_host(number, IpVersion::V4));
-            subnets.extend(mesh_addresses::to_host(number, IpVersion::V6));
-            subnets.extend(mesh_addresses::direct_subnets_of(number));
+    let mut targets = BTreeSet::new();
+    for addr in endpoints_on_down_hosts(state, state.tables.remote.get(&ingress.id)) {
+        if let IpAddr::V4(addr) = addr {
+            targets.insert(mesh_addr(ingress.address, addr, IpVersion::V4));
+            targets.insert(mesh_addr(ingress.address, addr, IpVersion::V6));
         }
     }
-    subnets
+    targets
 }
 
-fn endpoints_on_down_hosts(state: &DesiredState) -> Vec<IpNet> {
+/// The addresses of the endpoints of these networks on hosts that are down.
+fn endpoints_on_down_hosts<'a>(
+    state: &DesiredState,
+    networks: impl IntoIterator<Item = &'a RemoteEndpoints>,
+) -> BTreeSet<IpAddr> {
     // A computer that has joined again is two hosts, of which the former one is down.
     let peers = &state.topology.peers;
     let mut down: BTreeSet<IpAddr> = peers.values().map(|peer| peer.vtep).collect();
@@ -299,18 +307,14 @@ fn endpoints_on_down_hosts(state: &DesiredState) -> Vec<IpNet> {
         down.remove(&peer.vtep);
     }
     if down.is_empty() {
-        return Vec::new();
+        return BTreeSet::new();
     }
 
-    let endpoints = state.tables.remote.values().flat_map(|it| it.keys());
+    let endpoints = networks.into_iter().flat_map(|it| it.keys());
     endpoints
         .filter(|endpoint| down.contains(&endpoint.vtep))
-        .map(|endpoint| endpoint.ip.into())
+        .map(|endpoint| endpoint.ip)
         .collect()
-}
-
-fn contain(networks: &[IpNet], addr: IpAddr) -> bool {
-    networks.iter().any(|network| network.contains(&addr))
 }
 
 /// The time between two searches. The reply to a SYN arrives earlier. Without one, the client

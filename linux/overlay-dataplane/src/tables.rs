@@ -24,7 +24,6 @@ pub(crate) struct Tables {
     pub(crate) ports: Ports,
     /// Without the ingress network.
     pub(crate) vips: BTreeMap<NetworkId, VirtualIps>,
-    /// Without the ingress network.
     pub(crate) remote: BTreeMap<NetworkId, RemoteEndpoints>,
     /// Without the ingress network. They change only together with `remote`.
     pub(crate) flood_lists: BTreeMap<NetworkId, FloodList>,

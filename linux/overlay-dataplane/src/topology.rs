@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    net::{IpAddr, Ipv4Addr, Ipv6Addr},
+    net::{IpAddr, Ipv4Addr},
     sync::Arc,
 };
 
@@ -12,7 +12,7 @@ use overlay_linux::link::IpVersion;
 
 use crate::{
     Host, HostId, Keyring, Layout, MacAddr, NetNs, NetworkId, PortKey, PublishOn, PublishedPort,
-    Vni, WorkloadId, gateway::GatewayBridge, mesh_addresses, tables::Tables, underlay::Underlay,
+    Vni, WorkloadId, gateway::GatewayBridge, tables::Tables, underlay::Underlay,
 };
 
 /// What the kernel should contain. A clone copies nothing large.
@@ -27,6 +27,7 @@ pub(crate) struct DesiredState {
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct Topology {
     pub(crate) host: HostId,
+    pub(crate) host_netns: Arc<NetNs>,
     pub(crate) underlay: Underlay,
     pub(crate) vxlan_port: u16,
     /// The ports that workloads must not reach on any host.
@@ -39,6 +40,8 @@ pub(crate) struct Topology {
     pub(crate) workloads: BTreeMap<WorkloadId, LocalWorkload>,
     /// Published ports that are open at some of the host's addresses only.
     pub(crate) publish_on: BTreeMap<PortKey, PublishOn>,
+    /// Addresses of the host at which another program listens on a published port, and keeps it.
+    pub(crate) kept_ports: BTreeSet<(PortKey, IpAddr)>,
     pub(crate) gateway: GatewayBridge,
     /// `None`: nothing can be encrypted yet.
     pub(crate) seal_session: Option<Session>,
@@ -47,30 +50,17 @@ pub(crate) struct Topology {
 /// The ingress network, as this host sees it.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct IngressNetwork {
-    pub(crate) vni: Vni,
+    pub(crate) id: NetworkId,
+    pub(crate) network: OverlayNetwork,
     /// This host's address in the network.
-    pub(crate) address: IpNet,
-    /// As [`OverlayNetwork::max_mtu`].
-    pub(crate) max_mtu: Option<u16>,
-    /// The other hosts with an address in the network.
-    pub(crate) peers: BTreeMap<HostId, IngressPeer>,
+    pub(crate) address: Ipv4Addr,
 }
 
-/// Another host in the ingress network.
-#[derive(Clone, Debug, Eq, PartialEq)]
-pub(crate) struct IngressPeer {
-    /// Its address in the ingress network.
-    pub(crate) address: IpAddr,
-    pub(crate) vtep: IpAddr,
-    /// Whether it accepts IPv6 over the ingress network.
-    pub(crate) ipv6: bool,
-    /// Its IPv6 addresses for clients.
-    pub(crate) addresses: BTreeSet<Ipv6Addr>,
-    /// Whether it forwards connections that are addressed to one of its workloads.
-    pub(crate) direct_workloads: bool,
-    /// Its [`Underlay::mtu`], if it is known.
-    pub(crate) mtu: Option<u16>,
-    pub(crate) is_down: bool,
+/// A local workload in the ingress network. It has no device with these addresses.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) struct IngressEndpoint {
+    pub(crate) address: Ipv4Addr,
+    pub(crate) mac: MacAddr,
 }
 
 /// An overlay network on this host.
@@ -99,17 +89,13 @@ pub(crate) struct LocalWorkload {
     pub(crate) netns: Arc<NetNs>,
     /// Its address on the gateway bridge.
     pub(crate) bridge_addr: Ipv4Addr,
-    /// Its address in the ingress network, if it has published ports.
-    pub(crate) ingress_addr: Option<IpAddr>,
-    /// Whether it may serve a port of the routing mesh with another protocol than TCP.
-    pub(crate) has_non_tcp_ports: bool,
+    /// `None` if it serves no port of the routing mesh.
+    pub(crate) ingress: Option<IngressEndpoint>,
     /// Its interfaces in overlay networks, in the order of `eth0`, `eth1`, …
     pub(crate) interfaces: Vec<LocalInterface>,
     pub(crate) host_ports: Vec<PublishedPort>,
-    /// False if all its networks are internal.
-    pub(crate) has_default_route: bool,
-    /// True if it has a default route or published ports.
-    pub(crate) is_on_gateway_bridge: bool,
+    /// Whether it has networks, and all of them are internal.
+    pub(crate) is_internal: bool,
 }
 
 /// A workload's interface in an overlay network.
@@ -149,30 +135,45 @@ impl Topology {
     /// The length of packets of an IP version that fit into the tunnels of the ingress network to
     /// all hosts.
     pub(crate) fn ingress_mtu(&self, version: IpVersion) -> Option<u32> {
-        let ingress = self.ingress.as_ref()?;
-        let smallest = ingress
-            .peers
-            .values()
-            .filter(|peer| peer.ipv6 || version == IpVersion::V4)
-            .filter_map(|peer| peer.mtu)
-            .chain(ingress.max_mtu)
+        let mut network = self.ingress.as_ref()?.network.clone();
+        network.max_mtu = self
+            .mesh_peers(version)
+            .filter_map(|(_, peer)| peer.profile.mtu)
+            .chain(network.max_mtu)
             .min();
 
         let minimum = match version {
             IpVersion::V4 => MIN_IPV4_MTU,
             IpVersion::V6 => overlay_core::mtu::MIN_IPV6,
         };
-        Some(self.underlay.inner_mtu(smallest).max(minimum).into())
+        Some(self.mtu_of(&network).max(minimum).into())
     }
 
     /// The MTU of the interfaces in a network.
     pub(crate) fn mtu_of(&self, network: &OverlayNetwork) -> u16 {
-        let mtu = self.underlay.inner_mtu(network.max_mtu);
-        if network.is_encrypted() {
-            mtu.saturating_sub(Seal::OVERHEAD)
-        } else {
-            mtu
-        }
+        network.mtu(&self.underlay)
+    }
+
+    /// The other hosts that take part in the routing mesh with an IP version.
+    pub(crate) fn mesh_peers(&self, version: IpVersion) -> impl Iterator<Item = (&HostId, &Host)> {
+        self.peers.iter().filter(move |(_, peer)| {
+            peer.ingress_addr.is_some() && (version == IpVersion::V4 || peer.profile.ipv6)
+        })
+    }
+
+    /// A workload's address on the gateway bridge.
+    pub(crate) fn gateway_addr(&self, workload: &LocalWorkload, version: IpVersion) -> IpAddr {
+        self.gateway.interface(workload.bridge_addr, version).addr()
+    }
+
+    /// A workload's first address of an IP version, in the order of its interfaces. Its published
+    /// ports arrive there, and it is the source of its connections to other networks.
+    pub(crate) fn first_addr(&self, workload: &LocalWorkload, version: IpVersion) -> IpAddr {
+        let overlays = workload.interfaces.iter().flat_map(|it| &it.addresses);
+        overlays
+            .map(IpNet::addr)
+            .find(|addr| IpVersion::of(*addr) == version)
+            .unwrap_or_else(|| self.gateway_addr(workload, version))
     }
 
     /// The overlay interfaces of a workload.
@@ -190,58 +191,31 @@ impl Topology {
         })
     }
 
+    /// All networks, including the ingress network.
+    pub(crate) fn networks(&self) -> impl Iterator<Item = (&NetworkId, &OverlayNetwork)> {
+        let ingress = self.ingress.iter().map(|it| (&it.id, &it.network));
+        self.overlays.iter().chain(ingress)
+    }
+
     /// The networks that this process forwards.
     pub(crate) fn user_space_networks(
         &self,
     ) -> impl Iterator<Item = (&NetworkId, &OverlayNetwork)> {
-        self.overlays.iter().filter(|(_, it)| it.is_in_user_space())
-    }
-
-    /// The mesh subnet of each workload, by its address on the gateway bridge. If more than 512
-    /// workloads run on the host, some have none. Empty if the gateway bridge has no address of
-    /// this IP version.
-    pub(crate) fn mesh_subnets(&self, version: IpVersion) -> BTreeMap<Ipv4Addr, IpNet> {
-        if self.gateway.own(version).is_none() {
-            return BTreeMap::new();
-        }
-
-        let addresses: BTreeSet<Ipv4Addr> = self
-            .workloads
-            .values()
-            .filter(|workload| workload.is_on_gateway_bridge)
-            .map(|workload| workload.bridge_addr)
-            .collect();
-
-        // If two addresses have the same subnet, the lower one gets it.
-        let mut owners = BTreeMap::new();
-        for address in addresses {
-            let subnet = mesh_addresses::workload_subnet(address, version);
-            owners.entry(subnet).or_insert(address);
-        }
-        owners.into_iter().map(|(net, addr)| (addr, net)).collect()
-    }
-}
-
-impl DesiredState {
-    /// The same state without these published ports.
-    pub(crate) fn without_ports(&self, ports: &BTreeSet<PortKey>) -> Self {
-        let mut state = self.clone();
-        if ports.is_empty() {
-            return state;
-        }
-
-        for port in ports {
-            state.tables.ports.set(*port, None);
-        }
-        for workload in Arc::make_mut(&mut state.topology).workloads.values_mut() {
-            let host_ports = &mut workload.host_ports;
-            host_ports.retain(|it| !ports.contains(&PortKey::new(it.protocol, it.published)));
-        }
-        state
+        self.networks().filter(|(_, it)| it.is_in_user_space())
     }
 }
 
 impl OverlayNetwork {
+    /// The MTU of its interfaces.
+    pub(crate) fn mtu(&self, underlay: &Underlay) -> u16 {
+        let mtu = underlay.inner_mtu(self.max_mtu);
+        if self.is_encrypted() {
+            mtu.saturating_sub(Seal::OVERHEAD)
+        } else {
+            mtu
+        }
+    }
+
     pub(crate) const fn is_in_user_space(&self) -> bool {
         matches!(self.data_plane, DataPlaneKind::User(_))
     }
@@ -251,27 +225,14 @@ impl OverlayNetwork {
     }
 }
 
-/// The mesh subnets of the local workloads.
-#[derive(Debug)]
-pub(crate) struct MeshSubnets {
-    ipv4: BTreeMap<Ipv4Addr, IpNet>,
-    ipv6: BTreeMap<Ipv4Addr, IpNet>,
-}
-
-impl MeshSubnets {
-    pub(crate) fn new(topology: &Topology) -> Self {
-        Self {
-            ipv4: topology.mesh_subnets(IpVersion::V4),
-            ipv6: topology.mesh_subnets(IpVersion::V6),
-        }
+impl LocalWorkload {
+    pub(crate) fn has_published_ports(&self) -> bool {
+        self.ingress.is_some() || !self.host_ports.is_empty()
     }
 
-    pub(crate) fn get(&self, workload: &LocalWorkload, version: IpVersion) -> Option<IpNet> {
-        let subnets = match version {
-            IpVersion::V4 => &self.ipv4,
-            IpVersion::V6 => &self.ipv6,
-        };
-        subnets.get(&workload.bridge_addr).copied()
+    /// An internal workload needs the gateway bridge only to answer clients.
+    pub(crate) fn is_on_gateway_bridge(&self) -> bool {
+        !self.is_internal || self.has_published_ports()
     }
 }
 

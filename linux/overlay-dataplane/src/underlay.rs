@@ -1,6 +1,11 @@
 //! The host's own interfaces, over which other hosts and clients reach it.
 
-use std::{collections::BTreeSet, fs, net::IpAddr, path::Path};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs,
+    net::IpAddr,
+    path::Path,
+};
 
 use ipnet::IpNet;
 use overlay_core::{Vni, mtu};
@@ -10,9 +15,10 @@ use overlay_linux::{
 };
 
 use crate::{
-    HostProfile, direct_workloads,
+    HostProfile,
     host::{external_interfaces, is_external},
     link_names, links,
+    routing_mesh::uplinks::{self, Uplink},
 };
 
 /// What the desired state needs to know about the host.
@@ -26,6 +32,10 @@ pub(crate) struct Underlay {
     pub(crate) devices: BTreeSet<String>,
     /// The addresses on those interfaces.
     pub(crate) addresses: BTreeSet<IpAddr>,
+    /// The bridges of a Docker engine on this host.
+    pub(crate) engine_bridges: BTreeSet<String>,
+    /// The routes of each interface that has a default route, if several have one.
+    pub(crate) uplinks: BTreeMap<String, Uplink>,
     /// Whether the kernel supports VXLAN devices. If it does, they occupy the port of VXLAN.
     pub(crate) kernel_vxlan: bool,
     pub(crate) ipv6: HostIpv6,
@@ -48,7 +58,8 @@ pub(crate) enum HostIpv6 {
 impl Underlay {
     /// Reads the interfaces of the calling thread's namespace.
     pub(crate) fn read(addr: IpAddr, kernel_vxlan: bool) -> Result<Self, LinkError> {
-        let interfaces = links::open_netlink()?.interfaces()?;
+        let netlink = links::open_netlink()?;
+        let interfaces = netlink.interfaces()?;
 
         let tunnel_mtu = interfaces
             .iter()
@@ -62,6 +73,13 @@ impl Underlay {
             .flat_map(|interface| interface.addresses.iter().map(IpNet::addr))
             .collect();
 
+        let uplinks = uplinks::find(&netlink, &interfaces, &devices)?;
+        let engine_bridges = interfaces
+            .iter()
+            .filter(|interface| is_engine_bridge(interface))
+            .map(|interface| interface.name.to_string())
+            .collect();
+
         // A rule that matches a list of names needs at least one.
         if devices.is_empty() {
             devices.insert("none".to_owned());
@@ -72,6 +90,8 @@ impl Underlay {
             mtu: tunnel_mtu,
             devices,
             addresses,
+            engine_bridges,
+            uplinks,
             kernel_vxlan,
             ipv6: HostIpv6::read(&interfaces),
         })
@@ -90,15 +110,9 @@ impl Underlay {
 
     /// What other hosts should know about this one.
     pub(crate) fn profile(&self) -> HostProfile {
-        let addresses = self.reachable().filter_map(|ip| match ip {
-            IpAddr::V6(ip) => Some(ip),
-            IpAddr::V4(_) => None,
-        });
-
         HostProfile {
             ipv6: self.ipv6.is_enabled(),
-            addresses: addresses.take(MAX_PROFILE_ADDRESSES).collect(),
-            direct_workloads: direct_workloads::are_supported(),
+            has_ipv6_address: self.reachable().any(|ip| ip.is_ipv6()),
             mtu: Some(self.mtu),
         }
     }
@@ -164,6 +178,15 @@ pub(crate) fn is_reachable(ip: &IpAddr) -> bool {
     !(is_link_local || ip.is_loopback() || ip.is_unspecified() || ip.is_multicast())
 }
 
+/// Docker names its bridges `docker0`, `docker_gwbridge`, and `br-` with 12 hexadecimal digits.
+fn is_engine_bridge(interface: &Interface) -> bool {
+    let name = interface.name.as_str();
+    let id = name.strip_prefix("br-").unwrap_or_default();
+    let has_network_id = id.len() == 12 && id.bytes().all(|digit| digit.is_ascii_hexdigit());
+
+    interface.kind == "bridge" && (has_network_id || name.starts_with("docker"))
+}
+
 fn accepts_router_advertisements(device: &str) -> bool {
     // 1 means "unless the device forwards", 2 means "always".
     match ipv6_sysctl(device, "accept_ra") {
@@ -177,8 +200,6 @@ fn ipv6_sysctl(device: &str, key: &str) -> Option<u8> {
     text.trim().parse().ok()
 }
 
-/// Further addresses of a host are left out of its profile.
-pub(crate) const MAX_PROFILE_ADDRESSES: usize = 32;
 /// Assumed while no interface has the address of the tunnels.
 const ETHERNET_MTU: u16 = 1500;
 

@@ -24,10 +24,10 @@ use overlay_linux::userspace::{
 };
 
 use crate::{
-    DataPlaneFailure, FailedObject, Keyring, Report,
-    link_names::overlay_link_name,
+    DataPlaneFailure, FailedObject, Keyring, MacAddr, Report,
+    link_names::{INGRESS_PORT, overlay_link_name},
     multicast,
-    topology::{DataPlaneKind, DesiredState, Topology},
+    topology::{DataPlaneKind, DesiredState, IngressNetwork, Topology},
 };
 
 /// The user-space data plane, which starts when the first network needs it.
@@ -121,7 +121,7 @@ impl UserNetworks {
         let outcome = self.networks.reconcile(&plane, forwarding_tables(state));
         report.changes += outcome.steps;
         for (vni, error) in outcome.failed {
-            let object = match topology.overlays.iter().find(|(_, it)| it.vni == vni) {
+            let object = match topology.networks().find(|(_, it)| it.vni == vni) {
                 Some((id, _)) => FailedObject::Network(id.clone()),
                 None => FailedObject::Host,
             };
@@ -262,7 +262,36 @@ fn forwarding_tables(state: &DesiredState) -> BTreeMap<Vni, Network> {
         }
     }
 
+    if let Some(ingress) = &topology.ingress
+        && let Some(table) = tables.get_mut(&ingress.network.vni)
+    {
+        table.flood = false;
+        add_hosts_of_mesh(table, topology, ingress);
+    }
+
+    // A workload may have further addresses and forward packets, as in the kernel's networks.
+    for table in tables.values_mut() {
+        table.allowed_sources.clear();
+    }
     tables
+}
+
+/// In the ingress network, hosts are endpoints too. One port receives the frames for this host and
+/// for its workloads.
+fn add_hosts_of_mesh(table: &mut Network, topology: &Topology, ingress: &IngressNetwork) {
+    for peer in topology.peers.values() {
+        if let Some(address) = peer.ingress_addr {
+            table.add_remote(peer.vtep, MacAddr::from_ipv4(address), []);
+        }
+    }
+
+    let Ok(port) = if_nametoindex(INGRESS_PORT).map(PortId::new) else {
+        return;
+    };
+    table.add_local(port, MacAddr::from_ipv4(ingress.address), []);
+    for endpoint in topology.workloads.values().filter_map(|it| it.ingress) {
+        table.add_local(port, endpoint.mac, []);
+    }
 }
 
 /// Packets by outcome, and dropped ones by reason.

@@ -10,7 +10,10 @@ use overlay_linux::nft::{
 };
 
 use crate::{
-    ip_fields::IpFields, link_names::overlay_link_name, topology::Topology, user_plane::local_addr,
+    ip_fields::IpFields,
+    link_names::{INGRESS_PORT, overlay_link_name},
+    topology::Topology,
+    user_plane::local_addr,
 };
 
 /// Adds the tables if the user-space data plane forwards any network.
@@ -51,19 +54,27 @@ fn add_steering(ruleset: &mut Ruleset, topology: &Topology) {
 /// Only the user-space data plane reads the packets of these links. The host's own stack must not
 /// see them.
 fn add_silent_ports(ruleset: &mut Ruleset, topology: &Topology) {
-    let table = ruleset.table(TableKey::netdev(TABLE));
-
+    let mut devices = Vec::new();
     for workload in topology.workloads.values() {
         for link in topology.interfaces(workload) {
-            if !link.network.is_in_user_space() {
-                continue;
+            if link.network.is_in_user_space() {
+                devices.push(overlay_link_name(link.index, workload).to_string());
             }
-
-            let device = overlay_link_name(link.index, workload).to_string();
-            let name = format!("silent-{device}");
-            let chain = Chain::base(BaseChain::filter(Hook::Ingress { device }, 0));
-            table.chain(name, chain.rule(Rule::new().verdict(Verdict::Drop)));
         }
+    }
+    if topology
+        .ingress
+        .as_ref()
+        .is_some_and(|it| it.network.is_in_user_space())
+    {
+        devices.push(INGRESS_PORT.to_owned());
+    }
+
+    let table = ruleset.table(TableKey::netdev(TABLE));
+    for device in devices {
+        let name = format!("silent-{device}");
+        let chain = Chain::base(BaseChain::filter(Hook::Ingress { device }, 0));
+        table.chain(name, chain.rule(Rule::new().verdict(Verdict::Drop)));
     }
 }
 

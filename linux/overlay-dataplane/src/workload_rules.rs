@@ -4,13 +4,19 @@ use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
 
 use overlay_linux::{
     netns::NetNs,
-    nft::{Nft, NftError, Ruleset, TableKey},
+    nft::{
+        BaseChain, Chain, ChainKind, Field, Hook, NatTarget, Nft, NftError, Reject, Rule, Ruleset,
+        Statement, Table, TableKey,
+    },
 };
 
 use crate::{
     dns,
-    tables::{Tables, VirtualIps},
-    topology::LocalWorkload,
+    ip_fields::IpFields,
+    link_names::gateway_interface_name,
+    routing_mesh::delivery,
+    tables::VirtualIps,
+    topology::{DesiredState, LocalWorkload, Topology},
 };
 
 /// Applies the rules of one workload, and remembers them.
@@ -31,6 +37,11 @@ impl WorkloadRules {
         })
     }
 
+    /// Makes the next [`sync`](Self::sync) compare all rules with the kernel.
+    pub(crate) fn forget(&mut self) {
+        self.applied = None;
+    }
+
     pub(crate) fn is_for(&self, workload: &LocalWorkload) -> bool {
         self.netns == workload.netns
     }
@@ -47,14 +58,18 @@ impl WorkloadRules {
     /// changes.
     pub(crate) fn sync(
         &mut self,
-        tables: &Tables,
+        state: &DesiredState,
         workload: &LocalWorkload,
     ) -> Result<usize, NftError> {
-        let desired: Vec<VirtualIps> = tables.vips_of(workload).cloned().collect();
+        let desired: Vec<VirtualIps> = state.tables.vips_of(workload).cloned().collect();
 
         let changes = match self.update(&desired) {
             Some(changes) => changes,
-            None => self.nft.reconcile(&ruleset(&desired))?.ops.len(),
+            None => self
+                .nft
+                .reconcile(&ruleset(&state.topology, workload, &desired))?
+                .ops
+                .len(),
         };
 
         self.applied = Some(desired);
@@ -90,15 +105,82 @@ impl WorkloadRules {
 }
 
 /// All rules of a workload with these networks.
-fn ruleset(networks: &[VirtualIps]) -> Ruleset {
+fn ruleset(topology: &Topology, workload: &LocalWorkload, networks: &[VirtualIps]) -> Ruleset {
     let mut vips = BTreeMap::new();
     for (vip, backends) in networks.iter().flat_map(VirtualIps::iter) {
         vips.insert(*vip, backends.to_vec());
     }
 
     let mut rules = Ruleset::virtual_ips(TABLE, &vips);
+    for table in rules.tables.values_mut() {
+        serve_forwarded_packets(table);
+    }
     dns::add_port_rules(&mut rules, TableKey::ip(TABLE));
+
+    if workload.is_on_gateway_bridge() {
+        for &ip in topology.gateway.ip_versions() {
+            let table = rules.table(ip.table(GATEWAY_TABLE));
+            add_gateway_chains(table, topology, workload, ip);
+            if workload.has_published_ports() {
+                delivery::add_chains(table, topology, workload, ip);
+            }
+        }
+    }
     rules
+}
+
+/// Copies the chains for the workload's own connections to the hooks for those that it forwards, as
+/// a router or VPN gateway.
+fn serve_forwarded_packets(table: &mut Table) {
+    let mut copies = Vec::new();
+    for (name, chain) in &table.chains {
+        let Some(base) = chain.base.as_ref().filter(|base| base.hook == Hook::Output) else {
+            continue;
+        };
+
+        let hook = if base.kind == ChainKind::Nat {
+            Hook::Prerouting
+        } else {
+            Hook::Forward
+        };
+        let mut copy = chain.clone();
+        copy.base = Some(BaseChain {
+            hook,
+            ..base.clone()
+        });
+        copies.push((format!("{name}-forwarded"), copy));
+    }
+    table.chains.extend(copies);
+}
+
+/// Connections through the gateway have the workload's first address as their source, or any other
+/// if it forwards them. The host knows only its address on the bridge.
+fn add_gateway_chains(
+    table: &mut Table,
+    topology: &Topology,
+    workload: &LocalWorkload,
+    ip: IpFields,
+) {
+    let interface = gateway_interface_name(workload);
+    let to_gateway = Rule::new().when(Field::OifName, interface.as_str());
+
+    let source = NatTarget::address(topology.gateway_addr(workload, ip.version));
+    let snat = to_gateway.clone().then(Statement::SourceNat(source));
+    table.chain(
+        "snat",
+        Chain::base(BaseChain::nat(Hook::Postrouting, 100)).rule(snat),
+    );
+
+    // The host drops these connections too. This rule only tells the program at once.
+    if workload.is_internal {
+        let refuse = to_gateway
+            .when_any_bit(Field::CtState, Field::NEW)
+            .then(Statement::Reject(Reject::Prohibited));
+        table.chain(
+            "internal",
+            Chain::base(BaseChain::filter(Hook::Output, 0)).rule(refuse),
+        );
+    }
 }
 
 /// The part of [`ruleset`] that belongs to some VIPs.
@@ -125,3 +207,4 @@ fn ip_versions(networks: &[VirtualIps]) -> [bool; 2] {
 }
 
 const TABLE: &str = "swarm-vips";
+const GATEWAY_TABLE: &str = "swarm-gateway";

@@ -248,7 +248,6 @@ fn conflicts_with_the_host_can_be_avoided_and_are_reported() {
     let create =
         |flags: &str| cluster.docker(1, &format!("network create {flags} docker_gwbridge"));
     for flags in [
-        "--subnet 198.18.0.0/16",
         "--subnet 192.168.99.0/24",
         "--subnet 10.11.0.0/16 --internal",
         "--subnet 10.11.0.0/16 -o a=b",

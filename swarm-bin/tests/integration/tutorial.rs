@@ -400,11 +400,7 @@ fn errors_have_dockers_wording() {
     docker(0, "swarm leave --force").expect_success();
     let links = cluster.run_in_network(cluster.nodes[0].pid, &["ip", "-o", "link"]);
     if links.succeeded {
-        assert!(
-            !links.stdout.contains("docker_gwbridge") && !links.stdout.contains("ofabric"),
-            "{}",
-            links.stdout
-        );
+        assert!(!links.stdout.contains("swarm-"), "{}", links.stdout);
     }
 }
 
@@ -509,6 +505,7 @@ fn random_bytes_are_counted_and_ignored(cluster: &Cluster) {
             head -c $size /dev/urandom > /dev/udp/192.168.99.100/7946
             head -c $size /dev/urandom > /dev/udp/192.168.99.100/4789
           done
+          printf '\x08\0\0\0\0\x10\0\0 in the ingress network' > /dev/udp/192.168.99.100/4789
         done 2>/dev/null; true"#;
     cluster
         .run_in_network(cluster.client_pid, &["bash", "-c", script])

@@ -1,7 +1,4 @@
-use std::{
-    collections::BTreeSet,
-    net::{IpAddr, Ipv4Addr, Ipv6Addr},
-};
+use std::net::{IpAddr, Ipv4Addr};
 
 /// A host of the cluster. VXLAN packets are accepted only from described hosts.
 ///
@@ -34,15 +31,13 @@ pub struct Host {
 /// Send it to the other hosts, and put it into their [`Host::profile`]. With the default value,
 /// published ports work over IPv4 between hosts of the same MTU. A false value affects only
 /// connections to published ports.
-#[derive(Clone, Debug, Eq, PartialEq)]
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct HostProfile {
     /// Whether it accepts IPv6 over the ingress network.
     pub(crate) ipv6: bool,
-    /// Its IPv6 addresses for clients.
-    pub(crate) addresses: BTreeSet<Ipv6Addr>,
-    /// Whether it forwards connections that are addressed to one of its workloads.
-    pub(crate) direct_workloads: bool,
+    /// Whether clients can reach it over IPv6.
+    pub(crate) has_ipv6_address: bool,
     /// The MTU of the interface on which its tunnels end.
     pub(crate) mtu: Option<u16>,
 }
@@ -65,16 +60,5 @@ impl Host {
     pub const fn with_ingress_addr(mut self, addr: Ipv4Addr) -> Self {
         self.ingress_addr = Some(addr);
         self
-    }
-}
-
-impl Default for HostProfile {
-    fn default() -> Self {
-        Self {
-            ipv6: false,
-            addresses: BTreeSet::new(),
-            direct_workloads: true,
-            mtu: None,
-        }
     }
 }

@@ -47,7 +47,7 @@ pub enum NetworkKind {
     Internal,
     /// It carries the connections of published ports between the hosts. There is at most one. Each
     /// host needs an [address](super::Host::ingress_addr) in its first IPv4 subnet, and so does
-    /// each workload of a service with published ports. Workloads get no device for it.
+    /// each workload of a service with published ports. Workloads get no device for it. That subnet is at most a /8.
     Ingress,
 }
 

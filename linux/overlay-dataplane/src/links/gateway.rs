@@ -1,10 +1,9 @@
 //! The gateway bridge, and the sysctls that let the host route for its workloads.
 
-use ipnet::IpNet;
 use overlay_core::MacAddr;
-use overlay_linux::link::{Change, Desired, IpVersion, Link, Op, Route};
+use overlay_linux::link::{Change, Desired, Link, Op, Route};
 
-use super::{set_ipv6, set_sysctl};
+use super::{accept_replies, set_ipv6, set_sysctl};
 use crate::{
     link_names::{GATEWAY_BRIDGE, name},
     topology::Topology,
@@ -13,8 +12,8 @@ use crate::{
 
 pub(super) fn add_bridge(desired: &mut Desired, topology: &Topology) {
     let mut bridge = Link::bridge().with_mtu(topology.underlay.mtu);
-    for version in [IpVersion::V4, IpVersion::V6] {
-        bridge.addresses.extend(topology.gateway.own(version));
+    for ip in topology.gateway.ip_versions() {
+        bridge.addresses.insert(topology.gateway.own(ip.version));
     }
 
     // Otherwise the bridge has the lowest MAC address of its ports. It would change when workloads
@@ -22,26 +21,12 @@ pub(super) fn add_bridge(desired: &mut Desired, topology: &Topology) {
     bridge.mac = Some(MacAddr::from_ipv4(topology.gateway.address.addr()));
     desired.links.insert(name(GATEWAY_BRIDGE), bridge);
 
-    for workload in topology.workloads.values() {
-        if workload.is_on_gateway_bridge {
-            let dest = IpNet::V4(workload.bridge_addr.into());
-            desired
-                .routes
-                .insert(Route::on_link(dest, name(GATEWAY_BRIDGE)));
-        }
-    }
-
+    accept_replies(desired, topology, GATEWAY_BRIDGE, 127);
     add_sysctls(desired, topology);
 }
 
 fn add_sysctls(desired: &mut Desired, topology: &Topology) {
     set_sysctl(desired, "net.ipv4.ip_forward", "1");
-
-    // Requests to published ports arrive on the ingress device, but the main routing table reaches
-    // their clients through another interface: strict filtering would drop them. The kernel uses
-    // the greater one of these two values.
-    set_sysctl(desired, "net.ipv4.conf.all.rp_filter", "0");
-    set_sysctl(desired, "net.ipv4.conf.docker_gwbridge.rp_filter", "0");
 
     // A workload must not become the host's router.
     if topology.underlay.ipv6 != HostIpv6::Missing {

@@ -1,145 +1,116 @@
-//! The VXLAN device of the ingress network, and the routes through it to the other hosts.
+//! The host's device in the ingress network, with the routes and neighbours of the
+//! [routing mesh](crate::routing_mesh).
 
-use std::net::{IpAddr, Ipv6Addr};
+use std::{net::IpAddr, sync::Arc};
 
 use ipnet::IpNet;
 use overlay_core::MacAddr;
-use overlay_linux::link::{
-    Desired, FdbEntry, IpVersion, Link, Mark, NeighbourKey, Route, Rule, Vxlan,
+use overlay_linux::{
+    link::{Desired, FdbEntry, Link, NeighbourKey, NetnsLink, RemoteEndpoint, Route, Vxlan},
+    userspace::GSO_MAX_SIZE,
 };
 
-use super::{RULE_PREFERENCE, add_mesh_route, set_ipv6, set_sysctl, through};
+use super::{accept_replies, set_ipv6};
 use crate::{
-    link_names::{GATEWAY_BRIDGE, INGRESS_DEVICE, name},
-    mark, mesh_addresses,
-    topology::{IngressNetwork, IngressPeer, Topology},
+    link_names::{INGRESS_DEVICE, INGRESS_PORT, name},
+    routing_mesh::{host_addr, mesh_addr, mesh_network},
+    topology::{IngressNetwork, Topology},
     underlay::HostIpv6,
 };
 
-pub(super) fn add_device(desired: &mut Desired, ingress: &IngressNetwork, topology: &Topology) {
-    let underlay = &topology.underlay;
-    let vxlan = Vxlan {
-        port: topology.vxlan_port,
-        ..Vxlan::new(ingress.vni, underlay.addr)
-    };
-    // Without a route to the subnet, which would hide clients with such addresses. All routes to
-    // other hosts are `onlink`.
-    let address = IpNet::from(ingress.address.addr());
-    let mut link = Link::vxlan(vxlan)
-        .with_mtu(underlay.inner_mtu(ingress.max_mtu))
-        .with_address(address);
-    if let Some(mac) = ingress_mac(ingress.address.addr()) {
-        link = link.with_mac(mac);
+pub(super) fn add_device(desired: &mut Desired, topology: &Topology, ingress: &IngressNetwork) {
+    let mut link = link(topology, ingress).with_mac(MacAddr::from_ipv4(ingress.address));
+
+    for ip in topology.gateway.ip_versions() {
+        // The device has no route to the subnet, which would hide clients with such addresses.
+        link.addresses
+            .insert(IpNet::from(host_addr(ingress.address, ip.version)));
+
+        // The table `local` comes before all policy rules, also those of a VPN.
+        let route = Route::on_link(mesh_network(ip.version), name(INGRESS_DEVICE));
+        desired.routes.insert(route.in_table(Route::LOCAL));
     }
     desired.links.insert(name(INGRESS_DEVICE), link);
-    set_sysctl(desired, "net.ipv4.conf.ofabric.rp_filter", "0");
-    // Otherwise the kernel looks up the source of each packet in all routing tables.
-    set_sysctl(desired, "net.ipv4.conf.ofabric.accept_local", "1");
-    // `curl 127.0.0.1:8080` leaves by these devices. `swarm-gateway` drops what others send to
-    // 127.0.0.0/8.
-    set_sysctl(desired, "net.ipv4.conf.ofabric.route_localnet", "1");
-    set_sysctl(desired, "net.ipv4.conf.docker_gwbridge.route_localnet", "1");
-    // A program can only connect to an address with a route, even if nf_tables replaces the
-    // address.
-    let any_host = IpNet::from(IpAddr::V4(mesh_addresses::ANY_HOST));
-    add_mesh_route(desired, Route::on_link(any_host, name(INGRESS_DEVICE)));
-    if underlay.ipv6 != HostIpv6::Missing {
+
+    accept_replies(desired, topology, INGRESS_DEVICE, 128);
+    if topology.underlay.ipv6 != HostIpv6::Missing {
         set_ipv6(desired, INGRESS_DEVICE, "accept_ra", "0");
     }
+
+    add_peers(desired, topology, ingress);
 }
 
-/// The tunnel to another host, and the routes to it when it is the backend host. For IPv6 also the
-/// route for replies.
-pub(super) fn add_peer(
-    desired: &mut Desired,
-    ingress: &IngressNetwork,
-    peer: &IngressPeer,
-    ipv6: bool,
-) {
-    let (Some(mac), Some(number)) = (
-        ingress_mac(peer.address),
-        mark::host_part(peer.address, ingress.address),
-    ) else {
-        return;
+fn link(topology: &Topology, ingress: &IngressNetwork) -> Link {
+    let mtu = topology.mtu_of(&ingress.network);
+
+    if ingress.network.is_in_user_space() {
+        let port = NetnsLink::new(Arc::clone(&topology.host_netns), name(INGRESS_PORT));
+        return Link::veth(port.with_mtu(mtu))
+            .with_mtu(mtu)
+            .with_gso_max_size(GSO_MAX_SIZE);
+    }
+
+    let vxlan = Vxlan {
+        port: topology.vxlan_port,
+        ..Vxlan::new(ingress.network.vni, topology.underlay.addr)
     };
-    desired.fdb.insert(FdbEntry {
-        dev: name(INGRESS_DEVICE),
-        mac,
-        dst: peer.vtep,
-        vni: None,
-    });
-    // The ingress network has no IPv6 addresses: the link-local one follows from the MAC address.
-    let link_local = ipv6.then(|| IpAddr::V6(link_local(mac)));
-    for ip in link_local.into_iter().chain([peer.address]) {
-        desired.neighbours.insert(
-            NeighbourKey {
-                dev: name(INGRESS_DEVICE),
-                ip,
-            },
-            mac,
+    Link::vxlan(vxlan).with_mtu(mtu)
+}
+
+/// Adds the entries with which replies reach the other hosts.
+fn add_peers(desired: &mut Desired, topology: &Topology, ingress: &IngressNetwork) {
+    for peer in topology.peers.values() {
+        let Some(address) = peer.ingress_addr else {
+            continue;
+        };
+
+        let addresses = topology.gateway.ip_versions().iter();
+        let addresses = addresses.map(|ip| host_addr(address, ip.version));
+        add_entries(
+            desired,
+            ingress,
+            addresses,
+            MacAddr::from_ipv4(address),
+            peer.vtep,
         );
-        let to_workloads = mesh_addresses::direct_subnets_of(number).filter(|_| ip.is_ipv4());
-        for network in mesh_addresses::to_host(number, IpVersion::of(ip))
-            .into_iter()
-            .chain(to_workloads)
-        {
-            add_mesh_route(desired, through(INGRESS_DEVICE, Route::via(network, ip)));
-        }
-    }
-    if let Some(via) = link_local {
-        add_return_route(desired, ingress, peer, via);
     }
 }
 
-/// The route for replies when the other host is the ingress host. `via` is its address.
-pub(super) fn add_return_route(
+/// Adds the entries with which requests reach a workload on another host.
+pub(super) fn add_workload(
     desired: &mut Desired,
+    topology: &Topology,
     ingress: &IngressNetwork,
-    peer: &IngressPeer,
-    via: IpAddr,
+    workload: &RemoteEndpoint,
 ) {
-    let Some(mark) = mark::of_host(peer.address, ingress.address) else {
+    let IpAddr::V4(address) = workload.ip else {
         return;
     };
-    desired.routes.insert(through(
-        INGRESS_DEVICE,
-        Route::default_via(via).in_table(mark),
-    ));
-    desired.rules.insert(Rule {
-        iif: Some(name(GATEWAY_BRIDGE)),
-        mark: Some(Mark {
-            value: mark,
-            mask: u32::MAX,
-        }),
-        ..Rule::new(IpVersion::of(via), RULE_PREFERENCE, mark)
-    });
+
+    let versions = topology.gateway.ip_versions().iter();
+    let addresses = versions.map(|ip| mesh_addr(ingress.address, address, ip.version));
+    add_entries(desired, ingress, addresses, workload.mac, workload.vtep);
 }
 
-/// The link-local address that the kernel derives from a MAC address ([RFC 4291], appendix A).
-///
-/// [RFC 4291]: https://www.rfc-editor.org/rfc/rfc4291
-fn link_local(mac: MacAddr) -> Ipv6Addr {
-    let [a, b, c, d, e, f] = mac.octets();
-    let [one, two] = [[a ^ 2, b], [c, 0xff]].map(u16::from_be_bytes);
-    let [three, four] = [[0xfe, d], [e, f]].map(u16::from_be_bytes);
-    Ipv6Addr::new(0xfe80, 0, 0, 0, one, two, three, four)
-}
-
-/// The MAC address of the host with this address in the ingress network; `None` for IPv6.
-pub(crate) fn ingress_mac(ip: IpAddr) -> Option<MacAddr> {
-    match ip {
-        IpAddr::V4(ip) => Some(MacAddr::from_ipv4(ip)),
-        IpAddr::V6(_) => None,
+fn add_entries(
+    desired: &mut Desired,
+    ingress: &IngressNetwork,
+    addresses: impl Iterator<Item = IpAddr>,
+    mac: MacAddr,
+    vtep: IpAddr,
+) {
+    for ip in addresses {
+        let dev = name(INGRESS_DEVICE);
+        desired.neighbours.insert(NeighbourKey { dev, ip }, mac);
     }
-}
 
-#[cfg(test)]
-mod tests {
-    use super::link_local;
-
-    #[test]
-    fn the_link_local_address_follows_from_the_mac_address() {
-        let mac = "02:42:0a:00:00:03".parse().unwrap();
-        assert_eq!(link_local(mac).to_string(), "fe80::42:aff:fe00:3");
+    // The user-space data plane has an FDB of its own.
+    if !ingress.network.is_in_user_space() {
+        desired.fdb.insert(FdbEntry {
+            dev: name(INGRESS_DEVICE),
+            mac,
+            dst: vtep,
+            vni: None,
+        });
     }
 }

@@ -2,9 +2,9 @@
 
 use overlay_linux::link::{Desired, FdbEntry, Link, Vxlan};
 
-use super::set_ipv6;
+use super::{ingress, set_ipv6};
 use crate::{
-    Layout, MacAddr,
+    Layout, MacAddr, NetworkId,
     link_names::{bridge_name, vxlan_name},
     tables::{FloodList, RemoteEndpoints},
     topology::{DesiredState, OverlayNetwork, Topology},
@@ -65,27 +65,31 @@ pub(super) fn add_remote_endpoints(
     state: &DesiredState,
     except: Option<&DesiredState>,
 ) {
-    for (id, network) in &state.topology.overlays {
-        if network.is_in_user_space() {
+    let topology = &state.topology;
+
+    for (id, network) in topology.networks() {
+        let ingress = topology
+            .ingress
+            .as_ref()
+            .filter(|ingress| ingress.id == *id);
+        if network.is_in_user_space() && ingress.is_none() {
             continue;
         }
 
-        // Entries on another device do not count.
-        let mut known = RemoteEndpoints::default();
-        let mut known_vteps = FloodList::default();
-        if let Some(except) = except
-            && let Some(other) = except.topology.overlays.get(id)
-            && other.vni == network.vni
-            && !other.is_in_user_space()
-        {
-            known = except.tables.remote_of(id);
-            known_vteps = except.tables.flood_list_of(id);
-        }
+        let except = except.filter(|it| has_same_entries(topology, &it.topology, id));
+        let (known, known_vteps) = match except {
+            Some(DesiredState { tables, .. }) => (tables.remote_of(id), tables.flood_list_of(id)),
+            None => (RemoteEndpoints::default(), FloodList::default()),
+        };
 
         let device = vxlan_name(network.vni);
         for remote in state.tables.remote_of(id).changed_keys(&known) {
-            if known.get(remote).is_none() {
-                desired.add_remote(&device, *remote);
+            if known.get(remote).is_some() {
+                continue;
+            }
+            match ingress {
+                Some(ingress) => ingress::add_workload(desired, topology, ingress, remote),
+                None => desired.add_remote(&device, *remote),
             }
         }
 
@@ -100,4 +104,18 @@ pub(super) fn add_remote_endpoints(
             }
         }
     }
+}
+
+/// Whether an endpoint of a network has the same entries on the same device in both topologies.
+fn has_same_entries(one: &Topology, other: &Topology, id: &NetworkId) -> bool {
+    if let (Some(network), Some(other)) = (one.overlays.get(id), other.overlays.get(id)) {
+        return network.vni == other.vni && network.is_in_user_space() == other.is_in_user_space();
+    }
+
+    // Mesh addresses depend on the host's own address and on the IP versions.
+    let is_ingress = one
+        .ingress
+        .as_ref()
+        .is_some_and(|ingress| ingress.id == *id);
+    is_ingress && one.ingress == other.ingress && one.gateway == other.gateway
 }

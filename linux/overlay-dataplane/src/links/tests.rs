@@ -6,7 +6,7 @@ use super::*;
 use crate::{
     Layout, NetNs, Vni,
     gateway::GatewayBridge,
-    link_names::overlay_link_name,
+    link_names::{GATEWAY_BRIDGE, overlay_link_name},
     topology::{LocalInterface, LocalWorkload, OverlayNetwork},
     underlay::{HostIpv6, Underlay},
 };
@@ -112,25 +112,26 @@ fn example(data_plane: DataPlaneKind) -> Topology {
     let workload = LocalWorkload {
         netns: Arc::new(NetNs::current().unwrap()),
         bridge_addr: "172.18.0.2".parse().unwrap(),
-        ingress_addr: None,
-        has_non_tcp_ports: false,
+        ingress: None,
         interfaces: vec![LocalInterface {
             network: "app".into(),
             addresses: vec!["10.0.1.5/24".parse().unwrap()],
             mac: "02:42:0a:00:01:05".parse().unwrap(),
         }],
         host_ports: Vec::new(),
-        has_default_route: true,
-        is_on_gateway_bridge: true,
+        is_internal: false,
     };
 
     Topology {
         host: "host".into(),
+        host_netns: Arc::new(NetNs::current().unwrap()),
         underlay: Underlay {
             addr: "192.0.2.1".parse().unwrap(),
             mtu: 1500,
             devices: Default::default(),
             addresses: Default::default(),
+            engine_bridges: Default::default(),
+            uplinks: Default::default(),
             kernel_vxlan: true,
             ipv6: HostIpv6::Disabled,
         },
@@ -145,6 +146,7 @@ fn example(data_plane: DataPlaneKind) -> Topology {
             address: GatewayBridge::DEFAULT_ADDRESS,
             ipv6: false,
         },
+        kept_ports: Default::default(),
         seal_session: None,
     }
 }

@@ -1,24 +1,21 @@
-//! Interfaces, routes and rules of the workloads.
+//! The interfaces of the workloads.
 
 use ipnet::IpNet;
 use overlay_core::MacAddr;
 use overlay_linux::{
-    link::{
-        Desired, IpVersion, Link, LinkError, NeighbourKey, Netlink, NetnsLink, Ownership, Route,
-        Rule,
-    },
+    link::{Desired, Link, NeighbourKey, NetnsLink, Route},
     userspace::GSO_MAX_SIZE,
 };
 
-use super::{MESH_ROUTING_TABLE, RULE_PREFERENCE};
+use super::set_sysctl;
 use crate::{
-    Layout, direct_workloads,
+    Layout,
     link_names::{
-        GATEWAY_BRIDGE, bridge_name, gateway_link_name, interface_name, name, overlay_link_name,
-        vxlan_name,
+        GATEWAY_BRIDGE, bridge_name, gateway_interface_name, gateway_link_name, interface_name,
+        name, overlay_link_name, vxlan_name,
     },
-    mesh_addresses, multicast,
-    topology::{DataPlaneKind, LocalWorkload, MeshSubnets, Topology},
+    multicast,
+    topology::{DataPlaneKind, LocalWorkload, Topology},
 };
 
 /// Adds the workload's interface in each of its overlay networks.
@@ -60,39 +57,37 @@ pub(super) fn add_gateway_link(
     desired: &mut Desired,
     topology: &Topology,
     workload: &LocalWorkload,
-    replies_by_default_route: bool,
 ) {
+    let device = gateway_link_name(workload);
     let mac = MacAddr::from_ipv4(workload.bridge_addr);
     let mtu = topology.underlay.mtu;
-    let inner_name = interface_name(workload.interfaces.len());
-    let mut inner = NetnsLink::new(workload.netns.clone(), inner_name)
+    let mut inner = NetnsLink::new(workload.netns.clone(), gateway_interface_name(workload))
         .with_mac(mac)
         .with_mtu(mtu);
 
-    for version in [IpVersion::V4, IpVersion::V6] {
-        let Some(gateway) = topology.gateway.own(version) else {
-            continue;
-        };
-        inner
-            .addresses
-            .extend(topology.gateway.interface(workload.bridge_addr, version));
+    for ip in topology.gateway.ip_versions() {
+        // Neither side has a route to the whole subnet, so real hosts in it stay reachable.
+        let addr = topology.gateway_addr(workload, ip.version);
+        inner.addresses.insert(IpNet::from(addr));
 
-        if workload.has_default_route {
-            let mut route = Route::default_via(gateway.addr());
-            if replies_by_default_route {
-                route.mtu = topology.ingress_mtu(version);
-            }
-            inner.routes.insert(route);
-        }
+        // The route names the link instead of the bridge. Otherwise `br_netfilter` would bridge a
+        // connection from a workload to a published port of its own host, and isolation drop it.
+        desired
+            .routes
+            .insert(Route::on_link(IpNet::from(addr), device.clone()));
+        let dev = device.clone();
+        desired
+            .neighbours
+            .insert(NeighbourKey { dev, ip: addr }, mac);
     }
 
-    let device = gateway_link_name(workload);
-    if direct_workloads::subnet(topology, workload).is_some() {
-        let neighbour = NeighbourKey {
-            dev: device.clone(),
-            ip: workload.bridge_addr.into(),
-        };
-        desired.neighbours.insert(neighbour, mac);
+    // Connections from 127.0.0.1 leave through this link.
+    if workload.has_published_ports() {
+        set_sysctl(
+            desired,
+            &format!("net/ipv4/conf/{device}/route_localnet"),
+            "1",
+        );
     }
 
     // Workloads reach each other only through their overlay networks.
@@ -101,64 +96,4 @@ pub(super) fn add_gateway_link(
         .with_master(name(GATEWAY_BRIDGE))
         .isolated();
     desired.links.insert(device, outer);
-}
-
-/// Makes the workload's mesh subnets local in its namespace. Answers from there leave through the
-/// gateway, also to clients whose address is in one of the workload's overlay networks. The route has
-/// the MTU of the ingress network, so that the TCP segments of both sides fit into its tunnels.
-/// Returns the number of changes.
-pub(crate) fn prepare_workload(
-    state: &Topology,
-    workload: &LocalWorkload,
-    subnets: &MeshSubnets,
-) -> Result<usize, LinkError> {
-    let uplink = name(&format!("eth{}", state.interfaces(workload).count()));
-    let (mut desired, mut loopback) = (Desired::default(), Link::existing());
-    for version in [IpVersion::V4, IpVersion::V6] {
-        let Some(gateway) = state.gateway.own(version) else {
-            continue;
-        };
-        let by_host = subnets.get(workload, version);
-        let direct = direct_workloads::subnet(state, workload).filter(|_| version == IpVersion::V4);
-        for subnet in by_host.into_iter().chain(direct.map(IpNet::V4)) {
-            let via_gateway = Route::default_via(gateway.addr()).in_table(MESH_ROUTING_TABLE);
-            desired.routes.insert(Route {
-                dev: Some(uplink.clone()),
-                mtu: state.ingress_mtu(version),
-                ..via_gateway
-            });
-            let rule = Rule::new(version, RULE_PREFERENCE, MESH_ROUTING_TABLE);
-            desired.rules.insert(Rule {
-                from: Some(subnet),
-                ..rule.clone()
-            });
-            if version == IpVersion::V4 {
-                loopback = loopback.with_address(mesh_addresses::with_range(subnet)); // makes the whole range local
-            } else {
-                desired.rules.insert(Rule {
-                    to: Some(subnet),
-                    ..rule
-                });
-                desired
-                    .routes
-                    .insert(Route::on_link(subnet, name("lo")).in_table(MESH_ROUTING_TABLE));
-            }
-        }
-    }
-    if desired.routes.is_empty() {
-        return Ok(0);
-    }
-    desired
-        .links
-        .extend([(name("lo"), loopback), (uplink, Link::existing())]);
-    let owned = Ownership::new(super::OWNER)
-        .with_tables(MESH_ROUTING_TABLE..=MESH_ROUTING_TABLE)
-        .with_rules(RULE_PREFERENCE..=RULE_PREFERENCE);
-    let netlink = Netlink::open_in(&workload.netns).map_err(super::open_error)?;
-    let report = netlink.reconcile(&owned, &desired)?;
-    report
-        .failed
-        .into_iter()
-        .next()
-        .map_or(Ok(report.done.len()), |(_, error)| Err(error))
 }

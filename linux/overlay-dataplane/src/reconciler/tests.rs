@@ -9,7 +9,7 @@ use super::*;
 use crate::{
     Endpoint, Phase, State, Workload,
     check::{create_netns, create_uplink, example_interfaces, example_state, host_addr},
-    link_names::{GATEWAY_BRIDGE, gateway_link_name, name},
+    link_names::gateway_link_name,
     underlay::Underlay,
 };
 
@@ -18,7 +18,8 @@ use crate::{
 #[test(namespaces)]
 fn changes_are_applied_completely_without_reading_the_kernel() {
     let mut host = TestHost::new();
-    let route = Route::on_link("172.18.0.2/32".parse().unwrap(), name(GATEWAY_BRIDGE));
+    let link = gateway_link_name(&host.desired().topology.workloads["web-1"]);
+    let route = Route::on_link("172.18.0.2/32".parse().unwrap(), link);
     let damage = [Op::new(Change::DeleteRoute { route })];
 
     for step in 0..40 {

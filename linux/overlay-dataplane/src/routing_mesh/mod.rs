@@ -1,108 +1,70 @@
-//! nf_tables rules of the host's namespace for published ports.
+//! The routing mesh: every host accepts the connections of a published port, and the workload sees
+//! the client's own address.
+//!
+//! TCP, UDP and SCTP take the same path, over IPv4 and IPv6. Here a client contacts host X, whose
+//! address in the ingress network is 10.0.0.2. Workload W on host Y serves it. W has 10.0.0.9 in the
+//! ingress network, and 10.0.1.5 on `eth0`.
 //!
 //! ```text
-//!   client ──▶ ingress host X: hash → host Y; destination := (Y, X) ──ingress network──▶ backend host Y   `ingress_host`
-//!   Y: destination := a local workload; the connection's mark names X                                        `backend_host`
-//!   the hosts and workloads of each port                                                                     `port_maps`
-//!   reply: workload ──▶ Y: mark → policy rule ──ingress network──▶ X: the original destination as source ──▶ client
-//!
-//!   TCP over IPv4: hash → workload T of Y; destination := (Y, T, X), which Y forwards without these rules    `direct_workloads`
+//!                                   request                        reply
+//!                                   source       destination       source          destination
+//!   client
+//!     │                             198.51.100.7 192.0.2.2:8080    192.0.2.2:8080  198.51.100.7
+//!   host X     selects W; DNAT to the mesh address of X and W                      (`entry`)
+//!     │ ingress network (VXLAN)     198.51.100.7 0.0.0.11:80       0.0.0.11:80     198.51.100.7
+//!   host Y     forwards without state: by W's MAC address, and back to X           (`forwarding`)
+//!     │ W's gateway interface       198.51.100.7 0.0.0.11:80       0.0.0.11:80     198.51.100.7
+//!   W's namespace   DNAT to W's first address; a mark routes the reply back        (`delivery`)
+//!     │                             198.51.100.7 10.0.1.5:80       10.0.1.5:80     198.51.100.7
+//!   W's program
 //! ```
 //!
-//! Only destinations are translated, so the workload sees the client's own address. X selects Y by a
-//! hash, weighted with the number of ready workloads, and Y selects one of its workloads; for TCP over
-//! IPv4, X selects the workload. Connection tracking keeps established connections where they are.
+//! The *mesh address* is the XOR of both ingress addresses: 10.0.0.2 ^ 10.0.0.9 = 0.0.0.11
+//! ([`addresses`]). On X it names the workload. On Y, a second XOR with W's address gives X, to
+//! which the reply goes. And connections of one client port through several hosts stay distinct.
 //!
-//! All chains exist once per IP version. Chains of the type `filter` see every packet, so the first
-//! condition of a rule is one that few packets fulfil; the name of a device is the most expensive
-//! condition.
+//! If X selects a workload of its own, or the port is one of its host ports, the tunnel is left out:
+//! the DNAT target is the workload's address on the gateway bridge, and the rest is the same.
+//!
+//! Only X has conntrack entries and runs the host's firewall, so a firewall rule affects exactly the
+//! connections that enter at its host. The host's programs and workloads use the same rules as other
+//! clients. Only their source is masqueraded, if it means nothing outside of the host.
 
-mod backend_host;
-mod control_ports;
-mod egress;
-mod ingress_host;
+mod addresses;
+pub(crate) mod delivery;
+mod entry;
+mod forwarding;
 mod port_maps;
+pub(crate) mod uplinks;
 
-use std::collections::BTreeMap;
+use overlay_linux::nft::Ruleset;
 
-use ipnet::IpNet;
-use overlay_lb::swarm::PortKey;
-use overlay_linux::{link::IpVersion, nft::Ruleset};
+pub(crate) use self::{
+    addresses::{host_addr, ipv4_of, is_usable_ingress, mesh_addr, mesh_network},
+    port_maps::Destinations,
+};
+use crate::topology::Topology;
 
-pub(crate) use self::port_maps::Destinations;
-use crate::{ip_fields::IpFields, mark, mesh_addresses, tables::Ports, topology::Topology};
-
-/// The name of the tables.
-const TABLE: &str = "swarm-mesh";
-
-/// The desired tables, without the elements of published ports ([`Destinations::add_port`]).
-pub(crate) fn ruleset(state: &Topology) -> Ruleset {
-    let mut ruleset = Ruleset::default();
-    let underlay = &state.underlay;
-    for ip in ip_versions(state) {
-        if let Some(ingress) = &state.ingress {
-            let table = ruleset.table(ip.table(TABLE));
-            port_maps::add_chains(table, ip);
-            ingress_host::add_chains(table, state, ingress, ip);
-            backend_host::add_chains(table, state, underlay, ip);
-        }
-        let gateway = ruleset.table(ip.table("swarm-gateway"));
-        egress::add_chains(gateway, state, underlay, ip);
-        control_ports::add_chains(gateway, state, underlay, ip);
+/// Adds the tables of the host, without the elements of the services' ports
+/// ([`Destinations::add_port`]). The links must exist.
+pub(crate) fn add_tables(ruleset: &mut Ruleset, topology: &Topology) {
+    for &ip in topology.gateway.ip_versions() {
+        let table = ruleset.table(ip.table(TABLE));
+        port_maps::add_maps(table, topology, ip);
+        entry::add_chains(table, topology, ip);
+        uplinks::add_chains(table, topology);
     }
-    ruleset
+
+    forwarding::add_table(ruleset, topology);
 }
 
-/// Where connections to published ports are translated to, for each IP version.
-pub(crate) fn destinations(state: &Topology) -> Vec<Destinations> {
-    let ingress = state.ingress.iter();
-    ingress
-        .flat_map(|ingress| ip_versions(state).map(|ip| Destinations::new(state, ingress, ip)))
+/// The DNAT targets for each IP version.
+pub(crate) fn destinations(topology: &Topology) -> Vec<Destinations> {
+    let versions = topology.gateway.ip_versions().iter();
+    versions
+        .map(|ip| Destinations::new(topology, *ip))
         .collect()
 }
 
-fn ip_versions(state: &Topology) -> impl Iterator<Item = IpFields> {
-    [IpFields::V4, IpFields::V6]
-        .into_iter()
-        .filter(|ip| state.gateway.own(ip.version).is_some())
-}
-
-/// The networks of connections to hosts that serve a port, for each published port (protocol number
-/// and port).
-pub(crate) fn serving_host_subnets(
-    state: &Topology,
-    ports: &Ports,
-) -> BTreeMap<(u8, u16), Vec<IpNet>> {
-    let Some(ingress) = &state.ingress else {
-        return BTreeMap::new();
-    };
-    let ports = ports
-        .iter()
-        .filter(|(_, backends)| !backends.nodes.is_empty());
-    let ports = ports.map(|(PortKey { protocol, port, .. }, backends)| {
-        let mut networks = Vec::new();
-        for host in backends.nodes.keys() {
-            let peer = ingress.peers.get(host.as_str());
-            let number = peer.and_then(|peer| mark::host_part(peer.address, ingress.address));
-            let versions = [IpVersion::V4, IpVersion::V6];
-            networks.extend(
-                versions
-                    .iter()
-                    .filter_map(|ip| mesh_addresses::to_host(number?, *ip)),
-            );
-            let workloads = backends
-                .serving
-                .iter()
-                .filter(|workload| workload.node == *host);
-            networks.extend(workloads.filter_map(|workload| {
-                let workload = mark::host_part(
-                    *workload.addresses.iter().find(|it| it.is_ipv4())?,
-                    ingress.address,
-                )?;
-                mesh_addresses::direct_subnet(number?, workload).map(IpNet::V4)
-            }));
-        }
-        ((protocol.number(), *port), networks)
-    });
-    ports.collect()
-}
+/// The name of the tables.
+const TABLE: &str = "swarm-mesh";

@@ -251,9 +251,10 @@ impl State {
         };
 
         for (id, state) in &self.networks {
+            tables.remote.insert(id.clone(), state.remote.clone());
+
             if !state.network.is_ingress() {
                 tables.vips.insert(id.clone(), state.vips.clone());
-                tables.remote.insert(id.clone(), state.remote.clone());
                 tables
                     .flood_lists
                     .insert(id.clone(), state.flood_list.clone());

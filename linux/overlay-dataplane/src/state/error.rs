@@ -28,9 +28,9 @@ pub enum UpdateError {
     /// There is at most one ingress network.
     #[error("network {network} is already the ingress network")]
     SecondIngress { network: NetworkId },
-    /// The ingress network is always forwarded by the kernel.
-    #[error("the ingress network cannot be encrypted")]
-    EncryptedIngress,
+    /// The routing mesh has room for the 24 last bits of its addresses.
+    #[error("the ingress network needs exactly one IPv4 subnet, which is at most a /8")]
+    IngressSubnet,
     /// A workload has at most one interface in each network.
     #[error("the workload has two interfaces in network {network}")]
     TwoInterfaces { network: NetworkId },

@@ -12,15 +12,18 @@ mod network_state;
 mod topology;
 mod workloads;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 pub use error::UpdateError;
 use network_state::NetworkState;
 use workloads::AttachedWorkload;
 
 use crate::{
-    Host, HostId, Network, NetworkId, PortKey, Service, ServiceId, WorkloadId,
-    gateway::GatewayAddresses, tables::Ports,
+    Host, HostId, NetNs, Network, NetworkId, PortKey, Service, ServiceId, WorkloadId,
+    gateway::GatewayAddresses, routing_mesh, tables::Ports,
 };
 
 /// The description of the cluster, as far as this host needs it.
@@ -41,8 +44,7 @@ pub struct State {
     services: BTreeMap<ServiceId, ServiceState>,
     workloads: BTreeMap<WorkloadId, AttachedWorkload>,
     gateway: GatewayAddresses,
-    /// The inode of the host's own namespace.
-    host_netns: u64,
+    host_netns: Arc<NetNs>,
     /// The backends of the published ports.
     ports: Ports,
     /// Ports whose entry in `ports` is out of date until the end of the update.
@@ -69,7 +71,7 @@ struct EndpointKey {
 impl State {
     pub(crate) fn new(
         this_host: HostId,
-        host_netns: u64,
+        host_netns: NetNs,
         has_ipv6: bool,
         gateway: GatewayAddresses,
     ) -> Self {
@@ -83,7 +85,7 @@ impl State {
             services: BTreeMap::new(),
             workloads: BTreeMap::new(),
             gateway,
-            host_netns,
+            host_netns: Arc::new(host_netns),
             ports: Ports::default(),
             changed_ports: BTreeSet::new(),
             has_changed_stacks: false,
@@ -149,7 +151,8 @@ impl State {
     ///
     /// # Errors
     ///
-    /// Another network has the VNI or is the ingress network; an ingress network has keys.
+    /// Another network has the VNI or is the ingress network; the subnet of an ingress network
+    /// is not usable.
     pub fn set_network(
         &mut self,
         id: impl Into<NetworkId>,
@@ -184,8 +187,8 @@ impl State {
     }
 
     fn check_network(&self, id: &NetworkId, network: &Network) -> Result<(), UpdateError> {
-        if network.is_ingress() && network.keys.is_some() {
-            return Err(UpdateError::EncryptedIngress);
+        if network.is_ingress() && !routing_mesh::is_usable_ingress(&network.subnets) {
+            return Err(UpdateError::IngressSubnet);
         }
 
         for (other_id, other) in self.networks().filter(|(other_id, _)| *other_id != id) {
@@ -239,7 +242,7 @@ impl State {
 
         // The tables contain a copy of the service's names, VIPs and ports for each member.
         let members = self.take_service(&id);
-        self.note_service_change(&id, &service);
+        self.note_service_change(&service);
 
         let state = ServiceState {
             service,
@@ -267,18 +270,16 @@ impl State {
         let members = self.take_endpoints(state.members.iter().cloned().collect());
 
         if let Some(state) = self.services.remove(id) {
-            self.note_service_change(id, &state.service);
+            self.note_service_change(&state.service);
         }
         members
     }
 
     /// Records what a service affects besides its members, when it is added or removed.
-    fn note_service_change(&mut self, id: &ServiceId, service: &Service) {
+    fn note_service_change(&mut self, service: &Service) {
         self.has_changed_stacks |= service.stack.is_some();
 
-        let mut workloads = self.workloads.values();
-        let is_local = workloads.any(|it| it.workload.service.as_ref() == Some(id));
-        if is_local || service.publish_on.is_some() {
+        if service.publish_on.is_some() {
             self.topology_version += 1;
         }
     }

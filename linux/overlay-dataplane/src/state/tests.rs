@@ -50,7 +50,7 @@ fn a_change_of_an_endpoint_changes_neither_the_topology_nor_other_services() {
 
 fn empty_state() -> State {
     let gateway = GatewayAddresses::new(GatewayBridge::DEFAULT_ADDRESS, &[]);
-    State::new("0".into(), 0, true, gateway)
+    State::new("0".into(), NetNs::current().unwrap(), true, gateway)
 }
 
 fn network(number: u8, is_ingress: bool) -> Network {

@@ -1,32 +1,35 @@
 //! Builds the [`Topology`] from the description and from what is known about this host.
 
-use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use overlay_core::{mtu, seal::Session};
 
 use super::{State, workloads::AttachedWorkload};
 use crate::{
-    Forwarding, HostProfile, Network, PortKey, Protocol, PublishOn, PublishedPort,
+    Forwarding, Network, PortKey, PublishOn, PublishedPort,
     gateway::GatewayBridge,
+    routing_mesh,
     topology::{
-        DataPlaneKind, IngressNetwork, IngressPeer, LocalInterface, LocalWorkload, OverlayNetwork,
-        Topology,
+        DataPlaneKind, IngressEndpoint, IngressNetwork, LocalInterface, LocalWorkload,
+        OverlayNetwork, Topology,
     },
-    underlay::{HostIpv6, MAX_PROFILE_ADDRESSES, Underlay, is_reachable},
+    underlay::{HostIpv6, Underlay},
 };
 
 impl State {
     /// Everything but the tables. Its cost depends on the numbers of hosts, services and local
     /// workloads, not on the number of endpoints.
     pub(crate) fn topology(&self, mut underlay: Underlay, session: Option<Session>) -> Topology {
-        // The routing mesh needs a VXLAN device of the kernel.
-        let mut ingress = None;
-        if underlay.kernel_vxlan {
-            ingress = self.ingress_network();
-        }
+        let ingress = self.ingress_network(&underlay);
 
         // The kernel removes IPv6 from a device whose MTU is too small for it.
-        let ingress_mtu = underlay.inner_mtu(ingress.as_ref().and_then(|it| it.max_mtu));
+        let ingress_mtu = match &ingress {
+            Some(ingress) => ingress.network.mtu(&underlay),
+            None => underlay.inner_mtu(None),
+        };
         if underlay.ipv6.is_enabled() && ingress_mtu < mtu::MIN_IPV6 {
             underlay.ipv6 = HostIpv6::Disabled;
         }
@@ -46,6 +49,7 @@ impl State {
 
         Topology {
             host: self.this_host.clone(),
+            host_netns: Arc::clone(&self.host_netns),
             gateway: GatewayBridge {
                 address: self.gateway.address(),
                 ipv6: self.serves_ipv6(&underlay),
@@ -58,48 +62,29 @@ impl State {
             overlays,
             workloads,
             publish_on: self.limited_ports(),
+            kept_ports: BTreeSet::new(),
             seal_session: session,
         }
     }
 
     /// `None` if there is no ingress network, or this host has no address in it.
-    fn ingress_network(&self) -> Option<IngressNetwork> {
-        let (_, network) = self.networks().find(|(_, it)| it.is_ingress())?;
-        let own_addr = self.hosts.get(&self.this_host)?.ingress_addr?;
-
-        let mut peers = BTreeMap::new();
-        for (id, host) in self.hosts().filter(|(id, _)| **id != self.this_host) {
-            let Some(address) = host.ingress_addr else {
-                continue;
-            };
-            let peer = IngressPeer {
-                address: address.into(),
-                vtep: host.vtep,
-                ipv6: host.profile.ipv6,
-                addresses: client_addresses(&host.profile).collect(),
-                direct_workloads: host.profile.direct_workloads,
-                mtu: host.profile.mtu,
-                is_down: host.is_down,
-            };
-            peers.insert(id.clone(), peer);
-        }
+    fn ingress_network(&self, underlay: &Underlay) -> Option<IngressNetwork> {
+        let (id, network) = self.networks().find(|(_, it)| it.is_ingress())?;
 
         Some(IngressNetwork {
-            vni: network.vni,
-            address: network.with_prefix_len(own_addr.into())?,
-            max_mtu: network.path_mtu,
-            peers,
+            id: id.clone(),
+            network: self.overlay_network(network, underlay),
+            address: self.hosts.get(&self.this_host)?.ingress_addr?,
         })
     }
 
     /// Published ports are served over IPv6 if this host has IPv6, and clients can reach any host
     /// over it. Otherwise IPv6 forwarding is not turned on.
     fn serves_ipv6(&self, underlay: &Underlay) -> bool {
-        let has_own_address = underlay.reachable().any(|ip| ip.is_ipv6());
         let mut profiles = self.hosts.values().map(|host| &host.profile);
-        let has_other_address = profiles.any(|it| it.ipv6 && client_addresses(it).next().is_some());
+        let has_other_address = profiles.any(|it| it.ipv6 && it.has_ipv6_address);
 
-        underlay.ipv6.is_enabled() && (has_own_address || has_other_address)
+        underlay.ipv6.is_enabled() && (underlay.profile().has_ipv6_address || has_other_address)
     }
 
     fn overlay_network(&self, network: &Network, underlay: &Underlay) -> OverlayNetwork {
@@ -129,7 +114,7 @@ impl State {
         let workload = &attached.workload;
 
         let mut interfaces = Vec::new();
-        let mut ingress_addr = None;
+        let mut ingress = None;
         for interface in &workload.interfaces {
             let Some(state) = self.networks.get(&interface.network) else {
                 continue;
@@ -138,7 +123,11 @@ impl State {
 
             // A workload needs no device in the ingress network: its host receives those packets.
             if state.network.is_ingress() {
-                ingress_addr = addresses.into_iter().find(IpAddr::is_ipv4);
+                ingress =
+                    routing_mesh::ipv4_of(&interface.addresses).map(|address| IngressEndpoint {
+                        address,
+                        mac: interface.mac,
+                    });
                 continue;
             }
 
@@ -152,23 +141,13 @@ impl State {
             });
         }
 
-        // Without a service in its description, its endpoint may still be a member of any.
-        let has_non_tcp_ports = match self.service_of(workload) {
-            Some(service) => service.ports.iter().any(|it| it.protocol != Protocol::Tcp),
-            None => ingress_addr.is_some(),
-        };
-
-        let has_default_route = self.has_default_route(workload);
-        let has_ports = ingress_addr.is_some() || !workload.host_ports.is_empty();
         LocalWorkload {
             netns: Arc::clone(&workload.netns),
             bridge_addr: attached.bridge_addr,
-            ingress_addr,
-            has_non_tcp_ports,
+            ingress,
             interfaces,
             host_ports: workload.host_ports.clone(),
-            has_default_route,
-            is_on_gateway_bridge: has_default_route || has_ports,
+            is_internal: self.is_internal(workload),
         }
     }
 
@@ -200,14 +179,4 @@ fn add_limit(
     for port in ports {
         limits.insert(PortKey::new(port.protocol, port.published), limit.clone());
     }
-}
-
-/// The usable addresses in a profile. It comes from another host, so it is not trusted.
-fn client_addresses(profile: &HostProfile) -> impl Iterator<Item = std::net::Ipv6Addr> {
-    profile
-        .addresses
-        .iter()
-        .copied()
-        .filter(|ip| is_reachable(&IpAddr::V6(*ip)))
-        .take(MAX_PROFILE_ADDRESSES)
 }

@@ -64,7 +64,7 @@ impl State {
     }
 
     fn check_workload(&self, id: &WorkloadId, workload: &Workload) -> Result<(), UpdateError> {
-        if workload.netns.inode() == self.host_netns {
+        if workload.netns == self.host_netns {
             return Err(UpdateError::HostNamespace);
         }
         for (other_id, other) in self.workloads() {
@@ -131,9 +131,8 @@ impl State {
         Some(attached.bridge_addr)
     }
 
-    /// Whether a workload may open connections to addresses outside of its networks: not if it has
-    /// networks and all of them are internal.
-    pub(super) fn has_default_route(&self, workload: &Workload) -> bool {
+    /// Whether a workload has networks, and all of them are internal.
+    pub(super) fn is_internal(&self, workload: &Workload) -> bool {
         let mut is_internal = false;
         for interface in &workload.interfaces {
             match self
@@ -141,15 +140,15 @@ impl State {
                 .get(&interface.network)
                 .map(|it| it.network.kind)
             {
-                Some(NetworkKind::Normal) => return true,
+                Some(NetworkKind::Normal) => return false,
                 Some(NetworkKind::Internal) => is_internal = true,
                 Some(NetworkKind::Ingress) | None => {}
             }
         }
-        !is_internal
+        is_internal
     }
 
-    pub(super) fn service_of(&self, workload: &Workload) -> Option<&Service> {
+    fn service_of(&self, workload: &Workload) -> Option<&Service> {
         let state = self.services.get(workload.service.as_ref()?)?;
         Some(&state.service)
     }
@@ -161,7 +160,7 @@ impl State {
             let client = DnsClient {
                 netns: Arc::clone(&workload.netns),
                 upstream_servers: workload.dns_servers.clone(),
-                is_internal: !self.has_default_route(workload),
+                is_internal: self.is_internal(workload),
             };
             clients.insert(id.clone(), client);
         }

@@ -70,6 +70,17 @@ impl Cluster {
             .unwrap()
     }
 
+    /// Replaces the data plane of a host by a new one with the same description.
+    pub(crate) fn restart_plane(&mut self, host: usize) {
+        block_on(self.planes[host].stop());
+
+        let plane = self.start_plane_with(host, |config| config.is_paused = true);
+        self.planes[host].update(|old| plane.update(|new| std::mem::swap(old, new)));
+        self.planes[host] = plane;
+        self.planes[host].resume();
+        assert_eq!(self.sync(host).check(), Ok(()));
+    }
+
     pub(crate) fn addr(&self, host: usize) -> IpAddr {
         self.hosts[host].addr()
     }
@@ -196,7 +207,7 @@ impl Kind {
         Self::Encrypted,
     ];
 
-    fn configure(self, network: &mut Network) {
+    pub(crate) fn configure(self, network: &mut Network) {
         match self {
             Self::Macvlan => {}
             Self::Bridge => network.layout = Layout::Bridge,

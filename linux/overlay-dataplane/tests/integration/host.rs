@@ -10,6 +10,7 @@ use test_harness::wait_until;
 
 use crate::{
     cluster::{Cluster, block_on},
+    programs::{add_neighbour, ask, expect, ip, serve, shell},
     published_ports::publish,
 };
 
@@ -112,4 +113,45 @@ fn a_failure_names_the_workloads_that_it_affects() {
         .reconcile(&Ownership::new("other"), &Desired::default())
         .unwrap();
     assert_eq!(cluster.sync(0).check(), Ok(()));
+}
+
+#[test(namespaces, programs("ip"))]
+fn a_vxlan_link_of_another_program_on_the_same_port_keeps_working() {
+    let cluster = Cluster::new(1);
+    let host = cluster.hosts[0].netns();
+    for (netns, remote, addr) in [(host, 99, 1), (&cluster.client, 10, 2)] {
+        let vxlan = format!("vxlan id 42 dstport 4789 remote 192.0.2.{remote} udpcsum");
+        shell(netns, &format!("ip link add other up type {vxlan}"));
+        shell(netns, &format!("ip addr add 10.42.0.{addr}/24 dev other"));
+    }
+
+    serve(host, "host");
+    expect("host 10.42.0.2", || {
+        ask(&cluster.client, ip("10.42.0.1"), 80)
+    });
+}
+
+#[test(namespaces, programs("ip"))]
+fn the_bridges_of_a_docker_engine_stay_and_workloads_cannot_enter_them() {
+    let cluster = Cluster::new(1);
+    let host = cluster.hosts[0].netns();
+    let container = add_neighbour(host, "veth0");
+    shell(host, "ip link add docker_gwbridge up type bridge");
+    shell(host, "ip link set veth0 master docker_gwbridge");
+    shell(host, "ip addr add 172.30.0.1/16 dev docker_gwbridge");
+    shell(&container, "ip addr add 172.30.0.2/16 dev veth0");
+    shell(&container, "ip route add default via 172.30.0.1");
+    serve(&container, "container");
+
+    let workload = cluster.add_workload(0, 11, &[], None);
+    let to_container = || ask(host, ip("172.30.0.2"), 80);
+    expect("container 172.30.0.1", to_container);
+    wait_until("the bridge is protected", Duration::from_secs(15), || {
+        ask(&workload, ip("172.30.0.2"), 80).is_none()
+    });
+
+    block_on(cluster.planes[0].stop());
+    let failures = cluster.hosts[0].run(overlay_dataplane::remove_all);
+    assert_eq!(failures.unwrap(), []);
+    expect("container 172.30.0.1", to_container);
 }

@@ -18,6 +18,7 @@ mod multicast;
 mod networks;
 mod programs;
 mod published_ports;
+mod workloads;
 
 use std::process::{Command, ExitCode};
 

@@ -3,11 +3,14 @@
 use std::{
     io::{self, BufRead, BufReader, Write},
     net::{IpAddr, SocketAddr, TcpListener, TcpStream, UdpSocket},
+    process::Command,
+    sync::Arc,
     thread,
     time::Duration,
 };
 
 use overlay_dataplane::NetNs;
+use overlay_linux::link::{Desired, Link, LinkName, Netlink, NetnsLink, Ownership};
 
 /// Serves port 80 of `addr` with TCP and UDP. Each line and datagram is answered with the server's
 /// name and the client's address.
@@ -86,6 +89,32 @@ pub(crate) fn expect(expected: &str, mut ask: impl FnMut() -> Option<String>) {
         thread::sleep(Duration::from_millis(100));
     }
     panic!("expected {expected:?}, got {last:?}");
+}
+
+/// Creates a namespace that is connected to `netns` by a veth pair, whose ends are called `device`.
+pub(crate) fn add_neighbour(netns: &NetNs, device: &str) -> Arc<NetNs> {
+    let neighbour = Arc::new(NetNs::create().unwrap());
+    let name = LinkName::new(device).unwrap();
+    let peer = NetnsLink::new(Arc::clone(&neighbour), name.clone());
+
+    let mut desired = Desired::default();
+    desired.links.insert(name, Link::veth(peer));
+    let netlink = Netlink::open_in(netns).unwrap();
+    let outcome = netlink
+        .reconcile(&Ownership::new(device), &desired)
+        .unwrap();
+    assert!(outcome.is_ok(), "{outcome:?}");
+
+    neighbour
+}
+
+/// Runs a script that must succeed, and returns its output.
+#[track_caller]
+pub(crate) fn shell(netns: &NetNs, script: &str) -> String {
+    let output = netns.run(|| Command::new("sh").args(["-ec", script]).output());
+    let output = output.unwrap().unwrap();
+    assert!(output.status.success(), "{script}: {output:?}");
+    String::from_utf8(output.stdout).unwrap()
 }
 
 pub(crate) fn ip(text: &str) -> IpAddr {

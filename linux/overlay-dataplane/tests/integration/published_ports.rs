@@ -1,18 +1,28 @@
-use std::net::TcpListener;
+use std::net::{TcpListener, UdpSocket};
 
 use overlay_dataplane::{PortKey, Protocol, Service};
 
 use crate::{
-    cluster::Cluster,
-    programs::{ask, ask_udp, expect, ip, serve, udp_socket},
+    cluster::{Cluster, Kind},
+    programs::{add_neighbour, ask, ask_udp, expect, ip, serve, serve_at, shell, udp_socket},
 };
 
 #[test(namespaces)]
 fn every_host_serves_a_published_port_with_the_address_of_the_client() {
-    let cluster = Cluster::new(2);
-    publish(&cluster);
-    serve(&cluster.add_workload(1, 11, &[0], Some("web")), "web");
+    for kind in [Kind::Macvlan, Kind::UserSpace, Kind::Encrypted] {
+        let cluster = Cluster::new(2);
+        let mut ingress =
+            cluster.planes[0].read(|state| state.networks().next().unwrap().1.clone());
+        kind.configure(&mut ingress);
+        cluster.update_all(|state| state.set_network("ingress", ingress.clone()).unwrap());
 
+        publish(&cluster);
+        serve(&cluster.add_workload(1, 11, &[0], Some("web")), "web");
+        expect_all_paths(&cluster);
+    }
+}
+
+fn expect_all_paths(cluster: &Cluster) {
     for (host, client) in [
         ("192.0.2.10", "192.0.2.99"),
         ("192.0.2.11", "192.0.2.99"),
@@ -66,6 +76,108 @@ fn a_program_of_the_host_keeps_its_port_and_cannot_take_a_published_one() {
         std::time::Duration::from_secs(5),
         || listen().is_ok(),
     );
+}
+
+#[test(namespaces)]
+fn programs_and_workloads_of_a_host_reach_a_port_at_all_its_addresses() {
+    let cluster = Cluster::new(2);
+    publish(&cluster);
+    let server = cluster.add_workload(1, 11, &[0], Some("web"));
+    serve(&server, "web");
+    let workloads =
+        [0, 1].map(|host| cluster.add_workload(host, 20 + u8::from(host == 1), &[], None));
+
+    let mut cases = Vec::new();
+    for addr in [
+        "192.0.2.10",
+        "192.0.2.11",
+        "fd99::10",
+        "fd99::11",
+        "172.18.0.1",
+    ] {
+        cases.extend([&server, &workloads[0], &workloads[1]].map(|from| (from, addr)));
+        cases.extend(cluster.hosts.iter().map(|host| (host.netns(), addr)));
+    }
+    for addr in ["127.0.0.1", "127.0.0.2", "::1"] {
+        cases.extend(cluster.hosts.iter().map(|host| (host.netns(), addr)));
+    }
+
+    for (number, (from, addr)) in cases.into_iter().enumerate() {
+        let server_of = |answer: Option<String>| Some(format!("{number} {addr} {}", &answer?[..3]));
+        let expected = format!("{number} {addr} web");
+        expect(&expected, || server_of(ask(from, ip(addr), 8080)));
+
+        let socket = udp_socket(from, ip(addr), 8080);
+        expect(&expected, || server_of(ask_udp(&socket)));
+    }
+}
+
+#[test(namespaces)]
+fn a_program_that_listens_at_one_address_keeps_only_that_one() {
+    let cluster = Cluster::new(1);
+    let host = cluster.hosts[0].netns();
+    serve_at(host, "127.0.0.53", "resolver");
+
+    let service = Service::new("web").with_port(Protocol::Udp, 80, 80);
+    cluster.update_all(|state| state.set_service("web", service.clone()));
+    serve(&cluster.add_workload(0, 11, &[0], Some("web")), "web");
+
+    let outside = udp_socket(&cluster.client, cluster.addr(0), 80);
+    expect("web 192.0.2.99", || ask_udp(&outside));
+    let local = udp_socket(host, ip("127.0.0.53"), 80);
+    expect("resolver 127.0.0.1", || ask_udp(&local));
+}
+
+#[test(namespaces)]
+fn thousands_of_ports_are_served_and_released() {
+    let cluster = Cluster::new(2);
+    let mut service = Service::new("rtp");
+    for port in 10_000..14_000 {
+        service = service.with_port(Protocol::Udp, port, 80);
+    }
+    cluster.update_all(|state| state.set_service("rtp", service.clone()));
+    serve(&cluster.add_workload(1, 11, &[0], Some("rtp")), "rtp");
+
+    for port in [10_000, 12_345, 13_999] {
+        let socket = udp_socket(&cluster.client, cluster.addr(0), port);
+        expect("rtp 192.0.2.99", || ask_udp(&socket));
+    }
+
+    cluster.update_all(|state| state.remove_service("rtp"));
+    let bound = cluster.hosts[0].run(|| UdpSocket::bind("0.0.0.0:10000"));
+    assert!(bound.unwrap().is_ok());
+}
+
+/// The hosts' routing prefers `eth1` for the client, which does not accept replies from there.
+#[test(namespaces, programs("ip"))]
+fn replies_leave_through_the_uplink_of_the_request() {
+    let cluster = Cluster::new(2);
+    let host = cluster.hosts[0].netns();
+    let client = add_neighbour(host, "eth2");
+    shell(
+        &client,
+        "ip addr add 203.0.113.1/24 dev eth2; ip addr add 198.51.100.7/32 dev lo",
+    );
+    shell(
+        &client,
+        "ip link set lo up; ip route add 203.0.113.10 dev eth2 src 198.51.100.7",
+    );
+    shell(
+        host,
+        "ip addr add 203.0.113.10/24 dev eth2; ip route add default via 192.0.2.99",
+    );
+    shell(host, "ip route add default via 203.0.113.1 table 100");
+    shell(host, "ip rule add from 203.0.113.10 lookup 100");
+
+    publish(&cluster);
+    serve(&cluster.add_workload(1, 11, &[0], Some("web")), "web");
+
+    expect("web 198.51.100.7", || {
+        ask(&client, ip("203.0.113.10"), 8080)
+    });
+    expect("web 192.0.2.99", || {
+        ask(&cluster.client, cluster.addr(0), 8080)
+    });
 }
 
 /// Describes the service `web` with port 8080 for TCP and UDP.

@@ -39,7 +39,7 @@ pub struct Desired {
     /// Policy rules.
     pub rules: BTreeSet<Rule>,
     /// Values below `/proc/sys`. Names are separated by dots or slashes: `net.ipv4.ip_forward`,
-    /// `net/ipv4/conf/ofabric/rp_filter`.
+    /// `net/ipv4/conf/eth0.7/rp_filter`.
     ///
     /// Use slashes if the name of an interface can contain a dot. Values of `all` interfaces are
     /// written last.

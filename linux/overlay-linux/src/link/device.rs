@@ -102,6 +102,10 @@ pub struct Macvlan {
 
 /// A link in another network namespace: the other end of a veth pair, or a macvlan. It is always
 /// set up.
+///
+/// New links of one namespace are created in the order of their keys in
+/// [`Desired::links`](super::Desired::links), unless the lower device of a macvlan has to be changed
+/// first. Programs list them in that order.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct NetnsLink {
     /// Its namespace.
@@ -114,7 +118,8 @@ pub struct NetnsLink {
     pub mtu: Option<u32>,
     /// The maximum length of packets that the device segments, in bytes; `None`: any.
     pub gso_max_size: Option<u32>,
-    /// The addresses with their prefix lengths; others are deleted.
+    /// The addresses with their prefix lengths. Formerly desired ones are deleted. Those that other
+    /// programs have added stay.
     pub addresses: BTreeSet<IpNet>,
     /// The routes through this link; [`Route::dev`] is ignored. They are in the main table. Those
     /// to multicast addresses may be in the local table, where the kernel has its own for IPv6.

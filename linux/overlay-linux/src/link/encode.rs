@@ -6,7 +6,7 @@ use std::os::fd::{AsFd, AsRawFd};
 use ipnet::IpNet;
 use netlink_packet_route::AddressFamily;
 use netlink_packet_route::address::{
-    AddressAttribute, AddressFlags, AddressHeaderFlags, AddressMessage,
+    AddressAttribute, AddressFlags, AddressHeaderFlags, AddressMessage, AddressProtocol,
 };
 use netlink_packet_route::link::{
     BridgeStpState, InfoBridge, InfoBridgePort, InfoData, InfoKind, InfoMacVlan, InfoPortData,
@@ -230,6 +230,12 @@ pub(super) fn address(index: u32, net: IpNet) -> AddressMessage {
         message.attributes.push(broadcast);
     }
 
+    // This distinguishes our addresses from those that a program in another namespace adds.
+    let protocol = AddressProtocol::from(Ownership::PROTOCOL);
+    message
+        .attributes
+        .push(AddressAttribute::Protocol(protocol));
+
     // Without duplicate address detection the address is usable at once.
     if net.addr().is_ipv6() {
         message.header.flags = AddressHeaderFlags::Nodad;
@@ -280,8 +286,8 @@ pub(super) fn route(index: Option<u32>, route: &Route) -> RouteMessage {
     message.header.table = header_table(route.table);
     message.header.protocol = RouteProtocol::from(Ownership::PROTOCOL);
 
-    let is_local =
-        route.via.is_none() && route.dev.as_ref().is_some_and(|dev| dev.as_str() == "lo");
+    let is_over_loopback = route.dev.as_ref().is_some_and(|dev| dev.as_str() == "lo");
+    let is_local = is_over_loopback || route.dest.broadcast().is_loopback();
     (message.header.kind, message.header.scope) = match route.via {
         Some(_) => (RouteType::Unicast, RouteScope::Universe),
         None if is_local => (RouteType::Local, RouteScope::Host),

@@ -4,9 +4,11 @@ use std::fmt;
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
 
+use netlink_packet_core::{NLM_F_CREATE, NLM_F_REPLACE};
 use netlink_packet_core::{NetlinkDeserializable, NetlinkHeader, NetlinkSerializable};
 use netlink_packet_route::RouteNetlinkMessage;
 use netlink_packet_route::link::LinkAttribute;
+use netlink_packet_route::route::RouteProtocol;
 use nix::errno::Errno;
 use nix::libc::NETLINK_ROUTE;
 use overlay_core::offload::Coalescer;
@@ -17,6 +19,7 @@ use super::device::Link;
 use super::encode;
 use super::error::LinkError;
 use super::name::LinkName;
+use super::route::Route;
 use crate::netlink::{self, RequestError, Socket};
 use crate::netns::NetNs;
 
@@ -106,6 +109,30 @@ impl Netlink {
                 error,
             )),
         }
+    }
+
+    /// Adds a route that belongs to no [`Ownership`](super::Ownership), as `ip route replace` does.
+    /// No reconciliation deletes or restores it.
+    ///
+    /// # Errors
+    ///
+    /// [`LinkError`] if its device does not exist, or the kernel refuses it.
+    pub fn set_unowned_route(&self, route: &Route) -> Result<(), LinkError> {
+        let error = |cause| LinkError::new(format!("{route}: set"), route.dev.as_ref(), cause);
+
+        // No link has the largest index, so the kernel reports a missing one.
+        let mut index = None;
+        if let Some(dev) = &route.dev {
+            let link = self.link_by_name(dev).map_err(error)?;
+            index = Some(link.map_or(u32::MAX, |link| link.index));
+        }
+
+        let mut message = encode::route(index, route);
+        message.header.protocol = RouteProtocol::Boot;
+        let request = RouteNetlinkMessage::NewRoute(message);
+        self.request(&request, NLM_F_CREATE | NLM_F_REPLACE)
+            .map_err(error)?;
+        Ok(())
     }
 
     /// The link of this name; `None`: there is none.

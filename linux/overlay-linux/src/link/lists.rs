@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ipnet::IpNet;
-use netlink_packet_route::address::AddressMessage;
+use netlink_packet_route::address::{AddressAttribute, AddressMessage};
 use netlink_packet_route::neighbour::NeighbourMessage;
 use netlink_packet_route::route::{RouteMessage, RouteProtocol};
 use netlink_packet_route::rule::RuleMessage;
@@ -16,6 +16,7 @@ use super::error::LinkError;
 use super::handle::Netlink;
 use super::name::LinkName;
 use super::observed::ObservedLink;
+use super::ownership::Ownership;
 use super::route::{IpVersion, Route, Rule};
 use crate::netlink::RequestError;
 
@@ -24,6 +25,8 @@ use crate::netlink::RequestError;
 pub(super) struct LinkTable {
     pub(super) links: BTreeMap<u32, RawLink>,
     pub(super) addresses: BTreeMap<u32, BTreeSet<IpNet>>,
+    /// The addresses that have our protocol number, with the indexes of their links.
+    pub(super) own_addresses: BTreeSet<(u32, IpNet)>,
 }
 
 impl LinkTable {
@@ -83,6 +86,11 @@ impl Netlink {
                 && let Some((index, address)) = decode::address(&message)
             {
                 table.addresses.entry(index).or_default().insert(address);
+
+                let ours = AddressAttribute::Protocol(Ownership::PROTOCOL.into());
+                if message.attributes.contains(&ours) {
+                    table.own_addresses.insert((index, address));
+                }
             }
         }
 

@@ -60,7 +60,7 @@ impl<'n> OtherNamespaces<'n> {
         if peer.name != desired.name || peer.other_end != Some(veth.index) {
             return Ok(None);
         }
-        Ok(Some(namespace.observed(peer, &desired.netns)))
+        Ok(Some(namespace.observed(peer, desired)))
     }
 
     /// The owner's macvlan with the desired namespace and name, if it is on top of one of `links`.
@@ -85,7 +85,7 @@ impl<'n> OtherNamespaces<'n> {
         let kind = ObservedKind::Macvlan {
             lower: lower.name.clone(),
             bridge_mode: raw.bridge_mode,
-            link: namespace.observed(raw, &desired.netns),
+            link: namespace.observed(raw, desired),
         };
         Ok(Some(ObservedLink {
             kind,
@@ -120,22 +120,29 @@ impl OtherNamespace {
         })
     }
 
-    fn observed(&self, raw: &RawLink, netns: &Arc<NetNs>) -> ObservedNetnsLink {
+    fn observed(&self, raw: &RawLink, desired: &NetnsLink) -> ObservedNetnsLink {
         let ObservedLink {
             mac,
             mtu,
             gso_max_size,
-            addresses,
+            mut addresses,
             up,
             ..
         } = self.table.observed(raw);
+
+        // The programs of that namespace may have added addresses, which must stay.
+        addresses.retain(|address| {
+            desired.addresses.contains(address)
+                || self.table.own_addresses.contains(&(raw.index, *address))
+        });
+
         let routes = self
             .routes
             .iter()
             .filter(|route| route.dev.as_ref() == Some(&raw.name));
 
         ObservedNetnsLink {
-            netns: netns.clone(),
+            netns: Arc::clone(&desired.netns),
             name: raw.name.clone(),
             mac,
             mtu,

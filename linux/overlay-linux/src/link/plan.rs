@@ -99,7 +99,8 @@ pub(super) fn plan_update(ownership: &Ownership, from: &Desired, to: &Desired) -
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 enum Stage {
     DeleteConflicting,
-    CreateBridge,
+    /// Bridges and VXLAN devices, which other links need.
+    CreateBase,
     CreateLink,
     Sysctl,
     Settings,
@@ -250,10 +251,35 @@ impl Plan {
         self.routes(None, &observed.routes, &desired.routes);
         self.rules(observed, desired);
         self.sysctls(observed, desired);
+        self.create_macvlans_early();
 
         // The sort is stable, so the steps of one stage keep their order.
         self.steps.sort_by_key(|(stage, _)| *stage);
         self.steps.into_iter().map(|(_, op)| op).collect()
+    }
+
+    /// Creates a macvlan together with the veth pairs if its lower device is ready by then. So the
+    /// links of another namespace get their indexes in the order of their names here.
+    fn create_macvlans_early(&mut self) {
+        let mut unready = BTreeSet::new();
+        for (stage, op) in &self.steps {
+            if *stage == Stage::CreateLink
+                && let Change::CreateLink { name, .. } = &op.change
+            {
+                unready.insert(name.clone());
+            } else if *stage == Stage::Settings {
+                unready.extend(op.required_link().cloned());
+            }
+        }
+
+        for (stage, op) in &mut self.steps {
+            if let Change::CreateLink { link, .. } = &op.change
+                && let LinkKind::Macvlan(macvlan) = &link.kind
+                && !unready.contains(&macvlan.lower)
+            {
+                *stage = Stage::CreateLink;
+            }
+        }
     }
 
     fn delete_link(&mut self, stage: Stage, name: &LinkName) {
@@ -308,9 +334,9 @@ impl Plan {
         let existing = desired.kind == LinkKind::Existing;
         if observed.is_none() && !existing {
             let stage = match desired.kind {
-                LinkKind::Bridge => Stage::CreateBridge,
+                LinkKind::Bridge | LinkKind::Vxlan(_) => Stage::CreateBase,
                 LinkKind::Macvlan(_) => Stage::CreateMacvlan,
-                LinkKind::Vxlan(_) | LinkKind::Veth(_) | LinkKind::Existing => Stage::CreateLink,
+                LinkKind::Veth(_) | LinkKind::Existing => Stage::CreateLink,
             };
             let change = Change::CreateLink {
                 name: name.clone(),

@@ -140,9 +140,19 @@ impl Netlink {
     ///
     /// [`LinkError`] if a list cannot be read.
     pub fn routes(&self) -> Result<Vec<Route>, LinkError> {
+        let mut routes = self.routes_of_all_tables()?;
+        routes.retain(|route| route.table == Route::MAIN);
+        Ok(routes)
+    }
+
+    /// The unicast and local routes of all tables, ordered by destination and metric.
+    ///
+    /// # Errors
+    ///
+    /// [`LinkError`] if a list cannot be read.
+    pub fn routes_of_all_tables(&self) -> Result<Vec<Route>, LinkError> {
         let table = self.link_table()?;
         let mut routes = self.raw_routes()?;
-        routes.retain(|raw| raw.route.table == Route::MAIN);
         routes.sort_by_key(|raw| (raw.route.dest, raw.metric));
         Ok(routes.into_iter().map(|raw| table.route(raw)).collect())
     }

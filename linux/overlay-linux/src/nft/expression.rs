@@ -1,6 +1,7 @@
 //! Expressions: values that the kernel computes for each packet.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 
 use super::field::Field;
 use super::value::Value;
@@ -14,6 +15,8 @@ pub enum Expression {
     Field(Field),
     /// A value of one component, and a mask: `value & mask`.
     Masked(Box<Self>, u32),
+    /// An address, combined with a constant of the same IP version: `value ^ constant`.
+    Xor(Box<Self>, IpAddr),
     /// Several components.
     Concat(Vec<Self>),
     /// The Jenkins hash of the input: `hash % modulus + offset`.
@@ -50,6 +53,12 @@ impl Expression {
     #[must_use]
     pub fn masked(self, mask: u32) -> Self {
         Self::Masked(Box::new(self), mask)
+    }
+
+    /// This address with the bits inverted that are set in `other`.
+    #[must_use]
+    pub fn xor(self, other: IpAddr) -> Self {
+        Self::Xor(Box::new(self), other)
     }
 
     /// Joins components: `ip saddr . tcp sport`.

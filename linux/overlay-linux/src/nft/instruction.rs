@@ -123,13 +123,23 @@ pub(super) fn range(source: u32, negate: bool, from: &[u8], to: &[u8]) -> Instru
 }
 
 pub(super) fn mask(register: u32, mask: &[u8]) -> Instruction {
+    bitwise(register, mask, &vec![0; mask.len()])
+}
+
+/// Inverts the bits of a register that are set in `other`.
+pub(super) fn xor(register: u32, other: &[u8]) -> Instruction {
+    bitwise(register, &vec![0xff; other.len()], other)
+}
+
+/// Computes `(register & mask) ^ xor`.
+fn bitwise(register: u32, mask: &[u8], xor: &[u8]) -> Instruction {
     let len = u32::try_from(mask.len()).unwrap_or(u32::MAX);
     plain("bitwise", |a| {
         a.put_u32(NFTA_BITWISE_SREG, register)
             .put_u32(NFTA_BITWISE_DREG, register);
         a.put_u32(NFTA_BITWISE_LEN, len)
             .nest(NFTA_BITWISE_MASK, &value_data(mask));
-        a.nest(NFTA_BITWISE_XOR, &value_data(&vec![0; mask.len()]));
+        a.nest(NFTA_BITWISE_XOR, &value_data(xor));
     })
 }
 

@@ -111,6 +111,23 @@ impl Rule {
         })
     }
 
+    /// Continues if an address is in this network.
+    #[must_use]
+    pub fn when_in_network(self, address: Field, network: IpNet) -> Self {
+        self.when_between(address, network.network(), network.broadcast())
+    }
+
+    /// Continues if an address is outside of this network.
+    #[must_use]
+    pub fn unless_in_network(self, address: Field, network: IpNet) -> Self {
+        self.then(Statement::Between {
+            left: address.into(),
+            from: network.network().into(),
+            to: network.broadcast().into(),
+            negate: true,
+        })
+    }
+
     /// Writes a field.
     #[must_use]
     pub fn set(self, target: WritableField, to: impl Into<Expression>) -> Self {
@@ -217,8 +234,8 @@ pub enum Statement {
     Forward {
         /// The device's index.
         device: Expression,
-        /// The neighbour's address, of the packet's IP version.
-        neighbour: IpAddr,
+        /// The neighbour's address. The rule ends for packets of the other IP version.
+        neighbour: Expression,
     },
     /// Delivers the packet to a local socket that listens at this address, whatever the packet's
     /// destination (hook prerouting). The socket needs `IP_TRANSPARENT`. If there is no such

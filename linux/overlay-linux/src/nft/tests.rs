@@ -34,7 +34,7 @@ fn a_port_match_is_encoded_as_by_nft() {
 
 #[test]
 fn forwarding_is_encoded_as_by_nft() {
-    let neighbour = Ipv4Addr::new(10, 0, 0, 3).into();
+    let neighbour = std::net::IpAddr::from([10, 0, 0, 3]).into();
     let rule = Rule::new().then(Statement::Forward {
         device: 7_u32.into(),
         neighbour,

@@ -139,7 +139,7 @@ pub enum Value {
     Ip(IpAddr),
     /// A MAC address.
     Ether(MacAddr),
-    /// The name of a device.
+    /// The name of a device. In a comparison, `eth*` matches all names that begin with `eth`.
     Name(String),
     /// Several components.
     Concat(Vec<Self>),
@@ -188,6 +188,11 @@ impl Value {
             (Self::Name(name), Type::DeviceName)
                 if name.len() < ty.byte_len() && !name.is_empty() =>
             {
+                // The kernel compares as many bytes as the constant has.
+                if let Some(prefix) = name.strip_suffix('*') {
+                    return Some(prefix.as_bytes().to_vec());
+                }
+
                 let mut bytes = name.clone().into_bytes();
                 bytes.resize(ty.byte_len(), 0);
                 Some(bytes)

@@ -194,7 +194,7 @@ impl World {
             .when(Field::TcpDestination, 8080_u16)
             .then(Statement::Forward {
                 device: self.device_index.into(),
-                neighbour: node.into(),
+                neighbour: IpAddr::from(node).into(),
             });
         let hook = Hook::Ingress {
             device: "unc".into(),

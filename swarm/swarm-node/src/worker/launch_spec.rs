@@ -17,14 +17,12 @@ pub(super) fn launch_spec(worker: &Worker, assigned: &AssignedTask) -> LaunchSpe
     let mut spec = task.spec.container_spec.clone().unwrap_or_default();
     expand_placeholders(&mut spec, assigned, &worker.config.node.description());
 
-    let assignment = worker.cluster.assignment();
     let short_id: String = task.id.as_str().chars().take(12).collect();
     let hostname = if spec.hostname.is_empty() {
         short_id
     } else {
         spec.hostname
     };
-    let addresses = overlay_addresses(assigned, assignment.as_deref());
 
     let host_network = task.spec.networks.iter().any(NetworkTarget::is_host);
     let resolv_conf = if host_network {
@@ -43,16 +41,31 @@ pub(super) fn launch_spec(worker: &Worker, assigned: &AssignedTask) -> LaunchSpe
         args: spec.args,
         env: spec.env,
         user: spec.user,
-        hosts: addresses
-            .iter()
-            .map(|ip| format!("{ip}\t{hostname}"))
-            .chain(spec.hosts)
-            .collect(),
+        hosts: spec.hosts,
         hostname,
         dir: Some(spec.dir).filter(|dir| !dir.is_empty()),
         resolv_conf,
         host_network,
     }
+}
+
+/// Lets the task's host name resolve to its first address, also if it has no overlay network. The
+/// task must be attached.
+pub(super) fn add_own_name(launch: &mut LaunchSpec, worker: &Worker, assigned: &AssignedTask) {
+    let assignment = worker.cluster.assignment();
+    let mut addresses = overlay_addresses(assigned, assignment.as_deref());
+
+    if launch.host_network {
+        addresses = vec![worker.config.data_path_addr];
+    } else if addresses.is_empty() {
+        let data_plane = &worker.network.data_plane;
+        let gateway_addr = data_plane.read(|state| state.gateway_addr(assigned.task.id.as_str()));
+        addresses.extend(gateway_addr.map(IpAddr::from));
+    }
+
+    let hostname = &launch.hostname;
+    let lines = addresses.iter().map(|ip| format!("{ip}\t{hostname}"));
+    launch.hosts.splice(..0, lines);
 }
 
 /// Unknown placeholders stay as they are, because the service can be older than the check of its

@@ -23,7 +23,7 @@ use swarm_state::{
 use tokio::{sync::watch, task::JoinSet, time::sleep_until};
 
 use super::{
-    launch_spec::launch_spec,
+    launch_spec::{add_own_name, launch_spec},
     listening::wait_until_listening,
     network::{host_ports, publish_endpoints},
     network_failures::report_network_failures,
@@ -334,7 +334,7 @@ async fn prepare(worker: &Worker, assigned: &AssignedTask) -> Result<Prepared, S
     if let Some(reason) = unsupported_option(&assigned.task.spec) {
         return Err(reason);
     }
-    let launch = launch_spec(worker, assigned);
+    let mut launch = launch_spec(worker, assigned);
     worker
         .runtime
         .check(&launch)
@@ -347,6 +347,7 @@ async fn prepare(worker: &Worker, assigned: &AssignedTask) -> Result<Prepared, S
     };
     let netns = Arc::new(netns.map_err(|error| format!("network namespace: {error}"))?);
     if launch.host_network {
+        add_own_name(&mut launch, worker, assigned);
         return Ok(Prepared { launch, netns });
     }
 
@@ -370,6 +371,7 @@ async fn prepare(worker: &Worker, assigned: &AssignedTask) -> Result<Prepared, S
         }
     }
 
+    add_own_name(&mut launch, worker, assigned);
     Ok(Prepared { launch, netns })
 }
 

@@ -69,11 +69,10 @@ fn one_client_port_reaches_a_task_through_several_nodes() {
 /// The hosts have policy rules of the highest priority that cover the addresses of the mesh, as
 /// some VPNs do.
 #[test(namespaces, programs("ip"))]
-fn segments_fit_into_the_tunnels_and_only_udp_needs_policy_rules() {
+fn segments_fit_into_the_tunnels_and_hosts_need_no_policy_rules() {
     let cluster = Cluster::with_workers(1);
     for node in 0..2 {
-        cluster.output(node, "ip rule add pref 1 to 240.0.0.0/4 blackhole");
-        cluster.output(node, "ip rule add pref 1 to 198.18.0.0/15 blackhole");
+        cluster.output(node, "ip rule add pref 1 to 0.0.0.0/8 blackhole");
     }
     let service = cluster.create_service(published_service(1));
     for (number, node) in cluster.nodes.iter().enumerate() {
@@ -182,10 +181,15 @@ fn a_task_runs_until_a_slow_node_sends_it_no_more_connections() {
         tasks.extend(get(&cluster.client, to).map(|answer| answer["task"].to_string()));
         tasks.len() == 2
     });
-    // Passes of the data plane need one of tokio's 512 blocking threads.
+
+    // The daemon of the second node stalls for longer than a task drains by itself. Its kernel
+    // continues to send connections to both tasks.
     cluster.run(1, async {
-        (0..512).for_each(|_| drop(spawn_blocking(|| sleep(Duration::from_secs(2)))))
+        for _ in 0..tokio::runtime::Handle::current().metrics().num_workers() {
+            tokio::spawn(async { sleep(Duration::from_secs(1)) });
+        }
     });
+
     let before = repeated_syns(&cluster.client);
     cluster.scale(0, service, 1);
     wait_until("one task is removed", Duration::from_secs(20), || {

@@ -104,7 +104,7 @@ fn a_firewall_of_iptables_is_saved_restored_and_left_as_it_was() {
     cluster.create_service(published_service(1));
     let to = (cluster.nodes[0].addr, 8080).into();
     wait_for_answer(&cluster.client, to);
-    assert_eq!((our_rules("filter"), our_rules("mangle")), (4, 0));
+    assert_eq!((our_rules("filter"), our_rules("mangle")), (6, 0));
 
     shell("iptables-nft-save -t filter | iptables-nft-restore");
     wait_for_answer(&cluster.client, to);

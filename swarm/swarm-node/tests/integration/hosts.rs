@@ -127,7 +127,7 @@ fn gateway_bridge_keeps_its_mac_address() {
         let id = cluster.create_service(spec);
         cluster.wait_for_tasks(0, id, 2);
         let netlink = Netlink::open_in(&cluster.nodes[0].netns).unwrap();
-        addresses.insert(netlink.interface("docker_gwbridge").unwrap().unwrap().mac);
+        addresses.insert(netlink.interface("swarm-gateway").unwrap().unwrap().mac);
         cluster.propose(0, Operation::RemoveService { id }).unwrap();
     }
     assert_eq!(addresses.len(), 1, "{addresses:?}");

@@ -237,7 +237,7 @@ fn published_ports_work_over_ipv6_and_keep_the_client_address() {
         assert!(failures.is_empty(), "{failures:?}");
         // Router advertisements are accepted from the segment, not from tasks and not from the
         // ingress network.
-        let accept_ra = ["eth1", "default", "docker_gwbridge", "ofabric"]
+        let accept_ra = ["eth1", "default", "swarm-gateway", "swarm-ingress"]
             .map(|device| cluster.ipv6_setting(node, &format!("{device}/accept_ra")));
         assert_eq!(accept_ra, ["2", "2", "0", "0"]);
         assert_eq!(cluster.ipv6_setting(node, "all/forwarding"), "1");
@@ -370,7 +370,6 @@ fn leave_removes_ipv6_rules_and_routes() {
         );
     }
     for node in 0..2 {
-        assert!(cluster.output(node, "ip -6 rule").contains("147:"));
         let listed = cluster.nodes[node]
             .netns
             .run(|| Command::new("nft").args(["list", "ruleset"]).output())

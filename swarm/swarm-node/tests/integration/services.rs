@@ -543,26 +543,15 @@ fn addresses_of_the_routing_mesh_are_closed_for_others() {
                 .unwrap()
                 .entries(IpVersion::V4)
                 .unwrap();
-            let of_tasks = Ipv4Addr::new(240, 64, 0, 0)..Ipv4Addr::BROADCAST;
+            let of_tasks = Ipv4Addr::UNSPECIFIED..Ipv4Addr::new(1, 0, 0, 0);
             let mut translated = entries.iter().filter_map(Entry::translated_destination);
             task =
                 translated.find(|to| matches!(to.ip(), IpAddr::V4(ip) if of_tasks.contains(&ip)));
             task.is_some()
         },
     );
-    cluster.route_from_client("240.0.0.0/4", ingress);
+    cluster.route_from_client("0.0.0.0/8", ingress);
     let tasks = cluster.task_namespaces(0, service);
-    for task in &tasks {
-        let entries = Conntrack::open_in(task)
-            .unwrap()
-            .entries(IpVersion::V4)
-            .unwrap();
-        assert_eq!(
-            entries,
-            [],
-            "tasks without virtual IPs do not track connections"
-        );
-    }
     let sockets = tasks.into_iter().map(|task| {
         task.run(|| UdpSocket::bind("0.0.0.0:5555"))
             .unwrap()

@@ -169,11 +169,8 @@ pub(super) fn data_plane_and_cipher(
         .get("encrypted")
         .map(|name| name.parse::<Cipher>().unwrap_or_default());
 
-    // Only the user-space data plane encrypts. The ingress network and the option `layout` need the
-    // kernel's.
+    // Only the user-space data plane encrypts. The option `layout` needs the kernel's.
     let conflict = match (data_plane, &cipher) {
-        (_, Some(_)) if spec.ingress => ENCRYPTED_INGRESS,
-        (DataPlaneMode::User, None) if spec.ingress => USER_INGRESS,
         (DataPlaneMode::Kernel, Some(_)) => ENCRYPTED_KERNEL,
         (DataPlaneMode::User, _) | (_, Some(_)) if spec.options.contains_key("layout") => {
             USER_LAYOUT
@@ -221,7 +218,4 @@ pub(super) fn no_random_bytes() -> RequestError {
 }
 
 const ENCRYPTED_KERNEL: &str = "encrypted networks need the user-space data plane: leave out --opt plane=kernel, or --opt encrypted";
-const ENCRYPTED_INGRESS: &str = "the ingress network cannot be encrypted, because the kernel forwards it: use an encrypted overlay network for the traffic between services";
 const USER_LAYOUT: &str = "--opt layout needs the kernel's data plane: leave it out, or leave out --opt plane=user and --opt encrypted";
-const USER_INGRESS: &str =
-    "the ingress network needs the kernel's data plane: leave out --opt plane=user";

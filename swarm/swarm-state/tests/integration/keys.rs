@@ -116,16 +116,6 @@ fn unsupported_options_are_refused() {
     }
     let ingress = world.state.ingress().unwrap().id;
     world.ok(Operation::RemoveNetwork { id: ingress });
-    let encrypted = json!({"Name": "i", "Ingress": true, "Options": {"encrypted": ""}});
-    assert_eq!(
-        refused(&mut world, &encrypted),
-        "the ingress network cannot be encrypted, because the kernel forwards it: use an encrypted overlay network for the traffic between services"
-    );
-    let user = json!({"Name": "i", "Ingress": true, "Options": {"plane": "user"}});
-    assert_eq!(
-        refused(&mut world, &user),
-        "the ingress network needs the kernel's data plane: leave out --opt plane=user"
-    );
     assert!(world.state.networks().is_empty(), "nothing is left behind");
 }
 

@@ -49,6 +49,10 @@ impl ProgramBuilder<'_> {
                 };
                 self.push(instruction::mask(dest, &mask.encode(types)?));
             }
+            Expression::Xor(inner, other) => {
+                self.load(inner, types, dest)?;
+                self.push(instruction::xor(dest, &Value::Ip(*other).encode(types)?));
+            }
             Expression::Concat(parts) => {
                 let mut register = dest;
                 for (part, ty) in parts.iter().zip(types) {
@@ -162,7 +166,7 @@ impl ProgramBuilder<'_> {
     ) -> Result<Vec<Type>, CompileError> {
         match expression {
             Expression::Field(field) => Ok(vec![field.ty()]),
-            Expression::Masked(inner, _) => self.types(inner, expected),
+            Expression::Masked(inner, _) | Expression::Xor(inner, _) => self.types(inner, expected),
             Expression::Concat(parts) => {
                 let mut types = Vec::with_capacity(parts.len());
                 for (index, part) in parts.iter().enumerate() {
@@ -203,6 +207,7 @@ impl ProgramBuilder<'_> {
         match expression {
             Expression::Field(field) => self.require(Protocol::of(*field)),
             Expression::Masked(inner, _)
+            | Expression::Xor(inner, _)
             | Expression::Hash { input: inner, .. }
             | Expression::Lookup { key: inner, .. } => self.require_protocols(inner),
             Expression::Concat(parts) => {

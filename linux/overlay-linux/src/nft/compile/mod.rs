@@ -136,12 +136,12 @@ impl ProgramBuilder<'_> {
             Statement::Reject(error) => self.reject(*error)?,
             Statement::Counter => self.push(instruction::counter()),
             Statement::Forward { device, neighbour } => {
-                let (family, address) = self.address(*neighbour)?;
+                let (family, address) = self.address(neighbour)?;
                 let device = self.evaluate(device, &[Type::Device])?;
                 self.push(instruction::forward(device, address, family));
             }
             Statement::TransparentProxy(socket) => {
-                let (family, address) = self.address(socket.ip())?;
+                let (family, address) = self.address(&socket.ip().into())?;
                 let port = self.evaluate(&Expression::from(socket.port()), &[Type::Port])?;
                 self.push(instruction::transparent_proxy(family, address, port));
             }
@@ -340,14 +340,20 @@ impl ProgramBuilder<'_> {
 
     /// Loads an address, and ends the rule for packets of the other IP version. Returns the number
     /// of the family and the register.
-    fn address(&mut self, address: IpAddr) -> Result<(u8, u32), CompileError> {
-        let (protocol, family, ty) = match address {
-            IpAddr::V4(_) => (Protocol::Ipv4, Family::Ip, Type::Ipv4),
-            IpAddr::V6(_) => (Protocol::Ipv6, Family::Ip6, Type::Ipv6),
+    fn address(&mut self, address: &Expression) -> Result<(u8, u32), CompileError> {
+        let is_ipv6 = if let Expression::Value(value) = address {
+            matches!(value, Value::Ip(IpAddr::V6(_)))
+        } else {
+            self.types(address, None)? == [Type::Ipv6]
+        };
+        let (protocol, family, ty) = if is_ipv6 {
+            (Protocol::Ipv6, Family::Ip6, Type::Ipv6)
+        } else {
+            (Protocol::Ipv4, Family::Ip, Type::Ipv4)
         };
 
         self.require(Some(protocol))?;
-        let register = self.evaluate(&Expression::from(address), &[ty])?;
+        let register = self.evaluate(address, &[ty])?;
         Ok((family.number(), register))
     }
 

@@ -162,7 +162,7 @@ pub(crate) fn fabric(slots: &[u8]) -> Ruleset {
     for node in nodes {
         let forward = Statement::Forward {
             device: 1_u32.into(),
-            neighbour: Ipv4Addr::new(10, 0, 0, node).into(),
+            neighbour: IpAddr::from([10, 0, 0, node]).into(),
         };
         let send = Chain::regular().rule(Rule::new().then(forward));
         table.chain(format!("to-{node}"), send);

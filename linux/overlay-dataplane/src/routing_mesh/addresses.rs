@@ -1,0 +1,98 @@
+//! The addresses that connections have between the hosts. No program sees them.
+//!
+//! Two addresses of one subnet differ only in their host part. The ingress network is at most a /8,
+//! so their XOR is in 0.0.0.0/8. No real host has an address of that network ([RFC 1122]), and Linux
+//! routes it like any other since version 5.3. So the mesh hides nothing, and no number can overflow.
+//! The addresses also stay the same when the subnet grows.
+//!
+//! For IPv6, the same 32 bits follow a unique local prefix ([RFC 4193]).
+//!
+//! [RFC 1122]: https://www.rfc-editor.org/rfc/rfc1122#section-3.2.1.3
+//! [RFC 4193]: https://www.rfc-editor.org/rfc/rfc4193
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+use ipnet::IpNet;
+use overlay_linux::link::IpVersion;
+
+/// Whether an ingress network with these subnets has mesh addresses.
+pub(crate) fn is_usable_ingress(subnets: &[IpNet]) -> bool {
+    let ipv4: Vec<&IpNet> = subnets.iter().filter(|it| it.addr().is_ipv4()).collect();
+    matches!(ipv4[..], [subnet] if subnet.prefix_len() >= 8)
+}
+
+/// The IPv4 address among the addresses of an endpoint. The mesh uses only that one.
+pub(crate) fn ipv4_of(addresses: &[IpAddr]) -> Option<Ipv4Addr> {
+    addresses.iter().find_map(|addr| match addr {
+        IpAddr::V4(addr) => Some(*addr),
+        IpAddr::V6(_) => None,
+    })
+}
+
+/// The destination of connections from a host to a workload, by their ingress addresses.
+pub(crate) fn mesh_addr(host: Ipv4Addr, workload: Ipv4Addr, version: IpVersion) -> IpAddr {
+    with_prefix(
+        MESH_PREFIX,
+        Ipv4Addr::from_bits(host.to_bits() ^ workload.to_bits()),
+        version,
+    )
+}
+
+/// All mesh addresses.
+pub(crate) const fn mesh_network(version: IpVersion) -> IpNet {
+    match version {
+        IpVersion::V4 => IpNet::new_assert(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 8),
+        IpVersion::V6 => IpNet::new_assert(IpAddr::V6(MESH_PREFIX), 96),
+    }
+}
+
+/// The address that a host with this ingress address has on its ingress device.
+pub(crate) fn host_addr(host: Ipv4Addr, version: IpVersion) -> IpAddr {
+    with_prefix(HOST_PREFIX, host, version)
+}
+
+/// The XOR of this value and a mesh address of the workload is the [`host_addr`] of the host.
+pub(super) fn reply_key(workload: Ipv4Addr, version: IpVersion) -> IpAddr {
+    let prefixes = Ipv6Addr::from_bits(MESH_PREFIX.to_bits() ^ HOST_PREFIX.to_bits());
+    with_prefix(prefixes, workload, version)
+}
+
+fn with_prefix(prefix: Ipv6Addr, addr: Ipv4Addr, version: IpVersion) -> IpAddr {
+    match version {
+        IpVersion::V4 => addr.into(),
+        IpVersion::V6 => Ipv6Addr::from_bits(prefix.to_bits() | u128::from(addr.to_bits())).into(),
+    }
+}
+
+/// These follow the subnet of the gateway bridge.
+const MESH_PREFIX: Ipv6Addr = Ipv6Addr::new(0xfd73, 0xaeaa, 0xb819, 1, 0, 0, 0, 0);
+const HOST_PREFIX: Ipv6Addr = Ipv6Addr::new(0xfd73, 0xaeaa, 0xb819, 2, 0, 0, 0, 0);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_reply_finds_the_host_also_at_the_ends_of_the_largest_ingress_network() {
+        let addresses = [[10, 0, 0, 1], [10, 0, 0, 9], [10, 255, 255, 254]].map(Ipv4Addr::from);
+
+        for version in [IpVersion::V4, IpVersion::V6] {
+            for host in addresses {
+                for workload in addresses.into_iter().filter(|it| *it != host) {
+                    let mesh = mesh_addr(host, workload, version);
+                    assert!(mesh_network(version).contains(&mesh), "{mesh}");
+
+                    let next_hop = bits(mesh) ^ bits(reply_key(workload, version));
+                    assert_eq!(next_hop, bits(host_addr(host, version)));
+                }
+            }
+        }
+    }
+
+    fn bits(addr: IpAddr) -> u128 {
+        match addr {
+            IpAddr::V4(addr) => addr.to_bits().into(),
+            IpAddr::V6(addr) => addr.to_bits(),
+        }
+    }
+}

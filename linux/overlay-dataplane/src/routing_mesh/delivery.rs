@@ -1,0 +1,129 @@
+//! The last hop, in the namespace of a workload with published ports.
+//!
+//! A connection that arrives on the gateway interface gets a mark, and DNAT to the workload's first
+//! address. The mark selects a routing table whose only route is the gateway. So replies return the
+//! same way, even if the client's address is in an overlay network, or the workload has replaced its
+//! default route.
+
+use ipnet::IpNet;
+use overlay_linux::{
+    link::{self, Desired, Route},
+    nft::{
+        BaseChain, Chain, ChainKind, Field, Hook, NatTarget, Rule, Statement, Table, WritableField,
+    },
+};
+
+use super::mesh_network;
+use crate::{
+    Protocol,
+    ip_fields::IpFields,
+    link_names::gateway_interface_name,
+    topology::{LocalWorkload, Topology},
+};
+
+/// Adds the chains of one IP version.
+pub(crate) fn add_chains(
+    table: &mut Table,
+    topology: &Topology,
+    workload: &LocalWorkload,
+    ip: IpFields,
+) {
+    let interface = gateway_interface_name(workload);
+    let first_addr = topology.first_addr(workload, ip.version);
+    let gateway_addr = IpNet::from(topology.gateway_addr(workload, ip.version));
+
+    // Before the chain of the VIPs, which then does not see these connections.
+    let mut requests = Chain::base(BaseChain::nat(Hook::Prerouting, -110));
+    for destinations in [mesh_network(ip.version), gateway_addr] {
+        let rule = Rule::new()
+            .when_in_network(ip.destination, destinations)
+            .when(Field::IifName, interface.as_str())
+            .set(WritableField::CtMark, MARK)
+            .set(WritableField::Mark, MARK)
+            .then(Statement::DestinationNat(NatTarget::address(first_addr)));
+        requests.rules.push(rule);
+    }
+    table.chain("published", requests);
+
+    // A chain of this type routes a packet again if its mark changes.
+    let reroute = BaseChain {
+        kind: ChainKind::Route,
+        ..BaseChain::filter(Hook::Output, -150)
+    };
+    let mark_reply = Rule::new()
+        .when(Field::CtMark, MARK)
+        .set(WritableField::Mark, MARK);
+    table.chain("replies", Chain::base(reroute).rule(mark_reply));
+
+    let hidden = masquerade_hidden_clients(topology, workload, ip);
+    if !hidden.rules.is_empty() {
+        table.chain("hidden-clients", hidden);
+    }
+}
+
+/// A UDP server on the wildcard address replies from the source address of its route to the client.
+/// That is the first address, unless the client has an address in another of the workload's
+/// subnets. Such a client gets replies only if its address is replaced.
+fn masquerade_hidden_clients(topology: &Topology, workload: &LocalWorkload, ip: IpFields) -> Chain {
+    let gateway = NatTarget::address(topology.gateway.own(ip.version).addr());
+    let addresses = workload.interfaces.iter().flat_map(|it| &it.addresses);
+
+    let mut chain = Chain::base(BaseChain::nat(Hook::Input, 100));
+    for subnet in addresses.filter(|it| ip.matches(it.addr())).skip(1) {
+        let rule = Rule::new()
+            .when(Field::CtMark, MARK)
+            .when(Field::L4Protocol, Protocol::Udp.number())
+            .when_in_network(ip.source, *subnet)
+            .then(Statement::SourceNat(gateway.clone()));
+        chain.rules.push(rule);
+    }
+    chain
+}
+
+/// Adds the routing table for replies, its policy rule, and the sysctls.
+pub(crate) fn add_routes(desired: &mut Desired, topology: &Topology, workload: &LocalWorkload) {
+    let interface = gateway_interface_name(workload);
+
+    for ip in topology.gateway.ip_versions() {
+        let gateway = topology.gateway.own(ip.version).addr();
+        let mut route = Route::default_via(gateway)
+            .onlink(interface.clone())
+            .in_table(TABLE);
+
+        // This also limits the TCP segments of the client, so that they fit into the tunnel.
+        route.mtu = topology.ingress_mtu(ip.version);
+        desired.routes.insert(route);
+
+        let rule = link::Rule::new(ip.version, RULE_PREFERENCE, TABLE);
+        desired.rules.insert(rule.with_mark(MARK, u32::MAX));
+    }
+
+    // An accepted socket inherits the mark of the SYN, so it uses that route from the start.
+    set_sysctl(desired, "net.ipv4.tcp_fwmark_accept", "1");
+
+    // The main table may reach a client through another interface. Strict filtering would drop it.
+    set_sysctl(
+        desired,
+        &format!("net.ipv4.conf.{interface}.rp_filter"),
+        "2",
+    );
+
+    // A proxy uses one source port again soon, through another host. A socket in TIME_WAIT would
+    // ignore that SYN. Without TIME_WAIT, a closed socket in FIN_WAIT2 would be reset at once,
+    // unless its timeout is above 60 s.
+    if workload.ingress.is_some() {
+        set_sysctl(desired, "net.ipv4.tcp_max_tw_buckets", "0");
+        set_sysctl(desired, "net.ipv4.tcp_fin_timeout", "120");
+    }
+}
+
+fn set_sysctl(desired: &mut Desired, key: &str, value: &str) {
+    desired.sysctls.insert(key.to_owned(), value.to_owned());
+}
+
+/// The mark of these connections and of their replies. The rules of VIPs use smaller ones.
+const MARK: u32 = 0x5a00_0000;
+/// The routing table for replies.
+pub(crate) const TABLE: u32 = MARK;
+/// The preference of its policy rule. VPN programs use higher ones, so they come later.
+pub(crate) const RULE_PREFERENCE: u32 = 147;
