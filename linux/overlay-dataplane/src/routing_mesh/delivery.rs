@@ -50,10 +50,14 @@ pub(crate) fn add_chains(
         kind: ChainKind::Route,
         ..BaseChain::filter(Hook::Output, -150)
     };
-    let mark_reply = Rule::new()
+    let mark_packet = Rule::new()
         .when(Field::CtMark, MARK)
         .set(WritableField::Mark, MARK);
-    table.chain("replies", Chain::base(reroute).rule(mark_reply));
+    table.chain("replies", Chain::base(reroute).rule(mark_packet.clone()));
+
+    // The reverse path filter needs the mark on requests too.
+    let before_routing = BaseChain::filter(Hook::Prerouting, -150);
+    table.chain("requests", Chain::base(before_routing).rule(mark_packet));
 
     let hidden = masquerade_hidden_clients(topology, workload, ip);
     if !hidden.rules.is_empty() {
@@ -101,12 +105,9 @@ pub(crate) fn add_routes(desired: &mut Desired, topology: &Topology, workload: &
     // An accepted socket inherits the mark of the SYN, so it uses that route from the start.
     set_sysctl(desired, "net.ipv4.tcp_fwmark_accept", "1");
 
-    // The main table may reach a client through another interface. Strict filtering would drop it.
-    set_sysctl(
-        desired,
-        &format!("net.ipv4.conf.{interface}.rp_filter"),
-        "2",
-    );
+    // The main table may reach a client through another interface, or not at all.
+    let filter_by_mark = format!("net.ipv4.conf.{interface}.src_valid_mark");
+    set_sysctl(desired, &filter_by_mark, "1");
 
     // A proxy uses one source port again soon, through another host. A socket in TIME_WAIT would
     // ignore that SYN. Without TIME_WAIT, a closed socket in FIN_WAIT2 would be reset at once,

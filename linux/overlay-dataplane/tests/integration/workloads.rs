@@ -116,8 +116,13 @@ fn own_addresses_and_routes_of_a_workload_stay_and_its_ports_still_work() {
     cluster.restart_plane(1);
 
     assert_eq!(shell(&workload, show), before);
-    for host in [0, 1].map(|host| cluster.addr(host)) {
-        expect("web 192.0.2.99", || ask(&cluster.client, host, 8080));
+
+    shell(&workload, "echo 1 > /proc/sys/net/ipv4/conf/all/rp_filter");
+    for change in ["true", "ip route del default"] {
+        shell(&workload, change);
+        for host in [0, 1].map(|host| cluster.addr(host)) {
+            expect("web 192.0.2.99", || ask(&cluster.client, host, 8080));
+        }
     }
 }
 
