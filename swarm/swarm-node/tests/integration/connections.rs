@@ -21,7 +21,6 @@ use serde_json::json;
 use socket2::{Domain, Socket, Type};
 use swarm_state::{ServiceId, object::TaskState};
 use test_harness::wait_until;
-use tokio::task::spawn_blocking;
 
 use crate::{
     client::{UdpClient, get, send_request, wait_for_answer},
