@@ -66,7 +66,9 @@ fn modified(path: &Path) -> Option<SystemTime> {
 }
 
 fn build_example(package: &str, name: &str) -> PathBuf {
-    let mut cargo = Command::new(env!("CARGO"));
+    // A test that was started by hand needs rustup's proxy, which selects the toolchain.
+    let program = env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
+    let mut cargo = Command::new(program);
     cargo
         .args(["build", "--package", package, "--example", name])
         .args(["--all-features", "--message-format=json-render-diagnostics"])
