@@ -422,8 +422,14 @@ fn streams_beside_other_tasks(rounds: u32, tasks: usize) {
         task.attachment(network).unwrap().addresses[0].addr()
     });
     let client = Arc::new(cluster.task_namespace(0, client));
-    let reference = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
-    let here = Arc::new(NetNs::current().unwrap());
+
+    // Not the namespace of this process: root of a user namespace cannot enter that of the host.
+    let loopback = Arc::new(NetNs::create().unwrap());
+    let reference = loopback
+        .run(|| TcpListener::bind((Ipv4Addr::LOCALHOST, 0)))
+        .unwrap()
+        .unwrap();
+
     let streams = [
         (
             "published port",
@@ -437,7 +443,7 @@ fn streams_beside_other_tasks(rounds: u32, tasks: usize) {
         ),
         (
             "loopback device, for comparison",
-            &here,
+            &loopback,
             reference.local_addr().unwrap(),
         ),
     ];
