@@ -102,8 +102,9 @@ enum Stage {
     /// Bridges and VXLAN devices, which other links need.
     CreateBase,
     CreateLink,
-    Sysctl,
     Settings,
+    /// After `Settings`: a device has IPv6 sysctls only while its MTU is large enough for IPv6.
+    Sysctl,
     CreateMacvlan,
     /// After `Settings`: the MTU of a macvlan must not exceed that of its lower device.
     NetnsSettings,

@@ -101,7 +101,7 @@ fn open_sender(config: &UserPlaneConfig) -> io::Result<OwnedFd> {
     Ok(fd)
 }
 
-fn open(local: SocketAddr) -> io::Result<OwnedFd> {
+pub(super) fn open(local: SocketAddr) -> io::Result<OwnedFd> {
     let family = if local.is_ipv4() {
         AddressFamily::Inet
     } else {
@@ -140,7 +140,7 @@ fn open(local: SocketAddr) -> io::Result<OwnedFd> {
     Ok(fd)
 }
 
-fn bind(fd: BorrowedFd<'_>, addr: SocketAddr) -> io::Result<()> {
+pub(super) fn bind(fd: BorrowedFd<'_>, addr: SocketAddr) -> io::Result<()> {
     match addr {
         SocketAddr::V4(addr) => nix::sys::socket::bind(fd.as_raw_fd(), &SockaddrIn::from(addr))?,
         SocketAddr::V6(addr) => nix::sys::socket::bind(fd.as_raw_fd(), &SockaddrIn6::from(addr))?,

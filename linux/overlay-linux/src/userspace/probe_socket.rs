@@ -1,0 +1,109 @@
+//! A socket for probes of the path between two tunnel endpoints.
+
+use std::io::{self, IoSlice};
+use std::net::{IpAddr, SocketAddr};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
+
+use nix::libc;
+use nix::sys::socket::{ControlMessage, MsgFlags, SockaddrStorage, sendmsg};
+
+use super::{sys, underlay};
+
+/// A non-blocking UDP socket whose datagrams are never fragmented. It ignores the path MTU that
+/// ICMP errors have reported, so that a probe finds out what the path carries now.
+///
+/// It receives what a [`tproxy` rule](crate::nft::Statement::TransparentProxy) passes to it. So it
+/// can be bound to a loopback address, and share the port of VXLAN with the kernel's devices.
+#[derive(Debug)]
+pub struct ProbeSocket {
+    fd: OwnedFd,
+    source: IpAddr,
+}
+
+impl ProbeSocket {
+    /// Binds a socket to `local`. Its datagrams have the source address `source`, which must be of
+    /// the same IP version.
+    ///
+    /// # Errors
+    ///
+    /// The address is in use, or the process lacks `CAP_NET_ADMIN`.
+    pub fn open(local: SocketAddr, source: IpAddr) -> io::Result<Self> {
+        let fd = underlay::open(local)?;
+        sys::set_receive_buffer(fd.as_fd(), RECEIVE_BUFFER)?;
+        sys::set_int_option(fd.as_fd(), libc::IPPROTO_IP, libc::IP_TRANSPARENT, 1)?;
+
+        if local.is_ipv4() {
+            let mode = libc::IP_PMTUDISC_PROBE;
+            sys::set_int_option(fd.as_fd(), libc::IPPROTO_IP, libc::IP_MTU_DISCOVER, mode)?;
+        } else {
+            let mode = libc::IPV6_PMTUDISC_PROBE;
+            sys::set_int_option(
+                fd.as_fd(),
+                libc::IPPROTO_IPV6,
+                libc::IPV6_MTU_DISCOVER,
+                mode,
+            )?;
+            sys::set_int_option(fd.as_fd(), libc::IPPROTO_IPV6, libc::IPV6_DONTFRAG, 1)?;
+        }
+
+        underlay::bind(fd.as_fd(), local)?;
+        Ok(Self { fd, source })
+    }
+
+    /// Sends a datagram.
+    ///
+    /// # Errors
+    ///
+    /// Those of `sendmsg`; `EMSGSIZE` if it exceeds the MTU of the outgoing interface.
+    pub fn send_to(&self, payload: &[u8], to: SocketAddr) -> io::Result<()> {
+        match self.source {
+            IpAddr::V4(source) => {
+                let info = libc::in_pktinfo {
+                    ipi_ifindex: 0,
+                    ipi_spec_dst: libc::in_addr {
+                        s_addr: source.to_bits().to_be(),
+                    },
+                    ipi_addr: libc::in_addr { s_addr: 0 },
+                };
+                self.send_with(ControlMessage::Ipv4PacketInfo(&info), payload, to)
+            }
+            IpAddr::V6(source) => {
+                let info = libc::in6_pktinfo {
+                    ipi6_addr: libc::in6_addr {
+                        s6_addr: source.octets(),
+                    },
+                    ipi6_ifindex: 0,
+                };
+                self.send_with(ControlMessage::Ipv6PacketInfo(&info), payload, to)
+            }
+        }
+    }
+
+    fn send_with(
+        &self,
+        source: ControlMessage<'_>,
+        payload: &[u8],
+        to: SocketAddr,
+    ) -> io::Result<()> {
+        let to = SockaddrStorage::from(to);
+        let parts = [IoSlice::new(payload)];
+        sendmsg(
+            self.fd.as_raw_fd(),
+            &parts,
+            &[source],
+            MsgFlags::empty(),
+            Some(&to),
+        )?;
+        Ok(())
+    }
+}
+
+/// For receiving: duplicate it, and make a UDP socket of your runtime from the copy.
+impl AsFd for ProbeSocket {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.fd.as_fd()
+    }
+}
+
+/// Many hosts may send their probes at the same time.
+const RECEIVE_BUFFER: usize = 1 << 20;
