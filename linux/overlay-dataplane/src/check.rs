@@ -131,7 +131,6 @@ pub(crate) fn example_state(netns: Arc<NetNs>) -> Result<State, Box<dyn Error + 
         host.profile = HostProfile {
             ipv6: true,
             has_ipv6_address: true,
-            ..HostProfile::default()
         };
         state.set_host(number.to_string(), host);
 

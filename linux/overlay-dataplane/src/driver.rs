@@ -25,6 +25,7 @@ use crate::{
     Config, DataPlaneFailure, FailedObject, Report, State,
     dns::DnsServers,
     kernel_changes::KernelChanges,
+    path_mtu,
     reconciler::Reconciler,
     seal_session::SealSession,
     stale_flows,
@@ -97,6 +98,7 @@ pub(crate) async fn run(
 ) {
     let applied_states = watch::Sender::new(None);
     tokio::spawn(stale_flows::run(applied_states.subscribe()));
+    path_mtu::spawn(Arc::clone(&shared), applied_states.subscribe());
 
     let mut driver = Driver {
         requests,
@@ -345,10 +347,15 @@ impl Passes {
             self.built = None;
         }
 
-        match self.desired_state(shared) {
-            Ok(desired) => self.reconciler.sync(desired),
-            Err(failure) => Report::aborted(failure),
-        }
+        let desired = match self.desired_state(shared) {
+            Ok(desired) => desired,
+            Err(failure) => return Report::aborted(failure),
+        };
+        let topology = Arc::clone(&desired.topology);
+
+        let mut report = self.reconciler.sync(desired);
+        path_mtu::add_failures(&mut report, &topology);
+        report
     }
 
     /// Takes a snapshot of the description. The topology is built again only if it may differ.

@@ -41,6 +41,7 @@ mod link_names;
 mod links;
 mod multicast;
 mod namespace;
+mod path_mtu;
 mod reconciler;
 mod repair_budget;
 mod report;

@@ -234,10 +234,7 @@ impl Reconciler {
     ) {
         // Routes and rules contain the gateway's addresses and the MTU of the routing mesh.
         let has_same_host = before.is_some_and(|before| {
-            let mut versions = topology.gateway.ip_versions().iter();
-            before.gateway == topology.gateway
-                && versions
-                    .all(|ip| before.ingress_mtu(ip.version) == topology.ingress_mtu(ip.version))
+            before.gateway == topology.gateway && before.ingress_mtu() == topology.ingress_mtu()
         });
         self.prepared_workloads
             .retain(|id| topology.workloads.contains_key(id));

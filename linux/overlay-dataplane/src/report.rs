@@ -45,7 +45,8 @@ pub struct DataPlaneFailure {
 pub enum FailedObject {
     /// The whole host: published ports and traffic to other networks.
     Host,
-    /// Something that another program controls: a port that it uses, or its firewall rules.
+    /// Something that others control: a port that another program uses, its firewall rules, or the
+    /// MTU of the path between the hosts.
     OtherProgram,
     /// A network, on this host.
     Network(NetworkId),

@@ -132,26 +132,21 @@ impl Topology {
         has_same_devices && has_known_networks && has_known_workloads
     }
 
-    /// The length of packets of an IP version that fit into the tunnels of the ingress network to
-    /// all hosts.
-    pub(crate) fn ingress_mtu(&self, version: IpVersion) -> Option<u32> {
-        let mut network = self.ingress.as_ref()?.network.clone();
-        network.max_mtu = self
-            .mesh_peers(version)
-            .filter_map(|(_, peer)| peer.profile.mtu)
-            .chain(network.max_mtu)
-            .min();
-
-        let minimum = match version {
-            IpVersion::V4 => MIN_IPV4_MTU,
-            IpVersion::V6 => overlay_core::mtu::MIN_IPV6,
-        };
-        Some(self.mtu_of(&network).max(minimum).into())
+    /// The length of packets that fit into the tunnels of the ingress network to all hosts.
+    pub(crate) fn ingress_mtu(&self) -> Option<u32> {
+        let network = &self.ingress.as_ref()?.network;
+        Some(self.mtu_of(network).into())
     }
 
-    /// The MTU of the interfaces in a network.
+    /// The MTU of the interfaces in a network. With IPv6 it may be more than fits into the tunnels,
+    /// because the kernel removes IPv6 from an interface with less than 1280 bytes.
     pub(crate) fn mtu_of(&self, network: &OverlayNetwork) -> u16 {
-        network.mtu(&self.underlay)
+        let fitting = network.tunnel_mtu(&self.underlay);
+        if network.has_ipv6 {
+            fitting.max(overlay_core::mtu::MIN_IPV6)
+        } else {
+            fitting
+        }
     }
 
     /// The other hosts that take part in the routing mesh with an IP version.
@@ -206,8 +201,8 @@ impl Topology {
 }
 
 impl OverlayNetwork {
-    /// The MTU of its interfaces.
-    pub(crate) fn mtu(&self, underlay: &Underlay) -> u16 {
+    /// The length of packets that fit into its tunnels to all hosts.
+    pub(crate) fn tunnel_mtu(&self, underlay: &Underlay) -> u16 {
         let mtu = underlay.inner_mtu(self.max_mtu);
         if self.is_encrypted() {
             mtu.saturating_sub(Seal::OVERHEAD)
@@ -235,6 +230,3 @@ impl LocalWorkload {
         !self.is_internal || self.has_published_ports()
     }
 }
-
-/// The length of packets that every IPv4 host accepts (RFC 791).
-const MIN_IPV4_MTU: u16 = 576;

@@ -17,7 +17,7 @@ use overlay_linux::{
 use crate::{
     HostProfile,
     host::{external_interfaces, is_external},
-    link_names, links,
+    link_names, links, path_mtu,
     routing_mesh::uplinks::{self, Uplink},
 };
 
@@ -28,6 +28,8 @@ pub(crate) struct Underlay {
     pub(crate) addr: IpAddr,
     /// The MTU of the interface with that address.
     pub(crate) mtu: u16,
+    /// What is known about the paths to the other hosts.
+    pub(crate) path: path_mtu::Findings,
     /// The interfaces on which clients of published ports arrive. Never empty.
     pub(crate) devices: BTreeSet<String>,
     /// The addresses on those interfaces.
@@ -46,9 +48,10 @@ pub(crate) struct Underlay {
 pub(crate) enum HostIpv6 {
     /// The kernel does not support IPv6, so workloads have none either.
     Missing,
-    /// The administrator has disabled it, or the MTU of the ingress network is too small for it.
-    /// Workloads still use it to reach each other.
+    /// The administrator has disabled it. Workloads still use it to reach each other.
     Disabled,
+    /// As `Disabled`, because the MTU of the ingress network is too small for it.
+    MtuTooSmall,
     Enabled {
         /// The host's interfaces that accept router advertisements, and `default` if new ones do.
         accept_ra: BTreeSet<String>,
@@ -88,6 +91,7 @@ impl Underlay {
         Ok(Self {
             addr,
             mtu: tunnel_mtu,
+            path: path_mtu::Findings::default(),
             devices,
             addresses,
             engine_bridges,
@@ -104,7 +108,8 @@ impl Underlay {
 
     /// The MTU inside of the tunnels of a network whose datagrams have at most `max_mtu` bytes.
     pub(crate) fn inner_mtu(&self, max_mtu: Option<u16>) -> u16 {
-        let outer = self.mtu.min(max_mtu.unwrap_or(u16::MAX));
+        let limits = self.path.mtu.into_iter().chain(max_mtu);
+        let outer = limits.fold(self.mtu, u16::min);
         mtu::inner(outer, IpVersion::of(self.addr))
     }
 
@@ -113,7 +118,6 @@ impl Underlay {
         HostProfile {
             ipv6: self.ipv6.is_enabled(),
             has_ipv6_address: self.reachable().any(|ip| ip.is_ipv6()),
-            mtu: Some(self.mtu),
         }
     }
 }

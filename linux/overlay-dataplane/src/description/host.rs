@@ -29,8 +29,8 @@ pub struct Host {
 /// What a data plane has found out about its host: [`Report::profile`](crate::Report::profile).
 ///
 /// Send it to the other hosts, and put it into their [`Host::profile`]. With the default value,
-/// published ports work over IPv4 between hosts of the same MTU. A false value affects only
-/// connections to published ports.
+/// published ports work over IPv4 only. A false value affects only connections to published
+/// ports.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct HostProfile {
@@ -38,8 +38,6 @@ pub struct HostProfile {
     pub(crate) ipv6: bool,
     /// Whether clients can reach it over IPv6.
     pub(crate) has_ipv6_address: bool,
-    /// The MTU of the interface on which its tunnels end.
-    pub(crate) mtu: Option<u16>,
 }
 
 impl Host {

@@ -33,7 +33,8 @@ pub struct Network {
     pub forwarding: Forwarding,
     /// How the kernel connects workloads if it forwards the packets.
     pub layout: Layout,
-    /// The MTU of the path between the hosts in bytes, if it is less than that of their interfaces.
+    /// An upper limit for the MTU of the path between the hosts in bytes. The hosts measure that MTU,
+    /// so it is rarely needed.
     pub path_mtu: Option<u16>,
 }
 

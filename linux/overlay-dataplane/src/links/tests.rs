@@ -128,6 +128,7 @@ fn example(data_plane: DataPlaneKind) -> Topology {
         underlay: Underlay {
             addr: "192.0.2.1".parse().unwrap(),
             mtu: 1500,
+            path: Default::default(),
             devices: Default::default(),
             addresses: Default::default(),
             engine_bridges: Default::default(),

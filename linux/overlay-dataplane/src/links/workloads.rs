@@ -14,7 +14,7 @@ use crate::{
         GATEWAY_BRIDGE, bridge_name, gateway_interface_name, gateway_link_name, interface_name,
         name, overlay_link_name, vxlan_name,
     },
-    multicast,
+    multicast, path_mtu,
     topology::{DataPlaneKind, LocalWorkload, Topology},
 };
 
@@ -33,6 +33,7 @@ pub(super) fn add_overlay_links(
         inner
             .routes
             .extend(multicast::routes(topology, workload, link.index));
+        path_mtu::limit_ipv4_routes(&mut inner, topology, link.network);
 
         let vni = link.network.vni;
         let outer = match link.network.data_plane {

@@ -95,7 +95,7 @@ pub(crate) fn add_routes(desired: &mut Desired, topology: &Topology, workload: &
             .in_table(TABLE);
 
         // This also limits the TCP segments of the client, so that they fit into the tunnel.
-        route.mtu = topology.ingress_mtu(ip.version);
+        route.mtu = topology.ingress_mtu();
         desired.routes.insert(route);
 
         let rule = link::Rule::new(ip.version, RULE_PREFERENCE, TABLE);

@@ -23,7 +23,7 @@ use workloads::AttachedWorkload;
 
 use crate::{
     Host, HostId, NetNs, Network, NetworkId, PortKey, Service, ServiceId, WorkloadId,
-    gateway::GatewayAddresses, routing_mesh, tables::Ports,
+    gateway::GatewayAddresses, path_mtu, routing_mesh, tables::Ports,
 };
 
 /// The description of the cluster, as far as this host needs it.
@@ -38,6 +38,7 @@ pub struct State {
     /// Whether the kernel supports IPv6. If not, IPv6 addresses are left out of all tables.
     has_ipv6: bool,
     vxlan_port: u16,
+    path: path_mtu::Findings,
     control_ports: BTreeSet<PortKey>,
     hosts: BTreeMap<HostId, Host>,
     networks: BTreeMap<NetworkId, NetworkState>,
@@ -79,6 +80,7 @@ impl State {
             this_host,
             has_ipv6,
             vxlan_port: DEFAULT_VXLAN_PORT,
+            path: path_mtu::Findings::default(),
             control_ports: BTreeSet::new(),
             hosts: BTreeMap::new(),
             networks: BTreeMap::new(),
@@ -282,6 +284,17 @@ impl State {
         if service.publish_on.is_some() {
             self.topology_version += 1;
         }
+    }
+
+    /// Sets what the probes have found. Returns whether it differs.
+    pub(crate) fn set_path(&mut self, path: path_mtu::Findings) -> bool {
+        if self.path == path {
+            return false;
+        }
+
+        self.path = path;
+        self.topology_version += 1;
+        true
     }
 
     /// Changes whenever [`topology`](Self::topology) may return something else.

@@ -23,15 +23,16 @@ impl State {
     /// Everything but the tables. Its cost depends on the numbers of hosts, services and local
     /// workloads, not on the number of endpoints.
     pub(crate) fn topology(&self, mut underlay: Underlay, session: Option<Session>) -> Topology {
+        underlay.path = self.path.clone();
         let ingress = self.ingress_network(&underlay);
 
         // The kernel removes IPv6 from a device whose MTU is too small for it.
         let ingress_mtu = match &ingress {
-            Some(ingress) => ingress.network.mtu(&underlay),
+            Some(ingress) => ingress.network.tunnel_mtu(&underlay),
             None => underlay.inner_mtu(None),
         };
         if underlay.ipv6.is_enabled() && ingress_mtu < mtu::MIN_IPV6 {
-            underlay.ipv6 = HostIpv6::Disabled;
+            underlay.ipv6 = HostIpv6::MtuTooSmall;
         }
 
         let mut overlays = BTreeMap::new();
@@ -106,7 +107,7 @@ impl State {
             vni: network.vni,
             data_plane,
             max_mtu: network.path_mtu,
-            has_ipv6: has_ipv6_subnet && self.has_ipv6,
+            has_ipv6: has_ipv6_subnet && self.has_ipv6 && !network.is_ingress(),
         }
     }
 

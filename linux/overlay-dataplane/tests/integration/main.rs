@@ -16,6 +16,7 @@ mod dns;
 mod host;
 mod multicast;
 mod networks;
+mod path_mtu;
 mod programs;
 mod published_ports;
 mod workloads;

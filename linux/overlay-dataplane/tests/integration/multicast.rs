@@ -2,6 +2,7 @@
 
 use std::{
     net::{IpAddr, Ipv4Addr, UdpSocket},
+    process::Command,
     thread,
     time::Duration,
 };
@@ -96,6 +97,30 @@ fn the_routes_for_multicast_are_observed_so_that_a_check_does_not_write_them_aga
     for dest in ["224.0.0.0/4", "255.255.255.255/32", "ff00::/9"] {
         assert!(text.contains(dest), "{dest} is not observed: {text}");
     }
+}
+
+#[test(namespaces, programs("ip"))]
+fn a_workload_can_add_its_own_route_for_multicast() {
+    let cluster = Cluster::new(1);
+    cluster.add_dual_stack_network(1, Kind::Macvlan);
+    cluster.add_dual_stack_network(2, Kind::Macvlan);
+    let caller = cluster.add_dual_stack_workload(0, 11, &[1, 2]);
+    answer_groups(
+        &cluster.add_dual_stack_workload(0, 12, &[2]),
+        "second".into(),
+    );
+
+    let mut add_route = Command::new("ip");
+    add_route.args(["route", "add", "224.0.0.0/4", "dev", "eth1"]);
+    assert!(
+        caller
+            .run(|| add_route.status())
+            .unwrap()
+            .unwrap()
+            .success()
+    );
+
+    expect("second", || Some(call(&caller, ip("239.2.2.3"))));
 }
 
 fn listen(netns: &NetNs) -> UdpSocket {

@@ -1,6 +1,6 @@
 //! Links, addresses, routes → netlink messages.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::os::fd::{AsFd, AsRawFd};
 
 use ipnet::IpNet;
@@ -307,9 +307,16 @@ pub(super) fn route(index: Option<u32>, route: &Route) -> RouteMessage {
     if let Some(mtu) = route.mtu {
         attributes.push(RouteAttribute::Metrics(vec![RouteMetric::Mtu(mtu)]));
     }
+    if is_to_groups(route.dest) {
+        attributes.push(RouteAttribute::Priority(GROUP_ROUTE_METRIC));
+    }
     attributes.push(RouteAttribute::Table(route.table));
 
     message
+}
+
+fn is_to_groups(dest: IpNet) -> bool {
+    dest.addr().is_multicast() || dest.addr() == Ipv4Addr::BROADCAST
 }
 
 /// A route to delete. It matches any scope and protocol.
@@ -372,3 +379,5 @@ fn header_table(table: u32) -> u8 {
 const SOURCE_PORTS: (u16, u16) = (49_152, 49_152 + 256);
 /// `NETNSA_NSID_NOT_ASSIGNED`.
 const NSID_NOT_ASSIGNED: i32 = -1;
+/// Programs add routes for multicast with the metric 0. Those must neither fail nor be replaced.
+const GROUP_ROUTE_METRIC: u32 = 1024;

@@ -7,7 +7,8 @@ pub use overlay_core::wire::IpVersion;
 
 use super::name::LinkName;
 
-/// A unicast route.
+/// A route. One to multicast or broadcast addresses has the metric 1024, so that a route which
+/// another program adds takes precedence.
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub struct Route {
     /// The routing table; usually [`Route::MAIN`].

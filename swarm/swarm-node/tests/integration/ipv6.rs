@@ -442,8 +442,9 @@ fn tunnels_that_are_too_small_for_ipv6_carry_ipv4() {
     cluster.wait_for_tasks(0, service, 2);
     for node in &cluster.nodes {
         wait_for_nodes(&cluster.client, SocketAddr::new(node.addr, 8080), 2);
-        wait_until("nothing fails", TIMEOUT, || {
-            node.handle.data_plane_failures().is_empty()
+        wait_until("only IPv6 is reported", TIMEOUT, || {
+            let failures = node.handle.data_plane_failures();
+            matches!(&failures[..], [only] if only.reason.contains("not served over IPv6"))
         });
     }
 }

@@ -1,0 +1,336 @@
+//! Probes all other hosts in turn, answers their probes, and computes the path MTU of the cluster.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    mem,
+    net::IpAddr,
+    time::{Duration, Instant},
+};
+
+use rand::{Rng, SeedableRng, rngs::StdRng};
+
+use super::{
+    message::{Kind, Message},
+    search::{MIN_SIZE, Outcome, Search},
+};
+
+/// The state machine of one host.
+#[derive(Debug)]
+pub(super) struct Discovery {
+    interface_mtu: u16,
+    peers: BTreeMap<IpAddr, Peer>,
+    /// When the rounds of the running searches end.
+    rounds: BTreeSet<(Instant, IpAddr)>,
+    /// When the searches for all other peers start.
+    checks: BTreeSet<(Instant, IpAddr)>,
+    /// No round starts earlier.
+    next_round: Instant,
+    former: Option<FormerResult>,
+    /// The smallest MTU that this host has measured itself.
+    limit: u16,
+    /// The last [`Output::PathMtu`].
+    path_mtu: Option<u16>,
+    outputs: VecDeque<Output>,
+    rng: StdRng,
+}
+
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum Output {
+    Transmit {
+        to: IpAddr,
+        message: Message,
+    },
+    /// The path to a peer has another MTU than was assumed.
+    Measured {
+        peer: IpAddr,
+        mtu: u16,
+    },
+    /// The path MTU of the cluster has changed. `None`: it is that of this host's interface.
+    PathMtu(Option<u16>),
+}
+
+/// Both values stay while the peer does not answer.
+#[derive(Debug)]
+struct Peer {
+    /// The MTU of the path to it.
+    measured: Option<u16>,
+    /// The limit in its last ack.
+    limit: Option<u16>,
+    search: Option<Search>,
+    /// Its entry in `rounds` if it has a search, and otherwise in `checks`.
+    deadline: Instant,
+    /// Whether the next search follows this one at once.
+    is_check_due: bool,
+}
+
+/// The path MTU before a restart. It counts until the peers had time to answer.
+#[derive(Clone, Copy, Debug)]
+struct FormerResult {
+    mtu: u16,
+    expires: Instant,
+}
+
+impl Discovery {
+    /// `path_mtu` is the result that is in use.
+    pub(super) fn new(path_mtu: Option<u16>, now: Instant, seed: u64) -> Self {
+        let expires = now + FORMER_RESULT_LIFETIME;
+        Self {
+            interface_mtu: u16::MAX,
+            peers: BTreeMap::new(),
+            rounds: BTreeSet::new(),
+            checks: BTreeSet::new(),
+            next_round: now,
+            former: path_mtu.map(|mtu| FormerResult { mtu, expires }),
+            limit: u16::MAX,
+            path_mtu,
+            outputs: VecDeque::new(),
+            rng: StdRng::seed_from_u64(seed),
+        }
+    }
+
+    /// Sets the MTU of this host's interface, and the VTEPs of the other hosts.
+    pub(super) fn configure(&mut self, now: Instant, interface_mtu: u16, vteps: &BTreeSet<IpAddr>) {
+        self.peers.retain(|vtep, _| vteps.contains(vtep));
+        self.rounds.retain(|(_, vtep)| vteps.contains(vtep));
+        self.checks.retain(|(_, vtep)| vteps.contains(vtep));
+
+        for &vtep in vteps {
+            if self.peers.contains_key(&vtep) {
+                continue;
+            }
+            let peer = Peer {
+                measured: None,
+                limit: None,
+                search: None,
+                deadline: now,
+                is_check_due: false,
+            };
+            self.peers.insert(vtep, peer);
+            self.checks.insert((now, vtep));
+        }
+
+        if mem::replace(&mut self.interface_mtu, interface_mtu) != interface_mtu {
+            self.check_all_soon(now);
+        }
+        self.update_results(now);
+    }
+
+    /// Ignores messages of unknown senders.
+    pub(super) fn handle_input(&mut self, now: Instant, from: IpAddr, message: Message) {
+        match message.kind {
+            Kind::Probe => self.handle_probe(now, from, message),
+            Kind::Ack => self.handle_ack(now, from, message),
+        }
+    }
+
+    pub(super) fn handle_timeout(&mut self, now: Instant) {
+        if self
+            .former
+            .take_if(|former| former.expires <= now)
+            .is_some()
+        {
+            self.update_results(now);
+        }
+
+        // Running searches come first, so that few run at a time and each ends soon.
+        while self.next_round <= now {
+            if let Some(vtep) = pop_due(&mut self.rounds, now) {
+                self.end_round(now, vtep);
+            } else if let Some(vtep) = pop_due(&mut self.checks, now) {
+                self.start_search(now, vtep);
+            } else {
+                break;
+            }
+        }
+    }
+
+    pub(super) fn poll_output(&mut self) -> Option<Output> {
+        self.outputs.pop_front()
+    }
+
+    pub(super) fn poll_timeout(&self) -> Option<Instant> {
+        let firsts = self.rounds.first().into_iter().chain(self.checks.first());
+        let deadlines = firsts.map(|(deadline, _)| self.next_round.max(*deadline));
+        deadlines.chain(self.former.map(|it| it.expires)).min()
+    }
+
+    fn handle_probe(&mut self, now: Instant, from: IpAddr, probe: Message) {
+        let Some(peer) = self.peers.get(&from) else {
+            return;
+        };
+
+        // The source address of a probe may be forged, so only an ack is believed.
+        if peer.limit != Some(probe.limit) {
+            self.check_soon(now, from);
+        }
+
+        let message = Message {
+            kind: Kind::Ack,
+            limit: self.limit,
+            ..probe
+        };
+        self.outputs
+            .push_back(Output::Transmit { to: from, message });
+    }
+
+    fn handle_ack(&mut self, now: Instant, from: IpAddr, ack: Message) {
+        let Some(peer) = self.peers.get_mut(&from) else {
+            return;
+        };
+        let Some(search) = peer.search.as_mut().filter(|it| it.nonce == ack.nonce) else {
+            return;
+        };
+
+        if search.handle_ack(ack.size) {
+            self.rounds.remove(&(peer.deadline, from));
+            peer.deadline = now + REORDER_WINDOW;
+            self.rounds.insert((peer.deadline, from));
+        }
+
+        if peer.limit.replace(ack.limit) != Some(ack.limit) {
+            self.update_results(now);
+        }
+    }
+
+    fn start_search(&mut self, now: Instant, vtep: IpAddr) {
+        let Some(peer) = self.peers.get_mut(&vtep) else {
+            return;
+        };
+
+        let expected = peer.measured.unwrap_or(self.interface_mtu);
+        peer.search = Some(Search::new(self.rng.random(), expected, self.interface_mtu));
+        self.start_round(now, vtep);
+    }
+
+    fn start_round(&mut self, now: Instant, vtep: IpAddr) {
+        let Some(peer) = self.peers.get_mut(&vtep) else {
+            return;
+        };
+        let Some(search) = &peer.search else {
+            return;
+        };
+
+        for &size in search.sizes() {
+            let message = Message {
+                kind: Kind::Probe,
+                size,
+                limit: self.limit,
+                nonce: search.nonce,
+            };
+            self.outputs
+                .push_back(Output::Transmit { to: vtep, message });
+        }
+
+        peer.deadline = now + ROUND_TIMEOUT;
+        self.rounds.insert((peer.deadline, vtep));
+        self.next_round = now + ROUND_SPACING;
+    }
+
+    fn end_round(&mut self, now: Instant, vtep: IpAddr) {
+        let peer = self.peers.get_mut(&vtep);
+        let Some(search) = peer.and_then(|peer| peer.search.as_mut()) else {
+            return;
+        };
+
+        match search.end_round() {
+            Outcome::NextRound => self.start_round(now, vtep),
+            Outcome::NoAnswer => self.end_search(now, vtep),
+            Outcome::Found(mtu) => {
+                self.end_search(now, vtep);
+                self.set_measured(now, vtep, mtu);
+            }
+        }
+    }
+
+    fn end_search(&mut self, now: Instant, vtep: IpAddr) {
+        let count = u32::try_from(self.peers.len()).unwrap_or(u32::MAX);
+        let interval = CHECK_INTERVAL.max(CHECK_SPACING * count);
+        let Some(peer) = self.peers.get_mut(&vtep) else {
+            return;
+        };
+
+        peer.search = None;
+        peer.deadline = now;
+        if !mem::take(&mut peer.is_check_due) {
+            // The jitter keeps hosts that have started together from probing together.
+            peer.deadline += interval.mul_f32(self.rng.random_range(0.75..1.0));
+        }
+        self.checks.insert((peer.deadline, vtep));
+    }
+
+    fn set_measured(&mut self, now: Instant, vtep: IpAddr, mtu: u16) {
+        let Some(peer) = self.peers.get_mut(&vtep) else {
+            return;
+        };
+
+        let assumed = peer.measured.replace(mtu).unwrap_or(self.interface_mtu);
+        if mtu != assumed {
+            self.outputs.push_back(Output::Measured { peer: vtep, mtu });
+            self.update_results(now);
+        }
+    }
+
+    fn update_results(&mut self, now: Instant) {
+        let measured = self.peers.values().filter_map(|peer| peer.measured);
+        let limit = measured
+            .chain(self.former.map(|former| former.mtu))
+            .fold(self.interface_mtu, u16::min);
+
+        // A probe with another limit makes its receiver ask for it.
+        if mem::replace(&mut self.limit, limit) != limit {
+            self.check_all_soon(now);
+        }
+
+        // The limits of others are not passed on. Otherwise a small one would circulate for ever.
+        let of_peers = self.peers.values().filter_map(|peer| peer.limit);
+        let smallest = of_peers.fold(limit, u16::min).max(MIN_SIZE);
+
+        let path_mtu = (smallest < self.interface_mtu).then_some(smallest);
+        if mem::replace(&mut self.path_mtu, path_mtu) != path_mtu {
+            self.outputs.push_back(Output::PathMtu(path_mtu));
+        }
+    }
+
+    fn check_all_soon(&mut self, now: Instant) {
+        let vteps: Vec<IpAddr> = self.peers.keys().copied().collect();
+        for vtep in vteps {
+            self.check_soon(now, vtep);
+        }
+    }
+
+    fn check_soon(&mut self, now: Instant, vtep: IpAddr) {
+        let Some(peer) = self.peers.get_mut(&vtep) else {
+            return;
+        };
+        if peer.search.is_some() {
+            peer.is_check_due = true;
+            return;
+        }
+
+        self.checks.remove(&(peer.deadline, vtep));
+        peer.deadline = peer.deadline.min(now);
+        self.checks.insert((peer.deadline, vtep));
+    }
+}
+
+fn pop_due(queue: &mut BTreeSet<(Instant, IpAddr)>, now: Instant) -> Option<IpAddr> {
+    let &(deadline, vtep) = queue.first()?;
+    if deadline > now {
+        return None;
+    }
+
+    queue.pop_first();
+    Some(vtep)
+}
+
+/// The longest time between two checks of a path, in clusters of up to 50 hosts.
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// In larger clusters, the interval is this time for each host.
+const CHECK_SPACING: Duration = Duration::from_millis(100);
+/// The shortest time between two rounds, to whichever peers. It bounds the bursts after a change.
+const ROUND_SPACING: Duration = Duration::from_millis(5);
+/// A round without any ack ends after this time.
+const ROUND_TIMEOUT: Duration = Duration::from_secs(1);
+/// A round ends this long after its first ack. Later acks still count for its search.
+const REORDER_WINDOW: Duration = Duration::from_millis(30);
+const FORMER_RESULT_LIFETIME: Duration = Duration::from_secs(10);

@@ -1,0 +1,91 @@
+//! Probes and acks. They are UDP datagrams to the port of VXLAN, in both directions.
+//!
+//! ```text
+//!  0                   1                   2                   3
+//!  0 1 2 3 4 5 6 7 8 9 0 1 2 3 4 5 6 7 8 9 0 1 2 3 4 5 6 7 8 9 0 1
+//! +-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+
+//! |  Flags (0x01) |     Kind      |               0               |
+//! +-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+
+//! |                     0, where VXLAN has its VNI                |
+//! +-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+
+//! |             Size              |             Limit             |
+//! +-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+
+//! |                             Nonce                             |
+//! |                                                               |
+//! +-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+-+
+//! |                     Padding of a probe …
+//! ```
+//!
+//! The I flag of VXLAN is not set. So no VNI is reserved, and no VTEP takes a probe for a frame.
+
+use std::net::IpAddr;
+
+/// A probe or its ack.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) struct Message {
+    pub(super) kind: Kind,
+    /// The length of the probe with its IP header.
+    pub(super) size: u16,
+    /// The smallest MTU that the sender has measured itself.
+    pub(super) limit: u16,
+    /// Random for each search. It keeps those who cannot read the probes from forging acks.
+    pub(super) nonce: u64,
+}
+
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum Kind {
+    Probe,
+    Ack,
+}
+
+impl Message {
+    /// `None` if it is no message, or a probe that is shorter or longer than it says.
+    pub(super) fn parse(payload: &[u8], from: IpAddr) -> Option<Self> {
+        let [FLAGS, kind, _, _, _, _, _, _, s0, s1, l0, l1, nonce @ ..] =
+            *payload.first_chunk::<LEN>()?
+        else {
+            return None;
+        };
+
+        let message = Self {
+            kind: match kind {
+                PROBE => Kind::Probe,
+                ACK => Kind::Ack,
+                _ => return None,
+            },
+            size: u16::from_be_bytes([s0, s1]),
+            limit: u16::from_be_bytes([l0, l1]),
+            nonce: u64::from_be_bytes(nonce),
+        };
+        (payload.len() == message.payload_len(from)).then_some(message)
+    }
+
+    /// The UDP payload.
+    pub(super) fn emit(self, to: IpAddr) -> Vec<u8> {
+        let kind = match self.kind {
+            Kind::Probe => PROBE,
+            Kind::Ack => ACK,
+        };
+
+        let mut payload = vec![FLAGS, kind, 0, 0, 0, 0, 0, 0];
+        payload.extend(self.size.to_be_bytes());
+        payload.extend(self.limit.to_be_bytes());
+        payload.extend(self.nonce.to_be_bytes());
+        payload.resize(self.payload_len(to), 0);
+        payload
+    }
+
+    fn payload_len(self, peer: IpAddr) -> usize {
+        let ip_and_udp = if peer.is_ipv4() { 20 + 8 } else { 40 + 8 };
+        match self.kind {
+            Kind::Probe => usize::from(self.size).saturating_sub(ip_and_udp).max(LEN),
+            Kind::Ack => LEN,
+        }
+    }
+}
+
+/// The first byte: the OAM flag of VXLAN-GPE.
+pub(super) const FLAGS: u8 = 0x01;
+const PROBE: u8 = 1;
+const ACK: u8 = 2;
+const LEN: usize = 20;
