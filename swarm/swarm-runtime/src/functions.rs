@@ -54,7 +54,7 @@ struct FunctionTask {
     /// Ends the function with this exit code.
     stop: Option<oneshot::Sender<TaskExit>>,
     exit: watch::Receiver<Option<TaskExit>>,
-    /// For an agent that starts again in this process.
+    /// For a worker that starts again in this process.
     adopted: AdoptedTask,
 }
 

@@ -1,6 +1,6 @@
 //! Runs the tasks of a swarm node.
 //!
-//! The node's agent creates a network namespace for each task. A [`TaskRuntime`] starts the task in
+//! The node's worker creates a network namespace for each task. A [`TaskRuntime`] starts the task in
 //! it, stops it, and provides its output.
 //!
 //! | runtime | a task is | survives the daemon | logs |

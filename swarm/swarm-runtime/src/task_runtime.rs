@@ -85,14 +85,14 @@ pub enum RuntimeError {
 
 /// Runs tasks.
 ///
-/// For each new task, the node's agent calls `check`, `start` and `wait`; `stop` during `wait`,
+/// For each new task, the node's worker calls `check`, `start` and `wait`; `stop` during `wait`,
 /// unless the program ends by itself; and `remove` when the log is not kept any longer. When the
 /// node leaves the swarm, it calls `stop` for all tasks, also for ended ones and those that never
 /// started: then `stop` returns at once.
 ///
-/// `adopt`, `ended` and `past_exit` tell a new agent what happened before it started. That is after
+/// `adopt`, `ended` and `past_exit` tell a new worker what happened before it started. That is after
 /// a restart of the daemon, and when the node changes its role. By default they report nothing, so
-/// the new agent reports the earlier tasks as failed, and the managers replace them.
+/// the new worker reports the earlier tasks as failed, and the managers replace them.
 ///
 /// The argument `task` is always [`LaunchSpec::task`]. The crate's README shows an implementation.
 pub trait TaskRuntime: fmt::Debug + Send + Sync + 'static {

@@ -64,7 +64,7 @@ pub(crate) struct Manager {
     /// What this manager decides while it leads. Lock it after the state, see
     /// [`decide`](Self::decide).
     decisions: Mutex<Leader>,
-    /// Tells the leader which nodes are dead; set once the agent has started the gossip.
+    /// Tells the leader which nodes are dead; set once the worker has started the gossip.
     pub(super) gossip: OnceLock<Agent>,
     credentials: watch::Sender<Credentials>,
     listener: ListenerHandle,

@@ -1,4 +1,4 @@
-//! The leader's side of a session: receives the agent's reports, and sends what
+//! The leader's side of a session: receives the worker's reports, and sends what
 //! [`Leader`](swarm_state::leader::Leader) decides.
 
 use std::{
@@ -54,7 +54,7 @@ pub(super) async fn serve(manager: Arc<Manager>, mut connection: Connection, nod
     if is_unknown(&manager, node) {
         // A new leader may still have to apply the entry with which the node has joined.
         if manager.read_barrier().await.is_err() {
-            return; // the agent tries again
+            return; // the worker tries again
         }
         if is_unknown(&manager, node) {
             let _ = connection.send(&LeaderMessage::Removed).await;
@@ -124,7 +124,7 @@ async fn read_loop(manager: &Manager, mut reader: FrameReader, session: SessionI
                         error = %error.message,
                         "cannot store the node's failures"
                     );
-                    return; // the agent reports them again in the next session
+                    return; // the worker reports them again in the next session
                 }
             }
             WorkerMessage::Released { release_seq } => {
@@ -139,7 +139,7 @@ async fn read_loop(manager: &Manager, mut reader: FrameReader, session: SessionI
                 let update = Operation::UpdateTaskStatuses { node, updates };
                 if let Err(error) = manager.propose(update).await {
                     tracing::warn!(%node, error = %error.message, "cannot store task states");
-                    return; // the agent reports all states in the next session
+                    return; // the worker reports all states in the next session
                 }
             }
             WorkerMessage::Logs {

@@ -22,7 +22,7 @@ use crate::{
     worker::{self, Worker, WorkerConfig},
 };
 
-/// The agent of a node in a swarm, and its manager if it has one.
+/// The worker of a node in a swarm, and its manager if it has one.
 #[derive(Debug)]
 pub(super) struct ActiveNode {
     pub(super) node_id: NodeId,
@@ -66,14 +66,14 @@ impl ActiveNode {
         Ok(node)
     }
 
-    /// Starts the agent. `manager` runs already.
+    /// Starts the worker. `manager` runs already.
     pub(super) async fn start(
         config: &NodeConfig,
         credentials: Credentials,
         state: &StateFile,
         manager: Option<Arc<Manager>>,
     ) -> Result<Self, RequestError> {
-        // The agent tries the node's own manager first.
+        // The worker tries the node's own manager first.
         let mut managers: Vec<SocketAddr> = Vec::new();
         if manager.is_some() {
             managers.push(state.manager_addr());

@@ -99,7 +99,7 @@ pub(super) async fn maintain(config: &NodeConfig, worker: &Worker, manager: Opti
     }
 }
 
-/// Waits until an assignment requires other certificates; `None` if the agent has stopped.
+/// Waits until an assignment requires other certificates; `None` if the worker has stopped.
 async fn wait_for_step(
     assignments: &mut watch::Receiver<Option<Arc<Assignment>>>,
     identity: &NodeIdentity,

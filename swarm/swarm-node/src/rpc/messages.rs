@@ -22,7 +22,7 @@ pub enum Hello {
     RenewCertificate(RenewRequest),
     /// Raft messages follow.
     Raft,
-    /// An agent's session follows.
+    /// A worker's session follows.
     Session,
     /// Requests follow that another manager forwards to the leader.
     Control,

@@ -10,7 +10,7 @@
 //! | purpose | messages |
 //! |---|---|
 //! | certificates | [`messages`], requested by [`enrollment`] |
-//! | an agent's session with the leader | `session` |
+//! | a worker's session with the leader | `session` |
 //! | requests that managers forward to the leader | `control` |
 //! | Raft | raw bytes of `overlay-raft` |
 //!

@@ -1,4 +1,4 @@
-//! Messages of a session: the connection over which an agent reports to the leader and gets its
+//! Messages of a session: the connection over which a worker reports to the leader and gets its
 //! assignment.
 
 use std::net::IpAddr;
@@ -17,7 +17,7 @@ pub(crate) const MAX_REPORTED_ROUTES: usize = 1024;
 /// Maximum number of characters in [`WorkerMessage::Failures`]; the rest is cut off.
 pub(crate) const MAX_FAILURES_LEN: usize = 1000;
 
-/// From an agent to the leader.
+/// From a worker to the leader.
 #[derive(Debug, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum WorkerMessage {
@@ -51,7 +51,7 @@ pub(crate) enum WorkerMessage {
     },
 }
 
-/// From the leader to an agent.
+/// From the leader to a worker.
 #[derive(Debug, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum LeaderMessage {
