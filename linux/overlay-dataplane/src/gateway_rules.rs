@@ -2,11 +2,15 @@
 //! each other only through their overlay networks, and are reached only through published ports.
 
 use overlay_core::MacAddr;
-use overlay_linux::nft::{BaseChain, Chain, Field, Hook, Rule, Statement, Table, Verdict};
+use overlay_linux::{
+    link::IpVersion,
+    nft::{BaseChain, Chain, Field, Hook, NatTarget, Rule, Statement, Table, Verdict},
+};
 
 use crate::{
     ip_fields::IpFields,
     link_names::{GATEWAY_BRIDGE, GATEWAY_LINKS, INGRESS_DEVICE},
+    routing_mesh::LOOPBACK_CLIENT,
     topology::Topology,
 };
 
@@ -45,10 +49,14 @@ fn masquerade(ip: IpFields) -> Chain {
     let from_loopback = with_dnat()
         .when_in_network(ip.source, ip.loopback())
         .unless(Field::OifName, "lo");
+    let snat = match ip.version {
+        IpVersion::V4 => Statement::Masquerade,
+        IpVersion::V6 => Statement::SourceNat(NatTarget::address(LOOPBACK_CLIENT)),
+    };
 
     Chain::base(BaseChain::nat(Hook::Postrouting, 100))
         .rule(from_gateway_bridge().then(Statement::Masquerade))
-        .rule(from_loopback.then(Statement::Masquerade))
+        .rule(from_loopback.then(snat))
 }
 
 /// This chain sees every forwarded packet, so the most frequent ones leave it first.

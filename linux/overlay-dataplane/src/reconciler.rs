@@ -110,6 +110,7 @@ impl Reconciler {
         };
 
         report.profile = Some(desired.topology.underlay.profile());
+        report.gateway_addresses = desired.topology.gateway_addresses();
         report.find_incomplete_workloads(&desired.topology);
 
         // A host that is declared down changes no rule, but makes conntrack entries stale.

@@ -4,6 +4,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     error::Error,
     fmt, io,
+    net::IpAddr,
 };
 
 use nix::errno::Errno;
@@ -21,6 +22,8 @@ pub struct Report {
     pub ports_in_use: BTreeSet<PortKey>,
     /// What the other hosts should know about this one. `None` if the host could not be read.
     pub profile: Option<HostProfile>,
+    /// The addresses of each workload on the gateway bridge, if it has an interface there.
+    pub gateway_addresses: BTreeMap<WorkloadId, Vec<IpAddr>>,
     /// The number of changes that the pass has made.
     pub changes: usize,
     /// Whether the pass has ended before it created the links.
@@ -134,6 +137,7 @@ impl Report {
     pub(crate) fn has_same_findings(&self, other: &Self) -> bool {
         self.failures == other.failures
             && self.profile == other.profile
+            && self.gateway_addresses == other.gateway_addresses
             && self.incomplete_workloads == other.incomplete_workloads
     }
 }

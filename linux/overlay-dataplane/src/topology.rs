@@ -161,6 +161,19 @@ impl Topology {
         self.gateway.interface(workload.bridge_addr, version).addr()
     }
 
+    /// The addresses of the workloads that have an interface on the gateway bridge.
+    pub(crate) fn gateway_addresses(&self) -> BTreeMap<WorkloadId, Vec<IpAddr>> {
+        let mut all = BTreeMap::new();
+        for (id, workload) in &self.workloads {
+            if workload.is_on_gateway_bridge() {
+                let versions = self.gateway.ip_versions().iter();
+                let addresses = versions.map(|ip| self.gateway_addr(workload, ip.version));
+                all.insert(id.clone(), addresses.collect());
+            }
+        }
+        all
+    }
+
     /// A workload's first address of an IP version, in the order of its interfaces. Its published
     /// ports arrive there, and it is the source of its connections to other networks.
     pub(crate) fn first_addr(&self, workload: &LocalWorkload, version: IpVersion) -> IpAddr {

@@ -37,7 +37,8 @@ mod worker;
 
 pub use config::{InitRequest, JoinRequest, NodeConfig};
 pub use node::{
-    LocalState, LocalStatus, ManagerHealth, NetworkPeer, Node, ReadLogError, StartError, read_log,
+    GatewayEndpoint, LocalState, LocalStatus, ManagerHealth, NetworkPeer, Node, ReadLogError,
+    StartError, read_log,
 };
 pub use overlay_dataplane::{DataPlaneFailure, FailedObject, check_kernel, has_privileges};
 pub use rpc::{LogOptions, TaskLine};

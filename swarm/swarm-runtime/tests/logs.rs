@@ -117,7 +117,7 @@ impl TaskRuntime for MemoryRuntime {
     }
 
     fn check(&self, _: &LaunchSpec) -> Result<(), RuntimeError> {
-        unimplemented!()
+        unreachable!("the tests only read logs")
     }
 
     fn start<'a>(
@@ -125,15 +125,15 @@ impl TaskRuntime for MemoryRuntime {
         _: &'a LaunchSpec,
         _: &'a NetNs,
     ) -> BoxFuture<'a, Result<RunningTask, RuntimeError>> {
-        unimplemented!()
+        unreachable!("the tests only read logs")
     }
 
     fn wait<'a>(&'a self, _: &'a str) -> BoxFuture<'a, TaskExit> {
-        unimplemented!()
+        unreachable!("the tests only read logs")
     }
 
     fn stop<'a>(&'a self, _: &'a str, _: &'a str, _: Duration) -> BoxFuture<'a, TaskExit> {
-        unimplemented!()
+        unreachable!("the tests only read logs")
     }
 
     fn remove(&self, _: &str) {}

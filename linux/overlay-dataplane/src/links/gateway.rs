@@ -21,7 +21,7 @@ pub(super) fn add_bridge(desired: &mut Desired, topology: &Topology) {
     bridge.mac = Some(MacAddr::from_ipv4(topology.gateway.address.addr()));
     desired.links.insert(name(GATEWAY_BRIDGE), bridge);
 
-    accept_replies(desired, topology, GATEWAY_BRIDGE, 127);
+    accept_replies(desired, GATEWAY_BRIDGE);
     add_sysctls(desired, topology);
 }
 

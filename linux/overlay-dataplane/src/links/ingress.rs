@@ -32,7 +32,7 @@ pub(super) fn add_device(desired: &mut Desired, topology: &Topology, ingress: &I
     }
     desired.links.insert(name(INGRESS_DEVICE), link);
 
-    accept_replies(desired, topology, INGRESS_DEVICE, 128);
+    accept_replies(desired, INGRESS_DEVICE);
     if topology.underlay.ipv6 != HostIpv6::Missing {
         set_ipv6(desired, INGRESS_DEVICE, "accept_ra", "0");
     }
@@ -64,8 +64,8 @@ fn add_peers(desired: &mut Desired, topology: &Topology, ingress: &IngressNetwor
             continue;
         };
 
-        let addresses = topology.gateway.ip_versions().iter();
-        let addresses = addresses.map(|ip| host_addr(address, ip.version));
+        let versions = topology.gateway.ip_versions().iter();
+        let addresses = versions.map(|ip| host_addr(address, ip.version));
         add_entries(
             desired,
             ingress,

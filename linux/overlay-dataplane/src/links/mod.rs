@@ -6,15 +6,11 @@ mod overlays;
 mod sync;
 mod workloads;
 
-use std::net::Ipv6Addr;
-
-use ipnet::IpNet;
 use overlay_core::mtu;
-use overlay_linux::link::{Desired, LinkError, Netlink, Ownership, Route};
+use overlay_linux::link::{Desired, LinkError, Netlink, Ownership};
 
 pub(crate) use self::sync::{HostLinks, LinkSync};
 use crate::{
-    link_names::name,
     routing_mesh::uplinks,
     topology::{DataPlaneKind, Topology},
 };
@@ -68,10 +64,7 @@ fn desired(topology: &Topology) -> Desired {
 }
 
 /// Lets the replies of published ports arrive on a device.
-///
-/// A reply to `[::1]` needs a local route over that device. A table has one route per destination,
-/// so each device gets another `ipv6_prefix_len`: 128 or 127.
-fn accept_replies(desired: &mut Desired, topology: &Topology, device: &str, ipv6_prefix_len: u8) {
+fn accept_replies(desired: &mut Desired, device: &str) {
     // The route to a workload does not name the bridge, so strict filtering would drop its packets.
     // The kernel uses the greater one of this value and that of `all`.
     set_sysctl(desired, &format!("net/ipv4/conf/{device}/rp_filter"), "2");
@@ -82,13 +75,6 @@ fn accept_replies(desired: &mut Desired, topology: &Topology, device: &str, ipv6
         &format!("net/ipv4/conf/{device}/route_localnet"),
         "1",
     );
-
-    if topology.gateway.ipv6 {
-        let loopback = IpNet::new_assert(Ipv6Addr::LOCALHOST.into(), ipv6_prefix_len);
-        desired
-            .routes
-            .insert(Route::on_link(loopback, name(device)).in_table(Route::LOCAL));
-    }
 }
 
 /// Changes an IPv6 setting of a device. A device whose MTU is too small for IPv6 has none.

@@ -64,6 +64,10 @@ fn with_prefix(prefix: Ipv6Addr, addr: Ipv4Addr, version: IpVersion) -> IpAddr {
     }
 }
 
+/// The source address of connections from `::1`. No device has it.
+pub(crate) const LOOPBACK_CLIENT: IpAddr =
+    IpAddr::V6(Ipv6Addr::new(0xfd73, 0xaeaa, 0xb819, 3, 0, 0, 0, 1));
+
 /// These follow the subnet of the gateway bridge.
 const MESH_PREFIX: Ipv6Addr = Ipv6Addr::new(0xfd73, 0xaeaa, 0xb819, 1, 0, 0, 0, 0);
 const HOST_PREFIX: Ipv6Addr = Ipv6Addr::new(0xfd73, 0xaeaa, 0xb819, 2, 0, 0, 0, 0);

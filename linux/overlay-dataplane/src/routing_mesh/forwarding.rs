@@ -2,77 +2,106 @@
 //! workload's gateway link in the ingress hooks of these devices. So the packets pass neither
 //! conntrack nor the routing tables nor the firewall of this host, and their addresses stay.
 
+use std::net::{IpAddr, Ipv6Addr};
+
 use nix::net::if_::if_nametoindex;
 use overlay_linux::nft::{
     BaseChain, Chain, Expression, Field, Hook, Rule, Ruleset, Set, Statement, Table, TableKey,
     Type, Verdict, VerdictMapRef,
 };
 
-use super::{TABLE, addresses::reply_key, mesh_network};
+use super::{LOOPBACK_CLIENT, TABLE, addresses::reply_key, mesh_network};
 use crate::{
     link_names::{INGRESS_DEVICE, gateway_link_name},
-    topology::Topology,
+    topology::{IngressEndpoint, LocalWorkload, Topology},
 };
 
-/// Adds the table if a local workload is in the ingress network. Workloads whose link is missing are
-/// left out: the report already names the reason.
+/// Adds the table. Devices that are missing are left out: the report already names the reason.
 pub(super) fn add_table(ruleset: &mut Ruleset, topology: &Topology) {
-    let Ok(ingress_device) = if_nametoindex(INGRESS_DEVICE) else {
-        return;
-    };
-
+    let ingress_device = if_nametoindex(INGRESS_DEVICE).ok();
     let mut table = Table::default();
     let mut by_mac = Set::verdicts([Type::Ether]);
-    for workload in topology.workloads.values() {
-        let Some(endpoint) = workload.ingress else {
-            continue;
-        };
+
+    for workload in topology
+        .workloads
+        .values()
+        .filter(|it| it.has_published_ports())
+    {
         let link = gateway_link_name(workload);
         let Ok(link_index) = if_nametoindex(link.as_str()) else {
             continue;
         };
 
-        let mut requests = Chain::regular();
-        let mut replies = ingress_chain(link.as_str());
-        for ip in topology.gateway.ip_versions() {
-            requests.rules.push(Rule::new().then(Statement::Forward {
-                device: link_index.into(),
-                neighbour: topology.gateway_addr(workload, ip.version).into(),
-            }));
-
-            // Whatever source the workload chooses, the receiving host takes it for a mesh address
-            // of this workload. So it cannot answer in the name of another one.
-            let entry_host =
-                Expression::from(ip.source).xor(reply_key(endpoint.address, ip.version));
-            let is_reply = Rule::new().when_in_network(ip.source, mesh_network(ip.version));
-            replies.rules.push(is_reply.then(Statement::Forward {
-                device: ingress_device.into(),
-                neighbour: entry_host,
-            }));
+        let mut from_workload = ingress_chain(link.as_str());
+        if let (Some(endpoint), Some(ingress_device)) = (workload.ingress, ingress_device) {
+            table.chain(
+                format!("to-{link}"),
+                requests(topology, workload, link_index),
+            );
+            by_mac = by_mac.verdict(endpoint.mac, Verdict::Goto(format!("to-{link}")));
+            from_workload.rules = replies(topology, endpoint, ingress_device);
         }
-
-        by_mac = by_mac.verdict(endpoint.mac, Verdict::Goto(format!("to-{link}")));
-        table.chain(format!("to-{link}"), requests);
-        table.chain(format!("from-{link}"), replies);
-    }
-    if by_mac.elements.is_empty() {
-        return;
+        from_workload.rules.push(reply_to_loopback());
+        table.chain(format!("from-{link}"), from_workload);
     }
 
-    let to_workload = Rule::new().then(Statement::VerdictMap {
-        key: Field::EtherDestination.into(),
-        map: VerdictMapRef::Named("workloads".to_owned()),
-    });
-    table.set("workloads", by_mac);
-    table.chain(
-        "from-ingress",
-        ingress_chain(INGRESS_DEVICE).rule(to_workload),
-    );
+    if topology.ingress.is_some() && ingress_device.is_some() {
+        let to_workload = Rule::new().then(Statement::VerdictMap {
+            key: Field::EtherDestination.into(),
+            map: VerdictMapRef::Named("workloads".to_owned()),
+        });
+        let from_ingress = ingress_chain(INGRESS_DEVICE)
+            .rule(to_workload)
+            .rule(reply_to_loopback());
+        table
+            .set("workloads", by_mac)
+            .chain("from-ingress", from_ingress);
+    }
 
     *ruleset.table(TableKey::netdev(TABLE)) = table;
+}
+
+fn requests(topology: &Topology, workload: &LocalWorkload, link_index: u32) -> Chain {
+    let mut chain = Chain::regular();
+    for ip in topology.gateway.ip_versions() {
+        chain.rules.push(Rule::new().then(Statement::Forward {
+            device: link_index.into(),
+            neighbour: topology.gateway_addr(workload, ip.version).into(),
+        }));
+    }
+    chain
+}
+
+/// Whatever source the workload chooses, the receiving host takes it for a mesh address of this
+/// workload. So it cannot answer in the name of another one.
+fn replies(topology: &Topology, endpoint: IngressEndpoint, ingress_device: u32) -> Vec<Rule> {
+    let mut rules = Vec::new();
+    for ip in topology.gateway.ip_versions() {
+        let entry_host = Expression::from(ip.source).xor(reply_key(endpoint.address, ip.version));
+        let is_reply = Rule::new().when_in_network(ip.source, mesh_network(ip.version));
+        rules.push(is_reply.then(Statement::Forward {
+            device: ingress_device.into(),
+            neighbour: entry_host,
+        }));
+    }
+    rules
+}
+
+/// Conntrack restores the destination `::1` of such a reply. IPv6 has no `route_localnet`, and
+/// accepts that address only on `lo`.
+fn reply_to_loopback() -> Rule {
+    Rule::new()
+        .when(Field::Ip6Destination, LOOPBACK_CLIENT)
+        .then(Statement::Forward {
+            device: LOOPBACK_INDEX.into(),
+            neighbour: IpAddr::V6(Ipv6Addr::LOCALHOST).into(),
+        })
 }
 
 fn ingress_chain(device: &str) -> Chain {
     let device = device.to_owned();
     Chain::base(BaseChain::filter(Hook::Ingress { device }, 0))
 }
+
+/// The index of `lo` in every namespace.
+const LOOPBACK_INDEX: u32 = 1;

@@ -40,7 +40,7 @@ pub(crate) mod uplinks;
 use overlay_linux::nft::Ruleset;
 
 pub(crate) use self::{
-    addresses::{host_addr, ipv4_of, is_usable_ingress, mesh_addr, mesh_network},
+    addresses::{LOOPBACK_CLIENT, host_addr, ipv4_of, is_usable_ingress, mesh_addr, mesh_network},
     port_maps::Destinations,
 };
 use crate::topology::Topology;

@@ -24,7 +24,8 @@ fn a_workload_resolves_only_the_names_of_its_networks() {
 }
 
 /// The upstream server answers when it has received all queries.
-#[test(namespaces)]
+/// Alone, because all answers must arrive before the first query times out.
+#[test(namespaces, alone)]
 fn a_thousand_queries_are_forwarded_at_the_same_time() {
     let cluster = Cluster::new(1);
     let workload = cluster.add_workload(0, 11, &[], None);

@@ -286,8 +286,7 @@ pub(super) fn route(index: Option<u32>, route: &Route) -> RouteMessage {
     message.header.table = header_table(route.table);
     message.header.protocol = RouteProtocol::from(Ownership::PROTOCOL);
 
-    let is_over_loopback = route.dev.as_ref().is_some_and(|dev| dev.as_str() == "lo");
-    let is_local = is_over_loopback || route.dest.broadcast().is_loopback();
+    let is_local = route.dev.as_ref().is_some_and(|dev| dev.as_str() == "lo");
     (message.header.kind, message.header.scope) = match route.via {
         Some(_) => (RouteType::Unicast, RouteScope::Universe),
         None if is_local => (RouteType::Local, RouteScope::Host),

@@ -85,7 +85,7 @@ impl Route {
     }
 
     /// A route in the main table to a network on the link `dev`. With `lo`, all addresses of the
-    /// network belong to this host. So they do on any link if the network ends with a loopback address.
+    /// network belong to this host.
     #[must_use]
     pub fn on_link(dest: IpNet, dev: LinkName) -> Self {
         Self {

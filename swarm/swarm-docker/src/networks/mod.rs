@@ -71,7 +71,12 @@ pub(crate) async fn inspect(
     };
     let view = lookup::find(lookup::all(&app), &term, scope)?;
 
-    // Local networks have IDs of another format, and no details.
+    if view.name == lookup::GATEWAY_BRIDGE {
+        let endpoints = app.node.gateway_endpoints();
+        return Ok(Json(view.with_gateway_endpoints(endpoints)));
+    }
+
+    // The other local networks have IDs of another format, and no details.
     let Ok(id) = view.id.parse::<NetworkId>() else {
         return Ok(Json(view));
     };

@@ -7,6 +7,7 @@ use ipnet::IpNet;
 use overlay_core::MacAddr;
 use overlay_ipam::Subnet;
 use serde::Serialize;
+use swarm_node::GatewayEndpoint;
 use swarm_state::object::{Attachment, Network};
 use swarm_state::spec::{IpamConfig, Labels};
 use swarm_state::{AssignedNetwork, NodeId, State, Timestamp};
@@ -188,6 +189,27 @@ impl NetworkView {
         node: Option<NodeId>,
     ) -> Self {
         self.containers = node.map(|node| containers(state, network, node));
+        self
+    }
+
+    /// Adds the tasks on the gateway bridge, by their IDs.
+    #[must_use]
+    pub fn with_gateway_endpoints(mut self, endpoints: Vec<GatewayEndpoint>) -> Self {
+        let containers = self.containers.get_or_insert_default();
+
+        for endpoint in endpoints {
+            let Some(&IpAddr::V4(ipv4)) = endpoint.addresses.first() else {
+                continue;
+            };
+            let view = ContainerView {
+                endpoint_id: sha256_hex(&[endpoint.name.as_bytes(), self.id.as_bytes()]),
+                mac_address: MacAddr::from_ipv4(ipv4),
+                ipv4_address: Some(IpAddr::V4(ipv4).into()),
+                ipv6_address: endpoint.addresses.get(1).copied().map(IpNet::from),
+                name: endpoint.name,
+            };
+            containers.insert(endpoint.task.to_string(), view);
+        }
         self
     }
 }

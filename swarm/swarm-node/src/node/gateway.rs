@@ -1,10 +1,10 @@
-//! The operator's choice of the network of `docker_gwbridge`.
+//! `docker_gwbridge`: the operator's choice of its network, and the tasks on it.
 
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use ipnet::{IpNet, Ipv4Net};
 use overlay_linux::link::Netlink;
-use swarm_state::{RequestError, RequestErrorKind};
+use swarm_state::{RequestError, RequestErrorKind, TaskId};
 
 use super::{
     Membership, Node,
@@ -15,7 +15,45 @@ use crate::durable_file;
 /// The shared address space of RFC 6598, which operators use when the private networks are taken.
 const SHARED: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(100, 64, 0, 0), 10);
 
+/// The interface of a local task on `docker_gwbridge`.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct GatewayEndpoint {
+    /// The task.
+    pub task: TaskId,
+    /// The name of its container, such as `web.1.<task id>`.
+    pub name: String,
+    /// Its IPv4 address, followed by an IPv6 one while ports are published over IPv6.
+    pub addresses: Vec<IpAddr>,
+}
+
 impl Node {
+    /// The tasks of this node that have an interface on `docker_gwbridge`.
+    #[must_use]
+    pub fn gateway_endpoints(&self) -> Vec<GatewayEndpoint> {
+        let Some(node) = self.active() else {
+            return Vec::new();
+        };
+        let Some(assignment) = node.worker.cluster.assignment() else {
+            return Vec::new();
+        };
+        let report = node.worker.network.data_plane.reports().borrow().clone();
+
+        let mut endpoints = Vec::new();
+        for (workload, addresses) in &report.gateway_addresses {
+            if let Ok(task) = workload.as_str().parse()
+                && let Some(assigned) = assignment.task(task)
+            {
+                endpoints.push(GatewayEndpoint {
+                    task,
+                    name: assigned.task.container_name(),
+                    addresses: addresses.clone(),
+                });
+            }
+        }
+        endpoints
+    }
+
     /// The network of the bridge `docker_gwbridge`, with the bridge's own address. `None` if the
     /// node is in no swarm and no network was [set](Self::set_gateway_network).
     #[must_use]

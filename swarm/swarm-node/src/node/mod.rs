@@ -49,6 +49,7 @@ use errors::{
     ALREADY_IN_SWARM, LEAVE_LOCKED, LOCKED, NO_SWARM, NOT_A_MANAGER, NOT_IN_SWARM, cannot_start,
     force_required, internal, unavailable,
 };
+pub use gateway::GatewayEndpoint;
 use join::JoinError;
 use state_file::StateFile;
 pub use status::{LocalState, LocalStatus, ManagerHealth, NetworkPeer};
