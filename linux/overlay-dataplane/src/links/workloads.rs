@@ -14,7 +14,7 @@ use crate::{
         GATEWAY_BRIDGE, bridge_name, gateway_interface_name, gateway_link_name, interface_name,
         name, overlay_link_name, vxlan_name,
     },
-    multicast, path_mtu,
+    path_mtu,
     topology::{DataPlaneKind, LocalWorkload, Topology},
 };
 
@@ -30,9 +30,6 @@ pub(super) fn add_overlay_links(
             .with_mac(link.interface.mac)
             .with_mtu(mtu);
         inner.addresses.extend(&link.interface.addresses);
-        inner
-            .routes
-            .extend(multicast::routes(topology, workload, link.index));
         path_mtu::limit_ipv4_routes(&mut inner, topology, link.network);
 
         let vni = link.network.vni;

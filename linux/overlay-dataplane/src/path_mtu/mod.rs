@@ -28,10 +28,7 @@ mod search;
 #[cfg(test)]
 mod tests;
 
-use std::{
-    mem,
-    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
-};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use overlay_core::mtu::MIN_IPV6;
 use overlay_linux::{
@@ -87,22 +84,14 @@ pub(crate) fn limit_ipv4_routes(
     }
 
     // Routes to the halves of a subnet take precedence over the kernel's route, which stays.
-    let mut routes = Vec::from_iter(mem::take(&mut link.routes));
     for subnet in link.addresses.iter().filter(|net| net.addr().is_ipv4()) {
-        for half in subnet
-            .subnets(subnet.prefix_len() + 1)
-            .into_iter()
-            .flatten()
-        {
-            routes.push(Route::on_link(half, link.name.clone()));
+        let halves = subnet.subnets(subnet.prefix_len() + 1);
+        for half in halves.into_iter().flatten() {
+            link.routes.insert(Route {
+                mtu: Some(fitting.into()),
+                ..Route::on_link(half, link.name.clone())
+            });
         }
-    }
-
-    for mut route in routes {
-        if route.dest.addr().is_ipv4() {
-            route.mtu = Some(fitting.into());
-        }
-        link.routes.insert(route);
     }
 }
 

@@ -5,6 +5,8 @@
 //! same way, even if the client's address is in an overlay network, or the workload has replaced its
 //! default route.
 
+use std::{collections::BTreeSet, net::IpAddr, ops::RangeInclusive};
+
 use ipnet::IpNet;
 use overlay_linux::{
     link::{self, Desired, Route},
@@ -32,37 +34,66 @@ pub(crate) fn add_chains(
     let first_addr = topology.first_addr(workload, ip.version);
     let gateway_addr = IpNet::from(topology.gateway_addr(workload, ip.version));
 
-    // Before the chain of the VIPs, which then does not see these connections.
-    let mut requests = Chain::base(BaseChain::nat(Hook::Prerouting, -110));
+    // The workload's own NAT rules, such as the REDIRECT of a sidecar, have the priority -100. Their
+    // connections need the mark too, and our DNAT applies only if they have none.
+    let mut mark_connections = Chain::base(BaseChain::nat(Hook::Prerouting, -110));
     for destinations in [mesh_network(ip.version), gateway_addr] {
         let rule = Rule::new()
             .when_in_network(ip.destination, destinations)
             .when(Field::IifName, interface.as_str())
-            .set(WritableField::CtMark, MARK)
-            .set(WritableField::Mark, MARK)
-            .then(Statement::DestinationNat(NatTarget::address(first_addr)));
-        requests.rules.push(rule);
+            .set(WritableField::CtMark, MARK);
+        mark_connections.rules.push(rule);
     }
-    table.chain("published", requests);
+    table.chain("published", mark_connections);
+
+    let dnat = Rule::new()
+        .when(Field::CtMark, MARK)
+        .then(Statement::DestinationNat(NatTarget::address(first_addr)));
+    table.chain(
+        "dnat",
+        Chain::base(BaseChain::nat(Hook::Prerouting, -90)).rule(dnat),
+    );
+
+    table.chain(
+        "incoming",
+        mark_incoming(ip, [first_addr, gateway_addr.addr()]),
+    );
 
     // A chain of this type routes a packet again if its mark changes.
     let reroute = BaseChain {
         kind: ChainKind::Route,
         ..BaseChain::filter(Hook::Output, -150)
     };
-    let mark_packet = Rule::new()
-        .when(Field::CtMark, MARK)
-        .set(WritableField::Mark, MARK);
-    table.chain("replies", Chain::base(reroute).rule(mark_packet.clone()));
-
-    // The reverse path filter needs the mark on requests too.
-    let before_routing = BaseChain::filter(Hook::Prerouting, -150);
-    table.chain("requests", Chain::base(before_routing).rule(mark_packet));
+    table.chain(
+        "replies",
+        Chain::base(reroute).rule(mark_packet(Rule::new())),
+    );
 
     let hidden = masquerade_hidden_clients(topology, workload, ip);
     if !hidden.rules.is_empty() {
         table.chain("hidden-clients", hidden);
     }
+}
+
+/// Marks the requests to the workload's own addresses, for its sockets and the reverse path filter,
+/// and the replies that it forwards. Requests that it forwards must use its main table.
+fn mark_incoming(ip: IpFields, own_addresses: [IpAddr; 2]) -> Chain {
+    let mut chain = Chain::base(BaseChain::filter(Hook::Prerouting, -80));
+    for addr in BTreeSet::from(own_addresses) {
+        chain
+            .rules
+            .push(mark_packet(Rule::new().when(ip.destination, addr)));
+    }
+    chain.rule(mark_packet(
+        Rule::new().when(Field::CtDirection, Field::REPLY),
+    ))
+}
+
+/// Gives the selected packets the mark of their connection.
+fn mark_packet(selected: Rule) -> Rule {
+    selected
+        .when(Field::CtMark, MARK)
+        .set(WritableField::Mark, MARK)
 }
 
 /// A UDP server on the wildcard address replies from the source address of its route to the client.
@@ -84,8 +115,14 @@ fn masquerade_hidden_clients(topology: &Topology, workload: &LocalWorkload, ip: 
     chain
 }
 
-/// Adds the routing table for replies, its policy rule, and the sysctls.
-pub(crate) fn add_routes(desired: &mut Desired, topology: &Topology, workload: &LocalWorkload) {
+/// Adds the routing table for replies, its policy rule, and the sysctls. `own_rules` are the policy
+/// rules that the workload has added.
+pub(crate) fn add_routes(
+    desired: &mut Desired,
+    topology: &Topology,
+    workload: &LocalWorkload,
+    own_rules: &[link::Rule],
+) {
     let interface = gateway_interface_name(workload);
 
     for ip in topology.gateway.ip_versions() {
@@ -98,12 +135,18 @@ pub(crate) fn add_routes(desired: &mut Desired, topology: &Topology, workload: &
         route.mtu = topology.ingress_mtu();
         desired.routes.insert(route);
 
-        let rule = link::Rule::new(ip.version, RULE_PREFERENCE, TABLE);
+        let rule = link::Rule::new(ip.version, rule_preference(own_rules), TABLE);
         desired.rules.insert(rule.with_mark(MARK, u32::MAX));
     }
 
     // An accepted socket inherits the mark of the SYN, so it uses that route from the start.
     set_sysctl(desired, "net.ipv4.tcp_fwmark_accept", "1");
+
+    // ICMP errors then change the path MTU in that table.
+    set_sysctl(desired, "net.ipv4.fwmark_reflect", "1");
+    if topology.gateway.ipv6 {
+        set_sysctl(desired, "net.ipv6.fwmark_reflect", "1");
+    }
 
     // The main table may reach a client through another interface, or not at all.
     let filter_by_mark = format!("net.ipv4.conf.{interface}.src_valid_mark");
@@ -118,6 +161,19 @@ pub(crate) fn add_routes(desired: &mut Desired, topology: &Topology, workload: &
     }
 }
 
+/// Our rule comes before those of the workload. A fixed preference cannot ensure that: the kernel
+/// puts a rule without one, such as those of `wg-quick`, before all others.
+fn rule_preference(own_rules: &[link::Rule]) -> u32 {
+    let mut preference = *RULE_PREFERENCES.end();
+    for rule in own_rules
+        .iter()
+        .filter(|rule| rule.pref > *RULE_PREFERENCES.start())
+    {
+        preference = preference.min(rule.pref - 1);
+    }
+    preference
+}
+
 fn set_sysctl(desired: &mut Desired, key: &str, value: &str) {
     desired.sysctls.insert(key.to_owned(), value.to_owned());
 }
@@ -126,5 +182,5 @@ fn set_sysctl(desired: &mut Desired, key: &str, value: &str) {
 const MARK: u32 = 0x5a00_0000;
 /// The routing table for replies.
 pub(crate) const TABLE: u32 = MARK;
-/// The preference of its policy rule. VPN programs use higher ones, so they come later.
-pub(crate) const RULE_PREFERENCE: u32 = 147;
+/// The preferences that its policy rule can have.
+pub(crate) const RULE_PREFERENCES: RangeInclusive<u32> = 1..=147;

@@ -7,7 +7,7 @@ use std::net::{IpAddr, Ipv6Addr};
 use nix::net::if_::if_nametoindex;
 use overlay_linux::nft::{
     BaseChain, Chain, Expression, Field, Hook, Rule, Ruleset, Set, Statement, Table, TableKey,
-    Type, Verdict, VerdictMapRef,
+    Type, Verdict, VerdictMapRef, WritableField,
 };
 
 use super::{LOOPBACK_CLIENT, TABLE, addresses::reply_key, mesh_network};
@@ -92,6 +92,7 @@ fn replies(topology: &Topology, endpoint: IngressEndpoint, ingress_device: u32) 
 fn reply_to_loopback() -> Rule {
     Rule::new()
         .when(Field::Ip6Destination, LOOPBACK_CLIENT)
+        .set(WritableField::PacketType, FOR_THIS_HOST)
         .then(Statement::Forward {
             device: LOOPBACK_INDEX.into(),
             neighbour: IpAddr::V6(Ipv6Addr::LOCALHOST).into(),
@@ -103,5 +104,7 @@ fn ingress_chain(device: &str) -> Chain {
     Chain::base(BaseChain::filter(Hook::Ingress { device }, 0))
 }
 
+/// `PACKET_HOST`. On a port of the bridge, frames for the bridge count as those of another host.
+const FOR_THIS_HOST: u8 = 0;
 /// The index of `lo` in every namespace.
 const LOOPBACK_INDEX: u32 = 1;

@@ -155,3 +155,16 @@ fn the_bridges_of_a_docker_engine_stay_and_workloads_cannot_enter_them() {
     assert_eq!(failures.unwrap(), []);
     expect("container 172.30.0.1", to_container);
 }
+
+#[test(namespaces, programs("ip"))]
+fn a_policy_rule_of_another_program_stays_although_it_has_our_preference() {
+    let mut cluster = Cluster::new(1);
+    shell(
+        cluster.hosts[0].netns(),
+        "ip rule add pref 147 from 10.7.0.1 lookup 7",
+    );
+
+    cluster.restart_plane(0);
+
+    assert!(shell(cluster.hosts[0].netns(), "ip rule").contains("10.7.0.1"));
+}

@@ -8,7 +8,7 @@ use std::{
 };
 
 use overlay_dataplane::{Layout, NetNs};
-use overlay_linux::link::{Desired, Link, LinkName, Netlink, NetnsLink, Ownership};
+use overlay_linux::link::{Desired, Netlink, Ownership};
 
 use crate::{
     cluster::{Cluster, Kind},
@@ -78,25 +78,6 @@ fn the_flood_list_has_the_other_hosts_with_an_endpoint() {
 
     cluster.update_all(|state| state.remove_host("2"));
     assert_eq!(flood_lists(&cluster), [""; 0]);
-}
-
-#[test(namespaces)]
-fn the_routes_for_multicast_are_observed_so_that_a_check_does_not_write_them_again() {
-    let cluster = Cluster::new(1);
-    cluster.add_dual_stack_network(1, Kind::Macvlan);
-    let workload = cluster.add_dual_stack_workload(0, 11, &[1]);
-
-    let netlink = Netlink::open_in(cluster.hosts[0].netns()).unwrap();
-    let mut desired = Desired::default();
-    let inner = NetnsLink::new(workload, LinkName::new("eth0").unwrap());
-    let link = Link::macvlan(LinkName::new("ov001001").unwrap(), inner);
-    desired.links.insert(LinkName::new("inner").unwrap(), link);
-
-    let observed = netlink.observe(&ownership(), &desired).unwrap();
-    let text = format!("{:?}", observed.links["inner"]);
-    for dest in ["224.0.0.0/4", "255.255.255.255/32", "ff00::/9"] {
-        assert!(text.contains(dest), "{dest} is not observed: {text}");
-    }
 }
 
 #[test(namespaces, programs("ip"))]
@@ -169,16 +150,14 @@ fn call(from: &NetNs, to: IpAddr) -> String {
 /// The FDB entries for the all-zero MAC address on host 0.
 fn flood_lists(cluster: &Cluster) -> Vec<String> {
     let netlink = Netlink::open_in(cluster.hosts[0].netns()).unwrap();
-    let observed = netlink.observe(&ownership(), &Desired::default()).unwrap();
+    let observed = netlink
+        .observe(&Ownership::new("overlay-dataplane"), &Desired::default())
+        .unwrap();
 
     let entries = observed.fdb.iter().filter(|entry| !entry.mac.is_unicast());
     entries
         .map(|entry| format!("{} {}", entry.dev, entry.dst))
         .collect()
-}
-
-fn ownership() -> Ownership {
-    Ownership::new("overlay-dataplane")
 }
 
 const GROUPS: [&str; 4] = ["224.0.0.251", "239.2.2.3", "ff02::fb", "ff05::1:3"];

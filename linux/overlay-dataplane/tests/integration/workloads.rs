@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use overlay_dataplane::{NetNs, Service};
+use overlay_dataplane::{NetNs, Protocol, Service};
 use overlay_linux::link::Netlink;
 
 use crate::{
@@ -109,6 +109,8 @@ fn own_addresses_and_routes_of_a_workload_stay_and_its_ports_still_work() {
 
     shell(&workload, "ip addr add 10.9.9.9/32 dev eth0");
     shell(&workload, "ip route replace default via 10.0.1.12");
+    shell(&workload, "ip route del 224.0.0.0/4");
+    shell(&workload, "ip route replace 255.255.255.255 dev eth1");
     let show = "ip -4 -o addr; ip -4 route";
     let before = shell(&workload, show);
 
@@ -123,6 +125,55 @@ fn own_addresses_and_routes_of_a_workload_stay_and_its_ports_still_work() {
         for host in [0, 1].map(|host| cluster.addr(host)) {
             expect("web 192.0.2.99", || ask(&cluster.client, host, 8080));
         }
+    }
+
+    shell(&workload, "ip route flush table main");
+    cluster.restart_plane(1);
+    assert_eq!(shell(&workload, "ip -4 route"), "");
+}
+
+/// The rule has no preference, like those of `wg-quick`.
+#[test(namespaces, programs("ip"))]
+fn published_ports_work_beside_the_policy_rules_of_a_vpn() {
+    let mut cluster = Cluster::new(1);
+    publish(&cluster);
+    let workload = cluster.add_workload(0, 11, &[0], Some("web"));
+    serve(&workload, "web");
+
+    let _vpn = add_neighbour(&workload, "wg0");
+    shell(&workload, "ip route add default dev wg0 table 51820");
+    shell(&workload, "ip rule add not fwmark 51820 table 51820");
+    cluster.restart_plane(0);
+
+    expect("web 192.0.2.99", || {
+        ask(&cluster.client, cluster.addr(0), 8080)
+    });
+    assert!(shell(&workload, "ip rule").contains("51820"));
+}
+
+#[test(namespaces, programs("ip", "nft"))]
+fn the_dnat_rules_of_a_workload_apply_to_its_published_ports() {
+    let cluster = Cluster::new(2);
+    let service = Service::new("web")
+        .with_port(Protocol::Tcp, 8081, 81)
+        .with_port(Protocol::Tcp, 8082, 82);
+    cluster.update_all(|state| state.set_service("web", service.clone()));
+
+    let workload = cluster.add_workload(1, 11, &[0], Some("web"));
+    serve(&workload, "sidecar");
+    let behind = add_host_behind(&workload);
+    serve(&behind, "behind");
+
+    let rules = "tcp dport 81 redirect to 80; tcp dport 82 dnat to 10.8.0.2:80;";
+    let chain = format!("type nat hook prerouting priority dstnat; {rules}");
+    shell(
+        &workload,
+        &format!("nft 'table ip own {{ chain c {{ {chain} }}; }}'"),
+    );
+
+    for host in [0, 1].map(|host| cluster.addr(host)) {
+        expect("sidecar 192.0.2.99", || ask(&cluster.client, host, 8081));
+        expect("behind 192.0.2.99", || ask(&cluster.client, host, 8082));
     }
 }
 

@@ -6,7 +6,7 @@ use ipnet::IpNet;
 use netlink_packet_route::address::{AddressAttribute, AddressMessage};
 use netlink_packet_route::neighbour::NeighbourMessage;
 use netlink_packet_route::route::{RouteMessage, RouteProtocol};
-use netlink_packet_route::rule::RuleMessage;
+use netlink_packet_route::rule::{RuleAttribute, RuleMessage};
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage as Message};
 use nix::errno::Errno;
 
@@ -70,6 +70,13 @@ impl LinkTable {
     }
 }
 
+#[derive(Default)]
+pub(super) struct PolicyRules {
+    /// Those with the protocol number [`Ownership::PROTOCOL`].
+    pub(super) ours: Vec<Rule>,
+    pub(super) others: Vec<Rule>,
+}
+
 impl Netlink {
     pub(super) fn link_table(&self) -> Result<LinkTable, LinkError> {
         let mut table = LinkTable::default();
@@ -113,14 +120,21 @@ impl Netlink {
     }
 
     /// The policy rules of both IP versions.
-    pub(super) fn rules(&self) -> Result<Vec<Rule>, LinkError> {
-        let mut rules = Vec::new();
+    pub(super) fn rules(&self) -> Result<PolicyRules, LinkError> {
+        let mut rules = PolicyRules::default();
         for ip_version in [IpVersion::V4, IpVersion::V6] {
             let mut request = RuleMessage::default();
             request.header.family = address_family(ip_version);
             for message in self.list_of("policy rules", &Message::GetRule(request))? {
-                if let Message::NewRule(message) = message {
-                    rules.extend(decode::rule(&message));
+                let Message::NewRule(message) = message else {
+                    continue;
+                };
+
+                let protocol = RuleAttribute::Protocol(Ownership::PROTOCOL.into());
+                if message.attributes.contains(&protocol) {
+                    rules.ours.extend(decode::rule(&message));
+                } else {
+                    rules.others.extend(decode::rule(&message));
                 }
             }
         }

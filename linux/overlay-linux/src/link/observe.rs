@@ -8,7 +8,7 @@ use super::desired::{Desired, FdbEntry, NeighbourKey};
 use super::device::LinkKind;
 use super::error::LinkError;
 use super::handle::Netlink;
-use super::lists::LinkTable;
+use super::lists::{LinkTable, PolicyRules};
 use super::name::LinkName;
 use super::observed::{Observed, ObservedKind, ObservedLink};
 use super::other_namespaces::OtherNamespaces;
@@ -34,7 +34,12 @@ impl Netlink {
         let fdb = self.observe_fdb(&table, group, desired)?;
         let routes = self.observe_routes(&table, ownership, desired)?;
 
-        let mut rules = self.rules()?;
+        // The kernel's rule for the local table can be moved, see `Ownership::with_rules`.
+        let PolicyRules {
+            ours: mut rules,
+            others,
+        } = self.rules()?;
+        rules.extend(others.into_iter().filter(|rule| rule.table == Route::LOCAL));
         rules.retain(|rule| ownership.owns_rule(rule.pref));
         rules.sort();
 

@@ -70,7 +70,7 @@ impl Ownership {
         }
     }
 
-    /// All policy rules with these preferences.
+    /// The policy rules with these preferences and the protocol number [`Ownership::PROTOCOL`].
     ///
     /// A range that begins at 0 includes the rule for the local table. That one is deleted only if
     /// another desired rule selects the local table.

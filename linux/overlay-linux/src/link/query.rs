@@ -13,7 +13,7 @@ use super::error::LinkError;
 use super::handle::Netlink;
 use super::name::LinkName;
 use super::ownership::LinkGroup;
-use super::route::{IpVersion, Route};
+use super::route::{IpVersion, Route, Rule};
 use crate::netlink::RequestError;
 
 /// An interface of the namespace, of any owner.
@@ -143,6 +143,16 @@ impl Netlink {
         let mut routes = self.routes_of_all_tables()?;
         routes.retain(|route| route.table == Route::MAIN);
         Ok(routes)
+    }
+
+    /// The policy rules that select a table, without those of an [`Ownership`](super::Ownership).
+    /// Selectors that [`Rule`] does not have are left out.
+    ///
+    /// # Errors
+    ///
+    /// [`LinkError`] if a list cannot be read.
+    pub fn rules_of_others(&self) -> Result<Vec<Rule>, LinkError> {
+        Ok(self.rules()?.others)
     }
 
     /// The unicast and local routes of all tables, ordered by destination and metric.

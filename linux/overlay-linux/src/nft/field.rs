@@ -119,6 +119,8 @@ pub enum WritableField {
     Mark,
     /// The mark of the packet's connection.
     CtMark,
+    /// For whom the frame is: 0 for this host, whatever its destination MAC address.
+    PacketType,
     /// The maximum segment size in a SYN. A packet without this option ends the rule.
     TcpSegmentSize,
 }
@@ -128,6 +130,7 @@ impl WritableField {
     pub const fn ty(self) -> Type {
         match self {
             Self::Mark | Self::CtMark => Type::Mark,
+            Self::PacketType => Type::PacketType,
             Self::TcpSegmentSize => Type::SegmentSize,
         }
     }

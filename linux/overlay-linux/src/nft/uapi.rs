@@ -186,6 +186,7 @@ pub(super) const NFTA_EXTHDR_SREG: u16 = 7;
 
 pub(super) const NFT_META_PROTOCOL: u32 = 1;
 pub(super) const NFT_META_MARK: u32 = 3;
+pub(super) const NFT_META_PKTTYPE: u32 = 19;
 pub(super) const NFT_META_IIF: u32 = 4;
 pub(super) const NFT_META_OIF: u32 = 5;
 pub(super) const NFT_META_IIFNAME: u32 = 6;

@@ -39,6 +39,8 @@ pub enum Type {
     NfProtocol,
     /// The hardware type of a device: 1 for Ethernet.
     HardwareType,
+    /// For whom a frame is: 0 for this host, 3 for another one.
+    PacketType,
     /// A TCP segment size.
     SegmentSize,
     /// A VXLAN network identifier: 24 bits.
@@ -57,6 +59,7 @@ impl Type {
             | Self::TcpFlags
             | Self::CtDirection
             | Self::NfProtocol
+            | Self::PacketType
             | Self::VxlanFlags => 1,
             Self::Port | Self::EtherType | Self::HardwareType | Self::SegmentSize => 2,
             Self::Vni => 3,
@@ -92,6 +95,7 @@ impl Type {
             | Self::TcpFlags
             | Self::CtDirection
             | Self::NfProtocol
+            | Self::PacketType
             | Self::SegmentSize
             | Self::Vni
             | Self::VxlanFlags => false,
@@ -116,6 +120,7 @@ impl Type {
             Self::CtState => 26,
             Self::CtDirection => 27,
             Self::CtStatus => 28,
+            Self::PacketType => 31,
             Self::RouteType => 38,
             Self::DeviceName => 41,
         }

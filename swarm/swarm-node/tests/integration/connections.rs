@@ -460,15 +460,9 @@ fn streams_beside_other_tasks(rounds: u32, tasks: usize) {
     for _ in 0..rounds {
         for replicas in [tasks, 0] {
             cluster.scale(0, neighbours, replicas as u64);
-            let is_done = || {
-                cluster.read(0, |state| {
-                    let running = state
-                        .tasks_of(neighbours)
-                        .filter(|task| task.status.state == TaskState::Running);
-                    running.count() == replicas
-                })
-            };
-            wait_until("the service is scaled", Duration::from_secs(120), is_done);
+            wait_until("the service is scaled", Duration::from_secs(120), || {
+                running_tasks(&cluster, neighbours) == replicas
+            });
         }
     }
     println!(
@@ -485,6 +479,15 @@ fn streams_beside_other_tasks(rounds: u32, tasks: usize) {
             "{name}: a stale neighbour entry stops a stream for 20 s or more"
         );
     }
+}
+
+fn running_tasks(cluster: &Cluster, service: swarm_state::ServiceId) -> usize {
+    cluster.read(0, |state| {
+        let tasks = state.tasks_of(service);
+        tasks
+            .filter(|task| task.status.state == TaskState::Running)
+            .count()
+    })
 }
 
 const STREAM_PORT: u16 = 7000;

@@ -59,7 +59,7 @@ impl Protocol {
     /// The protocol that a writable field belongs to.
     pub(super) const fn of_writable(field: WritableField) -> Option<Self> {
         match field {
-            WritableField::Mark | WritableField::CtMark => None,
+            WritableField::Mark | WritableField::CtMark | WritableField::PacketType => None,
             WritableField::TcpSegmentSize => Some(Self::Tcp),
         }
     }
@@ -128,6 +128,7 @@ pub(super) fn write(field: WritableField, source: u32) -> Instruction {
     match field {
         WritableField::Mark => instruction::meta_set(NFT_META_MARK, source),
         WritableField::CtMark => instruction::ct_set(NFT_CT_MARK, source),
+        WritableField::PacketType => instruction::meta_set(NFT_META_PKTTYPE, source),
         // Option 2 (RFC 9293): the size is at offset 2 and has 2 bytes.
         WritableField::TcpSegmentSize => instruction::tcp_option_write(2, 2, 2, source),
     }
