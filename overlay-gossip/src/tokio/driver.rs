@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
@@ -57,6 +57,7 @@ impl Driver {
         new_membership: impl FnOnce(Config, Instant, u64) -> Membership,
         udp: UdpSocket,
         tcp: TcpListener,
+        source: IpAddr,
         handles: Handles,
     ) -> Self {
         if config.generation == 0 {
@@ -67,7 +68,7 @@ impl Driver {
         }
 
         let (sender, stream_events) = unbounded_channel();
-        let streams = Streams::new(sender, config.max_stream_len, config.tcp_timeout);
+        let streams = Streams::new(sender, source, config.max_stream_len, config.tcp_timeout);
         let now = now();
         let mut driver = Self {
             membership: new_membership(config, now, rand::random()),

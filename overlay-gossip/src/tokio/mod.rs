@@ -67,6 +67,9 @@ impl Agent {
     /// bound port, an unspecified address for the address of `bind`. The channel of events is
     /// unbounded; drop the receiver if it is not read.
     ///
+    /// A specific address in `bind` is also the source of all datagrams and connections. Use one on
+    /// a host with several addresses: members recognise each other by their source addresses.
+    ///
     /// # Errors
     ///
     /// Errors of the sockets, and `InvalidInput` when both addresses are unspecified.
@@ -107,7 +110,7 @@ impl Agent {
             change_count,
             snapshot: Arc::clone(&snapshot),
         };
-        let driver = Driver::new(config, new_membership, udp, tcp, handles);
+        let driver = Driver::new(config, new_membership, udp, tcp, addr.ip(), handles);
         ::tokio::spawn(driver.run());
 
         let agent = Self {

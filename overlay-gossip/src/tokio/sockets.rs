@@ -1,9 +1,9 @@
 //! UDP and TCP sockets on the same port.
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
-use ::tokio::net::{TcpListener, UdpSocket};
+use ::tokio::net::{TcpListener, TcpSocket, TcpStream, UdpSocket};
 use socket2::{Domain, Protocol, Socket, Type};
 
 /// Binds both sockets. For port 0, it looks for a port that is free for both.
@@ -18,6 +18,21 @@ pub(super) async fn bind(addr: SocketAddr) -> io::Result<(UdpSocket, TcpListener
             Err(_) => attempts += 1,
         }
     }
+}
+
+/// Connects from the address of the agent's sockets, so that connections take the same path as
+/// datagrams on a host with several addresses.
+pub(super) async fn connect(source: IpAddr, to: SocketAddr) -> io::Result<TcpStream> {
+    if source.is_unspecified() {
+        return TcpStream::connect(to).await;
+    }
+
+    let socket = match source {
+        IpAddr::V4(_) => TcpSocket::new_v4()?,
+        IpAddr::V6(_) => TcpSocket::new_v6()?,
+    };
+    socket.bind(SocketAddr::new(source, 0))?;
+    socket.connect(to).await
 }
 
 fn bind_tcp(addr: SocketAddr) -> io::Result<TcpListener> {

@@ -1,7 +1,7 @@
 //! TCP exchanges: a request and at most one reply, with a timeout and limits.
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,6 +12,7 @@ use ::tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use ::tokio::time::timeout;
 use bytes::Bytes;
 
+use super::sockets;
 use crate::{DialError, DialId, FrameScanner};
 
 /// What the tasks of the connections report to the driver.
@@ -36,6 +37,8 @@ pub(super) enum StreamEvent {
 #[derive(Clone, Debug)]
 pub(super) struct Streams {
     events: UnboundedSender<StreamEvent>,
+    /// The source address of outgoing connections; unspecified: the routes select it.
+    source: IpAddr,
     /// One permit for each incoming connection.
     incoming: Arc<Semaphore>,
     /// One permit for each [`CHUNK_LEN`] bytes that were read and not handled yet.
@@ -53,11 +56,13 @@ struct Received {
 impl Streams {
     pub(super) fn new(
         events: UnboundedSender<StreamEvent>,
+        source: IpAddr,
         max_message_len: usize,
         timeout: Duration,
     ) -> Self {
         Self {
             events,
+            source,
             incoming: Arc::new(Semaphore::new(MAX_INCOMING)),
             memory: Arc::new(Semaphore::new(MAX_CHUNKS)),
             max_message_len,
@@ -143,7 +148,7 @@ impl Streams {
         payload: &[u8],
         wants_reply: bool,
     ) -> io::Result<Vec<u8>> {
-        let mut stream = TcpStream::connect(to).await?;
+        let mut stream = sockets::connect(self.source, to).await?;
         let _ = stream.set_nodelay(true);
         stream.write_all(payload).await?;
 
