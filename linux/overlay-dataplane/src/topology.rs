@@ -29,6 +29,8 @@ pub(crate) struct Topology {
     pub(crate) host: HostId,
     pub(crate) host_netns: Arc<NetNs>,
     pub(crate) underlay: Underlay,
+    /// The address at which other hosts reach this one. Behind NAT it is not the underlay's.
+    pub(crate) vtep: IpAddr,
     pub(crate) vxlan_port: u16,
     /// The ports that workloads must not reach on any host.
     pub(crate) control_ports: BTreeSet<PortKey>,

@@ -12,7 +12,7 @@
 
 use std::{
     collections::BTreeMap,
-    net::SocketAddr,
+    net::{IpAddr, SocketAddr},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
@@ -91,6 +91,8 @@ pub(crate) struct UserNetworks {
     networks: UserPlaneNetworks,
     keys: BTreeMap<Vni, Keyring>,
     session: Option<Session>,
+    /// The address from which the keys of sent datagrams are derived.
+    sender: Option<IpAddr>,
 }
 
 impl UserNetworks {
@@ -100,6 +102,7 @@ impl UserNetworks {
             networks: UserPlaneNetworks::default(),
             keys: BTreeMap::new(),
             session: None,
+            sender: None,
         }
     }
 
@@ -149,6 +152,17 @@ impl UserNetworks {
             })?;
             self.session = Some(session);
         }
+
+        // Receivers derive the key from the source address that they see, which NAT has replaced.
+        if let Some(plane) = &plane
+            && self.sender != Some(topology.vtep)
+        {
+            plane
+                .set_sender(topology.vtep)
+                .map_err(|error| failure("cannot set the address in encrypted networks", error))?;
+            self.sender = Some(topology.vtep);
+        }
+
         Ok(plane)
     }
 

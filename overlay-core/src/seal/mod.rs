@@ -8,7 +8,7 @@
 //!
 //! `overlay-core/sealed-vxlan.md` specifies the format and its limits, and has test vectors. All
 //! nodes of a network have the same keys. The address of the sender is part of the key derivation:
-//! there must be no NAT between nodes.
+//! a node behind NAT must know the address with which its datagrams arrive.
 //!
 //! ```
 //! use std::net::IpAddr;

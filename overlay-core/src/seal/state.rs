@@ -69,8 +69,8 @@ impl Seal {
 
     /// Begins `session` without encrypted networks.
     ///
-    /// `local` is the source address of the datagrams that this node sends. Receivers need it for
-    /// the key derivation, so there must be no SNAT between the nodes.
+    /// `local` is the source address with which this node's datagrams arrive. Receivers need it for
+    /// the key derivation, so behind 1:1 NAT it is the public address.
     #[must_use]
     pub fn new(local: IpAddr, session: Session) -> Self {
         Self {
@@ -170,6 +170,16 @@ impl Seal {
             network.counter = 0;
         }
         Ok(())
+    }
+
+    /// Replaces the address that was given to [`new`](Self::new).
+    pub fn set_sender(&mut self, addr: IpAddr) {
+        self.local = SenderAddr::new(addr);
+
+        // The counters continue, so a return to a former address repeats no nonce.
+        for network in self.networks.values_mut() {
+            network.datagram_key = None;
+        }
     }
 
     /// Encrypts a frame in place.

@@ -123,6 +123,7 @@ fn example(data_plane: DataPlaneKind) -> Topology {
     };
 
     Topology {
+        vtep: [192, 0, 2, 1].into(),
         host: "host".into(),
         host_netns: Arc::new(NetNs::current().unwrap()),
         underlay: Underlay {

@@ -46,11 +46,12 @@ impl State {
         }
 
         let mut peers = self.hosts.clone();
-        peers.remove(&self.this_host);
+        let this_host = peers.remove(&self.this_host);
 
         Topology {
             host: self.this_host.clone(),
             host_netns: Arc::clone(&self.host_netns),
+            vtep: this_host.map_or(underlay.addr, |host| host.vtep),
             gateway: GatewayBridge {
                 address: self.gateway.address(),
                 ipv6: self.serves_ipv6(&underlay),

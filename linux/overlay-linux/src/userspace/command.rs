@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 
@@ -32,6 +33,10 @@ pub(super) enum Command {
     SetSession {
         session: Session,
         reply: SyncSender<Result<(), SessionError>>,
+    },
+    SetSender {
+        addr: IpAddr,
+        reply: SyncSender<()>,
     },
     Attach {
         port: PortId,

@@ -293,6 +293,10 @@ impl EventLoop {
                 Command::SetSession { session, reply } => {
                     let _ = reply.send(self.seal.set_session(session));
                 }
+                Command::SetSender { addr, reply } => {
+                    self.seal.set_sender(addr);
+                    let _ = reply.send(());
+                }
                 Command::Attach {
                     port,
                     device,

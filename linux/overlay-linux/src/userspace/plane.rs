@@ -1,4 +1,5 @@
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::thread::{self, JoinHandle};
 
 use nix::sys::eventfd::{EfdFlags, EventFd};
@@ -120,6 +121,16 @@ impl UserPlane {
         self.commands
             .request(|reply| Command::SetSession { session, reply })??;
         Ok(())
+    }
+
+    /// Sets the source address with which this node's datagrams arrive, for the keys of encrypted
+    /// networks. It differs from [`UserPlaneConfig::local`] behind NAT.
+    ///
+    /// # Errors
+    /// [`UserPlaneError::Stopped`].
+    pub fn set_sender(&self, addr: IpAddr) -> Result<(), UserPlaneError> {
+        self.commands
+            .request(|reply| Command::SetSender { addr, reply })
     }
 
     /// Connects a port to a device, and closes its previous one.
