@@ -86,7 +86,7 @@ impl DataPlane {
 
         // If the routes cannot be read, the first pass fails too, and reports the reason.
         let routes = links::open_netlink().and_then(|netlink| netlink.routes());
-        let gateway = host::gateway_network(config.gateway);
+        let gateway = host::gateway_network(config.gateway, &[]);
         let state = State::new(
             config.host.clone(),
             NetNs::current()?,

@@ -2,54 +2,86 @@
 
 use std::{
     collections::BTreeSet,
-    net::{IpAddr, Ipv4Addr},
+    net::{IpAddr, Ipv4Addr, Ipv6Addr},
 };
 
-use ipnet::{IpNet, Ipv4Net};
+use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use overlay_linux::link::{Interface, LinkError, Route};
 
-use crate::{gateway::GatewayBridge, link_names::GATEWAY_BRIDGE, links, underlay::is_reachable};
+use crate::{
+    dns, gateway::GatewayBridge, link_names::GATEWAY_BRIDGE, links, underlay::is_reachable,
+};
+
+/// The networks of a host that the subnets of overlay networks should avoid. Both lists are sorted.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+#[non_exhaustive]
+pub struct NetworksInUse {
+    /// What the host itself depends on: the subnets of its addresses, its routers and its DNS
+    /// servers.
+    pub attached: Vec<IpNet>,
+    /// The other private networks to which it has routes, in any routing table. Such a route may
+    /// cover all of 10.0.0.0/8, so it is not always possible to avoid them.
+    pub routed: Vec<IpNet>,
+}
 
 /// The address and subnet that the gateway bridge has or will get.
 ///
 /// If an earlier data plane has left the bridge, its address stays, because workloads may still use
-/// it. Otherwise it is `configured`, or else the first of 172.18.0.0/16 to 172.31.0.0/16 and the
-/// /20 subnets of 192.168.0.0/16 to which the host has no route.
+/// it. Otherwise it is `configured`, or else the first of the [`gateway_candidates`] that overlaps
+/// neither with the [`networks_in_use`] nor with `avoided`: the addresses of the other hosts, and
+/// the subnets of the overlay networks. If there is none, routed networks are ignored, and then
+/// `avoided` too.
 #[must_use]
-pub fn gateway_network(configured: Option<Ipv4Net>) -> Ipv4Net {
-    existing_gateway_network()
-        .or(configured)
-        .or_else(free_gateway_network)
-        .unwrap_or(GatewayBridge::DEFAULT_ADDRESS)
+pub fn gateway_network(configured: Option<Ipv4Net>, avoided: &[IpNet]) -> Ipv4Net {
+    if let Some(gateway) = existing_gateway_network().or(configured) {
+        return gateway;
+    }
+
+    let in_use = networks_in_use(&dns::host_servers()).unwrap_or_default();
+    select_gateway(&in_use, avoided)
 }
 
-/// The networks that the subnets of overlay networks should avoid, sorted.
-///
-/// These are the networks on the host's own links, its `dns_servers`, and the subnets of the
-/// gateway bridge with the address `gateway`. Networks behind a router are left out: such routes
-/// often cover all of 10.0.0.0/8.
+/// The addresses that the gateway bridge can get by default, in Docker's order: the first one of
+/// 172.18.0.0/16 to 172.31.0.0/16, and of each /20 subnet of 192.168.0.0/16.
+pub fn gateway_candidates() -> impl Iterator<Item = Ipv4Net> {
+    let large = (18..=31).map(|second| Ipv4Net::new_assert(Ipv4Addr::new(172, second, 0, 1), 16));
+    let small = (0..16).map(|n| Ipv4Net::new_assert(Ipv4Addr::new(192, 168, n * 16, 1), 20));
+    large.chain(small)
+}
+
+/// The networks that the host uses, with its `dns_servers`. The subnet of the [`gateway_network`]
+/// is not among them.
 ///
 /// # Errors
 ///
 /// The kernel's links or routes cannot be read.
-pub fn networks_in_use(gateway: Ipv4Net, dns_servers: &[IpAddr]) -> Result<Vec<IpNet>, LinkError> {
+pub fn networks_in_use(dns_servers: &[IpAddr]) -> Result<NetworksInUse, LinkError> {
     let netlink = links::open_netlink()?;
+
     let mut own_links = BTreeSet::new();
+    let mut addresses = Vec::new();
     for interface in netlink.interfaces()? {
         if is_own_link(&interface) {
             own_links.insert(interface.name);
+        } else {
+            addresses.extend(interface.addresses);
         }
     }
 
-    let mut routes = netlink.routes()?;
+    let mut routes = netlink.routes_of_all_tables()?;
     routes.retain(|route| {
-        route
-            .dev
-            .as_ref()
-            .is_none_or(|dev| !own_links.contains(dev))
+        let is_own = route.dev.as_ref().is_some_and(|it| own_links.contains(it));
+        !is_own && route.table != Route::LOCAL
     });
 
-    Ok(select_networks(&routes, dns_servers, gateway))
+    Ok(select_networks(&addresses, &routes, dns_servers))
+}
+
+/// Whether all addresses of a network are private: those of RFC 1918, the shared address space of
+/// RFC 6598, or unique local ones (RFC 4193).
+#[must_use]
+pub fn is_private(net: IpNet) -> bool {
+    PRIVATE_NETWORKS.iter().any(|it| it.contains(&net))
 }
 
 /// The names of the interfaces on which clients and other hosts can arrive. These are all that are
@@ -88,42 +120,59 @@ fn existing_gateway_network() -> Option<Ipv4Net> {
     })
 }
 
-/// The first address of the first candidate that overlaps with no route.
-fn free_gateway_network() -> Option<Ipv4Net> {
-    let mut routes = links::open_netlink().ok()?.routes().ok()?;
-    routes.retain(|route| route.dest.prefix_len() > 0);
+fn select_gateway(in_use: &NetworksInUse, avoided: &[IpNet]) -> Ipv4Net {
+    free_gateway(&[&in_use.attached, avoided, &in_use.routed])
+        .or_else(|| free_gateway(&[&in_use.attached, avoided]))
+        .or_else(|| free_gateway(&[&in_use.attached]))
+        .unwrap_or(GatewayBridge::DEFAULT_ADDRESS)
+}
 
-    let large = (18..=31).map(|second| Ipv4Net::new_assert(Ipv4Addr::new(172, second, 0, 1), 16));
-    let small = (0..16).map(|n| Ipv4Net::new_assert(Ipv4Addr::new(192, 168, n * 16, 1), 20));
-
-    large.chain(small).find(|candidate| {
+/// The first candidate that overlaps with no network of these lists.
+fn free_gateway(lists: &[&[IpNet]]) -> Option<Ipv4Net> {
+    gateway_candidates().find(|candidate| {
         let subnet = IpNet::V4(candidate.trunc());
-        let mut destinations = routes.iter().map(|route| route.dest);
-        !destinations.any(|used| used.contains(&subnet) || subnet.contains(&used))
+        let mut networks = lists.iter().copied().flatten();
+        !networks.any(|used| used.contains(&subnet) || subnet.contains(used))
     })
 }
 
-fn select_networks(routes: &[Route], dns_servers: &[IpAddr], gateway: Ipv4Net) -> Vec<IpNet> {
-    let mut networks = BTreeSet::new();
+fn select_networks(addresses: &[IpNet], routes: &[Route], dns_servers: &[IpAddr]) -> NetworksInUse {
+    let mut attached = BTreeSet::new();
+    for address in addresses.iter().filter(|it| is_reachable(&it.addr())) {
+        attached.insert(address.trunc());
+    }
+
+    let routers = routes.iter().filter_map(|route| route.via);
+    for server in routers.chain(dns_servers.iter().copied()) {
+        if is_reachable(&server) && !attached.iter().any(|net| net.contains(&server)) {
+            attached.insert(IpNet::from(server));
+        }
+    }
+
+    // An overlay network with this subnet would hide the gateway from its workloads.
+    attached.insert(GatewayBridge::IPV6_SUBNET.into());
+
+    // This leaves out default routes, and the large parts into which VPNs split them.
+    let mut routed = BTreeSet::new();
     for route in routes {
-        let is_default_route = route.dest.prefix_len() == 0;
-        if route.via.is_none() && !is_default_route && is_reachable(&route.dest.addr()) {
-            networks.insert(route.dest);
+        if is_private(route.dest) && !attached.contains(&route.dest) {
+            routed.insert(route.dest);
         }
     }
 
-    for server in dns_servers.iter().filter(|server| is_reachable(server)) {
-        if !networks.iter().any(|net| net.contains(server)) {
-            networks.insert(IpNet::from(*server));
-        }
+    NetworksInUse {
+        attached: attached.into_iter().collect(),
+        routed: routed.into_iter().collect(),
     }
-
-    // An overlay network with one of these subnets would hide the gateway from its workloads.
-    networks.insert(gateway.trunc().into());
-    networks.insert(GatewayBridge::IPV6_SUBNET.into());
-
-    networks.into_iter().collect()
 }
+
+const PRIVATE_NETWORKS: [IpNet; 5] = [
+    IpNet::V4(Ipv4Net::new_assert(Ipv4Addr::new(10, 0, 0, 0), 8)),
+    IpNet::V4(Ipv4Net::new_assert(Ipv4Addr::new(100, 64, 0, 0), 10)),
+    IpNet::V4(Ipv4Net::new_assert(Ipv4Addr::new(172, 16, 0, 0), 12)),
+    IpNet::V4(Ipv4Net::new_assert(Ipv4Addr::new(192, 168, 0, 0), 16)),
+    IpNet::V6(Ipv6Net::new_assert(Ipv6Addr::from_bits(0xfc << 120), 7)),
+];
 
 #[cfg(test)]
 mod tests {
@@ -132,34 +181,49 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_on_link_networks_are_in_use() {
+    fn addresses_routers_and_dns_servers_are_attached_and_private_routes_are_routed() {
+        let addresses = nets(&["127.0.0.1/8", "192.0.2.7/24", "10.0.1.3/32", "fe80::1/64"]);
         let routes = [
             Route::default_via("192.0.2.1".parse().unwrap()),
-            on_link("0.0.0.0/0", "ppp0"),
-            Route::via("10.0.0.0/8".parse().unwrap(), "192.0.2.9".parse().unwrap()),
+            Route::via("10.0.0.0/16".parse().unwrap(), "10.0.0.1".parse().unwrap()),
+            on_link("10.0.0.1/32", "eth1"),
             on_link("192.0.2.0/24", "eth0"),
-            on_link("10.0.1.0/24", "tun0"),
-            on_link("172.17.0.0/16", "docker0"),
-            on_link("fe80::/64", "eth0"),
-            on_link("fd00:1::/64", "eth0"),
+            on_link("0.0.0.0/1", "tun0"),
+            on_link("8.0.0.0/5", "tun0"),
+            on_link("10.0.0.0/8", "tun0"),
+            on_link("fd00:1::/48", "tun0"),
             on_link("ff00::/8", "eth0"),
-            on_link("169.254.0.0/16", "eth0"),
         ];
         let servers = ["127.0.0.53", "192.0.2.53", "10.9.9.9", "::1"].map(|it| it.parse().unwrap());
 
-        let networks = select_networks(&routes, &servers, GatewayBridge::DEFAULT_ADDRESS);
+        let in_use = select_networks(&addresses, &routes, &servers);
 
-        let networks: Vec<String> = networks.iter().map(ToString::to_string).collect();
-        let expected = [
-            "10.0.1.0/24",
-            "10.9.9.9/32",
-            "172.17.0.0/16",
-            "172.18.0.0/16",
-            "192.0.2.0/24",
-            "fd00:1::/64",
-            "fd73:aeaa:b819::/64",
-        ];
-        assert_eq!(networks, expected);
+        let mut attached = nets(&["10.0.0.1/32", "10.0.1.3/32", "10.9.9.9/32", "192.0.2.0/24"]);
+        attached.push(GatewayBridge::IPV6_SUBNET.into());
+        assert_eq!(in_use.attached, attached);
+        assert_eq!(
+            in_use.routed,
+            nets(&["10.0.0.0/8", "10.0.0.0/16", "fd00:1::/48"])
+        );
+    }
+
+    #[test]
+    fn the_gateway_avoids_routed_networks_as_long_as_that_is_possible() {
+        let mut in_use = NetworksInUse {
+            attached: nets(&["172.18.0.9/32"]),
+            routed: nets(&["172.20.0.0/14"]),
+        };
+        let other_hosts = nets(&["172.19.3.4/32"]);
+        let gateway = select_gateway(&in_use, &other_hosts);
+        assert_eq!(gateway.to_string(), "172.24.0.1/16");
+
+        in_use.routed = nets(&["172.16.0.0/12", "192.168.0.0/16"]);
+        let gateway = select_gateway(&in_use, &other_hosts);
+        assert_eq!(gateway.to_string(), "172.20.0.1/16");
+    }
+
+    fn nets(texts: &[&str]) -> Vec<IpNet> {
+        texts.iter().map(|text| text.parse().unwrap()).collect()
     }
 
     fn on_link(net: &str, dev: &str) -> Route {

@@ -4,9 +4,29 @@ use std::collections::BTreeSet;
 
 use ipnet::IpNet;
 
-use crate::{Command, Ipam, IpamError, OwnerKey, PoolSpec, addr_bits, state::ipam::check_purpose};
+use crate::{
+    Command, IpVersion, Ipam, IpamError, OwnerKey, PoolSpec, QuarantineClock, addr_bits,
+    state::ipam::check_purpose,
+};
 
 impl Ipam {
+    /// The lowest subnet of the pools that is free at this time and overlaps with none of `avoid`.
+    /// Without a prefix length it has that of its pool. It stays free until a command names it.
+    pub fn free_subnet(
+        &self,
+        at_ms: u64,
+        ip_version: IpVersion,
+        prefix_len: Option<u8>,
+        avoid: &[IpNet],
+    ) -> Option<IpNet> {
+        let clock = QuarantineClock {
+            now_ms: self.clock.now_ms.max(at_ms),
+            ..self.clock
+        };
+        self.subnet_pool_at(clock)
+            .find_free(Some(ip_version), prefix_len, avoid)
+    }
+
     /// The pools after a command that adds or disables one.
     #[expect(
         clippy::wildcard_enum_match_arm,

@@ -134,6 +134,9 @@ pub(crate) async fn info(State(app): State<AppState>) -> Json<InfoView> {
 fn warnings(app: &AppState) -> Vec<String> {
     let failures = app.node.data_plane_failures();
     let mut warnings: Vec<String> = failures.iter().map(ToString::to_string).collect();
+    for warning in app.node.address_warnings() {
+        warnings.push(format!("WARNING: {warning}"));
+    }
 
     // Only managers know the certificate authority.
     let ca_warnings = app.node.read(|state| {

@@ -72,15 +72,21 @@ impl NodeConfig {
 /// The options of `docker swarm init`.
 #[derive(Clone, Debug, Default)]
 pub struct InitRequest {
-    /// Address on which the manager listens; empty: `0.0.0.0:2377`.
+    /// Address or interface at which the node listens, with the manager's port; empty:
+    /// `0.0.0.0:2377`, which includes IPv6 if the node advertises that. The gossip listens only at
+    /// the address at which other nodes arrive.
     pub listen_addr: String,
-    /// An address or interface of this host, with an optional port; empty: the host's only address.
+    /// The address at which other nodes reach this one, or an interface, with an optional port;
+    /// empty: the host's only address.
+    ///
+    /// An address that the host does not have is the public one of 1:1 NAT. Its private one is
+    /// `listen_addr`, or the source of the host's route; `PUBLIC=PRIVATE` names it.
     pub advertise_addr: String,
-    /// An address or interface for VXLAN; empty: `advertise_addr`.
+    /// The same for VXLAN, without a port; empty: `advertise_addr`.
     pub data_path_addr: String,
     /// UDP port of VXLAN; 0: 4789.
     pub data_path_port: u16,
-    /// Pools for the subnets of networks; empty: 10.0.0.0/8.
+    /// Pools for the subnets of networks; empty: 10.0.0.0/8, then 172.16.0.0/16.
     pub default_pools: Vec<IpNet>,
     /// Prefix length of the subnets from these pools; 0: 24.
     pub subnet_size: u8,
@@ -99,7 +105,7 @@ pub struct InitRequest {
 pub struct JoinRequest {
     /// As in [`InitRequest`].
     pub listen_addr: String,
-    /// As in [`InitRequest`]; empty: the address from which the host reaches the manager.
+    /// As in [`InitRequest`]; empty: the address with which the host arrives at the manager.
     pub advertise_addr: String,
     /// As in [`InitRequest`].
     pub data_path_addr: String,

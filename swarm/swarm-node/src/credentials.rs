@@ -5,14 +5,17 @@ use std::{net::SocketAddr, sync::Arc, time::Duration};
 use rustls::{ClientConfig, ServerConfig};
 
 use crate::{
+    addresses::NodeAddresses,
     rpc::{Connection, DialError, messages::Hello},
     security::{NodeIdentity, TlsError, tls},
 };
 
-/// Certificate and key of this node, with its TLS configurations.
+/// Certificate and key of this node, with its TLS configurations, and the addresses with which it
+/// appears to other nodes.
 #[derive(Clone, Debug)]
 pub(crate) struct Credentials {
     pub(crate) identity: Arc<NodeIdentity>,
+    pub(crate) addresses: NodeAddresses,
     client: Arc<ClientConfig>,
     pub(crate) server: Arc<ServerConfig>,
 }
@@ -21,11 +24,12 @@ pub(crate) struct Credentials {
 const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Credentials {
-    pub(crate) fn new(identity: NodeIdentity) -> Result<Self, TlsError> {
+    pub(crate) fn new(identity: NodeIdentity, addresses: NodeAddresses) -> Result<Self, TlsError> {
         let client = tls::client_config(&identity)?;
         let server = tls::server_config(&identity)?;
         Ok(Self {
             identity: Arc::new(identity),
+            addresses,
             client,
             server,
         })
@@ -37,8 +41,10 @@ impl Credentials {
         addr: SocketAddr,
         hello: &Hello,
     ) -> Result<Connection, DialError> {
+        let target = self.addresses.target(addr);
         let mut connection =
-            Connection::dial(addr, self.client.clone(), tls::SERVER_NAME, DIAL_TIMEOUT).await?;
+            Connection::dial(target, self.client.clone(), tls::SERVER_NAME, DIAL_TIMEOUT).await?;
+
         // After an error the caller's first `recv` fails.
         let _ = connection.send(hello).await;
         Ok(connection)

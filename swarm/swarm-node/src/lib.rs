@@ -23,6 +23,7 @@
 #[macro_use]
 extern crate test_harness;
 
+mod addresses;
 mod clock;
 mod config;
 mod credentials;

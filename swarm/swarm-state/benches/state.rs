@@ -141,6 +141,7 @@ impl World {
                 availability: Default::default(),
                 hostname,
                 addr: Some(addr),
+                networks: Box::default(),
             };
             if number == 0 {
                 let cluster = Box::new(Cluster::new(ClusterId::from_random(world.bits())));

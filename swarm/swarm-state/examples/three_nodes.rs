@@ -68,6 +68,7 @@ fn add_node(state: &mut State, number: u8) -> Result<(), RequestError> {
         availability: Availability::Active,
         hostname: hostname.clone(),
         addr: Some(addr),
+        networks: Box::default(),
     };
 
     if number == 1 {

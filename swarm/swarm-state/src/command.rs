@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::object::{
-    Cluster, GossipKey, JoinTokens, KeyBytes, RootCa, TaskState, TaskStatus, UpdateStatus,
+    Cluster, GossipKey, HostNetworks, JoinTokens, KeyBytes, RootCa, TaskState, TaskStatus,
+    UpdateStatus,
 };
 use crate::spec::{
     Availability, ConfigSpec, IpamConfig, Labels, NetworkSpec, NodeDescription, NodeRole, NodeSpec,
@@ -215,12 +215,11 @@ pub enum Operation {
         version: u64,
         spec: NodeSpec,
     },
-    /// Replaces the networks that a node's host reaches outside of the swarm: those of its
-    /// interfaces and DNS servers. New subnets avoid them. At most 1,024; default routes,
-    /// loopback, link-local and multicast networks are ignored.
+    /// Replaces the networks that a node's host uses outside of the swarm. New subnets avoid them.
+    /// Default routes, loopback, link-local and multicast networks are ignored.
     ReportRoutes {
         node: NodeId,
-        nets: Vec<IpNet>,
+        networks: HostNetworks,
     },
     /// Nodes have no state about released addresses any more, up to a release sequence, see
     /// [`Assignment::release_seq`](crate::Assignment::release_seq) and
@@ -392,6 +391,9 @@ pub struct NewNode {
     pub hostname: String,
     /// Its address, if known.
     pub addr: Option<IpAddr>,
+    /// What its host uses, as far as known.
+    #[serde(default)]
+    pub networks: Box<HostNetworks>,
 }
 
 /// A change of a node's observed state.

@@ -229,6 +229,7 @@ fn new_node(node: NodeIndex, role: NodeRole) -> NewNode {
         availability: Default::default(),
         hostname: node.to_string(),
         addr: Some(node.ip()),
+        networks: Box::default(),
     }
 }
 

@@ -4,7 +4,7 @@ use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use overlay_raft::{MemberId, ProposeError};
 use swarm_state::{Command, NodeId, Operation, RequestError, RequestErrorKind};
-use tokio::{net::TcpStream, time::timeout};
+use tokio::time::timeout;
 
 use super::{
     logs,
@@ -92,7 +92,7 @@ async fn add_member(
     addr: String,
 ) -> Result<(), ControlReply> {
     let raft_id = MemberId::new(raft_id).map_err(|error| unavailable(error.to_string()))?;
-    if !is_port_open(&addr).await {
+    if !is_port_open(manager, &addr).await {
         return Err(unavailable(format!(
             "the leader cannot reach the new manager at {addr}; is its port open?"
         )));
@@ -129,11 +129,13 @@ fn unavailable(reason: String) -> ControlReply {
 }
 
 /// Whether `addr` accepts TCP connections. Whose port it is, is not checked.
-async fn is_port_open(addr: &str) -> bool {
+async fn is_port_open(manager: &Manager, addr: &str) -> bool {
     let Ok(addr) = addr.parse::<SocketAddr>() else {
         return false;
     };
-    let connected = timeout(DIAL_TIMEOUT, TcpStream::connect(addr)).await;
+
+    let target = manager.credentials().addresses.target(addr);
+    let connected = timeout(DIAL_TIMEOUT, target.connect()).await;
     matches!(connected, Ok(Ok(_)))
 }
 

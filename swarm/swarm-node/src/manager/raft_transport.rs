@@ -7,7 +7,6 @@ use bytes::Bytes;
 use overlay_raft::{MemberId, Transmit};
 use swarm_state::NodeId;
 use tokio::{
-    net::TcpStream,
     sync::mpsc::{self, UnboundedReceiver, error::TrySendError},
     task::JoinSet,
     time::{sleep, timeout},
@@ -98,9 +97,10 @@ pub(super) async fn check_process(manager: &Manager, node: NodeId) {
         return;
     };
 
+    let target = manager.credentials().addresses.target(addr);
     for pause in CHECK_PAUSES {
         sleep(pause).await;
-        match timeout(CHECK_TIMEOUT, TcpStream::connect(addr)).await {
+        match timeout(CHECK_TIMEOUT, target.connect()).await {
             Ok(Ok(_)) => {}
             Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => {
                 tracing::info!(%addr, "the leader has ended");

@@ -7,6 +7,8 @@ use std::{
     time::{Duration, SystemTime},
 };
 
+use ipnet::IpNet;
+use overlay_dataplane::host::gateway_candidates;
 use swarm_state::{
     NewNode, NodeId, Operation, State, Timestamp,
     object::{Cluster, Node},
@@ -19,7 +21,7 @@ use crate::{
     rpc::{
         Accepted, Connection, Listener,
         control::ControlRequest,
-        messages::{Hello, IssueReply, IssueRequest, Issued, RenewRequest, RootCaReply},
+        messages::{Hello, IssueReply, IssueRequest, Issued, Location, RenewRequest, RootCaReply},
     },
     security::{
         CaError, CertRole, IdentityError, JoinToken, NodeCertificate, NodeIdentity, NodeKey,
@@ -78,6 +80,10 @@ async fn serve(manager: Arc<Manager>, mut connection: Connection, hello: Hello) 
             let ca_pem = root_certificate(&manager);
             let _ = connection.send(&RootCaReply { ca_pem }).await;
         }
+        Hello::Locate => {
+            let location = locate(&manager, &connection);
+            let _ = connection.send(&location).await;
+        }
         Hello::IssueCertificate(request) => {
             let reply = issue(&manager, &connection, request).await;
             let _ = connection.send(&reply).await;
@@ -100,6 +106,23 @@ async fn serve(manager: Arc<Manager>, mut connection: Connection, hello: Hello) 
 fn root_certificate(manager: &Manager) -> String {
     let stored = manager.read(|state| Some(state.cluster()?.root_ca.certificate.clone()));
     stored.unwrap_or_else(|| manager.credentials().identity.ca_pem().to_owned())
+}
+
+fn locate(manager: &Manager, connection: &Connection) -> Location {
+    let used_gateways = manager.read(|state| {
+        gateway_candidates()
+            .map(|candidate| IpNet::V4(candidate.trunc()))
+            .filter(|subnet| state.is_used_by_swarm(*subnet))
+            .collect()
+    });
+
+    let addresses = manager.credentials().addresses;
+    Location {
+        manager: addresses.manager_addr(),
+        data_path: addresses.data_path.advertised,
+        client: connection.remote_addr().ip().to_canonical(),
+        used_gateways,
+    }
 }
 
 /// Passes the messages of another manager to Raft.
@@ -177,7 +200,7 @@ fn is_allowed(manager: &Manager, peer: Option<NodeId>, hello: &Hello) -> bool {
         Hello::Session | Hello::RenewCertificate(_) => true,
         Hello::Raft => !removed && (!demoted || in_raft_group),
         Hello::Control => !removed && !demoted,
-        Hello::RootCa | Hello::IssueCertificate(_) => !removed,
+        Hello::RootCa | Hello::Locate | Hello::IssueCertificate(_) => !removed,
     };
     if !allowed {
         tracing::info!(
@@ -241,7 +264,8 @@ async fn issue(manager: &Manager, connection: &Connection, request: IssueRequest
         role,
         availability: request.availability,
         hostname: String::new(),
-        addr: Some(remote.ip()),
+        addr: Some(remote.ip().to_canonical()),
+        networks: request.networks,
     };
     match manager.propose(Operation::JoinNode { node }).await {
         Ok(_) => {

@@ -6,13 +6,13 @@ use std::{
     time::{Duration, Instant},
 };
 
-use ipnet::IpNet;
 use overlay_raft::Role;
 use swarm_state::{
     NodeId, NodeStatusUpdate, Operation, RequestError, State,
     leader::{
         AssignmentUpdate, CHANGE_DEBOUNCE, Input, SESSION_READ_TIMEOUT, SessionId, SessionOutput,
     },
+    object::HostNetworks,
     spec::NodeState,
 };
 use tokio::{
@@ -25,7 +25,7 @@ use crate::{
     clock,
     rpc::{
         Connection, FrameError, FrameReader, FrameWriter,
-        session::{LeaderMessage, MAX_FAILURES_LEN, MAX_REPORTED_ROUTES, WorkerMessage},
+        session::{LeaderMessage, MAX_FAILURES_LEN, WorkerMessage},
     },
 };
 
@@ -187,21 +187,22 @@ async fn report_failures(manager: &Manager, node: NodeId, text: &str) -> Result<
 
 /// Stores the networks that a node's host reaches by itself. The node stays usable if they are
 /// rejected.
-async fn report_routes(manager: &Manager, node: NodeId, nets: Vec<IpNet>) {
-    if nets.len() > MAX_REPORTED_ROUTES {
+async fn report_routes(manager: &Manager, node: NodeId, networks: HostNetworks) {
+    // The state would refuse such a report too, but only after it has been written to the log.
+    if networks.max_list_len() > HostNetworks::MAX_LEN {
         tracing::warn!(
             %node,
-            routes = nets.len(),
-            max = MAX_REPORTED_ROUTES,
+            routes = networks.max_list_len(),
+            max = HostNetworks::MAX_LEN,
             "ignoring the node's routes: too many"
         );
         return;
     }
-    if manager.read(|state| state.reported_routes(node) == nets) {
+    if manager.read(|state| state.host_networks(node) == Some(&networks)) {
         return;
     }
 
-    let report = Operation::ReportRoutes { node, nets };
+    let report = Operation::ReportRoutes { node, networks };
     if let Err(error) = manager.propose(report).await {
         tracing::warn!(%node, error = %error.message, "ignoring the node's routes");
     }

@@ -1,10 +1,6 @@
 //! A node that is in a swarm.
 
-use std::{
-    net::{IpAddr, SocketAddr},
-    sync::Arc,
-    time::Duration,
-};
+use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use overlay_raft::{MemberId, Status};
 use swarm_state::{ClusterId, NodeId, RequestError, spec::NodeState};
@@ -15,11 +11,12 @@ use tokio::{
 
 use super::{autolock, certificate, errors::internal, state_file::StateFile};
 use crate::{
+    addresses::NodeAddresses,
     config::NodeConfig,
     credentials::Credentials,
     manager::{LeaderReply, Manager},
     rpc::control::{ControlReply, ControlRequest},
-    worker::{self, Worker, WorkerConfig},
+    worker::{self, Worker},
 };
 
 /// The worker of a node in a swarm, and its manager if it has one.
@@ -27,7 +24,7 @@ use crate::{
 pub(super) struct ActiveNode {
     pub(super) node_id: NodeId,
     pub(super) cluster_id: ClusterId,
-    pub(super) addr: IpAddr,
+    pub(super) addresses: NodeAddresses,
     pub(super) manager: Option<Arc<Manager>>,
     pub(super) worker: Arc<Worker>,
     background: AbortHandle,
@@ -86,12 +83,7 @@ impl ActiveNode {
         );
 
         let identity = Arc::clone(&credentials.identity);
-        let worker_config = WorkerConfig {
-            node: config.clone(),
-            addr: state.addr,
-            data_path_addr: state.data_path_addr,
-        };
-        let worker = match worker::start(worker_config, credentials, managers) {
+        let worker = match worker::start(state.worker_config(config), credentials, managers) {
             Ok(worker) => worker,
             Err(error) => {
                 if let Some(manager) = &manager {
@@ -110,7 +102,7 @@ impl ActiveNode {
         Ok(Self {
             node_id: identity.subject().node_id,
             cluster_id: identity.subject().cluster_id,
-            addr: state.addr,
+            addresses: state.addresses,
             manager,
             worker,
             background: background.abort_handle(),
@@ -148,6 +140,13 @@ impl ActiveNode {
                 .node(self.node_id)
                 .is_some_and(|node| node.status.state == NodeState::Ready)
         })
+    }
+
+    /// A warning for each advertised address that may be mistyped.
+    pub(super) fn address_warnings(&self) -> Vec<String> {
+        let assignment = self.worker.cluster.assignment();
+        let has_other_nodes = assignment.is_some_and(|assignment| assignment.nodes.len() > 1);
+        self.addresses.warnings(has_other_nodes)
     }
 
     /// If this node leads, lets another manager lead and waits for a session with it. Only the

@@ -23,10 +23,14 @@ impl Node {
             return;
         };
 
+        // The host never has the advertised addresses if it is behind NAT.
+        let control = stored.addresses.control.local;
+        let data_path = stored.addresses.data_path.local;
+
         let mut pause = CHECK_INTERVAL;
         while node.strong_count() > 0 {
             sleep(pause).await;
-            if !has_lost(stored.addr).await && !has_lost(stored.data_path_addr).await {
+            if !has_lost(control).await && !has_lost(data_path).await {
                 pause = CHECK_INTERVAL;
                 continue;
             }

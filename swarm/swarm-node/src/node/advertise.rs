@@ -1,85 +1,153 @@
-//! Selects the addresses that a node advertises. The texts of the errors are Docker's.
+//! Selects the [addresses](crate::addresses) of a node. Where Docker has the same error, the text is
+//! Docker's.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
+use overlay_dataplane::host::external_interfaces;
 use overlay_linux::link::{Interface, Netlink};
 use swarm_state::RequestError;
+use tokio::net::{TcpListener, UdpSocket};
 
 use super::{
     errors::{internal, invalid_argument},
     state_file::StateFile,
 };
-use overlay_dataplane::host::external_interfaces;
+use crate::{
+    addresses::{MappedAddr, NodeAddresses},
+    config::{InitRequest, JoinRequest},
+};
 
-/// Resolves `--listen-addr`, `--advertise-addr` and `--data-path-addr`.
+/// The options `--listen-addr`, `--advertise-addr` and `--data-path-addr`; empty if not given.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct AddressOptions<'a> {
+    pub(super) listen: &'a str,
+    pub(super) advertise: &'a str,
+    pub(super) data_path: &'a str,
+}
+
+impl<'a> From<&'a InitRequest> for AddressOptions<'a> {
+    fn from(request: &'a InitRequest) -> Self {
+        Self {
+            listen: &request.listen_addr,
+            advertise: &request.advertise_addr,
+            data_path: &request.data_path_addr,
+        }
+    }
+}
+
+impl<'a> From<&'a JoinRequest> for AddressOptions<'a> {
+    fn from(request: &'a JoinRequest) -> Self {
+        Self {
+            listen: &request.listen_addr,
+            advertise: &request.advertise_addr,
+            data_path: &request.data_path_addr,
+        }
+    }
+}
+
+/// Resolves the options on this host.
 ///
-/// `manager` is the manager through which the node joins: without `--advertise-addr` the node
-/// advertises the address from which it reaches that manager.
+/// `manager` is the manager through which the node joins: by default the node uses the address from
+/// which it reaches that manager.
 pub(super) fn resolve(
-    listen: &str,
-    advertise: &str,
-    data_path: &str,
+    options: AddressOptions<'_>,
     default_port: u16,
     manager: Option<IpAddr>,
 ) -> Result<StateFile, RequestError> {
     let netlink = Netlink::open().map_err(internal)?;
-    let interfaces = netlink.interfaces().map_err(internal)?;
-    let listen = listen_addr(listen, &interfaces, default_port)?;
-
-    let (addr, port) = split_port(advertise);
-    let addr = match (addr, manager) {
-        ("", Some(manager)) => {
-            let route = netlink.route_to(manager).map_err(internal)?;
-            match route.and_then(|route| route.src) {
-                Some(addr) => addr,
-                None => only_address(&interfaces)?,
-            }
-        }
-        ("", None) if !listen.ip().is_unspecified() => listen.ip(),
-        ("", None) => only_address(&interfaces)?,
-        (addr, _) => own_address(addr, &interfaces)?,
+    let host = Host {
+        interfaces: netlink.interfaces().map_err(internal)?,
+        source_for: &|ip| netlink.route_to(ip).ok()??.src,
+        manager,
     };
 
-    let data_path_addr = match split_port(data_path).0 {
-        "" => addr,
-        data_path => own_address(data_path, &interfaces)?,
-    };
-
+    let addresses = host.addresses(options, default_port)?;
     Ok(StateFile {
-        addr,
-        data_path_addr,
-        interface: interface_with(addr, &interfaces).unwrap_or_default(),
-        data_path_interface: interface_with(data_path_addr, &interfaces).unwrap_or_default(),
-        listen,
-        port: port.unwrap_or(listen.port()),
+        addresses,
+        interface: host.interface_with(addresses.control.local),
+        data_path_interface: host.interface_with(addresses.data_path.local),
+        swarm_networks: Vec::new(),
         raft_id: None,
         managers: Vec::new(),
     })
 }
 
-/// Replaces addresses that the host has lost by the new ones of the same interfaces. `None` if no
-/// address has changed, or if an interface has no new address, or several.
+/// Compares the advertised address with the one with which the node arrives at a manager. Without
+/// `--advertise-addr` the node advertises that one.
+pub(super) fn confirm(
+    addresses: &mut NodeAddresses,
+    options: AddressOptions<'_>,
+    seen: IpAddr,
+) -> Result<(), RequestError> {
+    let former = addresses.control;
+    if seen != former.advertised && !options.advertise.is_empty() {
+        return Err(invalid_argument(format!(
+            "this node advertises {}, but its connections from {} arrive at the manager from \
+             {seen}. Other nodes would not recognise its packets - specify {seen} with \
+             --advertise-addr",
+            former.advertised, former.local
+        )));
+    }
+
+    addresses.control.advertised = seen;
+    addresses.control.is_confirmed = true;
+    if options.data_path.is_empty() || (addresses.data_path == former && former.advertised == seen)
+    {
+        addresses.data_path = addresses.control;
+    }
+    Ok(())
+}
+
+/// Fails at once if the gossip cannot start. It would try again for as long as the node runs.
+pub(super) async fn check_gossip_port(
+    addresses: &NodeAddresses,
+    port: u16,
+) -> Result<(), RequestError> {
+    let addr = SocketAddr::new(addresses.control.local, port);
+    let bound = tokio::try_join!(UdpSocket::bind(addr), TcpListener::bind(addr));
+    match bound {
+        Ok(_) => Ok(()),
+        Err(error) => Err(internal(format!(
+            "listen on {addr} for the gossip: {error}"
+        ))),
+    }
+}
+
+/// Whether `--listen-addr` has the value that the Docker CLI sends by itself.
+pub(super) fn is_default_listen_addr(text: &str) -> bool {
+    matches!(text, "" | "0.0.0.0:2377")
+}
+
+/// Replaces local addresses that the host has lost by the new ones of the same interfaces. `None`
+/// if no address has changed, or if an interface has no new address, or several.
 pub(super) fn replace_lost(stored: &StateFile) -> Result<Option<StateFile>, RequestError> {
     let interfaces = read_interfaces()?;
-    let replaced = replace(stored, &interfaces, |addr, interface| {
-        Ok(only_address_of(interface, addr.is_ipv4(), &interfaces).unwrap_or(addr))
+    let replaced = replace(stored, &interfaces, |lost, interface| {
+        let Some(local) = only_address_of(interface, lost.local.is_ipv4(), &interfaces) else {
+            return Ok(lost);
+        };
+
+        // The public address belongs to the machine, not to its private address.
+        if lost.is_behind_nat() {
+            return Ok(MappedAddr { local, ..lost });
+        }
+        Ok(MappedAddr::own(local))
     })?;
 
-    let is_changed =
-        replaced.addr != stored.addr || replaced.data_path_addr != stored.data_path_addr;
+    let is_changed = replaced.addresses != stored.addresses;
     Ok(is_changed.then_some(replaced))
 }
 
-/// Replaces addresses that this host does not have: by those of the interfaces with the same names,
-/// or by the host's only address.
+/// Replaces the addresses of another host: by those of the interfaces with the same names, or by
+/// this host's only address.
 pub(super) fn on_this_host(stored: &StateFile) -> Result<StateFile, RequestError> {
     let interfaces = read_interfaces()?;
     let replaced = replace(
         stored,
         &interfaces,
-        |addr, interface| match only_address_of(interface, addr.is_ipv4(), &interfaces) {
-            Some(addr) => Ok(addr),
-            None => only_address(&interfaces),
+        |lost, interface| match only_address_of(interface, lost.local.is_ipv4(), &interfaces) {
+            Some(addr) => Ok(MappedAddr::own(addr)),
+            None => only_address(&interfaces).map(MappedAddr::own),
         },
     )?;
 
@@ -89,31 +157,230 @@ pub(super) fn on_this_host(stored: &StateFile) -> Result<StateFile, RequestError
     })
 }
 
+/// What the selection needs to know about this host.
+struct Host<'a> {
+    interfaces: Vec<Interface>,
+    /// The source address that the routes select for a destination.
+    source_for: &'a dyn Fn(IpAddr) -> Option<IpAddr>,
+    /// The manager through which the node joins.
+    manager: Option<IpAddr>,
+}
+
+impl Host<'_> {
+    fn addresses(
+        &self,
+        options: AddressOptions<'_>,
+        default_port: u16,
+    ) -> Result<NodeAddresses, RequestError> {
+        let listen = self.listen_addr(options.listen, default_port)?;
+        let only_at = Some(listen.ip()).filter(|ip| !ip.is_unspecified());
+
+        let advertise = AddressOption::parse(options.advertise);
+        let control = match advertise.advertised {
+            "" => MappedAddr::own(self.default_address(only_at)?),
+            _ => self.mapped_addr(advertise, only_at, self.manager)?,
+        };
+
+        let data_path = match AddressOption::parse(options.data_path) {
+            AddressOption { advertised: "", .. } => control,
+            option if option.local.is_none() && option.is(control.advertised) => control,
+            option => self.mapped_addr(option, None, None)?,
+        };
+
+        if let Some(ip) = only_at
+            && ip != control.local
+        {
+            return Err(invalid_argument(format!(
+                "other nodes would arrive at {}, but the listen address is {ip}",
+                control.local
+            )));
+        }
+
+        Ok(NodeAddresses {
+            control,
+            data_path,
+            listen: listen_for(listen, control.local),
+            port: advertise.port.unwrap_or(listen.port()),
+        })
+    }
+
+    fn listen_addr(&self, text: &str, default_port: u16) -> Result<SocketAddr, RequestError> {
+        let (addr, port) = split_port(text);
+        let ip = match addr.parse::<IpAddr>() {
+            Ok(ip) if ip.is_unspecified() => ip,
+            Err(_) if addr.is_empty() => Ipv4Addr::UNSPECIFIED.into(),
+            Ok(_) | Err(_) => self.own_address(addr)?,
+        };
+
+        // The Docker CLI always sends port 2377. It must not override the port in the node's
+        // configuration.
+        let port = port.filter(|port| *port != 2377).unwrap_or(default_port);
+        Ok(SocketAddr::new(ip, port))
+    }
+
+    fn default_address(&self, listen: Option<IpAddr>) -> Result<IpAddr, RequestError> {
+        match listen.or_else(|| self.manager.and_then(self.source_for)) {
+            Some(addr) => Ok(addr),
+            None => only_address(&self.interfaces),
+        }
+    }
+
+    /// An advertised address with its local one. If the host does not have it, that is `listen`, or
+    /// else the source of the route to `peer` or to the address itself.
+    fn mapped_addr(
+        &self,
+        option: AddressOption<'_>,
+        listen: Option<IpAddr>,
+        peer: Option<IpAddr>,
+    ) -> Result<MappedAddr, RequestError> {
+        let advertised = match option.advertised.parse::<IpAddr>() {
+            Ok(ip) if ip.is_unspecified() || ip.is_multicast() => {
+                return Err(invalid_argument(NOT_AN_ADDRESS));
+            }
+            Ok(ip) => ip.to_canonical(),
+            Err(_) => self.own_address(option.advertised)?,
+        };
+
+        let is_own = interface_with(advertised, &self.interfaces).is_some();
+        let local = match (option.local, listen) {
+            (Some(local), _) => self.own_address(local)?,
+            (None, _) if is_own => advertised,
+            (None, Some(listen)) => listen,
+            (None, None) => self.behind_nat(advertised, peer)?,
+        };
+        if local.is_ipv4() != advertised.is_ipv4() {
+            return Err(invalid_argument(format!(
+                "{advertised} and the local address {local} have different IP versions"
+            )));
+        }
+
+        Ok(MappedAddr {
+            advertised,
+            local,
+            is_confirmed: is_own || option.local.is_some(),
+        })
+    }
+
+    /// The address of this host that is most probably behind the public one.
+    fn behind_nat(&self, public: IpAddr, peer: Option<IpAddr>) -> Result<IpAddr, RequestError> {
+        // Neighbours reach each other without NAT, so this is the address of another machine.
+        for interface in &self.interfaces {
+            if let Some(own) = interface.addresses.iter().find(|it| it.contains(&public)) {
+                return Err(invalid_argument(format!(
+                    "this host does not have the address {public}: its address in that subnet is \
+                     {} on {}",
+                    own.addr(),
+                    interface.name
+                )));
+            }
+        }
+
+        let peer = peer.filter(|peer| peer.is_ipv4() == public.is_ipv4());
+        peer.and_then(self.source_for)
+            .or_else(|| (self.source_for)(public))
+            .ok_or_else(|| invalid_argument(UNKNOWN_ADDRESS))
+    }
+
+    /// An address of this host, or the only address of an interface.
+    fn own_address(&self, text: &str) -> Result<IpAddr, RequestError> {
+        if let Ok(ip) = text.parse::<IpAddr>() {
+            return match interface_with(ip, &self.interfaces) {
+                Some(_) => Ok(ip),
+                None => Err(invalid_argument(format!(
+                    "this host does not have the address {ip}"
+                ))),
+            };
+        }
+
+        let interface = interface_named(text, &self.interfaces)
+            .ok_or_else(|| invalid_argument(NOT_AN_ADDRESS))?;
+
+        // The IP version of the swarm is preferred, and in a new one IPv4.
+        let prefers_ipv4 = self.manager.is_none_or(|manager| manager.is_ipv4());
+        let (preferred, others): (Vec<IpAddr>, Vec<IpAddr>) =
+            usable_addresses(interface).partition(|ip| ip.is_ipv4() == prefers_ipv4);
+
+        match (preferred.as_slice(), others.as_slice()) {
+            ([ip], _) | ([], [ip]) => Ok(*ip),
+            ([a, b, ..], _) | ([], [a, b, ..]) => {
+                let version = if a.is_ipv4() { "IPv4" } else { "IPv6" };
+                Err(invalid_argument(format!(
+                    "interface {text} has more than one {version} address ({a} and {b})"
+                )))
+            }
+            ([], []) => Err(invalid_argument(format!(
+                "interface {text} has no usable IPv4 or IPv6 address"
+            ))),
+        }
+    }
+
+    fn interface_with(&self, addr: IpAddr) -> String {
+        interface_with(addr, &self.interfaces).unwrap_or_default()
+    }
+}
+
+/// The parts of `ADVERTISED[:PORT][=LOCAL]`. Both addresses may be names of interfaces.
+#[derive(Clone, Copy, Debug)]
+struct AddressOption<'a> {
+    advertised: &'a str,
+    port: Option<u16>,
+    local: Option<&'a str>,
+}
+
+impl<'a> AddressOption<'a> {
+    fn parse(text: &'a str) -> Self {
+        let mut parts = text.splitn(2, '=');
+        let (advertised, port) = split_port(parts.next().unwrap_or_default());
+        Self {
+            advertised,
+            port,
+            local: parts.next(),
+        }
+    }
+
+    fn is(&self, addr: IpAddr) -> bool {
+        self.advertised.parse() == Ok(addr)
+    }
+}
+
+/// The address of a listener that gets the connections to `local`. The Docker CLI sends 0.0.0.0 by
+/// default, which stands for all addresses of any IP version.
+fn listen_for(listen: SocketAddr, local: IpAddr) -> SocketAddr {
+    let ip = match listen.ip() {
+        ip if !ip.is_unspecified() => local,
+        _ if local.is_ipv6() => Ipv6Addr::UNSPECIFIED.into(),
+        all => all,
+    };
+    SocketAddr::new(ip, listen.port())
+}
+
 fn read_interfaces() -> Result<Vec<Interface>, RequestError> {
     let netlink = Netlink::open().map_err(internal)?;
     netlink.interfaces().map_err(internal)
 }
 
-/// Calls `replacement` with each stored address that the host does not have, and with the name of
-/// its former interface.
+/// Calls `replacement` with each stored address whose local one the host does not have, and with
+/// the name of its former interface.
 fn replace(
     stored: &StateFile,
     interfaces: &[Interface],
-    replacement: impl Fn(IpAddr, &str) -> Result<IpAddr, RequestError>,
+    replacement: impl Fn(MappedAddr, &str) -> Result<MappedAddr, RequestError>,
 ) -> Result<StateFile, RequestError> {
-    let mut replaced = stored.clone();
-    if interface_with(stored.addr, interfaces).is_none() {
-        replaced.addr = replacement(stored.addr, &stored.interface)?;
+    let mut addresses = stored.addresses;
+    if interface_with(addresses.control.local, interfaces).is_none() {
+        addresses.control = replacement(addresses.control, &stored.interface)?;
     }
-    if interface_with(stored.data_path_addr, interfaces).is_none() {
-        replaced.data_path_addr = replacement(stored.data_path_addr, &stored.data_path_interface)?;
+    if interface_with(addresses.data_path.local, interfaces).is_none() {
+        addresses.data_path = replacement(addresses.data_path, &stored.data_path_interface)?;
     }
 
-    // A manager that has listened only on its advertised address moves with it.
-    if stored.listen.ip() == stored.addr {
-        replaced.listen = SocketAddr::new(replaced.addr, stored.listen.port());
-    }
-    Ok(replaced)
+    // A manager that has listened at one address only moves with it.
+    addresses.listen = listen_for(addresses.listen, addresses.control.local);
+
+    Ok(StateFile {
+        addresses,
+        ..stored.clone()
+    })
 }
 
 /// The name of the interface that has this address.
@@ -150,28 +417,8 @@ fn usable_addresses(interface: &Interface) -> impl Iterator<Item = IpAddr> {
         .filter(|ip| !is_link_local_or_loopback(*ip))
 }
 
-fn listen_addr(
-    text: &str,
-    interfaces: &[Interface],
-    default_port: u16,
-) -> Result<SocketAddr, RequestError> {
-    let (addr, port) = split_port(text);
-    let ip = match addr {
-        "" => IpAddr::from(Ipv4Addr::UNSPECIFIED),
-        addr => match addr.parse::<IpAddr>() {
-            Ok(ip) => ip,
-            Err(_) => own_address(addr, interfaces)?,
-        },
-    };
-
-    // The Docker CLI always sends port 2377. It must not override the port in the node's
-    // configuration.
-    let port = port.filter(|port| *port != 2377).unwrap_or(default_port);
-    Ok(SocketAddr::new(ip, port))
-}
-
 /// Splits `addr:port`, `addr`, `[v6]:port`, `eth1:2377`.
-fn split_port(text: &str) -> (&str, Option<u16>) {
+pub(super) fn split_port(text: &str) -> (&str, Option<u16>) {
     // An IPv6 address has colons, but no port.
     if text.parse::<IpAddr>().is_ok() {
         return (text, None);
@@ -180,56 +427,25 @@ fn split_port(text: &str) -> (&str, Option<u16>) {
     if let Some((addr, port)) = text.rsplit_once(':')
         && let Ok(port) = port.parse()
     {
-        let addr = addr.trim_start_matches('[').trim_end_matches(']');
-        return (addr, Some(port));
+        return (addr.trim_matches(['[', ']']), Some(port));
     }
-    (text, None)
+    (text.trim_matches(['[', ']']), None)
 }
 
-/// An address of this host, or the only address of an interface.
-fn own_address(text: &str, interfaces: &[Interface]) -> Result<IpAddr, RequestError> {
-    if let Ok(ip) = text.parse::<IpAddr>() {
-        if ip.is_unspecified() {
-            return Err(invalid_argument(NOT_AN_ADDRESS));
-        }
-        return match interface_with(ip, interfaces) {
-            Some(_) => Ok(ip),
-            None => Err(invalid_argument(UNKNOWN_ADDRESS)),
-        };
-    }
-
-    let interface =
-        interface_named(text, interfaces).ok_or_else(|| invalid_argument(NOT_AN_ADDRESS))?;
-    let (ipv4, ipv6): (Vec<IpAddr>, Vec<IpAddr>) =
-        usable_addresses(interface).partition(IpAddr::is_ipv4);
-
-    // IPv4 is preferred.
-    match (ipv4.as_slice(), ipv6.as_slice()) {
-        ([ip], _) | ([], [ip]) => Ok(*ip),
-        ([a, b, ..], _) => Err(invalid_argument(format!(
-            "interface {text} has more than one IPv4 address ({a} and {b})"
-        ))),
-        ([], [a, b, ..]) => Err(invalid_argument(format!(
-            "interface {text} has more than one IPv6 address ({a} and {b})"
-        ))),
-        ([], []) => Err(invalid_argument(format!(
-            "interface {text} has no usable IPv4 or IPv6 address"
-        ))),
-    }
-}
-
-/// The host's only IPv4 address that other hosts can reach, except for those of tunnels.
+/// The host's only address that other hosts can reach, except for those of tunnels and of container
+/// engines. IPv6 addresses count only on a host without IPv4.
 fn only_address(interfaces: &[Interface]) -> Result<IpAddr, RequestError> {
     let devices = external_interfaces(interfaces);
     let mut candidates: Vec<(&str, IpAddr)> = Vec::new();
     for interface in interfaces {
         let name = interface.name.as_str();
         let is_tunnel = interface.mac.is_none();
-        if is_tunnel || !devices.contains(name) {
-            continue;
+        if devices.contains(name) && !is_tunnel && !is_container_bridge(interface) {
+            candidates.extend(usable_addresses(interface).map(|ip| (name, ip)));
         }
-        let ipv4 = usable_addresses(interface).filter(IpAddr::is_ipv4);
-        candidates.extend(ipv4.map(|ip| (name, ip)));
+    }
+    if candidates.iter().any(|(_, ip)| ip.is_ipv4()) {
+        candidates.retain(|(_, ip)| ip.is_ipv4());
     }
 
     let remedy = "specify one with --advertise-addr";
@@ -249,6 +465,17 @@ fn only_address(interfaces: &[Interface]) -> Result<IpAddr, RequestError> {
     }
 }
 
+/// Whether it is a bridge with a name that Docker or Podman gives to its own ones.
+fn is_container_bridge(interface: &Interface) -> bool {
+    let name = interface.name.as_str();
+    let has_network_id = name
+        .strip_prefix("br-")
+        .is_some_and(|id| id.len() == 12 && id.chars().all(|it| it.is_ascii_hexdigit()));
+
+    interface.kind == "bridge"
+        && (has_network_id || name.starts_with("docker") || name.starts_with("podman"))
+}
+
 fn is_link_local_or_loopback(ip: IpAddr) -> bool {
     match ip {
         IpAddr::V4(ip) => ip.is_link_local() || ip.is_loopback(),
@@ -264,6 +491,8 @@ const UNKNOWN_ADDRESS: &str = "must specify a listening address because the addr
 
 #[cfg(test)]
 mod tests {
+    use overlay_linux::link::{LinkGroup, LinkName};
+
     use super::*;
 
     #[test]
@@ -273,5 +502,95 @@ mod tests {
         assert_eq!(split_port("192.0.2.1:2377"), ("192.0.2.1", Some(2377)));
         assert_eq!(split_port("fd00::1"), ("fd00::1", None));
         assert_eq!(split_port("[fd00::1]:2377"), ("fd00::1", Some(2377)));
+        assert_eq!(split_port("[fd00::1]"), ("fd00::1", None));
+    }
+
+    #[test]
+    fn an_address_that_the_host_does_not_have_is_behind_nat() {
+        let addresses = select("", "203.0.113.5", "").unwrap();
+        assert_eq!(text(addresses.control), "203.0.113.5=10.0.1.5");
+        assert_eq!(addresses.data_path, addresses.control);
+        assert_eq!(addresses.warnings(false).len(), 1);
+        assert_eq!(addresses.warnings(true).len(), 0);
+
+        let own_manager = addresses.target(addresses.manager_addr());
+        assert_eq!(own_manager.addr.to_string(), "10.0.1.5:2377");
+    }
+
+    #[test]
+    fn all_addresses_may_differ() {
+        let addresses = select("eth1", "203.0.113.5:4000", "198.51.100.5=eth0").unwrap();
+
+        assert_eq!(addresses.listen.to_string(), "10.0.2.5:2377");
+        assert_eq!(addresses.manager_addr().to_string(), "203.0.113.5:4000");
+        assert_eq!(text(addresses.control), "203.0.113.5=10.0.2.5");
+        assert_eq!(text(addresses.data_path), "198.51.100.5=10.0.1.5");
+    }
+
+    #[test]
+    fn addresses_that_cannot_work_are_refused() {
+        let neighbour = select("", "10.0.1.6", "").unwrap_err();
+        assert!(neighbour.message.ends_with("10.0.1.5 on eth0"));
+
+        assert!(select("", "eth0", "10.0.2.6").is_err());
+        assert!(select("eth1", "eth0", "").is_err());
+        assert!(select("203.0.113.5", "203.0.113.5", "").is_err());
+        assert!(select("eth0", "2001:db8:1::5", "").is_err());
+    }
+
+    #[test]
+    fn the_default_listen_address_has_the_advertised_ip_version() {
+        let addresses = select("0.0.0.0:2377", "eth2", "").unwrap();
+        assert_eq!(addresses.listen.to_string(), "[::]:2377");
+    }
+
+    #[test]
+    fn the_only_address_is_not_that_of_a_container_engine() {
+        let interfaces = [
+            interface("docker0", "bridge", "172.17.0.1/16"),
+            interface("eth0", "device", "2001:db8::5/64"),
+        ];
+        let addr = only_address(&interfaces).unwrap();
+        assert_eq!(addr.to_string(), "2001:db8::5");
+    }
+
+    fn select(
+        listen: &str,
+        advertise: &str,
+        data_path: &str,
+    ) -> Result<NodeAddresses, RequestError> {
+        let host = Host {
+            interfaces: vec![
+                interface("eth0", "device", "10.0.1.5/24"),
+                interface("eth1", "device", "10.0.2.5/24"),
+                interface("eth2", "device", "2001:db8::5/64"),
+            ],
+            source_for: &|_| Some([10, 0, 1, 5].into()),
+            manager: None,
+        };
+        let options = AddressOptions {
+            listen,
+            advertise,
+            data_path,
+        };
+        host.addresses(options, 2377)
+    }
+
+    fn interface(name: &str, kind: &str, address: &str) -> Interface {
+        Interface {
+            index: 2,
+            name: LinkName::new(name).unwrap(),
+            group: LinkGroup::default(),
+            kind: kind.to_owned(),
+            mac: "02:00:00:00:00:01".parse().ok(),
+            mtu: 1500,
+            up: true,
+            addresses: [address.parse().unwrap()].into(),
+            master: None,
+        }
+    }
+
+    fn text(addr: MappedAddr) -> String {
+        format!("{}={}", addr.advertised, addr.local)
     }
 }

@@ -7,7 +7,8 @@ use swarm_state::{NodeId, Operation, RequestError};
 use tokio::time::timeout;
 
 use super::{
-    Membership, Node, ResumeError, advertise,
+    Membership, Node, ResumeError,
+    advertise::{self, AddressOptions},
     errors::{ALREADY_IN_SWARM, LOCKED, NOT_A_MANAGER, cannot_start, internal, unavailable},
     load_identity,
     manager::open_log,
@@ -95,29 +96,36 @@ pub(super) fn with_addresses(
     stored: StateFile,
     request: &InitRequest,
 ) -> Result<StateFile, RequestError> {
-    if request.advertise_addr.is_empty() && request.data_path_addr.is_empty() {
+    let has_options = !request.advertise_addr.is_empty()
+        || !request.data_path_addr.is_empty()
+        || !advertise::is_default_listen_addr(&request.listen_addr);
+    if !has_options {
         return Ok(StateFile {
             managers: Vec::new(),
             ..stored
         });
     }
 
-    let stored_addr = stored.manager_addr().to_string();
-    let advertise = if request.advertise_addr.is_empty() {
-        &stored_addr
-    } else {
-        &request.advertise_addr
-    };
-    let resolved = advertise::resolve(
-        &request.listen_addr,
-        advertise,
-        &request.data_path_addr,
-        config.manager_port,
-        None,
-    )?;
+    // A new advertised address also replaces that of the data path, as in a new swarm.
+    let stored_control = format!(
+        "{}={}",
+        stored.manager_addr(),
+        stored.addresses.control.local
+    );
+    let data_path = stored.addresses.data_path;
+    let stored_data_path = format!("{}={}", data_path.advertised, data_path.local);
+    let mut options = AddressOptions::from(request);
+    if options.advertise.is_empty() {
+        options.advertise = &stored_control;
+        if options.data_path.is_empty() {
+            options.data_path = &stored_data_path;
+        }
+    }
+
     Ok(StateFile {
         raft_id: stored.raft_id,
-        ..resolved
+        swarm_networks: stored.swarm_networks,
+        ..advertise::resolve(options, config.manager_port, None)?
     })
 }
 

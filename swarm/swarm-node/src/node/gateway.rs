@@ -1,9 +1,9 @@
 //! `docker_gwbridge`: the operator's choice of its network, and the tasks on it.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 
 use ipnet::{IpNet, Ipv4Net};
-use overlay_linux::link::Netlink;
+use overlay_dataplane::{dns, host};
 use swarm_state::{RequestError, RequestErrorKind, TaskId};
 
 use super::{
@@ -11,9 +11,6 @@ use super::{
     errors::{internal, invalid_argument},
 };
 use crate::durable_file;
-
-/// The shared address space of RFC 6598, which operators use when the private networks are taken.
-const SHARED: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(100, 64, 0, 0), 10);
 
 /// The interface of a local task on `docker_gwbridge`.
 #[derive(Clone, Debug)]
@@ -84,7 +81,7 @@ impl Node {
         };
 
         check_address(address)?;
-        check_no_route_overlaps(address)?;
+        check_is_unused(address)?;
         durable_file::replace(&path, address.to_string().as_bytes(), 0o600).map_err(internal)
     }
 }
@@ -93,9 +90,7 @@ fn check_address(address: Ipv4Net) -> Result<(), RequestError> {
     let ends = [address.network(), address.broadcast()];
     let has_usable_size = (8..=30).contains(&address.prefix_len());
     let is_host_address = !ends.contains(&address.addr());
-    let is_private = ends
-        .iter()
-        .all(|end| end.is_private() || SHARED.contains(end));
+    let is_private = host::is_private(address.into());
     if has_usable_size && is_host_address && is_private {
         return Ok(());
     }
@@ -106,18 +101,16 @@ fn check_address(address: Ipv4Net) -> Result<(), RequestError> {
     )))
 }
 
-fn check_no_route_overlaps(address: Ipv4Net) -> Result<(), RequestError> {
-    let netlink = Netlink::open().map_err(internal)?;
+/// The operator may name a subnet inside of a network that is only routed.
+fn check_is_unused(address: Ipv4Net) -> Result<(), RequestError> {
+    let in_use = host::networks_in_use(&dns::host_servers()).map_err(internal)?;
     let subnet = IpNet::V4(address.trunc());
 
-    for route in netlink.routes().map_err(internal)? {
-        // A very short prefix, such as that of a default route through a tunnel, is no subnet.
-        let is_attached_subnet = route.via.is_none() && route.dest.prefix_len() >= 8;
-        let overlaps = route.dest.contains(&subnet) || subnet.contains(&route.dest);
-        if is_attached_subnet && overlaps {
+    for used in in_use.attached {
+        if used.contains(&subnet) || subnet.contains(&used) {
             return Err(invalid_argument(format!(
-                "docker_gwbridge cannot have the subnet {subnet}, because this host has the \
-                 {route}; use another one"
+                "docker_gwbridge cannot have the subnet {subnet}, because this host uses {used}; \
+                 use another one"
             )));
         }
     }

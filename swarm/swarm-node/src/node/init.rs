@@ -5,16 +5,15 @@ use std::time::Duration;
 use overlay_raft::tokio::Start;
 use swarm_state::{
     Change, ClusterId, NetworkId, NewNode, NodeId, Operation, RequestError,
-    object::{Cluster, GossipKey, JoinTokens, KeyBytes, Meta, RootCa as StoredCa},
+    object::{Cluster, GossipKey, HostNetworks, JoinTokens, KeyBytes, Meta, RootCa as StoredCa},
     spec::{Availability, NodeRole},
 };
-use tokio::sync::broadcast;
+use tokio::{sync::broadcast, task::spawn_blocking};
 
 use super::{
     active::ActiveNode,
     advertise,
     errors::{internal, invalid_argument},
-    ingress,
     manager::{self, RaftMember},
     state_file::{StateFile, delete_incomplete, delete_membership},
 };
@@ -24,6 +23,7 @@ use crate::{
     credentials::Credentials,
     manager::{Manager, MemberContext},
     security::{CertRole, JoinToken, NodeCertificate, NodeIdentity, NodeKey, RootCa, Validity},
+    worker::{WorkerConfig, host_routes},
 };
 
 /// Prefix length of the subnets from the default pools. As in Docker.
@@ -37,15 +37,11 @@ pub(super) async fn init(
     request: &InitRequest,
     changes: broadcast::Sender<Change>,
 ) -> Result<ActiveNode, RequestError> {
-    let state = advertise::resolve(
-        &request.listen_addr,
-        &request.advertise_addr,
-        &request.data_path_addr,
-        config.manager_port,
-        None,
-    )?;
+    let mut state = advertise::resolve(request.into(), config.manager_port, None)?;
+    state.swarm_networks.clone_from(&request.default_pools);
     let availability = parse_availability(&request.availability)?;
     check_data_path_port(config, request.data_path_port)?;
+    advertise::check_gossip_port(&state.addresses, config.gossip_port).await?;
 
     delete_incomplete(&config.data_dir)?;
     let node = create_swarm(config, request, state, availability, changes).await;
@@ -74,11 +70,13 @@ async fn create_swarm(
     availability: Availability,
     changes: broadcast::Sender<Change>,
 ) -> Result<ActiveNode, RequestError> {
+    let networks = read_networks(state.worker_config(config)).await?;
+
     let node = NodeId::from_random(clock::random());
     let cluster_id = ClusterId::from_random(clock::random());
     let lifetime = request.spec.certificate_lifetime();
     let (root, identity) = create_certificates(node, cluster_id, lifetime).map_err(internal)?;
-    let credentials = Credentials::new(identity).map_err(internal)?;
+    let credentials = Credentials::new(identity, state.addresses).map_err(internal)?;
 
     let member = RaftMember::new(&state)?;
     state.raft_id = Some(member.id.get());
@@ -99,9 +97,10 @@ async fn create_swarm(
         role: NodeRole::Manager,
         availability,
         hostname: config.hostname.clone(),
-        addr: Some(state.addr),
+        addr: Some(state.addresses.control.advertised),
+        networks: Box::new(networks),
     };
-    if let Err(error) = store_cluster(config, &manager, cluster, first, member).await {
+    if let Err(error) = store_cluster(&manager, cluster, first, member).await {
         manager.stop().await;
         return Err(error);
     }
@@ -111,7 +110,6 @@ async fn create_swarm(
 
 /// Writes the cluster and its first node into the new log.
 async fn store_cluster(
-    config: &NodeConfig,
     manager: &Manager,
     cluster: Cluster,
     node: NewNode,
@@ -127,7 +125,16 @@ async fn store_cluster(
 
     manager.propose(init_cluster).await?;
     manager.propose(set_manager).await?;
-    ingress::avoid_host_routes(config, manager, ingress).await
+    Ok(())
+}
+
+/// What the host of a new node uses, with the gateway bridge that it will get.
+pub(super) async fn read_networks(config: WorkerConfig) -> Result<HostNetworks, RequestError> {
+    let read = spawn_blocking(move || {
+        let gateway = host_routes::select_gateway(&config);
+        host_routes::read(&config, gateway)
+    });
+    read.await.map_err(internal)?.map_err(internal)
 }
 
 pub(super) fn parse_availability(text: &str) -> Result<Availability, RequestError> {

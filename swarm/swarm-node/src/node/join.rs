@@ -1,22 +1,30 @@
 //! `docker swarm join`: this node becomes a worker or a manager of an existing swarm.
 
-use std::{io::ErrorKind, net::SocketAddr};
+use std::{
+    io::ErrorKind,
+    net::{IpAddr, Ipv4Addr, SocketAddr},
+};
 
+use ipnet::{IpNet, Ipv4Net};
 use swarm_state::{Change, RequestError, RequestErrorKind, spec::Availability};
-use tokio::sync::broadcast;
+use tokio::{net::lookup_host, sync::broadcast};
 
 use super::{
     active::ActiveNode,
-    advertise,
+    advertise::{self, AddressOptions},
     errors::{JOIN_TIMEOUT, internal, invalid_argument, unavailable},
-    init::parse_availability,
+    init::{parse_availability, read_networks},
     manager,
     state_file::{StateFile, delete_incomplete, delete_membership},
 };
 use crate::{
+    addresses::NodeAddresses,
     config::{JoinRequest, NodeConfig},
     credentials::Credentials,
-    rpc::{DialError, EnrollmentError, enrollment, messages::IssueRequest},
+    rpc::{
+        DialError, DialTarget, EnrollmentError, enrollment,
+        messages::{IssueRequest, Location},
+    },
     security::{CertRole, JoinToken, NodeIdentity, NodeKey},
 };
 
@@ -24,7 +32,10 @@ use crate::{
 #[derive(Debug)]
 pub(super) enum JoinError {
     /// No manager could be reached. The node tries again in the background.
-    Unreachable,
+    Unreachable {
+        /// The address of this host.
+        local: IpAddr,
+    },
     Rejected(RequestError),
     /// The node got a certificate, but could not start with it. Another attempt would add another
     /// node to the swarm.
@@ -40,7 +51,7 @@ impl From<RequestError> for JoinError {
 impl From<JoinError> for RequestError {
     fn from(error: JoinError) -> Self {
         match error {
-            JoinError::Unreachable => unavailable(JOIN_TIMEOUT),
+            JoinError::Unreachable { local } => unavailable(timeout_text(local)),
             JoinError::Rejected(error) | JoinError::Failed(error) => error,
         }
     }
@@ -50,7 +61,7 @@ impl JoinError {
     /// Whether a later attempt can succeed.
     pub(super) fn is_temporary(&self) -> bool {
         match self {
-            Self::Unreachable => true,
+            Self::Unreachable { .. } => true,
             Self::Failed(_) => false,
             Self::Rejected(error) => error.kind == RequestErrorKind::Unavailable,
         }
@@ -70,91 +81,204 @@ pub(super) async fn join(
     }
     let token: JoinToken = request.token.parse().map_err(internal)?;
 
-    let managers: Vec<SocketAddr> = request
-        .remote_addrs
-        .iter()
-        .filter_map(|addr| manager_addr(addr, config.manager_port))
-        .collect();
-    let first = managers
-        .first()
-        .ok_or_else(|| invalid_argument("at least one RemoteAddr is required to join"))?;
-    let state = advertise::resolve(
-        &request.listen_addr,
-        &request.advertise_addr,
-        &request.data_path_addr,
-        config.manager_port,
-        Some(first.ip()),
-    )?;
+    let mut managers = Vec::new();
+    for text in &request.remote_addrs {
+        managers.extend(manager_addresses(text, config.manager_port).await?);
+    }
 
-    // The manager adds the node to the swarm when it issues the certificate, so everything that can
-    // be checked comes before.
-    let (identity, peer) = request_certificate(&managers, &token, availability).await?;
+    let enrollment = Enrollment {
+        config,
+        options: request.into(),
+        token,
+        availability,
+    };
+    let enrolled = enrollment.with_any_of(&managers).await?;
 
     delete_incomplete(&config.data_dir)?;
-    let node = start_node(config, identity, peer, state, changes).await;
+    let node = start_node(config, enrolled, changes).await;
     if node.is_err() {
         delete_membership(&config.data_dir);
     }
     node.map_err(JoinError::Failed)
 }
 
-/// `host:port`; the port is optional.
-fn manager_addr(text: &str, default_port: u16) -> Option<SocketAddr> {
-    if let Ok(addr) = text.parse() {
-        return Some(addr);
+/// The addresses of `host:port`; the port is optional.
+async fn manager_addresses(text: &str, default_port: u16) -> Result<Vec<SocketAddr>, RequestError> {
+    let (host, port) = advertise::split_port(text);
+    match lookup_host((host, port.unwrap_or(default_port))).await {
+        Ok(addresses) => Ok(addresses.collect()),
+        Err(error) => Err(invalid_argument(format!(
+            "cannot resolve the manager's address {text}: {error}"
+        ))),
     }
-    let ip = text.parse().ok()?;
-    Some(SocketAddr::new(ip, default_port))
 }
 
-/// Requests a certificate from each manager in turn. Returns it with the address of the manager
-/// that issued it.
-async fn request_certificate(
-    managers: &[SocketAddr],
-    token: &JoinToken,
+/// The request of a node for its first certificate.
+struct Enrollment<'a> {
+    config: &'a NodeConfig,
+    options: AddressOptions<'a>,
+    token: JoinToken,
     availability: Availability,
-) -> Result<(NodeIdentity, SocketAddr), JoinError> {
-    let mut last_error = JoinError::Unreachable;
-    for addr in managers {
-        match enroll(*addr, token, availability).await {
-            Ok(identity) => return Ok((identity, *addr)),
-            Err(error) => {
-                tracing::warn!(manager = %addr, %error, "cannot get a certificate");
-                last_error = join_error(error);
+}
+
+/// A node that the managers have added to the swarm.
+struct Enrolled {
+    identity: NodeIdentity,
+    state: StateFile,
+    /// The advertised address of the manager that has issued the certificate.
+    manager: SocketAddr,
+}
+
+impl Enrollment<'_> {
+    /// Tries each manager in turn.
+    async fn with_any_of(&self, managers: &[SocketAddr]) -> Result<Enrolled, JoinError> {
+        let mut last_error = invalid_argument("at least one RemoteAddr is required to join").into();
+        for addr in managers {
+            match self.with(*addr).await {
+                Ok(enrolled) => return Ok(enrolled),
+                Err(error) => last_error = error,
             }
         }
+        Err(last_error)
     }
-    Err(last_error)
+
+    /// The manager adds the node to the swarm when it issues the certificate, so everything that
+    /// can be checked comes before.
+    async fn with(&self, addr: SocketAddr) -> Result<Enrolled, JoinError> {
+        // Wrong options are reported also if the manager does not answer.
+        let first_guess = self.resolve(addr)?.addresses.control.local;
+        let failed = |error| join_error(addr, first_guess, error);
+
+        // The token is sent only to a manager whose root certificate has the token's digest.
+        let ca_pem = enrollment::fetch_root_ca(addr, &self.token)
+            .await
+            .map_err(failed)?;
+        let location = enrollment::locate(addr, &ca_pem).await.map_err(failed)?;
+
+        let state = self.select_addresses(addr, &location, &ca_pem).await?;
+        advertise::check_gossip_port(&state.addresses, self.config.gossip_port).await?;
+
+        // The other networks may not fit into the request. They follow with the first session.
+        let mut networks = read_networks(state.worker_config(self.config)).await?;
+        networks.attached.clear();
+        networks.routed.clear();
+
+        let key = NodeKey::generate().map_err(internal)?;
+        let request = IssueRequest {
+            token: self.token.to_string(),
+            availability: self.availability,
+            networks: Box::new(networks),
+            ..IssueRequest::default()
+        };
+        let target = target(&state.addresses, &location);
+        let issued = enrollment::request_certificate(target, &ca_pem, &key, request).await;
+
+        Ok(Enrolled {
+            identity: issued.map_err(failed)?,
+            state,
+            manager: location.manager,
+        })
+    }
+
+    /// Selects this node's addresses, and checks them and those of the manager at `addr` with a
+    /// connection between the addresses that both will use.
+    async fn select_addresses(
+        &self,
+        addr: SocketAddr,
+        location: &Location,
+        ca_pem: &str,
+    ) -> Result<StateFile, RequestError> {
+        let mut state = self.resolve(location.manager)?;
+        state.swarm_networks.clone_from(&location.used_gateways);
+        check_ip_versions(&state.addresses, location)?;
+
+        let source = state.addresses.control.local;
+        let seen = match enrollment::locate(target(&state.addresses, location), ca_pem).await {
+            Ok(location) => location.client,
+            Err(error) => {
+                return Err(unavailable(format!(
+                    "the manager at {addr} advertises {}, which this node cannot reach from \
+                     {source} ({error}). If that address is wrong, run \"docker swarm init \
+                     --force-new-cluster --advertise-addr ADDRESS\" on the manager",
+                    location.manager
+                )));
+            }
+        };
+
+        advertise::confirm(&mut state.addresses, self.options, seen)?;
+        Ok(state)
+    }
+
+    fn resolve(&self, manager: SocketAddr) -> Result<StateFile, RequestError> {
+        advertise::resolve(self.options, self.config.manager_port, Some(manager.ip()))
+    }
 }
 
-async fn enroll(
-    manager: SocketAddr,
-    token: &JoinToken,
-    availability: Availability,
-) -> Result<NodeIdentity, EnrollmentError> {
-    // The token is sent only to a manager whose root certificate has the token's digest.
-    let ca_pem = enrollment::fetch_root_ca(manager, token).await?;
-
-    let key = NodeKey::generate()?;
-    let request = IssueRequest {
-        token: token.to_string(),
-        availability,
-        ..IssueRequest::default()
-    };
-    enrollment::request_certificate(manager, &ca_pem, &key, request).await
+/// The advertised address of the manager, from this node's local one.
+const fn target(addresses: &NodeAddresses, location: &Location) -> DialTarget {
+    DialTarget {
+        addr: location.manager,
+        source: Some(addresses.control.local),
+    }
 }
+
+/// The gossip and the tunnels of a swarm each use one IP version.
+fn check_ip_versions(addresses: &NodeAddresses, location: &Location) -> Result<(), RequestError> {
+    let pairs = [
+        ("--advertise-addr", addresses.control, location.manager.ip()),
+        ("--data-path-addr", addresses.data_path, location.data_path),
+    ];
+
+    for (option, own, of_manager) in pairs {
+        if own.advertised.is_ipv4() != of_manager.is_ipv4() {
+            return Err(invalid_argument(format!(
+                "this node's address {} has another IP version than the manager's {of_manager} - \
+                 specify one of that version with {option}",
+                own.advertised
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// A manager cannot answer a node whose address it has itself, or routes to its gateway bridge. So
+/// only the node can name this reason, and only for the default subnets.
+fn timeout_text(local: IpAddr) -> String {
+    for (subnet, network) in DEFAULT_SUBNETS {
+        if IpNet::V4(subnet).contains(&local) {
+            return format!(
+                "{JOIN_TIMEOUT} This node's address {local} is in the default subnet of \
+                 {network}: if the manager uses {subnet} for it, give {network} another subnet."
+            );
+        }
+    }
+    JOIN_TIMEOUT.to_owned()
+}
+
+const DEFAULT_SUBNETS: [(Ipv4Net, &str); 2] = [
+    (
+        Ipv4Net::new_assert(Ipv4Addr::new(10, 0, 0, 0), 24),
+        "ingress",
+    ),
+    (
+        Ipv4Net::new_assert(Ipv4Addr::new(172, 18, 0, 0), 16),
+        "docker_gwbridge",
+    ),
+];
 
 /// Docker's kind and text of each error.
-fn join_error(error: EnrollmentError) -> JoinError {
+fn join_error(manager: SocketAddr, local: IpAddr, error: EnrollmentError) -> JoinError {
+    tracing::warn!(%manager, %error, "cannot get a certificate");
+
     match error {
-        EnrollmentError::Dial(DialError::Timeout { .. }) => JoinError::Unreachable,
+        EnrollmentError::Dial(DialError::Timeout { .. }) => JoinError::Unreachable { local },
         EnrollmentError::Dial(DialError::Connect { source, .. })
             if matches!(
                 source.kind(),
                 ErrorKind::HostUnreachable | ErrorKind::NetworkUnreachable
             ) =>
         {
-            JoinError::Unreachable
+            JoinError::Unreachable { local }
         }
         EnrollmentError::Dial(error) => {
             let text =
@@ -174,14 +298,18 @@ fn join_error(error: EnrollmentError) -> JoinError {
 
 async fn start_node(
     config: &NodeConfig,
-    identity: NodeIdentity,
-    peer: SocketAddr,
-    mut state: StateFile,
+    enrolled: Enrolled,
     changes: broadcast::Sender<Change>,
 ) -> Result<ActiveNode, RequestError> {
+    let Enrolled {
+        identity,
+        mut state,
+        manager: peer,
+    } = enrolled;
+
     state.managers = vec![peer.to_string()];
     let role = identity.subject().role;
-    let credentials = Credentials::new(identity).map_err(internal)?;
+    let credentials = Credentials::new(identity, state.addresses).map_err(internal)?;
 
     let manager = match role {
         CertRole::Manager => {

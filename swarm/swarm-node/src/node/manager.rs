@@ -45,9 +45,10 @@ pub(super) async fn listen(
     credentials: &Credentials,
     state: &StateFile,
 ) -> Result<Listener, RequestError> {
-    Listener::bind(state.listen, Arc::clone(&credentials.server))
+    let addr = state.addresses.listen;
+    Listener::bind(addr, Arc::clone(&credentials.server))
         .await
-        .map_err(|error| internal(format!("listen on {}: {error}", state.listen)))
+        .map_err(|error| internal(format!("listen on {addr}: {error}")))
 }
 
 /// Why a manager does not start.

@@ -10,7 +10,6 @@ mod data_dir;
 mod errors;
 mod force_new_cluster;
 mod gateway;
-mod ingress;
 mod init;
 mod join;
 mod manager;
@@ -204,8 +203,8 @@ impl Node {
 
         if let Ok(Some(moved)) = advertise::replace_lost(&state) {
             tracing::warn!(
-                former = %state.addr,
-                present = %moved.addr,
+                former = %state.addresses.control.local,
+                present = %moved.addresses.control.local,
                 "the host has another address; the node continues with it"
             );
             moved.save(&config.data_dir).map_err(internal)?;
@@ -216,7 +215,7 @@ impl Node {
         let is_manager = state.raft_id.is_some();
         let data_key = if is_manager { self.data_key()? } else { None };
         let identity = load_identity(config, &state, data_key.as_ref())?;
-        let credentials = Credentials::new(identity).map_err(internal)?;
+        let credentials = Credentials::new(identity, state.addresses).map_err(internal)?;
 
         let changes = self.inner.changes.clone();
         let manager = manager::resume(config, &credentials, &mut state, changes, data_key).await?;
@@ -238,6 +237,10 @@ impl Node {
             manager = node.manager.is_some(),
             "node is active"
         );
+
+        for warning in node.address_warnings() {
+            tracing::warn!("{warning}");
+        }
 
         // The membership comes first: the following tasks act only on the present one.
         self.set_membership(Membership::Active(Arc::clone(&node)));
@@ -358,7 +361,7 @@ impl Node {
     /// [`InitRequest::force_new_cluster`].
     ///
     /// # Errors
-    /// The node is already in a swarm, or the host has no such address. The texts are Docker's.
+    /// The node is already in a swarm, or its addresses cannot be used. The texts are Docker's.
     pub async fn init(&self, request: InitRequest) -> Result<NodeId, RequestError> {
         let node = self.clone();
         run_to_completion(async move { node.init_now(&request).await }).await
@@ -396,7 +399,7 @@ impl Node {
         self.check_not_in_swarm()?;
 
         let joined = self.try_join(&request).await;
-        if matches!(joined, Err(JoinError::Unreachable)) {
+        if matches!(joined, Err(JoinError::Unreachable { .. })) {
             let joining = tokio::spawn(self.clone().join_later(request));
             self.set_membership(Membership::Pending(joining.abort_handle()));
         }

@@ -176,6 +176,23 @@ impl Node {
             .clone()
     }
 
+    /// Advertised addresses of this node that may be mistyped; on a manager also the networks of
+    /// hosts that overlap with subnets of the swarm. Each text has the remedy.
+    #[must_use]
+    pub fn address_warnings(&self) -> Vec<String> {
+        let Some(node) = self.active() else {
+            return Vec::new();
+        };
+
+        let mut warnings = node.address_warnings();
+        for conflict in self.read(State::route_conflicts).unwrap_or_default() {
+            warnings.push(format!(
+                "{conflict}: remove that network and create it again with another --subnet"
+            ));
+        }
+        warnings
+    }
+
     /// The output of tasks on any node.
     ///
     /// # Errors
@@ -221,7 +238,7 @@ fn active_status(node: &ActiveNode) -> LocalStatus {
         error: failure.unwrap_or_default(),
         node_id: Some(node.node_id),
         cluster_id: Some(node.cluster_id),
-        addr: Some(node.addr),
+        addr: Some(node.addresses.control.advertised),
         is_manager: node.manager.is_some(),
         managers: managers.unwrap_or_default(),
     }

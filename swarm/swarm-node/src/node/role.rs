@@ -56,7 +56,7 @@ pub(super) async fn change(
         .renew_certificate()
         .await
         .map_err(internal)?;
-    let credentials = Credentials::new(identity).map_err(internal)?;
+    let credentials = Credentials::new(identity, state.addresses).map_err(internal)?;
     if let Some(assignment) = node.worker.cluster.assignment() {
         state.managers = assignment
             .managers

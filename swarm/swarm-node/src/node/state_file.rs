@@ -2,31 +2,32 @@
 
 use std::{
     fs, io,
-    net::{IpAddr, SocketAddr},
+    net::SocketAddr,
     path::{Path, PathBuf},
 };
 
+use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use swarm_state::RequestError;
 
 use super::errors::{ALREADY_IN_SWARM, internal, unavailable};
-use crate::{durable_file, security::store};
+use crate::{
+    addresses::NodeAddresses, config::NodeConfig, durable_file, security::store,
+    worker::WorkerConfig,
+};
 
 /// Contents of `node.json`. The file is written when the node has joined: if it exists, the node
 /// continues its membership.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(super) struct StateFile {
-    pub(super) addr: IpAddr,
-    pub(super) data_path_addr: IpAddr,
-    /// The interface that had `addr` when the node joined. If the host loses the address, the node
-    /// takes the interface's new one.
+    pub(super) addresses: NodeAddresses,
+    /// The interface that had the local address of the control plane when the node joined. If the
+    /// host loses the address, the node takes the interface's new one.
     pub(super) interface: String,
-    /// The same for `data_path_addr`.
+    /// The same for the data path.
     pub(super) data_path_interface: String,
-    /// Where the manager listens.
-    pub(super) listen: SocketAddr,
-    /// The advertised port of the manager.
-    pub(super) port: u16,
+    /// Networks that the swarm used when the node joined. The gateway bridge avoids them.
+    pub(super) swarm_networks: Vec<IpNet>,
     /// Id in the Raft group, if the node is a manager.
     pub(super) raft_id: Option<u64>,
     /// Managers known when the node joined, as `address:port`.
@@ -66,7 +67,15 @@ impl StateFile {
 
     /// The advertised address of this node's manager.
     pub(super) fn manager_addr(&self) -> SocketAddr {
-        SocketAddr::new(self.addr, self.port)
+        self.addresses.manager_addr()
+    }
+
+    pub(super) fn worker_config(&self, node: &NodeConfig) -> WorkerConfig {
+        WorkerConfig {
+            node: node.clone(),
+            addresses: self.addresses,
+            swarm_networks: self.swarm_networks.clone(),
+        }
     }
 }
 

@@ -1,7 +1,7 @@
 //! A connection after its TLS handshake.
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, ServerConfig};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tokio::net::TcpStream;
+use tokio::net::{TcpSocket, TcpStream};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio_rustls::{TlsConnector, TlsStream};
 
@@ -30,6 +30,35 @@ pub struct Connection {
     accepted_with: Option<Arc<ServerConfig>>,
 }
 
+/// The two ends of a new connection. A [`SocketAddr`] converts into one without a source.
+#[derive(Clone, Copy, Debug)]
+pub struct DialTarget {
+    /// The address of the server.
+    pub addr: SocketAddr,
+    /// The address of this host from which to connect; `None`: the host's routes select it.
+    pub source: Option<IpAddr>,
+}
+
+impl From<SocketAddr> for DialTarget {
+    fn from(addr: SocketAddr) -> Self {
+        Self { addr, source: None }
+    }
+}
+
+impl DialTarget {
+    /// Opens a TCP connection.
+    pub(crate) async fn connect(self) -> io::Result<TcpStream> {
+        let socket = match self.addr {
+            SocketAddr::V4(_) => TcpSocket::new_v4()?,
+            SocketAddr::V6(_) => TcpSocket::new_v6()?,
+        };
+        if let Some(source) = self.source {
+            socket.bind(SocketAddr::new(source, 0))?;
+        }
+        socket.connect(self.addr).await
+    }
+}
+
 impl Connection {
     /// Connects to a manager and verifies its certificate; `timeout` covers both. `server_name` is
     /// [`tls::SERVER_NAME`](crate::security::tls::SERVER_NAME) for a manager.
@@ -40,12 +69,14 @@ impl Connection {
     /// # Errors
     /// No connection within `timeout`, or `config` does not trust the server.
     pub async fn dial(
-        addr: SocketAddr,
+        target: impl Into<DialTarget>,
         config: Arc<ClientConfig>,
         server_name: &str,
         timeout: Duration,
     ) -> Result<Self, DialError> {
-        let stream = handshake(addr, config, server_name, timeout).await?;
+        let target = target.into();
+        let addr = target.addr;
+        let stream = handshake(target, config, server_name, timeout).await?;
         Self::from_stream(stream, addr).ok_or(DialError::Protocol { addr })
     }
 
@@ -62,7 +93,7 @@ impl Connection {
             addr,
             source: io::Error::other(error),
         })?;
-        let stream = handshake(addr, config, SERVER_NAME, timeout).await?;
+        let stream = handshake(addr.into(), config, SERVER_NAME, timeout).await?;
         let (_, state) = stream.get_ref();
         if state.alpn_protocol() != Some(ALPN) {
             return Err(DialError::Protocol { addr });
@@ -213,7 +244,7 @@ pub enum DialError {
 }
 
 async fn handshake(
-    addr: SocketAddr,
+    target: DialTarget,
     config: Arc<ClientConfig>,
     server_name: &str,
     timeout: Duration,
@@ -222,21 +253,23 @@ async fn handshake(
         name: server_name.to_owned(),
     })?;
 
-    match tokio::time::timeout(timeout, connect(addr, config, name)).await {
+    match tokio::time::timeout(timeout, connect(target, config, name)).await {
         Ok(result) => result,
         Err(_) => Err(DialError::Timeout {
-            addr,
+            addr: target.addr,
             after: timeout,
         }),
     }
 }
 
 async fn connect(
-    addr: SocketAddr,
+    target: DialTarget,
     config: Arc<ClientConfig>,
     name: ServerName<'static>,
 ) -> Result<TlsStream<TcpStream>, DialError> {
-    let tcp = TcpStream::connect(addr)
+    let addr = target.addr;
+    let tcp = target
+        .connect()
         .await
         .map_err(|source| DialError::Connect { addr, source })?;
     set_tcp_options(&tcp).map_err(|source| DialError::Tls { addr, source })?;

@@ -5,6 +5,8 @@
 //!   node                                      manager
 //!    │ ── any certificate accepted ── RootCa ──▶ │
 //!    │ ◀───────────────────────────── ca_pem ─── │   digest compared with the token's
+//!    │ ── manager of that root ────── Locate ──▶ │
+//!    │ ◀──────────────── its address, and ours ─ │   compared with the advertised addresses
 //!    │ ── manager of that root ─── csr, token ─▶ │
 //!    │ ◀──────────── node id, cert, cluster id ─ │   checked against key and root
 //! ```
@@ -14,9 +16,9 @@ use std::{net::SocketAddr, time::Duration};
 use swarm_state::{ClusterId, NodeId};
 
 use super::{
-    connection::{Connection, DialError},
+    connection::{Connection, DialError, DialTarget},
     frames::FrameError,
-    messages::{Hello, IssueReply, IssueRequest, RenewRequest, RootCaReply},
+    messages::{Hello, IssueReply, IssueRequest, Location, RenewRequest, RootCaReply},
 };
 use crate::security::{
     CaDigest, CaError, IdentityError, JoinToken, NodeIdentity, NodeKey, PeerIdentity, TlsError,
@@ -46,6 +48,22 @@ pub async fn fetch_root_ca(addr: SocketAddr, token: &JoinToken) -> Result<String
     Ok(ca_pem)
 }
 
+/// Asks a manager for its addresses, and for the one with which this node arrives. `ca_pem` comes
+/// from [`fetch_root_ca`].
+///
+/// # Errors
+/// The manager cannot be reached, or has no certificate of this root.
+pub async fn locate(
+    manager: impl Into<DialTarget>,
+    ca_pem: &str,
+) -> Result<Location, EnrollmentError> {
+    let config = tls::client_config_anonymous(ca_pem)?;
+    let mut connection = Connection::dial(manager, config, tls::SERVER_NAME, DIAL_TIMEOUT).await?;
+
+    connection.send(&Hello::Locate).await?;
+    Ok(connection.recv(REPLY_TIMEOUT).await?)
+}
+
 /// Requests a certificate for `key` from the manager at `addr`. `ca_pem` comes from
 /// [`fetch_root_ca`]; this function sets the request's `csr_pem`.
 ///
@@ -53,7 +71,7 @@ pub async fn fetch_root_ca(addr: SocketAddr, token: &JoinToken) -> Result<String
 /// The manager cannot be reached or refuses, or the certificate does not belong to the key and the
 /// root.
 pub async fn request_certificate(
-    addr: SocketAddr,
+    addr: impl Into<DialTarget>,
     ca_pem: &str,
     key: &NodeKey,
     mut request: IssueRequest,
@@ -73,7 +91,7 @@ pub async fn request_certificate(
 /// # Errors
 /// The manager cannot be reached or refuses, or the certificate does not belong to this node.
 pub async fn renew_certificate(
-    addr: SocketAddr,
+    addr: impl Into<DialTarget>,
     identity: &NodeIdentity,
     key: &NodeKey,
 ) -> Result<NodeIdentity, EnrollmentError> {

@@ -1,9 +1,13 @@
 //! The first frame of every connection, and the messages of certificate enrollment.
 
-use std::fmt;
+use std::{
+    fmt,
+    net::{IpAddr, SocketAddr},
+};
 
+use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
-use swarm_state::{ClusterId, NodeId, spec::Availability};
+use swarm_state::{ClusterId, NodeId, object::HostNetworks, spec::Availability};
 
 use crate::security::{CertRole, PeerIdentity, RoleError};
 
@@ -16,6 +20,8 @@ use crate::security::{CertRole, PeerIdentity, RoleError};
 pub enum Hello {
     /// Requests the root certificate of the cluster. Answered by [`RootCaReply`].
     RootCa,
+    /// Asks what a new node must know to select its addresses. Answered by [`Location`].
+    Locate,
     /// Requests a first certificate with a join token. Answered by [`IssueReply`].
     IssueCertificate(IssueRequest),
     /// Requests a certificate for a new key. Answered by [`IssueReply`].
@@ -33,7 +39,7 @@ impl Hello {
     /// required.
     pub fn required_role(&self) -> Option<CertRole> {
         match self {
-            Self::RootCa | Self::IssueCertificate(_) => None,
+            Self::RootCa | Self::Locate | Self::IssueCertificate(_) => None,
             Self::RenewCertificate(_) | Self::Session => Some(CertRole::Worker),
             Self::Raft | Self::Control => Some(CertRole::Manager),
         }
@@ -64,6 +70,10 @@ pub struct IssueRequest {
     pub token: String,
     /// Whether the scheduler may assign tasks to the node.
     pub availability: Availability,
+    /// The node's addresses and gateway bridge. The manager refuses those that conflict with the
+    /// swarm.
+    #[serde(default)]
+    pub networks: Box<HostNetworks>,
 }
 
 impl fmt::Debug for IssueRequest {
@@ -87,6 +97,20 @@ pub struct RenewRequest {
 pub struct RootCaReply {
     /// The root certificate, byte for byte the text that the digest in join tokens is made of.
     pub ca_pem: String,
+}
+
+/// Answer to [`Hello::Locate`].
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub struct Location {
+    /// The address that the manager advertises.
+    pub manager: SocketAddr,
+    /// The address that the manager advertises for its tunnels.
+    pub data_path: IpAddr,
+    /// The source address with which the connection has arrived.
+    pub client: IpAddr,
+    /// The default subnets of the gateway bridge that overlap with a network or the address of a
+    /// node.
+    pub used_gateways: Vec<IpNet>,
 }
 
 /// Answer to [`Hello::IssueCertificate`] and [`Hello::RenewCertificate`].

@@ -27,7 +27,7 @@ mod logs;
 pub mod messages;
 pub(crate) mod session;
 
-pub use connection::{Connection, DialError};
+pub use connection::{Connection, DialError, DialTarget};
 pub use enrollment::EnrollmentError;
 pub use frames::{FrameError, FrameReader, FrameWriter, Frames};
 pub use listener::{Accepted, Listener, ListenerHandle, ListenerStats};

@@ -3,16 +3,13 @@
 
 use std::net::IpAddr;
 
-use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use swarm_state::{
-    Assignment, AssignmentChanges, TaskId, TaskStatusUpdate, Timestamp, spec::NodeDescription,
+    Assignment, AssignmentChanges, TaskId, TaskStatusUpdate, Timestamp, object::HostNetworks,
+    spec::NodeDescription,
 };
 
 use super::logs::{LogOptions, TaskLine};
-
-/// Maximum number of routes in one report; managers ignore longer reports.
-pub(crate) const MAX_REPORTED_ROUTES: usize = 1024;
 
 /// Maximum number of characters in [`WorkerMessage::Failures`]; the rest is cut off.
 pub(crate) const MAX_FAILURES_LEN: usize = 1000;
@@ -27,10 +24,10 @@ pub(crate) enum WorkerMessage {
         addr: IpAddr,
         data_path_addr: Option<IpAddr>,
         /// The host's own networks; `None` before they were read for the first time.
-        routes: Option<Vec<IpNet>>,
+        routes: Option<HostNetworks>,
     },
     /// The host's own networks, complete; sent when they change.
-    Routes(Vec<IpNet>),
+    Routes(HostNetworks),
     /// The failures of the data plane, for the node's status; empty when they are repaired. Sent
     /// when they change.
     Failures(String),

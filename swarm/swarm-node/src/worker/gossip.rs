@@ -4,7 +4,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     io,
-    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
+    net::SocketAddr,
     sync::Arc,
     time::Duration,
 };
@@ -70,13 +70,11 @@ async fn start(
     gossip.keys = keys(assignment);
     gossip.user_messages = true;
 
-    let any: IpAddr = if config.addr.is_ipv4() {
-        Ipv4Addr::UNSPECIFIED.into()
-    } else {
-        Ipv6Addr::UNSPECIFIED.into()
-    };
-    let listen = SocketAddr::new(any, config.node.gossip_port);
-    let advertise = SocketAddr::new(config.addr, config.node.gossip_port);
+    // With a wildcard address, the routes would select the source of each datagram, and other
+    // members would not recognise it. No member sends to another address than the advertised one.
+    let control = config.addresses.control;
+    let listen = SocketAddr::new(control.local, config.node.gossip_port);
+    let advertise = SocketAddr::new(control.advertised, config.node.gossip_port);
     Agent::bind(gossip, listen, advertise).await
 }
 

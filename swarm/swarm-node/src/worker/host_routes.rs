@@ -1,14 +1,16 @@
 //! The networks that the host reaches by itself. The managers assign no subnets that overlap with
 //! them.
 
-use std::{sync::Arc, time::Duration};
+use std::{net::IpAddr, sync::Arc, time::Duration};
 
-use ipnet::IpNet;
+use ipnet::{IpNet, Ipv4Net};
 use overlay_dataplane::{dns, host};
+use overlay_linux::link::LinkError;
+use swarm_state::{Assignment, object::HostNetworks};
 use tokio::{task::spawn_blocking, time::sleep};
 
-use super::shared::Worker;
-use crate::{clock, config::NodeConfig, rpc::session::MAX_REPORTED_ROUTES};
+use super::shared::{Worker, WorkerConfig};
+use crate::clock;
 
 /// The pause between two reads.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
@@ -26,8 +28,9 @@ pub(super) async fn run(worker: Arc<Worker>) {
 
 /// Reads the routes once. After an error the report stays as it is.
 pub(super) async fn update(worker: &Worker) {
-    let config = worker.config.node.clone();
-    let Ok(Ok(routes)) = spawn_blocking(move || read(&config)).await else {
+    let config = worker.config.clone();
+    let gateway = worker.network.data_plane.gateway_network();
+    let Ok(Ok(routes)) = spawn_blocking(move || read(&config, gateway)).await else {
         return;
     };
 
@@ -38,40 +41,62 @@ pub(super) async fn update(worker: &Worker) {
     });
 }
 
-/// The networks on the host's links, its DNS servers, and the network of the gateway bridge.
+/// The addresses of the node, and the networks that its host uses.
 ///
 /// # Errors
 /// The kernel's routes cannot be read.
-pub(crate) fn read(config: &NodeConfig) -> Result<Vec<IpNet>, String> {
-    let gateway = host::gateway_network(config.configured_gateway());
-    let dns_servers = config
-        .upstream_dns
-        .clone()
-        .unwrap_or_else(dns::host_servers);
+pub(crate) fn read(config: &WorkerConfig, gateway: Ipv4Net) -> Result<HostNetworks, LinkError> {
+    let in_use = host::networks_in_use(&dns_servers(config))?;
+    Ok(HostNetworks {
+        addresses: config.addresses.all(),
+        gateway: Some(gateway.trunc().into()),
+        attached: summarise(in_use.attached),
+        routed: summarise(in_use.routed),
+    })
+}
 
-    match host::networks_in_use(gateway, &dns_servers) {
-        Ok(networks) => Ok(summarise(networks)),
-        Err(error) => Err(error.to_string()),
+/// The address and subnet that the gateway bridge has or will get.
+pub(crate) fn select_gateway(config: &WorkerConfig) -> Ipv4Net {
+    let mut avoided = config.swarm_networks.clone();
+    avoided.extend(config.addresses.all().into_iter().map(IpNet::from));
+    avoided.extend(dns_servers(config).into_iter().map(IpNet::from));
+
+    host::gateway_network(config.node.configured_gateway(), &avoided)
+}
+
+/// The addresses of the nodes and the subnets of the networks in an assignment.
+pub(super) fn networks_of(assignment: &Assignment) -> Vec<IpNet> {
+    let mut networks = Vec::new();
+    for node in &assignment.nodes {
+        let addresses = [node.addr, node.data_path_addr];
+        networks.extend(addresses.into_iter().flatten().map(IpNet::from));
     }
+    for network in &assignment.networks {
+        networks.extend(network.subnets.iter().map(|subnet| subnet.net));
+    }
+    networks
+}
+
+fn dns_servers(config: &WorkerConfig) -> Vec<IpAddr> {
+    let configured = config.node.upstream_dns.clone();
+    configured.unwrap_or_else(dns::host_servers)
 }
 
 /// If there are too many networks for a report, merges adjacent ones and keeps the largest.
 fn summarise(networks: Vec<IpNet>) -> Vec<IpNet> {
-    if networks.len() <= MAX_REPORTED_ROUTES {
+    if networks.len() <= HostNetworks::MAX_LEN {
         return networks;
     }
 
     let mut merged = IpNet::aggregate(&networks);
     merged.sort_by_key(|net| (net.prefix_len(), *net));
-    merged.truncate(MAX_REPORTED_ROUTES);
+    merged.truncate(HostNetworks::MAX_LEN);
     merged.sort();
     merged
 }
 
 #[cfg(test)]
 mod tests {
-    use std::net::IpAddr;
-
     use super::*;
 
     #[test]
@@ -85,7 +110,7 @@ mod tests {
 
         let reported = summarise(networks.clone());
 
-        assert_eq!(reported.len(), MAX_REPORTED_ROUTES);
+        assert_eq!(reported.len(), HostNetworks::MAX_LEN);
         assert!(reported.contains(&networks[1999]));
     }
 }

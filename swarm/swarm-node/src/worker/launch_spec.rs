@@ -56,7 +56,7 @@ pub(super) fn add_own_name(launch: &mut LaunchSpec, worker: &Worker, assigned: &
     let mut addresses = overlay_addresses(assigned, assignment.as_deref());
 
     if launch.host_network {
-        addresses = vec![worker.config.data_path_addr];
+        addresses = vec![worker.config.addresses.data_path.local];
     } else if addresses.is_empty() {
         let data_plane = &worker.network.data_plane;
         let gateway_addr = data_plane.read(|state| state.gateway_addr(assigned.task.id.as_str()));

@@ -82,13 +82,18 @@ impl ManagerAccess {
     /// Requests a certificate for a new key from each manager in turn. Returns it with the address
     /// of the manager that issued it.
     pub(crate) async fn renew_certificate(&self) -> Result<(NodeIdentity, SocketAddr), RenewError> {
-        let present = self.credentials().identity;
+        let present = self.credentials();
         let mut last_error = RenewError::NoManager;
 
         for addr in self.addresses() {
             let renewed = async {
                 let key = NodeKey::generate()?;
-                enrollment::renew_certificate(addr, &present, &key).await
+                enrollment::renew_certificate(
+                    present.addresses.target(addr),
+                    &present.identity,
+                    &key,
+                )
+                .await
             };
             match renewed.await {
                 Ok(identity) => return Ok((identity, addr)),

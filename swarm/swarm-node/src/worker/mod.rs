@@ -61,12 +61,18 @@ pub(crate) fn knows_other_managers(data_dir: &Path, node: NodeId) -> Option<bool
 /// Starts a worker. It continues with the assignment, the tasks and the kernel state of an earlier
 /// daemon.
 pub(crate) fn start(
-    config: WorkerConfig,
+    mut config: WorkerConfig,
     credentials: Credentials,
     mut managers: Vec<SocketAddr>,
 ) -> Result<Arc<Worker>, StartError> {
     let node = credentials.identity.subject().node_id;
     let assignment = saved::load_assignment(&config.node.data_dir, node).map(Arc::new);
+
+    // After a reboot the gateway bridge is created again, and the swarm may have grown.
+    if let Some(assignment) = &assignment {
+        let networks = host_routes::networks_of(assignment);
+        config.swarm_networks.extend(networks);
+    }
 
     let network = NodeNetwork::start(&config, node)?;
     if let Some(assignment) = &assignment {

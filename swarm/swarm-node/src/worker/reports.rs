@@ -2,8 +2,10 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use ipnet::IpNet;
-use swarm_state::{TaskId, object::TaskStatus};
+use swarm_state::{
+    TaskId,
+    object::{HostNetworks, TaskStatus},
+};
 use tokio::{
     sync::{Notify, watch},
     time::timeout,
@@ -16,7 +18,7 @@ pub(super) struct Reports {
     pub(super) tasks: watch::Sender<BTreeMap<TaskId, TaskStatus>>,
     /// The networks that the host reaches by itself; `None` before they are read for the first
     /// time.
-    pub(super) host_routes: watch::Sender<Option<Vec<IpNet>>>,
+    pub(super) host_routes: watch::Sender<Option<HostNetworks>>,
     /// The node uses no address that was released up to this release sequence.
     pub(super) release_seq: watch::Sender<u64>,
     pub(super) restart: RestartNotice,

@@ -318,7 +318,7 @@ impl Session<'_> {
         let reports = Reports {
             tasks: &tasks,
             release_seq,
-            routes: routes.as_deref(),
+            routes: routes.as_ref(),
         };
         self.machine().poll_report(clock::instant(), &reports)
     }
@@ -334,8 +334,8 @@ impl Session<'_> {
                 };
                 WorkerMessage::Register {
                     description: Box::new(description),
-                    addr: worker.config.addr,
-                    data_path_addr: Some(worker.config.data_path_addr),
+                    addr: worker.config.addresses.control.advertised,
+                    data_path_addr: Some(worker.config.addresses.data_path.advertised),
                     routes,
                 }
             }

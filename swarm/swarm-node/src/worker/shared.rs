@@ -2,26 +2,25 @@
 
 use std::{
     fmt,
-    net::IpAddr,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
+use ipnet::IpNet;
 use tokio::{sync::watch, task::JoinSet};
 
 use super::{
     cluster::ClusterView, drain::Drains, managers::ManagerAccess, network::NodeNetwork,
     reports::Reports,
 };
-use crate::{config::NodeConfig, runtime::TaskRuntime};
+use crate::{addresses::NodeAddresses, config::NodeConfig, runtime::TaskRuntime};
 
 /// Settings of a worker.
 #[derive(Clone)]
 pub(crate) struct WorkerConfig {
     pub(crate) node: NodeConfig,
-    /// The address that the node advertises.
-    pub(crate) addr: IpAddr,
-    /// The address of its VTEP.
-    pub(crate) data_path_addr: IpAddr,
+    pub(crate) addresses: NodeAddresses,
+    /// Networks of the swarm and of other nodes, which the gateway bridge avoids.
+    pub(crate) swarm_networks: Vec<IpNet>,
 }
 
 /// A running worker.
@@ -42,7 +41,7 @@ pub(crate) struct Worker {
 impl fmt::Debug for Worker {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Worker")
-            .field("addr", &self.config.addr)
+            .field("addresses", &self.config.addresses)
             .finish_non_exhaustive()
     }
 }

@@ -198,7 +198,14 @@ fn ingress_network_avoids_networks_of_the_first_node() {
         };
         cluster.run(0, async move { handle.init(request).await })
     };
-    let error = init(Vec::new()).unwrap_err().message;
+    init(Vec::new()).unwrap();
+    let ingress = cluster.read(0, |state| state.ingress().unwrap().subnets[0].net);
+    assert_eq!(ingress.to_string(), "172.16.0.0/24");
+    cluster.leave(0);
+
+    let error = init(vec!["10.0.0.0/8".parse().unwrap()])
+        .unwrap_err()
+        .message;
     println!("{error}");
     assert!(
         error.contains("give others with --default-addr-pool"),

@@ -1,7 +1,7 @@
 //! The cluster: its creation, settings, certificate authority and gossip keys.
 
 use std::hash::Hasher as _;
-use std::net::Ipv6Addr;
+use std::net::{Ipv4Addr, Ipv6Addr};
 
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use overlay_ipam::{Command as IpamCommand, Ipam, IpamError, PoolSpec, QuarantineTimes};
@@ -50,8 +50,12 @@ impl State {
         };
         let mut created = vec![Change::created(ObjectKind::Cluster, cluster.id, "default")];
 
-        // The ingress network comes first, because a node gets its address there when it joins.
-        next.create_network(&mut created, ingress, &ingress_spec(), None)?;
+        // The ingress network comes before the node, which gets its address there when it joins.
+        // Its subnet must already avoid the node's host.
+        next.set_host_networks(node.id, &node.networks);
+        next.create_network(&mut created, ingress, &ingress_spec(), None)
+            .map_err(explain_full_pools)?;
+
         let manager = NewNode {
             role: NodeRole::Manager,
             ..node.clone()
@@ -205,7 +209,18 @@ fn ingress_spec() -> NetworkSpec {
     }
 }
 
-/// The address pools of the cluster (10.0.0.0/8 by default), and a unique local IPv6 prefix.
+/// Without networks, only the first node's host can have used up the pools.
+fn explain_full_pools(error: RequestError) -> RequestError {
+    if error.kind != RequestErrorKind::ResourceExhausted {
+        return error;
+    }
+
+    invalid_argument(
+        "this host uses every address of the swarm's pools; give others with --default-addr-pool",
+    )
+}
+
+/// The address pools of the cluster ([`DEFAULT_POOLS`] if it names none), and a unique local IPv6 prefix.
 fn pools(cluster: &Cluster) -> Result<Vec<PoolSpec>, RequestError> {
     if !(1..=29).contains(&cluster.subnet_size) {
         let text = format!(
@@ -235,10 +250,14 @@ fn pools(cluster: &Cluster) -> Result<Vec<PoolSpec>, RequestError> {
 
     // Each IP version needs a pool.
     if !pools.iter().any(|pool| pool.base.addr().is_ipv4()) {
-        pools.push(PoolSpec {
-            base: IpNet::V4(Ipv4Net::new_assert([10, 0, 0, 0].into(), 8)),
+        let [first, reserve] = DEFAULT_POOLS.map(|base| PoolSpec {
+            base: IpNet::V4(base),
             subnet_len: cluster.subnet_size,
         });
+        pools.push(first);
+        if reserve.base.prefix_len() <= reserve.subnet_len {
+            pools.push(reserve);
+        }
     }
     if !pools.iter().any(|pool| pool.base.addr().is_ipv6()) {
         pools.push(PoolSpec {
@@ -276,6 +295,13 @@ fn unique_local(cluster: ClusterId) -> IpNet {
     let addr = Ipv6Addr::from([0xfd, a, b, c, d, e, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0]);
     IpNet::V6(Ipv6Net::new_assert(addr, 48))
 }
+
+/// Docker's pool, and a reserve for hosts that use all of it, such as those in a company's VPN.
+/// Docker's local bridges and the gateway bridge begin behind the reserve.
+const DEFAULT_POOLS: [Ipv4Net; 2] = [
+    Ipv4Net::new_assert(Ipv4Addr::new(10, 0, 0, 0), 8),
+    Ipv4Net::new_assert(Ipv4Addr::new(172, 16, 0, 0), 16),
+];
 
 /// The longest quarantine of released addresses. It ends earlier when all ready nodes have
 /// acknowledged the release.

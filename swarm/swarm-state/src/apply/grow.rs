@@ -1,11 +1,15 @@
 //! Adds addresses to a network that is in use.
 
+use std::slice;
+
 use ipnet::IpNet;
 use overlay_core::Vni;
 use overlay_ipam::{Command as IpamCommand, Reply as IpamReply, Subnet};
 
 use super::address::network_key;
-use super::network::{corrections, invalid_config, subnet_request, vnis_exhausted};
+use super::network::{
+    check_ingress_subnets, corrections, invalid_config, is_ipv6, subnet_request, vnis_exhausted,
+};
 use super::not_found;
 use crate::object::Network;
 use crate::spec::IpamConfig;
@@ -31,12 +35,16 @@ impl State {
             ));
         }
         let before = network.subnets.clone();
-        let subnet = subnet_request(config)?;
+        let mut subnet = subnet_request(config)?;
         if network.is_ingress() && adds_ipv4_subnet(subnet.subnet, &before) {
             return Err(invalid_config(
                 "the ingress network has only one IPv4 subnet: name a larger one that contains it",
             ));
         }
+        if network.is_ingress() && !is_ipv6(&subnet) {
+            check_ingress_subnets(slice::from_ref(&subnet))?;
+        }
+        self.select_subnets(slice::from_mut(&mut subnet));
 
         // An additional subnet needs a VNI. Take it from a copy of the pool before the allocator
         // changes, so that no step can fail afterwards.
@@ -77,7 +85,9 @@ impl State {
             .into_iter()
             .filter(|subnet| !before.contains(subnet))
             .collect();
-        Ok(ReplyValue::Warning(corrections(&changed).join("; ")))
+        let mut warnings = corrections(&changed);
+        warnings.extend(self.hidden_routes(&changed));
+        Ok(ReplyValue::Warning(warnings.join("; ")))
     }
 
     /// Sets the prefix length of all addresses in the network to that of their subnet.

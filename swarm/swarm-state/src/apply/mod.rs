@@ -101,7 +101,7 @@ impl State {
             } => self.register_node(changes, *id, description, *addr, *data_path_addr),
             SetNodeStatus { nodes } => self.set_node_status(changes, nodes),
             UpdateNode { id, version, spec } => self.update_node(changes, *id, *version, spec),
-            ReportRoutes { node, nets } => self.report_routes(*node, nets),
+            ReportRoutes { node, networks } => self.report_routes(*node, networks),
             AckAddresses { acks } => Ok(self.ack_addresses(acks)),
             RemoveNode { id, force } => self.remove_node(changes, *id, *force),
             RenewCertificate { node, valid_since } => self.renew_certificate(*node, *valid_since),

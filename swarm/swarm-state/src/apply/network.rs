@@ -38,7 +38,12 @@ impl State {
 
         // Check the subnets, and take the VNIs from a copy of the pool. An error up to here leaves
         // the state unchanged.
-        let subnets = subnet_requests(spec)?;
+        let mut subnets = subnet_requests(spec)?;
+        self.select_subnets(&mut subnets);
+        if spec.ingress {
+            check_ingress_subnets(&subnets)?;
+        }
+
         let subnet_count = subnets.len();
         let command = IpamCommand::CreateNetwork {
             network: network_key(id),
@@ -71,6 +76,7 @@ impl State {
         self.vnis = vni_pool;
 
         let mut warnings = corrections(&subnets);
+        warnings.extend(self.hidden_routes(&subnets));
         warnings.extend(keys::encryption_warning(spec));
         let warning = warnings.join("; ");
 
@@ -351,7 +357,25 @@ fn subnet_requests(spec: &NetworkSpec) -> Result<Vec<SubnetRequest>, RequestErro
     Ok(subnet_requests)
 }
 
-fn is_ipv6(request: &SubnetRequest) -> bool {
+/// The routing mesh numbers nodes and tasks by the host part of their IPv4 address, in 24 bits.
+pub(super) fn check_ingress_subnets(requests: &[SubnetRequest]) -> Result<(), RequestError> {
+    if requests.iter().all(is_ipv6) {
+        return Err(invalid_argument("the ingress network needs an IPv4 subnet"));
+    }
+
+    // The prefix length 0 is a request for which the pools have no subnet.
+    for subnet in requests.iter().filter_map(|request| request.subnet) {
+        if subnet.addr().is_ipv4() && (1..8).contains(&subnet.prefix_len()) {
+            return Err(invalid_argument(format!(
+                "the ingress network cannot have the subnet {subnet}: the largest possible one is \
+                 a /8"
+            )));
+        }
+    }
+    Ok(())
+}
+
+pub(super) fn is_ipv6(request: &SubnetRequest) -> bool {
     request.subnet.is_some_and(|subnet| subnet.addr().is_ipv6())
 }
 

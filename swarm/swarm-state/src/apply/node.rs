@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 use super::address::{node_owner, task_owner};
 use super::{check_version, failed_precondition, not_found};
-use crate::object::{ManagerStatus, Meta, Node, NodeStatus, TaskState};
+use crate::object::{HostNetworks, ManagerStatus, Meta, Node, NodeStatus, TaskState};
 use crate::spec::{NodeDescription, NodeRole, NodeSpec, NodeState};
 use crate::{
     Change, NewNode, NodeId, NodeStatusUpdate, ObjectKind, ReplyValue, RequestError,
@@ -25,6 +25,7 @@ impl State {
         if self.nodes.contains_key(&node.id) {
             return Ok(ReplyValue::Done);
         }
+        self.check_new_host(&node.networks)?;
 
         let spec = NodeSpec {
             role: node.role,
@@ -65,6 +66,7 @@ impl State {
             return Err(RequestError::rpc(RequestErrorKind::ResourceExhausted, text));
         }
 
+        self.set_host_networks(node.id, &node.networks);
         changes.push(Change::created(ObjectKind::Node, node.id, &node.hostname));
         Ok(ReplyValue::Done)
     }
@@ -175,7 +177,7 @@ impl State {
 
         self.detach_containers_of(changes, id);
         self.release_all(node_owner(id));
-        self.set_excluded_routes(id, &[]);
+        self.set_host_networks(id, &HostNetworks::default());
         self.detached_networks.remove(&id);
         self.nodes.remove(&id);
 

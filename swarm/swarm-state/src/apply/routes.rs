@@ -1,49 +1,168 @@
-//! Networks that hosts reach outside of the swarm. New subnets avoid them.
+//! Networks that hosts use outside of the swarm. New subnets avoid them.
+//!
+//! | a host's | subnet that the user names | subnet that the managers select |
+//! |---|---|---|
+//! | addresses, attached networks, gateway bridge | refused | avoids them |
+//! | routed networks | accepted with a warning | avoids them while the pools have others |
+//! | neighbourhood: the /16 of a node's private address | accepted | as routed networks |
 
 use std::net::{IpAddr, Ipv4Addr};
 
 use ipnet::{IpNet, Ipv4Net};
-use overlay_ipam::{Command as IpamCommand, OwnerKey, SpecialPurpose};
+use overlay_ipam::{
+    Command as IpamCommand, IpVersion, OwnerKey, SpecialPurpose, Subnet, SubnetRequest,
+};
 
 use super::address::node_key;
-use super::not_found;
+use super::{failed_precondition, not_found};
+use crate::object::HostNetworks;
 use crate::{NodeId, ObjectKind, ReplyValue, RequestError, RequestErrorKind, State};
 
 impl State {
     pub(super) fn report_routes(
         &mut self,
         node: NodeId,
-        nets: &[IpNet],
+        networks: &HostNetworks,
     ) -> Result<ReplyValue, RequestError> {
         let known = self
             .nodes
             .get(&node)
             .ok_or_else(|| not_found(ObjectKind::Node, node))?;
-        if nets.len() > MAX_ROUTES_PER_NODE {
-            let name = known.display_name();
-            let count = nets.len();
-            let text = format!(
-                "node {name} reports {count} routes: at most {MAX_ROUTES_PER_NODE} are allowed"
-            );
-            return Err(RequestError::rpc(RequestErrorKind::InvalidArgument, text));
-        }
+        check_len(&format!("node {}", known.display_name()), networks)?;
 
-        // Sort the routes, so that a report with the same ones in another order changes nothing.
-        let mut nets: Vec<IpNet> = nets
-            .iter()
-            .map(IpNet::trunc)
-            .filter(|net| is_relevant(*net))
-            .collect();
-        nets.sort_unstable();
-        nets.dedup();
-        if self.reported_routes(node) != nets {
-            self.set_excluded_routes(node, &nets);
-        }
-
+        self.set_host_networks(node, networks);
         Ok(ReplyValue::Done)
     }
 
-    /// The routes that a node has reported, without default routes and special-purpose addresses.
+    /// Refuses a host whose addresses are hidden from tasks or from another host, and one whose
+    /// gateway bridge would hide a node or a network.
+    pub(super) fn check_new_host(&self, host: &HostNetworks) -> Result<(), RequestError> {
+        check_len("the node", host)?;
+
+        for addr in &host.addresses {
+            if let Some((subnet, network)) = self.network_at(IpNet::from(*addr)) {
+                return Err(failed_precondition(format!(
+                    "the node's address {addr} is in the subnet {subnet} of network {network}: \
+                     remove that network and create it again with another --subnet, or give the \
+                     node another address"
+                )));
+            }
+            if let Some((gateway, node)) = self.gateway_at(*addr) {
+                return Err(failed_precondition(format!(
+                    "the node's address {addr} is in the subnet {gateway} of docker_gwbridge on \
+                     node {node}: let that node leave, {MOVE_GATEWAY}, and let it join again"
+                )));
+            }
+        }
+
+        if let Some(gateway) = host.gateway
+            && self.is_used_by_swarm(gateway)
+        {
+            return Err(failed_precondition(format!(
+                "the subnet {gateway} of the node's docker_gwbridge overlaps with a network or the \
+                 address of a node: {MOVE_GATEWAY}"
+            )));
+        }
+        Ok(())
+    }
+
+    /// Whether the prefix overlaps with the subnet of a network or contains the address of a node.
+    pub fn is_used_by_swarm(&self, net: IpNet) -> bool {
+        let mut addresses = self.host_networks.values().flat_map(|it| &it.addresses);
+        self.network_at(net).is_some() || addresses.any(|addr| net.contains(addr))
+    }
+
+    /// A subnet that overlaps with `net`, and the name of its network.
+    fn network_at(&self, net: IpNet) -> Option<(IpNet, &str)> {
+        self.ipam
+            .overlapping_subnets(net)
+            .find_map(|(subnet, key)| Some((subnet, self.network_of(key?)?.spec.name.as_str())))
+    }
+
+    /// The subnet of a gateway bridge that contains `addr`, and the name of its node.
+    fn gateway_at(&self, addr: IpAddr) -> Option<(IpNet, String)> {
+        for (node, host) in &self.host_networks {
+            if let Some(gateway) = host.gateway
+                && gateway.contains(&addr)
+            {
+                return Some((gateway, self.node_name(&node_key(*node))));
+            }
+        }
+        None
+    }
+
+    /// Names a subnet in each request for any free one. If the pools have none, the request stays,
+    /// and the allocator explains why.
+    pub(super) fn select_subnets(&self, requests: &mut [SubnetRequest]) {
+        let mut planned = Vec::new();
+        for request in requests {
+            let Some(requested) = request.subnet else {
+                continue;
+            };
+            if requested.network().is_unspecified() {
+                request.subnet = self.free_subnet(requested, &planned).or(request.subnet);
+            }
+            planned.extend(request.subnet.filter(|net| !net.network().is_unspecified()));
+        }
+    }
+
+    /// A subnet for a request such as 0.0.0.0/26, in which the length 0 means that of the pool.
+    fn free_subnet(&self, requested: IpNet, planned: &[IpNet]) -> Option<IpNet> {
+        let mut avoided = Vec::new();
+        for host in self.host_networks.values() {
+            avoided.extend(&host.routed);
+            avoided.extend(host.addresses.iter().copied().filter_map(neighbourhood));
+        }
+        avoided.sort_unstable_by_key(|net| (net.prefix_len(), *net));
+        avoided.dedup();
+
+        // While nothing is free, the largest networks are given up: their addresses are the least
+        // likely to be in use.
+        let prefix_len = Some(requested.prefix_len()).filter(|len| *len > 0);
+        loop {
+            let free = self.ipam.free_subnet(
+                self.now.as_millis(),
+                IpVersion::of(requested),
+                prefix_len,
+                &[planned, &avoided].concat(),
+            );
+            if free.is_some() {
+                return free;
+            }
+
+            let shortest = avoided.first()?.prefix_len();
+            avoided.retain(|net| net.prefix_len() > shortest);
+        }
+    }
+
+    /// A warning for each subnet that overlaps with a routed network of a host.
+    pub(super) fn hidden_routes(&self, subnets: &[Subnet]) -> Vec<String> {
+        let mut warnings = Vec::new();
+        for subnet in subnets.iter().map(|subnet| subnet.net) {
+            let overlapping = self.host_networks.iter().find_map(|(node, host)| {
+                let mut routed = host.routed.iter();
+                let route = routed.find(|it| it.contains(&subnet) || subnet.contains(*it))?;
+                Some((*node, route))
+            });
+
+            if let Some((node, route)) = overlapping {
+                let name = self.node_name(&node_key(node));
+                warnings.push(format!(
+                    "node {name} has a route to {route}: tasks of this network cannot reach the \
+                     machines there that have addresses in {subnet}"
+                ));
+            }
+        }
+        warnings
+    }
+
+    /// What a node's host uses, as the node has reported it.
+    pub fn host_networks(&self, node: NodeId) -> Option<&HostNetworks> {
+        self.host_networks.get(&node)
+    }
+
+    /// The prefixes of a node that no new subnet may overlap with, without default routes and
+    /// special-purpose addresses.
     pub fn reported_routes(&self, node: NodeId) -> &[IpNet] {
         let key = node_key(node);
         self.ipam
@@ -79,12 +198,51 @@ impl State {
         }
     }
 
-    pub(super) fn set_excluded_routes(&mut self, node: NodeId, nets: &[IpNet]) {
-        let command = IpamCommand::SetExclusions {
-            node: node_key(node),
-            prefixes: nets.to_vec(),
-        };
-        self.apply_to_ipam(&command);
+    pub(super) fn set_host_networks(&mut self, node: NodeId, host: &HostNetworks) {
+        let mut prefixes: Vec<IpNet> = host.attached.iter().map(IpNet::trunc).collect();
+        prefixes.extend(host.gateway);
+        for addr in &host.addresses {
+            if !prefixes
+                .iter()
+                .any(|net| is_relevant(*net) && net.contains(addr))
+            {
+                prefixes.push(IpNet::from(*addr));
+            }
+        }
+
+        // Sort them, so that a report with the same ones in another order changes nothing.
+        prefixes.retain(|net| is_relevant(*net));
+        prefixes.sort_unstable();
+        prefixes.dedup();
+        if self.reported_routes(node) != prefixes {
+            let node = node_key(node);
+            self.apply_to_ipam(&IpamCommand::SetExclusions { node, prefixes });
+        }
+
+        if *host == HostNetworks::default() {
+            self.host_networks.remove(&node);
+        } else {
+            self.host_networks.insert(node, host.clone());
+        }
+    }
+}
+
+fn check_len(name: &str, host: &HostNetworks) -> Result<(), RequestError> {
+    let max = HostNetworks::MAX_LEN;
+    let count = host.max_list_len();
+    if count > max {
+        let text = format!("{name} reports {count} routes: at most {max} are allowed");
+        return Err(RequestError::rpc(RequestErrorKind::InvalidArgument, text));
+    }
+    Ok(())
+}
+
+/// Where the machines next to a node probably are, also those that join later. The private network
+/// of a cloud is usually a /16, of which a machine often sees only its own part and a default route.
+fn neighbourhood(addr: IpAddr) -> Option<IpNet> {
+    match addr {
+        IpAddr::V4(addr) if addr.is_private() => Some(Ipv4Net::new_assert(addr, 16).trunc().into()),
+        IpAddr::V4(_) | IpAddr::V6(_) => None,
     }
 }
 
@@ -110,4 +268,5 @@ fn is_default(net: IpNet) -> bool {
 /// 240.0.0.0/4. Hosts cannot use it, but the swarm's networks can.
 const RESERVED: IpNet = IpNet::V4(Ipv4Net::new_assert(Ipv4Addr::new(240, 0, 0, 0), 4));
 
-const MAX_ROUTES_PER_NODE: usize = 1024;
+const MOVE_GATEWAY: &str =
+    "select another subnet with \"docker network create --subnet SUBNET docker_gwbridge\"";

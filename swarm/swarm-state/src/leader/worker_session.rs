@@ -16,10 +16,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
 
-use ipnet::IpNet;
-
 use super::{HEARTBEAT_INTERVAL, Member};
-use crate::object::TaskStatus;
+use crate::object::{HostNetworks, TaskStatus};
 use crate::{Assignment, NodeId, TaskId, TaskStatusUpdate};
 
 /// The worker's side of its session with the leader.
@@ -69,7 +67,7 @@ struct Established {
     /// What the leader has got in this session.
     tasks: BTreeMap<TaskId, TaskStatus>,
     release_seq: u64,
-    routes: Option<Vec<IpNet>>,
+    routes: Option<HostNetworks>,
 }
 
 /// An event of the connection to a manager.
@@ -97,16 +95,16 @@ pub struct Reports<'a> {
     /// The node uses no address that was released up to this release sequence; 0: unknown.
     pub release_seq: u64,
     /// The networks that its host reaches by itself; `None` before they are known.
-    pub routes: Option<&'a [IpNet]>,
+    pub routes: Option<&'a HostNetworks>,
 }
 
 /// A message to the leader.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Report {
     /// The first message of a session, with [`Reports::routes`].
-    Register(Option<Vec<IpNet>>),
+    Register(Option<HostNetworks>),
     /// Other [`Reports::routes`].
-    Routes(Vec<IpNet>),
+    Routes(HostNetworks),
     /// The states of tasks: all of them in a new session, then those that have changed.
     Statuses(Vec<TaskStatusUpdate>),
     /// [`Reports::release_seq`]; also in a new session, as an earlier leader may have got it.
@@ -241,7 +239,7 @@ impl WorkerSession {
 
         if !session.is_registered {
             session.is_registered = true;
-            session.routes = reports.routes.map(<[IpNet]>::to_vec);
+            session.routes = reports.routes.cloned();
             return Some(Report::Register(session.routes.clone()));
         }
 
@@ -271,10 +269,10 @@ impl WorkerSession {
         }
 
         if let Some(routes) = reports.routes
-            && session.routes.as_deref() != Some(routes)
+            && session.routes.as_ref() != Some(routes)
         {
-            session.routes = Some(routes.to_vec());
-            return Some(Report::Routes(routes.to_vec()));
+            session.routes = Some(routes.clone());
+            return Some(Report::Routes(routes.clone()));
         }
 
         if now >= session.next_heartbeat {

@@ -11,7 +11,7 @@ mod task;
 pub use cluster::{Cluster, GossipKey, JoinTokens, RootCa};
 pub use encryption::{Cipher, KeyBytes, KeyRotation, KeyRotationStep, Keyring, NetworkKeys};
 pub use network::{AttachedContainer, DataPlaneMode, Network, VXLAN_ID_LIST};
-pub use node::{ManagerStatus, Node, NodeStatus};
+pub use node::{HostNetworks, ManagerStatus, Node, NodeStatus};
 pub use secret::{Config, Secret};
 pub use service::{JobStatus, Service, ServiceEndpoint, UpdateState, UpdateStatus, VirtualIp};
 pub(crate) use task::TaskSlot;

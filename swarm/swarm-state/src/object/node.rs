@@ -62,6 +62,36 @@ impl Node {
     }
 }
 
+/// What a node's host uses outside of the swarm.
+#[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct HostNetworks {
+    /// The addresses of its control plane and its tunnels; behind NAT the public and the private
+    /// ones. A node cannot join while a subnet contains one.
+    pub addresses: Vec<IpAddr>,
+    /// The subnet of its gateway bridge.
+    pub gateway: Option<IpNet>,
+    /// The subnets of its interfaces, its routers and its DNS servers. No new subnet may overlap
+    /// with these, with `gateway` or with `addresses`.
+    pub attached: Vec<IpNet>,
+    /// Private networks to which it has routes. Only subnets that the managers select avoid these,
+    /// and only as long as the pools have others.
+    pub routed: Vec<IpNet>,
+}
+
+impl HostNetworks {
+    /// The maximum length of each list.
+    pub const MAX_LEN: usize = 1024;
+
+    /// The length of the longest list.
+    pub fn max_list_len(&self) -> usize {
+        self.addresses
+            .len()
+            .max(self.attached.len())
+            .max(self.routed.len())
+    }
+}
+
 /// The observed status of a node.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 pub struct NodeStatus {

@@ -12,7 +12,8 @@ use serde::{Deserialize, Serialize};
 pub(crate) use self::detachment::Detachment;
 use self::plan_cache::PlanCache;
 use crate::object::{
-    AttachedContainer, Cluster, Config, KeyRotation, Network, Node, Secret, Service, Task,
+    AttachedContainer, Cluster, Config, HostNetworks, KeyRotation, Network, Node, Secret, Service,
+    Task,
 };
 use crate::recent_changes::RecentChanges;
 use crate::spec::Protocol;
@@ -59,6 +60,9 @@ pub struct State {
     pub(crate) removed_nodes: BTreeSet<NodeId>,
     /// The addresses and their owners.
     pub(crate) ipam: Ipam,
+    /// What the hosts of the nodes use, as they have reported it.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) host_networks: BTreeMap<NodeId, HostNetworks>,
     /// Networks that were detached from nodes, until the nodes have acknowledged it.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) detached_networks: BTreeMap<NodeId, BTreeMap<NetworkId, Detachment>>,
@@ -96,6 +100,7 @@ impl State {
             configs: Table::new(),
             removed_nodes: BTreeSet::new(),
             ipam: Ipam::default(),
+            host_networks: BTreeMap::new(),
             detached_networks: BTreeMap::new(),
             blocking_node: None,
             vnis: IdPool::new(FIRST_VNI..=overlay_core::Vni::MAX.get()),
@@ -120,6 +125,7 @@ impl State {
             configs: self.configs.without_index(),
             removed_nodes: self.removed_nodes.clone(),
             ipam: self.ipam.clone(),
+            host_networks: self.host_networks.clone(),
             detached_networks: self.detached_networks.clone(),
             vnis: self.vnis.clone(),
             ports: self.ports.clone(),

@@ -1,6 +1,7 @@
 //! The audit finds inconsistencies. `World::apply` checks that valid commands cause none.
 
 use swarm_state::Operation;
+use swarm_state::object::HostNetworks;
 
 use crate::support::{World, web};
 
@@ -17,7 +18,10 @@ fn the_audit_finds_inconsistencies() {
     let node = world.nodes[0];
     world.ok(Operation::ReportRoutes {
         node,
-        nets: vec!["172.31.0.0/16".parse().unwrap()],
+        networks: HostNetworks {
+            attached: vec!["172.31.0.0/16".parse().unwrap()],
+            ..HostNetworks::default()
+        },
     });
     let broken = |change: &dyn Fn(&mut serde_json::Value)| {
         let mut world = world.clone();

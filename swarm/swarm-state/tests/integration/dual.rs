@@ -191,6 +191,7 @@ fn a_node_without_both_addresses_cannot_join() {
         availability: Default::default(),
         hostname: "late".to_owned(),
         addr: None,
+        networks: Box::default(),
     };
     let refused = world.refused(Operation::JoinNode { node });
     assert!(

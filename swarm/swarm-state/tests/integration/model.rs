@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use proptest::prelude::*;
 use swarm_state::leader::{HEARTBEAT_INTERVAL, Leader, SessionId, SessionOutput};
+use swarm_state::object::HostNetworks;
 use swarm_state::object::TaskState;
 use swarm_state::spec::{Availability, NodeState, ServiceMode};
 use swarm_state::{
@@ -303,7 +304,10 @@ fn take(world: &mut World, step: &Step, stale: &mut Vec<PlanStep>) {
                 };
                 world.ok(Operation::ReportRoutes {
                     node,
-                    nets: nets.iter().copied().map(net).collect(),
+                    networks: HostNetworks {
+                        attached: nets.iter().copied().map(net).collect(),
+                        ..HostNetworks::default()
+                    },
                 });
             }
         }

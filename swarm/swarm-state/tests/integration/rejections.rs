@@ -310,6 +310,7 @@ fn nodes() {
         availability: Default::default(),
         hostname: String::new(),
         addr: None,
+        networks: Box::default(),
     };
     assert!(
         world
@@ -434,6 +435,7 @@ fn the_cluster_is_created_first_and_only_once() {
         availability: Default::default(),
         hostname: String::new(),
         addr: None,
+        networks: Box::default(),
     };
     let cluster = Box::new(Cluster::new(ClusterId::from_random([1; 16])));
     let again = Operation::InitCluster {

@@ -1,7 +1,9 @@
 //! Subnets avoid the networks that hosts reach outside of the swarm.
 
 use ipnet::IpNet;
-use swarm_state::{NodeId, Operation, RequestErrorKind, State};
+use swarm_state::object::HostNetworks;
+use swarm_state::spec::{Availability, NodeRole};
+use swarm_state::{NewNode, NodeId, Operation, RequestErrorKind, State};
 
 use crate::support::{World, web};
 
@@ -67,7 +69,7 @@ fn a_subnet_that_overlaps_a_route_of_a_host_is_refused() {
 fn the_error_names_a_host_whose_route_covers_the_pool() {
     let mut world = World::new(2);
     let second = world.nodes[1];
-    report(&mut world, second, &["10.0.0.0/8"]);
+    report(&mut world, second, &["10.0.0.0/8", "172.16.0.0/16"]);
     let refused = world.create_network_or(r#"{"Name":"apps"}"#).unwrap_err();
     assert!(
         refused
@@ -195,12 +197,12 @@ fn reports_are_limited_and_need_an_existing_node() {
     };
     world.ok(Operation::ReportRoutes {
         node,
-        nets: many(1024),
+        networks: attached(many(1024)),
     });
     assert_eq!(world.state.reported_routes(node).len(), 1024);
     let refused = world.refused(Operation::ReportRoutes {
         node,
-        nets: many(1025),
+        networks: attached(many(1025)),
     });
     assert!(
         refused.ends_with("node n1 reports 1025 routes: at most 1024 are allowed"),
@@ -211,15 +213,131 @@ fn reports_are_limited_and_need_an_existing_node() {
     let refused = world
         .apply(Operation::ReportRoutes {
             node: nobody,
-            nets: Vec::new(),
+            networks: HostNetworks::default(),
         })
         .unwrap_err();
     assert_eq!(refused.kind, RequestErrorKind::NotFound);
 }
 
+#[test]
+fn selected_subnets_avoid_routed_networks_but_named_ones_need_not() {
+    let mut world = World::new(1);
+    report_routed(&mut world, &["10.0.0.0/16"]);
+
+    let selected = world.create_network(r#"{"Name":"selected"}"#);
+    assert_eq!(world.subnet(selected), "10.1.0.0/24");
+    world.grow(selected, "0.0.0.0/24").unwrap();
+    let subnets = &world.state.network(selected).unwrap().subnets;
+    assert_eq!(subnets[1].net.to_string(), "10.1.1.0/24");
+
+    let inside = world.create_network(named("inside", "10.0.9.0/24"));
+    let warning = &world.state.network(inside).unwrap().warning;
+    assert!(warning.starts_with("node n1 has a route to 10.0.0.0/16"));
+}
+
+#[test]
+fn networks_can_be_created_although_all_pools_are_routed() {
+    let mut world = World::new(1);
+    report_routed(&mut world, &["10.0.0.0/8"]);
+    let reserve = world.create_network(r#"{"Name":"reserve"}"#);
+    assert_eq!(world.subnet(reserve), "172.16.0.0/24");
+
+    report_routed(&mut world, &["10.0.0.0/8", "10.0.0.0/16", "172.16.0.0/12"]);
+    let routed = world.create_network(r#"{"Name":"routed"}"#);
+    assert_eq!(world.subnet(routed), "10.1.0.0/24");
+    assert_ne!(world.state.network(routed).unwrap().warning, "");
+}
+
+#[test]
+fn subnets_avoid_the_address_of_a_node_as_soon_as_it_has_joined() {
+    let mut world = World::new(1);
+    world.ok(join(7, "10.0.1.9", "172.18.0.0/16"));
+
+    let refused = world.create_network_or(named("own", "10.0.1.0/24"));
+    assert!(refused.unwrap_err().message.contains("10.0.1.9/32"));
+
+    // Further nodes will probably be in the same /16.
+    let selected = world.create_network(r#"{"Name":"selected"}"#);
+    assert_eq!(world.subnet(selected), "10.1.0.0/24");
+}
+
+#[test]
+fn a_node_cannot_join_if_it_would_be_hidden_or_hide_another_one() {
+    let mut world = World::new(1);
+    world.ok(join(7, "172.20.0.9", "172.18.0.0/16"));
+
+    let cases = [
+        ("10.0.0.77", "172.18.0.0/16", "of network ingress: remove"),
+        ("172.18.0.9", "172.19.0.0/16", "of docker_gwbridge on node"),
+        ("192.0.2.9", "172.20.0.0/16", "the node's docker_gwbridge"),
+    ];
+    for (addr, gateway, reason) in cases {
+        let refused = world.refused(join(8, addr, gateway));
+        assert!(refused.contains(reason), "{refused}");
+    }
+}
+
+#[test]
+fn subnets_that_the_routing_mesh_cannot_use_are_refused() {
+    let mut world = World::new(1);
+    let ingress = world.state.ingress().unwrap().id;
+    let too_large = world.grow(ingress, "10.0.0.0/7").unwrap_err();
+    assert!(too_large.message.ends_with("is a /8"), "{too_large}");
+
+    world.ok(Operation::RemoveNetwork { id: ingress });
+    let too_large = named("in", "20.0.0.0/7").replace("\"IPAM\"", "\"Ingress\":true,\"IPAM\"");
+    let only_ipv6 = r#"{"Name":"in","Ingress":true,"EnableIPv4":false,"EnableIPv6":true}"#;
+    let cases = [
+        (too_large, "is a /8"),
+        (only_ipv6.to_owned(), "needs an IPv4 subnet"),
+        (named("zero", "0.1.0.0/16"), "unspecified addresses"),
+    ];
+    for (spec, reason) in cases {
+        let refused = world.create_network_or(spec).unwrap_err();
+        assert!(refused.message.ends_with(reason), "{refused}");
+    }
+}
+
 fn report(world: &mut World, node: NodeId, nets: &[&str]) -> swarm_state::Reply {
-    let nets = nets.iter().map(|net| net.parse().unwrap()).collect();
-    world.ok(Operation::ReportRoutes { node, nets })
+    let networks = attached(parse(nets));
+    world.ok(Operation::ReportRoutes { node, networks })
+}
+
+fn report_routed(world: &mut World, nets: &[&str]) {
+    let node = world.nodes[0];
+    let networks = HostNetworks {
+        routed: parse(nets),
+        ..HostNetworks::default()
+    };
+    world.ok(Operation::ReportRoutes { node, networks });
+}
+
+fn join(number: u8, addr: &str, gateway: &str) -> Operation {
+    let networks = HostNetworks {
+        addresses: vec![addr.parse().unwrap()],
+        gateway: Some(gateway.parse().unwrap()),
+        ..HostNetworks::default()
+    };
+    let node = NewNode {
+        id: NodeId::from_random([number; 16]),
+        role: NodeRole::Worker,
+        availability: Availability::Active,
+        hostname: String::new(),
+        addr: None,
+        networks: Box::new(networks),
+    };
+    Operation::JoinNode { node }
+}
+
+fn attached(attached: Vec<IpNet>) -> HostNetworks {
+    HostNetworks {
+        attached,
+        ..HostNetworks::default()
+    }
+}
+
+fn parse(nets: &[&str]) -> Vec<IpNet> {
+    nets.iter().map(|net| net.parse().unwrap()).collect()
 }
 
 fn named(name: &str, subnet: &str) -> String {

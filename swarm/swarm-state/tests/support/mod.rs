@@ -87,6 +87,7 @@ impl World {
             availability: Default::default(),
             hostname,
             addr: Some(addr),
+            networks: Box::default(),
         };
         if let Some(cluster) = cluster {
             let ingress = NetworkId::from_random(self.bits());

@@ -50,7 +50,7 @@ pub(super) fn set_hosts(
     for node in &assignment.nodes {
         // This node knows a new address of its own before the managers do.
         let vtep = if node.id == assignment.node {
-            Some(config.data_path_addr)
+            Some(config.addresses.data_path.advertised)
         } else {
             node.data_path_addr.or(node.addr)
         };

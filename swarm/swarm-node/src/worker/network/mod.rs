@@ -22,7 +22,7 @@ use tokio::sync::watch;
 
 pub(super) use self::{describe::host_ports, endpoints::publish_endpoints};
 use self::{endpoints::Endpoints, profiles::Profiles};
-use super::shared::WorkerConfig;
+use super::{host_routes, shared::WorkerConfig};
 
 /// The data plane of this node, and what it has been told.
 pub(crate) struct NodeNetwork {
@@ -48,8 +48,9 @@ struct Described {
 impl NodeNetwork {
     /// Starts the data plane. It leaves the kernel alone until [`enable`](Self::enable) is called.
     pub(super) fn start(config: &WorkerConfig, node: NodeId) -> Result<Self, StartError> {
-        let mut settings = Config::new(node.as_str(), config.data_path_addr, &config.node.data_dir);
-        settings.gateway = config.node.configured_gateway();
+        let source = config.addresses.data_path.local;
+        let mut settings = Config::new(node.as_str(), source, &config.node.data_dir);
+        settings.gateway = Some(host_routes::select_gateway(config));
         settings.dns_servers.clone_from(&config.node.upstream_dns);
         settings.check_interval = config.node.resync_interval;
         settings.is_paused = true;

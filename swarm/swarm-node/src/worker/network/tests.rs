@@ -5,6 +5,7 @@ use swarm_state::{NetworkId, ServiceId};
 
 use super::*;
 use crate::NodeConfig;
+use crate::addresses::{MappedAddr, NodeAddresses};
 
 /// A worker that knows all gossip keys can publish records with any key.
 #[test]
@@ -87,10 +88,16 @@ impl Swarm {
     fn new() -> Self {
         let dir = tempfile::tempdir().unwrap();
         let node = NodeId::from_random([1; 16]);
+        let addr = MappedAddr::own([192, 0, 2, 1].into());
         let config = WorkerConfig {
             node: NodeConfig::new(dir.path()),
-            addr: [192, 0, 2, 1].into(),
-            data_path_addr: [192, 0, 2, 1].into(),
+            addresses: NodeAddresses {
+                control: addr,
+                data_path: addr,
+                listen: (addr.local, 2377).into(),
+                port: 2377,
+            },
+            swarm_networks: Vec::new(),
         };
 
         let swarm = Self {
