@@ -15,6 +15,7 @@ mod cluster;
 mod dns;
 mod host;
 mod multicast;
+mod nat;
 mod networks;
 mod path_mtu;
 mod programs;

@@ -15,10 +15,11 @@ Examples:
   swarm-bin swarm init
   swarm-bin swarm init --advertise-addr eth1")]
     Init {
-        /// IP address or interface at which other nodes reach this node [default: its only address]
+        /// IP address or interface at which other nodes reach this node; behind 1:1 NAT the public
+        /// address [default: its only address]
         #[arg(long, value_name = "IP|INTERFACE[:PORT]", default_value = "")]
         advertise_addr: String,
-        /// Address at which the manager listens
+        /// Address at which the node listens
         #[arg(long, value_name = "IP[:PORT]", default_value = "0.0.0.0:2377")]
         listen_addr: String,
         /// IP address or interface for VXLAN traffic [default: as --advertise-addr]

@@ -198,7 +198,7 @@ impl Enrollment<'_> {
             Err(error) => {
                 return Err(unavailable(format!(
                     "the manager at {addr} advertises {}, which this node cannot reach from \
-                     {source} ({error}). If that address is wrong, run \"docker swarm init \
+                     {source} ({error}). If that address is mistyped, run \"docker swarm init \
                      --force-new-cluster --advertise-addr ADDRESS\" on the manager",
                     location.manager
                 )));
