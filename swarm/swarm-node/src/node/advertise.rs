@@ -176,13 +176,14 @@ impl Host<'_> {
         let only_at = Some(listen.ip()).filter(|ip| !ip.is_unspecified());
 
         let advertise = AddressOption::parse(options.advertise);
-        let control = match advertise.advertised {
+        let control = match options.advertise {
             "" => MappedAddr::own(self.default_address(only_at)?),
             _ => self.mapped_addr(advertise, only_at, self.manager)?,
         };
 
         let data_path = match AddressOption::parse(options.data_path) {
-            AddressOption { advertised: "", .. } => control,
+            _ if options.data_path.is_empty() => control,
+            AddressOption { port: Some(_), .. } => return Err(invalid_argument(DATA_PATH_PORT)),
             option if option.local.is_none() && option.is(control.advertised) => control,
             option => self.mapped_addr(option, None, None)?,
         };
@@ -346,12 +347,13 @@ impl<'a> AddressOption<'a> {
 /// The address of a listener that gets the connections to `local`. The Docker CLI sends 0.0.0.0 by
 /// default, which stands for all addresses of any IP version.
 fn listen_for(listen: SocketAddr, local: IpAddr) -> SocketAddr {
-    let ip = match listen.ip() {
-        ip if !ip.is_unspecified() => local,
-        _ if local.is_ipv6() => Ipv6Addr::UNSPECIFIED.into(),
-        all => all,
-    };
-    SocketAddr::new(ip, listen.port())
+    if !listen.ip().is_unspecified() {
+        return SocketAddr::new(local, listen.port());
+    }
+    if local.is_ipv6() {
+        return SocketAddr::new(Ipv6Addr::UNSPECIFIED.into(), listen.port());
+    }
+    listen
 }
 
 fn read_interfaces() -> Result<Vec<Interface>, RequestError> {
@@ -485,6 +487,8 @@ fn is_link_local_or_loopback(ip: IpAddr) -> bool {
 
 const NOT_AN_ADDRESS: &str = "advertise address must be a non-zero IP address or network interface \
     (with optional port number)";
+const DATA_PATH_PORT: &str =
+    "data path address must be a non-zero IP address or network interface (without a port number)";
 const UNKNOWN_ADDRESS: &str = "must specify a listening address because the address to advertise \
     is not recognized as a system address, and a system's IP address to use could not be uniquely \
     identified";
@@ -533,6 +537,7 @@ mod tests {
         assert!(neighbour.message.ends_with("10.0.1.5 on eth0"));
 
         assert!(select("", "eth0", "10.0.2.6").is_err());
+        assert!(select("", "eth0", "eth1:4790").is_err());
         assert!(select("eth1", "eth0", "").is_err());
         assert!(select("203.0.113.5", "203.0.113.5", "").is_err());
         assert!(select("eth0", "2001:db8:1::5", "").is_err());

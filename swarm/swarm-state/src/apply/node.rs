@@ -26,6 +26,7 @@ impl State {
             return Ok(ReplyValue::Done);
         }
         self.check_new_host(&node.networks)?;
+        self.check_own_address(node)?;
 
         let spec = NodeSpec {
             role: node.role,
@@ -69,6 +70,36 @@ impl State {
         self.set_host_networks(node.id, &node.networks);
         changes.push(Change::created(ObjectKind::Node, node.id, &node.hostname));
         Ok(ReplyValue::Done)
+    }
+
+    /// Refuses a second host behind the public address of a running node. Packets to that address
+    /// reach only one of them.
+    fn check_own_address(&self, new: &NewNode) -> Result<(), RequestError> {
+        let Some(public) = new.addr else {
+            return Ok(());
+        };
+
+        for node in self.nodes.values() {
+            if node.status.addr != Some(public) || node.status.state != NodeState::Ready {
+                continue;
+            }
+
+            // A host that has just left and joins again is still ready, but has the same addresses.
+            let known = self
+                .host_networks(node.id)
+                .map_or(&[][..], |it| &it.addresses);
+            let addresses = &new.networks.addresses;
+            let has_new_address = addresses.iter().any(|addr| !known.contains(addr));
+            let lacks_known_address = known.iter().any(|addr| !addresses.contains(addr));
+            if has_new_address && lacks_known_address {
+                return Err(failed_precondition(format!(
+                    "node {} has the address {public} too: each node behind NAT needs its own \
+                     public address",
+                    node.display_name()
+                )));
+            }
+        }
+        Ok(())
     }
 
     pub(super) fn register_node(
