@@ -23,8 +23,9 @@ pub struct Config {
     /// The source address of this host's tunnels. One of its interfaces must have it. Behind 1:1
     /// NAT it is the private address, and [`Host::vtep`](crate::Host::vtep) the public one.
     pub addr: IpAddr,
-    /// The directory for the file `session`, which prevents that a nonce of an encrypted network
-    /// is used twice, and for the last path MTU. Use the same one after a restart. It is created if it does not exist.
+    /// The directory for the file `session`, which prevents that a nonce of an encrypted network is
+    /// used twice, and for the last path MTU. Use the same one after a restart. It is created if it
+    /// does not exist.
     pub state_dir: PathBuf,
     /// The address and subnet of the gateway bridge, through which workloads reach other networks.
     /// `None`, the default, selects a free subnet: see [`gateway_network`].

@@ -26,8 +26,8 @@ pub(crate) fn add_chains(table: &mut Table, topology: &Topology, ip: IpFields) {
         .rule(to_tunnel.clone().goto("tunnels"));
     let mut control = from_workloads(topology, ip);
 
-    // `route_localnet` is set on these devices for the replies to the host's own programs. Conntrack
-    // has not restored the address of such a reply yet.
+    // `route_localnet` is set on these devices for the replies to the host's own programs.
+    // Conntrack has not restored the address of such a reply yet.
     if ip.version == IpVersion::V4 {
         for address in [ip.source, ip.destination] {
             let loopback = Rule::new().when_in_network(address, ip.loopback());
@@ -56,6 +56,11 @@ fn add_sets(table: &mut Table, topology: &Topology, ip: IpFields) {
 
     let mut vteps = Set::keys([ip.address_type]);
     let mut hosts = Set::keys([ip.address_type]);
+
+    // Behind NAT, this host's public address is not a local one.
+    if ip.matches(topology.vtep) {
+        hosts = hosts.member(topology.vtep);
+    }
     for peer in topology.peers.values() {
         if ip.matches(peer.vtep) {
             vteps = vteps.member(peer.vtep);
@@ -69,7 +74,7 @@ fn add_sets(table: &mut Table, topology: &Topology, ip: IpFields) {
     table
         .set("vnis", vnis)
         .set("vteps", vteps)
-        .set("other-hosts", hosts);
+        .set("hosts", hosts);
 }
 
 /// VXLAN packets of our networks.
@@ -99,9 +104,9 @@ fn from_workloads(topology: &Topology, ip: IpFields) -> Chain {
         let to_this_host = to_port
             .clone()
             .when(Field::RouteOfDestination, Field::LOCAL);
-        let to_other_host = to_port.when_in_set(ip.destination, "other-hosts");
+        let to_any_host = to_port.when_in_set(ip.destination, "hosts");
 
-        for rule in [to_this_host, to_other_host] {
+        for rule in [to_this_host, to_any_host] {
             chain
                 .rules
                 .push(rule.then(Statement::Counter).verdict(Verdict::Drop));

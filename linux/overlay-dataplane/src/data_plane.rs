@@ -113,8 +113,8 @@ impl DataPlane {
     /// milliseconds. [`sync`](Self::sync) waits for that. If `change` returns early with an error,
     /// its earlier changes stay.
     ///
-    /// Whatever an earlier data plane has left is removed if it is not described. So after a restart
-    /// the first update must be complete, unless [`Config::is_paused`] is set.
+    /// Whatever an earlier data plane has left is removed if it is not described. So after a
+    /// restart the first update must be complete, unless [`Config::is_paused`] is set.
     ///
     /// DNS queries wait while `change` runs, and it must not call this data plane.
     pub fn update<R>(&self, change: impl FnOnce(&mut State) -> R) -> R {
@@ -184,8 +184,8 @@ impl DataPlane {
         self.shared.user_plane.counters()
     }
 
-    /// Stops the data plane, and waits until it changes nothing any more and has closed its sockets.
-    /// Dropping it does the same without waiting.
+    /// Stops the data plane, and waits until it changes nothing any more and has closed its
+    /// sockets. Dropping it does the same without waiting.
     pub async fn stop(&self) {
         let _ = self.requests.send(Request::Stop);
 

@@ -1,4 +1,5 @@
-//! Queries about the calling thread's network namespace, for the control plane. They change nothing.
+//! Queries about the calling thread's network namespace, for the control plane. They change
+//! nothing.
 
 use std::{
     collections::BTreeSet,

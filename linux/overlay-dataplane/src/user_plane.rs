@@ -196,8 +196,8 @@ impl UserNetworks {
     }
 }
 
-/// The address of its socket. The port is the one after that of VXLAN if the kernel's devices occupy
-/// that.
+/// The address of its socket. The port is the one after that of VXLAN if the kernel's devices
+/// occupy that.
 pub(crate) const fn local_addr(topology: &Topology) -> SocketAddr {
     let mut port = topology.vxlan_port;
     if topology.underlay.kernel_vxlan {

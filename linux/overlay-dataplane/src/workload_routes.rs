@@ -3,9 +3,9 @@
 //! The main table belongs to the workload. It gets each route once. If it replaces or deletes one,
 //! for example to send everything through a VPN, we must not undo that.
 //!
-//! A table that no rule selects has a copy of each route that was given. The kernel deletes the copy
-//! with its link or source address. So a route is given again exactly if the kernel has removed it,
-//! also by a data plane that has restarted.
+//! A table that no rule selects has a copy of each route that was given. The kernel deletes the
+//! copy with its link or source address. So a route is given again exactly if the kernel has
+//! removed it, also by a data plane that has restarted.
 
 use ipnet::IpNet;
 use overlay_linux::link::{Desired, LinkError, Netlink, Route};

@@ -12,7 +12,8 @@ use std::net::{IpAddr, Ipv4Addr};
 #[non_exhaustive]
 pub struct Host {
     /// The address to which other hosts send its VXLAN packets, and from which they receive them.
-    /// It is the host's [`Config::addr`](crate::Config::addr), or the public address behind 1:1 NAT.
+    /// It is the host's [`Config::addr`](crate::Config::addr), or the public address behind 1:1
+    /// NAT.
     pub vtep: IpAddr,
     /// The address of its control plane, if that is another one. Workloads reach the
     /// [control ports](crate::State::set_control_ports) at neither address.

@@ -33,8 +33,8 @@ pub struct Network {
     pub forwarding: Forwarding,
     /// How the kernel connects workloads if it forwards the packets.
     pub layout: Layout,
-    /// An upper limit for the MTU of the path between the hosts in bytes. The hosts measure that MTU,
-    /// so it is rarely needed.
+    /// An upper limit for the MTU of the path between the hosts in bytes. The hosts measure that
+    /// MTU, so it is rarely needed.
     pub path_mtu: Option<u16>,
 }
 
@@ -48,7 +48,8 @@ pub enum NetworkKind {
     Internal,
     /// It carries the connections of published ports between the hosts. There is at most one. Each
     /// host needs an [address](super::Host::ingress_addr) in its first IPv4 subnet, and so does
-    /// each workload of a service with published ports. Workloads get no device for it. That subnet is at most a /8.
+    /// each workload of a service with published ports. Workloads get no device for it. That subnet
+    /// is at most a /8.
     Ingress,
 }
 

@@ -92,7 +92,8 @@ fn set_sysctl(desired: &mut Desired, key: &str, value: &str) {
     desired.sysctls.insert(key.to_owned(), value.to_owned());
 }
 
-/// The owner of the links that the data plane creates. It must never change: links outlive programs.
+/// The owner of the links that the data plane creates. It must never change: links outlive
+/// programs.
 const OWNER: &str = "overlay-dataplane";
 
 #[cfg(test)]

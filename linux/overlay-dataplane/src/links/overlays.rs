@@ -11,8 +11,8 @@ use crate::{
     underlay::HostIpv6,
 };
 
-/// Adds the VXLAN device of a network. It answers ARP and neighbour discovery for workloads on other
-/// hosts.
+/// Adds the VXLAN device of a network. It answers ARP and neighbour discovery for workloads on
+/// other hosts.
 pub(super) fn add_device(
     desired: &mut Desired,
     topology: &Topology,
@@ -59,7 +59,8 @@ pub(super) fn add_device(
 }
 
 /// Adds the FDB and neighbour entries for the endpoints on other hosts and the flood lists, except
-/// for those that the state `except` has too. The cost depends on the difference between the states.
+/// for those that the state `except` has too. The cost depends on the difference between the
+/// states.
 pub(super) fn add_remote_endpoints(
     desired: &mut Desired,
     state: &DesiredState,

@@ -8,9 +8,9 @@
 //!
 //! Each host measures the paths to all others. Its *limit* is the smallest result, and every ack
 //! carries it. The smallest limit of all hosts is the *path MTU* of the cluster, from which
-//! [`Topology::mtu_of`] and [`Topology::ingress_mtu`] follow. So all hosts have the same value, even
-//! if only one direction of one path is small. They must: an overlay network is one link, and an
-//! interface drops frames that exceed its own MTU.
+//! [`Topology::mtu_of`] and [`Topology::ingress_mtu`] follow. So all hosts have the same value,
+//! even if only one direction of one path is small. They must: an overlay network is one link, and
+//! an interface drops frames that exceed its own MTU.
 //!
 //! | module | concern |
 //! |---|---|

@@ -1,7 +1,7 @@
 //! The search for the MTU of one path.
 //!
-//! A round sends several probes at once. The last one has a size that is known to pass. A lost probe
-//! counts only if that one is answered, so a dead or slow host proves nothing.
+//! A round sends several probes at once. The last one has a size that is known to pass. A lost
+//! probe counts only if that one is answered, so a dead or slow host proves nothing.
 //!
 //! | round | sizes, for a path that has shrunk from 1500 to 1380 |
 //! |---|---|
@@ -139,7 +139,7 @@ impl Search {
 pub(super) const MIN_SIZE: u16 = 256;
 /// Each round divides the range of possible results by this.
 const STEPS: u16 = 5;
-/// A confirmation has one probe that passes and six that are too large. Random loss of any rate lets
-/// only the former pass in this many rounds with a probability of less than 7⁻⁶.
+/// A confirmation has one probe that passes and six that are too large. Random loss of any rate
+/// lets only the former pass in this many rounds with a probability of less than 7⁻⁶.
 const CONFIRMATIONS: u8 = 6;
 const MAX_SILENT_ROUNDS: u8 = 5;

@@ -1,9 +1,9 @@
 //! The addresses that connections have between the hosts. No program sees them.
 //!
 //! Two addresses of one subnet differ only in their host part. The ingress network is at most a /8,
-//! so their XOR is in 0.0.0.0/8. No real host has an address of that network ([RFC 1122]), and Linux
-//! routes it like any other since version 5.3. So the mesh hides nothing, and no number can overflow.
-//! The addresses also stay the same when the subnet grows.
+//! so their XOR is in 0.0.0.0/8. No real host has an address of that network ([RFC 1122]), and
+//! Linux routes it like any other since version 5.3. So the mesh hides nothing, and no number can
+//! overflow. The addresses also stay the same when the subnet grows.
 //!
 //! For IPv6, the same 32 bits follow a unique local prefix ([RFC 4193]).
 //!

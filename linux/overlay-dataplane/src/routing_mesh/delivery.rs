@@ -2,8 +2,8 @@
 //!
 //! A connection that arrives on the gateway interface gets a mark, and DNAT to the workload's first
 //! address. The mark selects a routing table whose only route is the gateway. So replies return the
-//! same way, even if the client's address is in an overlay network, or the workload has replaced its
-//! default route.
+//! same way, even if the client's address is in an overlay network, or the workload has replaced
+//! its default route.
 
 use std::{collections::BTreeSet, net::IpAddr, ops::RangeInclusive};
 
@@ -34,8 +34,8 @@ pub(crate) fn add_chains(
     let first_addr = topology.first_addr(workload, ip.version);
     let gateway_addr = IpNet::from(topology.gateway_addr(workload, ip.version));
 
-    // The workload's own NAT rules, such as the REDIRECT of a sidecar, have the priority -100. Their
-    // connections need the mark too, and our DNAT applies only if they have none.
+    // The workload's own NAT rules, such as the REDIRECT of a sidecar, have the priority -100.
+    // Their connections need the mark too, and our DNAT applies only if they have none.
     let mut mark_connections = Chain::base(BaseChain::nat(Hook::Prerouting, -110));
     for destinations in [mesh_network(ip.version), gateway_addr] {
         let rule = Rule::new()

@@ -2,8 +2,8 @@
 //! the client's own address.
 //!
 //! TCP, UDP and SCTP take the same path, over IPv4 and IPv6. Here a client contacts host X, whose
-//! address in the ingress network is 10.0.0.2. Workload W on host Y serves it. W has 10.0.0.9 in the
-//! ingress network, and 10.0.1.5 on `eth0`.
+//! address in the ingress network is 10.0.0.2. Workload W on host Y serves it. W has 10.0.0.9 in
+//! the ingress network, and 10.0.1.5 on `eth0`.
 //!
 //! ```text
 //!                                   request                        reply
@@ -23,12 +23,12 @@
 //! ([`addresses`]). On X it names the workload. On Y, a second XOR with W's address gives X, to
 //! which the reply goes. And connections of one client port through several hosts stay distinct.
 //!
-//! If X selects a workload of its own, or the port is one of its host ports, the tunnel is left out:
-//! the DNAT target is the workload's address on the gateway bridge, and the rest is the same.
+//! If X selects a workload of its own, or the port is one of its host ports, the tunnel is left
+//! out: the DNAT target is the workload's address on the gateway bridge, and the rest is the same.
 //!
-//! Only X has conntrack entries and runs the host's firewall, so a firewall rule affects exactly the
-//! connections that enter at its host. The host's programs and workloads use the same rules as other
-//! clients. Only their source is masqueraded, if it means nothing outside of the host.
+//! Only X has conntrack entries and runs the host's firewall, so a firewall rule affects exactly
+//! the connections that enter at its host. The host's programs and workloads use the same rules as
+//! other clients. Only their source is replaced (SNAT), if it means nothing outside of the host.
 
 mod addresses;
 pub(crate) mod delivery;

@@ -2,8 +2,8 @@
 //!
 //! Such hosts select a routing table by the source address. That cannot work for replies of
 //! published ports: conntrack restores their source only after routing. So each connection gets the
-//! mark of its uplink, and the mark selects a copy of that uplink's routes. A host with one uplink has
-//! none of this.
+//! mark of its uplink, and the mark selects a copy of that uplink's routes. A host with one uplink
+//! has none of this.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -104,8 +104,8 @@ pub struct Macvlan {
 /// set up.
 ///
 /// New links of one namespace are created in the order of their keys in
-/// [`Desired::links`](super::Desired::links), unless the lower device of a macvlan has to be changed
-/// first. Programs list them in that order.
+/// [`Desired::links`](super::Desired::links), unless the lower device of a macvlan has to be
+/// changed first. Programs list them in that order.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct NetnsLink {
     /// Its namespace.

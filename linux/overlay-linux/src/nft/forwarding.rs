@@ -23,8 +23,8 @@ use crate::netlink::{Attributes, attributes, find, find_str, find_u32, find_u64,
 
 impl Nft {
     /// Adds rules at the beginning of all forward chains of other owners that accept packets from
-    /// and to these devices. A name may end with `*`. Deletes the rules of earlier calls that are not needed any more, and
-    /// their copies from a saved and restored firewall.
+    /// and to these devices. A name may end with `*`. Deletes the rules of earlier calls that are
+    /// not needed any more, and their copies from a saved and restored firewall.
     ///
     /// Chains that change packets (the priority of `mangle` or earlier, and the policy `accept`)
     /// get no rules.
