@@ -7,7 +7,7 @@ use crate::constraint::parse_constraint;
 use crate::object::{
     JobStatus, Meta, Service, ServiceEndpoint, TaskState, UpdateState, UpdateStatus,
 };
-use crate::spec::{NetworkTarget, PublishOn, ServiceSpec};
+use crate::spec::{LbPolicy, NetworkTarget, PublishOn, ServiceSpec};
 use crate::table::Key;
 use crate::{
     Change, NetworkId, ObjectKind, ReplyValue, RequestError, RequestErrorKind, ServiceId, State,
@@ -238,6 +238,7 @@ impl State {
         }
 
         PublishOn::of_service(spec).map_err(invalid_argument)?;
+        LbPolicy::of_service(spec).map_err(invalid_argument)?;
         for constraint in spec.task_template.constraints() {
             parse_constraint(constraint).map_err(invalid_argument)?;
         }

@@ -18,7 +18,8 @@ use crate::object::{
 };
 use crate::quarantine::PendingReleases;
 use crate::spec::{
-    Availability, EndpointMode, Labels, NodeRole, NodeState, PortConfig, PublishOn, is_default,
+    Availability, EndpointMode, Labels, LbPolicy, NodeRole, NodeState, PortConfig, PublishOn,
+    is_default,
 };
 use crate::table::Key;
 use crate::{DetachedNetwork, NetworkId, NodeId, QuarantinedAddress, ServiceId, State, TaskId};
@@ -220,6 +221,9 @@ pub struct AssignedService {
     pub aliases: BTreeMap<NetworkId, Vec<String>>,
     /// Where its published ports are open on each node.
     pub publish_on: PublishOn,
+    /// How its VIPs and published ports distribute connections.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub lb_policy: LbPolicy,
     /// Its tasks that have not ended. Nodes use the addresses that are named here, whatever other
     /// nodes publish.
     pub tasks: Vec<ServiceTask>,
@@ -430,6 +434,7 @@ fn assigned_service(
         ports: service.endpoint.ports.clone(),
         aliases,
         publish_on: PublishOn::of_service(&service.spec).unwrap_or_default(),
+        lb_policy: LbPolicy::of_service(&service.spec).unwrap_or_default(),
         tasks: tasks_of_service(state, id, networks),
         stack: service.spec.labels.get(STACK_LABEL).cloned(),
     }))

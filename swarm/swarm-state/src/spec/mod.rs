@@ -6,6 +6,7 @@
 mod container;
 mod endpoint;
 mod keyword;
+mod lb_policy;
 mod lenient;
 mod network;
 mod node;
@@ -21,6 +22,7 @@ pub use container::{ConfigReference, ContainerSpec, DnsConfig, FileTarget, Secre
 pub use endpoint::{EndpointMode, EndpointSpec, PortConfig, Protocol, PublishMode};
 pub use keyword::KeywordError;
 pub(crate) use keyword::keywords;
+pub use lb_policy::{LbPolicy, LbPolicyError};
 pub(crate) use lenient::is_default;
 pub use network::{IpamConfig, IpamSpec, NetworkSpec, max_mtu};
 pub use node::{

@@ -19,6 +19,7 @@ mod failed_updates;
 mod golden;
 mod jobs;
 mod keys;
+mod lb_policy;
 mod leader;
 mod model;
 mod placement;

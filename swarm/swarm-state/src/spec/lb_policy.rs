@@ -1,0 +1,85 @@
+//! The label that selects how a service distributes connections among its tasks.
+
+use super::{EndpointMode, KeywordError, ServiceSpec, keywords};
+
+keywords! {
+    /// How the VIPs and published ports of a service distribute connections.
+    ///
+    /// The Docker CLI has no option for it, so it is the service label [`LbPolicy::LABEL`].
+    LbPolicy {
+        /// Each connection may reach another task.
+        PerConnection = "per-connection",
+        /// All connections from one address reach the same task, through every node.
+        ClientAddress = "client-address",
+    }
+}
+
+/// Why a service cannot have the policy in its label.
+#[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages name the fields")]
+#[non_exhaustive]
+pub enum LbPolicyError {
+    /// The label names no policy.
+    #[error("label lb-policy: {0}")]
+    Unknown(KeywordError),
+    /// Clients of such a service select a task themselves.
+    #[error(
+        "label lb-policy: client-address needs the endpoint mode vip; with dnsrr, clients select a task themselves"
+    )]
+    NoLoadBalancer,
+    /// A larger table would move nearly all clients.
+    #[error(
+        "label lb-policy: client-address supports at most {MAX_REPLICAS} replicas, not {replicas}; use fewer, or remove the label"
+    )]
+    TooManyReplicas { replicas: u64 },
+    /// Each port has a table of its own in the kernel of every node.
+    #[error(
+        "label lb-policy: client-address supports at most {MAX_PORTS} ports in the routing mesh, not {ports}; publish fewer, or use mode=host"
+    )]
+    TooManyPorts { ports: usize },
+}
+
+impl LbPolicy {
+    /// `docker service create --label lb-policy=client-address -p 8080:80 …`
+    pub const LABEL: &str = "lb-policy";
+
+    /// The value of a service's label.
+    ///
+    /// # Errors
+    /// The label names no policy, or one that cannot serve this service.
+    pub fn of_service(spec: &ServiceSpec) -> Result<Self, LbPolicyError> {
+        let Some(label) = spec.labels.get(Self::LABEL) else {
+            return Ok(Self::default());
+        };
+
+        let policy = label.parse().map_err(LbPolicyError::Unknown)?;
+        if policy == Self::ClientAddress {
+            check_affinity(spec)?;
+        }
+        Ok(policy)
+    }
+}
+
+fn check_affinity(spec: &ServiceSpec) -> Result<(), LbPolicyError> {
+    let endpoint = spec.endpoint();
+    if endpoint.mode() != EndpointMode::Vip {
+        return Err(LbPolicyError::NoLoadBalancer);
+    }
+
+    let replicas = spec.replicas().unwrap_or(0);
+    if replicas > MAX_REPLICAS {
+        return Err(LbPolicyError::TooManyReplicas { replicas });
+    }
+
+    let ports = endpoint.ingress_ports().count();
+    if ports > MAX_PORTS {
+        return Err(LbPolicyError::TooManyPorts { ports });
+    }
+
+    Ok(())
+}
+
+/// The Maglev table of `overlay-lb` keeps its length of 1,024 slots for up to 512 ready tasks.
+const MAX_REPLICAS: u64 = 500;
+/// With 1,024 slots for each port and IP version, a service has up to 65,536 map elements.
+const MAX_PORTS: usize = 32;
