@@ -2,7 +2,7 @@
 //! one step.
 #![allow(clippy::print_stdout, reason = "an example prints")]
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use overlay_lb::{
     Protocol,
@@ -11,6 +11,8 @@ use overlay_lb::{
         dns::{Kind, Question, answer},
     },
 };
+
+const VIP: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 1, 2));
 
 fn main() {
     let mut first = task(1, "node-1");
@@ -30,14 +32,12 @@ fn show(step: &str, tasks: &[&Endpoint]) {
     let view = View::new(tasks.iter().copied().cloned());
     println!("{step}");
 
-    for (vip, tasks) in view.virtual_ip_table().vips {
-        println!("  virtual IP {vip} -> {tasks:?}");
+    if let Some(vip) = view.virtual_ip(VIP) {
+        println!("  virtual IP {VIP} -> {:?}", vip.backends);
     }
-    for (PortKey { protocol, port, .. }, table) in view.mesh_table("node-2").ports {
-        println!(
-            "  port {port}/{protocol}: nodes {:?}, here {:?}",
-            table.nodes, table.local
-        );
+    if let Some(port) = view.port_table(PortKey::new(Protocol::Tcp, 8080)) {
+        let slots = port.slots(|task| Some(format!("{} on {}", task.id, task.node)));
+        println!("  port 8080/tcp -> {slots:?}");
     }
 
     let reply = answer(&[&view], Question::new("tasks.web", Kind::A));
@@ -49,7 +49,7 @@ fn task(index: u8, node: &str) -> Endpoint {
     task.service_id = "service-1".into();
     task.service_name = "web".into();
     task.addresses = vec![IpAddr::from([10, 0, 1, 2 + index])];
-    task.vips = vec![IpAddr::from([10, 0, 1, 2])];
+    task.vips = vec![VIP];
     task.ports = vec![PublishedPort::new(Protocol::Tcp, 8080, 80)];
     task
 }

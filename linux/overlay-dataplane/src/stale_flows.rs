@@ -234,13 +234,13 @@ fn delete_in_workload(
 
     delete_matching(conntrack, lost, unanswered, |entry| {
         let mut networks = state.tables.vips_of(workload);
-        let Some(backends) = networks.find_map(|vips| vips.get(&entry.original.destination)) else {
+        let Some(vip) = networks.find_map(|vips| vips.get(&entry.original.destination)) else {
             return false;
         };
 
         match entry.translated_destination() {
-            Some(to) => !backends.contains(&to.ip()),
-            None => !backends.is_empty(),
+            Some(to) => !vip.backends.contains(&to.ip()),
+            None => !vip.backends.is_empty(),
         }
     })
 }

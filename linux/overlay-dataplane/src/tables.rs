@@ -2,13 +2,13 @@
 
 use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
 
-use overlay_lb::swarm::PortTable;
+use overlay_lb::swarm::{PortTable, VirtualIp};
 use overlay_linux::link::RemoteEndpoint;
 
 use crate::{NetworkId, PortKey, shared_map::SharedMap, topology::LocalWorkload};
 
-/// The addresses of the ready members behind each VIP of a network.
-pub(crate) type VirtualIps = SharedMap<IpAddr, Arc<[IpAddr]>>;
+/// The ready members and the slots of each VIP of a network.
+pub(crate) type VirtualIps = SharedMap<IpAddr, Arc<VirtualIp>>;
 /// The endpoints of a network on other hosts.
 pub(crate) type RemoteEndpoints = SharedMap<RemoteEndpoint, ()>;
 /// The VTEPs that get a copy of each multicast and broadcast frame of a network: those of the other

@@ -2,11 +2,12 @@
 
 use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
 
+use overlay_lb::swarm::{ServicePolicy, VirtualIp};
 use overlay_linux::{
     netns::NetNs,
     nft::{
         BaseChain, Chain, ChainKind, Field, Hook, NatTarget, Nft, NftError, Reject, Rule, Ruleset,
-        Statement, Table, TableKey,
+        Statement, Table, TableKey, VipServers,
     },
 };
 
@@ -108,7 +109,7 @@ impl WorkloadRules {
 fn ruleset(topology: &Topology, workload: &LocalWorkload, networks: &[VirtualIps]) -> Ruleset {
     let mut vips = BTreeMap::new();
     for (vip, backends) in networks.iter().flat_map(VirtualIps::iter) {
-        vips.insert(*vip, backends.to_vec());
+        vips.insert(*vip, servers(backends));
     }
 
     let mut rules = Ruleset::virtual_ips(TABLE, &vips);
@@ -189,10 +190,17 @@ fn entries(networks: &[VirtualIps], selected: &[&IpAddr]) -> Ruleset {
     for &vip in selected {
         // If several networks have a VIP, the last one counts, as in `ruleset`.
         if let Some(backends) = networks.iter().rev().find_map(|network| network.get(vip)) {
-            vips.insert(*vip, backends.to_vec());
+            vips.insert(*vip, servers(backends));
         }
     }
     Ruleset::virtual_ip_entries(TABLE, &vips)
+}
+
+fn servers(vip: &VirtualIp) -> VipServers {
+    match vip.policy {
+        ServicePolicy::PerConnection => VipServers::RoundRobin(vip.slots.clone()),
+        ServicePolicy::ClientAddress => VipServers::ByClientAddress(vip.slots.clone()),
+    }
 }
 
 /// Whether there are VIPs of IPv4, and of IPv6. In each table, those of IPv4 come first.

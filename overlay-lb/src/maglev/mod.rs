@@ -301,7 +301,7 @@ pub(crate) fn owners<K: AsRef<[u8]>>(
 }
 
 /// FNV-1a: the same number on every platform and in every release.
-fn key_of(bytes: &[u8]) -> u64 {
+pub(crate) fn key_of(bytes: &[u8]) -> u64 {
     let mut hasher = fnv::FnvHasher::default();
     hasher.write(bytes);
     hasher.finish()

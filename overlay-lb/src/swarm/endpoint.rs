@@ -1,6 +1,7 @@
 use alloc::{string::String, vec::Vec};
 use core::net::IpAddr;
 
+use super::ServicePolicy;
 use crate::Protocol;
 
 /// A task on one network, as all nodes see it.
@@ -45,6 +46,8 @@ pub struct Endpoint {
     pub ports: Vec<PublishedPort>,
     /// Ports of the service that SRV records name.
     pub named_ports: Vec<NamedPort>,
+    /// How the service distributes flows. If its tasks disagree, the one with the lowest id counts.
+    pub policy: ServicePolicy,
     /// Whether the task takes flows.
     pub phase: Phase,
 }
@@ -117,6 +120,7 @@ impl Endpoint {
             aliases: Vec::new(),
             ports: Vec::new(),
             named_ports: Vec::new(),
+            policy: ServicePolicy::default(),
             phase,
         }
     }

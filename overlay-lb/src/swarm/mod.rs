@@ -2,9 +2,9 @@
 //! tasks.
 //!
 //! ```text
-//!                                   ┌─ virtual_ip_table()  virtual IP → its ready tasks, for the client's namespace
-//!   every task of a network ─▶ View ┼─ mesh_table(node)    published port → its nodes and tasks
-//!   (Endpoint, Phase)               └─ dns::answer(..)    name → virtual IPs or addresses of tasks
+//!                                   ┌─ virtual_ip(vip)   the slots of a VIP, for the client's namespace
+//!   every task of a network ─▶ View ┼─ port_table(port)  the tasks and slots of a published port
+//!   (Endpoint, Phase)               └─ dns::answer(..)   name → virtual IPs or addresses of tasks
 //! ```
 //!
 //! The three readers use the same [`View`], so a draining task leaves the virtual IP, the mesh and
@@ -14,10 +14,12 @@
 pub mod dns;
 mod endpoint;
 mod mesh;
+mod policy;
 mod view;
 mod vip;
 
 pub use endpoint::{Endpoint, NamedPort, Phase, PortKey, PublishedPort};
-pub use mesh::{MeshTable, PortTable, ServingTask};
+pub use mesh::{PortTable, ServingTask};
+pub use policy::ServicePolicy;
 pub use view::View;
-pub use vip::VirtualIpTable;
+pub use vip::VirtualIp;

@@ -161,16 +161,13 @@ impl View {
         self.of_one_service(self.by_vip.0.get(&vip))
     }
 
-    /// Each virtual IP with the tasks behind it.
-    pub(super) fn vips(&self) -> impl Iterator<Item = (IpAddr, Vec<&Endpoint>)> {
-        self.by_vip
-            .0
-            .iter()
-            .map(|(vip, ids)| (*vip, self.of_one_service(Some(ids))))
+    /// All virtual IPs, in ascending order.
+    pub fn vips(&self) -> impl Iterator<Item = IpAddr> {
+        self.by_vip.0.keys().copied()
     }
 
-    /// All published ports.
-    pub(super) fn ports(&self) -> impl Iterator<Item = PortKey> {
+    /// All published ports, in ascending order.
+    pub fn ports(&self) -> impl Iterator<Item = PortKey> {
         self.by_port.0.keys().copied()
     }
 

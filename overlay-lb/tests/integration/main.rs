@@ -16,5 +16,6 @@ mod fuzz;
 mod fuzz_targets;
 mod maglev;
 mod model;
+mod service_policy;
 mod simulation;
 mod view;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use overlay_lb::swarm::dns::{Answer, Kind, Question, answer};
-use overlay_lb::swarm::{Endpoint, Phase, PublishedPort, View};
+use overlay_lb::swarm::{Endpoint, Phase, PublishedPort, ServicePolicy, View};
 use overlay_lb::{Protocol, swarm::PortKey};
 use proptest::prelude::*;
 
@@ -38,10 +38,11 @@ proptest! {
         let view = View::new(tasks);
         let ready: BTreeSet<IpAddr> =
             view.endpoints().filter(|task| task.takes_new_flows()).flat_map(|task| task.addresses.clone()).collect();
-        let table = view.virtual_ip_table();
-        prop_assert!(table.vips.values().flatten().all(|addr| ready.contains(addr)));
+        for vip in view.vips() {
+            prop_assert!(view.virtual_ip(vip).unwrap().slots.iter().all(|addr| ready.contains(addr)));
+        }
         let claimed: BTreeSet<IpAddr> = view.endpoints().flat_map(|task| task.vips.iter().copied()).collect();
-        prop_assert_eq!(table.vips.keys().copied().collect::<BTreeSet<_>>(), claimed, "each VIP is listed");
+        prop_assert_eq!(view.vips().collect::<BTreeSet<_>>(), claimed, "each VIP is listed");
         for task in view.endpoints() {
             let name = format!("tasks.{}", task.service_name);
             if let Answer::Addresses { addrs, .. } = answer(&[&view], Question::new(&name, Kind::A)) {
@@ -51,33 +52,21 @@ proptest! {
     }
 
     #[test]
-    fn all_nodes_select_the_same_nodes_and_each_has_a_task(tasks in tasks()) {
+    fn a_port_is_served_by_the_ready_tasks_or_else_the_draining_ones(tasks in tasks()) {
         let view = View::new(tasks);
-        let tables: BTreeMap<String, _> =
-            (0..4).map(|node| (format!("n{node}"), view.mesh_table(&format!("n{node}")))).collect();
-        let first = &tables["n0"];
-        for table in tables.values() {
-            prop_assert!(table.ports.keys().eq(first.ports.keys()));
-            for (port, here) in &table.ports {
-                prop_assert_eq!(&here.nodes, &first.ports[port].nodes);
-                prop_assert!(here.nodes.keys().all(|node| !tables[node].ports[port].local.is_empty()));
-            }
-        }
-        // A node prefers ready tasks to draining ones, and those to tasks that start.
-        for (node, table) in &tables {
-            for (port, here) in &table.ports {
-                let has_port = |task: &Endpoint| task.ports.iter().any(|it| PortKey::new(it.protocol, it.published) == *port);
-                let own: Vec<_> = view
-                    .endpoints()
-                    .filter(|task| task.node == *node && task.service_id == here.service && has_port(task))
-                    .collect();
-                let phases = [Phase::Ready, Phase::Draining, Phase::Starting];
-                let best = phases.into_iter().find(|phase| own.iter().any(|task| task.phase == *phase));
-                let expected: BTreeSet<&str> =
-                    own.iter().filter(|task| Some(task.phase) == best).map(|task| task.id.as_str()).collect();
-                let local: BTreeSet<&str> = here.local.iter().map(|(id, _)| id.as_str()).collect();
-                prop_assert_eq!(local, expected, "{} {:?}", node, port);
-            }
+        for port in view.ports() {
+            let table = view.port_table(port).unwrap();
+            let target = |task: &Endpoint| task.ports.iter().filter(|it| it.key() == port).map(|it| it.target).min();
+            let in_phase = |phase| -> Vec<(String, u16)> {
+                view.endpoints()
+                    .filter(|task| task.service_id == table.service && task.phase == phase)
+                    .filter_map(|task| Some((task.id.clone(), target(task)?)))
+                    .collect()
+            };
+
+            let ready = in_phase(Phase::Ready);
+            let expected = if ready.is_empty() { in_phase(Phase::Draining) } else { ready };
+            prop_assert_eq!(table.slots(|task| Some((task.id.clone(), task.port))), expected);
         }
     }
 
@@ -103,12 +92,9 @@ proptest! {
 fn a_vip_without_a_ready_task_refuses() {
     let mut web = task(1, "web");
     web.phase = Phase::Draining;
-    assert_eq!(
-        View::new([web.clone()]).virtual_ip_table().vips,
-        BTreeMap::from([(web.vips[0], vec![])])
-    );
-    web.phase = Phase::Ready;
-    assert_eq!(View::new([]).virtual_ip_table().vips, BTreeMap::new());
+    let vip = web.vips[0];
+    assert!(View::new([web]).virtual_ip(vip).unwrap().slots.is_empty());
+    assert_eq!(View::new([]).virtual_ip(vip), None);
 }
 
 #[test]
@@ -116,27 +102,25 @@ fn a_vip_leads_to_addresses_of_its_own_family() {
     let mut web = task(1, "web");
     web.addresses.push("fd00::3".parse().unwrap());
     web.vips.push("fd00::2".parse().unwrap());
-    let table = View::new([web.clone()]).virtual_ip_table();
-    assert_eq!(table.vips[&web.vips[0]], [web.addresses[0]]);
-    assert_eq!(table.vips[&web.vips[1]], [web.addresses[1]]);
+    let view = View::new([web.clone()]);
+    for (vip, addr) in web.vips.into_iter().zip(web.addresses) {
+        assert_eq!(view.virtual_ip(vip).unwrap().backends, [addr]);
+    }
 }
 
 #[test]
-fn the_mesh_follows_the_number_of_ready_tasks() {
-    let tasks = (0..4).map(|index| {
+fn with_affinity_a_task_has_the_same_slots_at_its_vip_and_its_ports() {
+    let view = View::new((0..4).map(|index| {
         let mut task = task(index, "web");
-        task.node = if index == 0 { "n1" } else { "n2" }.into();
+        task.policy = ServicePolicy::ClientAddress;
         task.ports = vec![PublishedPort::new(Protocol::Tcp, 8080, 80)];
         task
-    });
-    let table = View::new(tasks).mesh_table("n1");
-    let port = &table.ports[&PortKey::new(Protocol::Tcp, 8080)];
-    assert_eq!(port.service, "id-web");
-    assert_eq!(port.local, [("web-0".to_owned(), 80)]);
-    assert_eq!(
-        port.nodes,
-        [("n1".to_owned(), 1), ("n2".to_owned(), 3)].into()
-    );
+    }));
+
+    let vip = view.virtual_ip(view.vips().next().unwrap()).unwrap();
+    let port = view.port_table(PortKey::new(Protocol::Tcp, 8080)).unwrap();
+    assert_eq!(vip.slots.len(), 1024);
+    assert_eq!(port.slots(|task| Some(task.addresses[0])), vip.slots);
 }
 
 #[test]
@@ -144,12 +128,8 @@ fn a_port_whose_tasks_start_is_known_and_refuses() {
     let mut web = task(1, "web");
     web.phase = Phase::Starting;
     web.ports = vec![PublishedPort::new(Protocol::Udp, 53, 53)];
-    let table = View::new([web]).mesh_table("n1");
-    assert!(
-        table.ports[&PortKey::new(Protocol::Udp, 53)]
-            .nodes
-            .is_empty()
-    );
+    let table = View::new([web]).port_table(PortKey::new(Protocol::Udp, 53));
+    assert!(table.unwrap().serving.is_empty());
 }
 
 #[test]
@@ -162,9 +142,11 @@ fn what_two_services_claim_stays_with_the_one_that_works() {
     }
     let vip = blue.vips[0];
     let view = View::new([blue, green.clone()]);
-    assert_eq!(view.virtual_ip_table().vips[&vip], green.addresses);
+    assert_eq!(view.virtual_ip(vip).unwrap().backends, green.addresses);
     assert_eq!(
-        view.mesh_table("n0").ports[&PortKey::new(Protocol::Tcp, 80)].service,
+        view.port_table(PortKey::new(Protocol::Tcp, 80))
+            .unwrap()
+            .service,
         "id-green"
     );
 }
@@ -228,52 +210,4 @@ fn tasks() -> impl Strategy<Value = Vec<Endpoint>> {
         task
     });
     prop::collection::vec(tasks, 0..30)
-}
-
-#[test]
-fn draining_tasks_serve_a_port_until_another_one_is_ready() {
-    let task = |id: &str, node: &str, phase| {
-        let mut task = Endpoint::new(id, node, phase);
-        task.service_id = "web".into();
-        task.ports = vec![PublishedPort::new(Protocol::Tcp, 80, 8080)];
-        task
-    };
-    let old = task("old", "n1", Phase::Draining);
-    let table = |tasks: &[Endpoint], node| {
-        View::new(tasks.iter().cloned()).mesh_table(node).ports[&PortKey::new(Protocol::Tcp, 80)]
-            .clone()
-    };
-    let alone = table(&[old.clone(), task("new", "n2", Phase::Starting)], "n1");
-    assert_eq!(alone.nodes, [("n1".to_owned(), 1)].into());
-    let tasks = [old, task("new", "n2", Phase::Ready)];
-    assert_eq!(
-        table(&tasks, "n1").nodes,
-        [("n2".to_owned(), 1)].into(),
-        "new connections go to other tasks"
-    );
-    let serving = table(&tasks, "n1").serving;
-    assert_eq!(
-        serving
-            .iter()
-            .map(|task| (task.id.as_str(), task.port))
-            .collect::<Vec<_>>(),
-        [("new", 8080)]
-    );
-    assert_eq!(
-        table(&tasks, "n1").local,
-        [("old".to_owned(), 8080)],
-        "other nodes may not know that yet"
-    );
-}
-
-/// A node knows its starting tasks before other nodes send connections to them.
-#[test]
-fn a_node_is_prepared_for_its_starting_tasks() {
-    let mut task = Endpoint::new("new", "n1", Phase::Starting);
-    task.service_id = "web".into();
-    task.ports = vec![PublishedPort::new(Protocol::Tcp, 80, 8080)];
-    let table = View::new([task]).mesh_table("n1");
-    let port = &table.ports[&PortKey::new(Protocol::Tcp, 80)];
-    assert!(port.nodes.is_empty());
-    assert_eq!(port.local, [("new".to_owned(), 8080)]);
 }

@@ -17,7 +17,7 @@ pub use overlay_core::{
 };
 pub use overlay_lb::{
     Protocol,
-    swarm::{NamedPort, Phase, PortKey, PublishedPort},
+    swarm::{NamedPort, Phase, PortKey, PublishedPort, ServicePolicy},
 };
 pub use overlay_linux::netns::NetNs;
 pub use service::{PublishOn, Service};

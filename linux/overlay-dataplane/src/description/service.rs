@@ -5,7 +5,7 @@ use std::{
 
 use ipnet::IpNet;
 
-use super::{NamedPort, Protocol, PublishedPort};
+use super::{NamedPort, Protocol, PublishedPort, ServicePolicy};
 use crate::NetworkId;
 
 /// A group of workloads with one name. Its members are the [`Endpoint`](super::Endpoint)s that name
@@ -25,8 +25,8 @@ use crate::NetworkId;
 pub struct Service {
     /// Its DNS name. `tasks.NAME` resolves to the addresses of its ready members.
     pub name: String,
-    /// Its virtual IPs in each network. Connections to one go to the ready members in turn, and are
-    /// refused if there is none. In a network without a VIP, the name resolves to the members.
+    /// Its virtual IPs in each network. Connections to one go to a ready member, and are refused if
+    /// there is none. In a network without a VIP, the name resolves to the members.
     pub vips: BTreeMap<NetworkId, Vec<IpAddr>>,
     /// Further DNS names in each network.
     pub aliases: BTreeMap<NetworkId, Vec<String>>,
@@ -38,6 +38,11 @@ pub struct Service {
     pub ports: Vec<PublishedPort>,
     /// Where `ports` are open on each host. `None` means at all addresses.
     pub publish_on: Option<PublishOn>,
+    /// How `vips` and `ports` select a member. A change affects only new connections.
+    ///
+    /// With [`ServicePolicy::ClientAddress`], each VIP and each port takes at least 1,024 map
+    /// elements in the kernel for each IP version, so it does not suit large ranges of ports.
+    pub policy: ServicePolicy,
     /// Ports for DNS SRV records.
     pub named_ports: Vec<NamedPort>,
 }
@@ -69,6 +74,7 @@ impl Service {
             stack: None,
             ports: Vec::new(),
             publish_on: None,
+            policy: ServicePolicy::default(),
             named_ports: Vec::new(),
         }
     }

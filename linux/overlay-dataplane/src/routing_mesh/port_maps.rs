@@ -6,16 +6,18 @@
 //!   published   protocol . port          → goto pick-N     N: the number of slots of this port
 //!   slots       protocol . port . slot   → address . port  slot: a hash of the client
 //! ```
+//!
+//! `overlay-lb` decides which workload is in which slot, by the [`ServicePolicy`] of the service.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::{IpAddr, Ipv4Addr, SocketAddr},
 };
 
-use overlay_lb::swarm::{PortTable, ServingTask};
+use overlay_lb::swarm::{PortTable, ServicePolicy, ServingTask};
 use overlay_linux::{
     link::IpVersion,
-    nft::{ElementData, PortBalancer, Ruleset, Set, Statement, Table, Type, Value},
+    nft::{ElementData, PortBalancer, Ruleset, Set, SlotHash, Statement, Table, Type, Value},
 };
 
 use super::{TABLE, ipv4_of, mesh_addr};
@@ -85,17 +87,18 @@ impl Destinations {
 
     /// Adds the elements of one port of a service.
     pub(crate) fn add_port(&self, ruleset: &mut Ruleset, port: PortKey, backends: &PortTable) {
-        let targets = backends.serving.iter().filter_map(|it| self.target(it));
-        let targets: Vec<Value> = targets.map(Value::from).collect();
-
-        add_elements(ruleset.table(self.ip.table(TABLE)), self.ip, port, &targets);
+        let slots = backends.slots(|workload| self.target(workload).map(Value::from));
+        let table = ruleset.table(self.ip.table(TABLE));
+        add_elements(table, self.ip, port, backends.policy, &slots);
     }
 }
 
 /// Adds the maps with the host ports of the local workloads, and the chains that use them.
 pub(super) fn add_maps(table: &mut Table, topology: &Topology, ip: IpFields) {
     ports(table);
-    balancer(ip).add_chains(table);
+    for policy in [ServicePolicy::PerConnection, ServicePolicy::ClientAddress] {
+        balancer(ip).add_chains(table, slot_hash(policy), policy.table_lens());
+    }
 
     for workload in topology.workloads.values() {
         let addr = topology.gateway_addr(workload, ip.version);
@@ -104,7 +107,8 @@ pub(super) fn add_maps(table: &mut Table, topology: &Topology, ip: IpFields) {
             add_elements(
                 table,
                 ip,
-                PortKey::new(port.protocol, port.published),
+                port.key(),
+                ServicePolicy::PerConnection,
                 &[target],
             );
         }
@@ -120,11 +124,30 @@ pub(super) fn key(port: PortKey) -> Value {
     Value::concat([port.protocol.number().into(), Value::from(port.port)])
 }
 
-fn add_elements(table: &mut Table, ip: IpFields, port: PortKey, targets: &[Value]) {
+fn add_elements(
+    table: &mut Table,
+    ip: IpFields,
+    port: PortKey,
+    policy: ServicePolicy,
+    slots: &[Value],
+) {
     ports(table)
         .elements
         .insert(key(port), ElementData::Nothing);
-    balancer(ip).add_port(table, port.protocol.number(), port.port, targets);
+    balancer(ip).add_port(
+        table,
+        port.protocol.number(),
+        port.port,
+        slot_hash(policy),
+        slots,
+    );
+}
+
+const fn slot_hash(policy: ServicePolicy) -> SlotHash {
+    match policy {
+        ServicePolicy::PerConnection => SlotHash::ClientSocket,
+        ServicePolicy::ClientAddress => SlotHash::ClientAddress,
+    }
 }
 
 /// The set of published ports. It is added if the table does not have it.

@@ -220,7 +220,7 @@ impl State {
 
         let ingress = self.networks.values().find(|it| it.network.is_ingress());
         for port in mem::take(&mut self.changed_ports) {
-            let table = ingress.and_then(|it| it.view.port_table(port, self.this_host.as_str()));
+            let table = ingress.and_then(|it| it.view.port_table(port));
             self.ports.set(port, table.map(Arc::new));
         }
 
@@ -288,6 +288,7 @@ fn backend(workload: &WorkloadId, endpoint: &Endpoint) -> swarm::Endpoint {
 fn add_service(backend: &mut swarm::Endpoint, service: &Service, network: &NetworkId) {
     backend.service_name.clone_from(&service.name);
     backend.stack.clone_from(&service.stack);
+    backend.policy = service.policy;
     backend.named_ports.clone_from(&service.named_ports);
 
     if let Some(vips) = service.vips.get(network) {
@@ -300,5 +301,5 @@ fn add_service(backend: &mut swarm::Endpoint, service: &Service, network: &Netwo
 
 fn port_keys(backend: &swarm::Endpoint) -> impl Iterator<Item = PortKey> {
     let ports = backend.ports.iter();
-    ports.map(|port| PortKey::new(port.protocol, port.published))
+    ports.map(swarm::PublishedPort::key)
 }

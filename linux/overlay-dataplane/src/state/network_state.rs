@@ -74,7 +74,7 @@ impl NetworkState {
     /// Computes the backends of the changed VIPs.
     pub(super) fn update_vips(&mut self) {
         for vip in mem::take(&mut self.changed_vips) {
-            let backends = self.view.virtual_ip(vip).map(Arc::from);
+            let backends = self.view.virtual_ip(vip).map(Arc::new);
             self.vips.set(vip, backends);
         }
     }

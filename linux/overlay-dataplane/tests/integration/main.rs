@@ -10,6 +10,7 @@
 #[macro_use]
 extern crate test_harness;
 
+mod affinity;
 mod bad_input;
 mod cluster;
 mod dns;

@@ -53,7 +53,7 @@ pub use field::{Field, WritableField};
 pub use handle::{Nft, Report};
 pub use observed::Observed;
 pub use plan::{PlanError, plan};
-pub use port_balancer::PortBalancer;
+pub use port_balancer::{PortBalancer, SlotHash};
 pub use program::CompileError;
 pub use rule::{CompareOp, NatTarget, Reject, Rule, SetRef, Statement, Verdict, VerdictMapRef};
 pub use ruleset::{
@@ -61,3 +61,4 @@ pub use ruleset::{
     TableKey,
 };
 pub use value::{Type, Value, ValueError};
+pub use virtual_ips::VipServers;

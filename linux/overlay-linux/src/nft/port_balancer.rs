@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!   ports   protocol . port          → goto CHAINS-N     N: number of slots of this port
-//!   slots   protocol . port . slot   → destination       slot: hash of the client's address and port, modulo N
+//!   slots   protocol . port . slot   → destination       slot: hash of the client, scaled to N
 //! ```
 
 use super::expression::Expression;
@@ -12,15 +12,15 @@ use super::rule::{NatTarget, Rule, Statement, Verdict, VerdictMapRef};
 use super::ruleset::{Chain, ElementData, Set, Table};
 use super::value::{Type, Value};
 
-/// Translates the destination of new connections by their protocol and port, for rules of your own.
+/// DNAT for new connections by their protocol and port, for rules of your own.
 ///
-/// A hash of the client's address and port selects the destination. When ports and destinations
-/// come and go, only elements of maps change, and the time for a connection does not depend on
-/// their number.
+/// A hash of the client selects a slot of the port's table. The caller decides which destination is
+/// in which slot; `overlay-lb` computes such tables. When ports and destinations come and go, only
+/// elements of maps change, and the time for a connection does not depend on their number.
 ///
 /// ```
 /// use std::net::SocketAddr;
-/// use overlay_linux::nft::{BaseChain, Chain, Field, Hook, PortBalancer, Rule, Ruleset, TableKey, Type};
+/// use overlay_linux::nft::{BaseChain, Chain, Field, Hook, PortBalancer, Rule, Ruleset, SlotHash, TableKey, Type};
 ///
 /// let balancer = PortBalancer {
 ///     ports: "ports",
@@ -32,8 +32,9 @@ use super::value::{Type, Value};
 /// };
 /// let mut ruleset = Ruleset::default();
 /// let table = ruleset.table(TableKey::ip("balancer"));
-/// balancer.add_chains(table);
-/// balancer.add_port(table, 6, 8080, &[SocketAddr::from(([10, 0, 1, 3], 80)).into()]);
+/// balancer.add_chains(table, SlotHash::ClientSocket, 1..=32);
+/// let server = SocketAddr::from(([10, 0, 1, 3], 80));
+/// balancer.add_port(table, 6, 8080, SlotHash::ClientSocket, &[server.into()]);
 /// let from_outside = Rule::new().when(Field::IifName, "eth0").then(balancer.translate());
 /// table.chain("incoming", Chain::base(BaseChain::nat(Hook::Prerouting, -100)).rule(from_outside));
 /// ```
@@ -47,75 +48,86 @@ pub struct PortBalancer<'a> {
     pub chains: &'a str,
     /// The client's address: [`Field::IpSource`] or [`Field::Ip6Source`].
     pub source: Field,
-    /// The seed of the hash. If a connection passes two balancers, they need different seeds.
+    /// The seed of the hash. Hosts with the same seed select the same slot for a client.
     pub seed: u32,
     /// The types of a destination, as in [`NatTarget::types`].
     pub destination: Vec<Type>,
 }
 
+/// What is hashed to select a slot.
+///
+/// There is no round robin: ports share the chains, so a client that alternates between two ports
+/// would always get the same destinations.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum SlotHash {
+    /// The client's address and port.
+    ClientSocket,
+    /// The client's address, so that all of its connections use one slot.
+    ClientAddress,
+}
+
 impl PortBalancer<'_> {
-    /// Adds the chains and the empty maps. Call it before [`add_port`](Self::add_port).
-    pub fn add_chains(&self, table: &mut Table) {
+    /// Adds the empty maps, and a chain for each number of slots that ports with this hash will
+    /// have.
+    pub fn add_chains(
+        &self,
+        table: &mut Table,
+        hash: SlotHash,
+        slot_counts: impl IntoIterator<Item = usize>,
+    ) {
         self.add_maps(table);
-        for count in (1..=MAX_SINGLE_SLOTS).chain(LARGE_SLOT_COUNTS) {
-            let modulus = u32::try_from(count).unwrap_or(u32::MAX);
-            // A hash, not round robin: ports share the chains, so clients that alternate between
-            // two ports would always get the same destinations.
-            let input = Box::new(Expression::concat([self.source, Field::TransportSource]));
-            let hash = Expression::Hash {
-                input,
-                modulus,
-                seed: self.seed,
-                offset: 0,
-            };
-            let slot = if count == 1 { 0_u32.into() } else { hash };
+
+        for count in slot_counts {
             let key = vec![
                 Field::L4Protocol.into(),
                 Field::TransportDestination.into(),
-                slot,
+                self.slot(hash, count),
             ];
-            let to = NatTarget {
+            let target = NatTarget {
                 to: Expression::Concat(key).lookup(self.slots),
                 types: self.destination.clone(),
             };
-            let translate = Rule::new().then(Statement::DestinationNat(to));
-            table.chain(self.chain(count), Chain::regular().rule(translate));
+
+            let dnat = Rule::new().then(Statement::DestinationNat(target));
+            table.chain(self.chain(hash, count), Chain::regular().rule(dnat));
         }
     }
 
     /// Adds the elements of a port, and the maps if the table does not have them. So a table with
     /// only the changed ports can be passed to [`Nft::update`](super::Nft::update).
     ///
-    /// `protocol` is the number in the IP header, such as 6 for TCP. Repeat a destination to give
-    /// it a larger share. Up to 32 destinations get equal shares; those of up to 256 differ by at
-    /// most 1/16; at most 4,096 are used. Without destinations, connections are not translated.
-    pub fn add_port(&self, table: &mut Table, protocol: u8, port: u16, destinations: &[Value]) {
+    /// `protocol` is the number in the IP header, such as 6 for TCP. `slots` has the destination of
+    /// each slot. The kernel refuses the port unless [`add_chains`](Self::add_chains) was called for
+    /// this hash and number of slots. Without slots, the port has no DNAT.
+    pub fn add_port(
+        &self,
+        table: &mut Table,
+        protocol: u8,
+        port: u16,
+        hash: SlotHash,
+        slots: &[Value],
+    ) {
         self.add_maps(table);
-        let count = slot_count(destinations.len());
-        if count > 0
-            && let Some(ports) = table.sets.get_mut(self.ports)
-        {
-            let to_chain = ElementData::Verdict(Verdict::Goto(self.chain(count)));
-            ports.elements.insert(
-                Value::concat([protocol.into(), Value::from(port)]),
-                to_chain,
-            );
-        }
-        let Some(slots) = table.sets.get_mut(self.slots) else {
+        if slots.is_empty() {
             return;
-        };
-        for (slot, number) in (0..count).zip(0_u32..) {
-            if let Some(destination) = destinations.get(slot * destinations.len() / count) {
+        }
+
+        if let Some(map) = table.sets.get_mut(self.ports) {
+            let key = Value::concat([protocol.into(), Value::from(port)]);
+            let to_chain = Verdict::Goto(self.chain(hash, slots.len()));
+            map.elements.insert(key, ElementData::Verdict(to_chain));
+        }
+
+        if let Some(map) = table.sets.get_mut(self.slots) {
+            for (number, destination) in (0_u32..).zip(slots) {
                 let key = Value::concat([protocol.into(), port.into(), Value::from(number)]);
-                slots
-                    .elements
+                map.elements
                     .insert(key, ElementData::Value(destination.clone()));
             }
         }
     }
 
-    /// The last statement of a rule in a `nat` chain: it translates the connection if its port has
-    /// destinations.
+    /// The last statement of a rule in a `nat` chain: DNAT, if the connection's port has slots.
     #[must_use]
     pub fn translate(&self) -> Statement {
         let key = Expression::concat([Field::L4Protocol, Field::TransportDestination]);
@@ -137,25 +149,28 @@ impl PortBalancer<'_> {
         }
     }
 
-    fn chain(&self, slot_count: usize) -> String {
-        format!("{}-{slot_count}", self.chains)
+    /// The slot of a connection, in a table of `count` slots.
+    fn slot(&self, hash: SlotHash, count: usize) -> Expression {
+        if count == 1 {
+            return 0_u32.into();
+        }
+
+        let input = match hash {
+            SlotHash::ClientSocket => Expression::concat([self.source, Field::TransportSource]),
+            SlotHash::ClientAddress => self.source.into(),
+        };
+        Expression::Hash {
+            input: Box::new(input),
+            modulus: u32::try_from(count).unwrap_or(u32::MAX),
+            seed: self.seed,
+            offset: 0,
+        }
+    }
+
+    fn chain(&self, hash: SlotHash, slot_count: usize) -> String {
+        match hash {
+            SlotHash::ClientSocket => format!("{}-{slot_count}", self.chains),
+            SlotHash::ClientAddress => format!("{}-by-address-{slot_count}", self.chains),
+        }
     }
 }
-
-/// The number of slots for this number of destinations.
-fn slot_count(destinations: usize) -> usize {
-    if destinations <= MAX_SINGLE_SLOTS {
-        return destinations;
-    }
-    let [.., last] = LARGE_SLOT_COUNTS;
-    LARGE_SLOT_COUNTS
-        .into_iter()
-        .find(|count| *count >= destinations * 16)
-        .unwrap_or(last)
-}
-
-/// Up to this number of destinations each one has a slot. More destinations share one of
-/// [`LARGE_SLOT_COUNTS`].
-const MAX_SINGLE_SLOTS: usize = 32;
-/// Up to 256 destinations each one has at least 16 slots.
-const LARGE_SLOT_COUNTS: [usize; 3] = [1024, 2048, 4096];

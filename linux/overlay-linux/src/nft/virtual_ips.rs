@@ -1,15 +1,16 @@
-//! DNAT rules that distribute the connections to a virtual IP (VIP) over its servers, round robin.
+//! DNAT rules that distribute the connections to a virtual IP (VIP) over its servers.
 //!
 //! ```text
 //!   counters   virtual IP          → jump next-ADDRESS      ct mark set numgen inc mod SLOTS
+//!                                                           or: ct mark set jhash saddr mod SLOTS
 //!   servers    virtual IP . slot   → server                 some slots are empty
 //!   refused    virtual IP
 //! ```
 //!
-//! The chain `rewrite` takes the next slot until one has a server. So no rule depends on the number
-//! of servers, except for the number of slots: 8, or the next power of two. Each virtual IP has its
-//! own counter. With a shared one, a client that uses two services in turn would reach only half of
-//! their servers.
+//! For round robin, the chain `rewrite` takes the next slot until one has a server. So no rule
+//! depends on the number of servers, except for the number of slots: 8, or the next power of two.
+//! Each virtual IP has its own counter. With a shared one, a client that uses two services in turn
+//! would reach only half of their servers.
 
 use std::{collections::BTreeMap, net::IpAddr};
 
@@ -19,9 +20,25 @@ use super::rule::{NatTarget, Reject, Rule, Statement, Verdict, VerdictMapRef};
 use super::ruleset::{BaseChain, Chain, ElementData, Hook, Ruleset, Set, Table, TableKey};
 use super::value::{Type, Value};
 
+/// The servers of a virtual IP, and how a new connection selects one.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub enum VipServers {
+    /// They get connections in turn.
+    RoundRobin(Vec<IpAddr>),
+    /// The server of each slot. A hash of the client's address selects the slot, and is the same in
+    /// all namespaces. `overlay-lb` computes such tables.
+    ByClientAddress(Vec<IpAddr>),
+}
+
+impl From<Vec<IpAddr>> for VipServers {
+    fn from(servers: Vec<IpAddr>) -> Self {
+        Self::RoundRobin(servers)
+    }
+}
+
 impl Ruleset {
-    /// Rules for the network namespace of clients: new connections to a virtual IP go to its
-    /// servers in turn, or are refused if it has none.
+    /// Rules for the network namespace of clients: new connections to a virtual IP go to one of its
+    /// [servers](VipServers), or are refused if it has none. A plain list means round robin.
     ///
     /// DNAT happens where the client is, so the servers see the client's address. `name` is that of
     /// the tables. Servers of the other IP version are ignored. The rules overwrite the conntrack
@@ -44,7 +61,10 @@ impl Ruleset {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     #[must_use]
-    pub fn virtual_ips(name: &str, servers: &BTreeMap<IpAddr, Vec<IpAddr>>) -> Self {
+    pub fn virtual_ips(
+        name: &str,
+        servers: &BTreeMap<IpAddr, impl Clone + Into<VipServers>>,
+    ) -> Self {
         let mut ruleset = Self::virtual_ip_entries(name, servers);
         for (key, table) in &mut ruleset.tables {
             let destination = if *key == TableKey::ip(name) {
@@ -62,8 +82,8 @@ impl Ruleset {
     /// [`Nft::update`](super::Nft::update). To add the first one of an IP version, or to remove the
     /// last one, apply the complete rules.
     ///
-    /// When servers come and go, only elements of sets differ. A chain changes only when their
-    /// number crosses 8, 16, 32 and so on.
+    /// When servers come and go, only elements of sets differ. A chain changes only with the number
+    /// of slots: for round robin, when the number of servers crosses 8, 16, 32 and so on.
     ///
     /// ```no_run
     /// use std::{collections::BTreeMap, net::IpAddr};
@@ -84,7 +104,10 @@ impl Ruleset {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     #[must_use]
-    pub fn virtual_ip_entries(name: &str, servers: &BTreeMap<IpAddr, Vec<IpAddr>>) -> Self {
+    pub fn virtual_ip_entries(
+        name: &str,
+        servers: &BTreeMap<IpAddr, impl Clone + Into<VipServers>>,
+    ) -> Self {
         let mut ruleset = Self::default();
         for (vip, servers) in servers {
             let (key, address_type) = match vip {
@@ -96,12 +119,7 @@ impl Ruleset {
                 add_sets(table, address_type);
             }
 
-            let usable: Vec<IpAddr> = servers
-                .iter()
-                .copied()
-                .filter(|server| server.is_ipv4() == vip.is_ipv4())
-                .collect();
-            add_virtual_ip(table, *vip, &usable);
+            add_virtual_ip(table, *vip, servers.clone().into());
         }
         ruleset
     }
@@ -114,14 +132,27 @@ fn add_sets(table: &mut Table, address: Type) {
         .set("refused", Set::keys([address]));
 }
 
-fn add_virtual_ip(table: &mut Table, vip: IpAddr, servers: &[IpAddr]) {
-    let slots = servers.len().next_power_of_two().max(MIN_SLOTS);
+fn add_virtual_ip(table: &mut Table, vip: IpAddr, servers: VipServers) {
+    let is_hashed = matches!(servers, VipServers::ByClientAddress(_));
+    let (VipServers::RoundRobin(mut servers) | VipServers::ByClientAddress(mut servers)) = servers;
+    servers.retain(|server| server.is_ipv4() == vip.is_ipv4());
 
-    let next_slot = Expression::NumberGenerator {
-        random: false,
-        modulus: u32::try_from(slots).unwrap_or(u32::MAX),
-        offset: 0,
+    let slots = if is_hashed {
+        servers.len().max(1)
+    } else {
+        servers.len().next_power_of_two().max(MIN_SLOTS)
     };
+    let modulus = u32::try_from(slots).unwrap_or(u32::MAX);
+    let next_slot = if is_hashed {
+        hash_of_client_address(vip, modulus)
+    } else {
+        Expression::NumberGenerator {
+            random: false,
+            modulus,
+            offset: 0,
+        }
+    };
+
     let counter = Chain::regular().rule(Rule::new().set(WritableField::CtMark, next_slot));
     let counter_name = format!("next-{vip}").replace(':', "-");
     let jump = ElementData::Verdict(Verdict::Jump(counter_name.clone()));
@@ -137,6 +168,20 @@ fn add_virtual_ip(table: &mut Table, vip: IpAddr, servers: &[IpAddr]) {
 
     if servers.is_empty() {
         insert(table, "refused", vip.into(), ElementData::Nothing);
+    }
+}
+
+fn hash_of_client_address(vip: IpAddr, modulus: u32) -> Expression {
+    let source = match vip {
+        IpAddr::V4(_) => Field::IpSource,
+        IpAddr::V6(_) => Field::Ip6Source,
+    };
+
+    Expression::Hash {
+        input: Box::new(source.into()),
+        modulus,
+        seed: HASH_SEED,
+        offset: 0,
     }
 }
 
@@ -180,5 +225,7 @@ fn insert(table: &mut Table, set: &str, key: Value, data: ElementData) {
     }
 }
 
+/// Any constant would do.
+const HASH_SEED: u32 = 0x5eed;
 /// The least number of slots of a virtual IP, and the number of slots that a connection tries.
 const MIN_SLOTS: usize = 8;

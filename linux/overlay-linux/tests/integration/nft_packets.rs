@@ -224,7 +224,7 @@ fn translate_to_local_task() -> Ruleset {
 }
 
 fn vip_rules(vip: IpAddr, backends: &[&str]) -> Ruleset {
-    let backends = backends.iter().map(|addr| addr.parse().unwrap()).collect();
+    let backends: Vec<IpAddr> = backends.iter().map(|addr| addr.parse().unwrap()).collect();
     Ruleset::virtual_ips("vip", &BTreeMap::from([(vip, backends)]))
 }
 

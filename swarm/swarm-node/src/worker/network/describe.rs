@@ -9,8 +9,8 @@ use std::{
 use ipnet::IpNet;
 use overlay_dataplane::{
     Algorithm, Forwarding, Host, HostId, Interface, KeyError, Keyring, Layout, NamedPort, NetNs,
-    Network, NetworkId, NetworkKind, PortKey, Protocol, PublishOn, PublishedPort, Service, State,
-    Workload,
+    Network, NetworkId, NetworkKind, PortKey, Protocol, PublishOn, PublishedPort, Service,
+    ServicePolicy, State, Workload,
 };
 use swarm_state::{
     AssignedNetwork, AssignedService, AssignedTask, Assignment, TaskId,
@@ -155,6 +155,10 @@ pub(super) fn service(assigned: &AssignedService) -> Service {
     let mut service = Service::new(&assigned.name);
     service.stack.clone_from(&assigned.stack);
     service.publish_on = publish_on(&assigned.publish_on);
+    service.policy = match assigned.lb_policy {
+        spec::LbPolicy::PerConnection => ServicePolicy::PerConnection,
+        spec::LbPolicy::ClientAddress => ServicePolicy::ClientAddress,
+    };
 
     for vip in &assigned.virtual_ips {
         service = service.with_vip(vip.network.as_str(), vip.addr.addr());

@@ -1,0 +1,158 @@
+//! [`ServicePolicy::ClientAddress`], with many client addresses.
+
+use std::{
+    collections::BTreeSet,
+    net::{IpAddr, SocketAddr, TcpStream, UdpSocket},
+    time::Duration,
+};
+
+use ipnet::IpNet;
+use overlay_dataplane::{NetNs, Protocol, Service, ServicePolicy};
+use socket2::{Domain, Socket, Type};
+
+use crate::{
+    cluster::Cluster,
+    programs::{ask, ask_again, ask_udp, ip, serve},
+};
+
+const NAMES: [&str; 5] = ["a", "b", "c", "d", "e"];
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+#[test(namespaces)]
+fn a_client_reaches_one_workload_through_every_host_and_scaling_moves_few_clients() {
+    let mut cluster = Cluster::new(3);
+    let addresses = client_addresses();
+    let clients = cluster.lab.add_host("clients", &addresses).unwrap();
+    let addresses: Vec<IpAddr> = addresses.iter().map(IpNet::addr).collect();
+
+    set_service(&cluster, ServicePolicy::ClientAddress);
+    for number in 0..3 {
+        add_member(&cluster, number, &[0]);
+    }
+    let mut before = clients.run(|| workloads_of(&addresses)).unwrap();
+
+    for number in 3..5 {
+        add_member(&cluster, number, &[0]);
+        let after = clients.run(|| workloads_of(&addresses)).unwrap();
+
+        let pairs = before.iter().zip(&after);
+        let moved: Vec<_> = pairs.filter(|(old, new)| old != new).collect();
+        let share = moved.len() as f64 / addresses.len() as f64;
+        eprintln!(
+            "with workload {}: {share:.3} of the clients moved",
+            number + 1
+        );
+        assert!(
+            (share - 1.0 / f64::from(number + 1)).abs() < 0.07,
+            "{share}"
+        );
+
+        let newest = NAMES[usize::from(number)];
+        let without_need = moved.iter().filter(|(_, new)| *new != newest).count();
+        assert!(without_need <= 3, "{moved:?}");
+        before = after;
+    }
+
+    set_service(&cluster, ServicePolicy::PerConnection);
+    let reached = reached_by(&cluster.client, cluster.addr(0), 8080);
+    assert!(reached.len() > 1, "{reached:?}");
+}
+
+#[test(namespaces)]
+fn a_vip_follows_the_policy_of_its_service() {
+    let cluster = Cluster::new(3);
+    cluster.add_network(1, |_| {});
+    set_service(&cluster, ServicePolicy::PerConnection);
+    for number in 0..3 {
+        add_member(&cluster, number, &[1]);
+    }
+    let clients: Vec<_> = (50..58)
+        .map(|number| cluster.add_workload(usize::from(number % 3), number, &[1], None))
+        .collect();
+    let vip = ip("10.0.1.100");
+    assert_eq!(reached_by(&clients[0], vip, 80).len(), 3);
+
+    set_service(&cluster, ServicePolicy::ClientAddress);
+    let mut reached_by_all = BTreeSet::new();
+    for client in &clients {
+        let reached = reached_by(client, vip, 80);
+        assert_eq!(reached.len(), 1, "{reached:?}");
+        reached_by_all.extend(reached);
+    }
+    assert!(reached_by_all.len() > 1);
+
+    set_service(&cluster, ServicePolicy::PerConnection);
+    assert_eq!(reached_by(&clients[0], vip, 80).len(), 3);
+}
+
+fn set_service(cluster: &Cluster, policy: ServicePolicy) {
+    let mut service = Service::new("web")
+        .with_vip("1", ip("10.0.1.100"))
+        .with_port(Protocol::Tcp, 8080, 80)
+        .with_port(Protocol::Udp, 8081, 80);
+    service.policy = policy;
+    cluster.update_all(|state| state.set_service("web", service.clone()));
+}
+
+fn add_member(cluster: &Cluster, number: u8, networks: &[u8]) {
+    let host = usize::from(number % 3);
+    let netns = cluster.add_workload(host, 11 + number, networks, Some("web"));
+    serve(&netns, NAMES[usize::from(number)]);
+}
+
+/// 150 addresses of each IP version.
+fn client_addresses() -> Vec<IpNet> {
+    let ipv4 = (100..250).map(|last| format!("192.0.2.{last}/24"));
+    let ipv6 = (100..250).map(|last| format!("fd99::{last}/64"));
+    ipv4.chain(ipv6).map(|net| net.parse().unwrap()).collect()
+}
+
+/// The workload of each client address. It must be the same at each host, port and protocol.
+fn workloads_of(clients: &[IpAddr]) -> Vec<String> {
+    let mut workloads = Vec::new();
+    for &client in clients {
+        let mut reached = BTreeSet::new();
+        for last in 10..13 {
+            let host = match client {
+                IpAddr::V4(_) => ip(&format!("192.0.2.{last}")),
+                IpAddr::V6(_) => ip(&format!("fd99::{last}")),
+            };
+            reached.insert(ask_tcp_from(client, host));
+            reached.insert(ask_udp_from(client, host));
+        }
+
+        assert_eq!(reached.len(), 1, "{reached:?}");
+        workloads.push(name_in(&reached.pop_first().unwrap()));
+    }
+    workloads
+}
+
+fn ask_tcp_from(client: IpAddr, host: IpAddr) -> String {
+    let from = SocketAddr::new(client, 0);
+    let socket = Socket::new(Domain::for_address(from), Type::STREAM, None).unwrap();
+    socket.bind(&from.into()).unwrap();
+    socket
+        .connect_timeout(&SocketAddr::new(host, 8080).into(), TIMEOUT)
+        .unwrap();
+    socket.set_read_timeout(Some(TIMEOUT)).unwrap();
+
+    ask_again(&TcpStream::from(socket)).unwrap()
+}
+
+fn ask_udp_from(client: IpAddr, host: IpAddr) -> String {
+    let socket = UdpSocket::bind((client, 0)).unwrap();
+    socket.connect((host, 8081)).unwrap();
+    socket.set_read_timeout(Some(TIMEOUT / 5)).unwrap();
+
+    (0..5).find_map(|_| ask_udp(&socket)).unwrap()
+}
+
+/// The workloads that 20 connections reach.
+fn reached_by(client: &NetNs, to: IpAddr, port: u16) -> BTreeSet<String> {
+    let answers = (0..20).filter_map(|_| ask(client, to, port));
+    answers.map(|answer| name_in(&answer)).collect()
+}
+
+fn name_in(answer: &str) -> String {
+    answer.split_once(' ').unwrap().0.to_owned()
+}
