@@ -29,11 +29,14 @@ fn a_client_reaches_one_workload_through_every_host_and_scaling_moves_few_client
     for number in 0..3 {
         add_member(&cluster, number, &[0]);
     }
-    let mut before = clients.run(|| workloads_of(&addresses)).unwrap();
+    let mut before = clients.run(|| workloads_of(&addresses, 20_000)).unwrap();
 
     for number in 3..5 {
         add_member(&cluster, number, &[0]);
-        let after = clients.run(|| workloads_of(&addresses)).unwrap();
+
+        // With the source port of an earlier round, a UDP flow would rightly keep its workload.
+        let udp_port = 20_000 + 100 * u16::from(number);
+        let after = clients.run(|| workloads_of(&addresses, udp_port)).unwrap();
 
         let pairs = before.iter().zip(&after);
         let moved: Vec<_> = pairs.filter(|(old, new)| old != new).collect();
@@ -108,7 +111,7 @@ fn client_addresses() -> Vec<IpNet> {
 }
 
 /// The workload of each client address. It must be the same at each host, port and protocol.
-fn workloads_of(clients: &[IpAddr]) -> Vec<String> {
+fn workloads_of(clients: &[IpAddr], first_udp_port: u16) -> Vec<String> {
     let mut workloads = Vec::new();
     for &client in clients {
         let mut reached = BTreeSet::new();
@@ -118,7 +121,7 @@ fn workloads_of(clients: &[IpAddr]) -> Vec<String> {
                 IpAddr::V6(_) => ip(&format!("fd99::{last}")),
             };
             reached.insert(ask_tcp_from(client, host));
-            reached.insert(ask_udp_from(client, host));
+            reached.insert(ask_udp_from((client, first_udp_port + last).into(), host));
         }
 
         assert_eq!(reached.len(), 1, "{reached:?}");
@@ -139,8 +142,8 @@ fn ask_tcp_from(client: IpAddr, host: IpAddr) -> String {
     ask_again(&TcpStream::from(socket)).unwrap()
 }
 
-fn ask_udp_from(client: IpAddr, host: IpAddr) -> String {
-    let socket = UdpSocket::bind((client, 0)).unwrap();
+fn ask_udp_from(client: SocketAddr, host: IpAddr) -> String {
+    let socket = UdpSocket::bind(client).unwrap();
     socket.connect((host, 8081)).unwrap();
     socket.set_read_timeout(Some(TIMEOUT / 5)).unwrap();
 
