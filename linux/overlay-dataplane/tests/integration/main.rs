@@ -23,7 +23,11 @@ mod programs;
 mod published_ports;
 mod workloads;
 
-use std::process::{Command, ExitCode};
+use std::{
+    fs::{self, Permissions},
+    os::unix::{fs::PermissionsExt, process::CommandExt},
+    process::{Command, ExitCode},
+};
 
 fn main() -> ExitCode {
     test_harness::main()
@@ -34,10 +38,27 @@ fn this_kernel_accepts_everything_that_a_data_plane_programs() {
     assert_eq!(overlay_dataplane::check_kernel(), Ok(()));
 }
 
-#[test(ordinary_user)]
+#[test(namespaces)]
 fn the_example_runs_as_an_ordinary_user() {
-    let program = test_harness::example("overlay-dataplane", "three_hosts");
-    let output = Command::new(program).output().unwrap();
+    // That user may have no access to the repository.
+    let dir = tempfile::tempdir().unwrap();
+    fs::set_permissions(&dir, Permissions::from_mode(0o755)).unwrap();
+    let program = dir.path().join("three_hosts");
+    fs::copy(
+        test_harness::example("overlay-dataplane", "three_hosts"),
+        &program,
+    )
+    .unwrap();
+
+    // If an ordinary user runs the tests, their user namespace has no other user to become.
+    let as_nobody = Command::new(&program)
+        .uid(65_534)
+        .gid(65_534)
+        .current_dir("/")
+        .output();
+    let output = as_nobody
+        .or_else(|_| Command::new(&program).output())
+        .unwrap();
     assert!(output.status.success(), "{output:?}");
 
     let text = String::from_utf8(output.stdout).unwrap();
