@@ -481,7 +481,7 @@ fn streams_beside_other_tasks(rounds: u32, tasks: usize) {
     }
 }
 
-fn running_tasks(cluster: &Cluster, service: swarm_state::ServiceId) -> usize {
+fn running_tasks(cluster: &Cluster, service: ServiceId) -> usize {
     cluster.read(0, |state| {
         let tasks = state.tasks_of(service);
         tasks
