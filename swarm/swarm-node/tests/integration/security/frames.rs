@@ -54,10 +54,11 @@ fn the_first_frame_has_explicit_tags() {
         ..IssueRequest::default()
     };
     let hello = Hello::IssueCertificate(request);
-    assert_eq!(
-        json(&hello),
-        r#"{"hello":"issue_certificate","csr_pem":"C","token":"T","availability":"active"}"#
+    let expected = concat!(
+        r#"{"hello":"issue_certificate","csr_pem":"C","token":"T","availability":"active","#,
+        r#""networks":{"addresses":[],"gateway":null,"attached":[],"routed":[]}}"#,
     );
+    assert_eq!(json(&hello), expected);
     assert!(
         !format!("{hello:?}").contains('T'),
         "the token is not printed: {hello:?}"
