@@ -9,14 +9,18 @@ use std::fs::{self, File};
 use std::hash::{Hash, Hasher};
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::os::unix::net::UnixDatagram;
 use std::panic::resume_unwind;
 use std::path::{Path, PathBuf};
 use std::thread;
 
+use nix::errno::Errno;
 use nix::libc::{self, NETLINK_ROUTE, RTM_SETLINK};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sched::{CloneFlags, setns, unshare};
+use nix::sys::stat::stat;
+use nix::sys::statfs::{NSFS_MAGIC, fstatfs};
 
 use crate::netlink::Socket;
 
@@ -67,12 +71,21 @@ impl NetNs {
     ///
     /// # Errors
     ///
-    /// Those of opening the file; `InvalidInput` if it is not a network namespace.
+    /// Those of opening the file; `InvalidInput` if it is not a network namespace. Such a file is
+    /// never opened for reading, so a FIFO does not block, and a device notices nothing.
     pub fn open(path: impl AsRef<Path>) -> io::Result<Self> {
         let path = path.as_ref();
-        let file = File::open(path)?;
-        let metadata = file.metadata()?;
+        let location = File::options()
+            .read(true)
+            .custom_flags(libc::O_PATH)
+            .open(path)?;
+        if fstatfs(&location)?.filesystem_type() != NSFS_MAGIC {
+            return Err(no_namespace(path));
+        }
 
+        // The path may name another file by now, but the descriptor cannot.
+        let file = File::open(proc_path(&location))?;
+        let metadata = file.metadata()?;
         let netns = Self {
             device: metadata.dev(),
             inode: metadata.ino(),
@@ -80,8 +93,7 @@ impl NetNs {
         };
 
         if !is_network_namespace(&netns.fd) {
-            let message = format!("{} is not a network namespace", path.display());
-            return Err(io::Error::new(io::ErrorKind::InvalidInput, message));
+            return Err(no_namespace(path));
         }
         Ok(netns)
     }
@@ -105,7 +117,7 @@ impl NetNs {
     pub fn pin(&self, path: &Path) -> io::Result<()> {
         File::options().create(true).append(true).open(path)?;
         mount(
-            Some(&self.proc_path()),
+            Some(&proc_path(&self.fd)),
             path,
             None::<&str>,
             MsFlags::MS_BIND,
@@ -167,6 +179,46 @@ impl NetNs {
         self.inode
     }
 
+    /// A number that no other namespace has until the next boot (`SO_NETNS_COOKIE`). The kernel
+    /// gives the [`inode`](Self::inode) of a deleted namespace to the next one.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`run`](Self::run) and of opening a socket.
+    pub fn cookie(&self) -> io::Result<u64> {
+        let socket = self.run(UnixDatagram::unbound)??;
+        let mut cookie = 0_u64;
+        let mut len: libc::socklen_t = 8;
+
+        // SAFETY: the kernel writes at most `len` bytes to `cookie`, which has 8.
+        let result = unsafe {
+            libc::getsockopt(
+                socket.as_raw_fd(),
+                libc::SOL_SOCKET,
+                SO_NETNS_COOKIE,
+                (&raw mut cookie).cast(),
+                &raw mut len,
+            )
+        };
+        Errno::result(result)?;
+        Ok(cookie)
+    }
+
+    /// Whether `path` still names this namespace. It does not after an unmount, or after the end of
+    /// the process of `/proc/PID/ns/net`. This costs one `stat(2)`.
+    ///
+    /// # Errors
+    ///
+    /// Those of `stat(2)`, unless they mean that the path does not exist.
+    pub fn is_at(&self, path: impl AsRef<Path>) -> io::Result<bool> {
+        match stat(path.as_ref()) {
+            Ok(status) => Ok((status.st_dev, status.st_ino) == (self.device, self.inode)),
+            // ESRCH: the process has ended during the call.
+            Err(Errno::ENOENT | Errno::ENOTDIR | Errno::ESRCH) => Ok(false),
+            Err(errno) => Err(errno.into()),
+        }
+    }
+
     /// Another descriptor of the same namespace.
     ///
     /// # Errors
@@ -178,10 +230,6 @@ impl NetNs {
             device: self.device,
             inode: self.inode,
         })
-    }
-
-    fn proc_path(&self) -> PathBuf {
-        PathBuf::from(format!("/proc/self/fd/{}", self.fd.as_raw_fd()))
     }
 }
 
@@ -239,6 +287,15 @@ fn set_loopback_up() -> io::Result<()> {
     Ok(())
 }
 
+fn proc_path(file: &impl AsRawFd) -> PathBuf {
+    PathBuf::from(format!("/proc/thread-self/fd/{}", file.as_raw_fd()))
+}
+
+fn no_namespace(path: &Path) -> io::Error {
+    let message = format!("{} is not a network namespace", path.display());
+    io::Error::new(io::ErrorKind::InvalidInput, message)
+}
+
 fn is_network_namespace(fd: &OwnedFd) -> bool {
     // SAFETY: this ioctl has no argument, so the kernel does not access memory of this process.
     let kind = unsafe { namespace_type(fd.as_raw_fd()) };
@@ -254,3 +311,5 @@ nix::ioctl_none!(
 
 /// The loopback interface has this index in every namespace.
 const LOOPBACK_INDEX: i32 = 1;
+/// From `asm-generic/socket.h`, since Linux 5.14.
+const SO_NETNS_COOKIE: i32 = 71;

@@ -239,6 +239,33 @@ fn a_pinned_namespace_can_be_opened_by_name() {
     );
 }
 
+#[test(namespaces)]
+fn a_namespace_is_at_its_path_until_it_is_unpinned_and_has_its_own_cookie() {
+    let made = netns();
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("blue");
+    made.pin(&path).unwrap();
+    assert!(made.is_at(&path).unwrap());
+    assert!(!netns().is_at(&path).unwrap());
+
+    let cookie = NetNs::open(&path).unwrap().cookie().unwrap();
+    assert_eq!(made.cookie().unwrap(), cookie);
+    assert_ne!(netns().cookie().unwrap(), cookie);
+
+    NetNs::unpin(&path).unwrap();
+    assert!(!made.is_at(&path).unwrap());
+}
+
+#[test]
+fn a_fifo_is_refused_without_waiting_for_a_writer() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("fifo");
+    nix::unistd::mkfifo(&path, nix::sys::stat::Mode::S_IRWXU).unwrap();
+
+    let error = NetNs::open(&path).unwrap_err();
+    assert_eq!(error.kind(), std::io::ErrorKind::InvalidInput);
+}
+
 fn without_link_local<'a>(addresses: impl IntoIterator<Item = &'a IpNet>) -> Vec<String> {
     addresses
         .into_iter()
