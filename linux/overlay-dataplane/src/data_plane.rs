@@ -13,7 +13,7 @@ use overlay_linux::netns::NetNs;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::{
-    Config, DataPlaneFailure, Report, State,
+    Config, DataPlaneFailure, Report, State, WorkloadId, WorkloadSettings,
     driver::{self, Request, Shared},
     gateway::GatewayAddresses,
     host, links,
@@ -144,6 +144,14 @@ impl DataPlane {
             let failure = DataPlaneFailure::of_host("the data plane has stopped");
             Arc::new(Report::aborted(failure))
         })
+    }
+
+    /// The MTU, gateways and DNS server of a workload. `None` until a [`sync`](Self::sync) after
+    /// its description has returned.
+    #[must_use]
+    pub fn settings(&self, workload: impl Into<WorkloadId>) -> Option<WorkloadSettings> {
+        let topology = self.shared.topology.borrow();
+        topology.as_ref()?.settings(&workload.into())
     }
 
     /// The present report. It changes when a failure appears or is repaired, and when the

@@ -42,6 +42,8 @@ pub(crate) struct Shared {
     /// Whether there has been an update. Before that, a pass would delete everything.
     is_described: AtomicBool,
     pub(crate) changed: Notify,
+    /// The topology of the last pass.
+    pub(crate) topology: watch::Sender<Option<Arc<Topology>>>,
     pub(crate) seal_session: Mutex<SealSession>,
     pub(crate) user_plane: UserPlaneHandle,
 }
@@ -61,6 +63,7 @@ impl Shared {
             state: RwLock::new(state),
             is_described: AtomicBool::new(false),
             changed: Notify::new(),
+            topology: watch::Sender::new(None),
             seal_session: Mutex::new(seal_session),
             user_plane: UserPlaneHandle::default(),
         }
@@ -355,6 +358,7 @@ impl Passes {
 
         let mut report = self.reconciler.sync(desired);
         path_mtu::add_failures(&mut report, &topology);
+        shared.topology.send_replace(Some(topology));
         report
     }
 

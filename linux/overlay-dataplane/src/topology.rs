@@ -12,7 +12,7 @@ use overlay_linux::link::IpVersion;
 
 use crate::{
     Host, HostId, Keyring, Layout, MacAddr, NetNs, NetworkId, PortKey, PublishOn, PublishedPort,
-    Vni, WorkloadId, gateway::GatewayBridge, tables::Tables, underlay::Underlay,
+    Vni, WorkloadId, WorkloadSettings, gateway::GatewayBridge, tables::Tables, underlay::Underlay,
 };
 
 /// What the kernel should contain. A clone copies nothing large.
@@ -91,6 +91,7 @@ pub(crate) struct LocalWorkload {
     pub(crate) netns: Arc<NetNs>,
     /// Its address on the gateway bridge.
     pub(crate) bridge_addr: Ipv4Addr,
+    pub(crate) dns_addr: Ipv4Addr,
     /// `None` if it serves no port of the routing mesh.
     pub(crate) ingress: Option<IngressEndpoint>,
     /// Its interfaces in overlay networks, in the order of `eth0`, `eth1`, …
@@ -184,6 +185,24 @@ impl Topology {
             .map(IpNet::addr)
             .find(|addr| IpVersion::of(*addr) == version)
             .unwrap_or_else(|| self.gateway_addr(workload, version))
+    }
+
+    /// What a workload gets; `None` if there is no such workload.
+    pub(crate) fn settings(&self, id: &WorkloadId) -> Option<WorkloadSettings> {
+        let workload = self.workloads.get(id)?;
+        let first = self.interfaces(workload).next();
+
+        let mut gateways = Vec::new();
+        if !workload.is_internal {
+            let versions = self.gateway.ip_versions().iter();
+            gateways.extend(versions.map(|ip| self.gateway.own(ip.version).addr()));
+        }
+
+        Some(WorkloadSettings {
+            mtu: first.map_or(self.underlay.mtu, |link| self.mtu_of(link.network)),
+            gateways,
+            dns_server: workload.dns_addr.into(),
+        })
     }
 
     /// The overlay interfaces of a workload.

@@ -19,6 +19,6 @@ pub use overlay_lb::{
     Protocol,
     swarm::{NamedPort, Phase, PortKey, PublishedPort, ServicePolicy},
 };
-pub use overlay_linux::netns::NetNs;
+pub use overlay_linux::{link::LinkName, netns::NetNs};
 pub use service::{PublishOn, Service};
-pub use workload::Workload;
+pub use workload::{Workload, WorkloadSettings};

@@ -1,7 +1,11 @@
-use std::{net::IpAddr, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    net::{IpAddr, Ipv4Addr},
+    sync::Arc,
+};
 
-use super::{Interface, NetNs, PublishOn, PublishedPort};
-use crate::ServiceId;
+use super::{Interface, LinkName, NetNs, PublishOn, PublishedPort};
+use crate::{NetworkId, ServiceId, dns};
 
 /// A network namespace of this host, such as that of a container.
 ///
@@ -24,6 +28,14 @@ pub struct Workload {
     pub netns: Arc<NetNs>,
     /// Its networks, in the order of its devices and of DNS lookups.
     pub interfaces: Vec<Interface>,
+    /// The name of its device in each network. Without an entry it is `eth0`, `eth1`, … by the
+    /// position in `interfaces`. The ingress network has no device, and does not count.
+    pub interface_names: BTreeMap<NetworkId, LinkName>,
+    /// The name of its device on the gateway bridge. `None` means the `ethN` after its last
+    /// interface.
+    pub gateway_interface_name: Option<LinkName>,
+    /// The address of its DNS server, in 127.0.0.0/8. [`dns::SERVER_ADDR`] by default.
+    pub dns_addr: Ipv4Addr,
     /// The service that it belongs to. Its DNS queries prefer the names of that service's stack.
     pub service: Option<ServiceId>,
     /// Ports that are open on this host only, and are served by this workload.
@@ -33,6 +45,18 @@ pub struct Workload {
     /// Its DNS servers for names outside of the cluster. If the list is empty, it uses those of
     /// the [`Config`](crate::Config::dns_servers).
     pub dns_servers: Vec<IpAddr>,
+}
+
+/// What a workload has got from the data plane. See [`DataPlane::settings`](crate::DataPlane::settings).
+#[derive(Clone, Debug, Eq, PartialEq)]
+#[non_exhaustive]
+pub struct WorkloadSettings {
+    /// The MTU of its first overlay interface in bytes; without one, that of the gateway bridge.
+    pub mtu: u16,
+    /// The next hops of its default routes, IPv4 first. Empty if it has no way out.
+    pub gateways: Vec<IpAddr>,
+    /// The address of its DNS server.
+    pub dns_server: IpAddr,
 }
 
 impl Workload {
@@ -45,6 +69,9 @@ impl Workload {
         Self {
             netns: netns.into(),
             interfaces: interfaces.into_iter().collect(),
+            interface_names: BTreeMap::new(),
+            gateway_interface_name: None,
+            dns_addr: dns::SERVER_ADDR,
             service: None,
             host_ports: Vec::new(),
             publish_on: None,

@@ -112,6 +112,7 @@ fn example(data_plane: DataPlaneKind) -> Topology {
     let workload = LocalWorkload {
         netns: Arc::new(NetNs::current().unwrap()),
         bridge_addr: "172.18.0.2".parse().unwrap(),
+        dns_addr: crate::dns::SERVER_ADDR,
         ingress: None,
         interfaces: vec![LocalInterface {
             network: "app".into(),

@@ -146,6 +146,7 @@ impl State {
         LocalWorkload {
             netns: Arc::clone(&workload.netns),
             bridge_addr: attached.bridge_addr,
+            dns_addr: workload.dns_addr,
             ingress,
             interfaces,
             host_ports: workload.host_ports.clone(),
