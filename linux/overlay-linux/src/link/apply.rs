@@ -74,8 +74,8 @@ impl Netlink {
     /// another one. Lists nothing, so the kernel does only the work of the differences, and changes
     /// by other programs are not repaired.
     ///
-    /// Returns `None` and changes nothing if a link of both states differs. Then, and after failed
-    /// steps, use [`reconcile`](Self::reconcile).
+    /// Returns `None` and changes nothing if a link of both states differs in more than the
+    /// addresses of a veth peer. Then, and after failed steps, use [`reconcile`](Self::reconcile).
     #[must_use = "the report has the failed steps"]
     pub fn update(&self, ownership: &Ownership, from: &Desired, to: &Desired) -> Option<Report> {
         let report = self.apply(&plan_update(ownership, from, to)?);

@@ -2,7 +2,7 @@ use std::borrow::Borrow;
 use std::fmt;
 use std::str::FromStr;
 
-/// The name of a network interface: 1 to 15 bytes, no `/`, `:` or white space, neither `.` nor
+/// The name of a network interface: 1 to 15 bytes, no `/`, `:`, `%` or white space, neither `.` nor
 /// `..`.
 ///
 /// ```
@@ -32,7 +32,7 @@ impl LinkName {
         let has_valid_len = (1..=Self::MAX_LEN).contains(&name.len());
         let is_reserved = name == "." || name == "..";
         let has_forbidden_char =
-            name.contains(|c: char| matches!(c, '/' | ':' | '\0') || c.is_whitespace());
+            name.contains(|c: char| matches!(c, '/' | ':' | '%' | '\0') || c.is_whitespace());
         if !has_valid_len || is_reserved || has_forbidden_char {
             return Err(LinkNameError { name });
         }
@@ -49,7 +49,9 @@ impl LinkName {
 
 /// The kernel does not allow this name for an interface.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
-#[error("{name:?} is not a valid interface name (1 to 15 bytes without '/', ':' and white space)")]
+#[error(
+    "{name:?} is not a valid interface name (1 to 15 bytes without '/', ':', '%' and white space)"
+)]
 pub struct LinkNameError {
     /// The invalid name.
     pub name: String,

@@ -122,7 +122,7 @@ impl Op {
     }
 
     /// The names of all links that this step changes or uses.
-    pub(super) fn used_links(&self) -> impl Iterator<Item = &str> {
+    pub fn used_links(&self) -> impl Iterator<Item = &str> {
         let other = if let Change::SetMaster { master, .. } = &self.change {
             master.as_ref().map(LinkName::as_str)
         } else if let Change::SetSysctl { name, .. } = &self.change {

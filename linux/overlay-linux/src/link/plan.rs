@@ -46,7 +46,7 @@ pub fn plan(ownership: &Ownership, observed: &Observed, desired: &Desired) -> Ve
 }
 
 /// The steps from a state that was applied to another one; `None` if a link that both contain
-/// differs.
+/// differs in more than the addresses of its other end.
 pub(super) fn plan_update(ownership: &Ownership, from: &Desired, to: &Desired) -> Option<Vec<Op>> {
     let mut plan = Plan::new(ownership);
 
@@ -54,7 +54,7 @@ pub(super) fn plan_update(ownership: &Ownership, from: &Desired, to: &Desired) -
         match from.links.get(name) {
             None => plan.link(None, name, link),
             Some(present) if present == link => {}
-            Some(_) => return None,
+            Some(present) => plan.addresses_of_other_end(present, link)?,
         }
     }
 
@@ -375,6 +375,34 @@ impl Plan {
         if let LinkKind::Veth(other_end) = &desired.kind {
             self.netns_link(netns_link(observed), other_end);
         }
+    }
+
+    /// Changes the addresses of the other end of a veth pair. `None` if more than those differs, or
+    /// if routes may depend on them.
+    fn addresses_of_other_end(&mut self, from: &Link, to: &Link) -> Option<()> {
+        let (LinkKind::Veth(before), LinkKind::Veth(after)) = (&from.kind, &to.kind) else {
+            return None;
+        };
+
+        let mut changed = from.clone();
+        changed.kind = LinkKind::Veth(NetnsLink {
+            addresses: after.addresses.clone(),
+            ..before.clone()
+        });
+        if changed != *to || !after.routes.is_empty() {
+            return None;
+        }
+
+        let netns = Some(&after.netns);
+        let present = Settings::desired_in_netns(before);
+        self.settings(
+            netns,
+            &after.name,
+            &present,
+            &Settings::desired_in_netns(after),
+        );
+        self.delete_addresses(netns, &after.name, &before.addresses, &after.addresses);
+        Some(())
     }
 
     fn bridge_port(&mut self, observed: Option<&ObservedLink>, name: &LinkName, desired: &Link) {

@@ -44,6 +44,9 @@ pub enum Field {
     RouteOfDestination,
     /// The type of the route to the packet's source.
     RouteOfSource,
+    /// 1 if the socket that would get the packet is bound to all addresses, else 0. The rule ends
+    /// if there is no such socket. Needs `CONFIG_NFT_SOCKET`.
+    SocketWildcard,
     CtState,
     CtDirection,
     CtStatus,
@@ -105,6 +108,7 @@ impl Field {
             Self::VxlanFlags => Type::VxlanFlags,
             Self::VxlanVni => Type::Vni,
             Self::RouteOfDestination | Self::RouteOfSource => Type::RouteType,
+            Self::SocketWildcard => Type::Boolean,
             Self::CtState => Type::CtState,
             Self::CtDirection => Type::CtDirection,
             Self::CtStatus => Type::CtStatus,

@@ -54,6 +54,13 @@ pub(super) fn ct_set(key: u32, source: u32) -> Instruction {
     })
 }
 
+pub(super) fn socket(key: u32, dest: u32) -> Instruction {
+    plain("socket", |a| {
+        a.put_u32(NFTA_SOCKET_KEY, key)
+            .put_u32(NFTA_SOCKET_DREG, dest);
+    })
+}
+
 pub(super) fn payload(base: u32, offset: u32, len: u32, dest: u32) -> Instruction {
     plain("payload", |a| {
         a.put_u32(NFTA_PAYLOAD_DREG, dest)

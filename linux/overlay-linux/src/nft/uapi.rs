@@ -253,6 +253,10 @@ pub(super) const NFTA_FWD_NFPROTO: u16 = 3;
 
 pub(super) const NFTA_GEN_ID: u16 = 1;
 
+pub(super) const NFTA_SOCKET_KEY: u16 = 1;
+pub(super) const NFTA_SOCKET_DREG: u16 = 2;
+pub(super) const NFT_SOCKET_WILDCARD: u32 = 2;
+
 pub(super) const NFTA_FIB_DREG: u16 = 1;
 pub(super) const NFTA_FIB_RESULT: u16 = 2;
 pub(super) const NFTA_FIB_FLAGS: u16 = 3;

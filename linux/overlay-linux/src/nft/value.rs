@@ -47,6 +47,8 @@ pub enum Type {
     Vni,
     /// The flags of a VXLAN header.
     VxlanFlags,
+    /// 0 or 1.
+    Boolean,
     /// A 32-bit number: the output of a hash or of a number generator.
     Integer,
 }
@@ -60,6 +62,7 @@ impl Type {
             | Self::CtDirection
             | Self::NfProtocol
             | Self::PacketType
+            | Self::Boolean
             | Self::VxlanFlags => 1,
             Self::Port | Self::EtherType | Self::HardwareType | Self::SegmentSize => 2,
             Self::Vni => 3,
@@ -98,6 +101,7 @@ impl Type {
             | Self::PacketType
             | Self::SegmentSize
             | Self::Vni
+            | Self::Boolean
             | Self::VxlanFlags => false,
         }
     }
@@ -106,7 +110,7 @@ impl Type {
     pub(super) const fn number(self) -> u32 {
         match self {
             Self::NfProtocol => 2,
-            Self::Integer | Self::SegmentSize | Self::Vni | Self::VxlanFlags => 4,
+            Self::Integer | Self::SegmentSize | Self::Vni | Self::Boolean | Self::VxlanFlags => 4,
             Self::Ipv4 => 7,
             Self::Ipv6 => 8,
             Self::Ether => 9,

@@ -49,6 +49,7 @@ impl Protocol {
             | Field::TransportDestination
             | Field::RouteOfDestination
             | Field::RouteOfSource
+            | Field::SocketWildcard
             | Field::CtState
             | Field::CtDirection
             | Field::CtStatus
@@ -116,6 +117,7 @@ pub(super) fn read(field: Field, dest: u32) -> Instruction {
         Field::VxlanVni => instruction::payload(NFT_PAYLOAD_TRANSPORT_HEADER, 12, 3, dest),
         Field::RouteOfSource => instruction::fib_type(NFTA_FIB_F_SADDR, dest),
         Field::RouteOfDestination => instruction::fib_type(NFTA_FIB_F_DADDR, dest),
+        Field::SocketWildcard => instruction::socket(NFT_SOCKET_WILDCARD, dest),
         Field::CtState => instruction::ct(NFT_CT_STATE, dest),
         Field::CtDirection => instruction::ct(NFT_CT_DIRECTION, dest),
         Field::CtStatus => instruction::ct(NFT_CT_STATUS, dest),
