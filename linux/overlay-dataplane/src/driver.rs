@@ -227,9 +227,9 @@ impl Driver<'_> {
 
         let config = &self.shared.config;
         self.dns_servers
-            .update(state.dns_clients(), config, |workload| {
+            .update(state.dns_clients(), config, |server| {
                 let shared = Arc::clone(&self.shared);
-                Arc::new(move |question| shared.read_state().resolve(&workload, question))
+                Arc::new(move |question| shared.read_state().resolve(server, question))
             });
     }
 

@@ -125,7 +125,9 @@ impl GatewayAddresses {
             .filter(|addr| *addr != own && !used.contains(addr));
         let mut preferred = free.clone().filter(|addr| !self.inherited.contains(addr));
 
-        let after_last = preferred.clone().find(|addr| *addr > self.last);
+        let mut later = self.address.hosts().skip_while(|addr| *addr <= self.last);
+        let after_last = later
+            .find(|addr| *addr != own && !used.contains(addr) && !self.inherited.contains(addr));
         let addr = after_last
             .or_else(|| preferred.next())
             .or_else(|| free.next())?;

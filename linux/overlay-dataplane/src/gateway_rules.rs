@@ -25,9 +25,9 @@ pub(crate) fn add_chains(table: &mut Table, topology: &Topology, ip: IpFields) {
         .chain("input", input());
 
     let mut internal = Vec::new();
-    for workload in topology.workloads.values() {
-        if workload.is_internal && workload.is_on_gateway_bridge() {
-            internal.push(MacAddr::from_ipv4(workload.bridge_addr));
+    for namespace in topology.namespaces.values() {
+        if namespace.is_internal() && namespace.is_on_gateway_bridge() {
+            internal.push(MacAddr::from_ipv4(namespace.bridge_addr));
         }
     }
 

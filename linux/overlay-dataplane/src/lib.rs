@@ -13,7 +13,7 @@
 //! | [`Network`] | subnets, VNI and keys |
 //! | [`Service`] | a name, virtual IPs and published ports |
 //! | [`Endpoint`] | a workload of any host in one network, and whether it is ready |
-//! | [`Workload`] | a network namespace of this host, and the interfaces that it gets |
+//! | [`Workload`] | the interfaces that a network namespace of this host gets |
 //!
 //! [`DataPlane`] runs on a thread of its own, and its async methods work with any runtime. It logs
 //! with `tracing`. The README has a complete example.
@@ -41,6 +41,7 @@ mod link_names;
 mod links;
 mod multicast;
 mod namespace;
+mod namespace_sync;
 mod path_mtu;
 mod reconciler;
 mod repair_budget;
@@ -64,6 +65,7 @@ pub use config::Config;
 pub use data_plane::{DataPlane, StartError};
 pub use description::*;
 pub use id::{HostId, NetworkId, ServiceId, WorkloadId};
+pub use namespace_sync::clear_namespace;
 pub use reconciler::remove_all;
 pub use report::{DataPlaneFailure, FailedObject, Report};
 pub use state::{State, UpdateError};

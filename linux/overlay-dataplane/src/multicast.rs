@@ -20,9 +20,9 @@ use overlay_linux::{
 };
 
 use crate::{
-    Layout, MacAddr,
-    link_names::{bridge_name, interface_name, vxlan_name},
-    topology::{DataPlaneKind, LocalWorkload, Topology},
+    Layout, LinkName, MacAddr,
+    link_names::{bridge_name, vxlan_name},
+    topology::{DataPlaneKind, LocalNamespace, Topology},
 };
 
 /// The addresses of an interface for which ARP and neighbour discovery are answered. With IPv6 they
@@ -35,20 +35,19 @@ pub(crate) fn with_link_local(
     addresses.chain(has_ipv6.then(|| mac.link_local().into()))
 }
 
-/// The routes through the workload's overlay interface with this index. Programs that do not select
-/// an interface use the first one with an address of their IP version, and not the gateway.
-pub(crate) fn routes(topology: &Topology, workload: &LocalWorkload, index: usize) -> Vec<Route> {
-    let device = interface_name(index);
+/// The routes of a namespace. Programs that do not select an interface use the first overlay
+/// interface with an address of their IP version, and not the gateway.
+pub(crate) fn routes(namespace: &LocalNamespace) -> Vec<Route> {
     let mut routes = Vec::new();
 
-    if first_interface(topology, workload, IpVersion::V4) == Some(index) {
+    if let Some(device) = first_interface(namespace, IpVersion::V4) {
         routes.push(Route::on_link(IPV4_GROUPS, device.clone()));
         routes.push(Route::on_link(LIMITED_BROADCAST, device.clone()));
     }
 
     // The kernel's routes to `ff00::/8` are in the local table, which comes before the main one.
-    if first_interface(topology, workload, IpVersion::V6) == Some(index) {
-        routes.push(Route::on_link(IPV6_GROUPS, device).in_table(Route::LOCAL));
+    if let Some(device) = first_interface(namespace, IpVersion::V6) {
+        routes.push(Route::on_link(IPV6_GROUPS, device.clone()).in_table(Route::LOCAL));
     }
 
     routes
@@ -87,17 +86,13 @@ pub(crate) fn add_tables(ruleset: &mut Ruleset, topology: &Topology) {
     ruleset.table(TableKey::inet(TABLE)).chain("silent", chain);
 }
 
-/// The index of the workload's first overlay interface with an address of this IP version.
-fn first_interface(
-    topology: &Topology,
-    workload: &LocalWorkload,
-    version: IpVersion,
-) -> Option<usize> {
-    let first = topology.interfaces(workload).find(|link| {
-        let mut addresses = link.interface.addresses.iter();
+/// The first overlay interface with an address of this IP version.
+fn first_interface(namespace: &LocalNamespace, version: IpVersion) -> Option<&LinkName> {
+    let first = namespace.interfaces().find(|interface| {
+        let mut addresses = interface.addresses.iter();
         addresses.any(|net| IpVersion::of(net.addr()) == version)
     })?;
-    Some(first.index)
+    Some(&first.name)
 }
 
 const IPV4_GROUPS: IpNet = IpNet::new_assert(IpAddr::V4(Ipv4Addr::new(224, 0, 0, 0)), 4);

@@ -1,14 +1,91 @@
-//! Settings of whole network namespaces.
+//! Reads and prepares whole network namespaces.
 
-use std::{fs, io, net::IpAddr};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs, io,
+    net::{IpAddr, Ipv4Addr},
+};
 
-use ipnet::IpNet;
-use overlay_linux::{link::Netlink, netns::NetNs};
+use ipnet::{IpNet, Ipv4Net};
+use overlay_linux::{
+    link::{LinkName, Netlink},
+    netns::NetNs,
+};
 
-use crate::link_names;
+use crate::{MacAddr, link_names, links, workload_routes};
 
-/// Prepares the namespace of a workload for its first interface. Returns the addresses that it has.
-pub(crate) fn prepare(netns: &NetNs) -> io::Result<Vec<IpAddr>> {
+/// What the namespace of a workload contains: links of other programs, and what this or an earlier
+/// data plane has put there.
+#[derive(Debug, Default)]
+pub(crate) struct Inventory {
+    pub(crate) foreign_links: BTreeSet<LinkName>,
+    /// Our device on the gateway bridge.
+    pub(crate) gateway_interface: Option<LinkName>,
+    /// The address of that device from which its MAC address follows.
+    pub(crate) source_addr: Option<Ipv4Addr>,
+    /// All its addresses, each with the first interface of its workload if that is known.
+    owners: BTreeMap<Ipv4Addr, Option<LinkName>>,
+}
+
+impl Inventory {
+    /// `gateway` is the subnet of the gateway bridge.
+    pub(crate) fn read(netns: &NetNs, gateway: Ipv4Net) -> io::Result<Self> {
+        let netlink = Netlink::open_in(netns)?;
+        let our_group = links::ownership_of_links().group().in_other_namespaces();
+
+        let mut inventory = Self::default();
+        for interface in netlink.interfaces().map_err(io::Error::other)? {
+            if interface.group != our_group {
+                inventory.foreign_links.insert(interface.name);
+                continue;
+            }
+
+            for address in &interface.addresses {
+                if let IpNet::V4(address) = address
+                    && address.prefix_len() == 32
+                    && gateway.contains(address)
+                {
+                    inventory.gateway_interface = Some(interface.name.clone());
+                    inventory.owners.insert(address.addr(), None);
+                    if interface.mac == Some(MacAddr::from_ipv4(address.addr())) {
+                        inventory.source_addr = Some(address.addr());
+                    }
+                }
+            }
+        }
+
+        if inventory.gateway_interface.is_some() {
+            let routes = netlink.routes_of_all_tables().map_err(io::Error::other)?;
+            for (addr, interface) in workload_routes::address_owners(&routes) {
+                if let Some(owner) = inventory.owners.get_mut(&addr) {
+                    *owner = Some(interface.clone());
+                }
+            }
+        }
+        Ok(inventory)
+    }
+
+    /// The addresses on the gateway bridge that the workload with this first interface may keep,
+    /// the best one first. A workload without interfaces may have lost them, so any can be its own.
+    pub(crate) fn bridge_addresses(&self, interface: Option<&LinkName>) -> Vec<IpAddr> {
+        let mut candidates: Vec<_> = self
+            .owners
+            .iter()
+            .filter(|(_, owner)| {
+                interface.is_none() || owner.is_none() || owner.as_ref() == interface
+            })
+            .collect();
+        candidates.sort_by_key(|(_, owner)| owner.as_ref() != interface);
+
+        candidates
+            .into_iter()
+            .map(|(addr, _)| (*addr).into())
+            .collect()
+    }
+}
+
+/// Prepares the namespace of a workload for its first interface.
+pub(crate) fn prepare(netns: &NetNs) -> io::Result<()> {
     netns.run(|| {
         shorten_time_wait_timeout();
 
@@ -17,14 +94,9 @@ pub(crate) fn prepare(netns: &NetNs) -> io::Result<Vec<IpAddr>> {
         let _ = fs::write("/proc/sys/net/ipv6/conf/default/accept_ra", "0");
 
         // The DNS server listens on the loopback device.
-        let netlink = Netlink::open()?;
-        netlink
+        Netlink::open()?
             .set_up(&link_names::name("lo"))
-            .map_err(io::Error::other)?;
-
-        let interfaces = netlink.interfaces().map_err(io::Error::other)?;
-        let addresses = interfaces.iter().flat_map(|interface| &interface.addresses);
-        Ok(addresses.map(IpNet::addr).collect())
+            .map_err(io::Error::other)
     })?
 }
 

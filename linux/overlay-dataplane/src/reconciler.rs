@@ -5,24 +5,21 @@
 //! case at the start, after a failure, and after a call of a `forget_` method. So a lost update, a
 //! change by another program and a restart are all repaired in the same way.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use overlay_linux::{
     link::{Desired, LinkError},
-    nft::{Nft, NftError},
+    nft::Nft,
 };
 use tokio::sync::watch;
 
 use crate::{
-    DataPlaneFailure, FailedObject, Report, WorkloadId,
+    DataPlaneFailure, Report,
     host_rules::HostRules,
     links::{self, HostLinks, LinkSync},
+    namespace_sync::Namespaces,
     reserved_ports::ReservedPorts,
     stale_flows,
-    topology::{DesiredState, LocalWorkload, Topology},
+    topology::DesiredState,
     user_plane::{UserNetworks, UserPlaneHandle},
-    workload_routes,
-    workload_rules::WorkloadRules,
 };
 
 /// Brings the kernel to the desired state, one pass after the other.
@@ -30,9 +27,7 @@ use crate::{
 pub(crate) struct Reconciler {
     links: HostLinks,
     rules: HostRules,
-    workload_rules: BTreeMap<WorkloadId, WorkloadRules>,
-    /// The workloads that have the routes of the last pass.
-    prepared_workloads: BTreeSet<WorkloadId>,
+    namespaces: Namespaces,
     user_networks: UserNetworks,
     reserved_ports: ReservedPorts,
     last: Option<LastPass>,
@@ -45,7 +40,8 @@ pub(crate) struct Reconciler {
 struct LastPass {
     desired: DesiredState,
     report: Report,
-    /// Whether it was complete, and no other program can have changed anything since.
+    /// Whether it was complete except for single workloads, and no other program can have changed
+    /// anything since.
     is_trusted: bool,
 }
 
@@ -57,8 +53,7 @@ impl Reconciler {
         Self {
             links: HostLinks::default(),
             rules: HostRules::default(),
-            workload_rules: BTreeMap::new(),
-            prepared_workloads: BTreeSet::new(),
+            namespaces: Namespaces::default(),
             user_networks: UserNetworks::new(user_plane),
             reserved_ports: ReservedPorts::default(),
             last: None,
@@ -78,11 +73,7 @@ impl Reconciler {
     pub(crate) fn forget_all(&mut self) {
         self.forget_links();
         self.rules.forget();
-        self.prepared_workloads.clear();
-
-        for rules in self.workload_rules.values_mut() {
-            rules.forget_if_changed();
-        }
+        self.namespaces.forget();
     }
 
     /// Whether no other program has changed the host's rules since the last pass.
@@ -104,7 +95,7 @@ impl Reconciler {
             Ok(report) => report,
             Err(error) => {
                 self.rules.forget();
-                self.prepared_workloads.clear();
+                self.namespaces.forget_links();
                 return Report::aborted(DataPlaneFailure::of_host(error));
             }
         };
@@ -123,7 +114,7 @@ impl Reconciler {
 
         self.last = Some(LastPass {
             desired,
-            is_trusted: report.is_complete(),
+            is_trusted: report.is_complete_for_host(),
             report: report.clone(),
         });
         report
@@ -168,7 +159,7 @@ impl Reconciler {
         }
 
         if before.vips != desired.tables.vips {
-            self.sync_rules_of_workloads(desired, &mut report);
+            self.namespaces.sync(desired, &mut report);
         }
 
         Some(report)
@@ -190,14 +181,18 @@ impl Reconciler {
             self.sync_rules(desired, &mut report);
         }
 
+        let _released = self.namespaces.release(&desired.topology, &mut report);
+        if let Some(last) = last.filter(|last| last.is_trusted) {
+            let before = &last.desired.topology;
+            self.namespaces.sync_shrunk(before, desired, &mut report);
+        }
+
         self.sync_links(desired, &mut report)?;
         if !rules_first {
             self.sync_rules(desired, &mut report);
         }
 
-        let before = last.map(|last| &*last.desired.topology);
-        self.prepare_workloads(before, &desired.topology, &mut report);
-        self.sync_rules_of_workloads(desired, &mut report);
+        self.namespaces.sync(desired, &mut report);
 
         Ok(report)
     }
@@ -219,80 +214,11 @@ impl Reconciler {
         // The kernel deletes chains and routes together with their links.
         if sync == LinkSync::Repaired {
             self.rules.forget();
-            self.prepared_workloads.clear();
+            self.namespaces.forget_links();
         }
 
         self.user_networks.sync(desired, report);
         Ok(sync)
-    }
-
-    /// Adds the routes to the namespaces of workloads that may lack them.
-    fn prepare_workloads(
-        &mut self,
-        before: Option<&Topology>,
-        topology: &Topology,
-        report: &mut Report,
-    ) {
-        // Routes and rules contain the gateway's addresses and the MTU of the routing mesh.
-        let has_same_host = before.is_some_and(|before| {
-            before.gateway == topology.gateway && before.ingress_mtu() == topology.ingress_mtu()
-        });
-        self.prepared_workloads
-            .retain(|id| topology.workloads.contains_key(id));
-
-        for (id, workload) in &topology.workloads {
-            let former = before.and_then(|before| before.workloads.get(id));
-            if !has_same_host || former != Some(workload) {
-                self.prepared_workloads.remove(id);
-                if let Some(rules) = self.workload_rules.get_mut(id) {
-                    rules.forget();
-                }
-            }
-            if self.prepared_workloads.contains(id) {
-                continue;
-            }
-
-            match workload_routes::sync(topology, workload) {
-                Ok(changes) => {
-                    report.changes += changes;
-                    self.prepared_workloads.insert(id.clone());
-                }
-                Err(error) => report.add_failure(FailedObject::Workload(id.clone()), error),
-            }
-        }
-    }
-
-    fn sync_rules_of_workloads(&mut self, desired: &DesiredState, report: &mut Report) {
-        let workloads = &desired.topology.workloads;
-        self.workload_rules
-            .retain(|id, rules| workloads.get(id).is_some_and(|it| rules.is_for(it)));
-
-        for (id, workload) in workloads {
-            match self.sync_workload_rules(id, workload, desired) {
-                Ok(changes) => report.changes += changes,
-                Err(error) => {
-                    let failure = DataPlaneFailure::new(FailedObject::Workload(id.clone()), error);
-                    report.failures.push(failure.in_part("virtual IPs and NAT"));
-                }
-            }
-        }
-    }
-
-    /// Returns the number of changes. After an error, the next pass reads the workload's rules.
-    fn sync_workload_rules(
-        &mut self,
-        id: &WorkloadId,
-        workload: &LocalWorkload,
-        desired: &DesiredState,
-    ) -> Result<usize, NftError> {
-        let mut rules = match self.workload_rules.remove(id) {
-            Some(rules) => rules,
-            None => WorkloadRules::open(workload)?,
-        };
-
-        let changes = rules.sync(desired, workload)?;
-        self.workload_rules.insert(id.clone(), rules);
-        Ok(changes)
     }
 }
 

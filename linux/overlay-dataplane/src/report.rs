@@ -11,8 +11,9 @@ use nix::errno::Errno;
 
 use crate::{HostProfile, NetworkId, PortKey, WorkloadId, topology::Topology};
 
-/// How far the kernel matches the description. Whatever has failed is tried again with each update,
-/// and every [`check_interval`](crate::Config::check_interval).
+/// How far the kernel matches the description. Whatever has failed is tried again every
+/// [`check_interval`](crate::Config::check_interval), and with each update. But the links and
+/// routes of a workload are tried again only with an update of that workload's namespace.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct Report {
@@ -113,8 +114,18 @@ impl Report {
         self.failures.push(DataPlaneFailure::new(object, reason));
     }
 
-    /// Finds the workloads that the failures affect.
+    /// Whether the kernel has everything but parts of single workloads.
+    pub(crate) fn is_complete_for_host(&self) -> bool {
+        let mut failures = self.failures.iter();
+        failures.all(|it| it.object == FailedObject::OtherProgram || it.workload().is_some())
+    }
+
+    /// Removes repeated failures, and finds the workloads that the failures affect.
     pub(crate) fn find_incomplete_workloads(&mut self, topology: &Topology) {
+        let mut seen = BTreeSet::new();
+        self.failures.retain(|it| seen.insert(it.to_string()));
+
+        self.incomplete_workloads.clear();
         if self.is_complete() {
             return;
         }
@@ -157,6 +168,14 @@ impl DataPlaneFailure {
 
     pub(crate) fn of_host(reason: impl Into<Box<dyn Error + Send + Sync>>) -> Self {
         Self::new(FailedObject::Host, reason)
+    }
+
+    /// The workload, if it affects only one.
+    pub(crate) const fn workload(&self) -> Option<&WorkloadId> {
+        match &self.object {
+            FailedObject::Workload(id) => Some(id),
+            FailedObject::Host | FailedObject::OtherProgram | FailedObject::Network(_) => None,
+        }
     }
 
     /// Puts the name of the failed part before the reason.

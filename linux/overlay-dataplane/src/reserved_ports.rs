@@ -127,7 +127,7 @@ impl PortConflicts {
         let topology = Arc::make_mut(&mut state.topology);
         topology.kept_ports.clone_from(&self.at_addresses);
         for workload in topology.workloads.values_mut() {
-            workload.host_ports.retain(|port| {
+            Arc::make_mut(workload).host_ports.retain(|port| {
                 !self
                     .everywhere
                     .contains(&PortKey::new(port.protocol, port.published))

@@ -24,10 +24,10 @@ use tokio::{
 };
 
 use crate::{
-    PortKey, Protocol, WorkloadId,
+    PortKey, Protocol,
     routing_mesh::{self, mesh_addr, mesh_network},
     tables::{RemoteEndpoints, VirtualIps},
-    topology::{DesiredState, LocalWorkload, Topology},
+    topology::{DesiredState, LocalNamespace, Topology},
 };
 
 /// Deletes stale entries after each change of the rules, until the sender is dropped. Passes do not
@@ -68,7 +68,7 @@ pub(crate) async fn run(mut states: watch::Receiver<Option<DesiredState>>) {
                 searches = 0;
             }
         }
-        search.workloads.clear();
+        search.namespaces.clear();
     }
 }
 
@@ -88,9 +88,9 @@ pub(crate) fn delete_all() -> Result<(), ConntrackError> {
 struct Search {
     /// The state of the last search.
     state: Option<DesiredState>,
-    /// The workloads that the latest changes concern. A search of a namespace takes milliseconds,
-    /// so the others are left out.
-    workloads: BTreeSet<WorkloadId>,
+    /// The inodes of the namespaces that the latest changes concern. A search of a namespace takes
+    /// milliseconds, so the others are left out.
+    namespaces: BTreeSet<u64>,
     /// Stale TCP connections without a reply in the last search. They are deleted in the next one:
     /// until then the reply may be on its way, and without the entry it would be lost.
     unanswered: HashSet<Entry>,
@@ -105,7 +105,7 @@ struct Unanswered {
 impl Search {
     /// Searches the namespace of the host, and those of the affected workloads. Returns the errors.
     fn delete_stale(&mut self, state: DesiredState) -> Vec<String> {
-        self.add_affected_workloads(&state);
+        self.add_affected_namespaces(&state);
         let mut unanswered = Unanswered {
             before: mem::take(&mut self.unanswered),
             now: HashSet::new(),
@@ -117,11 +117,11 @@ impl Search {
         }
 
         let lost = endpoints_on_down_hosts(&state, state.tables.remote.values());
-        for id in &self.workloads {
-            if let Some(workload) = state.topology.workloads.get(id)
-                && let Err(error) = delete_in_workload(&state, workload, &lost, &mut unanswered)
+        for inode in &self.namespaces {
+            if let Some(namespace) = state.topology.namespaces.get(inode)
+                && let Err(error) = delete_in_namespace(&state, namespace, &lost, &mut unanswered)
             {
-                errors.push(format!("workload {id}: {error}"));
+                errors.push(format!("{:?}: {error}", namespace.netns));
             }
         }
 
@@ -130,18 +130,16 @@ impl Search {
         errors
     }
 
-    /// Adds the workloads that are new or whose VIPs differ, and all if the hosts differ.
-    fn add_affected_workloads(&mut self, state: &DesiredState) {
-        for (id, workload) in &state.topology.workloads {
+    /// Adds the namespaces that are new or whose VIPs differ, and all if the hosts differ.
+    fn add_affected_namespaces(&mut self, state: &DesiredState) {
+        for (inode, namespace) in &state.topology.namespaces {
             let is_unaffected = self.state.as_ref().is_some_and(|before| {
-                before.topology.workloads.contains_key(id)
-                    && before
-                        .tables
-                        .vips_of(workload)
-                        .eq(state.tables.vips_of(workload))
+                let former = before.topology.namespaces.get(inode);
+                let vips = state.tables.vips_of(namespace);
+                former.is_some_and(|former| before.tables.vips_of(former).eq(vips))
             });
             if !is_unaffected {
-                self.workloads.insert(id.clone());
+                self.namespaces.insert(*inode);
             }
         }
 
@@ -150,8 +148,7 @@ impl Search {
             .as_ref()
             .is_some_and(|it| it.topology.peers != state.topology.peers)
         {
-            self.workloads
-                .extend(state.topology.workloads.keys().cloned());
+            self.namespaces.extend(state.topology.namespaces.keys());
         }
     }
 }
@@ -214,18 +211,18 @@ fn host_port_targets(topology: &Topology) -> BTreeMap<(PortKey, bool), SocketAdd
 
 /// Deletes entries of VIPs: those with DNAT to an address that is not a backend, and those without
 /// DNAT although there are backends.
-fn delete_in_workload(
+fn delete_in_namespace(
     state: &DesiredState,
-    workload: &LocalWorkload,
+    namespace: &LocalNamespace,
     lost: &BTreeSet<IpAddr>,
     unanswered: &mut Unanswered,
 ) -> Result<(), ConntrackError> {
-    if state.tables.vips_of(workload).all(VirtualIps::is_empty) {
+    if state.tables.vips_of(namespace).all(VirtualIps::is_empty) {
         return Ok(());
     }
 
     // A search reads the entries of all namespaces, but counting those of one is cheap.
-    let conntrack = Conntrack::open_in(&workload.netns);
+    let conntrack = Conntrack::open_in(&namespace.netns);
     if let Ok(table) = &conntrack
         && table.count().is_ok_and(|count| count == 0)
     {
@@ -233,7 +230,7 @@ fn delete_in_workload(
     }
 
     delete_matching(conntrack, lost, unanswered, |entry| {
-        let mut networks = state.tables.vips_of(workload);
+        let mut networks = state.tables.vips_of(namespace);
         let Some(vip) = networks.find_map(|vips| vips.get(&entry.original.destination)) else {
             return false;
         };

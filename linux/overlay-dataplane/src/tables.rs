@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
 use overlay_lb::swarm::{PortTable, VirtualIp};
 use overlay_linux::link::RemoteEndpoint;
 
-use crate::{NetworkId, PortKey, shared_map::SharedMap, topology::LocalWorkload};
+use crate::{NetworkId, PortKey, shared_map::SharedMap, topology::LocalNamespace};
 
 /// The ready members and the slots of each VIP of a network.
 pub(crate) type VirtualIps = SharedMap<IpAddr, Arc<VirtualIp>>;
@@ -30,9 +30,9 @@ pub(crate) struct Tables {
 }
 
 impl Tables {
-    /// The VIPs of a workload's networks.
-    pub(crate) fn vips_of(&self, workload: &LocalWorkload) -> impl Iterator<Item = &VirtualIps> {
-        let interfaces = workload.interfaces.iter();
+    /// The VIPs of a namespace's networks.
+    pub(crate) fn vips_of(&self, namespace: &LocalNamespace) -> impl Iterator<Item = &VirtualIps> {
+        let interfaces = namespace.interfaces();
         interfaces.filter_map(|interface| self.vips.get(&interface.network))
     }
 

@@ -11,8 +11,9 @@ use overlay_core::seal::{Seal, Session};
 use overlay_linux::link::IpVersion;
 
 use crate::{
-    Host, HostId, Keyring, Layout, MacAddr, NetNs, NetworkId, PortKey, PublishOn, PublishedPort,
-    Vni, WorkloadId, WorkloadSettings, gateway::GatewayBridge, tables::Tables, underlay::Underlay,
+    Host, HostId, Keyring, Layout, LinkName, MacAddr, NetNs, NetworkId, PortKey, PublishOn,
+    PublishedPort, Vni, WorkloadId, WorkloadSettings, gateway::GatewayBridge, tables::Tables,
+    underlay::Underlay,
 };
 
 /// What the kernel should contain. A clone copies nothing large.
@@ -39,7 +40,9 @@ pub(crate) struct Topology {
     pub(crate) ingress: Option<IngressNetwork>,
     /// All other networks.
     pub(crate) overlays: BTreeMap<NetworkId, OverlayNetwork>,
-    pub(crate) workloads: BTreeMap<WorkloadId, LocalWorkload>,
+    pub(crate) workloads: BTreeMap<WorkloadId, Arc<LocalWorkload>>,
+    /// The same workloads, by the inode of their namespace.
+    pub(crate) namespaces: BTreeMap<u64, LocalNamespace>,
     /// Published ports that are open at some of the host's addresses only.
     pub(crate) publish_on: BTreeMap<PortKey, PublishOn>,
     /// Addresses of the host at which another program listens on a published port, and keeps it.
@@ -85,16 +88,29 @@ pub(crate) enum DataPlaneKind {
     User(Option<Keyring>),
 }
 
+/// A network namespace with workloads.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub(crate) struct LocalNamespace {
+    pub(crate) netns: Arc<NetNs>,
+    /// The name of its device on the gateway bridge.
+    pub(crate) gateway_interface: LinkName,
+    /// The source of its connections on the gateway bridge. A workload may have it, too.
+    pub(crate) bridge_addr: Ipv4Addr,
+    /// At least one, in the order of DNS lookups and source addresses.
+    pub(crate) workloads: Vec<Arc<LocalWorkload>>,
+}
+
 /// A workload of this host.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct LocalWorkload {
+    pub(crate) id: WorkloadId,
     pub(crate) netns: Arc<NetNs>,
-    /// Its address on the gateway bridge.
+    /// Its address on the gateway bridge, to which this host sends its published ports.
     pub(crate) bridge_addr: Ipv4Addr,
     pub(crate) dns_addr: Ipv4Addr,
     /// `None` if it serves no port of the routing mesh.
     pub(crate) ingress: Option<IngressEndpoint>,
-    /// Its interfaces in overlay networks, in the order of `eth0`, `eth1`, …
+    /// Its interfaces in overlay networks.
     pub(crate) interfaces: Vec<LocalInterface>,
     pub(crate) host_ports: Vec<PublishedPort>,
     /// Whether it has networks, and all of them are internal.
@@ -104,6 +120,8 @@ pub(crate) struct LocalWorkload {
 /// A workload's interface in an overlay network.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct LocalInterface {
+    /// The name of its device in the namespace.
+    pub(crate) name: LinkName,
     pub(crate) network: NetworkId,
     pub(crate) addresses: Vec<IpNet>,
     pub(crate) mac: MacAddr,
@@ -112,8 +130,6 @@ pub(crate) struct LocalInterface {
 /// A workload's interface with its network.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct OverlayInterface<'s> {
-    /// Its number in the workload: 0 is `eth0`.
-    pub(crate) index: usize,
     pub(crate) network: &'s OverlayNetwork,
     pub(crate) interface: &'s LocalInterface,
 }
@@ -129,8 +145,8 @@ impl Topology {
         let mut networks = self.overlays.iter();
         let has_known_networks = networks.all(|(id, it)| earlier.overlays.get(id) == Some(it));
 
-        let mut workloads = self.workloads.iter();
-        let has_known_workloads = workloads.all(|(id, it)| earlier.workloads.get(id) == Some(it));
+        let mut namespaces = self.namespaces.values();
+        let has_known_workloads = namespaces.all(|it| it.is_part_of(earlier));
 
         has_same_devices && has_known_networks && has_known_workloads
     }
@@ -167,24 +183,28 @@ impl Topology {
     /// The addresses of the workloads that have an interface on the gateway bridge.
     pub(crate) fn gateway_addresses(&self) -> BTreeMap<WorkloadId, Vec<IpAddr>> {
         let mut all = BTreeMap::new();
-        for (id, workload) in &self.workloads {
-            if workload.is_on_gateway_bridge() {
+        let namespaces = self.namespaces.values();
+        for namespace in namespaces.filter(|it| it.is_on_gateway_bridge()) {
+            for workload in &namespace.workloads {
                 let versions = self.gateway.ip_versions().iter();
                 let addresses = versions.map(|ip| self.gateway_addr(workload, ip.version));
-                all.insert(id.clone(), addresses.collect());
+                all.insert(workload.id.clone(), addresses.collect());
             }
         }
         all
     }
 
     /// A workload's first address of an IP version, in the order of its interfaces. Its published
-    /// ports arrive there, and it is the source of its connections to other networks.
+    /// ports arrive there.
     pub(crate) fn first_addr(&self, workload: &LocalWorkload, version: IpVersion) -> IpAddr {
-        let overlays = workload.interfaces.iter().flat_map(|it| &it.addresses);
-        overlays
-            .map(IpNet::addr)
-            .find(|addr| IpVersion::of(*addr) == version)
+        first_of(&workload.interfaces, version)
             .unwrap_or_else(|| self.gateway_addr(workload, version))
+    }
+
+    /// The first address of a namespace. It is the source of its connections to other networks.
+    pub(crate) fn source_addr(&self, namespace: &LocalNamespace, version: IpVersion) -> IpAddr {
+        let on_bridge = self.gateway.interface(namespace.bridge_addr, version);
+        first_of(namespace.interfaces(), version).unwrap_or(on_bridge.addr())
     }
 
     /// What a workload gets; `None` if there is no such workload.
@@ -210,10 +230,8 @@ impl Topology {
         &'s self,
         workload: &'s LocalWorkload,
     ) -> impl Iterator<Item = OverlayInterface<'s>> {
-        let numbered = workload.interfaces.iter().enumerate();
-        numbered.filter_map(|(index, interface)| {
+        workload.interfaces.iter().filter_map(|interface| {
             Some(OverlayInterface {
-                index,
                 network: self.overlays.get(&interface.network)?,
                 interface,
             })
@@ -254,13 +272,55 @@ impl OverlayNetwork {
     }
 }
 
+impl LocalNamespace {
+    /// The interfaces of all its workloads in overlay networks.
+    pub(crate) fn interfaces(&self) -> impl Iterator<Item = &LocalInterface> {
+        self.workloads.iter().flat_map(|it| &it.interfaces)
+    }
+
+    /// Those of its workloads that serve ports of the routing mesh.
+    pub(crate) fn mesh_endpoints(&self) -> impl Iterator<Item = IngressEndpoint> {
+        self.workloads.iter().filter_map(|it| it.ingress)
+    }
+
+    pub(crate) fn has_published_ports(&self) -> bool {
+        self.workloads.iter().any(|it| it.has_published_ports())
+    }
+
+    pub(crate) fn is_internal(&self) -> bool {
+        self.workloads.iter().all(|it| it.is_internal)
+    }
+
+    /// An internal namespace needs the gateway bridge only to answer clients.
+    pub(crate) fn is_on_gateway_bridge(&self) -> bool {
+        !self.is_internal() || self.has_published_ports()
+    }
+
+    /// Whether an earlier topology has the namespace with all these workloads, and so their links.
+    pub(crate) fn is_part_of(&self, earlier: &Topology) -> bool {
+        let Some(earlier) = earlier.namespaces.get(&self.netns.inode()) else {
+            return false;
+        };
+
+        let mut workloads = self.workloads.iter();
+        self.gateway_interface == earlier.gateway_interface
+            && self.bridge_addr == earlier.bridge_addr
+            && workloads.all(|it| earlier.workloads.contains(it))
+    }
+}
+
 impl LocalWorkload {
     pub(crate) fn has_published_ports(&self) -> bool {
         self.ingress.is_some() || !self.host_ports.is_empty()
     }
+}
 
-    /// An internal workload needs the gateway bridge only to answer clients.
-    pub(crate) fn is_on_gateway_bridge(&self) -> bool {
-        !self.is_internal || self.has_published_ports()
-    }
+fn first_of<'a>(
+    interfaces: impl IntoIterator<Item = &'a LocalInterface>,
+    version: IpVersion,
+) -> Option<IpAddr> {
+    let addresses = interfaces.into_iter().flat_map(|it| &it.addresses);
+    addresses
+        .map(IpNet::addr)
+        .find(|addr| IpVersion::of(*addr) == version)
 }

@@ -264,7 +264,8 @@ fn forwarding_tables(state: &DesiredState) -> BTreeMap<Vni, Network> {
             };
 
             // If the link is missing, the report already says why.
-            if let Ok(index) = if_nametoindex(overlay_link_name(link.index, workload).as_str()) {
+            let name = overlay_link_name(&workload.netns, link.interface);
+            if let Ok(index) = if_nametoindex(name.as_str()) {
                 let addresses = link.interface.addresses.iter().map(IpNet::addr);
                 let mac = link.interface.mac;
                 table.add_local(

@@ -5,6 +5,7 @@
 //! other networks, selected by VNI, to the socket of the user-space data plane. The host's own
 //! firewall rules see them with the port of VXLAN.
 
+use nix::net::if_::if_nametoindex;
 use overlay_linux::nft::{
     BaseChain, Chain, Field, Hook, Rule, Ruleset, Set, Statement, TableKey, Type, Verdict,
 };
@@ -57,8 +58,10 @@ fn add_silent_ports(ruleset: &mut Ruleset, topology: &Topology) {
     let mut devices = Vec::new();
     for workload in topology.workloads.values() {
         for link in topology.interfaces(workload) {
-            if link.network.is_in_user_space() {
-                devices.push(overlay_link_name(link.index, workload).to_string());
+            // A chain for a missing link would fail the rules of the whole host.
+            let name = overlay_link_name(&workload.netns, link.interface);
+            if link.network.is_in_user_space() && if_nametoindex(name.as_str()).is_ok() {
+                devices.push(name.to_string());
             }
         }
     }

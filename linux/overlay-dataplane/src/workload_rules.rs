@@ -1,6 +1,6 @@
 //! The nf_tables rules in a workload's namespace. They are read only if their content is not known.
 
-use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
+use std::{collections::BTreeMap, net::IpAddr};
 
 use overlay_lb::swarm::{ServicePolicy, VirtualIp};
 use overlay_linux::{
@@ -14,26 +14,23 @@ use overlay_linux::{
 use crate::{
     dns,
     ip_fields::IpFields,
-    link_names::gateway_interface_name,
     routing_mesh::delivery,
     tables::VirtualIps,
-    topology::{DesiredState, LocalWorkload, Topology},
+    topology::{DesiredState, LocalNamespace, Topology},
 };
 
-/// Applies the rules of one workload, and remembers them.
+/// Applies the rules of one namespace, and remembers them.
 #[derive(Debug)]
 pub(crate) struct WorkloadRules {
-    netns: Arc<NetNs>,
     nft: Nft,
     /// The VIPs of each network in the kernel; `None` if the kernel has to be read.
     applied: Option<Vec<VirtualIps>>,
 }
 
 impl WorkloadRules {
-    pub(crate) fn open(workload: &LocalWorkload) -> Result<Self, NftError> {
+    pub(crate) fn open(netns: &NetNs) -> Result<Self, NftError> {
         Ok(Self {
-            netns: Arc::clone(&workload.netns),
-            nft: Nft::open_in(&workload.netns)?,
+            nft: Nft::open_in(netns)?,
             applied: None,
         })
     }
@@ -41,10 +38,6 @@ impl WorkloadRules {
     /// Makes the next [`sync`](Self::sync) compare all rules with the kernel.
     pub(crate) fn forget(&mut self) {
         self.applied = None;
-    }
-
-    pub(crate) fn is_for(&self, workload: &LocalWorkload) -> bool {
-        self.netns == workload.netns
     }
 
     /// If another program has changed rules, makes the next [`sync`](Self::sync) compare all of
@@ -55,22 +48,22 @@ impl WorkloadRules {
         }
     }
 
-    /// Applies the VIPs of the workload's networks with one transaction. Returns the number of
+    /// Applies the VIPs of the namespace's networks with one transaction. Returns the number of
     /// changes.
     pub(crate) fn sync(
         &mut self,
         state: &DesiredState,
-        workload: &LocalWorkload,
+        namespace: &LocalNamespace,
+        default_sources: &[IpAddr],
     ) -> Result<usize, NftError> {
-        let desired: Vec<VirtualIps> = state.tables.vips_of(workload).cloned().collect();
+        let desired: Vec<VirtualIps> = state.tables.vips_of(namespace).cloned().collect();
 
         let changes = match self.update(&desired) {
             Some(changes) => changes,
-            None => self
-                .nft
-                .reconcile(&ruleset(&state.topology, workload, &desired))?
-                .ops
-                .len(),
+            None => {
+                let rules = ruleset(&state.topology, namespace, &desired, default_sources);
+                self.nft.reconcile(&rules)?.ops.len()
+            }
         };
 
         self.applied = Some(desired);
@@ -105,8 +98,13 @@ impl WorkloadRules {
     }
 }
 
-/// All rules of a workload with these networks.
-fn ruleset(topology: &Topology, workload: &LocalWorkload, networks: &[VirtualIps]) -> Ruleset {
+/// All rules of a namespace with these networks.
+fn ruleset(
+    topology: &Topology,
+    namespace: &LocalNamespace,
+    networks: &[VirtualIps],
+    default_sources: &[IpAddr],
+) -> Ruleset {
     let mut vips = BTreeMap::new();
     for (vip, backends) in networks.iter().flat_map(VirtualIps::iter) {
         vips.insert(*vip, servers(backends));
@@ -116,16 +114,21 @@ fn ruleset(topology: &Topology, workload: &LocalWorkload, networks: &[VirtualIps
     for table in rules.tables.values_mut() {
         serve_forwarded_packets(table);
     }
-    dns::add_port_rules(&mut rules, TableKey::ip(TABLE));
+    let dns_servers = namespace.workloads.iter().map(|it| it.dns_addr).collect();
+    dns::add_port_rules(&mut rules, TableKey::ip(TABLE), &dns_servers);
 
-    if workload.is_on_gateway_bridge() {
+    if namespace.is_on_gateway_bridge() {
         for &ip in topology.gateway.ip_versions() {
             let table = rules.table(ip.table(GATEWAY_TABLE));
-            add_gateway_chains(table, topology, workload, ip);
-            if workload.has_published_ports() {
-                delivery::add_chains(table, topology, workload, ip);
+            add_gateway_chains(table, topology, namespace, ip);
+            if namespace.has_published_ports() {
+                delivery::add_chains(table, topology, namespace, ip, default_sources);
             }
         }
+    }
+    if let Some(chain) = delivery::accept_frames(namespace) {
+        let table = rules.table(TableKey::netdev(GATEWAY_TABLE));
+        table.chain("published", chain);
     }
     rules
 }
@@ -159,13 +162,16 @@ fn serve_forwarded_packets(table: &mut Table) {
 fn add_gateway_chains(
     table: &mut Table,
     topology: &Topology,
-    workload: &LocalWorkload,
+    namespace: &LocalNamespace,
     ip: IpFields,
 ) {
-    let interface = gateway_interface_name(workload);
+    let interface = &namespace.gateway_interface;
     let to_gateway = Rule::new().when(Field::OifName, interface.as_str());
 
-    let source = NatTarget::address(topology.gateway_addr(workload, ip.version));
+    let on_bridge = topology
+        .gateway
+        .interface(namespace.bridge_addr, ip.version);
+    let source = NatTarget::address(on_bridge.addr());
     let snat = to_gateway.clone().then(Statement::SourceNat(source));
     table.chain(
         "snat",
@@ -173,7 +179,7 @@ fn add_gateway_chains(
     );
 
     // The host drops these connections too. This rule only tells the program at once.
-    if workload.is_internal {
+    if namespace.is_internal() {
         let refuse = to_gateway
             .when_any_bit(Field::CtState, Field::NEW)
             .then(Statement::Reject(Reject::Prohibited));

@@ -7,12 +7,18 @@ use std::{
 use super::{Interface, LinkName, NetNs, PublishOn, PublishedPort};
 use crate::{NetworkId, ServiceId, dns};
 
-/// A network namespace of this host, such as that of a container.
+/// A program in a network namespace of this host, such as a container.
 ///
 /// It gets the devices `eth0`, `eth1`, … for its networks, one more on the gateway bridge with the
 /// default route, the VIPs of its networks, and a DNS server at
 /// [`dns::SERVER_ADDR`](crate::dns::SERVER_ADDR). Other workloads find it through its
 /// [`Endpoint`](super::Endpoint)s.
+///
+/// Several workloads may share a namespace, and come and go while it runs. They need different
+/// networks and [`interface_names`](Self::interface_names). They share the device on the gateway
+/// bridge, and the names and VIPs of all their networks. Each has its own service and ports. The
+/// one whose interface has the lowest name comes first in DNS lookups, and is the source of
+/// connections to other networks. Internal workloads come after all others.
 ///
 /// ```no_run
 /// use overlay_dataplane::{Interface, NetNs, Workload};
@@ -32,9 +38,10 @@ pub struct Workload {
     /// position in `interfaces`. The ingress network has no device, and does not count.
     pub interface_names: BTreeMap<NetworkId, LinkName>,
     /// The name of its device on the gateway bridge. `None` means the `ethN` after its last
-    /// interface.
+    /// interface. If the namespace already has that device, it keeps its name.
     pub gateway_interface_name: Option<LinkName>,
-    /// The address of its DNS server, in 127.0.0.0/8. [`dns::SERVER_ADDR`] by default.
+    /// The address of its DNS server, in 127.0.0.0/8. [`dns::SERVER_ADDR`] by default. Workloads
+    /// of one namespace that have the same address share a server.
     pub dns_addr: Ipv4Addr,
     /// The service that it belongs to. Its DNS queries prefer the names of that service's stack.
     pub service: Option<ServiceId>,

@@ -23,10 +23,18 @@ use tokio::task::JoinHandle;
 
 pub(crate) use self::port_rules::add_port_rules;
 pub use self::resolv_conf::{host_servers, resolv_conf};
-use crate::{Config, NetNs, WorkloadId};
+use crate::{Config, NetNs};
 
-/// The address of the DNS server inside of each workload. It is the same as Docker's.
+/// The default address of the DNS server inside of each workload. It is the same as Docker's.
 pub const SERVER_ADDR: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
+
+/// Where a server listens.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub(crate) struct ServerId {
+    /// The inode of its namespace.
+    pub(crate) namespace: u64,
+    pub(crate) addr: Ipv4Addr,
+}
 
 /// A workload, as its DNS server needs to know it.
 #[derive(Debug, Eq, PartialEq)]
@@ -40,7 +48,7 @@ pub(crate) struct DnsClient {
 
 /// The running DNS servers.
 #[derive(Debug, Default)]
-pub(crate) struct DnsServers(BTreeMap<WorkloadId, RunningServer>);
+pub(crate) struct DnsServers(BTreeMap<ServerId, RunningServer>);
 
 #[derive(Debug)]
 struct RunningServer {
@@ -49,12 +57,12 @@ struct RunningServer {
 }
 
 impl DnsServers {
-    /// Runs a server for each of these workloads, and stops all others.
+    /// Runs a server for each of these clients, and stops all others.
     pub(crate) fn update(
         &mut self,
-        clients: BTreeMap<WorkloadId, DnsClient>,
+        clients: BTreeMap<ServerId, DnsClient>,
         config: &Config,
-        resolver: impl Fn(WorkloadId) -> Arc<server::Resolver>,
+        resolver: impl Fn(ServerId) -> Arc<server::Resolver>,
     ) {
         self.0
             .retain(|id, server| clients.get(id) == Some(&server.client));
@@ -64,10 +72,13 @@ impl DnsServers {
                 continue;
             }
 
-            let resolver = resolver(id.clone());
+            let resolver = resolver(id);
             let netns = Arc::clone(&client.netns);
             let upstreams = client.upstreams(config).into();
-            let task = tokio::spawn(async move { server::run(resolver, &netns, upstreams).await });
+            let task =
+                tokio::spawn(
+                    async move { server::run(resolver, &netns, id.addr, upstreams).await },
+                );
             self.0.insert(id, RunningServer { client, task });
         }
     }

@@ -2,7 +2,7 @@
 
 use std::{
     io::{self, IoSlice},
-    net::{IpAddr, SocketAddr},
+    net::{IpAddr, Ipv4Addr, SocketAddr},
     os::fd::AsRawFd,
     sync::{
         Arc,
@@ -14,15 +14,16 @@ use std::{
 use nix::sys::socket::{MsgFlags, MultiHeaders, SockaddrStorage, sendmmsg};
 use overlay_lb::swarm::dns::{Answer, Query, Question, ResponseCode};
 use overlay_linux::netns::NetNs;
-use socket2::{Domain, Protocol, Socket, Type};
+use socket2::{Domain, Protocol, SockRef, Socket, Type};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream, UdpSocket},
     sync::Semaphore,
+    task::JoinSet,
     time::{sleep, timeout},
 };
 
-use super::{SERVER_ADDR, upstream};
+use super::upstream;
 
 /// The port at which the server listens. Reserved by IANA, so that programs do not listen there.
 pub(super) const PORT: u16 = 1011;
@@ -58,11 +59,16 @@ enum Verdict {
     Ignore,
 }
 
-/// Serves until dropped. Waits while the server of an earlier data plane still has the port.
-pub(super) async fn run(resolver: Arc<Resolver>, netns: &NetNs, upstreams: Arc<[IpAddr]>) {
+/// Serves until dropped, and then closes all sockets: each would keep the namespace alive. Waits while the server of an earlier data plane still has the port.
+pub(super) async fn run(
+    resolver: Arc<Resolver>,
+    netns: &NetNs,
+    addr: Ipv4Addr,
+    upstreams: Arc<[IpAddr]>,
+) {
     let mut has_warned = false;
     let (udp, tcp) = loop {
-        match bind(netns) {
+        match bind(netns, addr) {
             Ok(sockets) => break sockets,
             Err(error) if !has_warned => {
                 tracing::warn!(port = PORT, %error, "cannot start the DNS server of a workload; trying again");
@@ -86,8 +92,8 @@ pub(super) async fn run(resolver: Arc<Resolver>, netns: &NetNs, upstreams: Arc<[
     );
 }
 
-fn bind(netns: &NetNs) -> io::Result<(UdpSocket, TcpListener)> {
-    let addr = SocketAddr::from((SERVER_ADDR, PORT));
+fn bind(netns: &NetNs, addr: Ipv4Addr) -> io::Result<(UdpSocket, TcpListener)> {
+    let addr = SocketAddr::from((addr, PORT));
     let (udp, tcp) = netns.run(|| -> io::Result<(Socket, Socket)> {
         let udp = Socket::new(Domain::IPV4, Type::DGRAM, Some(Protocol::UDP))?;
         udp.set_nonblocking(true)?;
@@ -110,8 +116,10 @@ fn bind(netns: &NetNs) -> io::Result<(UdpSocket, TcpListener)> {
 async fn serve_udp(server: Arc<Server>, socket: Arc<UdpSocket>) {
     let mut buffer = vec![0; 4096];
     let mut replies = Vec::new();
+    let mut forwarded = JoinSet::new();
     loop {
         let mut received = socket.recv_from(&mut buffer).await;
+        while forwarded.try_join_next().is_some() {}
         if received.is_err() {
             sleep(ERROR_PAUSE).await;
         }
@@ -127,7 +135,7 @@ async fn serve_udp(server: Arc<Server>, socket: Arc<UdpSocket>) {
                     let server = Arc::clone(&server);
                     let socket = Arc::clone(&socket);
                     let packet = packet.to_vec();
-                    tokio::spawn(async move {
+                    forwarded.spawn(async move {
                         let bytes = server.forward(&query, &packet, true).await;
                         let _ = socket.send_to(&bytes, client).await;
                     });
@@ -171,25 +179,29 @@ fn send_all(socket: &UdpSocket, replies: &[(Vec<u8>, SocketAddr)]) -> nix::Resul
 }
 
 async fn serve_tcp(server: Arc<Server>, listener: TcpListener) {
-    let clients = Arc::new(Semaphore::new(MAX_TCP_CLIENTS));
+    let mut clients = JoinSet::new();
     loop {
-        let Ok((stream, _)) = listener.accept().await else {
+        let Ok((mut stream, _)) = listener.accept().await else {
             sleep(ERROR_PAUSE).await;
             continue;
         };
-        let Ok(permit) = Arc::clone(&clients).try_acquire_owned() else {
+        while clients.try_join_next().is_some() {}
+        if clients.len() >= MAX_TCP_CLIENTS {
             continue;
-        };
+        }
 
         let server = Arc::clone(&server);
-        tokio::spawn(async move {
-            let _ = serve_connection(&server, stream).await;
-            drop(permit);
+        clients.spawn(async move {
+            // If the server stops, the connection is reset. After an orderly close, the kernel
+            // would keep the socket and its namespace until the client closes, too.
+            let _ = SockRef::from(&stream).set_linger(Some(Duration::ZERO));
+            let _ = serve_connection(&server, &mut stream).await;
+            let _ = SockRef::from(&stream).set_linger(None);
         });
     }
 }
 
-async fn serve_connection(server: &Server, mut stream: TcpStream) -> io::Result<()> {
+async fn serve_connection(server: &Server, stream: &mut TcpStream) -> io::Result<()> {
     while let Ok(len) = timeout(TCP_IDLE_TIMEOUT, stream.read_u16()).await? {
         let mut packet = vec![0; usize::from(len)];
         timeout(TCP_IDLE_TIMEOUT, stream.read_exact(&mut packet)).await??;

@@ -55,8 +55,10 @@ fn desired(topology: &Topology) -> Desired {
 
     for workload in topology.workloads.values() {
         workloads::add_overlay_links(&mut desired, topology, workload);
-        if workload.is_on_gateway_bridge() {
-            workloads::add_gateway_link(&mut desired, topology, workload);
+    }
+    for namespace in topology.namespaces.values() {
+        if namespace.is_on_gateway_bridge() {
+            workloads::add_gateway_link(&mut desired, topology, namespace);
         }
     }
 

@@ -1,12 +1,12 @@
 //! Applies the desired links, and remembers them.
 
-use overlay_linux::link::{self, Change, Desired, LinkError, LinkName, Netlink, Op};
+use overlay_linux::link::{self, Change, Desired, LinkError, Netlink, Op};
 
 use super::{gateway, open_netlink, overlays::add_remote_endpoints, ownership};
 use crate::{
-    FailedObject, Report,
+    DataPlaneFailure, FailedObject, Report,
     link_names::{GATEWAY_BRIDGE, bridge_name, gateway_link_name, overlay_link_name, vxlan_name},
-    topology::{DesiredState, Topology},
+    topology::{DesiredState, LocalNamespace, Topology},
 };
 
 /// The links of the host's namespace. They are read only if their state is not known.
@@ -22,6 +22,9 @@ struct AppliedLinks {
     state: DesiredState,
     /// The links of `state`, without the entries for remote endpoints.
     links: Desired,
+    /// The workloads whose links are not as in `links`. They are tried again when they change and
+    /// when the kernel is read, so that they do not delay each update.
+    failures: Vec<DataPlaneFailure>,
 }
 
 /// How the links were brought up to date.
@@ -49,7 +52,7 @@ impl HostLinks {
         state: &DesiredState,
         report: &mut Report,
     ) -> Result<LinkSync, LinkError> {
-        let applied = self.applied.take();
+        let applied = self.applied.take().filter(|it| it.can_become(state));
         let netlink = match self.netlink.take() {
             Some(netlink) => netlink,
             None => open_netlink()?,
@@ -57,7 +60,13 @@ impl HostLinks {
         let links = super::desired(&state.topology);
 
         let mut sync = LinkSync::Updated;
-        let updated = applied.and_then(|applied| update(&netlink, applied, state, &links));
+        let mut failures = Vec::new();
+        let updated = applied.and_then(|applied| {
+            let earlier = applied.failures_in(&state.topology);
+            let outcome = update(&netlink, applied, state, &links)?;
+            failures = earlier;
+            Some(outcome)
+        });
         let mut outcome = match updated {
             Some(outcome) => outcome,
             None => {
@@ -65,17 +74,12 @@ impl HostLinks {
                 add_remote_endpoints(&mut complete, state, None);
 
                 let outcome = netlink.reconcile(&ownership(), &complete)?;
-                if !outcome.is_noop() {
+                if !outcome.done.is_empty() {
                     sync = LinkSync::Repaired;
                 }
                 outcome
             }
         };
-
-        if outcome.is_ok() {
-            let state = state.clone();
-            self.applied = Some(AppliedLinks { state, links });
-        }
 
         // If the gateway bridge is another program's, so is its route.
         if !is_gateway_name_taken(&outcome) {
@@ -83,9 +87,45 @@ impl HostLinks {
             outcome.failed.extend(deletion.failed);
         }
 
-        add_to_report(outcome, &state.topology, report);
+        report.changes += outcome.done.len();
+        failures.extend(failures_of(outcome, &state.topology));
+        report.failures.extend(failures.iter().cloned());
+
+        if failures.iter().all(|it| it.workload().is_some()) {
+            self.applied = Some(AppliedLinks {
+                state: state.clone(),
+                links,
+                failures,
+            });
+        }
         self.netlink = Some(netlink);
         Ok(sync)
+    }
+}
+
+impl AppliedLinks {
+    /// Whether the namespaces with failures are unchanged or gone. Otherwise they have to be read.
+    fn can_become(&self, state: &DesiredState) -> bool {
+        let before = &self.state.topology;
+        let ids = self.failures.iter().filter_map(DataPlaneFailure::workload);
+
+        ids.filter_map(|id| before.workloads.get(id)).all(|failed| {
+            let inode = failed.netns.inode();
+            let after = state.topology.namespaces.get(&inode);
+            after.is_none() || after == before.namespaces.get(&inode)
+        })
+    }
+
+    /// The failures of the workloads that are still in the same namespace.
+    fn failures_in(&self, topology: &Topology) -> Vec<DataPlaneFailure> {
+        let before = &self.state.topology;
+
+        let mut failures = self.failures.clone();
+        failures.retain(|failure| {
+            let id = failure.workload();
+            id.is_some_and(|id| topology.workloads.get(id) == before.workloads.get(id))
+        });
+        failures
     }
 }
 
@@ -113,48 +153,77 @@ fn is_gateway_name_taken(outcome: &link::Report) -> bool {
     })
 }
 
-fn add_to_report(outcome: link::Report, topology: &Topology, report: &mut Report) {
-    report.changes += outcome.done.len();
-
+fn failures_of(outcome: link::Report, topology: &Topology) -> Vec<DataPlaneFailure> {
+    let mut failed = Vec::new();
     for (op, error) in outcome.failed {
-        report.add_failure(affected_object(topology, &op), error);
+        failed.push((op, DataPlaneFailure::of_host(error)));
     }
     for op in outcome.skipped {
-        report.add_failure(affected_object(topology, &op), format!("{op}: skipped"));
+        let failure = DataPlaneFailure::of_host(format!("{op}: skipped"));
+        failed.push((op, failure));
     }
+
+    let mut failures = Vec::new();
+    for (op, failure) in failed {
+        for object in affected_objects(topology, &op) {
+            failures.push(DataPlaneFailure {
+                object,
+                ..failure.clone()
+            });
+        }
+    }
+    failures
 }
 
-/// The workload or network to which a failed operation belongs.
-fn affected_object(topology: &Topology, op: &Op) -> FailedObject {
-    if let Some(netns) = &op.netns
-        && let Some((id, _)) = topology.workloads.iter().find(|(_, it)| it.netns == *netns)
-    {
-        return FailedObject::Workload(id.clone());
-    }
-
-    let mut link = op.required_link();
+/// The workloads or the network to which a failed operation belongs, or else the host.
+fn affected_objects(topology: &Topology, op: &Op) -> Vec<FailedObject> {
+    let mut link = op.used_links().next();
     if let Change::CreateLink { name, .. } | Change::DeleteLink { name, .. } = &op.change {
-        link = Some(name);
+        link = Some(name.as_str());
     }
+    let Some(link) = link else {
+        return vec![FailedObject::Host];
+    };
 
-    link.and_then(|link| owner_of_link(topology, link))
-        .unwrap_or(FailedObject::Host)
-}
-
-fn owner_of_link(topology: &Topology, link: &LinkName) -> Option<FailedObject> {
-    for (id, workload) in &topology.workloads {
-        let mut indexes = 0..workload.interfaces.len();
-        let is_overlay_link = indexes.any(|index| overlay_link_name(index, workload) == *link);
-        if is_overlay_link || gateway_link_name(workload) == *link {
-            return Some(FailedObject::Workload(id.clone()));
+    for namespace in topology.namespaces.values() {
+        let affected = affected_workloads(namespace, op, link);
+        if !affected.is_empty() {
+            return affected;
         }
     }
 
     for (id, network) in &topology.overlays {
-        if vxlan_name(network.vni) == *link || bridge_name(network.vni) == *link {
-            return Some(FailedObject::Network(id.clone()));
+        if vxlan_name(network.vni).as_str() == link || bridge_name(network.vni).as_str() == link {
+            return vec![FailedObject::Network(id.clone())];
         }
     }
 
-    None
+    vec![FailedObject::Host]
+}
+
+/// The workloads of a namespace that use a link of the host, or one of the operation's namespace.
+fn affected_workloads(namespace: &LocalNamespace, op: &Op, link: &str) -> Vec<FailedObject> {
+    let netns = &namespace.netns;
+    let is_inside = op.netns.as_ref() == Some(netns);
+    if op.netns.is_some() && !is_inside {
+        return Vec::new();
+    }
+
+    for workload in &namespace.workloads {
+        let mut interfaces = workload.interfaces.iter();
+        let is_own = if is_inside {
+            interfaces.any(|it| it.name.as_str() == link)
+        } else {
+            interfaces.any(|it| overlay_link_name(netns, it).as_str() == link)
+        };
+        if is_own {
+            return vec![FailedObject::Workload(workload.id.clone())];
+        }
+    }
+
+    if !is_inside && gateway_link_name(netns).as_str() != link {
+        return Vec::new();
+    }
+    let ids = namespace.workloads.iter().map(|it| it.id.clone());
+    ids.map(FailedObject::Workload).collect()
 }

@@ -97,7 +97,8 @@ fn router_advertisements_are_still_accepted_when_forwarding_is_enabled() {
 }
 
 fn workload_link(topology: &Topology) -> Link {
-    let name = overlay_link_name(0, &topology.workloads["web"]);
+    let workload = &topology.workloads["web"];
+    let name = overlay_link_name(&workload.netns, &workload.interfaces[0]);
     desired(topology).links.remove(&name).unwrap()
 }
 
@@ -110,11 +111,13 @@ fn example(data_plane: DataPlaneKind) -> Topology {
         has_ipv6: false,
     };
     let workload = LocalWorkload {
+        id: "web".into(),
         netns: Arc::new(NetNs::current().unwrap()),
         bridge_addr: "172.18.0.2".parse().unwrap(),
         dns_addr: crate::dns::SERVER_ADDR,
         ingress: None,
         interfaces: vec![LocalInterface {
+            name: "eth0".parse().unwrap(),
             network: "app".into(),
             addresses: vec!["10.0.1.5/24".parse().unwrap()],
             mac: "02:42:0a:00:01:05".parse().unwrap(),
@@ -143,7 +146,8 @@ fn example(data_plane: DataPlaneKind) -> Topology {
         peers: Default::default(),
         ingress: None,
         overlays: [("app".into(), network)].into(),
-        workloads: [("web".into(), workload)].into(),
+        workloads: [("web".into(), Arc::new(workload))].into(),
+        namespaces: Default::default(),
         publish_on: Default::default(),
         gateway: GatewayBridge {
             address: GatewayBridge::DEFAULT_ADDRESS,

@@ -1,5 +1,7 @@
 //! The interfaces of the workloads.
 
+use std::collections::BTreeSet;
+
 use ipnet::IpNet;
 use overlay_core::MacAddr;
 use overlay_linux::{
@@ -11,11 +13,11 @@ use super::set_sysctl;
 use crate::{
     Layout,
     link_names::{
-        GATEWAY_BRIDGE, bridge_name, gateway_interface_name, gateway_link_name, interface_name,
-        name, overlay_link_name, vxlan_name,
+        GATEWAY_BRIDGE, bridge_name, gateway_link_name, name, overlay_link_name, vxlan_name,
     },
     path_mtu,
-    topology::{DataPlaneKind, LocalWorkload, Topology},
+    routing_mesh::neighbour_addr,
+    topology::{DataPlaneKind, LocalNamespace, LocalWorkload, Topology},
 };
 
 /// Adds the workload's interface in each of its overlay networks.
@@ -26,7 +28,7 @@ pub(super) fn add_overlay_links(
 ) {
     for link in topology.interfaces(workload) {
         let mtu = topology.mtu_of(link.network);
-        let mut inner = NetnsLink::new(workload.netns.clone(), interface_name(link.index))
+        let mut inner = NetnsLink::new(workload.netns.clone(), link.interface.name.clone())
             .with_mac(link.interface.mac)
             .with_mtu(mtu);
         inner.addresses.extend(&link.interface.addresses);
@@ -46,41 +48,55 @@ pub(super) fn add_overlay_links(
         };
         desired
             .links
-            .insert(overlay_link_name(link.index, workload), outer);
+            .insert(overlay_link_name(&workload.netns, link.interface), outer);
     }
 }
 
-/// Adds the workload's last interface, which is on the gateway bridge.
+/// Adds the namespace's interface on the gateway bridge.
 pub(super) fn add_gateway_link(
     desired: &mut Desired,
     topology: &Topology,
-    workload: &LocalWorkload,
+    namespace: &LocalNamespace,
 ) {
-    let device = gateway_link_name(workload);
-    let mac = MacAddr::from_ipv4(workload.bridge_addr);
+    let device = gateway_link_name(&namespace.netns);
+    let mac = MacAddr::from_ipv4(namespace.bridge_addr);
     let mtu = topology.underlay.mtu;
-    let mut inner = NetnsLink::new(workload.netns.clone(), gateway_interface_name(workload))
+    let mut inner = NetnsLink::new(namespace.netns.clone(), namespace.gateway_interface.clone())
         .with_mac(mac)
         .with_mtu(mtu);
 
-    for ip in topology.gateway.ip_versions() {
-        // Neither side has a route to the whole subnet, so real hosts in it stay reachable.
-        let addr = topology.gateway_addr(workload, ip.version);
-        inner.addresses.insert(IpNet::from(addr));
+    let of_workloads = namespace.workloads.iter().map(|it| it.bridge_addr);
+    let addresses: BTreeSet<_> = of_workloads.chain([namespace.bridge_addr]).collect();
 
-        // The route names the link instead of the bridge. Otherwise `br_netfilter` would bridge a
-        // connection from a workload to a published port of its own host, and isolation drop it.
-        desired
-            .routes
-            .insert(Route::on_link(IpNet::from(addr), device.clone()));
-        let dev = device.clone();
-        desired
-            .neighbours
-            .insert(NeighbourKey { dev, ip: addr }, mac);
+    for ip in topology.gateway.ip_versions() {
+        for &addr in &addresses {
+            // Neither side has a route to the whole subnet, so real hosts in it stay reachable.
+            let addr = topology.gateway.interface(addr, ip.version).addr();
+            inner.addresses.insert(IpNet::from(addr));
+
+            // The route names the link instead of the bridge. Otherwise `br_netfilter` would bridge
+            // a connection from a workload to a published port of its own host, and isolation drop
+            // it.
+            desired
+                .routes
+                .insert(Route::on_link(IpNet::from(addr), device.clone()));
+            let dev = device.clone();
+            desired
+                .neighbours
+                .insert(NeighbourKey { dev, ip: addr }, mac);
+        }
+
+        for endpoint in namespace.mesh_endpoints() {
+            let key = NeighbourKey {
+                dev: device.clone(),
+                ip: neighbour_addr(endpoint.address, ip.version),
+            };
+            desired.neighbours.insert(key, endpoint.mac);
+        }
     }
 
     // Connections from 127.0.0.1 leave through this link.
-    if workload.has_published_ports() {
+    if namespace.has_published_ports() {
         set_sysctl(
             desired,
             &format!("net/ipv4/conf/{device}/route_localnet"),

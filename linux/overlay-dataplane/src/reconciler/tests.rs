@@ -18,7 +18,7 @@ use crate::{
 #[test(namespaces)]
 fn changes_are_applied_completely_without_reading_the_kernel() {
     let mut host = TestHost::new();
-    let link = gateway_link_name(&host.desired().topology.workloads["web-1"]);
+    let link = gateway_link_name(&host.desired().topology.workloads["web-1"].netns);
     let route = Route::on_link("172.18.0.2/32".parse().unwrap(), link);
     let damage = [Op::new(Change::DeleteRoute { route })];
 
@@ -53,7 +53,7 @@ fn a_draining_endpoint_changes_only_elements_and_leaves_nothing_to_do() {
 #[test(namespaces)]
 fn the_routes_in_a_workload_are_restored_with_its_link() {
     let mut host = TestHost::new();
-    let link = gateway_link_name(&host.desired().topology.workloads["web-1"]);
+    let link = gateway_link_name(&host.desired().topology.workloads["web-1"].netns);
     assert!(Netlink::open().unwrap().delete_link(&link).unwrap());
 
     host.reconciler.forget_links();
@@ -70,6 +70,49 @@ fn deleted_rules_of_a_workload_are_restored() {
 
     assert!(host.compare().changes > 0);
     assert_eq!(host.compare().changes, 0);
+}
+
+/// A deleted route shows that the kernel is not read, as in the first test.
+#[test(namespaces)]
+fn neither_a_failed_workload_nor_a_shared_namespace_makes_a_pass_read_the_kernel() {
+    let mut host = TestHost::new();
+    let mut failing = Workload::new(create_netns().unwrap(), []);
+    failing.gateway_interface_name = Some("all".parse().unwrap());
+    host.state.set_workload("failing", failing).unwrap();
+    let desired = host.desired();
+    assert!(!host.reconciler.sync(desired).is_complete());
+
+    let link = gateway_link_name(&host.state.workload("web-1").unwrap().netns);
+    let route = Route::on_link("172.18.0.2/32".parse().unwrap(), link);
+    let damage = [Op::new(Change::DeleteRoute { route })];
+    assert!(Netlink::open().unwrap().apply(&damage).is_ok());
+
+    let netns = create_netns().unwrap();
+    for id in ["first", "second"] {
+        let workload = Workload::new(Arc::clone(&netns), []);
+        host.state.set_workload(id, workload).unwrap();
+
+        let desired = host.desired();
+        let report = host.reconciler.sync(desired);
+        assert!(report.workload_failure("failing").is_some());
+        assert_eq!(report.workload_failure(id), None);
+    }
+
+    host.state.remove_workload("failing");
+    host.state.remove_workload("first");
+    host.sync();
+    assert_eq!(host.compare().changes, 1);
+}
+
+#[test(namespaces)]
+fn the_default_route_of_a_workload_is_restored_with_the_link_of_its_source() {
+    let mut host = TestHost::new();
+    let netlink = Netlink::open_in(&host.state.workload("web-1").unwrap().netns).unwrap();
+    let before = netlink.routes().unwrap().len();
+    assert!(netlink.delete_link(&"eth0".parse().unwrap()).unwrap());
+
+    host.compare();
+    assert_eq!(netlink.routes().unwrap().len(), before);
 }
 
 /// Starts or ends one of three local workloads, or one of two on the other host.

@@ -51,6 +51,21 @@ pub(crate) fn host_addr(host: Ipv4Addr, version: IpVersion) -> IpAddr {
     with_prefix(HOST_PREFIX, host, version)
 }
 
+/// The bits that distinguish the addresses of the ingress network.
+pub(super) const fn host_part(addr: Ipv4Addr) -> u32 {
+    addr.to_bits() & 0x00ff_ffff
+}
+
+/// The next hop with a workload's MAC address, at both ends of its gateway link. No packet contains
+/// it, and no real neighbour has it.
+pub(crate) fn neighbour_addr(workload: Ipv4Addr, version: IpVersion) -> IpAddr {
+    with_prefix(
+        MESH_PREFIX,
+        Ipv4Addr::from_bits(host_part(workload)),
+        version,
+    )
+}
+
 /// The XOR of this value and a mesh address of the workload is the [`host_addr`] of the host.
 pub(super) fn reply_key(workload: Ipv4Addr, version: IpVersion) -> IpAddr {
     let prefixes = Ipv6Addr::from_bits(MESH_PREFIX.to_bits() ^ HOST_PREFIX.to_bits());

@@ -10,10 +10,10 @@ use overlay_linux::nft::{
     Type, Verdict, VerdictMapRef, WritableField,
 };
 
-use super::{LOOPBACK_CLIENT, TABLE, addresses::reply_key, mesh_network};
+use super::{LOOPBACK_CLIENT, TABLE, addresses::reply_key, mesh_network, neighbour_addr};
 use crate::{
     link_names::{INGRESS_DEVICE, gateway_link_name},
-    topology::{IngressEndpoint, LocalWorkload, Topology},
+    topology::{IngressEndpoint, Topology},
 };
 
 /// Adds the table. Devices that are missing are left out: the report already names the reason.
@@ -22,24 +22,24 @@ pub(super) fn add_table(ruleset: &mut Ruleset, topology: &Topology) {
     let mut table = Table::default();
     let mut by_mac = Set::verdicts([Type::Ether]);
 
-    for workload in topology
-        .workloads
-        .values()
-        .filter(|it| it.has_published_ports())
-    {
-        let link = gateway_link_name(workload);
+    let namespaces = topology.namespaces.values();
+    for namespace in namespaces.filter(|it| it.has_published_ports()) {
+        let link = gateway_link_name(&namespace.netns);
         let Ok(link_index) = if_nametoindex(link.as_str()) else {
             continue;
         };
 
         let mut from_workload = ingress_chain(link.as_str());
-        if let (Some(endpoint), Some(ingress_device)) = (workload.ingress, ingress_device) {
-            table.chain(
-                format!("to-{link}"),
-                requests(topology, workload, link_index),
-            );
-            by_mac = by_mac.verdict(endpoint.mac, Verdict::Goto(format!("to-{link}")));
-            from_workload.rules = replies(topology, endpoint, ingress_device);
+        for endpoint in namespace.mesh_endpoints() {
+            let Some(ingress_device) = ingress_device else {
+                break;
+            };
+
+            let name = format!("to-{}", endpoint.address);
+            table.chain(name.clone(), requests(topology, endpoint, link_index));
+            by_mac = by_mac.verdict(endpoint.mac, Verdict::Goto(name));
+            let rules = replies(topology, endpoint, ingress_device);
+            from_workload.rules.extend(rules);
         }
         from_workload.rules.push(reply_to_loopback());
         table.chain(format!("from-{link}"), from_workload);
@@ -61,12 +61,12 @@ pub(super) fn add_table(ruleset: &mut Ruleset, topology: &Topology) {
     *ruleset.table(TableKey::netdev(TABLE)) = table;
 }
 
-fn requests(topology: &Topology, workload: &LocalWorkload, link_index: u32) -> Chain {
+fn requests(topology: &Topology, endpoint: IngressEndpoint, link_index: u32) -> Chain {
     let mut chain = Chain::regular();
     for ip in topology.gateway.ip_versions() {
         chain.rules.push(Rule::new().then(Statement::Forward {
             device: link_index.into(),
-            neighbour: topology.gateway_addr(workload, ip.version).into(),
+            neighbour: neighbour_addr(endpoint.address, ip.version).into(),
         }));
     }
     chain
@@ -78,7 +78,9 @@ fn replies(topology: &Topology, endpoint: IngressEndpoint, ingress_device: u32) 
     let mut rules = Vec::new();
     for ip in topology.gateway.ip_versions() {
         let entry_host = Expression::from(ip.source).xor(reply_key(endpoint.address, ip.version));
-        let is_reply = Rule::new().when_in_network(ip.source, mesh_network(ip.version));
+        let is_reply = Rule::new()
+            .when_in_network(ip.source, mesh_network(ip.version))
+            .when(Field::EtherDestination, endpoint.mac);
         rules.push(is_reply.then(Statement::Forward {
             device: ingress_device.into(),
             neighbour: entry_host,
@@ -99,12 +101,12 @@ fn reply_to_loopback() -> Rule {
         })
 }
 
-fn ingress_chain(device: &str) -> Chain {
+pub(super) fn ingress_chain(device: &str) -> Chain {
     let device = device.to_owned();
     Chain::base(BaseChain::filter(Hook::Ingress { device }, 0))
 }
 
 /// `PACKET_HOST`. On a port of the bridge, frames for the bridge count as those of another host.
-const FOR_THIS_HOST: u8 = 0;
+pub(super) const FOR_THIS_HOST: u8 = 0;
 /// The index of `lo` in every namespace.
 const LOOPBACK_INDEX: u32 = 1;

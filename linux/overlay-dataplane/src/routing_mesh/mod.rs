@@ -23,6 +23,9 @@
 //! ([`addresses`]). On X it names the workload. On Y, a second XOR with W's address gives X, to
 //! which the reply goes. And connections of one client port through several hosts stay distinct.
 //!
+//! Workloads that share a namespace can have the same mesh address, each for another host. So the
+//! frames on the gateway interface have W's MAC address as their destination, in both directions.
+//!
 //! If X selects a workload of its own, or the port is one of its host ports, the tunnel is left
 //! out: the DNAT target is the workload's address on the gateway bridge, and the rest is the same.
 //!
@@ -40,7 +43,10 @@ pub(crate) mod uplinks;
 use overlay_linux::nft::Ruleset;
 
 pub(crate) use self::{
-    addresses::{LOOPBACK_CLIENT, host_addr, ipv4_of, is_usable_ingress, mesh_addr, mesh_network},
+    addresses::{
+        LOOPBACK_CLIENT, host_addr, ipv4_of, is_usable_ingress, mesh_addr, mesh_network,
+        neighbour_addr,
+    },
     port_maps::Destinations,
 };
 use crate::topology::Topology;

@@ -1,9 +1,12 @@
-use std::{io, net::IpAddr};
+use std::{
+    io,
+    net::{IpAddr, Ipv4Addr},
+};
 
 use ipnet::Ipv4Net;
 use overlay_core::Vni;
 
-use crate::{HostId, NetworkId, ServiceId, WorkloadId};
+use crate::{HostId, LinkName, NetworkId, PortKey, ServiceId, WorkloadId};
 
 /// Why the [`State`](super::State) refused an object. That call has changed nothing.
 #[derive(Debug, thiserror::Error)]
@@ -37,9 +40,27 @@ pub enum UpdateError {
     /// The names of the devices have room for 4,095 interfaces.
     #[error("the workload has {count} interfaces; the limit is 4095")]
     TooManyInterfaces { count: usize },
-    /// A namespace is one workload. Give that workload several interfaces instead.
-    #[error("the network namespace already belongs to workload {workload}")]
-    NamespaceInUse { workload: WorkloadId },
+    /// A namespace has at most one interface in each network.
+    #[error("the network namespace is already in network {network}, as workload {workload}")]
+    NetworkInUse {
+        network: NetworkId,
+        workload: WorkloadId,
+    },
+    /// The workload itself, or another one in its namespace, has a device of this name.
+    #[error("the interface name {name} is taken by workload {workload}; choose another name")]
+    InterfaceNameInUse {
+        name: LinkName,
+        workload: WorkloadId,
+    },
+    /// Another program has created a device of this name in the namespace.
+    #[error("the network namespace already has an interface {name}; choose another name")]
+    InterfaceExists { name: LinkName },
+    /// A host port belongs to one workload.
+    #[error("host port {}/{} is taken by workload {workload}", port.port, port.protocol)]
+    HostPortInUse { port: PortKey, workload: WorkloadId },
+    /// The DNS server listens on the loopback device.
+    #[error("the address {addr} of the DNS server is not in 127.0.0.0/8")]
+    DnsAddress { addr: Ipv4Addr },
     /// The host itself cannot be a workload.
     #[error("the network namespace is that of the host")]
     HostNamespace,

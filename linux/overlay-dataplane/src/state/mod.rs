@@ -8,6 +8,7 @@
 
 mod endpoints;
 mod error;
+mod namespaces;
 mod network_state;
 mod topology;
 mod workloads;
@@ -18,6 +19,7 @@ use std::{
 };
 
 pub use error::UpdateError;
+use namespaces::SharedNamespace;
 use network_state::NetworkState;
 use workloads::AttachedWorkload;
 
@@ -44,6 +46,8 @@ pub struct State {
     networks: BTreeMap<NetworkId, NetworkState>,
     services: BTreeMap<ServiceId, ServiceState>,
     workloads: BTreeMap<WorkloadId, AttachedWorkload>,
+    /// The namespaces of the workloads, by inode.
+    namespaces: BTreeMap<u64, SharedNamespace>,
     gateway: GatewayAddresses,
     host_netns: Arc<NetNs>,
     /// The backends of the published ports.
@@ -86,6 +90,7 @@ impl State {
             networks: BTreeMap::new(),
             services: BTreeMap::new(),
             workloads: BTreeMap::new(),
+            namespaces: BTreeMap::new(),
             gateway,
             host_netns: Arc::new(host_netns),
             ports: Ports::default(),
@@ -183,6 +188,9 @@ impl State {
             }
         }
 
+        if has_other_kind {
+            self.name_interfaces_again();
+        }
         self.insert_endpoints(changed);
         self.topology_version += 1;
         Ok(())
@@ -220,6 +228,7 @@ impl State {
         for attached in self.workloads.values_mut() {
             let interfaces = &mut attached.workload.interfaces;
             interfaces.retain(|interface| interface.network != id);
+            attached.devices.retain(|device| device.network != id);
         }
 
         self.networks.remove(&id);

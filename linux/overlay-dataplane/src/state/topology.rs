@@ -9,12 +9,12 @@ use overlay_core::{mtu, seal::Session};
 
 use super::{State, workloads::AttachedWorkload};
 use crate::{
-    Forwarding, Network, PortKey, PublishOn, PublishedPort,
+    Forwarding, Network, PortKey, PublishOn, PublishedPort, WorkloadId,
     gateway::GatewayBridge,
     routing_mesh,
     topology::{
-        DataPlaneKind, IngressEndpoint, IngressNetwork, LocalInterface, LocalWorkload,
-        OverlayNetwork, Topology,
+        DataPlaneKind, IngressEndpoint, IngressNetwork, LocalInterface, LocalNamespace,
+        LocalWorkload, OverlayNetwork, Topology,
     },
     underlay::{HostIpv6, Underlay},
 };
@@ -42,7 +42,7 @@ impl State {
 
         let mut workloads = BTreeMap::new();
         for (id, attached) in &self.workloads {
-            workloads.insert(id.clone(), self.local_workload(attached));
+            workloads.insert(id.clone(), Arc::new(self.local_workload(id, attached)));
         }
 
         let mut peers = self.hosts.clone();
@@ -62,6 +62,7 @@ impl State {
             peers,
             ingress,
             overlays,
+            namespaces: self.local_namespaces(&workloads),
             workloads,
             publish_on: self.limited_ports(),
             kept_ports: BTreeSet::new(),
@@ -112,7 +113,30 @@ impl State {
         }
     }
 
-    fn local_workload(&self, attached: &AttachedWorkload) -> LocalWorkload {
+    fn local_namespaces(
+        &self,
+        all: &BTreeMap<WorkloadId, Arc<LocalWorkload>>,
+    ) -> BTreeMap<u64, LocalNamespace> {
+        let mut namespaces = BTreeMap::new();
+        for (&inode, shared) in &self.namespaces {
+            let members = self.members(inode).filter_map(|(id, _)| all.get(id));
+            let workloads: Vec<_> = members.cloned().collect();
+            let Some(first) = workloads.first() else {
+                continue;
+            };
+
+            let namespace = LocalNamespace {
+                netns: Arc::clone(&first.netns),
+                gateway_interface: shared.gateway_interface.clone(),
+                bridge_addr: shared.bridge_addr,
+                workloads,
+            };
+            namespaces.insert(inode, namespace);
+        }
+        namespaces
+    }
+
+    fn local_workload(&self, id: &WorkloadId, attached: &AttachedWorkload) -> LocalWorkload {
         let workload = &attached.workload;
 
         let mut interfaces = Vec::new();
@@ -133,7 +157,12 @@ impl State {
                 continue;
             }
 
+            let mut devices = attached.devices.iter();
+            let Some(device) = devices.find(|it| it.network == interface.network) else {
+                continue;
+            };
             interfaces.push(LocalInterface {
+                name: device.name.clone(),
                 network: interface.network.clone(),
                 addresses: addresses
                     .filter(|addr| addr.is_ipv4() || self.has_ipv6)
@@ -144,6 +173,7 @@ impl State {
         }
 
         LocalWorkload {
+            id: id.clone(),
             netns: Arc::clone(&workload.netns),
             bridge_addr: attached.bridge_addr,
             dns_addr: workload.dns_addr,

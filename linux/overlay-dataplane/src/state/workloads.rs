@@ -2,6 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    mem,
     net::Ipv4Addr,
     sync::Arc,
 };
@@ -13,8 +14,10 @@ use overlay_lb::swarm::{
 
 use super::{State, UpdateError};
 use crate::{
-    NetworkKind, Service, Workload, WorkloadId, dns::DnsClient, link_names::MAX_INTERFACES,
-    namespace,
+    LinkName, NetworkId, NetworkKind, PublishedPort, Service, Workload, WorkloadId,
+    dns::{DnsClient, ServerId},
+    link_names::{MAX_INTERFACES, interface_name},
+    namespace::{self, Inventory},
 };
 
 /// A workload with what the data plane has allocated for it.
@@ -23,6 +26,15 @@ pub(super) struct AttachedWorkload {
     pub(super) workload: Workload,
     /// Its address on the gateway bridge.
     pub(super) bridge_addr: Ipv4Addr,
+    /// In the order of its interfaces. The ingress network has none.
+    pub(super) devices: Vec<Device>,
+}
+
+/// The device of a workload in an overlay network.
+#[derive(Debug)]
+pub(super) struct Device {
+    pub(super) network: NetworkId,
+    pub(super) name: LinkName,
 }
 
 impl State {
@@ -34,9 +46,9 @@ impl State {
     ///
     /// # Errors
     ///
-    /// A network is not described or occurs twice; an address is outside of its network's subnets;
-    /// the namespace is the host's or another workload's, or cannot be configured; the gateway
-    /// bridge has no free address.
+    /// A network is not described, or the namespace would be in it twice; an address is outside of
+    /// its network's subnets; an interface name or a host port is taken; the namespace is the
+    /// host's, or cannot be configured; the gateway bridge has no free address.
     pub fn set_workload(
         &mut self,
         id: impl Into<WorkloadId>,
@@ -47,31 +59,39 @@ impl State {
         if present.is_some_and(|present| present.workload == workload) {
             return Ok(());
         }
-        self.check_workload(&id, &workload)?;
+        self.check_workload(&workload)?;
+        self.check_host_ports(&id, &workload)?;
 
-        let bridge_addr = match present {
-            Some(present) if present.workload.netns == workload.netns => present.bridge_addr,
-            Some(_) | None => self.prepare_namespace(&workload)?,
-        };
+        let inventory = Inventory::read(&workload.netns, self.gateway.subnet())
+            .map_err(|source| UpdateError::Namespace { source })?;
+        let devices = self.devices(&workload);
+        let gateway_interface = self.gateway_interface(&id, &workload, &devices, &inventory);
+        self.check_devices(&id, &workload, &devices, &gateway_interface)?;
+        check_foreign_links(&inventory, &devices, &gateway_interface)?;
+
+        let bridge_addr = self.bridge_addr(&id, &workload, &devices, &inventory)?;
+        if !self.namespaces.contains_key(&workload.netns.inode()) {
+            namespace::prepare(&workload.netns)
+                .map_err(|source| UpdateError::Namespace { source })?;
+        }
 
         let attached = AttachedWorkload {
             workload,
             bridge_addr,
+            devices,
         };
-        self.workloads.insert(id, attached);
+        self.join_namespace(id, attached, gateway_interface, &inventory);
         self.topology_version += 1;
         Ok(())
     }
 
-    fn check_workload(&self, id: &WorkloadId, workload: &Workload) -> Result<(), UpdateError> {
+    fn check_workload(&self, workload: &Workload) -> Result<(), UpdateError> {
         if workload.netns == self.host_netns {
             return Err(UpdateError::HostNamespace);
         }
-        for (other_id, other) in self.workloads() {
-            if other.netns == workload.netns && other_id != id {
-                let workload = other_id.clone();
-                return Err(UpdateError::NamespaceInUse { workload });
-            }
+        if !workload.dns_addr.is_loopback() {
+            let addr = workload.dns_addr;
+            return Err(UpdateError::DnsAddress { addr });
         }
 
         let count = workload.interfaces.len();
@@ -91,22 +111,54 @@ impl State {
         Ok(())
     }
 
-    /// Prepares the namespace of a new workload. Returns its address on the gateway bridge.
-    fn prepare_namespace(&mut self, workload: &Workload) -> Result<Ipv4Addr, UpdateError> {
-        let present = namespace::prepare(&workload.netns)
-            .map_err(|source| UpdateError::Namespace { source })?;
+    fn check_host_ports(&self, id: &WorkloadId, workload: &Workload) -> Result<(), UpdateError> {
+        let ports: BTreeSet<_> = workload.host_ports.iter().map(PublishedPort::key).collect();
 
-        let used = self.workloads.values().map(|it| it.bridge_addr).collect();
-        let subnet = self.gateway.subnet();
-        self.gateway
-            .allocate(&used, &present)
-            .ok_or(UpdateError::GatewayExhausted { subnet })
+        for (other_id, other) in self.workloads().filter(|(other_id, _)| *other_id != id) {
+            let mut other_ports = other.host_ports.iter().map(PublishedPort::key);
+            if let Some(port) = other_ports.find(|port| ports.contains(port)) {
+                let workload = other_id.clone();
+                return Err(UpdateError::HostPortInUse { port, workload });
+            }
+        }
+        Ok(())
+    }
+
+    fn devices(&self, workload: &Workload) -> Vec<Device> {
+        let mut devices = Vec::new();
+        for interface in &workload.interfaces {
+            let state = self.networks.get(&interface.network);
+            if state.is_none_or(|it| it.network.is_ingress()) {
+                continue;
+            }
+
+            let chosen = workload.interface_names.get(&interface.network).cloned();
+            devices.push(Device {
+                network: interface.network.clone(),
+                name: chosen.unwrap_or_else(|| interface_name(devices.len())),
+            });
+        }
+        devices
+    }
+
+    /// A network has become the ingress network, or has ceased to be it.
+    pub(super) fn name_interfaces_again(&mut self) {
+        let mut workloads = mem::take(&mut self.workloads);
+        for attached in workloads.values_mut() {
+            attached.devices = self.devices(&attached.workload);
+        }
+        self.workloads = workloads;
     }
 
     /// Removes the devices of a workload, and stops its DNS server. Remove its endpoints first, so
     /// that it gets no new connections.
+    ///
+    /// With the last workload of a namespace, all our links, routes and rules in it are deleted.
+    /// Its sysctls stay.
     pub fn remove_workload(&mut self, id: impl Into<WorkloadId>) {
-        if self.workloads.remove(&id.into()).is_some() {
+        let id = id.into();
+        if let Some(removed) = self.workloads.remove(&id) {
+            self.leave_namespace(&id, &removed.workload.netns);
             self.topology_version += 1;
         }
     }
@@ -153,39 +205,57 @@ impl State {
         Some(&state.service)
     }
 
-    /// What the DNS server of each workload needs to know.
-    pub(crate) fn dns_clients(&self) -> BTreeMap<WorkloadId, DnsClient> {
+    /// What each DNS server needs to know. The first workload with its address decides.
+    pub(crate) fn dns_clients(&self) -> BTreeMap<ServerId, DnsClient> {
         let mut clients = BTreeMap::new();
-        for (id, workload) in self.workloads() {
-            let client = DnsClient {
-                netns: Arc::clone(&workload.netns),
-                upstream_servers: workload.dns_servers.clone(),
-                is_internal: self.is_internal(workload),
-            };
-            clients.insert(id.clone(), client);
+        for &namespace in self.namespaces.keys() {
+            let members = self.members(namespace).map(|(_, it)| &it.workload);
+            let is_internal = members.clone().all(|it| self.is_internal(it));
+
+            for workload in members {
+                let addr = workload.dns_addr;
+                let entry = clients.entry(ServerId { namespace, addr });
+                entry.or_insert_with(|| DnsClient {
+                    netns: Arc::clone(&workload.netns),
+                    upstream_servers: workload.dns_servers.clone(),
+                    is_internal,
+                });
+            }
         }
         clients
     }
 
-    /// Answers a DNS question of a workload with the endpoints of its networks.
-    pub(crate) fn resolve(&self, id: &WorkloadId, question: Question<'_>) -> Answer {
-        let Some(workload) = self.workload(id) else {
-            return answer(&[], question);
-        };
+    /// Answers a DNS question with the endpoints of all networks of the server's namespace.
+    pub(crate) fn resolve(&self, server: ServerId, question: Question<'_>) -> Answer {
+        let members = self.members(server.namespace).map(|(_, it)| it);
 
-        // The ingress network has no names: its addresses are not reachable for workloads.
-        let views: Vec<&View> = workload
-            .interfaces
-            .iter()
-            .filter_map(|interface| self.networks.get(&interface.network))
-            .filter(|state| !state.network.is_ingress())
+        // The ingress network has no device and no names: its addresses are not reachable.
+        let views: Vec<&View> = members
+            .clone()
+            .flat_map(|it| &it.devices)
+            .filter_map(|device| self.networks.get(&device.network))
             .map(|state| &state.view)
             .collect();
 
-        let stack = self.service_of(workload).and_then(|it| it.stack.as_deref());
+        let stack = members
+            .filter(|it| it.workload.dns_addr == server.addr)
+            .find_map(|it| self.service_of(&it.workload)?.stack.as_deref());
         match stack {
             Some(stack) => answer(&views, question.with_stack(stack)),
             None => answer(&views, question),
         }
+    }
+}
+
+fn check_foreign_links(
+    inventory: &Inventory,
+    devices: &[Device],
+    gateway_interface: &LinkName,
+) -> Result<(), UpdateError> {
+    let mut names = devices.iter().map(|it| &it.name).chain([gateway_interface]);
+
+    match names.find(|name| inventory.foreign_links.contains(*name)) {
+        Some(name) => Err(UpdateError::InterfaceExists { name: name.clone() }),
+        None => Ok(()),
     }
 }

@@ -34,7 +34,7 @@ fn bad_objects_are_refused_with_their_cause_and_change_nothing() {
                 "w",
                 Workload::new(Arc::clone(&free), [good.clone(), good.clone()]),
             ),
-            state.set_workload("w", Workload::new(used, [])),
+            state.set_workload("w", Workload::new(used, [good.clone()])),
             state.set_workload("w", Workload::new(Arc::clone(cluster.hosts[0].netns()), [])),
         ]
     });
@@ -47,7 +47,7 @@ fn bad_objects_are_refused_with_their_cause_and_change_nothing() {
         "10.9.9.9 is in no subnet of network 1",
         "network 2 is not described; call set_network first",
         "the workload has two interfaces in network 1",
-        "the network namespace already belongs to workload w11",
+        "the network namespace is already in network 1, as workload w11",
         "the network namespace is that of the host",
     ];
     assert_eq!(

@@ -61,7 +61,7 @@ fn a_thousand_queries_are_forwarded_at_the_same_time() {
 }
 
 /// A query for an A record.
-fn query(id: u16, labels: &[&str]) -> Vec<u8> {
+pub(crate) fn query(id: u16, labels: &[&str]) -> Vec<u8> {
     let mut packet = id.to_be_bytes().to_vec();
     packet.extend(b"\x01\0\0\x01\0\0\0\0\0\0");
     for label in labels {
@@ -72,7 +72,7 @@ fn query(id: u16, labels: &[&str]) -> Vec<u8> {
     packet
 }
 
-fn exchange(socket: &UdpSocket, query: &[u8]) -> Vec<u8> {
+pub(crate) fn exchange(socket: &UdpSocket, query: &[u8]) -> Vec<u8> {
     socket.send(query).unwrap();
 
     let mut buffer = [0; 512];

@@ -11,6 +11,7 @@
 extern crate test_harness;
 
 mod affinity;
+mod attachments;
 mod bad_input;
 mod cluster;
 mod dns;
@@ -18,9 +19,11 @@ mod host;
 mod multicast;
 mod nat;
 mod networks;
+mod other_runtimes;
 mod path_mtu;
 mod programs;
 mod published_ports;
+mod shared_namespaces;
 mod workloads;
 
 use std::{

@@ -109,7 +109,7 @@ fn listen(netns: &NetNs) -> UdpSocket {
 }
 
 /// Joins the groups without naming an interface, and answers each datagram with a name.
-fn answer_groups(netns: &NetNs, name: String) {
+pub(crate) fn answer_groups(netns: &NetNs, name: String) {
     let socket = listen(netns);
     for group in GROUPS {
         let joined = match ip(group) {
@@ -127,7 +127,7 @@ fn answer_groups(netns: &NetNs, name: String) {
 }
 
 /// The sorted names of those who answer.
-fn call(from: &NetNs, to: IpAddr) -> String {
+pub(crate) fn call(from: &NetNs, to: IpAddr) -> String {
     let any = if to.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" };
     let socket = from.run(|| UdpSocket::bind(any)).unwrap().unwrap();
     socket.set_broadcast(true).unwrap();

@@ -1,0 +1,233 @@
+//! Applies the routes and rules inside of the namespaces of workloads, and remembers them.
+
+use std::{collections::BTreeMap, mem, net::IpAddr};
+
+use overlay_linux::nft::{Nft, NftError};
+
+use crate::{
+    DataPlaneFailure, FailedObject, NetNs, Report,
+    gateway::GatewayBridge,
+    topology::{DesiredState, LocalNamespace, Topology},
+    workload_routes,
+    workload_rules::WorkloadRules,
+};
+
+/// The namespaces that contain something of ours, by inode.
+#[derive(Debug, Default)]
+pub(crate) struct Namespaces(BTreeMap<u64, AppliedNamespace>);
+
+/// Namespaces whose last workload is gone. Dropping this closes their last sockets, which waits
+/// until the kernel has freed the deleted rules. So it is best dropped after other work.
+#[derive(Debug)]
+pub(crate) struct Released {
+    _sockets: Vec<Nft>,
+}
+
+#[derive(Debug)]
+struct AppliedNamespace {
+    inputs: Inputs,
+    /// `None` if the routes have to be read. A failure stays until then, too.
+    routes: Option<Result<(), DataPlaneFailure>>,
+    default_sources: Vec<IpAddr>,
+    /// `None` if the rules have to be read.
+    rules: Option<WorkloadRules>,
+}
+
+/// Everything but VIPs from which the routes and rules of a namespace follow.
+#[derive(Debug)]
+struct Inputs {
+    namespace: LocalNamespace,
+    gateway: GatewayBridge,
+    ingress_mtu: Option<u32>,
+}
+
+impl Namespaces {
+    /// Makes the next pass read all routes, and the rules that another program has changed.
+    pub(crate) fn forget(&mut self) {
+        for applied in self.0.values_mut() {
+            applied.routes = None;
+            if let Some(rules) = &mut applied.rules {
+                rules.forget_if_changed();
+            }
+        }
+    }
+
+    /// Makes the next pass read what the kernel deletes together with links.
+    pub(crate) fn forget_links(&mut self) {
+        for applied in self.0.values_mut() {
+            applied.routes = None;
+
+            // Only these have a chain that names a device.
+            if applied.inputs.namespace.mesh_endpoints().next().is_some() {
+                applied.forget_rules();
+            }
+        }
+    }
+
+    /// Deletes our routes and rules from the namespaces that have no workload any more.
+    pub(crate) fn release(&mut self, topology: &Topology, report: &mut Report) -> Released {
+        let mut sockets = Vec::new();
+        for (inode, applied) in mem::take(&mut self.0) {
+            if topology.namespaces.contains_key(&inode) {
+                self.0.insert(inode, applied);
+                continue;
+            }
+
+            let netns = applied.inputs.namespace.netns;
+            drop(applied.rules);
+
+            report.changes += 1;
+            match clear(&netns) {
+                Ok(nft) => sockets.push(nft),
+                Err(error) => tracing::warn!(?netns, %error, "cannot clear a network namespace"),
+            }
+        }
+        Released { _sockets: sockets }
+    }
+
+    /// Updates the namespaces that have only lost workloads since `before`. Their routes then leave
+    /// a link before it is deleted, and the other workloads are never without a default route.
+    pub(crate) fn sync_shrunk(
+        &mut self,
+        before: &Topology,
+        desired: &DesiredState,
+        report: &mut Report,
+    ) {
+        for (inode, namespace) in &desired.topology.namespaces {
+            if before.namespaces.get(inode) != Some(namespace) && namespace.is_part_of(before) {
+                self.sync_one(namespace, desired, report);
+            }
+        }
+    }
+
+    /// Applies what differs in all namespaces. Their links must exist.
+    pub(crate) fn sync(&mut self, desired: &DesiredState, report: &mut Report) {
+        for namespace in desired.topology.namespaces.values() {
+            self.sync_one(namespace, desired, report);
+        }
+    }
+
+    fn sync_one(
+        &mut self,
+        namespace: &LocalNamespace,
+        desired: &DesiredState,
+        report: &mut Report,
+    ) {
+        let topology = &desired.topology;
+        let entry = self.0.entry(namespace.netns.inode());
+        let applied = entry.or_insert_with(|| AppliedNamespace {
+            inputs: Inputs::new(namespace, topology),
+            routes: None,
+            default_sources: Vec::new(),
+            rules: None,
+        });
+
+        if !applied.inputs.are_those_of(namespace, topology) {
+            applied.inputs = Inputs::new(namespace, topology);
+            applied.routes = None;
+            applied.forget_rules();
+        }
+
+        if let Err(failure) = applied.sync_routes(topology, report) {
+            add_failure(report, namespace, &failure);
+        }
+        match applied.sync_rules(desired) {
+            Ok(changes) => report.changes += changes,
+            Err(error) => {
+                let failure = DataPlaneFailure::of_host(error).in_part("virtual IPs and NAT");
+                add_failure(report, namespace, &failure);
+            }
+        }
+    }
+}
+
+impl AppliedNamespace {
+    fn forget_rules(&mut self) {
+        if let Some(rules) = &mut self.rules {
+            rules.forget();
+        }
+    }
+
+    fn sync_routes(
+        &mut self,
+        topology: &Topology,
+        report: &mut Report,
+    ) -> Result<(), DataPlaneFailure> {
+        if let Some(outcome) = &self.routes {
+            return outcome.clone();
+        }
+
+        let outcome = match workload_routes::sync(topology, &self.inputs.namespace) {
+            Ok(synced) => {
+                report.changes += synced.changes;
+                if self.default_sources != synced.default_sources {
+                    self.default_sources = synced.default_sources;
+                    self.forget_rules();
+                }
+                Ok(())
+            }
+            Err(error) => Err(DataPlaneFailure::of_host(error)),
+        };
+        self.routes.insert(outcome).clone()
+    }
+
+    /// Returns the number of changes. After an error, the next pass reads the rules.
+    fn sync_rules(&mut self, desired: &DesiredState) -> Result<usize, NftError> {
+        let namespace = &self.inputs.namespace;
+        let mut rules = match self.rules.take() {
+            Some(rules) => rules,
+            None => WorkloadRules::open(&namespace.netns)?,
+        };
+
+        let changes = rules.sync(desired, namespace, &self.default_sources)?;
+        self.rules = Some(rules);
+        Ok(changes)
+    }
+}
+
+impl Inputs {
+    fn new(namespace: &LocalNamespace, topology: &Topology) -> Self {
+        Self {
+            namespace: namespace.clone(),
+            gateway: topology.gateway,
+            ingress_mtu: topology.ingress_mtu(),
+        }
+    }
+
+    fn are_those_of(&self, namespace: &LocalNamespace, topology: &Topology) -> bool {
+        self.namespace == *namespace
+            && self.gateway == topology.gateway
+            && self.ingress_mtu == topology.ingress_mtu()
+    }
+}
+
+/// Deletes the policy rules and nf_tables rules that an earlier data plane has left in a namespace.
+///
+/// Call it for a living namespace whose last workload has ended while no data plane ran. The next
+/// data plane deletes its links and their routes, but does not know the namespace.
+///
+/// # Errors
+///
+/// The namespace cannot be entered, or the kernel refuses a deletion.
+pub fn clear_namespace(netns: &NetNs) -> Result<(), DataPlaneFailure> {
+    clear(netns).map(drop)
+}
+
+/// Returns the socket that has deleted the rules.
+fn clear(netns: &NetNs) -> Result<Nft, DataPlaneFailure> {
+    let mut nft = Nft::open_in(netns).map_err(DataPlaneFailure::of_host)?;
+    nft.clear().map_err(DataPlaneFailure::of_host)?;
+
+    workload_routes::clear(netns).map_err(DataPlaneFailure::of_host)?;
+    Ok(nft)
+}
+
+/// Reports a failure for each workload of a namespace.
+fn add_failure(report: &mut Report, namespace: &LocalNamespace, failure: &DataPlaneFailure) {
+    for workload in &namespace.workloads {
+        report.failures.push(DataPlaneFailure {
+            object: FailedObject::Workload(workload.id.clone()),
+            ..failure.clone()
+        });
+    }
+}

@@ -1,0 +1,220 @@
+//! What the workloads of one network namespace share, and how they keep out of each other's way.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    mem,
+    net::Ipv4Addr,
+};
+
+use super::{
+    State, UpdateError,
+    workloads::{AttachedWorkload, Device},
+};
+use crate::{
+    LinkName, NetNs, Workload, WorkloadId,
+    link_names::{interface_name, interface_tag},
+    namespace::Inventory,
+};
+
+/// A namespace with at least one workload.
+#[derive(Debug)]
+pub(super) struct SharedNamespace {
+    /// The name of its device on the gateway bridge.
+    pub(super) gateway_interface: LinkName,
+    /// The source of its connections on the gateway bridge. It is the address of its oldest
+    /// workload, and stays when that one is removed.
+    pub(super) bridge_addr: Ipv4Addr,
+    /// In an order that does not depend on when they were described.
+    workloads: Vec<WorkloadId>,
+}
+
+impl State {
+    /// The workloads of the namespace with this inode, in their order.
+    pub(super) fn members(
+        &self,
+        namespace: u64,
+    ) -> impl Iterator<Item = (&WorkloadId, &AttachedWorkload)> + Clone {
+        let shared = self.namespaces.get(&namespace);
+        let ids = shared.into_iter().flat_map(|it| &it.workloads);
+        ids.filter_map(|id| self.workloads.get_key_value(id))
+    }
+
+    /// The name that the gateway interface has with this workload. A new name means a new device,
+    /// so it changes only for a workload that is alone and changes.
+    pub(super) fn gateway_interface(
+        &self,
+        id: &WorkloadId,
+        workload: &Workload,
+        devices: &[Device],
+        inventory: &Inventory,
+    ) -> LinkName {
+        let inode = workload.netns.inode();
+        let wanted = wanted_gateway_interface(workload, devices);
+        let present = match self.namespaces.get(&inode) {
+            Some(namespace) => &namespace.gateway_interface,
+            None => inventory.gateway_interface.as_ref().unwrap_or(&wanted),
+        };
+        if self.members(inode).any(|(other, _)| other != id) {
+            return present.clone();
+        }
+
+        let is_needed = devices.iter().any(|device| device.name == *present);
+        let wants_another = self.members(inode).any(|(_, former)| {
+            wanted_gateway_interface(&former.workload, &former.devices) != wanted
+        });
+        if is_needed || wants_another {
+            return wanted;
+        }
+        present.clone()
+    }
+
+    /// Refuses a network or a name that the namespace would have twice.
+    pub(super) fn check_devices(
+        &self,
+        id: &WorkloadId,
+        workload: &Workload,
+        devices: &[Device],
+        gateway_interface: &LinkName,
+    ) -> Result<(), UpdateError> {
+        let members = self.members(workload.netns.inode());
+        let others = members.filter(|(other, _)| *other != id);
+
+        // Names with the same tag would need the same link on the host.
+        let mut owners = BTreeMap::new();
+        for (other_id, other) in others.clone() {
+            for device in &other.devices {
+                if devices.iter().any(|it| it.network == device.network) {
+                    return Err(UpdateError::NetworkInUse {
+                        network: device.network.clone(),
+                        workload: other_id.clone(),
+                    });
+                }
+                owners.insert(interface_tag(&device.name), other_id);
+            }
+        }
+
+        let first = others.map(|(other_id, _)| other_id).next();
+        owners.insert(interface_tag(gateway_interface), first.unwrap_or(id));
+
+        for device in devices {
+            if let Some(owner) = owners.insert(interface_tag(&device.name), id) {
+                return Err(UpdateError::InterfaceNameInUse {
+                    name: device.name.clone(),
+                    workload: owner.clone(),
+                });
+            }
+        }
+        Ok(())
+    }
+
+    /// The workload's address on the gateway bridge: the one that it has, or a free one.
+    pub(super) fn bridge_addr(
+        &mut self,
+        id: &WorkloadId,
+        workload: &Workload,
+        devices: &[Device],
+        inventory: &Inventory,
+    ) -> Result<Ipv4Addr, UpdateError> {
+        let inode = workload.netns.inode();
+        if let Some((_, present)) = self.members(inode).find(|(other, _)| *other == id) {
+            return Ok(present.bridge_addr);
+        }
+
+        let mut used = self.bridge_addresses_outside(inode);
+        used.extend(self.members(inode).map(|(_, it)| it.bridge_addr));
+        let present = inventory.bridge_addresses(devices.first().map(|it| &it.name));
+
+        let subnet = self.gateway.subnet();
+        self.gateway
+            .allocate(&used, &present)
+            .ok_or(UpdateError::GatewayExhausted { subnet })
+    }
+
+    /// The addresses on the gateway bridge that belong to other namespaces than this one.
+    fn bridge_addresses_outside(&self, inode: u64) -> BTreeSet<Ipv4Addr> {
+        let workloads = self.workloads.values();
+        let of_workloads = workloads
+            .filter(|it| it.workload.netns.inode() != inode)
+            .map(|it| it.bridge_addr);
+
+        let namespaces = self.namespaces.iter();
+        let of_namespaces = namespaces
+            .filter(|(other, _)| **other != inode)
+            .map(|(_, it)| it.bridge_addr);
+
+        of_workloads.chain(of_namespaces).collect()
+    }
+
+    /// Adds or replaces a workload that has passed all checks.
+    pub(super) fn join_namespace(
+        &mut self,
+        id: WorkloadId,
+        attached: AttachedWorkload,
+        gateway_interface: LinkName,
+        inventory: &Inventory,
+    ) {
+        let inode = attached.workload.netns.inode();
+        let (bridge_addr, mut workloads) = match self.namespaces.get_mut(&inode) {
+            Some(present) => (present.bridge_addr, mem::take(&mut present.workloads)),
+            None => {
+                let inherited = inventory.source_addr;
+                let free =
+                    inherited.filter(|it| !self.bridge_addresses_outside(inode).contains(it));
+                (free.unwrap_or(attached.bridge_addr), Vec::new())
+            }
+        };
+
+        if let Some(former) = self.workloads.insert(id.clone(), attached)
+            && former.workload.netns.inode() != inode
+        {
+            self.leave_namespace(&id, &former.workload.netns);
+        }
+
+        if !workloads.contains(&id) {
+            workloads.push(id);
+        }
+        workloads.sort_by_cached_key(|id| (self.rank(id), id.clone()));
+
+        let namespace = SharedNamespace {
+            gateway_interface,
+            bridge_addr,
+            workloads,
+        };
+        self.namespaces.insert(inode, namespace);
+    }
+
+    /// Internal workloads come last. `eth2` comes before `eth10`.
+    fn rank(&self, id: &WorkloadId) -> Option<(bool, Option<(usize, &LinkName)>)> {
+        let attached = self.workloads.get(id)?;
+        let name = attached.devices.first().map(|it| &it.name);
+
+        Some((
+            self.is_internal(&attached.workload),
+            name.map(|name| (name.as_str().len(), name)),
+        ))
+    }
+
+    pub(super) fn leave_namespace(&mut self, id: &WorkloadId, netns: &NetNs) {
+        let Some(namespace) = self.namespaces.get_mut(&netns.inode()) else {
+            return;
+        };
+
+        namespace.workloads.retain(|other| other != id);
+        if namespace.workloads.is_empty() {
+            self.namespaces.remove(&netns.inode());
+        }
+    }
+}
+
+/// The chosen name, or the first free `ethN` after the workload's devices.
+fn wanted_gateway_interface(workload: &Workload, devices: &[Device]) -> LinkName {
+    if let Some(name) = &workload.gateway_interface_name {
+        return name.clone();
+    }
+
+    let mut index = devices.len();
+    while devices.iter().any(|it| it.name == interface_name(index)) {
+        index += 1;
+    }
+    interface_name(index)
+}

@@ -1,0 +1,149 @@
+//! Namespaces that belong to another program, and outlive their workloads.
+
+use std::{sync::Arc, time::Duration};
+
+use overlay_dataplane::{NetNs, clear_namespace};
+
+use crate::{
+    attachments::{
+        attach, attachment, detach, expect_ports, link_names, new_netns, restart_with, with_ports,
+    },
+    cluster::{Cluster, Kind, block_on},
+    programs::{add_neighbour, ask, ask_udp, connect, expect, ip, serve, shell, udp_socket},
+};
+
+#[test(namespaces, programs("ip"))]
+fn a_foreign_default_route_stays_and_ours_follows_when_it_is_gone() {
+    let mut cluster = Cluster::new(2);
+    block_on(cluster.planes[0].stop());
+    let plane = cluster.start_plane_with(0, |it| it.check_interval = Duration::from_millis(300));
+    cluster.planes[0].update(|old| plane.update(|new| std::mem::swap(old, new)));
+    cluster.planes[0] = plane;
+    cluster.add_dual_stack_network(1, Kind::Macvlan);
+    serve(&cluster.client, "outside");
+
+    let netns = new_netns();
+    let bridge = add_foreign_network(&netns);
+    serve(&bridge, "bridge");
+    shell(&netns, "echo 1 > /proc/sys/net/ipv4/conf/all/rp_filter");
+    serve(&netns, "web");
+    let workload = with_ports(&cluster, 11, attachment(&netns, 11, 1, "eth1"));
+    attach(&cluster, 11, &workload);
+
+    expect("bridge 10.88.0.2", || ask(&netns, ip("192.0.2.99"), 80));
+    expect_ports(&cluster, 11, "web");
+    let local = udp_socket(cluster.hosts[0].netns(), ip("127.0.0.1"), 9011);
+    expect("web 192.0.2.10", || ask_udp(&local));
+
+    shell(&netns, "ip link del eth0");
+    expect("outside 192.0.2.10", || ask(&netns, ip("192.0.2.99"), 80));
+    expect_ports(&cluster, 11, "web");
+}
+
+#[test(namespaces, programs("ip", "nft", "ss"))]
+fn nothing_of_ours_stays_after_the_last_workload() {
+    for kind in Kind::ALL {
+        let cluster = Cluster::new(1);
+        cluster.add_dual_stack_network(1, kind);
+        cluster.add_dual_stack_network(2, kind);
+
+        let netns = new_netns();
+        shell(&netns, "nft 'table ip own { chain c { counter; }; }'");
+        shell(&netns, "ip rule add pref 100 to 10.9.0.0/16 table 7");
+        let empty = contents(&netns);
+        shell(&netns, "ip link set lo down");
+
+        let first = with_ports(&cluster, 11, attachment(&netns, 11, 1, "eth0"));
+        attach(&cluster, 11, &first);
+        let neighbours = shell(&netns, "ip neigh show nud permanent | sort; ip rule");
+        let second = with_ports(&cluster, 12, attachment(&netns, 12, 2, "eth1"));
+        attach(&cluster, 12, &second);
+        let idle_client = connect(&netns, ip("127.0.0.11"), 53).unwrap();
+
+        detach(&cluster, 12);
+        assert_eq!(
+            shell(&netns, "ip neigh show nud permanent | sort; ip rule"),
+            neighbours
+        );
+        detach(&cluster, 11);
+        assert_eq!(contents(&netns), empty, "{kind:?}");
+
+        // The kernel deletes this link with the namespace, when nothing refers to that any more.
+        let witness = add_neighbour(&netns, "witness");
+        drop((netns, first, second, idle_client));
+        expect("lo", || Some(link_names(&witness).join(" ")));
+    }
+}
+
+#[test(namespaces, programs("ip", "nft", "ss"))]
+fn a_namespace_whose_workload_has_ended_during_a_restart_can_be_cleared() {
+    let mut cluster = Cluster::new(1);
+    cluster.add_dual_stack_network(1, Kind::Macvlan);
+    let netns = new_netns();
+    let empty = contents(&netns);
+    let workload = with_ports(&cluster, 11, attachment(&netns, 11, 1, "eth0"));
+    attach(&cluster, 11, &workload);
+
+    restart_with(&mut cluster, &[]);
+    assert_ne!(contents(&netns), empty);
+
+    clear_namespace(&netns).unwrap();
+    assert_eq!(contents(&netns), empty);
+}
+
+/// The kernel refuses the name `all`, because /proc/sys has it.
+#[test(namespaces)]
+fn a_workload_that_fails_does_not_affect_the_others() {
+    for kind in Kind::ALL {
+        let cluster = Cluster::new(1);
+        cluster.add_dual_stack_network(1, kind);
+        let netns = new_netns();
+        let good = with_ports(&cluster, 12, attachment(&netns, 12, 1, "eth0"));
+        let mut bad = with_ports(&cluster, 11, attachment(&new_netns(), 11, 1, "all"));
+        bad.gateway_interface_name = Some("default".parse().unwrap());
+
+        let plane = &cluster.planes[0];
+        plane
+            .update(|state| state.set_workload("w11", bad))
+            .unwrap();
+        assert!(cluster.sync(0).workload_failure("w11").is_some());
+        plane
+            .update(|state| state.set_workload("w12", good))
+            .unwrap();
+
+        let report = cluster.sync(0);
+        assert!(report.workload_failure("w11").is_some());
+        assert_eq!(report.workload_failure("w12"), None);
+        assert_eq!(report.host_failure(), None);
+        serve(&netns, "web");
+        expect("web 192.0.2.99", || {
+            ask(&cluster.client, cluster.addr(0), 9012)
+        });
+
+        plane.update(|state| state.remove_workload("w11"));
+        assert_eq!(cluster.sync(0).check(), Ok(()));
+    }
+}
+
+/// Gives the namespace an `eth0` with a default route, like a bridge network of Podman or Docker.
+/// Returns the router, which also has 192.0.2.99.
+fn add_foreign_network(netns: &NetNs) -> Arc<NetNs> {
+    let router = add_neighbour(netns, "eth0");
+    shell(
+        &router,
+        "ip addr add 10.88.0.1/24 dev eth0; ip addr add 192.0.2.99/32 dev lo",
+    );
+    shell(
+        netns,
+        "ip addr add 10.88.0.2/24 dev eth0; ip route add default via 10.88.0.1 metric 100",
+    );
+    router
+}
+
+fn contents(netns: &NetNs) -> String {
+    let links = "ip -br addr; ip route show table all; ip -6 route show table all";
+    shell(
+        netns,
+        &format!("{links}; ip rule; ip -6 rule; nft list ruleset; ss -ltun"),
+    )
+}
