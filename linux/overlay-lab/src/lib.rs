@@ -14,6 +14,7 @@
 //! |---|---|
 //! | [`Lab`] | the switch: adds, removes and disconnects hosts, and sets the quality of their links |
 //! | [`Host`] | runs functions, threads and programs in its namespace |
+//! | [`Guest`] | a namespace behind a TAP device, in place of a virtual machine |
 //! | [`LinkQuality`] | delay and loss |
 //! | [`Process`] | a program that is killed when the value is dropped |
 //! | [`HttpClient`] | requests, one at a time or at a fixed rate, with their durations and errors |
@@ -23,6 +24,7 @@
 #![forbid(unsafe_code)]
 
 mod error;
+mod guest;
 mod host;
 mod http;
 mod lab;
@@ -30,6 +32,7 @@ mod process;
 mod relay;
 
 pub use error::LabError;
+pub use guest::{Guest, GuestSettings};
 pub use host::Host;
 pub use http::{HttpClient, Load, Outcome};
 pub use lab::Lab;

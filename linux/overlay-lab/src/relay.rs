@@ -67,8 +67,14 @@ impl Relay {
     ) -> io::Result<()> {
         let host_socket = netns.run(|| PacketSocket::open(host_end))??;
         let bridge_socket = netns.run(|| PacketSocket::open(bridge_end))??;
-        let sockets = [host_socket, bridge_socket];
+        self.start_between([host_socket, bridge_socket])
+    }
 
+    /// Forwards frames between two non-blocking packet sockets or TAP devices.
+    pub(crate) fn start_between(
+        &mut self,
+        sockets: [impl AsFd + Send + 'static; 2],
+    ) -> io::Result<()> {
         let (stopped, running) = pipe()?;
         let quality = Arc::clone(&self.quality);
         thread::Builder::new()
@@ -93,7 +99,7 @@ struct Frame {
 /// Forwards frames until the other end of `stopped` is closed.
 #[expect(clippy::disallowed_methods, reason = "a link in real time")]
 fn forward(
-    sockets: &[PacketSocket; 2],
+    sockets: &[impl AsFd; 2],
     stopped: &OwnedFd,
     quality: &Mutex<LinkQuality>,
 ) -> io::Result<()> {
@@ -132,7 +138,7 @@ fn forward(
 
         let LinkQuality { delay, loss } = *quality.lock().unwrap_or_else(PoisonError::into_inner);
         for (from, socket) in sockets.iter().enumerate() {
-            while let Ok(len) = read(socket, &mut buffer) {
+            while let Some(len) = read_frame(socket, &mut buffer)? {
                 let is_lost =
                     random.random_bool(loss.clamp(0.0, 1.0)) || frames.len() == MAX_FRAMES;
                 if !is_lost {
@@ -145,6 +151,14 @@ fn forward(
                 }
             }
         }
+    }
+}
+
+/// The length of the next frame; `None` if there is none now. Fails if a TAP device was deleted.
+fn read_frame(socket: impl AsFd, buffer: &mut [u8]) -> io::Result<Option<usize>> {
+    match read(socket, buffer) {
+        Err(Errno::EBADFD) => Err(Errno::EBADFD.into()),
+        outcome => Ok(outcome.ok()),
     }
 }
 

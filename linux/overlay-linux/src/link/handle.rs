@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use netlink_packet_core::{NLM_F_CREATE, NLM_F_REPLACE};
 use netlink_packet_core::{NetlinkDeserializable, NetlinkHeader, NetlinkSerializable};
 use netlink_packet_route::RouteNetlinkMessage;
-use netlink_packet_route::link::LinkAttribute;
+use netlink_packet_route::link::{LinkAttribute, LinkFlags};
 use netlink_packet_route::route::RouteProtocol;
 use nix::errno::Errno;
 use nix::libc::NETLINK_ROUTE;
@@ -91,6 +91,44 @@ impl Netlink {
         Ok(())
     }
 
+    /// Whether a link is set up.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`set_up`](Self::set_up).
+    pub fn is_up(&self, name: &LinkName) -> Result<bool, LinkError> {
+        Ok(self.existing_link(name)?.up)
+    }
+
+    /// Sets a link down.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`set_up`](Self::set_up).
+    pub fn set_down(&self, name: &LinkName) -> Result<(), LinkError> {
+        let request = RouteNetlinkMessage::SetLink(encode::link_up(name, false));
+        self.request(&request, 0).map_err(|error| {
+            LinkError::new(format!("link {name:?}: set down"), Some(name), error)
+        })?;
+        Ok(())
+    }
+
+    /// Lets a link receive the frames of all multicast groups, also those that no socket has joined.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`set_up`](Self::set_up).
+    pub fn receive_all_multicast(&self, name: &LinkName) -> Result<(), LinkError> {
+        let mut message = encode::named_link(name);
+        message.header.change_mask = LinkFlags::Allmulti;
+        message.header.flags = LinkFlags::Allmulti;
+
+        let operation = format!("link {name:?}: receive all multicast");
+        self.request(&RouteNetlinkMessage::SetLink(message), 0)
+            .map_err(|error| LinkError::new(operation, Some(name), error))?;
+        Ok(())
+    }
+
     /// Deletes a link of any owner, like `ip link delete`. `false`: there is no link of that name.
     ///
     /// # Errors
@@ -133,6 +171,19 @@ impl Netlink {
         self.request(&request, NLM_F_CREATE | NLM_F_REPLACE)
             .map_err(error)?;
         Ok(())
+    }
+
+    /// The link of this name, which must exist.
+    pub(super) fn existing_link(&self, name: &LinkName) -> Result<RawLink, LinkError> {
+        let operation = format!("link {name:?}: read");
+        match self.link_by_name(name) {
+            Ok(Some(link)) => Ok(link),
+            Ok(None) => {
+                let name = name.clone();
+                Err(LinkError::NoLink { operation, name })
+            }
+            Err(error) => Err(LinkError::new(operation, Some(name), error)),
+        }
     }
 
     /// The link of this name; `None`: there is none.

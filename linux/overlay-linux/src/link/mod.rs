@@ -25,6 +25,7 @@ mod op;
 mod other_namespaces;
 mod ownership;
 mod plan;
+mod proxy;
 mod query;
 mod route;
 mod steps;

@@ -280,6 +280,12 @@ pub(super) fn forward(device: u32, neighbour: u32, family: u8) -> Instruction {
     })
 }
 
+pub(super) fn transmit(device: u32) -> Instruction {
+    plain("fwd", |a| {
+        a.put_u32(NFTA_FWD_SREG_DEV, device);
+    })
+}
+
 pub(super) fn transparent_proxy(family: u8, addr: u32, port: u32) -> Instruction {
     plain("tproxy", |a| {
         a.put_u32(NFTA_TPROXY_FAMILY, family.into());

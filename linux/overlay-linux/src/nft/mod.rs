@@ -18,6 +18,7 @@
 //! | `.set(WritableField::Mark, Expression::from(Field::IpSource).lookup("m"))` | `meta mark set ip saddr map @m` |
 //! | `Statement::DestinationNat(NatTarget::socket(..))` | `dnat to 10.0.1.5:80` |
 //! | `Statement::Forward { device, neighbour }` | `fwd ip to neighbour device …` |
+//! | `Statement::Transmit(device)` | `fwd to device` |
 //! | `.when(Field::VxlanVni, 4097_u32)` | `udp … @th,96,24 4097` |
 //! | `Statement::TransparentProxy(socket)` | `tproxy to socket` |
 //!

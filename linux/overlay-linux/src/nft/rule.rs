@@ -237,6 +237,9 @@ pub enum Statement {
         /// The neighbour's address. The rule ends for packets of the other IP version.
         neighbour: Expression,
     },
+    /// Sends the frame through the device with this index, and changes nothing in it (family
+    /// netdev).
+    Transmit(Expression),
     /// Delivers the packet to a local socket that listens at this address, whatever the packet's
     /// destination (hook prerouting). The socket needs `IP_TRANSPARENT`. If there is no such
     /// socket, the rule ends.

@@ -57,6 +57,13 @@ impl Tap {
     }
 }
 
+/// For reading and writing single frames, each after a `virtio_net_hdr` of 10 bytes.
+impl AsFd for Tap {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.fd.as_fd()
+    }
+}
+
 impl PacketSocket {
     /// Opens a socket on the interface with this index in the calling thread's network namespace.
     ///

@@ -140,6 +140,10 @@ impl ProgramBuilder<'_> {
                 let device = self.evaluate(device, &[Type::Device])?;
                 self.push(instruction::forward(device, address, family));
             }
+            Statement::Transmit(device) => {
+                let device = self.evaluate(device, &[Type::Device])?;
+                self.push(instruction::transmit(device));
+            }
             Statement::TransparentProxy(socket) => {
                 let (family, address) = self.address(&socket.ip().into())?;
                 let port = self.evaluate(&Expression::from(socket.port()), &[Type::Port])?;

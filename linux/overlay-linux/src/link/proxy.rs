@@ -1,0 +1,76 @@
+//! Addresses for which a router answers ARP and neighbour discovery with its own MAC address.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use netlink_packet_core::{NLM_F_CREATE, NLM_F_REPLACE};
+use netlink_packet_route::RouteNetlinkMessage as Message;
+use netlink_packet_route::neighbour::{
+    NeighbourAddress, NeighbourAttribute, NeighbourFlags, NeighbourMessage,
+};
+
+use super::encode;
+use super::error::LinkError;
+use super::handle::Netlink;
+use super::name::LinkName;
+
+impl Netlink {
+    /// Makes these addresses the only proxy entries of a link (`ip neigh add proxy`). Returns the
+    /// number of changes.
+    ///
+    /// The kernel uses them only while it forwards packets. For IPv6, the sysctl `proxy_ndp` must
+    /// be set too. It deletes them when the link is set down.
+    ///
+    /// # Errors
+    ///
+    /// [`LinkError::NoLink`] if there is no link of that name; [`LinkError::Rejected`].
+    pub fn set_proxied_addresses(
+        &self,
+        dev: &LinkName,
+        addresses: &BTreeSet<IpAddr>,
+    ) -> Result<usize, LinkError> {
+        let operation = format!("proxy entries on {dev:?}: set");
+        let link = self.existing_link(dev)?;
+        let present = self.proxied_addresses(link.index)?;
+
+        let mut changes = 0;
+        for ip in addresses.symmetric_difference(&present) {
+            let mut entry = encode::neighbour(link.index, *ip, None);
+            entry.header.flags = NeighbourFlags::Proxy;
+
+            let outcome = if addresses.contains(ip) {
+                self.request(&Message::NewNeighbour(entry), NLM_F_CREATE | NLM_F_REPLACE)
+            } else {
+                self.request(&Message::DelNeighbour(entry), 0)
+            };
+            outcome.map_err(|error| LinkError::new(&operation, Some(dev), error))?;
+            changes += 1;
+        }
+        Ok(changes)
+    }
+
+    fn proxied_addresses(&self, index: u32) -> Result<BTreeSet<IpAddr>, LinkError> {
+        let mut request = NeighbourMessage::default();
+        request.header.flags = NeighbourFlags::Proxy;
+
+        let mut addresses = BTreeSet::new();
+        for message in self.list_of("proxy entries", &Message::GetNeighbour(request))? {
+            if let Message::NewNeighbour(entry) = message
+                && entry.header.ifindex == index
+            {
+                addresses.extend(entry.attributes.iter().find_map(destination));
+            }
+        }
+        Ok(addresses)
+    }
+}
+
+const fn destination(attribute: &NeighbourAttribute) -> Option<IpAddr> {
+    if let NeighbourAttribute::Destination(NeighbourAddress::Inet(ip)) = attribute {
+        return Some(IpAddr::V4(*ip));
+    }
+    if let NeighbourAttribute::Destination(NeighbourAddress::Inet6(ip)) = attribute {
+        return Some(IpAddr::V6(*ip));
+    }
+    None
+}
