@@ -24,7 +24,8 @@ pub struct Config {
     /// NAT it is the private address, and [`Host::vtep`](crate::Host::vtep) the public one.
     pub addr: IpAddr,
     /// The directory for the file `session`, which prevents that a nonce of an encrypted network is
-    /// used twice, and for the last path MTU. Use the same one after a restart. It is created if it
+    /// used twice, for the last path MTU, and for the mounts that keep virtual machines
+    /// connected. Use the same one after a restart. It is created if it
     /// does not exist.
     pub state_dir: PathBuf,
     /// The address and subnet of the gateway bridge, through which workloads reach other networks.

@@ -18,6 +18,7 @@ use crate::{
     gateway::GatewayAddresses,
     host, links,
     seal_session::SealSession,
+    tap::Pins,
     underlay,
 };
 
@@ -87,12 +88,13 @@ impl DataPlane {
         // If the routes cannot be read, the first pass fails too, and reports the reason.
         let routes = links::open_netlink().and_then(|netlink| netlink.routes());
         let gateway = host::gateway_network(config.gateway, &[]);
-        let state = State::new(
+        let mut state = State::new(
             config.host.clone(),
             NetNs::current()?,
             underlay::supports_ipv6(),
             GatewayAddresses::new(gateway, &routes.unwrap_or_default()),
         );
+        state.pins = Some(Pins::new(&config.state_dir));
 
         let seal_session = SealSession::load(&config.state_dir, config.trusts_clock);
         let shared = Arc::new(Shared::new(config, state, seal_session));

@@ -29,6 +29,7 @@ use crate::{
     reconciler::Reconciler,
     seal_session::SealSession,
     stale_flows,
+    tap::{Pins, Routers},
     topology::{DesiredState, Topology},
     underlay::{self, Underlay},
     user_plane::UserPlaneHandle,
@@ -319,6 +320,7 @@ impl Driver<'_> {
 /// What one pass keeps for the next one.
 struct Passes {
     reconciler: Reconciler,
+    routers: Routers,
     kernel_vxlan: bool,
     /// `None` if the host's interfaces have to be read.
     built: Option<BuiltTopology>,
@@ -335,6 +337,7 @@ impl Passes {
     fn new(shared: &Shared, applied_states: watch::Sender<Option<DesiredState>>) -> Self {
         Self {
             reconciler: Reconciler::new(shared.user_plane.clone(), applied_states),
+            routers: Routers::new(Pins::new(&shared.config.state_dir)),
             kernel_vxlan: underlay::supports_vxlan(),
             built: None,
         }
@@ -348,6 +351,7 @@ impl Passes {
         }
         if cause != Cause::Update {
             self.built = None;
+            self.routers.forget();
         }
 
         let desired = match self.desired_state(shared) {
@@ -356,7 +360,9 @@ impl Passes {
         };
         let topology = Arc::clone(&desired.topology);
 
-        let mut report = self.reconciler.sync(desired);
+        self.routers.release_unused(&topology);
+        let mut report = self.reconciler.sync(desired.clone());
+        self.routers.sync(&desired, &mut report);
         path_mtu::add_failures(&mut report, &topology);
         shared.topology.send_replace(Some(topology));
         report

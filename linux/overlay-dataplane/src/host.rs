@@ -3,11 +3,13 @@
 
 use std::{
     collections::BTreeSet,
+    io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
 };
 
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
-use overlay_linux::link::{Interface, LinkError, Route};
+use nix::{errno::Errno, net::if_::if_nametoindex};
+use overlay_linux::link::{Interface, LinkError, LinkName, Route};
 
 use crate::{
     dns, gateway::GatewayBridge, link_names::GATEWAY_BRIDGE, links, underlay::is_reachable,
@@ -95,6 +97,20 @@ pub fn external_interfaces(interfaces: &[Interface]) -> BTreeSet<String> {
         .filter(|interface| interface.up && is_external(interface))
         .map(|interface| interface.name.to_string())
         .collect()
+}
+
+/// The index of the link with this name; `None` if there is none. A link that is created again has
+/// another index. The cost does not depend on the number of links.
+///
+/// # Errors
+///
+/// The process cannot open a socket.
+pub fn link_index(name: &LinkName) -> io::Result<Option<u32>> {
+    match if_nametoindex(name.as_str()) {
+        Ok(index) => Ok(Some(index)),
+        Err(Errno::ENODEV) => Ok(None),
+        Err(errno) => Err(errno.into()),
+    }
 }
 
 pub(crate) fn is_external(interface: &Interface) -> bool {

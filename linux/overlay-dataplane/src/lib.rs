@@ -13,7 +13,7 @@
 //! | [`Network`] | subnets, VNI and keys |
 //! | [`Service`] | a name, virtual IPs and published ports |
 //! | [`Endpoint`] | a workload of any host in one network, and whether it is ready |
-//! | [`Workload`] | the interfaces that a network namespace of this host gets |
+//! | [`Workload`] | the interfaces that a network namespace or virtual machine of this host gets |
 //!
 //! [`DataPlane`] runs on a thread of its own, and its async methods work with any runtime. It logs
 //! with `tracing`. The README has a complete example.
@@ -53,6 +53,7 @@ mod shared_map;
 mod stale_flows;
 mod state;
 mod tables;
+mod tap;
 mod topology;
 mod underlay;
 mod user_plane;

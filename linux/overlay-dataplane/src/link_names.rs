@@ -13,6 +13,8 @@ pub(crate) const INGRESS_PORT: &str = "swarm-ingress-u";
 pub(crate) const GATEWAY_BRIDGE: &str = "swarm-gateway";
 /// Matches all names of [`gateway_link_name`] in nf_tables rules.
 pub(crate) const GATEWAY_LINKS: &str = "vg.*";
+/// The link to a virtual machine, in the namespace of its router.
+pub(crate) const GUEST_LINK: &str = "guest";
 
 pub(crate) fn bridge_name(vni: Vni) -> LinkName {
     name(&format!("ob{:06x}", vni.get()))
@@ -32,6 +34,11 @@ pub(crate) fn overlay_link_name(netns: &NetNs, interface: &LocalInterface) -> Li
 /// The host's end of a namespace's interface on the gateway bridge.
 pub(crate) fn gateway_link_name(netns: &NetNs) -> LinkName {
     name(&format!("vg.{:08x}", number(netns)))
+}
+
+/// The key of a router's [`GUEST_LINK`] among the host's desired links.
+pub(crate) fn guest_link_name(router: &NetNs) -> LinkName {
+    name(&format!("vt.{:08x}", number(router)))
 }
 
 /// The default name of the interface with this index inside of a workload.

@@ -77,6 +77,10 @@ pub(crate) fn add_tables(ruleset: &mut Ruleset, topology: &Topology) {
         }
     }
 
+    // The router of a virtual machine has a macvlan, too.
+    let taps = topology.workloads.values().filter_map(|it| it.tap.as_ref());
+    lower_devices.extend(taps.map(|tap| tap.device.to_string()));
+
     if lower_devices.is_empty() {
         return;
     }

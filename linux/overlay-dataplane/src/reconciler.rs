@@ -5,6 +5,8 @@
 //! case at the start, after a failure, and after a call of a `forget_` method. So a lost update, a
 //! change by another program and a restart are all repaired in the same way.
 
+use std::path::Path;
+
 use overlay_linux::{
     link::{Desired, LinkError},
     nft::Nft,
@@ -18,6 +20,7 @@ use crate::{
     namespace_sync::Namespaces,
     reserved_ports::ReservedPorts,
     stale_flows,
+    tap::Pins,
     topology::DesiredState,
     user_plane::{UserNetworks, UserPlaneHandle},
 };
@@ -222,14 +225,16 @@ impl Reconciler {
     }
 }
 
-/// Deletes all links, routes and rules of a data plane from the calling thread's network namespace.
+/// Deletes all links, routes and rules of a data plane from the calling thread's network namespace,
+/// and releases the TAP devices that it has recorded in its [`state_dir`](crate::Config::state_dir).
 /// Sysctls stay. [Stop](crate::DataPlane::stop) the data plane first. Returns what could not be
 /// deleted.
 #[must_use]
-pub fn remove_all() -> Vec<DataPlaneFailure> {
-    let mut failures = Vec::new();
+pub fn remove_all(state_dir: &Path) -> Vec<DataPlaneFailure> {
+    let errors = Pins::new(state_dir).retain(|_| false);
+    let mut failures: Vec<_> = errors.into_iter().map(DataPlaneFailure::of_host).collect();
 
-    // The rules go first, so that no new connection is sent to a link that is being deleted.
+    // The rules go before the links, so that no new connection is sent to a link that is being deleted.
     let cleared = Nft::open().and_then(|mut nft| {
         nft.clear()?;
         nft.accept_forwarding(&[])

@@ -13,7 +13,7 @@ use overlay_linux::link::IpVersion;
 use crate::{
     Host, HostId, Keyring, Layout, LinkName, MacAddr, NetNs, NetworkId, PortKey, PublishOn,
     PublishedPort, Vni, WorkloadId, WorkloadSettings, gateway::GatewayBridge, tables::Tables,
-    underlay::Underlay,
+    tap::LocalTap, underlay::Underlay,
 };
 
 /// What the kernel should contain. A clone copies nothing large.
@@ -105,6 +105,8 @@ pub(crate) struct LocalNamespace {
 pub(crate) struct LocalWorkload {
     pub(crate) id: WorkloadId,
     pub(crate) netns: Arc<NetNs>,
+    /// The device of a virtual machine. `netns` is its router then.
+    pub(crate) tap: Option<LocalTap>,
     /// Its address on the gateway bridge, to which this host sends its published ports.
     pub(crate) bridge_addr: Ipv4Addr,
     pub(crate) dns_addr: Ipv4Addr,
@@ -211,6 +213,9 @@ impl Topology {
     pub(crate) fn settings(&self, id: &WorkloadId) -> Option<WorkloadSettings> {
         let workload = self.workloads.get(id)?;
         let first = self.interfaces(workload).next();
+        if let Some(tap) = &workload.tap {
+            return first.map(|link| tap.settings(link.interface, self.mtu_of(link.network)));
+        }
 
         let mut gateways = Vec::new();
         if !workload.is_internal {

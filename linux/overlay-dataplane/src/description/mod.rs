@@ -21,4 +21,4 @@ pub use overlay_lb::{
 };
 pub use overlay_linux::{link::LinkName, netns::NetNs};
 pub use service::{PublishOn, Service};
-pub use workload::{Workload, WorkloadSettings};
+pub use workload::{Workload, WorkloadKind, WorkloadSettings};

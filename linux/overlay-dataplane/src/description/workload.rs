@@ -7,7 +7,8 @@ use std::{
 use super::{Interface, LinkName, NetNs, PublishOn, PublishedPort};
 use crate::{NetworkId, ServiceId, dns};
 
-/// A program in a network namespace of this host, such as a container.
+/// A program in a network namespace of this host, such as a container, or a
+/// [virtual machine](Self::tap).
 ///
 /// It gets the devices `eth0`, `eth1`, … for its networks, one more on the gateway bridge with the
 /// default route, the VIPs of its networks, and a DNS server at
@@ -30,8 +31,8 @@ use crate::{NetworkId, ServiceId, dns};
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct Workload {
-    /// The namespace. The data plane keeps it open until the workload is removed.
-    pub netns: Arc<NetNs>,
+    /// What is connected to the networks.
+    pub kind: WorkloadKind,
     /// Its networks, in the order of its devices and of DNS lookups.
     pub interfaces: Vec<Interface>,
     /// The name of its device in each network. Without an entry it is `eth0`, `eth1`, … by the
@@ -54,13 +55,24 @@ pub struct Workload {
     pub dns_servers: Vec<IpAddr>,
 }
 
+/// What a [`Workload`] connects to its networks.
+#[derive(Clone, Debug, Eq, PartialEq)]
+#[non_exhaustive]
+pub enum WorkloadKind {
+    /// A network namespace. The data plane keeps it open until the workload is removed.
+    Namespace(Arc<NetNs>),
+    /// The TAP device of a virtual machine, in the host's namespace.
+    Tap(LinkName),
+}
+
 /// What a workload has got from the data plane. See [`DataPlane::settings`](crate::DataPlane::settings).
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct WorkloadSettings {
     /// The MTU of its first overlay interface in bytes; without one, that of the gateway bridge.
     pub mtu: u16,
-    /// The next hops of its default routes, IPv4 first. Empty if it has no way out.
+    /// The next hops of its default routes, IPv4 first. Empty if it has no way out. A virtual
+    /// machine always has them, because it reaches its DNS server through them.
     pub gateways: Vec<IpAddr>,
     /// The address of its DNS server.
     pub dns_server: IpAddr,
@@ -73,8 +85,45 @@ impl Workload {
         netns: impl Into<Arc<NetNs>>,
         interfaces: impl IntoIterator<Item = Interface>,
     ) -> Self {
+        Self::of_kind(WorkloadKind::Namespace(netns.into()), interfaces)
+    }
+
+    /// A virtual machine behind a TAP device. It has one interface with an IPv4 address, and may
+    /// have a second one in the ingress network.
+    ///
+    /// Configure the guest with the MAC address and the addresses of its interface, the prefix
+    /// lengths of their subnets, and its [`settings`](crate::DataPlane::settings). The monitor may
+    /// open the device before or after it is attached. The names of devices and
+    /// [`dns_addr`](Self::dns_addr) are not visible to the guest.
+    ///
+    /// The data plane sets the device up, and sets it down again when the workload is removed,
+    /// unless it was up before. While it is attached, the host's programs receive nothing through
+    /// it. Traffic continues while no data plane runs, as long as the mount namespace of this
+    /// process exists.
+    ///
+    /// ```
+    /// use overlay_dataplane::{Interface, Workload};
+    ///
+    /// let workload = Workload::tap("tap0".parse()?, [Interface::new("app", "10.0.1.5".parse()?)]);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    #[must_use]
+    pub fn tap(device: LinkName, interfaces: impl IntoIterator<Item = Interface>) -> Self {
+        Self::of_kind(WorkloadKind::Tap(device), interfaces)
+    }
+
+    /// Its namespace; `None` for a virtual machine.
+    #[must_use]
+    pub const fn netns(&self) -> Option<&Arc<NetNs>> {
+        match &self.kind {
+            WorkloadKind::Namespace(netns) => Some(netns),
+            WorkloadKind::Tap(_) => None,
+        }
+    }
+
+    fn of_kind(kind: WorkloadKind, interfaces: impl IntoIterator<Item = Interface>) -> Self {
         Self {
-            netns: netns.into(),
+            kind,
             interfaces: interfaces.into_iter().collect(),
             interface_names: BTreeMap::new(),
             gateway_interface_name: None,

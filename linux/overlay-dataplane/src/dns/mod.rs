@@ -21,7 +21,7 @@ use std::{
 
 use tokio::task::JoinHandle;
 
-pub(crate) use self::port_rules::add_port_rules;
+pub(crate) use self::port_rules::{add_port_rules, redirect_queries};
 pub use self::resolv_conf::{host_servers, resolv_conf};
 use crate::{Config, NetNs};
 

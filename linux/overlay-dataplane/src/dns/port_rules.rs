@@ -15,15 +15,17 @@ use super::server;
 pub(crate) fn add_port_rules(rules: &mut Ruleset, table: TableKey, servers: &BTreeSet<Ipv4Addr>) {
     let mut chain = Chain::base(BaseChain::nat(Hook::Output, -100));
     for &addr in servers {
-        for port in [Field::UdpDestination, Field::TcpDestination] {
-            let query = Rule::new()
-                .when(Field::IpDestination, IpAddr::from(addr))
-                .when(port, 53_u16);
-            let server = NatTarget::socket((addr, server::PORT).into());
-            chain
-                .rules
-                .push(query.then(Statement::DestinationNat(server)));
-        }
+        let to_server = Rule::new().when(Field::IpDestination, IpAddr::from(addr));
+        chain.rules.extend(redirect_queries(&to_server, addr));
     }
     rules.table(table).chain("dns", chain);
+}
+
+/// The rules that send the selected queries to the server at this address.
+pub(crate) fn redirect_queries(selected: &Rule, addr: Ipv4Addr) -> [Rule; 2] {
+    [Field::UdpDestination, Field::TcpDestination].map(|port| {
+        let server = NatTarget::socket((addr, server::PORT).into());
+        let query = selected.clone().when(port, 53_u16);
+        query.then(Statement::DestinationNat(server))
+    })
 }

@@ -12,6 +12,7 @@ use overlay_linux::link::{Desired, LinkError, Netlink, Ownership};
 pub(crate) use self::sync::{HostLinks, LinkSync};
 use crate::{
     routing_mesh::uplinks,
+    tap,
     topology::{DataPlaneKind, Topology},
 };
 
@@ -55,6 +56,7 @@ fn desired(topology: &Topology) -> Desired {
 
     for workload in topology.workloads.values() {
         workloads::add_overlay_links(&mut desired, topology, workload);
+        tap::add_link(&mut desired, workload);
     }
     for namespace in topology.namespaces.values() {
         if namespace.is_on_gateway_bridge() {
@@ -90,7 +92,7 @@ fn set_ipv6(desired: &mut Desired, device: &str, key: &str, value: &str) {
     set_sysctl(desired, &format!("net/ipv6/conf/{device}/{key}"), value);
 }
 
-fn set_sysctl(desired: &mut Desired, key: &str, value: &str) {
+pub(crate) fn set_sysctl(desired: &mut Desired, key: &str, value: &str) {
     desired.sysctls.insert(key.to_owned(), value.to_owned());
 }
 

@@ -5,7 +5,10 @@ use overlay_linux::link::{self, Change, Desired, LinkError, Netlink, Op};
 use super::{gateway, open_netlink, overlays::add_remote_endpoints, ownership};
 use crate::{
     DataPlaneFailure, FailedObject, Report,
-    link_names::{GATEWAY_BRIDGE, bridge_name, gateway_link_name, overlay_link_name, vxlan_name},
+    link_names::{
+        GATEWAY_BRIDGE, bridge_name, gateway_link_name, guest_link_name, overlay_link_name,
+        vxlan_name,
+    },
     topology::{DesiredState, LocalNamespace, Topology},
 };
 
@@ -221,7 +224,8 @@ fn affected_workloads(namespace: &LocalNamespace, op: &Op, link: &str) -> Vec<Fa
         }
     }
 
-    if !is_inside && gateway_link_name(netns).as_str() != link {
+    let shared_links = [gateway_link_name(netns), guest_link_name(netns)];
+    if !is_inside && shared_links.iter().all(|it| it.as_str() != link) {
         return Vec::new();
     }
     let ids = namespace.workloads.iter().map(|it| it.id.clone());

@@ -113,6 +113,7 @@ fn example(data_plane: DataPlaneKind) -> Topology {
     let workload = LocalWorkload {
         id: "web".into(),
         netns: Arc::new(NetNs::current().unwrap()),
+        tap: None,
         bridge_addr: "172.18.0.2".parse().unwrap(),
         dns_addr: crate::dns::SERVER_ADDR,
         ingress: None,

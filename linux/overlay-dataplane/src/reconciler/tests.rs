@@ -65,7 +65,7 @@ fn the_routes_in_a_workload_are_restored_with_its_link() {
 #[test(namespaces)]
 fn deleted_rules_of_a_workload_are_restored() {
     let mut host = TestHost::new();
-    let netns = &host.state.workload("web-1").unwrap().netns;
+    let netns = host.state.workload("web-1").unwrap().netns().unwrap();
     Nft::open_in(netns).unwrap().clear().unwrap();
 
     assert!(host.compare().changes > 0);
@@ -82,7 +82,7 @@ fn neither_a_failed_workload_nor_a_shared_namespace_makes_a_pass_read_the_kernel
     let desired = host.desired();
     assert!(!host.reconciler.sync(desired).is_complete());
 
-    let link = gateway_link_name(&host.state.workload("web-1").unwrap().netns);
+    let link = gateway_link_name(host.state.workload("web-1").unwrap().netns().unwrap());
     let route = Route::on_link("172.18.0.2/32".parse().unwrap(), link);
     let damage = [Op::new(Change::DeleteRoute { route })];
     assert!(Netlink::open().unwrap().apply(&damage).is_ok());
@@ -107,7 +107,7 @@ fn neither_a_failed_workload_nor_a_shared_namespace_makes_a_pass_read_the_kernel
 #[test(namespaces)]
 fn the_default_route_of_a_workload_is_restored_with_the_link_of_its_source() {
     let mut host = TestHost::new();
-    let netlink = Netlink::open_in(&host.state.workload("web-1").unwrap().netns).unwrap();
+    let netlink = Netlink::open_in(host.state.workload("web-1").unwrap().netns().unwrap()).unwrap();
     let before = netlink.routes().unwrap().len();
     assert!(netlink.delete_link(&"eth0".parse().unwrap()).unwrap());
 

@@ -283,5 +283,5 @@ const FIRST_MESH_MARK: u32 = 0x5b00_0000;
 const MARK_MASK: u32 = 0xfe00_0000;
 /// The routing tables for replies. Each has the number of its mark.
 pub(crate) const TABLES: RangeInclusive<u32> = LOCAL_MARK..=LOCAL_MARK | !MARK_MASK;
-/// The preferences that their policy rules can have.
-pub(crate) const RULE_PREFERENCES: RangeInclusive<u32> = 1..=147;
+/// The preferences that their policy rules can have. The routers of virtual machines use 0 and 1.
+pub(crate) const RULE_PREFERENCES: RangeInclusive<u32> = 2..=147;

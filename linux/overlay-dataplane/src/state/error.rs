@@ -67,6 +67,30 @@ pub enum UpdateError {
     /// The process may not configure the namespace.
     #[error("cannot configure the network namespace: {source}")]
     Namespace { source: io::Error },
+    /// Create the TAP device first, in the host's namespace.
+    #[error("the host has no device {device}; create it with `ip tuntap add {device} mode tap`")]
+    UnknownDevice { device: LinkName },
+    /// The device is of another kind, such as a TUN device or a macvtap.
+    #[error("{device} is not a TAP device")]
+    NotATap { device: LinkName },
+    /// A TAP device is one workload.
+    #[error("the TAP device {device} already belongs to workload {workload}")]
+    TapInUse {
+        device: LinkName,
+        workload: WorkloadId,
+    },
+    /// A bridge or a bond gets the frames of the device.
+    #[error("the TAP device {device} is a port of {master}; remove it from there")]
+    TapHasMaster { device: LinkName, master: LinkName },
+    /// The host itself uses the device.
+    #[error("the host has the address {addr} on the TAP device {device}; delete the address")]
+    TapHasAddress { device: LinkName, addr: IpAddr },
+    /// In firewall rules, such a name would match other devices too.
+    #[error("the name of the TAP device {device} ends with '*'; rename it")]
+    TapName { device: LinkName },
+    /// A virtual machine needs one TAP device and one workload for each network.
+    #[error("a TAP device needs exactly one network besides the ingress network, with IPv4")]
+    TapInterfaces,
     /// Remove workloads, or start with a larger [`Config::gateway`](crate::Config::gateway).
     #[error("the gateway bridge has no free address in {subnet}")]
     GatewayExhausted { subnet: Ipv4Net },

@@ -10,6 +10,7 @@ mod endpoints;
 mod error;
 mod namespaces;
 mod network_state;
+mod taps;
 mod topology;
 mod workloads;
 
@@ -25,7 +26,7 @@ use workloads::AttachedWorkload;
 
 use crate::{
     Host, HostId, NetNs, Network, NetworkId, PortKey, Service, ServiceId, WorkloadId,
-    gateway::GatewayAddresses, path_mtu, routing_mesh, tables::Ports,
+    gateway::GatewayAddresses, path_mtu, routing_mesh, tables::Ports, tap::Pins,
 };
 
 /// The description of the cluster, as far as this host needs it.
@@ -50,6 +51,8 @@ pub struct State {
     namespaces: BTreeMap<u64, SharedNamespace>,
     gateway: GatewayAddresses,
     host_netns: Arc<NetNs>,
+    /// Where an earlier data plane may have left the routers of virtual machines.
+    pub(crate) pins: Option<Pins>,
     /// The backends of the published ports.
     ports: Ports,
     /// Ports whose entry in `ports` is out of date until the end of the update.
@@ -93,6 +96,7 @@ impl State {
             namespaces: BTreeMap::new(),
             gateway,
             host_netns: Arc::new(host_netns),
+            pins: None,
             ports: Ports::default(),
             changed_ports: BTreeSet::new(),
             has_changed_stacks: false,

@@ -44,11 +44,11 @@ impl State {
     pub(super) fn gateway_interface(
         &self,
         id: &WorkloadId,
+        inode: u64,
         workload: &Workload,
         devices: &[Device],
         inventory: &Inventory,
     ) -> LinkName {
-        let inode = workload.netns.inode();
         let wanted = wanted_gateway_interface(workload, devices);
         let present = match self.namespaces.get(&inode) {
             Some(namespace) => &namespace.gateway_interface,
@@ -72,11 +72,11 @@ impl State {
     pub(super) fn check_devices(
         &self,
         id: &WorkloadId,
-        workload: &Workload,
+        inode: u64,
         devices: &[Device],
         gateway_interface: &LinkName,
     ) -> Result<(), UpdateError> {
-        let members = self.members(workload.netns.inode());
+        let members = self.members(inode);
         let others = members.filter(|(other, _)| *other != id);
 
         // Names with the same tag would need the same link on the host.
@@ -111,11 +111,10 @@ impl State {
     pub(super) fn bridge_addr(
         &mut self,
         id: &WorkloadId,
-        workload: &Workload,
+        inode: u64,
         devices: &[Device],
         inventory: &Inventory,
     ) -> Result<Ipv4Addr, UpdateError> {
-        let inode = workload.netns.inode();
         if let Some((_, present)) = self.members(inode).find(|(other, _)| *other == id) {
             return Ok(present.bridge_addr);
         }
@@ -134,7 +133,7 @@ impl State {
     fn bridge_addresses_outside(&self, inode: u64) -> BTreeSet<Ipv4Addr> {
         let workloads = self.workloads.values();
         let of_workloads = workloads
-            .filter(|it| it.workload.netns.inode() != inode)
+            .filter(|it| it.netns.inode() != inode)
             .map(|it| it.bridge_addr);
 
         let namespaces = self.namespaces.iter();
@@ -153,7 +152,7 @@ impl State {
         gateway_interface: LinkName,
         inventory: &Inventory,
     ) {
-        let inode = attached.workload.netns.inode();
+        let inode = attached.netns.inode();
         let (bridge_addr, mut workloads) = match self.namespaces.get_mut(&inode) {
             Some(present) => (present.bridge_addr, mem::take(&mut present.workloads)),
             None => {
@@ -165,9 +164,9 @@ impl State {
         };
 
         if let Some(former) = self.workloads.insert(id.clone(), attached)
-            && former.workload.netns.inode() != inode
+            && former.netns.inode() != inode
         {
-            self.leave_namespace(&id, &former.workload.netns);
+            self.leave_namespace(&id, &former.netns);
         }
 
         if !workloads.contains(&id) {

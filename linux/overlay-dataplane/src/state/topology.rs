@@ -174,7 +174,8 @@ impl State {
 
         LocalWorkload {
             id: id.clone(),
-            netns: Arc::clone(&workload.netns),
+            netns: Arc::clone(&attached.netns),
+            tap: attached.tap.clone(),
             bridge_addr: attached.bridge_addr,
             dns_addr: workload.dns_addr,
             ingress,

@@ -14,16 +14,21 @@ use overlay_lb::swarm::{
 
 use super::{State, UpdateError};
 use crate::{
-    LinkName, NetworkId, NetworkKind, PublishedPort, Service, Workload, WorkloadId,
+    LinkName, NetNs, NetworkId, NetworkKind, PublishedPort, Service, Workload, WorkloadId,
+    WorkloadKind,
     dns::{DnsClient, ServerId},
     link_names::{MAX_INTERFACES, interface_name},
     namespace::{self, Inventory},
+    tap::LocalTap,
 };
 
 /// A workload with what the data plane has allocated for it.
 #[derive(Debug)]
 pub(super) struct AttachedWorkload {
     pub(super) workload: Workload,
+    /// Its own namespace, or the router of a virtual machine.
+    pub(super) netns: Arc<NetNs>,
+    pub(super) tap: Option<LocalTap>,
     /// Its address on the gateway bridge.
     pub(super) bridge_addr: Ipv4Addr,
     /// In the order of its interfaces. The ingress network has none.
@@ -48,7 +53,8 @@ impl State {
     ///
     /// A network is not described, or the namespace would be in it twice; an address is outside of
     /// its network's subnets; an interface name or a host port is taken; the namespace is the
-    /// host's, or cannot be configured; the gateway bridge has no free address.
+    /// host's, or cannot be configured; the gateway bridge has no free address; a TAP device is
+    /// missing, in use, or not usable.
     pub fn set_workload(
         &mut self,
         id: impl Into<WorkloadId>,
@@ -62,21 +68,31 @@ impl State {
         self.check_workload(&workload)?;
         self.check_host_ports(&id, &workload)?;
 
-        let inventory = Inventory::read(&workload.netns, self.gateway.subnet())
+        let (netns, tap) = match &workload.kind {
+            WorkloadKind::Namespace(netns) => (Arc::clone(netns), None),
+            WorkloadKind::Tap(device) => {
+                let (router, tap) = self.router_of(&id, &workload, device)?;
+                (router, Some(tap))
+            }
+        };
+
+        let inode = netns.inode();
+        let inventory = Inventory::read(&netns, self.gateway.subnet())
             .map_err(|source| UpdateError::Namespace { source })?;
         let devices = self.devices(&workload);
-        let gateway_interface = self.gateway_interface(&id, &workload, &devices, &inventory);
-        self.check_devices(&id, &workload, &devices, &gateway_interface)?;
+        let gateway_interface = self.gateway_interface(&id, inode, &workload, &devices, &inventory);
+        self.check_devices(&id, inode, &devices, &gateway_interface)?;
         check_foreign_links(&inventory, &devices, &gateway_interface)?;
 
-        let bridge_addr = self.bridge_addr(&id, &workload, &devices, &inventory)?;
-        if !self.namespaces.contains_key(&workload.netns.inode()) {
-            namespace::prepare(&workload.netns)
-                .map_err(|source| UpdateError::Namespace { source })?;
+        let bridge_addr = self.bridge_addr(&id, inode, &devices, &inventory)?;
+        if !self.namespaces.contains_key(&inode) {
+            namespace::prepare(&netns).map_err(|source| UpdateError::Namespace { source })?;
         }
 
         let attached = AttachedWorkload {
             workload,
+            netns,
+            tap,
             bridge_addr,
             devices,
         };
@@ -86,7 +102,7 @@ impl State {
     }
 
     fn check_workload(&self, workload: &Workload) -> Result<(), UpdateError> {
-        if workload.netns == self.host_netns {
+        if workload.netns() == Some(&self.host_netns) {
             return Err(UpdateError::HostNamespace);
         }
         if !workload.dns_addr.is_loopback() {
@@ -158,7 +174,7 @@ impl State {
     pub fn remove_workload(&mut self, id: impl Into<WorkloadId>) {
         let id = id.into();
         if let Some(removed) = self.workloads.remove(&id) {
-            self.leave_namespace(&id, &removed.workload.netns);
+            self.leave_namespace(&id, &removed.netns);
             self.topology_version += 1;
         }
     }
@@ -209,14 +225,17 @@ impl State {
     pub(crate) fn dns_clients(&self) -> BTreeMap<ServerId, DnsClient> {
         let mut clients = BTreeMap::new();
         for &namespace in self.namespaces.keys() {
-            let members = self.members(namespace).map(|(_, it)| &it.workload);
-            let is_internal = members.clone().all(|it| self.is_internal(it));
+            let members = self.members(namespace).map(|(_, it)| it);
+            let is_internal = members.clone().all(|it| self.is_internal(&it.workload));
 
-            for workload in members {
+            for AttachedWorkload {
+                workload, netns, ..
+            } in members
+            {
                 let addr = workload.dns_addr;
                 let entry = clients.entry(ServerId { namespace, addr });
                 entry.or_insert_with(|| DnsClient {
-                    netns: Arc::clone(&workload.netns),
+                    netns: Arc::clone(netns),
                     upstream_servers: workload.dns_servers.clone(),
                     is_internal,
                 });

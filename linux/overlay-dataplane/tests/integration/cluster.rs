@@ -1,6 +1,6 @@
 //! Hosts with data planes. The test is their control plane.
 
-use std::{net::IpAddr, sync::Arc};
+use std::{net::IpAddr, path::PathBuf, sync::Arc};
 
 use overlay_dataplane::{
     Algorithm, Config, DataPlane, Endpoint, Forwarding, Host, Interface, Keyring, Layout, NetNs,
@@ -61,7 +61,7 @@ impl Cluster {
         configure: impl Fn(&mut Config),
     ) -> DataPlane {
         let name = host.to_string();
-        let mut config = Config::new(name.as_str(), self.addr(host), self.dir.path().join(&name));
+        let mut config = Config::new(name.as_str(), self.addr(host), self.state_dir(host));
         config.dns_servers = Some(vec![[192, 0, 2, 99].into()]);
         configure(&mut config);
         self.hosts[host]
@@ -79,6 +79,10 @@ impl Cluster {
         self.planes[host] = plane;
         self.planes[host].resume();
         assert_eq!(self.sync(host).check(), Ok(()));
+    }
+
+    pub(crate) fn state_dir(&self, host: usize) -> PathBuf {
+        self.dir.path().join(host.to_string())
     }
 
     pub(crate) fn addr(&self, host: usize) -> IpAddr {
@@ -187,6 +191,18 @@ impl Cluster {
             }
         });
         netns
+    }
+}
+
+/// The directory cannot be deleted while the routers of guests are mounted in it.
+impl Drop for Cluster {
+    fn drop(&mut self) {
+        for host in 0..self.hosts.len() {
+            let taps = std::fs::read_dir(self.state_dir(host).join("taps"));
+            for tap in taps.into_iter().flatten().flatten() {
+                let _ = NetNs::unpin(&tap.path().join("netns"));
+            }
+        }
     }
 }
 

@@ -59,7 +59,9 @@ fn everything_is_removed_at_the_end_except_for_the_links_of_other_programs() {
     let _workload = cluster.add_workload(0, 11, &[0, 1], Some("web"));
     block_on(cluster.planes[0].stop());
     assert_eq!(
-        cluster.hosts[0].run(overlay_dataplane::remove_all).unwrap(),
+        cluster.hosts[0]
+            .run(|| overlay_dataplane::remove_all(&cluster.state_dir(0)))
+            .unwrap(),
         []
     );
 
@@ -151,7 +153,7 @@ fn the_bridges_of_a_docker_engine_stay_and_workloads_cannot_enter_them() {
     });
 
     block_on(cluster.planes[0].stop());
-    let failures = cluster.hosts[0].run(overlay_dataplane::remove_all);
+    let failures = cluster.hosts[0].run(|| overlay_dataplane::remove_all(&cluster.state_dir(0)));
     assert_eq!(failures.unwrap(), []);
     expect("container 172.30.0.1", to_container);
 }

@@ -15,6 +15,7 @@ mod attachments;
 mod bad_input;
 mod cluster;
 mod dns;
+mod guests;
 mod host;
 mod multicast;
 mod nat;
@@ -24,6 +25,7 @@ mod path_mtu;
 mod programs;
 mod published_ports;
 mod shared_namespaces;
+mod taps;
 mod workloads;
 
 use std::{

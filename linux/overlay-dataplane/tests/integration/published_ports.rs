@@ -22,7 +22,7 @@ fn every_host_serves_a_published_port_with_the_address_of_the_client() {
     }
 }
 
-fn expect_all_paths(cluster: &Cluster) {
+pub(crate) fn expect_all_paths(cluster: &Cluster) {
     for (host, client) in [
         ("192.0.2.10", "192.0.2.99"),
         ("192.0.2.11", "192.0.2.99"),

@@ -495,7 +495,8 @@ impl Node {
             runtime.remove(task);
         }
 
-        let _ = spawn_blocking(overlay_dataplane::remove_all).await;
+        let state_dir = config.data_dir.clone();
+        let _ = spawn_blocking(move || overlay_dataplane::remove_all(&state_dir)).await;
         let _ = fs::remove_dir_all(config.data_dir.join("tasks"));
     }
 

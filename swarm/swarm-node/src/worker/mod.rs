@@ -141,7 +141,8 @@ impl Worker {
         }))
         .await;
 
-        let failures = spawn_blocking(overlay_dataplane::remove_all)
+        let state_dir = self.config.node.data_dir.clone();
+        let failures = spawn_blocking(move || overlay_dataplane::remove_all(&state_dir))
             .await
             .unwrap_or_default();
         for failure in failures {

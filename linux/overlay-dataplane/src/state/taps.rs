@@ -1,0 +1,121 @@
+//! The virtual machines of this host.
+
+use std::{io, net::IpAddr, sync::Arc};
+
+use overlay_linux::link::{Interface, LinkName, Netlink};
+
+use super::{State, UpdateError};
+use crate::{NetNs, Workload, WorkloadId, tap::LocalTap, underlay::is_reachable};
+
+impl State {
+    /// Checks a virtual machine, and returns its router and its device.
+    pub(super) fn router_of(
+        &self,
+        id: &WorkloadId,
+        workload: &Workload,
+        device: &LinkName,
+    ) -> Result<(Arc<NetNs>, LocalTap), UpdateError> {
+        self.check_tap(id, workload, device)?;
+
+        if let Some(present) = self.workloads.get(id)
+            && let Some(tap) = present.tap.clone().filter(|it| it.device == *device)
+        {
+            return Ok((Arc::clone(&present.netns), tap));
+        }
+
+        let tap = self.find_tap(device)?;
+        Ok((self.open_router(workload, device)?, tap))
+    }
+
+    fn check_tap(
+        &self,
+        id: &WorkloadId,
+        workload: &Workload,
+        device: &LinkName,
+    ) -> Result<(), UpdateError> {
+        for (other_id, other) in self.workloads() {
+            if other.kind == workload.kind && other_id != id {
+                return Err(UpdateError::TapInUse {
+                    device: device.clone(),
+                    workload: other_id.clone(),
+                });
+            }
+        }
+
+        let addresses: Vec<&[IpAddr]> = self.overlay_addresses(workload).collect();
+        match addresses[..] {
+            [only] if only.iter().any(IpAddr::is_ipv4) => Ok(()),
+            _ => Err(UpdateError::TapInterfaces),
+        }
+    }
+
+    /// The device of a new virtual machine, if it is usable.
+    fn find_tap(&self, device: &LinkName) -> Result<LocalTap, UpdateError> {
+        let device = device.clone();
+        let interfaces = interfaces_of(&self.host_netns)?;
+        let Some(tap) = interfaces.iter().find(|it| it.name == device) else {
+            return Err(UpdateError::UnknownDevice { device });
+        };
+        check_device(tap)?;
+
+        let mtu = u16::try_from(tap.mtu).unwrap_or(u16::MAX);
+        Ok(LocalTap { device, mtu })
+    }
+
+    /// The router that an earlier data plane has left for a virtual machine, or a new one.
+    fn open_router(
+        &self,
+        workload: &Workload,
+        device: &LinkName,
+    ) -> Result<Arc<NetNs>, UpdateError> {
+        // The router of an earlier guest has its connections, so only the same guest adopts it.
+        if let Some(router) = self.pins.as_ref().and_then(|pins| pins.router(device)) {
+            let present = interfaces_of(&router)?;
+            let mut present = present.iter().flat_map(|it| &it.addresses);
+            let own: Vec<&IpAddr> = self.overlay_addresses(workload).flatten().collect();
+            if present.any(|it| own.contains(&&it.addr())) {
+                return Ok(Arc::new(router));
+            }
+        }
+
+        let router = NetNs::create().map_err(|source| UpdateError::Namespace { source })?;
+        Ok(Arc::new(router))
+    }
+
+    /// The addresses of each interface that is not in the ingress network.
+    fn overlay_addresses<'a>(&self, workload: &'a Workload) -> impl Iterator<Item = &'a [IpAddr]> {
+        let overlays = workload.interfaces.iter().filter(|interface| {
+            let state = self.networks.get(&interface.network);
+            state.is_some_and(|it| !it.network.is_ingress())
+        });
+        overlays.map(|interface| interface.addresses.as_slice())
+    }
+}
+
+fn check_device(tap: &Interface) -> Result<(), UpdateError> {
+    let device = tap.name.clone();
+
+    // A TUN device is of the same kind, but has no MAC address.
+    if tap.kind != "tun" || tap.mac.is_none() {
+        return Err(UpdateError::NotATap { device });
+    }
+    if device.as_str().ends_with('*') {
+        return Err(UpdateError::TapName { device });
+    }
+    if let Some(master) = tap.master.clone() {
+        return Err(UpdateError::TapHasMaster { device, master });
+    }
+
+    // The host receives nothing through an attached device. This one may be its uplink.
+    let mut addresses = tap.addresses.iter().map(|it| it.addr());
+    match addresses.find(is_reachable) {
+        Some(addr) => Err(UpdateError::TapHasAddress { device, addr }),
+        None => Ok(()),
+    }
+}
+
+fn interfaces_of(netns: &NetNs) -> Result<Vec<Interface>, UpdateError> {
+    Netlink::open_in(netns)
+        .and_then(|netlink| netlink.interfaces().map_err(io::Error::other))
+        .map_err(|source| UpdateError::Namespace { source })
+}
