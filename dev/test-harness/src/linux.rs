@@ -1,14 +1,17 @@
 //! The user and the namespaces of a test. The base crates use the harness too, so it does not
 //! depend on `overlay-linux`.
 
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::{fs, io, thread};
 
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
 use nix::sys::prctl;
+use nix::sys::stat::{Mode, SFlag, mknod};
 use nix::unistd::{Gid, Uid, getegid, geteuid, setgid, setgroups, setuid};
 
 use crate::child::cannot_run;
+use crate::programs::TUN_DEVICE;
 use crate::registry::Privileges;
 
 /// Makes this process root, with its own mounts and the right to create namespaces.
@@ -40,6 +43,9 @@ pub(crate) fn acquire(privileges: Privileges) {
 }
 
 fn become_nobody() -> io::Result<()> {
+    // If this fails, the tests that need the device say so.
+    let _ = share_tun_device();
+
     setgroups(&[])?;
     setgid(Gid::from_raw(NOBODY))?;
     setuid(Uid::from_raw(NOBODY))?;
@@ -47,6 +53,18 @@ fn become_nobody() -> io::Result<()> {
     // After `setuid`, root owns /proc/self/uid_map until the process is dumpable again.
     prctl::set_dumpable(true)?;
     std::env::set_current_dir("/")
+}
+
+/// Lets all users open `/dev/net/tun`, for this process only. Distributions do that, but machines
+/// without udev do not.
+fn share_tun_device() -> io::Result<()> {
+    let device = fs::metadata(TUN_DEVICE)?.rdev();
+    enter_mount_namespace()?;
+
+    let tmpfs = Some("tmpfs");
+    mount(tmpfs, "/dev/net", tmpfs, MsFlags::empty(), None::<&str>)?;
+    mknod(TUN_DEVICE, SFlag::S_IFCHR, Mode::empty(), device)?;
+    fs::set_permissions(TUN_DEVICE, fs::Permissions::from_mode(0o666))
 }
 
 fn enter_user_namespace() -> io::Result<()> {

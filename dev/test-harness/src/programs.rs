@@ -18,6 +18,14 @@ pub fn require_program(name: &str) -> PathBuf {
         .unwrap_or_else(|| cannot_run(format!("needs the program {name}")))
 }
 
+/// Ends the test with [`cannot_run`] unless it may create TUN and TAP devices.
+pub fn require_tun() {
+    let mut options = fs::File::options();
+    if let Err(error) = options.read(true).write(true).open(TUN_DEVICE) {
+        cannot_run(format!("needs {TUN_DEVICE}: {error}"));
+    }
+}
+
 /// Returns the path of an example of a package. Builds it if it is missing or older than its
 /// sources, as after `cargo test --test NAME`.
 ///
@@ -97,3 +105,5 @@ fn executable(cargo_message: &str) -> Option<PathBuf> {
     let message: Value = serde_json::from_str(cargo_message).ok()?;
     message.get("executable")?.as_str().map(PathBuf::from)
 }
+
+pub(crate) const TUN_DEVICE: &str = "/dev/net/tun";

@@ -16,6 +16,8 @@ impl Cluster {
         network: u8,
         service: Option<&str>,
     ) -> Guest {
+        test_harness::require_tun();
+
         let id = format!("w{number}");
         let device = format!("tap{number}");
         let guest = Guest::start(self.hosts[host].netns(), &device).unwrap();

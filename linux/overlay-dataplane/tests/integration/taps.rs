@@ -20,7 +20,7 @@ use crate::{
     published_ports::{expect_all_paths, publish},
 };
 
-#[test(namespaces)]
+#[test(ordinary_user)]
 fn a_guest_and_its_neighbours_reach_each_other_in_all_kinds_of_networks() {
     for (network, kind) in (1..).zip(Kind::ALL) {
         let cluster = Cluster::new(2);
@@ -96,7 +96,7 @@ fn a_guest_uses_vips_with_its_own_address_and_its_udp_flows_follow_the_members()
     expect("second 10.0.1.11", || ask_udp(&socket));
 }
 
-#[test(namespaces)]
+#[test(ordinary_user)]
 fn a_guest_serves_published_ports_and_host_ports_with_the_address_of_the_client() {
     let cluster = Cluster::new(2);
     cluster.add_dual_stack_network(1, Kind::Encrypted);
@@ -139,7 +139,7 @@ fn long_transfers_of_a_guest_work_also_after_the_mtu_has_fallen() {
     }
 }
 
-#[test(namespaces)]
+#[test(ordinary_user)]
 fn a_guest_sends_and_receives_multicast_and_broadcast() {
     for (network, kind) in (1..).zip([Kind::Macvlan, Kind::Encrypted]) {
         let cluster = Cluster::new(2);
@@ -201,7 +201,7 @@ fn a_guest_reaches_neither_other_networks_nor_its_host_through_the_tap_device() 
     }
 }
 
-#[test(namespaces)]
+#[test(ordinary_user)]
 fn a_guest_keeps_its_connections_while_no_data_plane_runs_and_is_adopted() {
     let mut cluster = Cluster::new(2);
     cluster.add_network(1, |_| {});
@@ -235,6 +235,7 @@ fn a_removed_guest_leaves_its_tap_device_as_it_was_and_nothing_else() {
     let cluster = Cluster::new(1);
     cluster.add_network(1, |_| {});
     let host = cluster.hosts[0].netns();
+    test_harness::require_tun();
     shell(host, "ip tuntap add tap11 mode tap");
     shell(host, "ip tuntap add tap12 mode tap; ip link set tap12 up");
     let show = "ip -o link show up | cut -d: -f2; grep -c taps/ /proc/self/mounts || true";

@@ -23,7 +23,6 @@ use overlay_linux::netns::NetNs;
 use overlay_linux::userspace::{
     GSO_MAX_SIZE, PacketSocket, PortDevice, Tap, UserPlane, UserPlaneConfig, UserPlaneStats,
 };
-use test_harness::cannot_run;
 
 use crate::common::{TIMEOUT, name, netns, vni, wire};
 
@@ -84,16 +83,8 @@ pub struct World {
 pub fn world(plan: Plan) -> World {
     let a = netns();
     let b = netns();
-    let tap = || {
-        std::fs::File::options()
-            .read(true)
-            .write(true)
-            .open("/dev/net/tun")
-    };
-    if plan.ends.contains(&End::Tap)
-        && let Err(error) = tap()
-    {
-        cannot_run(format!("needs /dev/net/tun: {error}"));
+    if plan.ends.contains(&End::Tap) {
+        test_harness::require_tun();
     }
     let (ip_a, ip_b, len) = if plan.underlay_v6 {
         ("fd77::1", "fd77::2", 64)
