@@ -262,18 +262,20 @@ impl Netlink {
         Ok(replies)
     }
 
-    /// Requests a list; again if the objects changed meanwhile.
-    pub(super) fn list(
+    /// Requests a list; again if the objects changed meanwhile. Each message is decoded at once,
+    /// because that of a link needs several kilobytes.
+    pub(super) fn list<T>(
         &self,
         message: &RouteNetlinkMessage,
-    ) -> Result<Vec<RouteNetlinkMessage>, RequestError> {
+        decode: impl Fn(RouteNetlinkMessage) -> Option<T>,
+    ) -> Result<Vec<T>, RequestError> {
         let mut list = Vec::new();
         let mut socket = self.socket.lock().unwrap_or_else(PoisonError::into_inner);
 
         for _ in 0..MAX_LIST_ATTEMPTS {
             list.clear();
             let listed = socket.list(message.message_type(), &[&body(message)], |entry| {
-                list.extend(parse(entry));
+                list.extend(parse(entry).and_then(&decode));
             });
             match listed {
                 Ok(()) => break,

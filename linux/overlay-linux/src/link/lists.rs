@@ -80,12 +80,15 @@ pub(super) struct PolicyRules {
 impl Netlink {
     pub(super) fn link_table(&self) -> Result<LinkTable, LinkError> {
         let mut table = LinkTable::default();
-        for message in self.list_of("links", &Message::GetLink(encode::all_links()))? {
-            if let Message::NewLink(message) = message
-                && let Some(link) = decode::link(&message)
-            {
-                table.links.insert(link.index, link);
+        let links = self.list(&Message::GetLink(encode::all_links()), |message| {
+            if let Message::NewLink(message) = message {
+                decode::link(&message)
+            } else {
+                None
             }
+        });
+        for link in links.map_err(|error| LinkError::new("list links", None, error))? {
+            table.links.insert(link.index, link);
         }
 
         for message in self.list_of("addresses", &Message::GetAddress(AddressMessage::default()))? {
@@ -178,7 +181,7 @@ impl Netlink {
         objects: &str,
         request: &Message,
     ) -> Result<Vec<Message>, LinkError> {
-        match self.list(request) {
+        match self.list(request, Some) {
             Err(RequestError::Rejected {
                 errno: Errno::EOPNOTSUPP | Errno::EAFNOSUPPORT,
                 ..

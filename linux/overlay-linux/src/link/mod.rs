@@ -12,6 +12,7 @@
 mod apply;
 mod compare;
 mod decode;
+mod deletion;
 mod desired;
 mod device;
 mod encode;

@@ -177,7 +177,7 @@ impl Netlink {
         let mut orphans = BTreeSet::new();
         for nsid in self.nsids()? {
             let list = self
-                .list(&Message::GetLink(encode::macvlans_in(nsid)))
+                .list(&Message::GetLink(encode::macvlans_in(nsid)), Some)
                 .unwrap_or_default();
 
             // Listing macvlans can give this namespace a number for itself.

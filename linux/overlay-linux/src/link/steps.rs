@@ -51,8 +51,12 @@ impl<'a> Steps<'a> {
             Err(error) => return Err(error),
         };
 
-        match self.netlink.request(&message, flags(&op.change)) {
-            Ok(_) => Ok(()),
+        let result = match (&op.change, message) {
+            (Change::DeleteLink { .. }, Message::DelLink(link)) => self.netlink.delete(link),
+            (change, message) => self.netlink.request(&message, flags(change)).map(drop),
+        };
+        match result {
+            Ok(()) => Ok(()),
             Err(RequestError::Rejected { errno, .. }) if is_applied_already(&op.change, errno) => {
                 Ok(())
             }
