@@ -151,9 +151,9 @@ enum Cause {
 impl Driver<'_> {
     async fn run(&mut self) {
         while let Some(cause) = self.next_cause().await {
-            // Workloads often start and stop together. Changes of endpoints do not wait, because
-            // clients may be sent to a workload that has ended.
-            if cause == Cause::Notification || self.has_new_topology() {
+            // Other programs often make several changes. Updates do not wait: those that arrive
+            // during a pass are served together by the next one.
+            if cause == Cause::Notification {
                 sleep(DEBOUNCE).await;
             }
             while let Ok(request) = self.requests.try_recv() {
@@ -208,10 +208,6 @@ impl Driver<'_> {
             Request::Stop => return false,
         }
         true
-    }
-
-    fn has_new_topology(&self) -> bool {
-        self.shared.read_state().topology_version() != self.dns_version
     }
 
     fn has_new_seal_session(&self) -> bool {
@@ -409,7 +405,7 @@ fn log_failure(failure: &DataPlaneFailure) {
     }
 }
 
-/// Changes of the topology within this time are served by one pass.
+/// Changes by other programs within this time are repaired by one pass.
 const DEBOUNCE: Duration = Duration::from_millis(3);
 /// Longer passes are logged: workloads wait for them, and clients are sent to workloads that have
 /// ended.

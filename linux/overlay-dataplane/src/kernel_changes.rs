@@ -38,7 +38,22 @@ impl KernelChanges {
     }
 
     /// Waits until there may be foreign changes, and until the budget permits a pass.
-    pub(crate) async fn changed(&self) {
+    pub(crate) async fn changed(&mut self) {
+        while !self.wait_for_confirmation_or_notification().await {
+            // The kernel announces some effects of our own changes later, such as the carrier of a
+            // new link. A pass for those would delay the next workload, and one is planned anyway.
+            let changes = self.discard_notifications();
+            if changes.nftables || self.confirmation.is_none() {
+                self.confirmation = Some(Instant::now());
+                break;
+            }
+        }
+
+        sleep(self.budget.delay(Instant::now().into_std())).await;
+    }
+
+    /// Returns whether the confirmation is due.
+    async fn wait_for_confirmation_or_notification(&self) -> bool {
         let notified = async {
             match &self.notifications {
                 Some(notifications) => drop(notifications.readable().await),
@@ -51,12 +66,11 @@ impl KernelChanges {
                 None => pending().await,
             }
         };
-        tokio::select! {
-            () = notified => {}
-            () = confirmation_is_due => {}
-        }
 
-        sleep(self.budget.delay(Instant::now().into_std())).await;
+        tokio::select! {
+            () = notified => false,
+            () = confirmation_is_due => true,
+        }
     }
 
     /// Forgets all changes up to now, because a pass is about to read the kernel.
