@@ -93,6 +93,9 @@ pub(crate) fn prepare(netns: &NetNs) -> io::Result<()> {
         // for later interfaces. The file is missing without IPv6, and /proc may be read-only.
         let _ = fs::write("/proc/sys/net/ipv6/conf/default/accept_ra", "0");
 
+        // Docker disables IPv6 in its namespaces, and enables it for single interfaces.
+        let _ = fs::write("/proc/sys/net/ipv6/conf/default/disable_ipv6", "0");
+
         // The DNS server listens on the loopback device.
         Netlink::open()?
             .set_up(&link_names::name("lo"))

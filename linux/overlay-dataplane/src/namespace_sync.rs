@@ -1,11 +1,15 @@
 //! Applies the routes and rules inside of the namespaces of workloads, and remembers them.
 
-use std::{collections::BTreeMap, mem, net::IpAddr};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    mem,
+    net::IpAddr,
+};
 
 use overlay_linux::nft::{Nft, NftError};
 
 use crate::{
-    DataPlaneFailure, FailedObject, NetNs, Report,
+    DataPlaneFailure, FailedObject, NetNs, Report, WorkloadId,
     gateway::GatewayBridge,
     topology::{DesiredState, LocalNamespace, Topology},
     workload_routes,
@@ -100,11 +104,35 @@ impl Namespaces {
         }
     }
 
-    /// Applies what differs in all namespaces. Their links must exist.
+    /// Applies what differs in all namespaces. The report has the failures of their links.
     pub(crate) fn sync(&mut self, desired: &DesiredState, report: &mut Report) {
+        let failures = report.failures.iter();
+        let failed: BTreeSet<_> = failures.filter_map(|it| it.workload().cloned()).collect();
+
         for namespace in desired.topology.namespaces.values() {
-            self.sync_one(namespace, desired, report);
+            let usable = self.without_failed_newcomers(namespace, &failed);
+            self.sync_one(usable.as_ref().unwrap_or(namespace), desired, report);
         }
+    }
+
+    /// Routes over a missing link would fail the other workloads of the namespace, too. `None` if
+    /// no workload is left out, or all would be.
+    fn without_failed_newcomers(
+        &self,
+        namespace: &LocalNamespace,
+        failed: &BTreeSet<WorkloadId>,
+    ) -> Option<LocalNamespace> {
+        if !namespace.workloads.iter().any(|it| failed.contains(&it.id)) {
+            return None;
+        }
+        let applied = self.0.get(&namespace.netns.inode());
+        let known = applied.map_or(&[][..], |it| &it.inputs.namespace.workloads);
+
+        let mut usable = namespace.clone();
+        usable
+            .workloads
+            .retain(|it| !failed.contains(&it.id) || known.contains(it));
+        (!usable.workloads.is_empty()).then_some(usable)
     }
 
     fn sync_one(

@@ -91,6 +91,39 @@ fn a_namespace_whose_workload_has_ended_during_a_restart_can_be_cleared() {
     assert_eq!(contents(&netns), empty);
 }
 
+#[test(namespaces)]
+fn a_namespace_of_docker_gets_ipv6_although_it_is_disabled() {
+    let cluster = Cluster::new(1);
+    cluster.add_dual_stack_network(1, Kind::Macvlan);
+    let netns = new_netns();
+    shell(&netns, "echo 1 > /proc/sys/net/ipv6/conf/all/disable_ipv6");
+    serve(&netns, "web");
+
+    let workload = with_ports(&cluster, 11, attachment(&netns, 11, 1, "eth0"));
+    attach(&cluster, 11, &workload);
+    expect_ports(&cluster, 11, "web");
+}
+
+#[test(namespaces)]
+fn a_workload_that_fails_does_not_affect_the_others_of_its_namespace() {
+    let cluster = Cluster::new(1);
+    cluster.add_dual_stack_network(1, Kind::Macvlan);
+    cluster.add_dual_stack_network(2, Kind::Macvlan);
+    let netns = new_netns();
+    serve(&netns, "web");
+    let good = with_ports(&cluster, 11, attachment(&netns, 11, 1, "eth0"));
+    attach(&cluster, 11, &good);
+
+    let bad = attachment(&netns, 12, 2, "all");
+    let described = cluster.planes[0].update(|state| state.set_workload("w12", bad));
+    described.unwrap();
+
+    let report = cluster.sync(0);
+    assert!(report.workload_failure("w12").is_some());
+    assert_eq!(report.workload_failure("w11"), None);
+    expect_ports(&cluster, 11, "web");
+}
+
 /// The kernel refuses the name `all`, because /proc/sys has it.
 #[test(namespaces)]
 fn a_workload_that_fails_does_not_affect_the_others() {

@@ -12,7 +12,9 @@ use crate::{
     cluster::{Cluster, Kind},
     dns::{exchange, query},
     multicast::{answer_groups, call},
-    programs::{add_neighbour, ask, ask_again, connect, expect, ip, serve, serve_at, udp_socket},
+    programs::{
+        add_neighbour, ask, ask_again, connect, expect, ip, serve, serve_at, shell, udp_socket,
+    },
 };
 
 #[test(namespaces)]
@@ -203,6 +205,27 @@ fn a_running_workload_gains_and_loses_its_ports() {
             assert_eq!(links(&netns), before);
         }
     }
+}
+
+/// Only 1250 bytes fit into the tunnels, so IPv4 needs routes with that MTU.
+#[test(namespaces, programs("ip"))]
+fn an_interface_with_any_name_gets_the_routes_for_a_small_path_mtu() {
+    let cluster = two_networks(1);
+    cluster.add_network(3, |network| {
+        network.subnets.push("fd00:3::/64".parse().unwrap());
+        network.path_mtu = Some(1300);
+    });
+
+    let netns = new_netns();
+    attach(&cluster, 11, &attachment(&netns, 11, 1, "eth0"));
+    attach(&cluster, 13, &attachment(&netns, 13, 3, "small"));
+    detach(&cluster, 11);
+
+    let route = shell(&netns, "ip route get 10.0.3.99");
+    assert!(
+        route.contains("dev small") && route.contains("mtu 1250"),
+        "{route}"
+    );
 }
 
 #[test(namespaces)]
