@@ -75,7 +75,7 @@ fn request(network: &str, owner: Owner) -> AddressRequest {
     AddressRequest {
         network: network.into(),
         owner,
-        addr: None,
+        addrs: Vec::new(),
     }
 }
 

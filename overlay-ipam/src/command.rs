@@ -43,6 +43,14 @@ pub enum Command {
     },
     /// Releases the addresses of an owner in all networks; never an error.
     ReleaseOwner { owner: Owner },
+    /// Ends the quarantine of an address that was released with this
+    /// [release sequence](crate::Ipam::release_seq); otherwise it does nothing and is not an error.
+    /// Use it only to give the address back to its last holder, for which stale entries are correct.
+    EndQuarantine {
+        network: NetworkKey,
+        addr: IpAddr,
+        release_seq: u64,
+    },
     /// Replaces the prefixes of a node that new subnets must not overlap, for instance its on-link
     /// routes and name servers. Default routes are ignored; existing networks stay.
     SetExclusions {
@@ -98,7 +106,7 @@ pub struct AddressRequest {
     pub network: NetworkKey,
     /// The future owner of the addresses.
     pub owner: Owner,
-    /// Exactly this address, or the request fails. The address of the other IP version is chosen
-    /// dynamically.
-    pub addr: Option<IpAddr>,
+    /// Exactly these addresses, at most one of each IP version, or the request fails. The others
+    /// are chosen dynamically.
+    pub addrs: Vec<IpAddr>,
 }

@@ -64,6 +64,9 @@ pub enum IpamError {
         outside_range: u128,
         free_at_ms: Option<u64>,
     },
+    /// An owner has at most one address of each IP version in a network.
+    #[error("two {ip_version} addresses were requested; the limit is one")]
+    TwoAddresses { ip_version: IpVersion },
     /// Another owner has the address.
     #[error("{addr} in network {network} is in use by {holder}{}", hint(next_free))]
     InUse {

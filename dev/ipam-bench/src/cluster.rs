@@ -26,7 +26,7 @@ pub(crate) fn release_acquire_16() -> f64 {
             let request = AddressRequest {
                 network: "n".into(),
                 owner: owner(next),
-                addr: None,
+                addrs: Vec::new(),
             };
             let release = Command::ReleaseOwner {
                 owner: old.unwrap_or(Owner::Gateway),
@@ -89,7 +89,7 @@ pub(crate) fn applies() -> f64 {
                 let request = AddressRequest {
                     network,
                     owner: owner(million.next),
-                    addr: None,
+                    addrs: Vec::new(),
                 };
                 [
                     release,
@@ -218,7 +218,7 @@ fn fill(ipam: &mut Ipam, network: &str, owners: &[Owner]) {
         let request = AddressRequest {
             network: network.into(),
             owner: owner.clone(),
-            addr: None,
+            addrs: Vec::new(),
         };
         assert!(
             ipam.apply(

@@ -321,7 +321,7 @@ impl Membership {
     ///
     /// # Errors
     ///
-    /// [`PublishError`] when a limit is exceeded, or the phase would go backwards.
+    /// [`PublishError`] when a limit is exceeded, or a record would start again.
     pub fn publish(
         &mut self,
         now: Instant,

@@ -94,7 +94,7 @@ pub enum PublishError {
     /// There are [`Config::max_records`] records.
     #[error("the limit of {max} records is reached")]
     TooManyRecords { max: usize },
-    /// Phases only go forward. Withdraw the record to start again.
+    /// Only a new record can be starting. Withdraw the record to start again.
     #[error("the record is {from} and cannot become {to}")]
     PhaseBackwards { from: Phase, to: Phase },
     /// The agent has been shut down.
@@ -269,7 +269,7 @@ impl Tables {
         let stored = self.store.get(network, &self.local_name, &key);
         match stored.filter(|stored| stored.phase != Phase::Gone) {
             None if phase == Phase::Gone => return Ok(()),
-            Some(old) if phase < old.phase => {
+            Some(old) if phase == Phase::Starting && old.phase != Phase::Starting => {
                 return Err(PublishError::PhaseBackwards {
                     from: old.phase,
                     to: phase,

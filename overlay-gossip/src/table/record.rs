@@ -40,8 +40,9 @@ pub struct RecordKey<'a> {
     pub key: &'a str,
 }
 
-/// Phases of what a record describes, in their order. A record only goes forward, but a
-/// [`Gone`](Self::Gone) one can be published again.
+/// Phases of what a record describes, in their order. A record can change between
+/// [`Ready`](Self::Ready) and [`Draining`](Self::Draining) in both directions, as a health check
+/// decides. It starts again only after it was [`Gone`](Self::Gone).
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[cfg_attr(feature = "serde", serde(rename_all = "lowercase"))]

@@ -245,6 +245,20 @@ impl AddrPool {
         free
     }
 
+    /// Frees an offset that is in the quarantine of this release.
+    pub(crate) fn end_quarantine(&mut self, offset: u128, release_seq: u64) {
+        let quarantine = self.quarantine(offset);
+        if quarantine.is_none_or(|it| it.release_seq != release_seq) {
+            return;
+        }
+
+        for queue in &mut self.queues {
+            queue.retain(|quarantined| *quarantined != offset);
+        }
+        self.used.remove(offset);
+        self.quarantined.remove(offset);
+    }
+
     pub(crate) fn cursor(&self) -> u128 {
         self.cursor
     }

@@ -147,7 +147,7 @@ impl Transaction<'_> {
             }
         }
 
-        // A requested address was allocated first, whatever its IP version is.
+        // Requested addresses were allocated first, whatever their IP versions are.
         if let Some(network) = self.ipam.network(id) {
             network.sort_leases(
                 &request.owner,
@@ -263,10 +263,13 @@ fn allocate(
         });
     }
 
-    let mut requested = None;
-    if let Some(addr) = request.addr {
-        let position = allocate_addr(allocator, id, request, addr)?;
-        requested = Some((addr_bits::ip_version(addr), position));
+    let mut requested = BTreeMap::new();
+    for &addr in &request.addrs {
+        let ip_version = addr_bits::ip_version(addr);
+        if requested.contains_key(&ip_version) {
+            return Err(IpamError::TwoAddresses { ip_version });
+        }
+        requested.insert(ip_version, allocate_addr(allocator, id, request, addr)?);
     }
 
     let mut positions = [None, None];
@@ -279,9 +282,9 @@ fn allocate(
         let Some(ip_version) = ip_version else {
             continue;
         };
-        *position = match requested {
-            Some((version, requested)) if version == ip_version => Some(requested),
-            _ => allocate_next(allocator, id, ip_version),
+        *position = match requested.get(&ip_version) {
+            Some(requested) => Some(*requested),
+            None => allocate_next(allocator, id, ip_version),
         };
         if position.is_none() {
             return Err(exhausted(allocator, id, request, ip_version));

@@ -116,6 +116,11 @@ impl Ipam {
                 generation,
             } => self.release(network, owner, *generation),
             Command::ReleaseOwner { owner } => self.release_owner(owner),
+            Command::EndQuarantine {
+                network,
+                addr,
+                release_seq,
+            } => self.end_quarantine(network, *addr, *release_seq),
             Command::SetExclusions { node, prefixes } => self.set_exclusions(node, prefixes),
             Command::AddPool { .. } | Command::DisablePool { .. } => {
                 self.config.pools = self.plan_pools(command)?;
@@ -161,6 +166,7 @@ impl Ipam {
             }
             Command::Release { .. }
             | Command::ReleaseOwner { .. }
+            | Command::EndQuarantine { .. }
             | Command::SetExclusions { .. }
             | Command::SetNodes { .. }
             | Command::Ack { .. }

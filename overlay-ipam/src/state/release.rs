@@ -1,5 +1,7 @@
 //! Release of networks and leases. Their subnets and addresses go into quarantine.
 
+use std::net::IpAddr;
+
 use ipnet::IpNet;
 
 use crate::{
@@ -102,6 +104,21 @@ impl Ipam {
 
         if released {
             self.count_release();
+        }
+    }
+
+    pub(crate) fn end_quarantine(&mut self, network: &NetworkKey, addr: IpAddr, release_seq: u64) {
+        let Some((id, _)) = self.find(network) else {
+            return;
+        };
+        let Some(network) = self.network_mut(id) else {
+            return;
+        };
+
+        for subnet in &mut network.subnet_states {
+            if let Some(offset) = subnet.offset(addr) {
+                subnet.pool.end_quarantine(offset, release_seq);
+            }
         }
     }
 

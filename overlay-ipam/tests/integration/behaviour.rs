@@ -208,7 +208,7 @@ fn a_static_owner_keeps_its_address() {
     let request = AddressRequest {
         network: "a".into(),
         owner: Owner::Static("db.1".into()),
-        addr: "10.0.0.77".parse().ok(),
+        addrs: vec!["10.0.0.77".parse().unwrap()],
     };
     let acquire = Command::Acquire {
         requests: vec![request],
@@ -219,7 +219,7 @@ fn a_static_owner_keeps_its_address() {
     let other = AddressRequest {
         network: "a".into(),
         owner: Owner::Vip("web".into()),
-        addr: "10.0.0.77".parse().ok(),
+        addrs: vec!["10.0.0.77".parse().unwrap()],
     };
     let error = ipam
         .apply(
@@ -347,7 +347,7 @@ fn acquire(ipam: &mut Ipam, task: &str) -> Result<Lease, IpamError> {
     let request = AddressRequest {
         network: NetworkKey::new("a"),
         owner: Owner::Task(task.into()),
-        addr: None,
+        addrs: Vec::new(),
     };
     ipam.apply(
         0,

@@ -193,7 +193,7 @@ impl World {
         let request = AddressRequest {
             network: key,
             owner: owner.clone(),
-            addr,
+            addrs: Vec::from_iter(addr),
         };
         let result = self.ipam.apply(
             self.now,
@@ -255,7 +255,7 @@ impl World {
         let requests = networks.map(|network| AddressRequest {
             network: self.networks[network].key.clone(),
             owner: owner.clone(),
-            addr: None,
+            addrs: Vec::new(),
         });
         let command = Command::Acquire {
             requests: requests.to_vec(),

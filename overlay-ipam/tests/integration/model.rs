@@ -350,7 +350,7 @@ fn address_request(a: u8, b: u8, c: u16, model: &Model) -> AddressRequest {
     AddressRequest {
         network,
         owner: owner(b.wrapping_add(c as u8)),
-        addr,
+        addrs: Vec::from_iter(addr),
     }
 }
 

@@ -613,7 +613,7 @@ fn request(network: &str, task_name: &str, addr: Option<&str>) -> AddressRequest
     AddressRequest {
         network: NetworkKey::new(network),
         owner: task(task_name),
-        addr: addr.map(|addr| addr.parse().unwrap()),
+        addrs: Vec::from_iter(addr.map(|addr| addr.parse().unwrap())),
     }
 }
 

@@ -172,7 +172,7 @@ fn command(random: &mut Random, ipam: &Ipam) -> Command {
             let request = AddressRequest {
                 network,
                 owner: owner(random),
-                addr: None,
+                addrs: Vec::new(),
             };
             let mut requests = vec![request.clone()];
             if random.below(3) == 0 {

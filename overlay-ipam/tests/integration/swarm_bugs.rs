@@ -348,7 +348,7 @@ impl Allocator for OurAllocator {
         let request = |network: &&str| AddressRequest {
             network: (*network).into(),
             owner: Owner::Task(task.into()),
-            addr: addr.map(|addr| addr.parse().unwrap()),
+            addrs: Vec::from_iter(addr.map(|addr| addr.parse().unwrap())),
         };
         self.apply(&Command::Acquire {
             requests: networks.iter().map(request).collect(),

@@ -65,7 +65,10 @@ impl AppState {
 pub(crate) fn warning(reply: Reply) -> Option<String> {
     match reply.value {
         ReplyValue::Warning(text) if !text.is_empty() => Some(text),
-        ReplyValue::Warning(_) | ReplyValue::Done | ReplyValue::SkippedCount(_) => None,
+        ReplyValue::Warning(_)
+        | ReplyValue::Done
+        | ReplyValue::SkippedCount(_)
+        | ReplyValue::Refused(_) => None,
     }
 }
 

@@ -23,7 +23,7 @@ pub(crate) async fn init(
     Body(body): Body<InitBody>,
 ) -> Result<Json<String>, ApiError> {
     let request = body.request()?;
-    Ok(Json(app.node.init(request).await?.to_string()))
+    Ok(Json(app.node.init_with(request).await?.to_string()))
 }
 
 /// `docker swarm join`.
@@ -41,7 +41,7 @@ pub(crate) async fn join(
         token: body.join_token,
         availability: body.availability,
     };
-    app.node.join(request).await?;
+    app.node.join_with(request).await?;
     Ok(StatusCode::OK)
 }
 

@@ -29,7 +29,7 @@ fn main() -> Outcome<()> {
     let second = Machine::start(&mut lab, 2, dir.path())?;
     let third = Machine::start(&mut lab, 3, dir.path())?;
 
-    manager.block_on(manager.node.init(InitRequest::default()))??;
+    manager.block_on(manager.node.init_with(InitRequest::default()))??;
     let cluster = manager.node.read(|state| state.cluster().cloned())?;
     let request = JoinRequest {
         remote_addrs: vec!["192.0.2.1:2377".to_owned()],
@@ -37,7 +37,7 @@ fn main() -> Outcome<()> {
         ..JoinRequest::default()
     };
     for worker in [&second, &third] {
-        worker.block_on(worker.node.join(request.clone()))??;
+        worker.block_on(worker.node.join_with(request.clone()))??;
     }
 
     manager.block_on(start_service(&manager.node))??;

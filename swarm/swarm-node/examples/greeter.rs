@@ -30,7 +30,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
             token: token.clone(),
             ..JoinRequest::default()
         };
-        node.join(request).await?;
+        node.join_with(request).await?;
     } else {
         create_swarm(&node).await?;
     }
@@ -41,7 +41,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
 }
 
 async fn create_swarm(node: &Node) -> Result<(), Box<dyn Error>> {
-    node.init(InitRequest::default()).await?;
+    node.init_with(InitRequest::default()).await?;
 
     // The caller chooses the id. A real program takes random bytes.
     let id = ServiceId::from_random([7; 16]);

@@ -1,11 +1,11 @@
 //! An embeddable swarm node: manager, worker and data plane.
 //!
 //! ```text
-//!            Node ── init, join, leave, propose, read, logs
+//!            Node ── init, join, attach, events, propose, read, logs
 //!             │
 //!   ┌─────────┴──────────┐  2377, mutual TLS   ┌──────────────────────────────┐
 //!   │ manager            │◀──── session ──────▶│ worker                       │
-//!   │  raft + state      │                     │  assignment → tasks (runtime)│
+//!   │  raft + state      │                     │  tasks, attachments          │
 //!   │  leader: reconcile │◀──── raft ─────▶ …  │  gossip tables (7946)        │
 //!   │  sessions, control │                     │  overlay-dataplane           │
 //!   └────────────────────┘                     └──────────────────────────────┘
@@ -24,6 +24,7 @@
 extern crate test_harness;
 
 mod addresses;
+mod attachment;
 mod clock;
 mod config;
 mod credentials;
@@ -36,14 +37,23 @@ pub mod security;
 mod unsupported_options;
 mod worker;
 
+pub use attachment::{
+    AttachOptions, AttachmentStatus, Device, HostPort, Network, NetworkOptions, Service,
+    ServiceOptions, ServicePort,
+};
 pub use config::{InitRequest, JoinRequest, NodeConfig};
 pub use node::{
-    GatewayEndpoint, LocalState, LocalStatus, ManagerHealth, NetworkPeer, Node, ReadLogError,
-    StartError, read_log,
+    Attachment, Event, Events, GatewayEndpoint, LocalState, LocalStatus, ManagerHealth, Member,
+    NetworkPeer, Node, Peer, ReadLogError, StartError, read_log,
 };
+pub use overlay_core::MacAddr;
 pub use overlay_dataplane::{DataPlaneFailure, FailedObject, check_kernel, has_privileges};
 pub use rpc::{LogOptions, TaskLine};
 pub use swarm_runtime as runtime;
+pub use swarm_state::{
+    NetworkId, NodeId, RequestError, RequestErrorKind, ServiceId, TaskId,
+    spec::{NodeRole, Protocol},
+};
 pub use unsupported_options::unsupported_option;
 
 #[cfg(test)]

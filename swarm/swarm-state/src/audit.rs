@@ -225,11 +225,11 @@ impl State {
             .tasks
             .values()
             .flat_map(|task| task.networks.iter().map(|attachment| (task.id, attachment)));
-        let containers = self
-            .containers
+        let attachments = self
+            .attachments
             .values()
-            .map(|container| (container.id, &container.attachment));
-        for (id, attachment) in tasks.chain(containers) {
+            .flat_map(|it| it.networks().map(|network| (it.id, network)));
+        for (id, attachment) in tasks.chain(attachments) {
             let key = network_key(attachment.network_id);
             for net in &attachment.addresses {
                 object_addresses.insert((key.clone(), task_owner(id), net.addr()));

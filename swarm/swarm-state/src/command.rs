@@ -15,7 +15,7 @@ use crate::spec::{
     Availability, ConfigSpec, IpamConfig, Labels, NetworkSpec, NodeDescription, NodeRole, NodeSpec,
     NodeState, SecretSpec, ServiceSpec, SwarmSpec,
 };
-use crate::{ConfigId, NetworkId, NodeId, SecretId, ServiceId, TaskId, Timestamp};
+use crate::{AttachRequest, ConfigId, NetworkId, NodeId, SecretId, ServiceId, TaskId, Timestamp};
 
 /// An entry of the replicated log, in JSON.
 ///
@@ -297,11 +297,12 @@ pub enum Operation {
     Plan {
         steps: Vec<PlanStep>,
     },
-    /// Attaches a container outside of services to a network.
-    AttachContainer(AttachContainer),
-    /// Detaches a container; it is no error if it is not attached.
-    DetachContainer {
-        id: TaskId,
+    /// Removes attachments of a node, and then creates others. Ids that the node does not have are
+    /// skipped. Answered by [`ReplyValue::Refused`](crate::ReplyValue::Refused).
+    UpdateAttachments {
+        node: NodeId,
+        detach: Vec<TaskId>,
+        attach: Vec<AttachRequest>,
     },
     CreateSecret {
         id: SecretId,
@@ -357,25 +358,6 @@ impl Operation {
             _ => 0,
         }
     }
-}
-
-/// The fields of [`Operation::AttachContainer`].
-#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
-pub struct AttachContainer {
-    /// A new id.
-    pub id: TaskId,
-    /// The network.
-    pub network: NetworkId,
-    /// The node of the container.
-    pub node: NodeId,
-    /// The container's id.
-    pub container: String,
-    /// The container's name.
-    pub name: String,
-    /// The requested address (`docker run --ip`).
-    pub address: Option<IpAddr>,
-    /// Additional names of the container in this network.
-    pub aliases: Vec<String>,
 }
 
 /// The fields of [`Operation::JoinNode`].

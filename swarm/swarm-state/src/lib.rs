@@ -29,6 +29,7 @@
 
 mod apply;
 mod assignment;
+mod attach_request;
 mod audit;
 mod command;
 mod constraint;
@@ -51,9 +52,10 @@ pub use assignment::{
     AssignedNetwork, AssignedNode, AssignedService, AssignedTask, Assignment, AssignmentChanges,
     ListChanges, ServiceTask, assignment,
 };
+pub use attach_request::AttachRequest;
 pub use command::{
-    AttachContainer, Command, CommandError, CreateTask, NewNode, NodeStatusUpdate, Operation,
-    PlanStep, TaskStatusUpdate,
+    Command, CommandError, CreateTask, NewNode, NodeStatusUpdate, Operation, PlanStep,
+    TaskStatusUpdate,
 };
 pub use id::{ClusterId, ConfigId, Id, IdError, NetworkId, NodeId, SecretId, ServiceId, TaskId};
 pub use quarantine::{DetachedNetwork, QuarantinedAddress};

@@ -3,8 +3,8 @@
 use std::fmt::Display;
 use std::str::FromStr;
 
-use crate::object::{Cluster, Config, Network, Node, Secret, Service, Task, TaskState};
-use crate::spec::{NodeRole, ServiceMode};
+use crate::object::{Attachment, Cluster, Config, Network, Node, Secret, Service, Task, TaskState};
+use crate::spec::{NodeRole, ServiceMode, ServiceSpec};
 use crate::table::{Indexed, Key, Table};
 use crate::{
     ConfigId, Id, NetworkId, NodeId, ObjectKind, RequestError, RequestErrorKind, SecretId,
@@ -101,6 +101,55 @@ impl State {
         find(ObjectKind::Config, term, &self.configs, |table| {
             named(table, term)
         })
+    }
+
+    /// The network with exactly this name or id, if it accepts attachments.
+    ///
+    /// # Errors
+    ///
+    /// It does not exist, or is not attachable.
+    pub fn attachable_network(&self, term: &str) -> Result<&Network, RequestError> {
+        let network = find_exactly(ObjectKind::Network, term, &self.networks)?;
+        if network.spec.attachable && !network.is_ingress() {
+            return Ok(network);
+        }
+
+        let name = &network.spec.name;
+        let text = format!(
+            "network {name} not manually attachable; use a network that was created with --attachable"
+        );
+        Err(RequestError::new(RequestErrorKind::PermissionDenied, text))
+    }
+
+    /// The service with exactly this name or id, if attachments can join it.
+    ///
+    /// # Errors
+    ///
+    /// It does not exist, or lacks the label.
+    pub fn attachable_service(&self, term: &str) -> Result<&Service, RequestError> {
+        let service = find_exactly(ObjectKind::Service, term, &self.services)?;
+        if service.spec.is_attachable() {
+            return Ok(service);
+        }
+
+        let text = format!(
+            "service {} does not accept attachments; on a manager, give it the label {}=true",
+            service.spec.name,
+            ServiceSpec::ATTACHABLE_LABEL
+        );
+        Err(RequestError::new(RequestErrorKind::PermissionDenied, text))
+    }
+
+    /// The attachments that are members of a service, by id.
+    pub fn members_of(&self, service: &Service) -> impl Iterator<Item = &Attachment> {
+        let id = service.id;
+        let candidates = self.attachments.find(&Key::Name(service.spec.name.clone()));
+        candidates.filter(move |it| it.service_id == Some(id))
+    }
+
+    /// The attachments in a network, by id.
+    pub fn attachments_in(&self, network: NetworkId) -> impl Iterator<Item = &Attachment> {
+        self.attachments.find(&Key::Network(network))
     }
 
     /// The node of that id.
@@ -214,6 +263,23 @@ impl State {
 /// The objects with this name.
 fn named<'a, I: Copy + Ord, T: Indexed>(table: &'a Table<I, T>, name: &str) -> Vec<&'a T> {
     table.find(&Key::Name(name.to_owned())).collect()
+}
+
+/// Programs name their objects. A short name must not match the id of another one by chance.
+fn find_exactly<'a, I, T>(
+    kind: ObjectKind,
+    term: &str,
+    objects: &'a Table<I, T>,
+) -> Result<&'a T, RequestError>
+where
+    I: Copy + FromStr + Ord,
+    T: Indexed,
+{
+    let by_id = term.parse().ok().and_then(|id: I| objects.get(&id));
+    by_id.or_else(|| named(objects, term).pop()).ok_or_else(|| {
+        let text = format!("{kind} {term} not found; create it on a manager");
+        RequestError::new(RequestErrorKind::NotFound, text)
+    })
 }
 
 /// The objects whose ids start with `prefix`.

@@ -4,6 +4,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use crate::TaskId;
+
 /// The result of a command.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 pub struct Reply {
@@ -23,6 +25,8 @@ pub enum ReplyValue {
     Warning(String),
     /// The number of skipped steps or reports; 0: all were applied.
     SkippedCount(usize),
+    /// The attachments that were not created, with the reasons.
+    Refused(Vec<(TaskId, RequestError)>),
 }
 
 /// A changed object.

@@ -6,13 +6,14 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::object::{AttachedContainer, Config, Network, Node, Secret, Service, Task};
+use crate::object::{Attachment, Config, Network, Node, Secret, Service, Task};
 use crate::spec::Protocol;
 use crate::{ConfigId, NetworkId, NodeId, SecretId, ServiceId};
 
 /// A property by which objects can be found.
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(crate) enum Key {
+    /// The name of an object; for an attachment, that of the service that it has asked to join.
     Name(String),
     /// The ingress network.
     Ingress,
@@ -20,7 +21,7 @@ pub(crate) enum Key {
     Port(Protocol, u16),
     /// Services with a port in the ingress network.
     Published,
-    /// The network of a service, task, container or node.
+    /// The network of a service, task, attachment or node.
     Network(NetworkId),
     /// A secret of a service.
     Secret(SecretId),
@@ -30,7 +31,7 @@ pub(crate) enum Key {
     Service(ServiceId),
     /// The service and slot of a task.
     Slot(ServiceId, u64),
-    /// The node of a task or container.
+    /// The node of a task or attachment.
     Node(NodeId),
     /// Tasks that should run and have no node.
     Unassigned,
@@ -176,6 +177,15 @@ impl<I: Copy + Ord, T: Indexed> Table<I, T> {
             .into_iter()
             .flat_map(Ids::iter)
             .filter_map(|id| self.get(id))
+    }
+
+    /// The same, for copies that do not change.
+    pub(crate) fn find_shared<'a>(
+        &'a self,
+        key: &Key,
+    ) -> impl Iterator<Item = &'a Arc<T>> + use<'a, I, T> {
+        let ids = self.index.get(key).into_iter().flat_map(Ids::iter);
+        ids.filter_map(|id| self.objects.get(id))
     }
 
     pub(crate) fn has_name(&self, name: &str) -> bool {
@@ -420,12 +430,12 @@ impl Indexed for Task {
     }
 }
 
-impl Indexed for AttachedContainer {
+impl Indexed for Attachment {
     fn keys(&self) -> Vec<Key> {
-        vec![
-            Key::Node(self.node_id),
-            Key::Network(self.attachment.network_id),
-        ]
+        let mut keys = vec![Key::Node(self.node_id)];
+        keys.extend(self.networks().map(|it| Key::Network(it.network_id)));
+        keys.extend(self.service_name.clone().map(Key::Name));
+        keys
     }
 }
 

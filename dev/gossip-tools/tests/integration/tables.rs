@@ -186,7 +186,7 @@ fn records_of_a_restarted_node_are_accepted_although_its_clock_was_set_back() {
 }
 
 #[test]
-fn a_phase_cannot_go_backwards() {
+fn a_record_can_become_ready_again_but_cannot_start_again() {
     let mut world = joined(1, 2, Profile::Fast);
     let network = network_id("net");
     world.publish(0, "net", "k", Phase::Draining, "v");
@@ -195,14 +195,17 @@ fn a_phase_cannot_go_backwards() {
         table: "t",
         key: "k",
     };
-    let result = world.with(0, |m, now| m.publish(now, key, Phase::Ready, "v".into()));
+    let result = world.with(0, |m, now| m.publish(now, key, Phase::Starting, "v".into()));
     assert_eq!(
         result,
         Err(PublishError::PhaseBackwards {
             from: Phase::Draining,
-            to: Phase::Ready
+            to: Phase::Starting
         })
     );
+    let result = world.with(0, |m, now| m.publish(now, key, Phase::Ready, "v".into()));
+    assert_eq!(result, Ok(()));
+
     // A record that is gone can be created again.
     world.publish(0, "net", "k", Phase::Gone, "");
     world.publish(0, "net", "k", Phase::Starting, "again");

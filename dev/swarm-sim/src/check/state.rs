@@ -5,7 +5,7 @@ use std::hash::{DefaultHasher, Hasher};
 use std::net::IpAddr;
 
 use ipnet::IpNet;
-use swarm_state::object::{Attachment, TaskState};
+use swarm_state::object::{NetworkAttachment, TaskState};
 use swarm_state::{NetworkId, State, TaskId};
 
 use super::Violation;
@@ -108,7 +108,7 @@ impl StateCheck {
         &mut self,
         node: NodeIndex,
         task: TaskId,
-        networks: &[Attachment],
+        networks: &[NetworkAttachment],
     ) -> Result<(), Violation> {
         for attachment in networks {
             let network = attachment.network_id;

@@ -13,7 +13,7 @@ use overlay_gossip::Phase;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use swarm_state::leader::{EarlierTasks, LocalTasks, WorkerSession};
-use swarm_state::object::{Attachment, TaskStatus};
+use swarm_state::object::{NetworkAttachment, TaskStatus};
 use swarm_state::{Assignment, NetworkId, TaskId};
 
 use crate::manager::Time;
@@ -77,7 +77,7 @@ pub(crate) enum WorkerOutput {
     },
     TaskStarted {
         task: TaskId,
-        networks: Vec<Attachment>,
+        networks: Vec<NetworkAttachment>,
     },
     TaskEnded {
         task: TaskId,

@@ -8,10 +8,10 @@ use bytes::Bytes;
 use overlay_gossip::Phase;
 use rand::Rng;
 use swarm_state::leader::{
-    EarlierTasks, EndpointPhase, LocalTasks, NodeNetwork, TaskAction, TaskCondition, TaskHistory,
+    Condition, EarlierTasks, EndpointPhase, LocalTasks, NodeNetwork, TaskAction, TaskHistory,
     TaskInput, TaskOutput, TaskSupervisor,
 };
-use swarm_state::object::{Attachment, ContainerStatus, Task, TaskState, TaskStatus};
+use swarm_state::object::{ContainerStatus, NetworkAttachment, Task, TaskState, TaskStatus};
 use swarm_state::{Assignment, NetworkId, TaskId};
 
 use super::{Worker, WorkerDisk, WorkerOutput};
@@ -29,7 +29,7 @@ pub(super) struct SupervisedTask {
 /// The program of a task. It continues without the daemon.
 #[derive(Clone, Debug)]
 pub(super) struct Process {
-    networks: Vec<Attachment>,
+    networks: Vec<NetworkAttachment>,
     /// When and how it will end, if that is decided.
     exit: Option<Exit>,
 }
@@ -220,12 +220,12 @@ impl Worker {
                 let delay = self.random_duration(self.processes.start);
                 (delay, TaskInput::Started(self.spawn(now + delay, id)))
             }
-            TaskAction::AwaitListening(_) => {
+            TaskAction::Await(condition @ Condition::Listening(_)) => {
                 let delay = self.random_duration(self.processes.start);
-                (delay, TaskInput::Listening)
+                (delay, TaskInput::Reached(condition))
             }
             TaskAction::Await(condition) => {
-                let longest = if condition == TaskCondition::PeersConfirmed {
+                let longest = if condition == Condition::PeersConfirmed {
                     MAX_CONFIRMATION_DELAY
                 } else {
                     MAX_LOCAL_DELAY
@@ -329,7 +329,7 @@ impl Worker {
 }
 
 /// The value of an endpoint's record: its addresses, separated by spaces.
-pub(crate) fn endpoint_value(attachment: &Attachment) -> String {
+pub(crate) fn endpoint_value(attachment: &NetworkAttachment) -> String {
     let addresses: Vec<String> = attachment
         .addresses
         .iter()

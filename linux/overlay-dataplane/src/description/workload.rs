@@ -4,7 +4,7 @@ use std::{
     sync::Arc,
 };
 
-use super::{Interface, LinkName, NetNs, PublishOn, PublishedPort};
+use super::{Interface, LinkName, NetNs, PortKey, PublishOn, PublishedPort};
 use crate::{NetworkId, ServiceId, dns};
 
 /// A program in a network namespace of this host, such as a container, or a
@@ -48,8 +48,8 @@ pub struct Workload {
     pub service: Option<ServiceId>,
     /// Ports that are open on this host only, and are served by this workload.
     pub host_ports: Vec<PublishedPort>,
-    /// Where `host_ports` are open. `None` means at all addresses.
-    pub publish_on: Option<PublishOn>,
+    /// Where each of `host_ports` is open. Without an entry it is open at all addresses.
+    pub publish_on: BTreeMap<PortKey, PublishOn>,
     /// Its DNS servers for names outside of the cluster. If the list is empty, it uses those of
     /// the [`Config`](crate::Config::dns_servers).
     pub dns_servers: Vec<IpAddr>,
@@ -130,7 +130,7 @@ impl Workload {
             dns_addr: dns::SERVER_ADDR,
             service: None,
             host_ports: Vec::new(),
-            publish_on: None,
+            publish_on: BTreeMap::new(),
             dns_servers: Vec::new(),
         }
     }

@@ -192,11 +192,7 @@ impl State {
             add_limit(&mut limits, &service.ports, service.publish_on.as_ref());
         }
         for (_, workload) in self.workloads() {
-            add_limit(
-                &mut limits,
-                &workload.host_ports,
-                workload.publish_on.as_ref(),
-            );
+            limits.extend(workload.publish_on.clone());
         }
         limits
     }

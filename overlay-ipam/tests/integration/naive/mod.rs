@@ -357,7 +357,7 @@ impl Model {
             if request.owner.is_fixed() {
                 return Err("FixedOwner");
             }
-            if let Some(addr) = request.addr {
+            if let Some(&addr) = request.addrs.first() {
                 network.check_free(addr, "OutsideNetwork")?;
             }
             let mut is_ipv4: Vec<bool> = network
@@ -369,7 +369,11 @@ impl Model {
             is_ipv4.dedup();
             let mut addrs = Vec::new();
             for is_ipv4 in is_ipv4 {
-                let named = request.addr.filter(|addr| addr.is_ipv4() == is_ipv4);
+                let named = request
+                    .addrs
+                    .iter()
+                    .copied()
+                    .find(|addr| addr.is_ipv4() == is_ipv4);
                 let subnets: Vec<usize> = (0..network.subnets.len())
                     .filter(|index| network.subnets[*index].is_ipv4() == is_ipv4)
                     .collect();

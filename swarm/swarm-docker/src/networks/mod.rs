@@ -410,10 +410,7 @@ fn is_dangling(app: &AppState, network: &NetworkView) -> bool {
     };
 
     let unused = app.node.read(|state| {
-        let attached = state
-            .containers()
-            .values()
-            .any(|container| container.attachment.network_id == id);
+        let attached = state.attachments_in(id).next().is_some();
         state.network_users(id).is_empty() && !attached
     });
     !network.ingress && unused.unwrap_or(false)

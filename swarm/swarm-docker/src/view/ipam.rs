@@ -300,7 +300,7 @@ fn holder(state: &State, owner: &Owner) -> (String, Option<Timestamp>) {
     }
 }
 
-/// Tasks and attached containers have the same kind of owner.
+/// Tasks and attachments have the same kind of owner.
 fn task_holder(state: &State, id: &OwnerKey) -> Option<(String, Option<Timestamp>)> {
     let id = id.to_string().parse().ok()?;
     if let Some(task) = state.task(id) {
@@ -308,11 +308,13 @@ fn task_holder(state: &State, id: &OwnerKey) -> Option<(String, Option<Timestamp
         return Some((name, Some(task.meta.created_at)));
     }
 
-    let container = state.containers().get(&id)?;
-    Some((
-        task_name(state, &container.name, Some(container.node_id)),
-        None,
-    ))
+    let attachment = state.attachments().get(&id)?;
+    let node = state.node(attachment.node_id)?;
+    let name = format!(
+        "attachment {} on {}",
+        attachment.name, node.description.hostname
+    );
+    Some((name, Some(attachment.meta.created_at)))
 }
 
 fn task_name(state: &State, name: &str, node: Option<NodeId>) -> String {

@@ -8,7 +8,7 @@ use overlay_core::MacAddr;
 use overlay_ipam::Subnet;
 use serde::Serialize;
 use swarm_node::GatewayEndpoint;
-use swarm_state::object::{Attachment, Network};
+use swarm_state::object::{Network, NetworkAttachment};
 use swarm_state::spec::{IpamConfig, Labels};
 use swarm_state::{AssignedNetwork, NodeId, State, Timestamp};
 
@@ -224,7 +224,7 @@ impl IpamView {
 }
 
 impl ContainerView {
-    fn new(name: String, network: &Network, attachment: &Attachment) -> Self {
+    fn new(name: String, network: &Network, attachment: &NetworkAttachment) -> Self {
         let ipv4 = attachment.addresses.iter().find(|net| net.addr().is_ipv4());
         let ipv6 = attachment.addresses.iter().find(|net| net.addr().is_ipv6());
         let endpoint_id = sha256_hex(&[name.as_bytes(), network.id.as_str().as_bytes()]);
@@ -283,8 +283,8 @@ fn has_v6(subnets: &[Subnet]) -> bool {
     subnets.iter().any(|subnet| subnet.net.addr().is_ipv6())
 }
 
-/// Returns the endpoints on a node by container ID: tasks, attached containers, and the node's own
-/// endpoint.
+/// Returns the endpoints on a node by container ID: tasks and the node's own endpoint. Also the
+/// attachments of all nodes.
 fn containers(state: &State, network: &Network, node: NodeId) -> BTreeMap<String, ContainerView> {
     let mut all = BTreeMap::new();
     for task in state.tasks_on(node).filter(|task| !task.has_ended()) {
@@ -296,11 +296,22 @@ fn containers(state: &State, network: &Network, node: NodeId) -> BTreeMap<String
         }
     }
 
-    for container in state.containers().values() {
-        if container.node_id == node && container.attachment.network_id == network.id {
-            let view = ContainerView::new(container.name.clone(), network, &container.attachment);
-            all.insert(container.container.clone(), view);
-        }
+    // No other command lists the attachments of other nodes, so they are all shown here.
+    for attachment in state.attachments_in(network.id) {
+        let Some(addresses) = attachment.in_network(network.id) else {
+            continue;
+        };
+
+        // Owners are unique only on their node.
+        let key = if attachment.node_id == node {
+            attachment.owner.clone()
+        } else {
+            attachment.id.to_string()
+        };
+        all.insert(
+            key,
+            ContainerView::new(attachment.name.clone(), network, addresses),
+        );
     }
 
     // The node's own endpoint has the names of Docker's load balancer sandbox.

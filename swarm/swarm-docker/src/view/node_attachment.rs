@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use overlay_core::MacAddr;
-use swarm_state::object::{Attachment, Network};
+use swarm_state::object::{Network, NetworkAttachment};
 use swarm_state::{NodeId, State};
 
 /// Returns the node's own endpoint in a network.
@@ -11,7 +11,7 @@ pub(super) fn node_attachment(
     state: &State,
     network: &Network,
     node: NodeId,
-) -> Option<Attachment> {
+) -> Option<NetworkAttachment> {
     let addresses = state.node(node)?.attachments.get(&network.id)?.clone();
 
     // The state stores no MAC address for nodes: it is derived from the IPv4 address.
@@ -21,7 +21,7 @@ pub(super) fn node_attachment(
     })?;
     let mac = MacAddr::from_ipv4(ipv4);
 
-    Some(Attachment {
+    Some(NetworkAttachment {
         network_id: network.id,
         addresses,
         mac,

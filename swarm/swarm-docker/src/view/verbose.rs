@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use serde::Serialize;
-use swarm_state::object::{Network, Service, Task, TaskState};
+use swarm_state::object::{Attachment, Network, Service, Task, TaskState};
 use swarm_state::{NodeId, State};
 
 use super::node_attachment::node_attachment;
@@ -46,10 +46,12 @@ pub struct InfoView {
 pub(crate) fn services(state: &State, network: &Network) -> BTreeMap<String, NetworkServiceView> {
     let mut all: BTreeMap<String, NetworkServiceView> = BTreeMap::new();
     for service in state.services().values() {
-        let tasks: Vec<BackendView> = state
+        let mut tasks: Vec<BackendView> = state
             .tasks_of(service.id)
             .filter_map(|task| backend(state, network, task))
             .collect();
+        let members = state.members_of(service);
+        tasks.extend(members.filter_map(|it| member_backend(state, network, it)));
 
         // A service in DNS round-robin mode has tasks in the network, but no VIP.
         let vip = service.virtual_ip(network.id);
@@ -94,6 +96,19 @@ fn backend(state: &State, network: &Network, task: &Task) -> Option<BackendView>
         endpoint_ip: addr.addr(),
         info: InfoView {
             host_ip: underlay_address(state, task.node_id?),
+        },
+    })
+}
+
+fn member_backend(state: &State, network: &Network, member: &Attachment) -> Option<BackendView> {
+    let addr = member.in_network(network.id)?.addresses.first()?;
+
+    Some(BackendView {
+        endpoint_id: sha256_hex(&[member.name.as_bytes(), network.id.as_str().as_bytes()]),
+        name: member.name.clone(),
+        endpoint_ip: addr.addr(),
+        info: InfoView {
+            host_ip: underlay_address(state, member.node_id),
         },
     })
 }

@@ -17,6 +17,7 @@ mod root_rotation;
 mod server;
 mod session;
 mod state_machine;
+mod worker_requests;
 
 use std::sync::Arc;
 

@@ -20,7 +20,7 @@ use tokio::{
     time::{sleep, sleep_until},
 };
 
-use super::{log_requests::LogChunk, raft_member::Manager};
+use super::{log_requests::LogChunk, raft_member::Manager, worker_requests};
 use crate::{
     clock,
     rpc::{
@@ -81,9 +81,10 @@ pub(super) async fn serve(manager: Arc<Manager>, mut connection: Connection, nod
             }
 
             let (reader, writer) = connection.split();
+            let (responses, outbox) = mpsc::channel(1);
             tokio::select! {
-                () = read_loop(&manager, reader, session) => {}
-                _ = write_loop(&manager, writer, session, messages) => {}
+                () = read_loop(&manager, reader, session, responses) => {}
+                _ = write_loop(&manager, writer, session, messages, outbox) => {}
             }
             tracing::info!(%node, "session ended");
         }
@@ -103,7 +104,12 @@ fn is_unknown(manager: &Manager, node: NodeId) -> bool {
     manager.read(|state| state.was_removed(node) || state.node(node).is_none())
 }
 
-async fn read_loop(manager: &Manager, mut reader: FrameReader, session: SessionId) {
+async fn read_loop(
+    manager: &Manager,
+    mut reader: FrameReader,
+    session: SessionId,
+    responses: mpsc::Sender<LeaderMessage>,
+) {
     let node = session.node();
     let mut last_route_report = clock::instant();
     let mut last_failure_report = last_route_report;
@@ -141,6 +147,10 @@ async fn read_loop(manager: &Manager, mut reader: FrameReader, session: SessionI
                     tracing::warn!(%node, error = %error.message, "cannot store task states");
                     return; // the worker reports all states in the next session
                 }
+            }
+            WorkerMessage::Request(request) => {
+                let response = worker_requests::answer(manager, node, request).await;
+                let _ = responses.send(LeaderMessage::Response(response)).await;
             }
             WorkerMessage::Logs {
                 request,
@@ -214,6 +224,7 @@ async fn write_loop(
     mut writer: FrameWriter,
     session: SessionId,
     mut messages: mpsc::UnboundedReceiver<LeaderMessage>,
+    mut responses: mpsc::Receiver<LeaderMessage>,
 ) -> Result<(), FrameError> {
     let time = manager.read(State::now).max(clock::now());
     writer.send(&LeaderMessage::Registered { time }).await?;
@@ -252,6 +263,7 @@ async fn write_loop(
             },
             () = sleep_until(next.into()) => {}
             Some(message) = messages.recv() => writer.send(&message).await?,
+            Some(response) = responses.recv() => writer.send(&response).await?,
         }
     }
 }

@@ -16,7 +16,7 @@ use crate::durable_file;
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct GatewayEndpoint {
-    /// The task.
+    /// The task or attachment.
     pub task: TaskId,
     /// The name of its container, such as `web.1.<task id>`.
     pub name: String,
@@ -25,7 +25,7 @@ pub struct GatewayEndpoint {
 }
 
 impl Node {
-    /// The tasks of this node that have an interface on `docker_gwbridge`.
+    /// The tasks and attachments of this node that have an interface on `docker_gwbridge`.
     #[must_use]
     pub fn gateway_endpoints(&self) -> Vec<GatewayEndpoint> {
         let Some(node) = self.active() else {
@@ -38,12 +38,16 @@ impl Node {
 
         let mut endpoints = Vec::new();
         for (workload, addresses) in &report.gateway_addresses {
-            if let Ok(task) = workload.as_str().parse()
-                && let Some(assigned) = assignment.task(task)
-            {
+            let Ok(task) = workload.as_str().parse() else {
+                continue;
+            };
+
+            let task_name = assignment.task(task).map(|it| it.task.container_name());
+            let attachment_name = assignment.attachment(task).map(|it| it.name.clone());
+            if let Some(name) = task_name.or(attachment_name) {
                 endpoints.push(GatewayEndpoint {
                     task,
-                    name: assigned.task.container_name(),
+                    name,
                     addresses: addresses.clone(),
                 });
             }

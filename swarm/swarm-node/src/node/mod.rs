@@ -3,11 +3,14 @@
 mod active;
 mod address;
 mod advertise;
+mod attachments;
 mod autolock;
 mod backup;
 mod certificate;
 mod data_dir;
+mod ensure;
 mod errors;
+mod events;
 mod force_new_cluster;
 mod gateway;
 mod init;
@@ -42,12 +45,14 @@ use crate::{
     security::{DataKey, NodeIdentity, store},
 };
 use active::ActiveNode;
+pub use attachments::Attachment;
 use data_dir::DataDirLock;
 pub use data_dir::StartError;
 use errors::{
     ALREADY_IN_SWARM, LEAVE_LOCKED, LOCKED, NO_SWARM, NOT_A_MANAGER, NOT_IN_SWARM, cannot_start,
     force_required, internal, unavailable,
 };
+pub use events::{Event, Events, Member, Peer};
 pub use gateway::GatewayEndpoint;
 use join::JoinError;
 use state_file::StateFile;
@@ -362,7 +367,7 @@ impl Node {
     ///
     /// # Errors
     /// The node is already in a swarm, or its addresses cannot be used. The texts are Docker's.
-    pub async fn init(&self, request: InitRequest) -> Result<NodeId, RequestError> {
+    pub async fn init_with(&self, request: InitRequest) -> Result<NodeId, RequestError> {
         let node = self.clone();
         run_to_completion(async move { node.init_now(&request).await }).await
     }
@@ -389,7 +394,7 @@ impl Node {
     /// # Errors
     /// The token is wrong, no manager answers, or the node is already in a swarm. The texts are
     /// Docker's.
-    pub async fn join(&self, request: JoinRequest) -> Result<(), RequestError> {
+    pub async fn join_with(&self, request: JoinRequest) -> Result<(), RequestError> {
         let node = self.clone();
         run_to_completion(async move { node.join_now(request).await }).await
     }

@@ -13,7 +13,7 @@ use swarm_state::RequestError;
 use super::errors::{ALREADY_IN_SWARM, internal, unavailable};
 use crate::{
     addresses::NodeAddresses, config::NodeConfig, durable_file, security::store,
-    worker::WorkerConfig,
+    worker::WorkerConfig, worker::attachments::Records,
 };
 
 /// Contents of `node.json`. The file is written when the node has joined: if it exists, the node
@@ -113,6 +113,7 @@ pub(super) fn delete_incomplete(data_dir: &Path) -> Result<(), RequestError> {
 pub(super) fn delete_membership(data_dir: &Path) {
     let _ = fs::remove_file(path(data_dir));
     let _ = fs::remove_file(data_dir.join("assignment.json"));
+    Records::new(data_dir).remove_all();
     let _ = fs::remove_dir_all(raft_dir(data_dir));
     let _ = store::remove(&identity_dir(data_dir));
 }

@@ -5,11 +5,12 @@ use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 use swarm_state::{
-    Assignment, AssignmentChanges, TaskId, TaskStatusUpdate, Timestamp, object::HostNetworks,
-    spec::NodeDescription,
+    Assignment, AssignmentChanges, AttachRequest, RequestError, TaskId, TaskStatusUpdate,
+    Timestamp, object::HostNetworks, spec::NodeDescription,
 };
 
 use super::logs::{LogOptions, TaskLine};
+use crate::{Network, Service};
 
 /// Maximum number of characters in [`WorkerMessage::Failures`]; the rest is cut off.
 pub(crate) const MAX_FAILURES_LEN: usize = 1000;
@@ -37,6 +38,8 @@ pub(crate) enum WorkerMessage {
     },
     /// Task states: all of them at the start of a session, then those that changed.
     Statuses(Vec<TaskStatusUpdate>),
+    /// Answered by [`LeaderMessage::Response`], before the next one is sent.
+    Request(Request),
     Heartbeat,
     /// The daemon stops and will start again; its tasks keep running.
     Restarting,
@@ -65,6 +68,8 @@ pub(crate) enum LeaderMessage {
     Assignment(Box<Assignment>),
     /// What has changed in the assignment since the last message of the session.
     AssignmentChanges(Box<AssignmentChanges>),
+    /// Answers [`WorkerMessage::Request`].
+    Response(Result<Response, RequestError>),
     Heartbeat,
     /// Requests the output of tasks.
     Logs {
@@ -78,4 +83,28 @@ pub(crate) enum LeaderMessage {
     },
     /// The node was removed from the swarm.
     Removed,
+}
+
+/// What a worker needs for its attachments.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Request {
+    /// By name or id.
+    FindNetwork(String),
+    /// By name or id.
+    FindService(String),
+    /// Concerns the worker's own node. Answered by [`Response::Refused`].
+    UpdateAttachments {
+        detach: Vec<TaskId>,
+        attach: Vec<AttachRequest>,
+    },
+}
+
+#[derive(Debug, Deserialize, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Response {
+    Network(Network),
+    Service(Service),
+    /// The attachments that were not created. The others follow in the assignment.
+    Refused(Vec<(TaskId, RequestError)>),
 }

@@ -10,6 +10,8 @@ use tokio::sync::watch;
 pub(crate) struct ClusterView {
     /// `None` before the first session. The data plane gets each assignment before it appears here.
     pub(crate) assignment: watch::Sender<Option<Arc<Assignment>>>,
+    /// The last assignment that this daemon has saved, or has failed to save.
+    pub(super) saved_assignment: watch::Sender<Option<Arc<Assignment>>>,
     /// `None` before the first assignment.
     pub(crate) gossip: watch::Sender<Option<Agent>>,
     /// Changes whenever a leader has registered this node.
@@ -21,6 +23,7 @@ impl ClusterView {
     pub(super) fn new(assignment: Option<Arc<Assignment>>) -> Self {
         Self {
             assignment: watch::Sender::new(assignment),
+            saved_assignment: watch::Sender::new(None),
             gossip: watch::Sender::new(None),
             session_started: watch::Sender::default(),
         }

@@ -1,5 +1,5 @@
 //! A draining task is stopped only when the other nodes of its networks have confirmed that their
-//! rules know it, or after 5 s.
+//! rules know it, or after 5 s. Here an attachment counts as a task.
 //!
 //! ```text
 //!   the task's node ── Query, again every 100 ms ──▶ other node: the task is not ready in its tables,
@@ -16,7 +16,7 @@ use std::{
 use overlay_gossip::{NetworkId, NodeName, tokio::Agent};
 use overlay_lb::DrainBarrier;
 use serde::{Deserialize, Serialize};
-use swarm_state::{NodeId, TaskId, object::Task};
+use swarm_state::{NodeId, TaskId};
 use tokio::{sync::watch, time::sleep};
 
 use super::network::NodeNetwork;
@@ -75,21 +75,26 @@ impl Drains {
     }
 
     /// Waits for the confirmations for a task that was published as draining, at most for
-    /// [`CONFIRMATION_TIMEOUT`].
-    pub(super) async fn wait_for_peers(&self, agent: &Agent, task: &Task) {
-        let networks = task
-            .networks
+    /// [`CONFIRMATION_TIMEOUT`]. Returns whether they have come in time.
+    pub(super) async fn wait_for_peers(
+        &self,
+        agent: &Agent,
+        task: TaskId,
+        networks: &[swarm_state::NetworkId],
+    ) -> bool {
+        let start = clock::instant();
+        let networks = networks
             .iter()
-            .filter_map(|it| NetworkId::new(it.network_id.as_str()).ok());
+            .filter_map(|it| NetworkId::new(it.as_str()).ok());
         let peers = networks
             .flat_map(|network| agent.peers(&network))
             .filter(|peer| peer != agent.name());
 
         self.update(|local| {
-            local.waiting.insert(task.id);
+            local.waiting.insert(task);
             local.barrier.drain(
                 self.start.elapsed(),
-                task.id,
+                task,
                 peers.filter_map(|peer| peer.as_str().parse().ok()),
             );
         });
@@ -97,8 +102,9 @@ impl Drains {
         let _ = self
             .local
             .subscribe()
-            .wait_for(|local| !local.waiting.contains(&task.id))
+            .wait_for(|local| !local.waiting.contains(&task))
             .await;
+        clock::instant().duration_since(start) < CONFIRMATION_TIMEOUT
     }
 
     /// Handles a message of another node. Ignores unknown ones.
@@ -195,7 +201,7 @@ impl LocalDrains {
         missing.retain(|&(node, task)| {
             let has_timed_out = self.barrier.missing(task).next().is_none();
             if has_timed_out {
-                tracing::warn!(%task, peer = %node, "stopping a task to which a node may still send connections");
+                tracing::warn!(%task, peer = %node, "a node may still send connections to a draining workload");
             }
             !has_timed_out
         });

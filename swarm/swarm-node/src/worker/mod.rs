@@ -1,4 +1,4 @@
-//! A worker: runs the tasks that the leader assigns, publishes their endpoints, and programs the
+//! A worker: runs the tasks that the leader assigns, connects attachments, publishes their endpoints, and programs the
 //! kernel's networking.
 //!
 //! ```text
@@ -8,11 +8,14 @@
 //!              reports      gossip ◀──────▶ network ──▶ overlay_dataplane
 //! ```
 
+pub(crate) mod attachments;
 mod cluster;
 mod drain;
+mod endpoint_io;
 mod gossip;
 pub(crate) mod host_routes;
 mod launch_spec;
+mod leader_requests;
 mod listening;
 mod logs;
 mod managers;
@@ -36,11 +39,17 @@ use std::{
 use futures_util::future::join_all;
 use overlay_dataplane::StartError;
 use swarm_state::NodeId;
-use tokio::{sync::watch, task::spawn_blocking};
+use tokio::{
+    sync::watch,
+    task::{JoinSet, spawn_blocking},
+    time::timeout,
+};
 
 use crate::credentials::Credentials;
+use attachments::Attachments;
 use cluster::ClusterView;
 use drain::Drains;
+use leader_requests::LeaderRequests;
 use managers::ManagerAccess;
 pub(crate) use managers::RenewError;
 use network::NodeNetwork;
@@ -88,19 +97,21 @@ pub(crate) fn start(
         network,
         drains: Drains::new(),
         removed: watch::Sender::new(false),
-        background_tasks: Mutex::default(),
+        leader: LeaderRequests::default(),
+        attachments: Attachments::new(&config.node.data_dir),
+        background_tasks: Mutex::new(Some(JoinSet::new())),
         config,
     });
     let adopted = task_supervisor::adopt(&worker);
+    attachments::adopt(&worker);
 
-    let mut tasks = worker.background_tasks();
-    tasks.spawn(gossip::run(Arc::clone(&worker)));
-    tasks.spawn(task_supervisor::run(Arc::clone(&worker), adopted));
-    tasks.spawn(host_routes::run(Arc::clone(&worker)));
-    tasks.spawn(release_acks::run(Arc::clone(&worker)));
-    tasks.spawn(session::run(Arc::clone(&worker)));
-    tasks.spawn(saved::run(Arc::clone(&worker)));
-    drop(tasks);
+    worker.spawn(gossip::run(Arc::clone(&worker)));
+    worker.spawn(task_supervisor::run(Arc::clone(&worker), adopted));
+    worker.spawn(host_routes::run(Arc::clone(&worker)));
+    worker.spawn(release_acks::run(Arc::clone(&worker)));
+    worker.spawn(session::run(Arc::clone(&worker)));
+    worker.spawn(saved::run(Arc::clone(&worker)));
+    worker.spawn(attachments::run(Arc::clone(&worker)));
 
     Ok(worker)
 }
@@ -110,7 +121,7 @@ impl Worker {
     /// next start.
     pub(crate) async fn stop(&self) {
         self.reports.restart.send().await;
-        self.background_tasks().abort_all();
+        self.abort_background_tasks();
 
         saved::save_assignment(self);
         self.network.data_plane.stop().await;
@@ -122,7 +133,12 @@ impl Worker {
     /// Stops the worker and its tasks, and removes everything of the swarm from the kernel and the
     /// data directory.
     pub(crate) async fn remove(&self) {
-        self.background_tasks().abort_all();
+        self.abort_background_tasks();
+
+        // The namespaces of attachments live on, and only the data plane can clean them.
+        if self.network.detach_attachments() {
+            let _ = timeout(STOP_GRACE, self.network.data_plane.sync()).await;
+        }
         self.network.data_plane.stop().await;
         if let Some(agent) = self.cluster.gossip() {
             agent.leave().await;
@@ -130,7 +146,7 @@ impl Worker {
         }
 
         // Tasks in the host's network are not attached, but they have a status.
-        let mut tasks = BTreeSet::from_iter(self.network.tasks());
+        let mut tasks = BTreeSet::from_iter(self.network.workloads());
         tasks.extend(self.reports.tasks.borrow().keys());
         join_all(tasks.into_iter().map(|task| async move {
             self.runtime

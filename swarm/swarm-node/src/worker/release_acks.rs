@@ -69,11 +69,13 @@ async fn check(is_used: impl Fn() -> bool, pass: impl Future<Output = bool>) -> 
     Usage::Unused
 }
 
-/// Whether an endpoint or an assigned task has a released address. The networks that the node has
+/// Whether an endpoint or a workload of this node has a released address. The networks that the node has
 /// left need no check: the data plane has forgotten them with this assignment.
 fn uses_released(state: &State, assignment: &Assignment) -> bool {
     let mut local = BTreeSet::new();
-    for attachment in assignment.tasks.iter().flat_map(|it| &it.task.networks) {
+    let of_tasks = assignment.tasks.iter().flat_map(|it| &it.task.networks);
+    let of_attachments = assignment.own_attachments().flat_map(|it| it.networks());
+    for attachment in of_tasks.chain(of_attachments) {
         for address in &attachment.addresses {
             local.insert((attachment.network_id, address.addr()));
         }

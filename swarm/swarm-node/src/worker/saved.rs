@@ -26,14 +26,14 @@ pub(super) fn load_assignment(data_dir: &Path, node: NodeId) -> Option<Assignmen
         .filter(|assignment: &Assignment| assignment.node == node)
 }
 
-/// Saves each new assignment, without delaying its use. Changes that affect only its services are
+/// Saves each new assignment, without delaying its use. Changes that affect only services and other nodes' attachments are
 /// collected for a while: they are frequent, and the list can be long.
 pub(super) async fn run(worker: Arc<Worker>) {
     let mut assignments = worker.cluster.assignment.subscribe();
     let mut saved: Option<Arc<Assignment>> = None;
     while assignments.changed().await.is_ok() {
         let urgent = assignments.wait_for(|present| match (&saved, present) {
-            (Some(saved), Some(present)) => !saved.eq_ignore_services(present),
+            (Some(saved), Some(present)) => !saved.eq_ignore_endpoints(present),
             _ => true,
         });
         let _ = timeout(SERVICES_DELAY, urgent).await;
@@ -56,6 +56,10 @@ pub(super) fn save_assignment(worker: &Worker) {
     if let Err(error) = write_assignment(&file, &assignment) {
         tracing::warn!(file = %file.display(), %error, "cannot save the assignment for the next start");
     }
+    worker
+        .cluster
+        .saved_assignment
+        .send_replace(Some(assignment));
 }
 
 fn write_assignment(file: &Path, assignment: &Assignment) -> io::Result<()> {

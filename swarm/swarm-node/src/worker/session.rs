@@ -9,7 +9,7 @@ use std::{
 
 use overlay_gossip::{MemberState, tokio::Agent};
 use swarm_state::{
-    Assignment,
+    Assignment, RequestError,
     leader::{Member, Report, Reports, SESSION_READ_TIMEOUT, WorkerInput, WorkerSession},
     spec::NodeDescription,
 };
@@ -25,7 +25,7 @@ use crate::{
     rpc::{
         Connection, FrameReader, FrameWriter,
         messages::Hello,
-        session::{LeaderMessage, MAX_FAILURES_LEN, WorkerMessage},
+        session::{LeaderMessage, MAX_FAILURES_LEN, Response, WorkerMessage},
     },
 };
 
@@ -121,6 +121,14 @@ async fn send_failures(worker: Arc<Worker>, messages: mpsc::Sender<WorkerMessage
     }
 }
 
+async fn send_requests(
+    worker: Arc<Worker>,
+    messages: mpsc::Sender<WorkerMessage>,
+    responses: mpsc::Receiver<Result<Response, RequestError>>,
+) {
+    worker.leader.serve(messages, responses).await;
+}
+
 pub(super) fn manager_addresses(assignment: &Assignment) -> Vec<SocketAddr> {
     let managers = assignment.managers.iter();
     managers.filter_map(|(_, addr)| addr.parse().ok()).collect()
@@ -192,6 +200,8 @@ impl Session<'_> {
         let worker = self.worker;
         let mut logs = LogStreams::new(Arc::clone(worker), messages.clone());
         let mut reporters = JoinSet::new(); // ends with the session
+        let (responses, answers) = mpsc::channel(1);
+        let mut answers = Some(answers);
         let mut has_assignment = false;
 
         loop {
@@ -232,7 +242,12 @@ impl Session<'_> {
                     self.set_assignment(assignment);
                 }
                 LeaderMessage::Registered { time } => {
-                    if reporters.is_empty() {
+                    if let Some(answers) = answers.take() {
+                        reporters.spawn(send_requests(
+                            Arc::clone(worker),
+                            messages.clone(),
+                            answers,
+                        ));
                         reporters.spawn(send_failures(Arc::clone(worker), messages.clone()));
                     }
                     worker
@@ -241,6 +256,7 @@ impl Session<'_> {
                         .set_cluster_time(clock::system_time(time));
                     worker.cluster.session_started.send_replace(());
                 }
+                LeaderMessage::Response(response) => drop(responses.try_send(response)),
                 LeaderMessage::Heartbeat => {}
                 LeaderMessage::Redirect { leader } => {
                     return WorkerInput::Redirected(leader.and_then(|addr| addr.parse().ok()));

@@ -9,8 +9,8 @@ use ipnet::IpNet;
 use tokio::{sync::watch, task::JoinSet};
 
 use super::{
-    cluster::ClusterView, drain::Drains, managers::ManagerAccess, network::NodeNetwork,
-    reports::Reports,
+    attachments::Attachments, cluster::ClusterView, drain::Drains, leader_requests::LeaderRequests,
+    managers::ManagerAccess, network::NodeNetwork, reports::Reports,
 };
 use crate::{addresses::NodeAddresses, config::NodeConfig, runtime::TaskRuntime};
 
@@ -32,10 +32,12 @@ pub(crate) struct Worker {
     pub(super) reports: Reports,
     pub(crate) network: NodeNetwork,
     pub(super) drains: Drains,
+    pub(crate) leader: LeaderRequests,
+    pub(crate) attachments: Attachments,
     /// Whether the managers have removed the node from the swarm.
     pub(crate) removed: watch::Sender<bool>,
-    /// They end with the worker.
-    pub(super) background_tasks: Mutex<JoinSet<()>>,
+    /// They end with the worker. `None` when it has stopped.
+    pub(super) background_tasks: Mutex<Option<JoinSet<()>>>,
 }
 
 impl fmt::Debug for Worker {
@@ -47,7 +49,19 @@ impl fmt::Debug for Worker {
 }
 
 impl Worker {
-    pub(super) fn background_tasks(&self) -> MutexGuard<'_, JoinSet<()>> {
+    /// Runs the future until the worker stops. Drops it if that has happened.
+    pub(crate) fn spawn(&self, future: impl Future<Output = ()> + Send + 'static) {
+        if let Some(tasks) = &mut *self.background_tasks() {
+            while tasks.try_join_next().is_some() {}
+            tasks.spawn(future);
+        }
+    }
+
+    pub(super) fn abort_background_tasks(&self) {
+        self.background_tasks().take();
+    }
+
+    fn background_tasks(&self) -> MutexGuard<'_, Option<JoinSet<()>>> {
         self.background_tasks
             .lock()
             .unwrap_or_else(PoisonError::into_inner)

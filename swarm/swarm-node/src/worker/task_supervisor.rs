@@ -4,28 +4,23 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     convert::Infallible,
-    future::pending,
-    pin::Pin,
     sync::Arc,
-    time::Instant,
 };
 
-use overlay_dataplane::{NetNs, PortKey};
-use overlay_gossip::Phase;
+use overlay_dataplane::NetNs;
 use swarm_state::{
-    AssignedTask, NetworkId, TaskId,
+    AssignedTask, TaskId,
     leader::{
-        EarlierTasks, EndpointPhase, LocalTasks, NodeNetwork, TaskAction, TaskCondition,
-        TaskHistory, TaskInput, TaskOutput, TaskSupervisor,
+        EarlierTasks, LocalTasks, TaskAction, TaskHistory, TaskInput, TaskOutput, TaskSupervisor,
     },
     object::{ContainerStatus, TaskState, TaskStatus},
 };
-use tokio::{sync::watch, task::JoinSet, time::sleep_until};
+use tokio::{sync::watch, task::JoinSet};
 
 use super::{
+    endpoint_io::{EndpointIo, Pending, complete, connect, until},
     launch_spec::{add_own_name, launch_spec},
-    listening::wait_until_listening,
-    network::{host_ports, publish_endpoints},
+    network::LocalWorkload,
     network_failures::report_network_failures,
     shared::Worker,
 };
@@ -45,7 +40,9 @@ pub(super) fn adopt(worker: &Worker) -> BTreeMap<TaskId, AdoptedTask> {
         };
 
         if !found.launch.host_network
-            && let Err(error) = worker.network.attach(task, &found.netns)
+            && let Err(error) = worker
+                .network
+                .attach(task, LocalWorkload::task(Arc::clone(&found.netns)))
         {
             tracing::warn!(%task, %error, "cannot connect an adopted task");
         }
@@ -132,7 +129,9 @@ async fn drive(
             match output {
                 TaskOutput::Action(action) => driver.begin(action),
                 TaskOutput::Report(status) => driver.report(status),
-                TaskOutput::Publish { phase, networks } => driver.publish(phase, &networks),
+                TaskOutput::Publish { phase, networks } => {
+                    driver.endpoint.publish(phase, &networks)
+                }
                 TaskOutput::Finish(status) => {
                     driver.worker.network.detach(id);
                     driver.report(status);
@@ -164,16 +163,13 @@ struct Driver {
     supervisor: TaskSupervisor,
     /// Whether the supervisor knows that the gossip agent runs.
     has_gossip: bool,
-    /// Has seen the tables as they were before the task's last record.
-    tables: watch::Receiver<()>,
+    endpoint: EndpointIo,
     prepared: Option<Prepared>,
     action: Option<Pending<Event>>,
     /// The exit code of the running program.
     exit: Option<Pending<i32>>,
     network_failures: Option<Pending<Infallible>>,
 }
-
-type Pending<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
 enum Event {
     Input(TaskInput),
@@ -203,13 +199,14 @@ impl Driver {
         } else {
             TaskHistory::Unknown
         };
-        let node = node_network(&worker);
+        let endpoint = EndpointIo::new(Arc::clone(&worker), id);
+        let node = endpoint.node_network();
 
         Self {
             id,
             supervisor: TaskSupervisor::new(assigned, clock::instant(), history, node),
             has_gossip: node.has_gossip,
-            tables: worker.network.changes(),
+            endpoint,
             prepared: None,
             action: None,
             exit: None,
@@ -220,7 +217,7 @@ impl Driver {
 
     fn handle(&mut self, event: Event) {
         let now = clock::instant();
-        let node = node_network(&self.worker);
+        let node = self.endpoint.node_network();
         self.has_gossip = node.has_gossip;
         self.supervisor.set_node_network(node);
 
@@ -254,16 +251,11 @@ impl Driver {
                 }
             }),
             TaskAction::Start => self.start(),
-            TaskAction::AwaitListening(ports) => Box::pin(async move {
-                if let Some(netns) = worker.network.netns(id) {
-                    wait_until_listening(&netns, &ports).await;
-                }
-                Event::Input(TaskInput::Listening)
-            }),
             TaskAction::Await(condition) => {
-                let tables = self.tables.clone();
+                let networks = self.supervisor.networks();
+                let reached = self.endpoint.wait_for(condition.clone(), networks);
                 Box::pin(async move {
-                    wait_for(&worker, id, assigned.as_ref(), tables, condition).await;
+                    reached.await;
                     Event::Input(TaskInput::Reached(condition))
                 })
             }
@@ -312,21 +304,6 @@ impl Driver {
         let failures = report_network_failures(Arc::clone(&self.worker), id, running);
         self.network_failures = Some(Box::pin(failures));
     }
-
-    fn publish(&mut self, phase: EndpointPhase, networks: &[NetworkId]) {
-        let Some(agent) = self.worker.cluster.gossip() else {
-            return;
-        };
-        let phase = match phase {
-            EndpointPhase::Starting => Phase::Starting,
-            EndpointPhase::Ready => Phase::Ready,
-            EndpointPhase::Draining => Phase::Draining,
-            EndpointPhase::Gone => Phase::Gone,
-        };
-
-        self.tables.mark_unchanged();
-        publish_endpoints(&agent, self.id, networks, phase);
-    }
 }
 
 /// Creates the task's namespace and connects it. An error is the reason why the task is rejected.
@@ -351,63 +328,13 @@ async fn prepare(worker: &Worker, assigned: &AssignedTask) -> Result<Prepared, S
         return Ok(Prepared { launch, netns });
     }
 
-    let id = assigned.task.id;
-    worker
-        .network
-        .attach(id, &netns)
-        .map_err(|error| format!("network sandbox join failed: {error}"))?;
-
-    let report = worker.network.data_plane.sync().await;
-    if let Some(failure) = report.workload_failure(id.as_str()) {
-        return Err(format!("network sandbox join failed: {}", failure.reason));
-    }
-    for host_port in host_ports(assigned) {
-        let key = PortKey::new(host_port.protocol, host_port.published);
-        if report.ports_in_use.contains(&key) {
-            let PortKey { protocol, port, .. } = key;
-            return Err(format!(
-                "another program of this node uses port {port}/{protocol}"
-            ));
-        }
-    }
+    let workload = LocalWorkload::task(Arc::clone(&netns));
+    connect(worker, assigned.task.id, workload)
+        .await
+        .map_err(|error| error.message)?;
 
     add_own_name(&mut launch, worker, assigned);
     Ok(Prepared { launch, netns })
-}
-
-async fn wait_for(
-    worker: &Worker,
-    id: TaskId,
-    assigned: Option<&AssignedTask>,
-    mut tables: watch::Receiver<()>,
-    condition: TaskCondition,
-) {
-    match condition {
-        TaskCondition::TablesChanged => {
-            let _ = tables.changed().await;
-        }
-        TaskCondition::NotReadyInTables => {
-            let _ = tables.wait_for(|()| !worker.network.is_ready(id)).await;
-        }
-        TaskCondition::DataPlaneEnabled => worker.network.wait_until_enabled().await,
-        TaskCondition::DataPlaneSynced => {
-            worker.network.data_plane.sync().await;
-        }
-        TaskCondition::PeersConfirmed => {
-            if let Some(agent) = worker.cluster.gossip()
-                && let Some(assigned) = assigned
-            {
-                worker.drains.wait_for_peers(&agent, &assigned.task).await;
-            }
-        }
-    }
-}
-
-fn node_network(worker: &Worker) -> NodeNetwork {
-    NodeNetwork {
-        has_gossip: worker.cluster.gossip().is_some(),
-        ingress: worker.cluster.ingress_network(),
-    }
 }
 
 fn container_status(running: &RunningTask) -> ContainerStatus {
@@ -415,24 +342,5 @@ fn container_status(running: &RunningTask) -> ContainerStatus {
         id: running.container_id.clone(),
         pid: running.pid,
         exit_code: 0,
-    }
-}
-
-/// Waits for the future and removes it; without one, it waits forever. Cancelling the wait does not
-/// cancel the future.
-async fn complete<T>(slot: &mut Option<Pending<T>>) -> T {
-    let Some(future) = slot else {
-        return pending().await;
-    };
-
-    let output = future.await;
-    *slot = None;
-    output
-}
-
-async fn until(deadline: Option<Instant>) {
-    match deadline {
-        Some(deadline) => sleep_until(deadline.into()).await,
-        None => pending().await,
     }
 }

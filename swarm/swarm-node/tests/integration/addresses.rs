@@ -196,7 +196,7 @@ fn ingress_network_avoids_networks_of_the_first_node() {
             default_pools,
             ..InitRequest::default()
         };
-        cluster.run(0, async move { handle.init(request).await })
+        cluster.run(0, async move { handle.init_with(request).await })
     };
     init(Vec::new()).unwrap();
     let ingress = cluster.read(0, |state| state.ingress().unwrap().subnets[0].net);

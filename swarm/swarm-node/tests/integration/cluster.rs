@@ -140,7 +140,7 @@ impl Cluster {
             advertise_addr: "eth1".into(),
             ..InitRequest::default()
         };
-        self.run(0, async move { handle.init(request).await })
+        self.run(0, async move { handle.init_with(request).await })
             .unwrap();
     }
 
@@ -157,7 +157,7 @@ impl Cluster {
             token,
             ..JoinRequest::default()
         };
-        self.run(node, async move { handle.join(request).await })
+        self.run(node, async move { handle.join_with(request).await })
             .unwrap();
     }
 

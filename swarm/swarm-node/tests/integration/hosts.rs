@@ -47,12 +47,12 @@ fn swarm_that_cannot_start_is_not_replaced() {
     let handle = cluster.nodes[0].handle.clone();
     let errors = cluster.run(0, async move {
         let init = handle
-            .init(InitRequest {
+            .init_with(InitRequest {
                 advertise_addr: "eth1".into(),
                 ..InitRequest::default()
             })
             .await;
-        let join = handle.join(JoinRequest::default()).await;
+        let join = handle.join_with(JoinRequest::default()).await;
         [
             init.map(drop).unwrap_err(),
             join.unwrap_err(),

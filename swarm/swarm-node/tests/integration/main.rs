@@ -15,6 +15,7 @@
 extern crate test_harness;
 
 mod addresses;
+mod attachments;
 mod certificates;
 mod client;
 mod cluster;

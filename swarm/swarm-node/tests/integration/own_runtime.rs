@@ -27,7 +27,7 @@ fn the_lines_of_an_own_runtime_arrive_through_the_node() {
 
     let scenario = async {
         let node = Node::start(config).await.unwrap();
-        node.init(InitRequest::default()).await.unwrap();
+        node.init_with(InitRequest::default()).await.unwrap();
         let task = start_task(&node).await;
 
         let last = LogOptions {

@@ -230,7 +230,7 @@ fn join_as_manager(cluster: &Cluster, manager: usize, node: usize) {
         ..JoinRequest::default()
     };
     cluster
-        .run(node, async move { handle.join(request).await })
+        .run(node, async move { handle.join_with(request).await })
         .unwrap();
 }
 
@@ -242,7 +242,7 @@ fn force(cluster: &Cluster, node: usize) -> Result<(), String> {
         ..InitRequest::default()
     };
     cluster
-        .run(node, async move { handle.init(request).await })
+        .run(node, async move { handle.init_with(request).await })
         .map(drop)
         .map_err(|error| error.message)
 }

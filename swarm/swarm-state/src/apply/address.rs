@@ -11,7 +11,7 @@ use overlay_ipam::{
     Reply as IpamReply,
 };
 
-use crate::object::{Attachment, Network, Service, VirtualIp};
+use crate::object::{Network, NetworkAttachment, Service, VirtualIp};
 use crate::spec::EndpointMode;
 use crate::table::Key;
 use crate::{NetworkId, NodeId, ServiceId, State, TaskId, Timestamp};
@@ -82,7 +82,12 @@ impl State {
             _ => error.to_string(),
         };
 
-        // The allocator knows only the network's id.
+        // The allocator knows only the ids of the holder and of the network.
+        if let IpamError::InUse { holder, .. } = error
+            && let Some(name) = self.attachment_name(holder)
+        {
+            text = text.replace(&holder.to_string(), name);
+        }
         if let Some(network) = self.network_of(key) {
             text = text.replace(key.as_str(), &network.spec.name);
         }
@@ -94,6 +99,14 @@ impl State {
         }
 
         text
+    }
+
+    fn attachment_name(&self, owner: &Owner) -> Option<&str> {
+        let Owner::Task(key) = owner else {
+            return None;
+        };
+        let attachment = self.attachments.get(&key.to_string().parse().ok()?)?;
+        Some(&attachment.name)
     }
 
     /// The network that a key of the allocator stands for.
@@ -197,7 +210,7 @@ impl State {
         true
     }
 
-    /// Releases a node's own addresses in networks without a task or container on the node, except
+    /// Releases a node's own addresses in networks without a task or attachment on the node, except
     /// the ingress network. Returns whether there were any.
     pub(super) fn detach_node(&mut self, node: NodeId) -> bool {
         let Some(known) = self.nodes.get(&node) else {
@@ -212,8 +225,8 @@ impl State {
         for task in self.tasks_on(node).filter(|task| !task.has_ended()) {
             used.extend(task.networks.iter().map(|attachment| attachment.network_id));
         }
-        for container in self.containers.find(&Key::Node(node)) {
-            used.insert(container.attachment.network_id);
+        for attachment in self.attachments.find(&Key::Node(node)) {
+            used.insert(attachment.interface.network_id);
         }
 
         let attached = known.attachments.keys().copied();
@@ -300,13 +313,13 @@ pub(super) fn task_networks(state: &State, service: &Service) -> Vec<TaskNetwork
 }
 
 /// The attachments of a task with these leases.
-pub(super) fn attachments(networks: Vec<TaskNetwork>, leases: &[Lease]) -> Vec<Attachment> {
+pub(super) fn attachments(networks: Vec<TaskNetwork>, leases: &[Lease]) -> Vec<NetworkAttachment> {
     let mut attachments = Vec::new();
     for network in networks {
         let addresses = addresses_in(leases, network.id);
         if let Some(first) = addresses.first() {
             let mac = mac_of(first.addr());
-            attachments.push(Attachment {
+            attachments.push(NetworkAttachment {
                 network_id: network.id,
                 addresses,
                 mac,
@@ -317,10 +330,25 @@ pub(super) fn attachments(networks: Vec<TaskNetwork>, leases: &[Lease]) -> Vec<A
     attachments
 }
 
-/// The virtual IPs with these leases, in the same order.
+/// The addresses of an attachment in a network; `None` if the leases contain none.
+pub(super) fn network_attachment(
+    id: TaskId,
+    network: NetworkId,
+    leases: &[Lease],
+) -> Option<NetworkAttachment> {
+    let owner = task_owner(id);
+    let own = leases.iter().filter(|lease| lease.owner == owner);
+    let network = TaskNetwork {
+        id: network,
+        aliases: Vec::new(),
+    };
+    attachments(vec![network], &own.cloned().collect::<Vec<_>>()).pop()
+}
+
+/// The virtual IPs among these leases, in the same order.
 pub(super) fn virtual_ips(state: &State, leases: &[Lease]) -> Vec<VirtualIp> {
     let mut virtual_ips = Vec::new();
-    for lease in leases {
+    for lease in leases.iter().filter(|it| matches!(it.owner, Owner::Vip(_))) {
         if let Some(network) = state.network_of(&lease.network) {
             virtual_ips.push(VirtualIp {
                 network: network.id,
@@ -339,11 +367,11 @@ pub(super) fn free_hint(next_free: Option<impl Display>) -> String {
     }
 }
 
-fn request(network: NetworkId, owner: &Owner) -> AddressRequest {
+pub(super) fn request(network: NetworkId, owner: &Owner) -> AddressRequest {
     AddressRequest {
         network: network_key(network),
         owner: owner.clone(),
-        addr: None,
+        addrs: Vec::new(),
     }
 }
 

@@ -99,11 +99,11 @@ impl State {
         }
 
         let tasks = self.tasks.values_mut().flat_map(|task| &mut task.networks);
-        let containers = self
-            .containers
+        let attachments = self
+            .attachments
             .values_mut()
-            .map(|container| &mut container.attachment);
-        for attachment in tasks.chain(containers) {
+            .flat_map(|it| std::iter::once(&mut it.interface).chain(&mut it.ingress));
+        for attachment in tasks.chain(attachments) {
             if attachment.network_id == id {
                 for address in &mut attachment.addresses {
                     set_prefix_length(address, subnets);

@@ -2,10 +2,11 @@
 
 mod acks;
 mod address;
+mod attachment;
 mod cluster;
-mod container;
 mod grow;
 mod keys;
+mod members;
 mod names;
 mod network;
 mod node;
@@ -137,8 +138,11 @@ impl State {
             }
             Plan { steps } => Ok(self.apply_plan(changes, steps, random)),
 
-            AttachContainer(attach) => self.attach_container(changes, attach),
-            DetachContainer { id } => Ok(self.detach_container(changes, *id)),
+            UpdateAttachments {
+                node,
+                detach,
+                attach,
+            } => self.update_attachments(changes, *node, detach, attach),
 
             CreateSecret { id, spec } => self.create_secret(changes, *id, spec),
             UpdateSecret {

@@ -232,8 +232,14 @@ impl State {
             return Err(failed_precondition(text));
         }
 
-        if let Some(container) = self.containers.find(&Key::Network(id)).next() {
-            let text = format!("network {id} is in use by task {}", container.id);
+        if let Some(attachment) = self.attachments.find(&Key::Network(id)).next() {
+            let node = self.node(attachment.node_id);
+            let text = format!(
+                "network {id} is in use by task {} (attachment {} on node {})",
+                attachment.id,
+                attachment.name,
+                node.map_or("", |node| &node.description.hostname)
+            );
             return Err(failed_precondition(text));
         }
 

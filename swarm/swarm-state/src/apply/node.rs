@@ -206,7 +206,7 @@ impl State {
             self.end_task(changes, task, TaskState::Orphaned, message);
         }
 
-        self.detach_containers_of(changes, id);
+        self.detach_all_of(changes, id);
         self.release_all(node_owner(id));
         self.set_host_networks(id, &HostNetworks::default());
         self.detached_networks.remove(&id);

@@ -97,6 +97,7 @@ impl State {
             .ok_or_else(|| not_found(ObjectKind::Service, id))?;
         self.release_all(vip_owner(id));
         self.release_ports(&service.endpoint);
+        self.release_members(&service);
 
         // The tasks stay in the state until their nodes have stopped them.
         let tasks: Vec<TaskId> = self.tasks_of(id).map(|task| task.id).collect();
@@ -202,7 +203,9 @@ impl State {
         // The ports come from a copy of the pools. `acquire` is the first step that changes the
         // state and the last one that can fail.
         let (ports, port_pools) = self.resolve_ports(&endpoint, &service.endpoint)?;
-        let leases = self.acquire(self.vip_requests(&service)).map_err(|error| {
+        let mut requests = self.vip_requests(&service);
+        requests.extend(self.member_requests(&service));
+        let leases = self.acquire(requests).map_err(|error| {
             let reason = self.describe(&error);
             let text = format!("could not find an available IP while allocating VIP: {reason}");
             RequestError::rpc(RequestErrorKind::ResourceExhausted, text)
@@ -223,6 +226,7 @@ impl State {
             ports,
             virtual_ips,
         };
+        self.update_members(&service, &leases);
         self.services.insert(service.id, service);
         Ok(())
     }
@@ -231,12 +235,8 @@ impl State {
         let Some(container) = &spec.task_template.container_spec else {
             return Err(invalid_argument("TaskSpec: missing runtime"));
         };
-        if container.image.is_empty() {
-            return Err(invalid_argument(
-                "ContainerSpec: image reference must be provided",
-            ));
-        }
 
+        spec.check_members().map_err(invalid_argument)?;
         PublishOn::of_service(spec).map_err(invalid_argument)?;
         LbPolicy::of_service(spec).map_err(invalid_argument)?;
         for constraint in spec.task_template.constraints() {

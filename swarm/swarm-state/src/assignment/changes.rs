@@ -6,7 +6,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::{AssignedNetwork, AssignedNode, AssignedService, AssignedTask, Assignment};
-use crate::object::{AttachedContainer, Config, Secret};
+use crate::object::{Attachment, Config, Secret};
 use crate::{ConfigId, NetworkId, NodeId, SecretId, ServiceId, TaskId};
 
 /// What has changed in an [`Assignment`]. The leader sends this instead of a complete one.
@@ -20,9 +20,9 @@ pub struct AssignmentChanges {
     /// Changes of [`Assignment::tasks`].
     #[serde(skip_serializing_if = "ListChanges::is_empty")]
     pub tasks: ListChanges<TaskId, AssignedTask>,
-    /// Changes of [`Assignment::containers`].
+    /// Changes of [`Assignment::attachments`].
     #[serde(skip_serializing_if = "ListChanges::is_empty")]
-    pub containers: ListChanges<TaskId, AttachedContainer>,
+    pub attachments: ListChanges<TaskId, Arc<Attachment>>,
     /// Changes of [`Assignment::networks`].
     #[serde(skip_serializing_if = "ListChanges::is_empty")]
     pub networks: ListChanges<NetworkId, AssignedNetwork>,
@@ -70,7 +70,7 @@ impl Assignment {
         }
 
         changes.tasks.apply(&mut self.tasks);
-        changes.containers.apply(&mut self.containers);
+        changes.attachments.apply(&mut self.attachments);
         changes.networks.apply(&mut self.networks);
         changes.services.apply(&mut self.services);
         changes.secrets.apply(&mut self.secrets);
@@ -81,7 +81,7 @@ impl Assignment {
     /// Moves the lists of [`AssignmentChanges`] from another assignment into this one.
     pub(super) fn take_lists(&mut self, from: &mut Self) {
         self.tasks = std::mem::take(&mut from.tasks);
-        self.containers = std::mem::take(&mut from.containers);
+        self.attachments = std::mem::take(&mut from.attachments);
         self.networks = std::mem::take(&mut from.networks);
         self.services = std::mem::take(&mut from.services);
         self.secrets = std::mem::take(&mut from.secrets);
@@ -182,7 +182,7 @@ macro_rules! items {
 
 items! {
     AssignedTask: TaskId = task.id;
-    AttachedContainer: TaskId = id;
+    Arc<Attachment>: TaskId = id;
     AssignedNetwork: NetworkId = id;
     Arc<AssignedService>: ServiceId = id;
     Secret: SecretId = id;

@@ -13,7 +13,7 @@ use overlay_ipam::Subnet;
 use serde::{Deserialize, Serialize};
 
 use crate::object::{
-    AttachedContainer, Attachment, Config, DataPlaneMode, GossipKey, Keyring, Network, Secret,
+    Attachment, Config, DataPlaneMode, GossipKey, Keyring, Network, NetworkAttachment, Secret,
     Service, Task, TaskState, VirtualIp,
 };
 use crate::quarantine::PendingReleases;
@@ -39,12 +39,12 @@ pub struct Assignment {
     /// Whether it runs tasks.
     pub availability: Availability,
     /// Its own addresses, by network.
-    pub attachments: BTreeMap<NetworkId, Vec<IpNet>>,
+    pub addresses: BTreeMap<NetworkId, Vec<IpNet>>,
     /// Its tasks with their desired states, by id. Other tasks must not run.
     pub tasks: Vec<AssignedTask>,
-    /// Its containers outside of services that are attached to networks.
-    pub containers: Vec<AttachedContainer>,
-    /// The ingress network, and the networks of those tasks and containers.
+    /// The attachments of all nodes in its networks, by id.
+    pub attachments: Vec<Arc<Attachment>>,
+    /// The ingress network, and the networks of its own tasks and attachments.
     pub networks: Vec<AssignedNetwork>,
     /// The services in those networks, and all services whose ports the routing mesh publishes.
     pub services: Vec<Arc<AssignedService>>,
@@ -105,17 +105,38 @@ impl Assignment {
         self.tasks.get(at)
     }
 
-    /// Whether both are equal except for their services.
-    pub fn eq_ignore_services(&self, other: &Self) -> bool {
+    /// The attachment of that id, of any node.
+    pub fn attachment(&self, id: TaskId) -> Option<&Arc<Attachment>> {
+        let at = self
+            .attachments
+            .binary_search_by_key(&id, |it| it.id)
+            .ok()?;
+        self.attachments.get(at)
+    }
+
+    /// The attachments of this node.
+    pub fn own_attachments(&self) -> impl Iterator<Item = &Arc<Attachment>> {
+        self.attachments.iter().filter(|it| it.node_id == self.node)
+    }
+
+    /// The service of that id.
+    pub fn service(&self, id: ServiceId) -> Option<&AssignedService> {
+        let at = self.services.binary_search_by_key(&id, |it| it.id).ok()?;
+        self.services.get(at).map(|service| &**service)
+    }
+
+    /// Whether both are equal except for what changes most often: the services, and the attachments
+    /// of other nodes.
+    pub fn eq_ignore_endpoints(&self, other: &Self) -> bool {
         // Without `..`, so that a new field cannot be forgotten here.
         let Self {
             node,
             desired_role,
             role,
             availability,
-            attachments,
+            addresses,
             tasks,
-            containers,
+            attachments: _,
             networks,
             services: _,
             secrets,
@@ -136,9 +157,9 @@ impl Assignment {
             && *desired_role == other.desired_role
             && *role == other.role
             && *availability == other.availability
-            && *attachments == other.attachments
+            && *addresses == other.addresses
             && *tasks == other.tasks
-            && *containers == other.containers
+            && self.own_attachments().eq(other.own_attachments())
             && *networks == other.networks
             && *secrets == other.secrets
             && *configs == other.configs
@@ -195,7 +216,7 @@ pub struct AssignedNetwork {
     pub ingress: bool,
     /// Whether it is isolated from networks outside of the swarm.
     pub internal: bool,
-    /// Whether containers outside of services can be attached.
+    /// Whether it accepts attachments.
     pub attachable: bool,
     /// The data plane that forwards its frames.
     pub data_plane: DataPlaneMode,
@@ -241,7 +262,7 @@ pub struct ServiceTask {
     /// The node that runs it.
     pub node: NodeId,
     /// Its attachments to the networks of the assignment.
-    pub networks: Vec<Attachment>,
+    pub networks: Vec<NetworkAttachment>,
 }
 
 /// A node of the swarm, as other nodes need to know it.
@@ -266,12 +287,12 @@ pub fn assignment(state: &State, node: NodeId) -> Option<Assignment> {
     let mut assignment = settings(state, node)?;
     set_releases(&mut assignment, state);
     assignment.tasks = tasks(state, node);
-    assignment.containers = state.containers.find(&Key::Node(node)).cloned().collect();
 
-    // A node gets only the networks, keys and secrets that its own tasks and containers need.
+    // A node gets only the networks, keys and secrets that its own tasks and attachments need.
     let networks = network_ids(state, &assignment);
     assignment.networks = assigned_networks(state, &networks);
     assignment.services = services(state, &networks);
+    assignment.attachments = attachments(state, &networks);
     assignment.secrets = secrets(state, &assignment.tasks);
     assignment.configs = configs(state, &assignment.tasks);
 
@@ -291,9 +312,9 @@ fn settings(state: &State, node: NodeId) -> Option<Assignment> {
         desired_role: target.spec.role,
         role: target.role,
         availability: target.spec.availability,
-        attachments: target.attachments.clone(),
+        addresses: target.attachments.clone(),
         tasks: Vec::new(),
-        containers: Vec::new(),
+        attachments: Vec::new(),
         networks: Vec::new(),
         services: Vec::new(),
         secrets: Vec::new(),
@@ -327,7 +348,7 @@ fn tasks(state: &State, node: NodeId) -> Vec<AssignedTask> {
         .collect()
 }
 
-/// The networks of the node: the ingress network, and those of its tasks and containers.
+/// The networks of the node: the ingress network, and those of its tasks and attachments.
 fn network_ids(state: &State, assignment: &Assignment) -> BTreeSet<NetworkId> {
     let mut ids = BTreeSet::new();
     if let Some(ingress) = state.ingress() {
@@ -342,10 +363,27 @@ fn network_ids(state: &State, assignment: &Assignment) -> BTreeSet<NetworkId> {
                 .map(|attachment| attachment.network_id),
         );
     }
-    for container in &assignment.containers {
-        ids.insert(container.attachment.network_id);
+    for attachment in state.attachments.find(&Key::Node(assignment.node)) {
+        ids.insert(attachment.interface.network_id);
     }
     ids
+}
+
+fn attachments(state: &State, networks: &BTreeSet<NetworkId>) -> Vec<Arc<Attachment>> {
+    let mut attachments = Vec::new();
+    for network in networks {
+        attachments.extend(
+            state
+                .attachments
+                .find_shared(&Key::Network(*network))
+                .cloned(),
+        );
+    }
+
+    // A member of a service with published ports is in two networks.
+    attachments.sort_by_key(|it| it.id);
+    attachments.dedup_by_key(|it| it.id);
+    attachments
 }
 
 fn managers(state: &State) -> Vec<(NodeId, String)> {
@@ -453,7 +491,7 @@ fn tasks_of_service(
             .networks
             .iter()
             .filter(|attachment| networks.contains(&attachment.network_id));
-        let networks: Vec<Attachment> = attachments.cloned().collect();
+        let networks: Vec<NetworkAttachment> = attachments.cloned().collect();
         if !networks.is_empty() {
             tasks.push(ServiceTask {
                 id: task.id,

@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use super::changes::{AssignmentChanges, ListChanges};
 use super::{
-    Assignment, assigned_networks, assigned_service, assignment, configs, network_ids, nodes,
-    secrets,
+    Assignment, assigned_networks, assigned_service, assignment, attachments, configs, network_ids,
+    nodes, secrets,
 };
 use super::{managers, services, set_releases, settings, tasks};
-use crate::table::{Affected, Key};
+use crate::table::Affected;
 use crate::{AssignedService, NetworkId, NodeId, ServiceId, State};
 
 /// The assignment that a worker has got. An update costs only what has changed in the state since
@@ -28,7 +28,7 @@ pub(crate) struct SentAssignment {
 struct Versions {
     nodes: u64,
     networks: u64,
-    containers: u64,
+    attachments: u64,
     secrets: u64,
     configs: u64,
 }
@@ -75,11 +75,8 @@ impl SentAssignment {
             changes.nodes = ListChanges::replace(&mut current.nodes, nodes(state));
         }
 
-        let networks_before = network_ids(state, current);
-        if before.containers != versions.containers {
-            let containers = state.containers.find(&Key::Node(node)).cloned().collect();
-            changes.containers = ListChanges::replace(&mut current.containers, containers);
-        }
+        let networks_before: BTreeSet<NetworkId> =
+            current.networks.iter().map(|it| it.id).collect();
         let own_tasks_changed = affected
             .as_ref()
             .is_none_or(|affected| concerns_tasks(current, affected));
@@ -87,7 +84,7 @@ impl SentAssignment {
             changes.tasks = ListChanges::replace(&mut current.tasks, tasks(state, node));
         }
 
-        // The remaining lists follow from the node's tasks and containers.
+        // The remaining lists follow from the node's tasks and attachments.
         if own_tasks_changed || before.secrets != versions.secrets {
             changes.secrets =
                 ListChanges::replace(&mut current.secrets, secrets(state, &current.tasks));
@@ -100,6 +97,11 @@ impl SentAssignment {
         if networks != networks_before || before.networks != versions.networks {
             changes.networks =
                 ListChanges::replace(&mut current.networks, assigned_networks(state, &networks));
+        }
+
+        if networks != networks_before || before.attachments != versions.attachments {
+            changes.attachments =
+                ListChanges::replace(&mut current.attachments, attachments(state, &networks));
         }
 
         // Services are reduced to the node's networks, so all of them can change with those.
@@ -183,7 +185,7 @@ impl Versions {
         Self {
             nodes: state.nodes.version(),
             networks: state.networks.version(),
-            containers: state.containers.version(),
+            attachments: state.attachments.version(),
             secrets: state.secrets.version(),
             configs: state.configs.version(),
         }

@@ -19,8 +19,10 @@
 //!    [`CHANGE_DEBOUNCE`] after a change of the state and at [`Leader::next_heartbeat`].
 //!
 //! [`WorkerSession`] is the other end of a session. [`LocalTasks`] and [`TaskSupervisor`] decide
-//! what the worker does with the tasks that it gets.
+//! what the worker does with the tasks that it gets, and [`EndpointSupervisor`] when a task or an
+//! attachment gets connections.
 
+mod endpoint_supervisor;
 mod failed_nodes;
 mod local_tasks;
 mod role_change;
@@ -35,6 +37,9 @@ use std::time::{Duration, Instant};
 
 use crate::spec::NodeRole;
 use crate::{NodeId, Operation, PlanStep, ReplyValue, State, TaskId, Timestamp, reconcile};
+pub use endpoint_supervisor::{
+    Condition, EndpointOutput, EndpointPhase, EndpointSupervisor, Endpoints, NodeNetwork,
+};
 pub use local_tasks::{EarlierTasks, LocalTasks};
 pub use role_change::{ManagerState, RoleChange};
 use session::Session;
@@ -42,10 +47,7 @@ pub use session::{
     AssignmentUpdate, CHANGE_DEBOUNCE, HEARTBEAT_INTERVAL, SessionId, SessionOutput,
 };
 use skipped_steps::SkippedSteps;
-pub use task_supervisor::{
-    EndpointPhase, NodeNetwork, TaskAction, TaskCondition, TaskHistory, TaskInput, TaskOutput,
-    TaskSupervisor,
-};
+pub use task_supervisor::{TaskAction, TaskHistory, TaskInput, TaskOutput, TaskSupervisor};
 pub use worker_session::{Report, Reports, SESSION_READ_TIMEOUT, WorkerInput, WorkerSession};
 
 /// The decisions of the leader.

@@ -2,20 +2,24 @@
 //! wait, and what to report and publish.
 //!
 //! ```text
-//!   prepare ─▶ wait for the desired state ─▶ start ─▶ open published ports ─▶ run ─▶ drain ─▶ stop
-//!                                                             adopted tasks ───▲
+//!   prepare ─▶ wait for the desired state ─▶ start ─▶ run ─▶ drain ─▶ stop
+//!                                      adopted tasks ───▲
 //! ```
+//!
+//! It uses an [`EndpointSupervisor`] in the same way as the owner of an attachment does.
 //!
 //! The driver calls [`TaskSupervisor::poll_output`] after each input and at
 //! [`TaskSupervisor::poll_timeout`], and handles the outputs in their order. From
 //! [`TaskInput::Started`] or the adoption on, it also watches the program, and passes its end as
 //! [`TaskInput::Exited`].
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
+use super::endpoint_supervisor::{
+    Condition, EndpointOutput, EndpointPhase, EndpointSupervisor, Endpoints, NodeNetwork,
+};
 use crate::object::{ContainerStatus, Task, TaskState, TaskStatus};
-use crate::spec::{NetworkTarget, Protocol, PublishMode};
 use crate::{AssignedTask, NetworkId};
 
 /// Brings one task to its desired state.
@@ -25,14 +29,9 @@ pub struct TaskSupervisor {
     /// that has ended, but its endpoints must still be withdrawn from them.
     assigned: Option<AssignedTask>,
     desired_state: TaskState,
-    node: NodeNetwork,
     stage: Stage,
-    /// The end of the stage, if it has a timeout.
-    deadline: Option<Instant>,
+    endpoints: EndpointSupervisor,
     container: Option<ContainerStatus>,
-    /// Whether other nodes may send connections to the published ports.
-    serves_ports: bool,
-    has_exited: bool,
     outputs: VecDeque<TaskOutput>,
 }
 
@@ -47,15 +46,6 @@ pub enum TaskHistory {
     Exited(i32),
 }
 
-/// What a supervisor needs to know about the network of its node.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub struct NodeNetwork {
-    /// Whether the gossip agent runs. No endpoint can be published before.
-    pub has_gossip: bool,
-    /// The ingress network, if there is one.
-    pub ingress: Option<NetworkId>,
-}
-
 /// The result of a [`TaskAction`], or the end of the program.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum TaskInput {
@@ -63,10 +53,8 @@ pub enum TaskInput {
     Prepared(Result<(), String>),
     /// Answers [`TaskAction::Start`]; an error has the reason.
     Started(Result<ContainerStatus, String>),
-    /// Answers [`TaskAction::AwaitListening`].
-    Listening,
     /// Answers [`TaskAction::Await`].
-    Reached(TaskCondition),
+    Reached(Condition),
     /// Answers [`TaskAction::Stop`] with the exit code.
     Stopped(i32),
     /// The program has ended with this exit code.
@@ -98,10 +86,8 @@ pub enum TaskAction {
     Prepare,
     /// Start the task's DNS server and its program.
     Start,
-    /// Wait until the program listens on these TCP ports.
-    AwaitListening(BTreeSet<u16>),
     /// Wait until the condition holds.
-    Await(TaskCondition),
+    Await(Condition),
     /// End the program.
     Stop {
         /// The first signal.
@@ -111,56 +97,15 @@ pub enum TaskAction {
     },
 }
 
-/// A condition of the network for which a task waits.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum TaskCondition {
-    /// The node's endpoint tables have changed since the last [`TaskOutput::Publish`].
-    TablesChanged,
-    /// The task is not ready in the node's endpoint tables.
-    NotReadyInTables,
-    /// The data plane is enabled. A restarted daemon enables it when it has found its peers.
-    DataPlaneEnabled,
-    /// A new pass of the data plane has ended.
-    DataPlaneSynced,
-    /// The other nodes of the task's networks have confirmed that they send it no new connections,
-    /// or their time is over.
-    PeersConfirmed,
-}
-
-/// The phase of a task's endpoints in the gossip.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum EndpointPhase {
-    /// The task is reachable at its address, but gets no connections of its service.
-    Starting,
-    /// The task gets connections.
-    Ready,
-    /// The task keeps its connections, but gets no new ones.
-    Draining,
-    /// The task has ended.
-    Gone,
-}
-
-/// The stages in their order. Most are named after what they wait for.
+/// The stages in their order.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 enum Stage {
     Preparing,
     Prepared,
     Starting,
-
-    // The program runs. Other nodes may use its published ports only when it listens and the rules
-    // of this node are in place: earlier connections would be refused or lost.
-    AwaitingListener,
-    AwaitingIngressRecord,
-    AwaitingIngressRules,
-    Serving,
-
-    // The task drains: no node may send it new connections when it gets its stop signal.
-    AwaitingDataPlane,
-    AwaitingPeers,
-    AwaitingDrainRecord,
-    AwaitingDrainRules,
-    AwaitingLastConnections,
-
+    Running,
+    /// No node may send it new connections when it gets its stop signal.
+    Draining,
     Stopping,
     Ended,
 }
@@ -174,23 +119,24 @@ impl TaskSupervisor {
         node: NodeNetwork,
     ) -> Self {
         let reported_state = assigned.as_ref().map(|assigned| assigned.task.status.state);
+        let endpoints = endpoints(assigned.as_ref());
+        let endpoints = if matches!(history, TaskHistory::Adopted(_)) {
+            EndpointSupervisor::adopted(endpoints, node)
+        } else {
+            EndpointSupervisor::new(endpoints, node)
+        };
+
         let mut supervisor = Self {
             desired_state: desired_state(assigned.as_ref()),
             assigned,
-            node,
             stage: Stage::Preparing,
-            deadline: None,
+            endpoints,
             container: None,
-            serves_ports: false,
-            has_exited: false,
             outputs: VecDeque::new(),
         };
 
         match (history, reported_state) {
-            (TaskHistory::Adopted(container), _) => {
-                supervisor.serves_ports = true;
-                supervisor.run(now, container);
-            }
+            (TaskHistory::Adopted(container), _) => supervisor.run(now, container),
             (_, None) => supervisor.finish(status(TaskState::Shutdown, "shutdown")),
             (TaskHistory::Exited(code), _) => supervisor.finish(exit_status(code)),
             // A task runs at most once.
@@ -209,7 +155,9 @@ impl TaskSupervisor {
     /// Sets the task as the latest assignment has it; `None` if it was removed from there.
     pub fn set_assigned(&mut self, now: Instant, assigned: Option<AssignedTask>) {
         self.desired_state = desired_state(assigned.as_ref());
-        if self.desired_state <= TaskState::Running && self.stage <= Stage::Serving {
+        if self.desired_state <= TaskState::Running && self.stage <= Stage::Running {
+            self.endpoints
+                .set_endpoints(now, endpoints(assigned.as_ref()));
             self.assigned = assigned;
         }
 
@@ -218,12 +166,8 @@ impl TaskSupervisor {
 
     /// Sets the state of the node's network. Publishes a running task when the gossip has started.
     pub fn set_node_network(&mut self, node: NodeNetwork) {
-        let gossip_has_started = node.has_gossip && !self.node.has_gossip;
-        self.node = node;
-
-        if gossip_has_started && self.is_running() {
-            self.publish(EndpointPhase::Ready);
-        }
+        self.endpoints.set_node_network(node);
+        self.follow_endpoints();
     }
 
     /// Handles an input. Ignores the answer to an action that was abandoned.
@@ -241,9 +185,9 @@ impl TaskSupervisor {
             (Stage::Starting, TaskInput::Started(Err(error))) => {
                 self.finish(error_status(TaskState::Failed, "starting", error));
             }
-            (Stage::AwaitingListener, TaskInput::Listening) => self.advance(now),
-            (stage, TaskInput::Reached(condition)) if stage.condition() == Some(condition) => {
-                self.advance(now);
+            (Stage::Running | Stage::Draining, TaskInput::Reached(condition)) => {
+                self.endpoints.handle_reached(now, &condition);
+                self.follow_endpoints();
             }
             (Stage::Stopping, TaskInput::Stopped(code)) => {
                 self.finish_with_exit_code(status(TaskState::Shutdown, "shutdown"), code);
@@ -255,8 +199,9 @@ impl TaskSupervisor {
 
     /// Ends a wait whose timeout has passed. Has no effect before [`Self::poll_timeout`].
     pub fn handle_timeout(&mut self, now: Instant) {
-        if self.deadline.is_some_and(|deadline| deadline <= now) {
-            self.advance(now);
+        if self.stage < Stage::Stopping {
+            self.endpoints.handle_timeout(now);
+            self.follow_endpoints();
         }
     }
 
@@ -266,8 +211,11 @@ impl TaskSupervisor {
     }
 
     /// The time at which [`Self::handle_timeout`] must be called.
-    pub const fn poll_timeout(&self) -> Option<Instant> {
-        self.deadline
+    pub fn poll_timeout(&self) -> Option<Instant> {
+        if self.stage >= Stage::Stopping {
+            return None;
+        }
+        self.endpoints.poll_timeout()
     }
 
     /// The task to which the outputs refer. `None` only for a task that never was in an assignment.
@@ -275,9 +223,14 @@ impl TaskSupervisor {
         self.assigned.as_ref()
     }
 
+    /// The networks of the task's endpoints.
+    pub fn networks(&self) -> &[NetworkId] {
+        self.endpoints.networks()
+    }
+
     /// Whether the program runs, and is not being drained or stopped.
     pub fn is_running(&self) -> bool {
-        (Stage::AwaitingListener..=Stage::Serving).contains(&self.stage)
+        self.stage == Stage::Running
     }
 
     /// Starts or stops the task, if its stage allows it. A preparation and a start are never
@@ -290,16 +243,20 @@ impl TaskSupervisor {
                 self.finish(status(TaskState::Shutdown, "shutdown before the start"));
             } else if self.desired_state == TaskState::Running {
                 self.report(status(TaskState::Starting, "starting"));
-                self.publish(EndpointPhase::Starting);
+                self.endpoints.start();
+                self.follow_endpoints();
                 self.begin(Stage::Starting, TaskAction::Start);
             }
         } else if self.is_running() {
             if must_end {
-                self.wait(now, Stage::AwaitingDataPlane);
+                self.stage = Stage::Draining;
+                self.endpoints.drain(now);
             } else {
-                self.publish(EndpointPhase::Ready);
+                self.endpoints.serve(now);
             }
         }
+
+        self.follow_endpoints();
     }
 
     /// Continues with a program that was started or adopted.
@@ -310,87 +267,32 @@ impl TaskSupervisor {
             ..status(TaskState::Running, "started")
         });
 
-        match self.ingress_target_ports() {
-            Some(ports) if !self.serves_ports => {
-                self.begin(Stage::AwaitingListener, TaskAction::AwaitListening(ports));
-            }
-            Some(_) | None => {
-                self.serves_ports = true;
-                self.stage = Stage::Serving;
-            }
-        }
+        self.stage = Stage::Running;
         self.follow_desired_state(now);
     }
 
-    /// The TCP ports to which the routing mesh forwards; `None` if the task is not in the mesh.
-    fn ingress_target_ports(&self) -> Option<BTreeSet<u16>> {
-        let task = self.task()?;
-        task.attachment(self.node.ingress?)?;
-        if task.spec.networks.iter().any(NetworkTarget::is_host) {
-            return None;
+    /// Passes the outputs of the endpoints on, and stops the task when they are drained.
+    fn follow_endpoints(&mut self) {
+        while let Some(output) = self.endpoints.poll_output() {
+            self.outputs.push_back(match output {
+                EndpointOutput::Publish { phase, networks } => {
+                    TaskOutput::Publish { phase, networks }
+                }
+                EndpointOutput::Await(condition) => {
+                    TaskOutput::Action(TaskAction::Await(condition))
+                }
+            });
         }
 
-        let ports = task
-            .endpoint_spec
-            .ports
-            .iter()
-            .filter(|port| port.mode() == PublishMode::Ingress && port.protocol() == Protocol::Tcp)
-            .map(|port| port.target_port);
-        Some(ports.collect())
-    }
-
-    /// Leaves a stage whose condition holds or whose timeout has passed.
-    fn advance(&mut self, now: Instant) {
-        match self.stage {
-            Stage::AwaitingListener if self.node.has_gossip => {
-                // With this record, only the task's own node writes rules for the published ports.
-                self.outputs.push_back(TaskOutput::Publish {
-                    phase: EndpointPhase::Starting,
-                    networks: self.node.ingress.into_iter().collect(),
-                });
-                self.wait(now, Stage::AwaitingIngressRecord);
-            }
-            Stage::AwaitingIngressRecord => self.wait(now, Stage::AwaitingIngressRules),
-            Stage::AwaitingListener | Stage::AwaitingIngressRules => {
-                self.serves_ports = true;
-                self.stage = Stage::Serving;
-                self.publish(EndpointPhase::Ready);
-            }
-
-            Stage::AwaitingDataPlane => self.drain(now),
-            Stage::AwaitingPeers => self.wait(now, Stage::AwaitingDrainRecord),
-            Stage::AwaitingDrainRecord => self.wait(now, Stage::AwaitingDrainRules),
-            Stage::AwaitingDrainRules => self.wait(now, Stage::AwaitingLastConnections),
-            Stage::AwaitingLastConnections => self.stop(),
-
-            Stage::Preparing
-            | Stage::Prepared
-            | Stage::Starting
-            | Stage::Serving
-            | Stage::Stopping
-            | Stage::Ended => {}
-        }
-    }
-
-    fn drain(&mut self, now: Instant) {
-        self.publish(EndpointPhase::Draining);
-
-        let has_networks = self.task().is_some_and(|task| !task.networks.is_empty());
-        if has_networks && self.node.has_gossip && !self.has_exited {
-            self.wait(now, Stage::AwaitingPeers);
-        } else {
+        if self.stage == Stage::Draining && self.endpoints.is_drained() {
             self.stop();
         }
     }
 
     fn handle_exit(&mut self, code: i32) {
-        self.has_exited = true;
-
         // A program that ends while it drains has no connections to wait for. It still counts as
         // stopped, not as failed.
-        let is_draining =
-            (Stage::AwaitingPeers..=Stage::AwaitingLastConnections).contains(&self.stage);
-        if is_draining {
+        if self.stage == Stage::Draining {
             self.stop();
         } else if self.is_running() {
             self.finish_with_exit_code(exit_status(code), code);
@@ -421,54 +323,20 @@ impl TaskSupervisor {
     }
 
     fn finish(&mut self, status: TaskStatus) {
-        if self.stage >= Stage::Starting {
-            self.publish(EndpointPhase::Gone);
-        }
-
         self.stage = Stage::Ended;
-        self.deadline = None;
+        self.endpoints.withdraw();
+        self.follow_endpoints();
+
         self.outputs.push_back(TaskOutput::Finish(status));
     }
 
     fn begin(&mut self, stage: Stage, action: TaskAction) {
         self.stage = stage;
-        self.deadline = None;
         self.outputs.push_back(TaskOutput::Action(action));
-    }
-
-    /// Enters a stage that ends with its condition or its timeout.
-    fn wait(&mut self, now: Instant, stage: Stage) {
-        self.stage = stage;
-        self.deadline = stage.timeout().map(|timeout| now + timeout);
-
-        if let Some(condition) = stage.condition() {
-            let action = TaskAction::Await(condition);
-            self.outputs.push_back(TaskOutput::Action(action));
-        }
     }
 
     fn report(&mut self, status: TaskStatus) {
         self.outputs.push_back(TaskOutput::Report(status));
-    }
-
-    /// Publishes the endpoints; that of the ingress network only if the ports may be used.
-    fn publish(&mut self, phase: EndpointPhase) {
-        let Some(task) = self.task() else {
-            return;
-        };
-
-        let includes_ingress = self.serves_ports || phase == EndpointPhase::Gone;
-        let networks: Vec<NetworkId> = task
-            .networks
-            .iter()
-            .map(|attachment| attachment.network_id)
-            .filter(|network| includes_ingress || Some(*network) != self.node.ingress)
-            .collect();
-
-        if self.node.has_gossip && !networks.is_empty() {
-            self.outputs
-                .push_back(TaskOutput::Publish { phase, networks });
-        }
     }
 
     fn task(&self) -> Option<&Task> {
@@ -476,44 +344,10 @@ impl TaskSupervisor {
     }
 }
 
-impl Stage {
-    const fn condition(self) -> Option<TaskCondition> {
-        match self {
-            Self::AwaitingIngressRecord => Some(TaskCondition::TablesChanged),
-            Self::AwaitingDataPlane => Some(TaskCondition::DataPlaneEnabled),
-            Self::AwaitingPeers => Some(TaskCondition::PeersConfirmed),
-            Self::AwaitingDrainRecord => Some(TaskCondition::NotReadyInTables),
-            Self::AwaitingIngressRules | Self::AwaitingDrainRules => {
-                Some(TaskCondition::DataPlaneSynced)
-            }
-            Self::Preparing
-            | Self::Prepared
-            | Self::Starting
-            | Self::AwaitingListener
-            | Self::Serving
-            | Self::AwaitingLastConnections
-            | Self::Stopping
-            | Self::Ended => None,
-        }
-    }
-
-    const fn timeout(self) -> Option<Duration> {
-        match self {
-            Self::AwaitingIngressRecord | Self::AwaitingDrainRecord => Some(OWN_RECORD_TIMEOUT),
-            Self::AwaitingDataPlane => Some(DATA_PLANE_TIMEOUT),
-            Self::AwaitingLastConnections => Some(DRAIN_TIME),
-            Self::Preparing
-            | Self::Prepared
-            | Self::Starting
-            | Self::AwaitingListener
-            | Self::AwaitingIngressRules
-            | Self::Serving
-            | Self::AwaitingPeers
-            | Self::AwaitingDrainRules
-            | Self::Stopping
-            | Self::Ended => None,
-        }
-    }
+fn endpoints(assigned: Option<&AssignedTask>) -> Endpoints {
+    assigned.map_or_else(Endpoints::default, |AssignedTask { task, .. }| {
+        Endpoints::new(&task.networks, &task.endpoint_spec.ports)
+    })
 }
 
 fn desired_state(assigned: Option<&AssignedTask>) -> TaskState {
@@ -546,14 +380,6 @@ fn error_status(state: TaskState, message: &str, err: String) -> TaskStatus {
 /// Used if the service does not specify them, as in Docker.
 const DEFAULT_STOP_SIGNAL: &str = "SIGTERM";
 const DEFAULT_STOP_GRACE: Duration = Duration::from_secs(10);
-/// Time for the last connections of a draining task, from the change of the rules of all nodes to
-/// its stop signal.
-const DRAIN_TIME: Duration = Duration::from_millis(300);
-/// Time for a restarted daemon to find the nodes that have to confirm a draining task. It enables
-/// its data plane then.
-const DATA_PLANE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Time for a record of this node to appear in its own tables.
-const OWN_RECORD_TIMEOUT: Duration = Duration::from_millis(200);
 
 #[cfg(test)]
 mod tests;

@@ -1,5 +1,6 @@
 //! The objects of the replicated state.
 
+mod attachment;
 mod cluster;
 mod encryption;
 mod network;
@@ -8,14 +9,15 @@ mod secret;
 mod service;
 mod task;
 
+pub use attachment::Attachment;
 pub use cluster::{Cluster, GossipKey, JoinTokens, RootCa};
 pub use encryption::{Cipher, KeyBytes, KeyRotation, KeyRotationStep, Keyring, NetworkKeys};
-pub use network::{AttachedContainer, DataPlaneMode, Network, VXLAN_ID_LIST};
+pub use network::{DataPlaneMode, Network, VXLAN_ID_LIST};
 pub use node::{HostNetworks, ManagerStatus, Node, NodeStatus};
 pub use secret::{Config, Secret};
 pub use service::{JobStatus, Service, ServiceEndpoint, UpdateState, UpdateStatus, VirtualIp};
 pub(crate) use task::TaskSlot;
-pub use task::{Attachment, ContainerStatus, Task, TaskState, TaskStatus};
+pub use task::{ContainerStatus, NetworkAttachment, Task, TaskState, TaskStatus};
 
 use serde::{Deserialize, Serialize};
 

@@ -4,9 +4,9 @@ use overlay_core::Vni;
 use overlay_ipam::Subnet;
 use serde::{Deserialize, Serialize};
 
-use super::{Attachment, Meta, NetworkKeys};
+use super::{Meta, NetworkKeys};
+use crate::NetworkId;
 use crate::spec::{Labels, NetworkSpec, keywords};
-use crate::{NetworkId, NodeId, TaskId};
 
 /// A network. All its resources are allocated.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
@@ -43,23 +43,6 @@ keywords! {
         /// The node's process.
         User = "user",
     }
-}
-
-/// A container outside of services that is attached to a network (`docker run --network`).
-#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
-pub struct AttachedContainer {
-    /// The id of the attachment.
-    pub id: TaskId,
-    /// Version and times.
-    pub meta: Meta,
-    /// The node of the container.
-    pub node_id: NodeId,
-    /// The container's id.
-    pub container: String,
-    /// The container's name, which resolves in the network.
-    pub name: String,
-    /// Its addresses.
-    pub attachment: Attachment,
 }
 
 /// The driver option with the VNIs, separated by commas.

@@ -44,7 +44,7 @@ pub struct Task {
     /// Time at which the managers noticed its end.
     pub ended_at: Option<Timestamp>,
     /// Its addresses; empty after its end.
-    pub networks: Vec<Attachment>,
+    pub networks: Vec<NetworkAttachment>,
 }
 
 impl Task {
@@ -82,7 +82,7 @@ impl Task {
     }
 
     /// Its attachment to a network.
-    pub fn attachment(&self, network: NetworkId) -> Option<&Attachment> {
+    pub fn attachment(&self, network: NetworkId) -> Option<&NetworkAttachment> {
         self.networks
             .iter()
             .find(|attachment| attachment.network_id == network)
@@ -127,17 +127,17 @@ pub struct ContainerStatus {
     pub exit_code: i32,
 }
 
-/// A task's addresses in a network. Those in the ingress network are only reserved: no interface
+/// The addresses of a task or an attachment in a network. Those in the ingress network are only reserved: no interface
 /// has them.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
-pub struct Attachment {
+pub struct NetworkAttachment {
     /// The network.
     pub network_id: NetworkId,
     /// One address per IP version.
     pub addresses: Vec<IpNet>,
-    /// 02:42 and the IPv4 address.
+    /// 02:42 and the IPv4 address, unless an attachment has requested another.
     pub mac: MacAddr,
-    /// Additional names of the service in this network.
+    /// Additional DNS names in this network.
     pub aliases: Vec<String>,
 }
 

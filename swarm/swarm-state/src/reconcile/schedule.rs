@@ -386,7 +386,7 @@ fn can_attach(state: &State, now: Timestamp, task: &Task, node: &Node) -> bool {
             requests.push(AddressRequest {
                 network,
                 owner: node_owner(node.id),
-                addr: None,
+                addrs: Vec::new(),
             });
         }
     }

@@ -3,6 +3,7 @@
 //! The API and the replicated state use the same types. `null`, absent and empty mean the same.
 //! Unknown fields are kept in `extra` and written back. Durations are nanoseconds.
 
+mod attachable;
 mod container;
 mod endpoint;
 mod keyword;

@@ -1,6 +1,7 @@
 //! The replicated state, and what is cached with it.
 
 mod detachment;
+mod former_attachments;
 pub(crate) mod loads;
 mod plan_cache;
 
@@ -10,10 +11,11 @@ use overlay_ipam::{IdPool, Ipam};
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::detachment::Detachment;
+pub(crate) use self::former_attachments::FormerAttachment;
+use self::former_attachments::FormerAttachments;
 use self::plan_cache::PlanCache;
 use crate::object::{
-    AttachedContainer, Cluster, Config, HostNetworks, KeyRotation, Network, Node, Secret, Service,
-    Task,
+    Attachment, Cluster, Config, HostNetworks, KeyRotation, Network, Node, Secret, Service, Task,
 };
 use crate::recent_changes::RecentChanges;
 use crate::spec::Protocol;
@@ -53,7 +55,8 @@ pub struct State {
     pub(crate) services: Table<ServiceId, Service>,
     #[serde(with = "stored_tasks")]
     pub(crate) tasks: Table<TaskId, Task>,
-    pub(crate) containers: Table<TaskId, AttachedContainer>,
+    pub(crate) attachments: Table<TaskId, Attachment>,
+    pub(crate) former_attachments: FormerAttachments,
     pub(crate) secrets: Table<SecretId, Secret>,
     pub(crate) configs: Table<ConfigId, Config>,
     /// Removed nodes, whose certificates are not accepted.
@@ -95,7 +98,8 @@ impl State {
             networks: Table::new(),
             services: Table::new(),
             tasks: Table::new(),
-            containers: Table::new(),
+            attachments: Table::new(),
+            former_attachments: FormerAttachments::default(),
             secrets: Table::new(),
             configs: Table::new(),
             removed_nodes: BTreeSet::new(),
@@ -120,7 +124,8 @@ impl State {
             networks: self.networks.without_index(),
             services: self.services.without_index(),
             tasks: self.tasks.without_index(),
-            containers: self.containers.without_index(),
+            attachments: self.attachments.without_index(),
+            former_attachments: self.former_attachments.clone(),
             secrets: self.secrets.without_index(),
             configs: self.configs.without_index(),
             removed_nodes: self.removed_nodes.clone(),
@@ -200,9 +205,9 @@ impl State {
         &self.tasks
     }
 
-    /// All containers outside of services.
-    pub fn containers(&self) -> &Table<TaskId, AttachedContainer> {
-        &self.containers
+    /// All attachments.
+    pub fn attachments(&self) -> &Table<TaskId, Attachment> {
+        &self.attachments
     }
 
     /// All secrets.

@@ -5,10 +5,7 @@ use std::collections::BTreeSet;
 use ipnet::IpNet;
 use swarm_state::object::TaskState;
 use swarm_state::spec::{NodeRole, ServiceSpec};
-use swarm_state::{
-    AttachContainer, ClusterId, NetworkId, NewNode, NodeId, Operation, ServiceId, SubnetUsage,
-    TaskId,
-};
+use swarm_state::{ClusterId, NetworkId, NewNode, NodeId, Operation, ServiceId, SubnetUsage};
 
 use crate::support::{World, web};
 
@@ -110,11 +107,11 @@ fn services_tasks_and_nodes_have_both_addresses() {
     families(
         &world
             .state
-            .containers()
+            .attachments()
             .values()
             .next()
             .unwrap()
-            .attachment
+            .interface
             .addresses,
     );
 }
@@ -229,19 +226,9 @@ fn used(world: &World, network: NetworkId) -> Vec<(u128, u128)> {
 }
 
 fn attach(world: &mut World, network: NetworkId, node: usize) -> Result<(), String> {
-    let id = TaskId::from_random(world.bits());
-    let (node, container, name) = (world.nodes[node], "c".repeat(64), "box".to_owned());
-    let attach = AttachContainer {
-        id,
-        network,
-        node,
-        container,
-        name,
-        address: None,
-        aliases: Vec::new(),
-    };
+    let request = world.attach_request(&format!("box{}", world.log.len()), network);
     world
-        .apply(Operation::AttachContainer(attach))
+        .attach(world.nodes[node], request)
         .map(|_| ())
         .map_err(|rejection| rejection.message)
 }

@@ -5,9 +5,7 @@ use std::time::{Duration, Instant};
 
 use swarm_state::leader::{AbsentMembers, Input, Leader, Output, SessionId, SessionOutput};
 use swarm_state::spec::{NodeRole, NodeSpec, NodeState};
-use swarm_state::{
-    Assignment, AttachContainer, NodeId, Operation, PlanStep, ReplyValue, TaskId, Timestamp,
-};
+use swarm_state::{Assignment, NodeId, Operation, PlanStep, ReplyValue, TaskId, Timestamp};
 
 use crate::support::{World, web};
 
@@ -179,20 +177,10 @@ fn acknowledgements_are_committed_at_most_once_per_second() {
     let node = test.world.nodes[1];
     let sessions = [test.world.nodes[0], node].map(|node| test.open_session(node));
     let release_address = |test: &mut LeaderTest| {
-        let id = TaskId::from_random(test.world.bits());
-        let (container, name) = (id.to_string(), id.to_string());
-        let (address, aliases) = (None, Vec::new());
-        let attach = AttachContainer {
-            id,
-            network,
-            node,
-            container,
-            name,
-            address,
-            aliases,
-        };
-        test.world.ok(Operation::AttachContainer(attach));
-        test.world.ok(Operation::DetachContainer { id });
+        let name = format!("c{}", test.world.log.len());
+        let request = test.world.attach_request(&name, network);
+        let attachment = test.world.attach(node, request).unwrap();
+        test.world.detach(attachment.id);
         for session in sessions {
             test.handle(Input::Released {
                 session,

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use swarm_state::object::TaskState;
 use swarm_state::spec::NodeState;
-use swarm_state::{AttachContainer, NetworkId, NodeId, Operation, State, TaskId, assignment};
+use swarm_state::{NetworkId, NodeId, Operation, State, TaskId, assignment};
 
 use crate::support::{World, web};
 
@@ -20,7 +20,7 @@ fn an_address_is_free_when_all_its_nodes_have_acknowledged_the_release() {
     attach(&mut world, network, first, None).unwrap();
     let (other, _) = attach(&mut world, network, second, None).unwrap();
     let (mine, address) = attach(&mut world, network, first, Some("10.0.1.77")).unwrap();
-    world.ok(Operation::DetachContainer { id: mine });
+    world.detach(mine);
 
     let refused = attach(&mut world, network, first, Some("10.0.1.77")).unwrap_err();
     assert!(
@@ -64,7 +64,7 @@ fn an_address_is_free_when_all_its_nodes_have_acknowledged_the_release() {
     assert_eq!(world.acknowledge(), 0);
 
     // a node that leaves the network has to acknowledge this
-    world.ok(Operation::DetachContainer { id: other });
+    world.detach(other);
     let assigned = assignment(&world.state, second).unwrap();
     assert_eq!(
         (
@@ -74,7 +74,7 @@ fn an_address_is_free_when_all_its_nodes_have_acknowledged_the_release() {
         (1, network)
     );
     assert!(
-        !assigned.attachments.contains_key(&network)
+        !assigned.addresses.contains_key(&network)
             && assigned.quarantined.len() == 2
             && assigned.release_seq > 0
     );
@@ -96,7 +96,7 @@ fn acknowledgements_of_nodes_that_are_down_are_not_needed() {
     };
     attach(&mut world, network, second, None).unwrap();
     let (mine, _) = attach(&mut world, network, first, Some("10.0.1.77")).unwrap();
-    world.ok(Operation::DetachContainer { id: mine });
+    world.detach(mine);
     assert_eq!(world.acknowledge_by(&[first]), 0);
     world.set_node(second, NodeState::Down);
     assert_eq!(
@@ -106,7 +106,7 @@ fn acknowledgements_of_nodes_that_are_down_are_not_needed() {
     );
     assert_eq!(world.acknowledge_by(&[first]), 1);
     let (mine, _) = attach(&mut world, network, first, Some("10.0.1.77")).unwrap();
-    world.ok(Operation::DetachContainer { id: mine });
+    world.detach(mine);
     world.set_node(second, NodeState::Ready);
     let assigned = assignment(&world.state, second).unwrap();
     assert_eq!(
@@ -348,23 +348,11 @@ fn attach(
     node: NodeId,
     address: Option<&str>,
 ) -> Result<(TaskId, IpAddr), String> {
-    let id = TaskId::from_random(world.bits());
-    let address = address.map(|address| address.parse().unwrap());
-    let (container, name, aliases) = ("c".repeat(64), format!("c{}", world.log.len()), Vec::new());
-    let attach = AttachContainer {
-        id,
-        network,
-        node,
-        container,
-        name,
-        address,
-        aliases,
-    };
-    world
-        .apply(Operation::AttachContainer(attach))
-        .map_err(|rejection| rejection.message)?;
-    Ok((
-        id,
-        world.state.containers()[&id].attachment.addresses[0].addr(),
-    ))
+    let mut request = world.attach_request(&format!("c{}", world.log.len()), network);
+    request
+        .addresses
+        .extend(address.map(|it| it.parse::<IpAddr>().unwrap()));
+
+    let attachment = world.attach(node, request).map_err(|error| error.message)?;
+    Ok((attachment.id, attachment.interface.addresses[0].addr()))
 }

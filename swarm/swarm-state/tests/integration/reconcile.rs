@@ -496,7 +496,7 @@ fn an_assignment_contains_everything_that_a_worker_needs() {
         .map(|n| (n.name.as_str(), n.vni.get()))
         .collect();
     assert_eq!(vnis, BTreeMap::from([("app", 4097), ("ingress", 4096)]));
-    assert!(work.attachments.contains_key(&network));
+    assert!(work.addresses.contains_key(&network));
     assert_eq!((work.nodes.len(), work.managers.len()), (3, 1));
     assert_eq!(work.managers[0].1, "192.168.99.100:2377");
     let other = world

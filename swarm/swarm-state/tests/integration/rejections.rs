@@ -5,8 +5,8 @@ use std::time::Duration;
 use swarm_state::object::Cluster;
 use swarm_state::spec::{NodeRole, NodeState};
 use swarm_state::{
-    AttachContainer, ClusterId, ConfigId, NetworkId, NewNode, NodeId, Operation, RequestErrorKind,
-    SecretId, ServiceId, State, TaskId, Timestamp,
+    ClusterId, ConfigId, NetworkId, NewNode, NodeId, Operation, RequestErrorKind, SecretId,
+    ServiceId, State, Timestamp,
 };
 
 use crate::support::{World, web};
@@ -322,46 +322,6 @@ fn nodes() {
         "node nope not found"
     );
     assert_eq!(world.state.find_node("n1").unwrap().id, manager);
-}
-
-#[test]
-fn containers_outside_of_services() {
-    let mut world = World::new(1);
-    let closed = world.create_network(r#"{"Name":"helloNet"}"#);
-    let open = world.create_network(r#"{"Name":"open","Attachable":true}"#);
-    let (id, node) = (TaskId::from_random([5; 16]), world.nodes[0]);
-    let attach = |network| {
-        let (container, name) = ("c".repeat(64), "box".to_owned());
-        Operation::AttachContainer(AttachContainer {
-            id,
-            network,
-            node,
-            container,
-            name,
-            address: None,
-            aliases: vec![],
-        })
-    };
-    assert_eq!(
-        world.refused(attach(closed)),
-        "rpc error: code = PermissionDenied desc = network helloNet not manually attachable"
-    );
-    world.ok(attach(open));
-    let work = swarm_state::assignment(&world.state, node).unwrap();
-    assert_eq!(
-        work.containers[0].attachment.addresses[0].to_string(),
-        "10.0.2.2/24"
-    );
-    assert!(work.attachments.contains_key(&open));
-    assert_eq!(
-        world.refused(Operation::RemoveNetwork { id: open }),
-        format!(
-            "rpc error: code = FailedPrecondition desc = network {open} is in use by task {id}"
-        )
-    );
-    world.ok(Operation::DetachContainer { id });
-    assert!(world.state.node(node).unwrap().address(open).is_none());
-    world.ok(Operation::RemoveNetwork { id: open });
 }
 
 #[test]

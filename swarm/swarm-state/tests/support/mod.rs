@@ -5,14 +5,17 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use swarm_state::object::{Cluster, ContainerStatus, Task, TaskState, TaskStatus, UpdateState};
+use swarm_state::object::{
+    Attachment, Cluster, ContainerStatus, Task, TaskState, TaskStatus, UpdateState,
+};
 use swarm_state::spec::{
     Availability, IpamConfig, NodeDescription, NodeRole, NodeSpec, NodeState, Platform,
     ResourceLimits, ServiceSpec,
 };
 use swarm_state::{
-    ClusterId, Command, NetworkId, NewNode, NodeId, NodeStatusUpdate, Operation, PlanStep, Reply,
-    RequestError, ServiceId, State, TaskId, TaskStatusUpdate, Timestamp, assignment, reconcile,
+    AttachRequest, ClusterId, Command, NetworkId, NewNode, NodeId, NodeStatusUpdate, Operation,
+    PlanStep, Reply, ReplyValue, RequestError, ServiceId, State, TaskId, TaskStatusUpdate,
+    Timestamp, assignment, reconcile,
 };
 
 #[derive(Clone)]
@@ -170,6 +173,39 @@ impl World {
     pub fn create_network(&mut self, json: impl ToString) -> NetworkId {
         self.create_network_or(json)
             .unwrap_or_else(|error| panic!("{error}"))
+    }
+
+    /// A request with a new id, whose owner is its name.
+    pub fn attach_request(&mut self, name: &str, network: impl ToString) -> AttachRequest {
+        AttachRequest::new(TaskId::from_random(self.bits()), name, network.to_string())
+    }
+
+    pub fn attach(
+        &mut self,
+        node: NodeId,
+        request: AttachRequest,
+    ) -> Result<Attachment, RequestError> {
+        let id = request.id;
+        let reply = self.ok(Operation::UpdateAttachments {
+            node,
+            detach: Vec::new(),
+            attach: vec![request],
+        });
+
+        if let ReplyValue::Refused(mut refused) = reply.value
+            && let Some((_, error)) = refused.pop()
+        {
+            return Err(error);
+        }
+        Ok(self.state.attachments()[&id].clone())
+    }
+
+    pub fn detach(&mut self, id: TaskId) {
+        self.ok(Operation::UpdateAttachments {
+            node: self.state.attachments()[&id].node_id,
+            detach: vec![id],
+            attach: Vec::new(),
+        });
     }
 
     pub fn update_service(&mut self, id: ServiceId, change: impl FnOnce(&mut ServiceSpec)) {

@@ -1,21 +1,16 @@
 //! Converts the objects of an assignment into those of the data plane.
 
-use std::{
-    collections::BTreeSet,
-    net::{IpAddr, SocketAddr},
-    sync::Arc,
-};
+use std::{collections::BTreeSet, net::SocketAddr};
 
 use ipnet::IpNet;
 use overlay_dataplane::{
-    Algorithm, Forwarding, Host, HostId, Interface, KeyError, Keyring, Layout, NamedPort, NetNs,
-    Network, NetworkId, NetworkKind, PortKey, Protocol, PublishOn, PublishedPort, Service,
-    ServicePolicy, State, Workload,
+    Algorithm, Forwarding, Host, HostId, Interface, KeyError, Keyring, Layout, NamedPort, Network,
+    NetworkId, NetworkKind, PortKey, Protocol, PublishOn, Service, ServicePolicy, State,
 };
 use swarm_state::{
-    AssignedNetwork, AssignedService, AssignedTask, Assignment, TaskId,
-    object::{self, Attachment, Cipher, DataPlaneMode},
-    spec::{self, PortConfig, PublishMode, max_mtu},
+    AssignedNetwork, AssignedService, Assignment,
+    object::{self, Cipher, DataPlaneMode, NetworkAttachment},
+    spec::{self, PublishMode, max_mtu},
 };
 
 use super::profiles::Profiles;
@@ -171,10 +166,14 @@ pub(super) fn service(assigned: &AssignedService) -> Service {
 
     for port in &assigned.ports {
         if port.mode() == PublishMode::Ingress {
-            service = service.with_port(protocol(port), port.published_port, port.target_port);
+            service = service.with_port(
+                protocol(port.protocol()),
+                port.published_port,
+                port.target_port,
+            );
         }
         if !port.name.is_empty() {
-            let named = NamedPort::new(&port.name, protocol(port), port.target_port);
+            let named = NamedPort::new(&port.name, protocol(port.protocol()), port.target_port);
             service.named_ports.push(named);
         }
     }
@@ -182,33 +181,7 @@ pub(super) fn service(assigned: &AssignedService) -> Service {
     service
 }
 
-/// A task that is not assigned any more gets no interfaces: its addresses may be released.
-pub(super) fn workload(
-    assignment: Option<&Assignment>,
-    task: TaskId,
-    netns: &Arc<NetNs>,
-) -> Workload {
-    let Some(assigned) = assignment.and_then(|assignment| assignment.task(task)) else {
-        return Workload::new(Arc::clone(netns), []);
-    };
-
-    let interfaces = assigned.task.networks.iter().map(interface);
-    let mut workload = Workload::new(Arc::clone(netns), interfaces);
-    workload.service = Some(assigned.task.service_id.as_str().into());
-    workload.host_ports = host_ports(assigned);
-    workload.dns_servers = dns_servers(assigned);
-
-    // The label of a removed service is unknown, so its ports are closed.
-    if assigned.is_service_removed {
-        workload.publish_on = Some(PublishOn::default());
-    } else if let Some(label) = assigned.service_labels.get(spec::PublishOn::LABEL) {
-        workload.publish_on = publish_on(&label.parse().unwrap_or_default());
-    }
-
-    workload
-}
-
-pub(super) fn interface(attachment: &Attachment) -> Interface {
+pub(super) fn interface(attachment: &NetworkAttachment) -> Interface {
     Interface {
         network: attachment.network_id.as_str().into(),
         addresses: attachment.addresses.iter().map(IpNet::addr).collect(),
@@ -216,29 +189,7 @@ pub(super) fn interface(attachment: &Attachment) -> Interface {
     }
 }
 
-/// The ports that a task publishes on its own node only.
-pub(in crate::worker) fn host_ports(assigned: &AssignedTask) -> Vec<PublishedPort> {
-    let ports = assigned.task.endpoint_spec.ports.iter();
-    ports
-        .filter(|port| port.mode() == PublishMode::Host)
-        .map(|port| PublishedPort::new(protocol(port), port.port_on_node(), port.target_port))
-        .collect()
-}
-
-/// The servers of `--dns`.
-fn dns_servers(assigned: &AssignedTask) -> Vec<IpAddr> {
-    let spec = assigned.task.spec.container_spec.as_ref();
-    let Some(dns) = spec.and_then(|spec| spec.dns_config.as_ref()) else {
-        return Vec::new();
-    };
-
-    dns.nameservers
-        .iter()
-        .filter_map(|server| server.parse().ok())
-        .collect()
-}
-
-fn publish_on(limit: &spec::PublishOn) -> Option<PublishOn> {
+pub(super) fn publish_on(limit: &spec::PublishOn) -> Option<PublishOn> {
     if limit.is_everywhere() {
         return None;
     }
@@ -249,8 +200,8 @@ fn publish_on(limit: &spec::PublishOn) -> Option<PublishOn> {
     })
 }
 
-fn protocol(port: &PortConfig) -> Protocol {
-    match port.protocol() {
+pub(super) const fn protocol(protocol: spec::Protocol) -> Protocol {
+    match protocol {
         spec::Protocol::Tcp => Protocol::Tcp,
         spec::Protocol::Udp => Protocol::Udp,
         spec::Protocol::Sctp => Protocol::Sctp,

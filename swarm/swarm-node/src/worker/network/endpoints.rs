@@ -1,8 +1,8 @@
-//! Endpoint records: how nodes publish the phases of their tasks in the gossip tables of each
-//! network.
+//! Endpoint records: how nodes publish the phases of their tasks and attachments in the gossip
+//! tables of each network.
 //!
-//! The key of a record is the task's id, and its value is empty: addresses, names and ports come
-//! from the managers. A record counts only if they assigned this task in this network to the
+//! The key of a record is the workload's id, and its value is empty: addresses, names and ports come
+//! from the managers. A record counts only if they assigned this workload in this network to the
 //! record's owner, so no node can claim the traffic of others.
 
 use std::{collections::BTreeMap, sync::Arc};
@@ -10,7 +10,10 @@ use std::{collections::BTreeMap, sync::Arc};
 use bytes::Bytes;
 use overlay_dataplane::{Endpoint, Phase, State};
 use overlay_gossip::{NodeName, Record, RecordChange, TableDiff, tokio::Agent};
-use swarm_state::{AssignedService, Assignment, NetworkId, TaskId};
+use swarm_state::{
+    AssignedService, Assignment, NetworkId, NodeId, TaskId,
+    object::{Attachment, NetworkAttachment},
+};
 
 use super::describe;
 
@@ -28,14 +31,21 @@ pub(in crate::worker) fn publish_endpoints(
     }
 }
 
-/// Joins the records of the gossip with the tasks of the assignment. Only what has changed in either
+/// Joins the records of the gossip with the workloads of the assignment. Only what has changed in either
 /// is applied.
 #[derive(Debug, Default)]
 pub(super) struct Endpoints {
-    /// The service of each task in the assignment, and the task's position in it.
-    tasks: BTreeMap<TaskId, (Arc<AssignedService>, usize)>,
+    workloads: BTreeMap<TaskId, Assigned>,
     /// The known records of each network.
     pub(super) tables: BTreeMap<NetworkId, TableDiff>,
+}
+
+/// A workload of any node in the assignment.
+#[derive(Debug)]
+enum Assigned {
+    /// Its service, and its position there.
+    Task(Arc<AssignedService>, usize),
+    Attachment(Arc<Attachment>),
 }
 
 impl Endpoints {
@@ -53,34 +63,75 @@ impl Endpoints {
         }
     }
 
-    /// Describes the services that differ from the `former` ones again, with their endpoints.
-    pub(super) fn set_services(
+    /// Describes the services and attachments that differ from those of the `former` assignment
+    /// again, with their endpoints.
+    pub(super) fn set_members(
         &mut self,
         state: &mut State,
-        former: &[Arc<AssignedService>],
+        former: Option<&Assignment>,
         assignment: &Assignment,
     ) {
-        let added = services_not_in(&assignment.services, former);
+        let former_services = former.map_or(&[][..], |it| &it.services);
+        let former_attachments = former.map_or(&[][..], |it| &it.attachments);
+        let added_services = not_in(&assignment.services, former_services, |it| it.id);
 
-        for service in services_not_in(former, &assignment.services) {
+        // Removals come first: a new workload may have the address of a former one.
+        for attachment in not_in(former_attachments, &assignment.attachments, |it| it.id) {
+            self.remove(state, attachment.id);
+        }
+        for service in not_in(former_services, &assignment.services, |it| it.id) {
             for task in &service.tasks {
-                self.tasks.remove(&task.id);
-                for attachment in &task.networks {
-                    state.remove_endpoint(task.id.as_str(), attachment.network_id.as_str());
-                }
+                self.remove(state, task.id);
             }
-
-            if added.binary_search_by_key(&service.id, |it| it.id).is_err() {
+            if assignment.service(service.id).is_none() {
                 state.remove_service(service.id.as_str());
             }
         }
 
-        for service in added {
+        for service in added_services {
             state.set_service(service.id.as_str(), describe::service(service));
             for (position, task) in service.tasks.iter().enumerate() {
-                self.tasks.insert(task.id, (Arc::clone(service), position));
+                self.insert(
+                    state,
+                    task.id,
+                    Assigned::Task(Arc::clone(service), position),
+                );
             }
-            self.apply_records_of(state, service);
+        }
+        for attachment in not_in(&assignment.attachments, former_attachments, |it| it.id) {
+            self.insert(
+                state,
+                attachment.id,
+                Assigned::Attachment(Arc::clone(attachment)),
+            );
+        }
+    }
+
+    fn remove(&mut self, state: &mut State, id: TaskId) {
+        let Some(assigned) = self.workloads.remove(&id) else {
+            return;
+        };
+
+        for network in assigned.networks() {
+            state.remove_endpoint(id.as_str(), network.network_id.as_str());
+        }
+    }
+
+    /// Also applies the records that have arrived before the assignment.
+    fn insert(&mut self, state: &mut State, id: TaskId, assigned: Assigned) {
+        let owner = assigned
+            .node()
+            .and_then(|it| NodeName::new(it.as_str()).ok());
+        let networks: Vec<NetworkId> = assigned.networks().map(|it| it.network_id).collect();
+        self.workloads.insert(id, assigned);
+
+        for network in networks {
+            if let Some(owner) = &owner
+                && let Some(table) = self.tables.get(&network)
+                && let Some(record) = table.records().get(owner, id.as_str())
+            {
+                self.apply_record(state, record);
+            }
         }
     }
 
@@ -120,22 +171,6 @@ impl Endpoints {
         }
     }
 
-    fn apply_records_of(&self, state: &mut State, service: &AssignedService) {
-        for task in &service.tasks {
-            let Ok(owner) = NodeName::new(task.node.as_str()) else {
-                continue;
-            };
-
-            for attachment in &task.networks {
-                if let Some(table) = self.tables.get(&attachment.network_id)
-                    && let Some(record) = table.records().get(&owner, task.id.as_str())
-                {
-                    self.apply_record(state, record);
-                }
-            }
-        }
-    }
-
     fn apply_record(&self, state: &mut State, record: &Record) {
         let Some(endpoint) = self.endpoint(record) else {
             return;
@@ -146,24 +181,61 @@ impl Endpoints {
         }
     }
 
-    /// `None` if the managers did not assign such a task in this network to the record's owner.
+    /// `None` if the managers did not assign such a workload in this network to the record's owner.
     pub(super) fn endpoint(&self, record: &Record) -> Option<Endpoint> {
-        let (service, position) = self.tasks.get(&record.key.parse().ok()?)?;
-        let task = service.tasks.get(*position)?;
-        if task.node.as_str() != record.owner.as_str() {
+        let assigned = self.workloads.get(&record.key.parse().ok()?)?;
+        let node = assigned.node()?;
+        if node.as_str() != record.owner.as_str() {
             return None;
         }
 
-        let mut attachments = task.networks.iter();
-        let attachment =
-            attachments.find(|it| it.network_id.as_str() == record.network.as_str())?;
+        let mut networks = assigned.networks();
+        let network = networks.find(|it| it.network_id.as_str() == record.network.as_str())?;
 
-        let mut endpoint = Endpoint::new(task.node.as_str(), describe::interface(attachment))
-            .member_of(service.id.as_str());
-        endpoint.name = Some(task.container_name.clone());
-        endpoint.aliases.clone_from(&attachment.aliases);
+        let mut endpoint = Endpoint::new(node.as_str(), describe::interface(network));
+        endpoint.aliases.clone_from(&network.aliases);
         endpoint.phase = phase(record);
+        assigned.add_identity(&mut endpoint);
         Some(endpoint)
+    }
+}
+
+impl Assigned {
+    fn node(&self) -> Option<NodeId> {
+        match self {
+            Self::Task(service, position) => Some(service.tasks.get(*position)?.node),
+            Self::Attachment(attachment) => Some(attachment.node_id),
+        }
+    }
+
+    fn networks(&self) -> Box<dyn Iterator<Item = &NetworkAttachment> + '_> {
+        match self {
+            Self::Task(service, position) => {
+                let task = service.tasks.get(*position);
+                Box::new(task.into_iter().flat_map(|task| &task.networks))
+            }
+            Self::Attachment(attachment) => Box::new(attachment.networks()),
+        }
+    }
+
+    /// Sets the endpoint's own name and its service.
+    fn add_identity(&self, endpoint: &mut Endpoint) {
+        match self {
+            Self::Task(service, position) => {
+                let task = service.tasks.get(*position);
+                endpoint.name = task.map(|task| task.container_name.clone());
+                endpoint.service = Some(service.id.as_str().into());
+            }
+            Self::Attachment(attachment) => {
+                // Its name is among its aliases, unless a service has that name.
+                let position = endpoint
+                    .aliases
+                    .iter()
+                    .position(|it| *it == attachment.name);
+                endpoint.name = position.map(|at| endpoint.aliases.remove(at));
+                endpoint.service = attachment.service_id.map(|id| id.as_str().into());
+            }
+        }
     }
 }
 
@@ -182,24 +254,25 @@ const fn phase(record: &Record) -> Phase {
     }
 }
 
-/// The services that `others` lacks or has in another form. Both lists are sorted by id.
-fn services_not_in<'a>(
-    services: &'a [Arc<AssignedService>],
-    others: &[Arc<AssignedService>],
-) -> Vec<&'a Arc<AssignedService>> {
+/// The items that `others` lacks or has in another form. Both lists are sorted by id.
+fn not_in<'a, T: Eq, I: Ord>(
+    items: &'a [Arc<T>],
+    others: &[Arc<T>],
+    id: impl Fn(&T) -> I,
+) -> Vec<&'a Arc<T>> {
     let mut others = others.iter().peekable();
     let mut missing = Vec::new();
 
-    for service in services {
-        // Unchanged services share their memory, so they are recognised without reading them.
+    for item in items {
+        // Unchanged items share their memory, so they are recognised without reading them.
         while others
             .peek()
-            .is_some_and(|it| !Arc::ptr_eq(it, service) && it.id < service.id)
+            .is_some_and(|it| !Arc::ptr_eq(it, item) && id(it) < id(item))
         {
             others.next();
         }
-        if others.next_if(|other| *other == service).is_none() {
-            missing.push(service);
+        if others.next_if(|other| *other == item).is_none() {
+            missing.push(item);
         }
     }
     missing

@@ -3,25 +3,31 @@
 //! ```text
 //!   assignment ──────────▶ hosts, networks, services ─┐
 //!   gossip records ──────▶ endpoints, host profiles ──┼─▶ overlay_dataplane::State
-//!   namespaces of tasks ─▶ workloads ─────────────────┘
+//!   tasks, attachments ──▶ workloads ─────────────────┘
 //! ```
 
 mod describe;
 mod endpoints;
 mod profiles;
+mod workloads;
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
-use overlay_dataplane::{Config, DataPlane, NetNs, Phase, StartError, State, UpdateError};
+use overlay_dataplane::{
+    Config, DataPlane, NetNs, Phase, PortKey, PublishedPort, StartError, State, UpdateError,
+};
 use overlay_gossip::tokio::Agent;
-use swarm_state::{Assignment, NodeId, TaskId};
+use swarm_state::{Assignment, NetworkId, NodeId, TaskId};
 use tokio::sync::watch;
 
-pub(super) use self::{describe::host_ports, endpoints::publish_endpoints};
 use self::{endpoints::Endpoints, profiles::Profiles};
+pub(super) use self::{
+    endpoints::publish_endpoints,
+    workloads::{AttachmentSettings, GATEWAY_INTERFACE, LocalDevice, LocalWorkload, port_key},
+};
 use super::{host_routes, shared::WorkerConfig};
 
 /// The data plane of this node, and what it has been told.
@@ -41,8 +47,7 @@ struct Described {
     assignment: Option<Arc<Assignment>>,
     endpoints: Endpoints,
     profiles: Profiles,
-    /// The namespaces of the local tasks.
-    tasks: BTreeMap<TaskId, Arc<NetNs>>,
+    workloads: BTreeMap<TaskId, LocalWorkload>,
 }
 
 impl NodeNetwork {
@@ -72,12 +77,16 @@ impl NodeNetwork {
         self.is_enabled.send_replace(true);
     }
 
+    pub(crate) fn is_enabled(&self) -> bool {
+        *self.is_enabled.borrow()
+    }
+
     pub(super) async fn wait_until_enabled(&self) {
         let _ = self.is_enabled.subscribe().wait_for(|it| *it).await;
     }
 
     /// Notifies about changes of the endpoints and of the assignment.
-    pub(super) fn changes(&self) -> watch::Receiver<()> {
+    pub(crate) fn changes(&self) -> watch::Receiver<()> {
         self.changes.subscribe()
     }
 
@@ -119,35 +128,101 @@ impl NodeNetwork {
         }
     }
 
-    /// Connects the namespace of a task with the task's networks.
-    pub(super) fn attach(&self, task: TaskId, netns: &Arc<NetNs>) -> Result<(), UpdateError> {
+    /// Connects a task or an attachment with the networks of each assignment, until it is
+    /// detached. Returns its host ports.
+    pub(super) fn attach(
+        &self,
+        id: TaskId,
+        local: LocalWorkload,
+    ) -> Result<Vec<PublishedPort>, UpdateError> {
         let mut described = self.described();
-        let workload = describe::workload(described.assignment.as_deref(), task, netns);
-        self.data_plane
-            .update(|state| state.set_workload(task.as_str(), workload))?;
+        let workload = local.describe(id, described.assignment.as_deref());
+        described.workloads.insert(id, local);
 
-        described.tasks.insert(task, Arc::clone(netns));
-        Ok(())
+        let host_ports = workload.host_ports.clone();
+        self.data_plane
+            .update(|state| state.set_workload(id.as_str(), workload))?;
+        Ok(host_ports)
     }
 
-    pub(super) fn detach(&self, task: TaskId) {
-        if self.described().tasks.remove(&task).is_some() {
+    pub(super) fn detach(&self, id: TaskId) {
+        let mut described = self.described();
+        if described.workloads.remove(&id).is_some() {
             self.data_plane
-                .update(|state| state.remove_workload(task.as_str()));
+                .update(|state| state.remove_workload(id.as_str()));
         }
     }
 
-    /// The attached tasks.
-    pub(super) fn tasks(&self) -> Vec<TaskId> {
-        self.described().tasks.keys().copied().collect()
+    /// Detaches the workloads that are not tasks. Returns whether there were any.
+    pub(super) fn detach_attachments(&self) -> bool {
+        let mut attachments = self.described().workloads.clone();
+        attachments.retain(|_, local| local.attachment.is_some());
+
+        for id in attachments.keys() {
+            self.detach(*id);
+        }
+        !attachments.is_empty()
     }
 
-    /// The namespace of a task; `None` if it is not attached.
-    pub(super) fn netns(&self, task: TaskId) -> Option<Arc<NetNs>> {
-        self.described().tasks.get(&task).cloned()
+    /// The attached workloads.
+    pub(super) fn workloads(&self) -> Vec<TaskId> {
+        self.described().workloads.keys().copied().collect()
     }
 
-    /// Whether a task of any node gets new connections in any network.
+    /// The namespace of a workload; `None` if it is not attached, or is a virtual machine.
+    pub(super) fn netns(&self, id: TaskId) -> Option<Arc<NetNs>> {
+        match &self.described().workloads.get(&id)?.device {
+            LocalDevice::Namespace(netns) => Some(Arc::clone(netns)),
+            LocalDevice::Tap(_) => None,
+        }
+    }
+
+    /// One of these ports that a service or another workload than `except` has on this node, and a
+    /// description of that user.
+    pub(super) fn port_user(
+        &self,
+        ports: &BTreeSet<PortKey>,
+        except: Option<TaskId>,
+    ) -> Option<(PortKey, String)> {
+        if ports.is_empty() {
+            return None;
+        }
+        let assignment = self.described().assignment.clone()?;
+
+        self.data_plane.read(|state| {
+            for (_, service) in state.services() {
+                if let Some(port) = first_of(ports, &service.ports) {
+                    return Some((port, format!("service {}", service.name)));
+                }
+            }
+
+            for (id, workload) in state.workloads() {
+                if let Some(port) = first_of(ports, &workload.host_ports)
+                    && let Ok(id) = id.as_str().parse()
+                    && Some(id) != except
+                {
+                    let task = assignment.task(id).map(|it| &it.task.name);
+                    let name = task.or(assignment.attachment(id).map(|it| &it.name));
+                    return Some((port, name.cloned().unwrap_or_else(|| id.to_string())));
+                }
+            }
+            None
+        })
+    }
+
+    /// Whether a record of another node in this network has arrived.
+    pub(super) fn knows_peer_in(&self, network: NetworkId) -> bool {
+        let described = self.described();
+        let Some(assignment) = &described.assignment else {
+            return false;
+        };
+
+        let table = described.endpoints.tables.get(&network);
+        let mut records = table.into_iter().flat_map(|table| table.records().iter());
+        records.any(|record| record.owner.as_str() != assignment.node.as_str())
+    }
+
+    /// Whether a workload of any node gets new connections in any network.
     pub(super) fn is_ready(&self, task: TaskId) -> bool {
         self.data_plane.read(|state| {
             state
@@ -173,13 +248,12 @@ impl Described {
     ) {
         let former = self.assignment.replace(Arc::clone(assignment));
 
-        // Most assignments differ only in the tasks of a few services.
+        // Most assignments differ only in the endpoints of other nodes.
         let former_with_same_rest = former
             .as_ref()
-            .filter(|it| it.eq_ignore_services(assignment));
+            .filter(|it| it.eq_ignore_endpoints(assignment));
         if let Some(former) = former_with_same_rest {
-            self.endpoints
-                .set_services(state, &former.services, assignment);
+            self.endpoints.set_members(state, Some(former), assignment);
             return;
         }
 
@@ -188,23 +262,29 @@ impl Described {
         describe::set_hosts(state, assignment, &self.profiles, config);
         describe::set_networks(state, assignment);
 
-        let former_services = former.as_ref().map_or(&[][..], |it| &it.services);
         self.endpoints.set_networks(assignment);
         self.endpoints
-            .set_services(state, former_services, assignment);
+            .set_members(state, former.as_deref(), assignment);
 
         // Records were ignored while their node had no address.
         if former.is_some_and(|former| former.nodes != assignment.nodes) {
             self.endpoints.apply_all(state);
         }
 
-        for (task, netns) in &self.tasks {
-            let workload = describe::workload(Some(assignment), *task, netns);
+        for (task, local) in &self.workloads {
+            let workload = local.describe(*task, Some(assignment));
             if let Err(error) = state.set_workload(task.as_str(), workload) {
-                tracing::warn!(%task, %error, "the data plane refuses a task");
+                tracing::warn!(%task, %error, "the data plane refuses a workload");
             }
         }
     }
+}
+
+fn first_of(wanted: &BTreeSet<PortKey>, ports: &[PublishedPort]) -> Option<PortKey> {
+    let mut keys = ports
+        .iter()
+        .map(|it| PortKey::new(it.protocol, it.published));
+    keys.find(|key| wanted.contains(key))
 }
 
 #[cfg(test)]

@@ -160,10 +160,10 @@ fn assignment(web: TaskId, owner: NodeId, networks: [NetworkId; 2]) -> Arc<Assig
         })
     });
     let assignment = json!({
-        "node": owner, "desired_role": "worker", "role": "worker", "availability": "active", "attachments": {},
+        "node": owner, "desired_role": "worker", "role": "worker", "availability": "active", "addresses": {},
         "tasks": [], "networks": networks, "services": [service], "secrets": [], "configs": [], "managers": [],
         "nodes": [{"id": owner, "hostname": "a", "down": false}], "gossip_keys": [], "data_path_port": 4789,
-        "containers": [], "trust_root": "", "certificate_issuer": "",
+        "attachments": [], "trust_root": "", "certificate_issuer": "",
         "quarantined": [], "detached_networks": [], "release_seq": 0,
     });
     Arc::new(serde_json::from_value(assignment).unwrap())

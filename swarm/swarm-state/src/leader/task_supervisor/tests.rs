@@ -3,7 +3,8 @@ use std::sync::Arc;
 use overlay_core::MacAddr;
 
 use super::*;
-use crate::object::{Attachment, Meta};
+use crate::leader::endpoint_supervisor::{DRAIN_TIME, OWN_RECORD_TIMEOUT};
+use crate::object::{Meta, NetworkAttachment};
 use crate::spec::{EndpointSpec, Labels, PortConfig};
 use crate::{ServiceId, TaskId, Timestamp};
 
@@ -17,17 +18,17 @@ fn published_ports_open_when_the_program_listens_and_the_rules_are_in_place() {
     assert_eq!(run.outputs(), starts);
 
     run.input(TaskInput::Started(Ok(ContainerStatus::default())));
-    let runs = ["Running", "AwaitListening({80})", "Ready in front"];
+    let runs = ["Running", "Await(Listening({80}))", "Ready in front"];
     assert_eq!(run.outputs(), runs);
 
-    run.input(TaskInput::Listening);
+    run.reach(Condition::Listening([80].into()));
     let listens = ["Starting in ingress", "Await(TablesChanged)"];
     assert_eq!(run.outputs(), listens);
 
     assert_eq!(run.time_out(), OWN_RECORD_TIMEOUT);
     assert_eq!(run.outputs(), ["Await(DataPlaneSynced)"]);
 
-    run.reach(TaskCondition::DataPlaneSynced);
+    run.reach(Condition::DataPlaneSynced);
     assert_eq!(run.outputs(), ["Ready in front ingress"]);
 }
 
@@ -35,12 +36,12 @@ fn published_ports_open_when_the_program_listens_and_the_rules_are_in_place() {
 fn a_task_drains_on_all_nodes_before_it_gets_its_signal() {
     let mut run = Run::draining();
 
-    run.reach(TaskCondition::DataPlaneSynced); // nobody waits for this yet
-    run.reach(TaskCondition::PeersConfirmed);
+    run.reach(Condition::DataPlaneSynced); // nobody waits for this yet
+    run.reach(Condition::PeersConfirmed);
     assert_eq!(run.outputs(), ["Await(NotReadyInTables)"]);
 
-    run.reach(TaskCondition::NotReadyInTables);
-    run.reach(TaskCondition::DataPlaneSynced);
+    run.reach(Condition::NotReadyInTables);
+    run.reach(Condition::DataPlaneSynced);
     assert_eq!(run.outputs(), ["Await(DataPlaneSynced)"]);
 
     assert_eq!(run.time_out(), DRAIN_TIME);
@@ -67,7 +68,7 @@ fn a_task_that_is_removed_during_its_start_withdraws_its_endpoints() {
     run.input(TaskInput::Prepared(Ok(())));
     run.supervisor.set_assigned(run.now, None);
     run.input(TaskInput::Started(Ok(ContainerStatus::default())));
-    run.reach(TaskCondition::DataPlaneEnabled);
+    run.reach(Condition::DataPlaneEnabled);
     run.input(TaskInput::Exited(0));
     run.outputs();
 
@@ -115,7 +116,7 @@ impl Run {
         run.supervisor.set_assigned(run.now, None);
         assert_eq!(run.outputs(), ["Await(DataPlaneEnabled)"]);
 
-        run.reach(TaskCondition::DataPlaneEnabled);
+        run.reach(Condition::DataPlaneEnabled);
         let drains = ["Draining in front ingress", "Await(PeersConfirmed)"];
         assert_eq!(run.outputs(), drains);
         run
@@ -125,7 +126,7 @@ impl Run {
         self.supervisor.handle_input(self.now, input);
     }
 
-    fn reach(&mut self, condition: TaskCondition) {
+    fn reach(&mut self, condition: Condition) {
         self.input(TaskInput::Reached(condition));
     }
 
@@ -164,12 +165,13 @@ fn assigned_task() -> AssignedTask {
         target_port: 80,
         ..PortConfig::default()
     };
-    let networks = [NetworkId::from_random([1; 16]), ingress()].map(|network_id| Attachment {
-        network_id,
-        addresses: Vec::new(),
-        mac: "02:42:0a:00:00:02".parse::<MacAddr>().unwrap(),
-        aliases: Vec::new(),
-    });
+    let networks =
+        [NetworkId::from_random([1; 16]), ingress()].map(|network_id| NetworkAttachment {
+            network_id,
+            addresses: Vec::new(),
+            mac: "02:42:0a:00:00:02".parse::<MacAddr>().unwrap(),
+            aliases: Vec::new(),
+        });
 
     let task = Task {
         id: TaskId::from_random([3; 16]),

@@ -1,0 +1,157 @@
+//! Networks for attachments.
+
+use ipnet::IpNet;
+use serde::{Deserialize, Serialize};
+use swarm_state::{
+    NetworkId, object,
+    spec::{IpamConfig, IpamSpec, NetworkSpec},
+};
+
+/// The argument of [`Node::ensure_network`](crate::Node::ensure_network).
+///
+/// ```
+/// use swarm_node::NetworkOptions;
+///
+/// let app = NetworkOptions::new("app").encrypted().subnet("10.20.0.0/16".parse()?);
+/// # Ok::<(), ipnet::AddrParseError>(())
+/// ```
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(deny_unknown_fields, rename_all = "PascalCase")]
+#[non_exhaustive]
+pub struct NetworkOptions {
+    /// Unique in the swarm: at most 63 letters, digits, `-` and `_`.
+    pub name: String,
+    /// Whether its packets are encrypted between the nodes. They are then forwarded by the node's
+    /// process, so they pause while that restarts.
+    #[serde(default)]
+    pub encrypted: bool,
+    /// Whether its workloads reach nothing outside of it.
+    #[serde(default)]
+    pub internal: bool,
+    /// Whether it has IPv6 in addition to IPv4. An IPv6 subnet implies it.
+    #[serde(default)]
+    pub ipv6: bool,
+    /// Its subnets; empty: a free /24 of the swarm's pools.
+    #[serde(default)]
+    pub subnets: Vec<IpNet>,
+}
+
+/// A network that accepts attachments. It can be passed wherever the name of one is expected.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(rename_all = "PascalCase")]
+#[non_exhaustive]
+pub struct Network {
+    /// Its id.
+    pub id: NetworkId,
+    /// Its name.
+    pub name: String,
+    /// Whether its packets are encrypted between the nodes.
+    pub encrypted: bool,
+    /// Whether its workloads reach nothing outside of it.
+    pub internal: bool,
+    /// Its subnets.
+    pub subnets: Vec<IpNet>,
+}
+
+impl NetworkOptions {
+    /// An IPv4 network without encryption.
+    pub fn new(name: impl Into<String>) -> Self {
+        Self {
+            name: name.into(),
+            encrypted: false,
+            internal: false,
+            ipv6: false,
+            subnets: Vec::new(),
+        }
+    }
+
+    /// Encrypts its packets between the nodes.
+    #[must_use]
+    pub const fn encrypted(mut self) -> Self {
+        self.encrypted = true;
+        self
+    }
+
+    /// Gives its workloads no way out of it.
+    #[must_use]
+    pub const fn internal(mut self) -> Self {
+        self.internal = true;
+        self
+    }
+
+    /// Adds IPv6.
+    #[must_use]
+    pub const fn ipv6(mut self) -> Self {
+        self.ipv6 = true;
+        self
+    }
+
+    /// Adds a subnet.
+    #[must_use]
+    pub fn subnet(mut self, subnet: IpNet) -> Self {
+        self.subnets.push(subnet);
+        self
+    }
+
+    pub(crate) fn to_spec(&self) -> NetworkSpec {
+        let subnets = self.subnets.iter().map(|subnet| IpamConfig {
+            subnet: subnet.to_string(),
+            ..IpamConfig::default()
+        });
+
+        let mut spec = NetworkSpec {
+            name: self.name.clone(),
+            driver: "overlay".to_owned(),
+            enable_ipv6: self.ipv6.then_some(true),
+            internal: self.internal,
+            attachable: true,
+            ipam: Some(IpamSpec {
+                driver: "default".to_owned(),
+                config: subnets.collect(),
+                ..IpamSpec::default()
+            }),
+            ..NetworkSpec::default()
+        };
+        if self.encrypted {
+            spec.options.insert("encrypted".to_owned(), String::new());
+        }
+        spec
+    }
+
+    /// The first of these options that an existing network lacks, as the end of a sentence. It may
+    /// have more than they ask for.
+    pub(crate) fn missing_in(&self, network: &Network) -> Option<String> {
+        if self.encrypted && !network.encrypted {
+            return Some("is not encrypted".to_owned());
+        }
+        if self.internal && !network.internal {
+            return Some("is not internal".to_owned());
+        }
+        if self.ipv6 && !network.subnets.iter().any(|it| it.addr().is_ipv6()) {
+            return Some("has no IPv6".to_owned());
+        }
+
+        // A subnet may have grown since it was requested.
+        let mut requested = self.subnets.iter();
+        let missing = requested.find(|it| !network.subnets.iter().any(|own| own.contains(*it)))?;
+        Some(format!("does not have the subnet {missing}"))
+    }
+}
+
+impl Network {
+    pub(crate) fn new(network: &object::Network) -> Self {
+        Self {
+            id: network.id,
+            name: network.spec.name.clone(),
+            encrypted: network.keys.is_some(),
+            internal: network.spec.internal,
+            subnets: network.subnets.iter().map(|subnet| subnet.net).collect(),
+        }
+    }
+}
+
+impl AsRef<str> for Network {
+    fn as_ref(&self) -> &str {
+        &self.name
+    }
+}

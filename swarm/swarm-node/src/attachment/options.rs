@@ -1,0 +1,199 @@
+//! What to attach, and how.
+
+use std::{net::IpAddr, path::PathBuf};
+
+use overlay_core::MacAddr;
+use serde::{Deserialize, Serialize};
+use swarm_state::{AttachRequest, TaskId, spec::Protocol};
+
+/// The argument of [`Node::attach`](crate::Node::attach): one workload in one network.
+///
+/// ```
+/// use swarm_node::{AttachOptions, HostPort};
+///
+/// let db = AttachOptions::namespace("db", "/run/netns/db", "app")
+///     .alias("postgres")
+///     .address("10.0.1.50".parse()?)
+///     .host_port(HostPort::tcp(5432, 5432));
+/// let vm = AttachOptions::tap("web-2", "tap0", "app").member_of("web");
+/// # Ok::<(), std::net::AddrParseError>(())
+/// ```
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(deny_unknown_fields, rename_all = "PascalCase")]
+#[non_exhaustive]
+pub struct AttachOptions {
+    /// Its DNS name on all nodes: letters, digits, `-`, `_` and `.`. Several attachments may have
+    /// the same name, but not that of a service in the network which they do not join.
+    pub name: String,
+    /// What gets the interface.
+    pub device: Device,
+    /// Name or id of an attachable network.
+    pub network: String,
+    /// Identifies the workload on this node, in at most 256 bytes; `None` means `name`. An owner
+    /// has at most one attachment in each network, and gets its former addresses again if they are
+    /// free.
+    #[serde(default)]
+    pub owner: Option<String>,
+    /// The name of the interface in a namespace; `None` means the first free one of `eth0`, `eth1`,
+    /// … The namespace also gets `gw0`, which leads to networks outside of the swarm.
+    #[serde(default)]
+    pub interface: Option<String>,
+    /// Further DNS names; at most 64.
+    #[serde(default)]
+    pub aliases: Vec<String>,
+    /// Requested addresses, at most one of each IP version. The others are allocated.
+    #[serde(default)]
+    pub addresses: Vec<IpAddr>,
+    /// The requested MAC address; `None` means 02:42 and the IPv4 address.
+    #[serde(default)]
+    pub mac: Option<MacAddr>,
+    /// Name or id of the service that it joins. The service must be in the network and accept
+    /// attachments, as those of [`Node::ensure_service`](crate::Node::ensure_service) do.
+    #[serde(default)]
+    pub service: Option<String>,
+    /// Ports that are open on this node only.
+    #[serde(default)]
+    pub host_ports: Vec<HostPort>,
+    /// Its DNS servers for names outside of the swarm; empty: those of the node.
+    #[serde(default)]
+    pub dns_servers: Vec<IpAddr>,
+    /// Whether it is [ready](crate::Attachment::set_ready) at first. `None` means yes, unless it
+    /// joins a service.
+    #[serde(default)]
+    pub ready: Option<bool>,
+}
+
+/// The thing that is attached. When it is gone, its attachments are removed within 2 s.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub enum Device {
+    /// The absolute path of a network namespace, such as `/run/netns/web` or `/proc/1234/ns/net`.
+    /// The namespace counts as gone when this path no longer leads to it.
+    Namespace(PathBuf),
+    /// The name of a virtual machine's TAP device, in the node's own network namespace.
+    Tap(String),
+}
+
+/// A port of this node that leads to an attachment. The workload sees the client's address.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(deny_unknown_fields, rename_all = "PascalCase")]
+pub struct HostPort {
+    /// The transport protocol.
+    #[serde(default)]
+    pub protocol: Protocol,
+    /// The port on the node, from 1. One workload can have it, whatever its `host_addr` is.
+    pub host_port: u16,
+    /// The port in the workload, from 1.
+    pub target_port: u16,
+    /// The node's address at which it is open; `None`, `0.0.0.0` and `::` mean all.
+    #[serde(default)]
+    pub host_addr: Option<IpAddr>,
+}
+
+impl AttachOptions {
+    /// Attaches the network namespace at `path`, such as that of a container.
+    pub fn namespace(
+        name: impl Into<String>,
+        path: impl Into<PathBuf>,
+        network: impl AsRef<str>,
+    ) -> Self {
+        Self::new(name, Device::Namespace(path.into()), network)
+    }
+
+    /// Attaches the virtual machine behind a TAP device. Configure its guest with the
+    /// [`AttachmentStatus`](crate::AttachmentStatus).
+    pub fn tap(name: impl Into<String>, tap: impl Into<String>, network: impl AsRef<str>) -> Self {
+        Self::new(name, Device::Tap(tap.into()), network)
+    }
+
+    /// Attaches either kind of device.
+    pub fn new(name: impl Into<String>, device: Device, network: impl AsRef<str>) -> Self {
+        Self {
+            name: name.into(),
+            device,
+            network: network.as_ref().to_owned(),
+            owner: None,
+            interface: None,
+            aliases: Vec::new(),
+            addresses: Vec::new(),
+            mac: None,
+            service: None,
+            host_ports: Vec::new(),
+            dns_servers: Vec::new(),
+            ready: None,
+        }
+    }
+
+    /// Joins a service. Call [`set_ready`](crate::Attachment::set_ready) when the workload can
+    /// serve it.
+    #[must_use]
+    pub fn member_of(mut self, service: impl AsRef<str>) -> Self {
+        self.service = Some(service.as_ref().to_owned());
+        self
+    }
+
+    /// Adds a DNS name.
+    #[must_use]
+    pub fn alias(mut self, alias: impl Into<String>) -> Self {
+        self.aliases.push(alias.into());
+        self
+    }
+
+    /// Requests an address.
+    #[must_use]
+    pub fn address(mut self, address: IpAddr) -> Self {
+        self.addresses.push(address);
+        self
+    }
+
+    /// Opens a port on this node.
+    #[must_use]
+    pub fn host_port(mut self, port: HostPort) -> Self {
+        self.host_ports.push(port);
+        self
+    }
+
+    /// The part of the options that the managers decide about.
+    pub(crate) fn to_request(&self, id: TaskId) -> AttachRequest {
+        AttachRequest {
+            id,
+            network: self.network.clone(),
+            owner: self.owner_or_name().to_owned(),
+            name: self.name.clone(),
+            aliases: self.aliases.clone(),
+            addresses: self.addresses.clone(),
+            mac: self.mac,
+            service: self.service.clone(),
+            replaces: None,
+        }
+    }
+
+    pub(crate) fn owner_or_name(&self) -> &str {
+        self.owner.as_ref().unwrap_or(&self.name)
+    }
+
+    pub(crate) fn is_ready_at_first(&self) -> bool {
+        self.ready.unwrap_or(self.service.is_none())
+    }
+}
+
+impl HostPort {
+    /// A TCP port at all addresses of the node.
+    #[must_use]
+    pub const fn tcp(host_port: u16, target_port: u16) -> Self {
+        Self {
+            protocol: Protocol::Tcp,
+            host_port,
+            target_port,
+            host_addr: None,
+        }
+    }
+
+    /// A UDP port at all addresses of the node.
+    #[must_use]
+    pub const fn udp(host_port: u16, target_port: u16) -> Self {
+        Self {
+            protocol: Protocol::Udp,
+            ..Self::tcp(host_port, target_port)
+        }
+    }
+}

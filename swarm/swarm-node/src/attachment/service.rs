@@ -1,0 +1,158 @@
+//! Services whose members are attachments.
+
+use std::net::IpAddr;
+
+use serde::{Deserialize, Serialize};
+use swarm_state::{
+    ServiceId, State, object,
+    spec::{NetworkTarget, PortConfig, Protocol, ServiceSpec},
+};
+
+/// The argument of [`Node::ensure_service`](crate::Node::ensure_service).
+///
+/// ```
+/// use swarm_node::ServiceOptions;
+///
+/// let web = ServiceOptions::new("web", "app").publish_tcp(8080, 80);
+/// ```
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(deny_unknown_fields, rename_all = "PascalCase")]
+#[non_exhaustive]
+pub struct ServiceOptions {
+    /// Its DNS name, unique in the swarm: at most 63 letters, digits, `-` and `_`.
+    pub name: String,
+    /// Name or id of the attachable network in which it has its VIP and its members.
+    pub network: String,
+    /// Ports that are open on every node.
+    #[serde(default)]
+    pub ports: Vec<ServicePort>,
+}
+
+/// A port that is open on every node. The members see the client's address.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
+#[serde(deny_unknown_fields, rename_all = "PascalCase")]
+pub struct ServicePort {
+    /// The transport protocol.
+    #[serde(default)]
+    pub protocol: Protocol,
+    /// The port on the nodes. With 0, the swarm selects one from 30000.
+    pub published_port: u16,
+    /// The port in the members.
+    pub target_port: u16,
+}
+
+/// A service that accepts attachments. It can be passed wherever the name of one is expected.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(rename_all = "PascalCase")]
+#[non_exhaustive]
+pub struct Service {
+    /// Its id.
+    pub id: ServiceId,
+    /// Its name.
+    pub name: String,
+    /// The names of its networks.
+    pub networks: Vec<String>,
+    /// Its VIPs in these networks.
+    pub virtual_ips: Vec<IpAddr>,
+    /// Its published ports, with the numbers that the swarm has selected.
+    pub ports: Vec<ServicePort>,
+}
+
+impl ServiceOptions {
+    /// A service with a name and a VIP in this network.
+    pub fn new(name: impl Into<String>, network: impl AsRef<str>) -> Self {
+        Self {
+            name: name.into(),
+            network: network.as_ref().to_owned(),
+            ports: Vec::new(),
+        }
+    }
+
+    /// Opens a TCP port on every node.
+    #[must_use]
+    pub fn publish_tcp(self, published_port: u16, target_port: u16) -> Self {
+        self.publish(Protocol::Tcp, published_port, target_port)
+    }
+
+    /// Opens a UDP port on every node.
+    #[must_use]
+    pub fn publish_udp(self, published_port: u16, target_port: u16) -> Self {
+        self.publish(Protocol::Udp, published_port, target_port)
+    }
+
+    fn publish(mut self, protocol: Protocol, published_port: u16, target_port: u16) -> Self {
+        self.ports.push(ServicePort {
+            protocol,
+            published_port,
+            target_port,
+        });
+        self
+    }
+
+    pub(crate) fn to_spec(&self) -> ServiceSpec {
+        let mut spec = ServiceSpec::without_tasks(&self.name);
+        spec.task_template.networks.push(NetworkTarget {
+            target: self.network.clone(),
+            ..NetworkTarget::default()
+        });
+        self.set_ports_of(&mut spec);
+        spec
+    }
+
+    pub(crate) fn set_ports_of(&self, spec: &mut ServiceSpec) {
+        let ports = self.ports.iter().map(|port| PortConfig {
+            protocol: Some(port.protocol),
+            published_port: port.published_port,
+            target_port: port.target_port,
+            ..PortConfig::default()
+        });
+        spec.endpoint_spec.get_or_insert_default().ports = ports.collect();
+    }
+
+    /// Whether the service has exactly these ports.
+    pub(crate) fn has_ports_of(&self, service: &Service) -> bool {
+        let mut wanted = self.ports.iter();
+        self.ports.len() == service.ports.len()
+            && wanted.all(|wanted| service.ports.iter().any(|port| port.fulfils(*wanted)))
+    }
+}
+
+impl ServicePort {
+    fn fulfils(self, wanted: Self) -> bool {
+        self.protocol == wanted.protocol
+            && self.target_port == wanted.target_port
+            && [0, self.published_port].contains(&wanted.published_port)
+    }
+}
+
+impl Service {
+    pub(crate) fn new(state: &State, service: &object::Service) -> Self {
+        let targets = service.spec.task_networks().iter();
+        let networks = targets.filter_map(|it| state.network(it.target.parse().ok()?));
+
+        // The VIP in the ingress network is only reserved.
+        let ingress = state.ingress().map(|ingress| ingress.id);
+        let vips = service.endpoint.virtual_ips.iter();
+        let vips = vips.filter(|vip| Some(vip.network) != ingress);
+
+        let ports = service.endpoint.ports.iter().map(|port| ServicePort {
+            protocol: port.protocol(),
+            published_port: port.published_port,
+            target_port: port.target_port,
+        });
+
+        Self {
+            id: service.id,
+            name: service.spec.name.clone(),
+            networks: networks.map(|it| it.spec.name.clone()).collect(),
+            virtual_ips: vips.map(|vip| vip.addr.addr()).collect(),
+            ports: ports.collect(),
+        }
+    }
+}
+
+impl AsRef<str> for Service {
+    fn as_ref(&self) -> &str {
+        &self.name
+    }
+}

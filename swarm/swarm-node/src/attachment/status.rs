@@ -1,0 +1,55 @@
+//! What an attachment has got.
+
+use std::net::IpAddr;
+
+use ipnet::IpNet;
+use overlay_core::MacAddr;
+use serde::{Deserialize, Serialize};
+use swarm_state::{NetworkId, TaskId};
+
+use super::AttachOptions;
+
+/// The settings of an attachment. A namespace has them already, except for its `resolv.conf`. The
+/// guest of a virtual machine has to be configured with them.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(rename_all = "PascalCase")]
+#[non_exhaustive]
+pub struct AttachmentStatus {
+    /// Its id in the swarm. An attachment that replaces it has another.
+    pub id: TaskId,
+    /// The options as they were given.
+    pub options: AttachOptions,
+    /// The owner of the options, or else their name.
+    pub owner: String,
+    /// The name of its network.
+    pub network: String,
+    /// The id of its network.
+    pub network_id: NetworkId,
+    /// The name of its interface in the namespace, or that of the TAP device.
+    pub interface: String,
+    /// The MAC address of its interface.
+    pub mac: MacAddr,
+    /// One address for each IP version of the network, with the prefix length of its subnet.
+    pub addresses: Vec<IpNet>,
+    /// The gateways of its default routes; none in an internal network.
+    pub gateways: Vec<IpAddr>,
+    /// The MTU of its interface in bytes.
+    pub mtu: u16,
+    /// The DNS server that knows the names of the swarm.
+    pub dns_server: IpAddr,
+    /// Whether it is [ready](crate::Attachment::set_ready).
+    pub is_ready: bool,
+}
+
+impl AttachmentStatus {
+    /// The content of the workload's `/etc/resolv.conf`.
+    #[must_use]
+    pub fn resolv_conf(&self) -> String {
+        format!("nameserver {}\noptions ndots:0\n", self.dns_server)
+    }
+
+    /// Whether this is the attachment of the owner in the network with this name or id.
+    pub(crate) fn is_of(&self, owner: &str, network: &str) -> bool {
+        self.owner == owner && [&self.network, self.network_id.as_str()].contains(&network)
+    }
+}

@@ -1,0 +1,47 @@
+//! Answers the requests in a worker's session. A worker may change only its own attachments, and
+//! learns only about networks and services that accept attachments.
+
+use swarm_state::{AttachRequest, NodeId, Operation, ReplyValue, RequestError, RequestErrorKind};
+
+use super::raft_member::Manager;
+use crate::{
+    Network, Service,
+    rpc::session::{Request, Response},
+};
+
+pub(super) async fn answer(
+    manager: &Manager,
+    node: NodeId,
+    request: Request,
+) -> Result<Response, RequestError> {
+    match request {
+        Request::FindNetwork(name) => manager.read(|state| {
+            let network = state.attachable_network(&name)?;
+            Ok(Response::Network(Network::new(network)))
+        }),
+        Request::FindService(name) => manager.read(|state| {
+            let service = state.attachable_service(&name)?;
+            Ok(Response::Service(Service::new(state, service)))
+        }),
+        Request::UpdateAttachments { detach, attach } => {
+            // The state would refuse these too, but only after they have been written to the log.
+            if detach.len().max(attach.len()) > AttachRequest::MAX_PER_OPERATION {
+                let text = "too many attachments in one request";
+                return Err(RequestError::new(RequestErrorKind::InvalidArgument, text));
+            }
+            for request in &attach {
+                request.check()?;
+            }
+
+            let update = Operation::UpdateAttachments {
+                node,
+                detach,
+                attach,
+            };
+            let ReplyValue::Refused(refused) = manager.propose(update).await?.value else {
+                return Ok(Response::Refused(Vec::new()));
+            };
+            Ok(Response::Refused(refused))
+        }
+    }
+}

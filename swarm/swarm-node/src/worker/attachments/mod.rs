@@ -1,0 +1,65 @@
+//! The attachments of this node.
+//!
+//! ```text
+//!   attach, detach ──▶ table ──▶ leader_sync ──▶ leader ──▶ assignment ──▶ addresses
+//!                        │ ▲                                                  │
+//!                        ▼ └── sweep: the device is gone                      ▼
+//!                      records (files)          supervisor: gossip ◀── data plane
+//! ```
+//!
+//! The table decides which attachments exist. The leader is asked for whatever the assignment lacks
+//! or has in excess, so a lost message, a crash and a detach without a leader need no special case.
+
+mod attach;
+mod detach;
+mod device;
+mod leader_sync;
+mod readiness;
+mod records;
+mod reserve;
+mod supervisor;
+mod table;
+
+use std::sync::Arc;
+
+pub(crate) use self::{
+    attach::{LEADER_TIMEOUT, attach},
+    detach::detach,
+    readiness::{check, drain, set_ready},
+    records::Records,
+    table::Attachments,
+};
+use self::{device::OpenDevice, table::Entry};
+use super::shared::Worker;
+
+/// Takes over the attachments of an earlier daemon whose devices still exist. Must be called before
+/// the first pass of the data plane, which would otherwise remove their interfaces.
+pub(super) fn adopt(worker: &Arc<Worker>) {
+    let records = &worker.attachments.records;
+    for record in records.load() {
+        let id = record.status.id;
+        let name = record.status.options.name.clone();
+
+        let device = OpenDevice::open(&record.status.options.device).ok();
+        let Some(device) = device.filter(|it| it.identity() == &record.device) else {
+            tracing::info!(
+                attachment = name,
+                "removing an attachment whose device is gone"
+            );
+            records.remove(id);
+            continue;
+        };
+
+        let entry = Arc::new(Entry::adopted(record.status, device));
+        if let Err(error) = worker.network.attach(id, entry.workload()) {
+            tracing::warn!(attachment = name, %error, "cannot connect an adopted attachment");
+        }
+        worker.attachments.insert(Arc::clone(&entry));
+        worker.spawn(supervisor::run(Arc::clone(worker), entry, true));
+    }
+}
+
+/// Keeps the table, the devices and the managers consistent, until the worker stops.
+pub(super) async fn run(worker: Arc<Worker>) {
+    tokio::join!(leader_sync::run(&worker), detach::sweep_regularly(&worker));
+}

@@ -1,0 +1,185 @@
+//! Checks a new attachment against this host, and reserves its interface name and its host ports.
+//! This comes before the request to the leader, so that bad input allocates nothing.
+
+use std::{collections::BTreeSet, net::Ipv4Addr, sync::Arc};
+
+use overlay_dataplane::{LinkName, NetNs, PortKey, dns};
+use overlay_linux::link::Netlink;
+use swarm_state::{RequestError, RequestErrorKind, TaskId};
+use tokio::sync::watch;
+
+use super::{
+    device::{OpenDevice, link_name},
+    table::{Entries, Entry, Slot},
+};
+use crate::{
+    AttachOptions,
+    worker::{
+        network::{GATEWAY_INTERFACE, port_key},
+        shared::Worker,
+    },
+};
+
+/// Adds the attachment to the table, from which the leader is asked for it.
+pub(super) fn reserve(
+    worker: &Worker,
+    id: TaskId,
+    options: AttachOptions,
+    device: OpenDevice,
+    replaced: Option<&Entry>,
+) -> Result<Arc<Entry>, RequestError> {
+    let replaces = replaced.map(|it| it.id);
+    check_host_ports(worker, &options, replaces)?;
+
+    let mut links = match device.netns() {
+        Some(netns) => links_in(netns)?,
+        None => BTreeSet::new(),
+    };
+    if let Some(replaced) = replaced
+        && replaced.device.identity() == device.identity()
+        && let Some(interface) = &replaced.slot.interface
+    {
+        links.remove(interface.as_str());
+    }
+
+    // One step under the table's lock, so that concurrent calls see each other.
+    let mut reserved = Err(conflict(String::new()));
+    worker.attachments.entries.send_if_modified(|entries| {
+        let slot = select_slot(entries, &options, &device, replaces, links);
+        reserved = slot.map(|slot| {
+            let entry = Arc::new(Entry {
+                id,
+                options,
+                device,
+                slot,
+                replaces,
+                state: watch::Sender::default(),
+            });
+            entries.insert(id, Arc::clone(&entry));
+            entry
+        });
+        reserved.is_ok()
+    });
+    reserved
+}
+
+fn check_host_ports(
+    worker: &Worker,
+    options: &AttachOptions,
+    replaces: Option<TaskId>,
+) -> Result<(), RequestError> {
+    let mut seen = BTreeSet::new();
+    for port in &options.host_ports {
+        let key = port_key(port);
+        let PortKey { protocol, .. } = key;
+        if port.host_port == 0 || port.target_port == 0 {
+            return Err(invalid("a port must be between 1 and 65535".to_owned()));
+        }
+        if !seen.insert(key) {
+            let port = port.host_port;
+            return Err(invalid(format!("host port {port}/{protocol} occurs twice")));
+        }
+    }
+
+    match worker.network.port_user(&seen, replaces) {
+        Some((PortKey { protocol, port, .. }, user)) => Err(conflict(format!(
+            "host port {port}/{protocol} is in use by {user}"
+        ))),
+        None => Ok(()),
+    }
+}
+
+fn links_in(netns: &NetNs) -> Result<BTreeSet<String>, RequestError> {
+    let netlink = Netlink::open_in(netns)
+        .map_err(|error| invalid(format!("cannot enter the network namespace: {error}")))?;
+    let interfaces = netlink
+        .interfaces()
+        .map_err(|error| invalid(format!("cannot read the network namespace: {error}")))?;
+
+    Ok(interfaces.iter().map(|it| it.name.to_string()).collect())
+}
+
+/// `links` are the names of the links that the namespace has.
+fn select_slot(
+    entries: &Entries,
+    options: &AttachOptions,
+    device: &OpenDevice,
+    replaces: Option<TaskId>,
+    mut links: BTreeSet<String>,
+) -> Result<Slot, RequestError> {
+    let mut dns_addrs = BTreeSet::new();
+    for other in entries.values() {
+        if other.device.identity() != device.identity() || Some(other.id) == replaces {
+            continue;
+        }
+
+        let name = &other.options.name;
+        if device.netns().is_none() {
+            return Err(conflict(format!("the TAP device is attached as {name}")));
+        }
+        if other.options.network == options.network {
+            let network = &options.network;
+            return Err(conflict(format!(
+                "the network namespace is already in network {network}, as {name}"
+            )));
+        }
+
+        links.extend(other.slot.interface.iter().map(ToString::to_string));
+        dns_addrs.insert(other.slot.dns_addr);
+    }
+
+    let interface = match (device.netns(), &options.interface) {
+        (Some(_), name) => Some(select_interface(name.as_deref(), &links)?),
+        (None, None) => None,
+        (None, Some(_)) => {
+            let text = "the guest of a virtual machine names its interface itself";
+            return Err(invalid(text.to_owned()));
+        }
+    };
+
+    let first = dns::SERVER_ADDR.to_bits();
+    let mut candidates = (first..first + MAX_PER_NAMESPACE).map(Ipv4Addr::from_bits);
+    let Some(dns_addr) = candidates.find(|addr| !dns_addrs.contains(addr)) else {
+        let text = format!("the network namespace has {MAX_PER_NAMESPACE} attachments, the limit");
+        return Err(RequestError::new(RequestErrorKind::ResourceExhausted, text));
+    };
+
+    Ok(Slot {
+        interface,
+        dns_addr,
+    })
+}
+
+fn select_interface(
+    requested: Option<&str>,
+    links: &BTreeSet<String>,
+) -> Result<LinkName, RequestError> {
+    let Some(name) = requested else {
+        let mut candidates = (0..=links.len()).map(|index| format!("eth{index}"));
+        let free = candidates.find(|name| !links.contains(name));
+        return link_name(&free.unwrap_or_default());
+    };
+
+    if name == GATEWAY_INTERFACE {
+        return Err(invalid(format!(
+            "the interface name {name} is reserved for the way out of the swarm"
+        )));
+    }
+    if links.contains(name) {
+        return Err(conflict(format!(
+            "the network namespace already has an interface {name}"
+        )));
+    }
+    link_name(name)
+}
+
+fn invalid(text: String) -> RequestError {
+    RequestError::new(RequestErrorKind::InvalidArgument, text)
+}
+
+fn conflict(text: String) -> RequestError {
+    RequestError::new(RequestErrorKind::AlreadyExists, text)
+}
+
+/// So the addresses of the DNS servers stay below 127.0.0.53, which systemd-resolved uses.
+const MAX_PER_NAMESPACE: u32 = 32;

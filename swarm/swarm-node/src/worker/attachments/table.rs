@@ -1,0 +1,227 @@
+//! The attachments that this node wants to have.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::{IpAddr, Ipv4Addr},
+    path::Path,
+    sync::Arc,
+};
+
+use ipnet::IpNet;
+use overlay_dataplane::{LinkName, dns};
+use swarm_state::{AttachRequest, RequestError, RequestErrorKind, TaskId};
+use tokio::{sync::watch, task::spawn_blocking};
+
+use super::{
+    device::OpenDevice,
+    records::{Record, Records},
+};
+use crate::{
+    AttachOptions, AttachmentStatus,
+    worker::network::{AttachmentSettings, LocalWorkload},
+};
+
+/// The attachments of this node, including those that are being attached.
+#[derive(Debug)]
+pub(crate) struct Attachments {
+    pub(super) entries: watch::Sender<Entries>,
+    pub(super) records: Records,
+    /// The owners for which an operation runs.
+    busy_owners: watch::Sender<BTreeSet<String>>,
+}
+
+pub(super) type Entries = BTreeMap<TaskId, Arc<Entry>>;
+
+/// One attachment.
+#[derive(Debug)]
+pub(super) struct Entry {
+    pub(super) id: TaskId,
+    pub(super) options: AttachOptions,
+    pub(super) device: OpenDevice,
+    pub(super) slot: Slot,
+    /// The attachment of the same owner that is removed when this one is granted.
+    pub(super) replaces: Option<TaskId>,
+    pub(super) state: watch::Sender<EntryState>,
+}
+
+/// What tells the attachments of one namespace apart.
+#[derive(Clone, Debug)]
+pub(super) struct Slot {
+    /// `None` for a TAP device.
+    pub(super) interface: Option<LinkName>,
+    /// Podman deletes all lines with this address from `resolv.conf` when it disconnects a network.
+    pub(super) dns_addr: Ipv4Addr,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct EntryState {
+    /// `None` until it is connected.
+    pub(super) status: Option<AttachmentStatus>,
+    /// Why the managers do not have it, if they have answered.
+    pub(super) refusal: Option<RequestError>,
+    /// Whether it is not ready, and all nodes have confirmed that.
+    pub(super) is_drained: bool,
+    pub(super) is_removed: bool,
+}
+
+/// Excludes other operations for the same owner.
+pub(super) struct OwnerLock<'a> {
+    busy_owners: &'a watch::Sender<BTreeSet<String>>,
+    owner: String,
+}
+
+impl Attachments {
+    pub(in crate::worker) fn new(data_dir: &Path) -> Self {
+        Self {
+            entries: watch::Sender::default(),
+            records: Records::new(data_dir),
+            busy_owners: watch::Sender::default(),
+        }
+    }
+
+    /// The connected attachments.
+    pub(crate) fn statuses(&self) -> Vec<AttachmentStatus> {
+        let entries = self.entries.borrow();
+        entries.values().filter_map(|it| it.status()).collect()
+    }
+
+    /// Waits until an attachment was added or removed after this call.
+    pub(crate) fn changed(&self) -> impl Future<Output = ()> + use<> {
+        let mut entries = self.entries.subscribe();
+        async move {
+            let _ = entries.changed().await;
+        }
+    }
+
+    pub(super) fn all(&self) -> Vec<Arc<Entry>> {
+        self.entries.borrow().values().cloned().collect()
+    }
+
+    /// The connected attachment of an owner in the network with this name or id.
+    pub(super) fn find(&self, owner: &str, network: &str) -> Option<Arc<Entry>> {
+        let entries = self.entries.borrow();
+        let found = entries.values().find(|entry| {
+            let state = entry.state.borrow();
+            state
+                .status
+                .as_ref()
+                .is_some_and(|it| it.is_of(owner, network))
+        });
+        found.cloned()
+    }
+
+    pub(super) fn insert(&self, entry: Arc<Entry>) {
+        self.entries.send_modify(|entries| {
+            entries.insert(entry.id, entry);
+        });
+    }
+
+    pub(super) async fn lock_owner(&self, owner: &str) -> OwnerLock<'_> {
+        let mut changes = self.busy_owners.subscribe();
+        while !self
+            .busy_owners
+            .send_if_modified(|busy| busy.insert(owner.to_owned()))
+        {
+            let _ = changes.changed().await; // `self` has the sender
+        }
+
+        OwnerLock {
+            busy_owners: &self.busy_owners,
+            owner: owner.to_owned(),
+        }
+    }
+
+    /// Saves the status for the next daemon, and then makes it the present one.
+    pub(super) async fn set_status(
+        &self,
+        entry: &Entry,
+        status: AttachmentStatus,
+    ) -> Result<(), RequestError> {
+        let records = self.records.clone();
+        let record = Record {
+            status: status.clone(),
+            device: entry.device.identity().clone(),
+        };
+
+        let saved = spawn_blocking(move || records.save(&record)).await;
+        if let Err(error) = saved.unwrap_or_else(|error| Err(error.into())) {
+            let text = format!("cannot save the attachment in the data directory: {error}");
+            return Err(RequestError::new(RequestErrorKind::Internal, text));
+        }
+
+        entry.state.send_modify(|state| {
+            state.is_drained &= !status.is_ready;
+            state.status = Some(status);
+        });
+        self.entries.send_modify(|_| ());
+        Ok(())
+    }
+}
+
+impl Entry {
+    pub(super) fn adopted(status: AttachmentStatus, device: OpenDevice) -> Self {
+        let slot = Slot {
+            interface: device
+                .netns()
+                .and_then(|_| LinkName::new(&status.interface).ok()),
+            dns_addr: match status.dns_server {
+                IpAddr::V4(addr) if addr.is_loopback() => addr,
+                IpAddr::V4(_) | IpAddr::V6(_) => dns::SERVER_ADDR,
+            },
+        };
+
+        Self {
+            id: status.id,
+            options: status.options.clone(),
+            device,
+            slot,
+            replaces: None,
+            state: watch::Sender::new(EntryState {
+                status: Some(status),
+                ..EntryState::default()
+            }),
+        }
+    }
+
+    pub(super) fn status(&self) -> Option<AttachmentStatus> {
+        self.state.borrow().status.clone()
+    }
+
+    /// The request to the leader. If the managers have lost a connected attachment, for example in
+    /// a restore, it asks for the addresses that it has.
+    pub(super) fn request(&self) -> AttachRequest {
+        let mut request = self.options.to_request(self.id);
+        request.replaces = self.replaces;
+
+        if let Some(status) = &self.state.borrow().status {
+            request.addresses = status.addresses.iter().map(IpNet::addr).collect();
+        }
+        request
+    }
+
+    pub(super) fn workload(&self) -> LocalWorkload {
+        LocalWorkload {
+            device: self.device.to_local(),
+            attachment: Some(AttachmentSettings {
+                interface: self.slot.interface.clone(),
+                dns_addr: self.slot.dns_addr,
+                host_ports: self.options.host_ports.clone(),
+                dns_servers: self.options.dns_servers.clone(),
+            }),
+        }
+    }
+}
+
+impl EntryState {
+    pub(super) fn is_ready(&self) -> bool {
+        self.status.as_ref().is_some_and(|status| status.is_ready)
+    }
+}
+
+impl Drop for OwnerLock<'_> {
+    fn drop(&mut self) {
+        self.busy_owners.send_modify(|busy| {
+            busy.remove(&self.owner);
+        });
+    }
+}

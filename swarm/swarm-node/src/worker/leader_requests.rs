@@ -1,0 +1,75 @@
+//! Requests to the leader. They use the session, one after the other.
+
+use swarm_state::RequestError;
+use tokio::sync::{mpsc, oneshot, watch};
+
+use crate::rpc::session::{Request, Response, WorkerMessage};
+
+/// The queue of the present session.
+#[derive(Debug, Default)]
+pub(crate) struct LeaderRequests(watch::Sender<Option<LeaderSession>>);
+
+/// A session with the leader, which may have ended.
+#[derive(Clone, Debug)]
+pub(crate) struct LeaderSession(mpsc::Sender<Queued>);
+
+#[derive(Debug)]
+struct Queued {
+    request: Request,
+    reply: oneshot::Sender<Result<Response, RequestError>>,
+}
+
+impl LeaderRequests {
+    /// Waits for a session, without a timeout.
+    pub(crate) async fn session(&self) -> LeaderSession {
+        let mut sessions = self.0.subscribe();
+        loop {
+            let present = sessions.borrow_and_update().clone();
+            if let Some(session) = present.filter(LeaderSession::is_open) {
+                return session;
+            }
+            let _ = sessions.changed().await; // `self` has the sender
+        }
+    }
+
+    pub(super) fn has_session(&self) -> bool {
+        self.0.borrow().as_ref().is_some_and(LeaderSession::is_open)
+    }
+
+    /// Sends the requests through a session, until that ends.
+    pub(super) async fn serve(
+        &self,
+        messages: mpsc::Sender<WorkerMessage>,
+        mut responses: mpsc::Receiver<Result<Response, RequestError>>,
+    ) {
+        let (sender, mut queue) = mpsc::channel(1);
+        self.0.send_replace(Some(LeaderSession(sender)));
+
+        while let Some(Queued { request, reply }) = queue.recv().await {
+            if messages
+                .send(WorkerMessage::Request(request))
+                .await
+                .is_err()
+            {
+                return;
+            }
+            let Some(response) = responses.recv().await else {
+                return;
+            };
+            let _ = reply.send(response);
+        }
+    }
+}
+
+impl LeaderSession {
+    /// `None` if the session has ended before the answer. The request may have had its effect.
+    pub(crate) async fn ask(&self, request: Request) -> Option<Result<Response, RequestError>> {
+        let (reply, response) = oneshot::channel();
+        self.0.send(Queued { request, reply }).await.ok()?;
+        response.await.ok()
+    }
+
+    fn is_open(&self) -> bool {
+        !self.0.is_closed()
+    }
+}

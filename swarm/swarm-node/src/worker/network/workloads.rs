@@ -1,0 +1,145 @@
+//! The workloads of this node: tasks and attachments. The assignment has their addresses.
+
+use std::{
+    net::{IpAddr, Ipv4Addr},
+    sync::Arc,
+};
+
+use ipnet::IpNet;
+use overlay_dataplane::{LinkName, NetNs, PortKey, PublishOn, PublishedPort, Workload};
+use swarm_state::{
+    AssignedTask, Assignment, TaskId,
+    object::Attachment,
+    spec::{self, PublishMode},
+};
+
+use super::describe::{interface, protocol, publish_on};
+use crate::HostPort;
+
+/// What only this node knows about a workload.
+#[derive(Clone, Debug)]
+pub(in crate::worker) struct LocalWorkload {
+    pub(in crate::worker) device: LocalDevice,
+    /// `None` for a task, whose specification has its settings.
+    pub(in crate::worker) attachment: Option<AttachmentSettings>,
+}
+
+#[derive(Clone, Debug)]
+pub(in crate::worker) enum LocalDevice {
+    Namespace(Arc<NetNs>),
+    Tap(LinkName),
+}
+
+#[derive(Clone, Debug)]
+pub(in crate::worker) struct AttachmentSettings {
+    /// `None` for a TAP device.
+    pub(in crate::worker) interface: Option<LinkName>,
+    pub(in crate::worker) dns_addr: Ipv4Addr,
+    pub(in crate::worker) host_ports: Vec<HostPort>,
+    pub(in crate::worker) dns_servers: Vec<IpAddr>,
+}
+
+impl LocalWorkload {
+    pub(in crate::worker) const fn task(netns: Arc<NetNs>) -> Self {
+        Self {
+            device: LocalDevice::Namespace(netns),
+            attachment: None,
+        }
+    }
+
+    /// A workload that is not assigned gets no interfaces: its addresses may be released.
+    pub(super) fn describe(&self, id: TaskId, assignment: Option<&Assignment>) -> Workload {
+        let mut workload = match &self.device {
+            LocalDevice::Namespace(netns) => Workload::new(Arc::clone(netns), []),
+            LocalDevice::Tap(name) => Workload::tap(name.clone(), []),
+        };
+
+        if let Some(settings) = &self.attachment {
+            settings.apply(&mut workload);
+            if let Some(attachment) = assignment.and_then(|it| it.attachment(id)) {
+                add_attachment(&mut workload, attachment, settings);
+            }
+        } else if let Some(task) = assignment.and_then(|it| it.task(id)) {
+            add_task(&mut workload, task);
+        }
+        workload
+    }
+}
+
+impl AttachmentSettings {
+    fn apply(&self, workload: &mut Workload) {
+        workload.dns_servers.clone_from(&self.dns_servers);
+
+        if self.interface.is_some() {
+            workload.gateway_interface_name = LinkName::new(GATEWAY_INTERFACE).ok();
+            workload.dns_addr = self.dns_addr;
+        }
+    }
+}
+
+fn add_attachment(workload: &mut Workload, attachment: &Attachment, settings: &AttachmentSettings) {
+    workload.interfaces = attachment.networks().map(interface).collect();
+    workload.service = attachment.service_id.map(|id| id.as_str().into());
+
+    if let Some(name) = &settings.interface {
+        let network = attachment.interface.network_id.as_str().into();
+        workload.interface_names.insert(network, name.clone());
+    }
+
+    for port in &settings.host_ports {
+        let key = port_key(port);
+        let published = PublishedPort::new(key.protocol, key.port, port.target_port);
+        workload.host_ports.push(published);
+
+        if let Some(addr) = port.host_addr.filter(|addr| !addr.is_unspecified()) {
+            let mut limit = PublishOn::default();
+            limit.networks.insert(IpNet::from(addr));
+            workload.publish_on.insert(key, limit);
+        }
+    }
+}
+
+fn add_task(workload: &mut Workload, assigned: &AssignedTask) {
+    workload.interfaces = assigned.task.networks.iter().map(interface).collect();
+    workload.service = Some(assigned.task.service_id.as_str().into());
+    workload.dns_servers = dns_servers(assigned);
+
+    // The label of a removed service is unknown, so its ports are closed.
+    let limit = if assigned.is_service_removed {
+        Some(PublishOn::default())
+    } else {
+        let label = assigned.service_labels.get(spec::PublishOn::LABEL);
+        label.and_then(|label| publish_on(&label.parse().unwrap_or_default()))
+    };
+
+    let ports = assigned.task.endpoint_spec.ports.iter();
+    for port in ports.filter(|port| port.mode() == PublishMode::Host) {
+        let key = PortKey::new(protocol(port.protocol()), port.port_on_node());
+        let published = PublishedPort::new(key.protocol, key.port, port.target_port);
+        workload.host_ports.push(published);
+        workload
+            .publish_on
+            .extend(limit.clone().map(|it| (key, it)));
+    }
+}
+
+/// The servers of `--dns`.
+fn dns_servers(assigned: &AssignedTask) -> Vec<IpAddr> {
+    let spec = assigned.task.spec.container_spec.as_ref();
+    let Some(dns) = spec.and_then(|spec| spec.dns_config.as_ref()) else {
+        return Vec::new();
+    };
+
+    dns.nameservers
+        .iter()
+        .filter_map(|server| server.parse().ok())
+        .collect()
+}
+
+pub(in crate::worker) fn port_key(port: &HostPort) -> PortKey {
+    PortKey::new(protocol(port.protocol), port.host_port)
+}
+
+/// The name of an attachment's interface on the gateway bridge. Runtimes ask for `eth1` later, and
+/// Nomad registers the address of the first interface in the order of their names.
+pub(in crate::worker) const GATEWAY_INTERFACE: &str = "gw0";

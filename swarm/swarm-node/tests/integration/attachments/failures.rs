@@ -1,0 +1,145 @@
+//! Restarts, lost leaders, and runtimes that never detach.
+
+use swarm_node::{HostPort, RequestErrorKind, ServiceOptions};
+use test_harness::wait_until;
+
+use super::{Container, ask, set};
+use crate::cluster::{Cluster, TIMEOUT};
+
+#[test(namespaces)]
+fn attachments_survive_a_crash_while_there_is_no_leader() {
+    let mut cluster = Cluster::with_app(2);
+    let web = ServiceOptions::new("web", "app").publish_tcp(8080, 80);
+    cluster
+        .call(0, async |node| node.ensure_service(web).await)
+        .unwrap();
+    let client = Container::new("client");
+    cluster.attach(2, client.options("app"));
+    let server = Container::serving("a");
+    let member = cluster.attach(1, server.options("app").member_of("web"));
+    cluster.set_ready(1, &member, true);
+    client.wait_for("web", "a");
+    let vanishing = Container::new("vanishing");
+    cluster.attach(1, vanishing.options("app"));
+    let leaving = Container::new("leaving");
+    cluster.attach(1, leaving.options("app"));
+
+    cluster.crash_daemon(1);
+    cluster.crash_daemon(0);
+    drop(vanishing);
+    cluster.restart_daemon(1);
+
+    let again = cluster.attach(1, member.options.clone());
+    assert!(again.id == member.id && again.is_ready);
+    client.wait_for("web", "a");
+    wait_until("the published port answers", TIMEOUT, || {
+        ask(&cluster.client, (cluster.nodes[2].addr, 8080).into()).is_ok()
+    });
+
+    wait_until("the other node knows it", TIMEOUT, || {
+        client.resolve("leaving").is_some()
+    });
+    cluster.detach(1, "leaving", "app");
+    assert_eq!(leaving.links(), set([]));
+    wait_until("the name is gone", TIMEOUT, || {
+        client.resolve("leaving").is_none()
+    });
+
+    let error = cluster.try_attach(1, leaving.options("app")).unwrap_err();
+    assert_eq!(error.kind, RequestErrorKind::Unavailable);
+    assert!(error.message.ends_with("try again"), "{error}");
+
+    cluster.restart_daemon(0);
+    wait_until("the managers learn what is gone", TIMEOUT * 3, || {
+        cluster.attached() == set(["a", "client"])
+    });
+}
+
+#[test(namespaces)]
+fn a_new_namespace_at_the_path_of_a_former_one_is_not_adopted() {
+    let mut cluster = Cluster::with_app(0);
+    let link = cluster.nodes[0].dir.path().join("netns");
+    let former = Container::new("db");
+    std::os::unix::fs::symlink(former.path(), &link).unwrap();
+    cluster.attach(0, swarm_node::AttachOptions::namespace("db", &link, "app"));
+
+    cluster.stop_daemon(0);
+    drop(former);
+    let stranger = Container::new("stranger");
+    std::fs::remove_file(&link).unwrap();
+    std::os::unix::fs::symlink(stranger.path(), &link).unwrap();
+    cluster.restart_daemon(0);
+
+    assert!(cluster.nodes[0].handle.attachments().is_empty());
+    wait_until("the address is released", TIMEOUT, || {
+        cluster.attached().is_empty()
+    });
+    assert_eq!(stranger.links(), set([]));
+}
+
+#[test(namespaces)]
+fn the_successor_of_a_container_gets_its_address_and_its_port() {
+    let cluster = Cluster::with_app(1);
+    let client = Container::new("client");
+    cluster.attach(0, client.options("app"));
+    let links = cluster.links(1);
+    let options = |container: &Container, owner: &str| {
+        let mut options = container.options("app").host_port(HostPort::tcp(8080, 80));
+        options.name = "db".to_owned();
+        options.owner = Some(owner.to_owned());
+        options
+    };
+
+    let first = Container::serving("first");
+    let addresses = cluster.attach(1, options(&first, "x")).addresses.clone();
+    client.wait_for("db", "first");
+
+    // The same owner with a new namespace, while the former one still exists.
+    let second = Container::serving("second");
+    assert_eq!(
+        cluster.attach(1, options(&second, "x")).addresses,
+        addresses
+    );
+    assert_eq!(first.links(), set([]));
+    client.wait_for("db", "second");
+
+    // The same owner after a detach.
+    cluster.detach(1, "x", "app");
+    assert_eq!(cluster.attach(1, options(&first, "x")).addresses, addresses);
+    client.wait_for("db", "first");
+
+    // Another owner asks for the address of a container that was never detached.
+    let third = Container::serving("third");
+    drop(first);
+    cluster.attach(1, options(&third, "y").address(addresses[0].addr()));
+    client.wait_for("db", "third");
+    let answer = ask(&cluster.client, (cluster.nodes[1].addr, 8080).into());
+    assert!(answer.unwrap().starts_with("third"));
+
+    drop(third);
+    wait_until("nothing is left", TIMEOUT, || {
+        cluster.attached() == set(["client"]) && cluster.links(1) == links
+    });
+}
+
+#[test(namespaces)]
+fn an_attachment_that_the_managers_have_lost_gets_its_address_again() {
+    let cluster = Cluster::with_app(1);
+    let client = Container::new("client");
+    cluster.attach(0, client.options("app"));
+    let server = Container::serving("db");
+    let db = cluster.attach(1, server.options("app"));
+
+    let lost = swarm_state::Operation::UpdateAttachments {
+        node: cluster.nodes[1].handle.local_status().node_id.unwrap(),
+        detach: vec![db.id],
+        attach: Vec::new(),
+    };
+    cluster.propose(0, lost).unwrap();
+
+    wait_until("the node asks again", TIMEOUT, || {
+        cluster.attached().contains("db")
+    });
+    client.wait_for("db", "db");
+    assert_eq!(client.resolve("db"), Some(db.addresses[0].addr()));
+}

@@ -1,0 +1,227 @@
+//! Services without tasks, readiness and events.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use serde_json::json;
+use swarm_node::{Event, NetworkOptions, NodeRole, RequestErrorKind, Service, ServiceOptions};
+use test_harness::wait_until;
+use tokio::time::timeout;
+
+use super::{Container, ask, set};
+use crate::cluster::{CLIENT, Cluster, TIMEOUT};
+
+#[test(namespaces)]
+fn members_get_connections_exactly_while_they_are_ready() {
+    let cluster = Cluster::with_app(2);
+    let web = ensure(
+        &cluster,
+        ServiceOptions::new("web", "app").publish_tcp(8080, 80),
+    );
+    let client = Container::new("client");
+    cluster.attach(0, client.options("app"));
+
+    let servers = [Container::serving("a"), Container::serving("b")];
+    let a = cluster.attach(0, servers[0].options("app").member_of(&web));
+    let b = cluster.attach(1, servers[1].options("app").member_of(&web));
+    assert!(!a.is_ready);
+    assert_eq!(client.ask("web"), None);
+
+    cluster.set_ready(0, &a, true);
+    cluster.set_ready(1, &b, true);
+    assert_eq!(client.resolve("web"), Some(web.virtual_ips[0]));
+
+    for _ in 0..2 {
+        wait_until("both serve", TIMEOUT, || {
+            servers_of(&cluster, &client) == set(["a", "b"])
+        });
+
+        let draining = b.clone();
+        cluster
+            .run(1, async move { draining.drain(TIMEOUT).await })
+            .unwrap();
+        assert_eq!(servers_of(&cluster, &client), set(["a"]));
+        assert!(ask(&client.netns, (b.addresses[0].addr(), 80).into()).is_ok());
+
+        cluster.set_ready(1, &b, true);
+    }
+}
+
+#[test(namespaces)]
+fn members_get_the_ports_that_their_service_publishes_later() {
+    let cluster = Cluster::with_app(1);
+    let web = ensure(&cluster, ServiceOptions::new("web", "app"));
+    let server = Container::serving("a");
+    let member = cluster.attach(1, server.options("app").member_of(&web));
+    cluster.set_ready(1, &member, true);
+
+    let answers = |port| ask(&cluster.client, (cluster.nodes[0].addr, port).into()).is_ok();
+    for port in [8080, 8081] {
+        let changed = ensure(
+            &cluster,
+            ServiceOptions::new("web", "app").publish_tcp(port, 80),
+        );
+        assert_eq!(changed.id, web.id);
+        wait_until("the port is open", TIMEOUT, || answers(port));
+
+        ensure(&cluster, ServiceOptions::new("web", "app"));
+        wait_until("the port is closed", TIMEOUT, || !answers(port));
+        server.wait_for("web", "a");
+    }
+}
+
+#[test(namespaces)]
+fn drain_fails_while_a_node_does_not_confirm() {
+    let mut cluster = Cluster::with_app(1);
+    let web = ensure(
+        &cluster,
+        ServiceOptions::new("web", "app").publish_tcp(8080, 80),
+    );
+    let server = Container::serving("a");
+    let member = cluster.attach(0, server.options("app").member_of(&web));
+    cluster.set_ready(0, &member, true);
+    wait_until("the other node serves the port", TIMEOUT, || {
+        ask(&cluster.client, (cluster.nodes[1].addr, 8080).into()).is_ok()
+    });
+
+    cluster.crash_daemon(1);
+    let (early, later) = cluster.run(0, async move {
+        let early = member.drain(Duration::from_millis(1)).await;
+        (early, member.drain(TIMEOUT * 3).await)
+    });
+    assert_eq!(early.unwrap_err().kind, RequestErrorKind::Unavailable);
+    later.unwrap(); // dead nodes are not asked
+}
+
+#[test(namespaces)]
+fn a_program_can_repeat_its_setup_on_every_node() {
+    let cluster = Cluster::with_app(1);
+    let web = ServiceOptions::new("web", "app").publish_udp(0, 53);
+    let created = ensure(&cluster, web.clone());
+    cluster.create_network(json!({"Name": "closed", "Driver": "overlay"}));
+    let token = cluster.nodes[0]
+        .handle
+        .join_token(NodeRole::Worker)
+        .unwrap();
+
+    cluster.call(0, async |node| node.init().await).unwrap();
+    cluster.call(1, async move |node| {
+        node.join("192.168.99.100:2377", token).await.unwrap();
+        node.join("192.0.2.1:2377", "SWMTKN-1-a-b")
+            .await
+            .unwrap_err();
+        node.ensure_network(NetworkOptions::new("app"))
+            .await
+            .unwrap();
+        assert_eq!(node.ensure_service(web.clone()).await.unwrap(), created);
+
+        let errors = [
+            (
+                node.ensure_network(NetworkOptions::new("new"))
+                    .await
+                    .unwrap_err(),
+                "only a manager",
+            ),
+            (
+                node.ensure_service(web.publish_tcp(80, 80))
+                    .await
+                    .unwrap_err(),
+                "only a manager",
+            ),
+            (
+                node.ensure_network(NetworkOptions::new("app").encrypted())
+                    .await
+                    .unwrap_err(),
+                "not encrypted",
+            ),
+            (
+                node.ensure_network(NetworkOptions::new("closed"))
+                    .await
+                    .unwrap_err(),
+                "attachable",
+            ),
+        ];
+        for (error, cause) in errors {
+            assert!(error.message.contains(cause), "{error}");
+        }
+    });
+}
+
+#[test(namespaces)]
+fn events_tell_about_nodes_members_and_attachments() {
+    let mut cluster = Cluster::with_app(1);
+    let web = ensure(
+        &cluster,
+        ServiceOptions::new("web", "app").publish_tcp(8080, 80),
+    );
+    let mut events = Some(cluster.nodes[0].handle.events());
+    let mut expect = |cluster: &Cluster, expected: BTreeSet<String>| {
+        let mut subscription = events.take().unwrap();
+        events = Some(cluster.run(0, async move {
+            let mut seen = BTreeSet::new();
+            while seen != expected {
+                let event = timeout(TIMEOUT * 3, subscription.next()).await;
+                let event = event.unwrap_or_else(|_| panic!("only {seen:?} of {expected:?}"));
+                seen.extend(describe(event.unwrap()));
+            }
+            subscription
+        }));
+    };
+    expect(&cluster, set(["up master", "up node01"]));
+
+    let server = Container::serving("a");
+    let member = cluster.attach(1, server.options("app").member_of(&web));
+    cluster.set_ready(1, &member, true);
+    let local = Container::new("local");
+    cluster.attach(0, local.options("app"));
+    expect(&cluster, set(["a joined web", "attached local"]));
+
+    drop(local);
+    cluster.power_off(1);
+    expect(
+        &cluster,
+        set(["a left web", "detached local", "down node01"]),
+    );
+}
+
+fn describe(event: Event) -> Option<String> {
+    Some(match event {
+        Event::NodeUp(peer) => format!("up {}", peer.hostname),
+        Event::NodeDown(peer) => format!("down {}", peer.hostname),
+        Event::MemberReady(member) => format!("{} joined {}", member.name, member.service),
+        Event::MemberLeft(member) => format!("{} left {}", member.name, member.service),
+        Event::Attached(status) => format!("attached {}", status.owner),
+        Event::Detached(status) => format!("detached {}", status.owner),
+        _ => return None,
+    })
+}
+
+fn ensure(cluster: &Cluster, options: ServiceOptions) -> Service {
+    cluster
+        .call(0, async |node| node.ensure_service(options).await)
+        .unwrap()
+}
+
+/// The servers that answer at the VIP and at the published port of every node, or `failed`. It
+/// contains `uneven` if they differ between these ways.
+fn servers_of(cluster: &Cluster, client: &Container) -> BTreeSet<String> {
+    let mut ways = vec![[(); 4].map(|()| client.ask("web"))];
+    for node in &cluster.nodes {
+        ways.push([(); 4].map(|()| {
+            let answer = ask(&cluster.client, (node.addr, 8080).into()).ok()?;
+            answer.strip_suffix(CLIENT).map(str::to_owned)
+        }));
+    }
+
+    let mut all = BTreeSet::new();
+    for answers in ways {
+        let names = answers.iter().map(|it| it.as_deref().unwrap_or("failed"));
+        let names: BTreeSet<String> = names
+            .map(|it| it.split(' ').next().unwrap().to_owned())
+            .collect();
+        if !all.is_empty() && all != names {
+            all.insert("uneven".to_owned());
+        }
+        all.extend(names);
+    }
+    all
+}

@@ -1,0 +1,331 @@
+//! Creates and removes attachments. Each request is carried out completely or not at all.
+
+use std::net::{IpAddr, Ipv4Addr};
+
+use overlay_core::MacAddr;
+use overlay_ipam::{AddressRequest, AddressState, Command as IpamCommand, IpamError, Lease};
+
+use super::address::{network_attachment, network_key, request, task_owner};
+use crate::object::{Attachment, Meta, Network};
+use crate::state::FormerAttachment;
+use crate::table::Key;
+use crate::{
+    AttachRequest, Change, NetworkId, NodeId, ObjectKind, ReplyValue, RequestError,
+    RequestErrorKind, ServiceId, State, TaskId,
+};
+
+/// A request that has passed all checks except the allocation of its addresses.
+struct Checked<'r> {
+    request: &'r AttachRequest,
+    node: NodeId,
+    network: NetworkId,
+    service: Option<ServiceId>,
+    /// The ingress network, if the service publishes ports.
+    ingress: Option<NetworkId>,
+    dns_names: Vec<String>,
+    replaced: Option<Attachment>,
+}
+
+impl State {
+    pub(super) fn update_attachments(
+        &mut self,
+        changes: &mut Vec<Change>,
+        node: NodeId,
+        detach: &[TaskId],
+        attach: &[AttachRequest],
+    ) -> Result<ReplyValue, RequestError> {
+        if !self.nodes.contains_key(&node) {
+            return Err(super::not_found(ObjectKind::Node, node));
+        }
+
+        for &id in detach {
+            if self.attachment_of(node, id).is_some() {
+                self.detach(changes, id);
+            }
+        }
+
+        let mut refused = Vec::new();
+        for request in attach {
+            if let Err(error) = self.attach(changes, node, request) {
+                refused.push((request.id, error));
+            }
+        }
+
+        // Only now, so that the node stays in a network whose only attachment is replaced.
+        if self.detach_node(node) {
+            self.push_node_change(changes, node);
+        }
+        Ok(ReplyValue::Refused(refused))
+    }
+
+    /// Removes all attachments of a node that is removed.
+    pub(super) fn detach_all_of(&mut self, changes: &mut Vec<Change>, node: NodeId) {
+        let attachments = self.attachments.find(&Key::Node(node));
+        let ids: Vec<TaskId> = attachments.map(|it| it.id).collect();
+        for id in ids {
+            self.detach(changes, id);
+        }
+    }
+
+    /// Reports that a node got or lost an address.
+    pub(super) fn push_node_change(&self, changes: &mut Vec<Change>, node: NodeId) {
+        let name = self
+            .nodes
+            .get(&node)
+            .map_or("", |node| node.description.hostname.as_str());
+        changes.push(Change::updated(ObjectKind::Node, node, name));
+    }
+
+    fn detach(&mut self, changes: &mut Vec<Change>, id: TaskId) {
+        let Some(attachment) = self.attachments.remove(&id) else {
+            return;
+        };
+
+        self.release_all(task_owner(id));
+        let former = FormerAttachment::new(&attachment, self.ipam.release_seq());
+        self.former_attachments.insert(former);
+        changes.push(Change::removed(ObjectKind::Task, id, &attachment.name));
+    }
+
+    fn attach(
+        &mut self,
+        changes: &mut Vec<Change>,
+        node: NodeId,
+        request: &AttachRequest,
+    ) -> Result<(), RequestError> {
+        let id = request.id;
+        if self.attachment_of(node, id).is_some() {
+            return Ok(());
+        }
+
+        let checked = self.check_attach(node, request)?;
+        let leases = self.allocate_attachment(&checked)?;
+        if self.store_attachments(node, &[checked.network], &leases) {
+            self.push_node_change(changes, node);
+        }
+
+        let Some(mut interface) = network_attachment(id, checked.network, &leases) else {
+            return Err(super::not_found(ObjectKind::Network, checked.network));
+        };
+        interface.mac = request.mac.unwrap_or(interface.mac);
+        interface.aliases = checked.dns_names;
+
+        if let Some(replaced) = checked.replaced {
+            self.attachments.remove(&replaced.id);
+            changes.push(Change::removed(
+                ObjectKind::Task,
+                replaced.id,
+                &replaced.name,
+            ));
+        }
+
+        let service = checked.service.and_then(|id| self.service(id));
+        let attachment = Attachment {
+            id,
+            meta: Meta::new(self.index, self.now),
+            node_id: node,
+            owner: request.owner.clone(),
+            name: request.name.clone(),
+            interface,
+            service_name: service.map(|it| it.spec.name.clone()),
+            service_id: checked.service,
+            ingress: checked
+                .ingress
+                .and_then(|ingress| network_attachment(id, ingress, &leases)),
+        };
+        self.attachments.insert(id, attachment);
+        changes.push(Change::created(ObjectKind::Task, id, &request.name));
+        Ok(())
+    }
+
+    fn attachment_of(&self, node: NodeId, id: TaskId) -> Option<&Attachment> {
+        self.attachments.get(&id).filter(|it| it.node_id == node)
+    }
+
+    fn check_attach<'r>(
+        &self,
+        node: NodeId,
+        request: &'r AttachRequest,
+    ) -> Result<Checked<'r>, RequestError> {
+        request.check()?;
+
+        if self.attachments.contains_key(&request.id) || self.tasks.contains_key(&request.id) {
+            let text = format!("the id {} is in use", request.id);
+            return Err(RequestError::new(RequestErrorKind::AlreadyExists, text));
+        }
+        if self.attachments.find(&Key::Node(node)).count() >= MAX_ATTACHMENTS_PER_NODE {
+            let text = format!("the node has {MAX_ATTACHMENTS_PER_NODE} attachments, the limit");
+            return Err(RequestError::new(RequestErrorKind::ResourceExhausted, text));
+        }
+
+        let network = self.attachable_network(&request.network)?;
+        let service = match &request.service {
+            Some(term) => Some(self.service_to_join(term, network)?),
+            None => None,
+        };
+        let service_id = service.map(|it| it.id);
+        let replaced = request.replaces.and_then(|id| self.attachment_of(node, id));
+
+        Ok(Checked {
+            request,
+            node,
+            network: network.id,
+            service: service_id,
+            ingress: service.and_then(|it| self.ingress_of_members(it)),
+            dns_names: self.dns_names(request, network, service_id)?,
+            replaced: replaced.cloned(),
+        })
+    }
+
+    /// Allocates the addresses of the attachment and of its node, and releases those of the
+    /// replaced attachment. After an error the allocator is unchanged.
+    fn allocate_attachment(&mut self, checked: &Checked<'_>) -> Result<Vec<Lease>, RequestError> {
+        let owner = &checked.request.owner;
+        let mut former = self
+            .former_attachments
+            .find(checked.node, checked.network, owner)
+            .cloned();
+
+        // Only these two cases change the allocator before the last step that can fail.
+        let has_several_steps = former.is_some() || checked.replaced.is_some();
+        let ipam_before = has_several_steps.then(|| self.ipam.clone());
+
+        if let Some(replaced) = &checked.replaced {
+            self.release_all(task_owner(replaced.id));
+            let released = FormerAttachment::new(replaced, self.ipam.release_seq());
+            if released.is_of(checked.node, checked.network, owner) {
+                former = Some(released);
+            }
+        }
+
+        let mut addresses = checked.request.addresses.clone();
+        if let Some(former) = former {
+            self.reclaim(checked.network, &former, &mut addresses);
+        }
+
+        let leases = self
+            .check_mac(checked, &addresses)
+            .and_then(|()| self.acquire_for(checked, addresses));
+        if leases.is_err()
+            && let Some(ipam) = ipam_before
+        {
+            self.ipam = ipam;
+        }
+        leases
+    }
+
+    /// Adds the former addresses that nobody else has had since, and ends their quarantine. What
+    /// other nodes still know about them leads to this node, so it is correct again.
+    fn reclaim(&mut self, network: NetworkId, former: &FormerAttachment, wanted: &mut Vec<IpAddr>) {
+        let key = network_key(network);
+        for &addr in &former.addresses {
+            let of_same_version = wanted.iter().find(|it| it.is_ipv4() == addr.is_ipv4());
+            if of_same_version.is_some_and(|requested| *requested != addr) {
+                continue;
+            }
+            let is_requested = of_same_version.is_some();
+
+            self.apply_to_ipam(&IpamCommand::EndQuarantine {
+                network: key.clone(),
+                addr,
+                release_seq: former.release_seq,
+            });
+
+            let state = self.ipam.explain(addr).state;
+            let is_free = matches!(state, AddressState::Free { network, .. } if network == key);
+            if is_free && !is_requested {
+                wanted.push(addr);
+            }
+        }
+    }
+
+    /// A requested MAC address must not get the frames of another endpoint, now or later.
+    fn check_mac(&self, checked: &Checked<'_>, addresses: &[IpAddr]) -> Result<(), RequestError> {
+        let (Some(mac), Some(network)) = (checked.request.mac, self.network(checked.network))
+        else {
+            return Ok(());
+        };
+        let name = &network.spec.name;
+
+        if let Some(addr) = addr_with_mac(network, mac)
+            && !addresses.contains(&addr)
+        {
+            let text = format!(
+                "the MAC address {mac} belongs to the address {addr} of network {name}; \
+                 request that address too, or use another MAC address"
+            );
+            return Err(RequestError::new(RequestErrorKind::InvalidArgument, text));
+        }
+
+        let key = Key::Network(network.id);
+        let replaced = checked.replaced.as_ref().map(|it| it.id);
+        let mut attachments = self.attachments.find(&key);
+        match attachments.find(|it| it.interface.mac == mac && Some(it.id) != replaced) {
+            Some(other) => {
+                let other = &other.name;
+                let text = format!("the MAC address {mac} in network {name} is in use by {other}");
+                Err(RequestError::new(RequestErrorKind::AlreadyExists, text))
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// One batch for the attachment and its node, so that both get addresses or neither does.
+    fn acquire_for(
+        &mut self,
+        checked: &Checked<'_>,
+        addrs: Vec<IpAddr>,
+    ) -> Result<Vec<Lease>, RequestError> {
+        let owner = task_owner(checked.request.id);
+        let mut requests = vec![AddressRequest {
+            addrs,
+            ..request(checked.network, &owner)
+        }];
+        requests.extend(checked.ingress.map(|ingress| request(ingress, &owner)));
+        requests.extend(self.node_requests(checked.node, &[checked.network]));
+
+        self.acquire(requests)
+            .map_err(|error| RequestError::new(kind_of(&error), self.describe(&error)))
+    }
+}
+
+/// The address of the network whose endpoint gets this MAC address by default.
+fn addr_with_mac(network: &Network, mac: MacAddr) -> Option<IpAddr> {
+    let [0x02, 0x42, a, b, c, d] = mac.octets() else {
+        return None;
+    };
+
+    let has_ipv4 = network.subnets.iter().any(|it| it.net.addr().is_ipv4());
+    network.subnets.iter().find_map(|subnet| {
+        let addr = match subnet.net.network() {
+            IpAddr::V4(_) => IpAddr::from(Ipv4Addr::new(a, b, c, d)),
+            IpAddr::V6(_) if has_ipv4 => return None,
+            IpAddr::V6(prefix) => {
+                let last_bits = u128::from(u32::from_be_bytes([a, b, c, d]));
+                IpAddr::V6(((prefix.to_bits() >> 32 << 32) | last_bits).into())
+            }
+        };
+        subnet.net.contains(&addr).then_some(addr)
+    })
+}
+
+/// A quarantine usually ends within seconds, so the node tries such a request again.
+#[expect(
+    clippy::wildcard_enum_match_arm,
+    reason = "the others concern the requested address"
+)]
+const fn kind_of(error: &IpamError) -> RequestErrorKind {
+    match error {
+        IpamError::Quarantined { .. }
+        | IpamError::AddressesExhausted {
+            free_at_ms: Some(_),
+            ..
+        } => RequestErrorKind::Unavailable,
+        IpamError::AddressesExhausted { .. } => RequestErrorKind::ResourceExhausted,
+        IpamError::InUse { .. } => RequestErrorKind::AlreadyExists,
+        _ => RequestErrorKind::InvalidArgument,
+    }
+}
+
+/// An IPv6 subnet would let one node fill the memory of all others.
+const MAX_ATTACHMENTS_PER_NODE: usize = 4096;

@@ -1,0 +1,131 @@
+//! The request of a node for an attachment.
+
+use std::net::IpAddr;
+
+use overlay_core::MacAddr;
+use serde::{Deserialize, Serialize};
+
+use crate::{RequestError, RequestErrorKind, TaskId};
+
+/// A part of [`Operation::UpdateAttachments`](crate::Operation::UpdateAttachments).
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+pub struct AttachRequest {
+    /// A new id. If the node has this attachment already, nothing changes.
+    pub id: TaskId,
+    /// Name or id of an attachable network.
+    pub network: String,
+    /// What identifies the workload on its node; at most 256 bytes. An owner gets the addresses of
+    /// its last attachment to this network again, unless another one has got them meanwhile.
+    pub owner: String,
+    /// Its DNS name.
+    pub name: String,
+    /// Further DNS names; at most 64.
+    pub aliases: Vec<String>,
+    /// Requested addresses, at most one of each IP version.
+    pub addresses: Vec<IpAddr>,
+    /// The requested MAC address.
+    pub mac: Option<MacAddr>,
+    /// Name or id of the service that it joins.
+    pub service: Option<String>,
+    /// An attachment of the node that is removed if this request succeeds.
+    pub replaces: Option<TaskId>,
+}
+
+impl AttachRequest {
+    /// The most requests, and the most ids to detach, that a node may send at once.
+    pub const MAX_PER_OPERATION: usize = 32;
+
+    /// A request without options. The owner is the name.
+    pub fn new(id: TaskId, name: &str, network: impl Into<String>) -> Self {
+        Self {
+            id,
+            network: network.into(),
+            owner: name.to_owned(),
+            name: name.to_owned(),
+            aliases: Vec::new(),
+            addresses: Vec::new(),
+            mac: None,
+            service: None,
+            replaces: None,
+        }
+    }
+
+    /// Checks everything that does not depend on the state. This also limits the request's size.
+    ///
+    /// # Errors
+    ///
+    /// A field is too long or malformed.
+    pub fn check(&self) -> Result<(), RequestError> {
+        if self.aliases.len() > MAX_ALIASES {
+            let count = self.aliases.len();
+            return Err(invalid(format!(
+                "{count} aliases are too many; the limit is {MAX_ALIASES}"
+            )));
+        }
+        for name in self.names() {
+            check_dns_name(name)?;
+        }
+
+        check_text("owner", &self.owner)?;
+        check_text("network", &self.network)?;
+        if let Some(service) = &self.service {
+            check_text("service", service)?;
+        }
+
+        let ipv4_count = self.addresses.iter().filter(|it| it.is_ipv4()).count();
+        if ipv4_count > 1 || self.addresses.len() - ipv4_count > 1 {
+            return Err(invalid(
+                "an attachment has at most one IPv4 and one IPv6 address".to_owned(),
+            ));
+        }
+        if let Some(mac) = self.mac
+            && (mac.is_multicast() || mac == MacAddr::ZERO)
+        {
+            return Err(invalid(format!("{mac} is not a unicast MAC address")));
+        }
+
+        Ok(())
+    }
+
+    /// The name and the aliases.
+    pub(crate) fn names(&self) -> impl Iterator<Item = &String> {
+        std::iter::once(&self.name).chain(&self.aliases)
+    }
+}
+
+/// Accepts all names of containers, although DNS cannot ask for a label of more than 63 bytes.
+fn check_dns_name(name: &str) -> Result<(), RequestError> {
+    let has_valid_bytes = name
+        .bytes()
+        .all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
+    let has_valid_start = name.starts_with(|first: char| first.is_ascii_alphanumeric());
+    if has_valid_bytes && has_valid_start && name.len() <= MAX_NAME_LEN {
+        return Ok(());
+    }
+
+    Err(invalid(format!(
+        "{name:?} is not a valid name: use 1 to {MAX_NAME_LEN} letters, digits, '-', '_' and '.', \
+         and begin with a letter or digit",
+        name = name.chars().take(64).collect::<String>()
+    )))
+}
+
+/// These texts are shown in terminals.
+fn check_text(field: &str, text: &str) -> Result<(), RequestError> {
+    if (1..=MAX_TEXT_LEN).contains(&text.len()) && !text.contains(char::is_control) {
+        return Ok(());
+    }
+
+    Err(invalid(format!(
+        "the {field} of an attachment must have 1 to {MAX_TEXT_LEN} bytes and no control characters"
+    )))
+}
+
+fn invalid(text: String) -> RequestError {
+    RequestError::new(RequestErrorKind::InvalidArgument, text)
+}
+
+const MAX_ALIASES: usize = 64;
+/// The limit of DNS.
+const MAX_NAME_LEN: usize = 253;
+const MAX_TEXT_LEN: usize = 256;

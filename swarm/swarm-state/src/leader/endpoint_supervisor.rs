@@ -1,0 +1,396 @@
+//! When the endpoints of a task or an attachment get connections, as a state machine without I/O.
+//!
+//! ```text
+//!   start ─▶ serve: open published ports ─▶ ready ─▶ drain: on all nodes ─▶ drained ─▶ withdraw
+//!              ▲────────────────────────────────────────────────────────────────┘
+//! ```
+//!
+//! The driver calls [`EndpointSupervisor::poll_output`] after each input and at
+//! [`EndpointSupervisor::poll_timeout`], and handles the outputs in their order.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::mem::discriminant;
+use std::time::{Duration, Instant};
+
+use crate::NetworkId;
+use crate::object::NetworkAttachment;
+use crate::spec::{PortConfig, Protocol, PublishMode};
+
+/// Publishes the endpoints of one workload, each phase when it is safe.
+#[derive(Debug)]
+pub struct EndpointSupervisor {
+    endpoints: Endpoints,
+    node: NodeNetwork,
+    stage: Stage,
+    /// The end of the stage, if it has a timeout.
+    deadline: Option<Instant>,
+    /// Whether other nodes may know the endpoint in the ingress network.
+    serves_ports: bool,
+    outputs: VecDeque<EndpointOutput>,
+}
+
+/// Where a workload is reachable.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub struct Endpoints {
+    /// Its networks, including the ingress network.
+    pub networks: Vec<NetworkId>,
+    /// The TCP ports to which the routing mesh forwards.
+    pub target_ports: BTreeSet<u16>,
+}
+
+/// What a supervisor needs to know about the network of its node.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub struct NodeNetwork {
+    /// Whether the gossip agent runs. No endpoint can be published before.
+    pub has_gossip: bool,
+    /// The ingress network, if there is one.
+    pub ingress: Option<NetworkId>,
+}
+
+/// What the driver of an [`EndpointSupervisor`] has to do.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub enum EndpointOutput {
+    /// Publish the endpoints in the gossip.
+    Publish {
+        /// The phase of the endpoints.
+        phase: EndpointPhase,
+        /// Some or all of the workload's networks.
+        networks: Vec<NetworkId>,
+    },
+    /// Wait until the condition holds, then call [`EndpointSupervisor::handle_reached`]. Abandon the
+    /// previous wait.
+    Await(Condition),
+}
+
+/// Something for which the endpoints wait.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub enum Condition {
+    /// The workload listens on these TCP ports, or its time is over.
+    Listening(BTreeSet<u16>),
+    /// The node's endpoint tables have changed since the last [`EndpointOutput::Publish`].
+    TablesChanged,
+    /// The workload is not ready in the node's endpoint tables.
+    NotReadyInTables,
+    /// The data plane is enabled. A restarted daemon enables it when it has found its peers.
+    DataPlaneEnabled,
+    /// A new pass of the data plane has ended.
+    DataPlaneSynced,
+    /// The other nodes of the workload's networks have confirmed that they send it no new
+    /// connections, or their time is over.
+    PeersConfirmed,
+}
+
+/// The phase of a workload's endpoints in the gossip.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum EndpointPhase {
+    /// It is reachable at its address, but gets no connections of its service.
+    Starting,
+    /// It gets connections.
+    Ready,
+    /// It keeps its connections, but gets no new ones.
+    Draining,
+    /// It has ended.
+    Gone,
+}
+
+/// The stages in their order. Most are named after what they wait for.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+enum Stage {
+    Unpublished,
+    Starting,
+
+    // Other nodes may use the published ports only when the workload listens and the rules of this
+    // node are in place: earlier connections would be refused or lost.
+    AwaitingListener,
+    AwaitingIngressRecord,
+    AwaitingIngressRules,
+    Serving,
+
+    // At the end of these stages, no node sends it new connections.
+    AwaitingDataPlane,
+    AwaitingPeers,
+    AwaitingDrainRecord,
+    AwaitingDrainRules,
+    AwaitingLastConnections,
+    Drained,
+
+    Gone,
+}
+
+impl Endpoints {
+    /// The endpoints of a workload with these addresses, whose service has these ports.
+    pub fn new<'a>(
+        networks: impl IntoIterator<Item = &'a NetworkAttachment>,
+        ports: &[PortConfig],
+    ) -> Self {
+        let target_ports = ports
+            .iter()
+            .filter(|port| port.mode() == PublishMode::Ingress && port.protocol() == Protocol::Tcp)
+            .map(|port| port.target_port);
+
+        Self {
+            networks: networks.into_iter().map(|it| it.network_id).collect(),
+            target_ports: target_ports.collect(),
+        }
+    }
+}
+
+impl EndpointSupervisor {
+    /// The supervisor of a new workload. It publishes nothing yet.
+    pub const fn new(endpoints: Endpoints, node: NodeNetwork) -> Self {
+        Self {
+            endpoints,
+            node,
+            stage: Stage::Unpublished,
+            deadline: None,
+            serves_ports: false,
+            outputs: VecDeque::new(),
+        }
+    }
+
+    /// The same for a workload that an earlier daemon has connected. The rules for its published
+    /// ports are in place.
+    pub fn adopted(endpoints: Endpoints, node: NodeNetwork) -> Self {
+        let mut supervisor = Self::new(endpoints, node);
+        supervisor.serves_ports = true;
+        supervisor
+    }
+
+    /// Makes a new workload reachable at its addresses.
+    pub fn start(&mut self) {
+        if self.stage == Stage::Unpublished {
+            self.stage = Stage::Starting;
+            self.publish();
+        }
+    }
+
+    /// Gives the workload its names and new connections, also after a [`drain`](Self::drain).
+    pub fn serve(&mut self, now: Instant) {
+        if self.is_serving() || self.stage == Stage::Gone {
+            return;
+        }
+
+        if self.is_in_mesh() && !self.serves_ports {
+            self.wait(now, Stage::AwaitingListener);
+        } else {
+            self.wait(now, Stage::Serving);
+        }
+        self.publish();
+    }
+
+    /// Begins to stop new connections on all nodes. See [`is_drained`](Self::is_drained).
+    pub fn drain(&mut self, now: Instant) {
+        if self.stage <= Stage::Serving {
+            self.wait(now, Stage::AwaitingDataPlane);
+        }
+    }
+
+    /// Withdraws the endpoints for good.
+    pub fn withdraw(&mut self) {
+        let was_published = self.stage != Stage::Unpublished;
+        self.stage = Stage::Gone;
+        self.deadline = None;
+
+        if was_published {
+            self.publish();
+        }
+    }
+
+    /// Replaces the endpoints. An attachment joins and leaves the ingress network when the ports of
+    /// its service change.
+    pub fn set_endpoints(&mut self, now: Instant, endpoints: Endpoints) {
+        let mut left = std::mem::replace(&mut self.endpoints, endpoints).networks;
+        left.retain(|network| !self.endpoints.networks.contains(network));
+        self.publish_in(EndpointPhase::Gone, left);
+
+        if !self.is_in_mesh() {
+            self.serves_ports = false;
+        } else if self.stage == Stage::Serving && !self.serves_ports {
+            self.wait(now, Stage::AwaitingListener);
+        }
+        self.publish();
+    }
+
+    /// Sets the state of the node's network. Publishes the endpoints when the gossip has started.
+    pub fn set_node_network(&mut self, node: NodeNetwork) {
+        let gossip_has_started = node.has_gossip && !self.node.has_gossip;
+        self.node = node;
+
+        if gossip_has_started {
+            self.publish();
+        }
+    }
+
+    /// The condition of an [`EndpointOutput::Await`] holds. Ignores one that was abandoned.
+    pub fn handle_reached(&mut self, now: Instant, condition: &Condition) {
+        if self.awaits(condition) {
+            self.advance(now);
+        }
+    }
+
+    /// Whether the wait for this condition has not been abandoned.
+    pub fn awaits(&self, condition: &Condition) -> bool {
+        let awaited = self.condition();
+        awaited.is_some_and(|it| discriminant(&it) == discriminant(condition))
+    }
+
+    /// Ends a wait whose timeout has passed. Has no effect before [`Self::poll_timeout`].
+    pub fn handle_timeout(&mut self, now: Instant) {
+        if self.deadline.is_some_and(|deadline| deadline <= now) {
+            self.advance(now);
+        }
+    }
+
+    /// The next thing to do. Call it until it returns `None`.
+    pub fn poll_output(&mut self) -> Option<EndpointOutput> {
+        self.outputs.pop_front()
+    }
+
+    /// The time at which [`Self::handle_timeout`] must be called.
+    pub const fn poll_timeout(&self) -> Option<Instant> {
+        self.deadline
+    }
+
+    /// The workload's networks.
+    pub fn networks(&self) -> &[NetworkId] {
+        &self.endpoints.networks
+    }
+
+    /// Whether no node sends it new connections, and the last ones have had time to arrive.
+    pub fn is_drained(&self) -> bool {
+        self.stage == Stage::Drained
+    }
+
+    fn is_serving(&self) -> bool {
+        (Stage::AwaitingListener..=Stage::Serving).contains(&self.stage)
+    }
+
+    fn is_in_mesh(&self) -> bool {
+        let ingress = self.node.ingress;
+        ingress.is_some_and(|it| self.endpoints.networks.contains(&it))
+    }
+
+    /// Leaves a stage whose condition holds or whose timeout has passed.
+    fn advance(&mut self, now: Instant) {
+        match self.stage {
+            Stage::AwaitingListener if self.node.has_gossip && self.is_in_mesh() => {
+                // With this record, only the workload's own node writes rules for the ports.
+                let ingress = self.node.ingress.into_iter().collect();
+                self.publish_in(EndpointPhase::Starting, ingress);
+                self.wait(now, Stage::AwaitingIngressRecord);
+            }
+            Stage::AwaitingIngressRecord => self.wait(now, Stage::AwaitingIngressRules),
+            Stage::AwaitingListener | Stage::AwaitingIngressRules => {
+                self.serves_ports = self.is_in_mesh();
+                self.wait(now, Stage::Serving);
+                self.publish();
+            }
+
+            Stage::AwaitingDataPlane => {
+                self.stage = Stage::AwaitingPeers;
+                self.publish();
+
+                let has_peers = self.node.has_gossip && !self.endpoints.networks.is_empty();
+                let next = if has_peers {
+                    Stage::AwaitingPeers
+                } else {
+                    Stage::Drained
+                };
+                self.wait(now, next);
+            }
+            Stage::AwaitingPeers => self.wait(now, Stage::AwaitingDrainRecord),
+            Stage::AwaitingDrainRecord => self.wait(now, Stage::AwaitingDrainRules),
+            Stage::AwaitingDrainRules => self.wait(now, Stage::AwaitingLastConnections),
+            Stage::AwaitingLastConnections => self.wait(now, Stage::Drained),
+
+            Stage::Unpublished
+            | Stage::Starting
+            | Stage::Serving
+            | Stage::Drained
+            | Stage::Gone => {}
+        }
+    }
+
+    /// Enters a stage, and waits for its condition and its timeout if it has them.
+    fn wait(&mut self, now: Instant, stage: Stage) {
+        self.stage = stage;
+        self.deadline = stage.timeout().map(|timeout| now + timeout);
+        self.outputs
+            .extend(self.condition().map(EndpointOutput::Await));
+    }
+
+    fn condition(&self) -> Option<Condition> {
+        Some(match self.stage {
+            Stage::AwaitingListener => Condition::Listening(self.endpoints.target_ports.clone()),
+            Stage::AwaitingIngressRecord => Condition::TablesChanged,
+            Stage::AwaitingDataPlane => Condition::DataPlaneEnabled,
+            Stage::AwaitingPeers => Condition::PeersConfirmed,
+            Stage::AwaitingDrainRecord => Condition::NotReadyInTables,
+            Stage::AwaitingIngressRules | Stage::AwaitingDrainRules => Condition::DataPlaneSynced,
+            Stage::Unpublished
+            | Stage::Starting
+            | Stage::Serving
+            | Stage::AwaitingLastConnections
+            | Stage::Drained
+            | Stage::Gone => return None,
+        })
+    }
+
+    /// Publishes the phase of the present stage; in the ingress network only if the ports may be
+    /// used.
+    fn publish(&mut self) {
+        let Some(phase) = self.stage.phase() else {
+            return;
+        };
+
+        let includes_ingress = self.serves_ports || phase == EndpointPhase::Gone;
+        let mut networks = self.endpoints.networks.clone();
+        networks.retain(|network| includes_ingress || Some(*network) != self.node.ingress);
+        self.publish_in(phase, networks);
+    }
+
+    fn publish_in(&mut self, phase: EndpointPhase, networks: Vec<NetworkId>) {
+        if self.node.has_gossip && !networks.is_empty() {
+            self.outputs
+                .push_back(EndpointOutput::Publish { phase, networks });
+        }
+    }
+}
+
+impl Stage {
+    /// `None` if the stage publishes nothing.
+    const fn phase(self) -> Option<EndpointPhase> {
+        match self {
+            Self::Unpublished | Self::AwaitingDataPlane => None,
+            Self::Starting => Some(EndpointPhase::Starting),
+            Self::AwaitingListener
+            | Self::AwaitingIngressRecord
+            | Self::AwaitingIngressRules
+            | Self::Serving => Some(EndpointPhase::Ready),
+            Self::AwaitingPeers
+            | Self::AwaitingDrainRecord
+            | Self::AwaitingDrainRules
+            | Self::AwaitingLastConnections
+            | Self::Drained => Some(EndpointPhase::Draining),
+            Self::Gone => Some(EndpointPhase::Gone),
+        }
+    }
+
+    #[expect(clippy::wildcard_enum_match_arm, reason = "few stages have a timeout")]
+    const fn timeout(self) -> Option<Duration> {
+        match self {
+            Self::AwaitingIngressRecord | Self::AwaitingDrainRecord => Some(OWN_RECORD_TIMEOUT),
+            Self::AwaitingDataPlane => Some(DATA_PLANE_TIMEOUT),
+            Self::AwaitingLastConnections => Some(DRAIN_TIME),
+            _ => None,
+        }
+    }
+}
+
+/// Time for the last connections of a draining workload, after the rules of all nodes have changed.
+pub(super) const DRAIN_TIME: Duration = Duration::from_millis(300);
+/// Time for a restarted daemon to find the nodes that have to confirm a draining workload. It
+/// enables its data plane then.
+const DATA_PLANE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time for a record of this node to appear in its own tables.
+pub(super) const OWN_RECORD_TIMEOUT: Duration = Duration::from_millis(200);

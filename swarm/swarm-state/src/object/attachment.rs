@@ -1,0 +1,43 @@
+//! An attachment: a workload in a network that is not a task.
+
+use serde::{Deserialize, Serialize};
+
+use super::{Meta, NetworkAttachment};
+use crate::{NetworkId, NodeId, ServiceId, TaskId};
+
+/// A network namespace or a virtual machine of a node in one attachable network. Its node creates
+/// and removes it; the managers give it addresses and confirm its names and its service.
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
+pub struct Attachment {
+    /// Its id. No task has the same.
+    pub id: TaskId,
+    /// Version and times.
+    pub meta: Meta,
+    /// Its node.
+    pub node_id: NodeId,
+    /// What identifies the workload on its node, such as the id of a container.
+    pub owner: String,
+    /// Its name for people.
+    pub name: String,
+    /// Its addresses. The aliases are all its DNS names, `name` included, except those of services.
+    pub interface: NetworkAttachment,
+    /// The name of the service that it has asked to join. It joins again if that service is removed
+    /// and created again.
+    pub service_name: Option<String>,
+    /// The service that it is a member of at present.
+    pub service_id: Option<ServiceId>,
+    /// Its address in the ingress network, while that service publishes ports.
+    pub ingress: Option<NetworkAttachment>,
+}
+
+impl Attachment {
+    /// Its network, followed by the ingress network if it is in that.
+    pub fn networks(&self) -> impl Iterator<Item = &NetworkAttachment> + Clone {
+        std::iter::once(&self.interface).chain(&self.ingress)
+    }
+
+    /// Its addresses in a network.
+    pub fn in_network(&self, network: NetworkId) -> Option<&NetworkAttachment> {
+        self.networks().find(|it| it.network_id == network)
+    }
+}

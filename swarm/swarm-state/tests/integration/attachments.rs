@@ -1,0 +1,325 @@
+//! Attachments: their addresses, their names and their services.
+
+use std::net::IpAddr;
+
+use serde_json::json;
+use swarm_state::object::Attachment;
+use swarm_state::spec::{EndpointSpec, NetworkTarget, PortConfig, ServiceSpec};
+use swarm_state::{AttachRequest, NetworkId, Operation, RequestErrorKind, ServiceId, assignment};
+
+use crate::support::{World, web};
+
+#[test]
+fn all_nodes_of_a_network_learn_an_attachment_and_no_others() {
+    let (mut world, app) = swarm();
+    let db = attach(&mut world, 0, "db", |_| {});
+    attach(&mut world, 1, "client", |_| {});
+
+    let known = |node: usize| assignment(&world.state, world.nodes[node]).unwrap();
+    assert!(known(1).attachment(db.id).is_some());
+    assert_eq!(known(1).own_attachments().count(), 1);
+    assert!(known(2).attachments.is_empty());
+
+    let error = world.refused(Operation::RemoveNetwork { id: app });
+    assert!(error.contains("attachment "), "{error}");
+}
+
+#[test]
+fn a_refused_request_names_its_cause_and_changes_nothing() {
+    let (mut world, _) = swarm();
+    world.create_network(json!({"Name": "closed"}));
+    world.create_network(json!({"Name": "other", "Attachable": true}));
+    world.create_service(web("private", 0, 8081, &["app"]));
+    create_web(&mut world);
+    attach(&mut world, 0, "db", |it| {
+        it.addresses = addrs(&["10.9.0.50"]);
+        it.mac = "02:00:00:00:00:01".parse().ok();
+    });
+
+    type Change = fn(&mut AttachRequest);
+    let cases: &[(Change, &str)] = &[
+        (|it| it.network = "none".into(), "network none not found"),
+        (|it| it.network = "closed".into(), "not manually attachable"),
+        (
+            |it| it.network = "ingress".into(),
+            "not manually attachable",
+        ),
+        (|it| it.addresses = addrs(&["10.9.0.50"]), "in use by db"),
+        (|it| it.addresses = addrs(&["10.8.0.1"]), "10.8.0.1"),
+        (
+            |it| it.addresses = addrs(&["10.9.0.8", "10.9.0.9"]),
+            "at most one",
+        ),
+        (
+            |it| it.mac = "02:00:00:00:00:01".parse().ok(),
+            "in use by db",
+        ),
+        (
+            |it| it.mac = "02:42:0a:09:00:63".parse().ok(),
+            "belongs to the address 10.9.0.99",
+        ),
+        (
+            |it| it.mac = "01:00:00:00:00:01".parse().ok(),
+            "not a unicast",
+        ),
+        (
+            |it| it.service = Some("none".into()),
+            "service none not found",
+        ),
+        (|it| it.service = Some("private".into()), "attachable=true"),
+        (|it| it.name = "a b".into(), "not a valid name"),
+        (
+            |it| it.name = "PRIVATE".into(),
+            "belongs to service private",
+        ),
+        (
+            |it| it.aliases = vec!["tasks.web".into()],
+            "belongs to service web",
+        ),
+        (
+            |it| it.aliases = vec!["1.web.app.".into()],
+            "belongs to service web",
+        ),
+        (
+            |it| it.aliases = vec!["web.1.x".into()],
+            "belongs to service web",
+        ),
+        (|it| it.owner = "\u{1b}".into(), "control characters"),
+        (
+            |it| {
+                it.network = "other".into();
+                it.service = Some("web".into());
+            },
+            "is not in network other",
+        ),
+    ];
+
+    for (change, cause) in cases {
+        let mut request = world.attach_request("box", "app");
+        change(&mut request);
+        assert_refused(&mut world, 1, request, cause);
+    }
+    attach(&mut world, 1, "web.example.com", |_| {});
+}
+
+#[test]
+fn an_owner_gets_its_addresses_back_at_once_and_others_have_to_wait() {
+    let (mut world, _) = swarm();
+    attach(&mut world, 1, "bystander", |_| {});
+    let first = attach(&mut world, 0, "db", |_| {});
+    let addresses = addresses_of(&first);
+    assert_eq!(addresses.len(), 2, "IPv4 and IPv6");
+    world.detach(first.id);
+
+    // The same name on another node is another owner.
+    for (node, name) in [(0, "other"), (1, "db")] {
+        let mut request = world.attach_request(name, "app");
+        request.addresses.clone_from(&addresses);
+        let error = world.attach(world.nodes[node], request).unwrap_err();
+        assert_eq!(error.kind, RequestErrorKind::Unavailable, "{error}");
+    }
+
+    let second = attach(&mut world, 0, "db", |_| {});
+    assert_eq!(addresses_of(&second), addresses);
+    world.detach(second.id);
+
+    // This is what `podman network reload` sends.
+    let third = attach(&mut world, 0, "db", |it| {
+        it.addresses.clone_from(&addresses);
+        it.mac = Some(first.interface.mac);
+    });
+    assert_eq!(third.interface, first.interface);
+}
+
+#[test]
+fn an_owner_does_not_get_an_address_that_another_has_had_since() {
+    let (mut world, _) = swarm();
+    let first = attach(&mut world, 0, "db", |_| {});
+    world.detach(first.id);
+    world.acknowledge();
+
+    let other = attach(&mut world, 1, "other", |it| {
+        it.addresses = addresses_of(&first)
+    });
+    world.detach(other.id);
+
+    let second = attach(&mut world, 0, "db", |_| {});
+    assert_ne!(addresses_of(&second)[0], addresses_of(&first)[0]);
+}
+
+#[test]
+fn a_replacement_is_complete_or_does_not_happen() {
+    let (mut world, _) = swarm();
+    let taken = attach(&mut world, 1, "taken", |_| {});
+    let first = attach(&mut world, 0, "db", |_| {});
+
+    let mut request = world.attach_request("db", "app");
+    request.replaces = Some(first.id);
+    request.addresses = addresses_of(&taken);
+    assert_refused(&mut world, 0, request, "in use by taken");
+
+    let second = attach(&mut world, 0, "db", |it| it.replaces = Some(first.id));
+    assert_eq!(addresses_of(&second), addresses_of(&first));
+    assert!(!world.state.attachments().contains_key(&first.id));
+}
+
+#[test]
+fn a_node_cannot_touch_the_attachments_of_another() {
+    let (mut world, _) = swarm();
+    let victim = attach(&mut world, 0, "db", |_| {});
+
+    world.ok(Operation::UpdateAttachments {
+        node: world.nodes[1],
+        detach: vec![victim.id],
+        attach: vec![AttachRequest::new(victim.id, "thief", "app")],
+    });
+    attach(&mut world, 1, "db", |it| it.replaces = Some(victim.id));
+
+    assert_eq!(world.state.attachments()[&victim.id], victim);
+}
+
+#[test]
+fn members_follow_the_changes_of_their_service() {
+    let (mut world, _) = swarm();
+    let service = create_web(&mut world);
+    let id = attach(&mut world, 0, "web-1", |it| it.service = Some("web".into())).id;
+    let membership = |world: &World| {
+        let member = &world.state.attachments()[&id];
+        (member.service_id, member.ingress.is_some())
+    };
+    assert_eq!(membership(&world), (Some(service), false));
+
+    world.update_service(service, |spec| spec.endpoint_spec = Some(port_8080()));
+    assert_eq!(membership(&world), (Some(service), true));
+    let elsewhere = assignment(&world.state, world.nodes[2]).unwrap();
+    assert!(
+        elsewhere.attachment(id).is_some(),
+        "every node serves the port"
+    );
+
+    world.update_service(service, |spec| spec.task_template.networks.clear());
+    assert_eq!(membership(&world), (None, false));
+
+    world.ok(Operation::RemoveService { id: service });
+    let impostor = world.create_service(web("web", 0, 8080, &["app"]));
+    assert_eq!(membership(&world), (None, false));
+
+    world.ok(Operation::RemoveService { id: impostor });
+    let again = create_web(&mut world);
+    assert_eq!(membership(&world), (Some(again), false));
+    assert_eq!(world.state.audit(), Vec::<String>::new());
+}
+
+#[test]
+fn a_new_service_takes_its_name_from_attachments() {
+    let (mut world, _) = swarm();
+    let id = attach(&mut world, 0, "web", |it| it.aliases = vec!["mine".into()]).id;
+
+    create_web(&mut world);
+    assert_eq!(world.state.attachments()[&id].interface.aliases, ["mine"]);
+}
+
+#[test]
+fn a_service_without_an_image_gets_no_tasks() {
+    let (mut world, _) = swarm();
+    let id = create_web(&mut world);
+
+    let service = world.state.service(id).unwrap().clone();
+    let mut spec = Box::new(service.spec);
+    spec.mode = serde_json::from_value(json!({"Replicated": {"Replicas": 1}})).unwrap();
+    let error = world.refused(Operation::UpdateService {
+        id,
+        version: service.meta.version,
+        spec,
+        rollback: false,
+    });
+    assert!(error.contains("has no image"), "{error}");
+}
+
+#[test]
+fn a_full_subnet_is_refused_and_a_removed_node_frees_it() {
+    let (mut world, _) = swarm();
+    let ipam = json!({"Config": [{"Subnet": "10.7.0.0/29"}]});
+    world.create_network(json!({"Name": "small", "Attachable": true, "IPAM": ipam}));
+    for name in ["a", "b", "c", "d"] {
+        attach(&mut world, 1, name, |it| it.network = "small".into());
+    }
+
+    let request = world.attach_request("e", "small");
+    assert_refused(
+        &mut world,
+        1,
+        request,
+        "network small has no free IPv4 address",
+    );
+
+    let id = world.nodes[1];
+    world.ok(Operation::RemoveNode { id, force: true });
+    assert!(world.state.attachments().is_empty());
+    assert_eq!(world.state.audit(), Vec::<String>::new());
+}
+
+/// Three nodes, and the network `app` with IPv4 and IPv6.
+fn swarm() -> (World, NetworkId) {
+    let mut world = World::new(3);
+    let ipam = json!({"Config": [{"Subnet": "10.9.0.0/24"}, {"Subnet": "fd00:9::/64"}]});
+    let spec = json!({"Name": "app", "Attachable": true, "EnableIPv6": true, "IPAM": ipam});
+    let app = world.create_network(spec);
+    (world, app)
+}
+
+fn create_web(world: &mut World) -> ServiceId {
+    let mut spec = ServiceSpec::without_tasks("web");
+    spec.task_template.networks.push(NetworkTarget {
+        target: "app".to_owned(),
+        ..NetworkTarget::default()
+    });
+    world.create_service(serde_json::to_string(&spec).unwrap())
+}
+
+fn port_8080() -> EndpointSpec {
+    let port = PortConfig {
+        published_port: 8080,
+        target_port: 80,
+        ..PortConfig::default()
+    };
+    EndpointSpec {
+        ports: vec![port],
+        ..EndpointSpec::default()
+    }
+}
+
+fn attach(
+    world: &mut World,
+    node: usize,
+    name: &str,
+    change: impl FnOnce(&mut AttachRequest),
+) -> Attachment {
+    let mut request = world.attach_request(name, "app");
+    change(&mut request);
+    world.attach(world.nodes[node], request).unwrap()
+}
+
+fn assert_refused(world: &mut World, node: usize, request: AttachRequest, cause: &str) {
+    let before = world.state.clone();
+    let error = world.attach(world.nodes[node], request).unwrap_err();
+
+    assert!(error.message.contains(cause), "{cause:?} is not in {error}");
+    assert_eq!(world.state.attachments(), before.attachments(), "{cause}");
+    assert_eq!(world.state.nodes(), before.nodes(), "{cause}");
+    assert_eq!(
+        world.state.ipam().release_seq(),
+        before.ipam().release_seq(),
+        "{cause}"
+    );
+    assert_eq!(world.state.audit(), Vec::<String>::new(), "{cause}");
+}
+
+fn addresses_of(attachment: &Attachment) -> Vec<IpAddr> {
+    let addresses = attachment.interface.addresses.iter();
+    addresses.map(|it| it.addr()).collect()
+}
+
+fn addrs(texts: &[&str]) -> Vec<IpAddr> {
+    texts.iter().map(|text| text.parse().unwrap()).collect()
+}
