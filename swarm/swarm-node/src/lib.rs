@@ -11,6 +11,9 @@
 //!   └────────────────────┘                     └──────────────────────────────┘
 //! ```
 //!
+//! A program with its own scheduler calls [`Node::attach`] for each of its namespaces and virtual
+//! machines. The README has a complete example.
+//!
 //! This crate connects the protocols, which do not know each other. The networking state of a
 //! node's kernel is a function of two inputs: its assignment from the leader, and the endpoints in
 //! the gossip tables.
@@ -55,6 +58,10 @@ pub use swarm_state::{
     spec::{NodeRole, Protocol},
 };
 pub use unsupported_options::unsupported_option;
+
+#[cfg(doctest)]
+#[doc = include_str!("../README.md")]
+struct Readme;
 
 #[cfg(test)]
 fn main() -> std::process::ExitCode {
