@@ -7,6 +7,7 @@ use sha2::{Digest as _, Sha256};
 use swarm_node::Node;
 use swarm_state::{NodeId, Operation, Reply, ReplyValue, RequestError, State, Timestamp};
 
+use crate::attachments::DetachNotes;
 use crate::clock;
 use crate::error::ApiError;
 use crate::events::EventLog;
@@ -16,16 +17,18 @@ use crate::events::EventLog;
 pub(crate) struct AppState {
     pub(crate) node: Node,
     pub(crate) event_log: Arc<EventLog>,
+    pub(crate) detach_notes: Arc<DetachNotes>,
     /// Start of this server.
     pub(crate) started: Timestamp,
 }
 
 impl AppState {
-    pub(crate) fn start(node: Node) -> Self {
+    pub(crate) fn start(node: Node, detach_notes: DetachNotes) -> Self {
         let event_log = EventLog::start(node.changes());
         Self {
             node,
             event_log,
+            detach_notes: Arc::new(detach_notes),
             started: clock::now(),
         }
     }

@@ -9,8 +9,8 @@ use axum::routing::{any, get, post};
 use crate::app::AppState;
 use crate::error::ApiError;
 use crate::{
-    backup, configs, events, ipam, logs, networks, nodes, secrets, services, swarm, system, tasks,
-    unsupported,
+    attachments, backup, configs, events, ipam, logs, networks, nodes, secrets, services, swarm,
+    system, tasks, unsupported,
 };
 
 /// Returns all routes, without the prefix `/v1.NN`.
@@ -25,6 +25,7 @@ pub(crate) fn routes(app: AppState) -> Router {
         // state, or must answer without a quorum.
         .merge(system_routes())
         .merge(membership_routes())
+        .merge(attachment_routes())
         .route("/configs/create", post(configs::create))
         .route("/secrets/create", post(secrets::create))
         .merge(unsupported_routes())
@@ -64,6 +65,26 @@ fn membership_routes() -> Router<AppState> {
         .route("/swarm/unlock", post(swarm::unlock))
         .route("/swarm/backup", get(backup::backup)) // extension
         .route("/swarm/restore", post(backup::restore)) // extension
+}
+
+/// All of these are extensions.
+fn attachment_routes() -> Router<AppState> {
+    Router::new()
+        .route(
+            "/attachments",
+            get(attachments::list)
+                .post(attachments::attach)
+                .delete(attachments::detach),
+        )
+        .route("/attachments/check", get(attachments::check))
+        .route("/attachments/ready", post(attachments::set_ready))
+        .route("/attachments/drain", post(attachments::drain))
+        .route("/attachments/networks", post(attachments::ensure_network))
+        .route("/attachments/networks/{network}", get(attachments::network))
+        .route(
+            "/attachments/networks/{network}/services/{service}",
+            get(attachments::service),
+        )
 }
 
 fn swarm_routes() -> Router<AppState> {

@@ -10,6 +10,7 @@ use tokio::net::UnixListener;
 use tokio::sync::oneshot::{self, error::RecvError};
 
 use crate::app::AppState;
+use crate::attachments::DetachNotes;
 use crate::{routes, version};
 
 /// Returns the Engine API of a node as a router, for programs with their own server.
@@ -18,11 +19,15 @@ use crate::{routes, version};
 ///
 /// Outside of a tokio runtime.
 pub fn router(node: Node) -> Router {
-    version::route_versions(routes::routes(AppState::start(node)))
+    version::route_versions(routes::routes(AppState::start(
+        node,
+        DetachNotes::default(),
+    )))
 }
 
 /// Serves the Engine API of a node until `shutdown` completes. Requests that are still running are
-/// aborted two seconds later.
+/// aborted two seconds later. It also executes the requests to detach that plugins have left next
+/// to the socket.
 ///
 /// ```no_run
 /// use swarm_node::{Node, NodeConfig};
@@ -42,8 +47,12 @@ pub async fn serve(
     listener: UnixListener,
     shutdown: impl Future<Output = ()> + Send + 'static,
 ) -> io::Result<()> {
+    let notes = DetachNotes::next_to(listener.local_addr()?.as_pathname());
+    let app = AppState::start(node, notes);
+    let router = version::route_versions(routes::routes(app.clone()));
+
     let (shutdown_sender, shutdown_started) = oneshot::channel();
-    let server = axum::serve(listener, router(node)).with_graceful_shutdown(async move {
+    let server = axum::serve(listener, router).with_graceful_shutdown(async move {
         shutdown.await;
         let _ = shutdown_sender.send(()); // fails if the server has ended
     });
@@ -51,6 +60,7 @@ pub async fn serve(
     tokio::select! {
         result = server => result,
         Ok(()) = shutdown_timeout(shutdown_started) => Ok(()),
+        () = app.detach_notes.execute_regularly(&app.node) => Ok(()),
     }
 }
 

@@ -147,7 +147,7 @@ fn rejection_warning(app: &AppState, spec: &ServiceSpec) -> Option<String> {
     }
 
     let image = &spec.task_template.container_spec.as_ref()?.image;
-    if app.node.knows_image(image) {
+    if !spec.has_image() || app.node.knows_image(image) {
         return None;
     }
     Some(format!(

@@ -2,7 +2,7 @@
 
 use axum::Json;
 use axum::extract::{Path, State};
-use swarm_state::object::{Task, TaskState};
+use swarm_state::object::{Attachment, Task, TaskState};
 use swarm_state::{NodeId, ServiceId, State as SwarmState};
 
 use crate::app::AppState;
@@ -23,7 +23,8 @@ pub(crate) async fn list(
             .tasks()
             .values()
             .filter(|task| filter.matches(state, task));
-        matching.map(|task| TaskView::new(state, task)).collect()
+        let tasks = matching.map(|task| TaskView::new(state, task));
+        tasks.chain(filter.members(state)).collect()
     })?;
     Ok(Json(tasks))
 }
@@ -92,6 +93,29 @@ impl TaskFilter {
             && filters.exact("runtime", "container")
             && self.matches_labels(state, task)
             && up_to_date.is_none_or(|up_to_date| state.is_up_to_date(task) == up_to_date)
+    }
+
+    /// The attachments that are members of the selected services. Clients that wait for an update
+    /// filter by `_up-to-date` and count the tasks, so they get none.
+    fn members(&self, state: &SwarmState) -> Vec<TaskView> {
+        let mut views = Vec::new();
+        for service in self.services.iter().filter_map(|id| state.service(*id)) {
+            if self.up_to_date.is_none() && self.filters.labels("label", &service.spec.labels) {
+                let members = state.members_of(service);
+                let matching = members.filter(|member| self.matches_member(member));
+                views.extend(matching.map(|member| TaskView::of_member(state, service, member)));
+            }
+        }
+        views
+    }
+
+    fn matches_member(&self, member: &Attachment) -> bool {
+        let filters = &self.filters;
+        (self.nodes.is_empty() || self.nodes.contains(&member.node_id))
+            && filters.prefix("id", member.id.as_str())
+            && filters.prefix("name", &member.name)
+            && filters.exact("desired-state", TaskState::Running.as_str())
+            && filters.exact("runtime", "container")
     }
 
     /// Compares the labels of the task's service.

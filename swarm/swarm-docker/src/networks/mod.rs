@@ -269,14 +269,20 @@ fn with_details(app: &AppState, view: NetworkView, id: NetworkId, verbose: bool)
     view
 }
 
-/// Checks that the specification describes a network that this daemon can create.
-fn validate(app: &AppState, mut spec: NetworkSpec) -> Result<NetworkSpec, ApiError> {
-    let name = &spec.name;
+/// Fails if a network of the swarm cannot have this name, because each node has such a network.
+pub(crate) fn check_not_predefined(name: &str) -> Result<(), ApiError> {
     if lookup::is_predefined(name) || name == "default" {
         return Err(ApiError::forbidden(format!(
             "operation is not permitted on predefined {name} network"
         )));
     }
+    Ok(())
+}
+
+/// Checks that the specification describes a network that this daemon can create.
+fn validate(app: &AppState, mut spec: NetworkSpec) -> Result<NetworkSpec, ApiError> {
+    let name = &spec.name;
+    check_not_predefined(name)?;
     if spec.driver != "overlay" {
         let driver = if spec.driver.is_empty() {
             "bridge"

@@ -119,13 +119,14 @@ impl ServiceView {
         }
     }
 
-    /// Adds the numbers of tasks.
+    /// Adds the numbers of tasks. Attachments that are members count as running tasks.
     #[must_use]
     pub fn with_status(mut self, state: &State, service: &Service) -> Self {
         let counts = state.task_counts(service);
+        let members = state.members_of(service).count() as u64;
         self.service_status = Some(ServiceStatusView {
-            running_tasks: counts.running,
-            desired_tasks: counts.desired,
+            running_tasks: counts.running + members,
+            desired_tasks: counts.desired + members,
             completed_tasks: counts.completed,
         });
         self

@@ -2,8 +2,8 @@
 
 use ipnet::IpNet;
 use serde::Serialize;
-use swarm_state::object::{Network, Task, TaskState};
-use swarm_state::spec::{Labels, PortConfig, TaskSpec};
+use swarm_state::object::{Attachment, Network, NetworkAttachment, Service, Task, TaskState};
+use swarm_state::spec::{ContainerSpec, Labels, PortConfig, TaskSpec};
 use swarm_state::{State, Timestamp};
 
 use super::{MetaView, VersionView};
@@ -96,14 +96,6 @@ impl TaskView {
                 .or_insert_with(|| "default".into());
         }
 
-        let attachments = task.networks.iter().filter_map(|attachment| {
-            let network = state.network(attachment.network_id)?;
-            Some(AttachmentView {
-                network: AttachedNetworkView::new(network),
-                addresses: attachment.addresses.clone(),
-            })
-        });
-
         Self {
             meta: MetaView::new(&task.id, task.meta),
             labels: Labels::new(),
@@ -128,10 +120,52 @@ impl TaskView {
                 },
             },
             desired_state: desired_state(task).as_str(),
-            networks_attachments: attachments.collect(),
+            networks_attachments: attachment_views(state, task.networks.iter()),
             job_iteration: task.job_iteration.map(|index| VersionView { index }),
         }
     }
+
+    /// Shows an attachment that is a member of a service as a running task without an image. The
+    /// label `attachment` has its name.
+    pub fn of_member(state: &State, service: &Service, member: &Attachment) -> Self {
+        Self {
+            meta: MetaView::new(&member.id, member.meta),
+            labels: Labels::from([("attachment".to_owned(), member.name.clone())]),
+            // Docker's client reads the image without a check.
+            spec: TaskSpec {
+                container_spec: Some(ContainerSpec::default()),
+                ..TaskSpec::default()
+            },
+            service_id: service.id.to_string(),
+            slot: 0,
+            node_id: Some(member.node_id.to_string()),
+            status: TaskStatusView {
+                timestamp: member.meta.created_at,
+                state: TaskState::Running.as_str(),
+                message: "attached".to_owned(),
+                err: String::new(),
+                container_status: None,
+                port_status: PortStatusView { ports: Vec::new() },
+            },
+            desired_state: TaskState::Running.as_str(),
+            networks_attachments: attachment_views(state, member.networks()),
+            job_iteration: None,
+        }
+    }
+}
+
+fn attachment_views<'a>(
+    state: &State,
+    attachments: impl Iterator<Item = &'a NetworkAttachment>,
+) -> Vec<AttachmentView> {
+    let views = attachments.filter_map(|attachment| {
+        let network = state.network(attachment.network_id)?;
+        Some(AttachmentView {
+            network: AttachedNetworkView::new(network),
+            addresses: attachment.addresses.clone(),
+        })
+    });
+    views.collect()
 }
 
 /// The desired state in Docker's words: tasks of jobs should complete.
